@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// requests are those that a server has seen.
+// requests records the requests that a test server receives.
 type requests struct {
 	mu   sync.Mutex
 	seen []*http.Request
@@ -38,8 +38,8 @@ func (r *requests) all() []*http.Request {
 	return slices.Clone(r.seen)
 }
 
-// answers serves one handler after another, the last one for ever.
-func answers(t *testing.T, hs ...http.HandlerFunc) (*Client, *requests) {
+// serveInOrder uses one handler for each request in turn, and then repeats the last.
+func serveInOrder(t *testing.T, hs ...http.HandlerFunc) (*Client, *requests) {
 	t.Helper()
 	var seen requests
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -53,7 +53,7 @@ func answers(t *testing.T, hs ...http.HandlerFunc) (*Client, *requests) {
 	return c, &seen
 }
 
-func says(status int, body string) http.HandlerFunc {
+func respondWith(status int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
@@ -75,7 +75,7 @@ func TestNew(t *testing.T) {
 	}
 }
 
-// TestRetries says for each kind of call what is tried again.
+// TestRetries checks which failures are retried for each kind of call.
 func TestRetries(t *testing.T) {
 	cut := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	calls := map[string]struct {
@@ -107,8 +107,8 @@ func TestRetries(t *testing.T) {
 	}
 	for name, k := range calls {
 		t.Run(name, func(t *testing.T) {
-			for what, first := range map[string]http.HandlerFunc{"503": says(503, busy), "a cut connection": cut} {
-				c, seen := answers(t, first, says(200, "{}"))
+			for what, first := range map[string]http.HandlerFunc{"503": respondWith(503, busy), "a cut connection": cut} {
+				c, seen := serveInOrder(t, first, respondWith(200, "{}"))
 				err := k.call(t.Context(), c)
 				if (err == nil) != k.again || (len(seen.all()) == 2) != k.again {
 					t.Errorf("after %s: %d requests, %v", what, len(seen.all()), err)
@@ -119,7 +119,7 @@ func TestRetries(t *testing.T) {
 			}
 		})
 	}
-	c, seen := answers(t, says(409, `{"title":"Conflict","status":409,"code":"conflict","detail":"no"}`))
+	c, seen := serveInOrder(t, respondWith(409, `{"title":"Conflict","status":409,"code":"conflict","detail":"no"}`))
 	_, err := c.Task(t.Context(), 1)
 	var e *Error
 	if !errors.As(err, &e) || e.Status != 409 || e.Code != "conflict" || e.Title != "Conflict" || e.Error() != "no" || len(seen.all()) != 1 {
@@ -127,9 +127,9 @@ func TestRetries(t *testing.T) {
 	}
 }
 
-// TestRetryAfter passes on when to come back, and leaves it to the caller.
+// Retry-After is returned to the caller, not waited for.
 func TestRetryAfter(t *testing.T) {
-	c, seen := answers(t, says(429, `{"title":"Too Many Requests","status":429,"code":"queue_full","detail":"full","retry_after_s":40}`))
+	c, seen := serveInOrder(t, respondWith(429, `{"title":"Too Many Requests","status":429,"code":"queue_full","detail":"full","retry_after_s":40}`))
 	_, err := c.Submit(t.Context(), apitype.TaskSpec{}, "")
 	var e *Error
 	if !errors.As(err, &e) || e.Status != 429 || e.Code != "queue_full" || e.RetryAfter != 40*time.Second || len(seen.all()) != 1 {
@@ -138,7 +138,7 @@ func TestRetryAfter(t *testing.T) {
 }
 
 func TestRetryIsBounded(t *testing.T) {
-	c, seen := answers(t, says(503, busy))
+	c, seen := serveInOrder(t, respondWith(503, busy))
 	c.retry = 0
 	if _, err := c.Task(t.Context(), 1); err == nil || len(seen.all()) != 1 {
 		t.Errorf("without retries: %d requests, %v", len(seen.all()), err)
@@ -182,15 +182,15 @@ func TestUnreachable(t *testing.T) {
 
 func second[T any](_ T, err error) error { return err }
 
-// TestNotGpupool talks to servers that are something else.
+// Responses of other HTTP servers give a clear error.
 func TestNotGpupool(t *testing.T) {
 	for name, h := range map[string]http.HandlerFunc{
-		"a web page": says(200, "<html>"), "nothing": says(200, ""), "an error page": says(404, "<html>"), "other JSON": says(500, `{"error":"x"}`),
+		"a web page": respondWith(200, "<html>"), "nothing": respondWith(200, ""), "an error page": respondWith(404, "<html>"), "other JSON": respondWith(500, `{"error":"x"}`),
 		"a redirect": func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "http://example.invalid/", http.StatusFound)
 		},
 	} {
-		c, _ := answers(t, h)
+		c, _ := serveInOrder(t, h)
 		var e *Error
 		if _, err := c.Task(t.Context(), 1); !errors.As(err, &e) || e.Code != codeUnexpected || !strings.Contains(e.Detail, c.base) {
 			t.Errorf("%s: %v", name, err)
@@ -199,7 +199,7 @@ func TestNotGpupool(t *testing.T) {
 }
 
 func TestListEndsWithAnError(t *testing.T) {
-	c, seen := answers(t, says(200, `{"items":[{"id":1},{"id":2}],"next":"2"}`), says(404, `{"status":404,"code":"not_found","detail":"gone"}`))
+	c, seen := serveInOrder(t, respondWith(200, `{"items":[{"id":1},{"id":2}],"next":"2"}`), respondWith(404, `{"status":404,"code":"not_found","detail":"gone"}`))
 	var ids []uint64
 	var last error
 	for x, err := range c.Tasks(t.Context(), TaskQuery{States: []string{"active", "failed"}, Name: "a b"}) {
@@ -222,7 +222,7 @@ func TestListEndsWithAnError(t *testing.T) {
 	}
 }
 
-// TestEventsGiveUp lets a server go away for good, in virtual time.
+// The event stream ends if the server stays down.
 func TestEventsGiveUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conns := 0
@@ -246,7 +246,7 @@ func TestEventsGiveUp(t *testing.T) {
 	})
 }
 
-// TestEventsSilence connects again when a connection says nothing for too long.
+// The event stream reconnects after a read timeout.
 func TestEventsSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lasts []string
@@ -279,7 +279,7 @@ func (f tripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r
 
 func TestEventsLeave(t *testing.T) {
 	var open atomic.Int32
-	c, _ := answers(t, func(w http.ResponseWriter, r *http.Request) {
+	c, _ := serveInOrder(t, func(w http.ResponseWriter, r *http.Request) {
 		open.Add(1)
 		defer open.Add(-1)
 		_, _ = io.WriteString(w, "id: 1\nevent: x\ndata: {\"seq\":1}\n\n")

@@ -32,12 +32,11 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// TestLeaseExecEnds: when the server hears nothing of a lease any more, or hangs, the program
-// that uses it is ended with all that it started, also where that will not end by itself.
+// When renewals fail or hang, lease run kills its command and all descendants, even if they ignore SIGTERM.
 func TestLeaseExecEnds(t *testing.T) {
 	released := false
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // only then is it seen when the client leaves
+		_, _ = io.Copy(io.Discard, r.Body) // net/http notices a disconnect only after the body is read.
 		expires := time.Now().Add(10 * time.Second)
 		switch {
 		case r.Method == http.MethodDelete:
@@ -69,7 +68,7 @@ func TestLeaseExecEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	for pid := range strings.FieldsSeq(string(pids)) {
-		for { // one that is killed may take a moment to go
+		for { // A killed process takes a moment to exit.
 			stat, err := os.ReadFile("/proc/" + pid + "/stat")
 			if err != nil || strings.Contains(string(stat), ") Z ") {
 				break

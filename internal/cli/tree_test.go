@@ -26,7 +26,7 @@ func TestAliasesAreHidden(t *testing.T) {
 	}
 }
 
-// TestTree: what every command owes to who meets it for the first time.
+// TestTree checks the conventions that every command's help must follow.
 func TestTree(t *testing.T) {
 	n := 0
 	var look func(c *cobra.Command)

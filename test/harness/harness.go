@@ -1,6 +1,5 @@
-// Package harness is what the end-to-end suites in test/e2e share: it builds the real binary, starts
-// servers, runs commands and waits for conditions. Each suite links the binary at most once, and each
-// test pays for the servers that it starts.
+// Package harness supports the end-to-end suites in test/e2e. It builds the real binary once, starts servers, runs
+// commands and waits for conditions.
 package harness
 
 import (
@@ -84,15 +83,15 @@ func Must(t testing.TB, err error) {
 	}
 }
 
-// patience bounds a wait whose context has no deadline. It is generous, so that a slow machine fails no test.
-const patience = 5 * time.Minute
+// defaultTimeout bounds a wait whose context has no deadline. It is generous, so that a slow machine fails no test.
+const defaultTimeout = 5 * time.Minute
 
-// Poll reports whether done came to return true before ctx ended. It asks less often the longer it has waited.
+// Poll calls done, at growing intervals, and reports whether it returned true before ctx ended.
 func Poll(ctx context.Context, done func() bool) bool {
 	_, bounded := ctx.Deadline()
 	for start := time.Now(); !done(); {
 		waited := time.Since(start)
-		if ctx.Err() != nil || !bounded && waited > patience {
+		if ctx.Err() != nil || !bounded && waited > defaultTimeout {
 			return false
 		}
 		time.Sleep(min(5*time.Millisecond+waited/10, 100*time.Millisecond))

@@ -51,7 +51,9 @@ func (s *Server) Start() {
 		args = append(args, "--fake", s.GPUs)
 	}
 	cmd := exec.Command(args[0], append(args[1:], s.Flags...)...)
-	cmd.Stdout, cmd.Stderr, cmd.Env = &s.Log, &s.Log, append(os.Environ(), s.Env...)
+	cmd.Stdout = &s.Log
+	cmd.Stderr = &s.Log
+	cmd.Env = append(os.Environ(), s.Env...)
 	Must(s.T, cmd.Start())
 	s.Cmd = cmd
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// TestServiceSettings: who comes to an installed service with a token runs nothing as root.
-func TestServiceSettings(t *testing.T) {
+// With the installed configuration, token tenants' tasks do not run as root.
+func TestInitialConfig(t *testing.T) {
 	for user, want := range map[string]string{"": "nobody", "root": "nobody", "ada": ""} {
 		c, err := config.Parse("installed", []byte(initialConfig(systemd.Unit{User: user})))
 		if apart := c.Process.Users["models"] == systemd.ModelsUser; err != nil || c.Process.DefaultUser != want || apart != (want != "") {
@@ -18,7 +18,7 @@ func TestServiceSettings(t *testing.T) {
 	}
 }
 
-// TestServiceUpdated: an update without flags leaves the pool its user, journal and settings.
+// Reinstalling without flags keeps the user, the data directory and the configuration.
 func TestServiceUpdated(t *testing.T) {
 	was := systemd.Unit{User: "ada", Data: "/srv/gpupool", Config: "/etc/gpupool/mine.yaml"}
 	u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), was)
@@ -34,8 +34,8 @@ func TestServiceUpdated(t *testing.T) {
 	}
 }
 
-// TestOfService: root's journal and doctor look at the service, unless another folder or file is named.
-func TestOfService(t *testing.T) {
+// journal and doctor default to the installed service, unless another directory or file is given.
+func TestDefaultsToInstalledService(t *testing.T) {
 	was := systemd.Unit{Data: t.TempDir(), Config: "/etc/gpupool/mine.yaml"}
 	for _, x := range []struct{ data, env, file, wantData, wantFile string }{
 		{wantData: was.Data, wantFile: was.Config},

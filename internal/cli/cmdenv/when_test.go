@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestWhen(t *testing.T) {
+func TestParseFutureTime(t *testing.T) {
 	here := time.FixedZone("here", 3600)
 	now := time.Date(2026, 12, 3, 10, 30, 0, 0, here) // a Thursday
 	for text, want := range map[string]string{

@@ -21,20 +21,20 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 )
 
-var update = flag.Bool("update", false, "rewrite what doctor says in testdata")
+var update = flag.Bool("update", false, "rewrite the golden reports")
 
-// A machine is a txtar archive in testdata. Names that begin with / are its files, with
-// what stands behind the name: "/dev/nvidia0 0666" a mode, "/proc/7/fd/3 -> /dev/nvidia0" a
-// link, "/dev/nvidia0 gone" that there is none although the base has one. The others:
+// fixture is a machine, read from a txtar archive in testdata. Entries that begin with / are its files. A name can be
+// followed by a mode ("/dev/nvidia0 0666"), a link target ("/proc/7/fd/3 -> /dev/nvidia0"), or "gone" to remove a
+// file of the base. The other entries are:
 //
-//	base      the name of the machine that this one is like
+//	base      the fixture that this one extends
 //	have      programs in PATH, one a line
-//	run CMD   what a command writes; "error: ..." that it fails
-//	nvml      what NVML says, as JSON; "error: ..." that it does not answer
+//	run CMD   a command's output, or "error: ..."
+//	nvml      NVML's inventory as JSON, or "error: ..."
 //	clock, disk  as JSON
 //	options   data=, listen=, port=busy, redis=ok|refused|risky, server=ok|refused|broken, journal=ok|absent|broken
-//	want      what doctor says, with --verbose where the file verbose stands
-type world struct {
+//	want      the expected report; with --verbose if there is an entry named verbose
+type fixture struct {
 	files   fstest.MapFS
 	runs    map[string]string
 	options map[string]string
@@ -45,13 +45,13 @@ type world struct {
 	want    string
 }
 
-func read(t *testing.T, name string) *world {
+func read(t *testing.T, name string) *fixture {
 	t.Helper()
 	a, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{files: fstest.MapFS{}, runs: map[string]string{}, options: map[string]string{}}
+	w := &fixture{files: fstest.MapFS{}, runs: map[string]string{}, options: map[string]string{}}
 	for _, f := range a.Files {
 		if f.Name == "base" {
 			w = read(t, strings.TrimSpace(string(f.Data)))
@@ -64,7 +64,7 @@ func read(t *testing.T, name string) *world {
 	return w
 }
 
-func (w *world) add(t *testing.T, name, text string) {
+func (w *fixture) add(t *testing.T, name, text string) {
 	t.Helper()
 	fromJSON := func(v any) {
 		if err := json.Unmarshal([]byte(text), v); err != nil {
@@ -103,7 +103,7 @@ func (w *world) add(t *testing.T, name, text string) {
 	}
 }
 
-func (w *world) file(t *testing.T, name, text string) {
+func (w *fixture) file(t *testing.T, name, text string) {
 	t.Helper()
 	if from, to, is := strings.Cut(name, " -> "); is {
 		w.files[from] = &fstest.MapFile{Mode: fs.ModeSymlink | 0o777, Data: []byte(to)}
@@ -126,8 +126,8 @@ func (w *world) file(t *testing.T, name, text string) {
 	}
 }
 
-// examine lets doctor look at the machine.
-func (w *world) examine(ctx context.Context) doctor.Report {
+// examine runs the checks on the fixture.
+func (w *fixture) examine(ctx context.Context) doctor.Report {
 	o := doctor.Options{Data: w.options["data"], Listen: w.options["listen"], System: doctor.System{
 		FS: w.files, Path: "/usr/bin",
 		Run: func(_ context.Context, name string, args ...string) (string, error) {
@@ -180,7 +180,7 @@ func (w *world) examine(ctx context.Context) doctor.Report {
 	return doctor.Examine(ctx, o)
 }
 
-// TestMachines shows what doctor says of each machine in testdata.
+// TestMachines compares the report on each machine in testdata with its golden output.
 func TestMachines(t *testing.T) {
 	names, err := filepath.Glob("testdata/*.txtar")
 	if err != nil || len(names) == 0 {
@@ -200,12 +200,12 @@ func TestMachines(t *testing.T) {
 			if d := cmp.Diff(w.want, b.String()); d != "" {
 				t.Errorf("doctor says otherwise (-want +got; go test ./internal/cli/doctor -update when it is meant):\n%s", d)
 			}
-			consistent(t, r)
+			checkInvariants(t, r)
 		})
 	}
 }
 
-func rewrite(t *testing.T, name, said string) {
+func rewrite(t *testing.T, name, output string) {
 	t.Helper()
 	a, err := txtar.ParseFile(name)
 	if err != nil {
@@ -214,15 +214,15 @@ func rewrite(t *testing.T, name, said string) {
 	if n := len(a.Files); n > 0 && a.Files[n-1].Name == "want" {
 		a.Files = a.Files[:n-1]
 	}
-	a.Files = append(a.Files, txtar.File{Name: "want", Data: []byte(said)})
+	a.Files = append(a.Files, txtar.File{Name: "want", Data: []byte(output)})
 	if err := os.WriteFile(name, txtar.Format(a), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// consistent holds for every report: whatever is wrong says what it costs and how it is
-// mended, whatever is fine does neither, and the counts are right.
-func consistent(t *testing.T, r doctor.Report) {
+// checkInvariants checks the invariants of a report: problems have an effect and a fix, other results have neither, and
+// the counts add up.
+func checkInvariants(t *testing.T, r doctor.Report) {
 	t.Helper()
 	counts := map[doctor.Level]int{}
 	seen := map[string]bool{}
@@ -248,13 +248,12 @@ func consistent(t *testing.T, r doctor.Report) {
 	}
 }
 
-// TestThisMachine lets doctor look at the machine that runs the test: whatever it is, there
-// is a report, and nothing is left in the data folder.
+// On the real host, doctor returns a report and leaves no file in the data directory.
 func TestThisMachine(t *testing.T) {
 	dir := t.TempDir()
 	o := doctor.Options{System: doctor.Machine(), Data: dir, Listen: "127.0.0.1:0"}
 	r := doctor.Examine(t.Context(), o)
-	consistent(t, r)
+	checkInvariants(t, r)
 	for _, x := range r.Results {
 		if (x.Check == "data" || x.Check == "port") && x.Level == doctor.Fail {
 			t.Errorf("%s: %s", x.Check, x.Text)
@@ -266,7 +265,7 @@ func TestThisMachine(t *testing.T) {
 	}
 }
 
-// TestGuide keeps what the guide shows of two H100s as they should be what doctor says of them.
+// The sample output in docs/install.md must be current.
 func TestGuide(t *testing.T) {
 	const file, mark = "../../../docs/install.md", "<!-- doctor: h100 -->\n```text\n"
 	guide, err := os.ReadFile(file)

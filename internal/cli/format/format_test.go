@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-func TestDraw(t *testing.T) {
+func TestGPUBar(t *testing.T) {
 	mig := func(task uint64, start, units int) apitype.Holding {
 		return apitype.Holding{Task: task, Tenant: "a", Slice: apitype.Slice{Mode: "mig", Profile: "p", Start: start, Units: units}}
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// startPrometheus serves what a file holds from a real Prometheus, and returns its address.
+// startPrometheus loads a file of samples into a real Prometheus, and returns its address.
 func startPrometheus(t *testing.T, openMetrics string) string {
 	t.Helper()
 	hosttest.Programs(t, "prometheus", "promtool")
@@ -103,13 +103,13 @@ func TestAssessPrometheus(t *testing.T) {
 	if keep := os.Getenv("ASSESS_PAGE"); keep != "" {
 		_ = os.WriteFile(keep, b, 0o600)
 	}
-	// A time of which it has nothing.
+	// A period without samples.
 	if _, errs, code := assessed(t, "--prometheus", url, "--until", "2020-01-01T00:00:00Z"); code != cmdenv.ExitFailure || !strings.Contains(errs, "nothing of dcgm-exporter") || !strings.Contains(errs, "install dcgm-exporter") {
 		t.Errorf("exit code %d: %s", code, errs)
 	}
 }
 
-// compareSite holds what was found against what is known.
+// compareSite compares an assessment with the site's ground truth.
 func compareSite(t *testing.T, want truth, r *assess.Result) {
 	t.Helper()
 	for _, x := range []struct {
@@ -132,7 +132,7 @@ func compareSite(t *testing.T, want truth, r *assess.Result) {
 			t.Errorf("%s: got %g, want %g", x.what, x.got, x.want)
 		}
 	}
-	// Woken pods go on where they slept, so more are needed than work at once.
+	// Pods wake on the host where they were parked, so more GPUs are needed than are busy at once.
 	if least, most := r.Needed(); least < p99(want.needed) || most < least || most >= r.Means[1].Soon.GPUs {
 		t.Errorf("needed: %d to %d, of %d held, %d of them at work in 99 %% of the time", least, most, r.Means[1].Soon.GPUs, p99(want.needed))
 	}

@@ -95,7 +95,7 @@ func (s *site) notebook(g int, rng *rand.Rand) {
 	}
 }
 
-// truth is what is known of the site, counted minute by minute.
+// truth holds the site's exact figures, counted minute by minute.
 type truth struct {
 	free, idle, busy, missing int // GPU minutes
 	held                      []int
@@ -130,8 +130,8 @@ func (s *site) truth() truth {
 	return t
 }
 
-// holds: while it is used, for the minute after, in which it is suspended, and for the one
-// before, in which it is resumed.
+// holds reports whether a GPU is needed: while it is used, in the minute after (parking) and in the minute before
+// (waking).
 func (s *site) holds(g, at int) bool {
 	used := func(at int) bool { return at >= 0 && at < siteMinutes && s.cells[g][at].use >= 5 }
 	began := at == 0 || s.cells[g][at-1].pod != s.cells[g][at].pod

@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestBenchQueue: tables that fit a terminal, a page, and JSON whose keys others rely on.
+// The tables fit a terminal, the HTML report is written, and the JSON keys are stable.
 func TestBenchQueue(t *testing.T) {
 	hosttest.Long(t) // it replays 7,000 tasks six times
 	args := []string{"lab", "bench", "queue", "--trace", "../../../testdata/traces", "--demand", "0.95"}

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
-// benchDir is a folder of the packing experiment in which every rule comes to the same numbers.
+// benchDir writes a packing trace on which every policy gets the same result.
 func benchDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -39,7 +39,7 @@ func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	return code, o.String(), e.String()
 }
 
-// packingGolden is what the folder gives: of 5 GPUs 10 halves fit, one pod of a V100, and 5 of three fifths.
+// packingGolden is the result for benchDir. Its 5 GPUs fit 10 halves, one V100 pod, or 5 pods of 0.6 GPU.
 const packingGolden = `{
   "experiment": "packing",
   "trace": "DIR",

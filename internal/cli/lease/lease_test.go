@@ -17,15 +17,14 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
-// TestLeaseAttended: whatever renewals do, a program that will not end is killed before its
-// lease can expire, which the server counts from when it heard of the last one; and a lease
-// that can be renewed is kept.
-func TestLeaseAttended(t *testing.T) {
+// If renewals fail, a command that ignores SIGTERM is killed before its lease expires on the server. If they
+// succeed, it keeps running.
+func TestSuperviseKillsBeforeExpiry(t *testing.T) {
 	const ttl = time.Minute
 	refused := errors.New("refused")
 	for name, x := range map[string]struct {
 		renew func(ctx context.Context, n int) error // n counts from 1
-		takes time.Duration                          // of the good ones, after the server heard
+		takes time.Duration                          // delay of a successful renewal's response
 		lost  bool
 	}{
 		"all good":         {func(context.Context, int) error { return nil }, 0, false},
@@ -76,9 +75,8 @@ func TestLeaseAttended(t *testing.T) {
 	}
 }
 
-// TestLeaseAskedBack: a program is told as soon as its lease is asked back, and has nearly all of
-// the grace to save its work, but no more.
-func TestLeaseAskedBack(t *testing.T) {
+// A preempted lease's command gets SIGTERM at once, and is killed just before the grace period ends.
+func TestLeasePreempted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const ttl, grace = time.Minute, 5 * time.Minute
 		began, ended := time.Now(), make(chan error, 1)
@@ -113,8 +111,7 @@ func hang(when func(n int) bool) func(context.Context, int) error {
 	}
 }
 
-// TestLeaseServerLost: a lease that waits is waited for also while the server is away, and all of its
-// array are given up with it.
+// acquire keeps waiting through a server outage. An interrupt cancels all leases of the request.
 func TestLeaseServerLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(10 * time.Minute)

@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-func TestAboutPool(t *testing.T) {
+func TestPoolNotes(t *testing.T) {
 	got := poolNotes(apitype.Pool{Name: "p", Mode: "static", Fallback: "pool p fell back", ModeLog: []string{"a move"}, Shadow: &apitype.Shadow{Sentence: "static holds 249 GPUs"}, Lent: []apitype.Loan{
 		{Borrower: "q", GPUs: 1.5, GPUHours: 20.25, Loans: 7, Called: 2, MeanS: 12, LongestS: 75}, {Borrower: "r", Loans: 1}}})
 	want := `pool p fell back

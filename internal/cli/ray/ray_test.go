@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/ray"
 )
 
-// TestRayFlags: what is wrong is said before anything is started.
+// Invalid flags are rejected before anything starts.
 func TestRayFlags(t *testing.T) {
 	for _, x := range []struct {
 		args []string
@@ -42,7 +42,7 @@ func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	return code, o.String(), e.String()
 }
 
-// TestOwnNames: a name never means another's task, nor one of several Ray clusters.
+// A name never resolves to another tenant's task, or to one of several Ray clusters.
 func TestOwnNames(t *testing.T) {
 	const head = `{"id":%d,"state":"running","command":["gpupool","ray","head"],"labels":{"ray":"x"}}`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -22,8 +22,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files of testdata")
 
-// reportServer answers with ten days of two pools, the second of which nobody measured, or
-// with nothing.
+// reportServer serves an empty report, or ten days of two pools. The second pool has no utilisation samples.
 func reportServer(t *testing.T, empty bool) (url string, asked *[]string) {
 	t.Helper()
 	asked = new([]string)
@@ -116,8 +115,8 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// TestReportOfNothing: before there is anything to compare, words say so, in every shape.
-func TestReportOfNothing(t *testing.T) {
+// An empty report is explained in every output format.
+func TestEmptyReport(t *testing.T) {
 	url, _ := reportServer(t, true)
 	for _, o := range []string{"table", "wide"} {
 		if got, code := report(t, url, "-o", o); code != 0 || !strings.Contains(got, "there is nothing to compare yet") || strings.Contains(got, "TOTAL") || strings.Contains(got, "NaN") {

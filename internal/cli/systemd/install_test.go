@@ -14,13 +14,13 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 )
 
-// machine is one that systemd runs, as far as systemctl tells.
+// machine is a root directory with a fake systemctl.
 type machine struct {
 	systemd.Installer
-	said   strings.Builder
+	output strings.Builder
 	calls  []string
 	active bool
-	stale  bool   // the unit's file is newer than what systemd read
+	stale  bool   // a daemon-reload is needed
 	fails  string // the call that fails
 }
 
@@ -28,7 +28,7 @@ func newMachine(t *testing.T, booted bool) *machine {
 	t.Helper()
 	m := &machine{}
 	m.Root = t.TempDir()
-	m.Out = &m.said
+	m.Out = &m.output
 	m.Systemctl = m.systemctl
 	if booted {
 		if err := os.MkdirAll(filepath.Join(m.Root, "run", "systemd", "system"), 0o700); err != nil {
@@ -66,12 +66,12 @@ func (m *machine) systemctl(_ context.Context, args ...string) (string, error) {
 	return "", nil
 }
 
-// did returns what was said and called since, and forgets it.
-func (m *machine) did() (said string, calls []string) {
-	said, calls = m.said.String(), m.calls
-	m.said.Reset()
+// drain returns and clears the recorded output and systemctl calls.
+func (m *machine) drain() (output string, calls []string) {
+	output, calls = m.output.String(), m.calls
+	m.output.Reset()
 	m.calls = nil
-	return said, calls
+	return output, calls
 }
 
 func (m *machine) read(t *testing.T, path string) string {
@@ -90,15 +90,15 @@ func same(t *testing.T, what string, want, got any) {
 	}
 }
 
-// unit is the standard one, for who runs the test.
+// unit returns the standard unit for the user that runs the test.
 func unit() systemd.Unit {
 	u := standard
 	u.User = fmt.Sprint(os.Getuid())
 	return u
 }
 
-// TestKept: an update finds what the unit before was told.
-func TestKept(t *testing.T) {
+// The parameters of an installed unit can be read back.
+func TestReadInstalledUnit(t *testing.T) {
 	m := newMachine(t, true)
 	same(t, "without a unit", systemd.Unit{}, m.Kept())
 	for _, u := range []systemd.Unit{unit(), {Binary: "/a", User: unit().User, Data: "/srv/the 100% pool", Config: "/etc/my pool.yaml"}} {
@@ -120,10 +120,10 @@ func TestDryRun(t *testing.T) {
 		if err := m.Install(t.Context(), unit(), "x"); err != nil {
 			t.Fatal(err)
 		}
-		said, calls := m.did()
+		output, calls := m.drain()
 		same(t, "the calls", []string(nil), calls)
-		if n := strings.Count(said, "would: "); n != 9 || n != strings.Count(said, "\n") {
-			t.Errorf("said:\n%s", said)
+		if n := strings.Count(output, "would: "); n != 9 || n != strings.Count(output, "\n") {
+			t.Errorf("said:\n%s", output)
 		}
 		if left, _ := filepath.Glob(filepath.Join(m.Root, "[ev]*")); len(left) > 0 {
 			t.Errorf("left: %v", left)
@@ -146,11 +146,11 @@ func TestRefused(t *testing.T) {
 	if err := m.Install(t.Context(), unit(), ""); err == nil {
 		t.Error("a systemctl that fails is passed over")
 	}
-	m.did()
+	m.drain()
 	m.fails = ""
 	if err := m.Install(t.Context(), unit(), ""); err != nil {
 		t.Fatal(err)
 	}
-	_, calls := m.did()
+	_, calls := m.drain()
 	same(t, "an install after one that broke off", []string{"daemon-reload", "enable --now gpupool.service"}, calls)
 }

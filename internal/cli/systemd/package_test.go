@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestPackage runs what .deb and .rpm do after an upgrade and before a removal, with a gpupool and a
-// systemctl that only say what they were asked.
+// TestPackage runs the packages' post-install and pre-remove scripts, with stubs of gpupool and systemctl that
+// print their arguments.
 func TestPackage(t *testing.T) {
 	const ours, other = "ExecStart=/usr/bin/gpupool serve\n", "ExecStart=/usr/local/bin/gpupool serve\n"
 	for _, c := range []struct{ script, why, unit, env, want string }{

@@ -28,8 +28,8 @@ func text(t *testing.T, u systemd.Unit) string {
 	return s
 }
 
-// TestKeptUnit keeps the unit in deploy/ the one that is installed.
-func TestKeptUnit(t *testing.T) {
+// The units in deploy/systemd must match the installed ones.
+func TestDeployUnitsAreCurrent(t *testing.T) {
 	const file = "../../../deploy/systemd/gpupool.service"
 	got := text(t, standard)
 	if *update {
@@ -89,7 +89,7 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// TestVerify lets systemd itself read the units.
+// TestVerify checks the units with systemd-analyze.
 func TestVerify(t *testing.T) {
 	hosttest.Programs(t, "systemd-analyze")
 	dir := t.TempDir()
@@ -98,7 +98,7 @@ func TestVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	verify := func(text string) string {
-		text = strings.Replace(text, "DelegateSubgroup=server\n", "", 1) // warned of before 254, and passed over
+		text = strings.Replace(text, "DelegateSubgroup=server\n", "", 1) // systemd before 254 ignores it with a warning.
 		file := filepath.Join(dir, "gpupool.service")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -111,11 +111,11 @@ func TestVerify(t *testing.T) {
 		return string(out)
 	}
 	for _, user := range []string{"", "daemon"} {
-		if said := verify(text(t, systemd.Unit{Binary: binary, User: user, Data: "/var/lib/gpupool", Config: "/etc/gpupool/config.yaml"})); said != "" {
-			t.Errorf("as %q systemd says: %s", user, said)
+		if output := verify(text(t, systemd.Unit{Binary: binary, User: user, Data: "/var/lib/gpupool", Config: "/etc/gpupool/config.yaml"})); output != "" {
+			t.Errorf("as %q systemd says: %s", user, output)
 		}
 	}
-	if said := verify("[Service]\nExecStart=/nowhere/gpupool\nKillMod=process\n"); !strings.Contains(said, "KillMod") {
-		t.Errorf("systemd finds no fault in a unit with two: %q", said)
+	if output := verify("[Service]\nExecStart=/nowhere/gpupool\nKillMod=process\n"); !strings.Contains(output, "KillMod") {
+		t.Errorf("systemd finds no fault in a unit with two: %q", output)
 	}
 }

@@ -17,8 +17,8 @@ import (
 // images is where scripts/test-server.sh puts the disk images and the packages.
 const images = "../../../bin/vm"
 
-// patience bounds a wait. QEMU emulates the processor, so that no KVM is needed, and is slow.
-const patience = 10 * time.Minute
+// waitTimeout bounds a wait. QEMU emulates the processor, so that no KVM is needed, and is slow.
+const waitTimeout = 10 * time.Minute
 
 // vm is a virtual machine. It reaches nothing but a sink at 10.0.2.100:9000, which appends to a file.
 type vm struct {
@@ -84,7 +84,7 @@ func (m *vm) ssh(ctx context.Context, user, script string) *exec.Cmd {
 }
 
 func (m *vm) try(user, script string, input []byte) (string, error) {
-	ctx, cancel := context.WithTimeout(m.Context(), patience)
+	ctx, cancel := context.WithTimeout(m.Context(), waitTimeout)
 	defer cancel()
 	cmd := m.ssh(ctx, user, script)
 	cmd.Stdin = bytes.NewReader(input)
@@ -118,7 +118,7 @@ func (m *vm) expect(user, script string, wants ...string) {
 // until repeats a script until it succeeds, also through a reboot.
 func (m *vm) until(user, script string) {
 	m.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(3 * time.Second) {
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(3 * time.Second) {
 		out, err := m.try(user, script, nil)
 		if err == nil {
 			return

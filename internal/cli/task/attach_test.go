@@ -13,9 +13,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// TestAddresses: an address of its own machine that a program prints is opened here, once, also
-// when it comes in two parts.
-func TestAddresses(t *testing.T) {
+// A local URL in a task's output is forwarded once, even if it is split across two writes.
+func TestAutoForward(t *testing.T) {
 	free, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -24,24 +23,24 @@ func TestAddresses(t *testing.T) {
 	free.Close() //nolint:errcheck // it only found a port
 	ctx, end := context.WithCancel(t.Context())
 	defer end()
-	var out, said bytes.Buffer
-	x := &autoForwarder{notices: &said, ctx: ctx, id: 7, to: &out, seen: map[string]bool{}}
+	var out, output bytes.Buffer
+	x := &autoForwarder{notices: &output, ctx: ctx, id: 7, to: &out, seen: map[string]bool{}}
 	text := fmt.Sprintf("see http://example.org:%s\nor http://localhost:%s/lab?token=1\nand http://localhost:%s/tree\n", port, port, port)
 	for _, part := range []string{text[:45], text[45:]} {
 		if _, err := io.WriteString(x, part); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if out.String() != text || strings.Count(said.String(), "forwarding http://localhost") != 1 {
-		t.Errorf("it printed %q and said %q", out.String(), said.String())
+	if out.String() != text || strings.Count(output.String(), "forwarding http://localhost") != 1 {
+		t.Errorf("it printed %q and said %q", out.String(), output.String())
 	}
 	if _, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:"+port); err == nil {
 		t.Error("nobody listens on that port")
 	}
 }
 
-// TestApart: a port is not opened where the program itself may want it.
-func TestApart(t *testing.T) {
+// A port is not forwarded if the task may need that same port on this machine.
+func TestHasOwnPorts(t *testing.T) {
 	for _, x := range []struct {
 		server, image, network string
 		want                   bool
@@ -57,8 +56,8 @@ func TestApart(t *testing.T) {
 	}
 }
 
-// TestLetGo: ctrl-p goes to the program at once, and only ctrl-q after it lets go.
-func TestLetGo(t *testing.T) {
+// Ctrl-p is forwarded at once, and only a Ctrl-q after it detaches.
+func TestDetachKeys(t *testing.T) {
 	gone := false
 	k := &detachReader{from: strings.NewReader("a\x10b\x11c\x10\x11d"), detach: func() { gone = true }}
 	got, err := io.ReadAll(k)

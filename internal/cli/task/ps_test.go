@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/ray"
 )
 
-// TestByCluster: workers stand below their head, wherever they are in the list.
+// Ray workers are listed directly below their head.
 func TestByCluster(t *testing.T) {
 	head := func(id uint64, cluster string) apitype.Task {
 		return apitype.Task{ID: id, Labels: map[string]string{ray.Label: cluster}, Command: []string{"gpupool", "ray", "head"}}

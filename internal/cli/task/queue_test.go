@@ -97,7 +97,7 @@ func clientOf(t *testing.T, f tripper) *client.Client {
 
 const fullQueue = `{"status":429,"code":"queue_full","detail":"the queue is full; try again in 40s","retry_after_s":40}`
 
-// TestRetry tries again not before it was told to, with one key, and gives up in time.
+// --retry honours Retry-After, reuses its idempotency key, and gives up at its deadline.
 func TestRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var keys []string
@@ -149,7 +149,7 @@ func TestRetry(t *testing.T) {
 	})
 }
 
-// TestNoRetry: what waiting does not help is not tried again.
+// A rejection without Retry-After is not retried.
 func TestNoRetry(t *testing.T) {
 	tries := 0
 	api := clientOf(t, func(*http.Request) (int, string) {
@@ -227,8 +227,7 @@ func TestExplained(t *testing.T) {
 	}
 }
 
-// TestSignalParked: a signal that asks a program to end cancels a task that does not run, and no
-// other does.
+// Only a terminating signal cancels a task that is not running.
 func TestSignalParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cancelled := false
@@ -253,10 +252,9 @@ func TestSignalParked(t *testing.T) {
 	})
 }
 
-// TestRunServerLost: run waits for a server that is away, and not for a task that a server does
-// not know.
+// run waits for an unreachable server, but not for a task that the server does not know.
 func TestRunServerLost(t *testing.T) {
-	_, stop := catchSignals() // the first time it starts what must not be of the bubble
+	_, stop := catchSignals() // The first call starts os/signal's goroutine, which must be outside the synctest bubble.
 	stop()
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(10 * time.Minute)

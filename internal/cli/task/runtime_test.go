@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// TestRunTime: how long a task may run is said as here, and as for Slurm.
+// --max-runtime accepts both gpupool's and Slurm's formats.
 func TestRunTime(t *testing.T) {
 	for text, want := range map[string]string{
 		"4h": "4h", "1h30m": "1h30m", "2d": "48h", "90": "1h30m", "4:00:00": "4h", "04:30:15": "4h30m15s", "1-00:00:00": "24h", "1-12": "36h", "1-2:30": "26h30m",

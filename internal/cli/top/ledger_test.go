@@ -12,7 +12,7 @@ import (
 func TestModelsView(t *testing.T) { synctest.Test(t, testModelsView) }
 
 func testModelsView(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 14)
 	s.keys("6")
 	s.has("no GPU serves models now")

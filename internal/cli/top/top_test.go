@@ -22,20 +22,20 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-var update = flag.Bool("update", false, "write the golden frames anew")
+var update = flag.Bool("update", false, "rewrite the golden frames")
 
-// world is a Source that a test writes.
-type world struct {
+// fakeSource is a Source with fixed data.
+type fakeSource struct {
 	mu      sync.Mutex
 	snap    Snapshot
 	err     error
 	wants   []Query
 	acts    []string
-	events  []apitype.Event // told at once, then silence
+	events  []apitype.Event // delivered at once; the stream then blocks
 	details Detail
 }
 
-func (w *world) Fetch(_ context.Context, want Query) (Snapshot, error) {
+func (w *fakeSource) Fetch(_ context.Context, want Query) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.wants = append(w.wants, want)
@@ -46,9 +46,9 @@ func (w *world) Fetch(_ context.Context, want Query) (Snapshot, error) {
 	return s, w.err
 }
 
-func (w *world) Detail(context.Context, uint64) (Detail, error) { return w.details, w.err }
+func (w *fakeSource) Detail(context.Context, uint64) (Detail, error) { return w.details, w.err }
 
-func (w *world) Events(ctx context.Context, task, _ uint64) iter.Seq2[apitype.Event, error] {
+func (w *fakeSource) Events(ctx context.Context, task, _ uint64) iter.Seq2[apitype.Event, error] {
 	return func(yield func(apitype.Event, error) bool) {
 		for _, ev := range w.events {
 			if task != 0 && ev.Task != task {
@@ -63,21 +63,21 @@ func (w *world) Events(ctx context.Context, task, _ uint64) iter.Seq2[apitype.Ev
 	}
 }
 
-func (w *world) Act(_ context.Context, what Action, id uint64) (apitype.Task, error) {
+func (w *fakeSource) Act(_ context.Context, what Action, id uint64) (apitype.Task, error) {
 	w.acts = append(w.acts, fmt.Sprint(what, " ", id))
 	return apitype.Task{ID: id, State: "running"}, w.err
 }
 
 func noon() time.Time { return time.Date(2026, 12, 3, 12, 0, 0, 0, time.Local) }
 
-// screen is a model and what a terminal would do with it.
+// screen drives a model in place of Bubble Tea's runtime.
 type screen struct {
 	t   *testing.T
 	m   *model
 	now time.Time
 }
 
-func show(t *testing.T, w *world, width, height int) *screen {
+func show(t *testing.T, w *fakeSource, width, height int) *screen {
 	t.Helper()
 	s := &screen{t: t, now: noon()}
 	s.m = newModel(t.Context(), Options{Source: w, Server: "http://127.0.0.1:8470", Self: apitype.Self{Role: "admin"}, Now: func() time.Time { return s.now }})
@@ -86,13 +86,13 @@ func show(t *testing.T, w *world, width, height int) *screen {
 	return s
 }
 
-// send hands a message over, and what follows from it but for the clock.
+// send delivers a message, and runs the resulting commands.
 func (s *screen) send(msg tea.Msg) {
 	_, cmd := s.m.Update(msg)
 	s.run(cmd)
 }
 
-// run runs a command; one that waits, for an event or for the clock, is left behind.
+// run runs a command, and abandons it if it blocks on an event or a timer.
 func (s *screen) run(cmd tea.Cmd) {
 	if cmd == nil {
 		return
@@ -102,7 +102,7 @@ func (s *screen) run(cmd tea.Cmd) {
 	var msg tea.Msg
 	select {
 	case msg = <-done:
-	case <-time.After(100 * time.Millisecond): // of the bubble: all the others wait
+	case <-time.After(100 * time.Millisecond): // Virtual time advances only once the command is blocked.
 		return
 	}
 	switch msg := msg.(type) {
@@ -128,8 +128,8 @@ func (s *screen) keys(names ...string) {
 	}
 }
 
-// pass lets time go by.
-func (s *screen) pass(d time.Duration) {
+// advance advances the clock.
+func (s *screen) advance(d time.Duration) {
 	s.now = s.now.Add(d)
 	_, cmd := s.m.Update(tickMsg{})
 	if batch, ok := cmd().(tea.BatchMsg); ok {
@@ -188,9 +188,9 @@ func task(id uint64, tenant, name, state string) apitype.Task {
 	return t
 }
 
-// small is a pool that fits on a page.
-func small() *world {
-	w := &world{}
+// smallPool returns a pool that fits on one screen.
+func smallPool() *fakeSource {
+	w := &fakeSource{}
 	w.snap.Pools = []apitype.Pool{
 		{Name: "default", Mode: "dynamic", GPUs: 8, FreeGPUs: 2, HeldGPUs: 5.4, Running: 3, Waiting: 1, Parked: 1, Capacity: 1000},
 		{Name: "lab", Mode: "static", GPUs: 4, HeldGPUs: 4, Running: 4, Unusable: 1, Warning: "mode static holds whole GPUs"},
@@ -221,7 +221,7 @@ func small() *world {
 func TestFrames(t *testing.T) { synctest.Test(t, testFrames) }
 
 func testFrames(t *testing.T) {
-	s := show(t, small(), 80, 24)
+	s := show(t, smallPool(), 80, 24)
 	s.golden("tasks")
 	s.keys("1")
 	s.golden("pools")
@@ -248,11 +248,11 @@ func testFrames(t *testing.T) {
 	s.has("is too small")
 }
 
-// TestNoColour writes no escape codes, and colour only where it is asked for.
+// Escape codes appear only if colour is enabled.
 func TestNoColour(t *testing.T) { synctest.Test(t, testNoColour) }
 
 func testNoColour(t *testing.T) {
-	s := show(t, small(), 80, 24)
+	s := show(t, smallPool(), 80, 24)
 	if v := s.m.frame(); strings.Contains(v, "\x1b") {
 		t.Errorf("escape codes without colour: %q", v)
 	}
@@ -266,7 +266,7 @@ func testNoColour(t *testing.T) {
 func TestFilterAndSort(t *testing.T) { synctest.Test(t, testFilterAndSort) }
 
 func testFilterAndSort(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 24)
 	shown := func() (out []uint64) {
 		for _, task := range s.m.tasks {
@@ -283,7 +283,7 @@ func testFilterAndSort(t *testing.T) {
 	expect("at first", 1, 2, 3, 4)
 	s.keys("/", "V", "i", "s")
 	expect("while typing", 1, 3)
-	s.keys("q") // a letter of the search, and not the end
+	s.keys("q") // In the search box, q does not quit.
 	expect("visq")
 	s.keys("esc")
 	expect("given up", 1, 2, 3, 4)
@@ -324,13 +324,13 @@ func testFilterAndSort(t *testing.T) {
 func TestActions(t *testing.T) { synctest.Test(t, testActions) }
 
 func testActions(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 24)
 	s.keys("c")
 	s.has("cancel task 1 of vision (train)? y/n")
 	s.keys("n")
 	s.has("aborted")
-	s.keys("c", "q") // no answer but y does anything, and none ends the program
+	s.keys("c", "q") // Any answer but y aborts, and q does not quit.
 	if len(w.acts) > 0 {
 		t.Fatalf("done without a yes: %v", w.acts)
 	}
@@ -350,30 +350,30 @@ func testActions(t *testing.T) {
 	}
 }
 
-// TestReconnect says that the server is away, asks less and less often, and goes on.
+// An outage is shown and retried with backoff, and the view recovers.
 func TestReconnect(t *testing.T) { synctest.Test(t, testReconnect) }
 
 func testReconnect(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 24)
 	asked := func() int { return len(w.wants) }
-	s.pass(2 * time.Second) // the events at the start
+	s.advance(2 * time.Second) // the events at the start
 	n := asked()
-	s.pass(4 * time.Second)
+	s.advance(4 * time.Second)
 	if asked() != n {
 		t.Errorf("asked again after 4 s in which nothing happened")
 	}
-	s.pass(2 * time.Second)
+	s.advance(2 * time.Second)
 	if asked() != n+1 {
 		t.Errorf("asked %d times within 6 s, want once", asked()-n)
 	}
 	w.err = errors.New("cannot reach gpupool at http://127.0.0.1:8470: connection refused")
-	s.pass(6 * time.Second)
+	s.advance(6 * time.Second)
 	s.golden("lost")
 	var waits []int
 	n = asked()
 	for waited := 0; len(waits) < 7; waited++ {
-		s.pass(time.Second)
+		s.advance(time.Second)
 		if asked() > n {
 			waits = append(waits, waited+1)
 			waited, n = -1, asked()
@@ -383,15 +383,15 @@ func testReconnect(t *testing.T) {
 		t.Errorf("asked after %v seconds, want %v", waits, want)
 	}
 	w.err = nil
-	s.pass(30 * time.Second)
+	s.advance(30 * time.Second)
 	s.has("reconnected")
 }
 
-// TestManyGPUs draws what is on the screen and no more, and is quick about it.
+// Only the visible rows of a large pool are rendered.
 func TestManyGPUs(t *testing.T) { synctest.Test(t, testManyGPUs) }
 
 func testManyGPUs(t *testing.T) {
-	w := small()
+	w := smallPool()
 	for i := len(w.snap.GPUs); i < 10_000; i++ {
 		w.snap.GPUs = append(w.snap.GPUs, apitype.GPU{GPU: i, Host: fmt.Sprintf("fake-%04d", i/8), Model: "H100-80GB", Pool: "default", Health: "ok", Units: 8})
 	}
@@ -414,11 +414,11 @@ func testManyGPUs(t *testing.T) {
 	}
 }
 
-// TestEventsStay keeps the row that is looked at while others come.
+// The cursor stays on its event when new ones arrive.
 func TestEventsStay(t *testing.T) { synctest.Test(t, testEventsStay) }
 
 func testEventsStay(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 24)
 	s.keys("5", "j")
 	s.send(eventMsg{stream: s.m.stream, events: []apitype.Event{{Seq: 4, Kind: "task.state", Task: 2, Text: "new"}}})
@@ -441,7 +441,7 @@ func testEventsStay(t *testing.T) {
 func TestPrintOnce(t *testing.T) { synctest.Test(t, testPrintOnce) }
 
 func testPrintOnce(t *testing.T) {
-	w := small()
+	w := smallPool()
 	s := show(t, w, 80, 24)
 	var b strings.Builder
 	if err := PrintOnce(&b, w.snap, s.m.opts, 80, 5); err != nil {

@@ -94,7 +94,9 @@ func startKeycloak(t *testing.T, server string) string {
 	var log harness.Buffer
 	cmd := exec.CommandContext(t.Context(), home+"/bin/kc.sh", "start-dev", "--import-realm", "--db", "dev-mem", "--http-host", "127.0.0.1", "--http-port", port)
 	cmd.Env = append(os.Environ(), "JAVA_OPTS_APPEND=-XX:TieredStopAtLevel=1")
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &log, &log, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Stdout = &log
+	cmd.Stderr = &log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	harness.Must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
@@ -135,23 +137,23 @@ func TestKeycloak(t *testing.T) {
 
 	t.Run("command line", func(t *testing.T) {
 		gpupool, do := laptop(t), newBrowser(t)
-		var said harness.Buffer
+		var output harness.Buffer
 		login := gpupool("login", "http://"+addr)
-		login.Stdout, login.Stderr = &said, &said
+		login.Stdout, login.Stderr = &output, &output
 		harness.Must(t, login.Start())
-		harness.Until(t.Context(), t, "login shows an address", func() bool { return strings.Contains(said.String(), "\n") })
-		address := regexp.MustCompile(`^Open (\S+)`).FindStringSubmatch(said.String())
+		harness.Until(t.Context(), t, "login shows an address", func() bool { return strings.Contains(output.String(), "\n") })
+		address := regexp.MustCompile(`^Open (\S+)`).FindStringSubmatch(output.String())
 		if address == nil {
-			t.Fatal(said.String())
+			t.Fatal(output.String())
 		}
 		do(chromedp.Navigate(address[1]))
 		signIn(do, "tenant")
 		do(chromedp.Click(chromedp.CSS("[name=accept]")))
-		if err := login.Wait(); err != nil || !strings.Contains(said.String(), "as tenant vision") {
-			t.Fatalf("%v: %s", err, said.String())
+		if err := login.Wait(); err != nil || !strings.Contains(output.String(), "as tenant vision") {
+			t.Fatalf("%v: %s", err, output.String())
 		}
 		got := harness.Run(gpupool("run", "sh", "-c", "echo began; sleep 50; echo ended")) // A token lasts 20 s.
-		t.Logf("%s%s", said.String(), got)
+		t.Logf("%s%s", output.String(), got)
 		if got.Code != 0 || got.Stdout != "began\nended\n" {
 			t.Error("run did not outlive its token")
 		}

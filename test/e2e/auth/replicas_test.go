@@ -21,10 +21,9 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestSecureCluster: servers that share a journal trust each other by the CA beside their
-// own certificate; a write by token is passed on, one by client certificate is sent to the
-// leader; a token that is revoked at one server is refused at all, and whoever rotates the
-// admin token at one comes in at all. Their audit log is one.
+// Replicas trust each other through the CA in their certificate chain. A follower forwards a write with a token,
+// and redirects one with a client certificate. Revocations and the admin token's rotation apply to all replicas.
+// Replicas with one data directory share their audit log.
 func TestSecureCluster(t *testing.T) {
 	t.Parallel()
 	r := redistest.Start(t)
@@ -61,8 +60,8 @@ func TestSecureCluster(t *testing.T) {
 	}
 	admin, err := os.ReadFile(filepath.Join(data, "admin.token"))
 	harness.Must(t, err)
-	boss := as(follower, strings.TrimSpace(string(admin)))
-	made, err := boss.MakeToken(ctx, apitype.TokenSpec{Name: "ann's laptop", Role: "tenant", Tenant: "default"})
+	adminClient := as(follower, strings.TrimSpace(string(admin)))
+	made, err := adminClient.MakeToken(ctx, apitype.TokenSpec{Name: "ann's laptop", Role: "tenant", Tenant: "default"})
 	if err != nil {
 		t.Fatalf("a write through a follower with TLS: %v", err)
 	}
@@ -74,9 +73,9 @@ func TestSecureCluster(t *testing.T) {
 	}
 
 	ca.sign("default", x509.Certificate{Subject: pkix.Name{CommonName: "default"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
-	shown, err := client.TLS{CA: ca.file("ca.crt"), Cert: ca.file("default.crt"), Key: ca.file("default.key")}.Config()
+	clientTLS, err := client.TLS{CA: ca.file("ca.crt"), Cert: ca.file("default.crt"), Key: ca.file("default.key")}.Config()
 	harness.Must(t, err)
-	certified, err := client.New(follower.URL, "", client.WithTLS(shown))
+	certified, err := client.New(follower.URL, "", client.WithTLS(clientTLS))
 	harness.Must(t, err)
 	if task, err := certified.Submit(ctx, spec, ""); err != nil || task.Tenant != "default" {
 		t.Errorf("a write by certificate through a follower: %+v, %v", task, err)
@@ -88,7 +87,7 @@ func TestSecureCluster(t *testing.T) {
 		return err != nil
 	})
 
-	rotated, err := boss.RotateToken(ctx, "admin", apitype.Rotation{Overlap: "1h"})
+	rotated, err := adminClient.RotateToken(ctx, "admin", apitype.Rotation{Overlap: "1h"})
 	harness.Must(t, err)
 	for _, m := range all {
 		for _, token := range []string{rotated.Token, strings.TrimSpace(string(admin))} {

@@ -31,7 +31,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// signer signs certificates, into files of a folder.
+// signer is a CA that writes its certificates to a directory.
 type signer struct {
 	t    *testing.T
 	dir  string
@@ -45,7 +45,7 @@ func newSigner(t *testing.T, dir string) *signer {
 	return s
 }
 
-// sign makes NAME.crt and NAME.key; the first signs itself.
+// sign writes NAME.crt and NAME.key. The first certificate is self-signed.
 func (s *signer) sign(name string, c x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -72,7 +72,7 @@ func (s *signer) sign(name string, c x509.Certificate) (*x509.Certificate, *ecds
 
 func (s *signer) file(name string) string { return filepath.Join(s.dir, name) }
 
-// newIssuer is an OIDC issuer on this machine; sign makes a token of claims.
+// newIssuer starts an OIDC issuer. sign returns a JWT with the given claims.
 func newIssuer(t *testing.T) (url string, sign func(claims map[string]any) string) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	harness.Must(t, err)
@@ -96,8 +96,8 @@ func newIssuer(t *testing.T) (url string, sign func(claims map[string]any) strin
 	}
 }
 
-// ended waits for a task's end.
-func ended(s *harness.Server, id string) apitype.Task {
+// awaitEnd waits for a task's end.
+func awaitEnd(s *harness.Server, id string) apitype.Task {
 	s.T.Helper()
 	var shown apitype.Explanation
 	harness.Until(s.T.Context(), s.T, "task "+id+" has ended", func() bool {
@@ -107,8 +107,8 @@ func ended(s *harness.Server, id string) apitype.Task {
 	return shown.Task
 }
 
-// secure starts a server with TLS, client certificates and an issuer.
-func secure(t *testing.T) (s *harness.Server, ca *signer, sign func(map[string]any) string) {
+// startTLSServer starts a server with TLS, client certificates and an issuer.
+func startTLSServer(t *testing.T) (s *harness.Server, ca *signer, sign func(map[string]any) string) {
 	dir := t.TempDir()
 	ca = newSigner(t, dir)
 	ca.sign("server", x509.Certificate{Subject: pkix.Name{CommonName: "gpupool"}, DNSNames: []string{"gpupool.example.org"}})
@@ -130,12 +130,11 @@ tasks:
 	return s, ca, sign
 }
 
-// TestSecureServer: the command line finds a server with TLS by its data folder, and comes
-// in by a token, an OIDC token and a client certificate; a new certificate is served
-// without a restart; nothing crosses without TLS.
+// The CLI finds a TLS server through its data directory, and authenticates by token, OIDC or client certificate.
+// The server reloads its certificate without a restart, and refuses plain HTTP.
 func TestSecureServer(t *testing.T) {
 	t.Parallel()
-	s, ca, sign := secure(t)
+	s, ca, sign := startTLSServer(t)
 	if out := s.MustRun("tokens"); !strings.Contains(out, " ann ") {
 		t.Errorf("the admin token over TLS: %s", out)
 	}
@@ -163,7 +162,7 @@ func TestSecureServer(t *testing.T) {
 	stranger := newSigner(t, t.TempDir())
 	stranger.sign("ann", x509.Certificate{Subject: pkix.Name{CommonName: "ann"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	if out := s.RunEnv([]string{"GPUPOOL_CERT=" + stranger.file("ann.crt"), "GPUPOOL_KEY=" + stranger.file("ann.key")}, "ps"); out.Code == 0 {
-		t.Errorf("a certificate that a stranger signed counts: %s", out)
+		t.Errorf("a certificate of an unknown CA is accepted: %s", out)
 	}
 	address := strings.TrimPrefix(s.WaitURL(t.Context()), "https://")
 	if resp, err := http.Get("http://" + address + "/healthz"); err == nil {
@@ -173,7 +172,7 @@ func TestSecureServer(t *testing.T) {
 		}
 	}
 	serial := func() string {
-		c, err := tls.Dial("tcp", address, &tls.Config{RootCAs: pool(ca), ServerName: "gpupool.example.org"})
+		c, err := tls.Dial("tcp", address, &tls.Config{RootCAs: certPool(ca), ServerName: "gpupool.example.org"})
 		harness.Must(t, err)
 		defer c.Close()
 		return c.ConnectionState().PeerCertificates[0].SerialNumber.String()
@@ -187,17 +186,17 @@ func TestSecureServer(t *testing.T) {
 	}
 }
 
-func pool(s *signer) *x509.CertPool {
+func certPool(s *signer) *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(s.cert)
 	return p
 }
 
-// TestSecretsOnTheMachine: the value of a secret reaches the program's environment, and is
-// in no command line, log, or file of the data folder but its own.
+// A secret reaches the task's environment, and appears in no command line, log or other file of the data
+// directory.
 func TestSecretsOnTheMachine(t *testing.T) {
 	t.Parallel()
-	s, ca, _ := secure(t)
+	s, ca, _ := startTLSServer(t)
 	const value = "correct-horse-battery-staple"
 	set := s.Command(t.Context(), "secrets", "set", "--tenant", "ann", "KEY")
 	set.Stdin = strings.NewReader(value + "\n")
@@ -205,7 +204,7 @@ func TestSecretsOnTheMachine(t *testing.T) {
 	if out := s.MustRun("secrets", "--tenant", "ann"); strings.TrimSpace(out) != "KEY" {
 		t.Errorf("listed: %s", out)
 	}
-	// It waits for the file, so that it is there to be looked at, and writes what it was given backwards.
+	// The task prints the secret backwards, and keeps running while its processes are inspected.
 	s.MustRun("run", "-d", "--tenant", "ann", "--secret", "KEY", "--gpus", "1/7", "--dir", ca.file("allowed"), "--", "sh", "-c", `printf %s "$KEY" | rev; echo; while ! test -e go; do sleep 0.05; done`)
 	harness.Until(t.Context(), t, "the task has seen the secret", func() bool { return strings.Contains(s.Run("logs", "1").Stdout, "elpats-yrettab") })
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -216,7 +215,7 @@ func TestSecretsOnTheMachine(t *testing.T) {
 		}
 	}
 	harness.Must(t, os.WriteFile(filepath.Join(ca.file("allowed"), "go"), nil, 0o600))
-	if x := ended(s, "1"); x.State != "succeeded" {
+	if x := awaitEnd(s, "1"); x.State != "succeeded" {
 		t.Errorf("task 1 %s: %s", x.State, x.Reason.Message)
 	}
 	token := strings.TrimSpace(s.MustRun("tokens", "create", "--tenant", "ann", "-o", "json"))
@@ -246,22 +245,21 @@ func TestSecretsOnTheMachine(t *testing.T) {
 	if out := s.Log.String() + s.MustRun("audit", "-o", "json"); strings.Contains(out, value) || strings.Contains(out, made.Token) {
 		t.Errorf("it is in the log, the audit log or the events: %s", out)
 	}
-	// A folder that only looks as if it were allowed: the runner follows the link.
+	// A symlink must not lead out of the allowed directories.
 	harness.Must(t, os.Symlink("/", ca.file("allowed/out")))
 	s.Run("run", "-d", "--tenant", "ann", "--gpus", "1/7", "--dir", ca.file("allowed/out"), "--", "true") // Refused or not, it must not run.
-	if x := ended(s, "2"); x.State != "failed" {
-		t.Errorf("a task ran outside of the folders that are allowed: it %s", x.State)
+	if x := awaitEnd(s, "2"); x.State != "failed" {
+		t.Errorf("a task ran outside the allowed directories: it %s", x.State)
 	}
 	if out := s.Run("logs", "2").Output(); !strings.Contains(out, "not one that tasks may have here") {
 		t.Errorf("it failed for another reason: %s", out)
 	}
 }
 
-// TestAdminTokenRotates: the one in the data folder is written anew, the one before counts
-// for as long as said, and after a restart it is the same.
+// Rotation rewrites the admin token's file. The old token stays valid for the overlap, also across a restart.
 func TestAdminTokenRotates(t *testing.T) {
 	t.Parallel()
-	s, _, _ := secure(t)
+	s, _, _ := startTLSServer(t)
 	first := s.Token()
 	s.MustRun("tokens", "rotate", "admin", "--overlap", "1h")
 	second := s.Token()
@@ -275,7 +273,7 @@ func TestAdminTokenRotates(t *testing.T) {
 	s.MustRun("tokens", "rotate", "admin", "--overlap", "0s")
 	for _, old := range []string{first, second} {
 		if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + old}, "ps"); out.Code == 0 {
-			t.Errorf("a token that was rotated out counts: %s", out)
+			t.Errorf("a token is still valid after its overlap: %s", out)
 		}
 	}
 	s.MustRun("ps")
@@ -284,13 +282,13 @@ func TestAdminTokenRotates(t *testing.T) {
 	}
 }
 
-// TestNotInTheOpen: without TLS other machines are served only where that is said.
-func TestNotInTheOpen(t *testing.T) {
+// Listening on a public address without TLS requires --insecure.
+func TestPlainHTTPNeedsInsecure(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
 	s := &harness.Server{T: t, Data: data, GPUs: "1x1xH100-80GB", Addr: "0.0.0.0:0"}
 	if out := s.Run("serve", "--fake", s.GPUs, "--listen", s.Addr); out.Code == 0 || !strings.Contains(out.Output(), "--insecure") {
-		t.Errorf("it serves in the open: %s", out)
+		t.Errorf("it serves plain HTTP without --insecure: %s", out)
 	}
 	s.Flags = []string{"--insecure"}
 	s.Start()

@@ -15,12 +15,11 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestAdminTokenStaysHere: the token that the command line finds by itself goes to the server
-// that runs over the data folder, and to nobody else: not to another address, nor to who took
-// the port of a server that is down.
+// The CLI never sends the local admin token to another address, or to a process that has taken a stopped server's
+// port.
 func TestAdminTokenStaysHere(t *testing.T) {
 	t.Parallel()
-	var got atomic.Value // the Authorization that a stranger was sent last
+	var got atomic.Value // the last Authorization header that the other server received
 	got.Store("")
 	stranger := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if a := r.Header.Get("Authorization"); a != "" {
@@ -44,7 +43,7 @@ func TestAdminTokenStaysHere(t *testing.T) {
 		}
 	}
 	if s.RunEnv([]string{"GPUPOOL_TOKEN=gpt_given"}, "--server", other.URL, "ps"); got.Swap("") != "Bearer gpt_given" {
-		t.Error("a token that was given does not go where it is said")
+		t.Error("an explicit token was not sent to the explicit server")
 	}
 
 	s.StopWith(syscall.SIGKILL)
@@ -55,6 +54,6 @@ func TestAdminTokenStaysHere(t *testing.T) {
 	defer thief.Close()
 	out := s.Run("ps")
 	if out.Code == 0 || got.Load() != "" || !strings.Contains(out.Output(), "is gpupool serve running?") {
-		t.Errorf("who took the port is sent %q: %s", got.Swap(""), out)
+		t.Errorf("the process on the server's port received %q: %s", got.Swap(""), out)
 	}
 }

@@ -91,7 +91,8 @@ func newRound(t *testing.T, seed int) *round {
 	mock, env := harness.MockGPUs(t, fmt.Sprint("gpu ", jobsPerRound-2, " RTX-4090"), fmt.Sprintf("seed shell-%d-%d", os.Getpid(), seed))
 	r := &round{t: t, seed: seed, random: rand.New(rand.NewPCG(uint64(seed), 1)), mock: mock, dir: t.TempDir()}
 	r.server = &harness.Server{T: t, Data: t.TempDir(), Env: env}
-	if r.ownDisk = syscall.Mount("tmpfs", r.server.Data, "tmpfs", 0, "size=256m") == nil; r.ownDisk {
+	r.ownDisk = syscall.Mount("tmpfs", r.server.Data, "tmpfs", 0, "size=256m") == nil
+	if r.ownDisk {
 		t.Cleanup(func() { _ = syscall.Unmount(r.server.Data, syscall.MNT_DETACH) })
 	}
 	kinds := []string{"chatty", "whole", "slow to allocate", "interactive", "silent", "fractional"}

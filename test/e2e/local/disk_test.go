@@ -17,8 +17,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestTaskFillsDisk: a task that fills the disk of the journal stops nobody else's work, and not the
-// server. New tasks are refused until there is room, which folders that were sent for no task give.
+// A task that fills the journal's disk stops neither the server nor other tasks. Submissions are rejected until
+// there is space, and abandoned uploads are deleted to make some.
 func TestTaskFillsDisk(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
@@ -28,7 +28,7 @@ func TestTaskFillsDisk(t *testing.T) {
 	defer syscall.Unmount(data, syscall.MNT_DETACH) //nolint:errcheck // it is mounted
 	s := &harness.Server{T: t, Data: data, GPUs: "1xH100-80GB"}
 	s.Start()
-	defer s.Close() // before the disk goes
+	defer s.Close() // before the unmount
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	c := s.Ready(ctx)
@@ -46,7 +46,7 @@ func TestTaskFillsDisk(t *testing.T) {
 	if _, err = submit("true"); err == nil || !strings.Contains(err.Error(), "nearly full") {
 		t.Errorf("a task on a full disk: %v", err)
 	}
-	for range 300 { // facts, which the journal must have room for
+	for range 300 { // The journal's preallocated space must hold these records.
 		_, err := c.PutTenant(ctx, "t", apitype.TenantSpec{LimitGPUs: float64(time.Now().Nanosecond())})
 		harness.Must(t, err)
 	}

@@ -12,21 +12,20 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestDoctorOverMock asks a mock NVML by way of the real binary and its helper: one H100
-// in MIG mode, and one that wants a reset.
+// TestDoctorOverMock runs the real binary on the NVML mock, with one H100 in MIG mode and one that needs a reset.
 func TestDoctorOverMock(t *testing.T) {
 	t.Parallel()
 	dir, env := harness.MockGPUs(t, "gpu 2 H100-80GB", "driver 570.124.06", "mig 0 on", "recovery 1 4")
 	cmd := exec.CommandContext(t.Context(), harness.Binary(t), "doctor", "-o", "json", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0")
 	cmd.Env = append(os.Environ(), env...)
-	out, _ := cmd.Output() // it ends with 1
+	out, _ := cmd.Output() // The exit code is checked below.
 	var r doctor.Report
 	if err := json.Unmarshal(out, &r); err != nil || cmd.ProcessState.ExitCode() != 1 {
 		t.Fatalf("%v, %v\n%s", err, cmd.ProcessState, out)
 	}
-	said := map[string]doctor.Result{}
+	results := map[string]doctor.Result{}
 	for _, x := range r.Results {
-		said[x.Check] = x
+		results[x.Check] = x
 	}
 	for check, want := range map[string]struct {
 		level doctor.Level
@@ -37,17 +36,17 @@ func TestDoctorOverMock(t *testing.T) {
 		"health":  {doctor.Fail, "GPU 1 needs drain and reset"},
 		"mig":     {doctor.OK, "GPU 1: MIG is off, and gpupool changes that"},
 	} {
-		if got := said[check]; got.Level != want.level || !strings.Contains(got.Text, want.text) {
+		if got := results[check]; got.Level != want.level || !strings.Contains(got.Text, want.text) {
 			t.Errorf("%s: %s %q, want %s %q", check, got.Level, got.Text, want.level, want.text)
 		}
 	}
-	if !strings.Contains(strings.Join(said["mig"].Detail, "\n"), "GPU 0: MIG on, ") {
-		t.Errorf("the mode of GPU 0 is not seen: %q", said["mig"].Detail)
+	if !strings.Contains(strings.Join(results["mig"].Detail, "\n"), "GPU 0: MIG on, ") {
+		t.Errorf("the mode of GPU 0 is not seen: %q", results["mig"].Detail)
 	}
 
 	cmd = exec.CommandContext(t.Context(), harness.Binary(t), "service", "remove", "--dry-run")
 	cmd.Env = append(os.Environ(), env...)
 	if out, err := cmd.Output(); err != nil || !strings.Contains(string(out), "sudo nvidia-smi -i 0 -mig 0\n") {
-		t.Errorf("who removes the service does not hear that programs see nothing of GPU 0: %v\n%s", err, out)
+		t.Errorf("service remove does not warn that GPU 0 is left in MIG mode: %v\n%s", err, out)
 	}
 }

@@ -44,7 +44,7 @@ func fenceableGPUs(t testing.TB, n int) (env []string, fenced bool) {
 	return append(env, "GPUPOOL_NVIDIA_ROOT="+root), errors.Is(err, unix.ENXIO)
 }
 
-// TestTasksAreFenced: a server that is root fences tasks by default, and what is started beside them too.
+// A server that runs as root fences tasks and their exec commands by default.
 func TestTasksAreFenced(t *testing.T) {
 	hosttest.Long(t)
 	env, fenced := fenceableGPUs(t, 2)
@@ -61,7 +61,7 @@ func TestTasksAreFenced(t *testing.T) {
 	harness.Must(t, err)
 	_, root, _ := strings.Cut(env[len(env)-1], "=")
 	open := []string{"sh", "-c", `cd "$0/dev"; echo "visible: $CUDA_VISIBLE_DEVICES"; LC_ALL=C cat nvidia0 nvidia1`, root}
-	said := map[string]string{"run": s.Run(append([]string{"run", "--"}, open...)...).Output()}
+	output := map[string]string{"run": s.Run(append([]string{"run", "--"}, open...)...).Output()}
 	s.MustRun("run", "-d", "sleep", "1000")
 	defer s.Run("cancel", "--wait", "2")
 	harness.Until(ctx, t, "task 2 runs", func() bool {
@@ -69,8 +69,8 @@ func TestTasksAreFenced(t *testing.T) {
 		harness.Must(t, err)
 		return task.State == "running"
 	})
-	said["exec"] = s.Run(append([]string{"exec", "2"}, open...)...).Output()
-	for command, got := range said {
+	output["exec"] = s.Run(append([]string{"exec", "2"}, open...)...).Output()
+	for command, got := range output {
 		t.Logf("%s:\n%s", command, got)
 		for _, want := range []string{"visible: 0\n", "nvidia0: Operation not permitted", "nvidia1: No such device or address"} {
 			if !strings.Contains(got, want) {

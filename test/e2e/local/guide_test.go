@@ -14,10 +14,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestGuide runs every command of docs/install.md that needs no hardware (the blocks
-// marked "console run") in order in one folder, beside a server with fake H100s, and
-// compares what they answer with what the guide says. An ellipsis there stands for
-// anything; a line of nothing else stands for any lines.
+// TestGuide runs the "console run" blocks of docs/install.md against a server with fake H100s, and compares their
+// output with the page. An ellipsis matches any text, or any lines if it stands alone.
 func TestGuide(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -25,7 +23,7 @@ func TestGuide(t *testing.T) {
 	s := harness.Serve(t, "2xH100-80GB")
 
 	home := t.TempDir()
-	for name, script := range map[string]string{"sudo": `exec "$@"`, "tee": "exec cat"} { // tee: nothing outside is written
+	for name, script := range map[string]string{"sudo": `exec "$@"`, "tee": "exec cat"} { // The stub of tee writes no file.
 		if err := os.WriteFile(filepath.Join(home, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -46,7 +44,7 @@ func followGuide(t *testing.T, page string, s *harness.Server, home string) (fai
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
-	number := regexp.MustCompile(`(?m)^\d+\n`) // of a task, which run -d tells scripts alone
+	number := regexp.MustCompile(`(?m)^\d+\n`) // Without a terminal, run -d also prints the bare task ID.
 	for _, step := range steps {
 		cmd := exec.CommandContext(ctx, "bash", "-c", strings.ReplaceAll(step.command, "127.0.0.1:8470", s.Addr))
 		cmd.Dir = home
@@ -56,17 +54,17 @@ func followGuide(t *testing.T, page string, s *harness.Server, home string) (fai
 			failed = append(failed, step)
 		}
 		said = number.ReplaceAll(said, nil)
-		if !matches(step.answer, string(said)) {
-			t.Errorf("%s, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", page, step.line, step.command, err, step.answer, said)
+		if !matches(step.output, string(said)) {
+			t.Errorf("%s, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", page, step.line, step.command, err, step.output, said)
 		}
 	}
 	return failed
 }
 
-// guideStep is a command of the guide and what it should answer.
+// guideStep is a command and its expected output.
 type guideStep struct {
 	line            int
-	command, answer string
+	command, output string
 }
 
 func guideSteps(text string) (steps []guideStep) {
@@ -80,14 +78,13 @@ func guideSteps(text string) (steps []guideStep) {
 		case inside && strings.HasSuffix(steps[len(steps)-1].command, `\`):
 			steps[len(steps)-1].command += "\n" + line
 		case inside:
-			steps[len(steps)-1].answer += line + "\n"
+			steps[len(steps)-1].output += line + "\n"
 		}
 	}
 	return steps
 }
 
-// matches compares an answer with what the guide says of it; spaces at the ends of lines
-// and between columns do not count.
+// matches compares output with the page's pattern, ignoring the amount of white space within lines.
 func matches(want, got string) bool {
 	var b strings.Builder
 	b.WriteString(`(?s)\A`)

@@ -16,11 +16,11 @@ func TestHardwareReport(t *testing.T) {
 	out := filepath.Join(dir, "report")
 	cmd := exec.CommandContext(t.Context(), "../../../scripts/hardware-report.sh", out)
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "GPUPOOL_DATA="+filepath.Join(dir, "data"))
-	said, err := cmd.CombinedOutput()
+	output, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, said)
+		t.Fatalf("%v\n%s", err, output)
 	}
 	if report, err := os.ReadFile(filepath.Join(out, "report.txt")); err != nil || len(report) == 0 {
-		t.Errorf("no report was written (%v)\n%s", err, said)
+		t.Errorf("no report was written (%v)\n%s", err, output)
 	}
 }

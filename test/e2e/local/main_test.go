@@ -1,4 +1,4 @@
-// Package local tests the command line against one server on this machine: the scripted stories, terminals, gangs,
+// Package local tests the command line against one server on this machine: the testscript files, terminals, gangs,
 // real users and the NVML mock.
 package local
 

@@ -24,7 +24,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestScripts runs the stories in testdata/script against the real binary. Beside
+// TestScripts runs the scripts in testdata/script against the real binary. Beside
 // testscript's own commands there are:
 //
 //	serve [ARG...]      start gpupool serve on a free port and wait until it is up
@@ -32,14 +32,13 @@ import (
 //	code N CMD [ARG...] run gpupool and expect exit code N
 //	settle              wait until no task is starting or stopping, and ended ones have freed their GPUs
 //
-// A command named stop is testscript's own: it ends the story there, and passes it.
+// A command named stop is testscript's own: it ends the script there, and passes it.
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	runScripts(t, "testdata/script", nil)
 }
 
-// TestScriptsOverMock runs the stories in testdata/nvidia, each on a machine of its own
-// whose GPUs are what its file gpus/config says.
+// TestScriptsOverMock runs the scripts in testdata/nvidia. Each configures its own NVML mock in gpus/config.
 func TestScriptsOverMock(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -54,16 +53,16 @@ func TestScriptsOverMock(t *testing.T) {
 	})
 }
 
-func runScripts(t *testing.T, stories string, more func(*testscript.Env)) {
+func runScripts(t *testing.T, scripts string, more func(*testscript.Env)) {
 	t.Helper()
 	dir := filepath.Dir(harness.Binary(t))
-	noStop(t, stories)
+	rejectStopCommand(t, scripts)
 	repo, err := filepath.Abs("../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	testscript.Run(t, testscript.Params{
-		Dir: stories, RequireExplicitExec: true, Deadline: time.Now().Add(15 * time.Minute), // what waits in vain is to say so
+		Dir: scripts, RequireExplicitExec: true, Deadline: time.Now().Add(15 * time.Minute),
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("PATH", dir+string(os.PathListSeparator)+env.Getenv("PATH"))
 			env.Setenv("GPUPOOL_DATA", filepath.Join(env.WorkDir, "data"))
@@ -73,7 +72,7 @@ func runScripts(t *testing.T, stories string, more func(*testscript.Env)) {
 			if more != nil {
 				more(env)
 			}
-			// Stories read the server's output in serve.log.
+			// Scripts read the server's output in serve.log.
 			s := &harness.Server{T: env.T().(testing.TB), Data: env.Getenv("GPUPOOL_DATA")}
 			s.Wrapper = []string{"sh", "-c", `exec "$@" >>"$0" 2>&1`, filepath.Join(env.WorkDir, "serve.log")}
 			env.Values["server"] = s
@@ -84,12 +83,12 @@ func runScripts(t *testing.T, stories string, more func(*testscript.Env)) {
 	})
 }
 
-// noStop refuses stories that would end early without a word.
-func noStop(t *testing.T, stories string) {
+// rejectStopCommand rejects scripts with testscript's stop command, which would skip their remaining checks.
+func rejectStopCommand(t *testing.T, scripts string) {
 	t.Helper()
-	names, err := filepath.Glob(filepath.Join(stories, "*.txtar"))
+	names, err := filepath.Glob(filepath.Join(scripts, "*.txtar"))
 	if err != nil || len(names) == 0 {
-		t.Fatalf("there are no stories in %s: %v", stories, err)
+		t.Fatalf("there are no scripts in %s: %v", scripts, err)
 	}
 	for _, name := range names {
 		text, err := os.ReadFile(name)
@@ -98,7 +97,7 @@ func noStop(t *testing.T, stories string) {
 		}
 		for i, line := range strings.Split(string(text), "\n") {
 			if word, _, _ := strings.Cut(line, " "); word == "stop" {
-				t.Fatalf("%s:%d: stop ends the story there: to end the server use halt", name, i+1)
+				t.Fatalf("%s:%d: stop ends the script there: to end the server use halt", name, i+1)
 			}
 		}
 	}

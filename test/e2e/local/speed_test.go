@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// BenchmarkRun compares what gpupool adds to a command on a free whole GPU with what podman adds to the
-// same command. The driver is the one of NVIDIA GPUs, over the mock of their library.
+// BenchmarkRun compares the overhead of gpupool run on a free GPU with that of podman run. It uses the NVIDIA
+// driver on the NVML mock.
 func BenchmarkRun(b *testing.B) {
 	pod := podmantest.New(b)
 	env, fenced := fenceableGPUs(b, 1)

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestUnderSystemd starts the server as the unit does, and listens as systemd would.
+// TestUnderSystemd starts the server with the unit's environment, and receives its sd_notify messages.
 func TestUnderSystemd(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "s") //nolint:usetesting // a short one: paths of sockets end after 107 bytes
@@ -35,7 +35,7 @@ func TestUnderSystemd(t *testing.T) {
 	s := &harness.Server{T: t, Data: t.TempDir(), GPUs: "1xH100-80GB", Env: []string{"NOTIFY_SOCKET=" + socket, "WATCHDOG_USEC=100000", "CREDENTIALS_DIRECTORY=" + dir}}
 	s.Start()
 
-	heard := func(want string) string {
+	awaitNotification := func(want string) string {
 		t.Helper()
 		b := make([]byte, 512)
 		l.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // then the read says so
@@ -44,15 +44,15 @@ func TestUnderSystemd(t *testing.T) {
 			if err != nil {
 				t.Fatalf("systemd heard no %s: %v\n%s", want, err, s.Log.String())
 			}
-			if said := string(b[:n]); strings.HasPrefix(said, want) {
-				return said
+			if message := string(b[:n]); strings.HasPrefix(message, want) {
+				return message
 			}
 		}
 	}
-	status := heard("READY=1")
+	status := awaitNotification("READY=1")
 	_, url, _ := strings.Cut(status, "STATUS=serving on ")
 	for range 3 {
-		heard("WATCHDOG=1")
+		awaitNotification("WATCHDOG=1")
 	}
 
 	c, err := client.New(url, token)
@@ -69,5 +69,5 @@ func TestUnderSystemd(t *testing.T) {
 	}
 
 	s.Signal(syscall.SIGTERM)
-	heard("STOPPING=1")
+	awaitNotification("STOPPING=1")
 }

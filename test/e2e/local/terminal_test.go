@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestTerminal: a shell on a GPU, as one would sit before it.
+// An interactive shell has a working terminal, and survives the loss of its client and of the server.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
 	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
@@ -39,7 +39,7 @@ func TestTerminal(t *testing.T) {
 	u.Expect("topped")
 	u.Expect("goes on")
 
-	// The client dies without a word; the shell is still there for the next one.
+	// The shell survives a killed client.
 	u.Cmd.Process.Kill() //nolint:errcheck // it runs
 	u.Cmd.Wait()         //nolint:errcheck // killed
 	u = s.Terminal(ctx, t, harness.Binary(t), "attach", "1")
@@ -54,7 +54,7 @@ func TestTerminal(t *testing.T) {
 	u.Type("echo sti''ll $x\n")
 	u.Expect("still 42")
 
-	// One lets go of it, and comes back.
+	// Detach and reattach.
 	u.Type("\x10\x11")
 	u.Expect("detached from task 1")
 	u.ExpectExit(0)
@@ -63,21 +63,20 @@ func TestTerminal(t *testing.T) {
 	u.ExpectExit(7)
 }
 
-// TestLeaseTerminal: lease run leaves the terminal to others in the background, and gives it back.
+// lease run does not take the terminal when it runs in the background, and returns it afterwards.
 func TestLeaseTerminal(t *testing.T) {
 	t.Parallel()
 	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
 	u := s.Terminal(ctx, t, "sh", "-c", `set -m; "$0" lease run cat & wait; read x; echo got $x
 		"$0" lease run sh -c 'read y; echo has $y'; read z; echo again $z`, harness.Binary(t))
-	for _, says := range []string{"got", "has", "again"} {
+	for _, prefix := range []string{"got", "has", "again"} {
 		u.Type("it\n")
-		u.Expect(says + " it")
+		u.Expect(prefix + " it")
 	}
 	u.ExpectExit(0)
 }
 
-// TestRunOverRestart: while the server is away a program goes on, takes what is piped in, and none
-// of what it says is lost.
+// A task keeps running while the server is down, and loses neither input nor output.
 func TestRunOverRestart(t *testing.T) {
 	t.Parallel()
 	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
@@ -101,54 +100,54 @@ func TestRunOverRestart(t *testing.T) {
 	}
 	s.Start()
 	s.Ready(ctx)
-	cmd.Wait() //nolint:errcheck // the code says it
+	cmd.Wait() //nolint:errcheck // the exit code is checked
 	if want := "before\nmeanwhile\nbegins\nends\n"; out.String() != want || cmd.ProcessState.ExitCode() != 3 || !strings.HasSuffix(errs.String(), "apart\n") || strings.Contains(errs.String(), "cancelling") {
 		t.Errorf("exit code %d, want 3; it said %q, want %q, and beside that %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
 	}
 }
 
-// TestInterrupted: Ctrl-C is the program's, also when it comes twice at once, as from timeout and
-// make, and also when the server is away.
+// SIGINT reaches the task exactly once, even if it arrives twice (as from timeout and make) or while the server is
+// down.
 func TestInterrupted(t *testing.T) {
 	t.Parallel()
 	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
 	const script = "trap 'n=$((n+1)); echo heard $n' INT; echo ready; until [ \"$n\" ]; do sleep 0.02; done; sleep 0.2; exit 9"
-	for _, away := range []bool{false, true} {
+	for _, serverDown := range []bool{false, true} {
 		cmd, out, errs := harness.Capture(s.Command(ctx, "run", "sh", "-c", script))
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
 		harness.Until(ctx, t, "it is ready", func() bool { return out.String() == "ready\n" })
-		if away {
+		if serverDown {
 			s.StopWith(syscall.SIGKILL)
 		}
 		for range 2 {
 			cmd.Process.Signal(syscall.SIGINT) //nolint:errcheck // it runs
 		}
-		if away {
+		if serverDown {
 			harness.Until(ctx, t, "the server is missed", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
 			s.Start()
 			s.Ready(ctx)
 		}
-		cmd.Wait() //nolint:errcheck // the code says it
+		cmd.Wait() //nolint:errcheck // the exit code is checked
 		if out.String() != "ready\nheard 1\n" || cmd.ProcessState.ExitCode() != 9 {
-			t.Errorf("server away %t: exit code %d, want 9; it said %q and %s", away, cmd.ProcessState.ExitCode(), out.String(), errs.String())
+			t.Errorf("server away %t: exit code %d, want 9; it said %q and %s", serverDown, cmd.ProcessState.ExitCode(), out.String(), errs.String())
 		}
 	}
 	cmd, out, errs := harness.Capture(s.Command(ctx, "run", "--gpus", "0", "sh", "-c", "echo runs; exec sleep 1000")) // the GPU may not be free again yet
-	look, seen, _ := harness.Capture(s.Command(ctx, "attach", "3"))
-	for i, c := range []*exec.Cmd{cmd, look} {
+	attach, seen, _ := harness.Capture(s.Command(ctx, "attach", "3"))
+	for i, c := range []*exec.Cmd{cmd, attach} {
 		if err := c.Start(); err != nil {
 			t.Fatal(err)
 		}
 		harness.Until(ctx, t, "it runs", func() bool { return []*harness.Buffer{out, seen}[i].String() == "runs\n" })
 	}
-	look.Process.Signal(syscall.SIGINT)                   //nolint:errcheck // it runs
-	if look.Wait(); look.ProcessState.ExitCode() != 130 { //nolint:errcheck // the code says it
-		t.Errorf("attach: exit code %d, want 130 as after SIGINT", look.ProcessState.ExitCode())
+	attach.Process.Signal(syscall.SIGINT)                     //nolint:errcheck // it runs
+	if attach.Wait(); attach.ProcessState.ExitCode() != 130 { //nolint:errcheck // the exit code is checked
+		t.Errorf("attach: exit code %d, want 130 as after SIGINT", attach.ProcessState.ExitCode())
 	}
 	cmd.Process.Signal(syscall.SIGTERM)                                        //nolint:errcheck // it runs
-	if cmd.Wait(); cmd.ProcessState.ExitCode() != 143 || errs.String() != "" { //nolint:errcheck // the code says it
+	if cmd.Wait(); cmd.ProcessState.ExitCode() != 143 || errs.String() != "" { //nolint:errcheck // the exit code is checked
 		t.Errorf("exit code %d, want 143 as after SIGTERM, and nothing said; got %s", cmd.ProcessState.ExitCode(), errs.String())
 	}
 }

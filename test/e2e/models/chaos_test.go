@@ -22,29 +22,29 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// asking is many clients of a few language models, while things are killed.
-type asking struct {
+// chaosLoad is a set of clients that send requests continuously.
+type chaosLoad struct {
 	url, key string
 	models   int
-	over     context.Context //nolint:containedctx // they ask until then
+	ctx      context.Context
 
-	mu       sync.Mutex
-	answered *sync.Cond
-	answers  int
-	errors   int
-	stuck    []string
-	leave    []context.CancelFunc // by client: it dies
+	mu         sync.Mutex
+	answered   *sync.Cond
+	answers    int
+	errors     int
+	stuck      []string
+	disconnect []context.CancelFunc // cancels each client's current request
 }
 
-// stuckAfter is when a request had neither an answer nor an error for too long.
+// stuckAfter is how long a request may go without an answer or an error.
 const stuckAfter = 5 * time.Minute
 
-// client asks one question after another.
-func (a *asking) client(n int) {
-	for i := n; a.over.Err() == nil; i++ {
-		ctx, leave := context.WithTimeout(a.over, stuckAfter)
+// client sends one request after another.
+func (a *chaosLoad) client(n int) {
+	for i := n; a.ctx.Err() == nil; i++ {
+		ctx, leave := context.WithTimeout(a.ctx, stuckAfter)
 		a.mu.Lock()
-		a.leave[n] = leave
+		a.disconnect[n] = leave
 		a.mu.Unlock()
 		err := a.ask(ctx, fmt.Sprintf("model-%d", i%a.models))
 		a.mu.Lock()
@@ -62,8 +62,8 @@ func (a *asking) client(n int) {
 	}
 }
 
-// ask returns nil once it has a whole answer.
-func (a *asking) ask(ctx context.Context, model string) error {
+// ask sends one request, and returns nil if the answer is complete.
+func (a *chaosLoad) ask(ctx context.Context, model string) error {
 	body := `{"model":"` + model + `","stream":true,"max_tokens":8,"messages":[{"role":"user","content":"Hello."}]}`
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, a.url+"/v1/chat/completions", strings.NewReader(body))
 	if err != nil {
@@ -76,15 +76,15 @@ func (a *asking) ask(ctx context.Context, model string) error {
 		return err
 	}
 	defer resp.Body.Close()
-	said, err := io.ReadAll(resp.Body)
-	if err == nil && !strings.HasSuffix(strings.TrimSpace(string(said)), "data: [DONE]") || strings.Contains(string(said), `"error"`) {
-		err = fmt.Errorf("%s: %s", resp.Status, said)
+	output, err := io.ReadAll(resp.Body)
+	if err == nil && !strings.HasSuffix(strings.TrimSpace(string(output)), "data: [DONE]") || strings.Contains(string(output), `"error"`) {
+		err = fmt.Errorf("%s: %s", resp.Status, output)
 	}
 	return err
 }
 
-// next waits until one more question was answered.
-func (a *asking) next(t *testing.T) {
+// awaitAnswer waits until one more request has been answered.
+func (a *chaosLoad) awaitAnswer(t *testing.T) {
 	t.Helper()
 	late := time.AfterFunc(stuckAfter, a.answered.Broadcast)
 	defer late.Stop()
@@ -93,13 +93,13 @@ func (a *asking) next(t *testing.T) {
 	began, before := time.Now(), a.answers
 	for a.answers == before {
 		if a.answered.Wait(); time.Since(began) > stuckAfter {
-			t.Fatalf("nobody is answered any more, after %d answers", before)
+			t.Fatalf("service did not resume, after %d answers", before)
 		}
 	}
 }
 
-// TestModelsChaos kills engines, their workers, the server and clients at random while many ask. Every request ends with
-// an answer or an error, and after each kill somebody is answered again. At the end no GPU is held and no engine runs.
+// TestModelsChaos kills engines, workers, the server and clients at random under load. Every request must end with
+// an answer or an error, and service must resume after each kill. No GPU or engine may leak.
 func TestModelsChaos(t *testing.T) {
 	hosttest.Long(t)
 	program, model := hosttest.LanguageModel(t)
@@ -114,8 +114,8 @@ func TestModelsChaos(t *testing.T) {
 	s := &harness.Server{T: t, Data: filepath.Join(data, "data"), GPUs: "2xH100-80GB"}
 	s.Start()
 	api := s.Ready(t.Context())
-	over, end := context.WithCancel(t.Context())
-	a := &asking{url: s.WaitURL(t.Context()), key: s.Token(), models: 3, over: over, leave: make([]context.CancelFunc, 6)}
+	loadCtx, end := context.WithCancel(t.Context())
+	a := &chaosLoad{url: s.WaitURL(t.Context()), key: s.Token(), models: 3, ctx: loadCtx, disconnect: make([]context.CancelFunc, 6)}
 	a.answered = sync.NewCond(&a.mu)
 	for i := range a.models {
 		spec := apitype.ModelSpec{Name: fmt.Sprintf("model-%d", i), Engine: "llama.cpp", Command: []string{program, "-m", model, "--port", "$PORT"}}
@@ -124,26 +124,26 @@ func TestModelsChaos(t *testing.T) {
 		}
 	}
 	var clients sync.WaitGroup
-	for n := range a.leave {
+	for n := range a.disconnect {
 		clients.Go(func() { a.client(n) })
 	}
-	a.next(t)
+	a.awaitAnswer(t)
 	rng := rand.New(rand.NewPCG(1, 18))
 	for i := range kills {
-		what := []string{"server.py", "__worker", "client", "server"}[(i+rng.IntN(2))%4]
-		switch what {
+		victim := []string{"server.py", "__worker", "client", "server"}[(i+rng.IntN(2))%4]
+		switch victim {
 		case "client":
 			a.mu.Lock()
-			a.leave[rng.IntN(len(a.leave))]()
+			a.disconnect[rng.IntN(len(a.disconnect))]()
 			a.mu.Unlock()
 		case "server":
 			s.StopWith(syscall.SIGKILL)
 			s.Start()
 			s.Ready(t.Context())
 		default:
-			kill(s.Data, what, rng)
+			kill(s.Data, victim, rng)
 		}
-		a.next(t)
+		a.awaitAnswer(t)
 	}
 	end()
 	clients.Wait()
@@ -151,10 +151,10 @@ func TestModelsChaos(t *testing.T) {
 	for _, why := range a.stuck {
 		t.Errorf("a request had neither an answer nor an error after %s: %s", stuckAfter, why)
 	}
-	nothingServed(t, s, api, a.models)
+	checkNoLeaks(t, s, api, a.models)
 }
 
-// kill ends one process of a task, if there is one of that name.
+// kill kills a random process whose command contains name, if there is one.
 func kill(data, name string, rng *rand.Rand) {
 	named := slices.DeleteFunc(harness.Processes(data), func(p harness.Process) bool { return !strings.Contains(p.Command, name) })
 	if len(named) > 0 {
@@ -162,8 +162,8 @@ func kill(data, name string, rng *rand.Rand) {
 	}
 }
 
-// nothingServed removes all models, and wants their slices free and their engines gone.
-func nothingServed(t *testing.T, s *harness.Server, api *client.Client, models int) {
+// checkNoLeaks removes all models, and requires that their GPUs are freed and their engines exit.
+func checkNoLeaks(t *testing.T, s *harness.Server, api *client.Client, models int) {
 	t.Helper()
 	for i := range models {
 		if err := api.DeleteModel(t.Context(), fmt.Sprintf("model-%d", i)); err != nil {

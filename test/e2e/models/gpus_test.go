@@ -34,8 +34,8 @@ const modelTestTimeout = 4 * time.Minute
 // gpuHost is a machine with H100s of the NVML mock and the vLLM stand-in (testdata/vllm).
 type gpuHost struct {
 	t   *testing.T
-	ctx context.Context //nolint:containedctx // of the one test
-	dir string          // the mock's files, the models and the stand-in's events
+	ctx context.Context
+	dir string // the mock's files, the models and the stand-in's events
 
 	vllm, gpuProcess string   // programs
 	env              []string // leads to the mock
@@ -115,7 +115,8 @@ func (l *eventLog) all() ([]engineEvent, error) {
 		if err := errors.Join(err, json.Unmarshal(l.part, &e)); err != nil {
 			return l.events, err
 		}
-		l.events, l.part = append(l.events, e), nil
+		l.events = append(l.events, e)
+		l.part = nil
 	}
 }
 

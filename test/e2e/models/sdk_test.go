@@ -84,7 +84,9 @@ func checkPages(ctx context.Context, t *testing.T, s *harness.Server, listed *ht
 		browser = "google-chrome"
 		hosttest.Programs(t, browser)
 	}
-	results, baseURL, token := make(chan string, 2), s.WaitURL(ctx)+"/v1", s.Token()
+	results := make(chan string, 2)
+	baseURL := s.WaitURL(ctx) + "/v1"
+	token := s.Token()
 	site := func(next string) http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/sdk/", http.StripPrefix("/sdk/", http.FileServer(http.Dir("../../../bin/openai/node_modules/openai"))))

@@ -27,111 +27,107 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// seeing is a server that Prometheus watches, whose alerts go through Alertmanager to us.
-// Times are compressed: a scrape and an evaluation take place each second, and what the
-// rules say in minutes and hours (for, and windows) is a few seconds. Expressions, labels
-// and bounds are as they are delivered; that the real times are right is for promtool
-// (internal/server/metrics, TestPromtool).
-type seeing struct {
+// monitoredServer is a server with a real Prometheus and Alertmanager, which sends its alerts to the test. Scrapes and
+// evaluations run every second, and the rules' durations are shortened to seconds. TestPromtool in
+// internal/server/metrics checks the real durations.
+type monitoredServer struct {
 	*harness.Server
 	dir    string
 	prom   string // address
 	client *client.Client
 
-	mu   sync.Mutex
-	told map[string]bool // alerts by name: whether Alertmanager last said that one fires
-	once map[string]bool // that it said so at all
+	mu        sync.Mutex
+	active    map[string]bool // by label set: whether its last notification was "firing"
+	everFired map[string]bool // by alert name
 }
 
-// TestSeeing proves the way from the server to a person: every query of every dashboard has
-// data, and every alert fires when it is provoked, reaches Alertmanager, and resolves.
-func TestSeeing(t *testing.T) {
+// Every dashboard query returns data, and every alert fires when provoked, reaches Alertmanager and resolves.
+func TestAlertsAndDashboards(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
-	s := newSeeing(t, "2x4xH100-80GB")
-	s.settings("alerts: {journal_above: 1us, carves_failed_above: 0, overdue_above: 1s}\nagent: {cpu_below: 0.01%, memory_below: 1MiB}\n")
+	s := newMonitoredServer(t, "2x4xH100-80GB")
+	s.writeConfig("alerts: {journal_above: 1us, carves_failed_above: 0, overdue_above: 1s}\nagent: {cpu_below: 0.01%, memory_below: 1MiB}\n")
 	s.Start()
 	s.client = s.Ready(ctx)
-	s.watch(ctx)
+	s.startMonitoring(ctx)
 
-	s.fires("GpupoolUtilisationLow") // nothing runs yet
-	load, rest := context.WithCancel(ctx)
-	defer rest()
+	s.awaitFiring("GpupoolUtilisationLow") // nothing runs yet
+	load, stopLoad := context.WithCancel(ctx)
+	defer stopLoad()
 	loaded := s.load(load)
 	s.lend(ctx)
-	s.crowd(ctx)
-	s.breakdown(ctx)
-	s.fires("GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory")
+	s.saturate(ctx)
+	s.injectFaults(ctx)
+	s.awaitFiring("GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory")
 	// The load in pool a can keep a woken task waiting for longer than the dashboards look back. Pool b is empty now.
 	moved := s.parkAndWake(load, "b")
-	s.dashboards(ctx, "gpus.json", "pools.json", "savings.json", "tenants.json")
-	rest()
+	s.checkDashboards(ctx, "gpus.json", "pools.json", "savings.json", "tenants.json")
+	stopLoad()
 	<-loaded
 	<-moved
 
 	s.StopWith(syscall.SIGKILL)
-	s.fires("GpupoolNoLeader")
-	s.settings("alerts: {journal_above: 60s, utilisation_below: 0%}\nagent: {cpu_below: 100%, memory_below: 100GiB}\n") // calm again
+	s.awaitFiring("GpupoolNoLeader")
+	s.writeConfig("alerts: {journal_above: 60s, utilisation_below: 0%}\nagent: {cpu_below: 100%, memory_below: 100GiB}\n") // thresholds that nothing reaches
 	s.Start()
 	s.client = s.Ready(ctx)
-	s.resolves("GpupoolNoLeader", "GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory", "GpupoolUtilisationLow")
+	s.awaitResolved("GpupoolNoLeader", "GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory", "GpupoolUtilisationLow")
 	s.allFired()
 }
 
-// newSeeing is a server that is not started yet.
-func newSeeing(t *testing.T, shape string) *seeing {
+// newMonitoredServer prepares the server without starting it.
+func newMonitoredServer(t *testing.T, shape string) *monitoredServer {
 	t.Helper()
 	dir := t.TempDir()
 	server := &harness.Server{T: t, Data: filepath.Join(dir, "data"), GPUs: shape, Flags: []string{"--config", filepath.Join(dir, "gpupool.yaml")}}
-	server.Env = []string{"TMPDIR=" + dir} // for what a killed worker leaves
-	return &seeing{Server: server, dir: dir, told: map[string]bool{}, once: map[string]bool{}}
+	server.Env = []string{"TMPDIR=" + dir} // A killed worker leaves temporary files.
+	return &monitoredServer{Server: server, dir: dir, active: map[string]bool{}, everFired: map[string]bool{}}
 }
 
-// TestModelsAreSeen is the same for language models: one is asked all the time, and is never in time.
-func TestModelsAreSeen(t *testing.T) {
+// The models' alert and dashboard work too. One model gets constant requests, with SLOs that it cannot meet.
+func TestModelAlertsAndDashboards(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
 	program, file := hosttest.LanguageModel(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	s := newSeeing(t, "1xH100-80GB")
+	s := newMonitoredServer(t, "1xH100-80GB")
 	s.write("gpupool.yaml", "")
 	s.Start()
 	s.client = s.Ready(ctx)
-	s.watch(ctx)
+	s.startMonitoring(ctx)
 	_, err := s.client.PutModel(ctx, apitype.ModelSpec{Name: "model-0", Engine: "llama.cpp", FirstToken: "1ms", NextToken: "1ms",
 		Command: []string{program, "-m", file, "--port", "$PORT"}})
 	harness.Must(t, err)
-	over, end := context.WithCancel(ctx)
-	var asker sync.WaitGroup
-	asker.Go(func() {
+	loadCtx, end := context.WithCancel(ctx)
+	var requests sync.WaitGroup
+	requests.Go(func() {
 		request := map[string]any{"model": "model-0", "stream": true, "max_tokens": 8, "messages": []map[string]string{{"role": "user", "content": "Hello."}}}
-		for over.Err() == nil {
-			if body, err := s.client.ChatCompletion(over, request); err == nil { // Without answers the alert does not fire.
+		for loadCtx.Err() == nil {
+			if body, err := s.client.ChatCompletion(loadCtx, request); err == nil { // Without answers the alert does not fire.
 				_, _ = io.Copy(io.Discard, body)
 				_ = body.Close()
 			}
 		}
 	})
-	defer asker.Wait()
+	defer requests.Wait()
 	defer end()
-	s.fires(modelsLate)
-	s.dashboards(ctx, modelsBoard, "savings.json")
+	s.awaitFiring(modelsLate)
+	s.checkDashboards(ctx, modelsBoard, "savings.json")
 }
 
-// What only a server with language models has to show.
+// The alert and the dashboard that need a served model.
 const (
 	modelsLate  = "GpupoolModelsLate"
 	modelsBoard = "models.json"
 )
 
-// settings writes the file that the next server is started with: two pools, of which one
-// borrows from the other.
-func (s *seeing) settings(more string) {
+// writeConfig writes the server's configuration: two pools, of which b borrows from a.
+func (s *monitoredServer) writeConfig(more string) {
 	s.write("gpupool.yaml", `pools:
   - {name: a, hosts: [fake-0001], mode: dynamic}
   - {name: b, hosts: [fake-0002], mode: dynamic, borrow_from: [a], ask_for_more_at: 1}
@@ -140,7 +136,7 @@ elastic: {scan_every: 500ms, cooldown: 1s, guard: {moves_per_hour: 0, slowdown: 
 `+more)
 }
 
-func (s *seeing) write(name, text string) string {
+func (s *monitoredServer) write(name, text string) string {
 	s.T.Helper()
 	path := filepath.Join(s.dir, name)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -149,17 +145,17 @@ func (s *seeing) write(name, text string) string {
 	return path
 }
 
-// watch starts Prometheus and Alertmanager, and someone whom that tells.
-func (s *seeing) watch(ctx context.Context) {
+// startMonitoring starts Prometheus, Alertmanager and the webhook receiver.
+func (s *monitoredServer) startMonitoring(ctx context.Context) {
 	s.T.Helper()
-	person := httptest.NewServer(http.HandlerFunc(s.hear))
-	s.T.Cleanup(person.Close)
+	receiver := httptest.NewServer(http.HandlerFunc(s.receiveAlerts))
+	s.T.Cleanup(receiver.Close)
 	am := fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
 	s.prom = fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
 	s.write("alertmanager.yml", `route: {receiver: us, group_by: ['...'], group_wait: 0s, group_interval: 1s, repeat_interval: 1h}
 receivers:
   - name: us
-    webhook_configs: [{url: "`+person.URL+`", send_resolved: true}]
+    webhook_configs: [{url: "`+receiver.URL+`", send_resolved: true}]
 `)
 	rules, err := os.ReadFile("../../../deploy/prometheus/gpupool.rules.yml")
 	if err != nil {
@@ -182,57 +178,57 @@ scrape_configs:
 `)
 	s.run(ctx, "prometheus-alertmanager", "--config.file", "alertmanager.yml", "--storage.path", "am", "--web.listen-address", am, "--cluster.listen-address=")
 	s.run(ctx, "prometheus", "--config.file", "prometheus.yml", "--storage.tsdb.path", "tsdb", "--web.listen-address", s.prom)
-	s.poll("all targets are up", func() bool { return s.ask("up == 1") == 1 && s.ask("up == 0") == 0 })
+	s.poll("all targets are up", func() bool { return s.countSeries("up == 1") == 1 && s.countSeries("up == 0") == 0 })
 }
 
 // run starts a program and ends it with the test.
-func (s *seeing) run(ctx context.Context, name string, args ...string) {
+func (s *monitoredServer) run(ctx context.Context, name string, args ...string) {
 	s.T.Helper()
-	var said bytes.Buffer
+	var output bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Dir, cmd.Stderr = s.dir, &said
+	cmd.Dir, cmd.Stderr = s.dir, &output
 	if err := cmd.Start(); err != nil {
 		s.T.Fatal(err)
 	}
 	s.T.Cleanup(func() {
-		cmd.Process.Kill() //nolint:errcheck // gone already, then
+		cmd.Process.Kill() //nolint:errcheck // it may be gone already
 		cmd.Wait()         //nolint:errcheck // killed
 		if s.T.Failed() {
-			s.T.Logf("%s said:\n%s", name, said.String())
+			s.T.Logf("%s said:\n%s", name, output.String())
 		}
 	})
 }
 
-// hear takes what Alertmanager has to say.
-func (s *seeing) hear(_ http.ResponseWriter, r *http.Request) {
-	var said struct {
+// receiveAlerts is Alertmanager's webhook.
+func (s *monitoredServer) receiveAlerts(_ http.ResponseWriter, r *http.Request) {
+	var output struct {
 		Alerts []struct {
 			Status              string
 			Labels, Annotations map[string]string
 		}
 	}
-	if err := json.NewDecoder(r.Body).Decode(&said); err != nil {
-		s.T.Errorf("Alertmanager said what is not understood: %v", err)
+	if err := json.NewDecoder(r.Body).Decode(&output); err != nil {
+		s.T.Errorf("invalid notification from Alertmanager: %v", err)
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, a := range said.Alerts {
+	for _, a := range output.Alerts {
 		key := a.Labels["alertname"]
 		if a.Annotations["summary"] == "" || a.Annotations["runbook_url"] == "" || strings.Contains(a.Annotations["summary"], "error") {
 			s.T.Errorf("%s says %v", key, a.Annotations)
 		}
-		s.once[key] = s.once[key] || a.Status == "firing"
+		s.everFired[key] = s.everFired[key] || a.Status == "firing"
 		delete(a.Labels, "severity")
-		s.told[fmt.Sprint(a.Labels)] = a.Status == "firing"
+		s.active[fmt.Sprint(a.Labels)] = a.Status == "firing"
 	}
 }
 
-// firing reports whether any alert of that name fires, as far as we were told.
-func (s *seeing) firing(name string) bool {
+// firing reports whether Alertmanager's last notification of any alert with that name was "firing".
+func (s *monitoredServer) firing(name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for labels, on := range s.told {
+	for labels, on := range s.active {
 		if on && strings.Contains(labels, "alertname:"+name+" ") {
 			return true
 		}
@@ -240,14 +236,14 @@ func (s *seeing) firing(name string) bool {
 	return false
 }
 
-func (s *seeing) fires(names ...string) {
+func (s *monitoredServer) awaitFiring(names ...string) {
 	s.T.Helper()
 	for _, n := range names {
 		s.poll(n+" fires and reaches us", func() bool { return s.firing(n) })
 	}
 }
 
-func (s *seeing) resolves(names ...string) {
+func (s *monitoredServer) awaitResolved(names ...string) {
 	s.T.Helper()
 	for _, n := range names {
 		s.poll(n+" resolves", func() bool { return !s.firing(n) })
@@ -255,7 +251,7 @@ func (s *seeing) resolves(names ...string) {
 }
 
 // allFired checks that no alert of the rules was left out.
-func (s *seeing) allFired() {
+func (s *monitoredServer) allFired() {
 	s.T.Helper()
 	rules, err := os.ReadFile("../../../deploy/prometheus/gpupool.rules.yml")
 	if err != nil {
@@ -264,23 +260,23 @@ func (s *seeing) allFired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
-		if !s.once[m[1]] && m[1] != modelsLate {
+		if !s.everFired[m[1]] && m[1] != modelsLate {
 			s.T.Errorf("%s was never provoked here", m[1])
 		}
 	}
 }
 
-func (s *seeing) poll(what string, done func() bool) {
+func (s *monitoredServer) poll(what string, done func() bool) {
 	s.T.Helper()
 	if !harness.Poll(s.T.Context(), done) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.T.Fatalf("timed out waiting until %s; Alertmanager has sent %v", what, s.told)
+		s.T.Fatalf("timed out waiting until %s; Alertmanager has sent %v", what, s.active)
 	}
 }
 
-// ask is how many series a query returns that have a number.
-func (s *seeing) ask(query string) int {
+// countSeries returns the number of series in a query's result that are not NaN.
+func (s *monitoredServer) countSeries(query string) int {
 	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, "http://"+s.prom+"/api/v1/query?query="+url.QueryEscape(query), http.NoBody)
 	if err != nil {
 		return 0
@@ -310,7 +306,7 @@ func (s *seeing) ask(query string) int {
 	return n
 }
 
-func (s *seeing) submit(ctx context.Context, x apitype.TaskSpec) uint64 {
+func (s *monitoredServer) submit(ctx context.Context, x apitype.TaskSpec) uint64 {
 	s.T.Helper()
 	if x.Command == nil {
 		x.Command = []string{"sleep", "600"}
@@ -322,7 +318,7 @@ func (s *seeing) submit(ctx context.Context, x apitype.TaskSpec) uint64 {
 	return t.ID
 }
 
-func (s *seeing) state(ctx context.Context, id uint64) string {
+func (s *monitoredServer) state(ctx context.Context, id uint64) string {
 	t, err := s.client.Task(ctx, id)
 	if err != nil {
 		return err.Error()
@@ -330,12 +326,12 @@ func (s *seeing) state(ctx context.Context, id uint64) string {
 	return t.State
 }
 
-func (s *seeing) awaits(ctx context.Context, id uint64, state string) {
+func (s *monitoredServer) awaitState(ctx context.Context, id uint64, state string) {
 	s.T.Helper()
 	s.poll(fmt.Sprintf("task %d is %s", id, state), func() bool { return s.state(ctx, id) == state })
 }
 
-func (s *seeing) cancel(ctx context.Context, ids ...uint64) {
+func (s *monitoredServer) cancel(ctx context.Context, ids ...uint64) {
 	s.T.Helper()
 	for _, id := range ids {
 		if _, err := s.client.Cancel(ctx, id); err != nil {
@@ -344,16 +340,16 @@ func (s *seeing) cancel(ctx context.Context, ids ...uint64) {
 	}
 }
 
-// load keeps the pools busy with small things until ctx ends: tasks of two tenants that come
-// and go and fail, one that is parked and woken, and submissions that are refused.
-func (s *seeing) load(ctx context.Context) (done chan struct{}) {
+// load generates activity until ctx ends: short tasks of two tenants, half of which fail, a task that is parked
+// and woken, and rejected submissions.
+func (s *monitoredServer) load(ctx context.Context) (done chan struct{}) {
 	s.T.Helper()
 	for name, spec := range map[string]apitype.TenantSpec{"ann": {LimitGPUs: 8, Guarantee: 0.1}, "bob": {LimitGPUs: 8}, "eve": {Guarantee: 2}} {
 		if _, err := s.client.PutTenant(ctx, name, spec); err != nil {
 			s.T.Fatal(err)
 		}
 	}
-	s.put("fake-load", "* 0.95 0.5\n")
+	s.writeDataFile("fake-load", "* 0.95 0.5\n")
 	moved := s.parkAndWake(ctx, "a")
 	done = make(chan struct{})
 	go func() {
@@ -361,7 +357,7 @@ func (s *seeing) load(ctx context.Context) (done chan struct{}) {
 		defer func() { <-moved }()
 		for i := 0; ctx.Err() == nil; i++ {
 			code := fmt.Sprintf("exit %d", i%2)
-			for _, tenant := range []string{"ann", "bob"} { // what is full or refused is load too
+			for _, tenant := range []string{"ann", "bob"} { // A rejection counts as activity too.
 				s.client.Submit(ctx, apitype.TaskSpec{Tenant: tenant, Pool: "a", GPUs: "1g.10gb", Class: "inference", Priority: "high", Command: []string{"sh", "-c", code}}, "") //nolint:errcheck // see above
 			}
 			s.client.Submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "a", GPUs: "64", Command: []string{"true"}}, "") //nolint:errcheck // it is to be refused
@@ -375,7 +371,7 @@ func (s *seeing) load(ctx context.Context) (done chan struct{}) {
 }
 
 // parkAndWake submits a task, and parks and wakes it in turn until ctx ends.
-func (s *seeing) parkAndWake(ctx context.Context, pool string) (done chan struct{}) {
+func (s *monitoredServer) parkAndWake(ctx context.Context, pool string) (done chan struct{}) {
 	s.T.Helper()
 	sleeper := s.submit(ctx, apitype.TaskSpec{Tenant: "ann", Pool: pool, GPUs: "1", Class: "interactive", OnIdle: "keep", NoPreempt: true})
 	done = make(chan struct{})
@@ -396,34 +392,34 @@ func (s *seeing) parkAndWake(ctx context.Context, pool string) (done chan struct
 	return done
 }
 
-func (s *seeing) put(name, text string) {
+func (s *monitoredServer) writeDataFile(name, text string) {
 	s.T.Helper()
 	if err := os.WriteFile(filepath.Join(s.Data, name), []byte(text), 0o600); err != nil {
 		s.T.Fatal(err)
 	}
 }
 
-// lend lets pool b borrow from a, and a take it back.
-func (s *seeing) lend(ctx context.Context) {
+// lend makes pool b borrow GPUs from a, and a reclaim them.
+func (s *monitoredServer) lend(ctx context.Context) {
 	s.T.Helper()
 	var all []uint64
 	for range 6 { // four fit, two more wait, which is beyond ask_for_more_at
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "b", GPUs: "1", Grace: "1s"}))
 	}
-	s.poll("a GPU of a is lent to b", func() bool { return s.ask(`gpupool_lent_gpus{lender="a", borrower="b"} > 0`) == 1 })
+	s.poll("a GPU of a is lent to b", func() bool { return s.countSeries(`gpupool_lent_gpus{lender="a", borrower="b"} > 0`) == 1 })
 	for range 4 {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "ann", Pool: "a", GPUs: "1", Priority: "high"}))
 	}
-	s.poll("it was asked back", func() bool { return s.ask(`gpupool_loan_return_seconds_total > 0`) == 1 })
-	s.resolves("GpupoolUtilisationLow")
+	s.poll("the loan is reclaimed", func() bool { return s.countSeries(`gpupool_loan_return_seconds_total > 0`) == 1 })
+	s.awaitResolved("GpupoolUtilisationLow")
 	s.cancel(ctx, all...)
 }
 
-// crowd fills pool b with what nobody may take away, and lets many wait for it.
-func (s *seeing) crowd(ctx context.Context) {
+// saturate fills both pools with non-preemptible tasks, and queues more behind them.
+func (s *monitoredServer) saturate(ctx context.Context) {
 	s.T.Helper()
 	var all []uint64
-	for range 8 { // of both pools, as b borrows
+	for range 8 { // Otherwise b would borrow from a.
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "a", GPUs: "1", Priority: "high", NoPreempt: true}))
 	}
 	for range 4 {
@@ -434,29 +430,29 @@ func (s *seeing) crowd(ctx context.Context) {
 	for range 7 {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "eve", Pool: "b", GPUs: "4", TTL: "80s", NoPreempt: true}))
 	}
-	s.fires("GpupoolTasksWaiting", "GpupoolQuotaStarved", "GpupoolWaitNearsTTL")
+	s.awaitFiring("GpupoolTasksWaiting", "GpupoolQuotaStarved", "GpupoolWaitNearsTTL")
 	for _, id := range all {
 		s.client.Cancel(ctx, id) //nolint:errcheck // some have expired by now
 	}
-	s.resolves("GpupoolTasksWaiting", "GpupoolQuotaStarved", "GpupoolWaitNearsTTL")
+	s.awaitResolved("GpupoolTasksWaiting", "GpupoolQuotaStarved", "GpupoolWaitNearsTTL")
 }
 
-// breakdown breaks things one after the other, and mends them.
-func (s *seeing) breakdown(ctx context.Context) {
+// injectFaults injects one fault after another, and checks that its alert fires and resolves.
+func (s *monitoredServer) injectFaults(ctx context.Context) {
 	s.T.Helper()
 	id := s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "b", GPUs: "1"})
-	s.awaits(ctx, id, "running")
-	s.put("fake-faults", "free\n")
+	s.awaitState(ctx, id, "running")
+	s.writeDataFile("fake-faults", "free\n")
 	s.cancel(ctx, id)
-	s.fires("GpupoolSlicesOverdue")
-	s.put("fake-faults", "")
-	s.resolves("GpupoolSlicesOverdue")
+	s.awaitFiring("GpupoolSlicesOverdue")
+	s.writeDataFile("fake-faults", "")
+	s.awaitResolved("GpupoolSlicesOverdue")
 
-	s.put("fake-faults", "carve\n")
+	s.writeDataFile("fake-faults", "carve\n")
 	id = s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "b", GPUs: "1"})
-	s.fires("GpupoolCarvesFail")
-	s.put("fake-faults", "")
-	s.resolves("GpupoolCarvesFail")
+	s.awaitFiring("GpupoolCarvesFail")
+	s.writeDataFile("fake-faults", "")
+	s.awaitResolved("GpupoolCarvesFail")
 	s.cancel(ctx, id)
 
 	gpu := ""
@@ -466,20 +462,20 @@ func (s *seeing) breakdown(ctx context.Context) {
 		}
 		gpu = g.ID
 	}
-	s.put("fake-faults", "lose "+gpu+"\n")
-	s.fires("GpupoolGPUUnhealthy")
-	s.put("fake-faults", "")
-	s.resolves("GpupoolGPUUnhealthy")
+	s.writeDataFile("fake-faults", "lose "+gpu+"\n")
+	s.awaitFiring("GpupoolGPUUnhealthy")
+	s.writeDataFile("fake-faults", "")
+	s.awaitResolved("GpupoolGPUUnhealthy")
 
-	s.put("fake-faults", "drain "+gpu+" XID 48\nxid "+gpu+" 31\n")
-	s.fires("GpupoolGPUSetAside")
-	s.put("fake-faults", "")
-	s.resolves("GpupoolGPUSetAside")
+	s.writeDataFile("fake-faults", "drain "+gpu+" XID 48\nxid "+gpu+" 31\n")
+	s.awaitFiring("GpupoolGPUSetAside")
+	s.writeDataFile("fake-faults", "")
+	s.awaitResolved("GpupoolGPUSetAside")
 
 	for _, x := range []struct {
 		mode string
 		then func(...string)
-	}{{"static", s.fires}, {"dynamic", s.resolves}} {
+	}{{"static", s.awaitFiring}, {"dynamic", s.awaitResolved}} {
 		if _, err := s.client.SetMode(ctx, "b", x.mode); err != nil {
 			s.T.Fatal(err)
 		}
@@ -487,13 +483,13 @@ func (s *seeing) breakdown(ctx context.Context) {
 	}
 }
 
-// dashboards asks every query of every panel and every variable.
-func (s *seeing) dashboards(ctx context.Context, names ...string) {
+// checkDashboards requires data for every query of the named dashboards.
+func (s *monitoredServer) checkDashboards(ctx context.Context, names ...string) {
 	s.T.Helper()
 	if all, err := filepath.Glob("../../../deploy/grafana/*.json"); err != nil || len(all) != 5 {
 		s.T.Fatalf("there are other dashboards than are tried: %v, %v", all, err)
 	}
-	asked := 0
+	queries := 0
 	for _, name := range names {
 		b, err := os.ReadFile("../../../deploy/grafana/" + name)
 		if err != nil {
@@ -504,17 +500,17 @@ func (s *seeing) dashboards(ctx context.Context, names ...string) {
 			if name == "savings.json" && strings.Contains(q, "gpupool_model_") != (names[0] == modelsBoard) {
 				continue
 			}
-			s.poll(name+" has data for "+q, func() bool { return ctx.Err() != nil || s.ask(q) > 0 })
-			asked++
+			s.poll(name+" has data for "+q, func() bool { return ctx.Err() != nil || s.countSeries(q) > 0 })
+			queries++
 		}
 	}
 	if ctx.Err() != nil {
 		s.T.Fatal(ctx.Err())
 	}
-	s.T.Logf("%d queries of %d dashboards have data", asked, len(names))
+	s.T.Logf("%d queries of %d dashboards have data", queries, len(names))
 }
 
-// queriesOf lists what a dashboard asks, with all values chosen for its variables.
+// queriesOf returns a dashboard's queries, with each variable set to match everything.
 func queriesOf(t testing.TB, dashboard []byte) (out []string) {
 	t.Helper()
 	var d struct {

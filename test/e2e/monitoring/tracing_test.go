@@ -18,8 +18,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestTracing follows one task of a real server over OTLP, with a crash in between: it is
-// one trace, below the span of who submitted it, and the process knows where it belongs.
+// A task's spans form one trace under the submitter's span, even across a server crash. Its process gets the run
+// span in TRACEPARENT.
 func TestTracing(t *testing.T) {
 	t.Parallel()
 	const trace, parent = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -50,7 +50,7 @@ func TestTracing(t *testing.T) {
 		}
 	}))
 	defer collector.Close()
-	arrives := func(name string) (got []*tracepb.Span) {
+	awaitSpan := func(name string) (got []*tracepb.Span) {
 		t.Helper()
 		harness.Until(t.Context(), t, "a span "+name+" arrives", func() bool {
 			mu.Lock()
@@ -66,28 +66,28 @@ func TestTracing(t *testing.T) {
 	defer func() { s.StopWith(syscall.SIGTERM) }()
 	s.Ready(t.Context())
 	s.RunEnv([]string{"TRACEPARENT=00-" + trace + "-" + parent + "-01"}, "run", "-d", "--name", "train", "--", "sh", "-c", "echo told $TRACEPARENT; exec sleep 1000").OK(t)
-	arrives("start")
-	arrives("submit")
+	awaitSpan("start")
+	awaitSpan("submit")
 	s.StopWith(syscall.SIGKILL)
 	s.Start()
 	api := s.Ready(t.Context())
 	if _, err := api.Act(t.Context(), 1, "park"); err != nil {
 		t.Fatal(err)
 	}
-	run := arrives("run")[0]
-	said := s.MustRun("logs", "1")
-	if want := fmt.Sprintf("told 00-%s-%x-01", trace, run.GetSpanId()); !strings.Contains(said, want) {
-		t.Errorf("the task said %q, want %q", said, want)
+	run := awaitSpan("run")[0]
+	output := s.MustRun("logs", "1")
+	if want := fmt.Sprintf("told 00-%s-%x-01", trace, run.GetSpanId()); !strings.Contains(output, want) {
+		t.Errorf("the task said %q, want %q", output, want)
 	}
-	arrives("suspend")
+	awaitSpan("suspend")
 	if _, err := api.Act(t.Context(), 1, "wake"); err != nil {
 		t.Fatal(err)
 	}
-	arrives("resume")
+	awaitSpan("resume")
 	if _, err := api.Cancel(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
-	arrives("free")
+	awaitSpan("free")
 	s.StopWith(syscall.SIGTERM)
 
 	mu.Lock()
@@ -105,6 +105,6 @@ func TestTracing(t *testing.T) {
 		}
 	}
 	if root := spans["train"]; len(root) == 1 && (fmt.Sprintf("%x", root[0].GetParentSpanId()) != parent || root[0].GetStartTimeUnixNano() > spans["run"][0].GetStartTimeUnixNano()) {
-		t.Errorf("the task is not below who submitted it, or began too late: %v", root[0])
+		t.Errorf("the task's span has the wrong parent, or starts too late: %v", root[0])
 	}
 }

@@ -42,7 +42,7 @@ const jupyterConfig = `{"ServerApp": {"allow_root": true, "ip": "127.0.0.1", "po
 // notebookTab is JupyterLab in Chromium.
 type notebookTab struct {
 	*idleLab
-	tab context.Context //nolint:containedctx // of the one test
+	tab context.Context
 }
 
 func (l *idleLab) browse(url string) notebookTab {
@@ -101,7 +101,7 @@ func TestRecipeJupyterLab(t *testing.T) {
 	l.write("work.ipynb", `{"nbformat": 4, "nbformat_minor": 5, "metadata": {"kernelspec": {"name": "python3", "display_name": "Python"}}, "cells": [`+
 		fmt.Sprintf(cell, "a", "x = 41; print('stored', x)")+","+fmt.Sprintf(cell, "b", "print('answer', x + 1)")+"]}")
 	l.setLoad(0.9)
-	url := l.begin(harness.Recipe(t, "JupyterLab")[0]).says(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
+	url := l.startCommand(harness.Recipe(t, "JupyterLab")[0]).awaitOutput(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
 	b := l.browse(strings.Replace(url, "/lab?", "/lab/tree/work.ipynb?", 1))
 	b.runCell(0, "stored 41")
 
@@ -136,17 +136,17 @@ func TestRecipeKernel(t *testing.T) {
 	l.write(".local/share/jupyter/kernels/gpu/kernel.json", harness.Recipe(t, "A Jupyter kernel")[0])
 	script, err := filepath.Abs("testdata/notebook/kernel.py")
 	harness.Must(l.T, err)
-	console := l.begin("python3 " + strconv.Quote(script))
+	console := l.startCommand("python3 " + strconv.Quote(script))
 	console.send("import os, time; x = 41; print('task', os.environ['GPUPOOL_TASK'], 'has', os.environ['CUDA_VISIBLE_DEVICES'])")
-	console.says(`task 1 has \S+\n`)
+	console.awaitOutput(`task 1 has \S+\n`)
 	l.staysParked(1, 4, func() { time.Sleep(time.Second) }) // the period of the heartbeat
 	for range 4 {
 		console.send("!print('sleeping\\n', end='', flush=True); time.sleep(1000)")
-		console.says("KeyboardInterrupt")
+		console.awaitOutput("KeyboardInterrupt")
 		time.Sleep(2 * time.Second) // at least, so that they are not in quick succession
 	}
 	console.send("print('answer', x + 1)")
-	console.says("answer 42")
+	console.awaitOutput("answer 42")
 	harness.Must(l.T, console.in.Close())
 	harness.Until(l.ctx, l.T, "the kernel has ended", func() bool { return l.task(1).Terminal() })
 }
@@ -195,7 +195,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 	for url == "" && l.ctx.Err() == nil { // The hub exits if another test has taken one of its ports meanwhile.
 		addr := freeAddr()
 		l.write("jupyterhub_config.py", hubDefaults+harness.Recipe(t, "JupyterHub")[0]+fmt.Sprintf(hubConfig, addr, freeAddr(), freeAddr()))
-		if l.begin("jupyterhub").says(`JupyterHub is now running|\[E .*`) == "JupyterHub is now running" {
+		if l.startCommand("jupyterhub").awaitOutput(`JupyterHub is now running|\[E .*`) == "JupyterHub is now running" {
 			url = "http://" + addr
 		}
 	}
@@ -252,7 +252,7 @@ func TestRecipeSSH(t *testing.T) {
 		l.run("rm -rf .ssh; mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id\n" + strings.ReplaceAll(steps[0], "2222", port) +
 			"\nprintf 'AuthorizedKeysFile %s\\nStrictModes no\\n' ~/.ssh/id.pub >>.ssh/gpu_sshd_config\n" + steps[1])
 		id++
-		listens = l.begin(fmt.Sprint("gpupool logs -f ", id)).says("Server listening|Cannot bind") == "Server listening"
+		listens = l.startCommand(fmt.Sprint("gpupool logs -f ", id)).awaitOutput("Server listening|Cannot bind") == "Server listening"
 	}
 	config := l.write(".ssh/config", strings.ReplaceAll(steps[2], "2222", port)+fmt.Sprintf(`
 Host gpu1
@@ -266,12 +266,12 @@ Host *
   ServerAliveCountMax 200
 `, l.home))
 	want := l.run("gpupool exec vscode printenv CUDA_VISIBLE_DEVICES")
-	session := l.begin("ssh -F " + config + " gpu sh") // as Remote-SSH does: a shell without a terminal
+	session := l.startCommand("ssh -F " + config + " gpu sh") // as Remote-SSH does: a shell without a terminal
 	session.send(`x=41; echo "task $GPUPOOL_TASK has [$CUDA_VISIBLE_DEVICES]"`)
-	if got := session.says(`task \d* has \[.*\]`); want == "" || got != fmt.Sprintf("task %d has [%s]", id, want) {
+	if got := session.awaitOutput(`task \d* has \[.*\]`); want == "" || got != fmt.Sprintf("task %d has [%s]", id, want) {
 		t.Errorf("the shell says %q, want task %d and %q", got, id, want)
 	}
 	l.staysParked(id, 3, func() { time.Sleep(2 * time.Second) }) // the period of the keepalives
 	session.send(`echo "answer $((x + 1))"`)
-	session.says("answer 42")
+	session.awaitOutput("answer 42")
 }

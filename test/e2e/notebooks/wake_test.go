@@ -26,7 +26,7 @@ import (
 // idleLab is a server whose fake GPUs are idle and are reclaimed as early as the configuration allows.
 type idleLab struct {
 	*harness.Server
-	ctx  context.Context //nolint:containedctx // of the one test
+	ctx  context.Context
 	api  *client.Client
 	home string
 	path string
@@ -89,18 +89,18 @@ func (l *idleLab) run(line string) string {
 	return strings.TrimSpace(harness.Run(l.shell(line)).OK(l.T))
 }
 
-// sideCommand is a command that runs beside a test.
-type sideCommand struct {
+// backgroundCommand is a command that runs beside a test.
+type backgroundCommand struct {
 	l    *idleLab
 	in   io.WriteCloser
 	out  harness.Buffer
 	from int // of the output that was not waited for yet
 }
 
-// begin starts a command, which gets SIGTERM at the end of the test.
-func (l *idleLab) begin(line string) *sideCommand {
+// startCommand starts a command, which gets SIGTERM at the end of the test.
+func (l *idleLab) startCommand(line string) *backgroundCommand {
 	l.T.Helper()
-	b, cmd := &sideCommand{l: l}, l.shell("exec "+line)
+	b, cmd := &backgroundCommand{l: l}, l.shell("exec "+line)
 	var err error
 	b.in, err = cmd.StdinPipe()
 	harness.Must(l.T, err)
@@ -111,8 +111,8 @@ func (l *idleLab) begin(line string) *sideCommand {
 	return b
 }
 
-// says waits for a pattern in the output, and returns what matched.
-func (b *sideCommand) says(pattern string) string {
+// awaitOutput waits for a pattern in the output, and returns what matched.
+func (b *backgroundCommand) awaitOutput(pattern string) string {
 	b.l.T.Helper()
 	re := regexp.MustCompile(pattern)
 	if !harness.Poll(b.l.ctx, func() bool { return re.MatchString(b.out.String()[b.from:]) }) {
@@ -124,7 +124,7 @@ func (b *sideCommand) says(pattern string) string {
 	return out[at[0]:at[1]]
 }
 
-func (b *sideCommand) send(line string) {
+func (b *backgroundCommand) send(line string) {
 	b.l.T.Helper()
 	_, err := fmt.Fprintln(b.in, line)
 	harness.Must(b.l.T, err)
@@ -205,7 +205,7 @@ func (l *idleLab) serveHTTP() string {
 	script, err := filepath.Abs("testdata/notebook/server.py")
 	harness.Must(l.T, err)
 	l.run("gpupool run -d --class interactive --on-idle park --grace 1s python3 " + strconv.Quote(script))
-	return l.begin("gpupool logs -f 1").says(`http://\S+/`)
+	return l.startCommand("gpupool logs -f 1").awaitOutput(`http://\S+/`)
 }
 
 func newConnections() *http.Client {
@@ -253,7 +253,7 @@ func (l *idleLab) overOpenConnection(url, _ string) func() {
 }
 
 func (l *idleLab) overForward(_, port string) func() {
-	forwarded := strings.TrimSpace(l.begin("gpupool forward 1 0:" + port).says(`http://\S+ `))
+	forwarded := strings.TrimSpace(l.startCommand("gpupool forward 1 0:" + port).awaitOutput(`http://\S+ `))
 	return func() { l.get(newConnections(), forwarded) }
 }
 
@@ -341,7 +341,7 @@ func TestRequestWakesContainer(t *testing.T) {
 	l.run("gpupool run -d --on-idle park --grace 1s --image " + podmantest.Image + " sh -c 'echo ok >/tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp'")
 	harness.Until(l.ctx, l.T, "it listens", func() bool { return l.shell("gpupool exec 1 busybox netstat -ltn | grep -q 8080").Run() == nil })
 	l.park(1)
-	l.get(newConnections(), strings.TrimSpace(l.begin("gpupool forward 1 0:8080").says(`http://\S+ `)))
+	l.get(newConnections(), strings.TrimSpace(l.startCommand("gpupool forward 1 0:8080").awaitOutput(`http://\S+ `)))
 	if l.wakes(1, "a request to port 8080") == 0 {
 		t.Error("the request was answered without waking the task")
 	}

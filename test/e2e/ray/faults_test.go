@@ -15,8 +15,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// patient is a Ray script with some tasks that each want a GPU, until a file is there.
-const patient = `
+// blockingScript is a Ray script whose tasks each hold a GPU until a file exists.
+const blockingScript = `
 import os, ray, time
 ray.init()
 here, me = os.getcwd(), os.environ["GPUPOOL_TENANT"]
@@ -32,55 +32,53 @@ def work():
 print(ray.get([work.remote() for _ in range(TASKS)]))
 `
 
-// over lets the patient script of a tenant end.
-func (w *rayWorld) over(tenant string) {
+// unblock lets a tenant's blockingScript end.
+func (w *rayEnv) unblock(tenant string) {
 	w.T.Helper()
 	if err := os.WriteFile(filepath.Join(w.dir, tenant+"-over"), nil, 0o600); err != nil {
 		w.T.Fatal(err)
 	}
 }
 
-// TestRayGuarantees: of two clusters on two GPUs each is guaranteed one. The first has both, until the
-// second asks.
+// Two clusters are each guaranteed one of two GPUs. The first borrows both until the second needs its own.
 func TestRayGuarantees(t *testing.T) {
 	hosttest.Target(t, "test-ray")
-	settings := filepath.Join(t.TempDir(), "gpupool.yaml")
-	if err := os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600); err != nil {
+	config := filepath.Join(t.TempDir(), "gpupool.yaml")
+	if err := os.WriteFile(config, []byte("queue: {min_runtime: 0s}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w := newRay(t, &harness.Server{Flags: []string{"--config", settings, "--fake", "2xH100-80GB"}}, 15*time.Minute)
+	w := newRay(t, &harness.Server{Flags: []string{"--config", config, "--fake", "2xH100-80GB"}}, 15*time.Minute)
 	for _, name := range []string{"a", "b"} {
 		if _, err := w.api.PutTenant(w.ctx, name, apitype.TenantSpec{Guarantee: 1}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	first, said := w.run(strings.Replace(patient, "TASKS", "2", 1), "--tenant=a", "--name=a", "--grace=10s")
-	w.lines("a-began", 2)
-	second, said2 := w.run(strings.Replace(patient, "TASKS", "1", 1), "--tenant=b", "--name=b", "--grace=10s", "--max=1")
-	w.lines("b-began", 1)
+	first, output := w.run(strings.Replace(blockingScript, "TASKS", "2", 1), "--tenant=a", "--name=a", "--grace=10s")
+	w.awaitLines("a-began", 2)
+	second, output2 := w.run(strings.Replace(blockingScript, "TASKS", "1", 1), "--tenant=b", "--name=b", "--grace=10s", "--max=1")
+	w.awaitLines("b-began", 1)
 	b := w.worker("b")
 	t.Logf("with a grace of 10s the GPU was taken back within %s, and Ray used it after %s", b.Started.Sub(b.Submitted).Round(100*time.Millisecond), time.Since(b.Submitted).Round(time.Second))
 	if a := w.worker("a"); a.State != "running" {
 		t.Errorf("the first cluster does not go on: %+v", a)
 	}
-	w.over("b")
-	w.lines("a-began", 3) // what was interrupted runs again, on the GPU that is free again
-	w.over("a")
-	if err := <-second; err != nil || !strings.Contains(said2.String(), "['done']") {
-		t.Errorf("the second cluster: %v\n%s", err, said2.String())
+	w.unblock("b")
+	w.awaitLines("a-began", 3) // The preempted Ray task runs again on the freed GPU.
+	w.unblock("a")
+	if err := <-second; err != nil || !strings.Contains(output2.String(), "['done']") {
+		t.Errorf("the second cluster: %v\n%s", err, output2.String())
 	}
-	if err := <-first; err != nil || !strings.Contains(said.String(), "['done', 'done']") {
-		t.Errorf("the first cluster: %v\n%s", err, said.String())
+	if err := <-first; err != nil || !strings.Contains(output.String(), "['done', 'done']") {
+		t.Errorf("the first cluster: %v\n%s", err, output.String())
 	}
-	w.clean()
+	w.awaitCleanup()
 }
 
-// TestRayKilled kills each part of a cluster in turn. Whatever it is, nothing of the cluster is left in the end,
-// and no GPU is held.
+// TestRayKilled kills each component of a cluster in turn. No process or GPU may leak.
 func TestRayKilled(t *testing.T) {
 	hosttest.Target(t, "test-ray")
-	kill := func(word string) func(*rayWorld) {
-		return func(w *rayWorld) {
+	kill := func(word string) func(*rayEnv) {
+		return func(w *rayEnv) {
 			for _, p := range rayProcesses(w.Data, word) {
 				p.Kill()
 			}
@@ -88,54 +86,54 @@ func TestRayKilled(t *testing.T) {
 	}
 	for _, x := range []struct {
 		what string
-		do   func(*rayWorld)
-		ends bool // the script can go on to its end
+		do   func(*rayEnv)
+		ends bool // the script survives and finishes
 	}{
 		{"the task of the head", kill(" ray head "), false},
 		{"the head of Ray", kill("/gcs_server "), false},
 		{"a worker", kill(" ray worker "), true},
-		{"a node of Ray", func(w *rayWorld) {
+		{"a node of Ray", func(w *rayEnv) {
 			for _, p := range rayProcesses(w.Data, "/raylet --raylet_socket_name") {
 				if b, err := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ"); err == nil && strings.Contains(string(b), "RAY_CLOUD_INSTANCE_ID=") {
 					p.Kill()
 				}
 			}
 		}, true},
-		{"the server", func(w *rayWorld) {
+		{"the server", func(w *rayEnv) {
 			w.StopWith(syscall.SIGKILL)
-			w.begin()
+			w.startServer()
 		}, true},
 	} {
 		t.Run(x.what, func(t *testing.T) {
 			w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
-			ended, said := w.run(strings.Replace(patient, "TASKS", "1", 1), "--max=1")
-			w.lines("default-began", 1)
+			ended, output := w.run(strings.Replace(blockingScript, "TASKS", "1", 1), "--max=1")
+			w.awaitLines("default-began", 1)
 			at := time.Now()
 			x.do(w)
 			if x.ends {
 				if x.what != "the server" {
-					w.lines("default-began", 2)
+					w.awaitLines("default-began", 2)
 				}
-				w.over("default")
+				w.unblock("default")
 			}
 			if err := <-ended; (err == nil) != x.ends {
-				t.Errorf("the script ended with %v, and said\n%s", err, said.String())
+				t.Errorf("the script ended with %v, and said\n%s", err, output.String())
 			}
-			w.clean()
+			w.awaitCleanup()
 			t.Logf("all gone after %s", time.Since(at).Round(time.Second))
 		})
 	}
 }
 
-// TestRayCutOff cuts the network of a machine for a minute, that to itself too. What Ray makes of it is Ray's
-// business; nothing that nobody owns may run on, and no GPU may be held.
+// TestRayCutOff takes the loopback interface down for a minute. The script may fail, but no process or GPU may
+// leak.
 func TestRayCutOff(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	hosttest.Networks(t)
 	hosttest.Programs(t, "ip", "nsenter")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB", Wrapper: []string{"unshare", "--net", "sh", "-c", `ip link set lo up; exec "$@"`, "sh"}}, 10*time.Minute)
-	ended, said := w.run(strings.Replace(patient, "TASKS", "1", 1), "--max=1")
-	w.lines("default-began", 1)
+	ended, output := w.run(strings.Replace(blockingScript, "TASKS", "1", 1), "--max=1")
+	w.awaitLines("default-began", 1)
 	link := func(state string) {
 		out, err := exec.CommandContext(w.ctx, "nsenter", "-t", strconv.Itoa(w.Cmd.Process.Pid), "--net", "ip", "link", "set", "lo", state).CombinedOutput()
 		if err != nil {
@@ -143,10 +141,10 @@ func TestRayCutOff(t *testing.T) {
 		}
 	}
 	link("down")
-	time.Sleep(time.Minute) // the very thing that is tried
+	time.Sleep(time.Minute) // the length of the outage
 	link("up")
-	w.over("default")
+	w.unblock("default")
 	err := <-ended
-	t.Logf("the script ended with %v, and said last: %s", err, said.String()[max(0, len(said.String())-500):])
-	w.clean()
+	t.Logf("the script ended with %v, and said last: %s", err, output.String()[max(0, len(output.String())-500):])
+	w.awaitCleanup()
 }

@@ -18,36 +18,35 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// rayWorld is a server with Ray beside it, as a user has it in a venv.
-type rayWorld struct {
+// rayEnv is a server, and a user with Ray in a virtualenv.
+type rayEnv struct {
 	*harness.Server
 	api *client.Client
-	ctx context.Context //nolint:containedctx // of the one test
-	dir string          // of the user's files
+	ctx context.Context
+	dir string // of the user's files
 }
 
-// newRay starts a server with fake GPUs, and ends what a test leaves behind.
-func newRay(t *testing.T, s *harness.Server, patience time.Duration) *rayWorld {
+// newRay starts the server. timeout bounds the whole test.
+func newRay(t *testing.T, s *harness.Server, timeout time.Duration) *rayEnv {
 	t.Helper()
 	path := hosttest.Ray(t)
 	s.T, s.Data = t, t.TempDir()
-	w := &rayWorld{Server: s, dir: t.TempDir()}
+	w := &rayEnv{Server: s, dir: t.TempDir()}
 	s.Env = []string{"GPUPOOL_DATA=" + s.Data, "GPUPOOL_SERVER=", "GPUPOOL_TOKEN=", "RAY_ADDRESS=", "RAY_AUTH_TOKEN=", "RAY_USAGE_STATS_ENABLED=0"}
-	w.first(path)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	w.prependPath(path)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	w.ctx = ctx
 	t.Cleanup(cancel)
-	w.begin()
+	w.startServer()
 	return w
 }
 
-// first puts a folder of programs before all others.
-func (w *rayWorld) first(dir string) {
+func (w *rayEnv) prependPath(dir string) {
 	w.Env = append(w.Env, "PATH="+dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
-// begin starts the server, for the first time or again.
-func (w *rayWorld) begin() {
+// startServer starts or restarts the server.
+func (w *rayEnv) startServer() {
 	w.T.Helper()
 	w.Start()
 	w.Ready(w.ctx)
@@ -60,16 +59,19 @@ func (w *rayWorld) begin() {
 	}
 }
 
-// run starts a script in the background. What it says is in the file that it returns.
-func (w *rayWorld) run(script string, flags ...string) (ended <-chan error, said *harness.Buffer) {
+// run starts a script under gpupool ray run, in the background.
+func (w *rayEnv) run(script string, flags ...string) (ended <-chan error, output *harness.Buffer) {
 	w.T.Helper()
 	file := filepath.Join(w.dir, fmt.Sprintf("script%d.py", len(flags)))
 	if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
 		w.T.Fatal(err)
 	}
-	said = &harness.Buffer{}
+	output = &harness.Buffer{}
 	cmd := exec.CommandContext(w.ctx, harness.Binary(w.T), append(append([]string{"ray", "run"}, flags...), "python3", file)...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = w.dir, append(os.Environ(), w.Env...), said, said
+	cmd.Dir = w.dir
+	cmd.Env = append(os.Environ(), w.Env...)
+	cmd.Stdout = output
+	cmd.Stderr = output
 	if err := cmd.Start(); err != nil {
 		w.T.Fatal(err)
 	}
@@ -77,14 +79,14 @@ func (w *rayWorld) run(script string, flags ...string) (ended <-chan error, said
 	go func() { done <- cmd.Wait() }()
 	w.T.Cleanup(func() {
 		if w.T.Failed() {
-			w.T.Logf("%s said:\n%s", file, said.String())
+			w.T.Logf("%s said:\n%s", file, output.String())
 		}
 	})
-	return done, said
+	return done, output
 }
 
-// lines waits until a file of the user has so many lines.
-func (w *rayWorld) lines(name string, n int) {
+// awaitLines waits until a file in the user's directory has n lines.
+func (w *rayEnv) awaitLines(name string, n int) {
 	w.T.Helper()
 	written := harness.Poll(w.ctx, func() bool {
 		b, _ := os.ReadFile(filepath.Join(w.dir, name)) // It may not exist yet.
@@ -95,7 +97,7 @@ func (w *rayWorld) lines(name string, n int) {
 	}
 }
 
-func (w *rayWorld) tasks(states ...string) (out []apitype.Task) {
+func (w *rayEnv) tasks(states ...string) (out []apitype.Task) {
 	w.T.Helper()
 	out, err := client.All(w.api.Tasks(context.WithoutCancel(w.ctx), client.TaskQuery{States: states}))
 	if err != nil {
@@ -104,8 +106,8 @@ func (w *rayWorld) tasks(states ...string) (out []apitype.Task) {
 	return out
 }
 
-// worker is the first worker of a cluster that runs.
-func (w *rayWorld) worker(cluster string) apitype.Task {
+// worker returns a cluster's first running worker.
+func (w *rayEnv) worker(cluster string) apitype.Task {
 	w.T.Helper()
 	for _, t := range w.tasks("running") {
 		if t.Name == cluster+" worker" {
@@ -116,8 +118,8 @@ func (w *rayWorld) worker(cluster string) apitype.Task {
 	return apitype.Task{}
 }
 
-// clean waits until nothing of Ray is left: no task, no process, no file.
-func (w *rayWorld) clean() {
+// awaitCleanup waits until no task or process of Ray is left.
+func (w *rayEnv) awaitCleanup() {
 	w.T.Helper()
 	if !harness.Poll(w.ctx, func() bool { return len(w.tasks("active")) == 0 && len(rayProcesses(w.Data, "")) == 0 }) {
 		w.T.Fatalf("left behind: tasks %v, processes %v", w.tasks("active"), harness.Processes(w.Data))
@@ -131,25 +133,25 @@ func rayProcesses(data, word string) []harness.Process {
 	})
 }
 
-// TestRay: a script that knows nothing of gpupool gets its GPU. That is taken back in the middle of its work, which
-// Ray does again and does not count: the one retry that the task has is still there when its process is killed.
+// An unmodified script gets a GPU. When its worker is preempted, Ray reruns the task without using its only retry,
+// which is still available when the task's process is killed later.
 func TestRay(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	w := newRay(t, &harness.Server{GPUs: "1xH100-80GB"}, 5*time.Minute)
 	stubborn, err := os.ReadFile("../../../testdata/ray/stubborn.py")
 	harness.Must(t, err)
-	ended, said := w.run(string(stubborn), "--grace", "2s")
-	w.lines("began", 1)
+	ended, output := w.run(string(stubborn), "--grace", "2s")
+	w.awaitLines("began", 1)
 	worker := w.worker("ray")
 	if _, err := w.api.Act(w.ctx, worker.ID, "preempt"); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; err == nil || err.Error() != "exit status 7" || !strings.Contains(said.String(), "all done") {
-		t.Errorf("the script ended with %v, and said:\n%s", err, said.String())
+	if err := <-ended; err == nil || err.Error() != "exit status 7" || !strings.Contains(output.String(), "all done") {
+		t.Errorf("the script ended with %v, and said:\n%s", err, output.String())
 	}
-	w.clean()
+	w.awaitCleanup()
 	if x, err := w.api.Task(w.ctx, worker.ID); err != nil || x.Preempted != 1 {
-		t.Errorf("the worker was sent back %d times, %v; want once", x.Preempted, err)
+		t.Errorf("the worker was preempted %d times, %v; want once", x.Preempted, err)
 	}
 }

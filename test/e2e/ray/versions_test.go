@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// with makes an environment with other packages than those of make, and puts it first in PATH.
-func (w *rayWorld) with(packages ...string) {
+// useVirtualenv installs packages into a new virtualenv, and puts that first in PATH.
+func (w *rayEnv) useVirtualenv(packages ...string) {
 	t := w.T
 	t.Helper()
 	hosttest.Programs(t, "python3")
@@ -30,33 +30,33 @@ func (w *rayWorld) with(packages ...string) {
 		t.Logf("%s", out)
 		hosttest.Skip(t, "packages for Python cannot be installed")
 	}
-	w.first(filepath.Join(dir, "bin"))
+	w.prependPath(filepath.Join(dir, "bin"))
 }
 
-// TestRayOldest: a task is done, and done again after a recall, with the oldest Ray that is accepted.
+// With the oldest supported Ray, a task runs, and runs again after a preemption.
 func TestRayOldest(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
-	w.with("ray==2.10.0", "setuptools<80")
-	ended, said := w.run(strings.Replace(patient, "TASKS", "2", 1), "--grace=5s")
-	w.lines("default-began", 2)
+	w.useVirtualenv("ray==2.10.0", "setuptools<80")
+	ended, output := w.run(strings.Replace(blockingScript, "TASKS", "2", 1), "--grace=5s")
+	w.awaitLines("default-began", 2)
 	if _, err := w.api.Act(w.ctx, w.worker("ray").ID, "preempt"); err != nil {
 		t.Fatal(err)
 	}
-	w.lines("default-began", 3)
-	w.over("default")
-	if err := <-ended; err != nil || !strings.Contains(said.String(), "['done', 'done']") {
-		t.Errorf("%v\n%s", err, said.String())
+	w.awaitLines("default-began", 3)
+	w.unblock("default")
+	if err := <-ended; err != nil || !strings.Contains(output.String(), "['done', 'done']") {
+		t.Errorf("%v\n%s", err, output.String())
 	}
-	w.clean()
+	w.awaitCleanup()
 }
 
-// TestRayServes: a language model answers behind the endpoint that Ray Serve runs on a GPU of the pool, as in docs/ray.md.
+// A Ray Serve application works as a model behind the endpoint, as in docs/ray.md.
 func TestRayServes(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	engine, file := hosttest.LanguageModel(t)
 	w := newRay(t, &harness.Server{GPUs: "1xH100-80GB"}, 10*time.Minute)
-	w.with("ray[serve]==2.61.0")
+	w.useVirtualenv("ray[serve]==2.61.0")
 	app, err := os.ReadFile("../../../testdata/ray/serve.py")
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func TestRayServes(t *testing.T) {
 		}
 	}
 	<-ended //nolint:errcheck // it was cancelled
-	w.clean()
+	w.awaitCleanup()
 }
 
 // TestRayLibraries uses Ray's own libraries as its documentation does: Tune with fractions of a GPU, Data with an
@@ -103,7 +103,7 @@ func TestRayServes(t *testing.T) {
 func TestRayLibraries(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 20*time.Minute)
-	w.with("ray[data,train,tune]==2.61.0")
+	w.useVirtualenv("ray[data,train,tune]==2.61.0")
 	for _, x := range []struct{ name, script, want string }{
 		{"tune", `
 from ray import tune
@@ -142,10 +142,10 @@ def loop():
 DataParallelTrainer(loop, scaling_config=ScalingConfig(num_workers=2, use_gpu=True)).fit()
 `, "of 2 has GPU-"},
 	} {
-		ended, said := w.run(x.script, "--idle=5s", "--name="+x.name)
-		if err := <-ended; err != nil || !strings.Contains(said.String(), x.want) {
-			t.Errorf("%s: %v\n%s", x.name, err, said.String())
+		ended, output := w.run(x.script, "--idle=5s", "--name="+x.name)
+		if err := <-ended; err != nil || !strings.Contains(output.String(), x.want) {
+			t.Errorf("%s: %v\n%s", x.name, err, output.String())
 		}
-		w.clean()
+		w.awaitCleanup()
 	}
 }

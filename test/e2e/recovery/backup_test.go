@@ -49,14 +49,14 @@ func (in *configured) serve() {
 	})
 }
 
-// submitTyped submits a held task that prints a variable of its shell and a secret.
-func (in *configured) submitTyped(mark string) {
+// submitWithShell submits a held task that prints a variable of its shell and a secret.
+func (in *configured) submitWithShell(mark string) {
 	in.T.Helper()
 	in.RunEnv([]string{"MARK=" + mark}, "run", "-d", "--hold", "--secret", "KEY", "sh", "-c", "echo $MARK $KEY").OK(in.T)
 }
 
-// releases lets a held task run, and returns its output.
-func (in *configured) releases(id string) string {
+// releaseAndWait lets a held task run, and returns its output.
+func (in *configured) releaseAndWait(id string) string {
 	in.T.Helper()
 	in.MustRun("task", "release", id)
 	in.Run("wait", id) // The output shows whether it succeeded.
@@ -76,7 +76,7 @@ func TestBackupAndRestore(t *testing.T) {
 		in.serve()
 		harness.Must(t, in.api.PutSecret(t.Context(), "default", "KEY", "first"))
 		in.MustRun("run", "echo", "old output")
-		in.submitTyped("typed")
+		in.submitWithShell("typed")
 		in.MustRun("backup", file, "--config", in.config)
 		in.MustRun("backup", file+".small", "--no-logs", "--config", in.config)
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
@@ -85,7 +85,7 @@ func TestBackupAndRestore(t *testing.T) {
 		if names, _ := exec.CommandContext(t.Context(), "tar", "-tzf", file+".small").Output(); strings.Contains(string(names), "run/") || !strings.Contains(string(names), "audit/") {
 			t.Errorf("without logs the backup has:\n%s", names)
 		}
-		in.releases("2") // This deletes its environment.
+		in.releaseAndWait("2") // This deletes its environment.
 		harness.Must(t, in.api.PutSecret(t.Context(), "default", "KEY", "second"))
 		harness.Must(t, in.api.PutSecret(t.Context(), "default", "LATER", "x"))
 		in.MustRun("run", "-d", "sleep", "600")
@@ -96,12 +96,12 @@ func TestBackupAndRestore(t *testing.T) {
 		in.refusesBadArchives(file)
 
 		for _, target := range []*configured{in, newConfigured(t, journal())} {
-			said := target.MustRun("restore", file, "--config", target.config)
+			output := target.MustRun("restore", file, "--config", target.config)
 			target.serve()
 			names, err := target.api.Secrets(t.Context(), "default")
-			got := fmt.Sprint(target.MustRun("logs", "1"), target.releases("2"), target.MustRun("run", "echo", "third"), names, err, target.Token() == token)
+			got := fmt.Sprint(target.MustRun("logs", "1"), target.releaseAndWait("2"), target.MustRun("run", "echo", "third"), names, err, target.Token() == token)
 			if want := "old output\ntyped first\nthird\n[KEY] <nil> true"; got != want || !strings.Contains(target.MustRun("audit"), "put-secret") {
-				t.Errorf("after %q: got %q, want %q and the audit log", said, got, want)
+				t.Errorf("after %q: got %q, want %q and the audit log", output, got, want)
 			}
 		}
 		if kept, _ := filepath.Glob(in.Data + "/before-restore-*/secrets/default/LATER"); len(kept) != 1 {
@@ -116,7 +116,9 @@ func TestRestoreWidensNoAccess(t *testing.T) {
 		in, file := newConfigured(t, journal()), filepath.Join(t.TempDir(), "backup.tar.gz")
 		in.serve()
 		create := func() string { return strings.Fields(in.MustRun("tokens", "create", "--role", "admin"))[0] }
-		kept, revoked, rotatedOut := create(), create(), in.Token()
+		kept := create()
+		revoked := create()
+		rotatedOut := in.Token()
 		in.MustRun("backup", file, "--config", in.config)
 		in.MustRun("tokens", "remove", strings.Split(revoked, "_")[1])
 		in.MustRun("tokens", "rotate", "admin", "--overlap", "0s")
@@ -238,11 +240,11 @@ func (in *configured) checkChurnState(least uint64) {
 			continue
 		}
 		allowed = allowed[:1] // The next secret is set only after the cancellation.
-		if got := in.releases(fmt.Sprint(id)); id != last-1 || got != fmt.Sprintln(id, last) {
+		if got := in.releaseAndWait(fmt.Sprint(id)); id != last-1 || got != fmt.Sprintln(id, last) {
 			in.T.Errorf("task %d of %d was not cancelled, and prints %q", id, last, got)
 		}
 	}
-	if got := in.releases(fmt.Sprint(last)); last < least || !slices.Contains(allowed, got) {
+	if got := in.releaseAndWait(fmt.Sprint(last)); last < least || !slices.Contains(allowed, got) {
 		in.T.Errorf("%d tasks were acknowledged and %d restored; the last prints %q, want one of %q", least, last, got, allowed)
 	}
 }
@@ -280,7 +282,8 @@ func BenchmarkBackup(b *testing.B) {
 	}
 	var during, without, cpu time.Duration
 	for b.Loop() {
-		backup, done := exec.CommandContext(b.Context(), harness.Binary(b), "backup", "--data", data, data+"/backup.tar.gz"), make(chan error, 1)
+		backup := exec.CommandContext(b.Context(), harness.Binary(b), "backup", "--data", data, data+"/backup.tar.gz")
+		done := make(chan error, 1)
 		go func() { done <- backup.Run() }()
 		n := 0
 		for ; len(done) == 0; n++ {

@@ -23,8 +23,8 @@ import (
 // adminOf returns the admin's client of a replica.
 func adminOf(r *harness.Replica) *client.Client { return r.Client(r.URL) }
 
-// Three servers share a journal: any of them takes writes and answers reads, a dead or
-// paused leader is replaced, what runs goes on, and a leader that wakes up follows.
+// Three servers share a journal, and each accepts reads and writes. A dead or paused leader is replaced without
+// affecting tasks, and a paused leader becomes a follower when it resumes.
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	r := redistest.Start(t)
@@ -59,13 +59,13 @@ func TestCluster(t *testing.T) {
 	for _, m := range all {
 		var exit apitype.Exit
 		var err error
-		harness.Until(ctx, t, "a server leads", func() bool { // exec is not tried again by itself
+		harness.Until(ctx, t, "a server leads", func() bool { // The client does not retry exec.
 			exit, err = adminOf(m).Exec(ctx, ids[0], 0, apitype.Exec{Command: []string{"/bin/sh", "-c", "exit 7"}}, client.Streams{})
 			e, refused := errors.AsType[*client.Error](err)
 			return !refused || e.Status != http.StatusServiceUnavailable
 		})
 		if err != nil || exit.Code != 7 {
-			t.Fatalf("a program beside a task through %s: %+v, %v", m.URL, exit, err)
+			t.Fatalf("exec through %s: %+v, %v", m.URL, exit, err)
 		}
 	}
 
@@ -90,17 +90,16 @@ func TestCluster(t *testing.T) {
 	if got := harness.WaitLeader(ctx, t, all); got != third {
 		t.Fatalf("after the pause %s leads, want %s, which led meanwhile", got.URL, third.URL)
 	}
-	waitState(ctx, t, adminOf(second), ids, "running") // none was harmed
+	waitState(ctx, t, adminOf(second), ids, "running")
 	if err := os.WriteFile(release, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range all { // all of them come to know the end
+	for _, m := range all {
 		waitState(ctx, t, adminOf(m), ids, "succeeded")
 	}
 }
 
-// What a server cut while another followed is known to that one when it leads: it frees it, and uses
-// the GPU again.
+// A new leader frees a MIG instance that its predecessor created, and reuses the GPU.
 func TestClusterOfMockGPUs(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -130,8 +129,8 @@ func TestClusterOfMockGPUs(t *testing.T) {
 	waitState(ctx, t, c, []uint64{part.ID, whole.ID}, "succeeded")
 }
 
-// A server that follows and hears nothing more of the journal does not go on letting in who may
-// have been shut out meanwhile; metrics still say why. It answers again when it hears.
+// A follower that loses the journal rejects requests, since their tokens may have been revoked meanwhile. It still
+// serves metrics, and recovers with the journal.
 func TestFollowerIsCutOff(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -172,8 +171,8 @@ func TestFollowerIsCutOff(t *testing.T) {
 	})
 }
 
-// TestForeignLeader: a loopback address that a server elsewhere tells is not where its callers'
-// tokens are sent to. Once the journal is moved to the other server, that one leads.
+// A follower does not forward requests, with their tokens, to a loopback address that another machine's leader
+// advertises. After journal adopt, it becomes the leader.
 func TestForeignLeader(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()

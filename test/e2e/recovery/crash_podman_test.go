@@ -13,15 +13,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
 
-// TestCrashPodman is TestCrash with every task in a container: a shorter history, as each
-// takes a second of the processor.
+// TestCrashPodman is TestCrash with every task in a container. It runs fewer tasks, since each costs a CPU second.
 func TestCrashPodman(t *testing.T) {
 	hosttest.Long(t)
 	crashes(t, inContainers(t, crashWay{flags: []string{"--fake", "2x8xH100-80GB"}}))
 }
 
-// TestCrashPodmanOverMock is the same over GPUs of a mock NVML: real carving, real containers,
-// and only the hardware is not.
+// TestCrashPodmanOverMock is the same with the NVIDIA driver on the NVML mock.
 func TestCrashPodmanOverMock(t *testing.T) {
 	hosttest.Long(t)
 	w := inContainers(t, overMock(t))

@@ -26,7 +26,9 @@ func (in *configured) accepts() bool {
 func TestLossOfTheLeadersDisk(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	r, key, upload := redistest.Start(t), filepath.Join(t.TempDir(), "key"), t.TempDir()
+	r := redistest.Start(t)
+	key := filepath.Join(t.TempDir(), "key")
+	upload := t.TempDir()
 	harness.Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 64)), 0o600))
 	harness.Must(t, os.WriteFile(upload+"/code", []byte("uploaded\n"), 0o600))
 	journal := fmt.Sprintf("url: %s, encryption_key_file: %s", r.URL(), key)
@@ -34,7 +36,7 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 	first.serve()
 	harness.Must(t, first.api.PutSecret(t.Context(), "default", "KEY", "very-secret"))
 	harness.Must(t, first.api.PutSecret(t.Context(), "default", "GONE", "x"))
-	first.submitTyped("typed-here")
+	first.submitWithShell("typed-here")
 	first.MustRun("run", "-d", "--hold", "--upload", upload, "cat", "code")
 	link, err := first.api.OpenSession(t.Context())
 	harness.Must(t, err)
@@ -44,7 +46,7 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 
 	second.MustRun("journal", "adopt", "--config", second.config)
 	second.serve()
-	if got := second.releases("1") + second.releases("2"); got != "typed-here very-secret\nuploaded\n" {
+	if got := second.releaseAndWait("1") + second.releaseAndWait("2"); got != "typed-here very-secret\nuploaded\n" {
 		t.Errorf("on the other disk the tasks print %q", got)
 	}
 	if _, err := withToken(t, second, session.Token).Whoami(t.Context()); err != nil {
@@ -121,7 +123,8 @@ func redisCluster(t *testing.T) (url string, primary, replica *redistest.Server)
 	for i := range 6 {
 		bus := fmt.Sprint(redistest.FreePort(t))
 		node := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", bus, "cluster-node-timeout", "3000", "cluster-replica-validity-factor", "0", "appendfsync", "everysec")
-		nodes, addresses = append(nodes, node), append(addresses, fmt.Sprint("127.0.0.1:", node.Port))
+		nodes = append(nodes, node)
+		addresses = append(addresses, fmt.Sprint("127.0.0.1:", node.Port))
 		if i < 3 {
 			node.Do("CLUSTER", "SET-CONFIG-EPOCH", fmt.Sprint(i+1))
 			node.Do("CLUSTER", "ADDSLOTSRANGE", fmt.Sprint(i*5462), fmt.Sprint(min(i*5462+5461, 16383)))

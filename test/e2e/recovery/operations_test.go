@@ -17,8 +17,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// operationsPrelude gives the commands of the page what they need: a systemctl that
-// starts and stops real servers, and words for the stories around them.
+// operationsPrelude defines a systemctl that starts and stops real servers, and helpers for the scenarios.
 const operationsPrelude = `set -euo pipefail
 systemctl() { # start, stop or restart UNIT
   local unit=$2 pid="$W/$2.pid"
@@ -50,11 +49,11 @@ running() { state "$1" running; }
 share() { sed -i "/^journal:/,/^$/s|^  url: .*|  url: $JOURNAL|" "$CONFIG"; }
 `
 
-// shareHere is where the page has its reader fill in the address of a shared journal.
-const shareHere = "# set journal.url in $CONFIG\n"
+// setJournalStep marks the step at which the reader sets the journal's URL.
+const setJournalStep = "# set journal.url in $CONFIG\n"
 
-// stories are what happens before and after the commands of each section.
-var stories = map[string]struct{ before, after string }{
+// scenarios holds the setup and the checks for each section of the page.
+var scenarios = map[string]struct{ before, after string }{
 	"Backup": {
 		"systemctl start gpupool; gpupool run -d --gpus 1/7 sleep 300; running 1",
 		"running 1",
@@ -112,18 +111,18 @@ func TestOperations(t *testing.T) {
 	for section := range strings.SplitSeq(string(page), "\n## ") {
 		title, body, _ := strings.Cut(section, "\n")
 		commands := shellOf(body)
-		story, known := stories[title]
+		scenario, known := scenarios[title]
 		if known != (commands != "") {
-			t.Errorf("section %q has commands: %t, and a story here: %t", title, commands != "", known)
+			t.Errorf("section %q has commands: %t, and a scenario here: %t", title, commands != "", known)
 		}
 		if !known {
 			continue
 		}
 		seen++
-		t.Run(title, func(t *testing.T) { operate(t, story.before, commands, story.after) })
+		t.Run(title, func(t *testing.T) { runScenario(t, scenario.before, commands, scenario.after) })
 	}
-	if seen != len(stories) {
-		t.Errorf("%d sections have a story, and the page has %d of them", len(stories), seen)
+	if seen != len(scenarios) {
+		t.Errorf("%d sections have a scenario, and the page has %d of them", len(scenarios), seen)
 	}
 }
 
@@ -142,7 +141,7 @@ func shellOf(body string) string {
 	return out.String()
 }
 
-func operate(t *testing.T, before, commands, after string) {
+func runScenario(t *testing.T, before, commands, after string) {
 	r := redistest.Start(t)
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -160,7 +159,7 @@ func operate(t *testing.T, before, commands, after string) {
 	t.Cleanup(func() { harness.KillAll(t, dir) })
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	script := operationsPrelude + "\n# before\n" + before + "\n# the page\n" + strings.Replace(commands, shareHere, "share\n", 1) + "\n# after\n" + after + "\n"
+	script := operationsPrelude + "\n# before\n" + before + "\n# the page\n" + strings.Replace(commands, setJournalStep, "share\n", 1) + "\n# after\n" + after + "\n"
 	cmd := exec.CommandContext(ctx, "bash", "-x", "-c", script)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// network is some machines, each a network namespace, on a bridge in another. Nothing of
-// it touches the network of this machine.
+// network simulates machines as network namespaces, joined by a bridge in another. It does not touch the host's
+// network.
 type network struct {
 	t      *testing.T
 	prefix string
@@ -37,7 +37,7 @@ func newNetwork(t *testing.T) *network {
 	}
 	t.Cleanup(func() {
 		for _, node := range append(n.nodes, "h") {
-			exec.Command("ip", "netns", "del", n.prefix+node).Run() //nolint:errcheck // gone already, then
+			exec.Command("ip", "netns", "del", n.prefix+node).Run() //nolint:errcheck // it may be gone already
 		}
 	})
 	n.ip("-n", n.hub(), "link", "add", "br0", "type", "bridge")
@@ -82,7 +82,7 @@ func (n *network) block(node string, off bool, addrs ...string) {
 	}
 }
 
-// command runs a program on a machine; its process is the program itself.
+// command runs a program on a machine. nsenter execs it, so signals reach the program itself.
 func (n *network) command(node, name string, args ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"--net=/run/netns/" + n.prefix + node, name}, args...)...)
 }
@@ -96,7 +96,7 @@ func (n *network) dial(node string) func(ctx context.Context, network, addr stri
 		}
 		done := make(chan result, 1)
 		go func() {
-			runtime.LockOSThread() // and never unlocked: the thread goes with this goroutine
+			runtime.LockOSThread() // Never unlocked, so the thread and its namespace end with this goroutine.
 			ns, err := os.Open("/run/netns/" + n.prefix + node)
 			if err != nil {
 				done <- result{nil, err}

@@ -200,7 +200,9 @@ func (l *slurmLab) testHydra(ctx context.Context, t *testing.T) {
 }
 
 func (l *slurmLab) testSnakemake(ctx context.Context, t *testing.T) {
-	tools, dir, blocks := hosttest.SlurmTools(t), t.TempDir(), harness.Recipe(t, "Snakemake")
+	tools := hosttest.SlurmTools(t)
+	dir := t.TempDir()
+	blocks := harness.Recipe(t, "Snakemake")
 	writeInto(t, dir, "Snakefile", `
 rule all:
     input: "model.txt", "cpu.txt"

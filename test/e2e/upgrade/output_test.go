@@ -19,22 +19,22 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// passOn are the commands that print what others wrote, as it is, and so have no JSON.
-var passOn = map[string]string{
+// passthroughCommands lists the commands that relay another program's output, and so have no JSON.
+var passthroughCommands = map[string]string{
 	"run": "the output of its command", "exec": "the same", "attach": "the output of a task", "forward": "a port", "logs": "the output of a task", "lease run": "the output of its command", "completion": "a script for a shell",
 	"models logs": "the output of an engine", "ray run": "the output of its script", "ray attach": "the output of a task", "ray head": "the same", "ray worker": "the same",
 	"slurm sbatch": "Slurm's formats", "slurm salloc": "the same", "slurm srun": "the same", "slurm squeue": "the same", "slurm scancel": "the same", "slurm sacct": "the same", "slurm sinfo": "the same", "slurm scontrol": "the same",
 }
 
-// absent are those that cannot do their work here.
-var absent = map[string]string{"login": "it needs a token or a provider; TestLoginWithToken runs it",
+// untestableCommands lists the commands that cannot run in this test, with the reason.
+var untestableCommands = map[string]string{"login": "it needs a token or a provider; TestLoginWithToken runs it",
 	"slurm install": "it refuses where a real Slurm is on PATH; TestSlurm runs it", "ray up": "it starts Ray, which need not be installed", "lab bench kubernetes": "it starts a control plane, which need not be built"}
 
 // groups only hold other commands.
 var groups = []string{"task", "rollout", "service", "lab", "lab bench", "ray", "slurm"}
 
-// spoken has a command line for each command that prints data of its own; they are run in this order.
-var spoken = []string{
+// dataCommands has a command line for each command that prints data of its own; they are run in this order.
+var dataCommands = []string{
 	"version", "ps", "run -d --gpus 1/7 sleep 300", "run -d --gpus 1 sleep 300", "run -d --hold sleep 300",
 	"queue", "show 1", "events", "top", "open", "task release 3", "task hold 3", "task set 3 --priority high", "task park 2", "task wake 2", "task resize 2 auto", "task saved 2", "task requeue 2", "cancel 1 2 3",
 	"gpus", "gpus cordon 7", "gpus uncordon 7", "gpus drain 7", "hosts", "hosts remove gone", "pools", "pools set default --mode static",
@@ -53,8 +53,8 @@ var spoken = []string{
 	"logout", "backup saved.tar.gz", "journal", "restore saved.tar.gz", "journal --facts", "journal export copy", "journal import copy new.db", "journal adopt",
 }
 
-// refuses are those that have nothing to do here.
-var refuses = []string{"logout", "hosts remove gone", "ray down gone", "journal adopt", "lab bench packing --trace openb"}
+// failingCommands lists command lines that are expected to fail.
+var failingCommands = []string{"logout", "hosts remove gone", "ray down gone", "journal adopt", "lab bench packing --trace openb"}
 
 // TestEveryCommandSpeaksJSON walks the tree: with -o json each command prints JSON and nothing else, or
 // refuses with nothing on its standard output.
@@ -73,7 +73,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 		}
 	}
 	look(commandTree())
-	for _, exempt := range []map[string]string{passOn, absent} {
+	for _, exempt := range []map[string]string{passthroughCommands, untestableCommands} {
 		for name := range exempt {
 			delete(left, name)
 		}
@@ -86,10 +86,10 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 	write("own.csv", "submit_s,duration_s,gpus\n0,60,1\n10,60,1\n")
 	write("readings.csv", "time,gpu,utilisation\n2026-11-23T00:00:00Z,a,0\n2026-11-23T00:05:00Z,a,50\n2026-11-23T00:10:00Z,a,50\n")
 	token := ""
-	for _, line := range spoken {
+	for _, line := range dataCommands {
 		args := strings.Fields(line)
 		if line == "journal" { // a file that a server has open cannot be read
-			s.StopWith(syscall.SIGKILL) // it has no time for a snapshot, so there are facts to read
+			s.StopWith(syscall.SIGKILL) // A crash leaves records after the last snapshot.
 		}
 		c, _, err := commandTree().Find(args)
 		harness.Must(t, err)
@@ -97,7 +97,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 		if args[len(args)-1] == "TOKEN" {
 			args[len(args)-1] = token
 		}
-		out, errs := speak(t, s, dir, args)
+		out, errs := runWithJSON(t, s, dir, args)
 		docs := 0
 		for d := json.NewDecoder(strings.NewReader(out)); ; docs++ {
 			var doc any
@@ -113,7 +113,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 			harness.Must(t, json.Unmarshal([]byte(out), &made))
 			token = made.ID
 		}
-		if refused := slices.Contains(refuses, line); docs == 0 != refused || refused && !strings.HasPrefix(errs, "gpupool: ") {
+		if refused := slices.Contains(failingCommands, line); docs == 0 != refused || refused && !strings.HasPrefix(errs, "gpupool: ") {
 			t.Errorf("gpupool %s -o json printed %d documents, and said %q", line, docs, errs)
 		}
 	}
@@ -125,8 +125,8 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 	}
 }
 
-// speak runs a command with -o json; serve is ended once it has printed its document.
-func speak(t *testing.T, s *harness.Server, dir string, args []string) (out, errs string) {
+// runWithJSON runs a command with -o json; serve is ended once it has printed its document.
+func runWithJSON(t *testing.T, s *harness.Server, dir string, args []string) (out, errs string) {
 	t.Helper()
 	at := 1
 	if args[0] != "run" {
@@ -136,7 +136,9 @@ func speak(t *testing.T, s *harness.Server, dir string, args []string) (out, err
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cmd, stdout, stderr := harness.Capture(s.Command(ctx, args...))
-	cmd.Dir, cmd.Stdin, cmd.Env = dir, strings.NewReader("value"), append(cmd.Env, "HOME="+dir)
+	cmd.Dir = dir
+	cmd.Stdin = strings.NewReader("value")
+	cmd.Env = append(cmd.Env, "HOME="+dir)
 	harness.Must(t, cmd.Start())
 	if args[0] == "serve" {
 		harness.Poll(ctx, func() bool { return strings.HasSuffix(stdout.String(), "}\n") })

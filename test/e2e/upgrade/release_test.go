@@ -86,12 +86,12 @@ func (in *installation) serve(exe string) {
 	before := len(in.Log.String())
 	in.Start()
 	harness.Until(in.T.Context(), in.T, "the server has started", func() bool {
-		said := in.Log.String()[before:]
-		if strings.Contains("\n"+said, "\ngpupool: ") && !strings.Contains(said, "gpupool: warning") {
-			in.T.Fatalf("the server refused to start:\n%s", said)
+		output := in.Log.String()[before:]
+		if strings.Contains("\n"+output, "\ngpupool: ") && !strings.Contains(output, "gpupool: warning") {
+			in.T.Fatalf("the server refused to start:\n%s", output)
 		}
-		_, rest, _ := strings.Cut(said, "http://")
-		if address := strings.Fields(rest); len(address) > 1 && strings.Contains(said, "\n  try ") {
+		_, rest, _ := strings.Cut(output, "http://")
+		if address := strings.Fields(rest); len(address) > 1 && strings.Contains(output, "\n  try ") {
 			in.url = "http://" + strings.TrimRight(address[0], ",;")
 			return true
 		}

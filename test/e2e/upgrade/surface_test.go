@@ -19,7 +19,7 @@ import (
 // A release's surface is every name that a program can depend on, one on each line of surface.txt.
 
 // TestSurface fails when anything of a release's surface has disappeared. Add names; never rename or
-// remove one. internal/cli/aliases.go and internal/server/api/aliases.go keep the old ones working.
+// remove one. internal/cli/*/aliases.go and internal/server/api/aliases.go keep the old ones working.
 func TestSurface(t *testing.T) {
 	t.Parallel()
 	eachRelease(t, func(t *testing.T, commit string) {

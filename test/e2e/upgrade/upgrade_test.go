@@ -74,7 +74,8 @@ func (in *installation) contents(tokens []string) contents {
 		route := "GET /v1/" + path
 		if status, answer := in.request(in.Token(), route, ""); status == http.StatusOK {
 			for key, value := range leaves(in.T, answer) {
-				if key = route + " " + key; !unstable.MatchString(key) {
+				key = route + " " + key
+				if !unstable.MatchString(key) {
 					c.Answers[key] = value
 				}
 			}
