@@ -32,6 +32,6 @@ func (s BookingSpec) Work() (from work.Time, lasts time.Duration, err error) {
 			return 0, 0, err
 		}
 	}
-	lasts, err = duration("for", s.For)
+	lasts, err = parseDuration("for", s.For)
 	return from, lasts, err
 }

@@ -9,8 +9,8 @@ type Volume struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
 
-// addContainer converts and validates the task's container options.
-func (s TaskSpec) addContainer() (work.Container, error) {
+// parseContainer converts and validates the task's container options.
+func (s TaskSpec) parseContainer() (work.Container, error) {
 	out := work.Container{Image: s.Image, Network: s.Network}
 	for _, v := range s.Volumes {
 		if v.Target == "" {

@@ -21,21 +21,21 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err
 	}
-	gpus, most, err := splitRange(s.GPUs, s.Max)
+	gpus, maximum, err := splitRange(s.GPUs, s.Max)
 	if err != nil {
 		return out, err
 	}
-	if out.Request, err = request(gpus, s.GPUMemory, s.Isolation, s.Members, s.CPUs, s.Memory); err != nil {
+	if out.Request, err = parseRequest(gpus, s.GPUMemory, s.Isolation, s.Members, s.CPUs, s.Memory); err != nil {
 		return out, err
 	}
 	out.Request.Spread = s.Spread
-	if out.Elastic, err = s.addElastic(most); err != nil {
+	if out.Elastic, err = s.parseElastic(maximum); err != nil {
 		return out, err
 	}
 	if err := out.Elastic.Validate(out.Request); err != nil {
 		return out, err
 	}
-	if out.Container, err = s.addContainer(); err != nil {
+	if out.Container, err = s.parseContainer(); err != nil {
 		return out, err
 	}
 	out.Stdin, out.Split = s.Stdin, s.Split
@@ -49,7 +49,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if s.Terminal != "" && out.Class == "" {
 		out.Class = work.Interactive
 	}
-	if out.Grace, err = duration("grace", s.Grace); err != nil {
+	if out.Grace, err = parseDuration("grace", s.Grace); err != nil {
 		return out, err
 	}
 	if out.TTL, err = parseTTL(s.TTL); err != nil {
@@ -65,7 +65,7 @@ func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
 		to         *time.Duration
 	}{{"max_runtime", s.MaxRuntime, &out.MaxRuntime}, {"estimate", s.Estimate, &out.Estimate}, {"checkpoint_every", s.Checkpoint, &out.Checkpoint}} {
 		var err error
-		if *x.to, err = duration(x.name, x.text); err != nil {
+		if *x.to, err = parseDuration(x.name, x.text); err != nil {
 			return out, err
 		}
 	}
@@ -106,21 +106,21 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err
 	}
-	if out.Request, err = request(s.GPUs, s.GPUMemory, s.Isolation, s.Members, s.CPUs, s.Memory); err != nil {
+	if out.Request, err = parseRequest(s.GPUs, s.GPUMemory, s.Isolation, s.Members, s.CPUs, s.Memory); err != nil {
 		return out, err
 	}
 	if err := out.Elastic.Validate(out.Request); err != nil {
 		return out, err
 	}
-	if least := max(s.Members, 1); s.Most > least {
-		out.Array = &work.Array{Last: s.Most - least}
-	} else if s.Most > 0 && s.Most < least {
-		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", least, s.Most)
+	if minimum := max(s.Members, 1); s.Most > minimum {
+		out.Array = &work.Array{Last: s.Most - minimum}
+	} else if s.Most > 0 && s.Most < minimum {
+		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", minimum, s.Most)
 	}
 	if out.TTL, err = parseTTL(s.TTL); err != nil {
 		return out, err
 	}
-	if out.Grace, err = duration("grace", s.Grace); err != nil {
+	if out.Grace, err = parseDuration("grace", s.Grace); err != nil {
 		return out, err
 	}
 	switch {
@@ -130,7 +130,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 		return out, work.Errorf(work.CodeInvalid, "grace %s is too short: expected 1s or more", s.Grace)
 	}
 	if s.LeaseTTL != "" {
-		if out.LeaseTTL, err = duration("lease_ttl", s.LeaseTTL); err != nil {
+		if out.LeaseTTL, err = parseDuration("lease_ttl", s.LeaseTTL); err != nil {
 			return out, err
 		}
 		if out.LeaseTTL < time.Second {
@@ -140,7 +140,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	return out, nil
 }
 
-func request(gpus, gpuMemory, isolation string, members int, cpus float64, memory string) (work.Request, error) {
+func parseRequest(gpus, gpuMemory, isolation string, members int, cpus float64, memory string) (work.Request, error) {
 	if gpus == "" {
 		gpus = "1"
 		if gpuMemory != "" { // Memory alone requests a fraction of that size.
@@ -173,9 +173,9 @@ func request(gpus, gpuMemory, isolation string, members int, cpus float64, memor
 	return r, r.Validate()
 }
 
-// Work parses the new priority, time limit (runs) and queue TTL (waits). A result is nil if it does
+// Work parses the new priority, time limit and queue TTL. A result is nil if it does
 // not change, and a duration is 0 for no limit.
-func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration, err error) {
+func (c TaskChange) Work() (priority *work.Priority, maxRuntime, ttl *time.Duration, err error) {
 	if c.Priority != "" {
 		p, err := work.ParsePriority(c.Priority)
 		if err != nil {
@@ -186,7 +186,7 @@ func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration,
 	for _, x := range []struct {
 		name, text string
 		to         **time.Duration
-	}{{"max_runtime", c.MaxRuntime, &runs}, {"ttl", c.TTL, &waits}} {
+	}{{"max_runtime", c.MaxRuntime, &maxRuntime}, {"ttl", c.TTL, &ttl}} {
 		if x.text == "" {
 			continue
 		}
@@ -194,11 +194,11 @@ func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration,
 		if strings.EqualFold(x.text, "none") {
 			continue
 		}
-		if **x.to, err = duration(x.name, x.text); err != nil {
+		if **x.to, err = parseDuration(x.name, x.text); err != nil {
 			return nil, nil, nil, err
 		}
 	}
-	return priority, runs, waits, nil
+	return priority, maxRuntime, ttl, nil
 }
 
 // parseTTL parses a queue TTL. "none" becomes a negative duration, which the scheduler reads as no limit.
@@ -206,25 +206,25 @@ func parseTTL(s string) (time.Duration, error) {
 	if strings.EqualFold(s, "none") {
 		return -1, nil
 	}
-	return duration("ttl", s)
+	return parseDuration("ttl", s)
 }
 
 // parseTime parses a time within the range of the scheduler's clock.
-func parseTime(what, s string) (work.Time, error) {
+func parseTime(field, s string) (work.Time, error) {
 	t, err := time.Parse(time.RFC3339, s)
 	if err != nil || t.Year() < 1970 || t.Year() > 2200 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z", what, s)
+		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z", field, s)
 	}
 	return work.TimeOf(t), nil
 }
 
-func duration(what, s string) (time.Duration, error) {
+func parseDuration(field, s string) (time.Duration, error) {
 	if s == "" {
 		return 0, nil
 	}
 	d, err := work.ParseDuration(s)
 	if err != nil || d < 0 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a duration such as 30s, 1h30m or 2d", what, s)
+		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a duration such as 30s, 1h30m or 2d", field, s)
 	}
 	return d, nil
 }

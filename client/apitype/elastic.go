@@ -50,42 +50,42 @@ func (r Resize) Milli() (int, error) {
 }
 
 // splitRange splits a range such as 2..8:H100-80GB into the request, 2:H100-80GB, and the maximum, 8.
-func splitRange(gpus, most string) (string, string, error) {
-	low, high, is := strings.Cut(gpus, "..")
-	high, model, has := strings.Cut(high, ":")
+func splitRange(gpus, maximum string) (string, string, error) {
+	low, high, isRange := strings.Cut(gpus, "..")
+	high, model, hasModel := strings.Cut(high, ":")
 	switch {
-	case !is:
-		return gpus, most, nil
-	case most != "":
-		return "", "", work.Errorf(work.CodeInvalid, "the maximum is given twice, as gpus %s and as max %s: omit one", gpus, most)
+	case !isRange:
+		return gpus, maximum, nil
+	case maximum != "":
+		return "", "", work.Errorf(work.CodeInvalid, "the maximum is given twice, as gpus %s and as max %s: omit one", gpus, maximum)
 	case low == "" || high == "" || strings.Contains(high, ".."):
 		return "", "", work.Errorf(work.CodeInvalid, "invalid GPU request %q: expected a range MIN..MAX, such as 2..8", gpus)
-	case has:
+	case hasModel:
 		low += ":" + model
 	}
 	return low, high, nil
 }
 
-// addElastic converts the options for idle reclaim, resizing and preemption.
-func (s TaskSpec) addElastic(most string) (out work.Elastic, err error) {
+// parseElastic converts the options for idle reclaim, resizing and preemption.
+func (s TaskSpec) parseElastic(maximum string) (out work.Elastic, err error) {
 	out = work.Elastic{OnIdle: work.IdleAction(s.OnIdle), OnResize: work.ResizeAction(s.OnResize), Signal: s.Signal,
 		NoShare: s.NoShare, NoPreempt: s.NoPreempt, Labels: maps.Clone(s.Labels)}
 	if out.MinMilli, err = parseMilli("min", s.Min); err != nil {
 		return out, err
 	}
-	out.MaxMilli, err = parseMilli("max", most)
+	out.MaxMilli, err = parseMilli("max", maximum)
 	return out, err
 }
 
 // parseMilli parses a count or a fraction of GPUs into thousandths. An empty text is 0.
-func parseMilli(what, text string) (int, error) {
+func parseMilli(field, text string) (int, error) {
 	if text == "" {
 		return 0, nil
 	}
 	r, err := work.ParseGPUs(text)
 	n := 1000*r.GPUs + r.Milli
 	if err != nil || n == 0 || len(r.Models) > 0 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a number of GPUs (2) or a fraction of one (0.5, 1/7)", what, text)
+		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a number of GPUs (2) or a fraction of one (0.5, 1/7)", field, text)
 	}
 	return n, nil
 }

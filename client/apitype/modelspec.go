@@ -141,20 +141,20 @@ func (u ModelUpdate) Apply(to ModelSpec) (ModelSpec, error) {
 
 // The default SLOs.
 const (
-	firstToken = 10 * time.Second
-	nextToken  = 100 * time.Millisecond
+	defaultTTFT       = 10 * time.Second
+	defaultInterToken = 100 * time.Millisecond
 )
 
 // Objectives returns the SLOs for the time to first token and the inter-token latency. They default to
 // 10 s and 100 ms. It returns an error if one is not a valid duration.
 func (s ModelSpec) Objectives() (first, next time.Duration, err error) {
-	if first, err = duration("first_token", s.FirstToken); err != nil {
+	if first, err = parseDuration("first_token", s.FirstToken); err != nil {
 		return 0, 0, err
 	}
-	if next, err = duration("next_token", s.NextToken); err != nil {
+	if next, err = parseDuration("next_token", s.NextToken); err != nil {
 		return 0, 0, err
 	}
-	return cmp.Or(first, firstToken), cmp.Or(next, nextToken), nil
+	return cmp.Or(first, defaultTTFT), cmp.Or(next, defaultInterToken), nil
 }
 
 // ModelTimeouts are the timeouts of a ModelSpec. Zero selects the default, and a negative Stall means none.
@@ -163,13 +163,13 @@ type ModelTimeouts struct{ TTL, Start, Wait, Stall time.Duration }
 // Timeouts parses the spec's timeouts, and returns an error if one is not a valid duration.
 func (s ModelSpec) Timeouts() (t ModelTimeouts, err error) {
 	var errs [4]error
-	t.TTL, errs[0] = duration("ttl", s.TTL)
-	t.Start, errs[1] = duration("start_timeout", s.StartTimeout)
-	t.Wait, errs[2] = duration("wait_timeout", s.WaitTimeout)
+	t.TTL, errs[0] = parseDuration("ttl", s.TTL)
+	t.Start, errs[1] = parseDuration("start_timeout", s.StartTimeout)
+	t.Wait, errs[2] = parseDuration("wait_timeout", s.WaitTimeout)
 	if s.StallTimeout == "none" {
 		t.Stall = -1
 	} else {
-		t.Stall, errs[3] = duration("stall_timeout", s.StallTimeout)
+		t.Stall, errs[3] = parseDuration("stall_timeout", s.StallTimeout)
 	}
 	return t, cmp.Or(errs[:]...)
 }

@@ -65,7 +65,7 @@ func (a *app) serviceStatusAlias() *cobra.Command {
 		Use: "status", Short: "Show whether the service is installed, enabled and active", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			installer := a.installer(false)
-			unit, err := s.unit(a, installer.Kept())
+			unit, err := s.unit(a, installer.InstalledUnit())
 			if err != nil {
 				return err
 			}

@@ -57,7 +57,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
   gpupool doctor --kubernetes
   gpupool doctor -o json | jq '.results[] | select(.level == "fail")'`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s.file = a.serviceConfigFile(a.installer(false).Kept(), s.file)
+			s.file = a.serviceConfigFile(a.installer(false).InstalledUnit(), s.file)
 			o, err := s.options(c, a)
 			if err != nil {
 				return err

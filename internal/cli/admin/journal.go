@@ -114,7 +114,7 @@ stop the server first. Tasks keep running.`,
 // runJournal completes the options from the flags and the configuration, and runs the operation.
 func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, file string, printReport func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	file = a.serviceConfigFile(a.installer(false).Kept(), file)
+	file = a.serviceConfigFile(a.installer(false).InstalledUnit(), file)
 	if file != "" {
 		if o.Config, err = a.loadConfig(file); err != nil {
 			return err

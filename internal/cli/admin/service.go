@@ -147,7 +147,7 @@ The unit runs this executable from its current path, so install it in /usr/local
 
 func (a *app) install(ctx context.Context, s serviceFlags) error {
 	installer := a.installer(s.dryRun)
-	u, err := s.unit(a, installer.Kept())
+	u, err := s.unit(a, installer.InstalledUnit())
 	if err != nil {
 		return err
 	}
@@ -196,7 +196,7 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 			return a.leaveCluster(c.Context(), kubeconfig)
 		}
 		installer := a.installer(dryRun)
-		u, err := new(serviceFlags).unit(a, installer.Kept())
+		u, err := new(serviceFlags).unit(a, installer.InstalledUnit())
 		if err := installer.Uninstall(c.Context()); err != nil {
 			return err
 		}

@@ -11,6 +11,6 @@ func TestNoHome(t *testing.T) {
 		t.Setenv(name, "")
 	}
 	if dir, err := DataDir(""); err != nil || !filepath.IsAbs(dir) {
-		t.Errorf("the data folder is %q, %v", dir, err)
+		t.Errorf("the data directory is %q, %v", dir, err)
 	}
 }

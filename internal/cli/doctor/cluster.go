@@ -55,7 +55,8 @@ func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
 		{"gpu-pod", x.checkGPUPod}, {"plain-pod", x.checkCPUPod},
 	} {
 		res := c.run()
-		if r.add("Cluster", c.name, res); c.name == "apiserver" && res.Level == Fail {
+		r.add("Cluster", c.name, res)
+		if c.name == "apiserver" && res.Level == Fail {
 			break
 		}
 	}
@@ -84,15 +85,32 @@ func (x *clusterChecker) checkAPIServer() Result {
 
 // requiredPermissions lists the RBAC permissions that the server requires. An empty namespace means cluster-wide.
 var requiredPermissions = []struct{ verb, group, resource, name, namespace string }{
-	{"list", "", "nodes", "", ""}, {"watch", "", "pods", "", ""}, {"patch", "", "pods", "", ""}, {"create", "", "pods/eviction", "", ""}, {"create", "", "events", "", ""},
-	{"watch", "resource.k8s.io", "resourceslices", "", ""}, {"patch", "batch", "jobs", "", ""}, {"get", "apps", "replicasets", "", ""}, {"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
-	{"create", "resource.k8s.io", "resourceclaims", "", ""}, {"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
-	{"watch", "", "persistentvolumes", "", ""}, {"watch", "", "persistentvolumeclaims", "", ""},
-	{"watch", "storage.k8s.io", "storageclasses", "", ""}, {"list", "", "namespaces", "", ""}, {"list", "policy", "poddisruptionbudgets", "", ""},
+	{"list", "", "nodes", "", ""},
+	{"watch", "", "pods", "", ""},
+	{"patch", "", "pods", "", ""},
+	{"create", "", "pods/eviction", "", ""},
+	{"create", "", "events", "", ""},
+	{"watch", "resource.k8s.io", "resourceslices", "", ""},
+	{"patch", "batch", "jobs", "", ""},
+	{"get", "apps", "replicasets", "", ""},
+	{"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
+	{"create", "resource.k8s.io", "resourceclaims", "", ""},
+	{"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
+	{"watch", "", "persistentvolumes", "", ""},
+	{"watch", "", "persistentvolumeclaims", "", ""},
+	{"watch", "storage.k8s.io", "storageclasses", "", ""},
+	{"list", "", "namespaces", "", ""},
+	{"list", "policy", "poddisruptionbudgets", "", ""},
 	{"patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations", "zz-gpupool", ""},
-	{"create", "", "secrets", "", serverName}, {"update", "", "secrets", "gpupool-webhook", serverName}, {"watch", "", "serviceaccounts", "gpupool", serverName},
-	{"create", "", "pods", "", serverName}, {"delete", "", "pods", "", serverName}, {"get", "", "pods/log", "", serverName}, {"create", "", "pods/exec", "", serverName},
-	{"get", "", "serviceaccounts", "gpupool", serverName}, {"patch", "", "serviceaccounts", "gpupool", serverName},
+	{"create", "", "secrets", "", serverName},
+	{"update", "", "secrets", "gpupool-webhook", serverName},
+	{"watch", "", "serviceaccounts", "gpupool", serverName},
+	{"create", "", "pods", "", serverName},
+	{"delete", "", "pods", "", serverName},
+	{"get", "", "pods/log", "", serverName},
+	{"create", "", "pods/exec", "", serverName},
+	{"get", "", "serviceaccounts", "gpupool", serverName},
+	{"patch", "", "serviceaccounts", "gpupool", serverName},
 }
 
 // checkRBAC verifies the permissions of the server's ServiceAccount with access reviews.
@@ -116,9 +134,9 @@ func (x *clusterChecker) checkRBAC() Result {
 		}
 		var response struct{ Status struct{ Allowed bool } }
 		if code, err := x.api.Ask(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
-			return skip("only an admin of the cluster may ask for the rights of others")
+			return skip("only a cluster admin can review another account's permissions")
 		} else if err != nil {
-			return fail(Start, "it is not known what %s may do: %s", subject, firstLine(err.Error()))
+			return fail(Start, "cannot review the permissions of %s: %s", subject, firstLine(err.Error()))
 		}
 		if !response.Status.Allowed {
 			missing = append(missing, n.verb+" "+n.resource)
@@ -127,7 +145,7 @@ func (x *clusterChecker) checkRBAC() Result {
 	if len(missing) > 0 {
 		return fail(Start, "%s may not %s", subject, strings.Join(missing, ", ")).withFix(applyManifests)
 	}
-	return ok("%s has the %d rights that it needs", subject, len(requiredPermissions))
+	return ok("%s has the %d permissions that it needs", subject, len(requiredPermissions))
 }
 
 func countGPUs(resources core.ResourceList) (whole, instances int) {
@@ -195,7 +213,7 @@ func (x *clusterChecker) checkNodes() Result {
 	case len(problems) > 0:
 		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).withDetail(problems...).withFix("kubectl get nodes", "kubectl get pods -A | grep -i nvidia")
 	case len(unlabelled) > 0:
-		return warn("the models of the GPUs of %s are not known: GPU feature discovery does not run there", strings.Join(unlabelled[:min(3, len(unlabelled))], ", ")).withDetail(detail...).
+		return warn("the GPU models of %s are unknown: GPU feature discovery does not run there", strings.Join(unlabelled[:min(3, len(unlabelled))], ", ")).withDetail(detail...).
 			withFix("kubectl get pods -A | grep -i discovery")
 	}
 	return ok("%s with %s and %s", plural(len(gpuNodes), "node"), plural(whole, "GPU"), plural(instances, "MIG instance")).withDetail(detail...)
@@ -250,17 +268,17 @@ func (x *clusterChecker) accountAnnotations() (map[string]string, error) {
 func (x *clusterChecker) checkIdleDetection() Result {
 	annotations, err := x.accountAnnotations()
 	if err != nil {
-		return skip("the server's account is not seen: %s", firstLine(err.Error()))
+		return skip("cannot read the server's ServiceAccount: %s", firstLine(err.Error()))
 	}
 	status, found := annotations["gpupool.dev/unmeasured"]
 	why, commands, _ := strings.Cut(status, "\n")
 	switch {
 	case !found:
-		return skip("no server has said yet whether it knows which GPUs idle")
+		return skip("no server has reported yet whether it can measure GPU utilization")
 	case why != "":
-		return warn("it is not known whether all GPUs are used: %s", why).withFix(strings.Split(commands, "\n")...)
+		return warn("the utilization of some GPUs is not measured: %s", why).withFix(strings.Split(commands, "\n")...)
 	}
-	return ok("the server knows which GPUs idle")
+	return ok("the server measures GPU utilization")
 }
 
 func (x *clusterChecker) checkNamespaces() Result {
@@ -275,9 +293,9 @@ func (x *clusterChecker) checkNamespaces() Result {
 		x.managedNamespaces = append(x.managedNamespaces, n.Name)
 	}
 	if len(x.managedNamespaces) == 0 {
-		return warn("no namespace is in the pool yet: pods get their GPUs past it").withFix("kubectl label namespace NAME " + managedLabel + "=true")
+		return warn("no namespace is managed yet, so all pods bypass gpupool").withFix("kubectl label namespace NAME " + managedLabel + "=true")
 	}
-	return ok("in the pool: %s", strings.Join(x.managedNamespaces, ", "))
+	return ok("managed namespaces: %s", strings.Join(x.managedNamespaces, ", "))
 }
 
 // mayNotCreatePods distinguishes an RBAC denial, which the server's own account gets, from an admission failure.
@@ -289,29 +307,29 @@ func (x *clusterChecker) checkGPUPod() Result {
 	gated, err := x.dryRunPod(map[string]any{"limits": map[string]string{gpuResource: "1"}})
 	switch {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
-		return skip("no namespace to try it in")
+		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
 		return fail(Start, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", firstLine(err.Error())).
 			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
 		return fail(Start, "a pod with a GPU is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case !gated:
-		return fail(Start, "a pod with a GPU does not wait for the pool in %s", x.managedNamespaces[0]).withFix(applyManifests)
+		return fail(Start, "a pod with a GPU would not be gated in %s", x.managedNamespaces[0]).withFix(applyManifests)
 	}
-	return ok("a pod with a GPU would wait for its turn")
+	return ok("a pod with a GPU would be gated and queued")
 }
 
 func (x *clusterChecker) checkCPUPod() Result {
 	gated, err := x.dryRunPod(nil)
 	switch {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
-		return skip("no namespace to try it in")
+		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil:
 		return fail(Start, "a pod without GPUs is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case gated:
-		return fail(Start, "a pod without GPUs would wait for the pool in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(Start, "a pod without GPUs would be gated in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
-	return ok("a pod without GPUs would not notice the pool")
+	return ok("a pod without GPUs would not notice gpupool")
 }
 
 // dryRunPod creates a pod as a dry run, and reports whether admission added gpupool's scheduling gate.

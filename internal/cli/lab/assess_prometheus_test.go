@@ -51,7 +51,7 @@ func startPrometheus(t *testing.T, openMetrics string) string {
 		_ = run.Process.Kill()
 		_ = run.Wait()
 		if t.Failed() {
-			t.Logf("Prometheus said:\n%s", log.String())
+			t.Logf("Prometheus printed:\n%s", log.String())
 		}
 	})
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) { // a process of its own: there is nothing to wait on

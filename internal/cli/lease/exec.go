@@ -109,13 +109,13 @@ func startWatchdog() (group int, err error) {
 }
 
 // errLost means that the command was killed because its lease could not be renewed.
-var errLost = errors.New("is lost, and what used it was ended")
+var errLost = errors.New("is lost, and its command was stopped")
 
 // errEnded is the server's answer that the lease has ended.
-var errEnded = errors.New("taken back")
+var errEnded = errors.New("revoked")
 
 // errPreempted is the server's answer that the lease is being preempted.
-var errPreempted = errors.New("asked back")
+var errPreempted = errors.New("preempted")
 
 // renewOnce renews a lease once. A lease that cannot be renewed but is still valid is used until it nearly expires,
 // unless it is preemptible.

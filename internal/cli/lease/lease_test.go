@@ -34,7 +34,7 @@ func TestSuperviseKillsBeforeExpiry(t *testing.T) {
 		"refused later":    {func(_ context.Context, n int) error { return map[bool]error{true: refused}[n > 5] }, 9 * time.Second, true},
 		"hangs later":      {hang(func(n int) bool { return n > 5 }), 9 * time.Second, true},
 		"never answers":    {hang(func(int) bool { return true }), 0, true},
-		"taken back":       {func(context.Context, int) error { return errEnded }, 0, true},
+		"revoked":          {func(context.Context, int) error { return errEnded }, 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestSuperviseKillsBeforeExpiry(t *testing.T) {
 					}
 				})
 				if errors.Is(err, errLost) != x.lost || told != x.lost {
-					t.Errorf("after %s: %v, told to end: %t", time.Since(began), err, told)
+					t.Errorf("after %s: %v, got SIGTERM: %t", time.Since(began), err, told)
 				}
 				time.Sleep(time.Hour) // for the program above
 			})
@@ -96,7 +96,7 @@ func TestLeasePreempted(t *testing.T) {
 			ended <- errors.New("killed")
 		})
 		if !errors.Is(err, errLost) || told > 2*time.Minute+ttl/6 || killed-told < grace*3/4 || killed > 2*time.Minute+grace*9/10 {
-			t.Errorf("asked back after 2m it was told after %s and killed after %s: %v", told, killed, err)
+			t.Errorf("preempted after 2m, it got SIGTERM after %s and killed after %s: %v", told, killed, err)
 		}
 	})
 }

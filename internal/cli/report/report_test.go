@@ -80,7 +80,7 @@ func TestReport(t *testing.T) {
 		golden(t, name, got)
 	}
 	if !strings.Contains(strings.Join(*asked, " "), "/v1/report?by=pool&from=2026-11-01&to=2026-11-10") {
-		t.Errorf("asked %q", *asked)
+		t.Errorf("requested %q", *asked)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestReportToFile(t *testing.T) {
 		t.Errorf("exit code %d, %s, %v:\n%.2000s", code, got, err, page)
 	}
 	if want := "/v1/report?by=pool&from=2026-11-01&to=2026-11-10"; (*asked)[0] != want {
-		t.Errorf("asked %q, want %q", *asked, want)
+		t.Errorf("requested %q, want %q", *asked, want)
 	}
 }
 
@@ -111,7 +111,7 @@ func golden(t *testing.T, name, got string) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got), go test ./internal/cli -update writes it anew:\n%s", name, diff)
+		t.Errorf("%s (-want +got), go test ./internal/cli -update rewrites it:\n%s", name, diff)
 	}
 }
 

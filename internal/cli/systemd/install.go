@@ -66,8 +66,8 @@ func (i Installer) logf(format string, args ...any) {
 	fmt.Fprintf(i.Out, format+"\n", args...)
 }
 
-// Kept returns the user and paths of the installed unit, or a zero Unit if none is installed.
-func (i Installer) Kept() Unit {
+// InstalledUnit returns the user and paths of the installed unit, or a zero Unit if none is installed.
+func (i Installer) InstalledUnit() Unit {
 	text, _ := os.ReadFile(i.path(UnitFile))
 	find := func(pattern string) string {
 		if m := regexp.MustCompile(pattern).FindSubmatch(text); m != nil {

@@ -100,7 +100,7 @@ func unit() systemd.Unit {
 // The parameters of an installed unit can be read back.
 func TestReadInstalledUnit(t *testing.T) {
 	m := newMachine(t, true)
-	same(t, "without a unit", systemd.Unit{}, m.Kept())
+	same(t, "without a unit", systemd.Unit{}, m.InstalledUnit())
 	for _, u := range []systemd.Unit{unit(), {Binary: "/a", User: unit().User, Data: "/srv/the 100% pool", Config: "/etc/my pool.yaml"}} {
 		if err := m.Install(t.Context(), u, ""); err != nil {
 			t.Fatal(err)
@@ -109,7 +109,7 @@ func TestReadInstalledUnit(t *testing.T) {
 		if u.User == "0" {
 			u.User = "" // root is not named
 		}
-		same(t, "of the unit", u, m.Kept())
+		same(t, "of the unit", u, m.InstalledUnit())
 	}
 }
 

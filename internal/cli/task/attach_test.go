@@ -32,7 +32,7 @@ func TestAutoForward(t *testing.T) {
 		}
 	}
 	if out.String() != text || strings.Count(output.String(), "forwarding http://localhost") != 1 {
-		t.Errorf("it printed %q and said %q", out.String(), output.String())
+		t.Errorf("it printed %q, and on stderr %q", out.String(), output.String())
 	}
 	if _, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:"+port); err == nil {
 		t.Error("nobody listens on that port")

@@ -119,11 +119,11 @@ func TestRetry(t *testing.T) {
 		}
 		for i := 1; i < len(at); i++ {
 			if wait := at[i].Sub(at[i-1]); wait < 40*time.Second || wait > 60*time.Second {
-				t.Errorf("try %d came after %s, told were 40s", i, wait)
+				t.Errorf("try %d came after %s, despite a Retry-After of 40s", i, wait)
 			}
 		}
 		if !strings.Contains(errs.String(), "retrying in") {
-			t.Errorf("it said %q", errs.String())
+			t.Errorf("it printed %q", errs.String())
 		}
 
 		keys, accepts = nil, 0
@@ -246,7 +246,7 @@ func TestSignalParked(t *testing.T) {
 			signals <- sig
 			synctest.Wait()
 			if ends := sig == syscall.SIGTERM; cancelled != ends || (r.last() != 0) != ends || !strings.Contains(errs.String(), "is parked") {
-				t.Errorf("after %s: cancelled %t, by %d; it said %s", sig, cancelled, r.last(), errs.String())
+				t.Errorf("after %s: cancelled %t, by %d; it printed %s", sig, cancelled, r.last(), errs.String())
 			}
 		}
 	})
@@ -276,7 +276,7 @@ func TestRunServerLost(t *testing.T) {
 		done() // as main does at its end
 		synctest.Wait()
 		if err == nil || !strings.Contains(err.Error(), "not known") || strings.Count(errs.String(), "waiting for the server") != 1 || time.Now().Before(back) {
-			t.Errorf("it ended with %v and said %s", err, errs.String())
+			t.Errorf("it ended with %v and printed %s", err, errs.String())
 		}
 	})
 }

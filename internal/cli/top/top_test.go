@@ -168,7 +168,7 @@ func golden(t *testing.T, name, got string) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (go test ./internal/cli/top -update writes it anew):\n%s", name, diff)
+		t.Errorf("%s (go test ./internal/cli/top -update rewrites it):\n%s", name, diff)
 	}
 }
 
@@ -361,11 +361,11 @@ func testReconnect(t *testing.T) {
 	n := asked()
 	s.advance(4 * time.Second)
 	if asked() != n {
-		t.Errorf("asked again after 4 s in which nothing happened")
+		t.Errorf("fetched again after 4 s in which nothing happened")
 	}
 	s.advance(2 * time.Second)
 	if asked() != n+1 {
-		t.Errorf("asked %d times within 6 s, want once", asked()-n)
+		t.Errorf("fetched %d times within 6 s, want once", asked()-n)
 	}
 	w.err = errors.New("cannot reach gpupool at http://127.0.0.1:8470: connection refused")
 	s.advance(6 * time.Second)
@@ -380,7 +380,7 @@ func testReconnect(t *testing.T) {
 		}
 	}
 	if want := []int{1, 2, 4, 8, 16, 30, 30}; !slices.Equal(waits, want) {
-		t.Errorf("asked after %v seconds, want %v", waits, want)
+		t.Errorf("fetched after %v seconds, want %v", waits, want)
 	}
 	w.err = nil
 	s.advance(30 * time.Second)

@@ -42,7 +42,7 @@ func TestUnderSystemd(t *testing.T) {
 		for {
 			n, err := l.Read(b)
 			if err != nil {
-				t.Fatalf("systemd heard no %s: %v\n%s", want, err, s.Log.String())
+				t.Fatalf("systemd received no %s: %v\n%s", want, err, s.Log.String())
 			}
 			if message := string(b[:n]); strings.HasPrefix(message, want) {
 				return message

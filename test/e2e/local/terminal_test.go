@@ -102,7 +102,7 @@ func TestRunOverRestart(t *testing.T) {
 	s.Ready(ctx)
 	cmd.Wait() //nolint:errcheck // the exit code is checked
 	if want := "before\nmeanwhile\nbegins\nends\n"; out.String() != want || cmd.ProcessState.ExitCode() != 3 || !strings.HasSuffix(errs.String(), "apart\n") || strings.Contains(errs.String(), "cancelling") {
-		t.Errorf("exit code %d, want 3; it said %q, want %q, and beside that %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
+		t.Errorf("exit code %d, want 3; it printed %q, want %q, and beside that %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
 	}
 }
 
@@ -131,7 +131,7 @@ func TestInterrupted(t *testing.T) {
 		}
 		cmd.Wait() //nolint:errcheck // the exit code is checked
 		if out.String() != "ready\nheard 1\n" || cmd.ProcessState.ExitCode() != 9 {
-			t.Errorf("server away %t: exit code %d, want 9; it said %q and %s", serverDown, cmd.ProcessState.ExitCode(), out.String(), errs.String())
+			t.Errorf("server away %t: exit code %d, want 9; it printed %q and %s", serverDown, cmd.ProcessState.ExitCode(), out.String(), errs.String())
 		}
 	}
 	cmd, out, errs := harness.Capture(s.Command(ctx, "run", "--gpus", "0", "sh", "-c", "echo runs; exec sleep 1000")) // the GPU may not be free again yet
@@ -148,7 +148,7 @@ func TestInterrupted(t *testing.T) {
 	}
 	cmd.Process.Signal(syscall.SIGTERM)                                        //nolint:errcheck // it runs
 	if cmd.Wait(); cmd.ProcessState.ExitCode() != 143 || errs.String() != "" { //nolint:errcheck // the exit code is checked
-		t.Errorf("exit code %d, want 143 as after SIGTERM, and nothing said; got %s", cmd.ProcessState.ExitCode(), errs.String())
+		t.Errorf("exit code %d, want 143 as after SIGTERM, and nothing printed; got %s", cmd.ProcessState.ExitCode(), errs.String())
 	}
 }
 

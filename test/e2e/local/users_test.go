@@ -91,7 +91,7 @@ func (m machine) mustRun(user, line string) string {
 	output, err := m.as(user, line)
 	if err != nil {
 		log, _ := os.ReadFile("/var/log/gpupool.log")
-		m.Fatalf("%s: %s: %v\n%s\nthe server said:\n%s", user, line, err, output, log)
+		m.Fatalf("%s: %s: %v\n%s\nthe server printed:\n%s", user, line, err, output, log)
 	}
 	return output
 }

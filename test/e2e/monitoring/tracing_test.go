@@ -77,7 +77,7 @@ func TestTracing(t *testing.T) {
 	run := awaitSpan("run")[0]
 	output := s.MustRun("logs", "1")
 	if want := fmt.Sprintf("told 00-%s-%x-01", trace, run.GetSpanId()); !strings.Contains(output, want) {
-		t.Errorf("the task said %q, want %q", output, want)
+		t.Errorf("the task printed %q, want %q", output, want)
 	}
 	awaitSpan("suspend")
 	if _, err := api.Act(t.Context(), 1, "wake"); err != nil {

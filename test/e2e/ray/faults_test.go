@@ -117,7 +117,7 @@ func TestRayKilled(t *testing.T) {
 				w.unblock("default")
 			}
 			if err := <-ended; (err == nil) != x.ends {
-				t.Errorf("the script ended with %v, and said\n%s", err, output.String())
+				t.Errorf("the script ended with %v, and printed\n%s", err, output.String())
 			}
 			w.awaitCleanup()
 			t.Logf("all gone after %s", time.Since(at).Round(time.Second))
@@ -145,6 +145,6 @@ func TestRayCutOff(t *testing.T) {
 	link("up")
 	w.unblock("default")
 	err := <-ended
-	t.Logf("the script ended with %v, and said last: %s", err, output.String()[max(0, len(output.String())-500):])
+	t.Logf("the script ended with %v, and printed last: %s", err, output.String()[max(0, len(output.String())-500):])
 	w.awaitCleanup()
 }

@@ -148,7 +148,7 @@ func TestRay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-ended; err == nil || err.Error() != "exit status 7" || !strings.Contains(output.String(), "all done") {
-		t.Errorf("the script ended with %v, and said:\n%s", err, output.String())
+		t.Errorf("the script ended with %v, and printed:\n%s", err, output.String())
 	}
 	w.awaitCleanup()
 	if x, err := w.api.Task(w.ctx, worker.ID); err != nil || x.Preempted != 1 {

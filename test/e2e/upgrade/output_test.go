@@ -114,7 +114,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 			token = made.ID
 		}
 		if refused := slices.Contains(failingCommands, line); docs == 0 != refused || refused && !strings.HasPrefix(errs, "gpupool: ") {
-			t.Errorf("gpupool %s -o json printed %d documents, and said %q", line, docs, errs)
+			t.Errorf("gpupool %s -o json printed %d documents, and printed %q", line, docs, errs)
 		}
 	}
 	for name, is := range left {
