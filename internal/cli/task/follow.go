@@ -26,39 +26,39 @@ import (
 // runAttached submits a task and behaves like its command: it streams output, forwards signals and input, and passes on
 // the exit code. ctx ends at the first Ctrl-C, which belongs to the task once it is submitted.
 func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
-	alive, leave := context.WithCancel(context.WithoutCancel(ctx))
-	defer leave()
+	following, stopWaiting := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopWaiting()
 	signals, stop := catchSignals()
 	defer stop()
-	t, err := a.submit(alive, ctx, api, spec, s)
+	t, err := a.submit(following, ctx, api, spec, s)
 	if err != nil {
 		return err
 	}
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		a.warnMissingProgram(api, spec)
-		go a.warnBorrowedAtStart(alive, api, t.ID)
+		go a.warnBorrowedAtStart(following, api, t.ID)
 	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
-	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != "", allocation: commands.IsAllocation(spec)}
-	go r.forwardSignals(alive, signals)
-	left, undelivered := a.follow(alive, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(alive)})
+	r := &signalRelay{a: a, api: api, id: t.ID, stopWaiting: stopWaiting, session: spec.Terminal != "", allocation: commands.IsAllocation(spec)}
+	go r.forwardSignals(following, signals)
+	detached, streamErr := a.follow(following, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(following)})
 	switch {
-	case left:
+	case detached:
 		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
 		return nil
-	case alive.Err() != nil:
+	case following.Err() != nil:
 		return r.exitEarly()
-	case errors.Is(undelivered, client.ErrInputGone): // The task would wait for its input for ever.
-		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, undelivered)
-		r.retryUnreachable(alive, r.cancel)
-	case undelivered != nil:
-		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(undelivered))
+	case errors.Is(streamErr, client.ErrInputGone): // The task would wait for its input for ever.
+		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, streamErr)
+		r.retryUnreachable(following, r.cancel)
+	case streamErr != nil:
+		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(streamErr))
 	}
-	t, err = a.awaitEnd(alive, api, t)
+	t, err = a.awaitEnd(following, api, t)
 	switch {
-	case alive.Err() != nil:
+	case following.Err() != nil:
 		return r.exitEarly()
 	case err != nil:
 		fmt.Fprintf(a.Err, "task %d was not cancelled; to reattach: gpupool attach %[1]d\n", t.ID)
@@ -67,8 +67,8 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	if s.upload != "" {
 		fmt.Fprintf(a.Err, "to download its files: gpupool task fetch %d\n", t.ID)
 	}
-	a.showFailedMember(alive, api, t)
-	if undelivered != nil && t.State == "succeeded" {
+	a.showFailedMember(following, api, t)
+	if streamErr != nil && t.State == "succeeded" {
 		return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
 	}
 	return a.exitWith(t, r.last())
@@ -90,7 +90,7 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 	if !failed || member == 0 {
 		return
 	}
-	const most = 8 << 10 // progress bars make very long lines
+	const maxBytes = 8 << 10 // progress bars make very long lines
 	var text []byte
 	out, err := api.Logs(ctx, t.ID, client.LogQuery{Member: member, Tail: failedLines})
 	if err == nil {
@@ -102,7 +102,7 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 		fmt.Fprintf(a.Err, "gpupool: cannot read the output of member %d: %s\n", member, cmdenv.Message(err))
 	case len(text) > 0:
 		fmt.Fprintf(a.Err, "last output of member %d (all of it: gpupool logs %d --member %d):\n%s\n",
-			member, t.ID, member, strings.TrimSuffix(string(text[max(0, len(text)-most):]), "\n"))
+			member, t.ID, member, strings.TrimSuffix(string(text[max(0, len(text)-maxBytes):]), "\n"))
 	}
 }
 
@@ -119,19 +119,19 @@ func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) 
 }
 
 // exitWith passes on a task's exit status. It prints no reason for a signal that this process forwarded.
-func (a *app) exitWith(t apitype.Task, passed syscall.Signal) error {
+func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 	switch {
 	case t.State == "succeeded":
 		return nil
 	case t.State == "cancelled":
-		if passed == 0 {
+		if forwarded == 0 {
 			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
-			passed = syscall.SIGINT
+			forwarded = syscall.SIGINT
 		}
-		return cmdenv.Exit(128 + int(passed))
+		return cmdenv.Exit(128 + int(forwarded))
 	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0:
 		_, inGang := failedMember(t)
-		if (inGang || t.Exit.OOM || t.Exit.Signal != "") && t.Exit.Code != 128+int(passed) {
+		if (inGang || t.Exit.OOM || t.Exit.Signal != "") && t.Exit.Code != 128+int(forwarded) {
 			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		}
 		return cmdenv.Exit(t.Exit.Code)
@@ -150,24 +150,25 @@ func catchSignals() (signals chan os.Signal, stop func()) {
 	return signals, func() { signal.Stop(signals) }
 }
 
-// One signal often comes twice: timeout and make send it to a program and to its group.
-const sameSignal = 300 * time.Millisecond
+// duplicateWindow is the interval in which a repeated signal counts once. timeout and make send a signal both to a
+// program and to its process group.
+const duplicateWindow = 300 * time.Millisecond
 
-// relay passes signals on to a task.
-type relay struct {
-	a          *app
-	api        *client.Client
-	id         uint64
-	leave      func()
-	session    bool // The task has a terminal, and survives a hangup.
-	allocation bool // The task is a job of salloc, which a hangup ends, as in Slurm.
+// signalRelay passes signals on to a task.
+type signalRelay struct {
+	a           *app
+	api         *client.Client
+	id          uint64
+	stopWaiting func()
+	session     bool // The task has a terminal, and survives a hangup.
+	allocation  bool // The task is a job of salloc, which a hangup ends, as in Slurm.
 
-	passed atomic.Int32 // the last terminating signal that was forwarded
+	forwarded atomic.Int32 // the last terminating signal that was forwarded
 }
 
 // forwardSignals forwards signals until ctx ends. A program may survive Ctrl-C, as in a shell: three in quick succession
 // cancel the task, and one more exits without waiting.
-func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
+func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 	var last os.Signal
 	var at time.Time
 	for presses := (interrupts{}); ; {
@@ -175,7 +176,7 @@ func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 		case <-ctx.Done():
 			return
 		case sig := <-signals:
-			if sig == last && time.Since(at) < sameSignal {
+			if sig == last && time.Since(at) < duplicateWindow {
 				continue
 			}
 			last, at = sig, time.Now()
@@ -184,18 +185,18 @@ func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 			}
 			switch n, _ := sig.(syscall.Signal); {
 			case r.allocation && sig == syscall.SIGHUP:
-				r.passed.Store(int32(n))
+				r.forwarded.Store(int32(n))
 				go r.retryUnreachable(ctx, r.cancel)
 			case presses.count > cancelAfter || r.session && sig == syscall.SIGHUP:
-				r.leave()
+				r.stopWaiting()
 			case presses.count == cancelAfter:
-				r.passed.Store(int32(n))
+				r.forwarded.Store(int32(n))
 				fmt.Fprintf(r.a.Err, "cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
 				go r.retryUnreachable(ctx, r.cancel)
 			default:
 				ends := n != syscall.SIGUSR1 && n != syscall.SIGUSR2
 				if ends {
-					r.passed.Store(int32(n))
+					r.forwarded.Store(int32(n))
 				}
 				go r.retryUnreachable(ctx, func(ctx context.Context) error {
 					err := r.api.Signal(ctx, r.id, strings.TrimPrefix(unix.SignalName(n), "SIG"))
@@ -210,15 +211,15 @@ func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 }
 
 // onBrokenPipe returns a function that cancels the task once, as SIGPIPE would end a local command.
-func (r *relay) onBrokenPipe(ctx context.Context) func() {
+func (r *signalRelay) onBrokenPipe(ctx context.Context) func() {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // Otherwise SIGPIPE would end this process, and leave the task running.
 	return sync.OnceFunc(func() {
-		r.passed.Store(int32(syscall.SIGPIPE))
+		r.forwarded.Store(int32(syscall.SIGPIPE))
 		go r.retryUnreachable(ctx, r.cancel)
 	})
 }
 
-func (r *relay) cancel(ctx context.Context) error {
+func (r *signalRelay) cancel(ctx context.Context) error {
 	_, err := r.api.Cancel(ctx, r.id)
 	if isConflict(err) { // it has ended
 		return nil
@@ -227,12 +228,12 @@ func (r *relay) cancel(ctx context.Context) error {
 }
 
 func isConflict(err error) bool {
-	e, is := errors.AsType[*client.Error](err)
-	return is && e.Code == work.CodeConflict
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && e.Code == work.CodeConflict
 }
 
 // retryUnreachable repeats a request until the server answers, so that an outage does not lose a signal or a cancellation.
-func (r *relay) retryUnreachable(ctx context.Context, do func(context.Context) error) {
+func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Context) error) {
 	for {
 		err := do(ctx)
 		if err == nil || ctx.Err() != nil {
@@ -242,14 +243,14 @@ func (r *relay) retryUnreachable(ctx context.Context, do func(context.Context) e
 			fmt.Fprintf(r.a.Err, "gpupool: %s\n", cmdenv.Message(err))
 			return
 		}
-		time.Sleep(sameSignal)
+		time.Sleep(duplicateWindow)
 	}
 }
 
-func (r *relay) last() syscall.Signal { return syscall.Signal(r.passed.Load()) }
+func (r *signalRelay) last() syscall.Signal { return syscall.Signal(r.forwarded.Load()) }
 
 // exitEarly is the result of run if the user did not wait for the task to end.
-func (r *relay) exitEarly() error {
+func (r *signalRelay) exitEarly() error {
 	fmt.Fprintf(r.a.Err, "task %d may still be running: see gpupool show %d\n", r.id, r.id)
 	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }

@@ -33,7 +33,7 @@ func TestOnlyQuickInterruptsCancel(t *testing.T) {
 				return 200, `{}`
 			})
 			signals := make(chan os.Signal)
-			r := &relay{a: &app{Env: &cmdenv.Env{Err: &bytes.Buffer{}}}, api: api, id: 7}
+			r := &signalRelay{a: &app{Env: &cmdenv.Env{Err: &bytes.Buffer{}}}, api: api, id: 7}
 			go r.forwardSignals(t.Context(), signals)
 			for range c.presses {
 				signals <- syscall.SIGINT

@@ -240,7 +240,7 @@ func TestSignalParked(t *testing.T) {
 		})
 		var errs bytes.Buffer
 		signals := make(chan os.Signal)
-		r := &relay{a: &app{Env: &cmdenv.Env{Err: &errs}}, api: api, id: 7}
+		r := &signalRelay{a: &app{Env: &cmdenv.Env{Err: &errs}}, api: api, id: 7}
 		go r.forwardSignals(t.Context(), signals)
 		for _, sig := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTERM} {
 			signals <- sig

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // TestAddFromHub takes a model and an adapter from their IDs to their removal.
@@ -35,7 +36,7 @@ func TestAddFromHub(t *testing.T) {
 	}
 	expect("add chat org/m@v1 --wait -- --trust-remote-code", "is served at "+s.api.url+"/v1", true)
 	spec := s.model("chat").Spec
-	if !slices.Contains(spec.Command, "--trust-remote-code") || !slices.Contains(spec.Env, "NCCL_DEBUG=WARN") || hub.Getenv(spec.Env, "VLLM_API_KEY") != "" {
+	if !slices.Contains(spec.Command, "--trust-remote-code") || !slices.Contains(spec.Env, "NCCL_DEBUG=WARN") || program.Getenv(spec.Env, "VLLM_API_KEY") != "" {
 		t.Errorf("got %+v", spec)
 	}
 	expect("add sql --base chat --adapter org/sql", "loaded on demand", true)
