@@ -1,10 +1,11 @@
-// Package driver is the port through which gpupool reaches GPUs: what a set of
-// hosts with GPUs can do. A driver may speak for this machine, for a cluster, or
-// (package fake) for any number of hosts that do not exist.
+// Package driver defines the interface between a site and its GPUs. A driver manages this machine or, in package
+// fake, any number of simulated hosts.
 //
-// Every call is idempotent and may be repeated after a lost answer or a restart
-// on either side. The cost of Observe and Usage grows with the driver's hosts;
-// they are called every few seconds, never on the path of a decision.
+// A slice is a whole GPU, a MIG instance or a share (a fraction under MPS or time-slicing). A part is the set of
+// slices that one member of a task holds, and its owner is that task, epoch and member.
+//
+// Every call is idempotent, so it can be retried after a lost response or a restart. The cost of Observe and Usage
+// grows with the number of hosts; they are polled every few seconds, off the scheduling path.
 package driver
 
 import (
@@ -17,50 +18,42 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Driver makes and frees slices on the hosts it speaks for. Every
-// implementation passes drivertest.Run.
+// Driver allocates and releases GPU slices. Every implementation passes drivertest.Run.
 type Driver interface {
-	// Observe reports what exists now.
+	// Observe reports the current hosts, GPU health and allocations.
 	Observe(ctx context.Context) (Inventory, error)
 
-	// Carve makes every slice of a part, or none, and returns one device id for
-	// each slice, in order, as a program needs it in CUDA_VISIBLE_DEVICES. A part
-	// that exists already for the same owner is left alone and its devices are
-	// returned. A Carve after a Free of the same owner is refused with ErrFreed:
-	// an owner is never used twice. Errors are of type *Error.
+	// Carve atomically allocates the slices of a part, and returns the CUDA_VISIBLE_DEVICES entry of each, in
+	// order. Repeating it returns the same devices. Owners are never reused, so a Carve after Free fails with
+	// ErrFreed. Errors are of type *Error. Isolating tenants is the caller's responsibility.
 	//
-	// A Carve for an owner that stands, with the same GPUs in the same order and
-	// other sizes, resizes in place: a share of another size, a whole GPU that
-	// becomes a share (the rest of it is free for other shares then), or shares that
-	// become whole again. The devices stay, and so do the processes, which may use
-	// more than their new size until they notice. It is refused with ErrOverlap where
-	// the new size does not fit beside the others, and with ErrIllegal where the GPUs
-	// or their number differ, a size is none, or MIG is involved: instances never
-	// change in place. Refused, or half refused, everything stands as before. Which
-	// tenants may share a GPU is for the caller to see to.
+	// Calling it for an existing owner with the same GPUs and different sizes resizes the part in place: a share
+	// can grow or shrink, and whole GPUs and shares can be converted into each other. Devices are unchanged, and
+	// running processes may exceed the new size until they adapt. A resize fails with ErrOverlap if it does not
+	// fit, and with ErrIllegal if the GPUs or their order differ, a size is invalid, or a MIG instance would
+	// change. A failed resize changes nothing.
 	Carve(ctx context.Context, p Part) ([]string, error)
 
-	// Free destroys whatever stands for the owner, also what a half-finished Carve
-	// left. Nothing standing is success. It fails with ErrInUse while a process
-	// still uses a slice.
+	// Free releases an owner's slices, including those of an interrupted Carve. It succeeds if there are none, and
+	// fails with ErrInUse while a process uses one.
 	Free(ctx context.Context, host string, o work.Owner) error
 
-	// Access says what a program needs to use the slices of a part that stands, beside
-	// their devices. Nothing standing is ErrNoDevice.
+	// Access returns the environment, device nodes and mounts that an owner's processes need. It fails with
+	// ErrNoDevice if the owner has no slices.
 	Access(ctx context.Context, host string, o work.Owner) (Access, error)
 
-	// Usage samples every slice that stands.
+	// Usage samples every allocated slice.
 	Usage(ctx context.Context) ([]Sample, error)
 
-	// Close lets go of the hardware. Slices stay.
+	// Close releases the driver's own resources. Allocations persist.
 	Close() error
 }
 
-// Access is what a program must see to use the slices of its part, and nothing of others.
+// Access is the minimal setup with which a process can use the slices of its part.
 type Access struct {
-	Env    []string // KEY=VALUE, beside CUDA_VISIBLE_DEVICES
+	Env    []string // KEY=VALUE, in addition to CUDA_VISIBLE_DEVICES
 	Nodes  []string // device nodes, such as /dev/nvidia0
-	Mounts []string // paths of the host that it must see under the same name, such as the pipes of an MPS daemon
+	Mounts []string // host paths to mount at the same path, such as the pipes of an MPS daemon
 	// GPUs are the physical GPUs of the part, one for each slice, in order.
 	GPUs []Device
 	// MPS is set if the part's processes are clients of an MPS daemon.
@@ -84,64 +77,62 @@ type Device struct {
 	// Minor is the N of /dev/nvidiaN, which can differ from Index. It is -1 where GPUs have no
 	// device node of their own, as in WSL2.
 	Minor int `json:"minor"`
-	// MIG reports that the slice is a MIG instance, even if it was asked for as a whole GPU.
+	// MIG reports that the slice is a MIG instance, even if a whole GPU was requested.
 	MIG bool `json:"mig,omitempty"`
 	// PCI is the GPU's bus ID as NVML gives it, or "" if it is not known.
 	PCI string `json:"pci,omitempty"`
 }
 
-// Part is what one member of a task gets on one host.
+// Part is the allocation of one member of a task on one host.
 type Part struct {
 	Owner  work.Owner
 	Tenant string
 	Host   string
 	Slices []Slice
-	Turns  bool       // shares of it are time slices: other tenants may have shares beside it
-	User   *work.User // who may open its GPUs; nil = whom the tenant's programs run as
+	Turns  bool       // use time-slicing instead of MPS, because other tenants may share the GPU
+	User   *work.User // the Unix user that may open the GPUs; nil for the tenant's default
 }
 
-// Slice is one slice to make on the GPU with the given UUID.
+// Slice is a slice on the GPU with the given UUID.
 type Slice struct {
 	GPUID string
 	work.Slice
 }
 
-// Inventory is everything that a driver sees.
+// Inventory is a snapshot of a driver's hosts.
 type Inventory struct {
-	Models   []gpu.Model    // of the GPUs seen, as the driver reports their geometry
-	Hosts    []gpu.HostInfo // that answer now
-	Away     []string       // hosts that do not, and are there: they keep what stands, and what runs
-	Part     bool           // it is not whole: what it lacks may be there
-	Verdicts []Verdict      // on GPUs that ail, one each; what is no longer listed is well again
-	Faults   []Fault        // of the last while, the oldest of a GPU first
-	Parts    []Seen         // parts that stand, made by gpupool
+	Models   []gpu.Model    // GPU models, with the MIG geometry that the driver reports
+	Hosts    []gpu.HostInfo // reachable hosts
+	Away     []string       // unreachable hosts, which keep their allocations and tasks
+	Part     bool           // the snapshot is partial, so a missing host may still exist
+	Verdicts []Verdict      // one for each unhealthy GPU; all others are healthy
+	Faults   []Fault        // recent faults, oldest first for each GPU
+	Parts    []Seen         // existing allocations
 }
 
-// Verdict says that a GPU ails and what is to be done with it. A host that ails is told
-// by a verdict on each of its GPUs.
+// Verdict reports an unhealthy GPU and the action to take. An unhealthy host has a verdict for each GPU.
 type Verdict struct {
 	GPUID string
 	Do    gpu.Verdict // cordon, drain or broken
-	Why   string      // what the hardware said, such as "XID 48 (double-bit ECC error)"
-	Mend  string      // the command that mends it once it is empty, such as "nvidia-smi --gpu-reset -i 3"; "" = none is known
+	Why   string      // the cause, such as "XID 48 (double-bit ECC error)"
+	Mend  string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
 }
 
-// Fault is what the hardware reported of a program on a GPU, such as an access to memory
-// that is not its own: nothing is wrong with the GPU, unless a verdict says so too.
+// Fault is an application error reported by the hardware, such as an illegal memory access. It does not imply that
+// the GPU is unhealthy.
 //
-// GPUID and At name a fault. Observe may report the same fault many times, also after a
-// restart, and always with the same At; of two faults of one GPU the later has the greater
-// At, if only by a nanosecond. It is counted once. A driver reports each for ten minutes
-// or longer, except that it need not keep more than the last 64 of a GPU.
+// GPUID and At identify a fault, so that it is counted once however often Observe reports it, even across
+// restarts. At strictly increases for each GPU. A driver reports a fault for at least ten minutes, but need only
+// keep the last 64 for each GPU.
 type Fault struct {
 	GPUID string
 	At    time.Time
-	Owner work.Owner // whose slice was hit; zero = not known, or the whole GPU
+	Owner work.Owner // owner of the affected slice; zero if unknown or if the whole GPU is affected
 	Code  string     // such as "XID 31"
-	What  string     // in words, such as "GPU memory page fault"
+	What  string     // description, such as "GPU memory page fault"
 }
 
-// AppendFault adds a fault to those of its GPU, and keeps the order and the bound that Fault describes.
+// AppendFault appends to a GPU's faults, maintaining the order and the limit that Fault describes.
 func AppendFault(faults []Fault, f Fault) []Fault {
 	if n := len(faults); n > 0 && !f.At.After(faults[n-1].At) {
 		f.At = faults[n-1].At.Add(time.Nanosecond)
@@ -151,14 +142,13 @@ func AppendFault(faults []Fault, f Fault) []Fault {
 	return faults[max(0, len(faults)-kept):]
 }
 
-// Seen is a part that stands on a host.
+// Seen identifies a part that exists on a host.
 type Seen struct {
 	Host  string
 	Owner work.Owner
 }
 
-// Sample is the use of one slice at one time. A negative number means unknown,
-// which is not the same as idle.
+// Sample is a utilization measurement of one slice. A negative value means unknown, not idle.
 type Sample struct {
 	At      time.Time
 	GPUID   string
@@ -178,27 +168,27 @@ type Stray struct {
 	PID   int
 }
 
-// Code names what went wrong in a driver.
+// Code classifies a driver error.
 type Code string
 
 // The codes of driver errors.
 const (
-	ErrOverlap   Code = "overlap"           // a slice would overlap another, or the place is taken
-	ErrIllegal   Code = "illegal_placement" // no such profile, or it may not start there
-	ErrMode      Code = "mode"              // the GPU is in another mode
+	ErrOverlap   Code = "overlap"           // the placement is occupied, or the slice does not fit
+	ErrIllegal   Code = "illegal_placement" // unknown profile, or invalid placement or size
+	ErrMode      Code = "mode"              // the GPU is in the wrong MIG mode
 	ErrInUse     Code = "in_use"            // a process or a child instance is on it
 	ErrFreed     Code = "freed"             // the owner was freed already
 	ErrNoDevice  Code = "no_device"         // no such host or GPU
-	ErrLost      Code = "device_lost"       // the GPU does not answer any more
-	ErrHardware  Code = "hardware"          // the driver refused for a reason of its own
-	ErrUnclear   Code = "unclear"           // half done: Free must be tried again
-	ErrForbidden Code = "forbidden"         // gpupool was not given this GPU
+	ErrLost      Code = "device_lost"       // the GPU no longer responds
+	ErrHardware  Code = "hardware"          // any other failure of the hardware or its driver
+	ErrUnclear   Code = "unclear"           // partially applied; the caller must retry Free
+	ErrForbidden Code = "forbidden"         // gpupool may not use this GPU
 )
 
-// Error is what a driver answers when it cannot.
+// Error is a failed driver call.
 type Error struct {
 	Code Code
-	Msg  string // what was expected, what came, what to do
+	Msg  string
 }
 
 func (e *Error) Error() string { return e.Msg }

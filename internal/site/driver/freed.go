@@ -2,22 +2,22 @@ package driver
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// freedKept is how many freed owners are remembered. A late command is late by seconds, and none
-// survives a restart.
-const freedKept = 1 << 16
+// maxFreedOwners bounds FreedOwners. That suffices because a stale command is only seconds late, and none survives
+// a restart.
+const maxFreedOwners = 1 << 16
 
 // FreedOwners remembers the owners that were freed last, so that a driver can refuse a Carve that
 // arrives after its Free. It is a ring with hash chains, because in a map of this size the insert
 // and delete of each Free cost a simulation more than the Free itself.
 type FreedOwners struct {
 	ring  []freedOwner
-	next  int     // where the oldest is, once the ring is full
-	heads []int32 // by hash: 1 + the newest in the ring, 0 = none
+	next  int     // index of the oldest entry, once the ring is full
+	heads []int32 // by hash, the 1-based ring index of the newest entry; 0 if empty
 }
 
 type freedOwner struct {
 	owner work.Owner
-	older int32 // of the same hash; as in heads
+	older int32 // next entry in the hash chain, encoded as in heads
 }
 
 // Has reports whether an owner is remembered.
@@ -38,23 +38,23 @@ func (f *FreedOwners) Add(o work.Owner) {
 		return
 	}
 	if f.heads == nil {
-		f.heads = make([]int32, freedKept)
+		f.heads = make([]int32, maxFreedOwners)
 	}
 	i := len(f.ring)
-	if i < freedKept {
+	if i < maxFreedOwners {
 		f.ring = append(f.ring, freedOwner{})
 	} else {
 		i = f.next
-		f.next = (f.next + 1) % freedKept
-		f.drop(int32(i) + 1)
+		f.next = (f.next + 1) % maxFreedOwners
+		f.unlink(int32(i) + 1)
 	}
 	head := &f.heads[hashOf(o)]
 	f.ring[i] = freedOwner{o, *head}
 	*head = int32(i) + 1
 }
 
-// drop unlinks the oldest entry, which is the last of its chain.
-func (f *FreedOwners) drop(i int32) {
+// unlink unlinks the oldest entry, which is the last of its chain.
+func (f *FreedOwners) unlink(i int32) {
 	at := &f.heads[hashOf(f.ring[i-1].owner)]
 	for *at != i {
 		at = &f.ring[*at-1].older
@@ -64,5 +64,5 @@ func (f *FreedOwners) drop(i int32) {
 
 // hashOf keeps tasks with close IDs in neighbouring buckets, for the CPU cache.
 func hashOf(o work.Owner) uint64 {
-	return (uint64(o.Task) + uint64(o.Epoch)*0x9e37 + uint64(o.Member)*0x79b9) % freedKept
+	return (uint64(o.Task) + uint64(o.Epoch)*0x9e37 + uint64(o.Member)*0x79b9) % maxFreedOwners
 }

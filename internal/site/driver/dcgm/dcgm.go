@@ -1,5 +1,5 @@
-// Package dcgm reads NVIDIA's dcgm-exporter, which tells how busy the GPUs of a machine are. What it does not say, or says
-// in a way that cannot be, is not known.
+// Package dcgm scrapes GPU utilization from NVIDIA's dcgm-exporter. Missing and implausible values are reported as
+// unknown. Each Read costs one HTTP request.
 package dcgm
 
 import (
@@ -18,22 +18,21 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// Whole stands in the place of the number of an instance where a GPU is meant.
+// Whole is the instance number of a whole GPU.
 const Whole = -1
 
-// Use is how a GPU, or a MIG instance of one, is used. Of one that several pods share there is one for each.
+// Use is the utilization of a GPU or MIG instance. A shared device has one entry for each pod.
 type Use struct {
-	GPU      string  // its UUID
+	GPU      string  // UUID
 	Instance int     // or Whole
-	Pod      string  // who has it, as NAMESPACE/NAME; "" = nobody, or that is not told
-	Compute  float64 // share of the last while in which something ran on it, 0 to 1; negative = not known
-	MemMiB   int64   // in use; negative = not known
+	Pod      string  // NAMESPACE/NAME; empty if unallocated or not reported
+	Compute  float64 // fraction of the last interval in which it was active; negative if unknown
+	MemMiB   int64   // in use; negative if unknown
 }
 
-// longest is how much an exporter may say.
-const longest = 16 << 20
+const maxResponseBytes = 16 << 20
 
-// Read asks the exporter at url, by GPU, instance and pod.
+// Read scrapes the exporter at url. The result is sorted by GPU, instance and pod.
 func Read(ctx context.Context, client *http.Client, url string) ([]Use, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
@@ -47,28 +46,29 @@ func Read(ctx context.Context, client *http.Client, url string) ([]Use, error) {
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("expected 200 OK, got %s", resp.Status)
 	}
-	return Parse(io.LimitReader(resp.Body, longest))
+	return Parse(io.LimitReader(resp.Body, maxResponseBytes))
 }
 
-// field is a number that counts here. Version 4.9 has other names and units than those before.
+// field describes a metric that we read. Version 4.9 of the exporter changed names and units.
 type field struct {
-	scale  float64 // of its unit in ours
-	parts  bool    // it is right for instances, too
-	memory bool
+	scale       float64 // converts to a fraction or to MiB
+	perInstance bool    // also valid for MIG instances
+	memory      bool
 }
 
 var fields = map[string]field{
 	"DCGM_FI_DEV_GPU_UTIL":              {scale: 0.01},
 	"DCGM_FI_DEV_GPU_UTIL_RATIO":        {scale: 1},
-	"DCGM_FI_PROF_GR_ENGINE_ACTIVE":     {scale: 1, parts: true},
-	"DCGM_FI_PROF_GR_ENGINE_UTIL_RATIO": {scale: 1, parts: true},
-	"DCGM_FI_DEV_FB_USED":               {scale: 1, parts: true, memory: true},
-	"DCGM_FI_DEV_FB_USED_BYTES":         {scale: 1. / (1 << 20), parts: true, memory: true},
+	"DCGM_FI_PROF_GR_ENGINE_ACTIVE":     {scale: 1, perInstance: true},
+	"DCGM_FI_PROF_GR_ENGINE_UTIL_RATIO": {scale: 1, perInstance: true},
+	"DCGM_FI_DEV_FB_USED":               {scale: 1, perInstance: true, memory: true},
+	"DCGM_FI_DEV_FB_USED_BYTES":         {scale: 1. / (1 << 20), perInstance: true, memory: true},
 }
 
-// Parse reads what an exporter says. Of two numbers for the same the higher one counts: who is busy is so by either.
+// Parse parses an exporter's metrics. If two metrics measure the same quantity, the higher value wins, so a busy
+// GPU is never reported idle.
 func Parse(r io.Reader) ([]Use, error) {
-	text, err := only(r)
+	text, err := filterMetrics(r)
 	if err != nil {
 		return nil, err
 	}
@@ -78,17 +78,17 @@ func Parse(r io.Reader) ([]Use, error) {
 		return nil, err
 	}
 	var out []Use
-	for name, f := range fields { // order: the highest counts
+	for name, f := range fields {
 		for _, m := range families[name].GetMetric() {
-			u := useOf(m)
-			if u.GPU == "" || u.Instance != Whole && !f.parts {
+			u := parseLabels(m)
+			if u.GPU == "" || u.Instance != Whole && !f.perInstance {
 				continue
 			}
-			i, is := slices.BinarySearchFunc(out, u, compare)
-			if !is {
+			i, ok := slices.BinarySearchFunc(out, u, compare)
+			if !ok {
 				out = slices.Insert(out, i, u)
 			}
-			switch v := valueOf(m) * f.scale; { // of what it cannot measure it may tell a huge number
+			switch v := valueOf(m) * f.scale; { // DCGM reports a huge sentinel for a value that it cannot measure.
 			case f.memory && v >= 0 && v < 1<<30:
 				out[i].MemMiB = max(out[i].MemMiB, int64(v))
 			case !f.memory && v >= 0 && v < 2:
@@ -103,13 +103,13 @@ func compare(a, b Use) int {
 	return cmp.Or(cmp.Compare(a.GPU, b.GPU), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Pod, b.Pod))
 }
 
-// only leaves out what does not count here, which is most of it.
-func only(r io.Reader) (io.Reader, error) {
+// filterMetrics drops the metrics that we do not read, to save parsing them.
+func filterMetrics(r io.Reader) (io.Reader, error) {
 	var out bytes.Buffer
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
-		name, _, is := bytes.Cut(lines.Bytes(), []byte("{"))
-		if _, counts := fields[string(name)]; counts || !is && len(name) > 0 && name[0] != '#' { // the latter is for the parser to refuse
+		name, _, hasLabels := bytes.Cut(lines.Bytes(), []byte("{"))
+		if _, wanted := fields[string(name)]; wanted || !hasLabels && len(name) > 0 && name[0] != '#' { // Keep malformed lines for the parser to reject.
 			out.Write(lines.Bytes())
 			out.WriteByte('\n')
 		}
@@ -117,7 +117,7 @@ func only(r io.Reader) (io.Reader, error) {
 	return &out, lines.Err()
 }
 
-func useOf(m *dto.Metric) Use {
+func parseLabels(m *dto.Metric) Use {
 	u := Use{Instance: Whole, Compute: -1, MemMiB: -1}
 	namespace, pod := "", ""
 	for _, l := range m.GetLabel() {
@@ -128,7 +128,7 @@ func useOf(m *dto.Metric) Use {
 			if n, err := strconv.Atoi(v); err == nil {
 				u.Instance = n
 			}
-		case "namespace", "pod_namespace": // the latter in its old form, as below
+		case "namespace", "pod_namespace": // Older exporters use the pod_ prefix.
 			namespace = v
 		case "pod", "pod_name":
 			pod = v

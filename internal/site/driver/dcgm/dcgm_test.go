@@ -16,15 +16,15 @@ func read(t testing.TB, name string) string {
 	return string(b)
 }
 
-// TestParse reads what exporters of several versions say.
+// TestParse parses the output of several exporter versions.
 func TestParse(t *testing.T) {
 	for name, want := range map[string][]Use{
-		"pods.txt": { // one GPU of nobody, one that idles, and one that is busy by one of two numbers
+		"pods.txt": { // An unallocated GPU, an idle one, and one that only one of two metrics shows busy.
 			{"GPU-5b4e07f6-3a86-4340-039d-25f2a83cdc43", Whole, "", 0, 4},
 			{"GPU-a8394b51-c086-568a-9f1a-c1e1c934c44c", Whole, "research/notebook-0", 0.004656, 15233},
 			{"GPU-b1c0c47e-5f3e-1d3a-8d34-9a3d3cc3a1f0", Whole, "research/train-x7b2p", 0.98, 70112},
 		},
-		"mig.txt": { // what is said of the whole GPU is not of its instances; what is no number is not known
+		"mig.txt": { // GPU-wide metrics do not apply to instances, and NaN is unknown.
 			{"GPU-34319582-d595-d1c7-d1d2-179bcfa61660", Whole, "", 0.99563, -1},
 			{"GPU-34319582-d595-d1c7-d1d2-179bcfa61660", 7, "research/b", -1, 1240},
 			{"GPU-34319582-d595-d1c7-d1d2-179bcfa61660", 13, "research/a", 0.995687, 9000},

@@ -1,7 +1,5 @@
-// Package drivertest is the conformance suite that every driver passes.
-//
-// It needs two hosts with two MIG-capable GPUs each, empty at first, and cuts them
-// a few hundred times; its own cost does not matter.
+// Package drivertest is the conformance suite for drivers. It needs two hosts with two empty MIG-capable GPUs
+// each, and costs a few hundred allocations.
 package drivertest
 
 import (
@@ -14,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Run checks a driver. open returns one over hardware that is empty.
+// Run runs each check on a new driver from open, which must have no allocations.
 func Run(t *testing.T, open func(t *testing.T) driver.Driver) {
 	for _, c := range Checks() {
 		t.Run(c.Name, func(t *testing.T) {
@@ -27,8 +25,8 @@ func Run(t *testing.T, open func(t *testing.T) driver.Driver) {
 	}
 }
 
-// Check is one rule of the port. It returns an error where a driver breaks it, so
-// that a driver with a planted fault can be shown to be caught.
+// Check tests one rule of driver.Driver. It returns an error instead of failing a test, so that mutation tests can
+// show that it catches a faulty driver.
 type Check struct {
 	Name string
 	Run  func(ctx context.Context, d driver.Driver) error
@@ -37,156 +35,160 @@ type Check struct {
 // Checks lists the rules.
 func Checks() []Check {
 	return []Check{
-		{"carves whole GPUs, instances and shares", onBench(carves)},
-		{"repeating a carve or a free changes nothing", onBench(repeats)},
-		{"refuses what overlaps or may not be", onBench(refuses)},
-		{"makes all slices or none", onBench(allOrNone)},
-		{"names devices in the order of the slices", onBench(inOrder)},
-		{"several slices on one GPU", onBench(sameGPU)},
-		{"an owner is never used twice", onBench(neverTwice)},
-		{"shows what stands", onBench(shows)},
-		{"resizes shares in place", onBench(resizes)},
-		{"a refused resize leaves the old size", onBench(resizeRefused)},
-		{"resizes all slices or none", onBench(resizeAll)},
-		{"samples every slice", onBench(samples)},
-		{"a cancelled call does nothing", onBench(cancelled)},
-		{"random histories", onBench(histories)},
+		{"carves whole GPUs, instances and shares", withFixture(checkCarve)},
+		{"Carve and Free are idempotent", withFixture(checkIdempotence)},
+		{"rejects overlapping and invalid slices", withFixture(checkInvalidRequests)},
+		{"Carve is atomic", withFixture(checkAtomicCarve)},
+		{"names devices in the order of the slices", withFixture(checkDeviceOrder)},
+		{"several slices on one GPU", withFixture(checkSlicesOnOneGPU)},
+		{"an owner is never used twice", withFixture(checkOwnerReuse)},
+		{"Observe lists allocations", withFixture(checkObserve)},
+		{"resizes shares in place", withFixture(checkResize)},
+		{"a refused resize leaves the old size", withFixture(checkInvalidResize)},
+		{"resizes all slices or none", withFixture(checkAtomicResize)},
+		{"samples every slice", withFixture(checkUsage)},
+		{"a cancelled call does nothing", withFixture(checkCancellation)},
+		{"random operations", withFixture(checkRandomOperations)},
 	}
 }
 
-func carves(b *bench) {
+func checkCarve(fx *fixture) {
 	parts := []driver.Part{
-		b.part(b.owner(), 0, whole(), b.small(0)), b.part(b.owner(), 1, share(300, 1000), whole()),
-		b.part(b.owner(), 1, share(700, 1000)), // beside the first share
+		fx.part(fx.owner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.owner(), 1, share(300, 1000), whole()),
+		fx.part(fx.owner(), 1, share(700, 1000)), // on the same GPU as the first share
 	}
 	seen := map[string]bool{}
 	for _, p := range parts {
-		for i, dev := range b.carve(p) {
-			b.require(dev != "" && (p.Slices[i].Mode == gpu.ModeShared || !seen[dev]), "device %q is empty or was given before", dev)
+		for i, dev := range fx.carve(p) {
+			fx.require(dev != "" && (p.Slices[i].Mode == gpu.ModeShared || !seen[dev]), "device %q is empty or was given before", dev)
 			seen[dev] = true
 		}
 	}
-	b.free(parts...)
+	fx.free(parts...)
 }
 
-func repeats(b *bench) {
-	p := b.part(b.owner(), 0, b.small(0), b.small(0))
-	b.expectDevices(p, b.carve(p))
-	b.free(p, p)
-	b.expectStanding()
-	q := b.part(b.owner(), 0, whole(), whole()) // the place is free again
-	b.carve(q)
-	b.free(q)
+func checkIdempotence(fx *fixture) {
+	p := fx.part(fx.owner(), 0, fx.smallMIG(0), fx.smallMIG(0))
+	fx.expectDevices(p, fx.carve(p))
+	fx.free(p, p)
+	fx.expectObserved()
+	q := fx.part(fx.owner(), 0, whole(), whole()) // The GPUs are free again.
+	fx.carve(q)
+	fx.free(q)
 }
 
-func refuses(b *bench) {
-	small, last := b.model.Profiles[0], b.model.Profiles[len(b.model.Profiles)-1]
-	cut, busy, shared := b.on(0, 0, b.small(0)), b.on(1, 0, whole()), b.on(1, 1, share(600, 1000))
-	b.carve(cut)
-	b.carve(busy)
-	b.carve(shared)
-	elsewhere := b.on(0, 1, whole())
-	elsewhere.Host = b.hosts[1].Name
-	nowhere := b.on(0, 1, whole())
+func checkInvalidRequests(fx *fixture) {
+	small := fx.model.Profiles[0]
+	last := fx.model.Profiles[len(fx.model.Profiles)-1]
+	partitioned := fx.partOnGPU(0, 0, fx.smallMIG(0))
+	busy := fx.partOnGPU(1, 0, whole())
+	shared := fx.partOnGPU(1, 1, share(600, 1000))
+	fx.carve(partitioned)
+	fx.carve(busy)
+	fx.carve(shared)
+	elsewhere := fx.partOnGPU(0, 1, whole())
+	elsewhere.Host = fx.hosts[1].Name
+	nowhere := fx.partOnGPU(0, 1, whole())
 	nowhere.Slices[0].GPUID = "GPU-none"
 	refused := func(what string, p driver.Part, want ...driver.Code) {
-		b.during = what
-		b.expectRefusal(p, want...)
-		b.expectStanding(cut, busy, shared)
+		fx.caseName = what
+		fx.expectRefusal(p, want...)
+		fx.expectObserved(partitioned, busy, shared)
 	}
-	refused("the same place twice", b.on(0, 0, b.small(0)), driver.ErrOverlap)
-	refused("a larger profile over it", b.on(0, 0, mig(last.Name, last.Starts[0])), driver.ErrOverlap)
-	refused("a start that is none", b.on(0, 0, mig(small.Name, b.model.Units)), driver.ErrIllegal)
-	refused("a negative start", b.on(0, 0, mig(small.Name, -1)), driver.ErrIllegal)
-	refused("a profile that is none", b.on(0, 0, mig("9g.900gb", 0)), driver.ErrIllegal)
-	refused("an instance on a GPU in use", b.on(1, 0, b.small(0)), driver.ErrMode, driver.ErrOverlap)
-	refused("the whole of a cut GPU", b.on(0, 0, whole()), driver.ErrMode, driver.ErrOverlap)
-	refused("the whole of a GPU in use", b.on(1, 0, whole()), driver.ErrOverlap)
-	refused("a share of a cut GPU", b.on(0, 0, share(100, 100)), driver.ErrMode)
-	refused("more shares than a GPU has compute", b.on(1, 1, share(500, 100)), driver.ErrOverlap)
-	refused("more shares than a GPU has memory", b.on(1, 1, share(100, b.model.MemoryMiB)), driver.ErrOverlap)
+	refused("the same place twice", fx.partOnGPU(0, 0, fx.smallMIG(0)), driver.ErrOverlap)
+	refused("a larger profile over it", fx.partOnGPU(0, 0, mig(last.Name, last.Starts[0])), driver.ErrOverlap)
+	refused("a start beyond the GPU", fx.partOnGPU(0, 0, mig(small.Name, fx.model.Units)), driver.ErrIllegal)
+	refused("a negative start", fx.partOnGPU(0, 0, mig(small.Name, -1)), driver.ErrIllegal)
+	refused("an unknown profile", fx.partOnGPU(0, 0, mig("9g.900gb", 0)), driver.ErrIllegal)
+	refused("an instance on a GPU in use", fx.partOnGPU(1, 0, fx.smallMIG(0)), driver.ErrMode, driver.ErrOverlap)
+	refused("a whole GPU that has instances", fx.partOnGPU(0, 0, whole()), driver.ErrMode, driver.ErrOverlap)
+	refused("the whole of a GPU in use", fx.partOnGPU(1, 0, whole()), driver.ErrOverlap)
+	refused("a share of a GPU that has instances", fx.partOnGPU(0, 0, share(100, 100)), driver.ErrMode)
+	refused("more shares than a GPU has compute", fx.partOnGPU(1, 1, share(500, 100)), driver.ErrOverlap)
+	refused("more shares than a GPU has memory", fx.partOnGPU(1, 1, share(100, fx.model.MemoryMiB)), driver.ErrOverlap)
 	refused("a GPU of another host", elsewhere, driver.ErrNoDevice)
-	refused("a GPU that is none", nowhere, driver.ErrNoDevice)
+	refused("an unknown GPU", nowhere, driver.ErrNoDevice)
 }
 
-// allOrNone asks for two slices of which the second overlaps another part.
-func allOrNone(b *bench) {
-	block := b.on(0, 1, b.small(0))
-	b.carve(block)
-	b.expectRefusal(b.part(b.owner(), 0, b.small(0), b.small(0)), driver.ErrOverlap)
-	b.expectStanding(block)
-	first := b.on(0, 0, b.small(0)) // where the first slice would have been
-	b.carve(first)
-	b.free(first, block)
+// checkAtomicCarve requests two slices, of which the second overlaps another part.
+func checkAtomicCarve(fx *fixture) {
+	block := fx.partOnGPU(0, 1, fx.smallMIG(0))
+	fx.carve(block)
+	fx.expectRefusal(fx.part(fx.owner(), 0, fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
+	fx.expectObserved(block)
+	first := fx.partOnGPU(0, 0, fx.smallMIG(0)) // where the first slice would have been
+	fx.carve(first)
+	fx.free(first, block)
 }
 
-// inOrder names each whole GPU alone, then asks for two in the other order.
-func inOrder(b *bench) {
+// checkDeviceOrder learns the device of each GPU, then requests both in reverse order.
+func checkDeviceOrder(fx *fixture) {
 	var alone []string
 	for i := range 2 {
-		p := b.on(0, i, whole())
-		alone = append(alone, b.carve(p)...)
-		b.free(p)
+		p := fx.partOnGPU(0, i, whole())
+		alone = append(alone, fx.carve(p)...)
+		fx.free(p)
 	}
-	p := b.part(b.owner(), 0, whole(), whole())
+	p := fx.part(fx.owner(), 0, whole(), whole())
 	slices.Reverse(p.Slices)
 	slices.Reverse(alone)
-	b.expectDevices(p, alone)
-	b.free(p)
+	fx.expectDevices(p, alone)
+	fx.free(p)
 }
 
-// sameGPU puts several slices of one part on one GPU. If they overlap, the first must not be left.
-func sameGPU(b *bench) {
-	b.expectRefusal(b.on(0, 0, b.small(1), b.small(0), b.small(0)), driver.ErrOverlap)
-	b.expectStanding()
-	p := b.on(0, 0, b.small(0), b.small(1))
-	devices := b.carve(p)
-	b.require(devices[0] != devices[1], "two slices of one part on one GPU are devices %v", devices)
-	b.free(p)
+// checkSlicesOnOneGPU puts several slices of one part on one GPU. If they overlap, the first must not be left.
+func checkSlicesOnOneGPU(fx *fixture) {
+	fx.expectRefusal(fx.partOnGPU(0, 0, fx.smallMIG(1), fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
+	fx.expectObserved()
+	p := fx.partOnGPU(0, 0, fx.smallMIG(0), fx.smallMIG(1))
+	devices := fx.carve(p)
+	fx.require(devices[0] != devices[1], "two slices of one part on one GPU are devices %v", devices)
+	fx.free(p)
 }
 
-func neverTwice(b *bench) {
-	p := b.on(0, 0, whole())
-	b.free(p) // before it was ever carved, as after a lost answer
-	b.expectRefusal(p, driver.ErrFreed)
-	p = b.on(0, 0, whole())
-	b.carve(p)
-	b.free(p)
-	b.expectRefusal(p, driver.ErrFreed)
+func checkOwnerReuse(fx *fixture) {
+	p := fx.partOnGPU(0, 0, whole())
+	fx.free(p) // Free overtakes a delayed Carve.
+	fx.expectRefusal(p, driver.ErrFreed)
+	p = fx.partOnGPU(0, 0, whole())
+	fx.carve(p)
+	fx.free(p)
+	fx.expectRefusal(p, driver.ErrFreed)
 }
 
-func shows(b *bench) {
-	p, q := b.part(b.owner(), 0, whole(), whole()), b.on(1, 0, b.small(0))
-	b.carve(p)
-	b.carve(q)
-	b.expectStanding(p, q)
-	b.free(p)
-	b.expectStanding(q)
-	b.free(q)
+func checkObserve(fx *fixture) {
+	p := fx.part(fx.owner(), 0, whole(), whole())
+	q := fx.partOnGPU(1, 0, fx.smallMIG(0))
+	fx.carve(p)
+	fx.carve(q)
+	fx.expectObserved(p, q)
+	fx.free(p)
+	fx.expectObserved(q)
+	fx.free(q)
 }
 
-func samples(b *bench) {
-	p := b.part(b.owner(), 0, b.small(0), whole())
-	b.carve(p)
-	for _, s := range b.expectSamples(2) {
-		b.require(s.Owner == p.Owner && s.Compute <= 1 && s.MemMiB <= b.model.MemoryMiB && !s.At.IsZero() && s.GPUID != "", "sample %+v cannot be", s)
+func checkUsage(fx *fixture) {
+	p := fx.part(fx.owner(), 0, fx.smallMIG(0), whole())
+	fx.carve(p)
+	for _, s := range fx.expectSamples(2) {
+		fx.require(s.Owner == p.Owner && s.Compute <= 1 && s.MemMiB <= fx.model.MemoryMiB && !s.At.IsZero() && s.GPUID != "", "sample %+v cannot be", s)
 	}
-	b.free(p)
-	b.expectSamples(0)
+	fx.free(p)
+	fx.expectSamples(0)
 }
 
-// cancelled calls must say so, and what they did must be undone by a free.
-func cancelled(b *bench) {
-	ctx, cancel := context.WithCancel(b.ctx)
+// checkCancellation requires that cancelled calls return the context's error, and that Free cleans up after them.
+func checkCancellation(fx *fixture) {
+	ctx, cancel := context.WithCancel(fx.ctx)
 	cancel()
-	p := b.on(0, 0, whole())
-	_, carve := b.d.Carve(ctx, p)
-	free := b.d.Free(ctx, p.Host, b.owner())
-	_, observe := b.d.Observe(ctx)
-	_, usage := b.d.Usage(ctx)
+	p := fx.partOnGPU(0, 0, whole())
+	_, carve := fx.d.Carve(ctx, p)
+	free := fx.d.Free(ctx, p.Host, fx.owner())
+	_, observe := fx.d.Observe(ctx)
+	_, usage := fx.d.Usage(ctx)
 	for call, err := range map[string]error{"carve": carve, "free": free, "observe": observe, "usage": usage} {
-		b.require(errors.Is(err, context.Canceled), "a cancelled %s returned %v", call, err)
+		fx.require(errors.Is(err, context.Canceled), "a cancelled %s returned %v", call, err)
 	}
-	b.free(p)
-	b.expectStanding()
+	fx.free(p)
+	fx.expectObserved()
 }

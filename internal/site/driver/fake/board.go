@@ -8,29 +8,29 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Board is one GPU as NVML shows it: a MIG switch, GPU instances at places, compute
-// instances in them, and processes. It refuses what hardware refuses.
+// Board simulates one GPU: its MIG mode, GPU instances, compute instances and processes. It enforces the
+// hardware's constraints.
 type Board struct {
-	geo    *gpu.Geometry
-	host   string
-	mig    bool
-	lost   string // why it does not answer any more; "" = it does
-	gis    []*instance
-	shares []share
-	whole  *use // nil, or &all
-	all    use
-	nextGI int
+	geo          *gpu.Geometry
+	host         string
+	mig          bool
+	lost         string // why the GPU does not respond; empty if it does
+	gis          []*instance
+	shares       []share
+	whole        *holder // nil, or &wholeStorage
+	wholeStorage holder
+	nextGI       int
 }
 
-// use is who uses a part of a board, and how many processes hold it.
-type use struct {
+// holder is the owner of a slice and the number of processes on it.
+type holder struct {
 	owner work.Owner
 	procs int
 }
 
-// instance is a GPU instance and the one compute instance that gpupool makes in it.
+// instance is a GPU instance with at most one compute instance.
 type instance struct {
-	use
+	holder
 	id      int
 	profile int
 	start   int
@@ -38,13 +38,13 @@ type instance struct {
 }
 
 type share struct {
-	use
+	holder
 	milli  int
 	memMiB int64
 }
 
-// alive refuses every call on a board that was lost.
-func (b *Board) alive() error {
+// checkAlive returns ErrLost if the GPU is lost.
+func (b *Board) checkAlive() error {
 	if b.lost != "" {
 		return driver.Errorf(driver.ErrLost, "the GPU does not answer: %s", b.lost)
 	}
@@ -55,7 +55,7 @@ func (b *Board) alive() error {
 func (b *Board) SetMIG(on bool) error {
 	switch {
 	case b.lost != "":
-		return b.alive()
+		return b.checkAlive()
 	case !b.geo.Model.HasMIG():
 		return driver.Errorf(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
 	case b.mig != on && (len(b.gis) > 0 || len(b.shares) > 0 || b.whole != nil):
@@ -65,9 +65,9 @@ func (b *Board) SetMIG(on bool) error {
 	return nil
 }
 
-// CreateGI makes a GPU instance at a place and returns its number.
+// CreateGI creates a GPU instance and returns its ID.
 func (b *Board) CreateGI(profile string, start int) (int, error) {
-	if err := b.alive(); err != nil {
+	if err := b.checkAlive(); err != nil {
 		return 0, err
 	}
 	if !b.mig {
@@ -101,7 +101,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 }
 
 func (b *Board) gi(id int) (*instance, error) {
-	if err := b.alive(); err != nil {
+	if err := b.checkAlive(); err != nil {
 		return nil, err
 	}
 	for _, g := range b.gis {
@@ -112,7 +112,7 @@ func (b *Board) gi(id int) (*instance, error) {
 	return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU instance %d", id)
 }
 
-// CreateCI makes the compute instance of a GPU instance.
+// CreateCI creates the compute instance of a GPU instance.
 func (b *Board) CreateCI(gi int) error {
 	g, err := b.gi(gi)
 	if err != nil {
@@ -157,41 +157,42 @@ func (b *Board) DestroyGI(gi int) error {
 func (b *Board) takeWhole(o work.Owner) error {
 	switch {
 	case b.lost != "":
-		return b.alive()
+		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
 	case b.whole != nil || len(b.shares) > 0:
 		return driver.Errorf(driver.ErrOverlap, "the GPU is in use")
 	}
-	b.all = use{owner: o}
-	b.whole = &b.all
+	b.wholeStorage = holder{owner: o}
+	b.whole = &b.wholeStorage
 	return nil
 }
 
 // takeShare gives a share of the board's compute and memory to an owner.
 func (b *Board) takeShare(o work.Owner, s work.Share) error {
-	milli, mem := 0, int64(0) // taken by others
+	milli := 0
+	mem := int64(0) // already allocated
 	for _, x := range b.shares {
 		milli, mem = milli+x.milli, mem+x.memMiB
 	}
 	switch {
 	case b.lost != "":
-		return b.alive()
+		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
 	case b.whole != nil:
 		return driver.Errorf(driver.ErrOverlap, "the GPU is in use as a whole")
 	case s.Milli < 1 || s.MemMiB < 0:
-		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is no share", s.Milli, s.MemMiB)
+		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is invalid", s.Milli, s.MemMiB)
 	case s.Milli > 1000-milli || s.MemMiB > b.geo.Model.MemoryMiB-mem && b.geo.Model.MemoryMiB > 0:
-		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB is more than is left beside %d/1000 and %d MiB of %d",
+		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
 			s.Milli, s.MemMiB, milli, mem, b.geo.Model.MemoryMiB)
 	}
-	b.shares = append(b.shares, share{use{owner: o}, s.Milli, s.MemMiB})
+	b.shares = append(b.shares, share{holder{owner: o}, s.Milli, s.MemMiB})
 	return nil
 }
 
-// free undoes what stands for an owner, children first. Nothing is an answer too.
+// free releases an owner's slices, if it has any.
 func (b *Board) free(o work.Owner) error {
 	if b.whole != nil && b.whole.owner == o {
 		if b.whole.procs > 0 {
@@ -227,17 +228,17 @@ func (b *Board) free(o work.Owner) error {
 	return nil
 }
 
-// uses lists what stands on the board.
-func (b *Board) uses() []*use {
-	var out []*use
+// holders returns the holder of each slice.
+func (b *Board) holders() []*holder {
+	var out []*holder
 	if b.whole != nil {
 		out = append(out, b.whole)
 	}
 	for i := range b.shares {
-		out = append(out, &b.shares[i].use)
+		out = append(out, &b.shares[i].holder)
 	}
 	for _, g := range b.gis {
-		out = append(out, &g.use)
+		out = append(out, &g.holder)
 	}
 	return out
 }

@@ -16,27 +16,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Options of a Driver. Zero values mean the defaults.
+// Options configures a Driver. Zero values select the defaults.
 type Options struct {
-	Times Times                  // default DefaultTimes; negative values mean no time at all
-	Load  func(driver.Part) Load // what the processes of a part do; default LoadOf
+	Times Times                  // default DefaultTimes; negative values mean no delay
+	Load  func(driver.Part) Load // default LoadOf
 }
 
-// Load is what the processes of a part do to it.
+// Load is the simulated utilization of a part.
 type Load struct {
 	Compute float64 // mean share of the part's compute in use, 0 to 1
 	Memory  float64 // share of the part's memory in use, 0 to 1
 }
 
-// LoadOf gives each task its own steady load: half of them hardly busy, as
-// measured clusters are (../shared/traces/utilisation: median under 5 %, mean 16 %).
+// LoadOf returns a steady pseudo-random load for each task. It is skewed towards idle, as in production traces
+// (median utilization under 5 %, mean 16 %).
 func LoadOf(p driver.Part) Load {
 	x := noise(uint64(p.Owner.Task), 1)
 	return Load{Compute: x * x * x, Memory: 0.1 + 0.8*noise(uint64(p.Owner.Task), 2)}
 }
 
-// Driver is a driver.Driver over fake hardware. Calls take as long as the hardware
-// would, and fail as they are told to.
+// Driver is a driver.Driver over simulated hardware, with latencies and fault injection.
 type Driver struct {
 	load func(driver.Part) Load
 
@@ -46,22 +45,22 @@ type Driver struct {
 	faults faults
 }
 
-// faults is what tests asked to go wrong.
+// faults holds the injected faults.
 type faults struct {
-	carveErr   driver.Code
-	carveFails int
-	halfCarves int
-	halfFrees  int
-	gone       map[string]bool // hosts that are taken away
-	away       map[string]bool // hosts that do not answer
-	part       bool            // only a part can be seen
-	delay      time.Duration   // more for each call; negative: hang until ctx ends
-	verdicts   map[string]driver.Verdict
-	reported   map[string][]driver.Fault // by GPU, the oldest first
-	sharing    string                    // of every host
+	carveErr    driver.Code
+	carveFails  int
+	halfCarves  int
+	halfFrees   int
+	removed     map[string]bool // by host
+	unreachable map[string]bool // by host
+	partial     bool            // Observe returns only the first host
+	delay       time.Duration   // added to each call; if negative, calls hang until their context ends
+	verdicts    map[string]driver.Verdict
+	reported    map[string][]driver.Fault // by GPU, the oldest first
+	sharing     string                    // the sharing mode of every host
 }
 
-// New makes a driver over empty boards.
+// New returns a driver with no allocations.
 func New(hosts []gpu.HostInfo, models []gpu.Model, o Options) (*Driver, error) {
 	if o.Times == (Times{}) {
 		o.Times = DefaultTimes()
@@ -73,11 +72,11 @@ func New(hosts []gpu.HostInfo, models []gpu.Model, o Options) (*Driver, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Driver{hw: hw, load: o.Load, faults: faults{gone: map[string]bool{}, away: map[string]bool{}, verdicts: map[string]driver.Verdict{}, reported: map[string][]driver.Fault{}}}, nil
+	return &Driver{hw: hw, load: o.Load, faults: faults{removed: map[string]bool{}, unreachable: map[string]bool{}, verdicts: map[string]driver.Verdict{}, reported: map[string][]driver.Fault{}}}, nil
 }
 
-// take lets a call last as long as it does.
-func (d *Driver) take(ctx context.Context, t time.Duration) error {
+// sleep waits for t, or until ctx ends.
+func (d *Driver) sleep(ctx context.Context, t time.Duration) error {
 	if t <= 0 {
 		return ctx.Err()
 	}
@@ -89,15 +88,17 @@ func (d *Driver) take(ctx context.Context, t time.Duration) error {
 	}
 }
 
-// enter checks what every call on a host checks, and makes it slow if asked to.
-func (d *Driver) enter(ctx context.Context, host string) error {
+// beginCall applies the injected delay, and fails if the driver is closed or the host unreachable.
+func (d *Driver) beginCall(ctx context.Context, host string) error {
 	d.mu.Lock()
-	delay, gone, closed := d.faults.delay, d.faults.gone[host] || d.faults.away[host], d.closed
+	delay := d.faults.delay
+	gone := d.faults.removed[host] || d.faults.unreachable[host]
+	closed := d.closed
 	d.mu.Unlock()
 	if delay < 0 {
 		<-ctx.Done()
 	}
-	if err := d.take(ctx, delay); err != nil {
+	if err := d.sleep(ctx, delay); err != nil {
 		return err
 	}
 	switch {
@@ -111,7 +112,7 @@ func (d *Driver) enter(ctx context.Context, host string) error {
 
 // Carve implements driver.Driver.
 func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
-	if err := d.enter(ctx, p.Host); err != nil {
+	if err := d.beginCall(ctx, p.Host); err != nil {
 		return nil, err
 	}
 	d.mu.Lock()
@@ -120,14 +121,14 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return devices, d.take(ctx, took)
+	return devices, d.sleep(ctx, took)
 }
 
 func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 	known := d.hw.parts[p.Owner]
 	if known == nil && d.faults.carveFails > 0 {
 		d.faults.carveFails--
-		return nil, 0, driver.Errorf(d.faults.carveErr, "told to fail")
+		return nil, 0, driver.Errorf(d.faults.carveErr, "injected failure")
 	}
 	half := known == nil && d.faults.halfCarves > 0 && len(p.Slices) > 0
 	if half {
@@ -142,7 +143,7 @@ func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 	if x.carved == nil {
 		x.carved = &carved{Part: p}
 	}
-	x.carved.Slices = slices.Clone(p.Slices) // of a part that stood: its new sizes
+	x.carved.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if half {
 		x.unclear = true
 		return nil, 0, driver.Errorf(driver.ErrUnclear, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
@@ -168,7 +169,7 @@ func device(o work.Owner, s driver.Slice) string {
 
 // Free implements driver.Driver.
 func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
-	if err := d.enter(ctx, host); err != nil {
+	if err := d.beginCall(ctx, host); err != nil {
 		return err
 	}
 	d.mu.Lock()
@@ -177,18 +178,18 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 	if err != nil {
 		return err
 	}
-	return d.take(ctx, took)
+	return d.sleep(ctx, took)
 }
 
 func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 	p := d.hw.parts[o]
 	if p != nil && d.faults.halfFrees > 0 {
 		d.faults.halfFrees--
-		p.unclear = true // no carve may say that it stands
+		p.unclear = true // A repeated Carve must not report success.
 		for _, b := range p.boards {
 			for _, g := range b.gis {
 				if g.owner == o && g.procs == 0 {
-					g.ci = false // the child is gone, the parent stands
+					g.ci = false // The GPU instance remains.
 				}
 			}
 		}
@@ -221,42 +222,44 @@ func (d *Driver) Access(_ context.Context, _ string, o work.Owner) (driver.Acces
 
 // Observe implements driver.Driver.
 func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
-	if err := d.enter(ctx, ""); err != nil {
+	if err := d.beginCall(ctx, ""); err != nil {
 		return driver.Inventory{}, err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Part: d.faults.part}
+	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Part: d.faults.partial}
 	for i, h := range d.hw.hosts {
-		if d.faults.away[h.Name] {
+		if d.faults.unreachable[h.Name] {
 			inv.Away = append(inv.Away, h.Name)
 		}
-		if !d.sees(h.Name) || d.faults.part && i > 0 {
+		if !d.reachable(h.Name) || d.faults.partial && i > 0 {
 			continue
 		}
 		h.Sharing = d.faults.sharing
 		inv.Hosts = append(inv.Hosts, h)
 		for _, g := range h.GPUs {
-			d.ails(&inv, g.ID)
+			d.appendHealth(&inv, g.ID)
 		}
 	}
 	for _, o := range d.owners() {
-		if p := d.hw.parts[o]; d.sees(p.carved.Host) {
+		if p := d.hw.parts[o]; d.reachable(p.carved.Host) {
 			inv.Parts = append(inv.Parts, driver.Seen{Host: p.carved.Host, Owner: o})
 		}
 	}
 	return inv, nil
 }
 
-func (d *Driver) sees(host string) bool { return !d.faults.gone[host] && !d.faults.away[host] }
+func (d *Driver) reachable(host string) bool {
+	return !d.faults.removed[host] && !d.faults.unreachable[host]
+}
 
 func (d *Driver) owners() []work.Owner {
 	return slices.SortedFunc(maps.Keys(d.hw.parts), driver.CompareOwners)
 }
 
-// Usage implements driver.Driver. The load of a part wobbles around its mean.
+// Usage implements driver.Driver. Utilization oscillates around the part's mean load.
 func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
-	if err := d.enter(ctx, ""); err != nil {
+	if err := d.beginCall(ctx, ""); err != nil {
 		return nil, err
 	}
 	now := time.Now()
@@ -265,7 +268,7 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	var out []driver.Sample
 	for _, o := range d.owners() {
 		p := d.hw.parts[o]
-		if !d.sees(p.carved.Host) {
+		if !d.reachable(p.carved.Host) {
 			continue
 		}
 		load := d.load(p.carved.Part)
@@ -274,15 +277,15 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 			if s.Share != nil {
 				x.ShareMiB = s.Share.MemMiB
 			}
-			if b := d.hw.boards[s.GPUID]; b.lost == "" { // a lost GPU says nothing, which is not idleness
+			if b := d.hw.boards[s.GPUID]; b.lost == "" { // The usage of a lost GPU stays unknown.
 				wobble := 1 + 0.2*math.Sin(float64(now.Unix())/7+float64(o.Task))
 				x.Compute = min(max(load.Compute*wobble, 0), 1)
-				most := memoryOf(b, s)
-				x.MemMiB = int64(load.Memory * float64(most))
-				if s.Share != nil { // nothing but the GPU itself limits a share
-					most = b.geo.Model.MemoryMiB
+				limit := memoryOf(b, s)
+				x.MemMiB = int64(load.Memory * float64(limit))
+				if s.Share != nil { // A share can overrun its memory, up to the GPU's.
+					limit = b.geo.Model.MemoryMiB
 				}
-				x.MemMiB, x.Procs = min(x.MemMiB, most), 1
+				x.MemMiB, x.Procs = min(x.MemMiB, limit), 1
 			}
 			out = append(out, x)
 		}
@@ -303,7 +306,7 @@ func memoryOf(b *Board, s driver.Slice) int64 {
 	return b.geo.Model.MemoryMiB
 }
 
-// noise is a number from 0 to 1 that depends on nothing but its arguments.
+// noise hashes its arguments to a number in [0, 1).
 func noise(a, b uint64) float64 {
 	x := a*0x9e3779b97f4a7c15 + b*0xbf58476d1ce4e5b9
 	x ^= x >> 31

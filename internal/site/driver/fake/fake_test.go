@@ -38,8 +38,8 @@ func TestDriver(t *testing.T) {
 	}
 }
 
-// bad is a driver with one fault.
-type bad struct {
+// buggyDriver is a driver with one injected bug.
+type buggyDriver struct {
 	driver.Driver
 	carve func(d driver.Driver, p driver.Part) ([]string, error)
 	free  func(d driver.Driver, host string, o work.Owner) error
@@ -47,21 +47,21 @@ type bad struct {
 	usage func(s []driver.Sample) []driver.Sample
 }
 
-func (b bad) Carve(ctx context.Context, p driver.Part) ([]string, error) {
+func (b buggyDriver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	if b.carve != nil && ctx.Err() == nil {
 		return b.carve(b.Driver, p)
 	}
 	return b.Driver.Carve(ctx, p)
 }
 
-func (b bad) Free(ctx context.Context, host string, o work.Owner) error {
+func (b buggyDriver) Free(ctx context.Context, host string, o work.Owner) error {
 	if b.free != nil {
 		return b.free(b.Driver, host, o)
 	}
 	return b.Driver.Free(ctx, host, o)
 }
 
-func (b bad) Observe(ctx context.Context) (driver.Inventory, error) {
+func (b buggyDriver) Observe(ctx context.Context) (driver.Inventory, error) {
 	inv, err := b.Driver.Observe(ctx)
 	if b.look != nil {
 		b.look(&inv)
@@ -69,7 +69,7 @@ func (b bad) Observe(ctx context.Context) (driver.Inventory, error) {
 	return inv, err
 }
 
-func (b bad) Usage(ctx context.Context) ([]driver.Sample, error) {
+func (b buggyDriver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	s, err := b.Driver.Usage(ctx)
 	if b.usage != nil {
 		s = b.usage(s)
@@ -82,10 +82,10 @@ func is(err error, code driver.Code) bool {
 	return errors.As(err, &e) && e.Code == code
 }
 
-// TestSuiteCatches plants a fault for each rule of the suite.
+// TestSuiteCatches is the mutation test of the conformance suite: one bug for each rule.
 func TestSuiteCatches(t *testing.T) {
 	ctx := context.Background()
-	say := func(code driver.Code) func(driver.Driver, driver.Part) ([]string, error) { // says yes where it should refuse
+	say := func(code driver.Code) func(driver.Driver, driver.Part) ([]string, error) { // reports success instead of this error
 		return func(d driver.Driver, p driver.Part) ([]string, error) {
 			devices, err := d.Carve(ctx, p)
 			if is(err, code) {
@@ -95,7 +95,7 @@ func TestSuiteCatches(t *testing.T) {
 		}
 	}
 	n := 0
-	for name, b := range map[string]bad{
+	for name, b := range map[string]buggyDriver{
 		"says yes to overlaps":      {carve: say(driver.ErrOverlap)},
 		"says yes to illegal ones":  {carve: say(driver.ErrIllegal)},
 		"says yes in another mode":  {carve: say(driver.ErrMode)},
@@ -166,7 +166,7 @@ func secondFree(d driver.Driver, host string, o work.Owner) error {
 	return &driver.Error{Code: driver.ErrNoDevice, Msg: "nothing stands"}
 }
 
-// TestBoard walks the rules of the hardware one by one.
+// TestBoard checks each constraint of the hardware.
 func TestBoard(t *testing.T) {
 	hosts, err := fake.ParseHosts("2xH100-80GB,1xT4")
 	if err != nil {
@@ -240,7 +240,7 @@ var (
 
 func owner(n work.TaskID) work.Owner { return work.Owner{Task: n, Epoch: 1} }
 
-// TestTimes: calls take what the hardware takes, and end with their context.
+// TestTimes checks the simulated latencies and their cancellation.
 func TestTimes(t *testing.T) {
 	took := func(f func()) time.Duration {
 		began := time.Now()

@@ -58,7 +58,7 @@ func TestFaultFile(t *testing.T) {
 	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 0 {
 		t.Errorf("%+v, %v", inv.Verdicts, err)
 	}
-	ailing(t, d, say, id, part(2).Owner)
+	testHealthDirectives(t, d, say, id, part(2).Owner)
 	say("lose GPU-none\n")
 	for range 2 {
 		if _, err := d.Observe(t.Context()); err != nil {
@@ -70,8 +70,8 @@ func TestFaultFile(t *testing.T) {
 	}
 }
 
-// ailing tries the lines about a GPU that somebody holds.
-func ailing(t *testing.T, d driver.Driver, say func(string), id string, holder work.Owner) {
+// testHealthDirectives tests the health directives on an allocated GPU.
+func testHealthDirectives(t *testing.T, d driver.Driver, say func(string), id string, holder work.Owner) {
 	t.Helper()
 	see := func() driver.Inventory {
 		t.Helper()

@@ -8,30 +8,29 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// FailCarves lets the next n carves of new owners fail with a code, leaving nothing.
+// FailCarves makes the next n Carve calls for new owners fail with code, without side effects.
 func (d *Driver) FailCarves(n int, code driver.Code) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.carveFails, d.faults.carveErr = n, code
+	d.faults.carveFails = n
+	d.faults.carveErr = code
 }
 
-// HalfCarves lets the next n carves stop half way with ErrUnclear: some slices
-// stand until Free.
+// HalfCarves makes the next n Carve calls fail halfway with ErrUnclear. Some slices remain until Free.
 func (d *Driver) HalfCarves(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.halfCarves = n
 }
 
-// HalfFrees lets the next n frees stop half way with ErrUnclear: compute instances
-// are gone, GPU instances stand.
+// HalfFrees makes the next n Free calls fail with ErrUnclear after destroying only the compute instances.
 func (d *Driver) HalfFrees(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.halfFrees = n
 }
 
-// LoseGPU lets a GPU stop answering; an empty why lets it come back, empty.
+// LoseGPU makes a GPU unresponsive. An empty reason restores it, without its allocations.
 func (d *Driver) LoseGPU(id, why string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -43,7 +42,7 @@ func (d *Driver) LoseGPU(id, why string) {
 	b.lost = why
 }
 
-// forgetParts drops parts whose slices went with their boards.
+// forgetParts removes the matching parts from all of their GPUs.
 func (d *Driver) forgetParts(gone func(*part) bool) {
 	for o, p := range d.hw.parts {
 		if gone(p) {
@@ -56,28 +55,28 @@ func (d *Driver) forgetParts(gone func(*part) bool) {
 	}
 }
 
-// MuteHost lets a host stop answering, or answer again.
+// MuteHost sets whether a host is unreachable. Observe still reports that it exists.
 func (d *Driver) MuteHost(name string, mute bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.away[name] = mute
+	d.faults.unreachable[name] = mute
 }
 
-// ShowPart lets only a part of what is there be seen, or all again.
+// ShowPart sets whether Observe returns a partial inventory.
 func (d *Driver) ShowPart(on bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.part = on
+	d.faults.partial = on
 }
 
-// LoseHost takes a host away, or brings it back as it was.
+// LoseHost removes a host from the inventory, or restores it with its allocations.
 func (d *Driver) LoseHost(name string, lost bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.gone[name] = lost
+	d.faults.removed[name] = lost
 }
 
-// Reboot empties every board of a host: no instance survives that.
+// Reboot destroys all allocations on a host.
 func (d *Driver) Reboot(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -89,16 +88,14 @@ func (d *Driver) Reboot(name string) {
 	d.forgetParts(func(p *part) bool { return p.carved.Host == name })
 }
 
-// Slow makes every call take longer; a negative time makes it hang until its
-// context ends.
+// Slow adds a delay to every call. If it is negative, calls hang until their context ends.
 func (d *Driver) Slow(t time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.delay = t
 }
 
-// Stick attaches a number of processes to what stands for an owner, so that it
-// cannot be freed until they are taken off with 0.
+// Stick sets the number of processes on an owner's slices. Free fails until it is set back to 0.
 func (d *Driver) Stick(o work.Owner, procs int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -110,7 +107,7 @@ func (d *Driver) Stick(o work.Owner, procs int) {
 }
 
 func (b *Board) setProcesses(o work.Owner, procs int) {
-	for _, u := range b.uses() {
+	for _, u := range b.holders() {
 		if u.owner == o {
 			u.procs = procs
 		}

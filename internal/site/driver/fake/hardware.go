@@ -1,9 +1,8 @@
-// Package fake is a driver for GPUs that do not exist: any number of hosts whose
-// boards keep state and refuse what hardware refuses.
+// Package fake simulates any number of GPU hosts, and enforces the constraints of real hardware.
 //
-// Hardware is the state machine alone, without clock and lock, for the simulator;
-// Driver puts time, load and faults around it, for the server and for tests. Carve
-// and Free cost what the part has slices; Observe and Usage walk everything.
+// Hardware is the bare state machine, without clock or lock, for the simulator. Driver adds latency, load and
+// fault injection, for the server and for tests. The cost of Carve and Free is linear in a part's slices; Observe
+// and Usage visit everything.
 package fake
 
 import (
@@ -16,53 +15,51 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Times is how long the hardware takes. NVIDIA publishes no such table; the
-// defaults are assumptions (facts/nvidia.md: destroying an instance may take
-// about a second).
+// Times holds the latencies of hardware operations. NVIDIA publishes none, so the defaults are assumptions.
 type Times struct {
-	SetMIG     time.Duration // switching MIG mode where that needs no reset
-	SetMIGSlow time.Duration // and where it does (Ampere)
+	SetMIG     time.Duration // switching MIG mode without a GPU reset
+	SetMIGSlow time.Duration // switching MIG mode with a reset (Ampere)
 	Create     time.Duration // a GPU instance with its compute instance
 	Destroy    time.Duration
-	Whole      time.Duration // handing out a whole GPU
+	Whole      time.Duration // allocating a whole GPU
 	Share      time.Duration // starting a share (MPS)
 }
 
-// DefaultTimes are the assumptions used unless told otherwise.
+// DefaultTimes returns the assumed latencies.
 func DefaultTimes() Times {
 	return Times{SetMIG: time.Second, SetMIGSlow: 10 * time.Second, Create: time.Second, Destroy: time.Second,
 		Whole: 100 * time.Millisecond, Share: 200 * time.Millisecond}
 }
 
-// Hardware is boards in hosts. It is not safe for concurrent use.
+// Hardware is the state of a simulated cluster's GPUs. It is not safe for concurrent use.
 type Hardware struct {
 	hosts  []gpu.HostInfo
-	models []gpu.Model // that some host has
+	models []gpu.Model // only the models in use
 	times  Times
 	boards map[string]*Board // by UUID
 	parts  map[work.Owner]*part
 	freed  driver.FreedOwners
 }
 
-// part is what stands for an owner. Hardware only needs to know where; it is small
-// because the simulator makes millions.
+// part records the GPUs of an allocation. It is small because the simulator creates millions.
 type part struct {
-	boards  []*Board  // of its slices, in order
-	one     [1]*Board // the memory of boards, where one is enough
-	unclear bool      // half done
-	carved  *carved   // as Driver made it; nil for the simulator
+	boards  []*Board  // inline for each slice, in order
+	inline  [1]*Board // backs boards for a single slice, to avoid an allocation
+	unclear bool      // a Carve or Free failed halfway
+	carved  *carved   // set by Driver; nil in the simulator
 }
 
-// carved is what a Driver was asked for and answered.
+// carved is the request and the result of Driver.Carve.
 type carved struct {
 	driver.Part
 	devices []string
 }
 
-// NewHardware makes empty boards. Every GPU's model must be among the models.
+// NewHardware returns hosts with no allocations. models must include the model of every GPU.
 func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, error) {
 	h := &Hardware{hosts: hosts, times: t, boards: map[string]*Board{}, parts: map[work.Owner]*part{}}
-	byKey, geos := map[string]gpu.Model{}, map[string]*gpu.Geometry{}
+	byKey := map[string]gpu.Model{}
+	geos := map[string]*gpu.Geometry{}
 	for _, m := range models {
 		if err := m.Validate(); err != nil {
 			return nil, err
@@ -87,12 +84,11 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 	return h, nil
 }
 
-// Carve makes every slice of a part, or none, and returns how long that takes. A
-// part that stands gets the sizes that are asked for now. It follows the contract of driver.Driver.
+// Carve allocates or resizes a part as driver.Driver specifies, and returns the simulated latency.
 func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 	if old := h.parts[p.Owner]; old != nil {
 		if old.unclear {
-			return 0, driver.Errorf(driver.ErrUnclear, "an earlier try for %s is half done: free it first", p.Owner)
+			return 0, driver.Errorf(driver.ErrUnclear, "an earlier call for %s failed halfway: free it first", p.Owner)
 		}
 		return h.resize(old, &p)
 	}
@@ -100,7 +96,7 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 		return 0, driver.Errorf(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
 	}
 	made := &part{}
-	made.boards = made.one[:0]
+	made.boards = made.inline[:0]
 	var took time.Duration
 	for i := range p.Slices {
 		s := &p.Slices[i]
@@ -111,12 +107,12 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 		}
 		if err != nil {
 			for _, b := range made.boards {
-				b.free(p.Owner) //nolint:errcheck // made just now, nothing uses it
+				b.free(p.Owner) //nolint:errcheck // It has no processes yet.
 			}
 			return 0, err
 		}
 		made.boards = append(made.boards, b)
-		took = max(took, d) // GPUs are cut side by side
+		took = max(took, d) // GPUs are prepared in parallel.
 	}
 	h.parts[p.Owner] = made
 	return took, nil
@@ -130,7 +126,7 @@ func (h *Hardware) boardOf(host, id string) (*Board, error) {
 	return b, nil
 }
 
-// carve makes one slice.
+// carve allocates one slice, switching the MIG mode of an empty GPU if necessary.
 func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration, error) {
 	var took time.Duration
 	if wants := s.Mode == gpu.ModeMIG; wants != b.mig && b.empty() && b.geo.Model.HasMIG() {
@@ -161,7 +157,7 @@ func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration
 	return 0, driver.Errorf(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)
 }
 
-// Free destroys what stands for the owner and returns how long that takes.
+// Free releases an owner's slices and returns the simulated latency.
 func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	p := h.parts[o]
 	if p == nil {
@@ -171,7 +167,7 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	var took time.Duration
 	for _, b := range p.boards {
 		if b.lost != "" {
-			continue // gone with the GPU; a reset leaves nothing
+			continue // Recovering the GPU takes a reset, which destroys its instances.
 		}
 		if err := b.free(o); err != nil {
 			return 0, err
@@ -185,5 +181,5 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	return took, nil
 }
 
-// Board gives a GPU by its UUID, or nil: for tests of the rules.
+// Board returns the GPU with a UUID, or nil. It is for tests.
 func (h *Hardware) Board(id string) *Board { return h.boards[id] }

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
 )
 
-// healthCheck runs one check on a new fake driver, whose inventory look may falsify.
+// healthCheck runs one check on a new fake driver whose inventory can be tampered with.
 func healthCheck(t *testing.T, name string, look func(*driver.Inventory)) error {
 	d := open(t, "2x2xH100-80GB", noTime)
 	checks := drivertest.HealthChecks(drivertest.Injector{
@@ -30,7 +30,7 @@ func healthCheck(t *testing.T, name string, look func(*driver.Inventory)) error 
 			d.Fault(driver.Fault{GPUID: id, At: time.Unix(1, 0), Owner: o, Code: "XID 31", What: "GPU memory page fault"})
 		},
 	})
-	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), sees{d, look})
+	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), tamperedDriver{d, look})
 }
 
 func TestHealth(t *testing.T) {
@@ -45,10 +45,10 @@ func TestHealth(t *testing.T) {
 func TestHealthChecksCatch(t *testing.T) {
 	now := time.Unix(5, 0)
 	for name, look := range map[string]func(*driver.Inventory){
-		"wants no new work":          func(inv *driver.Inventory) { inv.Verdicts = nil },
-		"wants a GPU drained":        func(inv *driver.Inventory) { inv.Parts = nil },
+		"cordons a GPU":              func(inv *driver.Inventory) { inv.Verdicts = nil },
+		"drains a GPU":               func(inv *driver.Inventory) { inv.Parts = nil },
 		"loses a GPU":                func(inv *driver.Inventory) { inv.Verdicts = append(inv.Verdicts, inv.Verdicts...) },
-		"reports faults of programs": func(inv *driver.Inventory) { now = now.Add(1); shift(inv, now) },
+		"reports application faults": func(inv *driver.Inventory) { now = now.Add(1); shift(inv, now) },
 	} {
 		if healthCheck(t, name, look) == nil {
 			t.Errorf("%s: a bad driver passes", name)
@@ -56,20 +56,20 @@ func TestHealthChecksCatch(t *testing.T) {
 	}
 }
 
-// shift tells every fault at another time than before.
+// shift changes the time of every fault on each call.
 func shift(inv *driver.Inventory, at time.Time) {
 	for i := range inv.Faults {
 		inv.Faults[i].At = at.Add(time.Duration(i))
 	}
 }
 
-// sees is a driver that does not tell what it saw.
-type sees struct {
+// tamperedDriver is a driver that falsifies its inventory.
+type tamperedDriver struct {
 	driver.Driver
 	look func(*driver.Inventory)
 }
 
-func (s sees) Observe(ctx context.Context) (driver.Inventory, error) {
+func (s tamperedDriver) Observe(ctx context.Context) (driver.Inventory, error) {
 	inv, err := s.Driver.Observe(ctx)
 	s.look(&inv)
 	return inv, err

@@ -8,24 +8,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// What a fake host has for each of its GPUs: as an 8 × H100 server with two CPUs of
-// 56 cores and 2 TiB.
+// Host resources for each GPU are modelled on an 8 × H100 server with two 56-core CPUs and 2 TiB.
 const (
 	cpuMilliPerGPU = 14_000
 	memMiBPerGPU   = 256 << 10
 	hostsPerRack   = 4
 )
 
-// Bounds of a shape, far above any cluster, so that a slip of the finger does not
-// eat all memory.
+// These limits keep a typo from exhausting memory. They are far above any real cluster.
 const (
 	maxHosts       = 100_000
 	maxGPUsPerHost = 64
 	maxGPUs        = 200_000
 )
 
-// ParseHosts reads a shape of a cluster: "8xH100-80GB" is one host with eight
-// GPUs, "200x8xH100-80GB" two hundred of those; shapes may be joined by commas.
+// ParseHosts parses a comma-separated list of host shapes. "8xH100-80GB" is one host with eight GPUs, and
+// "200x8xH100-80GB" is 200 such hosts.
 func ParseHosts(shape string) ([]gpu.HostInfo, error) {
 	var out []gpu.HostInfo
 	total := 0
@@ -56,13 +54,16 @@ func fakeHost(n, gpus int, model string) gpu.HostInfo {
 
 func parseShape(s string) (hosts, gpus int, model string, err error) {
 	first, model, cut := strings.Cut(s, "x")
-	if gpus, err = strconv.Atoi(first); err != nil || !cut {
+	gpus, err = strconv.Atoi(first)
+	if err != nil || !cut {
 		return 0, 0, "", fmt.Errorf("hosts %q are not understood: expected GPUSxMODEL such as 8xH100-80GB, or HOSTSxGPUSxMODEL such as 200x8xH100-80GB", s)
 	}
 	hosts = 1
 	second, rest, cut := strings.Cut(model, "x")
-	if n, err := strconv.Atoi(second); err == nil && cut { // a model may hold an x, a count may not
-		hosts, gpus, model = gpus, n, rest
+	if n, err := strconv.Atoi(second); err == nil && cut { // Otherwise the x is part of the model's name.
+		hosts = gpus
+		gpus = n
+		model = rest
 	}
 	switch {
 	case hosts < 1 || hosts > maxHosts:

@@ -17,52 +17,52 @@ import (
 // maxOverrun is how many times its memory share a fake task can use.
 const maxOverrun = 10
 
-// steered is what a load file says.
-type steered struct {
-	tasks map[work.TaskID]Load
-	all   *Load // of tasks that are not named
+// loadOverrides is a parsed load file.
+type loadOverrides struct {
+	tasks    map[work.TaskID]Load
+	fallback *Load // for tasks that are not listed
 }
 
-// LoadFile gives tasks the load that a text file says, so that people and tests can make
-// one look idle or busy: lines of TASK COMPUTE [MEMORY], where TASK is a number or *, and
-// COMPUTE and MEMORY are shares from 0 to 1; a MEMORY above 1 overruns a shared GPU's slice. The last line about a task counts. The file
-// is read again when it changes; it need not be there, and what is wrong with it is told
-// to complain, once a change. Tasks that it does not name have the load of LoadOf.
-func LoadFile(path string, complain func(error)) func(driver.Part) Load {
+// LoadFile returns an Options.Load that a text file controls, so that demos and tests can make a task idle or
+// busy. Each line is TASK COMPUTE [MEMORY], where TASK is an ID or *, and the others are fractions from 0 to 1. A
+// MEMORY above 1 overruns a share. The last line for a task wins, and unlisted tasks get LoadOf.
+//
+// The file is optional, and is reloaded when it changes. onError is called once for each invalid version.
+func LoadFile(path string, onError func(error)) func(driver.Part) Load {
 	var mu sync.Mutex
 	var size int64
 	var changed time.Time
-	var now steered
+	var current loadOverrides
 	return func(p driver.Part) Load {
 		mu.Lock()
 		defer mu.Unlock()
 		info, err := os.Stat(path)
 		if err != nil {
-			now, size = steered{}, 0
+			current, size = loadOverrides{}, 0
 			return LoadOf(p)
 		}
 		if info.Size() != size || !info.ModTime().Equal(changed) {
 			size, changed = info.Size(), info.ModTime()
 			if next, err := readLoadFile(path); err != nil {
-				complain(err)
+				onError(err)
 			} else {
-				now = next
+				current = next
 			}
 		}
-		if l, named := now.tasks[p.Owner.Task]; named {
+		if l, named := current.tasks[p.Owner.Task]; named {
 			return l
 		}
-		if now.all != nil {
-			return *now.all
+		if current.fallback != nil {
+			return *current.fallback
 		}
 		return LoadOf(p)
 	}
 }
 
-func readLoadFile(path string) (steered, error) {
+func readLoadFile(path string) (loadOverrides, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return steered{}, err
+		return loadOverrides{}, err
 	}
 	defer f.Close()
 	s, err := parseLoad(f)
@@ -72,8 +72,8 @@ func readLoadFile(path string) (steered, error) {
 	return s, nil
 }
 
-func parseLoad(r io.Reader) (steered, error) {
-	s := steered{tasks: map[work.TaskID]Load{}}
+func parseLoad(r io.Reader) (loadOverrides, error) {
+	s := loadOverrides{tasks: map[work.TaskID]Load{}}
 	lines := bufio.NewScanner(r)
 	for n := 1; lines.Scan(); n++ {
 		text, _, _ := strings.Cut(lines.Text(), "#")
@@ -86,15 +86,15 @@ func parseLoad(r io.Reader) (steered, error) {
 		}
 		l := Load{Memory: 0.5}
 		for i, to := range []*float64{&l.Compute, &l.Memory}[:len(f)-1] {
-			most := []float64{1, maxOverrun}[i]
+			limit := []float64{1, maxOverrun}[i]
 			x, err := strconv.ParseFloat(f[i+1], 64)
-			if err != nil || !(x >= 0 && x <= most) {
-				return s, fmt.Errorf("line %d: expected a share from 0 to %g, got %q", n, most, f[i+1])
+			if err != nil || !(x >= 0 && x <= limit) {
+				return s, fmt.Errorf("line %d: expected a share from 0 to %g, got %q", n, limit, f[i+1])
 			}
 			*to = x
 		}
 		if f[0] == "*" {
-			s.all = &l
+			s.fallback = &l
 			continue
 		}
 		id, err := strconv.ParseUint(f[0], 10, 64)

@@ -9,22 +9,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// resize gives a part that stands the sizes that are asked for now, all of them or
-// none, and returns how long that takes. The GPUs and the instances stay.
+// resize atomically resizes an existing part and returns the simulated latency. Its GPUs and MIG instances cannot
+// change.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
-		return 0, driver.Errorf(driver.ErrIllegal, "%s stands with %d slices and %d are asked for: free it, and carve for a new owner", p.Owner, len(old.boards), len(p.Slices))
+		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(old.boards), len(p.Slices))
 	}
 	for i := range p.Slices {
 		if b, err := h.boardOf(p.Host, p.Slices[i].GPUID); err != nil || b != old.boards[i] {
-			return 0, driver.Errorf(driver.ErrIllegal, "%s stands on other GPUs than %s: free it, and carve for a new owner", p.Owner, p.Slices[i].GPUID)
+			return 0, driver.Errorf(driver.ErrIllegal, "%s is not on GPU %s: free it and allocate for a new owner", p.Owner, p.Slices[i].GPUID)
 		}
 	}
 	var undo []func()
 	var took time.Duration
 	for i, b := range old.boards {
 		if slices.Index(old.boards, b) < i {
-			continue // done with its first slice
+			continue // This GPU was handled with its first slice.
 		}
 		var want []*driver.Slice
 		for j := range p.Slices {
@@ -32,15 +32,15 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 				want = append(want, &p.Slices[j])
 			}
 		}
-		back, err := b.resize(p.Owner, want)
+		revert, err := b.resize(p.Owner, want)
 		if err != nil {
 			for _, f := range undo {
 				f()
 			}
 			return 0, err
 		}
-		if back != nil {
-			undo = append(undo, back)
+		if revert != nil {
+			undo = append(undo, revert)
 			each := h.times.Share
 			if want[0].Mode == gpu.ModeWhole {
 				each = h.times.Whole
@@ -51,31 +51,30 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	return took, nil
 }
 
-// resize makes what an owner has of the board what is wanted, in the order of its
-// slices. Processes stay where they are. It returns how to undo that, or nil where
-// nothing was to be done.
+// resize changes an owner's slices on this GPU to want, keeping their processes. It returns a function that undoes
+// the change, or nil if nothing changed.
 func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err error) {
-	var held []use
+	var held []holder
 	same := true
-	hold := func(u use, is func(*driver.Slice) bool) {
-		same = same && len(held) < len(want) && is(want[len(held)])
+	visit := func(u holder, matches func(*driver.Slice) bool) {
+		same = same && len(held) < len(want) && matches(want[len(held)])
 		held = append(held, u)
 	}
-	cut := false
+	hasMIG := false
 	if b.whole != nil && b.whole.owner == o {
-		hold(*b.whole, func(s *driver.Slice) bool { return s.Mode == gpu.ModeWhole })
+		visit(*b.whole, func(s *driver.Slice) bool { return s.Mode == gpu.ModeWhole })
 	}
 	for _, x := range b.shares {
 		if x.owner == o {
-			hold(x.use, func(s *driver.Slice) bool {
+			visit(x.holder, func(s *driver.Slice) bool {
 				return s.Mode == gpu.ModeShared && s.Share != nil && *s.Share == work.Share{Milli: x.milli, MemMiB: x.memMiB}
 			})
 		}
 	}
 	for _, g := range b.gis {
 		if g.owner == o {
-			cut = true
-			hold(g.use, func(s *driver.Slice) bool {
+			hasMIG = true
+			visit(g.holder, func(s *driver.Slice) bool {
 				return s.Mode == gpu.ModeMIG && s.Start == g.start && s.Profile == b.geo.Model.Profiles[g.profile].Name
 			})
 		}
@@ -84,18 +83,17 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	case same && len(held) == len(want):
 		return nil, nil
 	case b.lost != "":
-		return nil, b.alive()
-	case len(held) != len(want): // someone else was at the board
+		return nil, b.checkAlive()
+	case len(held) != len(want): // The board was modified directly.
 		return nil, driver.Errorf(driver.ErrUnclear, "%s holds %d slices of the GPU where %d were made: free it", o, len(held), len(want))
-	case cut || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
-		return nil, driver.Errorf(driver.ErrIllegal, "MIG instances never change in place: free %s, and carve for a new owner", o)
+	case hasMIG || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
+		return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", o)
 	}
-	return b.reshape(o, held, want)
+	return b.replaceSlices(o, held, want)
 }
 
-// reshape takes an owner's part of the board away and gives it another. When that
-// is refused the board is as it was.
-func (b *Board) reshape(o work.Owner, held []use, want []*driver.Slice) (undo func(), err error) {
+// replaceSlices replaces an owner's whole GPU or shares. On failure the board is unchanged.
+func (b *Board) replaceSlices(o work.Owner, held []holder, want []*driver.Slice) (undo func(), err error) {
 	before := *b
 	before.shares = slices.Clone(b.shares)
 	undo = func() { *b = before }
@@ -107,15 +105,17 @@ func (b *Board) reshape(o work.Owner, held []use, want []*driver.Slice) (undo fu
 		procs := held[i].procs
 		switch {
 		case s.Mode == gpu.ModeWhole:
-			if err = b.takeWhole(o); err == nil {
+			err = b.takeWhole(o)
+			if err == nil {
 				b.whole.procs = procs
 			}
 		case s.Mode == gpu.ModeShared && s.Share != nil:
-			if err = b.takeShare(o, *s.Share); err == nil {
+			err = b.takeShare(o, *s.Share)
+			if err == nil {
 				b.shares[len(b.shares)-1].procs = procs
 			}
 		default:
-			err = driver.Errorf(driver.ErrIllegal, "a slice in mode %q with share %v cannot be made of what %s holds", s.Mode, s.Share, o)
+			err = driver.Errorf(driver.ErrIllegal, "mode %q with share %v is not a valid size for %s", s.Mode, s.Share, o)
 		}
 		if err != nil {
 			undo()

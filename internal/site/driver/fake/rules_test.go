@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// odd is a board on which compute slices run out before memory units do, and
-// MIG instances of one kind before both: no board known does the first.
+// odd is a model whose compute slices run out before its memory units, unlike on any known GPU. Its instance limit
+// is reached before either.
 var odd = gpu.Model{Key: "odd", Units: 8, Slices: 3, MemoryMiB: 8000, Profiles: []gpu.Profile{
 	{Name: "2g", Compute: 2, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, MemoryMiB: 2000},
 	{Name: "1g", Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6, 7}, Max: 2, MemoryMiB: 1000},
@@ -51,7 +51,7 @@ func TestComputeRunsOut(t *testing.T) {
 	}
 }
 
-// TestModes: what stands on a GPU keeps every other mode off it.
+// TestModes checks that whole, shared and MIG allocations exclude each other.
 func TestModes(t *testing.T) {
 	ctx := t.Context()
 	shareOf := func(milli int, mem int64) work.Slice {
@@ -69,7 +69,7 @@ func TestModes(t *testing.T) {
 		{"more milli than a number holds", shareOf(400, 0), shareOf(math.MaxInt, 0), driver.ErrOverlap},
 		{"all memory", shareOf(1, 1), shareOf(1, 81558), ""}, {"a MiB more", shareOf(1, 1), shareOf(1, 81559), driver.ErrOverlap},
 		{"more memory than a number holds", shareOf(1, 1), shareOf(1, math.MaxInt64), driver.ErrOverlap},
-		{"a share of nothing", shareOf(1, 1), shareOf(0, 1), driver.ErrIllegal}, {"less than no memory", shareOf(1, 1), shareOf(1, -1), driver.ErrIllegal},
+		{"an empty share", shareOf(1, 1), shareOf(0, 1), driver.ErrIllegal}, {"less than no memory", shareOf(1, 1), shareOf(1, -1), driver.ErrIllegal},
 		{"a share without its size", shareOf(1, 1), work.Slice{Mode: gpu.ModeShared}, driver.ErrIllegal},
 		{"no mode", shareOf(1, 1), work.Slice{}, driver.ErrIllegal},
 	} {
@@ -130,9 +130,8 @@ func TestBoardInUse(t *testing.T) {
 	}
 }
 
-// TestHalfFreeIsNotWhole: after a free stopped half way the compute instances are
-// gone, so no carve may say that the part stands.
-func TestHalfFreeIsNotWhole(t *testing.T) {
+// TestCarveAfterPartialFree checks that Carve does not report success for a partially freed part.
+func TestCarveAfterPartialFree(t *testing.T) {
 	ctx := t.Context()
 	d := open(t, "1xH100-80GB", noTime)
 	p := part(owner(1), d, migSlice)
@@ -174,20 +173,20 @@ func TestLostGPUOfSeveral(t *testing.T) {
 	}
 }
 
-// TestSuiteCatchesMore plants the faults that need a memory of their own.
+// TestSuiteCatchesMore injects the bugs that need state of their own.
 func TestSuiteCatchesMore(t *testing.T) {
 	ctx := context.Background()
-	for name, b := range map[string]func() bad{
-		"names devices in its own order": func() bad {
-			return bad{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+	for name, b := range map[string]func() buggyDriver{
+		"names devices in its own order": func() buggyDriver {
+			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				devices, err := d.Carve(ctx, p)
 				sorted := slices.Clone(devices)
 				slices.Sort(sorted)
 				return sorted, err
 			}}
 		},
-		"leaves the slice before the refused one": func() bad {
-			return bad{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+		"leaves the slice before the refused one": func() buggyDriver {
+			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				devices, err := d.Carve(ctx, p)
 				if err != nil && len(p.Slices) > 1 {
 					hidden := p
@@ -197,9 +196,9 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return devices, err
 			}}
 		},
-		"forgets what it made": func() bad {
+		"forgets what it made": func() buggyDriver {
 			made := map[work.Owner]bool{}
-			return bad{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				if made[p.Owner] {
 					return nil, &driver.Error{Code: driver.ErrOverlap, Msg: "the place is taken"}
 				}
@@ -208,17 +207,17 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return devices, err
 			}}
 		},
-		"frees its neighbour too": func() bad {
-			return bad{free: func(d driver.Driver, host string, o work.Owner) error {
+		"frees its neighbour too": func() buggyDriver {
+			return buggyDriver{free: func(d driver.Driver, host string, o work.Owner) error {
 				next := o
 				next.Task++
 				d.Free(ctx, host, next) //nolint:errcheck // the fault
 				return d.Free(ctx, host, o)
 			}}
 		},
-		"keeps the first size for ever": func() bad {
+		"keeps the first size for ever": func() buggyDriver {
 			made := map[work.Owner][]string{}
-			return bad{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				if devices := made[p.Owner]; devices != nil {
 					return devices, nil
 				}
@@ -227,10 +226,10 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return devices, err
 			}}
 		},
-		"resizes by freeing and making again": func() bad {
+		"resizes by freeing and making again": func() buggyDriver {
 			made := map[work.Owner]driver.Part{}
 			epochs := uint32(1)
-			return bad{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				old, stood := made[p.Owner]
 				if !stood || len(old.Slices) != len(p.Slices) || slices.EqualFunc(old.Slices, p.Slices, func(a, b driver.Slice) bool { return a.Milli == b.Milli }) {
 					devices, err := d.Carve(ctx, p)
@@ -247,8 +246,8 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return d.Carve(ctx, p)
 			}}
 		},
-		"samples a slice twice": func() bad {
-			return bad{usage: func(s []driver.Sample) []driver.Sample { return append(s, s...) }}
+		"samples a slice twice": func() buggyDriver {
+			return buggyDriver{usage: func(s []driver.Sample) []driver.Sample { return append(s, s...) }}
 		},
 	} {
 		var caught []string
@@ -266,8 +265,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 	}
 }
 
-// TestResizeKeepsProcesses: a resize takes no process off, and its time is that of
-// the slowest GPU that changes.
+// TestResizeKeepsProcesses also checks that a resize takes as long as its slowest changed GPU.
 func TestResizeKeepsProcesses(t *testing.T) {
 	ctx := t.Context()
 	d := open(t, "1xH100-80GB", noTime)
@@ -320,8 +318,8 @@ func TestResizeKeepsProcesses(t *testing.T) {
 	}
 }
 
-// TestSideBySide: a part takes as long as its slowest GPU.
-func TestSideBySide(t *testing.T) {
+// TestGPUsArePreparedInParallel: a part takes as long as its slowest GPU.
+func TestGPUsArePreparedInParallel(t *testing.T) {
 	hosts, err := fake.ParseHosts("2xH100-80GB")
 	if err != nil {
 		t.Fatal(err)

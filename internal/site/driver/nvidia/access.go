@@ -17,8 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// partVar names the part that a process belongs to, so that its share of a GPU can be
-// told from others'.
+// partVar is the environment variable that attributes a process on a shared GPU to its part.
 const partVar = "GPUPOOL_PART"
 
 // wslNode is the one device through which WSL2 reaches all GPUs.
@@ -28,28 +27,29 @@ const wslNode = "/dev/dxg"
 // itself, so only a container would miss it.
 func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.Access, error) {
 	var a driver.Access
-	release, err := d.hold(ctx, host, o, nil)
+	release, err := d.lockPart(ctx, host, o, nil)
 	if err != nil {
 		return a, err
 	}
 	defer release()
 	r := d.parts.get(o)
-	if r == nil || r.State != standing {
+	if r == nil || r.State != partActive {
 		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
-	nodes := []node{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
+	nodes := []deviceNode{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
 	for i := range r.Slices {
 		device, err := d.device(ctx, r, &r.Slices[i])
 		if err != nil {
 			return a, err
 		}
-		a.GPUs, nodes = append(a.GPUs, device), append(nodes, d.nodesOf(&r.Slices[i], device.Minor)...)
+		a.GPUs = append(a.GPUs, device)
+		nodes = append(nodes, d.nodesOf(&r.Slices[i], device.Minor)...)
 	}
 	if d.wsl {
-		nodes = []node{{path: wslNode}}
+		nodes = []deviceNode{{path: wslNode}}
 	}
 	for _, n := range nodes {
-		if !slices.Contains(a.Nodes, n.path) && d.ensure(ctx, n) {
+		if !slices.Contains(a.Nodes, n.path) && d.ensureNode(ctx, n) {
 			a.Nodes = append(a.Nodes, n.path)
 		}
 	}
@@ -58,24 +58,24 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 	return a, nil
 }
 
-// device identifies the GPU of a slice. It looks again, because a change of MIG mode may have given the
-// GPU another minor number.
-func (d *Driver) device(ctx context.Context, r *record, p *piece) (driver.Device, error) {
+// device identifies the GPU of a slice. It queries NVML again, because a change of MIG mode can change the minor
+// number.
+func (d *Driver) device(ctx context.Context, r *partRecord, p *sliceRecord) (driver.Device, error) {
 	c := d.card(p.GPUID)
 	if c == nil {
 		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", p.GPUID)
 	}
-	l, err := d.look(ctx, c)
+	state, err := d.queryState(ctx, c)
 	if err != nil {
-		return driver.Device{}, unchanged(explain("cannot query GPU "+p.GPUID, err))
+		return driver.Device{}, asQueryError(driverError("cannot query GPU "+p.GPUID, err))
 	}
-	if p.mig() && r.find(p, l) == nil {
+	if p.isMIG() && r.findInstance(p, state) == nil {
 		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", r.Owner, p.GPUID)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c.last = l
-	device := driver.Device{UUID: c.UUID, Index: d.pciIndex(c), Minor: c.minor(), MIG: p.mig(), PCI: c.at.PCI}
+	c.state = state
+	device := driver.Device{UUID: c.UUID, Index: d.pciIndex(c), Minor: c.minor(), MIG: p.isMIG(), PCI: c.info.PCI}
 	if d.wsl {
 		device.Minor = -1
 	}
@@ -86,76 +86,76 @@ func (d *Driver) device(ctx context.Context, r *record, p *piece) (driver.Device
 // may or may not count that one. d.mu is held.
 func (d *Driver) pciIndex(c *card) int {
 	index, present := 0, 0
-	for _, other := range d.cards { // order: only counts come out
-		if other.absent || other.failed >= looksFailed {
+	for _, other := range d.cards {
+		if other.absent || other.queryFailures >= maxQueryFailures {
 			continue
 		}
 		present++
-		byBus := other.at.PCI != "" && c.at.PCI != ""
-		if byBus && other.at.PCI < c.at.PCI || !byBus && other.at.Index < c.at.Index {
+		byBus := other.info.PCI != "" && c.info.PCI != ""
+		if byBus && other.info.PCI < c.info.PCI || !byBus && other.info.Index < c.info.Index {
 			index++
 		}
 	}
-	if present != d.count {
+	if present != d.gpuCount {
 		return -1
 	}
 	return index
 }
 
-// node is a device node, and the arguments with which nvidia-modprobe creates it. Without arguments the
+// deviceNode is a device node, and the arguments with which nvidia-modprobe creates it. Without arguments the
 // node is optional.
-type node struct {
+type deviceNode struct {
 	path     string
 	modprobe []string
 }
 
 // nodesOf lists the device nodes of one slice: the GPU's, and for a MIG instance the two capabilities
 // that grant access to it.
-func (d *Driver) nodesOf(p *piece, minor int) []node {
+func (d *Driver) nodesOf(p *sliceRecord, minor int) []deviceNode {
 	if minor < 0 {
 		return nil
 	}
-	nodes := []node{{fmt.Sprintf("/dev/nvidia%d", minor), []string{"-c", strconv.Itoa(minor)}}}
-	if !p.mig() {
+	nodes := []deviceNode{{fmt.Sprintf("/dev/nvidia%d", minor), []string{"-c", strconv.Itoa(minor)}}}
+	if !p.isMIG() {
 		return nodes
 	}
 	for _, name := range []string{fmt.Sprintf("gi%d/access", p.GI), fmt.Sprintf("gi%d/ci%d/access", p.GI, p.CI)} {
-		n, err := capability(d.o.Root, minor, name)
+		n, err := capabilityMinor(d.opts.Root, minor, name)
 		if err != nil {
-			d.o.Log.Warn("cannot find the device node of a MIG instance; a container cannot use it", "gpu", p.GPUID, "capability", name, "err", err)
+			d.opts.Log.Warn("cannot find the device node of a MIG instance; a container cannot use it", "gpu", p.GPUID, "capability", name, "err", err)
 			continue
 		}
-		nodes = append(nodes, node{fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n), []string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)}})
+		nodes = append(nodes, deviceNode{fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n), []string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)}})
 	}
 	return nodes
 }
 
 const modprobeTimeout = 10 * time.Second
 
-// ensure reports whether a device node exists, after trying to create it. The kernel driver creates
+// ensureNode reports whether a device node exists, after trying to create it. The kernel driver creates
 // none; NVIDIA's libraries call nvidia-modprobe in the same way.
-func (d *Driver) ensure(ctx context.Context, n node) bool {
-	if exists(d.o.Root, n.path) || n.modprobe == nil {
-		return exists(d.o.Root, n.path)
+func (d *Driver) ensureNode(ctx context.Context, n deviceNode) bool {
+	if exists(d.opts.Root, n.path) || n.modprobe == nil {
+		return exists(d.opts.Root, n.path)
 	}
 	err := fs.ErrNotExist
-	if d.o.Root == "" {
+	if d.opts.Root == "" {
 		ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
 		defer cancel()
 		err = exec.CommandContext(ctx, "nvidia-modprobe", n.modprobe...).Run()
 	}
-	if exists(d.o.Root, n.path) {
+	if exists(d.opts.Root, n.path) {
 		return true
 	}
-	d.o.Log.Warn("a device node is missing; a container cannot use the GPU without it", "node", n.path, "fix", "nvidia-modprobe "+strings.Join(n.modprobe, " "), "err", err)
+	d.opts.Log.Warn("a device node is missing; a container cannot use the GPU without it", "node", n.path, "fix", "nvidia-modprobe "+strings.Join(n.modprobe, " "), "err", err)
 	return false
 }
 
-// capability returns the minor number of the device node that grants access to an instance: from the
-// instance's own file in /proc, or else from the table of all.
-func capability(root string, minor int, of string) (int, error) {
-	want := fmt.Sprintf("gpu%d/%s", minor, of)
-	n, err := procValue(root, fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, of), "DeviceFileMinor:")
+// capabilityMinor returns the minor number of the device node that grants access to a MIG instance. It reads the
+// instance's own file in /proc, and falls back to the mig-minors table.
+func capabilityMinor(root string, minor int, name string) (int, error) {
+	want := fmt.Sprintf("gpu%d/%s", minor, name)
+	n, err := procValue(root, fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name), "DeviceFileMinor:")
 	if n == "" && (err == nil || errors.Is(err, fs.ErrNotExist)) {
 		n, err = procValue(root, "/proc/driver/nvidia-caps/mig-minors", want)
 	}
@@ -166,6 +166,6 @@ func capability(root string, minor int, of string) (int, error) {
 }
 
 func exists(root, path string) bool {
-	_, err := os.Stat(below(root, path))
+	_, err := os.Stat(hostPath(root, path))
 	return err == nil
 }

@@ -35,7 +35,7 @@ func TestAccess(t *testing.T) {
 	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || !slices.Equal(a.Nodes, append(slices.Clone(common), "/dev/nvidia0")) {
 		t.Errorf("a whole GPU needs %+v, %v", a, err)
 	}
-	// What the kernel says of one instance wins over its list.
+	// An instance's own file in /proc takes precedence over the mig-minors table.
 	own := filepath.Join(o.Root, "proc", "driver", "nvidia", "capabilities", "gpu1", "mig", "gi1", "access")
 	if err := errors.Join(os.MkdirAll(filepath.Dir(own), 0o755), os.WriteFile(own, []byte("DeviceFileMinor: 3\nDeviceFileMode: 256\nDeviceFileModify: 1\n"), 0o600)); err != nil {
 		t.Fatal(err)
@@ -44,7 +44,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("got %+v, %v", a, err)
 	}
 	// CUDA creates a missing node itself, so that must not keep a task from starting.
-	if err := os.Remove(below(o.Root, "/dev/nvidia-uvm")); err != nil {
+	if err := os.Remove(hostPath(o.Root, "/dev/nvidia-uvm")); err != nil {
 		t.Fatal(err)
 	}
 	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || slices.Contains(a.Nodes, "/dev/nvidia-uvm") {
@@ -52,7 +52,7 @@ func TestAccess(t *testing.T) {
 	}
 }
 
-// capMinor is the number of an instance's right in fakeRoot.
+// capMinor returns the minor number of an instance's capability in fakeRoot.
 func capMinor(gpuMinor, gi int, ci bool) int {
 	n := 2*(gpuMinor*16+gi) + 1
 	if ci {
@@ -63,7 +63,7 @@ func capMinor(gpuMinor, gi int, ci bool) int {
 
 func fakeTree(t testing.TB) string { return fakeRoot(t, "boot-1") }
 
-// fakeRoot is a machine's /proc and /dev, as far as they are read.
+// fakeRoot creates the files of /proc and /dev that the driver reads.
 func fakeRoot(t testing.TB, boot string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -92,10 +92,10 @@ func fakeRoot(t testing.TB, boot string) string {
 	return root
 }
 
-// until waits for what happens by itself.
-func until(t testing.TB, what string, is func() bool) {
+// waitFor polls until a condition holds.
+func waitFor(t testing.TB, what string, is func() bool) {
 	t.Helper()
-	for end := time.Now().Add(eventually); !is(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !is(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%s did not happen", what)
 		}

@@ -27,48 +27,51 @@ const (
 	whyWSL          = "WSL2 does not support it"
 )
 
-// capabilities derives what a GPU can do from the last look at it and at the others. d.mu is held.
+// capabilities derives a GPU's capabilities from the last known state of all GPUs. d.mu is held.
 func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
-	can := gpu.Capabilities{NoMPS: d.mps.missing, NoMemoryQuery: c.at.NoMemory}
-	if l := c.last; l != nil {
-		can.NoMemoryQuery, can.NoProcessQuery, can.NoUtilization = l.NoMemory, l.NoProcs, l.NoUse
+	caps := gpu.Capabilities{NoMPS: d.mps.missing, NoMemoryQuery: c.info.NoMemory}
+	if state := c.state; state != nil {
+		caps.NoMemoryQuery = state.NoMemory
+		caps.NoProcessQuery = state.NoProcs
+		caps.NoUtilization = state.NoUse
 	}
-	if d.o.DCGM != "" {
-		can.NoUtilization = ""
+	if d.opts.DCGM != "" {
+		caps.NoUtilization = ""
 	}
 	if d.wsl {
-		can.NoMPS = whyWSL
+		caps.NoMPS = whyWSL
 	}
 	if len(c.peers) == 0 {
-		can.NoNVLink = c.noLinks
+		caps.NoNVLink = c.noNVLink
 	}
-	can.MIG, can.NoMIGChange = d.migMode(c, now)
-	if can.MIG == gpu.MIGOn && can.NoMIGChange != "" {
-		d.limitToInstances(c, &can, now)
+	caps.MIG, caps.NoMIGChange = d.migMode(c, now)
+	if caps.MIG == gpu.MIGOn && caps.NoMIGChange != "" {
+		d.limitToInstances(c, &caps, now)
 	}
-	can.NoCheckpoint = d.whyNoCheckpoint(c, can)
-	return can
+	caps.NoCheckpoint = d.whyNoCheckpoint(c, caps)
+	return caps
 }
 
 // migMode returns the MIG mode of a GPU, and why gpupool cannot change it. d.mu is held.
 func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
-	if c.last == nil {
+	if c.state == nil {
 		return "", ""
 	}
-	if !c.at.HasMIG {
-		if d.modelNamed(c.Model.Key).HasMIG() {
+	if !c.info.HasMIG {
+		if d.modelByKey(c.Model.Key).HasMIG() {
 			return gpu.MIGOff, "NVML reports no MIG mode for it, unlike for other GPUs of its model"
 		}
 		return "", ""
 	}
-	mode, failure := gpu.MIGOff, d.migFailures[c.Model.Key]
-	if c.last.MIG {
+	mode := gpu.MIGOff
+	failure := d.migFailures[c.Model.Key]
+	if c.state.MIG {
 		mode = gpu.MIGOn
 	}
 	switch {
 	case d.unprivileged(c):
 		return mode, whyUnprivileged
-	case c.static:
+	case c.staticLayout:
 		return mode, whyStaticLayout
 	case c.Model.SlowMode:
 		return mode, "on Ampere, changing the MIG mode needs a GPU reset, which gpupool never does"
@@ -76,15 +79,15 @@ func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 		return mode, "the driver lists no usable MIG profiles while MIG is off"
 	case !now.Before(failure.until):
 		return mode, ""
-	case failure.create && len(c.last.GIs) == 0:
-		return gpu.MIGOff, failure.why // the next task switches the mode back
+	case failure.create && len(c.state.GIs) == 0:
+		return gpu.MIGOff, failure.reason // the next task switches the mode back
 	}
-	return mode, failure.why
+	return mode, failure.reason
 }
 
 // unprivileged reports whether NVML has refused this process a MIG call. d.mu is held.
 func (d *Driver) unprivileged(c *card) bool {
-	return d.denied || c.last != nil && c.last.Unprivileged
+	return d.migDenied || c.state != nil && c.state.Unprivileged
 }
 
 // fixedInMIG reports whether a GPU is in MIG mode and must stay so. d.mu is held.
@@ -96,35 +99,35 @@ func (d *Driver) fixedInMIG(c *card, now time.Time) bool {
 // limitToInstances fills in the capabilities of a GPU that is fixed in MIG mode. An instance stands
 // in for a whole GPU only as far as the machine has nothing better, because a task should rather wait
 // for a real GPU than run on a seventh of one, or on several without NCCL. d.mu is held.
-func (d *Driver) limitToInstances(c *card, can *gpu.Capabilities, now time.Time) {
-	can.NoMPS = "MIG is on, so fractions are MIG instances"
+func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time) {
+	caps.NoMPS = "MIG is on, so fractions are MIG instances"
 	if d.usesLayout(c) {
-		can.Layout = c.layout()
+		caps.Layout = c.layout()
 	}
 	undivided, fullSize := 0, 0
-	for _, other := range d.cards { // order: only counts come out
+	for _, other := range d.cards {
 		switch {
-		case other.absent || other.why != "":
+		case other.absent || other.disabledReason != "":
 		case !d.fixedInMIG(other, now):
 			undivided++
 		case d.hasFullSize(other):
 			fullSize++
 		}
 	}
-	largest, usable := c.Model.Limited(can.Limits(c.Model)).Largest()
+	largest, usable := c.Model.Limited(caps.Limits(c.Model)).Largest()
 	switch {
 	case !usable:
-		can.NoWhole = "MIG is on and it has no usable instance; " + can.NoMIGChange
+		caps.NoWhole = "MIG is on and it has no usable instance; " + caps.NoMIGChange
 	case !d.hasFullSize(c) && undivided+fullSize > 0:
-		can.NoWhole = "its largest MIG instance is " + largest.Name + ", and this machine has whole GPUs"
+		caps.NoWhole = "its largest MIG instance is " + largest.Name + ", and this machine has whole GPUs"
 	}
 	switch {
 	case !d.hasFullSize(c):
-		can.NoMultiGPU = "MIG is on, and its instances are smaller than the GPU"
+		caps.NoMultiGPU = "MIG is on, and its instances are smaller than the GPU"
 	case d.driverBefore(multiInstanceDriver):
-		can.NoMultiGPU = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", multiInstanceDriver)
+		caps.NoMultiGPU = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", multiInstanceDriver)
 	case undivided > 1:
-		can.NoMultiGPU = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
+		caps.NoMultiGPU = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
 	}
 }
 
@@ -134,18 +137,18 @@ func (d *Driver) hasFullSize(c *card) bool {
 	return ok && (!d.usesLayout(c) || c.layout().Has(full.Name, full.Starts[0]))
 }
 
-func (d *Driver) whyNoCheckpoint(c *card, can gpu.Capabilities) string {
+func (d *Driver) whyNoCheckpoint(c *card, caps gpu.Capabilities) string {
 	switch {
-	case can.MIG == gpu.MIGOn && can.NoMIGChange != "": // NVIDIA/cuda-checkpoint, issue 42
+	case caps.MIG == gpu.MIGOn && caps.NoMIGChange != "": // NVIDIA/cuda-checkpoint, issue 42
 		return "MIG is on, and CUDA cannot checkpoint a process on a MIG instance"
-	case c.at.Unified:
+	case c.info.Unified:
 		return "its memory is the host's, so a checkpoint would free none"
 	case d.wsl:
 		return whyWSL
-	case !d.o.OwnCheckpoint && d.driverBefore(checkpointDriver):
+	case !d.opts.OwnCheckpoint && d.driverBefore(checkpointDriver):
 		return fmt.Sprintf("CUDA checkpointing needs driver %d or later, and this is %s", checkpointDriver, d.version.Driver)
 	}
-	return d.o.NoCheckpoint
+	return d.opts.NoCheckpoint
 }
 
 // driverBefore reports whether the driver is known to be older than a branch.
@@ -159,7 +162,7 @@ func (d *Driver) driverBefore(branch int) bool {
 // cause is usually the machine's (a monitoring daemon, a hypervisor), and GPUs with different
 // capabilities cannot serve one task together.
 type migFailure struct {
-	why     string
+	reason  string
 	create  bool // an instance could not be created; otherwise the mode could not be changed
 	until   time.Time
 	backoff time.Duration
@@ -167,34 +170,35 @@ type migFailure struct {
 
 // After a failure the MIG mode counts as fixed for a time that doubles between these bounds.
 const (
-	firstMIGBackoff = time.Minute
-	lastMIGBackoff  = time.Hour
+	minMIGBackoff = time.Minute
+	maxMIGBackoff = time.Hour
 )
 
 // noteMIGFailure turns a failed MIG call into a capability, so that the next attempt is planned
 // without it. A GPU that is lost is a matter of health instead.
 func (d *Driver) noteMIGFailure(c *card, f migFailure, err error) {
-	if isFault(err, protocol.GPULost) {
+	if isNVMLError(err, protocol.GPULost) {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.denied = d.denied || isFault(err, protocol.NoPermission)
-	last, now := d.migFailures[c.Model.Key], time.Now()
+	d.migDenied = d.migDenied || isNVMLError(err, protocol.NoPermission)
+	last := d.migFailures[c.Model.Key]
+	now := time.Now()
 	if now.Before(last.until) {
 		return
 	}
-	f.backoff = min(max(2*last.backoff, firstMIGBackoff), lastMIGBackoff)
+	f.backoff = min(max(2*last.backoff, minMIGBackoff), maxMIGBackoff)
 	f.until = now.Add(f.backoff)
 	d.migFailures[c.Model.Key] = f
-	d.o.Log.Warn("GPUs of this model are scheduled in their current MIG mode for a while", "model", c.Model.Key, "for", f.backoff, "why", f.why)
+	d.opts.Log.Warn("GPUs of this model are scheduled in their current MIG mode for a while", "model", c.Model.Key, "for", f.backoff, "why", f.reason)
 }
 
 // nvlinkDomains names the groups of GPUs that NVLink connects, directly or through others, by GPU UUID.
 // It is empty on a machine without NVLink. d.mu is held.
 func (d *Driver) nvlinkDomains() map[string]string {
 	domains := map[string]string{}
-	if !slices.ContainsFunc(d.host.GPUs, func(k known) bool { return len(d.cards[k.UUID].peers) > 0 }) {
+	if !slices.ContainsFunc(d.host.GPUs, func(k gpuRecord) bool { return len(d.cards[k.UUID].peers) > 0 }) {
 		return domains
 	}
 	var join func(id, name string)
@@ -203,7 +207,7 @@ func (d *Driver) nvlinkDomains() map[string]string {
 			return
 		}
 		domains[id] = name
-		for _, other := range d.cards { // order: all get the same name
+		for _, other := range d.cards {
 			if slices.Contains(other.peers, id) || slices.Contains(d.cards[id].peers, other.UUID) {
 				join(other.UUID, name)
 			}

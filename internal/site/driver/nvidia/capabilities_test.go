@@ -85,7 +85,7 @@ func TestFailedModeChange(t *testing.T) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if _, why := d.migMode(d.cards[d.gpuID(0)], time.Now().Add(lastMIGBackoff)); why != "" {
+	if _, why := d.migMode(d.cards[d.gpuID(0)], time.Now().Add(maxMIGBackoff)); why != "" {
 		t.Errorf("the mode stays fixed for good: %s", why)
 	}
 }
@@ -103,7 +103,7 @@ func TestStaticLayout(t *testing.T) {
 			small := mustCarve(t, d, partOf(d, 1, d.mig(0, "2g.20gb", 0)))
 			_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "2g.20gb", 0)))
 			wantCode(t, err, driver.ErrOverlap)
-			shut(t, d)
+			mustClose(t, d)
 			d = m.open(o)
 			observed(t, d)
 			if again := mustCarve(t, d, partOf(d, 1, d.mig(0, "2g.20gb", 0))); !slices.Equal(again, small) {
@@ -115,7 +115,7 @@ func TestStaticLayout(t *testing.T) {
 				t.Errorf("the whole GPU is %v, then %v; the small instance is %v", whole, again, small)
 			}
 			mustFree(t, d, 3)
-			if l := raw(t, d, d.gpuID(0)); len(l.GIs) != 2 {
+			if l := rawState(t, d, d.gpuID(0)); len(l.GIs) != 2 {
 				t.Errorf("the instances are now %+v", l.GIs)
 			}
 		})
@@ -140,15 +140,15 @@ func TestModeChangedByAdministrator(t *testing.T) {
 	m := newMock(t, "gpu 1 A30", "driver 535.216.01")
 	d := m.open(m.options("one"))
 	observed(t, d)
-	m.happen("mig 0 on")
+	m.inject("mig 0 on")
 	if can := observed(t, d)[0].Capabilities; can.MIG != gpu.MIGOn || can.NoMIGChange == "" || can.Layout != "" {
 		t.Errorf("got %+v", can)
 	}
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.6gb", 3)))
 }
 
-// TestUsualPlaces derives the placements of every seven-slice board in the table.
-func TestUsualPlaces(t *testing.T) {
+// TestDefaultPlacements derives the placements of every seven-slice board in the table.
+func TestDefaultPlacements(t *testing.T) {
 	for _, want := range gpu.Builtin() {
 		if want.Slices != 7 {
 			continue
@@ -157,7 +157,7 @@ func TestUsualPlaces(t *testing.T) {
 		for _, p := range want.Profiles {
 			ps = append(ps, protocol.Profile{Compute: p.Compute, MemoryMiB: p.MemoryMiB})
 		}
-		for i, got := range withUsualPlaces(ps) {
+		for i, got := range withDefaultPlacements(ps) {
 			p := want.Profiles[i]
 			if !slices.EqualFunc(got.Placements, p.Starts, func(at protocol.Placement, start int) bool {
 				return at == protocol.Placement{Start: start, Size: p.Units}
@@ -195,7 +195,7 @@ func TestIgnoredPrograms(t *testing.T) {
 		}
 		cmd := exec.Command(link)
 		cmd.Args[0] = "cat" // only the kernel's truncated name gives it away
-		process, end := runs(t, cmd)
+		process, end := startProcess(t, cmd)
 		m := newMock(t, "gpu 1 RTX-4090", fmt.Sprintf("process %d 0 - - %s", process.Process.Pid, use))
 		o := m.options("one")
 		o.Ignore = []string{"my-monitor*"}

@@ -13,36 +13,36 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// hold begins a call on a part: it takes the locks of its owner and of its GPUs.
-func (d *Driver) hold(ctx context.Context, host string, o work.Owner, more []driver.Slice) (func(), error) {
-	if err := d.enter(ctx, host); err != nil {
+// lockPart locks an owner, its current GPUs and the GPUs of the requested slices, and returns the unlock function.
+func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, requested []driver.Slice) (func(), error) {
+	if err := d.checkCall(ctx, host); err != nil {
 		return nil, err
 	}
-	mine, err := d.locks.take(ctx, "owner "+o.String())
+	unlockOwner, err := d.locks.lock(ctx, "owner "+o.String())
 	if err != nil {
 		return nil, err
 	}
 	var gpus []string
 	if r := d.parts.get(o); r != nil {
-		gpus = r.on()
+		gpus = r.gpuIDs()
 	}
-	for _, s := range more {
+	for _, s := range requested {
 		gpus = append(gpus, s.GPUID)
 	}
-	theirs, err := d.locks.take(ctx, gpus...)
+	unlockGPUs, err := d.locks.lock(ctx, gpus...)
 	if err != nil {
-		mine()
+		unlockOwner()
 		return nil, err
 	}
-	return func() { theirs(); mine() }, nil
+	return func() { unlockGPUs(); unlockOwner() }, nil
 }
 
-// Carve implements driver.Driver. What it is about to do is on the disk before the
-// first step; a step that fails has all before it undone.
+// Carve implements driver.Driver. It writes the plan to disk before touching the hardware, and rolls back if a
+// step fails.
 func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	devices, err := d.carvePart(ctx, p)
 	if err == nil {
-		err = d.lockOut()
+		err = d.syncDeviceACLs()
 	}
 	if err != nil {
 		return nil, err
@@ -51,90 +51,90 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 }
 
 func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error) {
-	release, err := d.hold(ctx, p.Host, p.Owner, p.Slices)
+	release, err := d.lockPart(ctx, p.Host, p.Owner, p.Slices)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	ctx = context.WithoutCancel(ctx) // what has begun ends: each call has its own bound
+	ctx = context.WithoutCancel(ctx) // Do not abandon a half-applied change. Each NVML call has its own timeout.
 	r := d.parts.get(p.Owner)
 	switch {
-	case r != nil && (r.Why != "" || r.State == freeing):
-		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first", p.Owner, cmp.Or(r.Why, "it is partly freed"))
+	case r != nil && (r.Failure != "" || r.State == partFreeing):
+		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first", p.Owner, cmp.Or(r.Failure, "it is partly freed"))
 	case r != nil:
-		return d.again(ctx, p, r.clone())
+		return d.carveExisting(ctx, p, r.clone())
 	case d.parts.wasFreed(p.Owner):
 		return nil, driver.Errorf(driver.ErrFreed, "%s was already freed, and an owner is never reused", p.Owner)
 	}
-	return d.carve(ctx, p)
+	return d.carveNew(ctx, p)
 }
 
-// carve makes a part of which nothing stands.
-func (d *Driver) carve(ctx context.Context, p driver.Part) ([]string, error) {
-	bays, err := d.bays(ctx, p, nil)
+// carveNew plans and creates a part that has no record yet.
+func (d *Driver) carveNew(ctx context.Context, p driver.Part) ([]string, error) {
+	plans, err := d.newGPUPlans(ctx, p, nil)
 	if err != nil {
 		return nil, err
 	}
-	r, err := d.plan(p, bays)
+	r, err := d.plan(p, plans)
 	if err != nil {
 		return nil, err
 	}
 	if err := d.parts.put(r); err != nil {
 		return nil, fmt.Errorf("cannot store the plan for %s, so nothing was created: %w", p.Owner, err)
 	}
-	return d.build(ctx, r, bays)
+	return d.applyPlan(ctx, r, plans)
 }
 
-// again answers a Carve for an owner that has a record: the same part, another size, a
-// plan that a crash cut short, or instances that a reset took.
-func (d *Driver) again(ctx context.Context, p driver.Part, r *record) ([]string, error) {
-	if r.State == making && !r.isFor(p) {
+// carveExisting handles a Carve for an owner that has a record: a retry, a resize, a plan interrupted by a crash, or
+// instances lost in a GPU reset.
+func (d *Driver) carveExisting(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
+	if r.State == partCreating && !r.matches(p) {
 		return nil, driver.Errorf(driver.ErrUnclear, "%s was partly created with other slices: free it first", p.Owner)
 	}
-	if r.State == standing && !r.anyMIG() {
+	if r.State == partActive && !r.anyMIG() {
 		return d.resize(ctx, p, r)
 	}
-	bays, err := d.bays(ctx, driver.Part{Owner: r.Owner, Host: r.Host, Slices: r.slices()}, r)
+	plans, err := d.newGPUPlans(ctx, driver.Part{Owner: r.Owner, Host: r.Host, Slices: r.slices()}, r)
 	if err != nil {
 		return nil, err
 	}
 	found, migs := 0, 0
 	for i := range r.Slices {
-		if x := &r.Slices[i]; x.mig() {
+		if x := &r.Slices[i]; x.isMIG() {
 			migs++
-			if r.find(x, bays[x.GPUID].l) != nil {
+			if r.findInstance(x, plans[x.GPUID].state) != nil {
 				found++
 			}
 		}
 	}
 	switch {
-	case r.State == making:
-		return d.build(ctx, r, bays)
+	case r.State == partCreating:
+		return d.applyPlan(ctx, r, plans)
 	case found == migs:
 		return d.resize(ctx, p, r)
 	case found > 0 || migs < len(r.Slices):
 		return nil, driver.Errorf(driver.ErrUnclear, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
 	}
-	d.o.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
+	d.opts.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
 	if err := d.parts.remove(p.Owner); err != nil {
 		return nil, err
 	}
-	return d.carve(ctx, p)
+	return d.carveNew(ctx, p)
 }
 
-func (r *record) slices() (out []driver.Slice) {
+func (r *partRecord) slices() (out []driver.Slice) {
 	for _, p := range r.Slices {
 		out = append(out, p.Slice)
 	}
 	return out
 }
 
-// isFor reports whether a record has exactly the slices that a part asks for.
-func (r *record) isFor(p driver.Part) bool {
-	return slices.EqualFunc(r.Slices, p.Slices, func(x piece, s driver.Slice) bool { return sameSlice(x.asked(), s) })
+// matches reports whether a record has exactly the requested slices.
+func (r *partRecord) matches(p driver.Part) bool {
+	return slices.EqualFunc(r.Slices, p.Slices, func(x sliceRecord, s driver.Slice) bool { return sameSlice(x.requested(), s) })
 }
 
-// sameSlice compares what is asked for, not how the pool numbers it.
+// sameSlice compares the physical properties of two slices, ignoring the scheduler's bookkeeping.
 func sameSlice(a, b driver.Slice) bool {
 	if a.GPUID != b.GPUID || a.Mode != b.Mode || a.Profile != b.Profile || a.Start != b.Start || (a.Share == nil) != (b.Share == nil) {
 		return false
@@ -142,141 +142,142 @@ func sameSlice(a, b driver.Slice) bool {
 	return a.Share == nil || *a.Share == *b.Share
 }
 
-// build takes the steps of a plan that were not taken yet, or undoes them all.
-func (d *Driver) build(ctx context.Context, r *record, bays map[string]*bay) ([]string, error) {
-	err := d.steps(ctx, r, bays)
+// applyPlan carries out the remaining steps of a plan, and rolls all of it back on failure.
+func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) ([]string, error) {
+	err := d.createSlices(ctx, r, plans)
 	if err == nil {
-		r.State, r.Before = standing, nil
-		if err = d.parts.put(r); err == nil {
+		r.State, r.Preexisting = partActive, nil
+		err = d.parts.put(r)
+		if err == nil {
 			return r.devices(), nil
 		}
 		err = fmt.Errorf("cannot record that %s was created: %w", r.Owner, err)
-		r.State = making
+		r.State = partCreating
 	}
-	if undo := d.tear(ctx, r); undo != nil {
-		r.Why = fmt.Sprintf("it was partly created (%v), and the rollback failed: %v", err, undo)
+	if rollbackErr := d.tearDown(ctx, r); rollbackErr != nil {
+		r.Failure = fmt.Sprintf("it was partly created (%v), and the rollback failed: %v", err, rollbackErr)
 		if e := d.parts.put(r); e != nil {
-			d.o.Log.Error("cannot record that a part was partly created", "part", r.Owner.String(), "err", e)
+			d.opts.Log.Error("cannot record that a part was partly created", "part", r.Owner.String(), "err", e)
 		}
-		return nil, driver.Errorf(driver.ErrUnclear, "%s", r.Why)
+		return nil, driver.Errorf(driver.ErrUnclear, "%s", r.Failure)
 	}
 	if e := d.parts.remove(r.Owner); e != nil {
 		return nil, errors.Join(err, e)
 	}
-	d.quitMPS(r)
-	if e, is := errors.AsType[*driver.Error](err); is && e.Code == driver.ErrUnclear {
+	d.stopUnusedMPS(r)
+	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrUnclear {
 		return nil, driver.Errorf(driver.ErrHardware, "%s; rolled back", e.Msg)
 	}
 	return nil, err
 }
 
-// steps makes what is missing. After a failure every slice says whether an instance may
-// have been made for it.
-func (d *Driver) steps(ctx context.Context, r *record, bays map[string]*bay) error {
+// createSlices creates the missing slices. On failure it marks the ones that certainly have no instance, so that the
+// rollback does not destroy a foreign instance at the same placement.
+func (d *Driver) createSlices(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) error {
 	for i := range r.Slices {
 		p := &r.Slices[i]
-		err := d.setMode(ctx, bays[p.GPUID], p.mig())
+		err := d.setMode(ctx, plans[p.GPUID], p.isMIG())
 		if err == nil {
-			err = bays[p.GPUID].checkProfile(p)
+			err = plans[p.GPUID].checkProfile(p)
 		}
 		if err == nil {
-			err = d.step(ctx, r, p, bays[p.GPUID])
+			err = d.createSlice(ctx, r, p, plans[p.GPUID])
 		}
 		if err != nil {
-			if _, lost := errors.AsType[*lostAnswer](err); !lost && !p.Made {
-				p.GI, p.Made = -1, true // refused: no instance is its
+			if _, lost := errors.AsType[*noResponseError](err); !lost && !p.Resolved {
+				p.GI, p.Resolved = -1, true
 			}
 			for j := i + 1; j < len(r.Slices); j++ {
-				if q := &r.Slices[j]; q.mig() && !q.Made && r.find(q, bays[q.GPUID].l) == nil {
-					q.GI, q.Made = -1, true
+				if q := &r.Slices[j]; q.isMIG() && !q.Resolved && r.findInstance(q, plans[q.GPUID].state) == nil {
+					q.GI, q.Resolved = -1, true
 				}
 			}
-			return explain(fmt.Sprintf("cannot prepare %s (%s)", p.Slice.Slice, p.GPUID), err)
+			return driverError(fmt.Sprintf("cannot prepare %s (%s)", p.Slice.Slice, p.GPUID), err)
 		}
 	}
 	return nil
 }
 
-// step makes one slice.
-func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
-	if p.Mode == gpu.ModeShared && !r.Turns {
-		return d.mps.start(ctx, p.GPUID)
+// createSlice starts the MPS daemon or creates the MIG instance that a slice needs.
+func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord, plan *gpuPlan) error {
+	if p.Mode == gpu.ModeShared && !r.TimeSliced {
+		return d.mps.ensureRunning(ctx, p.GPUID)
 	}
-	if !p.mig() || p.Borrowed {
+	if !p.isMIG() || p.Borrowed {
 		return nil
 	}
-	if g := r.find(p, b.l); g != nil { // a crash cut the plan short
+	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
 		if len(g.Procs) > 0 || len(g.CIs) > 1 {
-			return &lostAnswer{op: protocol.OpCreateGI, gpu: p.GPUID, why: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
+			return &noResponseError{op: protocol.OpCreateGI, gpu: p.GPUID, reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
 		}
-		p.GI, p.Made = g.ID, true
+		p.GI, p.Resolved = g.ID, true
 		if len(g.CIs) == 1 {
 			p.CI, p.UUID = g.CIs[0].ID, g.CIs[0].UUID
 			return nil
 		}
 	} else {
-		got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpCreateGI, GPU: p.GPUID, Profile: p.ProfileID, Start: p.Start, Size: p.Size})
-		if isFault(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
-			d.noteMIGFailure(b.c, migFailure{why: "creating a MIG instance failed: " + err.Error(), create: true}, err)
+		resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateGI, GPU: p.GPUID, Profile: p.ProfileID, Start: p.Start, Size: p.Size})
+		if isNVMLError(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
+			d.noteMIGFailure(plan.card, migFailure{reason: "creating a MIG instance failed: " + err.Error(), create: true}, err)
 		}
 		if err != nil {
 			return err
 		}
-		p.GI, p.Made = got.GI, true
+		p.GI, p.Resolved = resp.GI, true
 	}
-	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
+	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
 	if err != nil {
 		return err
 	}
-	if got.UUID == "" {
+	if resp.UUID == "" {
 		return driver.Errorf(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", p.GI, p.GPUID)
 	}
-	p.CI, p.UUID = got.CI, got.UUID
+	p.CI, p.UUID = resp.CI, resp.UUID
 	return nil
 }
 
-// resize gives a part that stands other sizes, or leaves it as it is. Nothing changes
-// on the hardware: limits are given to programs when they start.
-func (d *Driver) resize(ctx context.Context, p driver.Part, r *record) ([]string, error) {
-	if r.isFor(p) {
+// resize records new sizes for an active part. The hardware is not touched, because limits are applied when a
+// process starts.
+func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
+	if r.matches(p) {
 		return r.devices(), nil
 	}
 	if len(p.Slices) != len(r.Slices) {
 		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(r.Slices), len(p.Slices))
 	}
-	fresh := r.clone()
+	resized := r.clone()
 	for i, s := range p.Slices {
 		switch old := r.Slices[i]; {
 		case s.GPUID != old.GPUID:
 			return nil, driver.Errorf(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner", p.Owner, old.GPUID, s.GPUID)
-		case sameSlice(s, old.asked()):
+		case sameSlice(s, old.requested()):
 			continue
-		case old.mig() || s.Mode == gpu.ModeMIG:
+		case old.isMIG() || s.Mode == gpu.ModeMIG:
 			return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", p.Owner)
 		}
-		fresh.Slices[i].Slice = s
+		resized.Slices[i].Slice = s
 	}
-	bays, err := d.bays(ctx, p, r)
+	plans, err := d.newGPUPlans(ctx, p, r)
 	if err != nil {
 		return nil, err
 	}
-	for _, s := range fresh.slices() {
+	for _, s := range resized.slices() {
 		if s.Mode != gpu.ModeMIG {
-			if err := bays[s.GPUID].add(s.Slice); err != nil {
+			if err := plans[s.GPUID].add(s.Slice); err != nil {
 				return nil, err
 			}
 		}
 	}
 	for _, s := range p.Slices {
-		if s.Mode == gpu.ModeShared && !r.Turns {
-			if err := d.mps.start(ctx, s.GPUID); err != nil {
-				return nil, explain("cannot create the share on GPU "+s.GPUID, err)
+		if s.Mode == gpu.ModeShared && !r.TimeSliced {
+			if err := d.mps.ensureRunning(ctx, s.GPUID); err != nil {
+				return nil, driverError("cannot create the share on GPU "+s.GPUID, err)
 			}
 		}
 	}
-	if err := d.parts.put(fresh); err != nil {
+	if err := d.parts.put(resized); err != nil {
 		return nil, err
 	}
-	d.quitMPS(fresh)
-	return fresh.devices(), nil
+	d.stopUnusedMPS(resized)
+	return resized.devices(), nil
 }

@@ -10,32 +10,32 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// reading is what a number is of: an instance of a GPU, or protocol.WholeGPU.
-type reading struct {
+// dcgmKey identifies a MIG instance, or a whole GPU if gi is protocol.WholeGPU.
+type dcgmKey struct {
 	gpu string
 	gi  int
 }
 
-type readings map[reading]float64
+type dcgmUtilization map[dcgmKey]float64
 
-// readDCGM asks dcgm-exporter for what NVML does not report: the utilization of an A100's MIG instances.
-func readDCGM(ctx context.Context, url string, log *slog.Logger) readings {
+// readDCGM scrapes dcgm-exporter for utilization, which NVML does not report for an A100's MIG instances.
+func readDCGM(ctx context.Context, url string, log *slog.Logger) dcgmUtilization {
 	if url == "" {
 		return nil
 	}
 	uses, err := dcgm.Read(ctx, &http.Client{Timeout: 2 * time.Second}, url)
 	if err != nil && ctx.Err() == nil {
-		log.Warn("dcgm-exporter does not say how busy GPUs are", "url", url, "err", err)
+		log.Warn("cannot read GPU utilization from dcgm-exporter", "url", url, "err", err)
 	}
-	got := readings{}
+	utilization := dcgmUtilization{}
 	for _, u := range uses {
-		key := reading{u.GPU, u.Instance}
+		key := dcgmKey{u.GPU, u.Instance}
 		if u.Instance == dcgm.Whole {
 			key.gi = protocol.WholeGPU
 		}
 		if u.Compute >= 0 {
-			got[key] = max(got[key], u.Compute)
+			utilization[key] = max(utilization[key], u.Compute)
 		}
 	}
-	return got
+	return utilization
 }

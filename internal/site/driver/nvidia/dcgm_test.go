@@ -18,17 +18,17 @@ DCGM_FI_PROF_GR_ENGINE_ACTIVE{gpu="1",UUID="GPU-b",GPU_I_PROFILE="1g.5gb",GPU_I_
 DCGM_FI_PROF_GR_ENGINE_ACTIVE{gpu="1",UUID="GPU-b",GPU_I_PROFILE="1g.5gb",GPU_I_ID="9"} 1.01
 `
 
-// TestDCGMFillsIn: what NVML does not know of an instance of an A100, the exporter does.
+// TestDCGMFillsIn checks that DCGM supplies the utilization of an A100's instances, which NVML lacks.
 func TestDCGMFillsIn(t *testing.T) {
 	s := newSim("A100-40GB", 1)
 	s.gpus[0].MIG = true
 	silent := func(r protocol.Request) (bool, error) {
 		if r.Op == protocol.OpUtilization {
-			return true, no(r.Op, protocol.NotSupported)
+			return true, nvmlError(r.Op, protocol.NotSupported)
 		}
 		return false, nil
 	}
-	s.breaks = silent
+	s.inject = silent
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Write([]byte(strings.NewReplacer("GPU-b", s.gpus[0].UUID, `GPU_I_ID="7"`, `GPU_I_ID="1"`).Replace(exported))) //nolint:errcheck // a test
 	}))

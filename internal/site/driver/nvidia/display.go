@@ -19,10 +19,10 @@ const (
 // commLength is how much of a program's name the kernel keeps in /proc/PID/comm.
 const commLength = 15
 
-// ignored reports whether a process belongs to the desktop, or to the list of Options.Ignore. A task's
+// isIgnored reports whether a process belongs to the desktop, or to the list of Options.Ignore. A task's
 // own processes are never ignored, whatever they are called.
-func ignored(p protocol.Process, patterns []string) bool {
-	comm := program(p.PID)
+func isIgnored(p protocol.Process, patterns []string) bool {
+	comm := processName(p.PID)
 	argv0, _, _ := strings.Cut(strings.ReplaceAll(proc.Read(p.PID, "cmdline"), "\x00", " "), " ")
 	matches := func(pattern string) bool {
 		byComm, _ := path.Match(pattern, comm) // New has checked the patterns
@@ -33,16 +33,16 @@ func ignored(p protocol.Process, patterns []string) bool {
 	return (desktop || slices.ContainsFunc(patterns, matches)) && !startedByUs(p.PID)
 }
 
-// dropBystanders removes the processes that are no users of a GPU from a look: MPS servers, and ignored
-// programs with their memory.
-func dropBystanders(l *protocol.GPUState, patterns []string) {
-	l.Procs = slices.DeleteFunc(l.Procs, func(p protocol.Process) bool {
-		if strings.HasPrefix(program(p.PID), "nvidia-cuda-mps") {
+// dropIgnoredProcesses removes MPS servers and ignored programs from a GPU's state, and subtracts the memory of the
+// latter.
+func dropIgnoredProcesses(state *protocol.GPUState, patterns []string) {
+	state.Procs = slices.DeleteFunc(state.Procs, func(p protocol.Process) bool {
+		if strings.HasPrefix(processName(p.PID), "nvidia-cuda-mps") {
 			return true
 		}
-		ignored := ignored(p, patterns)
-		if ignored && l.UsedMiB > 0 {
-			l.UsedMiB = max(l.UsedMiB-max(p.UsedMiB, 0), 0)
+		ignored := isIgnored(p, patterns)
+		if ignored && state.UsedMiB > 0 {
+			state.UsedMiB = max(state.UsedMiB-max(p.UsedMiB, 0), 0)
 		}
 		return ignored
 	})

@@ -20,26 +20,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Options of a Driver.
+// Options configures a Driver.
 type Options struct {
-	Dir     string        // for its files; it alone uses it
+	Dir     string        // state directory, owned by the driver
 	Helper  []string      // the program, with its arguments, that runs nvmlhelper.Main
-	Env     []string      // for the helper, beside this process's own
-	Timeout time.Duration // of one call to NVML, default 10 s; MIG steps may take three times as long, a mode change six times
+	Env     []string      // additional environment of the helper
+	Timeout time.Duration // for one NVML call; default 10 s, tripled for MIG instances and sixfold for a mode change
 	Host    string        // the name of this machine in the pool; default its host name
-	Adopt   []string      // GPUs, by index or UUID, to take over with what idles on them
+	Adopt   []string      // GPUs, by index or UUID, whose idle foreign MIG instances are destroyed
 	Exclude []string      // GPUs to leave alone
 	MPS     MPS
 	DCGM    string                         // URL of dcgm-exporter's metrics; "" = none
-	Lock    bool                           // only root and who holds a GPU may open its device files; see lockout.go
-	RunsAs  func(tenant string) *work.User // whom a tenant's programs run as, unless a part says; nil = root
-	Root    string                         // where /dev and what /proc says of the machine are; "" = /. For tests
+	Lock    bool                           // restrict a GPU's device nodes to root and its holders; see deviceacl.go
+	RunsAs  func(tenant string) *work.User // a tenant's default Unix user; nil means root
+	Root    string                         // prefix of /dev and of the machine-wide files in /proc, for tests
 	Log     *slog.Logger
 	// NoCheckpoint is why CUDA checkpointing does not work on this machine; empty if it does. The
 	// caller probes that, and the driver reports it as a capability of each GPU.
 	NoCheckpoint string
-	// OwnCheckpoint says that the administrator has configured a checkpoint command, which may work
-	// on drivers that are too old for gpupool's own.
+	// OwnCheckpoint is set if the administrator has configured a checkpoint command, which may work on drivers
+	// that are too old for the built-in one.
 	OwnCheckpoint bool
 	// Ignore lists programs, as patterns of path.Match, that do not count as users of a GPU.
 	// A desktop's programs need not be listed.
@@ -48,84 +48,83 @@ type Options struct {
 
 // Driver is a driver.Driver over the GPUs of this machine.
 type Driver struct {
-	o     Options
-	lib   library
-	parts partTable
-	locks locks // of owners ("owner 17.1.0") and of GPUs (their UUIDs)
-	boot  string
-	mps   *daemons
+	opts   Options
+	nvml   nvmlClient
+	parts  partTable
+	locks  keyedMutex // keyed by owner ("owner 17.1.0") or GPU UUID
+	bootID string
+	mps    *mpsManager
 
-	version protocol.Versions
-	count   int  // of GPUs that NVML counts, including those that cannot be identified
-	wsl     bool // the machine is WSL2
+	version  protocol.Versions
+	gpuCount int  // as NVML reports it, including GPUs that cannot be identified
+	wsl      bool // the machine is WSL2
 
-	saving     sync.Mutex // of machine.json
-	lockingOut sync.Mutex // of the device files' lists
+	saveMu sync.Mutex // serializes writes of machine.json and health.json
+	aclMu  sync.Mutex // serializes updates of the device nodes' ACLs
 
-	mu     sync.Mutex // of all below
+	mu     sync.Mutex // guards the fields below
 	closed bool
-	host   machine
-	cards  map[string]*card // by UUID, those of host
+	host   machineRecord
+	cards  map[string]*card // by UUID, one for each of host.GPUs
 	health health
 
-	denied      bool                  // NVML has refused a MIG call for lack of privileges
+	migDenied   bool                  // NVML has refused a MIG call for lack of privileges
 	migFailures map[string]migFailure // by model key
 	announced   map[string]gpu.Model  // as last reported, by key
 }
 
-// machine is what stays the same about this machine, in machine.json: a host that comes
-// back with other figures is another host to the pool.
-type machine struct {
-	Name     string  `json:"name"`
-	CPUMilli int64   `json:"cpu_milli"`
-	MemMiB   int64   `json:"memory_mib"`
-	GPUs     []known `json:"gpus"`
+// machineRecord is the content of machine.json. It keeps the reported hardware stable across restarts, because the
+// scheduler treats a host whose resources have changed as a different host.
+type machineRecord struct {
+	Name     string      `json:"name"`
+	CPUMilli int64       `json:"cpu_milli"`
+	MemMiB   int64       `json:"memory_mib"`
+	GPUs     []gpuRecord `json:"gpus"`
 }
 
-// known is a GPU that was seen once.
-type known struct {
-	UUID    string    `json:"uuid"`
-	Name    string    `json:"name"`
-	Given   bool      `json:"given"` // gpupool has used it; only earlier releases read this
-	Model   gpu.Model `json:"model"`
-	Settled bool      `json:"settled"` // its MIG geometry is the driver's own
+// gpuRecord is the persistent record of a discovered GPU.
+type gpuRecord struct {
+	UUID             string    `json:"uuid"`
+	Name             string    `json:"name"`
+	Claimed          bool      `json:"given"` // gpupool has used it; only earlier releases read this
+	Model            gpu.Model `json:"model"`
+	GeometryFromNVML bool      `json:"settled"` // the MIG geometry comes from NVML, not from the built-in table
 }
 
-// card is a GPU and what is known of it now.
+// card is the runtime state of a physical GPU.
 type card struct {
-	known
-	at          protocol.GPUInfo // zero until it was seen
-	why         string           // why it may not be used though it is there; "" = it may
-	absent      bool             // the driver does not list it
-	static      bool             // it had only others' MIG instances at the start, and still has some (layout.go)
-	peers       []string         // UUIDs of its NVLink peers
-	noLinks     string           // why it has none
-	geo         *gpu.Geometry
-	last        *protocol.GPUState
-	failed      int // looks in a row
-	retry       time.Time
-	fault       string      // of the last look, when it failed
-	lost        bool        // that fault is NVML_ERROR_GPU_IS_LOST
-	odd         string      // what is strange about it now
-	others      string      // whose programs use it beside gpupool's, and
-	othersUntil time.Time   // until when that is taken to be so
-	logged      gpu.Verdict // the verdict that the log has last been told of
-	migUsed     time.Time   // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
-	hotSince    time.Time   // clocks are held down by the hardware
+	gpuRecord
+	info           protocol.GPUInfo // zero if the GPU is absent
+	disabledReason string           // why the GPU must not be used; empty if it may
+	absent         bool             // NVML no longer lists it
+	staticLayout   bool             // it had only foreign MIG instances at start-up, and still has some (layout.go)
+	peers          []string         // UUIDs of its NVLink peers
+	noNVLink       string           // why it has no peers
+	geometry       *gpu.Geometry
+	state          *protocol.GPUState
+	queryFailures  int // consecutive failures
+	nextQuery      time.Time
+	queryError     string    // error of the last poll, if it failed
+	lost           bool      // that error is NVML_ERROR_GPU_IS_LOST
+	cordonReason   string    // from the last reconcile
+	foreignUse     string    // describes the processes that gpupool did not start
+	foreignUntil   time.Time // when the cordon for these processes ends
+	loggedVerdict  gpu.Verdict
+	migLastUsed    time.Time // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
+	slowdownSince  time.Time // start of the current hardware slowdown
 }
 
-// New finds the GPUs of this machine and what was made on them before. It fails with
-// ErrNone where there are none.
+// New discovers the machine's GPUs and recovers existing allocations. It returns ErrNone if there is no GPU.
 func New(ctx context.Context, o Options) (*Driver, error) {
-	lib, err := o.library()
+	lib, err := o.newHelper()
 	if err != nil {
 		return nil, err
 	}
 	return open(ctx, o, lib)
 }
 
-// library checks the options and returns the NVML helper that they describe.
-func (o Options) library() (library, error) {
+// newHelper checks the options and returns the NVML helper that they describe.
+func (o Options) newHelper() (nvmlClient, error) {
 	if !Built {
 		return nil, protocol.ErrNotBuilt
 	}
@@ -138,27 +137,27 @@ func (o Options) library() (library, error) {
 		}
 	}
 	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
-	return &helper{o: o}, nil
+	return &helper{opts: o}, nil
 }
 
-func newDriver(o Options, lib library) *Driver {
+func newDriver(o Options, lib nvmlClient) *Driver {
 	wsl := exists(o.Root, wslNode) && !exists(o.Root, "/dev/nvidiactl")
 	o.MPS.Off = o.MPS.Off || wsl
-	return &Driver{o: o, lib: lib, wsl: wsl, cards: map[string]*card{}, migFailures: map[string]migFailure{}, announced: map[string]gpu.Model{}}
+	return &Driver{opts: o, nvml: lib, wsl: wsl, cards: map[string]*card{}, migFailures: map[string]migFailure{}, announced: map[string]gpu.Model{}}
 }
 
-// open is New over any library.
-func open(ctx context.Context, o Options, lib library) (*Driver, error) {
+// open is New with a given NVML client, which tests replace.
+func open(ctx context.Context, o Options, lib nvmlClient) (*Driver, error) {
 	d := newDriver(o, lib)
-	err := d.prepare()
+	err := d.loadState()
 	if err == nil {
 		err = d.discover(ctx)
 	}
 	if err == nil {
-		err = d.claim(ctx)
+		err = d.claimGPUs(ctx)
 	}
 	if err == nil && o.Lock {
-		err = errors.Join(lockForBoot(o.Root), d.lockOut())
+		err = errors.Join(writeModprobeConfig(o.Root), d.syncDeviceACLs())
 	} else if err == nil && os.Geteuid() == 0 {
 		err = Unlock(o.Root)
 	}
@@ -169,84 +168,89 @@ func open(ctx context.Context, o Options, lib library) (*Driver, error) {
 	return d, nil
 }
 
-// prepare reads what is kept.
-func (d *Driver) prepare() (err error) {
-	d.parts.dir = d.o.Dir
-	if err := prepareDir(d.o.Dir); err != nil {
+// loadState loads the state directory.
+func (d *Driver) loadState() (err error) {
+	d.parts.dir = d.opts.Dir
+	if err := prepareDir(d.opts.Dir); err != nil {
 		return err
 	}
-	if d.boot, err = bootID(d.o.Root); err != nil {
+	d.bootID, err = bootID(d.opts.Root)
+	if err != nil {
 		return err
 	}
-	records, err := readRecords(d.o.Dir)
+	records, err := readRecords(d.opts.Dir)
 	if err != nil {
 		return err
 	}
 	d.parts.reset(records)
 	for _, r := range d.parts.all() {
-		if r.Boot != d.boot { // the machine was started since: nothing of it stands
-			d.o.Log.Info("slices from before the last reboot are gone", "part", r.Owner.String())
+		if r.Boot != d.bootID { // No allocation survives a reboot.
+			d.opts.Log.Info("slices from before the last reboot are gone", "part", r.Owner.String())
 			if err := d.parts.remove(r.Owner); err != nil {
 				return err
 			}
 		}
 	}
-	name := filepath.Join(d.o.Dir, "machine.json")
-	if err = getFile(name, &d.host); err != nil && !errors.Is(err, os.ErrNotExist) {
+	name := filepath.Join(d.opts.Dir, "machine.json")
+	err = readJSON(name, &d.host)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if err := d.health.load(filepath.Join(d.o.Dir, "health.json"), d.boot); err != nil {
+	if err := d.health.load(filepath.Join(d.opts.Dir, "health.json"), d.bootID); err != nil {
 		return err
 	}
-	if d.mps, err = openMPS(d.o.MPS, filepath.Join(d.o.Dir, "mps"), d.o.Log); err != nil {
+	d.mps, err = openMPS(d.opts.MPS, filepath.Join(d.opts.Dir, "mps"), d.opts.Log)
+	if err != nil {
 		return err
 	}
-	return d.measure()
+	return d.measureHost()
 }
 
-// Again reads anew what is kept: another server over the same folder may have led until now.
+// Again reloads the state directory after a failover, because the previous leader may have changed it.
 func (d *Driver) Again() error {
-	now := &Driver{o: d.o}
-	if err := now.prepare(); err != nil {
+	stored := &Driver{opts: d.opts}
+	if err := stored.loadState(); err != nil {
 		return err
 	}
 	d.mps.mu.Lock()
-	d.mps.running = now.mps.running
+	d.mps.running = stored.mps.running
 	d.mps.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.parts.reset(now.parts.records)
-	d.health = now.health
-	for _, k := range now.host.GPUs {
-		if c := d.cards[k.UUID]; c != nil { // MIG mode may have been switched on, which settles the geometry
-			c.known, c.geo = k, gpu.NewGeometry(k.Model)
-			c.static = c.static && !d.parts.on(k.UUID).hasOwnInstance()
+	d.parts.reset(stored.parts.records)
+	d.health = stored.health
+	for _, k := range stored.host.GPUs {
+		if c := d.cards[k.UUID]; c != nil { // The leader may have learned the MIG geometry.
+			c.gpuRecord = k
+			c.geometry = gpu.NewGeometry(k.Model)
+			c.staticLayout = c.staticLayout && !d.parts.onGPU(k.UUID).hasOwnInstance()
 		}
 	}
 	return nil
 }
 
-// measure compares the machine with what it was. Small differences come with a new
-// kernel and are no other machine.
-func (d *Driver) measure() error {
-	cpu, mem, err := resources(d.o.Root)
+// measureHost updates the host's name, CPUs and memory. It ignores small differences, such as a kernel upgrade causes.
+func (d *Driver) measureHost() error {
+	cpu, mem, err := hostResources(d.opts.Root)
 	if err != nil {
 		return err
 	}
-	if d.host.Name = cmp.Or(d.o.Host, d.host.Name); d.host.Name == "" {
-		if d.host.Name, err = os.Hostname(); err != nil {
+	d.host.Name = cmp.Or(d.opts.Host, d.host.Name)
+	if d.host.Name == "" {
+		d.host.Name, err = os.Hostname()
+		if err != nil {
 			return err
 		}
 	}
-	if !near(d.host.CPUMilli, cpu) || !near(d.host.MemMiB, mem) {
+	if !within5Percent(d.host.CPUMilli, cpu) || !within5Percent(d.host.MemMiB, mem) {
 		d.host.CPUMilli, d.host.MemMiB = cpu, mem
 	}
 	return nil
 }
 
-func near(was, is int64) bool { return is >= was-was/20 && is <= was+was/20 }
+func within5Percent(old, current int64) bool { return current >= old-old/20 && current <= old+old/20 }
 
-func pids(ps []protocol.Process) string {
+func formatPIDs(ps []protocol.Process) string {
 	var out []string
 	for _, p := range ps[:min(len(ps), 8)] {
 		out = append(out, strconv.Itoa(p.PID))
@@ -254,8 +258,8 @@ func pids(ps []protocol.Process) string {
 	return "pid " + strings.Join(out, ", ")
 }
 
-// enter checks what every call does.
-func (d *Driver) enter(ctx context.Context, host string) error {
+// checkCall fails if ctx has ended, the driver is closed, or host names another machine.
+func (d *Driver) checkCall(ctx context.Context, host string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -273,11 +277,11 @@ func (d *Driver) enter(ctx context.Context, host string) error {
 // Close implements driver.Driver.
 func (d *Driver) Close() error {
 	d.mu.Lock()
-	was := d.closed
+	wasClosed := d.closed
 	d.closed = true
 	d.mu.Unlock()
-	if !was {
-		d.lib.close()
+	if !wasClosed {
+		d.nvml.close()
 	}
 	return nil
 }

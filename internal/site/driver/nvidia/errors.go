@@ -9,29 +9,31 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// ErrNone says that this machine has no NVIDIA GPU that a driver speaks for.
+// ErrNone means that this machine has no NVIDIA GPU, or no driver for it.
 var ErrNone = errors.New("no NVIDIA driver or GPU was found")
 
-// explain makes a driver's error of a call that failed: doing says what was tried.
-func explain(doing string, err error) error {
+// driverError converts a failed helper call to a *driver.Error whose message starts with prefix.
+func driverError(prefix string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if lost, is := errors.AsType[*lostAnswer](err); is {
-		return driver.Errorf(driver.ErrUnclear, "%s: %s", doing, lost)
+	if lost, ok := errors.AsType[*noResponseError](err); ok {
+		return driver.Errorf(driver.ErrUnclear, "%s: %s", prefix, lost)
 	}
-	f, is := errors.AsType[*protocol.Error](err)
-	if !is {
-		return fmt.Errorf("%s: %w", doing, err)
+	nvmlErr, ok := errors.AsType[*protocol.Error](err)
+	if !ok {
+		return fmt.Errorf("%s: %w", prefix, err)
 	}
-	code, more := driver.ErrHardware, ""
-	switch f.Code {
+	code, hint := driver.ErrHardware, ""
+	switch nvmlErr.Code {
 	case protocol.InUse:
 		code = driver.ErrInUse
 	case protocol.InsufficientResources:
-		code, more = driver.ErrOverlap, "; the placement is occupied, or the GPU lacks the resources"
+		code = driver.ErrOverlap
+		hint = "; the placement is occupied, or the GPU lacks the resources"
 	case protocol.NoPermission:
-		code, more = driver.ErrForbidden, "; run gpupool as root, or grant it NVIDIA's mig/config capability"
+		code = driver.ErrForbidden
+		hint = "; run gpupool as root, or grant it NVIDIA's mig/config capability"
 	case protocol.NotFound:
 		code = driver.ErrNoDevice
 	case protocol.GPULost:
@@ -39,11 +41,11 @@ func explain(doing string, err error) error {
 	case protocol.ResetRequired:
 		code = driver.ErrMode
 	}
-	return driver.Errorf(code, "%s: %s%s", doing, f, more)
+	return driver.Errorf(code, "%s: %s%s", prefix, nvmlErr, hint)
 }
 
-// isFault tells whether NVML refused with one of these codes.
-func isFault(err error, codes ...int) bool {
-	f, is := errors.AsType[*protocol.Error](err)
-	return is && slices.Contains(codes, f.Code)
+// isNVMLError reports whether err is an NVML error with one of these codes.
+func isNVMLError(err error, codes ...int) bool {
+	f, ok := errors.AsType[*protocol.Error](err)
+	return ok && slices.Contains(codes, f.Code)
 }

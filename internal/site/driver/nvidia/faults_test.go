@@ -51,8 +51,8 @@ func mustCarve(t testing.TB, d *Driver, p driver.Part) []string {
 
 func wantCode(t testing.TB, err error, codes ...driver.Code) {
 	t.Helper()
-	e, is := errors.AsType[*driver.Error](err)
-	if !is || !slices.Contains(codes, e.Code) {
+	e, ok := errors.AsType[*driver.Error](err)
+	if !ok || !slices.Contains(codes, e.Code) {
 		t.Fatalf("got %v, want an error of %v", err, codes)
 	}
 }
@@ -70,14 +70,14 @@ func verdicts(t testing.TB, d *Driver) map[string]driver.Verdict {
 	return out
 }
 
-// clean fails where anything is left on the GPUs or in the files.
-func clean(t testing.TB, d *Driver) {
+// wantNoLeaks fails the test if any instance or record remains.
+func wantNoLeaks(t testing.TB, d *Driver) {
 	t.Helper()
-	if got := leftovers(t, d.o.Dir); len(got) > 0 {
+	if got := recordFiles(t, d.opts.Dir); len(got) > 0 {
 		t.Errorf("files are left: %v", got)
 	}
 	for _, k := range d.host.GPUs {
-		if l := raw(t, d, k.UUID); len(l.GIs) > 0 {
+		if l := rawState(t, d, k.UUID); len(l.GIs) > 0 {
 			t.Errorf("instances are left on %s: %+v", k.UUID, l.GIs)
 		}
 	}
@@ -88,7 +88,7 @@ func TestDestroyInUse(t *testing.T) {
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
 	for _, call := range []string{"nvmlComputeInstanceDestroy", "nvmlGpuInstanceDestroy"} {
-		m.happen("fail " + call + " IN_USE 2")
+		m.inject("fail " + call + " IN_USE 2")
 		wantCode(t, d.Free(t.Context(), "one", ownerOf(1)), driver.ErrInUse, driver.ErrUnclear)
 		if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
 			t.Fatalf("half freed, the part must still be shown: %+v, %v", inv.Parts, err)
@@ -98,7 +98,7 @@ func TestDestroyInUse(t *testing.T) {
 		}
 		_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
 		wantCode(t, err, driver.ErrUnclear)
-		m.heal()
+		m.clearFaults()
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Fatal(err)
@@ -106,7 +106,7 @@ func TestDestroyInUse(t *testing.T) {
 	if v := verdicts(t, d); len(v) > 0 {
 		t.Errorf("the GPU stays cordoned: %+v", v)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
 func TestMIGIsDisabledAfterTheLastSlice(t *testing.T) {
@@ -114,9 +114,9 @@ func TestMIGIsDisabledAfterTheLastSlice(t *testing.T) {
 	d := m.open(m.options("one"))
 	enabledAfter := func(wait time.Duration) bool {
 		c := d.card(d.gpuID(0))
-		c.migUsed = c.migUsed.Add(-wait)
+		c.migLastUsed = c.migLastUsed.Add(-wait)
 		verdicts(t, d)
-		return raw(t, d, c.UUID).MIG
+		return rawState(t, d, c.UUID).MIG
 	}
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	if !enabledAfter(time.Hour) {
@@ -136,30 +136,29 @@ func TestProcessesKeepSlices(t *testing.T) {
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
 	gi := d.parts.get(ownerOf(1)).Slices[0].GI
-	m.happen(fmt.Sprintf("process 4001 0 %d 0 700 40", gi), "process 4002 1 - - 900 60")
+	m.inject(fmt.Sprintf("process 4001 0 %d 0 700 40", gi), "process 4002 1 - - 900 60")
 	for n := 1; n <= 2; n++ {
 		wantCode(t, d.Free(t.Context(), "one", ownerOf(n)), driver.ErrInUse)
 	}
 	use, err := d.Usage(t.Context())
 	if err != nil || len(use) != 2 || use[0].Procs != 1 || use[1].Procs != 1 || use[1].Compute < 0.5 || use[0].MemMiB < 700 {
-		t.Errorf("sampled are %+v, %v", use, err)
+		t.Errorf("got samples %+v, %v", use, err)
 	}
-	until(t, "two samples of the instance", func() bool {
+	waitFor(t, "two samples of the instance", func() bool {
 		use, err := d.Usage(t.Context())
 		return err == nil && use[0].Compute > 0
 	})
-	m.heal()
+	m.clearFaults()
 	for n := 1; n <= 2; n++ {
 		if err := d.Free(t.Context(), "one", ownerOf(n)); err != nil {
 			t.Error(err)
 		}
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
-// TestSharersAreToldApart: of the processes on a shared GPU each is its own part's, by
-// the variable that its program was started with.
-func TestSharersAreToldApart(t *testing.T) {
+// TestSharedProcessAttribution checks that processes on a shared GPU are attributed by their environment.
+func TestSharedProcessAttribution(t *testing.T) {
 	m := newMock(t, "gpu 1 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	o := m.options("one")
 	o.Root = fakeTree(t)
@@ -179,7 +178,7 @@ func TestSharersAreToldApart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the program is seen", func() bool {
+	waitFor(t, "the program is seen", func() bool {
 		use, err := d.Usage(t.Context())
 		return err == nil && len(use) == 2 && use[0].Procs == 1 && use[1].Procs == 0 && use[0].MemMiB == 512 && use[0].Compute < 0
 	})
@@ -193,13 +192,12 @@ func TestSharersAreToldApart(t *testing.T) {
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Error(err)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
-// TestOldDriver runs over a library without the functions of the last years: calling
-// one of them ends the process, which no call may do.
+// TestOldDriver uses the library of driver 470. Calling a function that it lacks would crash the helper.
 func TestOldDriver(t *testing.T) {
-	m := newMock(t, "gpu 1 A100-40GB", "mig all on").old()
+	m := newMock(t, "gpu 1 A100-40GB", "mig all on").withOldDriver()
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.5gb", 0)))
 	if _, err := d.Observe(t.Context()); err != nil {
@@ -208,19 +206,19 @@ func TestOldDriver(t *testing.T) {
 	for range 2 {
 		use, err := d.Usage(t.Context())
 		if err != nil || len(use) != 1 || use[0].Compute != -1 {
-			t.Errorf("without GPM nobody knows how busy an instance is: %+v, %v", use, err)
+			t.Errorf("without GPM, utilization must be unknown: %+v, %v", use, err)
 		}
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Error(err)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 	if n := d.Restarts(); n != 0 {
 		t.Errorf("the helper ended %d times", n)
 	}
 }
 
-// TestModeNeedsReset: an Ampere changes its MIG mode by a reset, which is not ours to do.
+// TestModeNeedsReset checks that the driver does not change the MIG mode on Ampere, which needs a reset.
 func TestModeNeedsReset(t *testing.T) {
 	m := newMock(t, "gpu 1 A100-80GB")
 	d := m.open(m.options("one"))
@@ -229,10 +227,10 @@ func TestModeNeedsReset(t *testing.T) {
 	if !strings.Contains(err.Error(), "nvidia-smi") {
 		t.Errorf("the error does not say what to do: %v", err)
 	}
-	if l := raw(t, d, d.gpuID(0)); l.MIGPending {
+	if l := rawState(t, d, d.gpuID(0)); l.MIGPending {
 		t.Error("a mode was set that waits for a reset")
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
 func TestXIDs(t *testing.T) {
@@ -241,12 +239,12 @@ func TestXIDs(t *testing.T) {
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	mustCarve(t, d, partOf(d, 2, d.mig(0, "1g.10gb", 1)))
 	if v := verdicts(t, d); len(v) != 0 {
-		t.Fatalf("nothing ails, and %+v is said", v)
+		t.Fatalf("healthy GPUs have verdicts: %+v", v)
 	}
 	hit := d.parts.get(ownerOf(2)).Slices[0].GI
-	m.happen(fmt.Sprintf("xid 31 0 %d 0", hit))
+	m.inject(fmt.Sprintf("xid 31 0 %d 0", hit))
 	var faults []driver.Fault
-	until(t, "XID 31", func() bool {
+	waitFor(t, "XID 31", func() bool {
 		inv, err := d.Observe(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -257,17 +255,17 @@ func TestXIDs(t *testing.T) {
 	if faults[0].Owner != ownerOf(2) || faults[0].Code != "XID 31" || len(verdicts(t, d)) != 0 {
 		t.Errorf("a program's fault is %+v", faults[0])
 	}
-	m.happen(fmt.Sprintf("xid 94 0 %d 0", hit))
-	until(t, "XID 94", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
-	m.happen("xid 79 1", "lost 1")
-	until(t, "XID 79", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictBroken })
+	m.inject(fmt.Sprintf("xid 94 0 %d 0", hit))
+	waitFor(t, "XID 94", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
+	m.inject("xid 79 1", "lost 1")
+	waitFor(t, "XID 79", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictBroken })
 	inv, err := d.Observe(t.Context())
 	if err != nil || len(inv.Hosts[0].GPUs) != 2 || len(inv.Faults) != 2 {
 		t.Errorf("a lost GPU stays listed, and each fault once: %+v, %v", inv, err)
 	}
-	// What follows from an XID outlives this process.
-	o := d.o
-	shut(t, d)
+	// Verdicts survive a restart.
+	o := d.opts
+	mustClose(t, d)
 	d = m.open(o)
 	if v := verdicts(t, d); v[d.gpuID(0)].Do != gpu.VerdictCordon || v[d.gpuID(1)].Do != gpu.VerdictBroken {
 		t.Errorf("after a restart the verdicts are %+v", v)
@@ -278,61 +276,60 @@ func TestHealthReadings(t *testing.T) {
 	for line, want := range map[string]gpu.Verdict{
 		"fabric 0 2 0": gpu.VerdictCordon, "fabric 0 3 999": gpu.VerdictCordon,
 		"recovery 0 1": gpu.VerdictDrain, "recovery 0 4": gpu.VerdictCordon, "recovery 0 2": gpu.VerdictDrain, "remapped 0 0 1 1 0": gpu.VerdictCordon, "remapped 0 0 1 0 1": gpu.VerdictCordon,
-		"clocks 0 4": gpu.VerdictNone, "lost 0": gpu.VerdictBroken, "clocks 0 0x40": gpu.VerdictNone, // not for long yet
+		"clocks 0 4": gpu.VerdictNone, "lost 0": gpu.VerdictBroken, "clocks 0 0x40": gpu.VerdictNone, // A brief slowdown is ignored.
 	} {
 		m := newMock(t, "gpu 1 H100-80GB")
 		d := m.open(m.options("one"))
-		m.happen(line)
+		m.inject(line)
 		v := verdicts(t, d)[d.gpuID(0)]
 		if v.Do != want {
 			t.Errorf("%s: the verdict is %+v, want %q", line, v, want)
 		}
-		m.heal()
+		m.clearFaults()
 		if v := verdicts(t, d)[d.gpuID(0)]; v.Do != gpu.VerdictNone {
 			t.Errorf("after %s: the verdict is still %+v", line, v)
 		}
 	}
 }
 
-// TestLostGPU frees what stood on a GPU that is gone.
+// TestLostGPU frees a part that has a slice on a lost GPU.
 func TestLostGPU(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB")
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(1, "1g.10gb", 0)))
-	m.happen("lost 0")
+	m.inject("lost 0")
 	_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 1)))
 	wantCode(t, err, driver.ErrLost)
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Fatal(err)
 	}
-	if len(leftovers(t, d.o.Dir)) > 0 {
+	if len(recordFiles(t, d.opts.Dir)) > 0 {
 		t.Error("the file of the part is left")
 	}
 }
 
-// TestHangs lets a look and a step hang: the helper is killed each time, and what was
-// half made is undone.
+// TestHangs makes a query and a MIG call hang. The helper is restarted, and partial changes are rolled back.
 func TestHangs(t *testing.T) {
 	hosttest.Long(t)
 	m := newMock(t, "gpu 2 H100-80GB")
 	o := m.options("one")
-	o.Timeout = 5 * time.Second // long beside what a helper needs to start on a busy machine, short beside a minute
+	o.Timeout = 5 * time.Second // Enough for the helper to start on a busy machine, and well below the hang.
 	d := m.open(o)
 	mustCarve(t, d, partOf(d, 1, d.mig(1, "1g.10gb", 0)))
-	m.happen("hang nvmlGpuInstanceCreateComputeInstance 60 1")
+	m.inject("hang nvmlGpuInstanceCreateComputeInstance 60 1")
 	_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 0)))
 	wantCode(t, err, driver.ErrHardware)
 	if d.Restarts() < 1 {
 		t.Errorf("the helper was started again %d times", d.Restarts())
 	}
-	if l := raw(t, d, d.gpuID(0)); len(l.GIs) != 0 {
+	if l := rawState(t, d, d.gpuID(0)); len(l.GIs) != 0 {
 		t.Errorf("half of it is left: %+v", l.GIs)
 	}
-	m.heal()
-	m.happen("hang nvmlDeviceGetMigMode 60 0 0")
-	until(t, "a GPU that hangs is cordoned", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
+	m.clearFaults()
+	m.inject("hang nvmlDeviceGetMigMode 60 0 0")
+	waitFor(t, "a GPU that hangs is cordoned", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
 	if v := verdicts(t, d); v[d.gpuID(1)].Do != gpu.VerdictNone {
-		t.Errorf("its neighbour is said to ail: %+v", v)
+		t.Errorf("the other GPU is reported unhealthy: %+v", v)
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Errorf("the neighbour's part cannot be freed: %v", err)
@@ -350,25 +347,25 @@ func TestForeignInstances(t *testing.T) {
 	_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 4)))
 	wantCode(t, err, driver.ErrIllegal)
 	mustCarve(t, d, partOf(d, 2, d.mig(1, "1g.10gb", 0)))
-	m.happen("instance 1 9 4") // later, beside ours
-	until(t, "the other's instance is seen", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictCordon })
+	m.inject("instance 1 9 4") // A foreign instance appears next to ours.
+	waitFor(t, "the other's instance is seen", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictCordon })
 	_, err = d.Carve(t.Context(), partOf(d, 3, d.mig(1, "3g.40gb", 4)))
 	wantCode(t, err, driver.ErrOverlap)
 	if err := d.Free(t.Context(), "one", ownerOf(2)); err != nil {
 		t.Fatal(err)
 	}
-	if l := raw(t, d, d.gpuID(1)); len(l.GIs) != 1 {
+	if l := rawState(t, d, d.gpuID(1)); len(l.GIs) != 1 {
 		t.Errorf("the other's instance is not alone: %+v", l.GIs)
 	}
-	shut(t, d)
+	mustClose(t, d)
 
 	o.Adopt = []string{"0"}
 	d = m.open(o)
-	if l := raw(t, d, d.gpuID(0)); len(l.GIs) != 0 {
-		t.Errorf("adopted, and the leftover stands: %+v", l.GIs)
+	if l := rawState(t, d, d.gpuID(0)); len(l.GIs) != 0 {
+		t.Errorf("an adopted GPU keeps its idle instance: %+v", l.GIs)
 	}
 	mustCarve(t, d, partOf(d, 4, d.whole(0)))
-	shut(t, d)
+	mustClose(t, d)
 
 	o.Adopt, o.Exclude = nil, []string{"1"}
 	d = m.open(o)
@@ -377,7 +374,7 @@ func TestForeignInstances(t *testing.T) {
 	}
 }
 
-// TestRestart finds parts again, and drops those that a reset or a reboot took.
+// TestRestart recovers parts, except after a GPU reset or a reboot.
 func TestRestart(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB")
 	o := m.options("one")
@@ -386,28 +383,28 @@ func TestRestart(t *testing.T) {
 	p := partOf(d, 1, d.mig(0, "1g.10gb", 3))
 	first := mustCarve(t, d, p)
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
-	shut(t, d)
+	mustClose(t, d)
 	d = m.open(o)
 	if again := mustCarve(t, d, p); !slices.Equal(first, again) {
 		t.Errorf("after a restart the devices are %v, were %v", again, first)
 	}
-	m.happen("reset 0")
+	m.inject("reset 0")
 	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
-		t.Errorf("after a reset %+v stand, %v", inv.Parts, err)
+		t.Errorf("parts after a reset: %+v, %v", inv.Parts, err)
 	}
 	mustCarve(t, d, p)
-	shut(t, d)
-	m.happen("reboot")
+	mustClose(t, d)
+	m.inject("reboot")
 	o.Root = fakeRoot(t, "boot-2")
 	d = m.open(o)
 	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 0 {
-		t.Errorf("after a reboot %+v stand, %v", inv.Parts, err)
+		t.Errorf("parts after a reboot: %+v, %v", inv.Parts, err)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
-// TestHelperKilled kills the helper again and again while parts come and go: each time one
-// more step was done, so it takes as long as it takes.
+// TestHelperKilled repeatedly kills the helper during allocations. Each kill waits for progress, so the test ends
+// on a machine of any speed.
 func TestHelperKilled(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB")
 	d := m.open(m.options("one"))
@@ -423,7 +420,7 @@ func TestHelperKilled(t *testing.T) {
 	killed := 0
 	var side, all sync.WaitGroup
 	side.Go(func() {
-		h := d.lib.(*helper) //nolint:forcetypeassert // made by open
+		h := d.nvml.(*helper)
 		for {
 			select {
 			case <-progress:
@@ -432,7 +429,7 @@ func TestHelperKilled(t *testing.T) {
 			}
 			time.Sleep(time.Duration(killed*7%30) * time.Millisecond) // in the midst of another step
 			h.mu.Lock()
-			s := h.cur
+			s := h.current
 			h.mu.Unlock()
 			if s != nil && !s.ended() {
 				s.cmd.Process.Signal(syscall.SIGKILL) //nolint:errcheck // it may have ended
@@ -472,7 +469,7 @@ func TestHelperKilled(t *testing.T) {
 			t.Errorf("free %s: %v", p.Owner, err)
 		}
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 	if killed < 5 {
 		t.Errorf("killed %d times: nothing was shown", killed)
 	}
@@ -480,48 +477,48 @@ func TestHelperKilled(t *testing.T) {
 		t.Error("no restart was counted")
 	}
 	t.Logf("killed %d times, %d restarts", killed, d.Restarts())
-	pid := d.lib.(*helper).cur.cmd.Process.Pid
-	shut(t, d)
-	until(t, "the helper ends with the driver", func() bool { return started(pid) == 0 })
+	pid := d.nvml.(*helper).current.cmd.Process.Pid
+	mustClose(t, d)
+	waitFor(t, "the helper ends with the driver", func() bool { return processStartTime(pid) == 0 })
 }
 
-// TestSlowAtStart: a GPU that fails to answer once while a server starts is not gone.
-func TestSlowAtStart(t *testing.T) {
+// TestDiscoveryRetries checks that one failed query at start-up does not lose a GPU.
+func TestDiscoveryRetries(t *testing.T) {
 	s, failed := newSim("H100-80GB", 2), false
-	s.breaks = func(r protocol.Request) (bool, error) {
+	s.inject = func(r protocol.Request) (bool, error) {
 		if r.Op != protocol.OpDescribe || r.Index != 1 || failed {
 			return false, nil
 		}
 		failed = true
-		return true, no("nvmlDeviceGetHandleByIndex", protocol.InUse)
+		return true, nvmlError("nvmlDeviceGetHandleByIndex", protocol.InUse)
 	}
 	if d := openSim(t, s, Options{Dir: t.TempDir(), Root: fakeTree(t), Log: slog.New(slog.DiscardHandler)}); len(d.cards) != 2 {
 		t.Errorf("%d GPUs are known, want 2", len(d.cards))
 	}
 }
 
-// TestOldAilment: drivers before 565 do not say whether a GPU was reset. What it ailed from is over
-// once the machine was started anew, and that is the remedy that is named.
-func TestOldAilment(t *testing.T) {
+// TestXIDWithoutRecoveryAction covers drivers before 565, which do not report a reset. Only a reboot clears an XID there, so
+// that is the advice.
+func TestXIDWithoutRecoveryAction(t *testing.T) {
 	now, file := time.Now(), filepath.Join(t.TempDir(), "health.json")
-	d := &Driver{health: health{Boot: "a", Ails: map[string]xa{"a": {XID: 119, At: now.Add(-time.Hour)}}}}
-	if err := putFile(file, d.health); err != nil {
+	d := &Driver{health: health{Boot: "a", Active: map[string]activeXID{"a": {XID: 119, At: now.Add(-time.Hour)}}}}
+	if err := writeJSON(file, d.health); err != nil {
 		t.Fatal(err)
 	}
-	c := &card{known: known{UUID: "a"}, last: &protocol.GPUState{Recovery: -1}}
+	c := &card{gpuRecord: gpuRecord{UUID: "a"}, state: &protocol.GPUState{Recovery: -1}}
 	for boot, mend := range map[string]string{"a": "reboot the machine", "b": ""} {
 		d.health = health{}
 		if err := d.health.load(file, boot); err != nil {
 			t.Fatal(err)
 		}
-		if a, over := d.health.judge(c, now); over || a.Mend != mend {
+		if a, over := d.health.diagnose(c, now); over || a.Mend != mend {
 			t.Errorf("boot %s: %+v, over: %v", boot, a, over)
 		}
 	}
 }
 
-// Restarts counts how often the NVML helper had to be started again.
-func (d *Driver) Restarts() int64 { return d.lib.restarts() }
+// Restarts returns how often the NVML helper has been restarted.
+func (d *Driver) Restarts() int64 { return d.nvml.restarts() }
 
 // TestFailedQueriesOnlyCordon: an error other than GPU_IS_LOST evicts no task, also if the server starts during it.
 func TestFailedQueriesOnlyCordon(t *testing.T) {
@@ -529,10 +526,10 @@ func TestFailedQueriesOnlyCordon(t *testing.T) {
 	o := m.options("one")
 	d := m.open(o)
 	id := d.gpuID(0)
-	m.happen("fail * UNKNOWN 0 0")
-	until(t, "the GPU is out of service", func() bool { return verdicts(t, d)[id].Do != gpu.VerdictNone })
+	m.inject("fail * UNKNOWN 0 0")
+	waitFor(t, "the GPU is out of service", func() bool { return verdicts(t, d)[id].Do != gpu.VerdictNone })
 	running := verdicts(t, d)[id]
-	shut(t, d)
+	mustClose(t, d)
 	if restarted := verdicts(t, m.open(o))[id]; running.Do != gpu.VerdictCordon || restarted.Do != gpu.VerdictCordon {
 		t.Errorf("the verdict is %+v, and after a restart %+v", running, restarted)
 	}

@@ -13,73 +13,73 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// health is what the driver reported of GPUs since the machine was started, in
-// health.json: an XID is told once, and what follows from it lasts.
+// health holds the XID errors since the last reboot. It is stored in health.json, because NVML reports an XID only
+// once and its verdict must survive a server restart.
 type health struct {
 	file   string
-	Boot   string        `json:"boot"`
-	Ails   map[string]xa `json:"ails"` // by GPU: the weightiest that is not over
+	Boot   string               `json:"boot"`
+	Active map[string]activeXID `json:"ails"` // the most severe unresolved XID of each GPU
 	faults map[string][]driver.Fault
-	Seen   map[int]int `json:"seen"` // XIDs, how often
+	Counts map[int]int `json:"seen"` // by XID
 
 	unidentified error // why a GPU that NVML counts could not be identified at the start, unless it is lost
 }
 
-// xa is an XID that a GPU ails from.
-type xa struct {
+// activeXID is an XID that makes a GPU unhealthy.
+type activeXID struct {
 	XID int       `json:"xid"`
 	At  time.Time `json:"at"`
 }
 
-// Bounds of what is told.
 const (
-	faultsFor = time.Hour
-	// settleFor is how long after an XID the driver's word that nothing is to be done
-	// is not believed yet.
-	settleFor = time.Minute
-	// hotFor is how long the hardware must hold clocks down before it counts.
-	hotFor = 30 * time.Second
-	// looksFailed in a row cordon a GPU, which is then queried only every retryAfter.
-	looksFailed = 3
-	retryAfter  = time.Minute
+	faultRetention = time.Hour
+	// xidSettleTime is how long after an XID a recovery action of "none" is not yet trusted.
+	xidSettleTime = time.Minute
+	// slowdownThreshold is how long a hardware slowdown must last to cordon a GPU.
+	slowdownThreshold = 30 * time.Second
+	// After maxQueryFailures consecutive failures, a GPU is cordoned and polled only every queryBackoff.
+	maxQueryFailures = 3
+	queryBackoff     = time.Minute
 )
 
-// Bits of clock event reasons: the hardware's own brakes. A cap by power or by the
-// software is no fault.
-const hotBits = 0x40 | 0x80
+// slowdownMask are the clock event reasons for hardware thermal slowdown and power brake. Power caps and software
+// throttling are not faults.
+const slowdownMask = 0x40 | 0x80
 
 func (h *health) load(file, boot string) error {
 	h.file = file
-	if err := getFile(file, h); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := readJSON(file, h); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if h.Boot != boot || h.Ails == nil { // a reboot resets every GPU
-		h.Boot, h.Ails, h.Seen = boot, map[string]xa{}, map[int]int{}
+	if h.Boot != boot || h.Active == nil { // a reboot resets every GPU
+		h.Boot = boot
+		h.Active = map[string]activeXID{}
+		h.Counts = map[int]int{}
 	}
 	h.faults = map[string][]driver.Fault{}
 	return nil
 }
 
-// hear takes in the XIDs that were reported since the last time.
-func (d *Driver) hear(events []protocol.Event) error {
+// recordXIDs logs and stores new XID events.
+func (d *Driver) recordXIDs(events []protocol.Event) error {
 	if len(events) == 0 {
 		return nil
 	}
 	for _, e := range events {
-		x, known := xids[e.XID]
+		policy, known := xids[e.XID]
 		if !known {
-			x.what = "unclassified"
+			policy.description = "unclassified"
 		}
-		o := d.parts.on(e.GPU).ownerHitBy(e)
-		d.o.Log.Warn("the driver reports an XID", "xid", e.XID, "what", x.what, "gpu", e.GPU, "part", o.String())
+		o := d.parts.onGPU(e.GPU).affectedOwner(e)
+		d.opts.Log.Warn("the driver reports an XID", "xid", e.XID, "what", policy.description, "gpu", e.GPU, "part", o.String())
 		d.mu.Lock()
-		d.health.Seen[e.XID]++
-		if x.fault {
-			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), What: x.what}
+		d.health.Counts[e.XID]++
+		if policy.appFault {
+			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), What: policy.description}
 			d.health.faults[e.GPU] = driver.AppendFault(d.health.faults[e.GPU], f)
 		}
-		if old, ails := d.health.Ails[e.GPU]; x.do != gpu.VerdictNone && (!ails || weight(x.do) >= weight(xids[old.XID].do)) {
-			d.health.Ails[e.GPU] = xa{XID: e.XID, At: e.At}
+		if old, active := d.health.Active[e.GPU]; policy.verdict != gpu.VerdictNone && (!active || severity(policy.verdict) >= severity(xids[old.XID].verdict)) {
+			d.health.Active[e.GPU] = activeXID{XID: e.XID, At: e.At}
 		}
 		d.mu.Unlock()
 	}
@@ -87,94 +87,96 @@ func (d *Driver) hear(events []protocol.Event) error {
 }
 
 func (d *Driver) saveHealth() error {
-	d.saving.Lock()
-	defer d.saving.Unlock()
+	d.saveMu.Lock()
+	defer d.saveMu.Unlock()
 	d.mu.Lock()
-	h := health{Boot: d.health.Boot, Ails: maps.Clone(d.health.Ails), Seen: maps.Clone(d.health.Seen)}
+	h := health{Boot: d.health.Boot, Active: maps.Clone(d.health.Active), Counts: maps.Clone(d.health.Counts)}
 	d.mu.Unlock()
-	return putFile(d.health.file, h)
+	return writeJSON(d.health.file, h)
 }
 
-func weight(v gpu.Verdict) int { return slices.Index(gpu.Verdicts(), v) }
+func severity(v gpu.Verdict) int { return slices.Index(gpu.Verdicts(), v) }
 
-// ailment is a verdict in the making.
-type ailment struct {
+// diagnosis accumulates the most severe verdict for a GPU.
+type diagnosis struct {
 	driver.Verdict
-	host bool
+	hostWide bool
 }
 
-func (a *ailment) worse(do gpu.Verdict, why, mend string) {
-	if weight(do) > weight(a.Do) {
-		a.Do, a.Why, a.Mend = do, why, mend
+func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
+	if severity(verdict) > severity(a.Do) {
+		a.Do = verdict
+		a.Why = reason
+		a.Mend = repair
 	}
 }
 
-// judge says what is to be done with a GPU. Driver.mu is held.
-func (h *health) judge(c *card, now time.Time) (a ailment, over bool) {
-	a.GPUID = c.UUID
+// diagnose returns a GPU's verdict, and whether its active XID has been resolved. Driver.mu is held.
+func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool) {
+	diag.GPUID = c.UUID
 	if c.absent && h.unidentified != nil {
-		a.worse(gpu.VerdictCordon, "it could not be identified: "+h.unidentified.Error(), "check nvidia-smi, then restart gpupool")
-		return a, false
+		diag.escalate(gpu.VerdictCordon, "it could not be identified: "+h.unidentified.Error(), "check nvidia-smi, then restart gpupool")
+		return diag, false
 	}
 	if c.absent {
-		a.worse(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
-		return a, false
+		diag.escalate(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
+		return diag, false
 	}
-	if x, ails := h.Ails[c.UUID]; ails {
-		row := xids[x.XID]
-		if row.mend == reset && c.last != nil && c.last.Recovery < 0 {
-			row.mend = reboot // drivers before 565 do not say whether a reset was done, and has helped
+	if active, ok := h.Active[c.UUID]; ok {
+		policy := xids[active.XID]
+		if policy.remedy == remedyReset && c.state != nil && c.state.Recovery < 0 {
+			policy.remedy = remedyReboot // Drivers before 565 do not report whether a reset has cleared the error.
 		}
-		over = c.last != nil && c.fault == "" && c.last.Recovery == 0 && now.Sub(x.At) > settleFor && row.mend == reset
-		if !over {
-			a.worse(row.do, fmt.Sprintf("XID %d (%s)", x.XID, row.what), c.cure(row.mend))
-			a.host = row.host
+		resolved = c.state != nil && c.queryError == "" && c.state.Recovery == 0 && now.Sub(active.At) > xidSettleTime && policy.remedy == remedyReset
+		if !resolved {
+			diag.escalate(policy.verdict, fmt.Sprintf("XID %d (%s)", active.XID, policy.description), c.repairAdvice(policy.remedy))
+			diag.hostWide = policy.hostWide
 		}
 	}
 	switch {
-	case c.fault != "" && c.lost: // nvidia-smi cannot reach it either, so a reset is not possible.
-		a.worse(gpu.VerdictBroken, "it does not respond: "+c.fault, c.cure(reboot))
-	case c.failed >= looksFailed || c.fault != "" && c.last == nil:
+	case c.queryError != "" && c.lost: // nvidia-smi cannot reach it either, so a reset is not possible.
+		diag.escalate(gpu.VerdictBroken, "it does not respond: "+c.queryError, c.repairAdvice(remedyReboot))
+	case c.queryFailures >= maxQueryFailures || c.queryError != "" && c.state == nil:
 		// NVML blocks for minutes while a process pins host memory, and fails after a driver upgrade. CUDA programs
 		// run on through both.
-		a.worse(gpu.VerdictCordon, "it does not respond: "+c.fault, "check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
+		diag.escalate(gpu.VerdictCordon, "it does not respond: "+c.queryError, "check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
-	if l := c.last; l != nil {
-		if row := recovery[l.Recovery]; row.do != gpu.VerdictNone {
-			a.worse(row.do, row.what, c.cure(row.mend))
-			a.host = a.host || row.host
+	if state := c.state; state != nil {
+		if policy := recoveryActions[state.Recovery]; policy.verdict != gpu.VerdictNone {
+			diag.escalate(policy.verdict, policy.description, c.repairAdvice(policy.remedy))
+			diag.hostWide = diag.hostWide || policy.hostWide
 		}
 		switch {
-		case l.RemapFailed:
-			a.worse(gpu.VerdictCordon, "memory row remapping failed", c.cure(replace))
-		case l.RemapPending:
-			a.worse(gpu.VerdictCordon, "a memory row remapping is pending", c.cure(reset))
-		case l.Recovery < 0 && l.ECC > 0: // a driver that does not say what is to be done
-			a.worse(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", l.ECC), c.cure(reset))
+		case state.RemapFailed:
+			diag.escalate(gpu.VerdictCordon, "memory row remapping failed", c.repairAdvice(remedyReplace))
+		case state.RemapPending:
+			diag.escalate(gpu.VerdictCordon, "a memory row remapping is pending", c.repairAdvice(remedyReset))
+		case state.Recovery < 0 && state.ECC > 0: // The driver is too old to report a recovery action.
+			diag.escalate(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", state.ECC), c.repairAdvice(remedyReset))
 		}
-		if l.Fabric != "" {
-			a.worse(gpu.VerdictCordon, l.Fabric, "check Fabric Manager, and the Fabric section of nvidia-smi -q")
+		if state.Fabric != "" {
+			diag.escalate(gpu.VerdictCordon, state.Fabric, "check Fabric Manager, and the Fabric section of nvidia-smi -q")
 		}
-		if !c.hotSince.IsZero() && now.Sub(c.hotSince) >= hotFor {
-			a.worse(gpu.VerdictCordon, "hardware slowdown (thermal or power brake)", "check its cooling and power: nvidia-smi -q -d PERFORMANCE,TEMPERATURE,POWER")
+		if !c.slowdownSince.IsZero() && now.Sub(c.slowdownSince) >= slowdownThreshold {
+			diag.escalate(gpu.VerdictCordon, "hardware slowdown (thermal or power brake)", "check its cooling and power: nvidia-smi -q -d PERFORMANCE,TEMPERATURE,POWER")
 		}
 	}
-	if c.why != "" {
-		a.worse(gpu.VerdictCordon, c.why, "")
+	if c.disabledReason != "" {
+		diag.escalate(gpu.VerdictCordon, c.disabledReason, "")
 	}
-	return a, over
+	return diag, resolved
 }
 
-// cure is the command that mends the GPU once it is empty.
-func (c *card) cure(r remedy) string {
+// repairAdvice returns the instructions for applying a remedy to the drained GPU.
+func (c *card) repairAdvice(r remedy) string {
 	switch r {
-	case reset:
-		return fmt.Sprintf("systemctl stop gpupool; nvidia-smi --gpu-reset -i %d; systemctl start gpupool", c.at.Index)
-	case reboot:
+	case remedyReset:
+		return fmt.Sprintf("systemctl stop gpupool; nvidia-smi --gpu-reset -i %d; systemctl start gpupool", c.info.Index)
+	case remedyReboot:
 		return "reboot the machine"
-	case replace:
+	case remedyReplace:
 		return "have the GPU replaced"
-	case none:
+	case remedyNone:
 	}
 	return ""
 }

@@ -16,88 +16,86 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// library is the hardware as the driver sees it. helper is the real one.
-type library interface {
-	// call carries out one operation. It fails with *fault where NVML refused, with
-	// *lostAnswer where nobody knows whether it happened.
+// nvmlClient is the driver's access to NVML. helper implements it, and tests substitute a simulation.
+type nvmlClient interface {
+	// call performs one operation. It returns a *protocol.Error if NVML rejected it, and a *noResponseError if the
+	// outcome is unknown.
 	call(ctx context.Context, r protocol.Request) (protocol.Response, error)
 	restarts() int64
 	close()
 }
 
-// lostAnswer is a call whose helper died or hung.
-type lostAnswer struct {
-	op   string
-	gpu  string
-	hung bool // this very call did not come back
-	why  string
+// noResponseError means that the helper died or hung during a call.
+type noResponseError struct {
+	op     string
+	gpu    string
+	hung   bool // this call timed out, as opposed to a concurrent one
+	reason string
 }
 
-func (e *lostAnswer) Error() string {
-	return fmt.Sprintf("the NVML helper did not answer %s for GPU %s: %s", e.op, e.gpu, e.why)
+func (e *noResponseError) Error() string {
+	return fmt.Sprintf("the NVML helper did not answer %s for GPU %s: %s", e.op, e.gpu, e.reason)
 }
 
-// helper is a process that speaks to NVML. It is started when it is first needed,
-// killed when a call hangs, and started again, each time a little later.
+// helper manages the NVML helper process. It is started on demand, killed when a call hangs, and restarted with
+// exponential backoff.
 type helper struct {
-	o       Options
-	started atomic.Int64
+	opts   Options
+	starts atomic.Int64
 
-	mu     sync.Mutex
-	cur    *session
-	next   time.Time     // no start before
-	wait   time.Duration // until the one after
-	closed bool
+	mu        sync.Mutex
+	current   *session
+	nextStart time.Time
+	backoff   time.Duration
+	closed    bool
 }
 
 const (
-	firstWait = 20 * time.Millisecond
-	longWait  = 5 * time.Second
+	minRestartBackoff = 20 * time.Millisecond
+	maxRestartBackoff = 5 * time.Second
 )
 
-func (h *helper) restarts() int64 { return max(h.started.Load()-1, 0) }
+func (h *helper) restarts() int64 { return max(h.starts.Load()-1, 0) }
 
-// call implements library. A look that failed because another call took the helper
-// down is asked once more.
+// call implements nvmlClient. A read-only call is retried once if the helper died, unless this call hung it.
 func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {
-	for again := false; ; again = true {
+	for retried := false; ; retried = true {
 		s, err := h.session(ctx)
 		if err != nil {
 			return protocol.Response{}, err
 		}
-		resp, err := s.call(ctx, r, h.patience(r.Op))
-		lost, is := errors.AsType[*lostAnswer](err)
+		resp, err := s.call(ctx, r, h.timeoutFor(r.Op))
+		lost, ok := errors.AsType[*noResponseError](err)
 		switch {
 		case err == nil && resp.Err != nil:
 			return protocol.Response{}, resp.Err
 		case err == nil:
-			h.worked()
+			h.resetBackoff()
 			return resp, nil
-		case !is || lost.hung || protocol.Mutates(r.Op) || again:
+		case !ok || lost.hung || protocol.Mutates(r.Op) || retried:
 			return protocol.Response{}, err
 		}
 	}
 }
 
-// patience is how long an operation may take: switching MIG mode may reset a GPU.
-func (h *helper) patience(op string) time.Duration {
+// timeoutFor returns the timeout of an operation. A change of MIG mode may reset the GPU, and takes longest.
+func (h *helper) timeoutFor(op string) time.Duration {
 	switch op {
 	case protocol.OpSetMIG:
-		return 6 * h.o.Timeout
+		return 6 * h.opts.Timeout
 	case protocol.OpCreateGI, protocol.OpCreateCI, protocol.OpDestroyCI, protocol.OpDestroyGI:
-		return 3 * h.o.Timeout
+		return 3 * h.opts.Timeout
 	}
-	return h.o.Timeout
+	return h.opts.Timeout
 }
 
-// worked forgets how often the helper had to be started lately.
-func (h *helper) worked() {
+func (h *helper) resetBackoff() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.wait = 0
+	h.backoff = 0
 }
 
-// session gives the running helper, or starts one.
+// session returns the running helper process, starting one if necessary.
 func (h *helper) session(ctx context.Context) (*session, error) {
 	for {
 		h.mu.Lock()
@@ -105,31 +103,33 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 			h.mu.Unlock()
 			return nil, errors.New("the NVIDIA driver is closed")
 		}
-		if s := h.cur; s != nil && !s.ended() {
+		if s := h.current; s != nil && !s.ended() {
 			h.mu.Unlock()
 			return s, nil
 		}
-		old, pause := h.cur, time.Until(h.next)
+		old := h.current
+		pause := time.Until(h.nextStart)
 		if pause <= 0 && (old == nil || old.reaped()) {
 			s, err := h.start()
 			h.mu.Unlock()
 			return s, err
 		}
 		h.mu.Unlock()
-		if err := h.pause(ctx, old, pause); err != nil {
+		if err := h.awaitRestart(ctx, old, pause); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// pause waits until the next helper may start. While the old one is stuck in the
-// kernel there is none: what it does there may still happen.
-func (h *helper) pause(ctx context.Context, old *session, d time.Duration) error {
-	timer := time.NewTimer(max(d, h.o.Timeout))
+// awaitRestart waits for the backoff or for the previous process to exit. A process that is stuck in the kernel is not
+// replaced, because its call may still take effect.
+func (h *helper) awaitRestart(ctx context.Context, old *session, d time.Duration) error {
+	timer := time.NewTimer(max(d, h.opts.Timeout))
 	defer timer.Stop()
-	gone, start := make(<-chan struct{}), make(<-chan time.Time)
+	gone := make(<-chan struct{})
+	start := make(<-chan time.Time)
 	if old != nil && !old.reaped() {
-		gone = old.gone
+		gone = old.exited
 	} else {
 		start = time.After(d)
 	}
@@ -137,122 +137,124 @@ func (h *helper) pause(ctx context.Context, old *session, d time.Duration) error
 	case <-start:
 	case <-gone:
 	case <-timer.C:
-		return &lostAnswer{op: "a call", why: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine"}
+		return &noResponseError{op: "a call", reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine"}
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	return nil
 }
 
-// start starts a helper. The lock is held.
+// start starts a helper process. h.mu is held.
 func (h *helper) start() (*session, error) {
-	if h.cur != nil {
-		h.o.Log.Warn("restarting the NVML helper", "why", h.cur.why(), "restarts", h.started.Load())
+	if h.current != nil {
+		h.opts.Log.Warn("restarting the NVML helper", "why", h.current.endReason(), "restarts", h.starts.Load())
 	}
-	h.wait = min(max(2*h.wait, firstWait), longWait)
-	h.next = time.Now().Add(h.wait)
-	s, err := startSession(h.o)
+	h.backoff = min(max(2*h.backoff, minRestartBackoff), maxRestartBackoff)
+	h.nextStart = time.Now().Add(h.backoff)
+	s, err := startSession(h.opts)
 	if err != nil {
 		return nil, err
 	}
-	h.started.Add(1)
-	h.cur = s
+	h.starts.Add(1)
+	h.current = s
 	return s, nil
 }
 
 func (h *helper) close() {
 	h.mu.Lock()
-	s := h.cur
+	s := h.current
 	h.closed = true
 	h.mu.Unlock()
 	if s != nil {
 		s.kill("the driver was closed")
 		select {
-		case <-s.gone:
-		case <-time.After(h.o.Timeout):
+		case <-s.exited:
+		case <-time.After(h.opts.Timeout):
 		}
 	}
 }
 
-// session is one run of the helper.
+// session is one helper process and its pending calls.
 type session struct {
-	cmd  *exec.Cmd
-	in   io.WriteCloser
-	said *tail
-	done chan struct{} // closed when no answer will come any more
-	gone chan struct{} // closed when the process has ended
+	cmd    *exec.Cmd
+	stdin  io.WriteCloser
+	output *tailBuffer
+	done   chan struct{} // closed when no more responses will arrive
+	exited chan struct{} // closed when the process has been reaped
 
-	writing sync.Mutex
+	writeMu sync.Mutex
 
 	mu      sync.Mutex
-	last    uint64
-	pending map[uint64]chan protocol.Response // nil once it ended
-	end     string
+	lastID  uint64
+	pending map[uint64]chan protocol.Response // by request ID; nil once done is closed
+	reason  string
 }
 
-// startSession starts the program. It reads requests from its standard input, whose
-// end is its own; answers come over a pipe of their own, because a library may print.
+// startSession starts a helper process, which serves requests from its standard input until that is closed.
+// Responses use a separate pipe, because NVML may write to standard output.
 func startSession(o Options) (*session, error) {
-	answers, out, err := os.Pipe()
+	responses, out, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the NVML helper: %w", err)
 	}
 	defer out.Close()
-	s := &session{done: make(chan struct{}), gone: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, said: &tail{}}
-	s.cmd = exec.Command(o.Helper[0], o.Helper[1:]...) //nolint:noctx // it lives longer than the call that needs it first
+	s := &session{done: make(chan struct{}), exited: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, output: &tailBuffer{}}
+	s.cmd = exec.Command(o.Helper[0], o.Helper[1:]...) //nolint:noctx // It outlives the call that starts it.
 	s.cmd.Env = append(os.Environ(), o.Env...)
 	s.cmd.ExtraFiles = []*os.File{out}
-	s.cmd.Stdout, s.cmd.Stderr = s.said, s.said
+	s.cmd.Stdout = s.output
+	s.cmd.Stderr = s.output
 	s.cmd.WaitDelay = time.Second
 	// Its own process group keeps the terminal's signals from the helper, which ends with its input.
 	// Pdeathsig would follow the thread that started it, which may end long before the server does.
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if s.in, err = s.cmd.StdinPipe(); err == nil {
+	s.stdin, err = s.cmd.StdinPipe()
+	if err == nil {
 		err = s.cmd.Start()
 	}
 	if err != nil {
-		_ = answers.Close()
+		_ = responses.Close()
 		return nil, fmt.Errorf("cannot start the NVML helper %s: %w", o.Helper[0], err)
 	}
-	go s.read(answers)
+	go s.readResponses(responses)
 	return s, nil
 }
 
-// read hands answers to who waits for them, until the helper ends.
-func (s *session) read(answers *os.File) {
-	defer answers.Close()
+// readResponses delivers responses to their callers until the helper exits, and then reaps it.
+func (s *session) readResponses(responses *os.File) {
+	defer responses.Close()
 	var err error
 	for {
 		var r protocol.Response
-		if err = protocol.ReadFrame(answers, &r); err != nil {
+		if err = protocol.ReadFrame(responses, &r); err != nil {
 			break
 		}
 		s.mu.Lock()
-		to := s.pending[r.ID]
+		caller := s.pending[r.ID]
 		delete(s.pending, r.ID)
 		s.mu.Unlock()
-		if to != nil {
-			to <- r
+		if caller != nil {
+			caller <- r
 		}
 	}
 	if !errors.Is(err, io.EOF) && !errors.Is(err, os.ErrClosed) {
 		s.kill(err.Error())
 	}
-	s.in.Close() //nolint:errcheck // its end is all that is wanted
+	_ = s.stdin.Close()
 	why := "it exited"
 	if err = s.cmd.Wait(); err != nil {
 		why += " with " + err.Error()
 	}
-	if said := s.said.String(); said != "" {
-		why += ": " + said
+	if output := s.output.String(); output != "" {
+		why += ": " + output
 	}
 	s.finish(why)
-	close(s.gone)
+	close(s.exited)
 }
 
 func (s *session) ended() bool { return isClosed(s.done) }
 
-func (s *session) reaped() bool { return isClosed(s.gone) }
+func (s *session) reaped() bool { return isClosed(s.exited) }
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -263,85 +265,84 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-func (s *session) why() string {
+func (s *session) endReason() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.end
+	return s.reason
 }
 
-// finish lets nobody wait any more; the first reason is the one that is told.
+// finish fails all pending and future calls. Only the first reason is kept.
 func (s *session) finish(why string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
-		s.end, s.pending = why, nil
+		s.reason, s.pending = why, nil
 		close(s.done)
 	}
 }
 
-// kill ends the helper.
 func (s *session) kill(why string) {
 	s.finish(why)
-	s.cmd.Process.Kill() //nolint:errcheck // it may have ended already
+	_ = s.cmd.Process.Kill() // It may have exited already.
 }
 
-// call sends a request and waits for its answer.
-func (s *session) call(ctx context.Context, r protocol.Request, patience time.Duration) (protocol.Response, error) {
-	answer := make(chan protocol.Response, 1)
+// call sends a request and waits for the response. It kills the helper on timeout.
+func (s *session) call(ctx context.Context, r protocol.Request, timeout time.Duration) (protocol.Response, error) {
+	response := make(chan protocol.Response, 1)
 	s.mu.Lock()
 	if s.pending == nil {
 		s.mu.Unlock()
-		return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
+		return protocol.Response{}, &noResponseError{op: r.Op, gpu: r.GPU, reason: s.endReason()}
 	}
-	s.last++
-	r.ID = s.last
-	s.pending[r.ID] = answer
+	s.lastID++
+	r.ID = s.lastID
+	s.pending[r.ID] = response
 	s.mu.Unlock()
-	s.writing.Lock()
-	err := protocol.WriteFrame(s.in, r)
-	s.writing.Unlock()
+	s.writeMu.Lock()
+	err := protocol.WriteFrame(s.stdin, r)
+	s.writeMu.Unlock()
 	if err != nil {
-		s.cmd.Process.Kill() //nolint:errcheck // it has ended, or will; read knows its last words
+		_ = s.cmd.Process.Kill() // readResponses reports the cause.
 	}
 	select {
-	case resp := <-answer:
+	case resp := <-response:
 		return resp, nil
-	case <-time.After(patience):
-		why := fmt.Sprintf("the call did not return within %s", patience)
+	case <-time.After(timeout):
+		why := fmt.Sprintf("the call did not return within %s", timeout)
 		s.kill(fmt.Sprintf("%s: %s of GPU %s", why, r.Op, r.GPU))
-		return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, hung: true, why: why}
+		return protocol.Response{}, &noResponseError{op: r.Op, gpu: r.GPU, hung: true, reason: why}
 	case <-s.done:
-		select { // it may have answered just before
-		case resp := <-answer:
+		select { // Prefer a response that arrived just before the exit.
+		case resp := <-response:
 			return resp, nil
 		default:
-			return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
+			return protocol.Response{}, &noResponseError{op: r.Op, gpu: r.GPU, reason: s.endReason()}
 		}
 	case <-ctx.Done():
 		return protocol.Response{}, ctx.Err()
 	}
 }
 
-// tail keeps the last words of a process.
-type tail struct {
-	mu sync.Mutex
-	b  []byte
+// tailBuffer keeps the end of a process's output, for error messages.
+type tailBuffer struct {
+	mu   sync.Mutex
+	data []byte
 }
 
-const tailKept = 512
+const tailBytes = 512
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *tailBuffer) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.b = append(t.b, p...)
-	if n := len(t.b) - tailKept; n > 0 {
-		t.b = append(t.b[:0], t.b[n:]...)
+	t.data = append(t.data, p...)
+	if n := len(t.data) - tailBytes; n > 0 {
+		t.data = append(t.data[:0], t.data[n:]...)
 	}
 	return len(p), nil
 }
 
-func (t *tail) String() string {
+func (t *tailBuffer) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return strings.ToValidUTF8(strings.TrimSpace(string(t.b)), "?")
+	return strings.ToValidUTF8(strings.TrimSpace(string(t.data)), "?")
 }

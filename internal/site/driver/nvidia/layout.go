@@ -16,13 +16,13 @@ import (
 
 // usesLayout reports whether a GPU in MIG mode is limited to its existing instances. d.mu is held.
 func (d *Driver) usesLayout(c *card) bool {
-	return c.static || d.unprivileged(c) || !c.Model.HasMIG()
+	return c.staticLayout || d.unprivileged(c) || !c.Model.HasMIG()
 }
 
-// layout lists the instances that a task could use, as of the last look. d.mu is held.
+// layout lists the usable instances, as of the last query. d.mu is held.
 func (c *card) layout() gpu.Layout {
 	var placed []gpu.Placed
-	for _, g := range c.last.GIs {
+	for _, g := range c.state.GIs {
 		if p, ok := profileByID(c.Model, g.Profile); ok && g.Usable() {
 			placed = append(placed, gpu.Placed{Profile: p.Name, Start: g.Start})
 		}
@@ -38,20 +38,23 @@ func profileByID(m gpu.Model, id int) (gpu.Profile, bool) {
 	return m.Profiles[i], true
 }
 
-// locateInstances fills in the profile and position of instances of which NVML gave only the size, as
-// it does without privileges. The positions are a legal layout, not necessarily the real one; they
-// only serve to tell the instances apart.
+// locateInstances fills in the profile and position of instances for which NVML gave only the size, as it does
+// without privileges. The positions form a legal layout, not necessarily the real one; they only serve to
+// distinguish the instances.
 func locateInstances(m gpu.Model, gis []protocol.GPUInstance) {
 	var located []*protocol.GPUInstance
 	var profiles []gpu.Profile
 	for i := range gis {
 		if p, ok := profileOfSize(m, gis[i].Slices, gis[i].MemoryMiB); ok && gis[i].Profile == protocol.UnknownProfile {
-			located, profiles = append(located, &gis[i]), append(profiles, p)
+			located = append(located, &gis[i])
+			profiles = append(profiles, p)
 		}
 	}
 	for i, start := range m.Arrange(profiles) {
 		if g := located[i]; start >= 0 {
-			g.Profile, g.Start, g.Size = profiles[i].ID, start, profiles[i].Units
+			g.Profile = profiles[i].ID
+			g.Start = start
+			g.Size = profiles[i].Units
 		}
 	}
 }
@@ -66,38 +69,47 @@ func profileOfSize(m gpu.Model, compute int, memMiB int64) (gpu.Profile, bool) {
 	return slices.MinFunc(matches, func(a, b gpu.Profile) int { return cmp.Compare(distance(a), distance(b)) }), true
 }
 
-// pieceFor returns what a slice becomes on its GPU: a whole GPU that is fixed in MIG mode becomes the
-// largest instance, and an instance of a static layout is borrowed.
-func (d *Driver) pieceFor(s driver.Slice, b *bay) piece {
+// resolveSlice maps a requested slice to the hardware. A whole GPU that is fixed in MIG mode becomes its largest
+// instance, and an instance of a static layout is borrowed.
+func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := piece{Slice: s}
-	can := d.capabilities(b.c, time.Now())
-	limits := can.Limits(b.c.Model)
-	if largest, ok := b.c.Model.Limited(limits).Largest(); ok && s.Mode == gpu.ModeWhole && limits.MIG == gpu.MIGOn {
-		p.Mode, p.Profile, p.Start, p.Whole = gpu.ModeMIG, largest.Name, largest.Starts[0], true
+	p := sliceRecord{Slice: s}
+	caps := d.capabilities(plan.card, time.Now())
+	limits := caps.Limits(plan.card.Model)
+	if largest, ok := plan.card.Model.Limited(limits).Largest(); ok && s.Mode == gpu.ModeWhole && limits.MIG == gpu.MIGOn {
+		p.Mode = gpu.ModeMIG
+		p.Profile = largest.Name
+		p.Start = largest.Starts[0]
+		p.Whole = true
 	}
-	if p.mig() {
-		profile, _ := b.c.Model.Profile(p.Profile)
-		p.ProfileID, p.Size, p.CI, p.Borrowed = profile.ID, profile.Units, -1, limits.Layout != ""
+	if p.isMIG() {
+		profile, _ := plan.card.Model.Profile(p.Profile)
+		p.ProfileID = profile.ID
+		p.Size = profile.Units
+		p.CI = -1
+		p.Borrowed = limits.Layout != ""
 	}
 	return p
 }
 
-// borrow assigns an existing instance to a piece.
-func (b *bay) borrow(p *piece) error {
-	i := slices.IndexFunc(b.l.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
+// borrow assigns an existing instance to a slice.
+func (plan *gpuPlan) borrow(p *sliceRecord) error {
+	i := slices.IndexFunc(plan.state.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
 	if i < 0 {
 		return driver.Errorf(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: gpupool gpus -o wide says why", p.GPUID, p.Profile, p.Start)
 	}
-	g := &b.l.GIs[i]
+	g := &plan.state.GIs[i]
 	switch {
-	case slices.Contains(b.borrowed, g.ID):
+	case slices.Contains(plan.borrowed, g.ID):
 		return driver.Errorf(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
-		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, pids(g.Procs))
+		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
-	b.borrowed = append(b.borrowed, g.ID)
-	p.Made, p.GI, p.CI, p.UUID = true, g.ID, g.CIs[0].ID, g.CIs[0].UUID
+	plan.borrowed = append(plan.borrowed, g.ID)
+	p.Resolved = true
+	p.GI = g.ID
+	p.CI = g.CIs[0].ID
+	p.UUID = g.CIs[0].UUID
 	return nil
 }

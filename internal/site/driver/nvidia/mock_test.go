@@ -14,8 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// mock is a machine whose GPUs are in a file (testdata/nvml). What goes wrong on it is
-// written into another.
+// mock is a machine simulated by the mock NVML library (testdata/nvml).
 type mock struct {
 	t      testing.TB
 	dir    string
@@ -24,7 +23,7 @@ type mock struct {
 	faults []string
 }
 
-// newMock makes a machine: lines as the mock's config has them, such as "gpu 2 H100-80GB".
+// newMock takes lines of the mock's configuration, such as "gpu 2 H100-80GB".
 func newMock(t testing.TB, config ...string) *mock {
 	t.Helper()
 	m := &mock{t: t, dir: t.TempDir(), lib: filepath.Join(hosttest.Mock(t, "nvml"), "libnvidia-ml.so.1")}
@@ -33,8 +32,8 @@ func newMock(t testing.TB, config ...string) *mock {
 	return m
 }
 
-// old is a machine with the driver of 2021.
-func (m *mock) old() *mock {
+// withOldDriver selects the library of driver 470.
+func (m *mock) withOldDriver() *mock {
 	m.lib = filepath.Join(filepath.Dir(m.lib), "old", filepath.Base(m.lib))
 	return m
 }
@@ -50,15 +49,15 @@ func (m *mock) write(name, text string) {
 	}
 }
 
-// happen lets things go wrong: lines as the mock's faults have them.
-func (m *mock) happen(lines ...string) {
+// inject appends lines to the mock's fault file.
+func (m *mock) inject(lines ...string) {
 	m.t.Helper()
 	m.faults = append(m.faults, lines...)
 	m.write("faults", strings.Join(m.faults, "\n"))
 }
 
-// heal takes lines away again.
-func (m *mock) heal() {
+// clearFaults empties the fault file.
+func (m *mock) clearFaults() {
 	m.faults = nil
 	m.write("faults", "")
 }
@@ -75,14 +74,14 @@ func (m *mock) open(o Options) *Driver {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	m.t.Cleanup(func() { shut(m.t, d) })
+	m.t.Cleanup(func() { mustClose(m.t, d) })
 	return d
 }
 
-// raw looks at a GPU past the driver.
-func raw(t testing.TB, d *Driver, gpuID string) *protocol.GPUState {
+// rawState queries a GPU without the driver's filtering.
+func rawState(t testing.TB, d *Driver, gpuID string) *protocol.GPUState {
 	t.Helper()
-	got, err := d.lib.call(t.Context(), protocol.Request{Op: protocol.OpState, GPU: gpuID, On: true})
+	got, err := d.nvml.call(t.Context(), protocol.Request{Op: protocol.OpState, GPU: gpuID, On: true})
 	if err != nil {
 		t.Fatal(err)
 	}

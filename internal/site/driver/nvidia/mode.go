@@ -13,37 +13,37 @@ import (
 
 // setMode brings a GPU into the MIG mode that a slice needs. If that fails, the mode is reported as
 // fixed from then on, so the next attempt is planned for the mode that the GPU is in.
-func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
-	if b.l.MIG == mig || !b.c.at.HasMIG {
+func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
+	if plan.state.MIG == mig || !plan.card.info.HasMIG {
 		return nil
 	}
 	verb, flag := "disable", 0
 	if mig {
 		verb, flag = "enable", 1
 	}
-	if b.c.Model.SlowMode {
+	if plan.card.Model.SlowMode {
 		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
-			verb, b.c.UUID, b.c.Model.Arch, b.c.at.Index, flag)
+			verb, plan.card.UUID, plan.card.Model.Arch, plan.card.info.Index, flag)
 	}
-	err := d.switchMode(ctx, b, mig)
+	err := d.switchMode(ctx, plan, mig)
 	if err == nil {
-		d.o.Log.Info("changed the MIG mode", "gpu", b.c.UUID, "enabled", mig)
-		b.c.migUsed = time.Time{}
+		d.opts.Log.Info("changed the MIG mode", "gpu", plan.card.UUID, "enabled", mig)
+		plan.card.migLastUsed = time.Time{}
 		if mig {
-			b.c.migUsed = time.Now()
+			plan.card.migLastUsed = time.Now()
 		}
-		return d.modeChanged(ctx, b.c, mig)
+		return d.modeChanged(ctx, plan.card, mig)
 	}
 	why := err.Error()
 	switch {
-	case isFault(err, protocol.InUse):
+	case isNVMLError(err, protocol.InUse):
 		why = "another program has the GPU open, such as DCGM or a desktop (gpupool doctor lists them)"
-	case isFault(err, protocol.ResetRequired):
+	case isNVMLError(err, protocol.ResetRequired):
 		why = "on this machine that needs a GPU reset, which gpupool never does"
 	}
-	d.noteMIGFailure(b.c, migFailure{why: "changing the MIG mode failed: " + why}, err)
-	if isFault(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
-		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, b.c.UUID, why)
+	d.noteMIGFailure(plan.card, migFailure{reason: "changing the MIG mode failed: " + why}, err)
+	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
+		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, plan.card.UUID, why)
 	}
 	return err
 }
@@ -53,52 +53,52 @@ const migLinger = time.Minute
 
 // restoreMode disables MIG on an empty GPU where gpupool enabled it, and returns the GPU's state. A monitoring agent
 // that opens the GPU later would prevent that, and so block tasks that need several GPUs.
-func (d *Driver) restoreMode(ctx context.Context, c *card, l *protocol.GPUState) *protocol.GPUState {
-	b := &bay{c: c, l: l}
+func (d *Driver) restoreMode(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
+	plan := &gpuPlan{card: c, state: state}
 	switch {
-	case c.migUsed.IsZero():
-	case len(l.GIs)+len(d.parts.on(c.UUID).parts) > 0:
-		c.migUsed = time.Now()
-	case time.Since(c.migUsed) >= migLinger:
-		c.migUsed = time.Time{}
-		_ = d.setMode(context.WithoutCancel(ctx), b, false) // A failure shows in the GPU's capabilities.
+	case c.migLastUsed.IsZero():
+	case len(state.GIs)+len(d.parts.onGPU(c.UUID).parts) > 0:
+		c.migLastUsed = time.Now()
+	case time.Since(c.migLastUsed) >= migLinger:
+		c.migLastUsed = time.Time{}
+		_ = d.setMode(context.WithoutCancel(ctx), plan, false) // A failure shows in the GPU's capabilities.
 	}
-	return b.l
+	return plan.state
 }
 
 var errModeUnchanged = errors.New("the driver accepted the new mode but did not apply it")
 
-func (d *Driver) switchMode(ctx context.Context, b *bay, mig bool) error {
-	id := b.c.UUID
-	_, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: mig})
-	if isFault(err, protocol.InUse, protocol.ResetRequired) { // the mode is now pending, and would change at the next reset
-		if _, undo := d.lib.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: b.l.MIG}); undo != nil {
-			d.o.Log.Warn("cannot take back a pending MIG mode", "gpu", id, "err", undo)
+func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error {
+	id := plan.card.UUID
+	_, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: mig})
+	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) { // the mode is now pending, and would change at the next reset
+		if _, undo := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: plan.state.MIG}); undo != nil {
+			d.opts.Log.Warn("cannot revert a pending MIG mode", "gpu", id, "err", undo)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	l, err := d.look(ctx, b.c)
+	state, err := d.queryState(ctx, plan.card)
 	if err != nil {
-		return unchanged(explain("cannot query GPU "+id, err))
+		return asQueryError(driverError("cannot query GPU "+id, err))
 	}
 	d.mu.Lock()
-	b.l, b.c.last = l, l
+	plan.state, plan.card.state = state, state
 	d.mu.Unlock()
-	if l.MIG != mig {
+	if state.MIG != mig {
 		return errModeUnchanged
 	}
 	return nil
 }
 
-// modeChanged learns what NVML tells only in one mode: MIG profiles with MIG on, NVLink peers with MIG off.
+// modeChanged runs the queries that work in only one mode: MIG profiles with MIG on, NVLink peers with MIG off.
 func (d *Driver) modeChanged(ctx context.Context, c *card, mig bool) error {
 	if !mig {
 		d.learnPeers(ctx, c)
 		return nil
 	}
-	if c.Settled {
+	if c.GeometryFromNVML {
 		return nil
 	}
 	d.learnGeometry(ctx, c)
@@ -110,13 +110,13 @@ func (d *Driver) modeChanged(ctx context.Context, c *card, mig bool) error {
 
 // checkProfile refuses an instance that was planned from the built-in table, if the profiles that the
 // driver has listed since do not allow it.
-func (b *bay) checkProfile(p *piece) error {
-	if !p.mig() {
+func (plan *gpuPlan) checkProfile(p *sliceRecord) error {
+	if !p.isMIG() {
 		return nil
 	}
-	q, ok := profileByID(b.c.Model, p.ProfileID)
+	q, ok := profileByID(plan.card.Model, p.ProfileID)
 	if ok && q.Name == p.Profile && q.Units == p.Size && slices.Contains(q.Starts, p.Start) {
 		return nil
 	}
-	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on", b.c.UUID, differs(b.c.Model))
+	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on", plan.card.UUID, diffFromBuiltin(plan.card.Model))
 }

@@ -12,29 +12,35 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// reported is how well a row is known that the driver itself gave.
+// reported is the confidence of a profile that comes from NVML.
 var reported = gpu.Confidence{ID: "reported", Placement: "reported", Size: "reported"}
 
-// modelOf makes the model of a GPU from what NVML reports, and fails if that is inconsistent. NVML lists
-// no placements without privileges, and driver 535 lists no profiles at all while MIG is off. They are
-// then taken from the built-in table or derived, and settled is false.
-func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, settled bool, err error) {
-	known, isKnown := builtin(g)
-	m = gpu.Model{Key: keyOf(g), Arch: g.Arch, MemoryMiB: g.MemoryMiB, SMs: g.SMs}
+// modelOf builds a GPU's model from NVML's data, and fails if that is inconsistent. NVML lists no placements
+// without privileges, and driver 535 lists no profiles at all while MIG is off. They are then taken from the
+// built-in table or derived, and fromNVML is false.
+func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML bool, err error) {
+	known, isKnown := builtinModel(g)
+	m = gpu.Model{Key: modelKey(g), Arch: g.Arch, MemoryMiB: g.MemoryMiB, SMs: g.SMs}
 	if isKnown {
-		m.Key, m.Arch, m.SMs, m.MinDriver, m.SlowMode = known.Key, known.Arch, known.SMs, known.MinDriver, known.SlowMode
+		m.Key = known.Key
+		m.Arch = known.Arch
+		m.SMs = known.SMs
+		m.MinDriver = known.MinDriver
+		m.SlowMode = known.SlowMode
 	}
 	m.SlowMode = m.SlowMode || m.Arch == "Ampere"
 	if !g.HasMIG {
 		return m, true, m.Validate()
 	}
-	settled = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
-	if !settled && (known.HasMIG() || len(ps) == 0) {
-		m.Units, m.Slices, m.Profiles = known.Units, known.Slices, known.Profiles
+	fromNVML = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
+	if !fromNVML && (known.HasMIG() || len(ps) == 0) {
+		m.Units = known.Units
+		m.Slices = known.Slices
+		m.Profiles = known.Profiles
 		return m, false, m.Validate()
 	}
-	if !settled {
-		ps = withUsualPlaces(ps)
+	if !fromNVML {
+		ps = withDefaultPlacements(ps)
 	}
 	for _, p := range ps {
 		q, err := profileOf(g, p)
@@ -51,12 +57,12 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, settled bo
 			return m, true, fmt.Errorf("%s: the driver lists profile %s (%d) twice", g.Name, p.Name, p.ID)
 		}
 	}
-	return m, settled, m.Validate()
+	return m, fromNVML, m.Validate()
 }
 
-// withUsualPlaces gives profiles the placements that the boards in NVIDIA's MIG user guide have: memory
+// withDefaultPlacements gives profiles the placements that the boards in NVIDIA's MIG user guide have: memory
 // comes in a power of two of equal units, and an instance starts at a multiple of its size.
-func withUsualPlaces(ps []protocol.Profile) []protocol.Profile {
+func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 	ps = slices.Clone(ps)
 	full := slices.MaxFunc(ps, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) })
 	units := min(1<<bits.Len(uint(max(full.Compute, 1)-1)), maxUnits)
@@ -70,14 +76,14 @@ func withUsualPlaces(ps []protocol.Profile) []protocol.Profile {
 }
 
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
-	q := gpu.Profile{Name: nameOf(g, p), ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
+	q := gpu.Profile{Name: profileName(g, p), ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
 	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}
 	q.Units = p.Placements[0].Size
 	for _, x := range p.Placements {
 		if x.Size != q.Units {
-			return q, fmt.Errorf("the driver says that profile %s takes %d memory units at one place and %d at another", q.Name, q.Units, x.Size)
+			return q, fmt.Errorf("the driver reports that profile %s takes %d memory units at one placement and %d at another", q.Name, q.Units, x.Size)
 		}
 		if x.Start < 0 || x.Size < 1 || x.Start+x.Size > maxUnits {
 			return q, fmt.Errorf("the driver places profile %s at %d with %d memory units: expected them within %d", q.Name, x.Start, x.Size, maxUnits)
@@ -89,18 +95,18 @@ func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	slices.Sort(q.Starts)
 	switch {
 	case q.Compute < 1 || q.Max < 1:
-		return q, fmt.Errorf("the driver says that profile %s has %d compute slices and fits %d times", q.Name, q.Compute, q.Max)
+		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times", q.Name, q.Compute, q.Max)
 	case q.MemoryMiB > g.MemoryMiB:
-		return q, fmt.Errorf("the driver says that profile %s has %d MiB, and the whole GPU %d", q.Name, q.MemoryMiB, g.MemoryMiB)
+		return q, fmt.Errorf("the driver reports that profile %s has %d MiB, and the whole GPU %d", q.Name, q.MemoryMiB, g.MemoryMiB)
 	}
 	return q, nil
 }
 
-// maxUnits is what a gpu.Mask holds.
+// maxUnits is the number of bits in a gpu.Mask.
 const maxUnits = 16
 
-// nameOf is what the driver calls a profile, or what NVIDIA's tools would.
-func nameOf(g protocol.GPUInfo, p protocol.Profile) string {
+// profileName returns NVML's name for a profile. For older drivers it derives the name as NVIDIA's tools do.
+func profileName(g protocol.GPUInfo, p protocol.Profile) string {
 	if name := strings.TrimPrefix(p.Name, "MIG "); name != "" {
 		return name
 	}
@@ -116,16 +122,16 @@ func nameOf(g protocol.GPUInfo, p protocol.Profile) string {
 	return name + "+" + p.Attr
 }
 
-// ModelNamed is the model of a GPU of which only a name and its memory are known, as a cluster's labels say them.
+// ModelNamed returns the model for a product name and memory size, as found in Kubernetes node labels.
 func ModelNamed(name string, memMiB int64) gpu.Model {
 	g := protocol.GPUInfo{Name: strings.ReplaceAll(name, "-", " "), MemoryMiB: memMiB}
-	if m, known := builtin(g); known {
+	if m, known := builtinModel(g); known {
 		return m
 	}
-	return gpu.Model{Key: keyOf(g), MemoryMiB: memMiB}
+	return gpu.Model{Key: modelKey(g), MemoryMiB: memMiB}
 }
 
-// ModelWith is the model of a GPU of which only a name and one of its MIG profiles are known.
+// ModelWith returns the built-in model that matches a product name and has a given MIG profile.
 func ModelWith(name, profile string) (best gpu.Model, known bool) {
 	for _, m := range gpu.Builtin() {
 		if _, has := m.Profile(profile); !has || ModelNamed(name, m.MemoryMiB).Key != m.Key {
@@ -143,7 +149,7 @@ func ModelWith(name, profile string) (best gpu.Model, known bool) {
 func memoryByName(name string) (mib int64) {
 	words := strings.ReplaceAll(strings.ToUpper(name), " ", "-")
 	for _, m := range gpu.Builtin() {
-		if same, _ := builtin(protocol.GPUInfo{Name: name, MemoryMiB: m.MemoryMiB}); same.Key != m.Key {
+		if same, _ := builtinModel(protocol.GPUInfo{Name: name, MemoryMiB: m.MemoryMiB}); same.Key != m.Key {
 			continue
 		}
 		size := m.Key[strings.LastIndexByte(m.Key, '-')+1:]
@@ -154,9 +160,8 @@ func memoryByName(name string) (mib int64) {
 	return mib
 }
 
-// builtin finds the row of the table that a GPU belongs to: one of its family with
-// about its memory.
-func builtin(g protocol.GPUInfo) (gpu.Model, bool) {
+// builtinModel returns the built-in model of the GPU's family with the closest memory size, within 6 %.
+func builtinModel(g protocol.GPUInfo) (gpu.Model, bool) {
 	name := strings.ReplaceAll(strings.ToUpper(g.Name), " ", "-")
 	var best gpu.Model
 	for _, m := range gpu.Builtin() {
@@ -172,20 +177,20 @@ func builtin(g protocol.GPUInfo) (gpu.Model, bool) {
 	return best, best.Key != ""
 }
 
-// hasWord tells whether one of the words of a name joined by dashes is w: L4 is not L40S.
+// hasWord reports whether a dash-separated name contains w as a whole word, so that L4 does not match L40S.
 func hasWord(name, w string) bool {
 	return strings.Contains("-"+name+"-", "-"+w+"-")
 }
 
-// keyOf names a model that no table knows.
-func keyOf(g protocol.GPUInfo) string {
+// modelKey derives a key for a model that is not in the built-in table.
+func modelKey(g protocol.GPUInfo) string {
 	key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(g.Name, "NVIDIA "), "Tesla "), " ", "-")
 	return fmt.Sprintf("%s-%dGB", cmp.Or(key, "GPU"), (g.MemoryMiB+512)/1024)
 }
 
-// differs says in what a model that a driver reported differs from the table; "" =
-// in nothing that matters for planning, or there is none.
-func differs(m gpu.Model) string {
+// diffFromBuiltin describes how a model's MIG geometry differs from the built-in table. It returns "" if placement is not
+// affected, or if the table lacks the model.
+func diffFromBuiltin(m gpu.Model) string {
 	for _, b := range gpu.Builtin() {
 		if b.Key != m.Key || !b.HasMIG() || !m.HasMIG() {
 			continue

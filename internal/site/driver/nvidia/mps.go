@@ -20,45 +20,46 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// MPS says how shares of a GPU are kept apart.
+// MPS configures NVIDIA's Multi-Process Service, which limits the compute and memory of fractional GPUs.
 type MPS struct {
-	Off     bool   // time slices, even where MPS could be used
-	Program string // default nvidia-cuda-mps-control, where it is in PATH
-	Dir     string // of pipes and logs; default the driver's folder. Other users' programs must be able to enter it
+	Off     bool   // use time-slicing even if MPS is available
+	Program string // default nvidia-cuda-mps-control, from PATH
+	Dir     string // for pipes and logs, searchable by all users; default below Options.Dir
 	// PrivateShm gives each daemon a /dev/shm of its own, where all clients run in containers. Otherwise
 	// daemons use the host's, which containers that are clients must then mount.
 	PrivateShm bool
 }
 
-// daemons are the MPS control daemons, one for each GPU with shares. They outlive this
-// process, as the programs do that use them.
-type daemons struct {
-	program string // "" = there is none: time slices
-	missing string // why there is none
-	dir     string
-	private bool // MPS.PrivateShm
-	log     *slog.Logger
+// mpsManager manages one MPS control daemon for each shared GPU. Like their clients, they outlive the server.
+type mpsManager struct {
+	program    string // empty if MPS is unavailable
+	missing    string // why it is unavailable
+	dir        string
+	privateShm bool // MPS.PrivateShm
+	log        *slog.Logger
 
 	mu      sync.Mutex
-	running map[string]daemon // by GPU
+	running map[string]mpsDaemon // by GPU
 }
 
-// daemon is a process that was started, in daemon.json.
-type daemon struct {
+// mpsDaemon identifies a daemon's process. It is stored in daemon.json.
+type mpsDaemon struct {
 	GPU     string `json:"gpu"`
 	PID     int    `json:"pid"`
-	Started uint64 `json:"started"`       // ticks since the machine was: a number is used again
+	Started uint64 `json:"started"`       // start time in ticks since boot, to detect PID reuse
 	Shm     string `json:"shm,omitempty"` // the directory that is its /dev/shm; "" = the host's
 }
 
-func (p daemon) alive() bool { return p.PID > 0 && started(p.PID) == p.Started && p.Started > 0 }
+func (p mpsDaemon) alive() bool {
+	return p.PID > 0 && processStartTime(p.PID) == p.Started && p.Started > 0
+}
 
-// socketMax is what the name of a Unix socket may be long.
-const socketMax = 107
+// maxSocketPath is the maximum length of a Unix socket's path.
+const maxSocketPath = 107
 
 // openMPS finds the program, and the daemons that an earlier run started.
-func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
-	m := &daemons{dir: cmp.Or(o.Dir, dir), private: o.PrivateShm && os.Geteuid() == 0, log: log, running: map[string]daemon{}}
+func openMPS(o MPS, dir string, log *slog.Logger) (*mpsManager, error) {
+	m := &mpsManager{dir: cmp.Or(o.Dir, dir), privateShm: o.PrivateShm && os.Geteuid() == 0, log: log, running: map[string]mpsDaemon{}}
 	o.Program = cmp.Or(o.Program, "nvidia-cuda-mps-control")
 	switch path, err := exec.LookPath(o.Program); {
 	case o.Off:
@@ -74,8 +75,8 @@ func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
 		return nil, err
 	}
 	for _, name := range names {
-		var p daemon
-		if err := getFile(name, &p); err != nil {
+		var p mpsDaemon
+		if err := readJSON(name, &p); err != nil {
 			log.Warn("cannot read the state of an MPS daemon; it is restarted when needed", "err", err)
 			continue
 		}
@@ -86,82 +87,85 @@ func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
 	return m, nil
 }
 
-func (m *daemons) on() bool { return m.program != "" }
+func (m *mpsManager) enabled() bool { return m.program != "" }
 
-// folder is where the daemon of a GPU has its pipe and log.
-func (m *daemons) folder(gpuID string) string {
+// daemonDir returns the directory for the pipes and logs of a GPU's daemon.
+func (m *mpsManager) daemonDir(gpuID string) string {
 	return filepath.Join(m.dir, strings.TrimPrefix(gpuID, "GPU-"))
 }
 
-func (m *daemons) pipe(gpuID string) string { return filepath.Join(m.folder(gpuID), "pipe") }
+func (m *mpsManager) pipeDir(gpuID string) string { return filepath.Join(m.daemonDir(gpuID), "pipe") }
 
-func (m *daemons) env(gpuID string) []string {
-	return append(os.Environ(), "CUDA_VISIBLE_DEVICES="+gpuID, "CUDA_MPS_PIPE_DIRECTORY="+m.pipe(gpuID), "CUDA_MPS_LOG_DIRECTORY="+filepath.Join(m.folder(gpuID), "log"))
+func (m *mpsManager) env(gpuID string) []string {
+	return append(os.Environ(), "CUDA_VISIBLE_DEVICES="+gpuID, "CUDA_MPS_PIPE_DIRECTORY="+m.pipeDir(gpuID), "CUDA_MPS_LOG_DIRECTORY="+filepath.Join(m.daemonDir(gpuID), "log"))
 }
 
-func (m *daemons) known(gpuID string) daemon {
+func (m *mpsManager) get(gpuID string) mpsDaemon {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.running[gpuID]
 }
 
-func (m *daemons) set(p daemon) error {
+func (m *mpsManager) save(p mpsDaemon) error {
 	m.mu.Lock()
 	m.running[p.GPU] = p
 	m.mu.Unlock()
-	return putFile(filepath.Join(m.folder(p.GPU), "daemon.json"), p)
+	return writeJSON(filepath.Join(m.daemonDir(p.GPU), "daemon.json"), p)
 }
 
-// start lets the daemon of a GPU run. The caller holds the GPU's lock.
-func (m *daemons) start(ctx context.Context, gpuID string) error {
-	if !m.on() {
+// ensureRunning starts or adopts a GPU's daemon unless it is running. The caller holds the GPU's lock.
+func (m *mpsManager) ensureRunning(ctx context.Context, gpuID string) error {
+	if !m.enabled() {
 		return nil
 	}
-	old := m.known(gpuID)
+	old := m.get(gpuID)
 	if old.alive() {
 		return nil
 	}
 	if old.PID != 0 {
 		m.log.Warn("an MPS daemon exited, and its clients lost their GPU; restarting it", "gpu", gpuID, "pid", old.PID)
 	}
-	if n := len(m.pipe(gpuID)) + len("/control_lock"); n > socketMax {
-		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory", m.pipe(gpuID))
+	if n := len(m.pipeDir(gpuID)) + len("/control_lock"); n > maxSocketPath {
+		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory", m.pipeDir(gpuID))
 	}
-	err := os.MkdirAll(m.pipe(gpuID), 0o711) //nolint:gosec // other users' programs must find the pipe; first, as what is above must be open to them too
+	err := os.MkdirAll(m.pipeDir(gpuID), 0o711) //nolint:gosec // Other users must reach the pipe, so this call must create the parents.
 	if err == nil {
-		err = os.MkdirAll(filepath.Join(m.folder(gpuID), "log"), 0o700)
+		err = os.MkdirAll(filepath.Join(m.daemonDir(gpuID), "log"), 0o700)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot create the MPS directory: %w", err)
 	}
-	if p, is := m.orphan(gpuID); is {
-		return m.set(p)
+	if p, ok := m.findOrphan(gpuID); ok {
+		return m.save(p)
 	}
-	out, err := os.OpenFile(filepath.Join(m.folder(gpuID), "log", "daemon.out"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	out, err := os.OpenFile(filepath.Join(m.daemonDir(gpuID), "log", "daemon.out"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
 	defer out.Close()
 	c, shm, err := m.command(old.Shm)
 	if err == nil {
-		c.Env, c.Stdout, c.Stderr, c.SysProcAttr = append(m.env(gpuID), shmVar+"="+shm), out, out, &syscall.SysProcAttr{Setsid: true}
+		c.Env = append(m.env(gpuID), shmVar+"="+shm)
+		c.Stdout = out
+		c.Stderr = out
+		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		err = c.Start()
 	}
 	if err != nil {
 		return fmt.Errorf("cannot start the MPS daemon: %w", err)
 	}
-	p := daemon{GPU: gpuID, PID: c.Process.Pid, Started: started(c.Process.Pid), Shm: shm}
-	go c.Wait() //nolint:errcheck // only so that no dead process is left; whether it lives is asked of the kernel
-	if err := m.set(p); err != nil {
+	p := mpsDaemon{GPU: gpuID, PID: c.Process.Pid, Started: processStartTime(c.Process.Pid), Shm: shm}
+	go c.Wait() //nolint:errcheck // It only reaps the process; liveness comes from /proc.
+	if err := m.save(p); err != nil {
 		return err
 	}
-	return m.ready(ctx, p)
+	return m.awaitReady(ctx, p)
 }
 
 // command returns the daemon's command, and the directory that it will see as /dev/shm. shm is that of its
 // predecessor, which running containers have mounted.
-func (m *daemons) command(shm string) (*exec.Cmd, string, error) {
-	if !m.private {
+func (m *mpsManager) command(shm string) (*exec.Cmd, string, error) {
+	if !m.privateShm {
 		return exec.Command(m.program, "-f"), "", nil //nolint:noctx // it outlives the call, and this process
 	}
 	if shm == "" {
@@ -178,49 +182,51 @@ func (m *daemons) command(shm string) (*exec.Cmd, string, error) {
 	return exec.Command("unshare", "--mount", "sh", "-c", script, "sh", shm, m.program), shm, nil //nolint:noctx // as above
 }
 
-// shmVar tells orphan which directory a daemon has as its /dev/shm.
+// shmVar records a daemon's private /dev/shm in its environment, for findOrphan.
 const shmVar = "GPUPOOL_MPS_SHM"
 
-// orphan finds a daemon that was started just before the server crashed. It goes by the process table,
+// findOrphan finds a daemon that was started just before the server crashed. It goes by the process table,
 // because version 535 writes no pid file in the foreground.
-func (m *daemons) orphan(gpuID string) (daemon, bool) {
+func (m *mpsManager) findOrphan(gpuID string) (mpsDaemon, bool) {
 	for _, pid := range proc.All() {
 		if !strings.HasSuffix(proc.Read(pid, "cmdline"), filepath.Base(m.program)+"\x00-f\x00") {
 			continue
 		}
-		if uid, known := uidOf(pid); known && int(uid) == os.Geteuid() && environ(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipe(gpuID) {
-			p := daemon{GPU: gpuID, PID: pid, Started: started(pid), Shm: environ(pid, shmVar)}
+		if uid, known := processUID(pid); known && int(uid) == os.Geteuid() && processEnv(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipeDir(gpuID) {
+			p := mpsDaemon{GPU: gpuID, PID: pid, Started: processStartTime(pid), Shm: processEnv(pid, shmVar)}
 			return p, p.alive()
 		}
 	}
-	return daemon{}, false
+	return mpsDaemon{}, false
 }
 
 const (
-	mpsWait = 10 * time.Second
-	mpsLook = 20 * time.Millisecond
+	mpsTimeout      = 10 * time.Second
+	mpsPollInterval = 20 * time.Millisecond
 )
 
-// ready waits until a daemon answers.
-func (m *daemons) ready(ctx context.Context, p daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, mpsWait)
+// awaitReady polls a daemon until it accepts commands.
+func (m *mpsManager) awaitReady(ctx context.Context, p mpsDaemon) error {
+	ctx, cancel := context.WithTimeout(ctx, mpsTimeout)
 	defer cancel()
 	for {
-		err := m.say(ctx, p.GPU, "get_server_list")
+		err := m.send(ctx, p.GPU, "get_server_list")
 		if err == nil {
 			return nil
 		}
 		if !p.alive() || ctx.Err() != nil {
-			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.folder(p.GPU), "log"))
+			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.daemonDir(p.GPU), "log"))
 		}
-		time.Sleep(mpsLook)
+		time.Sleep(mpsPollInterval)
 	}
 }
 
-// say gives a command to the daemon of a GPU.
-func (m *daemons) say(ctx context.Context, gpuID, command string) error {
+// send sends a control command to a GPU's daemon.
+func (m *mpsManager) send(ctx context.Context, gpuID, command string) error {
 	c := exec.CommandContext(ctx, m.program)
-	c.Env, c.Stdin, c.WaitDelay = m.env(gpuID), strings.NewReader(command+"\n"), time.Second
+	c.Env = m.env(gpuID)
+	c.Stdin = strings.NewReader(command + "\n")
+	c.WaitDelay = time.Second
 	out, err := c.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", command, err, strings.TrimSpace(string(out)))
@@ -228,30 +234,30 @@ func (m *daemons) say(ctx context.Context, gpuID, command string) error {
 	return nil
 }
 
-// quit ends the daemon of a GPU that has no share any more.
-func (m *daemons) quit(gpuID string) {
-	p := m.known(gpuID)
+// stop stops a GPU's daemon and removes its files.
+func (m *mpsManager) stop(gpuID string) {
+	p := m.get(gpuID)
 	if p.PID == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), mpsWait)
+	ctx, cancel := context.WithTimeout(context.Background(), mpsTimeout)
 	defer cancel()
-	if p.alive() && m.on() {
-		if err := m.say(ctx, gpuID, "quit"); err != nil {
+	if p.alive() && m.enabled() {
+		if err := m.send(ctx, gpuID, "quit"); err != nil {
 			m.log.Warn("an MPS daemon does not quit and is killed", "gpu", gpuID, "err", err)
-			syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // looked at below
+			syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // The loop below waits for the exit.
 		}
 	}
 	for p.alive() && ctx.Err() == nil {
-		time.Sleep(mpsLook)
+		time.Sleep(mpsPollInterval)
 	}
 	if p.alive() {
-		syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // nothing is left to be done about it
+		syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // This is the last resort.
 	}
 	m.mu.Lock()
 	delete(m.running, gpuID)
 	m.mu.Unlock()
-	err := os.RemoveAll(m.folder(gpuID))
+	err := os.RemoveAll(m.daemonDir(gpuID))
 	if p.Shm != "" {
 		err = errors.Join(err, os.RemoveAll(filepath.Dir(p.Shm)))
 	}
@@ -260,10 +266,10 @@ func (m *daemons) quit(gpuID string) {
 	}
 }
 
-// grant adds what the programs of a part need to share a GPU by MPS. A program speaks
-// to one daemon alone, so who has shares of several GPUs takes turns on them.
-func (m *daemons) grant(a *driver.Access, r *record) {
-	if !m.on() || r.Turns || len(r.on()) != 1 {
+// grant adds a part's MPS settings to a. A process can connect to only one daemon, so a part with shares on
+// several GPUs is time-sliced instead.
+func (m *mpsManager) grant(a *driver.Access, r *partRecord) {
+	if !m.enabled() || r.TimeSliced || len(r.gpuIDs()) != 1 {
 		return
 	}
 	milli, mem := 0, int64(0)
@@ -271,22 +277,23 @@ func (m *daemons) grant(a *driver.Access, r *record) {
 		if p.Mode != gpu.ModeShared {
 			return
 		}
-		milli, mem = milli+p.Share.Milli, mem+p.Share.MemMiB
+		milli += p.Share.Milli
+		mem += p.Share.MemMiB
 	}
 	id := r.Slices[0].GPUID
-	a.MPS = &driver.MPS{Control: m.program, Pipe: m.pipe(id), Shm: cmp.Or(m.known(id).Shm, "/dev/shm")}
+	a.MPS = &driver.MPS{Control: m.program, Pipe: m.pipeDir(id), Shm: cmp.Or(m.get(id).Shm, "/dev/shm")}
 	a.Mounts = []string{a.MPS.Pipe}
 	a.Env = append(a.Env, "CUDA_MPS_PIPE_DIRECTORY="+a.MPS.Pipe, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE="+strconv.Itoa(max(milli/10, 1)))
-	if mem > 0 { // the daemon sees one GPU alone, so to it that is device 0
+	if mem > 0 { // The daemon sees only one GPU, so that is device 0.
 		a.Env = append(a.Env, fmt.Sprintf("CUDA_MPS_PINNED_DEVICE_MEM_LIMIT=0=%dM", mem))
 	}
 }
 
-// quitMPS ends the daemons of GPUs on which a part was the last to share.
-func (d *Driver) quitMPS(r *record) {
-	for _, id := range r.on() {
-		if !d.parts.on(id).needsMPS() {
-			d.mps.quit(id)
+// stopUnusedMPS stops the daemons on a part's GPUs that no share needs any more.
+func (d *Driver) stopUnusedMPS(r *partRecord) {
+	for _, id := range r.gpuIDs() {
+		if !d.parts.onGPU(id).needsMPS() {
+			d.mps.stop(id)
 		}
 	}
 }

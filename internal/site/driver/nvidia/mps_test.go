@@ -20,14 +20,14 @@ func simShare(d *Driver, i, milli int, mem int64) driver.Slice {
 	return driver.Slice{GPUID: d.host.GPUs[i].UUID, Slice: work.Slice{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: mem}}}
 }
 
-// mpsOptions let a driver share by testdata's control program.
+// mpsOptions enables MPS with the stand-in control program in testdata.
 func mpsOptions(t *testing.T) Options {
 	t.Helper()
 	program, err := filepath.Abs("testdata/nvidia-cuda-mps-control")
 	if err != nil {
 		t.Fatal(err)
 	}
-	short, err := os.MkdirTemp("", "mps") //nolint:usetesting // a socket's name is short, and the folder of a test is not
+	short, err := os.MkdirTemp("", "mps") //nolint:usetesting // t.TempDir is too long for a socket path.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,8 +36,8 @@ func mpsOptions(t *testing.T) Options {
 	t.Cleanup(func() {
 		left, _ := filepath.Glob(filepath.Join(short, "*", "daemon.json"))
 		for _, name := range left {
-			var p daemon
-			if getFile(name, &p) == nil && p.alive() {
+			var p mpsDaemon
+			if readJSON(name, &p) == nil && p.alive() {
 				_ = syscall.Kill(p.PID, syscall.SIGKILL)
 			}
 		}
@@ -46,7 +46,7 @@ func mpsOptions(t *testing.T) Options {
 	return o
 }
 
-func TestMPSLivesWithItsShares(t *testing.T) { mpsLifecycle(t, mpsOptions(t)) }
+func TestMPSLifecycle(t *testing.T) { mpsLifecycle(t, mpsOptions(t)) }
 
 // TestRealMPS runs the same with NVIDIA's own control daemon, which needs no GPU until a client connects.
 func TestRealMPS(t *testing.T) {
@@ -77,7 +77,7 @@ func TestMPSPrivateShm(t *testing.T) {
 	d.mps.grant(&granted, d.parts.get(p.Owner))
 	mps := granted.MPS
 	forClients, err1 := os.Stat(mps.Shm)
-	ofDaemon, err2 := os.Stat(fmt.Sprintf("/proc/%d/root/dev/shm", d.mps.known(d.host.GPUs[0].UUID).PID))
+	ofDaemon, err2 := os.Stat(fmt.Sprintf("/proc/%d/root/dev/shm", d.mps.get(d.host.GPUs[0].UUID).PID))
 	if err1 != nil || err2 != nil || mps.Shm == "/dev/shm" || !os.SameFile(forClients, ofDaemon) {
 		t.Errorf("clients get %s, which is not the daemon's private /dev/shm: %v, %v", mps.Shm, err1, err2)
 	}
@@ -97,50 +97,50 @@ func mpsLifecycle(t *testing.T, o Options) {
 			t.Fatal(err)
 		}
 	}
-	first := d.mps.known(id)
-	if !first.alive() || d.mps.known(d.host.GPUs[1].UUID).PID != 0 {
+	first := d.mps.get(id)
+	if !first.alive() || d.mps.get(d.host.GPUs[1].UUID).PID != 0 {
 		t.Fatalf("one daemon should run, for the shared GPU: %+v", d.mps.running)
 	}
-	if got := environ(first.PID, "CUDA_VISIBLE_DEVICES"); got != id {
+	if got := processEnv(first.PID, "CUDA_VISIBLE_DEVICES"); got != id {
 		t.Errorf("the daemon was started for %q, want %s", got, id)
 	}
 	access, err := d.Access(t.Context(), "one", a.Owner)
 	if err != nil || !slices.Contains(access.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE=30") || !slices.Contains(access.Env, "CUDA_MPS_PINNED_DEVICE_MEM_LIMIT=0=20000M") ||
-		!slices.Contains(access.Env, "CUDA_MPS_PIPE_DIRECTORY="+d.mps.pipe(id)) || !slices.Equal(access.Mounts, []string{d.mps.pipe(id)}) {
-		t.Errorf("a program is told %+v, %v", access, err)
+		!slices.Contains(access.Env, "CUDA_MPS_PIPE_DIRECTORY="+d.mps.pipeDir(id)) || !slices.Equal(access.Mounts, []string{d.mps.pipeDir(id)}) {
+		t.Errorf("Access returns %+v, %v", access, err)
 	}
 	if inv, err := d.Observe(t.Context()); err != nil || inv.Hosts[0].Sharing != gpu.SharingMPS {
 		t.Errorf("the host says %+v, %v", inv.Hosts, err)
 	}
 
-	a.Slices = []driver.Slice{simShare(d, 0, 400, 10000)} // what starts from now on is told the new size
+	a.Slices = []driver.Slice{simShare(d, 0, 400, 10000)} // New processes get the new limits.
 	if _, err := d.Carve(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
 	if access, err = d.Access(t.Context(), "one", a.Owner); err != nil || !slices.Contains(access.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE=40") {
-		t.Errorf("resized, a program is told %+v, %v", access, err)
+		t.Errorf("resized, Access returns %+v, %v", access, err)
 	}
 
-	shut(t, d) // the daemon goes on, and is found again
+	mustClose(t, d) // The daemon survives a restart and is adopted.
 	d = openSim(t, s, o)
-	if d.mps.known(id) != first {
-		t.Fatalf("after a restart the daemon is %+v, was %+v", d.mps.known(id), first)
+	if d.mps.get(id) != first {
+		t.Fatalf("after a restart the daemon is %+v, was %+v", d.mps.get(id), first)
 	}
 	if err := d.Free(t.Context(), "one", a.Owner); err != nil || !first.alive() {
 		t.Fatalf("one share is left, and its daemon is gone: %v", err)
 	}
 
 	_ = syscall.Kill(first.PID, syscall.SIGKILL)
-	until(t, "the daemon dies", func() bool { return !first.alive() })
-	if _, err := d.Observe(t.Context()); err != nil || !d.mps.known(id).alive() {
+	waitFor(t, "the daemon dies", func() bool { return !first.alive() })
+	if _, err := d.Observe(t.Context()); err != nil || !d.mps.get(id).alive() {
 		t.Fatalf("a daemon that died is not started again: %v", err)
 	}
-	last := d.mps.known(id)
-	_ = os.Remove(filepath.Join(d.mps.folder(id), "daemon.json")) // as after a crash just before it was written
-	shut(t, d)
+	last := d.mps.get(id)
+	_ = os.Remove(filepath.Join(d.mps.daemonDir(id), "daemon.json")) // as after a crash just before it was written
+	mustClose(t, d)
 	d = openSim(t, s, o)
-	if _, err := d.Observe(t.Context()); err != nil || d.mps.known(id) != last {
-		t.Fatalf("an orphan is not taken over: %+v, want %+v, %v", d.mps.known(id), last, err)
+	if _, err := d.Observe(t.Context()); err != nil || d.mps.get(id) != last {
+		t.Fatalf("an orphan is not taken over: %+v, want %+v, %v", d.mps.get(id), last, err)
 	}
 
 	if err := d.Free(t.Context(), "one", b.Owner); err != nil {
@@ -164,7 +164,7 @@ func TestMPSThatDoesNotStart(t *testing.T) {
 	d := openSim(t, newSim("H100-80GB", 1), o)
 	_, err := d.Carve(t.Context(), simPart(d, 1, simShare(d, 0, 300, 20000)))
 	simCode(t, err, driver.ErrHardware)
-	if got := leftovers(t, d.o.Dir); len(got) != 0 {
+	if got := recordFiles(t, d.opts.Dir); len(got) != 0 {
 		t.Errorf("left: %v", got)
 	}
 	o.MPS.Program = "no-such-program" // time slices
@@ -177,7 +177,7 @@ func TestMPSThatDoesNotStart(t *testing.T) {
 	}
 }
 
-// TestManyGPUsNoMPS: a program speaks to one daemon.
+// TestManyGPUsNoMPS checks that a multi-GPU part is time-sliced, since a process has only one daemon.
 func TestManyGPUsNoMPS(t *testing.T) {
 	o := mpsOptions(t)
 	o.Root = fakeTree(t)
@@ -194,8 +194,8 @@ func TestManyGPUsNoMPS(t *testing.T) {
 	}
 }
 
-// TestTurnsBesideMPS: who shares with other tenants takes turns, and MPS goes on for the rest.
-func TestTurnsBesideMPS(t *testing.T) {
+// TestTimeSlicingAlongsideMPS mixes time-sliced shares and MPS clients on one GPU.
+func TestTimeSlicingAlongsideMPS(t *testing.T) {
 	o := mpsOptions(t)
 	o.Root = fakeTree(t)
 	d := openSim(t, newSim("H100-80GB", 1), o)
@@ -209,14 +209,14 @@ func TestTurnsBesideMPS(t *testing.T) {
 		}
 	}
 	carve(theirs)
-	if d.mps.known(id).PID != 0 {
-		t.Error("an MPS daemon runs for who takes turns")
+	if d.mps.get(id).PID != 0 {
+		t.Error("an MPS daemon runs for a time-sliced share")
 	}
 	if a, err := d.Access(t.Context(), "one", theirs.Owner); err != nil || len(a.Mounts) != 0 {
-		t.Errorf("who takes turns is told %+v, %v", a, err)
+		t.Errorf("a time-sliced share gets %+v, %v", a, err)
 	}
 	carve(mine)
-	if !d.mps.known(id).alive() {
+	if !d.mps.get(id).alive() {
 		t.Error("no MPS daemon runs")
 	}
 	other := simPart(d, 3, simShare(d, 0, 300, 20000))
@@ -225,7 +225,7 @@ func TestTurnsBesideMPS(t *testing.T) {
 	if a, err := d.Access(t.Context(), "one", other.Owner); err != nil || len(a.Mounts) != 0 {
 		t.Errorf("another Unix user of the same tenant would wait for the first: %+v, %v", a, err)
 	}
-	if err := d.Free(t.Context(), "one", mine.Owner); err != nil || d.mps.known(id).PID != 0 {
-		t.Errorf("the MPS daemon runs with nobody to serve: %v", err)
+	if err := d.Free(t.Context(), "one", mine.Owner); err != nil || d.mps.get(id).PID != 0 {
+		t.Errorf("the MPS daemon runs without clients: %v", err)
 	}
 }

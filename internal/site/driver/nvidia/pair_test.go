@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// pair makes one driver of two machines, which is what the suite asks for.
+// pair combines two drivers, because the conformance suite needs two hosts.
 type pair struct{ a, b driver.Driver }
 
 func (p pair) of(host string) driver.Driver {
@@ -58,14 +58,14 @@ func (p pair) Usage(ctx context.Context) ([]driver.Sample, error) {
 
 func (p pair) Close() error { return errors.Join(p.a.Close(), p.b.Close()) }
 
-// quiet logs into the test.
-func quiet(t testing.TB) *slog.Logger {
+// testLogger writes warnings to the test's log.
+func testLogger(t testing.TB) *slog.Logger {
 	return slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
 
-// options are those of a test: no MPS, a folder of its own.
+// options returns options with a temporary directory and without MPS.
 func options(t testing.TB, host string) Options {
-	return Options{Root: fakeTree(t), Dir: filepath.Join(t.TempDir(), "nvidia"), Host: host, MPS: MPS{Off: true}, Log: quiet(t)}
+	return Options{Root: fakeTree(t), Dir: filepath.Join(t.TempDir(), "nvidia"), Host: host, MPS: MPS{Off: true}, Log: testLogger(t)}
 }
 
 func openSim(t testing.TB, s *sim, o Options) *Driver {
@@ -74,19 +74,18 @@ func openSim(t testing.TB, s *sim, o Options) *Driver {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { shut(t, d) })
+	t.Cleanup(func() { mustClose(t, d) })
 	return d
 }
 
-// shut closes a driver.
-func shut(t testing.TB, d *Driver) {
+func mustClose(t testing.TB, d *Driver) {
 	t.Helper()
 	if err := d.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// renumber gives the GPUs of a second machine other names.
+// renumber changes the UUIDs, for a second machine.
 func renumber(s *sim) *sim {
 	for _, g := range s.gpus {
 		g.UUID = "GPU-1" + g.UUID[5:]
@@ -105,8 +104,8 @@ func TestConformsOverSimulatedBoards(t *testing.T) {
 	}
 }
 
-// leftovers lists the files of parts.
-func leftovers(t testing.TB, dir string) []string {
+// recordFiles lists the files in the directory of part records.
+func recordFiles(t testing.TB, dir string) []string {
 	t.Helper()
 	entries, err := os.ReadDir(filepath.Join(dir, "parts"))
 	if err != nil {

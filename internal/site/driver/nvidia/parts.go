@@ -16,33 +16,33 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// partTable holds the record of each part, and writes a change to disk before it shows it. Callers
-// clone a record before they change its slices or state. Its lock may be taken under Driver.mu.
+// partTable holds the record of each part. A change becomes visible only once it is on disk. Callers clone a
+// record before they modify it. Its lock may be taken under Driver.mu.
 type partTable struct {
-	dir string // the driver's
+	dir string // Options.Dir
 
 	mu      sync.Mutex
-	records map[work.Owner]*record
+	records map[work.Owner]*partRecord
 	freed   driver.FreedOwners
 }
 
-// reset replaces all records with those that were read from disk.
-func (t *partTable) reset(records map[work.Owner]*record) {
+// reset replaces all records in memory.
+func (t *partTable) reset(records map[work.Owner]*partRecord) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.records = records
 }
 
 // get returns the record of an owner, or nil.
-func (t *partTable) get(o work.Owner) *record {
+func (t *partTable) get(o work.Owner) *partRecord {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.records[o]
 }
 
 // put stores a copy of a record.
-func (t *partTable) put(r *record) error {
-	if err := putFile(recordFile(t.dir, r.Owner), r); err != nil {
+func (t *partTable) put(r *partRecord) error {
+	if err := writeJSON(recordFile(t.dir, r.Owner), r); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -80,23 +80,23 @@ func (t *partTable) wasFreed(o work.Owner) bool {
 }
 
 // all returns the records, sorted by owner.
-func (t *partTable) all() []*record {
+func (t *partTable) all() []*partRecord {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.SortedFunc(maps.Values(t.records), func(a, b *record) int { return driver.CompareOwners(a.Owner, b.Owner) })
+	return slices.SortedFunc(maps.Values(t.records), func(a, b *partRecord) int { return driver.CompareOwners(a.Owner, b.Owner) })
 }
 
-// on returns what the parts hold of one GPU.
-func (t *partTable) on(gpuID string) occupancy {
+// onGPU returns the parts and slices on one GPU.
+func (t *partTable) onGPU(gpuID string) occupancy {
 	o := occupancy{gpuID: gpuID}
 	for _, r := range t.all() {
-		before := len(o.pieces)
+		before := len(o.slices)
 		for i := range r.Slices {
 			if r.Slices[i].GPUID == gpuID {
-				o.pieces = append(o.pieces, heldPiece{&r.Slices[i], r})
+				o.slices = append(o.slices, ownedSlice{&r.Slices[i], r})
 			}
 		}
-		if len(o.pieces) > before {
+		if len(o.slices) > before {
 			o.parts = append(o.parts, r)
 		}
 	}
@@ -106,29 +106,29 @@ func (t *partTable) on(gpuID string) occupancy {
 // occupancy is a snapshot of the parts on one GPU. It stays true while that GPU's lock is held.
 type occupancy struct {
 	gpuID  string
-	parts  []*record   // sorted by owner
-	pieces []heldPiece // their slices on this GPU
+	parts  []*partRecord // sorted by owner
+	slices []ownedSlice  // their slices on this GPU
 }
 
-type heldPiece struct {
-	*piece
-	part *record
+type ownedSlice struct {
+	*sliceRecord
+	part *partRecord
 }
 
-// pieceOf returns the piece that an instance is, or nil.
-func (o occupancy) pieceOf(g *protocol.GPUInstance, l *protocol.GPUState) *piece {
-	for _, p := range o.pieces {
-		if p.mig() && p.part.find(p.piece, l) == g {
-			return p.piece
+// sliceOf returns the slice that owns an instance, or nil.
+func (o occupancy) sliceOf(g *protocol.GPUInstance, state *protocol.GPUState) *sliceRecord {
+	for _, p := range o.slices {
+		if p.isMIG() && p.part.findInstance(p.sliceRecord, state) == g {
+			return p.sliceRecord
 		}
 	}
 	return nil
 }
 
 // countForeign counts the instances that gpupool did not create.
-func (o occupancy) countForeign(l *protocol.GPUState) (n int) {
-	for i := range l.GIs {
-		if p := o.pieceOf(&l.GIs[i], l); p == nil || p.Borrowed {
+func (o occupancy) countForeign(state *protocol.GPUState) (n int) {
+	for i := range state.GIs {
+		if p := o.sliceOf(&state.GIs[i], state); p == nil || p.Borrowed {
 			n++
 		}
 	}
@@ -137,28 +137,28 @@ func (o occupancy) countForeign(l *protocol.GPUState) (n int) {
 
 // hasOwnInstance reports whether gpupool has created one of the MIG instances.
 func (o occupancy) hasOwnInstance() bool {
-	return slices.ContainsFunc(o.pieces, func(p heldPiece) bool { return p.mig() && !p.Borrowed })
+	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool { return p.isMIG() && !p.Borrowed })
 }
 
-func (p heldPiece) usesMPS() bool { return p.Mode == gpu.ModeShared && !p.part.Turns }
+func (p ownedSlice) usesMPS() bool { return p.Mode == gpu.ModeShared && !p.part.TimeSliced }
 
 // needsMPS reports whether a share is a client of the GPU's MPS daemon, where there is one.
-func (o occupancy) needsMPS() bool { return slices.ContainsFunc(o.pieces, heldPiece.usesMPS) }
+func (o occupancy) needsMPS() bool { return slices.ContainsFunc(o.slices, ownedSlice.usesMPS) }
 
-// servesAnother reports whether another Unix user shares the GPU through MPS. MPS serves one user at
+// mpsServesOtherUser reports whether another Unix user shares the GPU through MPS. MPS serves one user at
 // a time, and blocks the others until all of that user's processes have ended.
-func (o occupancy) servesAnother(u *work.User) bool {
-	return slices.ContainsFunc(o.pieces, func(p heldPiece) bool {
+func (o occupancy) mpsServesOtherUser(u *work.User) bool {
+	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool {
 		same := p.part.User == u || p.part.User != nil && u != nil && p.part.User.UID == u.UID
 		return !same && p.usesMPS()
 	})
 }
 
-// ownerHitBy returns the owner whose slice an XID hit, or the zero Owner if that is ambiguous.
-func (o occupancy) ownerHitBy(e protocol.Event) work.Owner {
+// affectedOwner returns the owner whose slice an XID hit, or the zero Owner if that is ambiguous.
+func (o occupancy) affectedOwner(e protocol.Event) work.Owner {
 	var hit []work.Owner
-	for _, p := range o.pieces {
-		if e.GI == protocol.WholeGPU || p.mig() && p.Made && p.GI == e.GI {
+	for _, p := range o.slices {
+		if e.GI == protocol.WholeGPU || p.isMIG() && p.Resolved && p.GI == e.GI {
 			hit = append(hit, p.part.Owner)
 		}
 	}

@@ -3,6 +3,7 @@ package nvidia
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -12,25 +13,24 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// bay is a GPU while a part is planned on it: what NVML shows, and what the records of
-// others hold.
-type bay struct {
-	c      *card
-	l      *protocol.GPUState
-	others int // slices of other parts
-	whole  bool
-	milli  int   // of shares
-	mem    int64 // MiB, of shares
-	shares int
-	placed []gpu.Placed           // of this part
-	taken  []protocol.GPUInstance // all other instances, including those that gpupool did not create
+// gpuPlan tracks the capacity of one GPU while a part is planned, from NVML's state and the other parts' records.
+type gpuPlan struct {
+	card        *card
+	state       *protocol.GPUState
+	otherSlices int // slices of other parts
+	whole       bool
+	sharedMilli int   // total compute of the shares
+	sharedMiB   int64 // total memory of the shares
+	shares      int
+	planned     []gpu.Placed           // this part's instances
+	existing    []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
-	borrowed []int // ids of the instances of a static layout that parts have
+	borrowed []int // IDs of the allocated instances of a static layout
 }
 
-// bays looks at every GPU of a part. What the owner itself has does not count.
-func (d *Driver) bays(ctx context.Context, p driver.Part, own *record) (map[string]*bay, error) {
-	out := map[string]*bay{}
+// newGPUPlans queries the GPUs of a part and returns their plans by UUID. The owner's current slices count as free.
+func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord) (map[string]*gpuPlan, error) {
+	out := map[string]*gpuPlan{}
 	for _, s := range p.Slices {
 		if out[s.GPUID] != nil {
 			continue
@@ -41,106 +41,110 @@ func (d *Driver) bays(ctx context.Context, p driver.Part, own *record) (map[stri
 			return nil, driver.Errorf(driver.ErrNoDevice, "host %s has no GPU %s", p.Host, s.GPUID)
 		case c.absent:
 			return nil, driver.Errorf(driver.ErrLost, "GPU %s has disappeared", s.GPUID)
-		case c.why != "":
-			return nil, driver.Errorf(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.why)
+		case c.disabledReason != "":
+			return nil, driver.Errorf(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.disabledReason)
 		}
-		l, err := d.look(ctx, c)
+		state, err := d.queryState(ctx, c)
 		if err != nil {
-			return nil, unchanged(explain("cannot query GPU "+s.GPUID, err))
+			return nil, asQueryError(driverError("cannot query GPU "+s.GPUID, err))
 		}
-		b := &bay{c: c, l: l}
+		plan := &gpuPlan{card: c, state: state}
 		d.mu.Lock()
-		c.last = l
+		c.state = state
 		d.mu.Unlock()
-		for _, held := range d.parts.on(s.GPUID).pieces {
+		for _, held := range d.parts.onGPU(s.GPUID).slices {
 			if held.part.Owner != p.Owner {
-				b.count(held.piece)
+				plan.addExisting(held.sliceRecord)
 			}
 		}
-		for i := range l.GIs {
-			if own == nil || !slices.ContainsFunc(own.Slices, func(p piece) bool { return p.mig() && p.GPUID == s.GPUID && own.find(&p, l) == &l.GIs[i] }) {
-				b.taken = append(b.taken, l.GIs[i])
+		for i := range state.GIs {
+			if own == nil || !slices.ContainsFunc(own.Slices, func(p sliceRecord) bool {
+				return p.isMIG() && p.GPUID == s.GPUID && own.findInstance(&p, state) == &state.GIs[i]
+			}) {
+				plan.existing = append(plan.existing, state.GIs[i])
 			}
 		}
-		out[s.GPUID] = b
+		out[s.GPUID] = plan
 	}
 	return out, nil
 }
 
-// unchanged says of an error that nothing was done: a look changes nothing.
-func unchanged(err error) error {
-	if e, is := err.(*driver.Error); is && e.Code == driver.ErrUnclear { //nolint:errorlint // made just now
+// asQueryError downgrades ErrUnclear for a read-only call, which cannot have left partial state.
+func asQueryError(err error) error {
+	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrUnclear {
 		return driver.Errorf(driver.ErrHardware, "%s; nothing was changed", e.Msg)
 	}
 	return err
 }
 
-// count adds a slice that another part holds on the GPU.
-func (b *bay) count(p *piece) {
-	b.others++
+// addExisting adds a slice that another part holds on the GPU.
+func (plan *gpuPlan) addExisting(p *sliceRecord) {
+	plan.otherSlices++
 	switch p.Mode {
 	case gpu.ModeWhole:
-		b.whole = true
+		plan.whole = true
 	case gpu.ModeShared:
-		b.share(p.Slice.Slice)
-	case gpu.ModeMIG, gpu.ModeFree: // the look shows it
+		plan.addShare(p.Slice.Slice)
+	case gpu.ModeMIG, gpu.ModeFree: // Instances are counted from NVML's state.
 		if p.Borrowed {
-			b.borrowed = append(b.borrowed, p.GI)
+			plan.borrowed = append(plan.borrowed, p.GI)
 		}
 	}
 }
 
-func (b *bay) share(s work.Slice) {
-	b.milli, b.mem, b.shares = b.milli+s.Share.Milli, b.mem+s.Share.MemMiB, b.shares+1
+func (plan *gpuPlan) addShare(s work.Slice) {
+	plan.sharedMilli += s.Share.Milli
+	plan.sharedMiB += s.Share.MemMiB
+	plan.shares++
 }
 
-// add puts one slice more on the GPU, or says why it cannot stand there.
-func (b *bay) add(s work.Slice) error {
-	id := b.c.UUID
+// add adds a slice to the plan, or returns why it does not fit.
+func (plan *gpuPlan) add(s work.Slice) error {
+	id := plan.card.UUID
 	switch s.Mode {
 	case gpu.ModeMIG:
-		return b.addMIG(s)
+		return plan.addMIG(s)
 	case gpu.ModeWhole:
-		if b.whole || b.shares > 0 {
+		if plan.whole || plan.shares > 0 {
 			return driver.Errorf(driver.ErrOverlap, "GPU %s is in use", id)
 		}
 	case gpu.ModeShared:
 		switch {
 		case s.Share == nil || s.Share.Milli < 1 || s.Share.MemMiB < 0:
 			return driver.Errorf(driver.ErrIllegal, "a share needs at least 1/1000 of the compute, and memory that is not negative")
-		case b.whole:
+		case plan.whole:
 			return driver.Errorf(driver.ErrOverlap, "GPU %s is allocated whole", id)
-		case s.Share.Milli > 1000-b.milli || s.Share.MemMiB > b.c.Model.MemoryMiB-b.mem:
-			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated", s.Share.Milli, s.Share.MemMiB, b.milli, b.mem, b.c.Model.MemoryMiB)
+		case s.Share.Milli > 1000-plan.sharedMilli || s.Share.MemMiB > plan.card.Model.MemoryMiB-plan.sharedMiB:
+			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated", s.Share.Milli, s.Share.MemMiB, plan.sharedMilli, plan.sharedMiB, plan.card.Model.MemoryMiB)
 		}
 	default:
 		return driver.Errorf(driver.ErrIllegal, "cannot create a slice in mode %q", s.Mode)
 	}
-	if n := len(b.taken) + len(b.placed); n > 0 {
+	if n := len(plan.existing) + len(plan.planned); n > 0 {
 		return driver.Errorf(driver.ErrMode, "GPU %s has %d MIG instances: it can be used whole or shared once they are destroyed", id, n)
 	}
 	if s.Mode == gpu.ModeWhole {
-		b.whole = true
+		plan.whole = true
 	} else {
-		b.share(s)
+		plan.addShare(s)
 	}
 	return nil
 }
 
-func (b *bay) addMIG(s work.Slice) error {
-	m := b.c.Model
-	i := b.c.geo.Index(s.Profile)
+func (plan *gpuPlan) addMIG(s work.Slice) error {
+	m := plan.card.Model
+	i := plan.card.geometry.Index(s.Profile)
 	switch {
 	case i < 0:
 		return driver.Errorf(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
 	case !slices.Contains(m.Profiles[i].Starts, s.Start):
 		return driver.Errorf(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v", s.Profile, s.Start, m.Profiles[i].Starts)
-	case b.whole || b.shares > 0:
-		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", b.c.UUID)
+	case plan.whole || plan.shares > 0:
+		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
 	p := m.Profiles[i]
 	compute, same := p.Compute, 1
-	beside := func(name string, id, start, units int) error {
+	addNeighbor := func(name string, id, start, units int) error {
 		if start < s.Start+p.Units && s.Start < start+units {
 			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
@@ -152,52 +156,52 @@ func (b *bay) addMIG(s work.Slice) error {
 		}
 		return nil
 	}
-	for _, g := range b.taken {
-		if err := beside(fmt.Sprintf("instance %d", g.ID), g.Profile, g.Start, g.Size); err != nil {
+	for _, g := range plan.existing {
+		if err := addNeighbor(fmt.Sprintf("instance %d", g.ID), g.Profile, g.Start, g.Size); err != nil {
 			return err
 		}
 	}
-	for _, x := range b.placed {
+	for _, x := range plan.planned {
 		q, _ := m.Profile(x.Profile)
-		if err := beside(q.Name, q.ID, x.Start, q.Units); err != nil {
+		if err := addNeighbor(q.Name, q.ID, x.Start, q.Units); err != nil {
 			return err
 		}
 	}
 	if compute > m.Slices || same > p.Max {
 		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
-	b.placed = append(b.placed, gpu.Placed{Profile: p.Name, Start: s.Start})
+	plan.planned = append(plan.planned, gpu.Placed{Profile: p.Name, Start: s.Start})
 	return nil
 }
 
-// idle refuses a GPU that someone uses beside gpupool.
-func (b *bay) idle() error {
-	if b.others == 0 && len(b.l.Procs) > 0 {
-		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them", b.c.UUID, len(b.l.Procs), pids(b.l.Procs))
+// checkIdle returns ErrInUse if a GPU without allocations has processes.
+func (plan *gpuPlan) checkIdle() error {
+	if plan.otherSlices == 0 && len(plan.state.Procs) > 0 {
+		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them", plan.card.UUID, len(plan.state.Procs), formatPIDs(plan.state.Procs))
 	}
 	return nil
 }
 
-// plan checks that a whole part fits and writes down its steps.
-func (d *Driver) plan(p driver.Part, bays map[string]*bay) (*record, error) {
-	r := &record{Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.boot, State: making, Turns: p.Turns, User: d.openerOf(p.User, p.Tenant), Before: map[string][]int{}}
+// plan checks that all slices of a part fit, and returns the record to create them from.
+func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, error) {
+	r := &partRecord{Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating, TimeSliced: p.Turns, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{}}
 	for _, s := range p.Slices {
-		b := bays[s.GPUID]
-		x := d.pieceFor(s, b)
+		plan := plans[s.GPUID]
+		slice := d.resolveSlice(s, plan)
 		var err error
-		if x.Borrowed {
-			err = b.borrow(&x)
+		if slice.Borrowed {
+			err = plan.borrow(&slice)
 		} else {
-			err = b.add(x.Slice.Slice)
+			err = plan.add(slice.Slice.Slice)
 		}
-		if err := cmp.Or(err, b.idle()); err != nil {
+		if err := cmp.Or(err, plan.checkIdle()); err != nil {
 			return nil, err
 		}
-		r.Slices = append(r.Slices, x)
-		r.Turns = r.Turns || s.Mode == gpu.ModeShared && d.parts.on(s.GPUID).servesAnother(r.User)
-		r.Before[s.GPUID] = nil
-		for _, g := range b.l.GIs {
-			r.Before[s.GPUID] = append(r.Before[s.GPUID], g.ID)
+		r.Slices = append(r.Slices, slice)
+		r.TimeSliced = r.TimeSliced || s.Mode == gpu.ModeShared && d.parts.onGPU(s.GPUID).mpsServesOtherUser(r.User)
+		r.Preexisting[s.GPUID] = nil
+		for _, g := range plan.state.GIs {
+			r.Preexisting[s.GPUID] = append(r.Preexisting[s.GPUID], g.ID)
 		}
 	}
 	return r, nil

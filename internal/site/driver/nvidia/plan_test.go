@@ -26,24 +26,24 @@ func simMIG(d *Driver, i int, profile string, start int) driver.Slice {
 
 func simCode(t testing.TB, err error, code driver.Code) {
 	t.Helper()
-	if e, is := errors.AsType[*driver.Error](err); !is || e.Code != code {
+	if e, ok := errors.AsType[*driver.Error](err); !ok || e.Code != code {
 		t.Fatalf("got %v, want an error of code %s", err, code)
 	}
 }
 
-// TestStepsFail lets each step of a carve fail, with an answer and without one, before
-// and after it happened: nothing may be left, or Free must clear it.
+// TestStepsFail fails each step of a Carve, by an NVML error or a lost response, before or after it takes effect.
+// Everything must be rolled back.
 func TestStepsFail(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		for _, before := range []bool{true, false} {
 			if !lost && !before {
-				continue // an answer that something was refused is true
+				continue // A call that NVML rejects has no effect.
 			}
 			for at := 1; at <= 5; at++ { // mode, and two instances
 				s := newSim("H100-80GB", 1)
 				d := openSim(t, s, options(t, "one"))
 				n := 0
-				s.breaks = func(r protocol.Request) (bool, error) {
+				s.inject = func(r protocol.Request) (bool, error) {
 					if !protocol.Mutates(r.Op) {
 						return false, nil
 					}
@@ -51,17 +51,17 @@ func TestStepsFail(t *testing.T) {
 						return false, nil
 					}
 					if lost {
-						return before, &lostAnswer{op: r.Op, why: "told to"}
+						return before, &noResponseError{op: r.Op, reason: "told to"}
 					}
-					return before, no(r.Op, protocol.InsufficientResources)
+					return before, nvmlError(r.Op, protocol.InsufficientResources)
 				}
 				name := fmt.Sprintf("step %d, lost %t, before %t", at, lost, before)
 				p := simPart(d, 1, simMIG(d, 0, "1g.10gb", 0), simMIG(d, 0, "2g.20gb", 2))
 				if _, err := d.Carve(t.Context(), p); err == nil {
 					t.Fatalf("%s: no error", name)
 				}
-				if g := s.gpus[0]; len(g.GIs) > 0 || len(leftovers(t, d.o.Dir)) > 0 {
-					t.Errorf("%s: %+v and %v are left", name, g.GIs, leftovers(t, d.o.Dir))
+				if g := s.gpus[0]; len(g.GIs) > 0 || len(recordFiles(t, d.opts.Dir)) > 0 {
+					t.Errorf("%s: %+v and %v are left", name, g.GIs, recordFiles(t, d.opts.Dir))
 				}
 				if err := d.Free(t.Context(), "one", p.Owner); err != nil {
 					t.Errorf("%s: free: %v", name, err)
@@ -71,14 +71,14 @@ func TestStepsFail(t *testing.T) {
 	}
 }
 
-// TestUndoFails: what cannot be undone is shown, refused to Carve, and cleared by Free.
-func TestUndoFails(t *testing.T) {
+// TestRollbackFails checks that a failed rollback cordons the GPU, blocks Carve, and is cleared by Free.
+func TestRollbackFails(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	d := openSim(t, s, options(t, "one"))
 	broken := true
-	s.breaks = func(r protocol.Request) (bool, error) {
+	s.inject = func(r protocol.Request) (bool, error) {
 		if broken && (r.Op == protocol.OpCreateCI || r.Op == protocol.OpDestroyGI) {
-			return true, no(r.Op, protocol.InUse)
+			return true, nvmlError(r.Op, protocol.InUse)
 		}
 		return false, nil
 	}
@@ -91,7 +91,7 @@ func TestUndoFails(t *testing.T) {
 	if err != nil || len(inv.Parts) != 1 || len(inv.Verdicts) != 1 || !strings.Contains(inv.Verdicts[0].Why, "unclear state") {
 		t.Errorf("it must be shown, and its GPU cordoned: %+v, %v", inv, err)
 	}
-	if d = openSim(t, s, d.o); len(d.parts.all()) != 1 {
+	if d = openSim(t, s, d.opts); len(d.parts.all()) != 1 {
 		t.Fatal("a restart forgot it")
 	}
 	broken = false
@@ -100,12 +100,11 @@ func TestUndoFails(t *testing.T) {
 	}
 }
 
-// crash makes a driver that stops at the n-th change, as a power cut would, and opens
-// another over what is left.
+// crash runs do on a driver that crashes after at hardware changes, and then reopens the driver.
 func crash(t *testing.T, s *sim, o Options, at int, do func(d *Driver)) (after *Driver, crashed bool) {
 	d := openSim(t, s, o)
 	n := 0
-	s.breaks = func(r protocol.Request) (bool, error) {
+	s.inject = func(r protocol.Request) (bool, error) {
 		if protocol.Mutates(r.Op) {
 			n++
 		}
@@ -123,12 +122,12 @@ func crash(t *testing.T, s *sim, o Options, at int, do func(d *Driver)) (after *
 		}()
 		do(d)
 	}()
-	s.breaks = nil
+	s.inject = nil
 	return openSim(t, s, o), crashed
 }
 
-// TestCrashAtEachStep cuts carves and frees short at each step. The next run must be
-// able to carve the same again, or free it; either way nothing is left at the end.
+// TestCrashAtEachStep interrupts Carve and Free at each step. After the restart, the part can be completed or
+// freed without leaks.
 func TestCrashAtEachStep(t *testing.T) {
 	for _, again := range []bool{true, false} {
 		for at := 0; ; at++ {
@@ -150,12 +149,12 @@ func TestCrashAtEachStep(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, seen := range inv.Parts { // as the engine does with what nobody owns
+			for _, seen := range inv.Parts { // The engine frees orphaned parts in the same way.
 				if err := d.Free(t.Context(), seen.Host, seen.Owner); err != nil {
 					t.Errorf("crash after %d steps: free: %v", at, err)
 				}
 			}
-			if left := len(s.gpus[0].GIs) + len(s.gpus[1].GIs) + len(leftovers(t, o.Dir)); left > 0 {
+			if left := len(s.gpus[0].GIs) + len(s.gpus[1].GIs) + len(recordFiles(t, o.Dir)); left > 0 {
 				t.Errorf("crash after %d steps: %d instances and files are left", at, left)
 			}
 			if !crashed {
@@ -168,9 +167,9 @@ func TestCrashAtEachStep(t *testing.T) {
 	}
 }
 
-// TestOthersTakeThePlace: after a crash an instance at the planned place may be someone
-// else's. Used, it is left alone; there before, it never was ours.
-func TestOthersTakeThePlace(t *testing.T) {
+// TestForeignInstanceAtPlannedPlacement checks that a foreign instance at a planned placement is not destroyed if it is in use,
+// or if it made our own creation fail.
+func TestForeignInstanceAtPlannedPlacement(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	o := options(t, "one")
 	var p driver.Part
@@ -190,10 +189,10 @@ func TestOthersTakeThePlace(t *testing.T) {
 	s = newSim("H100-80GB", 1)
 	s.gpus[0].MIG = true
 	d = openSim(t, s, options(t, "one"))
-	s.breaks = func(r protocol.Request) (bool, error) {
-		if r.Op == protocol.OpCreateGI { // someone was quicker
+	s.inject = func(r protocol.Request) (bool, error) {
+		if r.Op == protocol.OpCreateGI { // Another program wins the race.
 			s.gpus[0].GIs = []protocol.GPUInstance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []protocol.ComputeInstance{{ID: 0, UUID: "MIG-other"}}}}
-			return true, no(r.Op, protocol.InsufficientResources)
+			return true, nvmlError(r.Op, protocol.InsufficientResources)
 		}
 		return false, nil
 	}
@@ -204,24 +203,24 @@ func TestOthersTakeThePlace(t *testing.T) {
 	}
 }
 
-// TestModeNotInForce: the second answer of a mode change, and what the GPU shows then.
+// TestModeNotInForce covers mode changes that are rejected, or accepted but not applied.
 func TestModeNotInForce(t *testing.T) {
 	for _, code := range []int{protocol.InUse, protocol.ResetRequired, 0} {
 		s := newSim("H100-80GB", 1)
-		s.gpus[0].refuse, s.gpus[0].modeOdd = code, code == 0
+		s.gpus[0].setMIGError, s.gpus[0].ignoreSetMIG = code, code == 0
 		d := openSim(t, s, options(t, "one"))
 		_, err := d.Carve(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
 		simCode(t, err, driver.ErrMode)
 	}
 }
 
-// TestGeometryOnlyWithMIG: a driver that names places only while MIG mode is on. If they
-// are others than the table's, the first carve is given up and the driver's are used.
+// TestGeometryOnlyWithMIG covers a driver that lists placements only in MIG mode. If they differ from the built-in
+// table, the first Carve fails and the driver's geometry is adopted.
 func TestGeometryOnlyWithMIG(t *testing.T) {
 	for _, same := range []bool{true, false} {
 		s := newSim("H100-80GB", 1)
 		g := s.gpus[0]
-		g.places = false
+		g.alwaysListPlacements = false
 		if !same {
 			g.model.Profiles = slices.Clone(g.model.Profiles)
 			for i, p := range g.model.Profiles {
@@ -248,7 +247,7 @@ func TestGeometryOnlyWithMIG(t *testing.T) {
 		}
 		d.Free(t.Context(), "one", work.Owner{Task: 1, Epoch: 1}) //nolint:errcheck // for the mode
 		g.MIG = false
-		if d = openSim(t, s, d.o); !d.cards[g.UUID].Settled {
+		if d = openSim(t, s, d.opts); !d.cards[g.UUID].GeometryFromNVML {
 			t.Errorf("same %t: a restart forgot the driver's own geometry", same)
 		}
 	}
@@ -312,7 +311,7 @@ func TestInconsistentProfiles(t *testing.T) {
 	}
 }
 
-func TestHeatMustLast(t *testing.T) {
+func TestOnlySustainedSlowdownCordons(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	s.gpus[0].Clocks = 0x40
 	d := openSim(t, s, options(t, "one"))
@@ -325,8 +324,8 @@ func TestHeatMustLast(t *testing.T) {
 	}
 }
 
-// TestXIDEnds: what a reset mends is over when the driver wants nothing done any more.
-func TestXIDEnds(t *testing.T) {
+// TestXIDClearsAfterReset checks that an XID is cleared once NVML no longer requests a recovery action.
+func TestXIDClearsAfterReset(t *testing.T) {
 	s := newSim("H100-80GB", 2)
 	d := openSim(t, s, options(t, "one"))
 	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 48, GI: protocol.WholeGPU, At: time.Now()}, {GPU: s.gpus[0].UUID, XID: 13, GI: protocol.WholeGPU, At: time.Now()}}
@@ -347,8 +346,8 @@ func TestXIDEnds(t *testing.T) {
 	}
 }
 
-// TestSweep removes what a crash left of a file that was not renamed yet.
-func TestSweep(t *testing.T) {
+// TestTempFileCleanup checks that start-up removes the temporary files of interrupted writes.
+func TestTempFileCleanup(t *testing.T) {
 	o := options(t, "one")
 	openSim(t, newSim("H100-80GB", 1), o)
 	for _, name := range []string{".machine.json-1", "parts/.7.1.0.json-22"} {
@@ -357,16 +356,16 @@ func TestSweep(t *testing.T) {
 		}
 	}
 	openSim(t, newSim("H100-80GB", 1), o)
-	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(leftovers(t, o.Dir)) > 0 {
-		t.Errorf("left are %v, and what is beside: %v", leftovers(t, o.Dir), err)
+	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(recordFiles(t, o.Dir)) > 0 {
+		t.Errorf("left are %v, and what is beside: %v", recordFiles(t, o.Dir), err)
 	}
 }
 
-// TestSweepBeside: a server that begins leaves alone what another is writing in the same folder.
-func TestSweepBeside(t *testing.T) {
+// TestTempFileCleanupDuringWrite checks that start-up does not disturb another server's writes.
+func TestTempFileCleanupDuringWrite(t *testing.T) {
 	dir, wrote := t.TempDir(), make(chan error, 1)
 	for range 20 {
-		go func() { wrote <- putFile(filepath.Join(dir, "machine.json"), 1) }()
+		go func() { wrote <- writeJSON(filepath.Join(dir, "machine.json"), 1) }()
 		for len(wrote) == 0 {
 			if err := prepareDir(dir); err != nil {
 				t.Error(err)

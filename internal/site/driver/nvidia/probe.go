@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Probed is what a server would find on this machine, for doctor.
+// Probed describes this machine's GPUs as a server would find them, for gpupool doctor.
 type Probed struct {
 	Driver string // version
 	GPUs   []ProbedGPU
@@ -24,20 +24,20 @@ type ProbedGPU struct {
 	HasMIG          bool
 	MIG, MIGPending bool   // in force, and after the next reset
 	Instances       int    // GPU instances that exist
-	Recovery        string // the driver's recovery action, such as none or drain_and_reset; "" = it does not say
+	Recovery        string // NVML's recovery action, such as none or drain_and_reset; empty if not reported
 	Fabric          string // why it has not joined its NVLink fabric; "" if it has, or has none
 	Problem         string // why the GPU could not be queried; the fields below are then empty
 	Capabilities    gpu.Capabilities
 	Peers           []int // indices of the other GPUs in its NVLink domain
 }
 
-// recoveryWords are field 230's values.
-var recoveryWords = []string{"none", "reset", "reboot", "drain_p2p", "drain_and_reset", "recover_imex", "bus_reset", "system_reboot"}
+// recoveryActionNames names the values of NVML's field 230, the GPU recovery action.
+var recoveryActionNames = []string{"none", "reset", "reboot", "drain_p2p", "drain_and_reset", "recover_imex", "bus_reset", "system_reboot"}
 
 // Probe finds the GPUs and their capabilities as New does, and changes nothing. It may run beside a
 // server with the same options.
 func Probe(ctx context.Context, o Options) (Probed, error) {
-	lib, err := o.library()
+	lib, err := o.newHelper()
 	if err != nil {
 		return Probed{}, err
 	}
@@ -45,29 +45,30 @@ func Probe(ctx context.Context, o Options) (Probed, error) {
 	return probe(ctx, o, lib)
 }
 
-func probe(ctx context.Context, o Options, lib library) (Probed, error) {
+func probe(ctx context.Context, o Options, lib nvmlClient) (Probed, error) {
 	d := newDriver(o, lib)
-	d.parts.records, _ = readRecords(o.Dir) // a server's instances are no static layout; another user cannot read them
+	d.parts.records, _ = readRecords(o.Dir) // Best effort: without them, a running server's instances appear static.
 	var err error
-	if d.mps, err = openMPS(d.o.MPS, o.Dir, o.Log); err != nil {
+	d.mps, err = openMPS(d.opts.MPS, o.Dir, o.Log)
+	if err != nil {
 		return Probed{}, err
 	}
-	if err := d.measure(); err != nil {
+	if err := d.measureHost(); err != nil {
 		return Probed{}, err
 	}
 	if err := d.discover(ctx); err != nil {
 		return Probed{}, err
 	}
 	p := Probed{Driver: d.version.Driver}
-	for i := range d.count {
+	for i := range d.gpuCount {
 		p.GPUs = append(p.GPUs, ProbedGPU{Index: i, Minor: -1, Problem: "NVML cannot identify it"})
 	}
-	for _, c := range d.cards { // order: each fills its own place
-		g := ProbedGPU{Index: c.at.Index, Minor: c.at.Minor, Name: c.Name, UUID: c.UUID, Model: c.Model, HasMIG: c.at.HasMIG}
-		if slices.ContainsFunc(o.Exclude, c.is) {
-			c.why = "excluded"
+	for _, c := range d.cards {
+		g := ProbedGPU{Index: c.info.Index, Minor: c.info.Minor, Name: c.Name, UUID: c.UUID, Model: c.Model, HasMIG: c.info.HasMIG}
+		if slices.ContainsFunc(o.Exclude, c.matches) {
+			c.disabledReason = "excluded"
 		}
-		if err := d.firstLook(ctx, c); err != nil {
+		if err := d.readInitialState(ctx, c); err != nil {
 			g.Problem = err.Error()
 		}
 		p.GPUs[g.Index] = g
@@ -87,10 +88,13 @@ func (d *Driver) addCapabilities(gpus []ProbedGPU) {
 			continue
 		}
 		c := d.cards[g.UUID]
-		g.MIG, g.MIGPending, g.Instances = c.last.MIG, c.last.MIGPending, len(c.last.GIs)
-		g.Capabilities, g.Fabric = d.capabilities(c, time.Now()), c.last.Fabric
-		if r := c.last.Recovery; r >= 0 && r < len(recoveryWords) {
-			g.Recovery = recoveryWords[r]
+		g.MIG = c.state.MIG
+		g.MIGPending = c.state.MIGPending
+		g.Instances = len(c.state.GIs)
+		g.Capabilities = d.capabilities(c, time.Now())
+		g.Fabric = c.state.Fabric
+		if r := c.state.Recovery; r >= 0 && r < len(recoveryActionNames) {
+			g.Recovery = recoveryActionNames[r]
 		}
 		for k, other := range gpus {
 			if k != i && domains[g.UUID] != "" && domains[other.UUID] == domains[g.UUID] {

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// TestProbe looks at simulated boards: one healthy, one in MIG mode that wants a reset.
+// TestProbe probes one healthy GPU, and one in MIG mode that needs a reset.
 func TestProbe(t *testing.T) {
 	s := newSim("H100-80GB", 2)
 	s.gpus[1].MIG, s.gpus[1].MIGPending, s.gpus[1].GPUState.GIs, s.gpus[1].Recovery = true, true, []protocol.GPUInstance{{ID: 1}, {ID: 2}}, 4
@@ -28,7 +28,7 @@ func TestProbe(t *testing.T) {
 	if len(s.calls) > 0 {
 		t.Errorf("the probe changed something: %v", s.calls)
 	}
-	s.breaks = func(r protocol.Request) (bool, error) {
+	s.inject = func(r protocol.Request) (bool, error) {
 		if r.Op == protocol.OpState && r.GPU == g[1].UUID {
 			return true, errors.New("no answer")
 		}

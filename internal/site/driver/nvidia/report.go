@@ -30,7 +30,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 	for _, g := range gpus {
 		fmt.Fprintf(&b, "\n# GPU %d\n", g.Index)
 		c := d.cards[g.UUID]
-		if c == nil || c.last == nil {
+		if c == nil || c.state == nil {
 			fmt.Fprintf(&b, "# It does not respond, so its model is a placeholder.\ngpu 1 L40S\nlost %d\n", g.Index)
 			continue
 		}
@@ -41,22 +41,22 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 		}
 		fmt.Fprintf(&b, "gpu 1 %s\n", key)
 		writeState(&b, g, c)
-		got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpRawQueries, GPU: c.UUID})
+		resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpRawQueries, GPU: c.UUID})
 		if err != nil {
 			b.WriteString("# NVML crashed or hung while its raw answers were read.\n")
 		}
-		writeAnswers(&b, c, got.Queries)
+		writeRawQueries(&b, c, resp.Queries)
 	}
 	return b.String()
 }
 
 func writeBoard(b *strings.Builder, key string, c *card) {
 	units := 0
-	if c.at.HasMIG {
+	if c.info.HasMIG {
 		units = max(c.Model.Units, 1)
 	}
-	fmt.Fprintf(b, "board %s %s %d %d %s\n", key, cmp.Or(c.at.Arch, "-"), c.at.MemoryMiB, units, cmp.Or(c.Name, "GPU"))
-	if c.at.HasMIG && !c.Settled {
+	fmt.Fprintf(b, "board %s %s %d %d %s\n", key, cmp.Or(c.info.Arch, "-"), c.info.MemoryMiB, units, cmp.Or(c.Name, "GPU"))
+	if c.info.HasMIG && !c.GeometryFromNVML {
 		b.WriteString("# NVML listed no placements: these profiles are from gpupool's table, or derived.\n")
 	}
 	for _, p := range c.Model.Profiles {
@@ -86,36 +86,36 @@ func profileEnum(m gpu.Model, p gpu.Profile) int {
 }
 
 func writeState(b *strings.Builder, g ProbedGPU, c *card) {
-	l := c.last
+	state := c.state
 	if len(g.Peers) > 0 {
 		fmt.Fprintf(b, "nvlink %d %d\n", g.Index, min(g.Index, g.Peers[0]))
 	}
-	if l.MIG {
+	if state.MIG {
 		fmt.Fprintf(b, "mig %d on\n", g.Index)
 	}
-	if l.MIGPending != l.MIG {
+	if state.MIGPending != state.MIG {
 		fmt.Fprintf(b, "mig-pending %d\n", g.Index)
 	}
-	for _, gi := range l.GIs {
+	for _, gi := range state.GIs {
 		if gi.Profile != protocol.UnknownProfile {
 			fmt.Fprintf(b, "instance %d %d %d\n", g.Index, gi.Profile, gi.Start)
 		}
 	}
-	if l.Recovery > 0 {
-		fmt.Fprintf(b, "recovery %d %d\n", g.Index, l.Recovery)
+	if state.Recovery > 0 {
+		fmt.Fprintf(b, "recovery %d %d\n", g.Index, state.Recovery)
 	}
-	if l.ECC > 0 {
-		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, l.ECC)
+	if state.ECC > 0 {
+		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, state.ECC)
 	}
-	if l.RemapPending || l.RemapFailed {
+	if state.RemapPending || state.RemapFailed {
 		bit := map[bool]int{true: 1}
-		fmt.Fprintf(b, "remapped %d 0 1 %d %d\n", g.Index, bit[l.RemapPending], bit[l.RemapFailed])
+		fmt.Fprintf(b, "remapped %d 0 1 %d %d\n", g.Index, bit[state.RemapPending], bit[state.RemapFailed])
 	}
 }
 
-// writeAnswers writes each raw answer as a comment, and a fail line for each query that failed and that
+// writeRawQueries writes each raw answer as a comment, and a fail line for each query that failed and that
 // the mock would otherwise answer.
-func writeAnswers(b *strings.Builder, c *card, answers []protocol.RawQuery) {
+func writeRawQueries(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 	succeeded := map[string]bool{}
 	for _, a := range answers {
 		succeeded[strings.TrimSuffix(a.Call, "_v2")] = succeeded[strings.TrimSuffix(a.Call, "_v2")] || a.Code == 0
@@ -123,9 +123,9 @@ func writeAnswers(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 	}
 	for _, a := range answers {
 		call := strings.TrimSuffix(a.Call, "_v2")
-		if !succeeded[call] && !followsFromMode(a, c.last.MIG) {
+		if !succeeded[call] && !followsFromMode(a, c.state.MIG) {
 			succeeded[call] = true // one line is enough
-			fmt.Fprintf(b, "fail %s %s 0 %d\n", call, returnName(a.Code), c.at.Index)
+			fmt.Fprintf(b, "fail %s %s 0 %d\n", call, returnName(a.Code), c.info.Index)
 		}
 	}
 }

@@ -13,27 +13,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// sim is a library without a helper and without C: GPUs in memory that refuse what
-// hardware refuses. Faults are put in by the tests.
+// sim is an in-memory nvmlClient that enforces the hardware's constraints.
 type sim struct {
-	mu     sync.Mutex
-	gpus   []*simGPU
-	events []protocol.Event
-	calls  []string                                          // what changed something
-	breaks func(r protocol.Request) (before bool, err error) // an error for a call; before = it is not carried out
-	hi     *protocol.Error
-	starts int64
+	mu      sync.Mutex
+	gpus    []*simGPU
+	events  []protocol.Event
+	calls   []string                                          // successful mutating operations
+	inject  func(r protocol.Request) (before bool, err error) // injects an error, before or after the call takes effect
+	initErr *protocol.Error
+	starts  int64
 }
 
 type simGPU struct {
 	protocol.GPUInfo
-	model             gpu.Model
-	places            bool       // named although MIG mode is off
-	protocol.GPUState `json:"-"` // It shares a JSON name with listed.
-	nextGI            int
-	lost              bool
-	refuse            int // SetMIG answers this
-	modeOdd           bool
+	model                gpu.Model
+	alwaysListPlacements bool       // list placements even while MIG is off
+	protocol.GPUState    `json:"-"` // It shares a JSON name with GPUInfo.
+	nextGI               int
+	lost                 bool
+	setMIGError          int // error code of OpSetMIG
+	ignoreSetMIG         bool
 }
 
 func newSim(model string, n int) *sim {
@@ -45,7 +44,7 @@ func newSim(model string, n int) *sim {
 		for i := range n {
 			id := fmt.Sprintf("GPU-%08d-0000-4000-8000-%012d", i, i)
 			s.gpus = append(s.gpus, &simGPU{GPUInfo: protocol.GPUInfo{Index: i, UUID: id, Minor: i, Name: "NVIDIA " + strings.ReplaceAll(m.Key, "-", " "), Arch: m.Arch, MemoryMiB: m.MemoryMiB, HasMIG: m.HasMIG()},
-				model: m, places: true, GPUState: protocol.GPUState{Minor: i, ECC: 0, Recovery: 0}})
+				model: m, alwaysListPlacements: true, GPUState: protocol.GPUState{Minor: i, ECC: 0, Recovery: 0}})
 		}
 	}
 	return s
@@ -63,11 +62,10 @@ func (s *sim) find(id string) *simGPU {
 	return nil
 }
 
-func no(call string, code int) *protocol.Error {
+func nvmlError(call string, code int) *protocol.Error {
 	return &protocol.Error{Call: call, Code: code, Text: "simulated"}
 }
 
-// call implements library.
 func (s *sim) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {
 	if err := ctx.Err(); err != nil {
 		return protocol.Response{}, err
@@ -75,8 +73,8 @@ func (s *sim) call(ctx context.Context, r protocol.Request) (protocol.Response, 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var after error
-	if s.breaks != nil {
-		before, err := s.breaks(r)
+	if s.inject != nil {
+		before, err := s.inject(r)
 		if before {
 			return protocol.Response{}, err
 		}
@@ -95,8 +93,8 @@ func (s *sim) call(ctx context.Context, r protocol.Request) (protocol.Response, 
 func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 	switch r.Op {
 	case protocol.OpHello:
-		if s.hi != nil {
-			return out, s.hi
+		if s.initErr != nil {
+			return out, s.initErr
 		}
 		return protocol.Response{Versions: &protocol.Versions{Driver: "580.1"}}, nil
 	case protocol.OpCount:
@@ -105,7 +103,7 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		if g := s.gpus[r.Index]; !g.lost {
 			return protocol.Response{GPU: &g.GPUInfo}, nil
 		}
-		return out, no(r.Op, protocol.GPULost)
+		return out, nvmlError(r.Op, protocol.GPULost)
 	case protocol.OpEvents:
 		out.Events, s.events = s.events, nil
 		return out, nil
@@ -113,9 +111,9 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 	g := s.find(r.GPU)
 	switch {
 	case g == nil:
-		return out, no(r.Op, protocol.NotFound)
+		return out, nvmlError(r.Op, protocol.NotFound)
 	case g.lost:
-		return out, no(r.Op, protocol.GPULost)
+		return out, nvmlError(r.Op, protocol.GPULost)
 	}
 	switch r.Op {
 	case protocol.OpState:
@@ -131,7 +129,7 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		for _, p := range g.model.Profiles {
 			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
 			for _, st := range p.Starts {
-				if g.places || g.MIG {
+				if g.alwaysListPlacements || g.MIG {
 					x.Placements = append(x.Placements, protocol.Placement{Start: st, Size: p.Units})
 				}
 			}
@@ -161,20 +159,20 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 	}
 	switch r.Op {
 	case protocol.OpSetMIG:
-		if g.refuse != 0 {
-			return out, no(r.Op, g.refuse)
+		if g.setMIGError != 0 {
+			return out, nvmlError(r.Op, g.setMIGError)
 		}
 		if len(g.GIs) > 0 || len(g.Procs) > 0 {
-			return out, no(r.Op, protocol.InUse)
+			return out, nvmlError(r.Op, protocol.InUse)
 		}
-		g.MIG, g.MIGPending = r.On != g.modeOdd, r.On
+		g.MIG, g.MIGPending = r.On != g.ignoreSetMIG, r.On
 	case protocol.OpCreateGI:
 		i := slices.IndexFunc(g.model.Profiles, func(p gpu.Profile) bool { return p.ID == r.Profile })
 		switch {
 		case !g.MIG:
-			return out, no(r.Op, protocol.NotSupported)
+			return out, nvmlError(r.Op, protocol.NotSupported)
 		case i < 0 || g.model.Profiles[i].Units != r.Size || !slices.Contains(g.model.Profiles[i].Starts, r.Start):
-			return out, no(r.Op, protocol.InvalidArgument)
+			return out, nvmlError(r.Op, protocol.InvalidArgument)
 		}
 		var placed []gpu.Placed
 		for _, x := range append(slices.Clone(g.GIs), protocol.GPUInstance{Profile: r.Profile, Start: r.Start}) {
@@ -182,7 +180,7 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 			placed = append(placed, gpu.Placed{Profile: g.model.Profiles[j].Name, Start: x.Start})
 		}
 		if gpu.NewGeometry(g.model).Legal(placed) != "" {
-			return out, no(r.Op, protocol.InsufficientResources)
+			return out, nvmlError(r.Op, protocol.InsufficientResources)
 		}
 		g.nextGI++
 		g.GIs = append(g.GIs, protocol.GPUInstance{ID: g.nextGI, Profile: r.Profile, Start: r.Start, Size: r.Size})
@@ -190,10 +188,10 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 	case protocol.OpCreateCI:
 		x := at()
 		if x == nil {
-			return out, no(r.Op, protocol.NotFound)
+			return out, nvmlError(r.Op, protocol.NotFound)
 		}
 		if len(x.CIs) > 0 {
-			return out, no(r.Op, protocol.InsufficientResources)
+			return out, nvmlError(r.Op, protocol.InsufficientResources)
 		}
 		out.UUID = fmt.Sprintf("MIG-%s-%d", g.UUID, r.GI)
 		x.CIs = []protocol.ComputeInstance{{ID: 0, UUID: out.UUID}}
@@ -201,27 +199,27 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 		x := at()
 		switch {
 		case x == nil || len(x.CIs) == 0:
-			return out, no(r.Op, protocol.NotFound)
+			return out, nvmlError(r.Op, protocol.NotFound)
 		case len(x.Procs) > 0:
-			return out, no(r.Op, protocol.InUse)
+			return out, nvmlError(r.Op, protocol.InUse)
 		}
 		x.CIs = nil
 	case protocol.OpDestroyGI:
 		x := at()
 		switch {
 		case x == nil:
-			return out, no(r.Op, protocol.NotFound)
+			return out, nvmlError(r.Op, protocol.NotFound)
 		case len(x.CIs) > 0 || len(x.Procs) > 0:
-			return out, no(r.Op, protocol.InUse)
+			return out, nvmlError(r.Op, protocol.InUse)
 		}
 		g.GIs = slices.DeleteFunc(g.GIs, func(y protocol.GPUInstance) bool { return y.ID == r.GI })
 	default:
-		return out, no(r.Op, protocol.FunctionNotFound)
+		return out, nvmlError(r.Op, protocol.FunctionNotFound)
 	}
 	return out, nil
 }
 
 var wholeSlice = work.Slice{Mode: gpu.ModeWhole, Milli: 1000}
 
-// eventually is how long a test waits for what happens by itself.
-const eventually = 2 * time.Minute
+// waitTimeout bounds waitFor.
+const waitTimeout = 2 * time.Minute

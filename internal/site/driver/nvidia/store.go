@@ -15,70 +15,71 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// state is how far a part has come.
-type state string
+// partState is the lifecycle state of a part.
+type partState string
 
 const (
-	making   state = "making"   // written before the first step
-	standing state = "standing" // written after the last one
-	freeing  state = "freeing"  // written before the first step back
+	partCreating partState = "making"   // stored before the hardware is modified
+	partActive   partState = "standing" // stored once all slices exist
+	partFreeing  partState = "freeing"  // stored before anything is destroyed
 )
 
-// record is a part as it is kept in a file. Together with what NVML shows it says what
-// is to be done after a crash.
-type record struct {
-	Owner  work.Owner `json:"owner"`
-	Tenant string     `json:"tenant"`
-	Host   string     `json:"host"`
-	Boot   string     `json:"boot"` // of the machine, when it was made: no instance outlives it
-	State  state      `json:"state"`
-	Why    string     `json:"why,omitempty"` // what is unclear about it: only Free may go on
-	Slices []piece    `json:"slices"`
-	Turns  bool       `json:"turns,omitempty"` // its shares are time slices, and not by MPS
-	User   *work.User `json:"user,omitempty"`  // who may open its GPUs where they are locked; nil = root alone
-	// Before is which instances stood on each GPU before the first step: one that stands
-	// at a place of this part and is not among them was made for it.
-	Before map[string][]int `json:"before,omitempty"`
+// partRecord is the write-ahead record of a part. Recovery compares it with NVML's state.
+type partRecord struct {
+	Owner      work.Owner    `json:"owner"`
+	Tenant     string        `json:"tenant"`
+	Host       string        `json:"host"`
+	Boot       string        `json:"boot"` // boot ID at creation; no instance survives a reboot
+	State      partState     `json:"state"`
+	Failure    string        `json:"why,omitempty"` // why a rollback or teardown failed; only Free is then allowed
+	Slices     []sliceRecord `json:"slices"`
+	TimeSliced bool          `json:"turns,omitempty"` // its shares do not use MPS
+	User       *work.User    `json:"user,omitempty"`  // may open the GPUs under nvidia.lock; nil for root only
+	// Preexisting lists the instance IDs on each GPU when the part was planned. Any other instance at a planned
+	// placement is assumed to have been created for this part.
+	Preexisting map[string][]int `json:"before,omitempty"`
 }
 
-// piece is one slice, and the instance that it became.
-type piece struct {
+// sliceRecord is a slice and, in MIG mode, its instance.
+type sliceRecord struct {
 	driver.Slice
 	ProfileID int    `json:"profile_id,omitempty"`
 	Size      int    `json:"size,omitempty"`
-	Made      bool   `json:"made,omitempty"` // the ids below are known
+	Resolved  bool   `json:"made,omitempty"` // the IDs below are valid; GI is -1 if no instance was created
 	GI        int    `json:"gi,omitempty"`
 	CI        int    `json:"ci,omitempty"`
 	UUID      string `json:"uuid,omitempty"`
-	Whole     bool   `json:"whole,omitempty"`    // a whole GPU was asked for, and this is its largest instance
-	Borrowed  bool   `json:"borrowed,omitempty"` // the instance is of a static layout, and outlives the part
+	Whole     bool   `json:"whole,omitempty"`    // a whole GPU was requested, and this is its largest instance
+	Borrowed  bool   `json:"borrowed,omitempty"` // the instance belongs to a static layout, and outlives the part
 }
 
-// asked returns the slice as the caller asked for it.
-func (p piece) asked() driver.Slice {
+// requested returns the slice as it was passed to Carve.
+func (p sliceRecord) requested() driver.Slice {
 	s := p.Slice
 	if p.Whole {
-		s.Mode, s.Profile, s.Start = gpu.ModeWhole, "", 0
+		s.Mode = gpu.ModeWhole
+		s.Profile = ""
+		s.Start = 0
 	}
 	return s
 }
 
-func (p piece) mig() bool { return p.Mode == gpu.ModeMIG }
+func (p sliceRecord) isMIG() bool { return p.Mode == gpu.ModeMIG }
 
-// devices lists what a program knows the slices by.
-func (r *record) devices() []string {
+// devices returns the CUDA_VISIBLE_DEVICES entry of each slice.
+func (r *partRecord) devices() []string {
 	out := make([]string, len(r.Slices))
 	for i, p := range r.Slices {
 		out[i] = p.GPUID
-		if p.mig() {
+		if p.isMIG() {
 			out[i] = p.UUID
 		}
 	}
 	return out
 }
 
-// on lists the GPUs of a record, each once, in order of their slices.
-func (r *record) on() (out []string) {
+// gpuIDs returns the distinct GPUs of a record, in slice order.
+func (r *partRecord) gpuIDs() (out []string) {
 	for _, p := range r.Slices {
 		if !slices.Contains(out, p.GPUID) {
 			out = append(out, p.GPUID)
@@ -87,22 +88,22 @@ func (r *record) on() (out []string) {
 	return out
 }
 
-func (r *record) anyMIG() bool { return slices.ContainsFunc(r.Slices, piece.mig) }
+func (r *partRecord) anyMIG() bool { return slices.ContainsFunc(r.Slices, sliceRecord.isMIG) }
 
 // prepareDir creates the driver's directory, and cleans up after a crash.
 func prepareDir(dir string) error {
 	if err := os.MkdirAll(filepath.Join(dir, "parts"), 0o700); err != nil {
 		return fmt.Errorf("cannot create the NVIDIA driver's directory: %w", err)
 	}
-	return errors.Join(sweep(dir), sweep(filepath.Join(dir, "parts")))
+	return errors.Join(removeTempFiles(dir), removeTempFiles(filepath.Join(dir, "parts")))
 }
 
 func recordFile(dir string, o work.Owner) string {
 	return filepath.Join(dir, "parts", o.String()+".json")
 }
 
-// sweep removes what a crash left before its rename, unless another server is writing there.
-func sweep(dir string) error {
+// removeTempFiles removes the temporary files of interrupted writes, unless another server is writing to dir.
+func removeTempFiles(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -118,17 +119,16 @@ func sweep(dir string) error {
 	return err
 }
 
-// readRecords reads all records. A file that cannot be read stops everything: what it
-// stands for would be taken for someone else's.
-func readRecords(dir string) (map[work.Owner]*record, error) {
+// readRecords reads all records. An unreadable file is an error, because its instances would appear foreign.
+func readRecords(dir string) (map[work.Owner]*partRecord, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "parts", "*.json"))
 	if err != nil {
 		return nil, err
 	}
-	out := map[work.Owner]*record{}
+	out := map[work.Owner]*partRecord{}
 	for _, name := range names {
-		r := &record{}
-		if err := getFile(name, r); err != nil {
+		r := &partRecord{}
+		if err := readJSON(name, r); err != nil {
 			return nil, fmt.Errorf("%w; it records the slices of a task: repair it, or remove it once nvidia-smi shows that they are gone", err)
 		}
 		out[r.Owner] = r
@@ -136,7 +136,7 @@ func readRecords(dir string) (map[work.Owner]*record, error) {
 	return out, nil
 }
 
-func getFile(name string, v any) error {
+func readJSON(name string, v any) error {
 	b, err := os.ReadFile(name)
 	if err == nil {
 		err = json.Unmarshal(b, v)
@@ -147,7 +147,7 @@ func getFile(name string, v any) error {
 	return nil
 }
 
-func putFile(name string, v any) error {
+func writeJSON(name string, v any) error {
 	b, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
 		return err
@@ -157,11 +157,11 @@ func putFile(name string, v any) error {
 		return err
 	}
 	defer dir.Close()
-	syscall.Flock(int(dir.Fd()), syscall.LOCK_SH) //nolint:errcheck // where there are no locks, nobody sweeps
+	syscall.Flock(int(dir.Fd()), syscall.LOCK_SH) //nolint:errcheck // Without flock, removeTempFiles does nothing.
 	return fsutil.WriteFile(name, append(b, '\n'), 0o600)
 }
 
-func (r *record) clone() *record {
+func (r *partRecord) clone() *partRecord {
 	c := *r
 	c.Slices = slices.Clone(r.Slices)
 	return &c

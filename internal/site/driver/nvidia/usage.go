@@ -12,17 +12,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Usage implements driver.Driver. What no source tells is -1, which is not idleness.
+// Usage implements driver.Driver. A value that neither NVML nor DCGM reports is -1.
 func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
-	if err := d.enter(ctx, ""); err != nil {
+	if err := d.checkCall(ctx, ""); err != nil {
 		return nil, err
 	}
-	other := readDCGM(ctx, d.o.DCGM, d.o.Log)
+	fromDCGM := readDCGM(ctx, d.opts.DCGM, d.opts.Log)
 	gpus := d.hostGPUs()
 	byGPU := make([][]driver.Sample, len(gpus))
 	var all sync.WaitGroup
 	for i, k := range gpus {
-		all.Go(func() { byGPU[i] = d.sample(ctx, d.card(k.UUID), other) })
+		all.Go(func() { byGPU[i] = d.sampleGPU(ctx, d.card(k.UUID), fromDCGM) })
 	}
 	all.Wait()
 	if err := ctx.Err(); err != nil {
@@ -33,42 +33,42 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	return out, nil
 }
 
-// sample measures every slice on one GPU.
-func (d *Driver) sample(ctx context.Context, c *card, other readings) []driver.Sample {
+// sampleGPU measures every slice on one GPU.
+func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilization) []driver.Sample {
 	id := c.UUID
-	release, err := d.locks.take(ctx, id)
+	release, err := d.locks.lock(ctx, id)
 	if err != nil {
 		return nil
 	}
 	defer release()
-	held := d.parts.on(id)
+	held := d.parts.onGPU(id)
 	if len(held.parts) == 0 {
 		return held.sampleUnheld(c)
 	}
-	var l *protocol.GPUState
-	if !c.absent && !time.Now().Before(c.retry) {
-		l, _ = d.look(ctx, c) // Observe reports it; here it is not known
+	var state *protocol.GPUState
+	if !c.absent && !time.Now().Before(c.nextQuery) {
+		state, _ = d.queryState(ctx, c) // Observe reports the error. The samples stay unknown.
 	}
-	busy := map[int]float64{}
-	if l != nil {
+	fromNVML := map[int]float64{}
+	if state != nil {
 		var gis []int
-		for _, p := range held.pieces {
-			if g := p.part.find(p.piece, l); p.mig() && g != nil {
+		for _, p := range held.slices {
+			if g := p.part.findInstance(p.sliceRecord, state); p.isMIG() && g != nil {
 				gis = append(gis, g.ID)
 			}
 		}
-		if got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpUtilization, GPU: id, GIs: gis}); err == nil {
-			for _, u := range got.Utilization {
-				busy[u.GI] = u.Compute
+		if resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpUtilization, GPU: id, GIs: gis}); err == nil {
+			for _, u := range resp.Utilization {
+				fromNVML[u.GI] = u.Compute
 			}
 		}
 	}
 	now := time.Now()
 	var out []driver.Sample
-	for _, p := range held.pieces {
+	for _, p := range held.slices {
 		s := driver.Sample{At: now, GPUID: id, Owner: p.part.Owner, Compute: -1, MemMiB: -1, Procs: -1}
-		if l != nil {
-			held.measure(&s, p, l, busy, other)
+		if state != nil {
+			held.measure(&s, p, state, fromNVML, fromDCGM)
 		}
 		s.MemMiB = min(s.MemMiB, c.Model.MemoryMiB)
 		out = append(out, s)
@@ -79,48 +79,52 @@ func (d *Driver) sample(ctx context.Context, c *card, other readings) []driver.S
 // sampleUnheld reports the strays on a GPU that no task holds, as of the last Observe, in a sample without
 // an owner.
 func (o occupancy) sampleUnheld(c *card) []driver.Sample {
-	if c.last == nil {
+	if c.state == nil {
 		return nil
 	}
-	strays := o.strays(allProcs(c.last))
+	strays := o.strays(allProcs(c.state))
 	if len(strays) == 0 {
 		return nil
 	}
 	return []driver.Sample{{At: time.Now(), GPUID: c.UUID, Compute: -1, MemMiB: -1, Procs: -1, Strays: strays}}
 }
 
-// measure fills in what is known of one slice.
-func (o occupancy) measure(s *driver.Sample, p heldPiece, l *protocol.GPUState, busy map[int]float64, other readings) {
-	at := func(gi int) float64 {
-		if v, has := busy[gi]; has && v >= 0 {
+// measure fills in the sample of one slice, preferring NVML's utilization to DCGM's.
+func (o occupancy) measure(s *driver.Sample, p ownedSlice, state *protocol.GPUState, fromNVML map[int]float64, fromDCGM dcgmUtilization) {
+	utilization := func(gi int) float64 {
+		if v, has := fromNVML[gi]; has && v >= 0 {
 			return v
 		}
-		if v, has := other[reading{o.gpuID, gi}]; has {
+		if v, has := fromDCGM[dcgmKey{o.gpuID, gi}]; has {
 			return v
 		}
 		return -1
 	}
 	switch p.Mode {
 	case gpu.ModeMIG:
-		if g := p.part.find(p.piece, l); g != nil {
-			s.Compute, s.MemMiB, s.Procs = at(g.ID), g.UsedMiB, len(g.Procs)
+		if g := p.part.findInstance(p.sliceRecord, state); g != nil {
+			s.Compute = utilization(g.ID)
+			s.MemMiB = g.UsedMiB
+			s.Procs = len(g.Procs)
 			o.discountStrays(s, g.Procs)
 		}
 	case gpu.ModeWhole:
-		s.Compute, s.MemMiB, s.Procs = at(protocol.WholeGPU), l.UsedMiB, len(l.Procs)
-		o.discountStrays(s, l.Procs)
+		s.Compute = utilization(protocol.WholeGPU)
+		s.MemMiB = state.UsedMiB
+		s.Procs = len(state.Procs)
+		o.discountStrays(s, state.Procs)
 	case gpu.ModeShared:
-		o.measureShare(s, p, l, at(protocol.WholeGPU))
+		o.measureShare(s, p, state, utilization(protocol.WholeGPU))
 	case gpu.ModeFree:
 	}
-	if l.NoProcs == "" {
+	if state.NoProcs == "" {
 		return
 	}
 	s.Procs = -1
 	if p.Mode == gpu.ModeShared { // Without a process list, memory can be attributed only to a GPU's sole user.
 		s.ShareMiB, s.MemMiB = 0, -1
 		if len(o.parts) == 1 {
-			s.MemMiB = l.UsedMiB
+			s.MemMiB = state.UsedMiB
 		}
 	}
 }
@@ -131,29 +135,32 @@ func (o occupancy) discountStrays(s *driver.Sample, procs []protocol.Process) {
 	s.Strays = o.strays(procs)
 	if len(s.Strays) > 0 {
 		own := withoutStrays(s.Owner, procs)
-		s.Compute, s.MemMiB, s.Procs = -1, memory(own), len(own)
+		s.Compute = -1
+		s.MemMiB = totalUsedMiB(own)
+		s.Procs = len(own)
 	}
 }
 
-// measureShare says what is known of a share: all that the GPU does where it is the
-// only one; beside others, what its own processes hold.
-func (o occupancy) measureShare(s *driver.Sample, p heldPiece, l *protocol.GPUState, busy float64) {
-	procs := o.procsOf(s.Owner, l.Procs)
-	s.Procs, s.MemMiB = len(procs), memory(procs)
-	s.ShareMiB, s.Strays = p.Share.MemMiB, o.strays(l.Procs)
+// measureShare samples a share from its own processes. GPU-wide figures apply only if it is the sole user.
+func (o occupancy) measureShare(s *driver.Sample, p ownedSlice, state *protocol.GPUState, busy float64) {
+	procs := o.procsOf(s.Owner, state.Procs)
+	s.Procs = len(procs)
+	s.MemMiB = totalUsedMiB(procs)
+	s.ShareMiB = p.Share.MemMiB
+	s.Strays = o.strays(state.Procs)
 	if len(o.parts) > 1 || len(s.Strays) > 0 {
 		return
 	}
 	if s.MemMiB < 0 {
-		s.MemMiB = l.UsedMiB
+		s.MemMiB = state.UsedMiB
 	}
 	if busy >= 0 {
 		s.Compute = min(busy*1000/float64(p.Share.Milli), 1)
 	}
 }
 
-// memory sums what processes hold; -1 where one of them is not known.
-func memory(procs []protocol.Process) (sum int64) {
+// totalUsedMiB sums the GPU memory of processes. It returns -1 if any value is unknown.
+func totalUsedMiB(procs []protocol.Process) (sum int64) {
 	for _, p := range procs {
 		if p.UsedMiB < 0 {
 			return -1
@@ -163,8 +170,8 @@ func memory(procs []protocol.Process) (sum int64) {
 	return sum
 }
 
-// procsOf picks an owner's processes of those on a GPU. If it is the only holder, processes that gpupool
-// did not start count too: a lease's client starts its own.
+// procsOf filters a GPU's processes by owner. If that is the only holder, processes that gpupool did not start
+// count too, because the client of a lease starts its own.
 func (o occupancy) procsOf(holder work.Owner, all []protocol.Process) (out []protocol.Process) {
 	if len(o.parts) <= 1 {
 		return withoutStrays(holder, all)

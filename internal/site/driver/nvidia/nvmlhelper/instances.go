@@ -11,26 +11,27 @@ import (
 
 // readInstances reads the GPU instances of a device in MIG mode, and the processes on them. MIG devices can
 // be listed without privileges, so they stand in for the instances that NVML does not list.
-func (s *server) readInstances(d nvml.Device, l *protocol.GPUState) *protocol.Error {
-	migs, f := s.migDevices(d)
-	if f != nil {
-		return f
+func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protocol.Error {
+	migs, failure := s.migDevices(d)
+	if failure != nil {
+		return failure
 	}
-	l.GIs, f = s.listInstances(d)
-	if f != nil && !f.Unavailable() {
-		return f
+	state.GIs, failure = s.listInstances(d)
+	if failure != nil && !failure.Unavailable() {
+		return failure
 	}
-	l.Unprivileged = f != nil && f.Code == protocol.NoPermission
+	state.Unprivileged = failure != nil && failure.Code == protocol.NoPermission
 	for _, m := range migs {
-		i := slices.IndexFunc(l.GIs, func(g protocol.GPUInstance) bool { return g.ID == m.gi })
+		i := slices.IndexFunc(state.GIs, func(g protocol.GPUInstance) bool { return g.ID == m.gi })
 		if i < 0 {
-			i, l.GIs = len(l.GIs), append(l.GIs, s.instanceOf(d, m))
+			i = len(state.GIs)
+			state.GIs = append(state.GIs, s.instanceOf(d, m))
 		}
-		g := &l.GIs[i]
+		g := &state.GIs[i]
 		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.ID == m.ci }), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
-		procs, f := s.processes(m.handle)
-		if f != nil && f.Fatal() {
-			return f
+		procs, failure := s.processes(m.handle)
+		if failure != nil && failure.Fatal() {
+			return failure
 		}
 		g.Procs = append(g.Procs, procs...)
 		_, g.UsedMiB, _ = s.memory(m.handle) // -1 if it fails
@@ -41,7 +42,7 @@ func (s *server) readInstances(d nvml.Device, l *protocol.GPUState) *protocol.Er
 // instanceOf describes the GPU instance of a MIG device: by its placement if NVML gives that, else by
 // its size.
 func (s *server) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
-	if g, f := s.gpuInstance(d, m.gi); f == nil && s.hasSymbol("nvmlGpuInstanceGetInfo") {
+	if g, failure := s.gpuInstance(d, m.gi); failure == nil && s.hasSymbol("nvmlGpuInstanceGetInfo") {
 		if info, ret := g.GetInfo(); ret == nvml.SUCCESS {
 			return protocol.GPUInstance{ID: m.gi, Profile: int(info.ProfileId), Start: int(info.Placement.Start), Size: int(info.Placement.Size)}
 		}
@@ -49,47 +50,48 @@ func (s *server) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
 	x := protocol.GPUInstance{ID: m.gi, Profile: protocol.UnknownProfile, Start: -1}
 	if s.hasSymbol("nvmlDeviceGetAttributes_v2", "nvmlDeviceGetAttributes") {
 		if a, ret := m.handle.GetAttributes(); ret == nvml.SUCCESS {
-			x.Slices, x.MemoryMiB = int(a.GpuInstanceSliceCount), int64(a.MemorySizeMB)
+			x.Slices = int(a.GpuInstanceSliceCount)
+			x.MemoryMiB = int64(a.MemorySizeMB)
 		}
 	}
 	return x
 }
 
 // listInstances lists the GPU instances of a device with their compute instances. It needs privileges.
-func (s *server) listInstances(d nvml.Device) (out []protocol.GPUInstance, f *protocol.Error) {
-	if f := s.requireAll("nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"); f != nil {
-		return nil, f
+func (s *server) listInstances(d nvml.Device) (out []protocol.GPUInstance, failure *protocol.Error) {
+	if failure := s.requireAll("nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"); failure != nil {
+		return nil, failure
 	}
-	if f := s.requireSymbol("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); f != nil {
-		return nil, f
+	if failure := s.requireSymbol("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); failure != nil {
+		return nil, failure
 	}
 	seen := map[uint32]bool{}
-	f = s.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
+	failure = s.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
 		if info.InstanceCount == 0 {
 			return nil
 		}
 		gis, ret := d.GetGpuInstances(&info)
-		if f := callError("nvmlDeviceGetGpuInstances", ret); f != nil {
-			return f
+		if failure := callError("nvmlDeviceGetGpuInstances", ret); failure != nil {
+			return failure
 		}
 		for _, g := range gis {
 			gi, ret := g.GetInfo()
-			if f := callError("nvmlGpuInstanceGetInfo", ret); f != nil {
-				return f
+			if failure := callError("nvmlGpuInstanceGetInfo", ret); failure != nil {
+				return failure
 			}
 			if seen[gi.Id] {
 				continue
 			}
 			seen[gi.Id] = true
 			x := protocol.GPUInstance{ID: int(gi.Id), Profile: int(gi.ProfileId), Start: int(gi.Placement.Start), Size: int(gi.Placement.Size), UsedMiB: -1}
-			if f := s.readComputeInstances(g, &x); f != nil {
-				return f
+			if failure := s.readComputeInstances(g, &x); failure != nil {
+				return failure
 			}
 			out = append(out, x)
 		}
 		return nil
 	})
-	return out, f
+	return out, failure
 }
 
 // readComputeInstances fills in the compute instances of a GPU instance.
@@ -100,20 +102,20 @@ func (s *server) readComputeInstances(g nvml.GpuInstance, x *protocol.GPUInstanc
 		if ret == nvml.ERROR_NOT_SUPPORTED || ret == nvml.ERROR_INVALID_ARGUMENT {
 			continue
 		}
-		if f := callError("nvmlGpuInstanceGetComputeInstanceProfileInfo", ret); f != nil {
-			return f
+		if failure := callError("nvmlGpuInstanceGetComputeInstanceProfileInfo", ret); failure != nil {
+			return failure
 		}
 		if info.InstanceCount == 0 {
 			continue
 		}
 		cis, ret := g.GetComputeInstances(&info)
-		if f := callError("nvmlGpuInstanceGetComputeInstances", ret); f != nil {
-			return f
+		if failure := callError("nvmlGpuInstanceGetComputeInstances", ret); failure != nil {
+			return failure
 		}
 		for _, c := range cis {
 			ci, ret := c.GetInfo()
-			if f := callError("nvmlComputeInstanceGetInfo", ret); f != nil {
-				return f
+			if failure := callError("nvmlComputeInstanceGetInfo", ret); failure != nil {
+				return failure
 			}
 			if !seen[ci.Id] {
 				seen[ci.Id] = true

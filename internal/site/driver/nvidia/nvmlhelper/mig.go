@@ -13,16 +13,16 @@ import (
 // setMIG switches the MIG mode. NVML returns two codes: whether it accepted the mode, and whether
 // the mode is in force.
 func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
-	if f := s.requireSymbol("nvmlDeviceSetMigMode"); f != nil {
-		return f
+	if failure := s.requireSymbol("nvmlDeviceSetMigMode"); failure != nil {
+		return failure
 	}
 	mode := nvml.DEVICE_MIG_DISABLE
 	if on {
 		mode = nvml.DEVICE_MIG_ENABLE
 	}
 	activation, ret := d.SetMigMode(mode)
-	if f := callError("nvmlDeviceSetMigMode", ret); f != nil {
-		return f
+	if failure := callError("nvmlDeviceSetMigMode", ret); failure != nil {
+		return failure
 	}
 	return callError("nvmlDeviceSetMigMode (activation)", activation)
 }
@@ -32,15 +32,15 @@ const maxProfiles = 64
 
 // eachProfile calls visit for each GPU instance profile that the GPU supports.
 func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
-	if f := s.requireSymbol("nvmlDeviceGetGpuInstanceProfileInfo"); f != nil {
-		return f
+	if failure := s.requireSymbol("nvmlDeviceGetGpuInstanceProfileInfo"); failure != nil {
+		return failure
 	}
 	for enum := range maxProfiles {
 		info, ret := d.GetGpuInstanceProfileInfo(enum)
 		switch ret {
 		case nvml.SUCCESS:
-			if f := visit(enum, info); f != nil {
-				return f
+			if failure := visit(enum, info); failure != nil {
+				return failure
 			}
 		case nvml.ERROR_NOT_SUPPORTED:
 		case nvml.ERROR_INVALID_ARGUMENT:
@@ -54,11 +54,11 @@ func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuIn
 
 // profiles lists the MIG profiles of a GPU. Their placements are missing where NVML does not give them:
 // without privileges, and on some drivers while MIG is off.
-func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, f *protocol.Error) {
-	if f := s.requireSymbol("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); f != nil {
-		return nil, false, f
+func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, failure *protocol.Error) {
+	if failure := s.requireSymbol("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); failure != nil {
+		return nil, false, failure
 	}
-	f = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
+	failure = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
 		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: profileVariants[enum]}
 		if s.hasSymbol("nvmlDeviceGetGpuInstanceProfileInfoV") {
 			if v2, ret := d.GetGpuInstanceProfileInfoV(enum).V2(); ret == nvml.SUCCESS {
@@ -66,8 +66,8 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 			}
 		}
 		places, ret := d.GetGpuInstancePossiblePlacements(&info)
-		if f := callError("nvmlDeviceGetGpuInstancePossiblePlacements", ret); f != nil && !f.Unavailable() {
-			return f
+		if failure := callError("nvmlDeviceGetGpuInstancePossiblePlacements", ret); failure != nil && !failure.Unavailable() {
+			return failure
 		}
 		unprivileged = unprivileged || ret == nvml.ERROR_NO_PERMISSION
 		for _, x := range places {
@@ -80,7 +80,7 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 		_, ret := d.GetGpuInstancePossiblePlacements(&nvml.GpuInstanceProfileInfo{})
 		unprivileged = ret == nvml.ERROR_NO_PERMISSION
 	}
-	return out, unprivileged, f
+	return out, unprivileged, failure
 }
 
 // profileVariants holds the suffixes of profile names, by NVML's profile number.
@@ -94,20 +94,20 @@ var profileVariants = map[int]string{
 const gfx3 = 17 // 3_SLICE_GFX
 
 func (s *server) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Error) {
-	if f := s.requireAll("nvmlDeviceCreateGpuInstanceWithPlacement", "nvmlGpuInstanceGetInfo"); f != nil {
-		return 0, f
+	if failure := s.requireAll("nvmlDeviceCreateGpuInstanceWithPlacement", "nvmlGpuInstanceGetInfo"); failure != nil {
+		return 0, failure
 	}
 	gi, ret := d.CreateGpuInstanceWithPlacement(&nvml.GpuInstanceProfileInfo{Id: uint32(r.Profile)}, &nvml.GpuInstancePlacement{Start: uint32(r.Start), Size: uint32(r.Size)})
-	if f := callError("nvmlDeviceCreateGpuInstanceWithPlacement", ret); f != nil {
-		return 0, f
+	if failure := callError("nvmlDeviceCreateGpuInstanceWithPlacement", ret); failure != nil {
+		return 0, failure
 	}
 	info, ret := gi.GetInfo()
 	return int(info.Id), callError("nvmlGpuInstanceGetInfo", ret)
 }
 
 func (s *server) gpuInstance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol.Error) {
-	if f := s.requireSymbol("nvmlDeviceGetGpuInstanceById"); f != nil {
-		return nil, f
+	if failure := s.requireSymbol("nvmlDeviceGetGpuInstanceById"); failure != nil {
+		return nil, failure
 	}
 	g, ret := d.GetGpuInstanceById(gi)
 	return g, callError("nvmlDeviceGetGpuInstanceById", ret)
@@ -121,9 +121,9 @@ const (
 
 // createCI creates a compute instance that spans a GPU instance, and returns its ID and UUID.
 func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) {
-	g, f := s.gpuInstance(d, gi)
-	if f := cmp.Or(f, s.requireAll("nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceCreateComputeInstance")); f != nil {
-		return 0, "", f
+	g, failure := s.gpuInstance(d, gi)
+	if failure := cmp.Or(failure, s.requireAll("nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceCreateComputeInstance")); failure != nil {
+		return 0, "", failure
 	}
 	// Two profiles can have the same number of slices, as in 1g.20gb on an H100 (NVIDIA/go-nvlib, pull request 85).
 	var whole nvml.ComputeInstanceProfileInfo
@@ -136,17 +136,17 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 		return 0, "", &protocol.Error{Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo", Code: protocol.NotSupported, Text: "the GPU instance has no profile for a compute instance"}
 	}
 	ci, ret := g.CreateComputeInstance(&whole)
-	if f := callError("nvmlGpuInstanceCreateComputeInstance", ret); f != nil {
-		return 0, "", f
+	if failure := callError("nvmlGpuInstanceCreateComputeInstance", ret); failure != nil {
+		return 0, "", failure
 	}
 	info, ret := ci.GetInfo()
-	if f := callError("nvmlComputeInstanceGetInfo", ret); f != nil {
-		return 0, "", f
+	if failure := callError("nvmlComputeInstanceGetInfo", ret); failure != nil {
+		return 0, "", failure
 	}
 	for range uuidTries {
-		migs, f := s.migDevices(d)
-		if f != nil {
-			return 0, "", f
+		migs, failure := s.migDevices(d)
+		if failure != nil {
+			return 0, "", failure
 		}
 		for _, m := range migs {
 			if m.gi == gi && m.ci == int(info.Id) {
@@ -159,21 +159,21 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 }
 
 func (s *server) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {
-	g, f := s.gpuInstance(d, gi)
-	if f := cmp.Or(f, s.requireAll("nvmlGpuInstanceGetComputeInstanceById", "nvmlComputeInstanceDestroy")); f != nil {
-		return f
+	g, failure := s.gpuInstance(d, gi)
+	if failure := cmp.Or(failure, s.requireAll("nvmlGpuInstanceGetComputeInstanceById", "nvmlComputeInstanceDestroy")); failure != nil {
+		return failure
 	}
 	c, ret := g.GetComputeInstanceById(ci)
-	if f := callError("nvmlGpuInstanceGetComputeInstanceById", ret); f != nil {
-		return f
+	if failure := callError("nvmlGpuInstanceGetComputeInstanceById", ret); failure != nil {
+		return failure
 	}
 	return callError("nvmlComputeInstanceDestroy", c.Destroy())
 }
 
 func (s *server) destroyGI(d nvml.Device, gi int) *protocol.Error {
-	g, f := s.gpuInstance(d, gi)
-	if f := cmp.Or(f, s.requireSymbol("nvmlGpuInstanceDestroy")); f != nil {
-		return f
+	g, failure := s.gpuInstance(d, gi)
+	if failure := cmp.Or(failure, s.requireSymbol("nvmlGpuInstanceDestroy")); failure != nil {
+		return failure
 	}
 	return callError("nvmlGpuInstanceDestroy", g.Destroy())
 }
@@ -185,21 +185,21 @@ type migDevice struct {
 	handle nvml.Device
 }
 
-func (s *server) migDevices(d nvml.Device) (out []migDevice, f *protocol.Error) {
-	if f := s.requireAll("nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"); f != nil {
-		return nil, f
+func (s *server) migDevices(d nvml.Device) (out []migDevice, failure *protocol.Error) {
+	if failure := s.requireAll("nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"); failure != nil {
+		return nil, failure
 	}
 	n, ret := d.GetMaxMigDeviceCount()
-	if f := callError("nvmlDeviceGetMaxMigDeviceCount", ret); f != nil {
-		return nil, f
+	if failure := callError("nvmlDeviceGetMaxMigDeviceCount", ret); failure != nil {
+		return nil, failure
 	}
 	for i := range n {
 		h, ret := d.GetMigDeviceHandleByIndex(i)
 		if ret == nvml.ERROR_NOT_FOUND || ret == nvml.ERROR_INVALID_ARGUMENT {
 			continue
 		}
-		if f := callError("nvmlDeviceGetMigDeviceHandleByIndex", ret); f != nil {
-			return nil, f
+		if failure := callError("nvmlDeviceGetMigDeviceHandleByIndex", ret); failure != nil {
+			return nil, failure
 		}
 		m := migDevice{handle: h}
 		var rets [3]nvml.Return
@@ -207,8 +207,8 @@ func (s *server) migDevices(d nvml.Device) (out []migDevice, f *protocol.Error) 
 		m.ci, rets[1] = h.GetComputeInstanceId()
 		m.uuid, rets[2] = h.GetUUID()
 		for k, call := range []string{"nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId", "nvmlDeviceGetUUID"} {
-			if f := callError(call, rets[k]); f != nil {
-				return nil, f
+			if failure := callError(call, rets[k]); failure != nil {
+				return nil, failure
 			}
 		}
 		out = append(out, m)

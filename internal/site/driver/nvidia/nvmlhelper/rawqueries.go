@@ -30,8 +30,8 @@ func (r *queryLog) record(call, arg string, query func() (any, nvml.Return)) {
 	r.queries = append(r.queries, a)
 }
 
-// rawQueries runs every read-only query that the driver depends on. It leaves out what identifies a
-// machine or a user: UUIDs, serial numbers and process IDs.
+// rawQueries runs every read-only query that the driver depends on. It omits identifying data: UUIDs, serial
+// numbers and process IDs.
 func (s *server) rawQueries(d nvml.Device) []protocol.RawQuery {
 	r := &queryLog{s: s}
 	r.record("nvmlDeviceGetName", "", func() (any, nvml.Return) { return d.GetName() })

@@ -34,7 +34,7 @@ func Main(library string) int {
 	for {
 		var r protocol.Request
 		if err := protocol.ReadFrame(os.Stdin, &r); err != nil {
-			if err != io.EOF { //nolint:errorlint // readFrame returns it as it is
+			if err != io.EOF { //nolint:errorlint // A wrapped EOF is a truncated message.
 				fmt.Fprintln(os.Stderr, err)
 			}
 			return 0 // Do not wait for calls that hang.
@@ -51,7 +51,7 @@ func Main(library string) int {
 	}
 }
 
-// server holds the NVML library and what is cached between requests.
+// server holds the NVML library and the caches that requests share.
 type server struct {
 	lib nvml.Interface
 
@@ -68,7 +68,8 @@ type server struct {
 
 func (s *server) dispatch(r protocol.Request) protocol.Response {
 	var out protocol.Response
-	if out.Err = s.initialize(); out.Err != nil {
+	out.Err = s.initialize()
+	if out.Err != nil {
 		return out
 	}
 	switch r.Op {
@@ -87,9 +88,9 @@ func (s *server) dispatch(r protocol.Request) protocol.Response {
 		s.mu.Unlock()
 		return out
 	}
-	d, f := s.deviceByUUID(r.GPU)
-	if f != nil {
-		out.Err = f
+	d, failure := s.deviceByUUID(r.GPU)
+	if failure != nil {
+		out.Err = failure
 		return out
 	}
 	switch r.Op {
@@ -155,8 +156,8 @@ func (s *server) requireSymbol(symbols ...string) *protocol.Error {
 // requireAll returns the error of the first of these functions that the library lacks.
 func (s *server) requireAll(symbols ...string) *protocol.Error {
 	for _, name := range symbols {
-		if f := s.requireSymbol(name); f != nil {
-			return f
+		if failure := s.requireSymbol(name); failure != nil {
+			return failure
 		}
 	}
 	return nil
@@ -169,11 +170,11 @@ func (s *server) initialize() *protocol.Error {
 	if s.ready {
 		return nil
 	}
-	if f := callError("nvmlInit", s.lib.Init()); f != nil {
-		return f
+	if failure := callError("nvmlInit", s.lib.Init()); failure != nil {
+		return failure
 	}
-	if f := s.requireSymbol("nvmlInit_v2", "nvmlInit"); f != nil {
-		return f
+	if failure := s.requireSymbol("nvmlInit_v2", "nvmlInit"); failure != nil {
+		return failure
 	}
 	s.ready = true
 	if s.hasSymbol("nvmlSystemGetDriverVersion") {
@@ -190,8 +191,8 @@ func (s *server) initialize() *protocol.Error {
 }
 
 func (s *server) count() (int, *protocol.Error) {
-	if f := s.requireSymbol("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); f != nil {
-		return 0, f
+	if failure := s.requireSymbol("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); failure != nil {
+		return 0, failure
 	}
 	n, ret := s.lib.DeviceGetCount()
 	return n, callError("nvmlDeviceGetCount", ret)
@@ -200,12 +201,12 @@ func (s *server) count() (int, *protocol.Error) {
 // deviceByIndex returns the handle and the UUID of a GPU.
 func (s *server) deviceByIndex(index int) (nvml.Device, string, *protocol.Error) {
 	d, ret := s.lib.DeviceGetHandleByIndex(index)
-	if f := callError("nvmlDeviceGetHandleByIndex", ret); f != nil {
-		return nil, "", f
+	if failure := callError("nvmlDeviceGetHandleByIndex", ret); failure != nil {
+		return nil, "", failure
 	}
 	uuid, ret := d.GetUUID()
-	if f := callError("nvmlDeviceGetUUID", ret); f != nil {
-		return nil, "", f
+	if failure := callError("nvmlDeviceGetUUID", ret); failure != nil {
+		return nil, "", failure
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -214,14 +215,14 @@ func (s *server) deviceByIndex(index int) (nvml.Device, string, *protocol.Error)
 }
 
 func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
-	d, uuid, f := s.deviceByIndex(index)
-	if f != nil {
-		return nil, f
+	d, uuid, failure := s.deviceByIndex(index)
+	if failure != nil {
+		return nil, failure
 	}
 	g := &protocol.GPUInfo{Index: index, UUID: uuid, Minor: -1}
 	name, ret := d.GetName()
-	if f := callError("nvmlDeviceGetName", ret); f != nil && !f.Unavailable() {
-		return nil, f
+	if failure := callError("nvmlDeviceGetName", ret); failure != nil && !failure.Unavailable() {
+		return nil, failure
 	}
 	g.Name = name
 	if minor, ret := d.GetMinorNumber(); ret == nvml.SUCCESS {
@@ -239,20 +240,21 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 		_, _, ret := d.GetMigMode()
 		g.HasMIG = ret == nvml.SUCCESS
 	}
-	g.MemoryMiB, _, f = s.memory(d)
-	if f != nil && f.Fatal() {
-		return nil, f
+	g.MemoryMiB, _, failure = s.memory(d)
+	if failure != nil && failure.Fatal() {
+		return nil, failure
 	}
-	if f != nil {
-		g.NoMemory, g.Unified = f.Error(), f.Code == protocol.NotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
+	if failure != nil {
+		g.NoMemory = failure.Error()
+		g.Unified = failure.Code == protocol.NotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
 	}
 	return g, nil
 }
 
 // peers lists the GPUs that a GPU reaches over NVLink, directly or through an NVSwitch.
-func (s *server) peers(d nvml.Device, uuid string) (peers []string, f *protocol.Error) {
-	if f := s.requireSymbol("nvmlDeviceGetP2PStatus"); f != nil {
-		return nil, f
+func (s *server) peers(d nvml.Device, uuid string) (peers []string, failure *protocol.Error) {
+	if failure := s.requireSymbol("nvmlDeviceGetP2PStatus"); failure != nil {
+		return nil, failure
 	}
 	s.mu.Lock()
 	others := maps.Clone(s.devices)
@@ -263,12 +265,12 @@ func (s *server) peers(d nvml.Device, uuid string) (peers []string, f *protocol.
 		if ret == nvml.SUCCESS && status == nvml.P2P_STATUS_OK {
 			peers = append(peers, id)
 		}
-		f = cmp.Or(f, callError("nvmlDeviceGetP2PStatus", ret))
+		failure = cmp.Or(failure, callError("nvmlDeviceGetP2PStatus", ret))
 	}
 	if len(peers) > 0 {
 		return peers, nil
 	}
-	return nil, f
+	return nil, failure
 }
 
 // deviceByUUID returns the handle of a GPU without querying any other, which might hang.
@@ -280,8 +282,8 @@ func (s *server) deviceByUUID(uuid string) (nvml.Device, *protocol.Error) {
 		return d, nil
 	}
 	d, ret := s.lib.DeviceGetHandleByUUID(uuid)
-	if f := callError("nvmlDeviceGetHandleByUUID", ret); f != nil {
-		return nil, f
+	if failure := callError("nvmlDeviceGetHandleByUUID", ret); failure != nil {
+		return nil, failure
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,21 +296,21 @@ func (s *server) watchXIDs() {
 	if !s.hasSymbol("nvmlEventSetCreate") || !s.hasSymbol("nvmlDeviceRegisterEvents") || !s.hasSymbol("nvmlEventSetWait_v2", "nvmlEventSetWait") {
 		return
 	}
-	n, f := s.count()
-	if f != nil {
+	n, failure := s.count()
+	if failure != nil {
 		return
 	}
 	set, ret := s.lib.EventSetCreate()
 	if ret != nvml.SUCCESS {
 		return
 	}
-	heard := false
+	subscribed := false
 	for i := range n {
-		if d, _, f := s.deviceByIndex(i); f == nil {
-			heard = d.RegisterEvents(nvml.EventTypeXidCriticalError, set) == nvml.SUCCESS || heard
+		if d, _, failure := s.deviceByIndex(i); failure == nil {
+			subscribed = d.RegisterEvents(nvml.EventTypeXidCriticalError, set) == nvml.SUCCESS || subscribed
 		}
 	}
-	if heard {
+	if subscribed {
 		s.collectXIDs(set)
 	}
 }

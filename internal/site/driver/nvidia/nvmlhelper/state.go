@@ -14,37 +14,38 @@ import (
 // state reads everything about a GPU that can change. It fails if the MIG state cannot be read,
 // because instances would seem to be gone. The other queries are optional.
 func (s *server) state(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protocol.Error) {
-	l := &protocol.GPUState{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
+	state := &protocol.GPUState{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
 	if minor, ret := d.GetMinorNumber(); ret == nvml.SUCCESS {
-		l.Minor = minor
+		state.Minor = minor
 	}
 	if hasMIG {
-		now, then, ret := d.GetMigMode()
-		if f := callError("nvmlDeviceGetMigMode", ret); f != nil && !f.Unavailable() {
-			return nil, f
+		current, pending, ret := d.GetMigMode()
+		if failure := callError("nvmlDeviceGetMigMode", ret); failure != nil && !failure.Unavailable() {
+			return nil, failure
 		}
-		l.MIG, l.MIGPending = ret == nvml.SUCCESS && now == nvml.DEVICE_MIG_ENABLE, ret == nvml.SUCCESS && then == nvml.DEVICE_MIG_ENABLE
+		state.MIG = ret == nvml.SUCCESS && current == nvml.DEVICE_MIG_ENABLE
+		state.MIGPending = ret == nvml.SUCCESS && pending == nvml.DEVICE_MIG_ENABLE
 	}
-	if f := s.readUsage(d, l); f != nil {
-		return nil, f
+	if failure := s.readUsage(d, state); failure != nil {
+		return nil, failure
 	}
-	if l.MIG {
-		if f := s.readInstances(d, l); f != nil {
-			return nil, f
+	if state.MIG {
+		if failure := s.readInstances(d, state); failure != nil {
+			return nil, failure
 		}
-		l.Procs = withoutInstanceProcesses(l.Procs, l.GIs)
+		state.Procs = withoutInstanceProcesses(state.Procs, state.GIs)
 	}
-	l.NoUse = s.whyNoUtilization(d, l.MIG)
-	s.readHealth(d, l)
-	return l, nil
+	state.NoUse = s.whyNoUtilization(d, state.MIG)
+	s.readHealth(d, state)
+	return state, nil
 }
 
 // readUsage reads the processes and the memory in use. Either query may fail, but if both fail with
 // real errors, the GPU does not work.
-func (s *server) readUsage(d nvml.Device, l *protocol.GPUState) *protocol.Error {
+func (s *server) readUsage(d nvml.Device, state *protocol.GPUState) *protocol.Error {
 	var noProcs, noMemory *protocol.Error
-	l.Procs, noProcs = s.processes(d)
-	_, l.UsedMiB, noMemory = s.memory(d)
+	state.Procs, noProcs = s.processes(d)
+	_, state.UsedMiB, noMemory = s.memory(d)
 	switch {
 	case noProcs != nil && noProcs.Fatal():
 		return noProcs
@@ -52,11 +53,11 @@ func (s *server) readUsage(d nvml.Device, l *protocol.GPUState) *protocol.Error 
 		return noMemory
 	}
 	// In MIG mode only a privileged caller gets the totals, but each instance has its own (nvml.h).
-	if noProcs != nil && (!l.MIG || noProcs.Code != protocol.NoPermission) {
-		l.NoProcs = noProcs.Error()
+	if noProcs != nil && (!state.MIG || noProcs.Code != protocol.NoPermission) {
+		state.NoProcs = noProcs.Error()
 	}
-	if noMemory != nil && (!l.MIG || noMemory.Code != protocol.NoPermission) {
-		l.NoMemory = noMemory.Error()
+	if noMemory != nil && (!state.MIG || noMemory.Code != protocol.NoPermission) {
+		state.NoMemory = noMemory.Error()
 	}
 	return nil
 }
@@ -69,13 +70,13 @@ func (s *server) whyNoUtilization(d nvml.Device, mig bool) string {
 		}
 		return "NVML reports the utilization of MIG instances only on Hopper and later: set nvidia.dcgm"
 	}
-	f := s.requireSymbol("nvmlDeviceGetUtilizationRates")
-	if f == nil {
+	failure := s.requireSymbol("nvmlDeviceGetUtilizationRates")
+	if failure == nil {
 		_, ret := d.GetUtilizationRates()
-		f = callError("nvmlDeviceGetUtilizationRates", ret)
+		failure = callError("nvmlDeviceGetUtilizationRates", ret)
 	}
-	if f != nil {
-		return f.Error()
+	if failure != nil {
+		return failure.Error()
 	}
 	return ""
 }
@@ -94,7 +95,7 @@ func hasPID(procs []protocol.Process, pid int) bool {
 
 // memory returns the total and used memory of a device in MiB, or 0 and -1. The used memory
 // excludes the driver's reservation, if the driver reports that.
-func (s *server) memory(d nvml.Device) (total, used int64, f *protocol.Error) {
+func (s *server) memory(d nvml.Device) (total, used int64, failure *protocol.Error) {
 	if s.hasSymbol("nvmlDeviceGetMemoryInfo_v2") {
 		if m, ret := d.GetMemoryInfo_v2(); ret == nvml.SUCCESS {
 			return int64(m.Total >> 20), int64(m.Used >> 20), nil
@@ -108,13 +109,13 @@ func (s *server) memory(d nvml.Device) (total, used int64, f *protocol.Error) {
 }
 
 // processes lists the compute processes of a device. Pure graphics processes are not among them.
-func (s *server) processes(d nvml.Device) (out []protocol.Process, f *protocol.Error) {
-	if f := s.requireSymbol("nvmlDeviceGetComputeRunningProcesses_v3", "nvmlDeviceGetComputeRunningProcesses_v2", "nvmlDeviceGetComputeRunningProcesses"); f != nil {
-		return nil, f
+func (s *server) processes(d nvml.Device) (out []protocol.Process, failure *protocol.Error) {
+	if failure := s.requireSymbol("nvmlDeviceGetComputeRunningProcesses_v3", "nvmlDeviceGetComputeRunningProcesses_v2", "nvmlDeviceGetComputeRunningProcesses"); failure != nil {
+		return nil, failure
 	}
 	infos, ret := d.GetComputeRunningProcesses()
-	if f := callError("nvmlDeviceGetComputeRunningProcesses", ret); f != nil {
-		return nil, f
+	if failure := callError("nvmlDeviceGetComputeRunningProcesses", ret); failure != nil {
+		return nil, failure
 	}
 	if s.hasSymbol("nvmlDeviceGetMPSComputeRunningProcesses_v3", "nvmlDeviceGetMPSComputeRunningProcesses_v2", "nvmlDeviceGetMPSComputeRunningProcesses") {
 		if clients, ret := d.GetMPSComputeRunningProcesses(); ret == nvml.SUCCESS {
@@ -140,36 +141,37 @@ func (s *server) processes(d nvml.Device) (out []protocol.Process, f *protocol.E
 
 // readHealth reads ECC errors, row remapping, the recovery action, the fabric state and clock
 // throttling. A query that fails leaves its field unknown.
-func (s *server) readHealth(d nvml.Device, l *protocol.GPUState) {
+func (s *server) readHealth(d nvml.Device, state *protocol.GPUState) {
 	if s.hasSymbol("nvmlDeviceGetTotalEccErrors") {
 		if n, ret := d.GetTotalEccErrors(nvml.MEMORY_ERROR_TYPE_UNCORRECTED, nvml.VOLATILE_ECC); ret == nvml.SUCCESS {
-			l.ECC = int64(n)
+			state.ECC = int64(n)
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetRemappedRows") {
-		if _, _, waits, failed, ret := d.GetRemappedRows(); ret == nvml.SUCCESS {
-			l.RemapPending, l.RemapFailed = waits, failed
+		if _, _, pending, failed, ret := d.GetRemappedRows(); ret == nvml.SUCCESS {
+			state.RemapPending = pending
+			state.RemapFailed = failed
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetFieldValues") {
 		v := []nvml.FieldValue{{FieldId: nvml.FI_DEV_GET_GPU_RECOVERY_ACTION}}
 		if d.GetFieldValues(v) == nvml.SUCCESS && nvml.Return(v[0].NvmlReturn) == nvml.SUCCESS {
-			l.Recovery = int(binary.NativeEndian.Uint32(v[0].Value[:4]))
+			state.Recovery = int(binary.NativeEndian.Uint32(v[0].Value[:4]))
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetGpuFabricInfo") {
 		if info, ret := d.GetGpuFabricInfo(); ret == nvml.SUCCESS {
-			l.Fabric = fabricProblem(info)
+			state.Fabric = fabricProblem(info)
 		}
 	}
 	switch {
 	case s.hasSymbol("nvmlDeviceGetCurrentClocksEventReasons"):
 		if bits, ret := d.GetCurrentClocksEventReasons(); ret == nvml.SUCCESS {
-			l.Clocks = bits
+			state.Clocks = bits
 		}
 	case s.hasSymbol("nvmlDeviceGetCurrentClocksThrottleReasons"):
 		if bits, ret := d.GetCurrentClocksThrottleReasons(); ret == nvml.SUCCESS { // the name in older drivers
-			l.Clocks = bits
+			state.Clocks = bits
 		}
 	}
 }

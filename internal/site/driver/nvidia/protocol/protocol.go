@@ -74,11 +74,11 @@ type Response struct {
 	Events      []Event       `json:"events,omitempty"`
 	Peers       []string      `json:"peers,omitempty"` // UUIDs
 	Queries     []RawQuery    `json:"answers,omitempty"`
-	// Unprivileged says that NVML refused to list the placements of profiles.
+	// Unprivileged is set if NVML refused to list the placements of profiles.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 }
 
-// Versions are those of the installed NVIDIA software.
+// Versions describes the installed NVIDIA software.
 type Versions struct {
 	Driver string `json:"driver"` // version
 	NVML   string `json:"nvml"`
@@ -93,7 +93,7 @@ type RawQuery struct {
 	Value string `json:"value,omitempty"`
 }
 
-// GPUInfo is what never changes about a GPU while the kernel driver is loaded.
+// GPUInfo holds the properties of a GPU that are constant while the kernel driver is loaded.
 type GPUInfo struct {
 	Index     int    `json:"index"`
 	UUID      string `json:"uuid"`
@@ -108,7 +108,7 @@ type GPUInfo struct {
 	Unified   bool   `json:"unified,omitempty"`   // it has no memory of its own
 }
 
-// GPUState is what can change about a GPU. A number is -1 if NVML does not report it.
+// GPUState holds the properties of a GPU that can change. A number is -1 if NVML does not report it.
 type GPUState struct {
 	Minor      int           `json:"minor_now"`   // may change with the MIG mode
 	MIG        bool          `json:"mig"`         // in force
@@ -117,11 +117,11 @@ type GPUState struct {
 	Procs      []Process     `json:"procs,omitempty"` // on the GPU but on none of its instances
 	UsedMiB    int64         `json:"used_mib"`
 
-	// Why an optional query has no answer; empty if it has.
+	// The errors of the optional queries for processes, memory and utilization.
 	NoProcs  string `json:"no_procs,omitempty"`
 	NoMemory string `json:"no_memory,omitempty"`
 	NoUse    string `json:"no_use,omitempty"`
-	// Unprivileged says that NVML refused to list the GPU instances, so GIs comes from MIG devices.
+	// Unprivileged is set if NVML refused to list the GPU instances, so GIs comes from MIG devices.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 
 	ECC          int64  `json:"ecc"` // uncorrected errors since the driver was loaded
@@ -205,8 +205,8 @@ type Error struct {
 	Text string `json:"text"`
 }
 
-func (f *Error) Error() string {
-	return fmt.Sprintf("%s: %s (NVML error %d)", f.Call, f.Text, f.Code)
+func (e *Error) Error() string {
+	return fmt.Sprintf("%s: %s (NVML error %d)", e.Call, e.Text, e.Code)
 }
 
 // The values of nvmlReturn_t that callers act on.
@@ -224,7 +224,7 @@ const (
 	InsufficientResources = 23
 )
 
-// maxFrame bounds a message. It is far above what 64 GPUs need.
+// maxFrame bounds a message, with ample room for 64 GPUs.
 const maxFrame = 8 << 20
 
 // WriteFrame writes a value as JSON, after its length in four big-endian bytes.
@@ -240,7 +240,7 @@ func WriteFrame(w io.Writer, v any) error {
 	return err
 }
 
-// ReadFrame reads what WriteFrame wrote. It returns io.EOF only between two messages.
+// ReadFrame decodes one message of WriteFrame. It returns io.EOF only between two messages.
 func ReadFrame(r io.Reader, v any) error {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -261,12 +261,12 @@ func ReadFrame(r io.Reader, v any) error {
 }
 
 // Unavailable reports whether this machine does not offer the call, as opposed to it going wrong.
-func (f *Error) Unavailable() bool {
-	return f.Code == NotSupported || f.Code == NoPermission || f.Code == FunctionNotFound
+func (e *Error) Unavailable() bool {
+	return e.Code == NotSupported || e.Code == NoPermission || e.Code == FunctionNotFound
 }
 
 // Fatal reports whether the fault is about the GPU, not about the call.
-func (f *Error) Fatal() bool { return f.Code == GPULost || f.Code == ResetRequired }
+func (e *Error) Fatal() bool { return e.Code == GPULost || e.Code == ResetRequired }
 
 // Usable reports whether a GPU instance is one CUDA device. Without a compute instance it is none, and
 // with several, each has only a part of the profile's compute.

@@ -22,10 +22,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// TestAroundThePool: who logs in and runs a program on a GPU is named, and nothing is placed there
-// until a minute after it ended. A task's own programs are nobody else's, whatever they drop of
-// their environment.
-func TestAroundThePool(t *testing.T) {
+// TestForeignProcessCordonsGPU checks that a process started outside gpupool cordons its GPU until a minute after it exits. A
+// task's own processes do not, even if they clear their environment.
+func TestForeignProcessCordonsGPU(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	o := m.options("one")
 	o.Root = fakeTree(t)
@@ -53,17 +52,17 @@ func TestAroundThePool(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The shell is the task's, and starts its program with another environment.
-	own, endOwn := runs(t, exec.Command("sh", "-c", "env -i CUDA_VISIBLE_DEVICES="+d.gpuID(0)+" cat; true"), access.Env...)
-	until(t, "the task's program is seen", func() bool {
-		l, err := d.look(t.Context(), d.card(d.gpuID(0)))
+	own, endOwn := startProcess(t, exec.Command("sh", "-c", "env -i CUDA_VISIBLE_DEVICES="+d.gpuID(0)+" cat; true"), access.Env...)
+	waitFor(t, "the task's program is seen", func() bool {
+		l, err := d.queryState(t.Context(), d.card(d.gpuID(0)))
 		return err == nil && len(l.Procs) > 0
 	})
 	if why := verdict(0); why != "" {
 		t.Errorf("a task's own program is taken for another's: %s", why)
 	}
-	other, endOther := runs(t, exec.Command("cat"), "CUDA_VISIBLE_DEVICES="+d.gpuID(0)+","+d.gpuID(1))
+	other, endOther := startProcess(t, exec.Command("cat"), "CUDA_VISIBLE_DEVICES="+d.gpuID(0)+","+d.gpuID(1))
 	for i := range 2 {
-		until(t, "the program is seen", func() bool { return verdict(i) != "" })
+		waitFor(t, "the program is seen", func() bool { return verdict(i) != "" })
 		if why := verdict(i); !strings.HasPrefix(why, me.Username+" runs cat on it (pid ") {
 			t.Errorf("GPU %d: %s", i, why)
 		}
@@ -75,14 +74,14 @@ func TestAroundThePool(t *testing.T) {
 		t.Error("the GPU is given out at once, and the next run of the same loop finds it taken")
 	}
 	c := d.card(d.gpuID(1))
-	c.othersUntil = time.Now()
+	c.foreignUntil = time.Now()
 	if why := verdict(1); why != "" {
 		t.Errorf("long after its end: %s", why)
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Error(err)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
 // TestStray: a process of task 2 on task 1's GPU is reported as task 2's, is not counted as task 1's use,
@@ -92,10 +91,10 @@ func TestStray(t *testing.T) {
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.whole(0)))
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
-	stray, end := runs(t, exec.Command("cat"), "CUDA_VISIBLE_DEVICES="+d.gpuID(0), "GPUPOOL_TASK=2", "GPUPOOL_EPOCH=1", partVar+"=2.1.0")
+	stray, end := startProcess(t, exec.Command("cat"), "CUDA_VISIBLE_DEVICES="+d.gpuID(0), "GPUPOOL_TASK=2", "GPUPOOL_EPOCH=1", partVar+"=2.1.0")
 	defer stray.Wait() //nolint:errcheck // it ends with its input
 	defer end.Close()
-	until(t, "the process is seen", func() bool { return len(raw(t, d, d.gpuID(0)).Procs) == 1 })
+	waitFor(t, "the process is seen", func() bool { return len(rawState(t, d, d.gpuID(0)).Procs) == 1 })
 	want := []driver.Stray{{Owner: work.Owner{Task: 2, Epoch: 1}, PID: stray.Process.Pid}}
 	samples, err := d.Usage(t.Context())
 	if err != nil || !slices.Equal(samples[0].Strays, want) || samples[0].MemMiB != 0 || samples[0].Procs != 0 || samples[1].Strays != nil {
@@ -113,8 +112,8 @@ func TestStray(t *testing.T) {
 	}
 }
 
-// runs starts a program that ends with its input.
-func runs(t *testing.T, c *exec.Cmd, env ...string) (*exec.Cmd, io.Closer) {
+// startProcess starts a program that ends with its input.
+func startProcess(t *testing.T, c *exec.Cmd, env ...string) (*exec.Cmd, io.Closer) {
 	t.Helper()
 	c.Env = append(os.Environ(), env...)
 	in, err := c.StdinPipe()
@@ -138,7 +137,7 @@ func TestOwnProgramSurvives(t *testing.T) {
 	run := func(uid uint32) (*exec.Cmd, io.Closer) {
 		c := exec.Command("cat")
 		c.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
-		return runs(t, c, "CUDA_VISIBLE_DEVICES="+d.gpuID(0))
+		return startProcess(t, c, "CUDA_VISIBLE_DEVICES="+d.gpuID(0))
 	}
 	hers, endHers := run(3001)
 	defer endHers.Close()
@@ -146,7 +145,7 @@ func TestOwnProgramSurvives(t *testing.T) {
 		hosttest.Skip(t, "the environment of another user's program cannot be read, which takes CAP_SYS_PTRACE")
 	}
 	his, endHis := run(3002)
-	until(t, "both programs are seen", func() bool { return len(raw(t, d, d.gpuID(0)).Procs) == 2 })
+	waitFor(t, "both programs are seen", func() bool { return len(rawState(t, d, d.gpuID(0)).Procs) == 2 })
 	for range 10 {
 		wantCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
 	}
@@ -156,15 +155,15 @@ func TestOwnProgramSurvives(t *testing.T) {
 	if err := d.Free(t.Context(), "one", p.Owner); err != nil {
 		t.Error(err)
 	}
-	clean(t, d)
+	wantNoLeaks(t, d)
 }
 
 // TestOwnerByDescent: a process without gpupool's variables, as after setproctitle, belongs to the task of its shim.
 func TestOwnerByDescent(t *testing.T) {
-	shim, end := runs(t, exec.Command("sh", "-c", "env -i cat; true", "__shim", "/data/run/7.2.1"))
+	shim, end := startProcess(t, exec.Command("sh", "-c", "env -i cat; true", "__shim", "/data/run/7.2.1"))
 	defer shim.Wait() //nolint:errcheck // It ends with its input.
 	defer end.Close()
-	until(t, "the program runs", func() bool { return len(proc.Below(shim.Process.Pid)) == 1 })
+	waitFor(t, "the program runs", func() bool { return len(proc.Below(shim.Process.Pid)) == 1 })
 	if got, ours := ownerOfProcess(proc.Below(shim.Process.Pid)[0]); !ours || got != (work.Owner{Task: 7, Epoch: 2, Member: 1}) {
 		t.Errorf("the owner is %v, %t", got, ours)
 	}

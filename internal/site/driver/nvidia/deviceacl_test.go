@@ -13,9 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// TestLockOut: a user opens the GPUs that they hold, while they hold them, and no others; also after
-// NVIDIA's tools have opened them to all, and after a restart. Without the setting all is open again.
-func TestLockOut(t *testing.T) {
+// TestDeviceACLs checks that users can open exactly the GPUs that they hold, even after a restart or after NVIDIA's
+// tools reset the permissions. Disabling the option restores access for all.
+func TestDeviceACLs(t *testing.T) {
 	hosttest.Root(t, "become another user")
 	s, o := newSim("H100-80GB", 2), options(t, "one")
 	o.Root = reachable(t, fakeTree(t))
@@ -25,7 +25,7 @@ func TestLockOut(t *testing.T) {
 	opens := func(when string, u work.User, want ...string) {
 		t.Helper()
 		for _, n := range []string{"nvidiactl", "nvidia-uvm", "nvidia0", "nvidia1"} {
-			is := people.CanRead(u, below(o.Root, "/dev/"+n))
+			is := people.CanRead(u, hostPath(o.Root, "/dev/"+n))
 			if should := strings.Contains(" "+strings.Join(want, " ")+" ", " "+n+" "); is != should {
 				t.Errorf("%s: user %d opens %s: %v", when, u.UID, n, is)
 			}
@@ -48,7 +48,7 @@ func TestLockOut(t *testing.T) {
 	opens("with GPU 1", bob, "nvidiactl", "nvidia-uvm", "nvidia1")
 	opens("without one", other)
 
-	if err := os.Chmod(below(o.Root, "/dev/nvidia1"), openMode); err != nil {
+	if err := os.Chmod(hostPath(o.Root, "/dev/nvidia1"), openMode); err != nil {
 		t.Fatal(err)
 	}
 	opens("after nvidia-modprobe", ann, "nvidiactl", "nvidia-uvm", "nvidia0", "nvidia1")
@@ -57,7 +57,7 @@ func TestLockOut(t *testing.T) {
 	}
 	opens("at the next look", ann, "nvidiactl", "nvidia-uvm", "nvidia0")
 
-	shut(t, d)
+	mustClose(t, d)
 	d = openSim(t, s, o)
 	opens("after a restart", ann, "nvidiactl", "nvidia-uvm", "nvidia0")
 	if err := d.Free(t.Context(), "one", hers.Owner); err != nil {
@@ -68,20 +68,20 @@ func TestLockOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	opens("as whom the tenant's tasks run", other, "nvidiactl", "nvidia-uvm", "nvidia0")
-	if b, err := os.ReadFile(below(o.Root, lockFile)); err != nil || !strings.Contains(string(b), "NVreg_DeviceFileMode=0660") {
+	if b, err := os.ReadFile(hostPath(o.Root, modprobeConfig)); err != nil || !strings.Contains(string(b), "NVreg_DeviceFileMode=0660") {
 		t.Errorf("the driver will not make them so when it is loaded: %q, %v", b, err)
 	}
 
-	shut(t, d)
+	mustClose(t, d)
 	o.Lock = false
 	openSim(t, s, o)
 	opens("without the setting", ann, "nvidiactl", "nvidia-uvm", "nvidia0", "nvidia1")
-	if _, err := os.Stat(below(o.Root, lockFile)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(hostPath(o.Root, modprobeConfig)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the driver's settings stay: %v", err)
 	}
 }
 
-// reachable lets every user pass through the folders above a test's own, as they can to /dev.
+// reachable makes dir and its parents searchable by all users, as /dev is.
 func reachable(t *testing.T, dir string) string {
 	t.Helper()
 	for d := dir; d != os.TempDir() && d != "/"; d = filepath.Dir(d) {

@@ -6,26 +6,25 @@ import (
 	"sync"
 )
 
-// locks are named. Who needs several takes them in the order of their names, so that
-// nobody waits for ever.
-type locks struct {
+// keyedMutex is a set of named mutexes whose acquisition can be cancelled.
+type keyedMutex struct {
 	mu   sync.Mutex
-	held map[string]chan struct{} // closed when it is let go
+	held map[string]chan struct{} // each channel is closed on unlock
 }
 
-// take waits for the names and returns how to let go of them.
-func (l *locks) take(ctx context.Context, names ...string) (func(), error) {
+// lock acquires the locks in sorted order, which prevents deadlock, and returns the unlock function.
+func (l *keyedMutex) lock(ctx context.Context, names ...string) (func(), error) {
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	for i, n := range names {
-		if err := l.one(ctx, n); err != nil {
-			l.drop(names[:i])
+		if err := l.lockOne(ctx, n); err != nil {
+			l.unlock(names[:i])
 			return nil, err
 		}
 	}
-	return func() { l.drop(names) }, nil
+	return func() { l.unlock(names) }, nil
 }
 
-func (l *locks) one(ctx context.Context, name string) error {
+func (l *keyedMutex) lockOne(ctx context.Context, name string) error {
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -49,7 +48,7 @@ func (l *locks) one(ctx context.Context, name string) error {
 	}
 }
 
-func (l *locks) drop(names []string) {
+func (l *keyedMutex) unlock(names []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, n := range names {

@@ -21,31 +21,33 @@ import (
 // A GPU is cordoned while a process that gpupool did not start runs on it, with that process as the reason.
 // Tasks that are on the GPU keep running.
 
-// lingers is how long the cordon outlasts such a process, because most are restarted at once.
-const lingers = time.Minute
+// foreignCooldown is how long the cordon outlasts such a process, because most are restarted at once.
+const foreignCooldown = time.Minute
 
-// outsiders returns the reason to cordon a GPU for processes that do not belong there, or "".
-func (o occupancy) outsiders(c *card, l *protocol.GPUState, now time.Time) string {
-	procs, alone := allProcs(l), len(o.parts) == 0
+// checkForeignProcesses returns the reason to cordon a GPU for processes that do not belong there, or "".
+func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now time.Time) string {
+	procs := allProcs(state)
+	unallocated := len(o.parts) == 0
 	strays := o.strays(procs)
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
-		// A process may exit at any moment, so these follow the order of its life.
-		return isStray(strays, p) || !alone && startedByUs(p.PID) || exiting(p.PID) || !alone && started(p.PID) == 0
+		// A process may exit between these checks, so they are ordered: running, exiting, gone.
+		return isStray(strays, p) || !unallocated && startedByUs(p.PID) || exiting(p.PID) || !unallocated && processStartTime(p.PID) == 0
 	})
 	switch {
 	case len(procs) > 0:
-		c.others, c.othersUntil = whose(procs)+" not through gpupool", now.Add(lingers)
-		return c.others
-	case alone && len(strays) > 0:
-		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it", strays[0].Owner.Task, program(strays[0].PID), strays[0].PID)
-	case now.Before(c.othersUntil):
-		return c.others
+		c.foreignUse = describeProcesses(procs) + " not through gpupool"
+		c.foreignUntil = now.Add(foreignCooldown)
+		return c.foreignUse
+	case unallocated && len(strays) > 0:
+		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it", strays[0].Owner.Task, processName(strays[0].PID), strays[0].PID)
+	case now.Before(c.foreignUntil):
+		return c.foreignUse
 	}
 	return ""
 }
 
-// exiting reports whether a process is on its way out. Its environment is gone by then, so a task's own process
-// that NVML listed a moment ago would look like a stranger's.
+// exiting reports whether a process is exiting. Its environment is gone by then, so a task's own process that NVML
+// listed a moment ago would appear foreign.
 func exiting(pid int) bool {
 	const pfExiting = 0x4 // in the flags of /proc/PID/stat; include/linux/sched.h
 	f := proc.Stat(pid)
@@ -57,20 +59,20 @@ func exiting(pid int) bool {
 }
 
 // allProcs lists the processes on a GPU and on its MIG instances.
-func allProcs(l *protocol.GPUState) []protocol.Process {
-	procs := slices.Clone(l.Procs)
-	for _, g := range l.GIs {
+func allProcs(state *protocol.GPUState) []protocol.Process {
+	procs := slices.Clone(state.Procs)
+	for _, g := range state.GIs {
 		procs = append(procs, g.Procs...)
 	}
 	return procs
 }
 
-// strays picks the processes of tasks that hold nothing of a GPU. Only a task that is not fenced can have
-// such processes.
+// strays returns the processes of tasks that have no slice on this GPU. That is possible only for tasks without
+// device isolation.
 func (o occupancy) strays(procs []protocol.Process) (strays []driver.Stray) {
 	for _, p := range procs {
 		owner, ours := ownerOfProcess(p.PID)
-		if ours && !slices.ContainsFunc(o.parts, func(r *record) bool { return r.Owner.Task == owner.Task }) {
+		if ours && !slices.ContainsFunc(o.parts, func(r *partRecord) bool { return r.Owner.Task == owner.Task }) {
 			strays = append(strays, driver.Stray{Owner: owner, PID: p.PID})
 		}
 	}
@@ -99,10 +101,10 @@ func startedByUs(pid int) bool {
 // parked holds its slices under a later epoch. Tasks without GPUs and commands under a lease have no
 // partVar, or that of the task that took the lease.
 func ownerOfProcess(pid int) (o work.Owner, ours bool) {
-	for ; pid > 1; pid = parent(pid) {
-		name := environ(pid, partVar)
-		if task := environ(pid, "GPUPOOL_TASK"); task != "" {
-			name = task + "." + environ(pid, "GPUPOOL_EPOCH") + "." + cmp.Or(environ(pid, "GPUPOOL_MEMBER"), "0")
+	for ; pid > 1; pid = parentPID(pid) {
+		name := processEnv(pid, partVar)
+		if task := processEnv(pid, "GPUPOOL_TASK"); task != "" {
+			name = task + "." + processEnv(pid, "GPUPOOL_EPOCH") + "." + cmp.Or(processEnv(pid, "GPUPOOL_MEMBER"), "0")
 		}
 		// A program can overwrite its environment, as setproctitle does, but it always descends from its shim.
 		if _, dir, isShim := strings.Cut(proc.Read(pid, "cmdline"), "\x00__shim\x00"); isShim {
@@ -115,8 +117,8 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 	return work.Owner{}, false
 }
 
-// parent is the process that is above another; 0 = not known.
-func parent(pid int) int {
+// parentPID returns the parent of a process, or 0 if it is unknown.
+func parentPID(pid int) int {
 	f := proc.Stat(pid)
 	if len(f) < 2 {
 		return 0
@@ -125,23 +127,22 @@ func parent(pid int) int {
 	return n
 }
 
-// whose names the users of some processes and what they run.
-func whose(procs []protocol.Process) string {
-	const most = 3
+// describeProcesses lists the user, name and PID of the first few processes.
+func describeProcesses(procs []protocol.Process) string {
+	const maxListed = 3
 	var out []string
 	for i, p := range procs {
-		if i == most {
-			out = append(out, fmt.Sprintf("%d more", len(procs)-most))
+		if i == maxListed {
+			out = append(out, fmt.Sprintf("%d more", len(procs)-maxListed))
 			break
 		}
-		out = append(out, fmt.Sprintf("%s runs %s on it (pid %d)", userOf(p.PID), program(p.PID), p.PID))
+		out = append(out, fmt.Sprintf("%s runs %s on it (pid %d)", processUser(p.PID), processName(p.PID), p.PID))
 	}
 	return strings.Join(out, ", ")
 }
 
-// userOf is the name of a process's user.
-func userOf(pid int) string {
-	uid, known := uidOf(pid)
+func processUser(pid int) string {
+	uid, known := processUID(pid)
 	if !known {
 		return "someone"
 	}
@@ -151,15 +152,14 @@ func userOf(pid int) string {
 	return fmt.Sprint("user ", uid)
 }
 
-// uidOf is the number of that user.
-func uidOf(pid int) (uid uint32, known bool) {
+func processUID(pid int) (uid uint32, known bool) {
 	var st syscall.Stat_t
 	err := syscall.Stat(proc.Path(pid, ""), &st)
 	return st.Uid, err == nil
 }
 
-// program is the short name of what a process runs.
-func program(pid int) string {
+// processName returns the kernel's short name (comm) of a process.
+func processName(pid int) string {
 	b, err := os.ReadFile(proc.Path(pid, "comm"))
 	if err != nil {
 		return "a program"

@@ -12,21 +12,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// below is a file of the machine whose root is root; "" = this one.
-func below(root, name string) string { return filepath.Clean(root + "/" + name) }
+// hostPath prefixes an absolute path with Options.Root.
+func hostPath(root, name string) string { return filepath.Clean(root + "/" + name) }
 
-// bootID names the run of the machine since it was started.
+// bootID returns an ID that changes at every reboot.
 func bootID(root string) (string, error) {
-	b, err := os.ReadFile(below(root, "/proc/sys/kernel/random/boot_id"))
+	b, err := os.ReadFile(hostPath(root, "/proc/sys/kernel/random/boot_id"))
 	if err != nil {
 		return "", fmt.Errorf("cannot read the boot ID, which tells whether MIG instances still exist: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// resources are the machine's processors, in thousandths, and its memory.
-func resources(root string) (cpuMilli, memMiB int64, err error) {
-	info, _ := os.ReadFile(below(root, "/proc/cpuinfo")) // It lists all, not only those that this process may use.
+// hostResources returns the machine's total CPUs and memory.
+func hostResources(root string) (cpuMilli, memMiB int64, err error) {
+	info, _ := os.ReadFile(hostPath(root, "/proc/cpuinfo")) // Unlike NumCPU, this ignores CPU affinity.
 	cpus := int64(max(runtime.NumCPU(), strings.Count("\n"+string(info), "\nprocessor\t")))
 	total, err := procValue(root, "/proc/meminfo", "MemTotal:")
 	if err != nil {
@@ -41,7 +41,7 @@ func resources(root string) (cpuMilli, memMiB int64, err error) {
 
 // procValue returns the second word of the line that starts with a key, or "" if there is none.
 func procValue(root, file, key string) (string, error) {
-	b, err := os.ReadFile(below(root, file))
+	b, err := os.ReadFile(hostPath(root, file))
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) >= 2 && f[0] == key {
 			return f[1], nil
@@ -58,18 +58,18 @@ func lacksSysAdmin(root string) bool {
 	return err == nil && caps>>capSysAdmin&1 == 0
 }
 
-// environ reads one variable that a process was started with; "" = none, or not ours to read.
-func environ(pid int, name string) string {
+// processEnv returns a variable from a process's initial environment, or "" if it is unset or unreadable.
+func processEnv(pid int, name string) string {
 	for _, kv := range proc.Environ(pid) {
-		if v, is := strings.CutPrefix(kv, name+"="); is {
+		if v, ok := strings.CutPrefix(kv, name+"="); ok {
 			return v
 		}
 	}
 	return ""
 }
 
-// started is when a process began, in ticks since the machine did; 0 = there is none.
-func started(pid int) uint64 {
+// processStartTime returns a process's start time in clock ticks since boot, or 0 if it has exited.
+func processStartTime(pid int) uint64 {
 	f := proc.Stat(pid)
 	if len(f) < 20 || f[0] == "Z" {
 		return 0

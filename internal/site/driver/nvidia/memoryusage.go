@@ -10,9 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Holders reports which processes hold GPU memory. It is for a program that runs on GPUs, and changes nothing.
+// Holders reports GPU memory usage by process. It is read-only, for use by processes other than the server.
 type Holders struct {
-	lib library
+	lib nvmlClient
 
 	mu   sync.Mutex
 	gpus []protocol.GPUInfo // read once
@@ -26,9 +26,9 @@ type DeviceMemory struct {
 	ByPID    map[int]int64
 }
 
-// NewHolders takes the command that serves NVML.
+// NewHolders takes the command line of the NVML helper.
 func NewHolders(command []string) *Holders {
-	return &Holders{lib: &helper{o: Options{Helper: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
+	return &Holders{lib: &helper{opts: Options{Helper: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
 }
 
 // Memory measures devices, named by UUID as in CUDA_VISIBLE_DEVICES, or all that NVML shows if ids is empty. It leaves

@@ -1,0 +1,53 @@
+package nvidia
+
+import (
+	"context"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+)
+
+// queryState reads the state of a GPU from NVML, without the processes that the driver ignores.
+func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, error) {
+	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, On: c.info.HasMIG})
+	if err != nil {
+		return nil, err
+	}
+	state := resp.State
+	if d.wsl { // NVML cannot list processes under WSL2 (CUDA on WSL user guide).
+		state.Procs, state.NoProcs = nil, whyWSL
+	}
+	dropIgnoredProcesses(state, d.opts.Ignore)
+	if state.NoMemory != "" && state.NoProcs == "" {
+		state.UsedMiB = totalUsedMiB(state.Procs)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	locateInstances(c.Model, state.GIs)
+	return state, nil
+}
+
+// findInstance returns the MIG instance of a slice, or nil. If its IDs were never recorded, as after a crash, that is the
+// instance at the planned placement, unless it predates the plan.
+func (r *partRecord) findInstance(p *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
+	for i := range state.GIs {
+		g := &state.GIs[i]
+		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID { // see locateInstances
+			continue
+		}
+		if p.Resolved && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 || slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
+			return g
+		}
+		if !p.Resolved && r.State != partActive && !slices.Contains(r.Preexisting[p.GPUID], g.ID) {
+			return g
+		}
+	}
+	return nil
+}
+
+// card returns the GPU with a UUID, or nil.
+func (d *Driver) card(id string) *card {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.cards[id]
+}
