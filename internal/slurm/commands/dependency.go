@@ -31,7 +31,7 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 		case item == "":
 			continue
 		case kind == "singleton":
-			if err := addNamesakes(ctx, api, spec); err != nil {
+			if err := addSingletonDependencies(ctx, api, spec); err != nil {
 				return err
 			}
 			continue
@@ -85,8 +85,8 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 	return ids, nil
 }
 
-// addNamesakes makes a job wait for the user's unfinished jobs of the same name.
-func addNamesakes(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
+// addSingletonDependencies implements singleton: the job waits for the user's unfinished jobs of the same name.
+func addSingletonDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
 	jobs, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Name: spec.Name}, nil)
 	me := job.CurrentUser()
 	for _, j := range jobs {

@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// field is something that squeue or sinfo can print of a row.
+// field is a value that squeue or sinfo can print for a row.
 type field[T any] struct {
 	letter byte   // in --format; 0 if there is none
 	name   string // in --Format
@@ -29,7 +29,7 @@ func constant[T any](value string) func(T) string { return func(T) string { retu
 // column is a field in a format.
 type column[T any] struct {
 	field[T]
-	width  int // 0 = that of each value
+	width  int // 0 means no padding or truncation
 	fit    bool
 	right  bool
 	suffix string
@@ -107,7 +107,7 @@ const maxWidth = 4096
 // parseWidth reads [.][WIDTH] and returns the rest.
 func (c *column[T]) parseWidth(text string) string {
 	text, c.right = strings.CutPrefix(text, ".")
-	text = strings.TrimPrefix(text, "-") // People write it for left alignment, which is the default.
+	text = strings.TrimPrefix(text, "-") // Left alignment is the default.
 	rest := strings.TrimLeft(text, "0123456789")
 	width, _ := strconv.Atoi(strings.TrimSuffix(text, rest))
 	c.width = min(width, maxWidth)
@@ -140,7 +140,7 @@ func (f format[T]) print(to io.Writer, rows []T, header bool) error {
 	return w.Flush()
 }
 
-// pad cuts or pads text to a width, unless that is 0.
+// pad truncates or pads text to a width, unless that is 0.
 func pad(text string, width int, right bool) string {
 	text = printable(text)
 	switch missing := width - utf8.RuneCountInString(text); {

@@ -53,7 +53,8 @@ func (t optionTable) parse(args []string, interspersed bool) (opts job.Options, 
 		case strings.HasPrefix(arg, "-") && arg != "-":
 			parsed, args, err = t.parseShort(arg[1:], args[1:])
 		case interspersed:
-			operands, args = append(operands, arg), args[1:]
+			operands = append(operands, arg)
+			args = args[1:]
 		default:
 			return opts, args, nil
 		}
@@ -89,7 +90,8 @@ func (t optionTable) findLong(name string) (option, error) {
 			return o, nil
 		}
 		if name != "" && slices.ContainsFunc(o.names, func(n string) bool { return strings.HasPrefix(n, name) }) {
-			found, candidates = o, append(candidates, "--"+o.names[0])
+			found = o
+			candidates = append(candidates, "--"+o.names[0])
 		}
 	}
 	switch len(candidates) {
@@ -127,7 +129,7 @@ func (t optionTable) parseShort(letters string, rest []string) (job.Options, []s
 func (t optionTable) help() string {
 	var b strings.Builder
 	for _, o := range t {
-		if ineffective(o.names[0]) != "" || unsupported(o.names[0]) != "" || isHint(o.names[0]) {
+		if noEffectReason(o.names[0]) != "" || unsupportedAdvice(o.names[0]) != "" || isHint(o.names[0]) {
 			continue
 		}
 		short, value := "   ", ""

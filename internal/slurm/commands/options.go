@@ -32,8 +32,8 @@ const srunOptions = allocationOptions + ` pty l,label u,unbuffered K,kill-on-bad
 	E,preserve-env mpi= cpu-bind|cpu_bind= accel-bind= W,wait= X,disable-status quit-on-interrupt x11=? resv-ports=?
 	T,threads= msg-timeout= slurmd-debug= I,immediate=? multi-prog het-group= bcast=? prolog= epilog= task-prolog= task-epilog=`
 
-// ineffective says why an option has no effect, if a job runs without it but may behave differently.
-func ineffective(name string) string {
+// noEffectReason returns the warning for an option that is ignored although it can affect a job, or "".
+func noEffectReason(name string) string {
 	switch name {
 	case "nodefile":
 		return "the scheduler chooses the nodes"
@@ -65,8 +65,8 @@ func isHint(name string) bool {
 	}, name)
 }
 
-// unsupported says what to do instead of an option without which a job would do something else.
-func unsupported(name string) string {
+// unsupportedAdvice returns the alternative to an option that cannot be ignored safely, or "".
+func unsupportedAdvice(name string) string {
 	switch name {
 	case "gpus-per-socket":
 		return "use --gpus-per-node"
@@ -86,8 +86,8 @@ func unsupported(name string) string {
 	return ""
 }
 
-// alreadyTrue reports whether an otherwise ineffective option asks for what gpupool does anyway.
-func alreadyTrue(s job.Option, opts job.Options) bool {
+// matchesDefault reports whether an otherwise ignored option matches gpupool's behaviour.
+func matchesDefault(s job.Option, opts job.Options) bool {
 	value := strings.ToLower(s.Value)
 	switch s.Name {
 	case "gpu-bind":
@@ -105,13 +105,13 @@ func alreadyTrue(s job.Option, opts job.Options) bool {
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
 func (c *invocation) checkOptions(opts job.Options) error {
 	for i, s := range opts {
-		if opts[i+1:].Has(s.Name) || alreadyTrue(s, opts) {
+		if opts[i+1:].Has(s.Name) || matchesDefault(s, opts) {
 			continue
 		}
-		if advice := unsupported(s.Name); advice != "" {
+		if advice := unsupportedAdvice(s.Name); advice != "" {
 			return fmt.Errorf("--%s is not supported: %s", s.Name, advice)
 		}
-		if why := ineffective(s.Name); why != "" {
+		if why := noEffectReason(s.Name); why != "" {
 			c.Warnf("--%s has no effect: %s", s.Name, why)
 		}
 	}

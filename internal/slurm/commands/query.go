@@ -79,8 +79,8 @@ func listJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs 
 }
 
 func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs []jobRef) ([]record, error) {
-	const mostIDs = 500 // Beyond that, filtering here is simpler than a URL of any length.
-	if len(refs) <= mostIDs {
+	const maxIDs = 500 // Beyond that, filtering here is simpler than a URL of any length.
+	if len(refs) <= maxIDs {
 		for _, ref := range refs {
 			q.IDs = append(q.IDs, ref.id)
 		}

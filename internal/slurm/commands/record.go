@@ -165,8 +165,8 @@ func (j record) uid() string {
 	return "N/A"
 }
 
-// supervised returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
-func (j record) supervised() []string {
+// supervisorArgs returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
+func (j record) supervisorArgs() []string {
 	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == job.SupervisorCommand {
 		return j.Command[3:]
 	}
@@ -181,13 +181,13 @@ func (j record) isMail() bool {
 func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.AfterFailed) }
 
 func (j record) isBatch() bool {
-	args := j.supervised()
+	args := j.supervisorArgs()
 	return len(args) > 0 && job.HasAnyPrefix(args[0], scriptArgument, wrapArgument)
 }
 
 func (j record) command() string {
 	words := j.Command
-	if args := j.supervised(); args != nil {
+	if args := j.supervisorArgs(); args != nil {
 		words = args
 	}
 	text := strings.TrimPrefix(strings.Join(words, " "), scriptArgument)

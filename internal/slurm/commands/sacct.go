@@ -101,8 +101,9 @@ func (j record) accountingNodeList() string {
 	return j.nodeList()
 }
 
-// recallHosts fills in where ended jobs ran. The server does not keep that, so it is known only in a pool of one host.
-func recallHosts(ctx context.Context, api *client.Client, jobs []record) error {
+// inferHosts fills in the hosts of ended jobs. The server does not retain them, so that works only in a pool of
+// one host.
+func inferHosts(ctx context.Context, api *client.Client, jobs []record) error {
 	forgotten := func(j record) bool { return j.startTime() != nil && len(j.Members) == 0 }
 	if !slices.ContainsFunc(jobs, forgotten) {
 		return nil
@@ -215,7 +216,7 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	}
 	api, jobs, err := c.findJobs(ctx, q, refs)
 	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
-		err = recallHosts(ctx, api, jobs)
+		err = inferHosts(ctx, api, jobs)
 	}
 	if err != nil {
 		return err
@@ -254,11 +255,13 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 }
 
 func (c *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
-	style, delimiter := opts.Last("parsable", "parsable2").Name, cmp.Or(opts.Get("delimiter"), "|")
+	style := opts.Last("parsable", "parsable2").Name
+	delimiter := cmp.Or(opts.Get("delimiter"), "|")
 	w := bufio.NewWriter(c.Out)
 	line := func(value func(accountingField) string) {
 		for i, column := range columns {
-			text, width := value(column), max(column.width, -column.width)
+			text := value(column)
+			width := max(column.width, -column.width)
 			switch {
 			case style == "":
 				if utf8.RuneCountInString(text) > width {

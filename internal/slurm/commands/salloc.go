@@ -27,7 +27,8 @@ func (c *invocation) salloc(ctx context.Context, given job.Options, command []st
 	name := "interactive"
 	switch {
 	case opts.Has("no-shell"):
-		name, command = "no-shell", []string{"sleep", "2147483647"}
+		name = "no-shell"
+		command = []string{"sleep", "2147483647"}
 	case len(command) == 0:
 		command = []string{cmp.Or(os.Getenv("SHELL"), "/bin/sh")}
 	}

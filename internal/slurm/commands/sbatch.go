@@ -18,8 +18,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// The first argument of a batch job's supervisor says where the script came from, for listings. It is one
-// word with the path, because the task runs a copy and does not depend on the file.
+// The first argument of a batch job's supervisor records the script's origin, for listings. The path is part of
+// the same word, because the task runs a copy and does not depend on the file.
 const (
 	scriptArgument = "--script="
 	wrapArgument   = "--wrap="
@@ -34,7 +34,8 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 	var inScript job.Options
 	if !given.Has("wrap") {
 		var skipped int
-		if inScript, skipped, err = directives(script, table); err != nil {
+		inScript, skipped, err = directives(script, table)
+		if err != nil {
 			return err
 		}
 		if skipped > 0 {
@@ -68,7 +69,7 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 			c.Warnf("no mail will be sent when the array ends: %s", err)
 		}
 	}
-	c.announce(task, s.job)
+	c.printSubmitted(task, s.job)
 	if opts.Has("wait") {
 		return waitForJob(ctx, api, task.ID)
 	}
@@ -85,10 +86,13 @@ func (c *invocation) readScript(opts job.Options, operands []string) (script []b
 		summary := strings.ToValidUTF8(command[:min(len(command), 200)], "")
 		return []byte("#!/bin/sh\n" + command + "\n"), "wrap", []string{wrapArgument + summary}, nil
 	}
-	source, name, args := c.In, "sbatch", []string{scriptArgument}
+	source := c.In
+	name = "sbatch"
+	args = []string{scriptArgument}
 	if len(operands) > 0 {
 		path, _ := filepath.Abs(operands[0])
-		name, args = filepath.Base(path), append([]string{scriptArgument + path}, operands[1:]...)
+		name = filepath.Base(path)
+		args = append([]string{scriptArgument + path}, operands[1:]...)
 		f, err := os.Open(operands[0])
 		if err != nil {
 			return nil, "", nil, console.Failf("Unable to open file %s: %s", operands[0], errors.Unwrap(err))
@@ -96,7 +100,8 @@ func (c *invocation) readScript(opts job.Options, operands []string) (script []b
 		defer f.Close()
 		source = f
 	}
-	if script, err = io.ReadAll(io.LimitReader(source, maxScript+1)); err != nil {
+	script, err = io.ReadAll(io.LimitReader(source, maxScript+1))
+	if err != nil {
 		return nil, "", nil, err
 	}
 	return script, name, args, checkScript(script)
@@ -120,8 +125,13 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	// The server refuses a dependency that can no longer be met. Slurm accepts the job and cancels it,
 	// so a script that submits a pipeline does not fail just because an early job ended quickly.
 	c.Warnf("the job is cancelled, because its dependency cannot be met: %s", err)
-	spec.After, spec.AfterAny, spec.AfterFailure, spec.AfterEach, spec.Hold = nil, nil, nil, nil, true
-	if task, err = api.Submit(ctx, spec, ""); err != nil {
+	spec.After = nil
+	spec.AfterAny = nil
+	spec.AfterFailure = nil
+	spec.AfterEach = nil
+	spec.Hold = true
+	task, err = api.Submit(ctx, spec, "")
+	if err != nil {
 		return task, err
 	}
 	if task.Array != 0 {
@@ -130,7 +140,7 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	return api.Cancel(ctx, task.ID)
 }
 
-func (c *invocation) announce(task apitype.Task, j job.Job) {
+func (c *invocation) printSubmitted(task apitype.Task, j job.Job) {
 	switch {
 	case j.Options.Has("parsable"):
 		fmt.Fprintln(c.Out, task.ID)
@@ -142,7 +152,7 @@ func (c *invocation) announce(task apitype.Task, j job.Job) {
 	c.hintNoGPU(j)
 }
 
-// hintNoGPU tells a user at a terminal that a job sees no GPU. Clusters without GRES let every job see all.
+// hintNoGPU warns an interactive user that a job gets no GPU. On clusters without GRES, every job sees all GPUs.
 func (c *invocation) hintNoGPU(j job.Job) {
 	asked := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
 	if j.Layout.GPUs == 0 && !asked && isTerminal(c.Err) {

@@ -110,10 +110,10 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 func signalJob(ctx context.Context, api *client.Client, j record, to job.Audience, sig syscall.Signal) error {
 	switch {
 	case j.State == string(work.Queued) && j.Array != 0:
-		return nil // The running tasks of its array are meant.
+		return nil // A signal for an array applies only to its running tasks.
 	case j.State == string(work.Queued):
 		return console.Failf(pendingJob)
-	case j.supervised() == nil:
+	case j.supervisorArgs() == nil:
 		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))
 	}
 	for node := range j.nodes() {

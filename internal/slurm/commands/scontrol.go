@@ -36,7 +36,7 @@ func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []stri
 	case "hold", "uhold", "release":
 		return c.changeJobs(ctx, args[1:], func(api *client.Client, j record) error {
 			if j.State != string(work.Queued) {
-				return nil // As in Slurm, a job that runs goes on.
+				return nil // As in Slurm, a running job is unaffected.
 			}
 			_, err := api.Act(ctx, j.ID, strings.TrimPrefix(verb, "u"))
 			return err
@@ -101,7 +101,7 @@ func requeue(ctx context.Context, api *client.Client, j record) error {
 	case j.option("requeue") == "0":
 		return errors.New("it was submitted with --no-requeue")
 	}
-	if j.State == string(work.Starting) { // A script may get here before the server has heard of its start.
+	if j.State == string(work.Starting) { // A script can requeue itself before the server has recorded its start.
 		if err := awaitStart(ctx, api, j.ID); err != nil {
 			return err
 		}
@@ -145,7 +145,8 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 			change.Priority = value
 		case "nice":
 			nice, err := strconv.Atoi(value)
-			change.Priority, ok = priorityOfNice(nice), err == nil
+			change.Priority = priorityOfNice(nice)
+			ok = err == nil
 		default:
 			return fmt.Errorf("update of %s is not supported: expected JobId with TimeLimit, StartTime, QOS or Nice", key)
 		}

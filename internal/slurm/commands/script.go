@@ -20,7 +20,7 @@ const directivePrefix = "#SBATCH"
 // maxScript keeps a submission, which encodes the script twice, below the API's limit of 1 MiB.
 const maxScript = 400 << 10
 
-// checkScript refuses what sbatch refuses as a batch script.
+// checkScript rejects the batch scripts that Slurm's sbatch rejects.
 func checkScript(script []byte) error {
 	var why string
 	switch foreign := program.ForeignEncoding(script); {
@@ -95,7 +95,8 @@ func splitDirective(text string) ([]string, error) {
 		switch b := text[i]; {
 		case b == '\\' && i+1 < len(text):
 			i++
-			word, inWord = append(word, text[i]), true
+			word = append(word, text[i])
+			inWord = true
 		case quote != 0 && b == quote:
 			quote = 0
 		case quote == 0 && (b == '"' || b == '\''):
@@ -106,7 +107,8 @@ func splitDirective(text string) ([]string, error) {
 			}
 			word, inWord = nil, false
 		default:
-			word, inWord = append(word, b), true
+			word = append(word, b)
+			inWord = true
 		}
 	}
 	if quote != 0 {

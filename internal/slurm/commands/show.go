@@ -164,7 +164,9 @@ func describePartitions(ctx context.Context, api *client.Client, name string) ([
 		var memory int64
 		for ; len(nodes) > 0 && nodes[0].Pool == first.Pool; nodes = nodes[1:] {
 			group = append(group, nodes[0])
-			cpus, gpus, memory = cpus+nodes[0].totalCPUs(), gpus+len(nodes[0].GPUs), memory+nodes[0].MemoryMiB
+			cpus += nodes[0].totalCPUs()
+			gpus += len(nodes[0].GPUs)
+			memory += nodes[0].MemoryMiB
 		}
 		if name != "" && name != first.Pool {
 			continue

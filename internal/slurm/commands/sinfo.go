@@ -208,7 +208,8 @@ func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) er
 	if err != nil {
 		return err
 	}
-	partitions, states := opts.List("partition"), opts.List("states")
+	partitions := opts.List("partition")
+	states := opts.List("states")
 	return c.iterate(ctx, opts, func() error {
 		nodes, err := listNodes(ctx, api)
 		if err != nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// fetchSite asks the server what a job's options refer to. The site is empty if they refer to nothing,
-// or if the server is older than this command. Names are then sent as they are.
+// fetchSite fetches the pools, node types and aliases that a job's options refer to. The result is empty if no
+// option needs them, or if the server is too old. Names are then sent unchanged.
 func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
 	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		return apitype.SlurmSite{}, nil
@@ -78,7 +78,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	return c.applyConstraint(s, terms)
 }
 
-// resolvePartition returns what the first known partition of a list stands for.
+// resolvePartition returns the pool and GPU model of the first known partition in a list.
 func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apitype.SlurmAlias, error) {
 	if list == "" {
 		return apitype.SlurmAlias{}, nil
@@ -87,7 +87,8 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 	for _, name := range names {
 		alias, known := findAlias(site.Partitions, name)
 		if slices.Contains(site.Pools, name) || len(site.Pools) == 0 {
-			alias, known = apitype.SlurmAlias{Pool: name}, true
+			alias = apitype.SlurmAlias{Pool: name}
+			known = true
 		}
 		if known && len(names) > 1 && len(site.Pools) > 1 {
 			c.Warnf("a job is queued in one partition: using %s", name)
@@ -169,7 +170,7 @@ var (
 	gpuNameSize  = lazyregexp.New(`^([a-z]{3,})?(\d{1,3})gb?$|^()(\d{2,3})$`)
 )
 
-// splitGPUName returns what is left of a name without vendor, form factor, architecture and memory.
+// splitGPUName returns a name's GPU family and memory size, dropping vendor, form factor and architecture.
 func splitGPUName(name, architecture string) (family string, gib float64) {
 	for _, word := range strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return strings.ContainsRune("-_. ", r) }) {
 		if m := gpuNameSize().FindStringSubmatch(word); m != nil {
@@ -183,8 +184,8 @@ func splitGPUName(name, architecture string) (family string, gib float64) {
 	return family, gib
 }
 
-// warnOfHosts warns of --nodelist and --exclude unless the scheduler cannot but follow them.
-func (c *invocation) warnOfHosts(s *submission, opts job.Options) {
+// warnIgnoredHosts warns that --nodelist and --exclude are ignored, unless every possible placement satisfies them.
+func (c *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
 	wanted, _ := hostlist.Expand(opts.Get("nodelist"))
 	excluded, _ := hostlist.Expand(opts.Get("exclude"))
 	var hosts []string

@@ -30,7 +30,7 @@ import (
 // release is the version of Slurm that the commands imitate.
 const release = "22.05.8"
 
-// CLI is what the commands need from gpupool's own command line.
+// CLI holds the dependencies that gpupool's own command line provides.
 type CLI struct {
 	Version string
 	In      io.Reader
@@ -102,7 +102,7 @@ type invocation struct {
 	cli CLI
 }
 
-// inJob returns the side of the command that runs inside a job.
+// inJob returns the implementation of the commands that run inside a job.
 func (c *invocation) inJob() *stepd.Program {
 	p := &stepd.Program{Console: c.Console}
 	for _, command := range Commands() {

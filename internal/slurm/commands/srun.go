@@ -76,12 +76,13 @@ func (c *invocation) srunInOtherJob(ctx context.Context, opts job.Options, comma
 		return console.Failf("Unable to confirm allocation for job %s: %s", refs[0].text, invalidJob)
 	}
 	if jobs[0].option("salloc") != "" {
-		if command, err = stepd.JoinArguments(opts, command); err != nil {
+		command, err = stepd.JoinArguments(opts, command)
+		if err != nil {
 			return err
 		}
 	} else {
 		for _, s := range opts {
-			if !slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name) && ineffective(s.Name) == "" && !isHint(s.Name) {
+			if !slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name) && noEffectReason(s.Name) == "" && !isHint(s.Name) {
 				c.Warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
 			}
 		}

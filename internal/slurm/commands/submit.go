@@ -137,7 +137,8 @@ func setTimes(s *submission, opts job.Options) error {
 }
 
 func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
-	if s.spec.Dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
+	s.spec.Dir, err = filepath.Abs(opts.Get("chdir"))
+	if err != nil {
 		return fmt.Errorf("cannot find the working directory: %w", err)
 	}
 	s.job.SubmitDir, _ = os.Getwd()

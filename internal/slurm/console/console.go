@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 )
 
-// Console is the streams of a running command, and its way to the server.
+// Console holds the standard streams of a command and its connection to the server.
 type Console struct {
 	Name    string // the prefix of its messages
 	In      io.Reader
@@ -29,7 +29,7 @@ func (c *Console) Warnf(format string, args ...any) {
 	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
 
-// WarnOf warns of each named option that was given.
+// WarnOf warns that each of the named options has no effect, if it was given.
 func (c *Console) WarnOf(opts interface{ Has(string) bool }, why string, names ...string) {
 	for _, name := range names {
 		if opts.Has(name) {

@@ -15,12 +15,12 @@ func HasCode(err error, code client.Code) bool {
 	return ok && refused.Code == code
 }
 
-// IsAway reports whether a call failed only because the server is not there at the moment.
+// IsAway reports whether a call failed because the server is temporarily unavailable.
 func IsAway(err error) bool {
 	return HasCode(err, client.CodeUnreachable) || HasCode(err, work.CodeUnavailable)
 }
 
-// Patiently repeats a call for about as long as a restart of the server takes.
+// Patiently retries a call for up to a minute while the server is unavailable, which covers a restart.
 func Patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	result, err := call()
 	for left := 60; left > 0 && IsAway(err) && Sleep(ctx, time.Second); left-- {

@@ -19,7 +19,8 @@ func Expand(list string) ([]string, error) {
 	names := []string{""} // the expansions of the current entry so far
 	for rest := list + ","; rest != ""; {
 		i := strings.IndexAny(rest, "[, \n")
-		suffixes, delimiter := []string{rest[:i]}, rest[i]
+		suffixes := []string{rest[:i]}
+		delimiter := rest[i]
 		rest = rest[i+1:]
 		if delimiter == '[' {
 			ranges, after, closed := strings.Cut(rest, "]")
@@ -84,7 +85,8 @@ func Compress(hosts []string) string {
 			}
 			entry = prefix + "[" + CompressRanges(numbers) + "]"
 		}
-		entries, hosts = append(entries, entry), hosts[n:]
+		entries = append(entries, entry)
+		hosts = hosts[n:]
 	}
 	return strings.Join(entries, ",")
 }
@@ -102,7 +104,8 @@ func CompressRanges(numbers []string) string {
 		if n > 1 {
 			text += "-" + numbers[n-1]
 		}
-		ranges, numbers = append(ranges, text), numbers[n:]
+		ranges = append(ranges, text)
+		numbers = numbers[n:]
 	}
 	return strings.Join(ranges, ",")
 }
@@ -111,7 +114,8 @@ func CompressRanges(numbers []string) string {
 // by name and also connect to them. The first node on a host keeps the host's name. The others get
 // spellings of its address, which getaddrinfo takes without any configuration.
 func DistinctNames(hosts, addresses []string) []string {
-	names, earlier := slices.Clone(hosts), map[string]int{}
+	names := slices.Clone(hosts)
+	earlier := map[string]int{}
 	for node, host := range hosts {
 		n := earlier[host]
 		earlier[host]++

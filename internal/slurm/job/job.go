@@ -31,7 +31,7 @@ const (
 	SignalCommand     = "_signal"
 )
 
-// Variables by which the commands talk to each other inside a job.
+// Environment variables that pass state between the commands inside a job.
 const (
 	privatePrefix   = "GPUPOOL_SLURM_"
 	Variable        = privatePrefix + "JOB"     // the job, as JSON
@@ -41,7 +41,7 @@ const (
 	NodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
 )
 
-// Job is what a submission tells its supervisor.
+// Job is the description that a submission passes to its supervisor.
 type Job struct {
 	Options    Options   `json:"options"`
 	Request    Resources `json:"request"`

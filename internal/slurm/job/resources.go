@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/console"
 )
 
-// Resources is what the options of a job or step ask for. Zero means that an option was not given.
+// Resources is the resource request of a job or step. Zero means that an option was not given.
 type Resources struct {
 	Nodes        int    `json:"nodes,omitempty"`
 	Tasks        int    `json:"tasks,omitempty"`

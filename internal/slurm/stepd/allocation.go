@@ -23,15 +23,15 @@ import (
 // allocation is a running job, as seen from one of its nodes.
 type allocation struct {
 	job.Job
-	id    uint64
-	node  int      // the gang member that this process runs in
-	hosts []string // by node; see hostlist.DistinctNames
-	state string   // see job.StateVariable
+	id       uint64
+	node     int      // the gang member that this process runs in
+	hosts    []string // by node; see hostlist.DistinctNames
+	stateDir string   // see job.StateVariable
 }
 
 func currentAllocation() (*allocation, error) {
 	j, err := job.FromEnvironment()
-	a := &allocation{Job: j, state: os.Getenv(job.StateVariable)}
+	a := &allocation{Job: j, stateDir: os.Getenv(job.StateVariable)}
 	a.id, _ = strconv.ParseUint(os.Getenv("GPUPOOL_TASK"), 10, 64)
 	a.node, _ = strconv.Atoi(os.Getenv("GPUPOOL_MEMBER"))
 	if err != nil || a.id == 0 || a.node >= a.Layout.Nodes {
@@ -41,18 +41,18 @@ func currentAllocation() (*allocation, error) {
 	return a, nil
 }
 
-// makeState creates the job's directory on this node. It lies in the task's scratch directory, which is
+// makeStateDir creates the job's directory on this node. It lies in the task's scratch directory, which is
 // removed however the job ends. Only under an older server does the job have to clean up itself.
-func (a *allocation) makeState() (cleanUp func(), err error) {
+func (a *allocation) makeStateDir() (cleanUp func(), err error) {
 	if scratch := os.Getenv(program.ScratchVariable); scratch != "" {
-		a.state = filepath.Join(scratch, "slurm")
+		a.stateDir = filepath.Join(scratch, "slurm")
 		// Only the runner may create the scratch directory: one made here would be shared by all jobs of a node.
-		if err := os.Mkdir(a.state, 0o700); err == nil || errors.Is(err, fs.ErrExist) {
+		if err := os.Mkdir(a.stateDir, 0o700); err == nil || errors.Is(err, fs.ErrExist) {
 			return func() {}, nil
 		}
 	}
-	a.state, err = os.MkdirTemp("", "gpupool-job-")
-	return func() { _ = os.RemoveAll(a.state) }, err
+	a.stateDir, err = os.MkdirTemp("", "gpupool-job-")
+	return func() { _ = os.RemoveAll(a.stateDir) }, err
 }
 
 // environment returns the environment of the job's script. Later entries win.
@@ -72,7 +72,9 @@ func (a *allocation) environment() []string {
 			}
 		}
 	}
-	r, l, devices := a.Request, a.Layout, os.Getenv("CUDA_VISIBLE_DEVICES")
+	r := a.Request
+	l := a.Layout
+	devices := os.Getenv("CUDA_VISIBLE_DEVICES")
 	set(a.id, "JOB_ID", "JOBID")
 	set(os.Getenv("GPUPOOL_NAME"), "JOB_NAME")
 	set(os.Getenv("GPUPOOL_POOL"), "JOB_PARTITION")
@@ -105,7 +107,7 @@ func (a *allocation) environment() []string {
 	mib, _ := job.ParseMemory(memory.Value)
 	set(mib, map[string]string{"mem": "MEM_PER_NODE", "mem-per-cpu": "MEM_PER_CPU", "mem-per-gpu": "MEM_PER_GPU"}[memory.Name])
 	return append(append(env, a.arrayEnvironment()...), "SLURMD_NODENAME="+a.hosts[a.node], "HOSTNAME="+a.hosts[a.node],
-		"TMPDIR="+os.TempDir(), job.StateVariable+"="+a.state, job.DevicesVariable+"="+devices, job.NodesVariable+"="+hostlist.Compress(a.hosts))
+		"TMPDIR="+os.TempDir(), job.StateVariable+"="+a.stateDir, job.DevicesVariable+"="+devices, job.NodesVariable+"="+hostlist.Compress(a.hosts))
 }
 
 func (a *allocation) arrayEnvironment() []string {
@@ -134,21 +136,23 @@ func currentNodeNames(count int) []string {
 	if names, _ := hostlist.Expand(os.Getenv(job.NodesVariable)); len(names) == count {
 		return names
 	}
-	here, _ := os.Hostname()
-	hosts, peers := strings.Split(os.Getenv("GPUPOOL_HOSTS"), ","), strings.Split(os.Getenv("GPUPOOL_PEERS"), ",")
+	hostname, _ := os.Hostname()
+	hosts := strings.Split(os.Getenv("GPUPOOL_HOSTS"), ",")
+	peers := strings.Split(os.Getenv("GPUPOOL_PEERS"), ",")
 	if count == 1 {
-		return []string{here}
+		return []string{hostname}
 	}
 	if len(hosts) != count || len(peers) != count || peers[0] == "127.0.0.1" {
-		hosts, peers = slices.Repeat([]string{here}, count), slices.Repeat([]string{"127.0.0.1"}, count)
+		hosts = slices.Repeat([]string{hostname}, count)
+		peers = slices.Repeat([]string{"127.0.0.1"}, count)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	resolve := !slices.ContainsFunc(slices.Compact(slices.Clone(hosts)), func(host string) bool {
+	resolvable := !slices.ContainsFunc(slices.Compact(slices.Clone(hosts)), func(host string) bool {
 		_, err := net.DefaultResolver.LookupHost(ctx, host)
 		return err != nil
 	})
-	if !resolve {
+	if !resolvable {
 		hosts = peers
 	}
 	return hostlist.DistinctNames(hosts, peers)

@@ -43,7 +43,7 @@ type stepTask struct {
 	Rank    int    `json:"rank"`
 	Local   int    `json:"local"`
 	Node    int    `json:"node"`
-	OwnGPUs bool   `json:"own_gpus"` // it sees only GPUs, and not all of the node's
+	OwnGPUs bool   `json:"own_gpus"` // restrict CUDA_VISIBLE_DEVICES to the GPUs below
 	GPUs    []int  `json:"gpus"`
 	Stdin   string `json:"stdin"`
 	Stdout  string `json:"stdout"`
@@ -61,8 +61,8 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 			return status{}, err
 		}
 	}
-	if s.started != nil {
-		s.started()
+	if s.onReserved != nil {
+		s.onReserved()
 	}
 	if s.limit > 0 {
 		var cancel context.CancelFunc
@@ -74,15 +74,15 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		return status{}, err
 	}
 	ended, err := runAll(ctx, len(steps), s.killOnBadExit(), func(ctx context.Context, i int) (status, error) {
-		if s.places[i].node == s.node {
+		if s.reserved[i].node == s.node {
 			return c.runNodeStep(ctx, steps[i], inputs[i])
 		}
-		return c.execNodeStep(ctx, s.id, s.places[i].node, steps[i], inputs[i])
+		return c.execNodeStep(ctx, s.id, s.reserved[i].node, steps[i], inputs[i])
 	})
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		c.Errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
 	}
-	for _, p := range s.places {
+	for _, p := range s.reserved {
 		closeAll(p.locks)
 	}
 	return ended, err
@@ -108,7 +108,8 @@ func truncateOutputs(steps []nodeStep) error {
 func runAll(ctx context.Context, n int, failFast bool, run func(context.Context, int) (status, error)) (status, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	statuses, errs := make([]status, n), make([]error, n)
+	statuses := make([]status, n)
+	errs := make([]error, n)
 	var all sync.WaitGroup
 	for i := range n {
 		all.Go(func() {
@@ -125,7 +126,7 @@ func runAll(ctx context.Context, n int, failFast bool, run func(context.Context,
 // execNodeStep runs a nodeStep on another node of the job, through the API.
 func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
 	step.Env = slices.DeleteFunc(slices.Clone(step.Env), isNodeVariable)
-	described, err1 := json.Marshal(step)
+	encoded, err1 := json.Marshal(step)
 	self, err2 := os.Executable()
 	api, err3 := c.Connect()
 	if err := cmp.Or(err1, err2, err3); err != nil {
@@ -133,7 +134,7 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 	}
 	// The description precedes the input. Kubernetes would put variables into a command line, where other
 	// users could read them.
-	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(described), described)), cmp.Or[io.Reader](in, strings.NewReader("")))
+	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(encoded), encoded)), cmp.Or[io.Reader](in, strings.NewReader("")))
 	run := apitype.Exec{Command: []string{self, "slurm", job.StepCommand, strconv.Itoa(step.Number)}}
 	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
 	switch {
@@ -163,8 +164,8 @@ func (c *Program) RunRemoteStep(ctx context.Context) error {
 	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
 	digits, _ := io.ReadAll(io.LimitReader(c.In, lengthDigits))
 	length, _ := strconv.ParseInt(string(digits), 10, 64)
-	described, _ := io.ReadAll(io.LimitReader(c.In, length))
-	if err := json.Unmarshal(described, &step); err != nil || len(step.Tasks) == 0 || len(step.Command) == 0 {
+	encoded, _ := io.ReadAll(io.LimitReader(c.In, length))
+	if err := json.Unmarshal(encoded, &step); err != nil || len(step.Tasks) == 0 || len(step.Command) == 0 {
 		return errors.New("the step's description is not in the input: use srun")
 	}
 	step.Env = append(step.Env, slices.DeleteFunc(os.Environ(), func(entry string) bool { return !isNodeVariable(entry) })...)
@@ -204,7 +205,11 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
 	}
 	cmd := exec.CommandContext(ctx, path, step.Command[1:]...)
-	cmd.Args[0], cmd.Dir, cmd.Env, cmd.Stdin, cmd.WaitDelay = step.Command[0], step.Dir, env, in, time.Second
+	cmd.Args[0] = step.Command[0]
+	cmd.Dir = step.Dir
+	cmd.Env = env
+	cmd.Stdin = in
+	cmd.WaitDelay = time.Second
 	cmd.Cancel = func() error {
 		proc.Signal(syscall.SIGKILL, append(proc.Below(cmd.Process.Pid), cmd.Process.Pid)...)
 		return nil
@@ -224,7 +229,7 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 	if err != nil {
 		return status{}, err
 	}
-	_ = cmd.Wait() // The process state says what matters.
+	_ = cmd.Wait() // ProcessState has the outcome.
 	return statusOf(cmd.ProcessState), nil
 }
 
@@ -271,7 +276,8 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 		if err != nil {
 			return finish, err
 		}
-		cmd.Stdin, files = f, append(files, f)
+		cmd.Stdin = f
+		files = append(files, f)
 	}
 	cmd.Stdout, cmd.Stderr = c.Out, c.Err
 	for stream, path := range map[*io.Writer]string{&cmd.Stdout: task.Stdout, &cmd.Stderr: task.Stderr} {
@@ -280,7 +286,8 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 			if err != nil {
 				return finish, err
 			}
-			*stream, files = f, append(files, f)
+			*stream = f
+			files = append(files, f)
 		}
 		if label {
 			w := &labelWriter{to: *stream, label: fmt.Sprintf("%d: ", task.Rank)}
@@ -288,7 +295,8 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 			if err != nil {
 				return finish, err
 			}
-			*stream, drains = pipe, append(drains, drain)
+			*stream = pipe
+			drains = append(drains, drain)
 		}
 	}
 	return finish, nil
@@ -346,7 +354,8 @@ func (w *labelWriter) pipe() (in *os.File, drain func(), err error) {
 	copying.Go(func() { _, _ = io.Copy(w, out) })
 	return in, func() {
 		defer out.Close()
-		_, _ = in.Close(), out.SetReadDeadline(time.Now().Add(time.Second))
+		_ = in.Close()
+		_ = out.SetReadDeadline(time.Now().Add(time.Second))
 		copying.Wait()
 		_ = out.SetReadDeadline(time.Now().Add(time.Second))
 		rest := make([]byte, 1<<20) // One read empties the largest pipe.

@@ -56,8 +56,8 @@ func SendMail(ctx context.Context, opts job.Options, subject string, lines ...st
 	cmd.Stdin = strings.NewReader(fmt.Sprintf("To: %s\nSubject: %s\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\n\n%s\n",
 		to, folded, strings.Join(lines, "\n")))
 	cmd.WaitDelay = time.Second
-	if said, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return fmt.Errorf("no mail was sent: %s: %w: %s", sendmail, err, strings.TrimSpace(string(said)))
+	if output, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
+		return fmt.Errorf("no mail was sent: %s: %w: %s", sendmail, err, strings.TrimSpace(string(output)))
 	}
 	return nil
 }

@@ -83,11 +83,11 @@ func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to
 	if err != nil {
 		return err
 	}
-	var said strings.Builder
+	var stderr strings.Builder
 	command := []string{self, "slurm", job.SignalCommand, string(to), strconv.Itoa(int(sig))}
-	exit, err := api.Exec(ctx, id, node, apitype.Exec{Command: command}, client.Streams{Out: io.Discard, Err: &said})
+	exit, err := api.Exec(ctx, id, node, apitype.Exec{Command: command}, client.Streams{Out: io.Discard, Err: &stderr})
 	if err == nil && exit.Code != 0 {
-		return fmt.Errorf("exit code %d: %s", exit.Code, strings.TrimSpace(said.String()))
+		return fmt.Errorf("exit code %d: %s", exit.Code, strings.TrimSpace(stderr.String()))
 	}
 	return err
 }

@@ -35,7 +35,7 @@ func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options,
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	step.started = func() { go c.forwardSignals(ctx, step, catchSignals()) }
+	step.onReserved = func() { go c.forwardSignals(ctx, step, catchSignals()) }
 	setProcessName(launcherName)
 	ended, err := c.runStep(ctx, step)
 	return cmp.Or(err, console.ExitWith(ended.code))
@@ -49,7 +49,7 @@ func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os
 			continue // The terminal has sent it to the program as well.
 		}
 		proc.Signal(sig, proc.Below(os.Getpid())...)
-		for _, place := range s.places {
+		for _, place := range s.reserved {
 			if place.node == s.node {
 				continue
 			}
@@ -82,7 +82,7 @@ func (c *Program) Join(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	cleanUp, err := a.makeState()
+	cleanUp, err := a.makeStateDir()
 	if err != nil {
 		return err
 	}
@@ -90,5 +90,5 @@ func (c *Program) Join(ctx context.Context, args []string) error {
 	if opts.Last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" { // As in Slurm, the job's task count is not inherited from outside.
 		opts = append(opts, job.Option{Name: "ntasks-per-node", Value: "1"})
 	}
-	return c.srunStep(ctx, a, opts, args[1:], c.withCommandsOnPath(a.environment(), a.state))
+	return c.srunStep(ctx, a, opts, args[1:], c.withCommandsOnPath(a.environment(), a.stateDir))
 }

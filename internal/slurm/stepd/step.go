@@ -29,36 +29,39 @@ type step struct {
 	dir     string
 	limit   time.Duration // 0 = none
 
-	shape       job.Layout // GPUs is 0 unless the step gets GPUs of its own
+	layout      job.Layout // GPUs is 0 unless the step gets GPUs of its own
 	gpusPerTask int
 	candidates  []int  // the nodes that it may run on
-	started     func() // optional; called once places is known
+	onReserved  func() // optional; called once reserved is set
 
-	number int
-	places []place
+	number   int
+	reserved []nodeReservation
 }
 
-// place is a step's share of one node.
-type place struct {
+// nodeReservation is a step's share of one node.
+type nodeReservation struct {
 	node  int
 	gpus  []int // positions among the node's GPUs
 	locks []*os.File
 }
 
-// planStep works out a step's size. What its options leave open is taken from the job.
+// planStep computes a step's size. Options that are not given default to the job's.
 func (a *allocation) planStep(opts job.Options, command, env []string) (*step, error) {
 	r, err := job.ParseResources(opts)
 	if err != nil {
 		return nil, err
 	}
 	s := &step{allocation: a, opts: opts, command: command, env: env}
-	if s.limit, err = job.TimeLimit(opts); err != nil {
+	s.limit, err = job.TimeLimit(opts)
+	if err != nil {
 		return nil, err
 	}
-	if s.dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
+	s.dir, err = filepath.Abs(opts.Get("chdir"))
+	if err != nil {
 		return nil, err
 	}
-	if s.candidates, err = a.candidateNodes(opts); err != nil {
+	s.candidates, err = a.candidateNodes(opts)
+	if err != nil {
 		return nil, err
 	}
 	if r.Nodes == 0 {
@@ -71,21 +74,23 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 		r.Tasks = min(a.Layout.Tasks, r.Nodes*a.Layout.TasksOn(0))
 	}
 	if opts.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
-		if r.GPUsPerTask = a.Request.GPUsPerTask; r.GPUsPerTask == 0 && a.StepGPUs < a.Layout.GPUs {
+		r.GPUsPerTask = a.Request.GPUsPerTask
+		if r.GPUsPerTask == 0 && a.StepGPUs < a.Layout.GPUs {
 			r.GPUsPerNode = a.StepGPUs
 		}
 	}
-	s.shape, s.gpusPerTask = r.Layout(), r.GPUsPerTask
+	s.layout = r.Layout()
+	s.gpusPerTask = r.GPUsPerTask
 	if opts.Has("overcommit") || a.Options.Has("overcommit") {
-		s.shape.CPUs = min(s.shape.CPUs, a.Layout.CPUs)
+		s.layout.CPUs = min(s.layout.CPUs, a.Layout.CPUs)
 	}
 	switch {
 	case r.Nodes > len(s.candidates):
 		return nil, a.stepError(console.ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
-	case s.shape.CPUs > a.Layout.CPUs:
-		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.shape.CPUs, a.Layout.CPUs)
-	case s.shape.GPUs > a.Layout.GPUs:
-		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.shape.GPUs, a.Layout.GPUs)
+	case s.layout.CPUs > a.Layout.CPUs:
+		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.layout.CPUs, a.Layout.CPUs)
+	case s.layout.GPUs > a.Layout.GPUs:
+		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.layout.GPUs, a.Layout.GPUs)
 	}
 	return s, nil
 }
@@ -117,11 +122,11 @@ func (a *allocation) candidateNodes(opts job.Options) ([]int, error) {
 // reserve numbers the step, and waits until other steps have left it enough CPUs and GPUs. Each CPU and
 // GPU of the job is a lock file, so a step that is killed frees its share.
 func (s *step) reserve(ctx context.Context) error {
-	if err := os.MkdirAll(s.state, 0o700); err != nil { // On the job's other hosts it does not exist yet.
+	if err := os.MkdirAll(s.stateDir, 0o700); err != nil { // On the job's other hosts it does not exist yet.
 		return err
 	}
 	for {
-		err := os.Mkdir(filepath.Join(s.state, "step."+strconv.Itoa(s.number)), 0o700)
+		err := os.Mkdir(filepath.Join(s.stateDir, "step."+strconv.Itoa(s.number)), 0o700)
 		if err == nil {
 			break
 		}
@@ -143,16 +148,16 @@ func (s *step) reserve(ctx context.Context) error {
 }
 
 func (s *step) tryReserve() (bool, error) {
-	// Steps take turns, or each might get a part of what it needs and give up.
-	turn, err := fsutil.Lock(filepath.Join(s.state, "turn"), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX)
+	// Serialize reservations, or two steps could each lock part of their slots and both back off.
+	lock, err := fsutil.Lock(filepath.Join(s.stateDir, "turn"), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX)
 	if err != nil {
 		return false, err
 	}
-	defer turn.Close()
+	defer lock.Close()
 	for _, node := range s.idleFirst() {
-		p := place{node: node}
-		_, haveCPUs, err1 := s.lockSlots(&p, "cpu", s.shape.CPUs, s.Layout.CPUs)
-		gpus, haveGPUs, err2 := s.lockSlots(&p, "gpu", s.shape.GPUs, s.Layout.GPUs)
+		p := nodeReservation{node: node}
+		_, haveCPUs, err1 := s.lockSlots(&p, "cpu", s.layout.CPUs, s.Layout.CPUs)
+		gpus, haveGPUs, err2 := s.lockSlots(&p, "gpu", s.layout.GPUs, s.Layout.GPUs)
 		if !haveCPUs || !haveGPUs {
 			closeAll(p.locks)
 			if err := cmp.Or(err1, err2); err != nil {
@@ -161,9 +166,9 @@ func (s *step) tryReserve() (bool, error) {
 			continue
 		}
 		p.gpus = gpus
-		s.places = append(s.places, p)
-		if len(s.places) == s.shape.Nodes {
-			slices.SortFunc(s.places, func(a, b place) int { return cmp.Compare(a.node, b.node) })
+		s.reserved = append(s.reserved, p)
+		if len(s.reserved) == s.layout.Nodes {
+			slices.SortFunc(s.reserved, func(a, b nodeReservation) int { return cmp.Compare(a.node, b.node) })
 			return true, nil
 		}
 	}
@@ -173,12 +178,12 @@ func (s *step) tryReserve() (bool, error) {
 // idleFirst orders the candidate nodes. A step sees all GPUs of its node unless it asks for some, so
 // two steps must not share a node while another is idle.
 func (s *step) idleFirst() []int {
-	if len(s.candidates) == s.shape.Nodes {
+	if len(s.candidates) == s.layout.Nodes {
 		return s.candidates
 	}
 	var idle, busy []int
 	for _, node := range s.candidates {
-		probe := place{node: node}
+		probe := nodeReservation{node: node}
 		if _, free, _ := s.lockSlots(&probe, "cpu", s.Layout.CPUs, s.Layout.CPUs); free {
 			idle = append(idle, node)
 		} else {
@@ -190,12 +195,12 @@ func (s *step) idleFirst() []int {
 }
 
 // lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
-func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, ok bool, err error) {
+func (s *step) lockSlots(p *nodeReservation, kind string, count, total int) (slots []int, ok bool, err error) {
 	// A step inside a step would otherwise wait for its own parent.
 	overlap := s.opts.Has("overlap") || program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
-			lock, err := fsutil.Lock(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
+			lock, err := fsutil.Lock(filepath.Join(s.stateDir, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
 			if errors.Is(err, syscall.EWOULDBLOCK) {
 				continue
 			}
@@ -210,10 +215,10 @@ func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, 
 }
 
 func (s *step) release() {
-	for _, p := range s.places {
+	for _, p := range s.reserved {
 		closeAll(p.locks)
 	}
-	s.places = nil
+	s.reserved = nil
 }
 
 func closeAll(files []*os.File) {
@@ -224,8 +229,8 @@ func closeAll(files []*os.File) {
 
 // nodeSteps describes what each of the step's nodes has to run.
 func (s *step) nodeSteps() []nodeStep {
-	hosts := make([]string, len(s.places))
-	for i, p := range s.places {
+	hosts := make([]string, len(s.reserved))
+	for i, p := range s.reserved {
 		hosts[i] = s.hosts[p.node]
 	}
 	env := slices.Clone(s.env)
@@ -236,24 +241,24 @@ func (s *step) nodeSteps() []nodeStep {
 	}
 	set(s.number, "STEP_ID", "STEPID")
 	set(hostlist.Compress(hosts), "STEP_NODELIST")
-	set(s.shape.Nodes, "STEP_NUM_NODES")
-	set(s.shape.Tasks, "STEP_NUM_TASKS")
-	set(s.shape.TasksPerNode(), "STEP_TASKS_PER_NODE")
+	set(s.layout.Nodes, "STEP_NUM_NODES")
+	set(s.layout.Tasks, "STEP_NUM_TASKS")
+	set(s.layout.TasksPerNode(), "STEP_TASKS_PER_NODE")
 	if !s.opts.Has("preserve-env") {
-		set(s.shape.Nodes, "NNODES")
-		set(s.shape.Tasks, "NTASKS", "NPROCS")
-		set(s.shape.TasksPerNode(), "TASKS_PER_NODE")
+		set(s.layout.Nodes, "NNODES")
+		set(s.layout.Tasks, "NTASKS", "NPROCS")
+		set(s.layout.TasksPerNode(), "TASKS_PER_NODE")
 	}
 	for _, name := range []string{"cpus-per-task", "job-name"} {
 		if s.opts.Has(name) {
 			set(s.opts.Get(name), variableOf(name))
 		}
 	}
-	steps := make([]nodeStep, len(s.places))
+	steps := make([]nodeStep, len(s.reserved))
 	rank := 0
-	for i, p := range s.places {
+	for i, p := range s.reserved {
 		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.Has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
-		for local := range s.shape.TasksOn(i) {
+		for local := range s.layout.TasksOn(i) {
 			steps[i].Tasks = append(steps[i].Tasks, s.task(p, i, rank, local))
 			rank++
 		}
@@ -266,13 +271,15 @@ func (s *step) killOnBadExit() bool {
 }
 
 // task describes one process of the step. index is its node's position within the step.
-func (s *step) task(p place, index, rank, local int) stepTask {
-	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.shape.GPUs > 0 || s.opts.Has("gres")}
+func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
+	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.layout.GPUs > 0 || s.opts.Has("gres")}
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}
 	values := s.patternValues(p.node)
-	values['s'], values['n'], values['t'] = strconv.Itoa(s.number), strconv.Itoa(index), strconv.Itoa(rank)
+	values['s'] = strconv.Itoa(s.number)
+	values['n'] = strconv.Itoa(index)
+	values['t'] = strconv.Itoa(rank)
 	values['J'] += "." + values['s']
 	path := func(option string) string {
 		pattern := s.opts.Get(option)
@@ -286,12 +293,16 @@ func (s *step) task(p place, index, rank, local int) stepTask {
 		}
 		return values.Expand(pattern, s.dir)
 	}
-	t.Stdin, t.Stdout, t.Stderr = path("input"), path("output"), path("error")
+	t.Stdin = path("input")
+	t.Stdout = path("output")
+	t.Stderr = path("error")
 	if !s.opts.Has("error") {
 		t.Stderr = t.Stdout
 	}
 	if s.opts.Has("pty") && rank > 0 {
-		t.Stdin, t.Stdout, t.Stderr = os.DevNull, os.DevNull, os.DevNull
+		t.Stdin = os.DevNull
+		t.Stdout = os.DevNull
+		t.Stderr = os.DevNull
 	}
 	return t
 }

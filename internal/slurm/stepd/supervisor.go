@@ -28,7 +28,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// Program is this binary while it runs inside a job.
+// Program implements the commands that run inside a job.
 type Program struct {
 	*console.Console
 	Commands []string // the names under which the job must find it on PATH
@@ -70,11 +70,11 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 		return errors.New("the job is damaged: submit it again")
 	}
 	s := &supervisor{Program: c, allocation: a, batch: script != nil, began: time.Now()}
-	cleanUp, err := a.makeState()
+	cleanUp, err := a.makeStateDir()
 	if err != nil {
 		return err
 	}
-	s.env = s.withCommandsOnPath(s.environment(), s.state)
+	s.env = s.withCommandsOnPath(s.environment(), s.stateDir)
 	var run func(context.Context) (status, error)
 	name := supervisorName
 	switch {
@@ -131,7 +131,7 @@ func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []st
 		return nil, err
 	}
 	s.mailStart(ctx, restarts)
-	path := filepath.Join(s.state, "slurm_script")
+	path := filepath.Join(s.stateDir, "slurm_script")
 	if err := os.WriteFile(path, script, 0o700); err != nil { //nolint:gosec // scripts execute $0
 		return nil, err
 	}
@@ -166,7 +166,8 @@ func (s *supervisor) redirect() error {
 	if err != nil {
 		return err
 	}
-	values, flags := s.patternValues(0), os.O_TRUNC
+	values := s.patternValues(0)
+	flags := os.O_TRUNC
 	if s.Options.Get("open-mode") == "append" {
 		flags = 0
 	}
@@ -238,7 +239,9 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 		if api, err := s.Connect(); err == nil {
 			x, _ = api.Explain(ctx, s.id) // Without an answer the note gives no cause.
 		}
-		task, now, cause := x.Task, time.Now(), ""
+		task := x.Task
+		now := time.Now()
+		cause := ""
 		switch {
 		case task.Reason.Code == string(work.Requeued):
 			cause = " DUE TO JOB REQUEUE"
@@ -257,8 +260,8 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 	return pids
 }
 
-// warnBeforeLimit implements --signal. It keeps asking for the limit, because scontrol may change it.
-// The server's times are only compared with each other: this host's wall clock may differ, or jump.
+// warnBeforeLimit implements --signal. It polls the limit, because scontrol may change it. The server's times are
+// only compared with each other: this host's wall clock may differ, or jump.
 func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal) {
 	var due time.Time
 	if limit, _ := job.TimeLimit(s.Options); limit > 0 {
@@ -269,7 +272,7 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 	// limits every 30 seconds, which has that effect.
 	for pause := 10 * time.Second; console.Sleep(ctx, pause); {
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
-			started = cmp.Or(started, task.Started) // Waking a parked job sets Started anew.
+			started = cmp.Or(started, task.Started) // Waking a parked job resets Started.
 			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.Lead)
 		} else if err == nil {
 			due = time.Time{}

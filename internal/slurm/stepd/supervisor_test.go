@@ -46,9 +46,9 @@ func TestJobsNeverShareTheirLocks(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	t.Setenv(program.ScratchVariable, filepath.Join(t.TempDir(), "not-mounted"))
 	var first, second allocation
-	_, err1 := first.makeState()
-	_, err2 := second.makeState()
-	if err1 != nil || err2 != nil || first.state == second.state {
-		t.Errorf("two jobs got %s and %s: %v, %v", first.state, second.state, err1, err2)
+	_, err1 := first.makeStateDir()
+	_, err2 := second.makeStateDir()
+	if err1 != nil || err2 != nil || first.stateDir == second.stateDir {
+		t.Errorf("two jobs got %s and %s: %v, %v", first.stateDir, second.stateDir, err1, err2)
 	}
 }

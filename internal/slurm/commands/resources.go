@@ -16,20 +16,22 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// setResources works out a job's nodes, and what it gets on each.
+// setResources computes a job's node count and its resources on each node.
 func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
-	if s.job.Request, err = job.ParseResources(opts); err != nil {
+	s.job.Request, err = job.ParseResources(opts)
+	if err != nil {
 		return err
 	}
 	if err := c.selectNodes(s, opts); err != nil {
 		return err
 	}
-	c.warnOfHosts(s, opts)
+	c.warnIgnoredHosts(s, opts)
 	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
 	if _, ok := job.ParseMemory(memory.Value); !ok && memory.Name != "" {
 		return console.BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
 	}
-	r, l := s.job.Request, s.chooseLayout(opts, memory)
+	r := s.job.Request
+	l := s.chooseLayout(opts, memory)
 	if l.Nodes < r.Nodes {
 		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", l.Tasks, r.Nodes, l.Nodes)
 	}
@@ -66,14 +68,16 @@ func (s *submission) requestLayout() (err error) {
 		slices.Sort(models)
 		gpuType = strings.Join(slices.Compact(models), "|")
 	}
-	if s.spec.GPUs, err = gpuRequest(l.GPUs, gpuType); err != nil {
+	s.spec.GPUs, err = gpuRequest(l.GPUs, gpuType)
+	if err != nil {
 		return err
 	}
 	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
 		return fmt.Errorf("%s%w", console.ImpossibleRequest, err)
 	}
 	if l.Nodes > 1 {
-		s.spec.Members, s.spec.Spread = l.Nodes, len(s.site.Pools) > 0 // An older server refuses the field.
+		s.spec.Members = l.Nodes
+		s.spec.Spread = len(s.site.Pools) > 0 // An older server refuses the field.
 	}
 	// CPUs are a limit as well as a reservation. A GPU job that asks for none is not throttled to one
 	// core, but a job without GPUs takes its core, or any number of them would start at once.
@@ -97,13 +101,13 @@ func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layou
 		}
 		return l
 	}
-	smallest, most := layoutOf(), r.Nodes
+	smallest, maxNodes := layoutOf(), r.Nodes
 	if _, upper, isRange := strings.Cut(opts.Get("nodes"), "-"); isRange {
-		most, _ = strconv.Atoi(upper)
+		maxNodes, _ = strconv.Atoi(upper)
 	} else if r.Nodes == 0 {
-		most = max(smallest.Tasks, r.GPUs)
+		maxNodes = max(smallest.Tasks, r.GPUs)
 	}
-	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, job.MaxCount); r.Nodes++ {
+	for r.Nodes = smallest.Nodes; r.Nodes <= min(maxNodes, job.MaxCount); r.Nodes++ {
 		l := layoutOf()
 		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return fits(l, n, l.MemoryMiB(memory)) }) {
 			return l
@@ -133,7 +137,9 @@ func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int6
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
 	sharing := job.CeilDiv(l.Nodes, len(node.Hosts))
-	s.nodes, s.narrowed, s.job.StepGPUs = []apitype.NodeType{node}, true, l.GPUs
+	s.nodes = []apitype.NodeType{node}
+	s.narrowed = true
+	s.job.StepGPUs = l.GPUs
 	l.GPUs = max(l.GPUs, node.GPUs/sharing)
 	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/sharing))
 	if sharing > 1 {
