@@ -88,7 +88,7 @@ func Parse(r io.Reader) ([]Use, error) {
 			if !ok {
 				out = slices.Insert(out, i, u)
 			}
-			switch v := valueOf(m) * f.scale; { // DCGM reports a huge sentinel for a value that it cannot measure.
+			switch v := m.GetUntyped().GetValue() * f.scale; { // DCGM reports a huge sentinel for a value that it cannot measure.
 			case f.memory && v >= 0 && v < 1<<30:
 				out[i].MemMiB = max(out[i].MemMiB, int64(v))
 			case !f.memory && v >= 0 && v < 2:
@@ -103,12 +103,13 @@ func compare(a, b Use) int {
 	return cmp.Or(cmp.Compare(a.GPU, b.GPU), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Pod, b.Pod))
 }
 
-// filterMetrics drops the metrics that we do not read, to save parsing them.
+// filterMetrics drops the metrics that we do not read, to save parsing them. It also drops TYPE comments, so
+// every sample is untyped.
 func filterMetrics(r io.Reader) (io.Reader, error) {
 	var out bytes.Buffer
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
-		name, _, hasLabels := bytes.Cut(lines.Bytes(), []byte("{"))
+		name, _, hasLabels := bytes.Cut(bytes.TrimSpace(lines.Bytes()), []byte("{"))
 		if _, wanted := fields[string(name)]; wanted || !hasLabels && len(name) > 0 && name[0] != '#' { // Keep malformed lines for the parser to reject.
 			out.Write(lines.Bytes())
 			out.WriteByte('\n')
@@ -138,16 +139,4 @@ func parseLabels(m *dto.Metric) Use {
 		u.Pod = namespace + "/" + pod
 	}
 	return u
-}
-
-func valueOf(m *dto.Metric) float64 {
-	switch {
-	case m.GetGauge() != nil:
-		return m.GetGauge().GetValue()
-	case m.GetUntyped() != nil:
-		return m.GetUntyped().GetValue()
-	case m.GetCounter() != nil:
-		return m.GetCounter().GetValue()
-	}
-	return -1
 }

@@ -518,7 +518,7 @@ func TestXIDWithoutRecoveryAction(t *testing.T) {
 }
 
 // Restarts returns how often the NVML helper has been restarted.
-func (d *Driver) Restarts() int64 { return d.nvml.restarts() }
+func (d *Driver) Restarts() int64 { return d.nvml.(*helper).starts.Load() - 1 }
 
 // TestFailedQueriesOnlyCordon: an error other than GPU_IS_LOST evicts no task, also if the server starts during it.
 func TestFailedQueriesOnlyCordon(t *testing.T) {

@@ -21,7 +21,6 @@ type nvmlClient interface {
 	// call performs one operation. It returns a *protocol.Error if NVML rejected it, and a *noResponseError if the
 	// outcome is unknown.
 	call(ctx context.Context, r protocol.Request) (protocol.Response, error)
-	restarts() int64
 	close()
 }
 
@@ -54,8 +53,6 @@ const (
 	minRestartBackoff = 20 * time.Millisecond
 	maxRestartBackoff = 5 * time.Second
 )
-
-func (h *helper) restarts() int64 { return max(h.starts.Load()-1, 0) }
 
 // call implements nvmlClient. A read-only call is retried once if the helper died, unless this call hung it.
 func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {

@@ -200,17 +200,17 @@ func diffFromBuiltin(m gpu.Model) string {
 		}
 		var out []string
 		for _, p := range m.Profiles {
-			i := slices.IndexFunc(b.Profiles, func(q gpu.Profile) bool { return q.ID == p.ID })
+			q, ok := profileByID(b, p.ID)
 			switch {
-			case i < 0:
+			case !ok:
 				out = append(out, p.Name+" is not in the table")
-			case b.Profiles[i].Name != p.Name || b.Profiles[i].Units != p.Units || b.Profiles[i].Compute != p.Compute || b.Profiles[i].Max != p.Max || !slices.Equal(b.Profiles[i].Starts, p.Starts):
+			case q.Name != p.Name || q.Units != p.Units || q.Compute != p.Compute || q.Max != p.Max || !slices.Equal(q.Starts, p.Starts):
 				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d", p.Name, p.Units, p.Starts, p.Max,
-					b.Profiles[i].Name, b.Profiles[i].Units, b.Profiles[i].Starts, b.Profiles[i].Max))
+					q.Name, q.Units, q.Starts, q.Max))
 			}
 		}
 		for _, q := range b.Profiles {
-			if !slices.ContainsFunc(m.Profiles, func(p gpu.Profile) bool { return p.ID == q.ID }) {
+			if _, ok := profileByID(m, q.ID); !ok {
 				out = append(out, q.Name+" of the table is missing")
 			}
 		}

@@ -21,7 +21,6 @@ type sim struct {
 	calls   []string                                          // successful mutating operations
 	inject  func(r protocol.Request) (before bool, err error) // injects an error, before or after the call takes effect
 	initErr *protocol.Error
-	starts  int64
 }
 
 type simGPU struct {
@@ -50,8 +49,7 @@ func newSim(model string, n int) *sim {
 	return s
 }
 
-func (s *sim) restarts() int64 { return s.starts }
-func (s *sim) close()          {}
+func (s *sim) close() {}
 
 func (s *sim) find(id string) *simGPU {
 	for _, g := range s.gpus {

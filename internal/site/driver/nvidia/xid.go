@@ -21,6 +21,8 @@ const (
 	remedyReplace
 )
 
+var nvlinkError = errorPolicy{description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset}
+
 // xids maps the advice in NVIDIA's XID catalogue (docs.nvidia.com/deploy/xid-errors) to verdicts. Application
 // errors (13, 31, 43, 45, 68, 109) do not affect a GPU's health; NVIDIA's Kubernetes device plugin ignores the
 // same ones. Unlisted XIDs are only counted and logged. No entry has been verified on hardware.
@@ -42,11 +44,14 @@ var xids = map[int]errorPolicy{
 	63:  {description: "a memory row remapping is pending", verdict: gpu.VerdictCordon, remedy: remedyReset},
 	64:  {description: "memory row remapping failed", verdict: gpu.VerdictCordon, remedy: remedyReplace},
 
-	74:  {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset},
-	144: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset}, 145: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset},
-	146: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset}, 147: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset},
-	148: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset}, 149: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset},
-	150: {description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset},
+	74:  nvlinkError,
+	144: nvlinkError,
+	145: nvlinkError,
+	146: nvlinkError,
+	147: nvlinkError,
+	148: nvlinkError,
+	149: nvlinkError,
+	150: nvlinkError,
 
 	46:  {description: "the GPU stopped processing", verdict: gpu.VerdictDrain, remedy: remedyReset},
 	62:  {description: "internal micro-controller halt", verdict: gpu.VerdictDrain, remedy: remedyReset},

@@ -21,10 +21,6 @@ import (
 // Calling a function that the installed library lacks ends the process, so each is looked up first.
 func Main(library string) int {
 	out := os.NewFile(3, "answers")
-	if out == nil {
-		fmt.Fprintln(os.Stderr, "this is an internal command of gpupool serve")
-		return 2
-	}
 	var opts []nvml.LibraryOption
 	if library != "" {
 		opts = append(opts, nvml.WithLibraryPath(library))
@@ -171,9 +167,6 @@ func (s *server) initialize() *protocol.Error {
 		return nil
 	}
 	if failure := callError("nvmlInit", s.lib.Init()); failure != nil {
-		return failure
-	}
-	if failure := s.requireSymbol("nvmlInit_v2", "nvmlInit"); failure != nil {
 		return failure
 	}
 	s.ready = true
