@@ -82,6 +82,8 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
 	case s.batch:
 		run, err = s.prepareScript(ctx, script, args[1:])
+	case s.Allocation && s.countRestarts(ctx) > 0:
+		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
 	case s.Allocation:
 		s.mailStart(ctx, 0)
 		run = s.prepareAllocation(args)
@@ -118,9 +120,6 @@ func (s *supervisor) prepareStep(command []string) (func(context.Context) (statu
 func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []string) (func(context.Context) (status, error), error) {
 	s.env = append(s.env, "ENVIRONMENT=BATCH")
 	restarts := s.countRestarts(ctx)
-	if restarts > 0 && s.Allocation {
-		return nil, errors.New("the allocation was interrupted, and is not granted again: run salloc again")
-	}
 	if restarts > 0 && s.Options.Last("requeue", "no-requeue").Name == "no-requeue" {
 		return nil, errors.New("the job was interrupted, and --no-requeue forbids running it again")
 	}
