@@ -49,7 +49,7 @@ func (m *machine) startProcesses(count int) (gpu nvml.Device, all []gpuProcess) 
 	return gpu, all
 }
 
-// claim lets all processes ask for mib at once, and counts those that get it.
+// claim has the processes request mib concurrently, and returns how many succeed.
 func (m *machine) claim(mib int, all ...gpuProcess) (granted int) {
 	m.Helper()
 	for _, p := range all {
@@ -94,6 +94,12 @@ func TestRacingClaimsNeverExceedTheGPU(t *testing.T) {
 		if granted := m.claim(30_000, all...); granted > 2 {
 			t.Fatalf("%d processes hold 30,000 MiB each of 81,079", granted)
 		}
+		// Racing claims may all back off. Repeated one at a time, exactly two must succeed.
+		holders := 0
+		for _, p := range all {
+			holders += m.claim(30_000, p)
+		}
+		m.equal(holders, 2)
 		m.equal(m.claim(0, all...), len(all))
 	}
 }

@@ -130,7 +130,7 @@ func (m *machine) recovery(i int) any {
 	return int(f[0].Value[0])
 }
 
-func TestDestroyIsHalfDone(t *testing.T) {
+func TestPartialDestroy(t *testing.T) {
 	m := on(t, "gpu 1 H100-80GB", "mig 0 on")
 	gi, ci := m.carve(m.gpu(0), 9, 0)
 	m.happen("fail nvmlGpuInstanceDestroy IN_USE 2", "fail nvmlComputeInstanceDestroy UNKNOWN 1")
@@ -138,12 +138,12 @@ func TestDestroyIsHalfDone(t *testing.T) {
 	m.want(ci.Destroy(), nvml.SUCCESS)
 	m.want(gi.Destroy(), nvml.ERROR_IN_USE)
 	m.want(gi.Destroy(), nvml.ERROR_IN_USE)
-	_, r := gi.GetInfo() // it stands
+	_, r := gi.GetInfo() // The GPU instance still exists.
 	m.want(r, nvml.SUCCESS)
 	m.want(gi.Destroy(), nvml.SUCCESS)
 	m.happen()
 	gi, _ = m.carve(m.gpu(0), 9, 0)
-	m.happen("fail nvmlGpuInstanceDestroy IN_USE 1") // taken out and put in again
+	m.happen("fail nvmlGpuInstanceDestroy IN_USE 1") // Adding the line again resets its count.
 	m.want(gi.Destroy(), nvml.ERROR_IN_USE)
 }
 
@@ -178,7 +178,7 @@ func TestACallHangsAloneAndOnce(t *testing.T) {
 		d.GetName() //nolint:errcheck // how long it takes is the question
 		done <- time.Since(began)
 	}()
-	for { // others go on
+	for { // Other calls are not blocked.
 		select {
 		case took := <-done:
 			if took < 500*time.Millisecond {
@@ -208,7 +208,7 @@ func TestACallEndsTheProcess(t *testing.T) {
 
 func TestEvents(t *testing.T) {
 	m := on(t, "gpu 2 H100-80GB", "xid 13 0")
-	m.gpu(0) // this reads it: nobody listens yet
+	m.gpu(0) // This raises the event before there is a subscriber.
 	set, r := m.EventSetCreate()
 	m.want(r, nvml.SUCCESS)
 	defer set.Free() //nolint:errcheck // the machine goes with the test
@@ -228,7 +228,7 @@ func TestEvents(t *testing.T) {
 	m.want(r, nvml.ERROR_TIMEOUT) // each once
 }
 
-func TestHealthIsWhatTheFileSays(t *testing.T) {
+func TestHealthReadings(t *testing.T) {
 	m := on(t, "gpu 2 H100-80GB")
 	m.happen("recovery 0 2", "ecc 0 7 2", "remapped 0 1 2 1 0", "clocks 0 0x40", "temperature 0 91")
 	d := m.gpu(0)

@@ -16,14 +16,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// machine is new hardware.
+// machine is an NVML client of one simulated machine.
 type machine struct {
 	*testing.T
 	nvml.Interface
 	dir string
 }
 
-// on makes this process a client of new hardware.
+// on creates a machine from configuration lines and initializes NVML on it.
 func on(t *testing.T, config ...string) *machine {
 	t.Helper()
 	m := &machine{t, nvml.New(nvml.WithLibraryPath(filepath.Join(hosttest.Mock(t, "nvml"), "libnvidia-ml.so.1"))), t.TempDir()}
@@ -33,7 +33,7 @@ func on(t *testing.T, config ...string) *machine {
 	}
 	t.Setenv("MOCK_NVML_STATE", filepath.Join(m.dir, "state"))
 	m.want(m.Init(), nvml.SUCCESS)
-	t.Cleanup(func() { _ = m.Shutdown() }) // may have been before
+	t.Cleanup(func() { _ = m.Shutdown() }) // The test may have shut it down already.
 	return m
 }
 
@@ -83,7 +83,7 @@ func (m *machine) profile(d nvml.Device, id uint32) nvml.GpuInstanceProfileInfo 
 	return nvml.GpuInstanceProfileInfo{}
 }
 
-// carve makes a GPU instance at a place, and a compute instance that spans it.
+// carve creates a GPU instance at a placement, and a compute instance that spans it.
 func (m *machine) carve(d nvml.Device, id, start uint32) (nvml.GpuInstance, nvml.ComputeInstance) {
 	m.Helper()
 	p := m.profile(d, id)
@@ -126,7 +126,7 @@ func (m *machine) migs(d nvml.Device) (out []string) {
 	return out
 }
 
-func TestEveryBoardTellsWhatItIs(t *testing.T) {
+func TestBoardProperties(t *testing.T) {
 	for board, want := range map[string]string{
 		"A100-40GB":    "NVIDIA A100-SXM4-40GB 8.0 19:7x1 20:1x1 15:4x2 14:3x2 9:2x4 5:1x4 0:1x8",
 		"H100-80GB":    "NVIDIA H100 80GB HBM3 9.0 19:7x1 20:1x1 15:4x2 14:3x2 9:2x4 5:1x4 0:1x8",
@@ -165,7 +165,7 @@ func TestEveryBoardTellsWhatItIs(t *testing.T) {
 	}
 }
 
-func TestItRefusesWhatHardwareRefuses(t *testing.T) {
+func TestMIGConstraints(t *testing.T) {
 	m := on(t, "gpu 1 H100-80GB")
 	d := m.gpu(0)
 	three, one := m.profile(d, 9), m.profile(d, 19)
@@ -218,7 +218,7 @@ func TestItRefusesWhatHardwareRefuses(t *testing.T) {
 	m.want(r, nvml.ERROR_UNINITIALIZED)
 }
 
-func TestMIGModeWaits(t *testing.T) {
+func TestPendingMIGMode(t *testing.T) {
 	m := on(t, "gpu 1 A100-80GB", "gpu 1 H100-80GB", "gpu 1 L40S")
 	mode := func(i int, current, pending int) {
 		t.Helper()
@@ -260,7 +260,7 @@ func TestMIGModeWaits(t *testing.T) {
 	m.want(r, nvml.ERROR_NOT_SUPPORTED)
 }
 
-func TestIDsComeBack(t *testing.T) {
+func TestInstanceIDsAreReused(t *testing.T) {
 	m := on(t, "gpu 2 H100-80GB", "mig all on")
 	d := m.gpu(0)
 	var before []string
@@ -298,7 +298,7 @@ func TestIDsComeBack(t *testing.T) {
 	}
 }
 
-func TestOthersMakeInstances(t *testing.T) {
+func TestForeignInstances(t *testing.T) {
 	m := on(t, "gpu 1 H100-80GB", "mig 0 on", "instance 0 9 4")
 	m.equal(len(m.migs(m.gpu(0))), 1)
 	m.happen("instance 0 19 0")
@@ -313,7 +313,7 @@ func TestOthersMakeInstances(t *testing.T) {
 	m.equal(len(m.migs(m.gpu(0))), 1) // once, however often it is read
 }
 
-func TestUse(t *testing.T) {
+func TestUtilization(t *testing.T) {
 	m := on(t, "gpu 2 H100-80GB", "gpu 1 A100-80GB", "mig 1 on", "instance 1 9 0")
 	whole, carved := m.gpu(0), m.gpu(1)
 	mig, _ := carved.GetMigDeviceHandleByIndex(0)

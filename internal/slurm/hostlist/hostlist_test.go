@@ -44,3 +44,26 @@ func TestNodeNamesResolve(t *testing.T) {
 		t.Errorf("%q resolve to %q, want %q: %v", names, got, addresses, err)
 	}
 }
+
+func TestExpandAndCompress(t *testing.T) {
+	for list, names := range map[string]string{
+		"":              "",
+		"n[9-10]":       "n9 n10",
+		"n[09-10]":      "n09 n10",
+		"n[1-3,7],gpu1": "n1 n2 n3 n7 gpu1",
+		"n[2,1,1],n":    "n2 n1 n1 n",
+	} {
+		hosts := strings.Fields(names)
+		if got, err := Expand(list); err != nil || !slices.Equal(got, hosts) {
+			t.Errorf("Expand(%q) = %q, %v; want %q", list, got, err, hosts)
+		}
+		if got := Compress(hosts); got != list {
+			t.Errorf("Compress(%q) = %q, want %q", hosts, got, list)
+		}
+	}
+	for _, list := range []string{"n[1", "n[]", "n[a]", "n[2-1]", "n[0-65536]", "r[1-300]n[1-300]"} {
+		if got, err := Expand(list); err == nil {
+			t.Errorf("Expand(%q) returned %d hosts, want an error", list, len(got))
+		}
+	}
+}

@@ -55,7 +55,7 @@ func TestDeviceACLs(t *testing.T) {
 	if _, err := d.Observe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	opens("at the next look", ann, "nvidiactl", "nvidia-uvm", "nvidia0")
+	opens("after the next Observe", ann, "nvidiactl", "nvidia-uvm", "nvidia0")
 
 	mustClose(t, d)
 	d = openSim(t, s, o)

@@ -1,0 +1,4 @@
+#!/bin/sh
+#SBATCH --job-name=from-script --time=5
+true
+#SBATCH --hold
