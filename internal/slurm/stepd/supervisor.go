@@ -137,11 +137,11 @@ func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []st
 	// Naming the interpreter works where the temporary directory is mounted noexec.
 	command := slices.Concat(interpreter(script), []string{path}, args)
 	return func(context.Context) (status, error) {
-		cmd := &exec.Cmd{Path: command[0], Args: command, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
-		if err := cmd.Run(); cmd.ProcessState == nil {
+		ended, err := s.runProgram(command[0], command)
+		if err != nil {
 			return status{}, console.Exitf(2, "cannot run the script's interpreter: %s", err)
 		}
-		return statusOf(cmd.ProcessState), nil
+		return ended, nil
 	}, nil
 }
 
@@ -327,12 +327,17 @@ func (s *supervisor) prepareAllocation(command []string) func(context.Context) (
 		if err != nil {
 			return status{}, err
 		}
-		cmd := &exec.Cmd{Path: path, Args: command, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
-		if err := cmd.Run(); cmd.ProcessState == nil {
-			return status{}, err
-		}
-		return statusOf(cmd.ProcessState), nil
+		return s.runProgram(path, command)
 	}
+}
+
+// runProgram runs a program with the job's environment and streams. It fails only if that cannot start.
+func (s *supervisor) runProgram(path string, args []string) (status, error) {
+	cmd := &exec.Cmd{Path: path, Args: args, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
+	if err := cmd.Run(); cmd.ProcessState == nil {
+		return status{}, err
+	}
+	return statusOf(cmd.ProcessState), nil
 }
 
 // interpreter returns the command that a script's first line names, split as the kernel does.

@@ -41,10 +41,10 @@ func TestDriver(t *testing.T) {
 // buggyDriver is a driver with one injected bug.
 type buggyDriver struct {
 	driver.Driver
-	carve func(d driver.Driver, p driver.Part) ([]string, error)
-	free  func(d driver.Driver, host string, o work.Owner) error
-	look  func(inv *driver.Inventory)
-	usage func(s []driver.Sample) []driver.Sample
+	carve  func(d driver.Driver, p driver.Part) ([]string, error)
+	free   func(d driver.Driver, host string, o work.Owner) error
+	tamper func(inv *driver.Inventory)
+	usage  func(s []driver.Sample) []driver.Sample
 }
 
 func (b buggyDriver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
@@ -63,8 +63,8 @@ func (b buggyDriver) Free(ctx context.Context, host string, o work.Owner) error 
 
 func (b buggyDriver) Observe(ctx context.Context) (driver.Inventory, error) {
 	inv, err := b.Driver.Observe(ctx)
-	if b.look != nil {
-		b.look(&inv)
+	if b.tamper != nil {
+		b.tamper(&inv)
 	}
 	return inv, err
 }
@@ -124,7 +124,7 @@ func TestSuiteCatches(t *testing.T) {
 		}},
 		"frees nothing":       {free: func(driver.Driver, string, work.Owner) error { return nil }},
 		"a second free fails": {free: secondFree},
-		"shows what does not stand": {look: func(inv *driver.Inventory) {
+		"reports a part that does not exist": {tamper: func(inv *driver.Inventory) {
 			if len(inv.Parts) > 0 {
 				inv.Parts[0].Owner.Task += 1000
 			}

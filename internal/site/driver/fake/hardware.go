@@ -180,6 +180,3 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	h.freed.Add(o)
 	return took, nil
 }
-
-// Board returns the GPU with a UUID, or nil. It is for tests.
-func (h *Hardware) Board(id string) *Board { return h.boards[id] }

@@ -13,7 +13,7 @@ import (
 )
 
 // healthCheck runs one check on a new fake driver whose inventory can be tampered with.
-func healthCheck(t *testing.T, name string, look func(*driver.Inventory)) error {
+func healthCheck(t *testing.T, name string, tamper func(*driver.Inventory)) error {
 	d := open(t, "2x2xH100-80GB", noTime)
 	checks := drivertest.HealthChecks(drivertest.Injector{
 		Verdict: func(id string, do gpu.Verdict) {
@@ -30,7 +30,7 @@ func healthCheck(t *testing.T, name string, look func(*driver.Inventory)) error 
 			d.Fault(driver.Fault{GPUID: id, At: time.Unix(1, 0), Owner: o, Code: "XID 31", What: "GPU memory page fault"})
 		},
 	})
-	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), tamperedDriver{d, look})
+	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), tamperedDriver{d, tamper})
 }
 
 func TestHealth(t *testing.T) {
@@ -44,13 +44,13 @@ func TestHealth(t *testing.T) {
 // TestHealthChecksCatch shows each rule catching a driver that breaks it.
 func TestHealthChecksCatch(t *testing.T) {
 	now := time.Unix(5, 0)
-	for name, look := range map[string]func(*driver.Inventory){
+	for name, tamper := range map[string]func(*driver.Inventory){
 		"cordons a GPU":              func(inv *driver.Inventory) { inv.Verdicts = nil },
 		"drains a GPU":               func(inv *driver.Inventory) { inv.Parts = nil },
 		"loses a GPU":                func(inv *driver.Inventory) { inv.Verdicts = append(inv.Verdicts, inv.Verdicts...) },
 		"reports application faults": func(inv *driver.Inventory) { now = now.Add(1); shift(inv, now) },
 	} {
-		if healthCheck(t, name, look) == nil {
+		if healthCheck(t, name, tamper) == nil {
 			t.Errorf("%s: a bad driver passes", name)
 		}
 	}
@@ -66,11 +66,11 @@ func shift(inv *driver.Inventory, at time.Time) {
 // tamperedDriver is a driver that falsifies its inventory.
 type tamperedDriver struct {
 	driver.Driver
-	look func(*driver.Inventory)
+	tamper func(*driver.Inventory)
 }
 
 func (s tamperedDriver) Observe(ctx context.Context) (driver.Inventory, error) {
 	inv, err := s.Driver.Observe(ctx)
-	s.look(&inv)
+	s.tamper(&inv)
 	return inv, err
 }

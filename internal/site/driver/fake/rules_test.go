@@ -125,7 +125,7 @@ func TestBoardInUse(t *testing.T) {
 			t.Errorf("destroying a compute instance in use: got %v", err)
 		}
 		if devices, err := d.Carve(t.Context(), p); err != nil || len(devices) != 1 {
-			t.Errorf("it stands as before, but a carve gives %v, %v", devices, err)
+			t.Errorf("a repeated Carve returns %v, %v", devices, err)
 		}
 	}
 }

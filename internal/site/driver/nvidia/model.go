@@ -164,14 +164,15 @@ func memoryByName(name string) (mib int64) {
 func builtinModel(g protocol.GPUInfo) (gpu.Model, bool) {
 	name := strings.ReplaceAll(strings.ToUpper(g.Name), " ", "-")
 	var best gpu.Model
+	maxDistance := 0.06 * float64(g.MemoryMiB)
 	for _, m := range gpu.Builtin() {
 		family, _, _ := strings.Cut(strings.ToUpper(m.Key), "-")
 		if family == "RTX" {
 			family = "RTX-PRO-6000"
 		}
-		near := math.Abs(float64(m.MemoryMiB-g.MemoryMiB)) < 0.06*float64(g.MemoryMiB)
-		if hasWord(name, family) && near && (best.Key == "" || math.Abs(float64(m.MemoryMiB-g.MemoryMiB)) < math.Abs(float64(best.MemoryMiB-g.MemoryMiB))) {
+		if distance := math.Abs(float64(m.MemoryMiB - g.MemoryMiB)); hasWord(name, family) && distance < maxDistance {
 			best = m
+			maxDistance = distance
 		}
 	}
 	return best, best.Key != ""

@@ -115,11 +115,8 @@ func (m *mpsManager) save(p mpsDaemon) error {
 
 // ensureRunning starts or adopts a GPU's daemon unless it is running. The caller holds the GPU's lock.
 func (m *mpsManager) ensureRunning(ctx context.Context, gpuID string) error {
-	if !m.enabled() {
-		return nil
-	}
 	old := m.get(gpuID)
-	if old.alive() {
+	if !m.enabled() || old.alive() {
 		return nil
 	}
 	if old.PID != 0 {

@@ -3,7 +3,6 @@
 package nvmlhelper
 
 import (
-	"encoding/binary"
 	"fmt"
 	"strconv"
 
@@ -59,13 +58,7 @@ func (s *server) rawQueries(d nvml.Device) []protocol.RawQuery {
 		corrected, uncorrected, pending, failed, ret := d.GetRemappedRows()
 		return []any{corrected, uncorrected, pending, failed}, ret
 	})
-	r.record("nvmlDeviceGetFieldValues", "recovery action", func() (any, nvml.Return) {
-		v := []nvml.FieldValue{{FieldId: nvml.FI_DEV_GET_GPU_RECOVERY_ACTION}}
-		if ret := d.GetFieldValues(v); ret != nvml.SUCCESS {
-			return nil, ret
-		}
-		return binary.NativeEndian.Uint32(v[0].Value[:4]), nvml.Return(v[0].NvmlReturn)
-	})
+	r.record("nvmlDeviceGetFieldValues", "recovery action", func() (any, nvml.Return) { return recoveryAction(d) })
 	r.record("nvmlDeviceGetP2PStatus", "", func() (any, nvml.Return) { return d.GetP2PStatus(d, nvml.P2P_CAPS_INDEX_READ) })
 	r.recordMIG(d)
 	return r.queries

@@ -154,9 +154,8 @@ func (s *server) readHealth(d nvml.Device, state *protocol.GPUState) {
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetFieldValues") {
-		v := []nvml.FieldValue{{FieldId: nvml.FI_DEV_GET_GPU_RECOVERY_ACTION}}
-		if d.GetFieldValues(v) == nvml.SUCCESS && nvml.Return(v[0].NvmlReturn) == nvml.SUCCESS {
-			state.Recovery = int(binary.NativeEndian.Uint32(v[0].Value[:4]))
+		if action, ret := recoveryAction(d); ret == nvml.SUCCESS {
+			state.Recovery = action
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetGpuFabricInfo") {
@@ -174,6 +173,14 @@ func (s *server) readHealth(d nvml.Device, state *protocol.GPUState) {
 			state.Clocks = bits
 		}
 	}
+}
+
+func recoveryAction(d nvml.Device) (int, nvml.Return) {
+	fields := []nvml.FieldValue{{FieldId: nvml.FI_DEV_GET_GPU_RECOVERY_ACTION}}
+	if ret := d.GetFieldValues(fields); ret != nvml.SUCCESS {
+		return 0, ret
+	}
+	return int(binary.NativeEndian.Uint32(fields[0].Value[:4])), nvml.Return(fields[0].NvmlReturn)
 }
 
 // fabricProblem reads a GPU's registration with its NVLink fabric. nvml.h: it becomes part of the fabric once that has
