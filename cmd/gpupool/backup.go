@@ -24,7 +24,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
-// writeBackup is gpupool backup.
+// writeBackup implements gpupool backup.
 func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	source := backup.Source{Data: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
 	var shared journal.Journal
@@ -80,7 +80,7 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// restoreBackup is gpupool restore. Nothing changes until the archive has been checked.
+// restoreBackup implements gpupool restore. Nothing changes until the archive has been checked.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	current := currentExport(ctx, o) // The lock that excludes servers would exclude this reader too.
 	release, err := excludeServers(o)
@@ -154,7 +154,7 @@ func currentExport(ctx context.Context, o admin.JournalOptions) []byte {
 		return nil
 	}
 	defer j.Close()
-	export, _ := exportOf(ctx, j) // One that was cut short fails its checksum.
+	export, _ := exportOf(ctx, j) // A truncated export fails its checksum later.
 	return export
 }
 
@@ -183,8 +183,8 @@ func importFile(ctx context.Context, export *portable.File, path string) error {
 	return errors.Join(err, j.Close())
 }
 
-// prepareShared takes the lead of a shared journal, and returns the step that replaces its records. That
-// keeps an export of the old ones.
+// prepareShared becomes the leader of a shared journal. It returns a function that saves the old records in a
+// directory and then replaces them.
 func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal, export *portable.File) (func(kept string) error, error) {
 	store, err := access.SharedSecrets(o.Config, j)
 	if err != nil {

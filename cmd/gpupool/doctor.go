@@ -23,10 +23,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 )
 
-// examine lets doctor look at this machine and at the pool that o describes; or at the cluster that is to be served, or
-// where this is the server's pod.
+// examine implements gpupool doctor. It checks the Kubernetes cluster if one is configured or this is the server's
+// pod, and otherwise this machine and its server.
 func examine(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) {
-	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // of the pod that this is in, if it is in one
+	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // It exists only in a pod.
 	if inside := string(namespace) == "gpupool"; inside || o.Config.Kubernetes.Serve {
 		api, err := kubernetes.Reach(o.Config.Kubernetes.Kubeconfig)
 		if err != nil {
@@ -51,7 +51,7 @@ func examine(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) 
 	return report, nil
 }
 
-// serverFacts asks the OIDC issuer, if there is one, and says whom tasks and engines run as.
+// serverFacts probes the OIDC issuer, if any, and returns the Unix users of tasks and engines.
 func serverFacts(ctx context.Context, c config.Config) doctor.Server {
 	s := doctor.Server{Issuer: c.Auth.OIDC.Issuer, TaskUser: c.Process.DefaultUser, EngineUser: c.Process.Users["models"]}
 	if s.Issuer == "" {
@@ -71,7 +71,7 @@ func hardwareOf(cfg config.Config) func(context.Context) (doctor.Hardware, error
 		if !nvidia.Built {
 			return h, doctor.ErrNoNVML
 		}
-		cfg.Server.Fake = "" // doctor examines the real GPUs in any case
+		cfg.Server.Fake = "" // Doctor always examines the real GPUs.
 		o, err := nvidiaOptions(ctx, cfg, slog.New(slog.DiscardHandler))
 		if err != nil {
 			return h, err
@@ -102,8 +102,8 @@ func migWord(has, on bool) string {
 	return "off"
 }
 
-// askServer returns who asks the server at url, else the one that used the data folder
-// last; nil where none did.
+// askServer returns a health check for the server at url, or else for the last server of the data directory. It
+// returns nil if there is no server.
 func askServer(url, data string, trust client.TLS) func(context.Context) (string, error) {
 	if url == "" {
 		url = os.Getenv("GPUPOOL_SERVER")
@@ -114,7 +114,7 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 	}
 	if url == "" {
 		info, err := datadir.Find(data)
-		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // this machine has one for all its users
+		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // This machine has a system-wide server.
 			info, err = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}, nil
 		}
 		if err != nil {
@@ -156,7 +156,7 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 	}
 }
 
-// askRedis returns who asks the store that several servers share; nil where there is none.
+// askRedis returns a check of the shared journal's durability, or nil if the journal is a file.
 func askRedis(c config.Journal) func(context.Context) (string, []string, error) {
 	if !c.Shared() {
 		return nil
@@ -175,7 +175,7 @@ func askRedis(c config.Journal) func(context.Context) (string, []string, error) 
 	}
 }
 
-// readJournal reads a whole journal, as a start would, and changes nothing.
+// readJournal checks that a whole journal can be read. It changes nothing.
 func readJournal(ctx context.Context, path string) error {
 	if _, err := os.Stat(path); err != nil {
 		return err

@@ -21,8 +21,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 )
 
-// openDriver opens the GPUs to serve: the NVIDIA GPUs of this machine, unless fake ones
-// are asked for or there are none. It returns the driver's name, and what to call its GPUs.
+// openDriver opens this machine's NVIDIA GPUs, or fake ones if these are configured or there are no others. It
+// also returns the driver's name and a description of the GPUs.
 func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name string, d driver.Driver, hardware string, err error) {
 	if cfg.Server.Fake == "" {
 		gpus, err := nvidiaDriver(ctx, cfg, log)
@@ -81,26 +81,26 @@ func emptyMIG(ctx context.Context) (gpus []string) {
 	return gpus
 }
 
-// nvidiaRoot is what /proc and /dev are below in tests; "" = /.
+// nvidiaRoot returns the prefix of /proc and /dev, which only tests set.
 func nvidiaRoot() string { return os.Getenv("GPUPOOL_NVIDIA_ROOT") }
 
-// loaded tells whether the machine has NVIDIA's kernel driver.
+// loaded reports whether NVIDIA's kernel module is loaded.
 func loaded(root string) bool {
 	_, err := os.Stat(root + "/proc/driver/nvidia/version")
 	return err == nil
 }
 
-// served tells whether real GPUs were served from this data folder before.
+// served reports whether the NVIDIA driver has stored its state in dir.
 func served(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "machine.json"))
 	return err == nil
 }
 
-// mpsDir is where MPS has its pipes. Tasks may run as users of their own, who cannot
-// enter the data folder; so where there is a right to, they are in /run.
+// mpsDir returns the directory for the MPS pipes. A root server uses /run, because tasks that run as other users
+// cannot enter the data directory.
 func mpsDir(data string) string {
 	if os.Geteuid() != 0 {
-		return "" // the driver's own folder
+		return "" // Use the driver's default.
 	}
 	if info, err := os.Stat("/run"); err != nil || !info.IsDir() {
 		return ""
@@ -110,11 +110,11 @@ func mpsDir(data string) string {
 	return fmt.Sprintf("/run/gpupool-mps/%08x", h.Sum32())
 }
 
-// defaultFake is served where there are no GPUs.
+// defaultFake is the fake hardware of a machine without GPUs.
 const defaultFake = "8xH100-80GB"
 
-// fakeDriver makes the GPUs that are not real, and says so. How busy each task keeps them,
-// and what goes wrong with them, can be written into files in the data folder.
+// fakeDriver returns simulated GPUs and their description. The files fake-load and fake-faults in the data
+// directory control their utilisation and inject faults.
 func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, error) {
 	why := "as asked by --fake"
 	if shape == "" {
@@ -125,7 +125,7 @@ func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, er
 		return nil, "", err
 	}
 	times := fake.DefaultTimes()
-	times.Whole = -1 // nothing is done to one that nobody cuts
+	times.Whole = -1 // Allocating a whole GPU takes no time.
 	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(data, "fake-load"), func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) })})
 	if err != nil {
 		return nil, "", err

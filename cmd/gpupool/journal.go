@@ -20,17 +20,16 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// Files of the data folder.
+// Files in the data directory.
 const (
 	journalFile = "journal.db"
-	seenFile    = "journal-seen.json" // how far a shared journal is known to have been
+	seenFile    = "journal-seen.json" // the last known position of a shared journal
 )
 
-// journalRoom is disk that nobody can take from the journal: for all facts between two snapshots, and
-// those.
+// journalRoom is the disk space preallocated for the journal: enough for two snapshots and the facts between them.
 const journalRoom = 32 << 20
 
-// openJournal opens the journal that the settings name: one that several servers share, or a file.
+// openJournal opens the configured journal for a server: Redis, or a file in the data directory.
 func openJournal(ctx context.Context, set config.Config, log *slog.Logger) (journal.Journal, error) {
 	data, c := set.Server.Data, set.Journal
 	file, seen := filepath.Join(data, journalFile), filepath.Join(data, seenFile)
@@ -66,7 +65,7 @@ func openJournal(ctx context.Context, set config.Config, log *slog.Logger) (jour
 	return j, nil
 }
 
-// redisOptions are the settings of a shared journal.
+// redisOptions converts the configuration of a shared journal.
 func redisOptions(c config.Journal) redis.Options {
 	return redis.Options{
 		URL: c.URL, PasswordFile: c.PasswordFile, SentinelPasswordFile: c.SentinelPassword, MinReplicas: c.MinReplicas,
@@ -79,9 +78,9 @@ func exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// siteOf names where the tasks of this server run: this machine and this data folder. Only
-// servers of one site can see each other's tasks. Pods are seen from everywhere; but tasks in shared
-// homes have their environments in the data folder.
+// siteOf identifies where this server's tasks run: its machine and data directory. Only servers of the same site
+// can access each other's tasks. A Kubernetes cluster is one site from any machine, except with shared homes,
+// whose tasks keep their environments in the data directory.
 func siteOf(c config.Config, data string) (string, error) {
 	id, err := datadir.Installation(data)
 	if err != nil {
@@ -90,7 +89,7 @@ func siteOf(c config.Config, data string) (string, error) {
 	if c.Kubernetes.Serve && !c.Kubernetes.SharedHome && datadir.Credential(datadir.InstallationFile) != "" {
 		return "kubernetes:" + id, nil
 	}
-	machine, _ := os.ReadFile("/etc/machine-id") // else the host's name
+	machine, _ := os.ReadFile("/etc/machine-id") // The host name is the fallback.
 	name, err := os.Hostname()
 	if err != nil {
 		return "", fmt.Errorf("cannot determine the host name: %w", err)

@@ -21,7 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/inspect"
 )
 
-// journalTool does what a command of the group journal asks for.
+// journalTool implements gpupool backup, restore and the journal subcommands.
 func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
 	r.Journal, r.File = shownAddress(o.Address), o.File
 	o.Config.Server.Data = o.Data
@@ -40,7 +40,7 @@ func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalRe
 		o.Address, err = halfOf(whole)
 		defer func() {
 			if err == nil {
-				err = os.Link(o.Address, whole) // not over the journal of a server that was started meanwhile
+				err = os.Link(o.Address, whole) // Unlike a rename, this cannot replace the journal of a server that started meanwhile.
 			}
 			os.Remove(o.Address) //nolint:errcheck // a file of no use
 		}()
@@ -61,7 +61,7 @@ func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalRe
 	return journalAction(ctx, o, r, j)
 }
 
-// journalAction does what o asks for with an open journal, and completes the report.
+// journalAction runs a subcommand on an open journal, and completes the report.
 func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (_ admin.JournalReport, err error) {
 	switch o.Do {
 	case admin.JournalExport:
@@ -105,7 +105,7 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	return r, fmt.Errorf("%q is not known", o.Do)
 }
 
-// halfOf makes the file that becomes a journal when all of a copy is in it: a server could begin with less.
+// halfOf creates the temporary file for an import, so that no server can start from a partial journal.
 func halfOf(address string) (string, error) {
 	dir := filepath.Dir(address)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -116,7 +116,7 @@ func halfOf(address string) (string, error) {
 		return "", err
 	}
 	info, err := os.Stat(dir)
-	if err == nil && os.Geteuid() == 0 { // the server may be another user's, as its folder is
+	if err == nil && os.Geteuid() == 0 { // The server may run as the directory's owner.
 		if st, is := info.Sys().(*syscall.Stat_t); is {
 			err = f.Chown(int(st.Uid), int(st.Gid))
 		}
@@ -124,7 +124,7 @@ func halfOf(address string) (string, error) {
 	return f.Name(), errors.Join(err, f.Close())
 }
 
-// shownAddress is an address without a password.
+// shownAddress removes the password from an address.
 func shownAddress(address string) string {
 	if !redis.Is(address) {
 		return address
@@ -132,7 +132,7 @@ func shownAddress(address string) string {
 	return redis.Shown(address)
 }
 
-// openToLook opens a journal, to write to it only if need be.
+// openToLook opens the journal at o.Address. A file is opened read-only unless writes is set.
 func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journal.Journal, error) {
 	c := o.Config.Journal
 	switch {
@@ -156,7 +156,7 @@ func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journ
 	return bolt.Open(o.Address, bolt.Options{ReadOnly: !writes})
 }
 
-// leadAlone takes the lead of a shared journal that no server leads.
+// leadAlone becomes the leader of a shared journal. It fails if a server is the leader.
 func leadAlone(ctx context.Context, j *redis.Journal) error {
 	s, err := j.Status(ctx)
 	if err != nil {
@@ -176,7 +176,7 @@ func leadAlone(ctx context.Context, j *redis.Journal) error {
 	return nil
 }
 
-// patiently reads a journal again that its server compacted meanwhile.
+// patiently retries a read, which can fail if a server compacts the journal meanwhile.
 func patiently(read func() error) (err error) {
 	for range 5 {
 		err = read()
@@ -187,7 +187,7 @@ func patiently(read func() error) (err error) {
 	return err
 }
 
-// writeWhole writes a file that only its owner can read, and that appears when it is whole.
+// writeWhole atomically writes a file that only its owner can read.
 func writeWhole(path string, write func(io.Writer) error) error {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("cannot write the backup: %s is not a regular file", path)

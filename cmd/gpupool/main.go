@@ -1,8 +1,5 @@
-// Command gpupool turns GPUs into a shared pool. This package parses, wires and
-// runs: it alone names the concrete drivers, runners and stores.
-//
-// It runs once per process; what a server costs as the cluster grows is said by
-// the packages that it wires.
+// Command gpupool is a GPU scheduler and model gateway. This package selects the process to run, and connects the
+// server to concrete drivers and runners.
 package main
 
 import (
@@ -44,7 +41,7 @@ const (
 
 func main() { os.Exit(run()) }
 
-// run is every process that this binary can be.
+// run dispatches to a Slurm command, a helper process or the CLI, and returns the exit code.
 func run() int {
 	env := &cmdenv.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
 	if args, ok := commands.Invoked(os.Args); ok {
@@ -76,7 +73,7 @@ func commandLine(env *cmdenv.Env) int {
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }
 
-// releaseMachine undoes what a server has changed outside its own files.
+// releaseMachine removes the server's cgroups and unlocks the GPU devices.
 func releaseMachine() error {
 	cgroup.RemoveCgroups()
 	return nvidia.Unlock(nvidiaRoot())

@@ -12,18 +12,18 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// Several servers of one Kubernetes cluster have a data folder each. They are one pool by a shared
-// journal, and by a name and an admin token that all are given (docs/kubernetes.md).
+// Each server replica on Kubernetes has its own data directory. Replicas form one installation by sharing a
+// journal, an installation name and an admin token (docs/kubernetes.md).
 
 var (
-	// laterReplica is a pod of deploy/kubernetes that is not the first.
+	// laterReplica matches the pods of the StatefulSet, except the first.
 	laterReplica = lazyregexp.New(`^gpupool-[1-9][0-9]*$`)
-	// plainName can be a part of a pod's name.
+	// plainName matches names that can be part of a pod's name.
 	plainName = lazyregexp.New(`^[A-Za-z0-9]*$`)
 )
 
-// asReplica refuses a server that would be a second pool over the GPUs of a cluster. For one in a
-// pod it sets where the others reach it.
+// asReplica rejects a replica that would schedule the cluster's GPUs independently of the others. In a pod, it
+// also sets the advertised address.
 func asReplica(c *config.Config) error {
 	if !c.Kubernetes.Serve {
 		return nil
@@ -40,7 +40,7 @@ func asReplica(c *config.Config) error {
 		return fmt.Errorf("%s would be a second pool over the same GPUs, as the Secret settings lacks %s: "+
 			"see docs/kubernetes.md, or kubectl -n gpupool scale statefulset gpupool --replicas=1", pod, lacks)
 	}
-	_, port, _ := net.SplitHostPort(c.Server.Listen) // listening says what is wrong with it
+	_, port, _ := net.SplitHostPort(c.Server.Listen) // server.Listen reports an invalid address.
 	if ip := os.Getenv("POD_IP"); ip != "" && c.Journal.Advertise == "" {
 		scheme := "http://"
 		if c.Server.TLS.On() {
@@ -51,7 +51,7 @@ func asReplica(c *config.Config) error {
 	return nil
 }
 
-// replicaLacks names what a server needs to be one of several; "" = nothing.
+// replicaLacks returns the first setting that is missing for high availability, or "".
 func replicaLacks(c config.Config) string {
 	if !c.Journal.Shared() {
 		return "journal.url"

@@ -22,8 +22,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// openRunner makes the runner that the settings say. All of them keep members in one folder,
-// so that another setting finds what runs.
+// openRunner returns the configured runner. All runners share one state directory, so that running tasks survive a
+// change of server.runner.
 func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.Runner, error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -55,12 +55,12 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	}), nil
 }
 
-// configureGPUs sets how tasks are told of their GPUs, fenced and parked. The driver is open already.
+// configureGPUs sets how tasks see their GPUs, and how they are fenced and parked. The driver must be open.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
 	if c.Server.Fake != "" || !served(nvidiaDir(c)) {
 		o.Checkpoint = c.Elastic.Checkpoint
-		o.UUIDs = o.UUIDs || loaded("") // the number of a fake GPU would name a real one
+		o.UUIDs = o.UUIDs || loaded("") // The index of a fake GPU would select a real one.
 		return
 	}
 	if c.Process.Fence && c.Server.Runner != "podman" {
@@ -72,7 +72,7 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 	}
 }
 
-// sharedHome lets programs run on the machines of a cluster as they do on this one.
+// sharedHome configures pods to run as local users, in their shared home directories.
 func sharedHome(c config.Config) (*kubernetes.Home, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("kubernetes.shared_home needs a server that is root, which alone can identify local callers: run it as root, or remove the setting")
@@ -86,13 +86,13 @@ func sharedHome(c config.Config) (*kubernetes.Home, error) {
 	return &kubernetes.Home{Program: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
 }
 
-// users reads whom tasks run as. That a task of a wrong user would fail is found here.
+// users resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.
 func users(c config.Process) (named map[string]people.Person, other *people.Person, err error) {
 	if os.Geteuid() != 0 && (len(c.Users) > 0 || c.DefaultUser != "") {
 		return nil, nil, errors.New("process.users and process.default_user need a server that is root: run it as root, or leave them out")
 	}
 	named = map[string]people.Person{}
-	for tenant, text := range c.Users { // order: of no matter
+	for tenant, text := range c.Users {
 		if named[tenant], err = people.Parse(text); err != nil {
 			return nil, nil, fmt.Errorf("process.users.%s: %w", tenant, err)
 		}
@@ -107,7 +107,7 @@ func users(c config.Process) (named map[string]people.Person, other *people.Pers
 	return named, other, nil
 }
 
-// tenantUsers says whom the programs of a tenant run as, unless a task says it; nil = the server's own user.
+// tenantUsers returns a function that gives a tenant's default Unix user, or nil for the server's own.
 func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
 	named, other, err := users(c)
 	return func(tenant string) *work.User {
@@ -118,7 +118,7 @@ func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
 	}, err
 }
 
-// noImages runs processes only: what is asked for in a container does not run without one.
+// noImages is a process runner that rejects tasks that require a container.
 type noImages struct{ *process.Runner }
 
 // Start implements runner.Runner.

@@ -38,7 +38,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		level = slog.LevelDebug
 	}
 	log := slog.New(slog.NewTextHandler(o.Err, &slog.HandlerOptions{Level: level}))
-	hangups := make(chan os.Signal, 1) // One that comes during the start is handled after it.
+	hangups := make(chan os.Signal, 1) // A signal during start-up is handled afterwards.
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
 	if err := asReplica(&o.Config); err != nil {
@@ -86,7 +86,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	return s.Serve(ctx, j, at)
 }
 
-// openSite opens the GPUs to serve, and what runs programs on them: those of a cluster, or of this machine.
+// openSite opens the driver and runner of a Kubernetes cluster or of this machine.
 func openSite(ctx context.Context, c config.Config, at *server.Site, log *slog.Logger) (gpus driver.Driver, programs local.Runner, err error) {
 	if c.Kubernetes.Serve {
 		cluster, err := openCluster(ctx, c, log)
@@ -111,7 +111,7 @@ func openSite(ctx context.Context, c config.Config, at *server.Site, log *slog.L
 
 // openCluster connects to a Kubernetes cluster. Its pods carry the name of this installation.
 func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kubernetes.Cluster, error) {
-	klog.SetSlogLogger(log) // client-go has one log in all the program
+	klog.SetSlogLogger(log) // client-go's logger is global.
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
 		return nil, err
@@ -135,7 +135,8 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	return kubernetes.Open(ctx, o)
 }
 
-// startWebhook serves the admission webhook on every replica, and tells it when this one leads.
+// startWebhook serves the admission webhook on every replica, and notifies it when this replica becomes the
+// leader.
 func startWebhook(ctx context.Context, k config.Kubernetes, at *server.Site, log *slog.Logger) (*webhook.Server, error) {
 	hook, err := kubernetes.StartWebhook(ctx, k.Kubeconfig, webhook.Options{PodPort: os.Getenv("GPUPOOL_WEBHOOK_PORT"), Address: k.Webhook, Log: log})
 	if err != nil {

@@ -59,7 +59,7 @@ func workerMain(args []string) int {
 // installFlag makes the worker command the init container of a worker's pod.
 const installFlag = "--install"
 
-// podWorkers says how model workers run in a cluster.
+// podWorkers configures the pods of model workers.
 func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -71,7 +71,7 @@ func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
 			return w, err
 		}
 	}
-	if os.Getenv("GPUPOOL_WEBHOOK_PORT") == "" { // only the server's pod has it
+	if os.Getenv("GPUPOOL_WEBHOOK_PORT") == "" { // Only the server's pod sets it.
 		return w, nil
 	}
 	_, command, err := modelserving.MountProgram(exe)

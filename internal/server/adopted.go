@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// line lets a site put the programs of others in the pool's line.
+// line lets a site queue workloads that gpupool did not create, such as Kubernetes pods.
 type line struct {
 	h *loop.Host
 	c config.Config
@@ -26,7 +26,7 @@ type line struct {
 
 var _ site.Queue = line{}
 
-// adopter is who acts for programs that others made.
+// adopter is the actor that events about adopted workloads are attributed to.
 const adopter = "the site"
 
 // Submit implements site.Queue.
@@ -121,7 +121,7 @@ func (l line) Rebind(ctx context.Context, all []site.Binding) map[work.Owner]sit
 		ev.Bindings = append(ev.Bindings, engine.Binding(b))
 	}
 	if _, err := l.h.Do(ctx, ev); err != nil {
-		return nil // the site reports them again
+		return nil // The site reports them again.
 	}
 	out := map[work.Owner]site.Part{}
 	l.h.Read(func(e *engine.Engine) {

@@ -7,10 +7,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// lead is begin for a host that also answers gpupool backup, until ctx ends.
+// lead starts the backup socket and the leader's other services. They run until ctx ends.
 func (s *Server) lead(ctx context.Context, h *loop.Host) error {
 	j := s.loop.Journal
-	if s.o.Config.Journal.Shared() { // A backup reads that itself.
+	if s.o.Config.Journal.Shared() { // gpupool backup reads a shared journal directly.
 		j = nil
 	}
 	if err := backup.Serve(ctx, s.o.Config.Server.Data, j, s.modelsOf(h).FlushUsage); err != nil {

@@ -18,10 +18,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/retention"
 )
 
-// diskRetry is when those who are refused for it may try again.
+// diskRetry is the Retry-After of a submission that is rejected for disk pressure.
 const diskRetry = 30 * time.Second
 
-// freeOn is the bytes that are free on the disk of a folder; of one that does not say, all there can be.
+// freeOn returns the free bytes on a directory's file system, or MaxInt64 if that is unknown.
 func freeOn(folder string) int64 {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(folder, &disk); err != nil {
@@ -30,12 +30,12 @@ func freeOn(folder string) int64 {
 	return int64(disk.Bavail) * int64(disk.Bsize) //nolint:unconvert // of other types elsewhere
 }
 
-// roomFor returns who refuses new tasks while the disk is nearly full.
+// roomFor returns an admission check that fails while the disk is nearly full.
 func roomFor(data string, sent secrets.Store, files *retention.Files, log *slog.Logger) func() error {
 	var full atomic.Bool
 	return func() error {
 		free := freeOn(data)
-		if free < retention.MinFree { // folders that were sent for tasks that never came may have filled it
+		if free < retention.MinFree { // Try to reclaim space first.
 			sent.DropUploads(nil) //nolint:errcheck // the next one tries again
 			_ = files.Relieve()   // sweepFiles logs the same error.
 			free = freeOn(data)
@@ -53,7 +53,7 @@ func roomFor(data string, sent secrets.Store, files *retention.Files, log *slog.
 	}
 }
 
-// taskFiles returns the files of a host's tasks on this machine.
+// taskFiles returns the retention manager for the files of tasks on this machine.
 func (s *Server) taskFiles(h *loop.Host) *retention.Files {
 	run := filepath.Join(s.o.Config.Server.Data, "run")
 	return &retention.Files{

@@ -20,9 +20,9 @@ import (
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
-// state recovers a host from the journal.
+// state recovers an event loop from the journal, and seeds the metrics with its state.
 func (s *Server) state(ctx context.Context) (*loop.Host, error) {
-	s.facts.Drain() // of the host before
+	s.facts.Drain() // Deliver the previous loop's commits first.
 	if s.traces != nil {
 		s.traces.Stop()
 	}
@@ -34,7 +34,7 @@ func (s *Server) state(ctx context.Context) (*loop.Host, error) {
 	return h, err
 }
 
-// take comes before a host decides.
+// take reconciles the recovered state with the site, before this server's loop starts as the leader.
 func (s *Server) take(h *loop.Host) error {
 	if err := notOlder(h, filepath.Join(s.o.Config.Server.Data, "run")); err != nil {
 		return err
@@ -57,7 +57,8 @@ func (s *Server) take(h *loop.Host) error {
 	return nil
 }
 
-// begin tells a host that runs what the settings say, before anybody asks it.
+// begin applies the configuration to a running loop and starts the background services, before any request is
+// served.
 func (s *Server) begin(ctx context.Context, h *loop.Host) error {
 	if _, err := h.Do(ctx, engine.SetPools{Pools: s.o.Config.WorkPools()}); err != nil {
 		return err
@@ -79,7 +80,7 @@ func (s *Server) begin(ctx context.Context, h *loop.Host) error {
 	return nil
 }
 
-// modelsOf is the endpoint for models over a host. It runs where that decides.
+// modelsOf returns the model gateway of a loop, creating it on first use. Only the leader runs it.
 func (s *Server) modelsOf(h *loop.Host) *serving.Serving {
 	if now := s.serving.Load(); now != nil && now.Host == h {
 		return now
@@ -99,7 +100,7 @@ func (s *Server) modelsOf(h *loop.Host) *serving.Serving {
 	return now
 }
 
-// tell makes this server the one that clients on this machine find.
+// tell writes this server's address to the data directory, where local clients find it.
 func (s *Server) tell() {
 	now, err := datadir.Tell(s.o.Config.Server.Data, s.where())
 	if err != nil {
@@ -109,8 +110,7 @@ func (s *Server) tell() {
 	s.told = now
 }
 
-// firstTenant gives a pool that was never used one tenant, so that the first command
-// of someone who only wants to try works.
+// firstTenant creates the default tenant in a new installation, so that the first command works without setup.
 func firstTenant(ctx context.Context, h *loop.Host) error {
 	used := false
 	h.Read(func(e *engine.Engine) { used = e.LastTask() > 0 || len(e.Tenants()) > 0 })
@@ -121,11 +121,11 @@ func firstTenant(ctx context.Context, h *loop.Host) error {
 	return err
 }
 
-// hostsWait is how long the first answer of the drivers is waited for.
+// hostsWait bounds the wait for the site's first inventory.
 const hostsWait = 5 * time.Second
 
-// firstHosts waits until hosts are known, for a while: before that a task that no host
-// could ever hold would be accepted, and wait.
+// firstHosts waits up to inventoryTimeout for the first host. Until then, admission cannot reject tasks that fit
+// no host.
 func firstHosts(ctx context.Context, h *loop.Host) {
 	ctx, cancel := context.WithTimeout(ctx, hostsWait)
 	defer cancel()
@@ -175,10 +175,9 @@ func discardUnknownOutput(h *loop.Host, dir string) error {
 	return nil
 }
 
-// notOlder refuses a state that is older than what ran on this machine: it would give
-// numbers and epochs of tasks again that were used already, and so take what ran then for
-// what is to run now. Facts are durable before anything starts, so only a journal that was
-// put back can be behind.
+// notOlder fails if the journal is older than the attempts on this machine. It would reuse their task IDs and
+// epochs, and mistake old processes for new ones. Facts are durable before anything starts, so this happens only
+// if the journal was rolled back.
 func notOlder(h *loop.Host, runFolder string) error {
 	unknown, err := unknownAttempts(h, runFolder)
 	if err != nil {

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// Bounds on what a connection may hold of the server before anything is known of who is
-// there. Answers have their own (package api); streams may last.
+// These limits protect the server from unauthenticated connections. Package api sets the write deadlines.
 const (
 	headersWithin = 10 * time.Second
 	bodyWithin    = 30 * time.Second
@@ -19,19 +18,19 @@ const (
 	maxHeaders    = 64 << 10 // bytes
 )
 
-// newHTTPServer makes the server of a handler. ctx ends the streams at shutdown.
+// newHTTPServer returns an HTTP server whose requests and streams are cancelled when ctx ends.
 func newHTTPServer(ctx context.Context, h http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{Handler: boundBody(h), ReadHeaderTimeout: headersWithin, IdleTimeout: idleWithin, MaxHeaderBytes: maxHeaders,
 		BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 }
 
-// boundBody gives every body a time within which it must have come, also where nobody
-// reads it: the server does then, to find the next request behind it.
+// boundBody sets a read deadline for each request body. It also covers bodies that no handler reads, which
+// net/http drains to reuse the connection.
 func boundBody(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
 			until := func(t time.Time) {
-				_ = http.NewResponseController(w).SetReadDeadline(t) // one without a deadline is a test's
+				_ = http.NewResponseController(w).SetReadDeadline(t) // Only test recorders lack deadlines.
 			}
 			until(time.Now().Add(bodyWithin))
 			r.Body = &endingBody{ReadCloser: r.Body, ended: func() { until(time.Time{}) }}
@@ -40,7 +39,7 @@ func boundBody(next http.Handler) http.Handler {
 	})
 }
 
-// endingBody tells when it has come to its end.
+// endingBody calls a function when the body reaches EOF.
 type endingBody struct {
 	io.ReadCloser
 	ended func()

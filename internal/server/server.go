@@ -1,7 +1,5 @@
-// Package server is one running gpupool: the loop that decides, the API and the page over it, and who may come in. The
-// packages below it do the work; here is the order in which they start and end.
-//
-// It does its part once per start. What a server costs as the cluster grows is said by the packages that it composes.
+// Package server assembles a gpupool server from the event loop, API, web UI, authentication and metrics. Its
+// subpackages do the work, and this package starts and stops them in order.
 package server
 
 import (
@@ -38,51 +36,51 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Options say how to serve.
+// Options configure a Server.
 type Options struct {
 	Config  config.Config
 	Version string
 	Log     *slog.Logger
-	Ready   func(url string) // called once the API answers
-	Worker  []string         // command of a worker of the endpoint for models
+	Ready   func(url string) // called once the API accepts requests
+	Worker  []string         // the command of a model worker
 }
 
-// Site is the place that is served.
+// Site is the machine or Kubernetes cluster whose GPUs the server schedules.
 type Site struct {
 	site.Site
-	Name     string       // which its hosts carry
-	Hardware string       // what to call its GPUs
-	Adopts   site.Adopter // nil: all programs there are the pool's own
-	Take     func() error // reads how it stands, before this server decides; nil: that is known
-	OneLead  bool         // it is known only from Take on, and only until the lead is lost
+	Name     string       // the driver name that its hosts report
+	Hardware string       // describes its GPUs to users
+	Adopts   site.Adopter // queues external workloads; optional
+	Take     func() error // loads the site's state before this server leads; optional
+	OneLead  bool         // see cluster.Config
 	WorkDirs string       // holds the working directories of tasks that run as other users
 }
 
-// Server is open for calls, and answers them once it serves.
+// Server is a gpupool server. Create it with Listen, then call Serve.
 type Server struct {
 	o        Options
 	listener net.Listener
-	here     net.Listener // for the users of this machine; nil: none
-	socket   string       // where that is
-	taken    bool         // another program has the port of the API
+	here     net.Listener // for local users; may be nil
+	socket   string       // the path of unixListener
+	taken    bool         // another program had the configured port at start-up
 	access   *access.Access
-	requests *audit.Log // to models
+	requests *audit.Log // the model request log
 	metrics  *metrics.Metrics
-	scrapes  string             // the token for who reads them
-	traces   *tracing.Tracer    // nil: none
-	tasks    *lifecycle.Tracker // which both observe
-	facts    *loop.Follower     // tells all three what happens
+	scrapes  string
+	traces   *tracing.Tracer    // nil if tracing is disabled
+	tasks    *lifecycle.Tracker // shared by metrics and traces
+	facts    *loop.Follower     // delivers commits to metrics, tasks and others
 	forgot   forgetWatcher
 
 	site    Site
 	loop    loop.Config
 	tenants atomic.Pointer[[]work.Tenant]   // of the configuration file, once it has been reloaded
-	serving atomic.Pointer[serving.Serving] // the endpoint for models, over the host of now
-	told    *os.File                        // open while clients on this machine find this server
+	serving atomic.Pointer[serving.Serving] // the model gateway of the current loop
+	told    *os.File                        // held open while local clients should use this server
 }
 
-// Listen opens a server, before anything else of the machine is touched. The data folder
-// is there, and its journal open: its lock makes this the only server over the folder.
+// Listen opens the server's sockets and credentials. Call it before changing anything on the machine. The data
+// directory must exist and its journal must be open, because the journal's lock excludes other servers.
 func Listen(ctx context.Context, o Options) (*Server, error) {
 	s := &Server{o: o}
 	if err := s.open(ctx); err != nil {
@@ -123,8 +121,8 @@ func (s *Server) open(ctx context.Context) (err error) {
 	return err
 }
 
-// listen takes the address of the API. Any user can have its port while the server is away. Where
-// all of them have the socket, it goes on with another port, and takes its own later.
+// listen binds the API's address. Any user can take that port while the server is down. If the Unix socket is
+// available to all users, the server therefore falls back to a free port, and retries its own later.
 func (s *Server) listen(ctx context.Context) (err error) {
 	addr := s.o.Config.Server.Listen
 	s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
@@ -144,7 +142,7 @@ func (s *Server) listen(ctx context.Context) (err error) {
 	return nil
 }
 
-// retake answers at the port of the API, too, as soon as no other program has it.
+// retake also serves on the configured port as soon as that is free.
 func (s *Server) retake(ctx context.Context, srv *http.Server, every time.Duration) {
 	for {
 		select {
@@ -160,8 +158,8 @@ func (s *Server) retake(ctx context.Context, srv *http.Server, every time.Durati
 	}
 }
 
-// listenHere opens the socket of this machine's users. Without one a token is needed here, too.
-// Servers that share a data folder have one each.
+// listenHere opens the Unix socket for local users, without which they need a token. Servers that share a data
+// directory get numbered sockets.
 func (s *Server) listenHere(ctx context.Context) {
 	first := s.o.Config.Server.Socket
 	if first == "" {
@@ -181,10 +179,10 @@ func (s *Server) listenHere(ctx context.Context) {
 	}
 }
 
-// traceFlush bounds the end of a server whose collector does not answer.
+// traceFlush bounds the shutdown if the trace collector does not respond.
 const traceFlush = 2 * time.Second
 
-// scraped shows metrics of all that has happened up to the call.
+// scraped returns a handler whose metrics include all commits up to the scrape.
 func (s *Server) scraped() http.Handler {
 	h := s.metrics.Handler()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -197,12 +195,12 @@ func (s *Server) scraped() http.Handler {
 	})
 }
 
-// Measured puts a watch around a driver: the metrics say what its calls take, and how they fail.
+// Measured wraps a driver to record the latency and errors of its calls.
 func (s *Server) Measured(name string, d driver.Driver) driver.Driver {
 	return s.metrics.Driver(name, d)
 }
 
-// Close sends what is left of traces, and lets go of the address.
+// Close flushes traces and logs, and closes the listeners.
 func (s *Server) Close() {
 	if s.traces != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), traceFlush)
@@ -223,7 +221,7 @@ func (s *Server) Close() {
 	}
 }
 
-// Serve runs the pool until ctx ends: alone, or as one of several where the journal is shared.
+// Serve runs the server until ctx ends. With a shared journal, it joins a high-availability cluster.
 func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	c := s.o.Config
 	s.site = at
@@ -252,7 +250,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	return s.answer(ctx, s.access.ByToken(m), m.URL, m.Alive, m.Run)
 }
 
-// alone lets one host decide and answer until ctx ends or one of the two fails.
+// alone runs the event loop and the API without high availability, until ctx ends or either fails.
 func (s *Server) alone(ctx context.Context) error {
 	h, err := s.state(ctx)
 	if err != nil {
@@ -282,13 +280,13 @@ func (s *Server) alone(ctx context.Context) error {
 	return err
 }
 
-// shutdownWait bounds the end of calls under way.
+// shutdownWait is the grace period for requests in flight.
 const shutdownWait = 5 * time.Second
 
-// portAgain is how often a port that another program has is asked for.
+// portAgain is the interval between attempts to bind a port that is in use.
 const portAgain = 10 * time.Second
 
-// answer serves HTTP until run comes back; the end of either is the end of both.
+// answer serves HTTP until run returns. If the HTTP server fails, run's context is cancelled.
 func (s *Server) answer(ctx context.Context, h http.Handler, url string, alive, run func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -306,7 +304,7 @@ func (s *Server) answer(ctx context.Context, h http.Handler, url string, alive, 
 			s.o.Log.Error("the API stopped", "err", err)
 		}
 	}()
-	if x, _ := datadir.Find(s.o.Config.Server.Data); !x.Runs { // one that follows, while nobody else of this folder is there
+	if x, _ := datadir.Find(s.o.Config.Server.Data); !x.Runs { // A follower publishes its address if no other server of this directory runs.
 		s.tell()
 	}
 	s.o.Ready(url)
@@ -325,14 +323,14 @@ func (s *Server) answer(ctx context.Context, h http.Handler, url string, alive, 
 	return err
 }
 
-// where is what clients on this machine need to find the server.
+// where returns the connection details for local clients.
 func (s *Server) where() datadir.Server {
 	info := s.access.Where(s.listener.Addr())
 	info.Socket = s.socket
 	return info
 }
 
-// handler is the API and the page over a host.
+// handler returns the API and web UI for a loop.
 func (s *Server) handler(h *loop.Host) http.Handler {
 	c := s.o.Config
 	handler := web.New(api.New(s.access.Into(api.Config{

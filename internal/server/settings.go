@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/scaleout"
 )
 
-// EngineConfig is what the settings say to the engine.
+// EngineConfig extracts the engine's configuration.
 func EngineConfig(c config.Config) engine.Config {
 	cfg := engine.Config{
 		AllocTimeout: time.Duration(c.Allocation.Timeout), AllocRetries: c.Allocation.Retries,
@@ -24,7 +24,7 @@ func EngineConfig(c config.Config) engine.Config {
 	return cfg
 }
 
-// scaleOut is whom to ask for more GPUs, or nil.
+// scaleOut returns the configured scale-out hook, or nil.
 func scaleOut(c config.ScaleOut) loop.ScaleOut {
 	if !c.Any() {
 		return nil
@@ -32,7 +32,7 @@ func scaleOut(c config.ScaleOut) loop.ScaleOut {
 	return scaleout.Hook{Command: c.Command, Webhook: c.Webhook}
 }
 
-// metricsOptions are what is counted, and the bounds of the alerts.
+// metricsOptions extracts the cardinality limits and alert thresholds.
 func metricsOptions(c config.Config, version string) metrics.Options {
 	return metrics.Options{Version: version, Tenants: c.Metrics.Tenants, GPUs: c.Metrics.GPUs, Bounds: map[string]float64{
 		"utilisation_below":   float64(c.Alerts.Utilisation),

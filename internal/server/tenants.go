@@ -45,7 +45,7 @@ func (s *Server) configureTenants(ctx context.Context, h *loop.Host) error {
 		s.o.Log.Warn(warning)
 	}
 	for _, t := range tenants {
-		if t.Name != work.AnyTenant && !h.Known().Tenant(t.Name) { // A removal that was cut short may have left a namesake's.
+		if t.Name != work.AnyTenant && !h.Known().Tenant(t.Name) { // An interrupted removal may have left secrets under this name.
 			if err := access.Secrets(s.o.Config).RemoveAll(t.Name); err != nil {
 				return err
 			}

@@ -17,16 +17,16 @@ import (
 // keptForRerun is how long the shell of a task that failed or expired is kept for `gpupool task rerun`.
 const keptForRerun = 7 * 24 * time.Hour
 
-// Shells forgets the shells that tasks were typed in once those have ended and no rerun needs them:
-// environments hold keys. It is a loop.Watcher. It costs an entry for each task whose shell is kept.
+// Shells deletes a task's stored shell (its submitter's directory and environment) once the task has ended and
+// cannot be rerun, because environments contain credentials. It is a loop.Watcher.
 type Shells struct {
 	store secrets.Store
 	log   *slog.Logger
 
 	mu    sync.Mutex
 	of    map[work.TaskID]shell
-	tasks map[shell]int // that need it: those of an array share one
-	ended []endedTask   // whose shells are kept for a rerun, the oldest first
+	tasks map[shell]int // reference counts; the tasks of an array share a shell
+	ended []endedTask   // tasks whose shells are kept for a rerun, oldest first
 }
 
 type endedTask struct {
@@ -40,7 +40,7 @@ func newShells(store secrets.Store, log *slog.Logger) *Shells {
 	return &Shells{store: store, log: log, of: map[work.TaskID]shell{}, tasks: map[shell]int{}}
 }
 
-// Seed begins with the tasks that there are, and forgets what is left of others.
+// Seed counts the references of the recovered tasks, and deletes all other shells.
 func (s *Shells) Seed(e *engine.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +71,7 @@ func (s *Shells) add(id work.TaskID, spec *work.Spec) {
 func (s *Shells) Commit(c loop.Commit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, ev := range c.Events { // first, because an on-end command needs the shell of a task that ended before it
+	for _, ev := range c.Events { // Add first, because an on-end command needs the shell of the task that has just ended.
 		if f, is := ev.Fact.(engine.Submitted); is {
 			s.add(f.Task, f.Spec)
 		}
@@ -98,7 +98,7 @@ func (s *Shells) Commit(c loop.Commit) {
 	}
 }
 
-// release forgets the shell of a task, unless another task needs it.
+// release deletes a task's shell, unless another task needs it.
 func (s *Shells) release(id work.TaskID) {
 	x, has := s.of[id]
 	if !has {
@@ -114,7 +114,7 @@ func (s *Shells) release(id work.TaskID) {
 // Published implements loop.Watcher.
 func (s *Shells) Published(*loop.View) {}
 
-// Refused forgets the shell of a submission that led to no task, unless another has it.
+// Refused deletes the shell of a rejected submission, unless a task needs it.
 func (s *Shells) Refused(tenant, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

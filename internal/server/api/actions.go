@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// actionRoutes are what else can be asked of a task, each by its tenant or an admin.
+// actionRoutes registers the operations that control an existing task.
 func (s *taskAPI) actionRoutes(tag string) {
 	const one = "/v1/tasks/{id}"
 	register(s.server, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
@@ -36,7 +36,7 @@ func (s *taskAPI) actionRoutes(tag string) {
 	}
 }
 
-// changeTask changes what a task was submitted with, as far as it is named.
+// changeTask updates the fields that the request sets, and keeps the others.
 func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.TaskChange
@@ -82,8 +82,8 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 	return s.showTask(ctx, id)
 }
 
-// cancelArray ends the unfinished tasks of an array: first those that wait, so that
-// none of them starts where another was ended.
+// cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
+// that a cancelled one frees.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
 	var waiting, others []work.TaskID
 	err := s.readTask(ctx, id, func(v view, t *engine.Task) error {
@@ -127,7 +127,6 @@ func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) e
 	return nil
 }
 
-// resizeTask gives a task another size, as its tenant or an admin asks.
 func (s *taskAPI) resizeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.Resize

@@ -1,7 +1,6 @@
 package api
 
-// aliasRoutes are the routes of earlier releases that have a successor. They stay for the programs
-// that call them.
+// aliasRoutes registers superseded routes, which are kept for compatibility.
 func aliasRoutes(s *server, pools *poolAPI, tokens *tokenAPI) {
 	const path = "/v1/tenants/{name}/tokens"
 	register(s, op{id: "pool-shadow", method: get, path: "/v1/pools/{name}/shadow", tag: "pool",

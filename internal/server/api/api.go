@@ -1,10 +1,9 @@
-// Package api is the HTTP API: it asks the host, shows the engine's view of the
-// state, and says no in one shape (RFC 9457) and in the engine's own words.
+// Package api implements the HTTP API. Handlers apply events to the event loop and read state through its queries.
+// Errors are RFC 9457 problem details.
 //
-// A call that changes something costs one commit of the host, shared with others.
-// A list of tasks costs a sort of all that are kept, whatever its page; GPUs and
-// hosts cost their page, pools and tenants a walk over all GPUs or tasks. A wait
-// and an event stream are woken by every fact, so facts cost the number of those.
+// A mutating request costs one journal commit, which it shares with concurrent requests. Lists of tasks, GPUs and
+// hosts use cursors, while lists of pools and tenants scan all GPUs or tasks. Every commit wakes all long polls
+// and event streams.
 package api
 
 import (
@@ -30,61 +29,61 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Config wires the API. A function or an interface must be set, unless its comment says what nil means.
+// Config holds the API's dependencies. Functions and interfaces are required unless they are marked as optional.
 type Config struct {
 	Host        *loop.Host
 	Logs        runner.LogReader
 	Reach       runner.Reacher
 	Metrics     http.Handler // serves /metrics
-	Scrapes     Scrapes      // who may read it without a token; "" = nobody
+	Scrapes     Scrapes      // unauthenticated access to /metrics; empty allows none
 	Proxied     bool         // a reverse proxy on this machine may forward requests
-	DefaultPool string       // of submissions that name none; "" = the first pool
+	DefaultPool string       // for submissions without a pool; empty means the first pool
 	Version     string
-	URL         string   // of the page, for links that sign in
+	URL         string   // of the web UI, for sign-in links
 	Hardware    string   // a remark for whoami, such as that the GPUs are fake
 	CORSOrigins []string // origins whose pages may call the model API
 	Log         *slog.Logger
 
-	MetricsToken string // HashToken of one that is for /metrics alone; "" = none
+	MetricsToken string // hash of the token that can only read /metrics; optional
 
 	Admin       AdminFile
-	OIDC        Verifier                                       // who checks tokens of an OIDC issuer; nil: nobody
-	Certificate func(*x509.Certificate) (auth.Identity, error) // whose a verified client certificate is; nil: nobody's
+	OIDC        Verifier                                       // optional
+	Certificate func(*x509.Certificate) (auth.Identity, error) // identifies a verified client certificate; optional
 	Limits      Limits
-	Audit       *audit.Log                 // nil: none
-	Secrets     secrets.Store              // values that tasks name
-	UploadMiB   int64                      // largest folder that may be sent with a task
-	Dirs        []string                   // working directories that tasks may name, and what is below them; empty: any
-	Refuses     func(work.Container) error // why a task that asks for this may not run here
-	Now         func() time.Time           // nil: time.Now
+	Audit       *audit.Log // optional
+	Secrets     secrets.Store
+	UploadMiB   int64                      // size limit of an uploaded working directory
+	Dirs        []string                   // allowed roots of working directories; empty allows any
+	Refuses     func(work.Container) error // rejects container options that this site does not allow
+	Now         func() time.Time           // optional; defaults to time.Now
 
 	Slurm      apitype.SlurmSite // only its aliases
 	SharedHome bool              // tasks run on hosts that share their users and home directories
 
 	PrivateQueue bool                   // users of this machine see only their own tenant's tasks
 	DefaultImage bool                   // tasks that name no image run in a container too
-	CheckWebhook func(url string) error // why a task may not have this webhook
+	CheckWebhook func(url string) error // rejects webhook URLs that are not allowed
 
-	Models     *serving.Serving           // the endpoint for language models
-	Room       func() error               // why there is no room for new tasks on the disk
-	NoTask     func(tenant, shell string) // told of a shell that was kept for a submission that led to no task
+	Models     *serving.Serving           // the model gateway
+	Room       func() error               // fails while the data directory's disk is nearly full
+	NoTask     func(tenant, shell string) // releases the stored environment of a rejected submission
 	AsUsers    bool                       // tasks can run as users of this machine
-	PerGPU     work.Request               // the CPU and memory for each GPU of a task that names none
-	NewTenants float64                    // GPUs that a tenant may hold which is made for such a user; 0 = no limit
+	PerGPU     work.Request               // default CPU and memory per GPU
+	NewTenants float64                    // GPU limit of tenants created for local users; 0 is unlimited
 }
 
-// Verifier checks tokens that someone else has made.
+// Verifier checks tokens from an external issuer.
 type Verifier interface {
-	// Verify says whose a token is. An error is for whoever showed it; auth.IsUnavailable
-	// tells one that says nothing of the token.
+	// Verify returns the token's identity. Its errors are shown to the client. If the issuer cannot be reached,
+	// the error satisfies auth.IsUnavailable.
 	Verify(ctx context.Context, token string) (auth.Identity, error)
 }
 
 const (
-	heartbeat    = 15 * time.Second // between signs of life on a quiet event stream
-	writeTimeout = time.Hour        // of one write to a client: a person with a pager reads it
-	answerWithin = 2 * time.Minute  // a whole answer that is no stream, longest wait and all
-	bodyWithin   = 30 * time.Second // of reading a body
+	heartbeat    = 15 * time.Second // keepalive interval of event streams
+	writeTimeout = time.Hour        // per write to a stream; long, because the reader may be a pager
+	answerWithin = 2 * time.Minute  // for a response that is not a stream, including long polls
+	bodyWithin   = 30 * time.Second // for reading a request body
 	maxBody      = 1 << 20          // bytes
 )
 
@@ -101,8 +100,8 @@ type server struct {
 	tenantMu sync.Mutex
 }
 
-// New makes the handler of the API. It serves /v1, /openapi.json, /openapi.yaml,
-// /metrics and /healthz. Event streams and waits end when the host does.
+// New returns the API's handler. It serves /v1, /openapi.json, /openapi.yaml, /metrics and /healthz. Event streams
+// and long polls end when the event loop stops.
 func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	s := &server{cfg: cfg, host: cfg.Host, log: cfg.Log, api: humago.New(mux, document()), limits: newLimits(cfg.Limits)}
@@ -129,8 +128,8 @@ func New(cfg Config) http.Handler {
 	return s.recordRequests(authn.authenticate(compress(route(mux))))
 }
 
-// serveStatic serves bytes that never change. They are written when they are first asked for: the OpenAPI document takes a
-// while, and most servers are never asked for it.
+// serveStatic serves constant content. It is generated on the first request, because the OpenAPI document is slow
+// to build and rarely needed.
 func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write func() ([]byte, error)) {
 	once := sync.OnceValues(write)
 	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
@@ -141,12 +140,12 @@ func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write
 			return
 		}
 		w.Header().Set("Content-Type", contentType)
-		_, _ = w.Write(b) // a client that left is no fault
+		_, _ = w.Write(b) // The client may have disconnected.
 	})
 }
 
-// document is the OpenAPI document before its operations. Huma's own pages are
-// off: its documentation loads from elsewhere, and its schemas are in the document.
+// document returns the OpenAPI document without operations. Huma's documentation page is disabled, because it
+// loads third-party scripts.
 func document() huma.Config {
 	schemas := huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
 	schemas.RegisterTypeAlias(reflect.TypeFor[huma.ErrorModel](), reflect.TypeFor[apitype.Problem]())

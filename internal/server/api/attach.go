@@ -95,7 +95,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		}
 		a.partial = in.Last > 0 || in.Tail > 0 || a.terminal
 		err := o.each(ctx, nil, func(l runner.Log) error { return a.show(ctx, l) })
-		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // to reconnect would not help
+		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // Reconnecting would not help.
 			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n")), c.note(apitype.Note{Lost: true}))
 		}
 		return err
@@ -108,8 +108,8 @@ type terminalUsers struct {
 	of map[work.TaskID]int
 }
 
-// attach says that someone is at a task's terminal, until the function that it returns is called. The
-// lock is held meanwhile, so that the engine hears of it in order.
+// attach counts a client until the returned function is called. The engine is notified of the first and the last
+// client. The lock is held meanwhile, to keep these events in order.
 func (p *terminalUsers) attach(host *loop.Host, id work.TaskID) (leaves func()) {
 	count := func(by int) {
 		p.mu.Lock()
@@ -135,14 +135,14 @@ func (p *terminalUsers) attach(host *loop.Host, id work.TaskID) (leaves func()) 
 type attachment struct {
 	*output
 	c        socket
-	input    bool // it comes
-	terminal bool // of the task
+	input    bool // the client sends input
+	terminal bool // the task has a terminal
 	partial  bool // the client does not expect all earlier output, so a gap before its first byte is not reported
 
 	mu   sync.Mutex
-	came sync.Cond    // a program that takes input, or the end
-	to   runner.Input // nil: none yet
-	id   runner.ID    // whose it is
+	came sync.Cond    // signalled when stdin or closed is set
+	to   runner.Input // nil until the program accepts input
+	id   runner.ID    // the attempt that stdin belongs to
 	over bool
 }
 
@@ -152,7 +152,7 @@ func (a *attachment) show(ctx context.Context, l runner.Log) error {
 		a.mu.Lock()
 		again := a.to != nil
 		a.mu.Unlock()
-		if again { // what is on its way is for the program before: who sends it comes again, and begins anew
+		if again { // Input in flight was meant for the previous attempt, so make the client reconnect.
 			a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch}}) //nolint:errcheck // it comes again in any case
 			a.c.Close(websocket.StatusServiceRestart, "")                //nolint:errcheck // as above
 			return errors.New("the program was restarted")
@@ -176,8 +176,8 @@ func (a *attachment) show(ctx context.Context, l runner.Log) error {
 	})
 }
 
-// seek tells the client the offset of the output that follows, and the user if some was dropped
-// before it. next is the offset that was due, or negative at the start of a log.
+// seek sends the offset of the output that follows, and a notice if output was dropped before it. next is the
+// expected offset, or negative at the start of a log.
 func (a *attachment) seek(next, at int64) error {
 	if next < 0 {
 		next = 0
@@ -186,8 +186,8 @@ func (a *attachment) seek(next, at int64) error {
 		}
 	}
 	expected := next == 0 && a.partial
-	// A reader that comes later asks only for what is retained. A recording that begins at an unknown offset is a gap
-	// only for a reader that resumes.
+	// A new reader expects only retained output. A recording that begins at an unknown offset is a gap only for a
+	// reader that resumes.
 	lost := next > 0 && at > next || gapNotice(next, at) != "" && !expected && a.foreground
 	if notice := gapNotice(next, at); notice != "" && !expected {
 		// The client counts the notice as output, so it is placed to end where the output goes on.
@@ -201,11 +201,11 @@ func (a *attachment) seek(next, at int64) error {
 	return a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}, Lost: lost})
 }
 
-// connect finds the input of an attempt once that runs, and says from where on it takes some.
+// connect opens an attempt's input once it runs, and sends the client the offset at which to resume.
 func (a *attachment) connect(ctx context.Context, id runner.ID) {
 	in, err := a.s.cfg.Reach.Input(ctx, id)
 	if err != nil {
-		return // it has ended, as its output will say
+		return // The program has exited, so its output ends too.
 	}
 	defer in.Close()
 	at, over := in.Taken()
@@ -213,7 +213,7 @@ func (a *attachment) connect(ctx context.Context, id runner.ID) {
 		return
 	}
 	a.mu.Lock()
-	if ctx.Err() == nil { // else the next may have begun
+	if ctx.Err() == nil { // Otherwise the next attempt may have started.
 		a.to, a.id = in, id
 		a.came.Broadcast()
 	}
@@ -221,7 +221,7 @@ func (a *attachment) connect(ctx context.Context, id runner.ID) {
 	<-ctx.Done()
 }
 
-// listen takes what is sent, until the connection ends.
+// listen forwards the client's input and terminal size until the connection ends.
 func (a *attachment) listen(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() {
 		a.mu.Lock()
@@ -236,7 +236,7 @@ func (a *attachment) listen(ctx context.Context) {
 			return
 		}
 		if !a.input {
-			continue // who only reads
+			continue
 		}
 		a.mu.Lock()
 		for a.to == nil && !a.over {
@@ -287,7 +287,7 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 	for i := 0; i < members && err == nil; i++ {
 		id.Member = i
 		if err = s.cfg.Reach.Signal(ctx, id, in.Body.Signal); errors.Is(err, runner.ErrNotRunning) && members > 1 {
-			err = nil // others of its gang go on
+			err = nil // Other gang members may still run.
 		}
 	}
 	return nil, reachError(in.ID, err)
@@ -298,7 +298,7 @@ func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bo
 	id.Task = task
 	bound, done := context.WithTimeout(ctx, reachWithin)
 	defer done()
-	_ = s.awaitTask(bound, work.TaskID(task), func(t *engine.Task) bool { return t.State != work.Starting }) // what is wrong is said below
+	_ = s.awaitTask(bound, work.TaskID(task), func(t *engine.Task) bool { return t.State != work.Starting }) // Errors are reported below.
 	err = s.readTask(ctx, work.TaskID(task), func(_ view, t *engine.Task) error {
 		id.Epoch, members = t.Program(), t.Spec.Request.Count()
 		switch {
@@ -312,7 +312,7 @@ func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bo
 	return id, members, err
 }
 
-// reachError says in the words of the API why a program was not reached.
+// reachError converts a runner's error to an API error.
 func reachError(task uint64, err error) error {
 	switch {
 	case err == nil:

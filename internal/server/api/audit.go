@@ -13,13 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
-// requestHeader carries the identity of a request, from a client or proxy that has given it
-// one, and back with every answer.
+// requestHeader carries the request ID. A client or proxy may set it, and every response has it.
 const requestHeader = "X-Request-Id"
 
 var requestID = lazyregexp.New(`^[A-Za-z0-9._-]{1,64}$`)
 
-// requestOf is the identity of a request: the client's, where it can be one.
+// requestOf returns the client's request ID if it is valid, and otherwise a new one.
 func requestOf(r *http.Request) string {
 	if id := r.Header.Get(requestHeader); requestID().MatchString(id) {
 		return id
@@ -29,7 +28,7 @@ func requestOf(r *http.Request) string {
 
 type recorderKey struct{}
 
-// recorderOf returns what the audit log will say of a request. Every request passes record, which sets it.
+// recorderOf returns the request's audit record, which recordRequests attaches to every request.
 func recorderOf(ctx context.Context) *recorder {
 	rec, _ := ctx.Value(recorderKey{}).(*recorder)
 	return rec
@@ -67,7 +66,7 @@ func exportLog(ctx context.Context, l *audit.Log, q audit.Query) *huma.StreamRes
 	return streamTo("application/x-ndjson", func(w stream) error { return l.Export(ctx, q, w) })
 }
 
-// parseTime reads a time, or how long ago it was.
+// parseTime parses an RFC 3339 time, or a duration before now.
 func (s *server) parseTime(name, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil

@@ -14,15 +14,15 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// caller is who a request is from. The zero value may see and do nothing.
+// caller is the authenticated sender of a request. The zero value has no permissions.
 type caller struct {
 	auth.Identity
 	readOnly bool
-	token    string // the hash of the token, for streams that ask again whether it counts
+	token    string // hash of its token, so that streams can detect revocation
 
-	session string    // the hash of what a browser shows that was signed in by a link; "" = none
-	linked  bool      // it shows the link itself
-	last    time.Time // when all sessions that come of this one end
+	session string    // hash of its browser session token, if any
+	linked  bool      // it presented a single-use sign-in link
+	last    time.Time // latest expiry of any session derived from this one
 }
 
 func (c caller) String() string {
@@ -50,14 +50,13 @@ func (c caller) String() string {
 // could not, nor could a task that was submitted with a token.
 func (c caller) isLocalShell() bool { return c.User != nil && c.session == "" && !c.Peer.Confined }
 
-// key tells callers apart.
+// key identifies the caller for rate and session limits.
 func (c caller) key() string { return string(c.Kind) + " " + c.ID + " " + c.Tenant }
 
 // seesAll reports whether the caller sees every tenant.
 func (c caller) seesAll() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
 
-// owns reports whether the caller may see what belongs to a tenant, and touch it as far as
-// its role goes.
+// owns reports whether the caller has access to a tenant's resources. Its role may restrict that further.
 func (c caller) owns(tenant string) bool { return c.seesAll() || c.Tenant != "" && c.Tenant == tenant }
 
 // maySeeOwner reports whether the caller may hear whose a task is, and nothing more: users of this machine see
@@ -68,7 +67,7 @@ func (c caller) maySeeOwner(t *engine.Task) bool {
 
 type callerKey struct{}
 
-// who is the caller of a request that passed authenticate.
+// who returns the caller that authenticate stored in the context.
 func who(ctx context.Context) caller {
 	c, _ := ctx.Value(callerKey{}).(caller)
 	return c
@@ -148,7 +147,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		return s.localCaller(r.Context(), id)
 	}
 	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && s.cfg.Certificate != nil {
-		// A browser shows a certificate whoever's page asks it to.
+		// A browser sends its certificate with cross-site requests too, so check for CSRF.
 		if err := s.crossOrigin.Check(r); err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "a page of another site asks with your certificate: %s", err)
 		}

@@ -6,9 +6,8 @@ import (
 	"strings"
 )
 
-// compress sends JSON and metrics that were asked for by GET in gzip, to whoever takes that:
-// lists shrink to a tenth. Streams are left alone, since each write of theirs must leave at
-// once, and so are answers to other methods, which may hold a token.
+// compress gzips JSON and metrics in responses to GET, which shrinks lists to a tenth. Streams are exempt because
+// each write must be flushed, and other methods because their responses may contain tokens.
 func compress(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Add("Vary", "Accept-Encoding")
@@ -18,8 +17,8 @@ func compress(next http.Handler) http.Handler {
 		}
 		c := &compressor{ResponseWriter: w, metrics: r.URL.Path == "/metrics"}
 		next.ServeHTTP(c, r)
-		if c.zip != nil { // not after a panic: half an answer must not look whole
-			_ = c.zip.Close() // a client that left is no fault
+		if c.zip != nil { // This is not deferred: after a panic, a truncated response must not appear complete.
+			_ = c.zip.Close() // The client may have disconnected.
 		}
 	})
 }
@@ -34,12 +33,12 @@ func takesGzip(accepted string) bool {
 	return false
 }
 
-// compressor decides once the type of the answer is known.
+// compressor decides whether to compress once the content type is known.
 type compressor struct {
 	http.ResponseWriter
-	metrics bool // of several types, and all at once
+	metrics bool // compress any content type
 	begun   bool
-	zip     *gzip.Writer // nil: as it is
+	zip     *gzip.Writer // nil if the response is not compressed
 }
 
 // WriteHeader is http.ResponseWriter's.

@@ -31,16 +31,15 @@ func (v view) addElastic(out *apitype.Task, t *engine.Task) {
 	}
 }
 
-// plan shows a move that was announced; of one who waits for it only what its tenant may
-// know.
+// plan describes a planned resize or migration. It names the preemptor only if that belongs to the same tenant.
 func (v view) plan(t *engine.Task) *apitype.Plan {
 	p := t.Plan
 	out := &apitype.Plan{Move: string(p.Move), At: p.At.Std(), Reason: reason(p.Reason)}
 	switch {
-	case p.Move == work.MoveAway: // its size stays
+	case p.Move == work.MoveAway: // The size does not change.
 	case p.To != nil:
 		out.To = p.To.String()
-	case t.Spec.Request.GPUs > 0 && t.Spec.MaxMilli > 1000*t.Spec.Request.GPUs: // as many as there are then
+	case t.Spec.Request.GPUs > 0 && t.Spec.MaxMilli > 1000*t.Spec.Request.GPUs: // The size depends on the GPUs that are free then.
 		out.To = fmt.Sprintf("%d to %d whole GPUs", t.Spec.Request.GPUs, t.Spec.MaxMilli/1000)
 	default:
 		out.To = t.Spec.Request.String()

@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// kindGap is the kind of an event that stands for those that are no longer kept.
+// kindGap marks a placeholder for events that are no longer retained.
 const kindGap = "gap"
 
 // eventAPI streams events.
@@ -42,7 +42,7 @@ type eventQuery struct {
 	Go    bool   `query:"follow" default:"true" doc:"Keep streaming new events; if false, the response ends after the past ones"`
 }
 
-// after is the number to go on after.
+// after returns the sequence number to resume after.
 func (q *eventQuery) after(now uint64) (uint64, error) {
 	text := cmp.Or(q.Last, q.After)
 	if text == "" {
@@ -76,9 +76,9 @@ func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResp
 type eventStream struct {
 	s    *eventAPI
 	c    caller
-	task work.TaskID // 0 = any
+	task work.TaskID // 0 selects all tasks
 	out  stream
-	seen uint64 // number of the newest fact that was told or passed over
+	seen uint64 // sequence number of the last event sent or filtered out
 	buf  bytes.Buffer
 }
 
@@ -130,7 +130,7 @@ func (t *eventStream) run(ctx context.Context, newest uint64, follow bool) error
 	}
 }
 
-// add writes a fact into the buffer if it is for this client.
+// add buffers an event if it passes the client's filter and permissions.
 func (t *eventStream) add(ev loop.Event) {
 	t.seen = ev.Seq
 	if t.task > 0 && ev.Task != t.task || !t.c.seesAll() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
@@ -139,7 +139,7 @@ func (t *eventStream) add(ev loop.Event) {
 	t.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant))
 }
 
-// gap tells that facts before oldest are missing.
+// gap reports that the events before oldest are no longer retained.
 func (t *eventStream) gap(oldest uint64) {
 	text := fmt.Sprintf("events %d to %d are no longer retained", t.seen+1, oldest-1)
 	t.write(apitype.Event{Seq: oldest - 1, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
@@ -155,8 +155,8 @@ func (t *eventStream) write(ev apitype.Event) {
 	fmt.Fprintf(&t.buf, "id: %d\nevent: %s\ndata: %s\n\n", ev.Seq, ev.Kind, data)
 }
 
-// send sends what is buffered, and always where the client stands, so that it goes
-// on from there however much was passed over.
+// send flushes the buffer. It appends the current position, so that a client that reconnects skips events that
+// were filtered out.
 func (t *eventStream) send() error {
 	fmt.Fprintf(&t.buf, ": \nid: %d\n\n", t.seen)
 	_, err := t.out.Write(t.buf.Bytes())
@@ -164,23 +164,23 @@ func (t *eventStream) send() error {
 	return err
 }
 
-// redactFact removes from a fact what concerns other tenants' tasks.
+// redactFact removes the IDs of victims and preemptors, which may belong to other tenants.
 func redactFact(f engine.Fact, c caller) engine.Fact {
 	if c.seesAll() {
 		return f
 	}
 	switch f := f.(type) {
 	case engine.Reserved:
-		f.Victims, f.Givers = nil, nil // tasks of others
+		f.Victims, f.Givers = nil, nil
 		return f
 	case engine.Suspending:
-		f.For = 0 // as of a plan
+		f.For = 0
 		return f
 	case engine.Recalled:
 		f.For = 0
 		return f
 	case engine.Planned:
-		f.Plan.For = 0 // may be a task of another; the reason says what can be said
+		f.Plan.For = 0
 		return f
 	default:
 		return f

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	reachWithin = 10 * time.Second // of getting a connection to a program
-	lastWords   = 2 * time.Second  // after its end, for output that others hold open
+	reachWithin = 10 * time.Second // for connecting to a program
+	lastWords   = 2 * time.Second  // after it exits, for output that its children hold open
 )
 
 type execQuery struct {
@@ -44,7 +44,7 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 		}
 		var p *runner.Session
 		if err == nil {
-			ctx, end := context.WithCancel(c.ctx) // it may be the program's for as long as that runs
+			ctx, end := context.WithCancel(c.ctx) // The command may use this context for its whole run, so it has no deadline.
 			defer end()
 			late := time.AfterFunc(reachWithin, end)
 			p, err = s.cfg.Reach.Exec(ctx, id, x)
@@ -71,7 +71,7 @@ func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) 
 	return id, err
 }
 
-// readExec reads what is to be run.
+// readExec reads and validates the first message, which holds the command.
 func (c socket) readExec() (x runner.Exec, err error) {
 	bound, done := context.WithTimeout(c.ctx, bodyWithin)
 	defer done()
@@ -93,18 +93,18 @@ func (c socket) readExec() (x runner.Exec, err error) {
 	return x, nil
 }
 
-// relay passes on what a program and its caller say, until the program has ended.
+// relay copies input and output between a command and the client, and then sends the exit status.
 func (c socket) relay(p *runner.Session) error {
-	defer context.AfterFunc(c.ctx, p.Close)() // also while it does not read what it is sent
+	defer context.AfterFunc(c.ctx, p.Close)() // This also unblocks a write to a command that does not read its input.
 	left := make(chan struct{})
 	go func() {
 		defer close(left)
-		defer p.Close() // hangs up on it
+		defer p.Close() // The command gets SIGHUP.
 		c.feed(p)
 	}()
 	slow := &pace{turn: make(chan struct{}, 1)}
 	var all sync.WaitGroup
-	for kind, from := range map[byte]io.Reader{apitype.StreamOut: p.Out, apitype.StreamErr: p.Err} { // order: of no matter
+	for kind, from := range map[byte]io.Reader{apitype.StreamOut: p.Out, apitype.StreamErr: p.Err} {
 		if from != nil {
 			all.Go(func() { io.Copy(saying{c, kind, slow}, from) }) //nolint:errcheck // its end, or the connection's
 		}
@@ -131,14 +131,14 @@ func (c socket) relay(p *runner.Session) error {
 	err = c.note(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
 	if err == nil && c.Lively() {
 		p.Close()
-		<-left // when it has read that: a connection that is closed before may lose the end
+		<-left // Let the client close first, or it may lose the last messages.
 	}
 	return err
 }
 
-// pace is how long a caller took to read what a program said.
+// pace measures the time spent sending to the client, which does not count against drainTimeout.
 type pace struct {
-	turn chan struct{} // of whoever sends it something
+	turn chan struct{} // held during a send
 	took time.Duration
 }
 
@@ -148,7 +148,7 @@ func (p *pace) soFar() time.Duration {
 	return p.took
 }
 
-// saying is a stream of a program as a writer.
+// saying writes to one channel of a socket.
 type saying struct {
 	c    socket
 	kind byte
@@ -162,7 +162,7 @@ func (s saying) Write(b []byte) (int, error) {
 	return len(b), s.c.send(s.kind, b)
 }
 
-// feed gives a program what its caller sends.
+// feed forwards the client's input and terminal size to a command.
 func (c socket) feed(p *runner.Session) {
 	for {
 		kind, b, err := c.receive()
@@ -173,7 +173,7 @@ func (c socket) feed(p *runner.Session) {
 		case apitype.StreamIn:
 			p.In.Write(b) //nolint:errcheck // it has closed its input, and may go on
 		case apitype.StreamClose:
-			if p.Resize == nil { // a terminal has no end
+			if p.Resize == nil { // A terminal cannot be half-closed.
 				p.In.Close() //nolint:errcheck // as above
 			}
 		case apitype.StreamResize:

@@ -81,7 +81,7 @@ func numbers(ids []work.TaskID) (out []uint64) {
 	return out
 }
 
-// span writes a duration; none is nothing.
+// span formats a rounded duration, or returns "" if it is not positive.
 func span(d time.Duration) string {
 	if d <= 0 {
 		return ""
@@ -101,7 +101,7 @@ func forecastOf(t *engine.Task) *apitype.Forecast {
 	return &apitype.Forecast{P50: span(f.P50), P90: span(f.P90), Basis: string(f.Basis), Samples: f.Samples}
 }
 
-// knownTime is a time that the engine knows: neither none nor the end of time.
+// knownTime converts a time, or returns nil if it is unset or infinite.
 func knownTime(t work.Time) *time.Time {
 	if t == math.MaxInt64 {
 		return nil
@@ -109,7 +109,7 @@ func knownTime(t work.Time) *time.Time {
 	return optional(t)
 }
 
-// explanation adds to the engine's what the task holds, in sentences.
+// explanation converts the engine's explanation, and describes the task's allocation.
 func (v view) explanation(x engine.Explanation) apitype.Explanation {
 	out := apitype.Explanation{Task: v.task(x.Task), Code: string(x.Reason.Code), Message: x.Reason.Msg, Ahead: x.Ahead}
 	out.Task.Reason, out.Task.Borrowed = reason(x.Reason), v.Borrowed(x.Task)
@@ -170,8 +170,7 @@ func (v view) addQueueDetails(out *apitype.Explanation, x engine.Explanation) {
 	}
 }
 
-// progress counts the tasks of an array; those that are forgotten had ended, how is
-// not known any more.
+// progress counts the tasks of an array by state. Tasks that are no longer retained are not counted.
 func (v view) progress(t *engine.Task) *apitype.Progress {
 	out := &apitype.Progress{Size: t.Spec.Array.Size()}
 	for i := range out.Size {

@@ -13,18 +13,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// A folder travels with a task in pieces, before the task is submitted: each can be sent again. What
-// the task writes there can be fetched.
+// fileRoutes registers file transfer. A client uploads a working directory in chunks, which it may retry, before
+// it submits the task. Later it can download the files that the task wrote there.
 
 func (s *streamAPI) fileRoutes() {
 	register(s.server, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", summary: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
 	register(s.server, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", summary: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
 }
 
-// uploadsWaiting is how many of the largest folders a tenant may have sent for tasks to come.
+// uploadsWaiting limits a tenant's unused uploads, as a multiple of the upload size limit.
 const uploadsWaiting = 4
 
-// uploadOf is what is sent under a name by a caller.
+// uploadOf qualifies an upload ID with the caller's tenant.
 func uploadOf(c caller, name string) string { return name + "." + c.Tenant }
 
 func (s *streamAPI) putUpload(ctx context.Context, in *struct {
@@ -37,7 +37,7 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	if max(in.Size, in.At+int64(len(in.RawBody))) > most {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)", work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
-	if in.At == 0 { // what others began and left would fill the disk
+	if in.At == 0 { // Abandoned uploads would fill the disk.
 		s.cfg.Secrets.DropUploads(nil) //nolint:errcheck // the next one tries again
 	}
 	c := who(ctx)

@@ -15,11 +15,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// text is what a string of the API may look like, and how that is said to people.
+// text is a regular expression with its description for error messages.
 type text struct{ pattern, words string }
 
-// texts are the formats that the fields of bodies and parameters name by their tag format. The
-// document shows the patterns, so that a client knows what fits before it asks.
+// texts returns the formats that fields select with the struct tag "format". The OpenAPI document includes the
+// patterns, so that clients can validate requests.
 func texts() map[string]text {
 	const (
 		states = `active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired`
@@ -59,11 +59,11 @@ func texts() map[string]text {
 	}
 }
 
-// exact is the largest number up to which JSON's readers agree on every whole one.
+// exact is the limit up to which a float64, and so every JSON parser, represents all integers.
 const exact = 1 << 53
 
-// completeSchemas puts into the document what its formats stand for, how large whole numbers may be, and that
-// what a body may leave out may be null too, as some clients write it.
+// completeSchemas expands string formats to patterns, bounds integers, and makes optional fields nullable, because
+// some clients send null for them.
 func completeSchemas(doc *huma.OpenAPI) {
 	kind := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
 	kind.Enum = nil // The public types cannot import the list of engines.
@@ -94,11 +94,11 @@ func completeSchemas(doc *huma.OpenAPI) {
 			s.Maximum = &most
 		}
 		one(s.Items)
-		for _, p := range s.Properties { // order: each for itself
+		for _, p := range s.Properties {
 			one(p)
 		}
 		s.PrecomputeMessages()
-		for name, p := range s.Properties { // order: each for itself
+		for name, p := range s.Properties {
 			if p.Ref != "" || slices.Contains(s.Required, name) {
 				continue
 			}
@@ -107,7 +107,7 @@ func completeSchemas(doc *huma.OpenAPI) {
 			}
 		}
 	}
-	for _, path := range doc.Paths { // order: each for itself
+	for _, path := range doc.Paths {
 		for _, o := range []*huma.Operation{path.Get, path.Put, path.Post, path.Delete} {
 			if o == nil {
 				continue
@@ -116,7 +116,7 @@ func completeSchemas(doc *huma.OpenAPI) {
 				one(p.Schema)
 			}
 			if o.RequestBody != nil {
-				for _, m := range o.RequestBody.Content { // order: each for itself
+				for _, m := range o.RequestBody.Content {
 					one(m.Schema)
 				}
 			}
@@ -124,8 +124,8 @@ func completeSchemas(doc *huma.OpenAPI) {
 	}
 }
 
-// readJSON reads a body. Whole numbers may be written as JSON lets them (3.0, 3e2), and a fault is
-// said in the words of JSON.
+// readJSON decodes a request body. It accepts integers written as 3.0 or 3e2, and its errors name JSON types
+// instead of Go types.
 func readJSON(body []byte, v any) error {
 	err := json.Unmarshal(body, v)
 	wrong, is := errors.AsType[*json.UnmarshalTypeError](err)
@@ -156,7 +156,7 @@ func kindOf(t reflect.Type) string {
 	return "an object"
 }
 
-// wholeNumbers writes whole numbers without a point or an exponent.
+// wholeNumbers rewrites the integers in a JSON document without a decimal point or exponent.
 func wholeNumbers(body []byte) (out []byte, changed bool) {
 	var all any
 	d := json.NewDecoder(bytes.NewReader(body))
@@ -168,7 +168,7 @@ func wholeNumbers(body []byte) (out []byte, changed bool) {
 	plain = func(x any) any {
 		switch x := x.(type) {
 		case map[string]any:
-			for k, y := range x { // order: each for itself
+			for k, y := range x {
 				x[k] = plain(y)
 			}
 		case []any:

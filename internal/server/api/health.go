@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// healthRoutes are an operator's words on a GPU.
+// healthRoutes registers cordon, drain and uncordon.
 func (s *poolAPI) healthRoutes(tag string) {
 	for _, x := range []struct {
 		name, says string
@@ -74,7 +74,7 @@ func gpuNumber(e *engine.Engine, name string) (int, error) {
 	return 0, work.Errorf(work.CodeNotFound, "unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
 }
 
-// addHealth adds who says what of a GPU, and the faults that were reported of it.
+// addHealth adds the operator's and the driver's verdicts on a GPU, and its reported faults.
 func (v view) addHealth(out *apitype.GPU, n int, c caller) {
 	h := v.HealthOf(n)
 	out.HealthBy, out.Mend = h.By, h.Mend
@@ -93,7 +93,7 @@ func (v view) addHealth(out *apitype.GPU, n int, c caller) {
 	}
 }
 
-// someOperator stands for operators by name, who are nothing to tenants.
+// someOperator replaces an operator's name in responses to tenants.
 const someOperator = "an operator"
 
 func verdict(s *engine.Said) *apitype.Verdict {
@@ -103,7 +103,7 @@ func verdict(s *engine.Said) *apitype.Verdict {
 	return &apitype.Verdict{Do: string(s.Do), Why: s.Why, By: s.By, At: s.At.Std()}
 }
 
-// fault shows a fault: not whose it was, if that is nothing to the caller.
+// fault converts a GPU fault. It names the affected task only if that is in scope.
 func (v view) fault(f *engine.FaultSeen, owns func(tenant string) bool) *apitype.GPUFault {
 	if f == nil {
 		return nil

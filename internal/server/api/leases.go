@@ -126,8 +126,7 @@ func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	return s.showLease(ctx, id)
 }
 
-// renewLeases answers for each lease by itself: one that is lost does not keep others from
-// being renewed.
+// renewLeases reports a result for each lease, so that one lost lease does not fail the others.
 func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*answer[apitype.Renewed], error) {
 	refused := make(map[work.TaskID]error, len(in.Body.Leases))
 	for _, l := range in.Body.Leases {
@@ -164,7 +163,7 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 	return out, nil
 }
 
-// term is for how long a lease holds that was to be renewed.
+// term returns a lease's expiry after a renewal, or the reason why it was not renewed.
 func term(e *engine.Engine, c caller, h apitype.Held, refused error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
 	t, err := findTask(e, c, work.TaskID(h.ID))
@@ -177,7 +176,7 @@ func term(e *engine.Engine, c caller, h apitype.Held, refused error) apitype.Ter
 		return out
 	}
 	why, known := errors.AsType[*work.Error](cmp.Or(refused, err))
-	if !known { // it ended just now
+	if !known { // It ended after the renewal.
 		out.Reason = new(reason(t.Reason))
 		return out
 	}
@@ -194,7 +193,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 		switch {
 		case in.Epoch > 0 && t.Lease() != nil:
 			return engine.Release{Task: id, Epoch: in.Epoch}
-		case in.Epoch > 0 || !hasStarted(t) || t.State.Terminal(): // an ended one is refused by the engine
+		case in.Epoch > 0 || !hasStarted(t) || t.State.Terminal(): // The engine rejects this if the lease has ended.
 			return engine.Cancel{Task: id, By: who(ctx).String()}
 		}
 		return nil

@@ -12,34 +12,33 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Limits bound what one caller, and one address, may ask of the API. 0 is no bound.
-// Operators and admins are not bounded: they are who puts things right.
+// Limits are the API's rate limits. Zero disables a limit. Operators and admins are exempt, so that they can act
+// during an overload.
 type Limits struct {
-	Calls  float64 // of one tenant's or viewer's token in a second
-	Burst  int     // calls that may come at once; 0 = one second's
-	AtOnce int     // calls of one token that are open at once: waits, logs and event streams are among them
-	Failed float64 // calls of one address in a minute that show nobody who is known
+	Calls  float64 // requests per second for each caller
+	Burst  int     // burst size; defaults to one second's requests
+	AtOnce int     // concurrent requests for each caller, including long polls and streams
+	Failed float64 // failed authentications per minute for each address
 }
 
-// limits keeps count. It costs a look-up a call, and a walk over all that it knows once
-// there are too many.
+// limits enforces Limits with token buckets.
 type limits struct {
 	Limits
 	mu     sync.Mutex
 	calls  map[string]*bucket // by caller
 	unsure map[string]*bucket // by address
-	noted  map[string]*bucket // refused calls in the audit log, by caller
+	noted  map[string]*bucket // audit entries for rejected requests, by caller
 }
 
-// bucket is what one of them has left.
+// bucket is the state of one caller or address.
 type bucket struct {
 	left *rate.Limiter
-	open int // calls
+	open int // requests in flight
 
-	omitted int // refused calls that the audit log does not have
+	omitted int // rejected requests left out of the audit log since its last entry
 }
 
-// maxBuckets are kept; beyond that the full ones, which say nothing, are dropped.
+// maxBuckets is the map size at which idle buckets are evicted.
 const maxBuckets = 10_000
 
 func newLimits(l Limits) *limits {
@@ -49,15 +48,14 @@ func newLimits(l Limits) *limits {
 	return &limits{Limits: l, calls: map[string]*bucket{}, unsure: map[string]*bucket{}, noted: map[string]*bucket{}}
 }
 
-// Refused calls of one tenant's or viewer's token that are written into the audit log: so
-// many at once, and so many a second after that. A script that has run wild, or someone
-// who means it, must not push out what was there.
+// Audit entries for a caller's rejected requests are rate-limited, so that a flood cannot rotate older entries out
+// of the log.
 const (
 	notedAtOnce    = 100
 	notedPerSecond = 0.5
 )
 
-// note says whether a refused call is to be written, and how many before it were not.
+// note reports whether to audit a rejected request, and how many were omitted before it.
 func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
 	if c.Kind == "" || c.Role.AtLeast(asOperator) {
 		return 0, true
@@ -73,7 +71,7 @@ func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
 	return omitted, true
 }
 
-// enter counts a call, and returns what is to be called at its end, or why it may not be.
+// enter admits or rejects a request. Call done when an admitted request ends.
 func (l *limits) enter(c caller, now time.Time) (done func(), err error) {
 	if c.Role.AtLeast(asOperator) || l.Calls <= 0 && l.AtOnce <= 0 {
 		return func() {}, nil
@@ -95,7 +93,7 @@ func (l *limits) enter(c caller, now time.Time) (done func(), err error) {
 	}, nil
 }
 
-// failed counts a call that showed nobody who is known, and says when there were too many.
+// failed counts a failed authentication, and returns an error if the address is over its limit.
 func (l *limits) failed(addr string, now time.Time) error {
 	if l.Failed <= 0 {
 		return nil
@@ -113,7 +111,7 @@ func rateLimited(retry time.Duration, format string, args ...any) error {
 	return &work.Error{Code: work.CodeRate, Msg: fmt.Sprintf(format, args...), Retry: retry}
 }
 
-// bucketFor finds or makes a bucket.
+// bucketFor returns the bucket of a key, creating it if necessary.
 func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int, now time.Time) *bucket {
 	if b := all[key]; b != nil {
 		return b
@@ -124,7 +122,7 @@ func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int,
 				delete(all, k)
 			}
 		}
-		if len(all) >= maxBuckets { // a flood of addresses: better to forget than to grow
+		if len(all) >= maxBuckets { // Under a flood of addresses, bounded memory matters more than exact limits.
 			clear(all)
 		}
 	}
@@ -137,7 +135,7 @@ func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int,
 	return b
 }
 
-// take takes one, or says when there will be one.
+// take consumes a token, or returns the time until one is available.
 func (b *bucket) take(now time.Time) (wait time.Duration, ok bool) {
 	r := b.left.ReserveN(now, 1)
 	if wait = r.DelayFrom(now); wait > 0 {
@@ -147,7 +145,8 @@ func (b *bucket) take(now time.Time) (wait time.Duration, ok bool) {
 	return 0, true
 }
 
-// network is the part of an address that one party holds: of IPv6 it holds a /64.
+// network returns the rate-limit key of an address: the IPv4 address, or the IPv6 /64, which one client usually
+// controls.
 func network(addr string) string {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -24,27 +24,27 @@ type logQuery struct {
 	Attempt uint32 `query:"attempt" doc:"Attempt number (its epoch), starting at 1; default: the latest"`
 }
 
-// output is the log of one member, across the epochs of its task.
+// output reads the log of one gang member across the attempts of its task.
 type output struct {
 	s *server
 	c caller
 	logQuery
-	epoch uint32 // of the newest log that was opened; 0 = none
-	whole bool   // what is missing of it is said
+	epoch uint32 // the attempt opened last, or 0
+	whole bool   // report a gap at the start of the log
 
-	at   apitype.Place // to go on from, of a log that was read before; no epoch: from the begin
+	at   apitype.Place // where to resume; epoch 0 means the start
 	last int64         // only the last bytes; 0 = all
 
 	foreground bool // the task waits for this reader, which gets the output of every attempt
 }
 
-// logStatus is what a reader of logs needs to know of a task.
+// logStatus is the task state that a log reader needs.
 type logStatus struct {
 	work.Streams
 	epoch uint32
-	ended bool // the task, for good
-	over  bool // the member, at this epoch, while others still run
-	has   bool // a place: it starts or runs
+	ended bool // the task is in a terminal state
+	over  bool // this member has exited, while others still run
+	has   bool // the task is starting or running
 	ran   bool // the task has started at least once
 
 	adopted bool // its pods belong to a Kubernetes workload
@@ -52,7 +52,7 @@ type logStatus struct {
 
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
 	o := &output{s: s.server, c: who(ctx), logQuery: *in, whole: in.Tail == 0}
-	o.Follow = in.Follow && in.Attempt == 0 // what is over does not go on
+	o.Follow = in.Follow && in.Attempt == 0 // A specific attempt is never followed.
 	st, err := o.status()
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
 	case r == nil && st.ended:
 		err = work.Errorf(work.CodeNotFound, "task %d has no output: it ended before it ran", in.ID)
-	case r == nil && !in.Follow && !st.has: // one that is just starting has said nothing, as one that runs may have
+	case r == nil && !in.Follow && !st.has: // A starting task gets an empty log instead.
 		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
@@ -77,7 +77,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		return nil, err
 	}
 	if r != nil {
-		context.AfterFunc(live, func() { r.Close() }) // also when the client has left before the first byte
+		context.AfterFunc(live, func() { r.Close() }) // The client may disconnect before the stream starts.
 	}
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer end()
@@ -86,11 +86,11 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		}
 		err := o.each(live, r, func(l runner.Log) error {
 			whole := o.whole
-			o.whole = true // the next one begins with its begin
+			o.whole = true // Tail applies only to the first attempt.
 			return copyLog(w, l, whole)
 		})
 		if live.Err() != nil && ctx.Err() == nil {
-			err = nil // whoever reads may not any more
+			err = nil // The caller's token was revoked.
 		}
 		return err
 	}), nil
@@ -119,11 +119,10 @@ func (o *output) status() (st logStatus, err error) {
 	return st, err
 }
 
-// open opens the newest log that was not read yet, or returns nil while there is
-// none. A task that was moved has several: older ones count only when it has ended
-// or is not followed, as the newest may never have come to be.
+// open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
+// started, so open falls back to earlier ones, unless it is following an unfinished task.
 func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
-	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // the rest of that first
+	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // Finish the log that the client was reading.
 		o.epoch = at.Epoch
 		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At, Foreground: o.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -142,7 +141,7 @@ func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 		return nil, nil
 	case o.Attempt > 0:
 		newest = o.Attempt
-		o.epoch = max(o.epoch, newest-1) // no other
+		o.epoch = max(o.epoch, newest-1) // Do not fall back to earlier attempts.
 	}
 	for epoch := newest; epoch > o.epoch; epoch-- {
 		id := runner.ID{Task: o.ID, Epoch: epoch, Member: o.Member}
@@ -160,12 +159,12 @@ func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 	return nil, nil
 }
 
-// member is whose log was opened last.
+// member identifies the log that was opened last.
 func (o *output) member() runner.ID {
 	return runner.ID{Task: o.ID, Epoch: o.epoch, Member: o.Member}
 }
 
-// each shows the log that is open, and when following those of later epochs, until the end.
+// each calls show with the open log and, when following, with the log of each later attempt.
 func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) error) error {
 	for {
 		if r != nil {
@@ -195,8 +194,8 @@ func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) e
 	}
 }
 
-// gapNotice is the line that reports output dropped between two offsets, or "". A log that begins at
-// an unknown offset says so itself.
+// gapNotice returns the line that reports output dropped between two offsets, or "". A log that begins at an
+// unknown offset contains its own notice.
 func gapNotice(from, to int64) string {
 	if to <= from || to >= runner.UnknownOffset && from < runner.UnknownOffset {
 		return ""
@@ -207,7 +206,7 @@ func gapNotice(from, to int64) string {
 	return fmt.Sprintf("gpupool: %s of earlier output are not retained\n", work.FormatMiB((to-from)>>20+1))
 }
 
-// copyLog writes output as text. Where it is to be whole, it says what was dropped for its size.
+// copyLog copies a log with a notice at each gap. A gap at the start is reported only if whole is set.
 func copyLog(w io.Writer, l runner.Log, whole bool) error {
 	var next int64
 	return eachChunk(l, 32<<10, func(b []byte, at int64, _ bool) error {

@@ -55,7 +55,7 @@ func (c *mapBuilder) build() apitype.Map {
 	return c.out
 }
 
-// model is the number of a GPU's model, which is put into the list at its first GPU.
+// model returns the index of a GPU's model, adding the model if it is new.
 func (c *mapBuilder) model(number int, name string) int {
 	if i, known := c.models[name]; known {
 		return i
@@ -70,7 +70,7 @@ func (c *mapBuilder) model(number int, name string) int {
 	return c.models[name]
 }
 
-// slice is a row of the map. Of another tenant's it says only what is taken.
+// slice encodes one slice. The task and utilisation of other tenants' slices are omitted.
 func (c *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
 	row := apitype.MapSlice{Start: s.Start, Units: c.units(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := c.Task(o.Task)
@@ -93,7 +93,7 @@ func (c *mapBuilder) units(s work.Slice) int {
 	return p.Units
 }
 
-// nth is the number of a name in a list, to which it is added where it is new.
+// nth returns the index of a name in a list, appending the name if it is new.
 func nth(known map[string]int, list *[]string, name string) int {
 	i, ok := known[name]
 	if !ok {

@@ -9,25 +9,24 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Scrapes is who may read /metrics without an admin's token.
+// Scrapes is the policy for reading /metrics without a token.
 type Scrapes string
 
-// Who may scrape. Metrics name tenants and show what all of them do, so no tenant's token
-// is enough.
+// The scrape policies. The metrics token and the admin token always work. Tenant tokens never do, because metrics
+// cover all tenants.
 const (
-	ScrapesLoopback Scrapes = "loopback" // programs on this machine, and who has the metrics token
-	ScrapesAll      Scrapes = "always"   // everyone who reaches the server
-	ScrapesToken    Scrapes = "never"    // only who has the metrics token
+	ScrapesLoopback Scrapes = "loopback" // local clients need no token
+	ScrapesAll      Scrapes = "always"   // no client needs a token
+	ScrapesToken    Scrapes = "never"    // all clients need a token
 )
 
-// metricsPrefix marks a token that is good for /metrics and nothing else, so that a
-// scraper need not hold an admin's.
+// metricsPrefix marks a token that can only read /metrics, so that scrapers need no admin token.
 const metricsPrefix = "gpm_"
 
 // NewMetricsToken makes a token for scrapers.
 func NewMetricsToken() string { return metricsPrefix + randomHex(32) }
 
-// guardMetrics authorizes requests for metrics, without the host or the engine.
+// guardMetrics authorizes requests for metrics. It does not wait for the event loop.
 func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
@@ -44,10 +43,9 @@ func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	})
 }
 
-// local reports whether a program on this machine asks for itself. A proxy on this machine
-// asks for others, and a page in a browser may be led here by a name that it controls: what
-// either sends gives it away. A proxy need not add a header, so loopback TCP proves nothing on a server that
-// is configured for one. HTTP/1.0 is what nginx sends by default, and no scraper does.
+// local reports whether a request comes directly from a program on this machine. It rejects local proxies by their
+// headers, and DNS rebinding by Host and Origin. A proxy need not add a header, so loopback TCP is not trusted if
+// the server is configured for one. HTTP/1.0 is rejected because nginx uses it by default, and no scraper does.
 func local(r *http.Request, proxied bool) bool {
 	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via", "Origin"} {
 		if r.Header.Get(h) != "" {

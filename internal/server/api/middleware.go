@@ -16,18 +16,18 @@ import (
 	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
-// recorder remembers what was answered.
+// recorder collects the details of a request and its response for the logs.
 type recorder struct {
 	http.ResponseWriter
-	status    int // 0: nothing yet
+	status    int // 0 until the header is written
 	caller    caller
-	request   string // its identity
-	operation string // "" = none that is known
-	code      string // why it was refused
-	acts      bool   // it is one that may change something
+	request   string // the request ID
+	operation string // empty if no route matched
+	code      string // the error code, if it was rejected
+	acts      bool   // the operation may change state
 }
 
-// WriteHeader is http.ResponseWriter's, once: a second status has nowhere to go.
+// WriteHeader implements http.ResponseWriter. Calls after the first are ignored.
 func (r *recorder) WriteHeader(status int) {
 	if r.status != 0 {
 		return
@@ -46,8 +46,8 @@ func (r *recorder) Write(b []byte) (int, error) {
 // Unwrap lets http.ResponseController reach the connection.
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
-// recordRequests is the outermost layer: it bounds the answer's time, sets the headers of
-// every answer, turns a panic into a problem, and logs.
+// recordRequests is the outermost middleware. It sets the write deadline and common headers, turns a handler's
+// panic into a 500, and logs the request.
 func (s *server) recordRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
@@ -67,7 +67,7 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 			}
 			s.writeAudit(r, rec, time.Since(start))
 			s.log.Debug("request", "id", rec.request, "method", r.Method, "path", r.URL.Path, "status", rec.status, "took", time.Since(start), "by", rec.caller.String())
-			if fault != nil { // half an answer has left: only a cut connection tells the client so
+			if fault != nil { // The response has begun, so only an aborted connection can signal the failure.
 				panic(http.ErrAbortHandler)
 			}
 		}()
@@ -75,12 +75,12 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 	})
 }
 
-// setWriteDeadline where the connection has one; a recorder in a test has none.
+// setWriteDeadline sets a deadline if the writer supports one.
 func setWriteDeadline(w http.ResponseWriter, t time.Time) {
 	_ = http.NewResponseController(w).SetWriteDeadline(t) // If the connection is gone, the next write finds out.
 }
 
-// route serves the mux, and what it has no pattern for in our own shape.
+// route serves the mux, and converts its 404 and 405 responses to problem details.
 func route(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, pattern := mux.Handler(r)
@@ -89,7 +89,7 @@ func route(mux *http.ServeMux) http.Handler {
 			return
 		}
 		no := refused{header: http.Header{}}
-		h.ServeHTTP(&no, r) // tells 404 from 405
+		h.ServeHTTP(&no, r) // Only the mux can distinguish 404 from 405.
 		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: see /openapi.yaml", r.URL.Path))
 		if no.status == http.StatusMethodNotAllowed {
 			allow := no.Header().Get("Allow")
@@ -101,7 +101,7 @@ func route(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// refused catches the status of an answer and drops the rest.
+// refused records the status and headers of a response, and discards its body.
 type refused struct {
 	header http.Header
 	status int
@@ -115,21 +115,20 @@ func (r *refused) WriteHeader(status int) { r.status = status }
 
 func (r *refused) Write(b []byte) (int, error) { return len(b), nil }
 
-// stream writes to a client for as long as both live: each write is sent at once
-// and must be taken in time.
+// stream is a response writer that flushes each write, within writeTimeout.
 type stream struct{ w http.ResponseWriter }
 
-// streamTo answers with a stream that f writes. When f fails, the connection is
-// cut, so that a stream that stops never looks like one that came to its end.
+// streamTo responds with a stream that f writes. If f fails, the connection is aborted, so that the client can
+// detect the truncation.
 func streamTo(contentType string, f func(stream) error) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(ctx huma.Context) {
 		r, w := humago.Unwrap(ctx)
 		w.Header().Set("Content-Type", contentType)
-		w.Header().Set("X-Accel-Buffering", "no") // nginx would keep it until it has a few KB
+		w.Header().Set("X-Accel-Buffering", "no") // nginx would otherwise buffer several KB.
 		w.WriteHeader(http.StatusOK)
 		s := stream{w}
 		err := s.flush()
-		if err == nil && r.Method != http.MethodHead { // a HEAD has no stream to wait for
+		if err == nil && r.Method != http.MethodHead {
 			err = f(s)
 		}
 		if err != nil {
@@ -149,7 +148,7 @@ func (s stream) Write(b []byte) (int, error) {
 
 func (s stream) flush() error {
 	err := http.NewResponseController(s.w).Flush()
-	setWriteDeadline(s.w, time.Time{}) // silence is no fault
+	setWriteDeadline(s.w, time.Time{}) // A stream may be idle indefinitely.
 	return err
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
-// modelOperationRoutes are what operators do with a model that exists.
+// modelOperationRoutes registers the operations on an existing model.
 func (s *modelAPI) modelOperationRoutes() {
 	const tag, one = "models", "/v1/models/{model}"
 	register(s.server, op{id: "update-model", method: post, path: one + "/update", summary: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)

@@ -28,7 +28,7 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 	return answerOf(out, nil)
 }
 
-// modes adds what is to be said of a pool's mode: to a tenant, not what became of others.
+// modes adds a pool's mode overrides. A tenant sees only its own.
 func modes(out *apitype.Pool, p engine.PoolView, c caller) {
 	out.Fallbacks, out.Fallback = p.Fallbacks, p.Unsettled
 	out.TenantModes = map[string]string{}
@@ -45,7 +45,7 @@ func modes(out *apitype.Pool, p engine.PoolView, c caller) {
 	}
 }
 
-// shadowOf is what a pool that is not dynamic would hold if it were; an error for one that is.
+// shadowOf estimates a pool's allocation in dynamic mode. It fails if the pool is dynamic already.
 func shadowOf(b *accounting.Books, now work.Time, pool string) (*apitype.Shadow, error) {
 	x, err := b.Shadow(pool)
 	if err != nil {

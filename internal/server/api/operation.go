@@ -13,15 +13,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// op is an operation before it has a handler.
+// op describes an API operation.
 type op struct {
 	id, method, path string
 	summary          string
 	description      string
 	tag              string
-	status           int    // of success; 0 = 200
-	streams          string // content type of an answer that is a stream
-	socket           bool   // it goes on as a WebSocket
+	status           int    // on success; defaults to 200
+	streams          string // content type, if the response is a stream
+	socket           bool   // it upgrades to a WebSocket
 	acts             bool   // it changes something although it is a GET
 }
 
@@ -49,7 +49,7 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	})
 }
 
-// answer is a body, and where it stands from now on when it was just made.
+// answer is a response body, with the location of the resource if one was created.
 type answer[T any] struct {
 	Location string `header:"Location" hidden:"true"`
 	Body     T
@@ -62,22 +62,21 @@ func answerOf[T any](x T, err error) (*answer[T], error) {
 	return &answer[T]{Body: x}, nil
 }
 
-// The inputs that others embed are exported because huma passes over what is not.
+// Embedded input types are exported because huma ignores unexported fields.
 
-// PageQuery says which page of a list to send.
+// PageQuery selects a page of a list with a numeric cursor.
 type PageQuery struct {
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"Maximum items per page"`
 	After string `query:"after" format:"cursor" maxLength:"256" doc:"The cursor next from the previous page"`
 }
 
-// NamesQuery says which page of a list to send that is in order of names.
+// NamesQuery selects a page of a list whose cursor is a name.
 type NamesQuery struct {
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"Maximum items per page"`
 	After string `query:"after" maxLength:"256" doc:"The cursor next from the previous page"`
 }
 
-// first is the number that a page begins with, for lists whose cursor is the number
-// of the last item.
+// first returns the number of the page's first item. The cursor is the number of the previous item.
 func (q PageQuery) first() uint64 {
 	n, err := strconv.ParseUint(q.After, 10, 63)
 	if err != nil { // The format cursor allows only a number or nothing.
@@ -86,7 +85,7 @@ func (q PageQuery) first() uint64 {
 	return n + 1
 }
 
-// pageOf cuts a page from items, of which there may be one more than the limit.
+// pageOf returns up to limit items, with a cursor if there are more.
 func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.Page[T]] {
 	out := &answer[apitype.Page[T]]{}
 	out.Body.Items = items
@@ -100,16 +99,16 @@ func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.
 	return out
 }
 
-// pageByIndex cuts a page from a whole list. The cursor is the index of the last item.
+// pageByIndex returns a page of a complete list. The cursor is the index of the last item.
 func pageByIndex[T any](all []T, q PageQuery) *answer[apitype.Page[T]] {
 	last := q.first() + uint64(q.Limit) - 1
 	return pageOf(skip(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
 }
 
-// maxWait bounds a wait: some proxies cut what is silent for longer.
+// maxWait bounds a long poll, because some proxies close connections that are idle for longer.
 const maxWait = time.Minute
 
-// WaitQuery asks to wait until something has changed.
+// WaitQuery turns a request into a long poll.
 type WaitQuery struct {
 	Wait string `query:"wait" format:"span" maxLength:"32" example:"30s" doc:"Long poll: respond when the condition is met, or after this time (at most 1m) with the current state"`
 }
@@ -125,7 +124,7 @@ func (q WaitQuery) duration() (time.Duration, error) {
 	return min(d, maxWait), nil
 }
 
-// IDPath names a task, or the lease that it is.
+// IDPath identifies a task or lease.
 type IDPath struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the task"`
 }

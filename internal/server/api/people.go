@@ -26,14 +26,14 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 		}
 	})
 	switch t.Owner {
-	case id.Owner: // made meanwhile
+	case id.Owner: // A concurrent request has created it.
 		return nil
 	case "":
 	default:
 		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): an admin must remove it first (gpupool tenants remove %s)", t.Name, t.Owner, id.Owner, t.Name)
 	}
 	if !s.host.Known().Tenant(t.Name) {
-		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // as in putTenant
+		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
 			return err
 		}
 	}

@@ -87,7 +87,7 @@ func (s *poolAPI) listPools(ctx context.Context, in *PageQuery) (*answer[apitype
 	return pageByIndex(items, *in), nil
 }
 
-// accepted is up to how many waiting tasks a pool takes normal and low priority; nil = any.
+// accepted returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
 func accepted(p work.Pool) (normal, low *int) {
 	if p.Capacity > 0 {
 		n := int(float64(p.Capacity) * p.BackPressure)
@@ -121,7 +121,7 @@ func pools(e *engine.Engine, b *accounting.Books, c caller) []apitype.Pool {
 			x.TTL = work.FormatDuration(p.TTL)
 		}
 		modes(&x, p, c)
-		x.Shadow, _ = shadowOf(b, e.Now(), p.Name) // a dynamic pool has none
+		x.Shadow, _ = shadowOf(b, e.Now(), p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
 	for _, d := range b.Debts() {

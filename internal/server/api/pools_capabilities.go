@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/placement"
 )
 
-// capabilities shows what a GPU can do. Drivers that probe nothing, such as the fake one, get what
-// follows from the model and the host.
+// capabilities lists a GPU's features. If its driver does not probe them, as the fake one does not, they are
+// derived from the model and the host.
 func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	info, host := c.Info(n), c.Hosts[c.GPUs[n].Host]
 	can := info.Capabilities

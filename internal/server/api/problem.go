@@ -16,13 +16,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// codeInternal is the code of a fault of the server.
+// codeInternal is the error code of a server failure.
 const codeInternal work.Code = "internal"
 
-// retryAfter is when to come back to a server that cannot serve now.
+// retryAfter is the Retry-After of a 503 response.
 const retryAfter = time.Second
 
-// statusOf is the HTTP status of a refusal.
+// statusOf maps an error code to an HTTP status.
 func statusOf(c work.Code) int {
 	switch c {
 	case work.CodeInvalid, work.CodeImpossible:
@@ -43,7 +43,7 @@ func statusOf(c work.Code) int {
 	return http.StatusInternalServerError
 }
 
-// codeOf is the code of a status that did not come from a refusal of our own.
+// codeOf maps an HTTP status to an error code, for errors that huma or net/http generate.
 func codeOf(status int) work.Code {
 	for _, c := range []work.Code{work.CodeNotFound, work.CodeUnavailable, work.CodeUnauthed, work.CodeForbidden, work.CodeRate} {
 		if statusOf(c) == status {
@@ -56,7 +56,7 @@ func codeOf(status int) work.Code {
 	return work.CodeInvalid
 }
 
-// hasCode reports whether an error is a refusal with one of the codes.
+// hasCode reports whether err is a work.Error with one of the codes.
 func hasCode(err error, codes ...work.Code) bool {
 	refused, is := errors.AsType[*work.Error](err)
 	return is && slices.Contains(codes, refused.Code)
@@ -74,13 +74,13 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	switch {
 	case ours:
 		p = ofError(refused)
-	case ctx.Err() != nil: // the client left, or its time is over: hardly anyone reads this
+	case ctx.Err() != nil: // The client has disconnected or timed out.
 		p = problem(work.CodeUnavailable, "the request was aborted: "+ctx.Err().Error())
 	default:
 		s.log.Error("an operation failed", "err", err)
 		p = problem(codeInternal, "internal server error; see the server's log")
 	}
-	if p.Status == http.StatusUnprocessableEntity { // it is as the document says, or it would not have come so far
+	if p.Status == http.StatusUnprocessableEntity { // 422 is reserved for schema violations, and this request passed validation.
 		p.Status, p.Title = http.StatusConflict, http.StatusText(http.StatusConflict)
 	}
 	recorderOf(ctx).code = p.Code
@@ -93,8 +93,8 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	return p
 }
 
-// ofError is the problem of a refusal of our own. A queue that is full for what could
-// never fit is not worth another try: that is a fault of what was asked.
+// ofError converts a work.Error. A full queue without a retry delay means that the request can never fit, so that
+// is not reported as 429.
 func ofError(e *work.Error) *apitype.Problem {
 	p := problem(e.Code, e.Msg)
 	p.Retry = seconds(e.Retry)
@@ -105,11 +105,10 @@ func ofError(e *work.Error) *apitype.Problem {
 	return p
 }
 
-// seconds rounds up, as whoever comes too early is refused again.
+// seconds rounds up, because a client that retries early would be rejected again.
 func seconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }
 
-// humaProblem turns what huma itself finds wrong with a request into our shape.
-// Values are left out: they may be secrets, and the client has them.
+// humaProblem converts huma's validation errors to our problem type. It omits the values, which may be secrets.
 func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 	m, ok := v.(*huma.ErrorModel)
 	if !ok {
@@ -131,7 +130,7 @@ func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 	return p, nil
 }
 
-// writeRefusal answers outside of an operation with a refusal of our own.
+// writeRefusal writes an error response from outside a huma operation.
 func writeRefusal(w http.ResponseWriter, err error) {
 	if refused, ours := errors.AsType[*work.Error](err); ours {
 		writeProblem(w, ofError(refused))
@@ -140,7 +139,7 @@ func writeRefusal(w http.ResponseWriter, err error) {
 	writeProblem(w, problem(codeInternal, "internal server error; see the server's log"))
 }
 
-// writeProblem answers outside of an operation.
+// writeProblem writes problem details from outside a huma operation.
 func writeProblem(w http.ResponseWriter, p *apitype.Problem) {
 	if p.Retry > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(p.Retry))
@@ -150,5 +149,5 @@ func writeProblem(w http.ResponseWriter, p *apitype.Problem) {
 	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // a client that left is no fault
+	_ = json.NewEncoder(w).Encode(p) // The client may have disconnected.
 }

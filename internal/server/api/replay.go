@@ -12,21 +12,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// maxReplay is how much of a terminal's output is shown again at most.
+// maxReplay limits the scrollback that a client gets when it attaches to a terminal.
 const maxReplay = 1 << 20 // bytes
 
-// replay shows the end of what a terminal showed before, and says that the rest comes from there.
-// What it asked of the terminal is left out: the answers would be typed into the program once more.
+// replay sends a terminal's recent output, followed by the offset of the live output. Terminal queries are
+// removed, because the client's terminal would answer them again, as input to the program.
 func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	id := runner.ID{Task: a.ID, Epoch: epoch, Member: a.Member}
 	l, err := a.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Last: min(a.last, maxReplay)})
 	if err != nil {
-		return nil // it has said nothing yet
+		return nil // There is no output yet.
 	}
 	defer l.Close()
 	var said []byte
 	begin, buf := int64(-1), make([]byte, 32<<10)
-	for len(said) < 2*maxReplay { // it may go on faster than it is read
+	for len(said) < 2*maxReplay { // The program may write faster than this reads.
 		n, err := l.Read(buf)
 		if at, _ := l.Last(); n > 0 && begin < 0 {
 			begin = at
@@ -42,7 +42,7 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 		return nil
 	}
 	a.at, a.last = apitype.Place{Epoch: epoch, At: begin + int64(len(said))}, 0
-	if begin > 0 { // it may begin in the middle of a word to the terminal
+	if begin > 0 { // The output may start inside an escape sequence.
 		said = said[bytes.IndexByte(said, '\n')+1:]
 	}
 	for chunk := range slices.Chunk(withoutQueries(said), apitype.StreamLimit/2) {
@@ -53,7 +53,7 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	return a.c.note(apitype.Note{From: &a.at})
 }
 
-// withoutQueries is output without what makes a terminal answer.
+// withoutQueries removes the escape sequences that make a terminal respond.
 func withoutQueries(b []byte) (out []byte) {
 	p := ansi.NewParser()
 	for state := byte(0); len(b) > 0; {
@@ -75,20 +75,20 @@ func isQuery(seq []byte, p *ansi.Parser) bool {
 	case ansi.HasCsiPrefix(seq):
 		first, _ := p.Param(0, 0)
 		switch cmd.Final() {
-		case 'c', 'n', 'x': // what it is, where its cursor is, its parameters
+		case 'c', 'n', 'x': // device attributes, cursor position, terminal parameters
 			return true
 		case 'p':
-			return cmd.Intermediate() == '$' // a mode
+			return cmd.Intermediate() == '$' // mode
 		case 'q':
-			return cmd.Prefix() == '>' // its version
+			return cmd.Prefix() == '>' // version
 		case 'u':
-			return cmd.Prefix() == '?' // its keyboard
+			return cmd.Prefix() == '?' // keyboard protocol
 		case 't':
-			return first >= 11 && first <= 21 // its window
+			return first >= 11 && first <= 21 // window reports
 		}
 		return false
 	case ansi.HasOscPrefix(seq):
-		return bytes.Contains(seq, []byte(";?")) // a colour
+		return bytes.Contains(seq, []byte(";?")) // colour
 	}
 	return ansi.HasDcsPrefix(seq) || ansi.HasApcPrefix(seq) || bytes.Equal(seq, []byte{ansi.ENQ})
 }

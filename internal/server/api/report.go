@@ -18,7 +18,7 @@ func (s *poolAPI) reportRoutes() {
 		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained."}, s.report)
 }
 
-// ReportQuery says what a report is about.
+// ReportQuery selects the period and grouping of a report.
 type ReportQuery struct {
 	From string `query:"from" format:"day" maxLength:"10" example:"2026-11-01" doc:"First day (UTC); default: the earliest with data"`
 	To   string `query:"to" format:"day" maxLength:"10" example:"2026-11-30" doc:"Last day, inclusive; default: today"`
@@ -58,8 +58,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 	return answerOf(out, nil)
 }
 
-// visible is what a caller may see of a pool's books. What a tenant may not see is left
-// out: it gets its own days in place of the pool's, and those say nothing of GPUs in use.
+// visible filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
 func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
 	if c.seesAll() {
 		return p, true
@@ -72,17 +71,17 @@ func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
 	return p, true
 }
 
-// reporting makes a report of books.
+// reporting builds a report from the pools' daily usage.
 type reporting struct {
-	from, to int // days
+	from, to int // day numbers, inclusive
 	now      work.Time
 	pools    []accounting.PoolBooks
-	partial  bool // they are a tenant's part of them
+	partial  bool // pools holds only one tenant's usage
 }
 
 func dayStart(day int) work.Time { return work.Time(day) * work.Time(accounting.DayLength) }
 
-// span is the time from one day to another that is in the books of pools.
+// span returns the part of a range of days for which the pools have records.
 func (r reporting) span(from, to int, pools ...accounting.PoolBooks) (since, until work.Time) {
 	if len(pools) == 0 {
 		return r.now, r.now
@@ -139,7 +138,7 @@ func (r reporting) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
 	return rows
 }
 
-// byDay also has rows for days on which nothing was held.
+// byDay appends a row for each day, including days without usage.
 func (r reporting) byDay(rows []apitype.ReportRow, first, last int) []apitype.ReportRow {
 	for day := first; day <= last; day++ {
 		var of [][]accounting.Day
@@ -158,8 +157,8 @@ func (r reporting) byDay(rows []apitype.ReportRow, first, last int) []apitype.Re
 
 func date(day int) string { return dayStart(day).Std().Format(time.DateOnly) }
 
-// row turns sums into figures for people; took is how long they were added up. GPUs in use are known
-// only of whole pools.
+// row converts usage summed over a period to hours and means. The number of GPUs in use is known only for whole
+// pools.
 func row(d accounting.Day, took time.Duration, wholePools bool) apitype.ReportRow {
 	hours := func(amount int64) float64 { return float64(amount) / float64(time.Hour/time.Microsecond) }
 	mean := func(amount int64) float64 {

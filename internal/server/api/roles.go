@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// rule is who may call an operation.
+// rule is the permission that an operation requires.
 type rule struct {
 	least work.Role
-	all   bool // only who sees every tenant: the answer names them all
+	all   bool // the caller must see all tenants
 }
 
 const (
@@ -22,8 +22,7 @@ const (
 	asAdmin    = work.RoleAdmin
 )
 
-// rules is who may call what. Within an operation a caller of a tenant still sees and
-// touches only what is of that tenant. What has no row is for admins.
+// rules maps operation IDs to permissions. Handlers further restrict a tenant to its own resources.
 var rules = map[string]rule{
 	"whoami": {work.RoleInference, false}, "report": {asViewer, false}, "events": {asViewer, false},
 	"list-hosts": {asViewer, false}, "list-gpus": {asViewer, false}, "get-gpu": {asViewer, false}, "get-map": {asViewer, false},
@@ -54,7 +53,7 @@ var rules = map[string]rule{
 	"get-audit": {asAdmin, true},
 }
 
-// ruleOf is the rule of an operation: what nobody thought of is for admins.
+// ruleOf returns an operation's rule. Unlisted operations require an admin.
 func ruleOf(id string) rule {
 	if r, known := rules[id]; known {
 		return r
@@ -62,7 +61,7 @@ func ruleOf(id string) rule {
 	return rule{asAdmin, true}
 }
 
-// words say in the document whom the operation is for.
+// words describes the rule for the OpenAPI document.
 func (r rule) words() string {
 	switch {
 	case r.least == asAdmin:
@@ -92,7 +91,7 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	}
 }
 
-// mayAct is permit for a call that only turns out to change something.
+// mayAct authorizes and audits a read request that turns out to mutate, by the rule of another operation.
 func mayAct(ctx context.Context, like string) error {
 	recorderOf(ctx).acts = true
 	return ruleOf(like).permits(who(ctx), true)

@@ -20,8 +20,7 @@ type SecretPath struct {
 	Secret string `path:"secret" maxLength:"128" doc:"Name of the secret: letters, digits and . _ -"`
 }
 
-// checkOwnTenant refuses tenants that are not the caller's: they are as unknown as those that
-// never were.
+// checkOwnTenant reports another tenant as not found, so that its existence is not revealed.
 func (s *tenantAPI) checkOwnTenant(ctx context.Context, name string) error {
 	if !s.host.Known().Tenant(name) || !who(ctx).owns(name) {
 		return unknownTenant(name)
@@ -41,7 +40,7 @@ func (s *tenantAPI) putSecret(ctx context.Context, in *struct {
 	SecretPath
 	Body apitype.SecretValue
 }) (*struct{}, error) {
-	s.tenantMu.Lock() // or one that is removed meanwhile would leave it to the next of that name
+	s.tenantMu.Lock() // A concurrent removal could otherwise leave the secret to a later tenant of that name.
 	defer s.tenantMu.Unlock()
 	if err := s.ensureModelsTenant(ctx, in.Name); err != nil {
 		return nil, err

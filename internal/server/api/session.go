@@ -16,23 +16,23 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// A browser cannot show who uses it, as a command can. So a command asks for a link, which works
-// once, and the page gets a token for it that lasts for a working day. Both are in memory, so that after a
-// restart of a single server one signs in again. A shared journal keeps them for all its servers.
+// A browser cannot authenticate by Unix socket. The CLI therefore requests a single-use link, which the web UI
+// exchanges for a session token. A single server keeps both in memory and loses them on restart. A shared journal
+// stores them for all its servers.
 const (
 	sessionPrefix = "gps_"
-	linkLasts     = 5 * time.Minute // for whoever must first make a way to the server
+	linkLasts     = 5 * time.Minute // long enough to set up an SSH tunnel
 	sessionLasts  = 12 * time.Hour
-	maxSessions   = 20 // of one caller; the next takes the place of the one that ends first
+	maxSessions   = 20 // per caller; a new session evicts the one that expires first
 )
 
-// sessions are callers who were signed in by a link, by the hash of what they show.
+// sessions holds sign-in links and browser sessions by token hash.
 type sessions struct {
 	mu  sync.Mutex
 	all map[string]session
 }
 
-// sharedSession is a session as other servers find it.
+// sharedSession is a session as it is stored in a shared journal.
 type sharedSession struct {
 	Identity   auth.Identity
 	TokenHash  string
@@ -44,18 +44,18 @@ func sharedSessionName(hash string) string { return "sessions/" + hash }
 
 type session struct {
 	caller
-	link bool      // it is only good for another, once
-	ends time.Time // that it counts
-	last time.Time // that whatever comes of it counts
+	link bool // it can only be exchanged for a session, once
+	ends time.Time
+	last time.Time // latest expiry of any session derived from this one
 }
 
-// add keeps a session and returns what is to be shown for it.
+// add stores a session and returns its token.
 func (x *sessions) add(s session, now time.Time) string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	maps.DeleteFunc(x.all, func(_ string, s session) bool { return !now.Before(s.ends) })
 	mine, first := 0, ""
-	for hash, other := range x.all { // order: of equals any one goes
+	for hash, other := range x.all {
 		if other.key() != s.key() {
 			continue
 		}
@@ -71,7 +71,7 @@ func (x *sessions) add(s session, now time.Time) string {
 	return token
 }
 
-// newSession keeps a session, also for the other servers, and returns its token.
+// newSession stores a session, also in the shared journal if there is one, and returns its token.
 func (s *authenticator) newSession(ctx context.Context, x session) (string, error) {
 	now := s.now()
 	mirror := s.cfg.Secrets.Mirror
@@ -89,7 +89,7 @@ func (s *authenticator) newSession(ctx context.Context, x session) (string, erro
 	return token, nil
 }
 
-// findSession looks for a session here, and then among those of the other servers. It uses up a link.
+// findSession finds a session in memory or in the shared journal. It consumes a single-use link.
 func (s *authenticator) findSession(ctx context.Context, hash string) (x session, counts bool, err error) {
 	x, counts = s.sessions.find(hash, s.now())
 	mirror := s.cfg.Secrets.Mirror
@@ -124,7 +124,7 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (x session
 	return x, s.now().Before(x.ends), nil
 }
 
-// find returns a session that counts, and forgets a link.
+// find returns a session and whether it is valid. It consumes a single-use link.
 func (x *sessions) find(hash string, now time.Time) (session, bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -164,10 +164,10 @@ func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*answer[a
 	return answerOf(s.nextSession(ctx, who(ctx)))
 }
 
-// nextSession returns a session for a caller who shows a link, and a link for any other.
+// nextSession exchanges a sign-in link for a session. Any other caller gets a new link.
 func (s *authenticator) nextSession(ctx context.Context, c caller) (apitype.Session, error) {
 	now := s.now()
-	if c.Kind == auth.KindOIDC { // Its tokens last minutes, and the page cannot refresh them.
+	if c.Kind == auth.KindOIDC { // OIDC tokens last minutes, and the web UI cannot refresh them.
 		c.Expires = time.Time{}
 	}
 	x := session{caller: c, link: !c.linked, last: c.last}

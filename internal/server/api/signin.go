@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// signInProvider is what a Verifier has too when users can sign in at its issuer.
+// signInProvider is implemented by a Verifier that supports interactive sign-in.
 type signInProvider interface {
 	Provider(ctx context.Context) (apitype.LoginProvider, error)
 	Browser(ctx context.Context, redirect string) (*oauth2.Config, error)
@@ -66,7 +66,7 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 func sendJSON(w http.ResponseWriter, v any, err error) error {
 	if err == nil {
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(v) // A client that left is no fault.
+		_ = json.NewEncoder(w).Encode(v) // The client may have disconnected.
 	}
 	return err
 }
@@ -109,7 +109,7 @@ func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p s
 func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link apitype.Session, err error) {
 	var pending url.Values
 	if cookie, err := r.Cookie(signInCookie); err == nil {
-		pending, _ = url.ParseQuery(cookie.Value) // What cannot be parsed has no state.
+		pending, _ = url.ParseQuery(cookie.Value) // A malformed cookie fails the state check below.
 	}
 	answer := r.URL.Query()
 	if state := pending.Get("state"); state == "" || subtle.ConstantTimeCompare([]byte(state), []byte(answer.Get("state"))) != 1 {

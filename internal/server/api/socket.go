@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// UpgradeHeader says that a call wants to go on as a WebSocket.
+// UpgradeHeader is the header that requests a WebSocket.
 type UpgradeHeader struct {
 	Upgrade string `header:"Upgrade" hidden:"true"`
 }
@@ -26,22 +26,22 @@ func (h UpgradeHeader) wanted() error {
 	return nil
 }
 
-// socket is a WebSocket of which each message says with its first byte what it is. The end of a
-// context cuts the connection in the middle of a message, so all are read and written with its own.
+// socket is a WebSocket whose messages start with a channel byte. Cancelling a read or write would close the
+// connection mid-message, so all of them use the connection's context.
 type socket struct {
 	*apitype.Line
-	ctx context.Context //nolint:containedctx // of the connection
+	ctx context.Context //nolint:containedctx
 }
 
-// upgrade goes on with a call as a WebSocket, for as long as f takes. When f fails the
-// connection is cut, so that it never looks as if all had been said.
+// upgrade switches to a WebSocket and runs f. If f fails, the connection is dropped without a close frame, so that
+// the client can detect the failure.
 func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hc huma.Context) {
 		r, w := humago.Unwrap(hc)
 		setWriteDeadline(w, time.Time{})
-		conn, err := websocket.Accept(w, r, nil) // refuses what a page of another site asks for
+		conn, err := websocket.Accept(w, r, nil) // It rejects cross-origin requests.
 		if err != nil {
-			return // it was answered
+			return // Accept has written the response.
 		}
 		conn.SetReadLimit(apitype.StreamLimit + 1)
 		ctx, end := context.WithCancel(r.Context())
@@ -61,7 +61,7 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 	}}
 }
 
-// send sends a message, which takes as long as its client does to read what came before.
+// send writes a message. It blocks while the client is not reading.
 func (c socket) send(kind byte, b []byte) error {
 	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{kind}, b...))
 }

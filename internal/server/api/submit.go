@@ -20,7 +20,7 @@ import (
 // FirstTenant is the tenant that a new installation has. Root's tasks belong to it.
 const FirstTenant = "default"
 
-// submitter completes and checks what callers submit: its tenant, pool, user and shell.
+// submitter validates submissions and fills in their tenant, pool, user and environment.
 type submitter struct{ *server }
 
 // addHostDefaults gives a request the configured CPUs and memory for its GPUs, unless it names its own.
@@ -121,7 +121,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	var tenants []work.Tenant
 	var onKubernetes bool
 	s.host.Read(func(e *engine.Engine) { tenants, onKubernetes = e.Tenants(), isKubernetes(e) })
-	// On Kubernetes every namespace becomes a tenant, without the admin having asked for a second one.
+	// On Kubernetes every namespace becomes a tenant, so there are usually several.
 	if onKubernetes && s.host.Known().Tenant(FirstTenant) {
 		spec.Tenant = FirstTenant
 		return nil
@@ -192,7 +192,7 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 		return work.ErrOutputFileInContainer()
 	}
 	if spec.Dir == "" || spec.Image != "" || len(s.cfg.Dirs) == 0 {
-		return nil // a folder of an image is not one of the host's
+		return nil // A directory inside an image is not a host path.
 	}
 	for _, d := range s.cfg.Dirs {
 		if rel, err := filepath.Rel(d, spec.Dir); err == nil && filepath.IsAbs(spec.Dir) && filepath.IsLocal(rel) {

@@ -13,11 +13,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// explained is how many waiting tasks of a page get their reason worked out: each
-// costs a look at the whole pool.
+// explained limits the queued tasks of a page that get a detailed reason. Each costs a scan of the pool.
 const explained = 100
 
-// activeState in a query stands for every state that is not an end.
+// activeState selects all non-terminal states in a filter.
 const activeState = "active"
 
 type taskQuery struct {
@@ -87,15 +86,15 @@ func (v view) taskList(tasks []*engine.Task) []apitype.Task {
 		case t.State != work.Queued:
 		case t.Held || t.Deferred || i < explained:
 			out[i].Reason = reason(v.Why(t))
-		default: // to name its dependencies costs a walk over them
+		default: // Listing its dependencies would cost a scan of them.
 			out[i].Reason = apitype.Reason{Code: string(work.WaitAfter), Message: "it depends on other tasks; show the task to see which"}
 		}
 	}
 	return out
 }
 
-// redacted is what users of the machine may see of another tenant's task. It lists what is kept, so
-// that a new field is private by default.
+// redacted returns the fields of another tenant's task that local users may see. It is an allowlist, so that new
+// fields are private by default.
 func redacted(t apitype.Task) apitype.Task {
 	out := apitype.Task{
 		Redacted: true, ID: t.ID, Tenant: t.Tenant, User: t.User, Pool: t.Pool, Priority: t.Priority, Class: t.Class,

@@ -25,7 +25,7 @@ func (s *taskAPI) routes() {
 	register(s.server, op{id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", summary: "Explain why a task is queued, where it runs, or how it ended", tag: tag}, s.explainTask)
 }
 
-// KeyHeader makes a submission one that may be repeated.
+// KeyHeader makes a submission idempotent.
 type KeyHeader struct {
 	Key string `header:"Idempotency-Key" maxLength:"256" doc:"Repeating a request with the same key and body returns the same task; another body is a conflict"`
 }
@@ -50,7 +50,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 	return out, nil
 }
 
-// showTask shows one task, with the reason why it waits.
+// showTask responds with a task, including why it is queued.
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*answer[apitype.Task], error) {
 	out, err := fromTask(ctx, s.server, id, view.taskWithEstimate)
 	s.workerNamer()(&out)

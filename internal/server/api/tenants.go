@@ -67,7 +67,7 @@ func (s *tenantAPI) tenantViews(c caller, wanted func(name string) bool) []apity
 	return out
 }
 
-// resourcesOf returns a tenant's limits on GPU models, CPU and memory and what it holds of them, or nil if it has none.
+// resourcesOf returns a tenant's limits and usage of GPU models, CPU and memory, or nil if it has no such limits.
 func resourcesOf(e *engine.Engine, t work.Tenant) (limits, held *apitype.Resources) {
 	if len(t.LimitModels) == 0 && t.LimitCPUMilli == 0 && t.LimitMemMiB == 0 {
 		return nil, nil
@@ -107,7 +107,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 }) (*answer[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if !s.host.Known().Tenant(in.Name) { // what a removal that was cut short left is not for the next of that name
+	if !s.host.Known().Tenant(in.Name) { // An interrupted removal may have left secrets under this name.
 		if err := s.cfg.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
 		}
@@ -140,7 +140,7 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 		return nil, err
 	}
 	s.cfg.Models.ForgetTenant(in.Name)
-	return nil, s.cfg.Secrets.RemoveAll(in.Name) // whoever gets the name next must not get them too
+	return nil, s.cfg.Secrets.RemoveAll(in.Name) // A later tenant of this name must not inherit them.
 }
 
 // QuotaWarnings describes likely typing errors in quotas that are about to be set: GPU models that no host has, and new

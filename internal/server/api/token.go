@@ -12,11 +12,11 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// A token says which it is, so that finding it takes one look-up, and holds 32 bytes of
-// chance in hexadecimal. Against guessing no slow hash is needed then.
+// A token contains its ID, for lookup, and 32 random bytes in hexadecimal. With that much entropy it needs no slow
+// hash.
 const (
-	AdminPrefix = "gpa_" // the one in the admin token file
-	namedPrefix = "gpk_" // gpk_ID_CHANCE: see work.Token
+	AdminPrefix = "gpa_" // the token in the admin token file
+	namedPrefix = "gpk_" // gpk_ID_RANDOM; see work.Token
 )
 
 // adminID is the ID of the admin token that is in a file.
@@ -25,23 +25,23 @@ const adminID = "admin"
 // NewAdminToken makes an admin token.
 func NewAdminToken() string { return AdminPrefix + randomHex(32) }
 
-// newSecret makes the text of a token.
+// newSecret generates the secret value of a token.
 func newSecret(id string) string { return namedPrefix + id + "_" + randomHex(32) }
 
 // randomHex returns n random bytes in hexadecimal.
 func randomHex(n int) string {
 	b := make([]byte, n)
-	_, _ = rand.Read(b) // it never fails: see its documentation
+	_, _ = rand.Read(b) // It is documented never to fail.
 	return hex.EncodeToString(b)
 }
 
-// HashToken is what is kept of a token: SHA-256 in hexadecimal.
+// HashToken returns the stored form of a token: its SHA-256 in hexadecimal.
 func HashToken(token string) string {
 	sum := sha256.Sum256([]byte(token))
 	return hex.EncodeToString(sum[:])
 }
 
-// tokenID is the ID that a token says, or that it has without saying one.
+// tokenID extracts a token's ID. For a legacy token without one, the ID is derived from the hash.
 func tokenID(token string) string {
 	if strings.HasPrefix(token, AdminPrefix) {
 		return adminID
@@ -54,15 +54,13 @@ func tokenID(token string) string {
 
 // AdminFile is the admin token that is in a file.
 type AdminFile interface {
-	// Hashes are those that count at a time.
+	// Hashes returns the hashes of the tokens that are valid at a time.
 	Hashes(now time.Time) []string
-	// Rotate puts a new token into the file and returns it. The one before counts until
-	// the time given.
+	// Rotate writes a new token to the file and returns it. The old token stays valid until oldEnds.
 	Rotate(oldEnds time.Time) (string, error)
 }
 
-// errUnknownToken is what is said of every token that is not one, so that nothing is told
-// of which there are.
+// errUnknownToken is the same for a wrong ID and a wrong secret, so that IDs cannot be enumerated.
 var errUnknownToken = unauthenticated("the token is not known: it may have been revoked; ask an admin for another")
 
 // tokenCaller finds the caller by a token's ID and hash.

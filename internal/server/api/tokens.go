@@ -18,7 +18,7 @@ const (
 	maxExpiry      = 10 * 365 * 24 * time.Hour
 	idBytes        = 5
 	never          = "never"
-	keepExpired    = 30 * 24 * time.Hour // so that its owner is told why it is refused
+	keepExpired    = 30 * 24 * time.Hour // so that its owner gets "expired" instead of "unknown"
 )
 
 // tokenAPI manages tokens.
@@ -109,8 +109,8 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
 }
 
-// prune drops the tokens that expired long ago, and bounds the usage that is kept of former tokens. It looks at all
-// tokens, so it runs at most once a minute. The caller holds tenantMu.
+// prune deletes tokens that expired long ago, and bounds the usage records of deleted tokens. It scans all tokens,
+// so it runs at most once a minute. The caller holds tenantMu.
 func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
 	if now.Sub(s.authn.pruned) < time.Minute {
 		return nil
@@ -159,7 +159,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
 	at := work.TimeOf(now)
-	span := defaultExpiry // as long as it was given at first
+	span := defaultExpiry // By default, the token keeps its original lifetime.
 	if t.Expires != 0 {
 		span = t.Expires.Sub(max(t.Created, t.Rotated))
 	}
@@ -196,7 +196,7 @@ func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, e
 	return nil, err
 }
 
-// lifetime is when what is made now ends; 0 = never.
+// lifetime parses a lifetime and returns the expiry time, or 0 for never.
 func lifetime(name, text string, usual time.Duration, now time.Time) (work.Time, error) {
 	if strings.EqualFold(text, never) {
 		return 0, nil

@@ -53,7 +53,7 @@ func (v view) members(l *engine.Lease) []apitype.Member {
 	return out
 }
 
-// device is that of the k-th slice of a part, once it is made.
+// device returns the device name of a part's k-th slice, or "" if it has not been created yet.
 func device(p *engine.Part, k int) string {
 	if k < 0 || k >= len(p.Devices) {
 		return ""
@@ -112,7 +112,7 @@ func (v view) host(n int) apitype.Host {
 	return out
 }
 
-// gpu shows a GPU to a caller: of others' slices only that they are taken.
+// gpu converts a GPU. Slices outside the scope appear only as taken.
 func (v view) gpu(n int, c caller) apitype.GPU {
 	g := v.GPUs()[n]
 	h := v.Hosts()[g.Host]
@@ -132,7 +132,7 @@ func (v view) gpu(n int, c caller) apitype.GPU {
 	return out
 }
 
-// phaseTaken stands for the phase of what belongs to another tenant.
+// phaseTaken replaces the phase of another tenant's slice.
 const phaseTaken = "taken"
 
 func (v view) holding(o work.Owner, s work.Slice, c caller) apitype.Holding {
@@ -144,7 +144,7 @@ func (v view) holding(o work.Owner, s work.Slice, c caller) apitype.Holding {
 		}
 		return out
 	}
-	phase, dev := string(engine.PhaseFreeing), "" // a lease that the task has left behind
+	phase, dev := string(engine.PhaseFreeing), "" // The slice may belong to an earlier lease of the task.
 	if l := t.Lease(); l != nil && l.Epoch == o.Epoch {
 		p := l.Parts[o.Member]
 		phase = string(p.Phase)
@@ -190,8 +190,8 @@ func (v view) taskWithReason(t *engine.Task) apitype.Task {
 	return out
 }
 
-// submittedTask is the answer to a submission. For an array it says whether any of its tasks that were
-// placed at once is on a borrowed GPU.
+// submittedTask converts a new task. For an array, it reports whether any task that was placed immediately is on a
+// borrowed GPU.
 func (v view) submittedTask(first *engine.Task) apitype.Task {
 	out := v.taskWithReason(first)
 	for t := range v.TasksAfter(first.ID) {
@@ -215,7 +215,6 @@ func (v view) taskWithEstimate(t *engine.Task) apitype.Task {
 	return out
 }
 
-// setExpectedStart sets when a task is expected to start.
 func setExpectedStart(t *apitype.Task, at engine.Start) {
 	t.ExpectedStart, t.ExpectedStartLate = knownTime(at.Likely), knownTime(at.Late)
 }

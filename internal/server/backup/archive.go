@@ -1,8 +1,8 @@
-// Package backup writes all that a server keeps into one archive, also while it runs, and restores that.
+// Package backup archives a server's data, even while the server runs, and restores it.
 //
-// The archive is a gzipped tar file: a manifest, the journal as package portable writes it, and files of the
-// data directory under their own paths. It costs one pass over those. The server is held up only while it
-// copies its journal in memory.
+// An archive is a gzipped tar file with a manifest, the journal in the format of package portable, and files of
+// the data directory under their own paths. A backup blocks the server's writes only while the journal is copied
+// to memory.
 package backup
 
 import (
@@ -24,7 +24,7 @@ import (
 
 const (
 	manifestName = "gpupool-backup.json"
-	// JournalName is the export of the journal, in an archive and in the directory of what a restore replaced.
+	// JournalName is the file name of the journal export, in an archive and in a before-restore directory.
 	JournalName = "journal.export"
 
 	format = 1
@@ -44,7 +44,7 @@ const (
 	auditDir   = "audit"
 )
 
-// stateFiles are the files and directories that are copied whole.
+// stateFiles lists the entries of the data directory that are copied without filtering.
 func stateFiles() []string {
 	return []string{
 		datadir.AdminToken, datadir.AdminToken + ".old", datadir.MetricsToken, datadir.InstallationFile, "engine-secret",
@@ -52,8 +52,8 @@ func stateFiles() []string {
 	}
 }
 
-// archived are all entries of the data directory that an archive can have. The others, such as the
-// driver's records, describe the machine as it is now.
+// archived lists all entries of the data directory that an archive can contain. Others, such as the driver's
+// records, describe the current machine and must not be restored.
 func archived() []string { return append(stateFiles(), secretsDir, runDir, datadir.Output) }
 
 // writer adds to an archive.
@@ -111,7 +111,7 @@ func (w writer) addFile(name string) error {
 
 var errForeign = errors.New("it is not an archive of gpupool backup (for a file of gpupool journal export, use gpupool journal import)")
 
-// unpack extracts an archive into an empty directory. It fails unless the archive is whole.
+// unpack extracts an archive into an empty directory. It fails if the archive is incomplete.
 func unpack(from io.Reader, dir string) (m Manifest, err error) {
 	zipped, err := gzip.NewReader(from)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// unfinishedName marks a data directory that has parts of two states.
+// unfinishedName is a marker file that exists while a restore is replacing files.
 const unfinishedName = "restore-unfinished"
 
 // Unfinished returns an error if a restore into the data directory was interrupted.
@@ -33,7 +33,7 @@ func Unfinished(data string) error {
 // Staged is an archive that has been unpacked and checked, beside the state that it will replace.
 type Staged struct {
 	Manifest
-	Dir string // what is in it goes into the data directory
+	Dir string // the staging directory
 
 	data     string
 	state    *engine.Engine
@@ -41,7 +41,8 @@ type Staged struct {
 	replaced []string // the entries of data that Install replaces
 }
 
-// Stage unpacks an archive, or standard input for "-", and replays its journal. Nothing has changed once Discard is called.
+// Stage unpacks an archive, or standard input for "-", and replays its journal. Call Discard to remove the staging
+// directory.
 func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, err error) {
 	f := os.Stdin
 	if file != "-" {
@@ -50,7 +51,7 @@ func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, 
 		}
 		defer f.Close()
 	}
-	left, _ := fs.Glob(os.DirFS(data), ".restore-*") // Restores that were killed have left them.
+	left, _ := fs.Glob(os.DirFS(data), ".restore-*") // Remove the leftovers of interrupted restores.
 	for _, name := range left {
 		_ = os.RemoveAll(filepath.Join(data, name))
 	}
@@ -71,13 +72,13 @@ func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, 
 	return s, nil
 }
 
-// Discard removes what has not been installed.
+// Discard removes the staging directory.
 func (s *Staged) Discard() { _ = os.RemoveAll(s.Dir) }
 
 // CheckMovable fails if Install would stop halfway, because an entry that it replaces is a mount point.
 func (s *Staged) CheckMovable() error {
 	for _, name := range s.replaced {
-		// Linux refuses a rename across mounts before it looks for the file. That also finds bind mounts.
+		// Linux rejects a rename across mounts even if the file is missing. This also detects bind mounts.
 		path := filepath.Join(s.data, name)
 		if info, err := os.Lstat(path); err == nil && info.IsDir() && errors.Is(move(path, s.Dir, ".probe"), syscall.EXDEV) {
 			return fmt.Errorf("nothing was restored, because %s is a mount point and cannot be moved aside: unmount it for the restore", path)
@@ -86,8 +87,8 @@ func (s *Staged) CheckMovable() error {
 	return nil
 }
 
-// Install moves the staged files into the data directory, and returns the directory that keeps those which
-// they replace. more names further entries to replace. last runs before a server may start again.
+// Install moves the staged files into the data directory, and returns the directory that holds the replaced ones.
+// extra names further entries to replace. finish runs before a server may start again.
 func (s *Staged) Install(more []string, last func(kept string) error) (kept string, err error) {
 	if kept, err = os.MkdirTemp(s.data, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
 		return "", err

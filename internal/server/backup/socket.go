@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// socketName is where a running server hands out its journal, whose file it has locked. The socket is in
-// the data directory and not in the API, so that a backup needs the same rights as reading that directory.
+// socketName is the socket on which a running server exports its journal, whose file it has locked. It is in the
+// data directory, so that a backup requires the same permissions as reading that directory.
 const socketName = "backup.sock"
 
 // Serve answers each connection until ctx ends: it calls flush, and sends the export of j unless that is nil.
@@ -35,7 +35,7 @@ func Serve(ctx context.Context, data string, j journal.Journal, flush func()) er
 			go func() {
 				defer c.Close()
 				if flush(); j != nil {
-					_ = send(ctx, j, c) // The reader finds that the export is cut short.
+					_ = send(ctx, j, c) // The client detects a truncated export.
 				}
 			}()
 		}
@@ -58,11 +58,11 @@ func send(ctx context.Context, j journal.Journal, to io.Writer) error {
 	return err
 }
 
-// ErrNoServer says that no server listens in the data directory.
+// ErrNoServer means that no server listens in the data directory.
 var ErrNoServer = errors.New("no server is running")
 
-// Ask makes the running server write what it has only in memory, and returns the export of its journal. That
-// is empty if the journal is shared.
+// Ask makes the running server flush its buffered data, and returns its journal export. The export is empty if the
+// journal is shared.
 func Ask(ctx context.Context, data string) ([]byte, error) {
 	c, err := client.BySocket(filepath.Join(data, socketName))(ctx, "unix", "")
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Source is what a backup is taken of.
+// Source describes the server to back up.
 type Source struct {
 	Data    string
 	Engine  engine.Config
@@ -35,7 +35,7 @@ type Source struct {
 	NoLogs  bool
 }
 
-// Write writes an archive of one moment: the journal, with the secrets and environments that it had then.
+// Write writes an archive in which the journal, secrets and stored environments are consistent with each other.
 func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	m := Manifest{Format: format, Time: time.Now().UTC()}
 	unpin, err := s.Secrets.PinShells()
@@ -56,7 +56,7 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	w := writer{tar.NewWriter(zipped), s.Data}
 	manifest, _ := json.Marshal(m) // Numbers always encode.
 	err = errors.Join(w.addBytes(manifestName, manifest), w.addBytes(JournalName, export))
-	for name, value := range values { // order: of no matter in an archive
+	for name, value := range values {
 		err = errors.Join(err, w.addBytes(name, value))
 	}
 	if err == nil {
@@ -116,14 +116,14 @@ func (s Source) addFiles(ctx context.Context, w writer, state *engine.Engine) er
 		case 1:
 			return ctx.Err() == nil && hasRun(state, d.Name())
 		}
-		// The file started keeps the attempt from running again.
+		// The file "started" prevents the attempt from running again.
 		return !d.IsDir() && (!strings.HasPrefix(name, runDir) || d.Name() == "started" || strings.HasPrefix(d.Name(), "log") || strings.HasPrefix(d.Name(), "err"))
 	}
 	return errors.Join(w.addTree(runDir, isLog), w.addTree(datadir.Output, isLog))
 }
 
-// hasRun reports whether the state knows that the attempt with a directory of this name has begun. After a
-// restore, the others begin anew.
+// hasRun reports whether the state records the start of an attempt, given its directory name. Other attempts start
+// from scratch after a restore.
 func hasRun(e *engine.Engine, name string) bool {
 	var id work.TaskID
 	var epoch uint32
@@ -134,7 +134,7 @@ func hasRun(e *engine.Engine, name string) bool {
 	return t != nil && (epoch < t.Epoch || epoch == t.Epoch && t.State != work.Starting)
 }
 
-// exported is an export in memory as a journal that can be loaded.
+// exported adapts an in-memory export to journal.Journal. It supports only Load and Snapshot.
 type exported struct {
 	journal.Journal
 	bytes []byte

@@ -1,7 +1,7 @@
-// Package cluster makes one server a member of several that share a journal: it follows whoever leads, answers reads,
-// passes writes on, and leads when nobody else does.
+// Package cluster provides high availability for servers that share a journal. A follower replays the leader's
+// facts, serves reads, forwards writes, and takes over when the leader's lease expires.
 //
-// A follower costs what the facts cost, and two questions to the store each second; a write costs one hop more.
+// A follower polls the journal's status twice a second. A forwarded write costs one extra hop.
 package cluster
 
 import (
@@ -17,45 +17,45 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Config is what a member needs of the server around it.
+// Config connects a Member to its server.
 type Config struct {
 	Journal journal.Shared
-	URL     string        // where others reach this server
-	CA      string        // file with certificates: who is in it is trusted to lead; "" = whom this machine trusts
-	Lease   time.Duration // how long a lead lasts that is not renewed
+	URL     string        // the address that this server advertises
+	CA      string        // file of extra certificates to trust when connecting to the leader
+	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// OneLead is for a site that only the leader watches. Followers ask the leader for output, and
-	// a server ends when its lead does.
+	// OneLead is set if only the leader watches the site. Followers then forward log requests, and a server exits
+	// when it loses leadership.
 	OneLead bool
 
-	Open    func(context.Context) (*loop.Host, error)            // reads the state from the journal
-	Fetch   func(context.Context) error                          // comes before Take; after an error this server follows again
-	Take    func(*loop.Host) error                               // comes before a host leads; an error ends the server, as only a person can help
-	Begin   func(context.Context, *loop.Host) error              // is told a host that leads, before anybody asks it
-	Handler func(*loop.Host) http.Handler                        // the API and the page
-	Role    func(leads bool, behind uint64, heard time.Duration) // for metrics: facts that are not here yet, and since when
+	Open    func(context.Context) (*loop.Host, error)            // recovers the state from the journal
+	Fetch   func(context.Context) error                          // runs first after an election; on error, the server steps down
+	Take    func(*loop.Host) error                               // runs before the loop starts; on error, the server exits
+	Begin   func(context.Context, *loop.Host) error              // runs after the loop starts, before requests are served
+	Handler func(*loop.Host) http.Handler                        // returns the API and web UI
+	Role    func(leads bool, behind uint64, heard time.Duration) // reports the role and replication lag to metrics
 }
 
-// Member is one server among several. It answers HTTP as what it is now.
+// Member is one server of a cluster. It serves HTTP according to its current role.
 type Member struct {
 	Config
 
 	handles atomic.Pointer[http.Handler]
 	leader  atomic.Pointer[string] // its URL; nil while none is known
 	decides atomic.Pointer[loop.Host]
-	foreign atomic.Bool // the tasks run where this server cannot see them
+	foreign atomic.Bool // tasks run on a site that this server cannot access
 }
 
-// New makes a member, which says that it has just started until Run does more.
+// New returns a member that responds with 503 until Run has loaded the state.
 func New(c Config) *Member {
 	m := &Member{Config: c}
 	m.handle(unavailable("this server has just started: try again in a moment"))
 	return m
 }
 
-// Alive asks the host that decides, if there is one: a lead that ends is no fault, and one who follows waits through
-// whatever the store does.
+// Alive checks that the leader's event loop responds. A follower always passes, even while the journal is
+// unreachable, and so does a leader that steps down during the check.
 func (m *Member) Alive(ctx context.Context) error {
 	h := m.decides.Load()
 	if h == nil {
@@ -68,10 +68,10 @@ func (m *Member) Alive(ctx context.Context) error {
 	return err
 }
 
-// resignWait bounds giving the lead back.
+// resignWait bounds the release of the leader lease.
 const resignWait = 5 * time.Second
 
-// Run follows and leads in turn until ctx ends, or the journal cannot be used any more.
+// Run alternates between following and leading, until ctx ends or the journal becomes unusable.
 func (m *Member) Run(ctx context.Context) error {
 	for {
 		lost, err := m.follow(ctx)
@@ -103,7 +103,8 @@ func (m *Member) Run(ctx context.Context) error {
 	}
 }
 
-// follow keeps up with whoever leads until this server does.
+// follow replays the leader's facts until this server is elected. The channel is closed when it loses leadership
+// again.
 func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -122,7 +123,7 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 			if !said {
 				m.Log.Warn("this server cannot become leader and stays a follower", "why", err)
 			}
-			select { // the journal may be moved here meanwhile
+			select { // An admin may run gpupool journal adopt meanwhile.
 			case <-ctx.Done():
 			case <-time.After(5 * m.Lease):
 			}
@@ -164,7 +165,8 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	}
 }
 
-// state reads it from the journal, and waits through failures of the store that may pass.
+// state recovers the state from the journal, retrying transient errors. Corruption is retried briefly too, because
+// a Redis failover during the read has the same symptoms.
 func (m *Member) state(ctx context.Context) (*loop.Host, error) {
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 		h, err := m.Open(ctx)
@@ -173,7 +175,7 @@ func (m *Member) state(ctx context.Context) (*loop.Host, error) {
 		}
 		e, ours := errors.AsType[*journal.Error](err)
 		if !ours || e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || e.Code == journal.ErrCorrupt && pause > time.Second {
-			return nil, err // where another store answers from now on, it may look damaged, once
+			return nil, err
 		}
 		m.Log.Warn("cannot load the state yet", "err", err)
 		select {
@@ -184,10 +186,10 @@ func (m *Member) state(ctx context.Context) (*loop.Host, error) {
 	}
 }
 
-// refusal ends a server that must not lead, as only a person can put that right.
+// refusal is an error that needs an admin's action, so the server exits instead of following.
 type refusal struct{ error }
 
-// lead decides, until the lead is lost or ctx ends.
+// lead runs the event loop until leadership is lost or ctx ends.
 func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	began := time.Now()
 	m.handle(unavailable("this server is becoming leader: try again in a moment"))
@@ -205,7 +207,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 		return err
 	}
 	if err := m.Fetch(ctx); err != nil {
-		select { // Another server may be able to, and should get the chance.
+		select { // Pause before the next election, which another server may handle better.
 		case <-time.After(m.Lease / 3):
 		case <-ctx.Done():
 		}
@@ -234,10 +236,10 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	case e := <-ended:
 		return errors.Join(err, e)
 	case <-time.After(stuckWait):
-		// A call of a driver that hangs must not keep this server from following again.
+		// A hung driver call must not keep this server from following again.
 		return fmt.Errorf("shutdown is stuck and was abandoned after %s", stuckWait)
 	}
 }
 
-// stuckWait is how long the end of a host is waited for.
+// stuckWait bounds the wait for the event loop to stop.
 const stuckWait = 10 * time.Second

@@ -22,22 +22,21 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Headers between servers that share a journal, and for whoever wants to know.
+// HTTP headers that the members of a cluster set.
 const (
-	HeaderRole      = "Gpupool-Role"      // leader or follower: who answered
-	headerFact      = "Gpupool-Fact"      // the newest fact that an answer to a write can stand on
-	headerForwarded = "Gpupool-Forwarded" // by a follower; never passed on twice
+	HeaderRole      = "Gpupool-Role"      // "leader" or "follower"
+	headerFact      = "Gpupool-Fact"      // the leader's last sequence number, in the response to a forwarded write
+	headerForwarded = "Gpupool-Forwarded" // prevents a request from being forwarded twice
 )
 
-// ServeHTTP lets whatever this server is now answer.
+// ServeHTTP implements http.Handler.
 func (m *Member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	(*m.handles.Load()).ServeHTTP(w, r)
 }
 
 func (m *Member) handle(h http.Handler) { m.handles.Store(&h) }
 
-// serveAs answers from a host of now on, as one that follows and has heard so much, or with
-// nil as the one that leads. Streams end with ctx.
+// serveAs installs the handler of a follower, or of the leader if lag is nil. Its streams end with ctx.
 func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) {
 	local := m.Handler(h)
 	bound := func(next http.Handler) http.Handler {
@@ -74,8 +73,8 @@ func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) {
 	})))
 }
 
-// reads reports whether any server can answer. How models, programs and the leases of outside clients
-// stand only the one knows that leads.
+// reads reports whether a follower can serve a request. Only the leader knows the live state of models, processes
+// and external leases.
 func reads(r *http.Request) bool {
 	p := r.URL.Path
 	if r.Method != http.MethodGet && r.Method != http.MethodHead || apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || p == "/v1/report" ||
@@ -85,7 +84,7 @@ func reads(r *http.Request) bool {
 	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))
 }
 
-// stamped says in an answer which fact it can stand on.
+// stamped adds headerFact to a response.
 type stamped struct {
 	http.ResponseWriter
 	host *loop.Host
@@ -111,17 +110,17 @@ func (s *stamped) Write(b []byte) (int, error) {
 // Unwrap lets http.ResponseController reach the connection.
 func (s *stamped) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
-// catchUp is how long an answer of the leader is held back until this server knows what
-// it stands on, so that whoever wrote through here can read it here.
+// catchUp bounds how long a follower delays a forwarded response until it has replayed the write. That gives its
+// clients read-your-writes consistency.
 const catchUp = 2 * time.Second
 
-// proxy passes calls on to whoever leads.
+// proxy returns a handler that forwards requests to the leader.
 func (m *Member) proxy(h *loop.Host) http.Handler {
 	between := &http.Transport{
 		DialContext:    (&net.Dialer{Timeout: time.Second}).DialContext,
 		DialTLSContext: m.dialTLS, ResponseHeaderTimeout: answerWait, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
 	}
-	patient := between.Clone() // a model may have to start before it answers, and who reads may ask to wait
+	patient := between.Clone() // Cold starts of models and long polls need more time.
 	patient.ResponseHeaderTimeout = 0
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		leader := m.leader.Load()
@@ -143,9 +142,9 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 			return
 		}
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && r.Header.Get("Authorization") == "" {
-			// Who has shown a certificate here shows it there too: nobody can pass that on.
+			// A client certificate cannot be forwarded, so redirect the client.
 			there := url.URL{Scheme: to.Scheme, Host: to.Host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
-			http.Redirect(w, r, there.String(), http.StatusTemporaryRedirect) // whatever r says
+			http.Redirect(w, r, there.String(), http.StatusTemporaryRedirect)
 			return
 		}
 		pass := &httputil.ReverseProxy{
@@ -160,7 +159,7 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 				if fact, err := strconv.ParseUint(r.Header.Get(headerFact), 10, 64); err == nil {
 					awaitFact(r.Request.Context(), h, fact)
 				}
-				r.Header.Del(HeaderRole) // it is set here
+				r.Header.Del(HeaderRole) // The follower has set its own.
 				return nil
 			},
 			ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
@@ -179,9 +178,8 @@ func loopback(host string) bool {
 	return host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()
 }
 
-// dialTLS reaches a server that leads. It is trusted when someone signed its certificate whom
-// this machine trusts, or who is in the file of this server's own certificate; that is read
-// at each call, as it changes.
+// dialTLS connects to the leader. It trusts the system roots and the certificates in Config.CA, which it rereads
+// each time because they may be rotated.
 func (m *Member) dialTLS(ctx context.Context, network, addr string) (net.Conn, error) {
 	config, err := client.TLS{CA: m.CA}.Config()
 	if err != nil {
@@ -192,20 +190,20 @@ func (m *Member) dialTLS(ctx context.Context, network, addr string) (net.Conn, e
 	return (&tls.Dialer{Config: config}).DialContext(ctx, network, addr)
 }
 
-// dialWait is how long a connection to the one that leads may take.
+// dialWait bounds the TLS connection to the leader.
 const dialWait = 3 * time.Second
 
-// answerWait is how long the one that leads may think about a write.
+// answerWait bounds the leader's response to a write.
 const answerWait = 30 * time.Second
 
-// awaitFact waits until a follower has heard a fact, for a while.
+// awaitFact waits up to catchUpTimeout until the follower has replayed a fact.
 func awaitFact(ctx context.Context, h *loop.Host, fact uint64) {
 	bound, cancel := context.WithTimeout(ctx, catchUp)
 	defer cancel()
-	_ = h.Await(bound, func(loop.Event) (bool, error) { return h.LastEvent() >= fact, nil }) // The answer is sent anyway.
+	_ = h.Await(bound, func(loop.Event) (bool, error) { return h.LastEvent() >= fact, nil }) // The response is sent anyway.
 }
 
-// unavailable answers everything but a question about health with 503 and when to come back.
+// unavailable responds with 503 and Retry-After to everything except /healthz.
 func unavailable(why string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/healthz" {
@@ -215,7 +213,7 @@ func unavailable(why string) http.Handler {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusServiceUnavailable)
-		_ = json.NewEncoder(w).Encode(&apitype.Problem{ // a client that left is no fault
+		_ = json.NewEncoder(w).Encode(&apitype.Problem{ // The client may have disconnected.
 			Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable, Code: string(work.CodeUnavailable), Detail: why, Retry: 1,
 		})
 	})

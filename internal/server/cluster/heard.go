@@ -8,10 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// lagEvery is how often a follower looks where the others are.
+// lagEvery is how often a follower polls the journal's status.
 const lagEvery = 500 * time.Millisecond
 
-// lag looks who leads and how far this follower is behind, until ctx ends.
+// lag tracks the leader's address and this follower's replication lag until ctx ends.
 func (m *Member) lag(ctx context.Context, h *loop.Host, know *heard) {
 	tick := time.NewTicker(lagEvery)
 	defer tick.Stop()
@@ -24,7 +24,7 @@ func (m *Member) lag(ctx context.Context, h *loop.Host, know *heard) {
 		behind := uint64(0)
 		if err == nil {
 			m.leader.Store(nil)
-			m.foreign.Store(s.Elsewhere) // before the address, as it says what that means here
+			m.foreign.Store(s.Elsewhere) // Set this first, because the proxy needs it to interpret a loopback address.
 			if s.Leader != "" && !s.Self {
 				m.leader.Store(&s.Leader)
 			}
@@ -41,11 +41,11 @@ func (m *Member) lag(ctx context.Context, h *loop.Host, know *heard) {
 	}
 }
 
-// heard is when a server that follows surely knew all that was stored. What it shows, and
-// whom it lets in, is as of then: a token that was revoked since still counts here.
+// heard tracks the latest time up to which a follower has replayed every fact. Its responses and authentication
+// are as of that time: a token revoked since then still works here.
 type heard struct {
 	at     atomic.Pointer[time.Time]
-	marked time.Time // a look whose last fact is waited for
+	marked time.Time // the time of the poll that returned targetSeq
 	last   uint64
 }
 
@@ -55,8 +55,8 @@ func newHeard(at time.Time) *heard {
 	return k
 }
 
-// look takes what was stored when the journal was asked, and what this server has by now.
-// Under a stream of writes it is never level with the newest look, but with one before.
+// look records a poll, given the last sequence numbers in the journal and on this follower. Under continuous
+// writes a follower never matches the latest poll, so it is also compared with an earlier one.
 func (k *heard) look(asked time.Time, stored, have uint64) {
 	if have >= k.last {
 		level := k.marked
@@ -69,6 +69,6 @@ func (k *heard) look(asked time.Time, stored, have uint64) {
 
 func (k *heard) since(now time.Time) time.Duration { return now.Sub(*k.at.Load()) }
 
-// staleAfter is how long a server may have heard nothing and still answer: long enough for
-// another to lead, or another Redis to be the primary.
+// staleAfter is the lag at which a follower stops serving the API. It allows for a leader election or a Redis
+// failover.
 func (m *Member) staleAfter() time.Duration { return max(5*m.Lease, 5*time.Second) }

@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// retryFor is how long a webhook is retried after errors that may pass.
+	// retryFor is how long a webhook is retried after transient errors.
 	retryFor = 15 * time.Minute
 	// perTenant bounds the concurrent requests of a tenant, so that a slow receiver delays no other tenant.
 	perTenant = 4
 )
 
-// sender delivers the webhooks of one host.
+// sender delivers the webhooks of ended tasks.
 type sender struct {
 	host   *loop.Host
 	policy Policy
@@ -35,7 +35,7 @@ type sender struct {
 	slots      map[string]chan struct{} // by tenant
 }
 
-// Run delivers pending webhooks until ctx ends. It must run only where the host decides.
+// Run delivers pending webhooks until ctx ends. Only the leader may run it.
 func Run(ctx context.Context, h *loop.Host, p Policy) {
 	s := &sender{host: h, policy: p, slots: map[string]chan struct{}{}}
 	defer s.deliveries.Wait()
@@ -69,7 +69,7 @@ func (s *sender) start(ctx context.Context, t *engine.Task) {
 		defer s.inFlight.Delete(done.Task)
 		err := s.deliver(ctx, slots, url, body)
 		if ctx.Err() != nil {
-			return // it stays pending for the next server
+			return // It stays pending for the next server.
 		}
 		if err != nil {
 			done.Err = fmt.Sprintf("%.200s", err)

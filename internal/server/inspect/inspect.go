@@ -1,7 +1,5 @@
-// Package inspect reads a journal beside the server: whether what it holds makes a sound state, and its facts as a person
-// may see them.
-//
-// It costs a walk over the whole journal.
+// Package inspect verifies, compacts and lists a journal outside the server. Each operation reads the whole
+// journal.
 package inspect
 
 import (
@@ -13,22 +11,22 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Holds is what a journal holds.
+// Holds summarizes the contents of a journal.
 type Holds struct {
-	Snapshot uint64 // the record that the snapshot stands for; 0 = none
+	Snapshot uint64 // sequence number of the snapshot, or 0
 	Records  int    // after the snapshot
 	Last     uint64
-	Tasks    int // in the state that follows
+	Tasks    int // in the replayed state
 }
 
-// State makes the state that a journal holds, and checks it. It tells progress of each record.
+// State replays a journal and checks the invariants. It calls progress for each record.
 func State(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
 	_, err = verify(ctx, cfg, counting{j, &holds, progress}, "the journal is readable, but")
 	return holds, err
 }
 
-// Compact checks a journal as State does, then replaces its records with one snapshot. It returns
-// what the journal held before.
+// Compact verifies a journal and replaces its records with one snapshot. It returns the summary from before the
+// compaction.
 func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
 	w, err := verify(ctx, cfg, counting{j, &holds, progress}, "the journal was not changed, because")
 	if err != nil {
@@ -50,7 +48,7 @@ func verify(ctx context.Context, cfg engine.Config, j counting, outcome string) 
 	return w, nil
 }
 
-// counting passes a journal on and counts what it tells.
+// counting wraps a journal and counts the records that are loaded.
 type counting struct {
 	journal.Journal
 	holds    *Holds

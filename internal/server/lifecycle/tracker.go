@@ -44,7 +44,7 @@ func (tr *Tracker) Observe(f func(*Change)) {
 	tr.observers = append(tr.observers, f)
 }
 
-// Read lets f look at all tasks between two commits.
+// Read calls f with all tracked tasks, between two commits.
 func (tr *Tracker) Read(f func(map[work.TaskID]*Task)) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

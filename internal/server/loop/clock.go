@@ -6,23 +6,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// clock is the pool's time. It goes with the clock that nobody sets, and draws near to the
-// wall clock by at most slew of what passes: after a jump of the wall clock, forth or back,
-// no lease, TTL or timeout is off by more than that, and time never goes back.
+// clock is the engine's time source. It advances with the monotonic clock and slews towards the wall clock. It
+// never goes backwards, and a jump of the wall clock changes a lease, TTL or timeout by at most the slew rate.
 type clock struct {
 	at      work.Time
-	elapsed time.Duration // since the clock began, by the clock that nobody sets
+	elapsed time.Duration // monotonic time since the start
 }
 
-// slew is by what part of the time that passes the clock may be faster or slower. It takes
-// ten times as long as a jump was far until the two agree.
+// slew is the fraction by which the clock may run fast or slow. Catching up with a jump takes ten times the size
+// of the jump.
 const slew = 0.1
 
-// newClock begins at the wall clock, or at the newest time that the state knows, where that
-// is later: the wall clock may have been set back while no server ran.
+// newClock starts at the wall clock, or at the newest time in the state if that is later. The wall clock may have
+// been set back while the server was down.
 func newClock(newest, wall work.Time) clock { return clock{at: max(newest, wall)} }
 
-// now tells the time, given the wall clock and what has passed since the clock began.
+// now advances the clock, given the wall clock and the monotonic time since the start.
 func (c *clock) now(wall work.Time, elapsed time.Duration) work.Time {
 	passed := max(elapsed-c.elapsed, 0)
 	c.elapsed += passed

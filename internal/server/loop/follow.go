@@ -9,16 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// ErrFarBehind ends Follow when the journal no longer has, or no longer agrees with, what
-// this host knows: open another host from it.
+// ErrFarBehind means that the journal was compacted past this follower's state, or has diverged from it. Open a
+// new Loop to recover.
 var ErrFarBehind = errors.New("this server fell behind the journal and must reload its state")
 
-// errFollows answers calls to a host that only follows.
 var errFollows = work.Errorf(work.CodeUnavailable, "this server is not the leader: send the request to the leader")
 
-// Follow keeps the state, in place of Run, as another server's journal says, until ctx
-// ends or the journal cannot be followed. Readers and subscribers see what they would see
-// at the other server, a little later; Do refuses. Nothing is observed, started or stored.
+// Follow is the alternative to Start for a follower. It replays the leader's facts until ctx ends or the journal
+// fails. Queries and watches work with a small lag, and Apply fails. A follower neither contacts sites nor writes
+// the journal.
 func (h *Host) Follow(ctx context.Context, from journal.Shared) error {
 	h.follows.Store(true)
 	defer close(h.done)
@@ -38,7 +37,7 @@ func (h *Host) Follow(ctx context.Context, from journal.Shared) error {
 	return err
 }
 
-// hear takes over a fact that another server decided.
+// hear applies one of the leader's records.
 func (h *Host) hear(seq uint64, rec []byte) error {
 	h.mu.Lock()
 	at, f, err := h.writer.replay(seq, rec)
@@ -63,5 +62,5 @@ func (h *Host) Durable() uint64 {
 	return h.writer.seq
 }
 
-// Follows reports whether this host replays the journal of a leader, and so takes no events.
+// Follows reports whether this loop replays a leader's journal, and so rejects events.
 func (h *Host) Follows() bool { return h.follows.Load() }

@@ -6,15 +6,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 )
 
-// ScaleOut asks someone outside for more GPUs for a pool in which so many tasks
-// wait that ask for so many GPUs. They join when they are there; the end of ctx ends
-// the call, and what it returns is only logged.
+// ScaleOut requests more GPUs from an external autoscaler, given the number of queued tasks and the GPUs that they
+// need. New GPUs join through the site's inventory. Errors are only logged.
 type ScaleOut interface {
 	Ask(ctx context.Context, pool string, waiting int, gpus float64) error
 }
 
-// scaleOut calls the hook for a pool, beside everything else and once at a time: one
-// that hangs holds up nothing, not even itself.
+// scaleOut calls the hook in the background. Each pool has at most one call in flight.
 func (h *Host) scaleOut(ctx context.Context, f engine.AskedForMore) {
 	log := h.cfg.Log.With("pool", f.Pool, "waiting", f.Waiting, "gpus", f.GPUs)
 	if h.cfg.ScaleOut == nil {

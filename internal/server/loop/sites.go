@@ -16,15 +16,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/freeze"
 )
 
-// want tells a site what the engine wants.
+// want sends the engine's desired state to a site.
 func (h *Host) want(ctx context.Context, w work.Want) {
 	s := h.cfg.Sites[w.Site]
-	if s == nil && !w.Do.OfSlices() && len(h.cfg.Sites) == 1 { // other GPUs were served here before; programs are where they were
-		for _, s = range h.cfg.Sites { // order: there is one
+	if s == nil && !w.Do.OfSlices() && len(h.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
+		for _, s = range h.cfg.Sites { // There is exactly one.
 		}
 	}
 	if s == nil {
-		h.edges.Go(func() { // the writer must not wait for itself
+		h.edges.Go(func() { // The writer must not block on its own inbox.
 			ears{h, ctx, w.Site}.Failed(w, fmt.Errorf("site %s is not served here", w.Site))
 		})
 		return
@@ -32,13 +32,13 @@ func (h *Host) want(ctx context.Context, w work.Want) {
 	if w.Do == work.Start {
 		w.Env = h.traced(w)
 	}
-	if err := s.Want(w); err != nil { // late: there is nothing to answer
+	if err := s.Want(w); err != nil { // The command is stale, so the engine needs no reply.
 		h.cfg.Log.Warn("a site rejected a command", "site", w.Site, "err", err)
 	}
 }
 
-// unserved are the hosts that are up by what their site said last, though it is served here no more:
-// fake ones until the driver was installed, or this machine before it was part of a cluster.
+// unserved returns the hosts that are marked up although their site is no longer configured, by site. An example
+// is the fake hosts from before the NVIDIA driver was installed.
 func (h *Host) unserved() map[string][]string {
 	out := map[string][]string{}
 	h.Read(func(e *engine.Engine) {
@@ -51,8 +51,8 @@ func (h *Host) unserved() map[string][]string {
 	return out
 }
 
-// traced lets the spans of a program join its task's trace, unless the task says which
-// trace they belong to.
+// traced returns the TRACEPARENT variable that links a program's spans to its task's trace, unless the task sets
+// its own.
 func (h *Host) traced(w work.Want) []string {
 	trace := w.Spec.Trace
 	if h.cfg.Trace != nil {
@@ -65,10 +65,10 @@ func (h *Host) traced(w work.Want) []string {
 	return []string{name + trace}
 }
 
-// ears hear for the engine what a site reports.
+// ears converts a site's reports to events.
 type ears struct {
 	h    *Host
-	ctx  context.Context //nolint:containedctx // of the one time that the site is watched
+	ctx  context.Context //nolint:containedctx // ends when the loop stops
 	site string
 }
 
@@ -128,15 +128,15 @@ func (e ears) Failed(w work.Want, err error) {
 	e.h.post(e.ctx, engine.Failed(w, text(err.Error())))
 }
 
-// seen takes in a look before the site takes the next: where looking is quicker than deciding, old
-// looks would fill the line that all others stand in.
+// seen applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
+// the inbox with stale reports.
 func (e ears) seen(ev engine.Event) {
 	if err := e.told(ev); err != nil && e.ctx.Err() == nil {
 		e.h.cfg.Log.Warn("a site's report was rejected", "site", e.site, "err", err)
 	}
 }
 
-// Ended implements site.Reports: the answer comes once the end is in the journal.
+// Ended implements site.Reports. It returns once the exit is durable.
 func (e ears) Ended(o work.Owner, _ int, x work.Exit) error {
 	return e.told(engine.ProcessExited{Owner: o, Exit: x})
 }
@@ -157,10 +157,10 @@ func (e ears) told(ev engine.Event) error {
 	}
 }
 
-// text makes what a site says fit for the journal: a driver may say anything.
+// text makes a driver's message safe to store in the journal.
 func text(s string) string { return strings.ToValidUTF8(s, "?") }
 
-// used tells the engine what was measured, the samples of one task together.
+// used converts utilisation samples to an event, grouped by task.
 func used(samples []driver.Sample, took time.Duration) engine.Usage {
 	var u engine.Usage
 	for _, s := range samples {
@@ -172,7 +172,7 @@ func used(samples []driver.Sample, took time.Duration) engine.Usage {
 	return u
 }
 
-// Inventory is what the engine is told of what a site sees.
+// Inventory converts a site's inventory to an event.
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	ev := engine.Inventory{Driver: site, Part: inv.Part, Away: inv.Away, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts {
@@ -189,8 +189,8 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 
 // Samples returns the newest samples of each site. They must not be changed.
 func (h *Host) Samples() (all [][]driver.Sample) {
-	for _, samples := range h.samples.Range { // order: each is of another driver
-		all = append(all, samples.([]driver.Sample)) //nolint:forcetypeassert // Nothing else is stored.
+	for _, samples := range h.samples.Range {
+		all = append(all, samples.([]driver.Sample)) //nolint:forcetypeassert
 	}
 	return all
 }

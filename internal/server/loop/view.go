@@ -11,10 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// View is the state as it was at one time, for those who only watch. Nobody changes it,
-// so any number of readers share it without a lock. It holds what grows with the
-// hardware and the settings, and nothing that grows with the number of tasks that wait
-// or have ended: for those there is Watcher.
+// View is an immutable snapshot for metrics, which readers share without a lock. Its size depends on the hardware
+// and the configuration, and not on the number of queued or ended tasks. Use a Watcher to track tasks.
 type View struct {
 	At       work.Time
 	Hosts    []HostView
@@ -25,7 +23,7 @@ type View struct {
 	Tenants  []TenantView
 	Debts    []accounting.Debt
 	Models   map[string]*gpu.Geometry
-	Samples  [][]driver.Sample // the newest of each driver
+	Samples  [][]driver.Sample // the latest samples of each site
 }
 
 // HostView is a host in a View.
@@ -41,35 +39,35 @@ type GPUView struct {
 	Health      gpu.Health
 	Mode        gpu.Mode
 	Mask        gpu.Mask
-	Milli       int         // taken, in thousandths
-	Operator    gpu.Verdict // what operators want done with it
-	Driver      gpu.Verdict // what its driver does
-	First, Held int         // what stands on it is View.Held[First : First+Held]
+	Milli       int         // allocated thousandths of the GPU
+	Operator    gpu.Verdict // set by an operator
+	Driver      gpu.Verdict // reported by the driver
+	First, Held int         // its slices are View.Held[First : First+Held]
 }
 
-// HeldView is a slice that stands in a View.
+// HeldView is an allocated slice in a View.
 type HeldView struct {
 	Owner   work.Owner
 	Mode    gpu.Mode
-	Profile string // mig
+	Profile string // for MIG instances
 	Milli   int
 }
 
-// TenantView is a tenant in a View, without what is secret.
+// TenantView is a tenant's quota and usage in a View.
 type TenantView struct {
 	Name                     string
 	HeldMilli                int
 	LimitGPUs, GuaranteeGPUs float64
 }
 
-// publishEvery is how often a View is made at most.
+// publishEvery is the minimum interval between views.
 const publishEvery = time.Second
 
-// View is the newest published state: at most about a second old while the host runs.
+// View returns the latest snapshot. While the loop runs, it is at most about a second old.
 func (h *Host) View() *View { return h.view.Load() }
 
-// publish makes a new View every second in which something has changed. Making one takes
-// the lock for a copy of the hardware: a millisecond or two for 10,000 GPUs.
+// publish refreshes the View each second in which the state has changed. That holds the lock for a millisecond or
+// two at 10,000 GPUs.
 func (h *Host) publish(ctx context.Context) {
 	tick := time.NewTicker(publishEvery)
 	defer tick.Stop()
@@ -87,7 +85,6 @@ func (h *Host) publish(ctx context.Context) {
 	}
 }
 
-// look makes a View and hands it out.
 func (h *Host) look() {
 	v := h.takeView()
 	h.view.Store(v)
@@ -101,7 +98,7 @@ func (h *Host) takeView() *View {
 	if old == nil {
 		old = &View{}
 	}
-	v := &View{ // allocated before the lock is taken
+	v := &View{ // Allocate before taking the lock.
 		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Held: make([]HeldView, 0, len(old.Held)+len(old.Held)/8+64),
 		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
 	}

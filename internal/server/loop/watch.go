@@ -9,26 +9,26 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Watcher is told what a host does: every fact, unlike a subscriber, which may miss some. It
-// may not change what it is given. That of a Config must return at once, as the one writer
-// calls it: a Follower does.
+// Watcher receives every commit and view, whereas a caller of Watch can fall behind and miss events. It must not
+// modify its arguments. The writer calls Config.Watch directly, so wrap anything that can block in an
+// AsyncWatcher.
 type Watcher interface {
 	Commit(Commit)
 	Published(*View)
 }
 
-// Follower is a Watcher that tells others, one at a time and beside the writer.
+// Follower buffers commits and views, and delivers them to other watchers outside the writer's goroutine.
 type Follower struct {
 	To []Watcher
 
 	telling sync.Mutex
-	mu      sync.Mutex // of what was not told yet
+	mu      sync.Mutex // guards commits and views
 	commits []Commit
 	views   []*View
 	wake    chan struct{}
 }
 
-// NewFollower makes one that keeps what it hears until Run or Drain.
+// NewFollower returns a watcher that buffers until Run or Drain is called.
 func NewFollower(to ...Watcher) *Follower { return &Follower{To: to, wake: make(chan struct{}, 1)} }
 
 // Commit implements Watcher.
@@ -47,7 +47,7 @@ func (f *Follower) keep(add func()) {
 	}
 }
 
-// Run tells what comes until ctx ends.
+// Run delivers updates until ctx ends.
 func (f *Follower) Run(ctx context.Context) {
 	for {
 		select {
@@ -59,7 +59,7 @@ func (f *Follower) Run(ctx context.Context) {
 	}
 }
 
-// Drain tells what has come so far.
+// Drain delivers all buffered updates before it returns.
 func (f *Follower) Drain() {
 	f.telling.Lock()
 	defer f.telling.Unlock()
@@ -77,24 +77,24 @@ func (f *Follower) Drain() {
 	}
 }
 
-// Commit is what one group of events led to, durable and answered for.
+// Commit is the durable result of a batch of events.
 type Commit struct {
 	At      work.Time
 	Events  []Event // the facts, in order
 	Refused []Refusal
-	Asked   int           // events that came in
-	Stepped time.Duration // deciding
-	Stored  time.Duration // making it durable; 0 when there was nothing to store
-	Unsaved error         // a snapshot that was due failed
+	Asked   int           // the number of events in the batch
+	Stepped time.Duration // time spent in the engine
+	Stored  time.Duration // time spent in the journal; 0 if there were no facts
+	Unsaved error         // the error of a failed snapshot
 }
 
-// Refusal is an event that changed nothing, and why.
+// Refusal is an event that the engine rejected.
 type Refusal struct {
 	Event engine.Event
 	Err   error
 }
 
-// tell tells the watcher of a commit.
+// tell marks the view as stale and notifies the watcher.
 func (h *Host) tell(at work.Time, batch []request, out Batch, events []Event) {
 	if len(out.Facts) > 0 {
 		h.changes.Add(1)

@@ -1,12 +1,3 @@
-// Package loop is the single writer around the engine: it takes events, lets
-// the engine decide, makes the facts durable, and only then lets replies and
-// commands leave.
-//
-// Writer is the synchronous heart, driven by the simulator in virtual time and by
-// Host in real time. One commit serves all events that arrived while the last
-// one was being written, so its cost is shared by many callers and does not grow
-// with the cluster; a snapshot, every SnapshotEvery facts, does: the state is copied, and
-// the copy encoded and stored while the writer goes on.
 package loop
 
 import (
@@ -21,51 +12,51 @@ import (
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
-// Writer applies events to an engine and a journal.
+// Writer applies events to an engine and appends the resulting facts to a journal. It is not safe for concurrent
+// use. Loop drives it in real time, and the simulators in virtual time.
 type Writer struct {
 	Engine        *engine.Engine
-	Books         *accounting.Books  // of it; they are in its snapshots
-	Rollouts      rollout.Controller // likewise
-	journal       journal.Journal    // nil: nothing is kept
+	Books         *accounting.Books  // usage accounting; included in snapshots
+	Rollouts      rollout.Controller // included in snapshots
+	journal       journal.Journal    // nil stores nothing
 	snapshotEvery int
 	sinceSnapshot int
 	seq           uint64
 	batch         Batch
 	records       [][]byte
-	timed         bool       // a Batch says what it took; the simulator does not ask
+	timed         bool       // measure each batch and store snapshots in the background
 	beside        bool       // snapshots are encoded and stored while it goes on; not in virtual time
-	saving        chan error // how the snapshot ended that is being stored; nil = none is
+	saving        chan error // the result of the snapshot in progress, or nil
 }
 
-// Reply answers one event of a batch.
+// Reply is the result of one event.
 type Reply struct {
 	Task    work.TaskID
 	Err     error
-	Refused []engine.Refusal // of engine.RenewAll
+	Refused []engine.Refusal // for engine.RenewAll
 }
 
-// Batch is what a group of events led to. The slices are valid until the next Apply.
+// Batch is the result of a group of events. Its slices are valid until the next Apply.
 type Batch struct {
 	Facts    []engine.Fact
 	First    uint64 // sequence number of the first fact
 	Commands []work.Want
 	Replies  []Reply // one for each event, in order
 
-	Stepped, Stored time.Duration // deciding, and making it durable
+	Stepped, Stored time.Duration // time spent in the engine and in the journal
 
-	// Unsaved is why the last snapshot was not stored. The facts are: older ones stay in the
-	// journal, and it is tried again.
+	// Unsaved is the error of a failed snapshot. No facts are lost, and the snapshot is retried.
 	Unsaved error
 }
 
-// NewWriter makes a writer over an empty engine that keeps nothing: for the simulator.
+// NewWriter returns a writer with an empty engine and no journal.
 func NewWriter(cfg engine.Config) *Writer {
 	e := engine.New(cfg)
 	return &Writer{Engine: e, Books: accounting.Follow(e)}
 }
 
-// Recover makes a writer whose engine has the state that the journal holds.
-// After snapshotEvery facts a new snapshot is stored (0: never).
+// Recover returns a writer with the state stored in a journal. It writes a snapshot every snapshotEvery facts, or
+// never if that is 0.
 func Recover(ctx context.Context, cfg engine.Config, j journal.Journal, snapshotEvery int) (*Writer, error) {
 	w := NewWriter(cfg)
 	w.journal, w.snapshotEvery = j, snapshotEvery
@@ -125,9 +116,8 @@ func (w *Writer) NextDeadline() (work.Time, bool) {
 	return at, due
 }
 
-// Apply steps the engine through a group of events at one time and makes the
-// facts durable together. After an error the engine is ahead of the journal: the
-// writer must not be used any more, and nothing of the batch may leave.
+// Apply passes events to the engine and commits their facts atomically. After an error the engine is ahead of the
+// journal: discard the writer, and send none of the batch's replies or commands.
 func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) (Batch, error) {
 	start := w.clock()
 	b := w.Decide(now, evs...)
@@ -143,7 +133,7 @@ func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) 
 	return *b, nil
 }
 
-// Decide is the part of Apply that keeps nothing.
+// Decide is Apply without the commit.
 func (w *Writer) Decide(now work.Time, evs ...engine.Event) *Batch {
 	b := &w.batch
 	b.First, b.Facts, b.Commands, b.Replies = w.seq+1, b.Facts[:0], b.Commands[:0], b.Replies[:0]
@@ -178,7 +168,7 @@ func (w *Writer) step(now work.Time, ev engine.Event) Reply {
 	b, out := &w.batch, w.Engine.Step(now, ev)
 	w.addFacts(out.Facts...)
 	for _, c := range out.Commands {
-		c.Revision = w.seq + uint64(len(b.Facts)) // the newest fact that it rests on
+		c.Revision = w.seq + uint64(len(b.Facts)) // the last fact that the command depends on
 		b.Commands = append(b.Commands, c)
 	}
 	return Reply{out.Task, out.Err, out.Refused}
@@ -187,11 +177,11 @@ func (w *Writer) step(now work.Time, ev engine.Event) Reply {
 func (w *Writer) addFacts(facts ...engine.Fact) {
 	w.batch.Facts = append(w.batch.Facts, facts...)
 	for _, f := range facts {
-		_ = w.Rollouts.Observe(w.Engine, w.Engine.Now(), f) // only a damaged journal makes it fail
+		_ = w.Rollouts.Observe(w.Engine, w.Engine.Now(), f) // It fails only when replaying a damaged journal.
 	}
 }
 
-// Check verifies every invariant of the state and of the books. It walks everything.
+// Check verifies the invariants of the engine and of usage accounting. It scans the whole state.
 func (w *Writer) Check() error {
 	if err := w.Engine.Check(); err != nil {
 		return err
@@ -199,7 +189,7 @@ func (w *Writer) Check() error {
 	return w.Books.Check()
 }
 
-// clock is the time for those who ask what things took.
+// clock returns the current time, or zero in a simulation.
 func (w *Writer) clock() time.Time {
 	if !w.timed {
 		return time.Time{}
@@ -237,12 +227,11 @@ func (w *Writer) store(ctx context.Context, facts []engine.Fact) error {
 	return nil
 }
 
-// snapshotTries is how often a snapshot that fails is tried again, until as many facts again
-// have been stored as led to it.
+// snapshotTries is how often a failed snapshot is retried within one snapshot interval.
 const snapshotTries = 8
 
-// save copies the state, which is quick. To encode the copy takes long, and no fact waits for
-// that: only while it is stored.
+// save copies the state, which is fast, and then encodes and stores the copy. In real time that happens in the
+// background, and commits wait only for the final write.
 func (w *Writer) save(ctx context.Context) error {
 	state, err := w.Engine.State()
 	if err != nil {
@@ -271,9 +260,9 @@ func (w *Writer) save(ctx context.Context) error {
 	return nil
 }
 
-// saved says why the last snapshot was not stored, once; the facts are durable, and must not
-// be answered as if they were not. A journal that takes nothing any more says so at the next
-// append. While a snapshot is being stored it says nothing, or waits.
+// saved collects the result of the last snapshot, once. If that is still in progress, it returns nil unless wait
+// is set. A failed snapshot must not fail a commit, whose facts are durable. If the journal itself is broken, the
+// next append fails.
 func (w *Writer) saved(wait bool) error {
 	if w.saving == nil || !wait && len(w.saving) == 0 {
 		return nil

@@ -25,20 +25,21 @@ func isWorker(s *work.Spec) bool { return s.Tenant == Tenant && s.Labels[label] 
 // grace is the time in which a preempted worker finishes its requests and stops its engines.
 const grace = 30 * time.Second
 
-// pool is the pool of a host as the endpoint sees it.
+// pool implements endpoint.Pool by running workers as tasks.
 type pool struct {
 	o Options
 
 	mu      sync.Mutex
-	ids     []work.TaskID // of workers that have not ended, as far as is known, or have failed lately
+	ids     []work.TaskID // workers that are unfinished or have failed recently
 	changed chan struct{}
 }
 
 func newPool(o Options) *pool { return &pool{o: o, changed: make(chan struct{})} }
 
-// follow keeps up with the facts until ctx ends, and calls models when they or the kinds of GPUs may have changed.
+// follow watches facts until ctx ends. It calls models when the model definitions or the available GPU models may
+// have changed.
 func (p *pool) follow(ctx context.Context, models func()) {
-	_ = p.o.Host.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only when ctx or the host ends.
+	_ = p.o.Host.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only on shutdown.
 		switch f := ev.Fact.(type) {
 		case nil:
 			p.find()
@@ -71,7 +72,7 @@ func (p *pool) find() {
 	p.note(func() { p.ids = ids })
 }
 
-// note changes what is known of workers, and tells who waits for that.
+// note calls f under the lock, and wakes the goroutines that wait for a change.
 func (p *pool) note(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -80,7 +81,7 @@ func (p *pool) note(f func()) {
 	p.changed = make(chan struct{})
 }
 
-// add takes in a worker that was asked for, once.
+// add tracks a worker, unless it is tracked already.
 func (p *pool) add(id work.TaskID) {
 	p.note(func() {
 		if !slices.Contains(p.ids, id) {
@@ -141,7 +142,7 @@ func locate(t *endpoint.Task, e *engine.Engine, part work.Part) {
 	}
 }
 
-// spec is the task of a worker.
+// spec returns the task spec of a worker.
 func (p *pool) spec(c endpoint.Class) work.Spec {
 	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, Secrets: c.Secrets, User: c.User, Grace: grace, TTL: -1}
 	s.Priority = work.Normal

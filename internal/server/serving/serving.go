@@ -26,15 +26,15 @@ import (
 // Tenant owns the workers. Its quotas and secrets are those of the endpoint.
 const Tenant = "models"
 
-// owner keeps a user of that name from having the tenant.
+// owner prevents a Unix user named "models" from claiming the tenant.
 const owner = "the endpoint for models"
 
-// Options wire a Serving.
+// Options configure a Serving.
 type Options struct {
 	Host      *loop.Host
 	Programs  site.Programs
 	Worker    []string            // command of a worker
-	Pool      string              // of models that name none
+	Pool      string              // the default pool of models
 	Fixed     []apitype.ModelSpec // from the configuration file
 	Remote    bool                // workers run on other machines, so this server cannot read their files
 	HostMiB   int64               // see endpoint.Options
@@ -63,7 +63,7 @@ type Serving struct {
 	catalogue catalogue
 	files     *fileReader
 	reread    sync.Map      // models whose files were read again after their download
-	reload    chan struct{} // asks for the models to be described again
+	reload    chan struct{} // triggers load
 	lessons   chan lessonOf
 
 	loading sync.Mutex
@@ -71,7 +71,7 @@ type Serving struct {
 	skipped map[string]error // the unusable models, which have been logged
 }
 
-// New makes the endpoint of a host. Until Run is called, it only lists the models.
+// New returns a model endpoint. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
 	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.Usage, o.Log), seal: openSeal(o.Machine.DataDir, o.Log),
 		ownUser: ownUser(), reload: make(chan struct{}, 1), lessons: make(chan lessonOf, 256)}
@@ -87,7 +87,7 @@ func New(o Options) *Serving {
 	return s
 }
 
-// Run serves until ctx ends. Workers and their engines go on.
+// Run serves until ctx ends. Workers and their engines keep running afterwards.
 func (s *Serving) Run(ctx context.Context) {
 	if err := s.applyConfigured(ctx); err != nil && ctx.Err() == nil {
 		s.Log.Error("the models of the configuration cannot be served", "err", err)
@@ -116,7 +116,7 @@ func (s *Serving) Run(ctx context.Context) {
 			case <-s.reload:
 				began := time.Now()
 				s.load()
-				time.Sleep(min(10*time.Since(began), 100*time.Millisecond)) // Readings end in bursts.
+				time.Sleep(min(10*time.Since(began), 100*time.Millisecond)) // Debounce, because file reads finish in bursts.
 			}
 		}
 	})
@@ -144,12 +144,12 @@ func (s *Serving) Close() {
 	s.usage.close()
 }
 
-// load gives the endpoint the present models, unless it has them.
+// load passes the current models to the endpoint, if they have changed.
 func (s *Serving) load() {
 	s.loading.Lock()
 	defer s.loading.Unlock()
 	all, unusable := s.describeAll(s.all())
-	for name, err := range unusable { // order: each is logged alone
+	for name, err := range unusable {
 		if s.skipped[name] == nil {
 			s.Log.Warn("a model cannot be served", "model", name, "err", err)
 		}
