@@ -60,13 +60,11 @@ func (s *Server) taskFiles(h *loop.Host) *retention.Files {
 		Run: run, Work: s.site.WorkDirs,
 		Free: func() int64 { return freeOn(run) },
 		Task: func(id work.TaskID) (task retention.Task) {
-			h.Read(func(e *engine.Engine) {
-				if t := e.Task(id); t != nil {
-					task = retention.Task{Tenant: t.Spec.Tenant, Ended: t.State.Terminal()}
-				} else if id <= e.LastTask() {
-					task = retention.Task{Ended: true, Forgotten: true}
-				}
-			})
+			t := h.Status(id)
+			task = retention.Task{Ended: t.Forgotten || t.State.Terminal(), Forgotten: t.Forgotten}
+			if t.Spec != nil {
+				task.Tenant = t.Spec.Tenant
+			}
 			return task
 		},
 	}

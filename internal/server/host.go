@@ -48,7 +48,7 @@ func (s *Server) take(h *loop.Host) error {
 		}
 	}
 	if s.site.Adopts != nil {
-		s.site.Adopts.Recover(line{h, s.o.Config}.Adopted())
+		s.site.Adopts.Recover(h.Adopted())
 	}
 	h.Read(s.access.Shells.Seed)
 	if s.traces != nil {
@@ -112,9 +112,7 @@ func (s *Server) tell() {
 
 // firstTenant creates the default tenant in a new installation, so that the first command works without setup.
 func firstTenant(ctx context.Context, h *loop.Host) error {
-	used := false
-	h.Read(func(e *engine.Engine) { used = e.LastTask() > 0 || len(e.Tenants()) > 0 })
-	if used {
+	if submitted, _ := h.Counts(); submitted > 0 || len(h.Known().Tenants) > 0 {
 		return nil
 	}
 	_, err := h.Do(ctx, engine.SetTenant{Tenant: work.Tenant{Name: api.FirstTenant}})
@@ -129,9 +127,9 @@ const hostsWait = 5 * time.Second
 func firstHosts(ctx context.Context, h *loop.Host) {
 	ctx, cancel := context.WithTimeout(ctx, hostsWait)
 	defer cancel()
-	_ = h.Await(ctx, func(loop.Event) (known bool, _ error) { // The server also starts without hosts.
-		h.Read(func(e *engine.Engine) { known = len(e.Hosts()) > 0 })
-		return known, nil
+	_ = h.Await(ctx, func(loop.Event) (bool, error) { // The server also starts without hosts.
+		hosts, _ := h.Hosts(0, 1)
+		return len(hosts) > 0, nil
 	})
 }
 
@@ -148,17 +146,15 @@ func unknownAttempts(h *loop.Host, dir string) (unknown []attempt, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	h.Read(func(e *engine.Engine) {
-		for _, entry := range entries {
-			a := attempt{path: filepath.Join(dir, entry.Name())}
-			if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
-				continue
-			}
-			if t := e.Task(a.task); a.task > e.LastTask() || t != nil && t.Epoch < a.epoch {
-				unknown = append(unknown, a)
-			}
+	for _, entry := range entries {
+		a := attempt{path: filepath.Join(dir, entry.Name())}
+		if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
+			continue
 		}
-	})
+		if t := h.Status(a.task); !t.Forgotten && (t.Spec == nil || t.Epoch < a.epoch) {
+			unknown = append(unknown, a)
+		}
+	}
 	return unknown, err
 }
 
@@ -189,10 +185,4 @@ func notOlder(h *loop.Host, runFolder string) error {
 	a := unknown[len(unknown)-1]
 	return fmt.Errorf("the journal is older than what ran here: it does not know that task %d was started for the %d. time. If it was put back to older data on purpose, "+
 		"end what still runs and move %s away (docs/operations.md); else find the newer journal", a.task, a.epoch, filepath.Clean(runFolder))
-}
-
-// leases counts who holds something.
-func leases(h *loop.Host) (n int) {
-	h.Read(func(e *engine.Engine) { n = len(e.Leases()) })
-	return n
 }

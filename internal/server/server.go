@@ -261,20 +261,16 @@ func (s *Server) alone(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ended := make(chan error, 1)
-	go func() {
-		defer cancel()
-		ended <- h.Run(ctx)
-	}()
+	ctx, ended := h.Start(ctx)
 	if err = s.lead(ctx, h); err == nil {
-		err = s.answer(ctx, s.handler(h), s.where().URL, h.Turns, func(ctx context.Context) error {
+		err = s.answer(ctx, s.handler(h), s.where().URL, h.Ping, func(ctx context.Context) error {
 			<-ctx.Done()
 			return nil
 		})
 	}
 	cancel()
 	err = errors.Join(err, <-ended)
-	if n := leases(h); n > 0 {
+	if _, n := h.Counts(); n > 0 {
 		s.o.Log.Info("tasks keep running without the server; the next start reattaches to them", "tasks", n)
 	}
 	return err

@@ -59,7 +59,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 
 // applyToTask applies an event to a task that the caller may see, and shows the result.
 func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
-	if err := s.readTask(ctx, id, checkVisible); err != nil {
+	if _, err := s.taskStatus(ctx, id); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, ev); err != nil {
@@ -85,25 +85,7 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 // cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
 // that a cancelled one frees.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
-	var waiting, others []work.TaskID
-	err := s.readTask(ctx, id, func(v view, t *engine.Task) error {
-		if t.Array == 0 {
-			return work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
-		}
-		for i := range t.Spec.Array.Size() {
-			switch x := v.Task(t.Array + work.TaskID(i)); {
-			case x == nil || x.State.Terminal():
-			case x.State == work.Queued:
-				waiting = append(waiting, x.ID)
-			default:
-				others = append(others, x.ID)
-			}
-		}
-		if len(waiting)+len(others) == 0 {
-			return work.Errorf(work.CodeConflict, "all tasks of array %d have already ended", t.Array)
-		}
-		return nil
-	})
+	waiting, others, err := s.host.UnfinishedOfArray(scopeOf(ctx), id)
 	if err != nil {
 		return err
 	}
@@ -119,7 +101,7 @@ func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) e
 	for _, id := range ids {
 		cancels = append(cancels, engine.Cancel{Task: id, By: by})
 	}
-	for _, reply := range s.host.DoAll(ctx, cancels) {
+	for _, reply := range s.host.DoAll(ctx, cancels...) {
 		if reply.Err != nil && !hasCode(reply.Err, work.CodeConflict, work.CodeNotFound) {
 			return reply.Err
 		}

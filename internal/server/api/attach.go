@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -60,24 +62,21 @@ type attachQuery struct {
 }
 
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s.server, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true, Tail: in.Tail}, foreground: in.Foreground}
+	o := &output{s: s.server, logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true, Tail: in.Tail}, foreground: in.Foreground}
 	o.at, o.last = apitype.Place{Epoch: in.Epoch, At: in.At}, in.Last
-	st, err := o.status()
-	if err == nil {
-		err = in.wanted()
-	}
-	input := in.Input && in.Member == 0 && st.Attended()
-	if err == nil && (input || in.Foreground) {
-		if err = mayAct(ctx, "exec-task"); err == nil {
-			err = s.readTask(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error { return s.checkTaskAccess(who(ctx), t) })
-		}
-	}
-	if err != nil {
+	t, err := o.status(ctx)
+	if err := cmp.Or(err, in.wanted()); err != nil {
 		return nil, err
+	}
+	input := in.Input && in.Member == 0 && t.Spec.Attended()
+	if input || in.Foreground {
+		if err := cmp.Or(mayAct(ctx, "exec-task"), s.checkTaskAccess(who(ctx), t)); err != nil {
+			return nil, err
+		}
 	}
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence
-		a := &attachment{c: c, output: o, input: input, terminal: st.Terminal != work.Terminal{}}
+		a := &attachment{c: c, output: o, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
 		a.came.L = &a.mu
 		if input && a.terminal {
 			defer s.terminals.attach(s.host, work.TaskID(in.ID))()
@@ -89,7 +88,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 			a.listen(ctx)
 		}()
 		if a.terminal && o.last > 0 {
-			if err := a.replay(ctx, st.epoch); err != nil {
+			if err := a.replay(ctx, t.Attempt); err != nil {
 				return err
 			}
 		}
@@ -295,21 +294,19 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 
 // runningProgram returns the runner's ID of a running task, and its number of members.
 func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
-	id.Task = task
 	bound, done := context.WithTimeout(ctx, reachWithin)
 	defer done()
-	_ = s.awaitTask(bound, work.TaskID(task), func(t *engine.Task) bool { return t.State != work.Starting }) // Errors are reported below.
-	err = s.readTask(ctx, work.TaskID(task), func(_ view, t *engine.Task) error {
-		id.Epoch, members = t.Program(), t.Spec.Request.Count()
-		switch {
-		case t.Spec.External():
-			return work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
-		case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
-			return work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
-		}
-		return s.checkTaskAccess(who(ctx), t)
-	})
-	return id, members, err
+	_ = s.waitWhile(bound, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting }) // Errors are reported below.
+	t, err := s.taskStatus(ctx, work.TaskID(task))
+	switch {
+	case err != nil:
+		return id, 0, err
+	case t.Spec.External():
+		return id, 0, work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
+	case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
+		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
+	}
+	return runner.ID{Task: task, Epoch: t.Attempt}, t.Spec.Request.Count(), s.checkTaskAccess(who(ctx), t)
 }
 
 // reachError converts a runner's error to an API error.

@@ -20,17 +20,7 @@ func (s *bookingAPI) routes() {
 }
 
 func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
-	var items []apitype.Booking
-	s.host.Read(func(e *engine.Engine) {
-		for _, b := range e.Bookings() {
-			items = append(items, bookingOf(b))
-		}
-	})
-	return pageByIndex(items, *in), nil
-}
-
-func bookingOf(b work.Booking) apitype.Booking {
-	return apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: b.From.Std(), To: b.To.Std()}
+	return pageByIndex(s.host.Bookings(), *in), nil
 }
 
 func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*answer[apitype.Booking], error) {
@@ -43,29 +33,19 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 	if err != nil {
 		return nil, err
 	}
-	out := &answer[apitype.Booking]{}
-	_, err = s.host.DoThen(ctx, engine.Book{Tenant: spec.Tenant, Pool: spec.Pool, GPUs: in.Body.GPUs, From: from, For: lasts, By: who(ctx).String()}, func(e *engine.Engine, id work.TaskID) {
-		for _, b := range e.Bookings() {
-			if b.ID == uint64(id) {
-				out.Body = bookingOf(b)
-			}
-		}
-	})
-	return out, err
+	id, err := s.host.Do(ctx, engine.Book{Tenant: spec.Tenant, Pool: spec.Pool, GPUs: in.Body.GPUs, From: from, For: lasts, By: who(ctx).String()})
+	if err != nil {
+		return nil, err
+	}
+	return answerOf(s.host.Booking(scopeOf(ctx), uint64(id)))
 }
 
 func (s *bookingAPI) deleteBooking(ctx context.Context, in *struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the booking"`
 }) (*struct{}, error) {
-	c, known := who(ctx), false
-	s.host.Read(func(e *engine.Engine) {
-		for _, b := range e.Bookings() {
-			known = known || b.ID == in.ID && c.owns(b.Tenant)
-		}
-	})
-	if !known {
-		return nil, work.Errorf(work.CodeNotFound, "booking %d does not exist, has ended, or belongs to another tenant", in.ID)
+	if _, err := s.host.Booking(scopeOf(ctx), in.ID); err != nil {
+		return nil, err
 	}
-	_, err := s.host.Do(ctx, engine.Unbook{ID: in.ID, By: c.String()})
+	_, err := s.host.Do(ctx, engine.Unbook{ID: in.ID, By: who(ctx).String()})
 	return nil, err
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
 // caller is the authenticated sender of a request. The zero value has no permissions.
@@ -57,13 +57,13 @@ func (c caller) key() string { return string(c.Kind) + " " + c.ID + " " + c.Tena
 func (c caller) seesAll() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
 
 // owns reports whether the caller has access to a tenant's resources. Its role may restrict that further.
-func (c caller) owns(tenant string) bool { return c.seesAll() || c.Tenant != "" && c.Tenant == tenant }
+func (c caller) owns(tenant string) bool { return c.scope().Includes(tenant) }
 
-// maySeeOwner reports whether the caller may hear whose a task is, and nothing more: users of this machine see
-// by ps whose processes run there.
-func (c caller) maySeeOwner(t *engine.Task) bool {
-	return c.User != nil && t != nil && t.Spec.User != nil
+func (c caller) scope() query.Scope {
+	return query.Scope{All: c.seesAll(), Tenant: c.Tenant, LocalUser: c.User != nil}
 }
+
+func scopeOf(ctx context.Context) query.Scope { return who(ctx).scope() }
 
 type callerKey struct{}
 

@@ -56,19 +56,18 @@ func (q *eventQuery) after(now uint64) (uint64, error) {
 }
 
 func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResponse, error) {
-	newest := s.host.LastEvent()
-	after, err := in.after(newest)
+	after, err := in.after(s.host.LastEvent())
 	if err != nil {
 		return nil, err
 	}
 	if in.Task > 0 {
-		if err := s.readTask(ctx, work.TaskID(in.Task), checkVisible); err != nil {
+		if _, err := s.taskStatus(ctx, work.TaskID(in.Task)); err != nil {
 			return nil, err
 		}
 	}
 	return streamTo("text/event-stream", func(w stream) error {
 		t := &eventStream{s: s, c: who(ctx), task: work.TaskID(in.Task), out: w, seen: after}
-		return t.run(ctx, newest, in.Go)
+		return t.run(ctx, in.Go)
 	}), nil
 }
 
@@ -82,68 +81,55 @@ type eventStream struct {
 	buf  bytes.Buffer
 }
 
-// run runs until the client leaves, its token is revoked, it falls behind, or the
-// host ends; or has told what happened already. In every case the client may connect again and go on.
-func (t *eventStream) run(ctx context.Context, newest uint64, follow bool) error {
-	backlog, next, stop := t.s.host.Subscribe(t.seen)
-	defer stop()
-	oldest := newest + 1 // of what is kept
-	if len(backlog) > 0 {
-		oldest = backlog[0].Seq
-	}
-	if oldest > t.seen+1 {
-		t.gap(oldest)
-	}
-	for _, ev := range backlog {
-		t.add(ev)
-	}
-	if err := t.send(); err != nil || !follow {
-		return err
-	}
-	beat := time.NewTicker(heartbeat)
-	defer beat.Stop()
+// run sends the retained events and, if follow is set, new ones until the client disconnects, its token is
+// revoked or the loop stops. The client can always reconnect and resume.
+func (t *eventStream) run(ctx context.Context, follow bool) error {
+	keepalive := time.NewTicker(heartbeat)
+	defer keepalive.Stop()
+	sendEmpty := true
 	for {
+		update := t.s.host.Watch(t.seen)
+		if update.After > t.seen {
+			t.gap(update.After)
+		}
+		for _, ev := range update.Events {
+			t.add(ev)
+		}
+		t.seen = update.Last
+		if sendEmpty || t.buf.Len() > 0 {
+			if err := t.send(); err != nil {
+				return err
+			}
+		}
+		if !follow || update.Changed == nil {
+			return nil
+		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-beat.C:
+		case <-keepalive.C:
 			if !t.s.authn.stillValid(t.c) {
 				return nil
 			}
-		case ev, ok := <-next:
-			if !ok {
-				return nil
-			}
-			t.add(ev)
-			for range len(next) { // what waits already goes out in the same write
-				if ev, ok := <-next; ok {
-					t.add(ev)
-				}
-			}
-			if t.buf.Len() == 0 {
-				continue // nothing in it for this client
-			}
-		}
-		if err := t.send(); err != nil {
-			return err
+			sendEmpty = true
+		case <-update.Changed:
+			sendEmpty = false
 		}
 	}
 }
 
 // add buffers an event if it passes the client's filter and permissions.
 func (t *eventStream) add(ev loop.Event) {
-	t.seen = ev.Seq
 	if t.task > 0 && ev.Task != t.task || !t.c.seesAll() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
 		return
 	}
 	t.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant))
 }
 
-// gap reports that the events before oldest are no longer retained.
-func (t *eventStream) gap(oldest uint64) {
-	text := fmt.Sprintf("events %d to %d are no longer retained", t.seen+1, oldest-1)
-	t.write(apitype.Event{Seq: oldest - 1, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
-	t.seen = oldest - 1
+// gap reports that the events up to last are no longer retained.
+func (t *eventStream) gap(last uint64) {
+	text := fmt.Sprintf("events %d to %d are no longer retained", t.seen+1, last)
+	t.write(apitype.Event{Seq: last, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
 }
 
 func (t *eventStream) write(ev apitype.Event) {

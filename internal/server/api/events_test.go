@@ -203,8 +203,7 @@ func TestEventsQuiet(t *testing.T) {
 	})
 }
 
-// TestEventsSlow reads nothing while much happens: the host goes on, and the client
-// is let go rather than waited for.
+// TestEventsSlow checks that a client that stops reading delays no commit, and catches up later.
 func TestEventsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := build(t, options{})
@@ -222,9 +221,10 @@ func TestEventsSlow(t *testing.T) {
 			ok(t, err)
 		}
 		close(stuck.block)
-		<-ended // though the request's context has not ended
-		if n := stuck.count("event: "); n == 0 || n >= 3000 {
-			t.Errorf("the slow client was told %d of 3000 facts before it was let go", n)
+		w.stop()
+		<-ended
+		if n := stuck.count("event: tenant.set"); n != 3000 {
+			t.Errorf("the slow client received %d of 3000 events", n)
 		}
 	})
 }

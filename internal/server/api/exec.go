@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -29,10 +31,7 @@ type execQuery struct {
 
 func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
 	id, err := s.runningMember(ctx, in.ID, in.Member)
-	if err == nil {
-		err = in.wanted()
-	}
-	if err != nil {
+	if err := cmp.Or(err, in.wanted()); err != nil {
 		return nil, err
 	}
 	by := who(ctx)
@@ -64,11 +63,8 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 // runningMember is runningProgram for one member.
 func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
 	id, members, err := s.runningProgram(ctx, task, true)
-	if err == nil && member >= members {
-		err = work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
-	}
 	id.Member = member
-	return id, err
+	return id, cmp.Or(err, checkMember(task, member, members))
 }
 
 // readExec reads and validates the first message, which holds the command.
@@ -194,10 +190,7 @@ type forwardQuery struct {
 
 func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.StreamResponse, error) {
 	id, err := s.runningMember(ctx, in.ID, in.Member)
-	if err == nil {
-		err = in.wanted()
-	}
-	if err != nil {
+	if err := cmp.Or(err, in.wanted()); err != nil {
 		return nil, err
 	}
 	bound, done := context.WithTimeout(ctx, reachWithin)
@@ -222,5 +215,5 @@ func (s *streamAPI) awaitAwake(ctx context.Context, id runner.ID, what string) e
 	if err := s.wakeFor(ctx, id, what); err != nil {
 		return err
 	}
-	return s.awaitTask(ctx, work.TaskID(id.Task), func(t *engine.Task) bool { return !t.Suspended() })
+	return s.waitWhile(ctx, work.TaskID(id.Task), func(t query.TaskStatus) bool { return t.Suspended })
 }

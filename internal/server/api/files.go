@@ -8,7 +8,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -54,15 +53,11 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	IDPath
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }) (*huma.StreamResponse, error) {
-	id := runner.ID{Task: in.ID, Member: in.Member}
-	err := s.readTask(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error {
-		id.Epoch = t.Program()
-		return s.checkTaskAccess(who(ctx), t)
-	})
+	t, err := s.accessibleTask(ctx, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.cfg.Logs.Wrote(ctx, id)
+	r, err := s.cfg.Logs.Wrote(ctx, runner.ID{Task: in.ID, Epoch: t.Attempt, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a working directory do; others write to their user's directory", in.ID)
 	}

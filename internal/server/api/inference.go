@@ -35,9 +35,9 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 	known := s.host.Known()
 	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.Pays, FirstTenant), All: c.seesAll(), Key: c.ID, KeyName: c.Name}
-	from.Weight = known.Weight(from.Tenant)
+	from.Weight = known.Tenants[from.Tenant].Weight
 	if c.Role == work.RoleInference {
-		t, valid := known.Token(c.ID)
+		t, valid := known.Tokens[c.ID]
 		from.Models, from.RequestsPerMinute, from.TokensPerMinute = t.Models, t.RequestsPerMinute, t.TokensPerMinute
 		if !valid { // It was revoked a moment ago. No model has this name.
 			from.Models = []string{"\x00"}

@@ -1,15 +1,13 @@
 package api
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
 // leaseAPI grants GPUs to programs that gpupool does not run.
@@ -35,45 +33,21 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 		return nil, err
 	}
 	spec.Trace = in.trace()
-	out := &answer[apitype.Lease]{}
-	id, err := s.submitSpec(ctx, spec, in.Key, nil, func(v view, t *engine.Task) { out.Body = v.leaseWithReason(t) })
-	if err != nil {
-		return nil, err
-	}
-	out.Location = fmt.Sprintf("/v1/leases/%d", id)
-	return out, nil
+	out, err := s.submitSpec(ctx, spec, in.Key, nil)
+	return created(out.Lease, "/v1/leases/", out.Lease.ID), err
 }
 
-// fromLease is fromTask for the lease of an external client.
-func fromLease[T any](ctx context.Context, s *server, id work.TaskID, f func(view, *engine.Task) T) (out T, err error) {
-	err = s.readTask(ctx, id, func(v view, t *engine.Task) error {
-		if !t.Spec.External() {
-			return unknownLease(id)
-		}
-		out = f(v, t)
-		return nil
-	})
-	if err != nil {
-		return out, unknownLease(id)
+// leaseStatus is taskStatus for an external lease.
+func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
+	t, err := s.taskStatus(ctx, id)
+	if err != nil || !t.Spec.External() {
+		return t, query.LeaseNotFound(id)
 	}
-	return out, nil
-}
-
-func unknownLease(id work.TaskID) error {
-	return work.Errorf(work.CodeNotFound, "lease %d not found; ended leases are retained for a limited time", id)
+	return t, nil
 }
 
 func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
-	return answerOf(fromLease(ctx, s.server, id, view.leaseWithReason))
-}
-
-// leaseWithReason shows a lease with the reason why it is queued.
-func (v view) leaseWithReason(t *engine.Task) apitype.Lease {
-	out := v.lease(t)
-	if t.State == work.Queued {
-		out.Reason = reason(v.Why(t))
-	}
-	return out
+	return answerOf(s.host.Lease(scopeOf(ctx), id))
 }
 
 func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
@@ -81,20 +55,9 @@ func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
 	State []string `query:"state,explode" format:"states" doc:"As for tasks; default: active"`
 }) (*answer[apitype.Page[apitype.Lease]], error) {
 	if len(in.State) == 0 {
-		in.State = []string{activeState}
+		in.State = []string{query.Active}
 	}
-	wanted, q := states(in.State), &taskQuery{PageQuery: in.PageQuery}
-	var items []apitype.Lease
-	s.read(func(v view) {
-		for t := range q.afterCursor(v.Engine) {
-			if t.Spec.External() && who(ctx).owns(t.Spec.Tenant) && q.matches(t, wanted) {
-				items = append(items, v.lease(t))
-			}
-			if len(items) > in.Limit {
-				break
-			}
-		}
-	})
+	items := s.host.Leases(scopeOf(ctx), in.State, in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(l apitype.Lease) string { return strconv.FormatUint(l.ID, 10) }), nil
 }
 
@@ -103,10 +66,10 @@ func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 	WaitQuery
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s.server, id, checkVisible); err != nil {
+	if _, err := s.leaseStatus(ctx, id); err != nil {
 		return nil, err
 	}
-	if err := s.longPoll(ctx, id, in.WaitQuery, hasStarted); err != nil {
+	if err := s.longPoll(ctx, id, in.WaitQuery, query.TaskStatus.Pending); err != nil {
 		return nil, err
 	}
 	return s.showLease(ctx, id)
@@ -117,7 +80,7 @@ func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	Body apitype.Renewal
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s.server, id, checkVisible); err != nil {
+	if _, err := s.leaseStatus(ctx, id); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
@@ -136,52 +99,11 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 		}
 		refused[id] = nil
 	}
-	var renew []engine.Renew
-	s.host.Read(func(e *engine.Engine) {
-		for _, l := range in.Body.Leases {
-			id := work.TaskID(l.ID)
-			if _, err := findTask(e, who(ctx), id); err != nil {
-				refused[id] = unknownLease(id)
-			} else {
-				renew = append(renew, engine.Renew{Task: id, Epoch: l.Epoch, Load: l.Load})
-			}
-		}
-	})
-	not, err := s.host.Renew(ctx, renew)
-	if err != nil {
-		return nil, err
-	}
-	for _, r := range not {
+	reply := s.host.DoAll(ctx, s.host.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
+	for _, r := range reply.Refused {
 		refused[r.Task] = r.Err
 	}
-	out := &answer[apitype.Renewed]{}
-	s.host.Read(func(e *engine.Engine) {
-		for _, l := range in.Body.Leases {
-			out.Body.Leases = append(out.Body.Leases, term(e, who(ctx), l, refused[work.TaskID(l.ID)]))
-		}
-	})
-	return out, nil
-}
-
-// term returns a lease's expiry after a renewal, or the reason why it was not renewed.
-func term(e *engine.Engine, c caller, h apitype.Held, refused error) apitype.Term {
-	out := apitype.Term{ID: h.ID}
-	t, err := findTask(e, c, work.TaskID(h.ID))
-	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
-		l := t.Lease()
-		out.Expires = optional(l.Until())
-		if by, why, asked := e.Asked(l); asked {
-			out.Expires, out.Recalled, out.Reason = optional(by), true, new(reason(why))
-		}
-		return out
-	}
-	why, known := errors.AsType[*work.Error](cmp.Or(refused, err))
-	if !known { // It ended after the renewal.
-		out.Reason = new(reason(t.Reason))
-		return out
-	}
-	out.Reason = &apitype.Reason{Code: string(why.Code), Message: why.Msg}
-	return out
+	return answerOf(s.host.Terms(scopeOf(ctx), in.Body.Leases, refused), reply.Err)
 }
 
 func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
@@ -189,19 +111,15 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	ev, err := fromLease(ctx, s.server, id, func(_ view, t *engine.Task) engine.Event {
-		switch {
-		case in.Epoch > 0 && t.Lease() != nil:
-			return engine.Release{Task: id, Epoch: in.Epoch}
-		case in.Epoch > 0 || !hasStarted(t) || t.State.Terminal(): // The engine rejects this if the lease has ended.
-			return engine.Cancel{Task: id, By: who(ctx).String()}
-		}
-		return nil
-	})
-	switch {
+	var ev engine.Event
+	switch t, err := s.leaseStatus(ctx, id); {
 	case err != nil:
 		return nil, err
-	case ev == nil:
+	case in.Epoch > 0 && t.Leased:
+		ev = engine.Release{Task: id, Epoch: in.Epoch}
+	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
+		ev = engine.Cancel{Task: id, By: who(ctx).String()}
+	default:
 		return nil, work.Errorf(work.CodeInvalid, "lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}
 	if _, err := s.host.Do(ctx, ev); err != nil {

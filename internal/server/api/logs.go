@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -27,7 +28,6 @@ type logQuery struct {
 // output reads the log of one gang member across the attempts of its task.
 type output struct {
 	s *server
-	c caller
 	logQuery
 	epoch uint32 // the attempt opened last, or 0
 	whole bool   // report a gap at the start of the log
@@ -38,38 +38,26 @@ type output struct {
 	foreground bool // the task waits for this reader, which gets the output of every attempt
 }
 
-// logStatus is the task state that a log reader needs.
-type logStatus struct {
-	work.Streams
-	epoch uint32
-	ended bool // the task is in a terminal state
-	over  bool // this member has exited, while others still run
-	has   bool // the task is starting or running
-	ran   bool // the task has started at least once
-
-	adopted bool // its pods belong to a Kubernetes workload
-}
-
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s.server, c: who(ctx), logQuery: *in, whole: in.Tail == 0}
+	o := &output{s: s.server, logQuery: *in, whole: in.Tail == 0}
 	o.Follow = in.Follow && in.Attempt == 0 // A specific attempt is never followed.
-	st, err := o.status()
+	t, err := o.status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	live, end := context.WithCancel(ctx)
-	r, err := o.open(live, st)
+	r, err := o.open(live, t)
 	switch {
-	case err != nil:
-	case r == nil && in.Attempt > 0:
-		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.Attempt, in.ID, st.epoch)
-	case r == nil && st.ended && st.ran && st.adopted:
+	case err != nil || r != nil:
+	case in.Attempt > 0:
+		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.Attempt, in.ID, t.Attempt)
+	case t.State.Terminal() && t.HasRun && t.Spec.Adopted != "":
 		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
-	case r == nil && st.ended && st.ran:
+	case t.State.Terminal() && t.HasRun:
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
-	case r == nil && st.ended:
+	case t.State.Terminal():
 		err = work.Errorf(work.CodeNotFound, "task %d has no output: it ended before it ran", in.ID)
-	case r == nil && !in.Follow && !st.has: // A starting task gets an empty log instead.
+	case !in.Follow && t.Members == nil: // A starting task gets an empty log instead.
 		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
@@ -82,7 +70,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer end()
 		if o.Follow {
-			go s.authn.cancelOnRevoke(live, end, o.c)
+			go s.authn.cancelOnRevoke(live, end, who(ctx))
 		}
 		err := o.each(live, r, func(l runner.Log) error {
 			whole := o.whole
@@ -96,32 +84,28 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	}), nil
 }
 
-// status looks at the task.
-func (o *output) status() (st logStatus, err error) {
-	id := work.TaskID(o.ID)
-	o.s.host.Read(func(e *engine.Engine) {
-		var t *engine.Task
-		if t, err = findTask(e, o.c, id); err != nil {
-			return
-		}
-		switch n := t.Spec.Request.Count(); {
-		case t.Spec.External():
-			err = work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", id)
-		case o.Member >= n:
-			err = work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", id, o.Member, n)
-		}
-		st = logStatus{Streams: t.Spec.Streams, epoch: t.Program(), ended: t.State.Terminal(), ran: t.Started != 0, adopted: t.Spec.Adopted != ""}
-		if l := t.Lease(); err == nil && l != nil && !l.Closing {
-			st.has = true
-			st.over = l.Parts[o.Member].Phase == engine.PhaseEnded
-		}
-	})
-	return st, err
+// status returns the task's status, or an error if the requested member cannot have a log.
+func (o *output) status(ctx context.Context) (query.TaskStatus, error) {
+	t, err := o.s.taskStatus(ctx, work.TaskID(o.ID))
+	if err != nil {
+		return t, err
+	}
+	if t.Spec.External() {
+		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", o.ID)
+	}
+	return t, checkMember(o.ID, o.Member, t.Spec.Request.Count())
+}
+
+func checkMember(task uint64, member, members int) error {
+	if member >= members {
+		return work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
+	}
+	return nil
 }
 
 // open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
 // started, so open falls back to earlier ones, unless it is following an unfinished task.
-func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
+func (o *output) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
 	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // Finish the log that the client was reading.
 		o.epoch = at.Epoch
 		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At, Foreground: o.foreground})
@@ -129,13 +113,13 @@ func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 			return r, err
 		}
 	}
-	for o.foreground && o.epoch+1 < st.epoch { // These attempts ended while the reader was behind.
+	for o.foreground && o.epoch+1 < t.Attempt { // These attempts ended while the reader was behind.
 		o.epoch++
 		if r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
-	newest := st.epoch
+	newest := t.Attempt
 	switch {
 	case o.Attempt > newest:
 		return nil, nil
@@ -152,7 +136,7 @@ func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 			return r, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, err
-		case o.Follow && !st.ended:
+		case o.Follow && !t.State.Terminal():
 			return nil, nil
 		}
 	}
@@ -178,15 +162,12 @@ func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) e
 			return nil
 		}
 		r = nil
-		err := o.s.await(ctx, work.TaskID(o.ID), func() (bool, error) {
-			st, err := o.status()
-			if err != nil {
-				return false, err
-			}
-			if r, err = o.open(ctx, st); r != nil || err != nil {
+		err := o.s.await(ctx, work.TaskID(o.ID), func(t query.TaskStatus) (done bool, err error) {
+			if r, err = o.open(ctx, t); r != nil || err != nil {
 				return r != nil, err
 			}
-			return st.ended || st.over && st.epoch == o.epoch, nil
+			memberExited := o.Member < len(t.Members) && t.Members[o.Member] == engine.PhaseEnded
+			return t.State.Terminal() || memberExited && t.Attempt == o.epoch, nil
 		})
 		if err != nil || r == nil {
 			return err

@@ -1,7 +1,9 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
 // op describes an API operation.
@@ -42,7 +45,8 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	}
 	huma.Register(s.api, h, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
-		if err != nil {
+		// After a failed commit, the handler may have read an empty state.
+		if err := cmp.Or(s.host.Err(), err); err != nil {
 			return nil, s.problemOf(ctx, err)
 		}
 		return out, nil
@@ -53,6 +57,11 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 type answer[T any] struct {
 	Location string `header:"Location" hidden:"true"`
 	Body     T
+}
+
+// created is the response for a new resource in a collection.
+func created[T any](body T, collection string, id any) *answer[T] {
+	return &answer[T]{fmt.Sprint(collection, id), body}
 }
 
 func answerOf[T any](x T, err error) (*answer[T], error) {
@@ -102,7 +111,7 @@ func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.
 // pageByIndex returns a page of a complete list. The cursor is the index of the last item.
 func pageByIndex[T any](all []T, q PageQuery) *answer[apitype.Page[T]] {
 	last := q.first() + uint64(q.Limit) - 1
-	return pageOf(skip(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
+	return pageOf(query.Skip(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
 }
 
 // maxWait bounds a long poll, because some proxies close connections that are idle for longer.

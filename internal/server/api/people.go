@@ -6,25 +6,24 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.host.Known().Owner(id.Pays) == id.Owner {
+	if s.host.Known().Tenants[id.Pays].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t := work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
-	s.host.Read(func(e *engine.Engine) {
-		if old, known := e.Tenant(t.Name); known {
-			if t = old; t.Source == work.FromDefaults && s.cfg.NewTenants > 0 { // It was removed from the configuration before its user came.
-				t.LimitGPUs = max(s.cfg.NewTenants, t.GuaranteeGPUs)
-			}
-		}
-	})
+	t, exists := s.host.Known().Tenants[id.Pays]
+	if !exists {
+		t = work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
+	} else if t.Source == work.FromDefaults && s.cfg.NewTenants > 0 { // It was removed from the configuration before its user's first request.
+		t.LimitGPUs = max(s.cfg.NewTenants, t.GuaranteeGPUs)
+	}
 	switch t.Owner {
 	case id.Owner: // A concurrent request has created it.
 		return nil
@@ -32,7 +31,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	default:
 		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): an admin must remove it first (gpupool tenants remove %s)", t.Name, t.Owner, id.Owner, t.Name)
 	}
-	if !s.host.Known().Tenant(t.Name) {
+	if !exists {
 		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
 			return err
 		}
@@ -42,15 +41,24 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	return err
 }
 
+// accessibleTask is taskStatus followed by checkTaskAccess.
+func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatus, error) {
+	t, err := s.taskStatus(ctx, work.TaskID(id))
+	if err != nil {
+		return t, err
+	}
+	return t, s.checkTaskAccess(who(ctx), t)
+}
+
 // checkTaskAccess refuses a caller who would act as another Unix user by entering a task. The members
 // of a group may share a tenant.
-func (s *server) checkTaskAccess(c caller, t *engine.Task) error {
+func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	u := t.Spec.User
 	if u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant && (c.User == nil || c.User.UID != 0) { // An operator need not be root.
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
 	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||
-		c.User == nil && s.host.Known().Owner(c.Tenant) == auth.OwnerOf(u.UID) {
+		c.User == nil && s.host.Known().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) {
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
@@ -39,11 +38,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 	if from > to {
 		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", in.To, in.From)
 	}
-	var now work.Time
-	var all []accounting.PoolBooks
-	s.host.ReadBooks(func(e *engine.Engine, b *accounting.Books) {
-		now, all = e.Now(), b.Days(from, to)
-	})
+	all, now := s.host.DailyUsage(from, to)
 	today := accounting.DayOf(now)
 	r := reporting{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !who(ctx).seesAll()}
 	for _, p := range all {

@@ -2,11 +2,10 @@ package api
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
 // rerunTask submits an ended task again. The new task runs as the same user as the old one, so
@@ -17,13 +16,11 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	Array bool `query:"array" doc:"All failed and expired tasks of its array, if it is in one"`
 	Body  *apitype.RerunSpec
 }) (*answer[apitype.Rerun], error) {
-	var ev engine.Rerun
-	err := s.readTask(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) (err error) {
-		if err = s.checkTaskAccess(who(ctx), t); err == nil {
-			ev, err = v.PlanRerun(t, in.Array)
-		}
-		return err
-	})
+	t, err := s.accessibleTask(ctx, in.ID)
+	if err != nil {
+		return nil, err
+	}
+	ev, err := s.host.PlanRerun(t.ID, in.Array)
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +28,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if err := s.checkAdmission(who(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
-	out := &answer[apitype.Rerun]{Body: apitype.Rerun{Of: numbers(ev.Of), Left: ev.Left}}
+	out := apitype.Rerun{Of: query.IDs(ev.Of), Left: ev.Left}
 	if _, gone := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); gone != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(who(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
@@ -39,12 +36,9 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		if err := s.storeShell(ctx, &ev.Spec, in.Body.Shell); err != nil {
 			return nil, err
 		}
-		out.Body.NewShell = true
+		out.NewShell = true
 	}
-	id, err := s.enqueue(ctx, &ev.Spec, ev, func(v view, t *engine.Task) { out.Body.Task = v.submittedTask(t) })
-	if err != nil {
-		return nil, err
-	}
-	out.Location = fmt.Sprintf("/v1/tasks/%d", id)
-	return out, nil
+	submitted, err := s.enqueue(ctx, &ev.Spec, ev)
+	out.Task = submitted.Task
+	return created(out, "/v1/tasks/", out.Task.ID), err
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
@@ -45,7 +46,7 @@ func (s *poolAPI) getRollout(context.Context, *struct{}) (*answer[apitype.Rollou
 	if r == nil {
 		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: gpupool rollout start begins one")
 	}
-	out := apitype.Rollout{By: r.By, Begun: r.Begun.Std(), Mode: string(r.Mode), State: string(r.Outcome), Why: r.Why, Until: optional(r.Until), Ended: optional(r.Ended),
+	out := apitype.Rollout{By: r.By, Begun: r.Begun.Std(), Mode: string(r.Mode), State: string(r.Outcome), Why: r.Why, Until: query.OptionalTime(r.Until), Ended: query.OptionalTime(r.Ended),
 		Step: work.FormatDuration(r.Period), MaxWaitRatio: r.MaxWaitRatio, MaxMoreFailures: r.MaxMoreFailures, Summary: r.Summary(work.TimeOf(s.now()))}
 	switch {
 	case r.Running() && r.Current < 0:

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
@@ -34,29 +37,29 @@ func (s *submitter) addHostDefaults(r *work.Request) {
 	r.MemMiB = cmp.Or(r.MemMiB, (each.MemMiB*milli+999)/1000)
 }
 
-// submitSpec completes and checks a spec, submits it, and calls show with the new task.
-func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, shell *apitype.Shell, show func(view, *engine.Task)) (work.TaskID, error) {
+// submitSpec completes and checks a spec, and submits it.
+func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, shell *apitype.Shell) (out query.Submitted, err error) {
 	spec.Key = key
 	if err := s.resolveTenant(ctx, &spec); err != nil {
-		return 0, err
+		return out, err
 	}
 	s.resolvePool(&spec)
 	if err := s.checkAdmission(who(ctx), &spec); err != nil {
-		return 0, err
+		return out, err
 	}
 	if err := s.resolveUser(ctx, &spec); err != nil {
-		return 0, err
+		return out, err
 	}
 	if err := s.storeShell(ctx, &spec, shell); err != nil {
-		return 0, err
+		return out, err
 	}
-	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec}, show)
+	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec})
 }
 
 // checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.
 func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	if spec.Priority == work.High && !c.seesAll() {
-		s.host.Read(func(e *engine.Engine) { err = e.CheckPriority(spec) })
+		err = s.host.CheckPriority(spec)
 	}
 	if err == nil && spec.Webhook != "" {
 		err = s.cfg.CheckWebhook(spec.Webhook)
@@ -70,33 +73,21 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	return s.cfg.Room()
 }
 
-// enqueue hands the engine an event that submits a spec, and shows the new task.
-func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event, show func(view, *engine.Task)) (work.TaskID, error) {
-	use, c, over := s.usage(), who(ctx), true
-	var gone error
-	id, err := s.host.DoThen(ctx, ev, func(e *engine.Engine, id work.TaskID) {
-		var t *engine.Task
-		if t, gone = findTask(e, c, id); gone == nil {
-			over = t.State.Terminal() // submitted before, and ended since
-			show(view{e, use}, t)
-		}
-	})
-	if refused, is := errors.AsType[*work.Error](err); spec.Shell != "" && over && (err == nil || is && refused.Code != work.CodeUnavailable) {
+// enqueue applies an event that submits a spec. It releases the stored shell if no task can need it.
+func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
+	out, err := s.host.Submit(ctx, ev)
+	e, is := errors.AsType[*work.Error](err)
+	rejected := is && e.Code != work.CodeUnavailable // Otherwise the task may have been stored.
+	ended := work.State(out.Task.State).Terminal()   // An idempotent retry can return a task that has ended.
+	if spec.Shell != "" && (rejected || ended) {
 		s.cfg.NoTask(spec.Tenant, spec.Shell)
 	}
-	return id, cmp.Or(err, gone)
+	return out, err
 }
 
 // resolvePool fills in the default pool, or else the first, if the spec names none.
 func (s *submitter) resolvePool(spec *work.Spec) {
-	spec.Pool = cmp.Or(spec.Pool, s.cfg.DefaultPool)
-	if spec.Pool == "" {
-		s.host.Read(func(e *engine.Engine) {
-			if pools := e.Pools(); len(pools) > 0 {
-				spec.Pool = pools[0].Name
-			}
-		})
-	}
+	spec.Pool = s.host.PoolOrFirst(cmp.Or(spec.Pool, s.cfg.DefaultPool))
 }
 
 // resolveTenant fills in a spec's tenant: the caller's own, its default, or the only one.
@@ -118,18 +109,16 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	case spec.Tenant != "":
 		return nil
 	}
-	var tenants []work.Tenant
-	var onKubernetes bool
-	s.host.Read(func(e *engine.Engine) { tenants, onKubernetes = e.Tenants(), isKubernetes(e) })
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.
-	if onKubernetes && s.host.Known().Tenant(FirstTenant) {
+	if s.host.OnKubernetes() && s.host.Known().Tenant(FirstTenant) {
 		spec.Tenant = FirstTenant
 		return nil
 	}
+	tenants := slices.Collect(maps.Keys(s.host.Known().Tenants))
 	if len(tenants) != 1 {
 		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant", len(tenants), c)
 	}
-	spec.Tenant = tenants[0].Name
+	spec.Tenant = tenants[0]
 	return nil
 }
 
@@ -140,7 +129,7 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	var uid uint32
-	if n, err := fmt.Sscanf(s.host.Known().Owner(spec.Tenant), auth.OwnerFormat, &uid); n != 1 || err != nil {
+	if n, err := fmt.Sscanf(s.host.Known().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
 		return nil //nolint:nilerr // it is nobody's, or a group's
 	}
 	p, err := people.ByID(uid)

@@ -2,13 +2,13 @@ package api
 
 import (
 	"context"
-	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
@@ -41,18 +41,26 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 	}
 	spec.Trace = in.trace()
 	s.addHostDefaults(&spec.Request)
-	out := &answer[apitype.Task]{}
-	id, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell, func(v view, t *engine.Task) { out.Body = v.submittedTask(t) })
-	if err != nil {
-		return nil, err
+	out, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell)
+	return created(out.Task, "/v1/tasks/", out.Task.ID), err
+}
+
+func (s *taskAPI) listTasks(ctx context.Context, in *struct {
+	PageQuery
+	query.TaskFilter
+}) (*answer[apitype.Page[apitype.Task]], error) {
+	in.Everyone = in.Everyone && !s.cfg.PrivateQueue
+	tasks := s.host.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
+	nameWorker := s.workerNamer()
+	for i := range tasks {
+		nameWorker(&tasks[i])
 	}
-	out.Location = fmt.Sprintf("/v1/tasks/%d", id)
-	return out, nil
+	return pageOf(tasks, in.Limit, func(t apitype.Task) string { return strconv.FormatUint(t.ID, 10) }), nil
 }
 
 // showTask responds with a task, including why it is queued.
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*answer[apitype.Task], error) {
-	out, err := fromTask(ctx, s.server, id, view.taskWithEstimate)
+	out, err := s.host.Task(scopeOf(ctx), id)
 	s.workerNamer()(&out)
 	return answerOf(out, err)
 }
@@ -62,9 +70,8 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	WaitQuery
 	Until string `query:"until" enum:"running,ended" default:"ended" doc:"Condition to wait for: that the task has started running, or has ended"`
 }) (*answer[apitype.Task], error) {
-	ended := in.Until != "running"
-	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t *engine.Task) bool {
-		return t.State.Terminal() || !ended && hasStarted(t)
+	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t query.TaskStatus) bool {
+		return t.Pending() || in.Until != "running" && !t.State.Terminal()
 	})
 	if err != nil {
 		return nil, err
@@ -72,18 +79,8 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	return s.showTask(ctx, work.TaskID(in.ID))
 }
 
-// hasStarted reports whether a task is past being queued and starting.
-func hasStarted(t *engine.Task) bool { return t.State != work.Queued && t.State != work.Starting }
-
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*answer[apitype.Explanation], error) {
-	var out apitype.Explanation
-	err := s.readTask(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) error {
-		x, err := v.Explain(t.ID)
-		if err == nil {
-			out = v.explanation(x)
-		}
-		return err
-	})
+	out, err := s.host.Explain(scopeOf(ctx), work.TaskID(in.ID))
 	s.workerNamer()(&out.Task)
 	return answerOf(out, err)
 }
@@ -92,7 +89,7 @@ func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*answer[apitype.
 func (s *taskAPI) workerNamer() func(*apitype.Task) {
 	awake := sync.OnceValue(s.cfg.Models.Awake)
 	return func(t *apitype.Task) {
-		if t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
+		if !t.Redacted && t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
 			t.Name += ": " + strings.Join(awake()[t.ID], ", ")
 		}
 	}

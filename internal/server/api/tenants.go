@@ -12,6 +12,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
@@ -33,64 +35,9 @@ type NamePath struct {
 	Name string `path:"name" maxLength:"128" doc:"Name of the tenant"`
 }
 
-// tenantViews shows the tenants that the caller may see and that are wanted, by name.
-func (s *tenantAPI) tenantViews(c caller, wanted func(name string) bool) []apitype.Tenant {
-	out := []apitype.Tenant{}
-	s.host.Read(func(e *engine.Engine) {
-		tokens := map[string]int{}
-		for _, t := range e.Tokens() {
-			tokens[t.Tenant]++
-		}
-		index := map[string]int{}
-		for _, t := range e.Tenants() {
-			if !c.owns(t.Name) || !wanted(t.Name) {
-				continue
-			}
-			index[t.Name] = len(out)
-			x := apitype.Tenant{Name: t.Name, LimitGPUs: t.LimitGPUs, Guarantee: t.GuaranteeGPUs, MaxWaiting: t.MaxWaiting, MaxRunning: t.MaxRunning,
-				Weight: cmp.Or(t.Weight, 1), Tokens: tokens[t.Name], HeldGPUs: float64(e.HeldMilli(t.Name)) / 1000}
-			x.Configured = t.Source == work.FromConfig
-			x.Limits, x.Held = resourcesOf(e, t)
-			out = append(out, x)
-		}
-		for _, t := range e.Tasks() {
-			i, ok := index[t.Spec.Tenant]
-			switch {
-			case !ok:
-			case t.State == work.Queued:
-				out[i].Waiting++
-			case t.Lease() != nil:
-				out[i].Running++
-			}
-		}
-	})
-	return out
-}
-
-// resourcesOf returns a tenant's limits and usage of GPU models, CPU and memory, or nil if it has no such limits.
-func resourcesOf(e *engine.Engine, t work.Tenant) (limits, held *apitype.Resources) {
-	if len(t.LimitModels) == 0 && t.LimitCPUMilli == 0 && t.LimitMemMiB == 0 {
-		return nil, nil
-	}
-	use := e.Usage(t.Name)
-	held = &apitype.Resources{Models: map[string]float64{}, CPUs: cores(use.CPUMilli), MemoryMiB: use.MemMiB}
-	for name := range t.LimitModels {
-		held.Models[name] = float64(e.HeldOfModel(t.Name, name)) / 1000
-	}
-	return &apitype.Resources{Models: maps.Clone(t.LimitModels), CPUs: cores(t.LimitCPUMilli), MemoryMiB: t.LimitMemMiB}, held
-}
-
 func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.Tenant]], error) {
-	items := s.tenantViews(who(ctx), func(name string) bool { return name > in.After })
+	items := s.host.Tenants(scopeOf(ctx), in.After)
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
-}
-
-func (s *tenantAPI) showTenant(c caller, name string) (*answer[apitype.Tenant], error) {
-	items := s.tenantViews(c, func(n string) bool { return n == name })
-	if len(items) == 0 {
-		return nil, unknownTenant(name)
-	}
-	return answerOf(items[0], nil)
 }
 
 func unknownTenant(name string) error {
@@ -98,7 +45,11 @@ func unknownTenant(name string) error {
 }
 
 func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*answer[apitype.Tenant], error) {
-	return s.showTenant(who(ctx), in.Name)
+	items := s.host.Tenants(query.Scope{Tenant: in.Name}, "")
+	if len(items) == 0 || !who(ctx).owns(in.Name) {
+		return nil, unknownTenant(in.Name)
+	}
+	return answerOf(items[0], nil)
 }
 
 func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
@@ -107,26 +58,24 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 }) (*answer[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if !s.host.Known().Tenant(in.Name) { // An interrupted removal may have left secrets under this name.
+	old, exists := s.host.Known().Tenants[in.Name]
+	if !exists { // An interrupted removal may have left secrets under this name.
 		if err := s.cfg.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
 		}
 	}
 	b := in.Body
-	t := work.Tenant{Name: in.Name, LimitGPUs: b.LimitGPUs, GuaranteeGPUs: b.Guarantee, MaxWaiting: b.MaxWaiting, MaxRunning: b.MaxRunning, Weight: b.Weight, Owner: s.host.Known().Owner(in.Name)}
+	t := work.Tenant{Name: in.Name, LimitGPUs: b.LimitGPUs, GuaranteeGPUs: b.Guarantee, MaxWaiting: b.MaxWaiting, MaxRunning: b.MaxRunning, Weight: b.Weight, Owner: old.Owner}
 	if b.Limits != nil {
 		t.LimitModels, t.LimitCPUMilli, t.LimitMemMiB = b.Limits.Models, int64(math.Ceil(b.Limits.CPUs*1000)), b.Limits.MemoryMiB
 	} else { // A client that does not know these limits must not lift them.
-		s.host.Read(func(e *engine.Engine) {
-			old, _ := e.Tenant(in.Name)
-			t.LimitModels, t.LimitCPUMilli, t.LimitMemMiB = old.LimitModels, old.LimitCPUMilli, old.LimitMemMiB
-		})
+		t.LimitModels, t.LimitCPUMilli, t.LimitMemMiB = old.LimitModels, old.LimitCPUMilli, old.LimitMemMiB
 	}
 	warnings := QuotaWarnings(s.host, []work.Tenant{t})
 	if _, err := s.host.Do(ctx, engine.SetTenant{Tenant: t}); err != nil {
 		return nil, err
 	}
-	out, err := s.showTenant(who(ctx), in.Name)
+	out, err := s.getTenant(ctx, &NamePath{in.Name})
 	if err == nil {
 		out.Body.Warning = strings.Join(warnings, "\n")
 	}
@@ -145,20 +94,10 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 
 // QuotaWarnings describes likely typing errors in quotas that are about to be set: GPU models that no host has, and new
 // tenants that are named after no user or group. Neither is an error, since the hardware or the user may come later.
-func QuotaWarnings(h interface{ Read(func(*engine.Engine)) }, tenants []work.Tenant) (out []string) {
-	var models, known []string
-	onKubernetes := false
-	h.Read(func(e *engine.Engine) {
-		for _, g := range e.GPUs() {
-			if !g.Gone() && !slices.Contains(models, g.Model) {
-				models = append(models, g.Model)
-			}
-		}
-		for _, t := range e.Tenants() {
-			known = append(known, t.Name)
-		}
-		onKubernetes = isKubernetes(e)
-	})
+func QuotaWarnings(h *loop.Host, tenants []work.Tenant) (out []string) {
+	models := h.GPUModels()
+	known := slices.Sorted(maps.Keys(h.Known().Tenants))
+	onKubernetes := h.OnKubernetes()
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			if !slices.ContainsFunc(models, func(key string) bool { return work.IsModel(name, key) }) {

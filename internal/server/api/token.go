@@ -73,7 +73,7 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 		}
 		return caller{}, errUnknownToken
 	}
-	t, _ := s.host.Known().Token(id)
+	t := s.host.Known().Tokens[id]
 	now := work.TimeOf(s.now())
 	switch {
 	case containsHash(t.Hashes(now), hash):

@@ -10,6 +10,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
 const (
@@ -43,23 +44,21 @@ type TokenPath struct {
 
 func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
 	out := apitype.TokenInfo{ID: t.ID, Name: t.Name, Role: string(t.Role), Tenant: t.Tenant, ReadOnly: t.ReadOnly, Created: t.Created.Std(),
-		Rotated: optional(t.Rotated), OldUntil: optional(t.OldEnds), Expires: optional(t.Expires), Expired: t.Expired(work.TimeOf(s.now()))}
+		Rotated: query.OptionalTime(t.Rotated), OldUntil: query.OptionalTime(t.OldEnds), Expires: query.OptionalTime(t.Expires), Expired: t.Expired(work.TimeOf(s.now()))}
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
 	used, _ := s.authn.lastUsed.Load(t.ID)
 	if at, ok := used.(work.Time); ok {
-		out.LastUsed = optional(at)
+		out.LastUsed = query.OptionalTime(at)
 	}
 	return out
 }
 
 func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.TokenInfo]], error) {
-	var all []work.Token
-	s.host.Read(func(e *engine.Engine) { all = e.Tokens() })
 	var items []apitype.TokenInfo
 	after := in.After
-	for _, t := range all {
+	for _, t := range s.host.Known().TokensByAge {
 		if after == "" && len(items) <= in.Limit {
 			items = append(items, s.tokenOf(t))
 		}
@@ -72,10 +71,7 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*answer[apityp
 
 func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*answer[apitype.NewToken], error) {
 	made, err := s.issueToken(ctx, in.Body)
-	if err != nil {
-		return nil, err
-	}
-	return &answer[apitype.NewToken]{Location: "/v1/tokens/" + made.ID, Body: made}, nil
+	return created(made, "/v1/tokens/", made.ID), err
 }
 
 func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made apitype.NewToken, err error) {
@@ -116,23 +112,13 @@ func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
 		return nil
 	}
 	s.authn.pruned = now
-	var old []string
-	s.host.Read(func(e *engine.Engine) {
-		for _, t := range e.Tokens() {
-			if t.Expired(now.Add(-keepExpired)) {
-				old = append(old, t.ID)
-			}
-		}
-	})
-	for _, id := range old {
-		if _, err := s.host.Do(ctx, engine.RemoveToken{ID: id}); err != nil {
-			return err
-		}
+	if err := s.removeTokens(ctx, func(t work.Token) bool { return t.Expired(now.Add(-keepExpired)) }); err != nil {
+		return err
 	}
 	known := s.host.Known()
 	s.cfg.Models.FoldUsage(func(key string) bool {
 		id, err := hex.DecodeString(key) // The other keys are users.
-		_, exists := known.Token(key)
+		_, exists := known.Tokens[key]
 		return err == nil && len(id) == idBytes && !exists
 	})
 	return nil
@@ -152,9 +138,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	var t work.Token
-	var known bool
-	s.host.Read(func(e *engine.Engine) { t, known = e.Token(in.ID) })
+	t, known := s.host.Known().Tokens[in.ID]
 	if !known {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
@@ -233,18 +217,20 @@ func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struc
 	if !s.host.Known().Tenant(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
+	return nil, s.removeTokens(ctx, func(t work.Token) bool { return t.Tenant == in.Name })
+}
+
+// removeTokens deletes the tokens that match. The caller holds tenantMu.
+func (s *tokenAPI) removeTokens(ctx context.Context, match func(work.Token) bool) (err error) {
 	var removals []engine.Event
-	s.host.Read(func(e *engine.Engine) {
-		for _, t := range e.Tokens() {
-			if t.Tenant == in.Name {
-				removals = append(removals, engine.RemoveToken{ID: t.ID})
-				s.authn.lastUsed.Delete(t.ID)
-			}
+	for _, t := range s.host.Known().TokensByAge {
+		if match(t) {
+			removals = append(removals, engine.RemoveToken{ID: t.ID})
+			s.authn.lastUsed.Delete(t.ID)
 		}
-	})
-	var err error
-	for _, reply := range s.host.DoAll(ctx, removals) {
+	}
+	for _, reply := range s.host.DoAll(ctx, removals...) {
 		err = errors.Join(err, reply.Err)
 	}
-	return nil, err
+	return err
 }

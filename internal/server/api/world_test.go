@@ -131,8 +131,7 @@ func (w *world) run() {
 		Sites: map[string]site.Site{"fake": local.New(w.drv, w.runs, local.Options{Every: 20 * time.Millisecond, Log: log})}})
 	ok(w.t, err)
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- h.Run(ctx) }()
+	_, ended := h.Start(ctx)
 	w.host = h
 	w.stop = sync.OnceFunc(func() {
 		cancel()

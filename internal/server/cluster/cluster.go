@@ -61,7 +61,7 @@ func (m *Member) Alive(ctx context.Context) error {
 	if h == nil {
 		return nil
 	}
-	err := h.Turns(ctx)
+	err := h.Ping(ctx)
 	if m.decides.Load() != h {
 		err = nil
 	}
@@ -195,13 +195,13 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	m.handle(unavailable("this server is becoming leader: try again in a moment"))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() {
+	go func(done <-chan struct{}) {
 		select {
 		case <-lost:
 			cancel()
-		case <-ctx.Done():
+		case <-done:
 		}
-	}()
+	}(ctx.Done())
 	h, err := m.state(ctx)
 	if err != nil {
 		return err
@@ -216,11 +216,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	if err := m.Take(h); err != nil {
 		return &refusal{err}
 	}
-	ended := make(chan error, 1)
-	go func() {
-		defer cancel()
-		ended <- h.Run(ctx)
-	}()
+	ctx, ended := h.Start(ctx)
 	if err = m.Begin(ctx, h); err == nil {
 		m.Role(true, 0, 0)
 		m.serveAs(ctx, h, nil)

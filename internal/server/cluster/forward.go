@@ -95,7 +95,7 @@ type stamped struct {
 func (s *stamped) WriteHeader(status int) {
 	if !s.said {
 		s.said = true
-		s.Header().Set(headerFact, strconv.FormatUint(s.host.Durable(), 10))
+		s.Header().Set(headerFact, strconv.FormatUint(s.host.LastEvent(), 10))
 	}
 	s.ResponseWriter.WriteHeader(status)
 }

@@ -86,15 +86,16 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// serve runs a host over a journal, and a sender that may call loopback addresses.
+// serve runs an event loop on a journal, and a sender that may call loopback addresses.
 func serve(t *testing.T, j *memory.Journal) (h *loop.Host, stop func()) {
 	t.Helper()
 	h, err := loop.Open(t.Context(), loop.Config{Journal: j, Log: slog.New(slog.DiscardHandler), Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
+	ctx, ended := h.Start(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		if err := h.Run(ctx); err != nil {
+		if err := <-ended; err != nil {
 			t.Error(err)
 		}
 	})
@@ -110,25 +111,22 @@ func serve(t *testing.T, j *memory.Journal) (h *loop.Host, stop func()) {
 // endTask submits a task with a webhook, and cancels it in the queue.
 func endTask(t *testing.T, h *loop.Host, url string) {
 	t.Helper()
-	for _, reply := range h.DoAll(t.Context(), []engine.Event{
+	for _, reply := range h.DoAll(t.Context(),
 		engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}},
 		engine.Submit{Spec: work.Spec{Name: "train", Tenant: "a", Pool: "p", Command: []string{"x"}, Hold: true, Webhook: url}},
 		engine.Cancel{Task: 1, By: "ann"},
-	}) {
+	) {
 		must(t, reply.Err)
 	}
 }
 
 // outcome waits until the first task's webhook has an outcome, and returns its error.
 func outcome(h *loop.Host) (failure string) {
-	_, events, stop := h.Subscribe(h.LastEvent())
-	defer stop()
-	for done := false; ; <-events {
+	_ = h.Await(context.Background(), func(loop.Event) (done bool, _ error) {
 		h.Read(func(e *engine.Engine) { done, failure = e.Task(1).Notified, e.Task(1).NotifyErr })
-		if done {
-			return failure
-		}
-	}
+		return done, nil
+	})
+	return failure
 }
 
 func TestDeliveredAfterARestartAndAnError(t *testing.T) {

@@ -41,36 +41,38 @@ func Run(ctx context.Context, h *loop.Host, p Policy) {
 	defer s.deliveries.Wait()
 	_ = h.Await(ctx, func(ev loop.Event) (bool, error) { // It ends only with ctx or the host.
 		if ev.Fact == nil {
-			h.Read(func(e *engine.Engine) {
-				for _, id := range e.PendingWebhooks() {
-					s.start(ctx, e.Task(id))
-				}
-			})
+			for _, id := range h.PendingWebhooks() {
+				s.start(ctx, id)
+			}
 		} else if f, is := ev.Fact.(engine.Became); is && f.State.Terminal() {
-			h.Read(func(e *engine.Engine) { s.start(ctx, e.Task(f.Task)) })
+			s.start(ctx, f.Task)
 		}
 		return false, nil
 	})
 }
 
-// start begins to deliver a task's webhook, if it has one pending. The caller holds the engine's lock.
-func (s *sender) start(ctx context.Context, t *engine.Task) {
-	if t == nil || !t.WebhookPending() {
+// start begins to deliver a task's webhook, if it has one pending.
+func (s *sender) start(ctx context.Context, id work.TaskID) {
+	// Check this before the query. A delivery that finished between the two would otherwise be repeated.
+	if _, started := s.inFlight.Load(id); started {
 		return
 	}
-	if _, started := s.inFlight.LoadOrStore(t.ID, true); started {
+	url, body := s.host.Webhook(id)
+	if url == "" {
 		return
 	}
-	if s.slots[t.Spec.Tenant] == nil {
-		s.slots[t.Spec.Tenant] = make(chan struct{}, perTenant)
+	s.inFlight.Store(id, true)
+	if s.slots[body.Tenant] == nil {
+		s.slots[body.Tenant] = make(chan struct{}, perTenant)
 	}
-	done, url, body, slots := engine.WebhookDone{Task: t.ID}, t.Spec.Webhook, payload(t), s.slots[t.Spec.Tenant]
+	slots := s.slots[body.Tenant]
 	s.deliveries.Go(func() {
-		defer s.inFlight.Delete(done.Task)
+		defer s.inFlight.Delete(id)
 		err := s.deliver(ctx, slots, url, body)
 		if ctx.Err() != nil {
 			return // It stays pending for the next server.
 		}
+		done := engine.WebhookDone{Task: id}
 		if err != nil {
 			done.Err = fmt.Sprintf("%.200s", err)
 		}
@@ -128,24 +130,4 @@ func (p Policy) post(ctx context.Context, url string, body apitype.TaskEnded) er
 		return err
 	}
 	return backoff.Permanent(err)
-}
-
-// payload describes an ended task. It leaves out the command and the environment.
-func payload(t *engine.Task) apitype.TaskEnded {
-	out := apitype.TaskEnded{
-		ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Array: uint64(t.Array), State: string(t.State),
-		Reason: apitype.Reason{Code: string(t.Reason.Code), Message: t.Reason.Msg}, Ended: t.Ended.Std(), RunSeconds: t.Ran.Round(time.Millisecond).Seconds(),
-	}
-	if t.Array != 0 {
-		out.Index = new(t.Index)
-	}
-	if t.Exit != nil && t.Exit.Lost == "" {
-		out.ExitCode = new(t.Exit.Code)
-	}
-	name := ""
-	if t.Spec.Name != "" {
-		name = " (" + t.Spec.Name + ")"
-	}
-	out.Text = fmt.Sprintf("gpupool task %d%s %s after running for %s: %s", t.ID, name, t.State, work.FormatDuration(t.Ran.Round(time.Second)), t.Reason.Msg)
-	return out
 }

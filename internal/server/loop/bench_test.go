@@ -27,8 +27,7 @@ func BenchmarkSubmit(b *testing.B) {
 		b.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(b.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- h.Run(ctx) }()
+	_, ended := h.Start(ctx)
 	for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}}} {
 		if _, err := h.Do(ctx, ev); err != nil {
 			b.Fatal(err)

@@ -20,17 +20,10 @@ var errFollows = work.Errorf(work.CodeUnavailable, "this server is not the leade
 // the journal.
 func (h *Host) Follow(ctx context.Context, from journal.Shared) error {
 	h.follows.Store(true)
-	defer close(h.done)
-	ctx, cancel := context.WithCancel(ctx)
-	views := make(chan struct{})
-	go func() {
-		defer close(views)
-		h.publish(ctx)
-	}()
-	defer func() { <-views }()
-	defer cancel()
-	defer h.feed.close()
+	ctx, h.cancel = context.WithCancel(ctx)
+	h.background.Go(func() { h.publish(ctx) })
 	err := from.Follow(ctx, h.LastEvent(), func(uint64, []byte) error { return ErrFarBehind }, h.hear)
+	h.shutDown() // Not deferred, so that a panic ends the process; see run.
 	if errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -39,27 +32,17 @@ func (h *Host) Follow(ctx context.Context, from journal.Shared) error {
 
 // hear applies one of the leader's records.
 func (h *Host) hear(seq uint64, rec []byte) error {
-	h.mu.Lock()
+	h.state.Lock()
 	at, f, err := h.writer.replay(seq, rec)
 	if err != nil {
-		h.mu.Unlock()
+		h.state.Unlock()
 		return err
 	}
 	batch := Batch{Facts: []engine.Fact{f}, First: seq}
-	h.learn(batch.Facts)
-	events := h.describe(batch, at)
-	h.mu.Unlock()
-	h.feed.publish(events)
+	events := h.publishFacts(batch, at)
+	h.state.Unlock()
 	h.tell(at, nil, batch, events)
 	return nil
-}
-
-// Durable is the number of the newest fact in the state. Unlike LastEvent it counts a fact
-// before the reply that follows from it has left.
-func (h *Host) Durable() uint64 {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.writer.seq
 }
 
 // Follows reports whether this loop replays a leader's journal, and so rejects events.

@@ -18,13 +18,13 @@ func (h *Host) scaleOut(ctx context.Context, f engine.AskedForMore) {
 	if h.cfg.ScaleOut == nil {
 		return
 	}
-	if _, busy := h.asking.LoadOrStore(f.Pool, true); busy {
+	if _, busy := h.scaling.LoadOrStore(f.Pool, true); busy {
 		log.Warn("the scale-out hook is still running; skipping this call")
 		return
 	}
-	h.edges.Go(func() {
+	h.background.Go(func() {
 		err := h.cfg.ScaleOut.Ask(ctx, f.Pool, f.Waiting, f.GPUs)
-		h.asking.Delete(f.Pool)
+		h.scaling.Delete(f.Pool)
 		if err != nil {
 			log.Error("the scale-out hook failed", "err", err)
 			return

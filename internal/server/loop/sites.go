@@ -24,7 +24,7 @@ func (h *Host) want(ctx context.Context, w work.Want) {
 		}
 	}
 	if s == nil {
-		h.edges.Go(func() { // The writer must not block on its own inbox.
+		h.background.Go(func() { // The writer must not block on its own inbox.
 			ears{h, ctx, w.Site}.Failed(w, fmt.Errorf("site %s is not served here", w.Site))
 		})
 		return
@@ -83,7 +83,8 @@ func (e ears) Saw(inv driver.Inventory) { e.seen(Inventory(e.site, inv)) }
 // Used implements site.Reports.
 func (e ears) Used(samples []driver.Sample, since time.Duration) {
 	e.h.samples.Store(e.site, samples)
-	e.h.changes.Add(1)
+	e.h.state.SetSamples(e.h.Samples())
+	e.h.viewStale.Store(true)
 	e.seen(used(samples, since))
 }
 
@@ -131,30 +132,15 @@ func (e ears) Failed(w work.Want, err error) {
 // seen applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
 // the inbox with stale reports.
 func (e ears) seen(ev engine.Event) {
-	if err := e.told(ev); err != nil && e.ctx.Err() == nil {
+	if _, err := e.h.Do(e.ctx, ev); err != nil && e.ctx.Err() == nil {
 		e.h.cfg.Log.Warn("a site's report was rejected", "site", e.site, "err", err)
 	}
 }
 
 // Ended implements site.Reports. It returns once the exit is durable.
 func (e ears) Ended(o work.Owner, _ int, x work.Exit) error {
-	return e.told(engine.ProcessExited{Owner: o, Exit: x})
-}
-
-// told hands over an event and waits until what follows is durable.
-func (e ears) told(ev engine.Event) error {
-	r := request{ev: ev, reply: make(chan Reply, 1)}
-	select {
-	case e.h.inbox <- r:
-	case <-e.ctx.Done():
-		return e.ctx.Err()
-	}
-	select {
-	case x := <-r.reply:
-		return x.Err
-	case <-e.ctx.Done():
-		return e.ctx.Err()
-	}
+	_, err := e.h.Do(e.ctx, engine.ProcessExited{Owner: o, Exit: x})
+	return err
 }
 
 // text makes a driver's message safe to store in the journal.

@@ -71,15 +71,13 @@ func (h *Host) View() *View { return h.view.Load() }
 func (h *Host) publish(ctx context.Context) {
 	tick := time.NewTicker(publishEvery)
 	defer tick.Stop()
-	seen := uint64(0)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		if n := h.changes.Load(); n != seen {
-			seen = n
+		if h.viewStale.Swap(false) {
 			h.look()
 		}
 	}
@@ -102,10 +100,10 @@ func (h *Host) takeView() *View {
 		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Held: make([]HeldView, 0, len(old.Held)+len(old.Held)/8+64),
 		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
 	}
-	h.mu.Lock()
-	v.Debts = h.writer.Books.Debts()
-	v.copy(h.writer.Engine)
-	h.mu.Unlock()
+	h.state.Lock()
+	v.Debts = h.state.Books.Debts()
+	v.copy(h.state.Engine)
+	h.state.Unlock()
 	v.Samples = h.Samples()
 	return v
 }

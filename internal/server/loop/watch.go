@@ -2,111 +2,117 @@ package loop
 
 import (
 	"context"
+	"math"
+	"slices"
 	"sync"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Watcher receives every commit and view, whereas a caller of Watch can fall behind and miss events. It must not
-// modify its arguments. The writer calls Config.Watch directly, so wrap anything that can block in an
-// AsyncWatcher.
-type Watcher interface {
-	Commit(Commit)
-	Published(*View)
+// Event is a committed fact with its metadata.
+type Event struct {
+	Seq    uint64 // position in the journal; consecutive
+	At     work.Time
+	Fact   engine.Fact
+	Task   work.TaskID // the task that the fact concerns, or 0
+	Tenant string      // that task's tenant
 }
 
-// Follower buffers commits and views, and delivers them to other watchers outside the writer's goroutine.
-type Follower struct {
-	To []Watcher
-
-	telling sync.Mutex
-	mu      sync.Mutex // guards commits and views
-	commits []Commit
-	views   []*View
-	wake    chan struct{}
+// Update is the result of Watch.
+type Update struct {
+	// Events has the sequence numbers After+1 to Last, and must not be modified. If After is greater than
+	// requested, the events in between are no longer retained, and the caller must query the state again.
+	Events      []Event
+	After, Last uint64
+	// Changed is closed when it is time to call Watch(Last). It is nil if the loop has stopped.
+	Changed <-chan struct{}
 }
 
-// NewFollower returns a watcher that buffers until Run or Drain is called.
-func NewFollower(to ...Watcher) *Follower { return &Follower{To: to, wake: make(chan struct{}, 1)} }
+// retainedEvents is how many of the latest events Watch can return at least.
+const retainedEvents = 8192
 
-// Commit implements Watcher.
-func (f *Follower) Commit(c Commit) { f.keep(func() { f.commits = append(f.commits, c) }) }
-
-// Published implements Watcher.
-func (f *Follower) Published(v *View) { f.keep(func() { f.views = append(f.views, v) }) }
-
-func (f *Follower) keep(add func()) {
-	f.mu.Lock()
-	add()
-	f.mu.Unlock()
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+// feed holds the latest events. Readers keep their own position, so a slow one cannot delay the writer.
+type feed struct {
+	mu      sync.Mutex
+	events  []Event // oldest first; shared with readers, so never overwritten
+	last    uint64
+	changed chan struct{}
 }
 
-// Run delivers updates until ctx ends.
-func (f *Follower) Run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-f.wake:
-			f.Drain()
-		}
-	}
-}
-
-// Drain delivers all buffered updates before it returns.
-func (f *Follower) Drain() {
-	f.telling.Lock()
-	defer f.telling.Unlock()
-	f.mu.Lock()
-	commits, views := f.commits, f.views
-	f.commits, f.views = nil, nil
-	f.mu.Unlock()
-	for _, w := range f.To {
-		for _, v := range views {
-			w.Published(v)
-		}
-		for _, c := range commits {
-			w.Commit(c)
-		}
-	}
-}
-
-// Commit is the durable result of a batch of events.
-type Commit struct {
-	At      work.Time
-	Events  []Event // the facts, in order
-	Refused []Refusal
-	Asked   int           // the number of events in the batch
-	Stepped time.Duration // time spent in the engine
-	Stored  time.Duration // time spent in the journal; 0 if there were no facts
-	Unsaved error         // the error of a failed snapshot
-}
-
-// Refusal is an event that the engine rejected.
-type Refusal struct {
-	Event engine.Event
-	Err   error
-}
-
-// tell marks the view as stale and notifies the watcher.
-func (h *Host) tell(at work.Time, batch []request, out Batch, events []Event) {
-	if len(out.Facts) > 0 {
-		h.changes.Add(1)
-	}
-	if h.cfg.Watch == nil {
+func (f *feed) publish(events []Event) {
+	if len(events) == 0 {
 		return
 	}
-	c := Commit{At: at, Events: events, Asked: len(batch), Stepped: out.Stepped, Stored: out.Stored, Unsaved: out.Unsaved}
-	for i, r := range out.Replies {
-		if r.Err != nil {
-			c.Refused = append(c.Refused, Refusal{batch[i].ev, r.Err})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.events) > 2*retainedEvents {
+		f.events = slices.Clone(f.events[len(f.events)-retainedEvents:])
+	}
+	f.events = append(f.events, events...)
+	f.last = events[len(events)-1].Seq
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+func (f *feed) close() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	close(f.changed)
+	f.changed = nil
+}
+
+// Watch returns the retained events after a sequence number. It does not block.
+func (h *Host) Watch(after uint64) Update {
+	f := &h.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	dropped := f.last - uint64(len(f.events))
+	after = min(max(after, dropped), f.last)
+	return Update{f.events[after-dropped:], after, f.last, f.changed}
+}
+
+// LastEvent returns the sequence number of the latest committed fact.
+func (h *Host) LastEvent() uint64 { return h.Watch(0).Last }
+
+// Await calls check with each new event, until it returns true or an error. At the start, and after missing
+// events, check gets the zero Event and must query the state. Await fails when ctx ends or the loop stops.
+func (h *Host) Await(ctx context.Context, check func(Event) (bool, error)) error {
+	// No event follows this position, so the first round resynchronises.
+	for seen := uint64(math.MaxUint64); ; {
+		update := h.Watch(seen)
+		if update.After != seen {
+			update.Events = []Event{{}}
+		}
+		for _, ev := range update.Events {
+			if done, err := check(ev); done || err != nil {
+				return err
+			}
+		}
+		if update.Changed == nil {
+			return errStopped
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-update.Changed:
+			seen = update.Last
 		}
 	}
-	h.cfg.Watch.Commit(c)
+}
+
+// publishFacts makes a committed batch visible to Auth and Watch. The caller holds the lock.
+func (h *Host) publishFacts(b Batch, at work.Time) []Event {
+	if slices.ContainsFunc(b.Facts, changesAuth) {
+		h.refreshAuth()
+	}
+	events := make([]Event, len(b.Facts))
+	for i, f := range b.Facts {
+		events[i] = Event{Seq: b.First + uint64(i), At: at, Fact: f, Task: engine.TaskOf(f)}
+		if t := h.state.Task(events[i].Task); t != nil {
+			events[i].Tenant = t.Spec.Tenant
+		}
+	}
+	h.feed.publish(events)
+	return events
 }

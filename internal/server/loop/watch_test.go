@@ -1,142 +1,89 @@
 package loop
 
 import (
-	"context"
-	"fmt"
+	"errors"
 	"slices"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/journal/memory"
-	"github.com/gpupool/gpupool/internal/site/local"
 )
 
-// listener writes down what it is told.
-type listener struct {
-	mu      sync.Mutex
-	kinds   []string
-	last    uint64
-	gap     bool
-	refused int
-	unsaved int
-	views   int
+// publishEvents adds n events to the feed, one commit at a time.
+func publishEvents(h *Host, n int) {
+	for range n {
+		h.feed.publish([]Event{{Seq: h.LastEvent() + 1}})
+	}
 }
 
-func (l *listener) Commit(c Commit) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, e := range c.Events {
-		l.kinds = append(l.kinds, e.Fact.Kind())
-		l.gap = l.gap || l.last != 0 && e.Seq != l.last+1
-		l.last = e.Seq
-	}
-	if c.Unsaved != nil {
-		l.unsaved++
-	}
-	for _, r := range c.Refused {
-		if _, is := r.Event.(engine.Submit); is { // the first look at a driver may come before there is a pool
-			l.refused++
+func TestWatch(t *testing.T) {
+	h := &Host{feed: feed{last: 10, changed: make(chan struct{})}}
+	publishEvents(h, 3)
+	for _, tc := range []struct {
+		name             string
+		after, wantAfter uint64
+		want             []Event
+	}{
+		{"before the restart", 4, 10, []Event{{Seq: 11}, {Seq: 12}, {Seq: 13}}},
+		{"retained", 12, 12, []Event{{Seq: 13}}},
+		{"up to date", 13, 13, nil},
+		{"ahead of a restored journal", 99, 13, nil},
+	} {
+		if got := h.Watch(tc.after); got.After != tc.wantAfter || got.Last != 13 || !slices.Equal(got.Events, tc.want) {
+			t.Errorf("%s: got %+v, want %v after %d", tc.name, got, tc.want, tc.wantAfter)
 		}
 	}
+	publishEvents(h, 3*retainedEvents)
+	got := h.Watch(0)
+	if n := len(got.Events); n < retainedEvents || n > 2*retainedEvents+1 || got.Events[0].Seq != got.After+1 {
+		t.Errorf("%d events from %d on are retained after %d", n, got.Events[0].Seq, got.After)
+	}
 }
 
-func (l *listener) Published(*View) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.views++
+func TestAwaitResynchronisesAfterGap(t *testing.T) {
+	h := &Host{feed: feed{changed: make(chan struct{})}}
+	var got []uint64
+	err := h.Await(t.Context(), func(ev Event) (bool, error) {
+		got = append(got, ev.Seq)
+		switch len(got) {
+		case 1:
+			publishEvents(h, 1)
+		case 2:
+			publishEvents(h, 3*retainedEvents)
+		case 3:
+			publishEvents(h, 1)
+			h.feed.close()
+		}
+		return false, nil
+	})
+	if want := []uint64{0, 1, 0, 3*retainedEvents + 2}; !slices.Equal(got, want) || !errors.Is(err, errStopped) {
+		t.Errorf("got events %v and %v, want %v and errStopped", got, err, want)
+	}
+	if err := h.Await(t.Context(), func(Event) (bool, error) { return true, nil }); err != nil {
+		t.Errorf("a condition that holds already gave %v", err)
+	}
 }
 
-func (l *listener) count() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.views
-}
-
-// A watcher is told every fact and every refusal, in order; a view follows within about a
-// second of what it shows, and none is made while nothing changes.
-func TestWatcher(t *testing.T) {
+func TestEventsNameTaskAndTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, heard := newWorld(t, "2xH100-80GB"), &listener{}
-		w.cfg.Watch, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{Every: time.Hour})
-		l := w.start()
-		for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a", LimitGPUs: 3}}} {
-			if _, err := l.Do(t.Context(), ev); err != nil {
-				t.Fatal(err)
+		l := newWorld(t, "1xH100-80GB").start()
+		l.setUp()
+		from := l.LastEvent()
+		out, err := l.Submit(t.Context(), engine.Submit{Spec: spec("1/7", "1s")})
+		if err != nil || out.Task.ID != 1 || out.Task.State != "starting" {
+			t.Fatalf("Submit returned %+v, %v", out, err)
+		}
+		after(5 * time.Second)
+		events := l.Watch(from).Events
+		if len(events) == 0 {
+			t.Error("no events were published")
+		}
+		for i, ev := range events {
+			if want := from + 1 + uint64(i); ev.Seq != want || ev.Task != 1 || ev.Tenant != "a" {
+				t.Errorf("got %+v, want event %d about task 1 of tenant a", ev, want)
 			}
 		}
-		l.post(t.Context(), Inventory("fake", must(w.driver.Observe(t.Context()))))
-		id := l.submit(spec("1g.10gb", "1h"))
-		if _, err := l.Do(t.Context(), engine.Submit{Spec: spec("9", "1h")}); err == nil {
-			t.Error("nine GPUs of two were granted")
-		}
-		after(20 * time.Second) // the first cut of a GPU takes a while
-		v := l.View()
-		if len(v.GPUs) != 2 || len(v.Held) != 1 || v.Held[0].Owner.Task != id || v.GPUs[0].Held+v.GPUs[1].Held != 1 ||
-			len(v.Tenants) != 1 || v.Tenants[0].HeldMilli == 0 || v.Tenants[0].LimitGPUs != 3 || len(v.Pools) != 1 || v.Models["H100-80GB"] == nil {
-			t.Errorf("the view is %+v", v)
-		}
-		views := heard.count()
-		after(time.Minute)
-		if n := heard.count() - views; n != 0 {
-			t.Errorf("%d views were made while nothing changed", n)
-		}
-		if l.View() != v {
-			t.Error("a view was replaced that nothing had changed of")
-		}
-		if err := l.end(); err != nil {
-			t.Fatal(err)
-		}
-		if heard.gap || heard.last != l.LastEvent() || heard.refused != 1 || !slices.Contains(heard.kinds, "part.carved") || !slices.Contains(heard.kinds, "member.started") {
-			t.Errorf("it was told %v up to %d of %d, with a gap: %v; %d refusals", heard.kinds, heard.last, l.LastEvent(), heard.gap, heard.refused)
-		}
+		_ = l.end()
 	})
-}
-
-func must[T any](x T, err error) T {
-	if err != nil {
-		panic(err) // of the test's own making
-	}
-	return x
-}
-
-// BenchmarkView measures what the engine waits for when a view of 10,000 GPUs is made, half
-// of them given out: once a second at most, and not for a scrape.
-func BenchmarkView(b *testing.B) {
-	h, err := Open(context.Background(), Config{Engine: engine.Config{Models: []*gpu.Geometry{h100()}}, Journal: memory.New()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	inv := engine.Inventory{Driver: "fake"}
-	for i := range 1250 {
-		info := gpu.HostInfo{Name: fmt.Sprint("h", i), Driver: "fake", CPUMilli: 128_000, MemMiB: 1 << 20}
-		for g := range 8 {
-			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprint(i, ".", g), Model: "H100-80GB"})
-		}
-		inv.Hosts = append(inv.Hosts, info)
-	}
-	evs := []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}}, inv}
-	for i := range 12_000 {
-		evs = append(evs, engine.Submit{Spec: spec([]string{"1g.10gb", "2g.20gb", "1"}[i%3], "1h")})
-	}
-	if _, err := h.writer.Apply(context.Background(), 1, evs...); err != nil {
-		b.Fatal(err)
-	}
-	for b.Loop() {
-		h.look()
-	}
-	b.ReportMetric(float64(len(h.View().Held)), "slices")
-}
-
-func h100() *gpu.Geometry {
-	for _, m := range gpu.Builtin() {
-		if m.Key == "H100-80GB" {
-			return gpu.NewGeometry(m)
-		}
-	}
-	return nil
 }

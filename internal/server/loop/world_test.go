@@ -61,7 +61,8 @@ type live struct {
 	*Host
 	w    *world
 	stop context.CancelFunc
-	err  chan error
+	err  <-chan error
+	ctx  context.Context // as Start returned it
 }
 
 // start opens a host over the world and lets it run.
@@ -76,8 +77,8 @@ func (w *world) start() *live {
 		h.wall = w.wall
 	}
 	ctx, cancel := context.WithCancel(w.t.Context())
-	l := &live{Host: h, w: w, stop: cancel, err: make(chan error, 1)}
-	go func() { l.err <- h.Run(ctx) }()
+	l := &live{Host: h, w: w, stop: cancel}
+	l.ctx, l.err = h.Start(ctx)
 	return l
 }
 

@@ -24,8 +24,7 @@ type Writer struct {
 	seq           uint64
 	batch         Batch
 	records       [][]byte
-	timed         bool       // measure each batch and store snapshots in the background
-	beside        bool       // snapshots are encoded and stored while it goes on; not in virtual time
+	realTime      bool       // measure each batch and store snapshots in the background
 	saving        chan error // the result of the snapshot in progress, or nil
 }
 
@@ -191,7 +190,7 @@ func (w *Writer) Check() error {
 
 // clock returns the current time, or zero in a simulation.
 func (w *Writer) clock() time.Time {
-	if !w.timed {
+	if !w.realTime {
 		return time.Time{}
 	}
 	return time.Now()
@@ -220,7 +219,7 @@ func (w *Writer) store(ctx context.Context, facts []engine.Fact) error {
 		if err := w.save(ctx); err != nil {
 			return err
 		}
-		if !w.beside {
+		if !w.realTime {
 			w.batch.Unsaved = w.saved(true)
 		}
 	}
@@ -252,7 +251,7 @@ func (w *Writer) save(ctx context.Context) error {
 		}
 		done <- err
 	}
-	if w.beside {
+	if w.realTime {
 		go store()
 	} else {
 		store()

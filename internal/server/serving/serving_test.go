@@ -38,8 +38,7 @@ func host(t testing.TB) Options {
 		Sites: map[string]site.Site{"fake": local.New(drv, runs, local.Options{Log: log})}})
 	must(err)
 	ctx, stop := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- h.Run(ctx) }()
+	_, ended := h.Start(ctx)
 	t.Cleanup(func() {
 		stop()
 		if err := <-ended; err != nil {

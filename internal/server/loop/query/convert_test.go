@@ -1,9 +1,10 @@
-package api
+package query
 
 import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -43,7 +44,7 @@ func TestPlanShown(t *testing.T) {
 		task := *e.Task(waits[0]) // A copy keeps the link to its pool.
 		task.ID, task.Spec, task.State, task.Plan = 9, &spec, work.StateRunning, &x.plan
 		task.Use = elastic.Use{Kind: elastic.Light, Since: now, Compute: 0.3, MemMiB: 5}
-		got := view{Engine: e}.task(&task)
+		got := (&State{Engine: e}).task(&task)
 		p := got.Plan
 		if p == nil || p.Move != string(x.plan.Move) || !p.At.Equal(now.Std()) || p.To != x.to || (p.For != 0) != x.own || p.Reason.Message != "why" {
 			t.Errorf("%+v is shown as %+v", x.plan, p)
@@ -51,15 +52,44 @@ func TestPlanShown(t *testing.T) {
 		if u := got.Usage; u == nil || u.Kind != "light" || u.Compute != 0.3 || u.MemoryMiB != 5 || !u.Since.Equal(now.Std()) {
 			t.Errorf("its use is shown as %+v", u)
 		}
-		fact, _ := redactFact(engine.Planned{Task: 9, Plan: x.plan}, tenantCaller("alice")).(engine.Planned)
-		told, _ := redactFact(engine.Planned{Task: 9, Plan: x.plan}, adminCaller()).(engine.Planned)
-		if fact.Plan.For != 0 || told.Plan.For != x.plan.For {
-			t.Errorf("the event says to a tenant that task %d waits, to an admin task %d", fact.Plan.For, told.Plan.For)
-		}
 	}
 	ended := *e.Task(waits[0])
 	ended.Spec, ended.State, ended.Size, ended.Use = &spec, work.Succeeded, &work.Request{GPUs: 1}, elastic.Use{Kind: elastic.Hot}
-	if got := (view{Engine: e}).task(&ended); got.Usage != nil || got.Resized != "" {
+	if got := (&State{Engine: e}).task(&ended); got.Usage != nil || got.Resized != "" {
 		t.Errorf("one that has ended is shown as %+v", got)
+	}
+}
+
+func TestExpect(t *testing.T) {
+	at := work.TimeOf(time.Date(2026, 12, 2, 14, 20, 0, 0, time.UTC))
+	var x apitype.Task
+	setExpectedStart(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // late is the end of time: not known
+	if x.ExpectedStart == nil || !x.ExpectedStart.Equal(at.Std()) || x.ExpectedStartLate != nil {
+		t.Errorf("got %v and %v", x.ExpectedStart, x.ExpectedStartLate)
+	}
+	if setExpectedStart(&x, engine.Start{}); x.ExpectedStart != nil {
+		t.Errorf("what is not known is shown as %v", x.ExpectedStart)
+	}
+}
+
+// TestAccepted are the numbers that admit in package engine refuses at.
+func TestAccepted(t *testing.T) {
+	for _, x := range []struct {
+		pool        work.Pool
+		normal, low int // -1: any number
+	}{
+		{work.Pool{}, -1, -1}, {work.Pool{AskAt: 10}, -1, 10}, {work.Pool{Capacity: 1000, BackPressure: 0.8, AskAt: 10}, 800, 10},
+		{work.Pool{Capacity: 10, BackPressure: 0.8, AskAt: 10}, 8, 8}, {work.Pool{Capacity: 5, BackPressure: 0}, 0, 0},
+	} {
+		normal, low := accepted(x.pool)
+		number := func(n *int) int {
+			if n == nil {
+				return -1
+			}
+			return *n
+		}
+		if number(normal) != x.normal || number(low) != x.low {
+			t.Errorf("%+v: got %d and %d, want %d and %d", x.pool, number(normal), number(low), x.normal, x.low)
+		}
 	}
 }

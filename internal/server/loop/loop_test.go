@@ -92,8 +92,7 @@ func TestDurableFirst(t *testing.T) {
 		w.cfg.Journal = slow
 		l := w.start()
 		l.setUp()
-		_, next, stop := l.Subscribe(l.LastEvent())
-		defer stop()
+		seen := l.LastEvent()
 		slow.gate = make(chan struct{})
 		before := slow.appends
 		var replies sync.WaitGroup
@@ -103,8 +102,8 @@ func TestDurableFirst(t *testing.T) {
 			synctest.Wait()
 		}
 		after(time.Second)
-		if len(answered) > 0 || len(next) > 0 {
-			t.Errorf("%d replies and %d facts left before the journal had them", len(answered), len(next))
+		if len(answered) > 0 || len(l.Watch(seen).Events) > 0 {
+			t.Errorf("%d replies and %d facts left before the journal had them", len(answered), len(l.Watch(seen).Events))
 		}
 		if inv, err := w.driver.Observe(t.Context()); err != nil || len(inv.Parts) > 0 {
 			t.Errorf("commands left before the journal had their facts: %+v, %v", inv.Parts, err)
@@ -114,7 +113,7 @@ func TestDurableFirst(t *testing.T) {
 		if got := slow.appends - before; got != 2 {
 			t.Errorf("20 submissions took %d commits, want 2: the first, and the rest together", got)
 		}
-		if len(next) == 0 {
+		if len(l.Watch(seen).Events) == 0 {
 			t.Error("subscribers heard nothing")
 		}
 		l.end() //nolint:errcheck // of no interest here
@@ -140,13 +139,13 @@ func TestPublishedBeforeReply(t *testing.T) {
 		l.setUp()
 		synctest.Wait()
 		gate := make(chan struct{})
-		l.mu.Lock()
+		l.Host.state.Lock()
 		for name, s := range l.cfg.Sites {
 			l.cfg.Sites[name] = slowSite{s, gate}
 		}
-		l.mu.Unlock()
+		l.Host.state.Unlock()
 		l.submit(spec("1", "1h"))
-		if published, stored := l.LastEvent(), l.Durable(); published != stored {
+		if published, stored := l.LastEvent(), l.writer.Last(); published != stored {
 			t.Errorf("at the reply, %d of %d facts are published", published, stored)
 		}
 		close(gate)
@@ -164,7 +163,7 @@ func TestAllTogether(t *testing.T) {
 		l.setUp()
 		before := slow.appends
 		evs := []engine.Event{engine.Submit{Spec: spec("1", "1h")}, engine.Submit{Spec: work.Spec{Tenant: "nobody"}}, engine.Submit{Spec: spec("1", "1h")}}
-		got := l.DoAll(t.Context(), evs)
+		got := l.DoAll(t.Context(), evs...)
 		if got[0].Err != nil || got[1].Err == nil || got[2].Err != nil || got[2].Task <= got[0].Task {
 			t.Errorf("the answers are %+v", got)
 		}
@@ -521,43 +520,6 @@ func kept(t *testing.T, j journal.Journal) (snapshots, records int) {
 	return snapshots, records
 }
 
-func TestFeed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "8xH100-80GB")
-		l := w.start()
-		l.setUp()
-		from := l.LastEvent()
-		_, slow, stopSlow := l.Subscribe(from)
-		defer stopSlow()
-		id := l.submit(spec("1/7", "1s"))
-		after(5 * time.Second)
-		backlog, _, stop := l.Subscribe(from)
-		stop()
-		if len(backlog) == 0 || backlog[0].Seq != from+1 || backlog[len(backlog)-1].Seq != l.LastEvent() {
-			t.Fatalf("the backlog after %d is %+v", from, backlog)
-		}
-		for i, ev := range backlog {
-			if ev.Seq != from+1+uint64(i) || ev.Task != id || ev.Tenant != "a" {
-				t.Errorf("event %+v: want number %d about task %d of a", ev, from+1+uint64(i), id)
-			}
-		}
-		for range feedBuffer { // who does not read is let go, and holds nobody up
-			l.submit(spec("8", "1h"))
-		}
-		n := 0
-		for range slow {
-			n++
-		}
-		if n > feedBuffer {
-			t.Errorf("the slow one got %d facts, want at most %d and then the end", n, feedBuffer)
-		}
-		_, next, _ := l.Subscribe(l.LastEvent())
-		l.end() //nolint:errcheck // of no interest here
-		for range next {
-		}
-	})
-}
-
 func TestIdempotency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
@@ -590,6 +552,7 @@ func TestLooksDoNotQueue(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
+		defer close(h.done)
 		go func() {
 			for range 100 {
 				ears{h, ctx, "fake"}.Saw(driver.Inventory{})

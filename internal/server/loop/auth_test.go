@@ -21,21 +21,14 @@ func TestKnown(t *testing.T) {
 	must(engine.SetTenant{Tenant: work.Tenant{Name: "known"}})
 	must(engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "known", Hash: "h"}})
 	known := h.Known().Tenant("known")
-	if tok, there := h.Known().Token("1"); !known || !there || tok.Hash != "h" {
+	if tok, there := h.Known().Tokens["1"]; !known || !there || tok.Hash != "h" {
 		t.Errorf("got %v, %+v %v", known, tok, there)
 	}
 	must(engine.RemoveToken{ID: "1"})
-	if _, there := h.Known().Token("1"); there {
+	if _, there := h.Known().Tokens["1"]; there {
 		t.Error("a token that was revoked is still known")
 	}
-	func() {
-		defer func() {
-			if recover() == nil {
-				t.Error("whoever looks does not hear of its own fault")
-			}
-		}()
-		h.DoThen(t.Context(), engine.RemoveTenant{Name: "known"}, func(*engine.Engine, work.TaskID) { panic("mine") }) //nolint:errcheck // it panics
-	}()
+	must(engine.RemoveTenant{Name: "known"})
 	if h.Known().Tenant("known") {
 		t.Error("a tenant that was removed is still known")
 	}

@@ -1,0 +1,48 @@
+package api
+
+import (
+	"context"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
+)
+
+// taskStatus returns the status of a task that the caller may see.
+func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
+	if t := s.host.Status(id); t.Spec != nil && who(ctx).owns(t.Spec.Tenant) {
+		return t, nil
+	}
+	return query.TaskStatus{}, query.TaskNotFound(id)
+}
+
+// await calls ready now and after each fact about a task, until it returns true or an error.
+func (s *server) await(ctx context.Context, id work.TaskID, ready func(query.TaskStatus) (bool, error)) error {
+	return s.host.Await(ctx, func(ev loop.Event) (bool, error) {
+		if ev.Fact != nil && ev.Task != id {
+			return false, nil
+		}
+		t, err := s.taskStatus(ctx, id)
+		if err != nil {
+			return false, err
+		}
+		return ready(t)
+	})
+}
+
+// waitWhile waits for as long as a condition holds for a task.
+func (s *server) waitWhile(ctx context.Context, id work.TaskID, condition func(query.TaskStatus) bool) error {
+	return s.await(ctx, id, func(t query.TaskStatus) (bool, error) { return !condition(t), nil })
+}
+
+// longPoll is waitWhile with the request's timeout. It fails only if that timeout is invalid.
+func (s *server) longPoll(ctx context.Context, id work.TaskID, q WaitQuery, condition func(query.TaskStatus) bool) error {
+	d, err := q.duration()
+	if err != nil || d == 0 {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	_ = s.waitWhile(ctx, id, condition) // The handler reads the task next, and reports any error then.
+	return nil
+}

@@ -1,0 +1,118 @@
+package query
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/elastic"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site"
+	"github.com/gpupool/gpupool/internal/site/driver"
+)
+
+// The queries in this file implement the read methods of site.Queue and site.Follower.
+
+// Adopted lists the unfinished tasks of external workloads, such as Kubernetes pods.
+func (r Reader) Adopted() (out []site.Adopted) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, t := range st.Tasks() {
+		if t.Spec.Adopted == "" || t.State.Terminal() {
+			continue
+		}
+		a := site.Adopted{Task: t.ID, Name: t.Spec.Adopted, Members: t.Spec.Request.Count(), Waits: t.State == work.Queued, Held: t.Held, Idles: t.Use.Kind == elastic.Idle, Epoch: t.Epoch}
+		a.Request = t.Spec.Request
+		a.Tenant = t.Spec.Tenant
+		a.Loose = t.Spec.Loose
+		a.Stopped = t.Held && t.Spec.Hold
+		if x := t.Lease(); x != nil {
+			a.Idles = a.Idles || x.Reason.Code == work.Idle
+			for _, p := range x.Parts {
+				a.Parts = append(a.Parts, st.sitePart(t, p))
+			}
+		}
+		out = append(out, a)
+	}
+	return out
+}
+
+func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
+	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Runs: p.Phase == engine.PhaseRunning}
+	out.Done = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
+	for _, s := range p.Slices {
+		out.Slices = append(out.Slices, driver.Slice{GPUID: st.GPUs()[s.GPU].ID, Slice: s})
+	}
+	return out
+}
+
+// WhyStopping returns why a task is being stopped. final is set if a time limit or idle policy ends it for good.
+func (r Reader) WhyStopping(id work.TaskID) (why work.Reason, final bool) {
+	st := r.lock()
+	defer st.Unlock()
+	if t := st.Task(id); t != nil && t.Lease() != nil {
+		why = t.Lease().Reason
+		final = t.Lease().Then.Terminal() && (why.Code == work.RunLimit || why.Code == work.Idle)
+	}
+	return why, final
+}
+
+// Why describes the position, reason and expected start of the listed tasks that are queued.
+func (r Reader) Why(ids []work.TaskID) map[work.TaskID]string {
+	out := map[work.TaskID]string{}
+	st := r.lock()
+	defer st.Unlock()
+	for _, id := range ids {
+		if t := st.Task(id); t == nil || t.State != work.Queued {
+			continue
+		}
+		x, err := st.Explain(id)
+		if err != nil {
+			continue
+		}
+		text := fmt.Sprintf("queued as task %d, with %d ahead of it: %s", id, x.Ahead, x.Reason.Msg)
+		if at := x.Start.Likely; at != 0 && at != math.MaxInt64 {
+			text += "; expected to start at " + at.Std().Format("15:04 MST on 2 January")
+		}
+		out[id] = text
+	}
+	return out
+}
+
+// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit.
+func (r Reader) Headroom(namespace string) (tenant string, milli int) {
+	st := r.lock()
+	defer st.Unlock()
+	tenant, milli = st.TenantOf(namespace), math.MaxInt
+	if t, _ := st.Tenant(tenant); t.LimitGPUs > 0 {
+		milli = int(t.LimitGPUs*1000) - st.HeldMilli(tenant)
+	}
+	return tenant, milli
+}
+
+// BoundParts returns the allocation of each listed member whose attempt is still current.
+func (r Reader) BoundParts(all []site.Binding) map[work.Owner]site.Part {
+	out := map[work.Owner]site.Part{}
+	st := r.lock()
+	defer st.Unlock()
+	for _, b := range all {
+		if t := st.Task(b.Owner.Task); t != nil && t.Lease() != nil && t.Epoch == b.Owner.Epoch && b.Owner.Member < len(t.Lease().Parts) {
+			out[b.Owner] = st.sitePart(t, t.Lease().Parts[b.Owner.Member])
+		}
+	}
+	return out
+}
+
+// TenantOf returns the tenant of a Kubernetes namespace.
+func (r Reader) TenantOf(namespace string) string {
+	st := r.lock()
+	defer st.Unlock()
+	return st.TenantOf(namespace)
+}
+
+// Lacks reports whether a task is queued for a reason that more hosts would resolve.
+func (r Reader) Lacks(id work.TaskID) bool {
+	capacity := []work.Code{work.WaitGPUs, work.WaitHost, work.WaitTurn, work.WaitCapacity, work.WaitReserved, work.WaitGuarantee}
+	return slices.Contains(capacity, r.whyQueued(id).Code)
+}

@@ -1,0 +1,242 @@
+package query
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/events"
+)
+
+func (st *State) task(t *engine.Task) apitype.Task {
+	out := apitype.Task{
+		ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Priority: t.Spec.Priority.String(),
+		Class: string(t.Spec.Class), Request: t.Spec.Request.String(), Gang: t.Spec.Request.Members, CPUs: cores(t.Spec.Request.CPUMilli), MemoryMiB: t.Spec.Request.MemMiB,
+		Command: slices.Clone(t.Spec.Command), OnTerminal: t.Spec.Terminal != work.Terminal{}, Image: t.Spec.Image, Volumes: volumesOf(t.Spec.Volumes), Network: t.Spec.Network, State: string(t.State), Reason: reason(t.Reason), Submitted: t.Submitted.Std(),
+		Started: OptionalTime(t.Started), Ended: OptionalTime(t.Ended), Epoch: t.Epoch, Failures: t.Failures, Preempted: t.Preempted, Exit: exit(t.Exit),
+		Retried: t.Retried, Drained: t.Drained, Faults: t.Faults, LastFault: st.fault(t.Fault, Scope{All: true}),
+	}
+	st.addSchedule(&out, t)
+	st.addElastic(&out, t)
+	if l := t.Lease(); l != nil {
+		out.Members, out.Enforcement = st.members(l), string(l.Enforcement())
+	}
+	return out
+}
+
+func (st *State) members(l *engine.Lease) []apitype.Member {
+	out := make([]apitype.Member, 0, len(l.Parts))
+	for i, p := range l.Parts {
+		owner := work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i}
+		m := apitype.Member{Member: i, Host: st.Hosts()[p.Host].Info.Name, Phase: string(p.Phase), Exit: exit(p.Exit), Slices: []apitype.Slice{}, Enforcement: string(p.Enforcement())}
+		for k, x := range p.Slices {
+			m.Slices = append(m.Slices, st.slice(owner, x, device(p, k)))
+		}
+		out = append(out, m)
+	}
+	return out
+}
+
+// device returns the device name of a part's k-th slice, or "" if it has not been created yet.
+func device(p *engine.Part, k int) string {
+	if k < 0 || k >= len(p.Devices) {
+		return ""
+	}
+	return p.Devices[k]
+}
+
+func (st *State) slice(o work.Owner, s work.Slice, device string) apitype.Slice {
+	g := st.GPUs()[s.GPU]
+	model := st.Cluster().Board(s.GPU).Model
+	out := apitype.Slice{GPU: s.GPU, GPUID: g.ID, Mode: string(s.Mode), Profile: s.Profile, Start: s.Start, Milli: s.Milli,
+		MemoryMiB: model.MemoryMiB, Device: device, Text: s.String()}
+	switch s.Mode {
+	case gpu.ModeMIG:
+		p, _ := model.Profile(s.Profile)
+		out.Units, out.MemoryMiB = p.Units, p.MemoryMiB
+	case gpu.ModeShared:
+		out.MemoryMiB = s.Share.MemMiB
+	case gpu.ModeWhole, gpu.ModeFree:
+	}
+	if u, ok := (*st.samples.Load())[sliceKey{o, g.ID}]; ok {
+		out.Use = &u
+	}
+	return out
+}
+
+func reason(r work.Reason) apitype.Reason {
+	return apitype.Reason{Code: string(r.Code), Message: r.Msg}
+}
+
+func exit(e *work.Exit) *apitype.Exit {
+	if e == nil {
+		return nil
+	}
+	return &apitype.Exit{Code: e.Code, Signal: e.Signal, OOM: e.OOM, Lost: e.Lost}
+}
+
+// OptionalTime converts a time, or returns nil if it is unset.
+func OptionalTime(t work.Time) *time.Time {
+	if t == 0 {
+		return nil
+	}
+	return new(t.Std())
+}
+
+func cores(milli int64) float64 { return float64(milli) / 1000 }
+
+func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
+	for _, v := range volumes {
+		out = append(out, apitype.Volume(v))
+	}
+	return out
+}
+
+func setExpectedStart(t *apitype.Task, at engine.Start) {
+	t.ExpectedStart, t.ExpectedStartLate = knownTime(at.Likely), knownTime(at.Late)
+}
+
+// addSchedule adds a task's times, limits and dependencies.
+func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
+	s := t.Spec
+	if t.Array != 0 {
+		out.Array, out.Index, out.Size, out.ArraySpec = uint64(t.Array), new(t.Index), s.Array.Size(), s.Array.String()
+	}
+	out.Held, out.After, out.AfterAny = t.Held && t.State == work.Queued, IDs(s.After), IDs(s.AfterAny)
+	out.MaxRuntime, out.Estimate, out.Checkpoint = span(st.MaxRun(t)), span(s.Estimate), span(s.Checkpoint)
+	out.Deadline = knownTime(s.Deadline)
+	if !s.External() {
+		out.Forecast = forecastOf(t)
+	}
+	out.WaitsUntil = knownTime(t.Expires())
+	out.RerunOf, out.RerunAs = uint64(t.RerunOf), uint64(t.RerunAs)
+	out.RunsUntil = knownTime(st.RunsUntil(t))
+	out.Begin, out.AfterFailure, out.AfterEach = knownTime(s.Begin), IDs(s.AfterFailure), IDs(s.AfterEach)
+	out.LimitPerAttempt, out.TimeoutRequeues, out.TimedOut = s.LimitPerAttempt, s.TimeoutRequeues, t.TimedOut
+	out.Restarts = t.Preempted + t.Retried + t.TimedOut + t.Drained + t.Interrupted
+	out.Consumed = consumed(t.Consumed())
+	out.RunSeconds = t.RunTime(st.wallClock()).Round(time.Millisecond).Seconds()
+	out.OutputFile, out.ErrorFile, out.Dir = s.OutputFile, s.ErrorFile, s.Dir
+	out.OnEnd, out.OnEndAs, out.OnEndOf, out.Webhook = slices.Clone(s.OnEnd), uint64(t.OnEndAs), uint64(t.OnEndOf), webhookOf(t)
+	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
+	if s.User != nil {
+		out.User = s.User.Name
+	}
+}
+
+func consumed(u *work.Usage) *apitype.Consumed {
+	if u == nil {
+		return nil
+	}
+	out := &apitype.Consumed{UserCPUSeconds: u.UserCPU.Seconds(), SystemCPUSeconds: u.SystemCPU.Seconds(), MaxRSSKiB: u.MaxRSSKiB, GPUMemoryMiB: u.GPUMemMiB}
+	if u.GPUSampled > 0 {
+		out.GPUUtilization = new(math.Round(1000*u.GPUBusy.Seconds()/u.GPUSampled.Seconds()) / 1000)
+	}
+	return out
+}
+
+// wallClock is the current time. The engine's clock stands still between events.
+func (st *State) wallClock() work.Time { return max(st.Now(), work.TimeOf(time.Now())) }
+
+func webhookOf(t *engine.Task) *apitype.Webhook {
+	if t.Spec.Webhook == "" {
+		return nil
+	}
+	out := &apitype.Webhook{State: "waiting", Error: t.NotifyErr}
+	if u, err := url.Parse(t.Spec.Webhook); err == nil {
+		out.Host = u.Host
+	}
+	switch {
+	case t.WebhookPending():
+		out.State = "pending"
+	case t.NotifyErr != "":
+		out.State = "failed"
+	case t.Notified:
+		out.State = "delivered"
+	}
+	return out
+}
+
+// IDs converts task IDs to their API type.
+func IDs(ids []work.TaskID) (out []uint64) {
+	for _, id := range ids {
+		out = append(out, uint64(id))
+	}
+	return out
+}
+
+// span formats a rounded duration, or returns "" if it is not positive.
+func span(d time.Duration) string {
+	if d <= 0 {
+		return ""
+	}
+	if d < time.Second {
+		return work.FormatDuration(d.Round(time.Millisecond))
+	}
+	return work.FormatDuration(d.Round(time.Second))
+}
+
+// forecastOf is the run time that was predicted at a task's submission, or nil if there was no evidence for it.
+func forecastOf(t *engine.Task) *apitype.Forecast {
+	f := t.Said
+	if !f.Evident() {
+		return nil
+	}
+	return &apitype.Forecast{P50: span(f.P50), P90: span(f.P90), Basis: string(f.Basis), Samples: f.Samples}
+}
+
+// knownTime converts a time, or returns nil if it is unset or infinite.
+func knownTime(t work.Time) *time.Time {
+	if t == math.MaxInt64 {
+		return nil
+	}
+	return OptionalTime(t)
+}
+
+// addElastic adds a task's idle and resize policies, its utilisation and its planned move.
+func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
+	x := t.Spec.Elastic
+	out.OnIdle, out.OnResize, out.Signal = string(x.OnIdle), string(x.OnResize), x.Signal
+	out.NoShare, out.NoPreempt, out.Labels = x.NoShare, x.NoPreempt, maps.Clone(x.Labels)
+	out.MinGPUs, out.MaxGPUs = cores(int64(x.MinMilli)), cores(int64(x.MaxMilli))
+	if t.State.Terminal() {
+		return
+	}
+	if t.Size != nil {
+		out.Resized = t.Size.String()
+	}
+	out.ResizedBy = t.SizedBy
+	if t.State == work.StateRunning && t.Use.Kind != "" {
+		out.Usage = &apitype.Judged{Kind: string(t.Use.Kind), Since: t.Use.Since.Std(), Compute: t.Use.Compute, MemoryMiB: t.Use.MemMiB, Text: events.Use(t.Use)}
+	}
+	if t.Plan != nil {
+		out.Plan = st.plan(t)
+	}
+}
+
+// plan describes a planned resize or migration. It names the preemptor only if that belongs to the same tenant.
+func (st *State) plan(t *engine.Task) *apitype.Plan {
+	p := t.Plan
+	out := &apitype.Plan{Move: string(p.Move), At: p.At.Std(), Reason: reason(p.Reason)}
+	switch {
+	case p.Move == work.MoveAway: // The size does not change.
+	case p.To != nil:
+		out.To = p.To.String()
+	case t.Spec.Request.GPUs > 0 && t.Spec.MaxMilli > 1000*t.Spec.Request.GPUs: // The size depends on the GPUs that are free then.
+		out.To = fmt.Sprintf("%d to %d whole GPUs", t.Spec.Request.GPUs, t.Spec.MaxMilli/1000)
+	default:
+		out.To = t.Spec.Request.String()
+	}
+	if w := st.Task(p.For); w != nil && w.Spec.Tenant == t.Spec.Tenant {
+		out.For = uint64(w.ID)
+	}
+	out.Text = events.Plan(*out)
+	return out
+}

@@ -1,0 +1,221 @@
+package query
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Skip returns the items after the first n.
+func Skip[T any](items []T, n uint64) []T {
+	return items[min(n, uint64(len(items))):]
+}
+
+// Hosts returns up to limit hosts from number first on, plus one if there are more. last is the number of the
+// last host within the limit.
+func (r Reader) Hosts(first uint64, limit int) (hosts []apitype.Host, last int) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, h := range Skip(st.Hosts(), first) {
+		if h.Gone() {
+			continue
+		}
+		hosts = append(hosts, st.host(h.Number))
+		if len(hosts) > limit {
+			break
+		}
+		last = h.Number
+	}
+	return hosts, last
+}
+
+// GPUFilter selects GPUs. An empty field matches all. The tags define the API's query parameters.
+type GPUFilter struct {
+	Host   string `query:"host" maxLength:"256"`
+	Pool   string `query:"pool" maxLength:"128"`
+	Health string `query:"health" enum:"ok,suspect,cordoned,draining,drained,broken"`
+}
+
+// GPUs returns up to limit matching GPUs from number first on, plus one if there are more.
+func (r Reader) GPUs(scope Scope, f GPUFilter, first uint64, limit int) (gpus []apitype.GPU) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, g := range Skip(st.GPUs(), first) {
+		h := st.Hosts()[g.Host]
+		if !g.Gone() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, string(g.Health)) {
+			gpus = append(gpus, st.gpu(g.Number, scope))
+		}
+		if len(gpus) > limit {
+			break
+		}
+	}
+	return gpus
+}
+
+func matches(filter, value string) bool { return filter == "" || filter == value }
+
+// GPU returns a GPU by its number or UUID.
+func (r Reader) GPU(scope Scope, name string) (apitype.GPU, error) {
+	st := r.lock()
+	defer st.Unlock()
+	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(st.GPUs()) && !st.GPUs()[n].Gone() {
+		return st.gpu(n, scope), nil
+	}
+	if g := st.Cluster().GPUByID(name); g != nil {
+		return st.gpu(g.Number, scope), nil
+	}
+	return apitype.GPU{}, work.Errorf(work.CodeNotFound, "unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
+}
+
+// GPUModels lists the distinct models of all GPUs.
+func (r Reader) GPUModels() (models []string) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, g := range st.GPUs() {
+		if !g.Gone() && !slices.Contains(models, g.Model) {
+			models = append(models, g.Model)
+		}
+	}
+	return models
+}
+
+func (st *State) host(n int) apitype.Host {
+	h := st.Hosts()[n]
+	out := apitype.Host{Name: h.Info.Name, Driver: h.Info.Driver, Pool: h.Pool, Up: h.Up, CPUs: cores(h.Info.CPUMilli), FreeCPUs: cores(max(h.CPUMilli, 0)),
+		MemoryMiB: h.Info.MemMiB, FreeMemoryMiB: max(h.MemMiB, 0), GPUs: append([]int{}, h.GPUs...)}
+	for _, n := range h.GPUs {
+		if len(st.GPUs()[n].Held) == 0 {
+			out.FreeGPUs++
+		}
+	}
+	if len(h.Info.Labels) > 0 {
+		out.Labels = maps.Clone(h.Info.Labels)
+	}
+	return out
+}
+
+// gpu converts a GPU. Slices outside the scope appear only as taken.
+func (st *State) gpu(n int, scope Scope) apitype.GPU {
+	g := st.GPUs()[n]
+	h := st.Hosts()[g.Host]
+	model := st.Cluster().Board(g.Number).Model
+	out := apitype.GPU{GPU: g.Number, ID: g.ID, Model: g.Model, Host: h.Info.Name, Pool: h.Pool, Health: string(g.Health), Why: g.Why, Mode: string(g.Mode),
+		Units: model.Units, Taken: []int{}, Milli: g.Milli, MemoryMiB: model.MemoryMiB, Holders: []apitype.Holding{}}
+	for u := range model.Units {
+		if g.Mode == gpu.ModeWhole || g.Mask&(1<<u) != 0 {
+			out.Taken = append(out.Taken, u)
+		}
+	}
+	out.Capabilities, out.Replica = capabilities(st.Cluster(), n), h.Info.Sharing == gpu.SharingReplicas
+	st.addHealth(&out, n, scope)
+	for _, held := range g.Held {
+		out.Holders = append(out.Holders, st.holding(held.Owner, held.Slice, scope))
+	}
+	return out
+}
+
+// phaseTaken replaces the phase of another tenant's slice.
+const phaseTaken = "taken"
+
+func (st *State) holding(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
+	t := st.Task(o.Task)
+	if t == nil || !scope.Includes(t.Spec.Tenant) {
+		out := apitype.Holding{Phase: phaseTaken, Slice: st.slice(o, s, "")}
+		out.Slice.Use = nil
+		if scope.seesOwner(t) {
+			out.Tenant = t.Spec.Tenant
+		}
+		return out
+	}
+	phase, dev := string(engine.PhaseFreeing), "" // The slice may belong to an earlier lease of the task.
+	if l := t.Lease(); l != nil && l.Epoch == o.Epoch {
+		p := l.Parts[o.Member]
+		phase = string(p.Phase)
+		dev = device(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
+	}
+	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Spec.Tenant, Name: t.Spec.Name, Phase: phase, Slice: st.slice(o, s, dev)}
+}
+
+// addHealth adds the operator's and the driver's verdicts on a GPU, and its reported faults.
+func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
+	h := st.HealthOf(n)
+	out.HealthBy, out.Mend = h.By, h.Mend
+	if !scope.All && h.Operator != nil && h.By == h.Operator.By {
+		out.HealthBy = someOperator
+	}
+	if h.Health != gpu.HealthOK {
+		out.HealthSince = OptionalTime(h.Since)
+	}
+	out.Operator, out.Driver = verdict(h.Operator), verdict(h.Driver)
+	if out.Operator != nil && !scope.All {
+		out.Operator.By = someOperator
+	}
+	if f := st.FaultsOf(n); f.Count > 0 {
+		out.Faults, out.LastFault = f.Count, st.fault(&f.Last, scope)
+	}
+}
+
+// someOperator replaces an operator's name in responses to tenants.
+const someOperator = "an operator"
+
+func verdict(s *engine.Said) *apitype.Verdict {
+	if s == nil {
+		return nil
+	}
+	return &apitype.Verdict{Do: string(s.Do), Why: s.Why, By: s.By, At: s.At.Std()}
+}
+
+// fault converts a GPU fault. It names the affected task only if that is in scope.
+func (st *State) fault(f *engine.FaultSeen, scope Scope) *apitype.GPUFault {
+	if f == nil {
+		return nil
+	}
+	out := &apitype.GPUFault{At: f.At.Std(), GPU: f.GPU, Code: f.Code, What: f.What}
+	if t := st.Task(f.Task); t != nil && scope.Includes(t.Spec.Tenant) {
+		out.Task = uint64(f.Task)
+	}
+	return out
+}
+
+// NodeTypes groups the hosts by pool, GPU model and GPU count. A host with several models is in several groups.
+func (r Reader) NodeTypes() (types []apitype.NodeType) {
+	onKubernetes := r.OnKubernetes()
+	st := r.lock()
+	defer st.Unlock()
+	for _, h := range st.Hosts() {
+		if h.Gone() {
+			continue
+		}
+		counts, boards := map[string]int{}, map[string]gpu.Model{}
+		for _, n := range h.GPUs {
+			board := st.Cluster().Board(n).Model
+			counts[board.Key]++
+			boards[board.Key] = board
+		}
+		if len(counts) == 0 {
+			counts[""] = 0
+		}
+		for _, model := range slices.Sorted(maps.Keys(counts)) {
+			cpus := int(h.Info.CPUMilli/1000) * max(counts[model], 1) / max(len(h.GPUs), 1)
+			if onKubernetes { // Other pods come and go, and a job that asked for every core would never start.
+				cpus = max(cpus-1, 1)
+			}
+			i := slices.IndexFunc(types, func(t apitype.NodeType) bool { return t.Pool == h.Pool && t.Model == model && t.GPUs == counts[model] })
+			if i < 0 {
+				i = len(types)
+				types = append(types, apitype.NodeType{
+					Pool: h.Pool, Model: model, Architecture: boards[model].Arch, GPUs: counts[model], GPUMemoryMiB: boards[model].MemoryMiB,
+					CPUs: cpus, MemoryMiB: h.Info.MemMiB,
+				})
+			}
+			t := &types[i]
+			t.Hosts, t.CPUs, t.MemoryMiB = append(t.Hosts, h.Info.Name), min(t.CPUs, cpus), min(t.MemoryMiB, h.Info.MemMiB)
+		}
+	}
+	return types
+}

@@ -1,0 +1,109 @@
+package query
+
+import (
+	"errors"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Lease returns an external lease.
+func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
+	st := r.lock()
+	defer st.Unlock()
+	t, err := st.findTask(scope, id)
+	if err != nil || !t.Spec.External() {
+		return apitype.Lease{}, LeaseNotFound(id)
+	}
+	out := st.lease(t)
+	if t.State == work.Queued {
+		out.Reason = reason(st.Why(t))
+	}
+	return out, nil
+}
+
+// LeaseNotFound is the error for a lease that is unknown or out of scope.
+func LeaseNotFound(id work.TaskID) error {
+	return work.Errorf(work.CodeNotFound, "lease %d not found; ended leases are retained for a limited time", id)
+}
+
+// Leases returns up to limit external leases from ID first on, plus one if there are more. states is as in
+// TaskFilter.
+func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (leases []apitype.Lease) {
+	wanted := parseStates(states)
+	st := r.lock()
+	defer st.Unlock()
+	for t := range st.TasksAfter(idBefore(first)) {
+		if t.Spec.External() && scope.Includes(t.Spec.Tenant) && wanted[t.State] {
+			leases = append(leases, st.lease(t))
+		}
+		if len(leases) > limit {
+			break
+		}
+	}
+	return leases
+}
+
+func (st *State) lease(t *engine.Task) apitype.Lease {
+	out := apitype.Lease{ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Request: t.Spec.Request.String(),
+		State: string(t.State), Reason: reason(t.Reason), Epoch: t.Epoch, Devices: []string{}, GivesBack: t.Spec.GivesBack, First: uint64(t.Array)}
+	l := t.Lease()
+	if l == nil {
+		return out
+	}
+	out.Members, out.Enforcement, out.Recalled = st.members(l), string(l.Enforcement()), l.Recalled
+	if t.State == work.StateRunning && !l.Closing {
+		out.Expires = OptionalTime(l.Until())
+		for _, p := range l.Parts {
+			out.Devices = append(out.Devices, p.Devices...)
+		}
+	}
+	return out
+}
+
+// PlanRenewal returns the event that renews the listed leases, without those that are out of scope.
+func (r Reader) PlanRenewal(scope Scope, leases []apitype.Held) (ev engine.RenewAll) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, l := range leases {
+		if t, err := st.findTask(scope, work.TaskID(l.ID)); err == nil {
+			ev.Leases = append(ev.Leases, engine.Renew{Task: t.ID, Epoch: l.Epoch, Load: l.Load})
+		}
+	}
+	return ev
+}
+
+// Terms returns the result of a renewal for each lease, given the engine's rejections.
+func (r Reader) Terms(scope Scope, leases []apitype.Held, rejected map[work.TaskID]error) (out apitype.Renewed) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, l := range leases {
+		out.Leases = append(out.Leases, st.term(scope, l, rejected[work.TaskID(l.ID)]))
+	}
+	return out
+}
+
+// term returns a lease's expiry after a renewal, or the reason why it was not renewed.
+func (st *State) term(scope Scope, h apitype.Held, refused error) apitype.Term {
+	out := apitype.Term{ID: h.ID}
+	t, err := st.findTask(scope, work.TaskID(h.ID))
+	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
+		l := t.Lease()
+		out.Expires = OptionalTime(l.Until())
+		if by, why, asked := st.Asked(l); asked {
+			out.Expires, out.Recalled, out.Reason = OptionalTime(by), true, new(reason(why))
+		}
+		return out
+	}
+	if err != nil {
+		refused = LeaseNotFound(work.TaskID(h.ID))
+	}
+	why, known := errors.AsType[*work.Error](refused)
+	if !known { // It ended after the renewal.
+		out.Reason = new(reason(t.Reason))
+		return out
+	}
+	out.Reason = &apitype.Reason{Code: string(why.Code), Message: why.Msg}
+	return out
+}

@@ -1,0 +1,96 @@
+package query
+
+import (
+	"math"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// mapBuilder builds the map for one caller. Each name is listed once, and referred to by its index.
+type mapBuilder struct {
+	*State
+	scope                  Scope
+	out                    apitype.Map
+	tenants, models, pools map[string]int
+}
+
+// Map returns all GPUs and their slices in the compact form that the web UI draws.
+func (r Reader) Map(scope Scope) apitype.Map {
+	st := r.lock()
+	defer st.Unlock()
+	b := mapBuilder{State: st, scope: scope, tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
+	b.out = apitype.Map{Tenants: []string{}, Pools: []string{}, Models: []apitype.MapModel{}, Hosts: []apitype.MapHost{}, GPUs: []apitype.MapGPU{}}
+	for _, h := range b.Hosts() {
+		if h.Gone() {
+			b.out.Hosts = append(b.out.Hosts, apitype.MapHost{})
+			continue
+		}
+		b.out.Hosts = append(b.out.Hosts, apitype.MapHost{Name: h.Info.Name, Pool: nth(b.pools, &b.out.Pools, h.Pool), Up: h.Up})
+	}
+	for _, g := range b.GPUs() {
+		if g.Gone() {
+			b.out.GPUs = append(b.out.GPUs, apitype.MapGPU{Host: -1, Slices: [][]int64{}})
+			continue
+		}
+		x := apitype.MapGPU{Host: g.Host, Model: b.model(g.Number, g.Model), Slices: [][]int64{}}
+		if g.Health != gpu.HealthOK {
+			x.Health = string(g.Health)
+		}
+		for _, held := range g.Held {
+			x.Slices = append(x.Slices, b.slice(g.ID, held.Owner, held.Slice))
+		}
+		b.out.GPUs = append(b.out.GPUs, x)
+	}
+	return b.out
+}
+
+// model returns the index of a GPU's model, adding the model if it is new.
+func (b *mapBuilder) model(number int, name string) int {
+	if i, known := b.models[name]; known {
+		return i
+	}
+	m := b.Cluster().Board(number).Model
+	x := apitype.MapModel{Name: name, Units: m.Units, MemoryMiB: m.MemoryMiB, Profiles: []apitype.MapProfile{}}
+	for _, p := range m.Profiles {
+		x.Profiles = append(x.Profiles, apitype.MapProfile{Name: p.Name, Units: p.Units})
+	}
+	b.models[name] = len(b.out.Models)
+	b.out.Models = append(b.out.Models, x)
+	return b.models[name]
+}
+
+// slice encodes one slice. The task and utilisation of other tenants' slices are omitted.
+func (b *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
+	row := apitype.MapSlice{Start: s.Start, Units: b.units(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
+	t := b.Task(o.Task)
+	if t != nil && b.scope.Includes(t.Spec.Tenant) {
+		row.Task, row.Epoch, row.Member, row.Tenant = uint64(o.Task), o.Epoch, o.Member, nth(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+		if u, known := (*b.samples.Load())[sliceKey{o, id}]; known && u.Compute >= 0 {
+			row.Use = int(math.Round(100 * u.Compute))
+		}
+	} else if b.scope.seesOwner(t) {
+		row.Tenant = nth(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+	}
+	return row.Numbers()
+}
+
+func (b *mapBuilder) units(s work.Slice) int {
+	if s.Mode != gpu.ModeMIG {
+		return 0
+	}
+	p, _ := b.Cluster().Board(s.GPU).Model.Profile(s.Profile)
+	return p.Units
+}
+
+// nth returns the index of a name in a list, appending the name if it is new.
+func nth(known map[string]int, list *[]string, name string) int {
+	i, ok := known[name]
+	if !ok {
+		i = len(*list)
+		known[name] = i
+		*list = append(*list, name)
+	}
+	return i
+}

@@ -1,0 +1,197 @@
+package query
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/accounting"
+	"github.com/gpupool/gpupool/internal/server/rollout"
+)
+
+// Pools lists the pools with their capacity and load. It scans all GPUs and leases.
+func (r Reader) Pools(scope Scope) []apitype.Pool {
+	st := r.lock()
+	defer st.Unlock()
+	var out []apitype.Pool
+	index, gone := map[string]int{}, map[string]bool{}
+	for i, p := range st.Pools() {
+		index[p.Name], gone[p.Name] = i, p.Place == work.PoolGone
+		x := apitype.Pool{Name: p.Name, Mode: string(p.InForce), Waiting: p.Waiting, Idle: p.Idle, Parked: p.Parked, Capacity: p.Capacity,
+			BorrowFrom: slices.Clone(p.BorrowFrom), Reserve: p.ReserveGPUs, LendGPUs: p.LendGPUs}
+		x.Throttled = st.Throttled(p.Name)
+		x.NormalUpTo, x.LowUpTo = accepted(p.Pool)
+		if p.TTL > 0 {
+			x.TTL = work.FormatDuration(p.TTL)
+		}
+		modes(&x, p, scope)
+		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
+		out = append(out, x)
+	}
+	for _, d := range st.Books.Debts() {
+		if i, ok := index[d.Lender]; ok {
+			out[i].Lent = append(out[i].Lent, loan(d))
+		}
+	}
+	milli := make([]int, len(out))
+	for _, h := range st.Hosts() {
+		i, ok := index[h.Pool]
+		if !ok {
+			continue
+		}
+		out[i].Hosts++
+		for _, n := range h.GPUs {
+			g := st.GPUs()[n]
+			usable := h.Up && !h.Cordoned && g.Health == gpu.HealthOK
+			out[i].GPUs++
+			milli[i] += g.Milli
+			switch {
+			case !usable:
+				out[i].Unusable++
+				if g.Health.Out() && g.Health != gpu.HealthBroken {
+					out[i].Cordoned++
+				}
+			case len(g.Held) == 0:
+				out[i].FreeGPUs++
+			}
+		}
+	}
+	for _, l := range st.Leases() {
+		t := st.Task(l.Task)
+		if i, ok := index[t.Spec.Pool]; ok && t.Epoch == l.Epoch && t.Lease() != nil {
+			out[i].Running++
+		}
+	}
+	for i := range out {
+		p := &out[i]
+		p.HeldGPUs = float64(milli[i]) / 1000
+		switch {
+		case p.Hosts == 0:
+			p.Warning = "it has no hosts"
+		case p.GPUs < work.PoolSizeLow || p.GPUs > work.PoolSizeHigh:
+			p.Warning = fmt.Sprintf("it has %d GPUs; %d to %d are recommended when an admin divides hosts into pools, but any size works", p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
+		}
+	}
+	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return gone[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
+}
+
+// accepted returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
+func accepted(p work.Pool) (normal, low *int) {
+	if p.Capacity > 0 {
+		n := int(float64(p.Capacity) * p.BackPressure)
+		normal, low = &n, &n
+	}
+	if p.AskAt > 0 && (low == nil || p.AskAt < *low) {
+		low = &p.AskAt
+	}
+	return normal, low
+}
+
+func loan(d accounting.Debt) apitype.Loan {
+	x := apitype.Loan{Borrower: d.Borrower, GPUs: float64(d.Milli) / 1000, GPUHours: float64(d.GPUMs) / 3.6e6, Loans: d.Loans, Called: d.Called, LongestS: d.Longest.Seconds()}
+	if d.Called > 0 {
+		x.MeanS = d.Took.Seconds() / float64(d.Called)
+	}
+	return x
+}
+
+// modes adds a pool's mode overrides. A tenant sees only its own.
+func modes(out *apitype.Pool, p engine.PoolView, scope Scope) {
+	out.Fallbacks, out.Fallback = p.Fallbacks, p.Unsettled
+	out.TenantModes = map[string]string{}
+	for tenant, mode := range p.TenantModes {
+		if scope.Includes(tenant) {
+			out.TenantModes[tenant] = string(mode)
+		}
+	}
+	if x := p.Change; x != nil {
+		out.ModeSince = new(x.At.Std())
+		if scope.All {
+			out.ModeBy, out.ModeWhy, out.ModeLog = x.By, x.Reason, x.Log
+		}
+	}
+}
+
+// Shadow estimates a pool's allocation in dynamic mode. It fails if the pool is dynamic already.
+func (r Reader) Shadow(pool string) (*apitype.Shadow, error) {
+	st := r.lock()
+	defer st.Unlock()
+	return st.shadow(pool)
+}
+
+func (st *State) shadow(pool string) (*apitype.Shadow, error) {
+	x, err := st.Books.Shadow(pool)
+	if err != nil {
+		return nil, err
+	}
+	out := apitype.Shadow{Pool: pool, Mode: string(x.Mode), TellsMoves: x.Mode == work.Shadow, Since: st.Now().Add(-x.For).Std(), GPUs: x.Static, Needed: x.GPUs, Mean: x.Mean, Most: x.Most,
+		Parks: x.Parks, Wakes: x.Wakes, Idle: x.Idle, IdleIf: x.IdleIf}
+	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", x.Mode, x.Static, x.GPUs)
+	if x.Wakes > 0 {
+		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*x.Found, x.Wakes)
+	}
+	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", x.Mean, x.Parks+x.Wakes, 100*x.Idle, 100*x.IdleIf)
+	return &out, nil
+}
+
+// PoolConfigs lists the configuration of each pool.
+func (r Reader) PoolConfigs() (pools []work.Pool) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, p := range st.Pools() {
+		pools = append(pools, p.Pool)
+	}
+	return pools
+}
+
+// PoolOrFirst returns name, or the name of the first pool if that is empty.
+func (r Reader) PoolOrFirst(name string) string {
+	if name == "" {
+		if pools := r.PoolConfigs(); len(pools) > 0 {
+			return pools[0].Name
+		}
+	}
+	return name
+}
+
+// OnKubernetes reports whether the pools belong to a Kubernetes cluster.
+func (r Reader) OnKubernetes() bool {
+	return slices.ContainsFunc(r.PoolConfigs(), func(p work.Pool) bool { return p.AsCut })
+}
+
+// DailyUsage returns each pool's usage over a range of day numbers, and the time up to which it is counted.
+func (r Reader) DailyUsage(from, to int) ([]accounting.PoolBooks, work.Time) {
+	st := r.lock()
+	defer st.Unlock()
+	return st.Books.Days(from, to), st.Now()
+}
+
+// Rollout returns the running rollout, or else the last one, or nil.
+func (r Reader) Rollout() *rollout.Rollout {
+	st := r.lock()
+	defer st.Unlock()
+	return st.Rollouts.Last()
+}
+
+// Bookings lists the bookings by start time.
+func (r Reader) Bookings() (all []apitype.Booking) {
+	st := r.lock()
+	defer st.Unlock()
+	for _, b := range st.Bookings() {
+		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: b.From.Std(), To: b.To.Std()})
+	}
+	return all
+}
+
+// Booking returns a booking of a tenant in scope.
+func (r Reader) Booking(scope Scope, id uint64) (apitype.Booking, error) {
+	for _, b := range r.Bookings() {
+		if b.ID == id && scope.Includes(b.Tenant) {
+			return b, nil
+		}
+	}
+	return apitype.Booking{}, work.Errorf(work.CodeNotFound, "booking %d does not exist, has ended, or belongs to another tenant", id)
+}

@@ -1,0 +1,72 @@
+// Package query holds the typed queries through which the server reads the engine's state. Each query takes
+// the event loop's lock, sees only committed state, and returns values that stay valid afterwards.
+//
+// A query delays the next commit for as long as it runs, so it must not block or perform I/O.
+package query
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/accounting"
+	"github.com/gpupool/gpupool/internal/server/rollout"
+	"github.com/gpupool/gpupool/internal/site/driver"
+)
+
+// State is the live state. Only the event loop holds one; other packages get a Reader.
+type State struct {
+	// The loop holds the mutex from the first event of a batch until its facts are durable. Queries need
+	// exclusive access too, because some of them try out placements.
+	sync.Mutex
+	*engine.Engine
+	Books    *accounting.Books
+	Rollouts *rollout.Controller
+
+	samples atomic.Pointer[map[sliceKey]apitype.Use]
+}
+
+type sliceKey struct {
+	owner work.Owner
+	gpu   string
+}
+
+// SetSamples replaces the utilisation samples. It needs no lock.
+func (st *State) SetSamples(bySite [][]driver.Sample) {
+	bySlice := map[sliceKey]apitype.Use{}
+	for _, x := range slices.Concat(bySite...) {
+		bySlice[sliceKey{x.Owner, x.GPUID}] = apitype.Use{Compute: x.Compute, MemoryMiB: x.MemMiB, Processes: x.Procs}
+	}
+	st.samples.Store(&bySlice)
+}
+
+// Reader runs queries. It is safe for concurrent use.
+type Reader struct{ state *State }
+
+// NewReader returns the reader of a state.
+func NewReader(st *State) Reader {
+	st.SetSamples(nil)
+	return Reader{st}
+}
+
+func (r Reader) lock() *State {
+	r.state.Lock()
+	return r.state
+}
+
+// Scope is the set of tenants that a caller may see. The zero value includes none.
+type Scope struct {
+	All       bool
+	Tenant    string
+	LocalUser bool // the caller is a Unix user of the server's machine
+}
+
+// Includes reports whether a tenant's resources are visible.
+func (s Scope) Includes(tenant string) bool { return s.All || s.Tenant != "" && s.Tenant == tenant }
+
+// seesOwner reports whether a task's tenant is visible even if the task is not. Local users could find it
+// with ps anyway.
+func (s Scope) seesOwner(t *engine.Task) bool { return s.LocalUser && t != nil && t.Spec.User != nil }

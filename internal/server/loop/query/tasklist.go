@@ -1,0 +1,187 @@
+package query
+
+import (
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// explained limits the queued tasks of a page that get a detailed reason. Each costs a scan of the pool.
+const explained = 100
+
+// Active selects all non-terminal states in a filter.
+const Active = "active"
+
+// TaskFilter selects tasks. The tags define the API's query parameters.
+type TaskFilter struct {
+	State    []string  `query:"state,explode" format:"states" doc:"Only these states, repeated or comma-separated; active means all unfinished ones"`
+	Tenant   string    `query:"tenant" maxLength:"128"`
+	Pool     string    `query:"pool" maxLength:"128"`
+	Name     string    `query:"name" maxLength:"256"`
+	Order    string    `query:"order" enum:"asc,desc" default:"asc" doc:"Order by ID: oldest or newest first"`
+	ID       []uint64  `query:"id,explode" maxItems:"10000" doc:"Only these tasks, repeated; the first task of an array stands for all of it"`
+	Since    time.Time `query:"since" doc:"Only tasks that had not ended before this time"`
+	Everyone bool      `query:"everyone" doc:"Also other tenants' unfinished tasks, redacted. Only for users of the server's machine, unless queue.private is set"`
+	Brief    bool      `query:"brief" doc:"Omit start estimates and the reasons why tasks do not fit, which are costly"`
+}
+
+// Tasks returns up to limit matching tasks, plus one if there are more. first is the ID of the previous page's
+// last task plus one, or 0 for the first page.
+func (r Reader) Tasks(scope Scope, f TaskFilter, first uint64, limit int) []apitype.Task {
+	slices.Sort(f.ID)
+	tasks := r.findTasks(scope, f, first, limit)
+	if !f.Brief {
+		r.addForecasts(tasks[:min(len(tasks), limit)])
+	}
+	for i, t := range tasks {
+		if !scope.Includes(t.Tenant) {
+			tasks[i] = redacted(t)
+		}
+	}
+	return tasks
+}
+
+func (r Reader) findTasks(scope Scope, f TaskFilter, first uint64, limit int) []apitype.Task {
+	wanted := parseStates(f.State)
+	// A filter by name would reveal the names of other tenants' tasks.
+	others := f.Everyone && f.Name == "" && scope.LocalUser
+	st := r.lock()
+	defer st.Unlock()
+	var found []*engine.Task
+	for t := range st.afterCursor(f, first) {
+		if (scope.Includes(t.Spec.Tenant) || others && !t.State.Terminal()) && f.matches(t, wanted) {
+			found = append(found, t)
+		}
+		if len(found) > limit {
+			break
+		}
+	}
+	return st.taskList(found)
+}
+
+// afterCursor yields the tasks from the start of a page, in the filter's order. It does not scan earlier pages.
+func (st *State) afterCursor(f TaskFilter, first uint64) iter.Seq[*engine.Task] {
+	switch {
+	case f.Order != "desc" && len(f.ID) > 0:
+		return st.TasksAfter(idBefore(max(first, f.ID[0])))
+	case f.Order != "desc":
+		return st.TasksAfter(idBefore(first))
+	case first == 0:
+		return st.TasksBefore(st.LastTask() + 1)
+	}
+	return st.TasksBefore(idBefore(first))
+}
+
+func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
+
+// taskList converts tasks with their queue positions, and with the reasons that cost no placement search.
+func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
+	out := make([]apitype.Task, len(tasks))
+	positions := map[string]map[work.TaskID]int{}
+	for i, t := range tasks {
+		out[i] = st.task(t)
+		switch pool := t.Spec.Pool; {
+		case t.Eligible():
+			if positions[pool] == nil {
+				positions[pool] = st.Positions(pool)
+			}
+			out[i].Position = positions[pool][t.ID]
+			if why := st.WhyBlocked(t); why.Code != "" {
+				out[i].Reason = reason(why)
+			} else if t.Reason.Msg == "" {
+				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
+			}
+		case t.State != work.Queued:
+		case t.Held || t.Deferred || i < explained:
+			out[i].Reason = reason(st.Why(t))
+		default: // Listing its dependencies would cost a scan of them.
+			out[i].Reason = apitype.Reason{Code: string(work.WaitAfter), Message: "it depends on other tasks; show the task to see which"}
+		}
+	}
+	return out
+}
+
+// redacted returns the fields of another tenant's task that local users may see. It is an allowlist, so that new
+// fields are private by default.
+func redacted(t apitype.Task) apitype.Task {
+	out := apitype.Task{
+		Redacted: true, ID: t.ID, Tenant: t.Tenant, User: t.User, Pool: t.Pool, Priority: t.Priority, Class: t.Class,
+		Request: t.Request, GPUs: t.GPUs, Gang: t.Gang, CPUs: t.CPUs, MemoryMiB: t.MemoryMiB,
+		State: t.State, Reason: apitype.Reason{Code: t.Reason.Code, Message: strings.ReplaceAll(t.Reason.Code, "_", " ")}, Held: t.Held, Position: t.Position,
+		Submitted: t.Submitted, Begin: t.Begin, Started: t.Started, RunSeconds: t.RunSeconds, MaxRuntime: t.MaxRuntime, RunsUntil: t.RunsUntil,
+		ExpectedStart: t.ExpectedStart, ExpectedStartLate: t.ExpectedStartLate, Array: t.Array, Index: t.Index, Size: t.Size, ArraySpec: t.ArraySpec,
+	}
+	for _, m := range t.Members {
+		out.Members = append(out.Members, apitype.Member{Member: m.Member, Host: m.Host, Phase: m.Phase, Slices: []apitype.Slice{}})
+	}
+	return out
+}
+
+func (f *TaskFilter) matches(t *engine.Task, wanted map[work.State]bool) bool {
+	return (len(wanted) == 0 || wanted[t.State]) && matches(f.Tenant, t.Spec.Tenant) &&
+		matches(f.Pool, t.Spec.Pool) && matches(f.Name, t.Spec.Name) &&
+		(len(f.ID) == 0 || f.names(t.ID) || t.Array != 0 && f.names(t.Array)) &&
+		(t.Ended == 0 || !t.Ended.Std().Before(f.Since))
+}
+
+// names reports whether the filter lists an ID. The list must be sorted.
+func (f *TaskFilter) names(id work.TaskID) bool {
+	_, found := slices.BinarySearch(f.ID, uint64(id))
+	return found
+}
+
+// parseStates converts a list of states, which the API has validated, to a set.
+func parseStates(filter []string) map[work.State]bool {
+	words, out := strings.Split(strings.Join(filter, ","), ","), map[work.State]bool{}
+	for _, st := range work.States() {
+		if slices.Contains(words, string(st)) || !st.Terminal() && slices.Contains(words, Active) {
+			out[st] = true
+		}
+	}
+	return out
+}
+
+// addForecasts adds the expected start to the eligible tasks, and a detailed reason to the first of them.
+// It takes the lock for each costly step, so that commits can proceed in between.
+func (r Reader) addForecasts(tasks []apitype.Task) {
+	starts := map[string]map[work.TaskID]engine.Start{}
+	eligible := 0
+	for i := range tasks {
+		t := &tasks[i]
+		if t.Position == 0 {
+			continue
+		}
+		eligible++
+		if eligible <= explained {
+			if why := r.whyQueued(work.TaskID(t.ID)); why.Code != "" {
+				t.Reason = reason(why)
+			}
+		}
+		if _, done := starts[t.Pool]; !done {
+			starts[t.Pool] = r.Starts(t.Pool)
+		}
+		setExpectedStart(t, starts[t.Pool][work.TaskID(t.ID)])
+	}
+}
+
+// whyQueued returns the reason why a task has not started, or the zero value if it is not queued.
+func (r Reader) whyQueued(id work.TaskID) work.Reason {
+	st := r.lock()
+	defer st.Unlock()
+	if t := st.Task(id); t != nil && t.State == work.Queued {
+		return st.Why(t)
+	}
+	return work.Reason{}
+}
+
+// Starts estimates when the queued tasks of a pool will start.
+func (r Reader) Starts(pool string) map[work.TaskID]engine.Start {
+	st := r.lock()
+	defer st.Unlock()
+	return st.Starts(pool)
+}

@@ -1,0 +1,173 @@
+package query
+
+import (
+	"fmt"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// TaskStatus is a summary of a task that is cheap to query.
+type TaskStatus struct {
+	ID        work.TaskID
+	Spec      *work.Spec // immutable; nil if the task is unknown
+	Forgotten bool       // it has ended and is no longer retained
+	State     work.State
+	Epoch     uint32
+	Attempt   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
+	HasRun    bool
+	Suspended bool
+	Leased    bool           // it holds resources
+	Members   []engine.Phase // nil unless it holds resources and is not being stopped
+}
+
+// Pending reports whether the task is queued or starting.
+func (t TaskStatus) Pending() bool { return t.State == work.Queued || t.State == work.Starting }
+
+// Status returns the status of a task, whether or not it exists.
+func (r Reader) Status(id work.TaskID) TaskStatus {
+	st := r.lock()
+	defer st.Unlock()
+	if t := st.Task(id); t != nil {
+		return statusOf(t)
+	}
+	return TaskStatus{Forgotten: id <= st.LastTask()}
+}
+
+func statusOf(t *engine.Task) TaskStatus {
+	l := t.Lease()
+	out := TaskStatus{
+		ID: t.ID, Spec: t.Spec, State: t.State, Epoch: t.Epoch, Attempt: t.Program(),
+		HasRun: t.Started != 0, Suspended: t.Suspended(), Leased: l != nil,
+	}
+	if l != nil && !l.Closing {
+		for _, p := range l.Parts {
+			out.Members = append(out.Members, p.Phase)
+		}
+	}
+	return out
+}
+
+// TaskNotFound is the error for a task that is unknown or out of scope. Callers cannot distinguish the two.
+func TaskNotFound(id work.TaskID) error {
+	return work.Errorf(work.CodeNotFound, "task %d not found; ended tasks are retained for a limited time", id)
+}
+
+func (st *State) findTask(scope Scope, id work.TaskID) (*engine.Task, error) {
+	if t := st.Task(id); t != nil && scope.Includes(t.Spec.Tenant) {
+		return t, nil
+	}
+	return nil, TaskNotFound(id)
+}
+
+// Task returns a task. For a queued one it estimates the start, which costs a pass over the pool.
+func (r Reader) Task(scope Scope, id work.TaskID) (apitype.Task, error) {
+	st := r.lock()
+	defer st.Unlock()
+	t, err := st.findTask(scope, id)
+	if err != nil {
+		return apitype.Task{}, err
+	}
+	out := st.taskWithReason(t)
+	if t.Eligible() {
+		setExpectedStart(&out, st.Starts(t.Spec.Pool)[id])
+	}
+	return out, nil
+}
+
+// Submitted is a new task as it was right after its commit.
+type Submitted struct {
+	Task  apitype.Task
+	Lease apitype.Lease // set only for an external lease
+	Err   error         // the task has ended and is no longer retained
+}
+
+// Submitted describes a new task, without a start estimate. The caller holds the lock.
+func (st *State) Submitted(id work.TaskID) Submitted {
+	t := st.Task(id)
+	if t == nil {
+		return Submitted{Err: TaskNotFound(id)}
+	}
+	out := Submitted{Task: st.submittedTask(t)}
+	if t.Spec.External() {
+		out.Lease = st.lease(t)
+		out.Lease.Reason = out.Task.Reason
+	}
+	return out
+}
+
+// submittedTask converts a new task. For an array, it reports whether any task that was placed immediately is on a
+// borrowed GPU.
+func (st *State) submittedTask(first *engine.Task) apitype.Task {
+	out := st.taskWithReason(first)
+	for t := range st.TasksAfter(first.ID) {
+		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
+			break
+		}
+		if why := st.Borrowed(t); why != "" {
+			out.Borrowed = fmt.Sprintf("index %d: %s", t.Index, why)
+		}
+	}
+	return out
+}
+
+// taskWithReason shows a task with the reason why it is queued.
+func (st *State) taskWithReason(t *engine.Task) apitype.Task {
+	out := st.task(t)
+	if t.State == work.Queued {
+		out.Reason = reason(st.Why(t))
+	}
+	out.Borrowed = st.Borrowed(t)
+	return out
+}
+
+// UnfinishedOfArray returns the unfinished tasks of the array that a task belongs to. It fails if there are none.
+func (r Reader) UnfinishedOfArray(scope Scope, id work.TaskID) (queued, others []work.TaskID, err error) {
+	st := r.lock()
+	defer st.Unlock()
+	t, err := st.findTask(scope, id)
+	if err != nil {
+		return nil, nil, err
+	}
+	if t.Array == 0 {
+		return nil, nil, work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
+	}
+	for i := range t.Spec.Array.Size() {
+		switch x := st.Task(t.Array + work.TaskID(i)); {
+		case x == nil || x.State.Terminal():
+		case x.State == work.Queued:
+			queued = append(queued, x.ID)
+		default:
+			others = append(others, x.ID)
+		}
+	}
+	if len(queued)+len(others) == 0 {
+		return nil, nil, work.Errorf(work.CodeConflict, "all tasks of array %d have already ended", t.Array)
+	}
+	return queued, others, nil
+}
+
+// PlanRerun returns the event that resubmits an ended task, or the failed tasks of its array.
+func (r Reader) PlanRerun(id work.TaskID, wholeArray bool) (engine.Rerun, error) {
+	st := r.lock()
+	defer st.Unlock()
+	if t := st.Task(id); t != nil {
+		return st.PlanRerun(t, wholeArray)
+	}
+	return engine.Rerun{}, TaskNotFound(id)
+}
+
+// CheckPriority fails if a spec's tenant may not use its priority.
+func (r Reader) CheckPriority(spec *work.Spec) error {
+	st := r.lock()
+	defer st.Unlock()
+	return st.CheckPriority(spec)
+}
+
+// Counts returns the number of tasks that were ever submitted, and of those that hold resources now.
+func (r Reader) Counts() (submitted, leased int) {
+	st := r.lock()
+	defer st.Unlock()
+	return int(st.LastTask()), len(st.Leases())
+}
