@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -68,17 +67,6 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 		NoCheckpoint: noCheckpoint, OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
 		MPS: nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
 	}, nil
-}
-
-// emptyMIG lists the GPUs in MIG mode that have no instance, or none if NVML does not respond.
-func emptyMIG(ctx context.Context) (gpus []string) {
-	h, _ := hardwareOf(config.Default())(ctx)
-	for _, g := range h.GPUs {
-		if g.MIG == "on" && g.Instances == 0 {
-			gpus = append(gpus, strconv.Itoa(g.Index))
-		}
-	}
-	return gpus
 }
 
 // nvidiaRoot returns the prefix of /proc and /dev, which only tests set.

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli"
 	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/journaltool"
 	"github.com/gpupool/gpupool/internal/cli/lab"
 	"github.com/gpupool/gpupool/internal/cli/ray"
 	"github.com/gpupool/gpupool/internal/cli/report"
@@ -69,7 +70,7 @@ func run() int {
 func commandLine(env *cmdenv.Env) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	host := admin.Host{Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, EmptyMIG: emptyMIG, LeaveCluster: kubernetes.Leave}
+	host := admin.Host{Serve: serve, Journal: journaltool.Run, Doctor: examine, Unlock: releaseMachine, EmptyMIG: emptyMIG, LeaveCluster: kubernetes.Leave}
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }
 

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/server/storage"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -46,11 +47,12 @@ func TestReplica(t *testing.T) {
 		t.Errorf("others are told %q", c.Journal.Advertise)
 	}
 
-	if site, err := siteOf(c, t.TempDir()); err != nil || site != "kubernetes:0a1b2c3d" {
+	c.Server.Data = t.TempDir()
+	if site, err := storage.SiteID(c); err != nil || site != "kubernetes:0a1b2c3d" {
 		t.Errorf("it may lead at %q, %v", site, err)
 	}
 	c.Kubernetes.SharedHome = true
-	if site, _ := siteOf(c, t.TempDir()); strings.HasPrefix(site, "kubernetes:") {
+	if site, _ := storage.SiteID(c); strings.HasPrefix(site, "kubernetes:") {
 		t.Error("a server may lead that lacks the environments of tasks in shared homes")
 	}
 }

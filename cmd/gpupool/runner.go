@@ -136,8 +136,3 @@ func (noImages) Refuses(c work.Container) error {
 	}
 	return nil
 }
-
-// workDirs returns the part of process.work_dir that belongs to the server of a data directory.
-func workDirs(root, data string) string {
-	return filepath.Join(root, process.Instance(filepath.Join(data, "run")))
-}

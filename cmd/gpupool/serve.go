@@ -22,6 +22,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	modelserving "github.com/gpupool/gpupool/internal/server/serving"
+	"github.com/gpupool/gpupool/internal/server/storage"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
@@ -48,7 +49,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err := datadir.Make(data); err != nil {
 		return err
 	}
-	j, err := openJournal(ctx, o.Config, log)
+	j, err := storage.OpenJournal(ctx, o.Config, log)
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err != nil {
 		return fmt.Errorf("cannot find gpupool's own executable, which it runs as shim and worker: %w", err)
 	}
-	at := server.Site{WorkDirs: workDirs(o.Config.Process.Work, data)}
+	at := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.Work, data)}
 	var s *server.Server
 	ready := func(url string) {
 		o.Ready(url, data, at.Hardware)

@@ -54,9 +54,11 @@ var table = []row{
 	{"cli", "cli ray slurm client server/config server/datadir models/engine models/hub models/modelfile models/sizing site/parcel site/program core/gpu core/work deploy",
 		"a client of the API, never of the engine, the loop or a driver"},
 	{"cli/doctor", "cli client site/checkpoint/protocol core/elastic core/gpu core/work deploy", "a client of the API that reads its GPU probe's results, and compares them with the assumed times"},
+	{"cli/hostcheck", "cli client server site/kubernetes journal", "connects doctor to the server's own dependencies"},
+	{"cli/journaltool", "cli server site/shim journal", "opens the journal and the data directory itself"},
 	{"cli/lab", "cli lab client core/gpu core/work deploy", "runs the simulators and benchmarks"},
 	{"cli/report", "cli client lab/htmlreport core/work", "a client of the API that shares the benchmarks' HTML pages"},
-	{"cmd", "cmd cli lab slurm client server models site journal core deploy", "the only place that names concrete drivers, runners and journals"},
+	{"cmd", "cmd cli lab slurm client server models site journal core deploy", "the only place that names concrete drivers and runners"},
 
 	{"fsutil", "", "a leaf"},
 	{"input", "lazyregexp", "a leaf"},

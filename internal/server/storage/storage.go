@@ -1,4 +1,6 @@
-package main
+// Package storage opens the journal that a server is configured with, and locates its files. It is shared by
+// the server and by the commands that back up, restore and check it.
+package storage
 
 import (
 	"cmp"
@@ -18,38 +20,39 @@ import (
 	"github.com/gpupool/gpupool/internal/server/backup"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
 
 // Files in the data directory.
 const (
-	journalFile = "journal.db"
-	seenFile    = "journal-seen.json" // the last known position of a shared journal
+	JournalFile = "journal.db"
+	SeenFile    = "journal-seen.json" // the last known position of a shared journal
 )
 
 // journalRoom is the disk space preallocated for the journal: enough for two snapshots and the facts between them.
 const journalRoom = 32 << 20
 
-// openJournal opens the configured journal for a server: Redis, or a file in the data directory.
-func openJournal(ctx context.Context, set config.Config, log *slog.Logger) (journal.Journal, error) {
+// OpenJournal opens the configured journal for a server: Redis, or a file in the data directory.
+func OpenJournal(ctx context.Context, set config.Config, log *slog.Logger) (journal.Journal, error) {
 	data, c := set.Server.Data, set.Journal
-	file, seen := filepath.Join(data, journalFile), filepath.Join(data, seenFile)
+	file, seen := filepath.Join(data, JournalFile), filepath.Join(data, SeenFile)
 	if err := backup.Unfinished(data); err != nil {
 		return nil, err
 	}
 	if !c.Shared() {
-		if exists(seen) && !exists(file) {
+		if Exists(seen) && !Exists(file) {
 			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", seen)
 		}
 		return bolt.Open(file, bolt.Options{Room: journalRoom})
 	}
-	if exists(file) {
+	if Exists(file) {
 		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
 	}
-	site, err := siteOf(set, data)
+	site, err := SiteID(set)
 	if err != nil {
 		return nil, err
 	}
-	ro := redisOptions(c)
+	ro := RedisOptions(c)
 	ro.Site, ro.Seen, ro.Log, ro.Patient = site, seen, log, true
 	j, err := redis.Open(ctx, ro)
 	if err != nil {
@@ -65,24 +68,25 @@ func openJournal(ctx context.Context, set config.Config, log *slog.Logger) (jour
 	return j, nil
 }
 
-// redisOptions converts the configuration of a shared journal.
-func redisOptions(c config.Journal) redis.Options {
+// RedisOptions converts the configuration of a shared journal.
+func RedisOptions(c config.Journal) redis.Options {
 	return redis.Options{
 		URL: c.URL, PasswordFile: c.PasswordFile, SentinelPasswordFile: c.SentinelPassword, MinReplicas: c.MinReplicas,
 		Fsync: c.WaitFor == "disk", Lease: time.Duration(c.Lease),
 	}
 }
 
-func exists(path string) bool {
+// Exists reports whether a path exists. If that cannot be determined, it assumes so.
+func Exists(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// siteOf identifies where this server's tasks run: its machine and data directory. Only servers of the same site
+// SiteID identifies where this server's tasks run: its machine and data directory. Only servers of the same site
 // can access each other's tasks. A Kubernetes cluster is one site from any machine, except with shared homes,
 // whose tasks keep their environments in the data directory.
-func siteOf(c config.Config, data string) (string, error) {
-	id, err := datadir.Installation(data)
+func SiteID(c config.Config) (string, error) {
+	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
 		return "", err
 	}
@@ -95,4 +99,9 @@ func siteOf(c config.Config, data string) (string, error) {
 		return "", fmt.Errorf("cannot determine the host name: %w", err)
 	}
 	return cmp.Or(strings.TrimSpace(string(machine)), name) + ":" + id, nil
+}
+
+// WorkDirs returns the part of process.work_dir that belongs to the server of a data directory.
+func WorkDirs(root, data string) string {
+	return filepath.Join(root, process.Instance(filepath.Join(data, "run")))
 }

@@ -1,4 +1,4 @@
-package main
+package journaltool
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/portable"
 	"github.com/gpupool/gpupool/internal/journal/redis"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
+	"github.com/gpupool/gpupool/internal/server/storage"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -32,7 +33,7 @@ func TestHalfImported(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		records := 0
-		_, err := journalTool(ctx, admin.JournalOptions{Do: admin.JournalImport, Address: address, File: from, Progress: func(int) {
+		_, err := Run(ctx, admin.JournalOptions{Do: admin.JournalImport, Address: address, File: from, Progress: func(int) {
 			if records++; records == 1500 {
 				cancel()
 			}
@@ -42,7 +43,7 @@ func TestHalfImported(t *testing.T) {
 		}
 	}
 	data := filepath.Join(t.TempDir(), "data")
-	file := filepath.Join(data, journalFile)
+	file := filepath.Join(data, storage.JournalFile)
 	cut(file)
 	if left, err := os.ReadDir(data); err != nil || len(left) > 0 {
 		t.Errorf("half a journal is left: %v, %v", left, err)
@@ -50,7 +51,7 @@ func TestHalfImported(t *testing.T) {
 	if os.Geteuid() == 0 { // the service may run as another user
 		harness.Must(t, os.Chown(data, 1, 1))
 	}
-	_, err = journalTool(t.Context(), admin.JournalOptions{Do: admin.JournalImport, Address: file, File: from, Progress: func(int) {}})
+	_, err = Run(t.Context(), admin.JournalOptions{Do: admin.JournalImport, Address: file, File: from, Progress: func(int) {}})
 	harness.Must(t, err)
 	owner := func(path string) uint32 {
 		info, err := os.Stat(path)

@@ -1,4 +1,6 @@
-package main
+// Package journaltool implements gpupool backup, restore and journal. These commands open the journal and the
+// data directory themselves instead of calling the API. Package admin defines their flags.
+package journaltool
 
 import (
 	"context"
@@ -19,10 +21,11 @@ import (
 	"github.com/gpupool/gpupool/internal/server"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/inspect"
+	"github.com/gpupool/gpupool/internal/server/storage"
 )
 
-// journalTool implements gpupool backup, restore and the journal subcommands.
-func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
+// Run implements gpupool backup, restore and the journal subcommands.
+func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
 	r.Journal, r.File = shownAddress(o.Address), o.File
 	o.Config.Server.Data = o.Data
 	switch o.Do {
@@ -32,10 +35,10 @@ func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalRe
 		return restoreBackup(ctx, o, r)
 	}
 	writes := o.Do == admin.JournalImport || o.Do == admin.JournalCompact
-	if o.Do == admin.JournalCompact && !redis.Is(o.Address) && (!exists(o.Address) || portable.Is(o.Address)) {
+	if o.Do == admin.JournalCompact && !redis.Is(o.Address) && (!storage.Exists(o.Address) || portable.Is(o.Address)) {
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
-	if o.Do == admin.JournalImport && !redis.Is(o.Address) && !exists(o.Address) {
+	if o.Do == admin.JournalImport && !redis.Is(o.Address) && !storage.Exists(o.Address) {
 		whole := o.Address
 		o.Address, err = halfOf(whole)
 		defer func() {
@@ -137,13 +140,13 @@ func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journ
 	c := o.Config.Journal
 	switch {
 	case redis.Is(o.Address):
-		ro := redisOptions(c)
+		ro := storage.RedisOptions(c)
 		ro.URL = o.Address
 		if o.Do == admin.JournalAdopt {
 			if err := datadir.Make(o.Data); err != nil {
 				return nil, err
 			}
-			site, err := siteOf(o.Config, o.Data)
+			site, err := storage.SiteID(o.Config)
 			if err != nil {
 				return nil, err
 			}

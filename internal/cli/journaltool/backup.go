@@ -1,4 +1,4 @@
-package main
+package journaltool
 
 import (
 	"bytes"
@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/backup"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/server/storage"
 	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
@@ -29,7 +30,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 	source := backup.Source{Data: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
 	var shared journal.Journal
 	if o.Config.Journal.Shared() {
-		j, err := redis.Open(ctx, redisOptions(o.Config.Journal))
+		j, err := redis.Open(ctx, storage.RedisOptions(o.Config.Journal))
 		if err != nil {
 			return r, err
 		}
@@ -38,7 +39,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 			return r, err
 		}
 		shared = j
-	} else if !exists(o.Address) {
+	} else if !storage.Exists(o.Address) {
 		return r, fmt.Errorf("there is no journal in %s: give the server's --data, or its --config if it uses Redis", o.Data)
 	}
 	source.Journal = func(ctx context.Context) ([]byte, error) {
@@ -49,12 +50,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 		case !errors.Is(err, backup.ErrNoServer):
 			return export, err
 		}
-		j, err := bolt.Open(o.Address, bolt.Options{ReadOnly: true})
-		if err != nil {
-			return nil, err
-		}
-		defer j.Close()
-		return exportOf(ctx, j)
+		return exportCurrent(ctx, o)
 	}
 	write := func(w io.Writer) error {
 		m, err := backup.Write(ctx, w, source)
@@ -82,13 +78,15 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 
 // restoreBackup implements gpupool restore. Nothing changes until the archive has been checked.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
-	current := currentExport(ctx, o) // The lock that excludes servers would exclude this reader too.
+	// Read this first, because the lock that excludes servers would exclude this reader too. The journal may be
+	// missing or damaged, which CarryOver detects.
+	current, _ := exportCurrent(ctx, o)
 	release, err := excludeServers(o)
 	if err != nil {
 		return r, err
 	}
 	defer release()
-	if !exists(o.Data) {
+	if !storage.Exists(o.Data) {
 		defer os.Remove(o.Data) //nolint:errcheck // It goes only if it is still empty.
 	}
 	if err := datadir.Make(o.Data); err != nil {
@@ -112,7 +110,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 
 	replaceJournal := func(string) error { return nil }
 	if o.Config.Journal.Shared() {
-		j, err := redis.Open(ctx, redisOptions(o.Config.Journal))
+		j, err := redis.Open(ctx, storage.RedisOptions(o.Config.Journal))
 		if err != nil {
 			return r, err
 		}
@@ -121,18 +119,18 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		if err != nil {
 			return r, err
 		}
-	} else if err := importFile(ctx, export, filepath.Join(staged.Dir, journalFile)); err != nil {
+	} else if err := importFile(ctx, export, filepath.Join(staged.Dir, storage.JournalFile)); err != nil {
 		return r, err
 	}
 	run := filepath.Join(o.Data, "run")
 	if r.Ended, err = shim.Shutdown(ctx, run); err != nil {
 		return r, err
 	}
-	r.Kept, err = staged.Install([]string{journalFile, seenFile}, func(kept string) error {
+	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.SeenFile}, func(kept string) error {
 		if os.MkdirAll(run, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.
 			_ = os.Rename(filepath.Join(kept, "run", "pods"), filepath.Join(run, "pods"))
 		}
-		work := workDirs(o.Config.Process.Work, o.Data)
+		work := storage.WorkDirs(o.Config.Process.Work, o.Data)
 		return errors.Join(staged.SetAside(work, work+"."+filepath.Base(kept)), replaceJournal(kept))
 	})
 	if err == nil && o.Config.Audit.Keep {
@@ -141,21 +139,20 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	return r, err
 }
 
-// currentExport returns the journal that a restore replaces, or nil if it is missing or damaged.
-func currentExport(ctx context.Context, o admin.JournalOptions) []byte {
+// exportCurrent exports the configured journal.
+func exportCurrent(ctx context.Context, o admin.JournalOptions) ([]byte, error) {
 	var j journal.Journal
 	var err error
 	if o.Config.Journal.Shared() {
-		j, err = redis.Open(ctx, redisOptions(o.Config.Journal))
+		j, err = redis.Open(ctx, storage.RedisOptions(o.Config.Journal))
 	} else {
-		j, err = bolt.Open(filepath.Join(o.Data, journalFile), bolt.Options{ReadOnly: true})
+		j, err = bolt.Open(filepath.Join(o.Data, storage.JournalFile), bolt.Options{ReadOnly: true})
 	}
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	defer j.Close()
-	export, _ := exportOf(ctx, j) // A truncated export fails its checksum later.
-	return export
+	return exportOf(ctx, j)
 }
 
 // excludeServers refuses a data directory that a server uses, and keeps one from opening its journal.
@@ -164,7 +161,7 @@ func excludeServers(o admin.JournalOptions) (release func(), err error) {
 	if s, _ := datadir.Find(o.Data); s.Runs {
 		return nil, running
 	}
-	f, err := os.Open(filepath.Join(o.Data, journalFile))
+	f, err := os.Open(filepath.Join(o.Data, storage.JournalFile))
 	if err != nil {
 		return func() {}, nil //nolint:nilerr // There is no journal to lock.
 	}

@@ -1,0 +1,154 @@
+// Package hostcheck connects gpupool doctor to the real machine, cluster, journal and server. Package doctor holds
+// the checks, and links none of the server's code.
+package hostcheck
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/journal/bolt"
+	"github.com/gpupool/gpupool/internal/journal/redis"
+	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/server/storage"
+	"github.com/gpupool/gpupool/internal/site/kubernetes"
+)
+
+// Examine implements gpupool doctor. It checks the Kubernetes cluster if one is configured or this is the server's
+// pod, and otherwise this machine and its server.
+// driverRoot is the prefix of /proc and /dev in tests.
+func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, probeGPUs func(context.Context) (doctor.Hardware, error)) (doctor.Report, error) {
+	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // It exists only in a pod.
+	if inside := string(namespace) == "gpupool"; inside || o.Config.Kubernetes.Serve {
+		api, err := kubernetes.Reach(o.Config.Kubernetes.Kubeconfig)
+		if err != nil {
+			return doctor.Report{}, err
+		}
+		r := doctor.ExamineCluster(ctx, api, inside)
+		if k := o.Config.Kubernetes; k.SharedHome && !inside {
+			binary, _ := os.Executable() // Without a path, the check reports the binary as missing.
+			r = doctor.ExamineHomes(ctx, api, doctor.SharedHome{Namespace: k.Namespace, Image: k.Image, Binary: binary, Listen: o.Config.Server.Listen}, r)
+		}
+		return r, nil
+	}
+	data, system := o.Config.Server.Data, doctor.Machine()
+	if driverRoot != "" {
+		system.FS = doctor.WithDriverFiles(system.FS, os.DirFS(driverRoot))
+	}
+	report := doctor.Examine(ctx, doctor.Options{
+		System: system, Hardware: probeGPUs, Data: data, Listen: o.Config.Server.Listen,
+		Server: askServer(o.Server, data, o.TLS), Journal: readJournal, Redis: askRedis(o.Config.Journal),
+	})
+	report.AddServer(serverFacts(ctx, o.Config))
+	return report, nil
+}
+
+// serverFacts probes the OIDC issuer, if any, and returns the Unix users of tasks and engines.
+func serverFacts(ctx context.Context, c config.Config) doctor.Server {
+	s := doctor.Server{Issuer: c.Auth.OIDC.Issuer, TaskUser: c.Process.DefaultUser, EngineUser: c.Process.Users["models"]}
+	if s.Issuer == "" {
+		return s
+	}
+	issuer, err := auth.NewOIDC(auth.OIDCOptions{Issuer: s.Issuer, CA: c.Auth.OIDC.CA})
+	if s.IssuerErr = err; err == nil {
+		provider, err := issuer.Provider(ctx)
+		s.IssuerErr, s.DeviceFlow = err, provider.DeviceURL != ""
+	}
+	return s
+}
+
+// askServer returns a health check for the server at url, or else for the last server of the data directory. It
+// returns nil if there is no server.
+func askServer(url, data string, trust client.TLS) func(context.Context) (string, error) {
+	url = cmp.Or(url, os.Getenv("GPUPOOL_SERVER"))
+	socket := ""
+	if path, is := strings.CutPrefix(url, client.SocketPrefix); is {
+		socket = path
+	}
+	if url == "" {
+		info, err := datadir.Find(data)
+		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // This machine has a system-wide server.
+			info, err = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}, nil
+		}
+		if err != nil {
+			return nil
+		}
+		if url, socket = info.URL, info.Socket; trust.CA == "" {
+			trust.CA, trust.Name = info.CA, info.Name
+		}
+	}
+	return func(ctx context.Context) (string, error) {
+		config, err := trust.Config()
+		if err != nil {
+			return url, err
+		}
+		how, target := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true}, url
+		if socket != "" {
+			how.Proxy, how.DialContext, target = nil, client.BySocket(socket), "http://localhost"
+		}
+		asks := &http.Client{Transport: how}
+		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(target, "/")+"/healthz", nil) //nolint:gosec // the address is the caller's own
+		if err != nil {
+			return url, err
+		}
+		resp, err := asks.Do(req) //nolint:gosec // as above
+		if err != nil {
+			return url, err
+		}
+		defer resp.Body.Close()
+		said, err := io.ReadAll(io.LimitReader(resp.Body, 64))
+		switch {
+		case err != nil:
+			return url, err
+		case resp.StatusCode != http.StatusOK || strings.TrimSpace(string(said)) != "ok":
+			return url, fmt.Errorf("expected ok, got %s: is it gpupool?", resp.Status)
+		}
+		return url, nil
+	}
+}
+
+// askRedis returns a check of the shared journal's durability, or nil if the journal is a file.
+func askRedis(c config.Journal) func(context.Context) (string, []string, error) {
+	if !c.Shared() {
+		return nil
+	}
+	return func(ctx context.Context) (where string, risks []string, err error) {
+		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		where = redis.Shown(c.URL)
+		j, err := redis.Open(ctx, storage.RedisOptions(c))
+		if err != nil {
+			return where, nil, err
+		}
+		defer j.Close()
+		risks, err = j.Risks(ctx)
+		return where, risks, err
+	}
+}
+
+// readJournal checks that a whole journal can be read. It changes nothing.
+func readJournal(ctx context.Context, path string) error {
+	if _, err := os.Stat(path); err != nil {
+		return err
+	}
+	j, err := bolt.Open(path, bolt.Options{ReadOnly: true})
+	if err != nil {
+		return err
+	}
+	defer j.Close()
+	look := func(uint64, []byte) error { return nil }
+	return j.Load(ctx, look, look)
+}
