@@ -27,6 +27,7 @@ var rules = []struct {
 	{"size", checkSize},
 	{"methods", checkMethods},
 	{"owners", checkOwners},
+	{"state", checkStateAccess},
 }
 
 // TestModule holds the module's own source to every rule.

@@ -5,20 +5,17 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 
-	core "github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// catalogue caches the decoded and described models, so that a change costs little more than a look at
-// each of the others. What it hands out is never changed again.
+// catalogue caches decoded and described models, so that changing one model does not reprocess the others. The
+// values that it returns are immutable.
 type catalogue struct {
 	mu        sync.Mutex
 	stored    []stored // by name
@@ -26,15 +23,15 @@ type catalogue struct {
 	pass      int // counts the calls of describeAll
 }
 
-// cached is a model's description, with what it was made from.
+// cached is a model's description, with the inputs that it was derived from.
 type cached struct {
-	pass int // the last that it was in
+	pass int // the last pass that included it
 	raw  json.RawMessage
 	base *described // of an adapter
 	own  *described
 	err  error
 
-	// complete is own together with what depends on other models and on the pool.
+	// complete extends own with the parts that depend on other models and on the pool.
 	complete     *described
 	completeBase *described
 	lora         engine.LoRA
@@ -46,8 +43,7 @@ func (s *Serving) all() []stored {
 	c := &s.catalogue
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var served []core.ServedSet
-	s.Host.Read(func(e *core.Engine) { served = e.Served() })
+	served := s.Host.Served()
 	same := len(served) == len(c.stored)
 	for i := 0; same && i < len(served); i++ {
 		same = bytes.Equal(served[i].Model, c.stored[i].raw)
@@ -70,9 +66,10 @@ func (s *Serving) all() []stored {
 	return c.stored
 }
 
-// describeAll describes the models that can be served, and says why the others cannot. It waits for no file.
+// describeAll describes the usable models, and returns an error for each of the others. It does not wait for
+// files.
 func (s *Serving) describeAll(all []stored) (models []*described, unusable map[string]error) {
-	c, fleet := &s.catalogue, s.fleet()
+	c, fleet := &s.catalogue, s.Host.Fleet()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pass++
@@ -152,14 +149,4 @@ func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
 	// The least rank is generous, because a higher one restarts the engines. An unknown rank gets 64.
 	lora.Slots, lora.Rank = cost.AdapterSlots, max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
 	return lora
-}
-
-// fleet changes when a pool gains or loses a kind of GPU.
-func (s *Serving) fleet() (kinds string) {
-	s.Host.Read(func(e *core.Engine) {
-		for _, p := range e.Pools() {
-			kinds += fmt.Sprint(p.Name, e.Cluster().Candidates(p.Name, work.Request{GPUs: 1}), e.Cluster().Candidates(p.Name, work.Request{Milli: 1}))
-		}
-	})
-	return kinds
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -48,7 +47,7 @@ func (s *Serving) check(ctx context.Context, all, affected []stored, names ...st
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
 	p, waited := s.propose(all, affected), false
-	for _, d := range p.models { // order: any will do for the error
+	for _, d := range p.models {
 		if d.Unready != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			if waited = true; !d.reading.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
@@ -81,7 +80,7 @@ func (s *Serving) checkFiles(ctx context.Context, d *described) error {
 	}
 }
 
-// checkDefinition makes the checks that need no file. The adapters of a model are checked if that is asked for.
+// checkDefinition runs the checks that need no files, optionally including the model's adapters.
 func (s *Serving) checkDefinition(p proposal, name string, adapters bool) error {
 	if err := p.unusable[name]; err != nil {
 		return err
@@ -109,15 +108,9 @@ func (s *Serving) checkDefinition(p proposal, name string, adapters bool) error 
 			}
 		}
 	}
-	var err error
 	spec := s.pool.spec(m.Class)
-	s.Host.Read(func(e *engine.Engine) {
-		if spec.Pool == "" && len(e.Pools()) > 0 {
-			spec.Pool = e.Pools()[0].Name
-		}
-		err = e.Possible(&spec)
-	})
-	return err
+	spec.Pool = s.Host.PoolOrFirst(spec.Pool)
+	return s.Host.CheckFeasible(&spec)
 }
 
 // checkAdapters refuses a model that no longer suits its adapters, or that has an alias which would be

@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"slices"
 
-	core "github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Warnings says in which pools a lack of memory will make switches cold starts.
+// Warnings reports the pools that lack the memory to keep their models asleep, so that swaps become cold starts.
 func (s *Serving) Warnings() (warnings []string) {
 	all, _ := s.describeAll(s.all())
 	var pools []string
@@ -22,11 +21,9 @@ func (s *Serving) Warnings() (warnings []string) {
 	return warnings
 }
 
-// coldStarts says why a pool's models cannot all keep their engines, even if they get all its GPUs.
+// coldStarts explains why a pool's models cannot all keep their engines, even with all its GPUs.
 func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) {
-	var milli int
-	var haveMiB int64
-	s.Host.Read(func(e *core.Engine) { milli, _, haveMiB = e.Cluster().Capacity(pool) })
+	milli, _, haveMiB := s.Host.Capacity(pool)
 	gpus := int64(milli / 1000)
 	var hostMiB, engines, leastFreeMiB int64
 	var awakeGPUs float64

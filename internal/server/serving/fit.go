@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	core "github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
@@ -23,12 +22,9 @@ type device struct {
 
 // devices lists the kinds that a class's workers can get, smallest first.
 func (s *Serving) devices(c endpoint.Class) (all []device) {
-	s.Host.Read(func(e *core.Engine) {
-		for _, n := range e.Cluster().Candidates(c.Pool, c.Request) {
-			m := e.Cluster().Models()[n].Model
-			all = append(all, device{m.Key, m.MemoryMiB, sliceOf(m, c.Request)})
-		}
-	})
+	for _, m := range s.Host.CandidateModels(c.Pool, c.Request) {
+		all = append(all, device{m.Key, m.MemoryMiB, sliceOf(m, c.Request)})
+	}
 	slices.SortFunc(all, func(a, b device) int { return cmp.Or(cmp.Compare(a.sliceMiB, b.sliceMiB), cmp.Compare(a.name, b.name)) })
 	return all
 }
@@ -86,7 +82,7 @@ func (v device) String() string {
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
-// contextMiB is the least that any engine holds on a GPU, its CUDA context.
+// contextMiB is the GPU memory of a CUDA context, the minimum for any engine.
 const contextMiB = 512
 
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
@@ -134,7 +130,7 @@ func (d *described) tooLarge(v device, haveMiB int64, have string) string {
 		gib(weights), gib(kv), m.ContextTokens, gib(contextMiB), gib(weights+kv+contextMiB), have, advice)
 }
 
-// fit says how much memory a model needs and which models can be awake beside it.
+// fit reports how much memory a model needs, and which models can be awake on the same GPU.
 func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 	fit := &apitype.ModelFit{Engine: d.Engine}
 	if d.Base != "" {
@@ -172,7 +168,7 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 	return fit
 }
 
-// kvText says what part of an awake engine its KV cache is.
+// kvText describes the KV cache's share of an awake engine's memory.
 func (d *described) kvText(kvMiB, awakeMiB int64) string {
 	tokens := d.Memory.Tokens(kvMiB)
 	switch {
@@ -207,7 +203,7 @@ func (d *described) addNeighbours(fit *apitype.ModelFit, v device, all []*descri
 	}
 }
 
-// warnings lists what the user's own flags will probably make go wrong.
+// warnings lists likely problems caused by the user's engine flags.
 func (d *described) warnings(v device, size cost.Footprint) (all []string) {
 	m, usable := d.Memory, cost.Usable(v.sliceMiB)
 	if d.files.fault() != nil || d.Unready != "" {

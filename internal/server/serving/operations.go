@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -142,18 +141,12 @@ func (p *pool) recentWorkers() (ids []runner.ID) {
 			ids = append(ids, t.ID)
 		}
 	}
-	limit, scanned := len(ids)+endedWorkers, 0
-	p.o.Host.Read(func(e *engine.Engine) {
-		for t := range e.TasksBefore(e.LastTask() + 1) {
-			scanned++
-			if scanned > tasksScanned || len(ids) == limit {
-				return
-			}
-			if isWorker(t.Spec) && t.State.Terminal() {
-				ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Program()})
-			}
+	limit := len(ids) + endedWorkers
+	for _, t := range p.o.Host.RecentTasks(Tenant, tasksScanned) {
+		if len(ids) < limit && isWorker(t.Spec) && t.State.Terminal() {
+			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Attempt})
 		}
-	})
+	}
 	slices.SortFunc(ids, func(a, b runner.ID) int { return cmp.Compare(a.Task, b.Task) })
 	return ids
 }

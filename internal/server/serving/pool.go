@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"os"
 	"slices"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -59,16 +61,14 @@ func (p *pool) follow(ctx context.Context, models func()) {
 	})
 }
 
-// find looks for workers among all tasks.
+// find rebuilds the list of workers from the state.
 func (p *pool) find() {
 	var ids []work.TaskID
-	p.o.Host.Read(func(e *engine.Engine) {
-		for _, t := range e.Tasks() {
-			if isWorker(t.Spec) && !t.State.Terminal() {
-				ids = append(ids, t.ID)
-			}
+	for _, t := range slices.Backward(p.o.Host.RecentTasks(Tenant, math.MaxInt)) {
+		if isWorker(t.Spec) && !t.State.Terminal() {
+			ids = append(ids, t.ID)
 		}
-	})
+	}
 	p.note(func() { p.ids = ids })
 }
 
@@ -95,27 +95,25 @@ func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := work.TimeOf(time.Now())
-	p.o.Host.Read(func(e *engine.Engine) {
-		p.ids = slices.DeleteFunc(p.ids, func(id work.TaskID) bool {
-			t := e.Task(id)
-			if t == nil || t.State.Terminal() && (t.State != work.Failed || now.Sub(t.Ended) > time.Hour) {
-				return true
-			}
-			x := endpoint.Task{ID: runner.ID{Task: uint64(id), Epoch: t.Program()}, Runs: t.State == work.StateRunning, Starting: t.Lease() != nil}
-			p.classify(&x, t.Spec)
-			if l := t.Lease(); l != nil && len(l.Parts) > 0 {
-				locate(&x, e, l.Parts[0].Part)
-			}
-			switch t.State {
-			case work.Queued:
-				x.Why = e.Why(t)
-			case work.Failed:
-				x.Why, x.Failed = work.Reasonf(t.Reason.Code, "task %d: %s (gpupool logs %d)", id, t.Reason.Msg, id), t.Ended
-			}
-			all = append(all, x)
-			return false
-		})
-	})
+	workers := p.o.Host.Workers(p.ids)
+	p.ids = nil
+	for _, w := range workers {
+		if w.State.Terminal() && (w.State != work.Failed || now.Sub(w.Ended) > time.Hour) {
+			continue
+		}
+		x := endpoint.Task{ID: runner.ID{Task: uint64(w.ID), Epoch: w.Attempt}, Runs: w.State == work.StateRunning, Starting: w.Leased}
+		p.classify(&x, w.Spec)
+		locate(&x, w)
+		switch w.State {
+		case work.Queued:
+			x.Why = w.Reason
+		case work.Failed:
+			x.Why = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
+			x.Failed = w.Ended
+		}
+		p.ids = append(p.ids, w.ID)
+		all = append(all, x)
+	}
 	return all, p.changed
 }
 
@@ -129,15 +127,16 @@ func (p *pool) classify(t *endpoint.Task, s *work.Spec) {
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
-func locate(t *endpoint.Task, e *engine.Engine, part work.Part) {
-	t.Host = e.Hosts()[part.Host].Info.Name
-	for _, slice := range part.Slices {
-		m := e.Cluster().Geometry(slice.GPU).Model
-		t.Devices, t.DeviceMiB, t.SliceMiB = append(t.Devices, e.GPUs()[slice.GPU].ID), m.MemoryMiB, m.MemoryMiB
+func locate(t *endpoint.Task, w query.Worker) {
+	t.Host = w.Part.Host
+	t.DeviceMiB = w.GPU.MemoryMiB
+	for _, slice := range w.Part.Slices {
+		t.Devices = append(t.Devices, slice.GPUID)
+		t.SliceMiB = t.DeviceMiB
 		if slice.Share != nil {
 			t.SliceMiB = slice.Share.MemMiB
 		} else if slice.Profile != "" {
-			t.SliceMiB = sliceOf(m, work.Request{Profile: slice.Profile})
+			t.SliceMiB = sliceOf(w.GPU, work.Request{Profile: slice.Profile})
 		}
 	}
 }
@@ -180,11 +179,14 @@ func (p *pool) Cancel(ctx context.Context, id work.TaskID) error {
 }
 
 // Starts implements endpoint.Pool.
-func (p *pool) Starts(id work.TaskID) (at work.Time) {
-	p.o.Host.Read(func(e *engine.Engine) {
-		if t := e.Task(id); t != nil {
-			at = e.Starts(t.Spec.Pool)[id].Likely
-		}
-	})
-	return at
+func (p *pool) Starts(id work.TaskID) work.Time {
+	if spec := p.o.Host.Status(id).Spec; spec != nil {
+		return p.o.Host.Starts(spec.Pool)[id].Likely
+	}
+	return 0
+}
+
+// wanted is endpoint.Options.Wanted.
+func (p *pool) wanted(idle []work.TaskID) (worker, task work.TaskID) {
+	return p.o.Host.WorkerToRelease(Tenant, idle)
 }

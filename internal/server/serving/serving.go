@@ -149,6 +149,9 @@ func (s *Serving) load() {
 	s.loading.Lock()
 	defer s.loading.Unlock()
 	all, unusable := s.describeAll(s.all())
+	if s.Host.Err() != nil { // The state was discarded. Serving no models would stop their engines.
+		return
+	}
 	for name, err := range unusable {
 		if s.skipped[name] == nil {
 			s.Log.Warn("a model cannot be served", "model", name, "err", err)

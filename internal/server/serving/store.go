@@ -111,7 +111,8 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 	})
 }
 
-// affectsProgram reports whether a field of apitype.ModelSpec says what runs, rather than when and for whom.
+// affectsProgram reports whether a field of apitype.ModelSpec changes the program that runs, as opposed to its
+// scheduling or access.
 func affectsProgram(field string) bool {
 	return !slices.Contains([]string{
 		"aliases", "gpus", "pool", "pinned", "copies", "parallel", "tenants", "first_token", "next_token", "ttl", "start_timeout", "wait_timeout",
@@ -119,9 +120,9 @@ func affectsProgram(field string) bool {
 	}, field)
 }
 
-// change stores the next version of a model. Its files are checked without a lock, because they may hang,
-// so it starts over if the model was changed meanwhile. The endpoint is told at once, because the caller
-// may send a request before the fact has reached Run.
+// change stores the next version of a model. Its files are checked without a lock, because they may hang, so it
+// starts over if the model was changed meanwhile. The endpoint is updated immediately, because the caller may send
+// a request before the fact has reached Run.
 func (s *Serving) change(ctx context.Context, name string, next func(old *stored) (k stored, checkFiles bool, err error)) error {
 	for {
 		all := s.all()
@@ -176,12 +177,10 @@ func (s *Serving) save(ctx context.Context, k stored) error {
 
 // EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
 func (s *Serving) EnsureTenant(ctx context.Context) error {
-	t := work.Tenant{Name: Tenant, Source: work.FromServer}
-	s.Host.Read(func(e *engine.Engine) {
-		if x, known := e.Tenant(Tenant); known {
-			t = x
-		}
-	})
+	t, exists := s.Host.Known().Tenants[Tenant]
+	if !exists {
+		t = work.Tenant{Name: Tenant, Source: work.FromServer}
+	}
 	switch t.Owner {
 	case owner:
 		return nil

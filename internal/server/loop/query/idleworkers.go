@@ -1,0 +1,105 @@
+package query
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// maxQueuedChecked bounds the queued tasks that WorkerToRelease checks. It runs every second while a worker idles.
+const maxQueuedChecked = 200
+
+// WorkerToRelease returns one of a tenant's idle model workers whose GPUs a queued task needs, and that task.
+// It returns zeros if there is none. Workers within the tenant's guaranteed quota stay warm.
+func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task work.TaskID) {
+	st := r.lock()
+	defer st.Unlock()
+	queued := 0
+	for _, pool := range st.Pools() {
+		queued += pool.Waiting
+	}
+	quota, _ := st.Tenant(tenant)
+	spare := st.HeldMilli(tenant) - int(quota.GuaranteeGPUs*1000)
+	if queued == 0 || spare <= 0 {
+		return 0, 0
+	}
+	workers := st.idleWorkers(idle, spare)
+	var tried []string
+	left := min(queued, maxQueuedChecked)
+	for t := range st.TasksBefore(st.LastTask() + 1) {
+		if !t.Eligible() {
+			continue
+		}
+		if shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String(); t.Spec.Tenant != tenant && !slices.Contains(tried, shape) {
+			tried = append(tried, shape)
+			if worker = st.workerFor(t, workers); worker != 0 && waitsForGPUs(st.Why(t).Code) {
+				return worker, t.ID
+			}
+		}
+		left--
+		if left == 0 {
+			break
+		}
+	}
+	return 0, 0
+}
+
+func waitsForGPUs(code work.Code) bool { return code == work.WaitGPUs || code == work.WaitReserved }
+
+// idleWorker is a worker that could be released, with its allocation.
+type idleWorker struct {
+	id   work.TaskID
+	part work.Part
+}
+
+// idleWorkers keeps as many of the idle workers as hold no more than spareMilli together.
+func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorker) {
+	for _, id := range ids {
+		t := st.Task(id)
+		if t == nil || t.Lease() == nil || len(t.Lease().Parts) == 0 {
+			continue
+		}
+		if part := t.Lease().Parts[0].Part; part.Milli() <= spareMilli {
+			all, spareMilli = append(all, idleWorker{id, part}), spareMilli-part.Milli()
+		}
+	}
+	return all
+}
+
+// workerFor returns an idle worker that is in a task's way, if releasing idle workers would free enough
+// GPUs for it. Otherwise a model would lose its warm engines for nothing.
+func (st *State) workerFor(t *engine.Task, workers []idleWorker) work.TaskID {
+	r, c := t.Spec.Request, st.Cluster()
+	models, perMember := c.Candidates(t.Spec.Pool, r), max(r.GPUs, 1)
+	suits := func(n int) bool {
+		host := st.Hosts()[st.GPUs()[n].Host]
+		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(models, c.ModelOf(n)) &&
+			(len(r.Hosts) == 0 || slices.Contains(r.Hosts, host.Info.Name))
+	}
+	idleSlices := map[int]int{} // by GPU
+	for _, w := range workers {
+		for _, slice := range w.part.Slices {
+			idleSlices[slice.GPU]++
+		}
+	}
+	// A fraction may fit where only some of a GPU's slices are idle.
+	freed := func(n int) bool { return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsPart() && idleSlices[n] > 0 }
+	onHost, members := map[int]int{}, 0
+	for n, g := range st.GPUs() {
+		if !g.Gone() && freed(n) && suits(n) {
+			onHost[g.Host]++
+			if onHost[g.Host]%perMember == 0 {
+				members++
+			}
+		}
+	}
+	for _, w := range workers {
+		inTheWay := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return freed(s.GPU) && suits(s.GPU) })
+		if inTheWay && members >= r.Count() && onHost[w.part.Host] >= perMember {
+			return w.id
+		}
+	}
+	return 0
+}
