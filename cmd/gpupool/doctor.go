@@ -36,7 +36,7 @@ func hardwareOf(cfg config.Config) func(context.Context) (doctor.Hardware, error
 		for _, g := range p.GPUs {
 			h.GPUs = append(h.GPUs, doctor.GPU{
 				Index: g.Index, Minor: g.Minor, Name: g.Name, UUID: g.UUID, Model: g.Model.Key, MemoryMiB: g.Model.MemoryMiB,
-				MIG: migWord(g.HasMIG, g.MIG), MIGPending: migWord(g.HasMIG, g.MIGPending), Instances: g.Instances,
+				MIG: migState(g.HasMIG, g.MIG), MIGPending: migState(g.HasMIG, g.MIGPending), Instances: g.Instances,
 				Recovery: g.Recovery, Fabric: g.Fabric, Problem: g.Problem, Capabilities: g.Capabilities, NVLinkPeers: g.Peers,
 			})
 		}
@@ -44,7 +44,7 @@ func hardwareOf(cfg config.Config) func(context.Context) (doctor.Hardware, error
 	}
 }
 
-func migWord(has, on bool) string {
+func migState(has, on bool) string {
 	switch {
 	case !has:
 		return "none"

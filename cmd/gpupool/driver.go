@@ -37,7 +37,7 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 }
 
 func nvidiaDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (driver.Driver, error) {
-	if !nvidia.Built && !loaded(nvidiaRoot()) && !served(nvidiaDir(cfg)) {
+	if !nvidia.Built && !kernelModuleLoaded(nvidiaRoot()) && !hasDriverState(nvidiaDir(cfg)) {
 		return nil, nvidia.ErrNone
 	}
 	o, err := nvidiaOptions(ctx, cfg, log)
@@ -72,14 +72,14 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 // nvidiaRoot returns the prefix of /proc and /dev, which only tests set.
 func nvidiaRoot() string { return os.Getenv("GPUPOOL_NVIDIA_ROOT") }
 
-// loaded reports whether NVIDIA's kernel module is loaded.
-func loaded(root string) bool {
+// kernelModuleLoaded reports whether NVIDIA's kernel module is loaded.
+func kernelModuleLoaded(root string) bool {
 	_, err := os.Stat(root + "/proc/driver/nvidia/version")
 	return err == nil
 }
 
-// served reports whether the NVIDIA driver has stored its state in dir.
-func served(dir string) bool {
+// hasDriverState reports whether the NVIDIA driver has stored its state in dir.
+func hasDriverState(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "machine.json"))
 	return err == nil
 }
@@ -106,7 +106,8 @@ const defaultFake = "8xH100-80GB"
 func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, error) {
 	why := "as asked by --fake"
 	if shape == "" {
-		shape, why = defaultFake, "as this machine has no NVIDIA GPU"
+		shape = defaultFake
+		why = "as this machine has no NVIDIA GPU"
 	}
 	hosts, err := fake.ParseHosts(shape)
 	if err != nil {
@@ -144,8 +145,8 @@ func probeCheckpoint(ctx context.Context, exe string, c config.Config) (command 
 	probe.WaitDelay = time.Second
 	out, err := probe.CombinedOutput()
 	if err != nil {
-		said, _, _ := strings.Cut(strings.TrimSpace(strings.ToValidUTF8(string(out), "?")), "\n")
-		return nil, cmp.Or(said, "the probe of libcuda.so.1 failed: "+err.Error())
+		firstLine, _, _ := strings.Cut(strings.TrimSpace(strings.ToValidUTF8(string(out), "?")), "\n")
+		return nil, cmp.Or(firstLine, "the probe of libcuda.so.1 failed: "+err.Error())
 	}
 	return []string{exe, checkpointCommand}, ""
 }

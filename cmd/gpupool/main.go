@@ -70,7 +70,14 @@ func run() int {
 func commandLine(env *cmdenv.Env) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	host := admin.Host{Serve: serve, Journal: journaltool.Run, Doctor: examine, Unlock: releaseMachine, EmptyMIG: emptyMIG, LeaveCluster: kubernetes.Leave}
+	host := admin.Host{
+		Serve:        serve,
+		Journal:      journaltool.Run,
+		Doctor:       examine,
+		Unlock:       releaseMachine,
+		EmptyMIG:     emptyMIG,
+		LeaveCluster: kubernetes.Leave,
+	}
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }
 

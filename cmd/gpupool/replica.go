@@ -22,9 +22,9 @@ var (
 	plainName = lazyregexp.New(`^[A-Za-z0-9]*$`)
 )
 
-// asReplica rejects a replica that would schedule the cluster's GPUs independently of the others. In a pod, it
+// configureReplica rejects a replica that would schedule the cluster's GPUs independently of the others. In a pod, it
 // also sets the advertised address.
-func asReplica(c *config.Config) error {
+func configureReplica(c *config.Config) error {
 	if !c.Kubernetes.Serve {
 		return nil
 	}
@@ -35,7 +35,8 @@ func asReplica(c *config.Config) error {
 	if t := datadir.Credential(datadir.AdminToken); t != "" && !strings.HasPrefix(t, api.AdminPrefix) {
 		return fmt.Errorf("the file admin.token must begin with %[1]s, or authentication with it fails: create it with echo %[1]s$(openssl rand -hex 32)", api.AdminPrefix)
 	}
-	pod, lacks := os.Getenv("HOSTNAME"), replicaLacks(*c)
+	pod := os.Getenv("HOSTNAME")
+	lacks := missingForHA(*c)
 	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && laterReplica().MatchString(pod) && lacks != "" {
 		return fmt.Errorf("%s would be a second pool over the same GPUs, as the Secret settings lacks %s: "+
 			"see docs/kubernetes.md, or kubectl -n gpupool scale statefulset gpupool --replicas=1", pod, lacks)
@@ -51,8 +52,8 @@ func asReplica(c *config.Config) error {
 	return nil
 }
 
-// replicaLacks returns the first setting that is missing for high availability, or "".
-func replicaLacks(c config.Config) string {
+// missingForHA returns the first setting that is missing for high availability, or "".
+func missingForHA(c config.Config) string {
 	if !c.Journal.Shared() {
 		return "journal.url"
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestReplica: what a pod needs to be one of several, and where the others find it.
+// A second replica needs shared settings, and advertises its pod's address.
 func TestReplica(t *testing.T) {
 	secret := t.TempDir()
 	t.Setenv("CREDENTIALS_DIRECTORY", secret)
@@ -20,12 +20,12 @@ func TestReplica(t *testing.T) {
 	var c config.Config
 	c.Kubernetes.Serve, c.Server.Listen = true, "0.0.0.0:8470"
 	t.Setenv("HOSTNAME", "gpupool-0")
-	harness.Must(t, asReplica(&c))
+	harness.Must(t, configureReplica(&c))
 
 	t.Setenv("HOSTNAME", "gpupool-1")
 	refused := func(why string) {
 		t.Helper()
-		if err := asReplica(&c); err == nil || !strings.Contains(err.Error(), why) {
+		if err := configureReplica(&c); err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("wanted %q, got %v", why, err)
 		}
 	}
@@ -42,7 +42,7 @@ func TestReplica(t *testing.T) {
 	give("admin.token", "0123")
 	refused("must begin with gpa_")
 	give("admin.token", "gpa_0123456789abcdef")
-	harness.Must(t, asReplica(&c))
+	harness.Must(t, configureReplica(&c))
 	if c.Journal.Advertise != "http://[fd00::7]:8470" {
 		t.Errorf("others are told %q", c.Journal.Advertise)
 	}

@@ -30,10 +30,16 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 		return nil, fmt.Errorf("cannot find the gpupool executable, which tasks need as their shim: %w", err)
 	}
 	root := filepath.Join(c.Server.Data, "run")
-	o := process.Options{ShimCommand: []string{exe, shimCommand}, Log: log, Work: c.Process.Work, Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
+	o := process.Options{
+		ShimCommand: []string{exe, shimCommand},
+		Log:         log,
+		Work:        c.Process.Work,
+		Secrets:     access.Secrets(c),
+		Dirs:        c.Tasks.Dirs,
+	}
 	o.Grace = time.Duration(c.Allocation.Grace)
 	configureGPUs(ctx, &o, exe, c)
-	if o.Users, o.DefaultUser, err = users(c.Process); err != nil {
+	if o.Users, o.DefaultUser, err = resolveUsers(c.Process); err != nil {
 		return nil, err
 	}
 	if os.Geteuid() == 0 && o.DefaultUser == nil && c.Server.Runner != "podman" {
@@ -41,7 +47,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	}
 	processes, err := process.New(root, o)
 	if err != nil || c.Server.Runner == "process" {
-		return noImages{processes}, err
+		return processOnly{processes}, err
 	}
 	p := c.Podman
 	return podman.New(processes, root, podman.Options{
@@ -58,9 +64,9 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 // configureGPUs sets how tasks see their GPUs, and how they are fenced and parked. The driver must be open.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
-	if c.Server.Fake != "" || !served(nvidiaDir(c)) {
+	if c.Server.Fake != "" || !hasDriverState(nvidiaDir(c)) {
 		o.Checkpoint = c.Elastic.Checkpoint
-		o.UUIDs = o.UUIDs || loaded("") // The index of a fake GPU would select a real one.
+		o.UUIDs = o.UUIDs || kernelModuleLoaded("") // The index of a fake GPU would select a real one.
 		return
 	}
 	if c.Process.Fence && c.Server.Runner != "podman" {
@@ -82,12 +88,12 @@ func sharedHome(c config.Config) (*kubernetes.Home, error) {
 		return nil, fmt.Errorf("cannot find the gpupool executable, which tasks need on each node: %w", err)
 	}
 	o := process.Options{Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
-	o.Users, o.DefaultUser, err = users(c.Process)
+	o.Users, o.DefaultUser, err = resolveUsers(c.Process)
 	return &kubernetes.Home{Program: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
 }
 
-// users resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.
-func users(c config.Process) (named map[string]people.Person, other *people.Person, err error) {
+// resolveUsers resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.
+func resolveUsers(c config.Process) (named map[string]people.Person, fallback *people.Person, err error) {
 	if os.Geteuid() != 0 && (len(c.Users) > 0 || c.DefaultUser != "") {
 		return nil, nil, errors.New("process.users and process.default_user need a server that is root: run it as root, or leave them out")
 	}
@@ -102,14 +108,14 @@ func users(c config.Process) (named map[string]people.Person, other *people.Pers
 		if err != nil {
 			return nil, nil, fmt.Errorf("process.default_user: %w", err)
 		}
-		other = &u
+		fallback = &u
 	}
-	return named, other, nil
+	return named, fallback, nil
 }
 
 // tenantUsers returns a function that gives a tenant's default Unix user, or nil for the server's own.
 func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
-	named, other, err := users(c)
+	named, other, err := resolveUsers(c)
 	return func(tenant string) *work.User {
 		if u := (process.Options{Users: named, DefaultUser: other}).UserOf(tenant); u != nil {
 			return &u.User
@@ -118,11 +124,11 @@ func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
 	}, err
 }
 
-// noImages is a process runner that rejects tasks that require a container.
-type noImages struct{ *process.Runner }
+// processOnly is a process runner that rejects tasks that require a container.
+type processOnly struct{ *process.Runner }
 
 // Start implements runner.Runner.
-func (r noImages) Start(ctx context.Context, s runner.Spec) error {
+func (r processOnly) Start(ctx context.Context, s runner.Spec) error {
 	if err := r.Refuses(s.Container); err != nil {
 		return r.StartIn(ctx, s, protocol.Container{Refused: err.Error()})
 	}
@@ -130,7 +136,7 @@ func (r noImages) Start(ctx context.Context, s runner.Spec) error {
 }
 
 // Refuses implements local.Runner.
-func (noImages) Refuses(c work.Container) error {
+func (processOnly) Refuses(c work.Container) error {
 	if c.Image != "" || len(c.Volumes) > 0 || c.Network != "" {
 		return errors.New("this server runs tasks as processes (server.runner: process): leave the image, volumes and network out")
 	}

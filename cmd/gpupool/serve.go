@@ -42,7 +42,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	hangups := make(chan os.Signal, 1) // A signal during start-up is handled afterwards.
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
-	if err := asReplica(&o.Config); err != nil {
+	if err := configureReplica(&o.Config); err != nil {
 		return err
 	}
 	data := o.Config.Server.Data
@@ -58,24 +58,30 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err != nil {
 		return fmt.Errorf("cannot find gpupool's own executable, which it runs as shim and worker: %w", err)
 	}
-	at := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.Work, data)}
+	site := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.Work, data)}
 	var s *server.Server
 	ready := func(url string) {
-		o.Ready(url, data, at.Hardware)
+		o.Ready(url, data, site.Hardware)
 		go reloadOnSignal(ctx, hangups, o, s, log)
 	}
-	s, err = server.Listen(ctx, server.Options{Config: o.Config, Version: o.Version, Log: log, Ready: ready, Worker: []string{exe, workerCommand}})
+	s, err = server.Listen(ctx, server.Options{
+		Config:  o.Config,
+		Version: o.Version,
+		Log:     log,
+		Ready:   ready,
+		Worker:  []string{exe, workerCommand},
+	})
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	gpus, programs, err := openSite(ctx, o.Config, &at, log)
+	gpus, programs, err := openSite(ctx, o.Config, &site, log)
 	if err != nil {
 		return err
 	}
 	defer gpus.Close()
 	if o.Config.Kubernetes.Serve {
-		hook, err := startWebhook(ctx, o.Config.Kubernetes, &at, log)
+		hook, err := startWebhook(ctx, o.Config.Kubernetes, &site, log)
 		if err != nil {
 			return err
 		}
@@ -83,26 +89,29 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	} else {
 		programs = s.WithWorkers(programs)
 	}
-	at.Site = local.New(s.Measured(at.Name, gpus), programs, local.Options{Every: time.Duration(o.Config.Elastic.Scan), Log: log})
-	return s.Serve(ctx, j, at)
+	site.Site = local.New(s.InstrumentDriver(site.Name, gpus), programs, local.Options{Every: time.Duration(o.Config.Elastic.Scan), Log: log})
+	return s.Serve(ctx, j, site)
 }
 
 // openSite opens the driver and runner of a Kubernetes cluster or of this machine.
-func openSite(ctx context.Context, c config.Config, at *server.Site, log *slog.Logger) (gpus driver.Driver, programs local.Runner, err error) {
+func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog.Logger) (gpus driver.Driver, programs local.Runner, err error) {
 	if c.Kubernetes.Serve {
 		cluster, err := openCluster(ctx, c, log)
 		if err != nil {
 			return nil, nil, err
 		}
-		at.Name, at.Hardware, at.Adopts = "kubernetes", "the GPUs of the Kubernetes cluster at "+cluster.Where(), cluster
-		at.Take, at.OneLead = func() error { return cluster.Look(ctx) }, true
+		site.Name = "kubernetes"
+		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Where()
+		site.Adopter = cluster
+		site.Recover = func() error { return cluster.Look(ctx) }
+		site.LeaderOnly = true
 		return cluster, cluster, nil
 	}
-	if at.Name, gpus, at.Hardware, err = openDriver(ctx, c, log); err != nil {
+	if site.Name, gpus, site.Hardware, err = openDriver(ctx, c, log); err != nil {
 		return nil, nil, err
 	}
 	if d, is := gpus.(*nvidia.Driver); is && c.Journal.Shared() {
-		at.Take = d.Again
+		site.Recover = d.Again
 	}
 	if programs, err = openRunner(ctx, c, log); err != nil {
 		return nil, nil, errors.Join(err, gpus.Close())
@@ -118,8 +127,18 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		return nil, err
 	}
 	k := c.Kubernetes
-	o := kubernetes.Options{Kubeconfig: k.Kubeconfig, Namespace: k.Namespace, Image: k.Image, NewGPUs: k.Autoscale, ExactDevices: k.ExactDevices, Tolerate: k.Tolerate, Installation: strings.ToLower(id[:min(len(id), 8)]), Log: log}
-	o.Output, o.StartTimeout = filepath.Join(c.Server.Data, datadir.Output), time.Duration(k.StartTimeout)
+	o := kubernetes.Options{
+		Kubeconfig:   k.Kubeconfig,
+		Namespace:    k.Namespace,
+		Image:        k.Image,
+		NewGPUs:      k.Autoscale,
+		ExactDevices: k.ExactDevices,
+		Tolerate:     k.Tolerate,
+		Installation: strings.ToLower(id[:min(len(id), 8)]),
+		Log:          log,
+	}
+	o.Output = filepath.Join(c.Server.Data, datadir.Output)
+	o.StartTimeout = time.Duration(k.StartTimeout)
 	o.Secrets = access.Secrets(c).Env
 	if o.Workers, err = podWorkers(k); err != nil {
 		return nil, err
@@ -131,22 +150,27 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		}
 	}
 	for _, n := range k.Neighbours {
-		o.Neighbours = append(o.Neighbours, multicluster.Neighbour{Name: n.Name, Kubeconfig: n.Kubeconfig, From: n.Namespaces, Lease: time.Duration(n.Lease)})
+		o.Neighbours = append(o.Neighbours, multicluster.Neighbour{
+			Name:       n.Name,
+			Kubeconfig: n.Kubeconfig,
+			From:       n.Namespaces,
+			Lease:      time.Duration(n.Lease),
+		})
 	}
 	return kubernetes.Open(ctx, o)
 }
 
 // startWebhook serves the admission webhook on every replica, and notifies it when this replica becomes the
 // leader.
-func startWebhook(ctx context.Context, k config.Kubernetes, at *server.Site, log *slog.Logger) (*webhook.Server, error) {
+func startWebhook(ctx context.Context, k config.Kubernetes, site *server.Site, log *slog.Logger) (*webhook.Server, error) {
 	hook, err := kubernetes.StartWebhook(ctx, k.Kubeconfig, webhook.Options{PodPort: os.Getenv("GPUPOOL_WEBHOOK_PORT"), Address: k.Webhook, Log: log})
 	if err != nil {
 		return nil, err
 	}
-	take := at.Take
-	at.Take = func() error {
+	recoverSite := site.Recover
+	site.Recover = func() error {
 		hook.Lead(ctx)
-		return take()
+		return recoverSite()
 	}
 	return hook, nil
 }

@@ -65,7 +65,8 @@ func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
 	if err != nil {
 		return w, err
 	}
-	w.Tenant, w.Command = modelserving.Tenant, []string{exe, workerCommand}
+	w.Tenant = modelserving.Tenant
+	w.Command = []string{exe, workerCommand}
 	if k.PodTemplate != "" {
 		if w.Template, err = kubernetes.ReadPodTemplate(k.PodTemplate); err != nil {
 			return w, err

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/tools/txtar"
 )
 
-// rules are all that is checked, by the name a planted archive uses for it.
+// rules are all that is checked, by the name a faulty archive uses for it.
 var rules = []struct {
 	name  string
 	check func(*tree) []violation
@@ -30,7 +30,7 @@ var rules = []struct {
 	{"state", checkStateAccess},
 }
 
-// TestModule holds the module's own source to every rule.
+// TestModule checks the module against every rule.
 func TestModule(t *testing.T) {
 	tr, err := parseTree(os.DirFS("../.."), hard)
 	if err != nil {
@@ -52,13 +52,13 @@ func TestModule(t *testing.T) {
 	}
 }
 
-// TestRulesBite runs every rule over each archive of planted sources and wants exactly the violations it names.
-func TestRulesBite(t *testing.T) {
+// TestRulesDetectViolations runs every rule over each archive of faulty sources and wants exactly the violations it names.
+func TestRulesDetectViolations(t *testing.T) {
 	archives, err := filepath.Glob("testdata/*.txtar")
 	if err != nil {
 		t.Fatal(err)
 	}
-	bitten := map[string]bool{}
+	triggered := map[string]bool{}
 	for _, name := range archives {
 		t.Run(strings.TrimSuffix(filepath.Base(name), ".txtar"), func(t *testing.T) {
 			want, fsys := readArchive(t, name)
@@ -70,7 +70,7 @@ func TestRulesBite(t *testing.T) {
 			for _, r := range rules {
 				for _, v := range r.check(tr) {
 					fmt.Fprintf(&got, "[%s] %s\n", r.name, v)
-					bitten[r.name] = true
+					triggered[r.name] = true
 				}
 			}
 			if diff := cmp.Diff(strings.Split(want, "\n"), strings.Split(got.String(), "\n")); diff != "" {
@@ -79,7 +79,7 @@ func TestRulesBite(t *testing.T) {
 		})
 	}
 	for _, r := range rules {
-		if !bitten[r.name] {
+		if !triggered[r.name] {
 			t.Errorf("no archive in testdata shows that rule %s bites: add one", r.name)
 		}
 	}
@@ -105,7 +105,7 @@ func readArchive(t *testing.T, name string) (want string, fsys fs.FS) {
 	return want, fsys
 }
 
-// TestTable wants every folder that the table names to hold packages: a row for what is gone guards nothing.
+// TestTable requires every folder that the table names to hold packages: a row for what is gone guards nothing.
 func TestTable(t *testing.T) {
 	tr, err := parseTree(os.DirFS("../.."), hard)
 	if err != nil {

@@ -17,7 +17,7 @@ var (
 	dropped = regexp.MustCompile(`[^a-z0-9 _-]`)
 )
 
-// TestLinks: what pages link to, and which pages the code names, is there.
+// TestLinks checks that the targets of documentation links exist, including those in the code.
 func TestLinks(t *testing.T) {
 	root := os.DirFS("../..")
 	anchors := func(file string) map[string]bool {

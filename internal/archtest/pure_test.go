@@ -7,8 +7,7 @@ import (
 	"strings"
 )
 
-// impureImports are what product code of a core package may not import, with what it would bring in.
-// A name covers the packages below it: "os" is also os/exec and os/signal.
+// impureImports maps the packages that the core may not import to the reason. A name includes its subpackages.
 var impureImports = map[string]string{
 	"os":           "the world outside",
 	"net":          "the world outside",
@@ -28,7 +27,7 @@ var impureFuncs = map[string]struct{ names, because string }{
 	"fmt":  {"Print Printf Println Scan Scanf Scanln", "does input or output: return facts and reasons"},
 }
 
-// checkPure holds the product code of the core packages to: same state and same input, same output.
+// checkPure checks that the core is deterministic.
 func checkPure(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		if !isCore(p.path) {
@@ -48,7 +47,7 @@ func checkPure(t *tree) (found []violation) {
 	return found
 }
 
-// purity looks for what is impure in one file of the core.
+// purity finds sources of nondeterminism in one file.
 type purity struct {
 	*tree
 	info  *types.Info
@@ -101,7 +100,7 @@ func (c *purity) rangeStmt(n *ast.RangeStmt) {
 	}
 }
 
-// overMap tells whether t is a map, or a type parameter that may stand for one.
+// overMap reports whether t is a map, or a type parameter that may stand for one.
 func overMap(t types.Type) bool {
 	if param, ok := t.(*types.TypeParam); ok {
 		constraint, _ := param.Constraint().Underlying().(*types.Interface)
@@ -116,7 +115,7 @@ func overMap(t types.Type) bool {
 	return isMap
 }
 
-// mayBeMap tells whether one of the types that a constraint's element (~map[K]V, or A | B) lists is a map.
+// mayBeMap reports whether one of the types that a constraint's element (~map[K]V, or A | B) lists is a map.
 func mayBeMap(element types.Type) bool {
 	union, ok := element.(*types.Union)
 	if !ok {
@@ -130,7 +129,7 @@ func mayBeMap(element types.Type) bool {
 	return false
 }
 
-// excused tells whether the line of pos or the line above carries a comment "// order: why".
+// excused reports whether the line of pos or the line above carries a comment "// order: why".
 func (c *purity) excused(pos token.Pos) bool {
 	line := c.fset.Position(pos).Line
 	for _, group := range c.file.syntax.Comments {

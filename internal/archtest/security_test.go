@@ -13,7 +13,7 @@ var (
 	declared = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)[A-Za-z0-9]+)\(`)
 )
 
-// TestThreats: each threat of docs/security.md names tests, and each that is named is there.
+// TestThreats checks that each threat in docs/security.md names at least one test, and that these tests exist.
 func TestThreats(t *testing.T) {
 	root := os.DirFS("../..")
 	there := map[string]bool{}

@@ -24,7 +24,7 @@ var vagueNames = strings.Fields("util utils common helper helpers manager types 
 // sentenceEnd matches the end of a sentence, but not of "e.g." or "i.e." in its middle.
 var sentenceEnd = regexp.MustCompile(`[A-Za-z0-9)\]"'` + "`" + `]{2,}[.!?](\s|$)`)
 
-// checkComments wants a package comment of two sentences or more: what it is for, and how its cost grows.
+// checkComments requires a package comment of two sentences or more: what it is for, and how its cost grows.
 func checkComments(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		var docs []string
@@ -42,7 +42,7 @@ func checkComments(t *tree) (found []violation) {
 	return found
 }
 
-// checkNames wants package names that say something, and the folder's name to be the package's.
+// checkNames requires package names that say something, and the folder's name to be the package's.
 func checkNames(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		for _, f := range p.product() {
@@ -57,7 +57,7 @@ func checkNames(t *tree) (found []violation) {
 	return found
 }
 
-// checkInit wants no init functions: what a program does at start is read in main, and importing has no effect.
+// checkInit requires no init functions: what a program does at start is read in main, and importing has no effect.
 func checkInit(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		for _, f := range p.product() {
@@ -71,7 +71,7 @@ func checkInit(t *tree) (found []violation) {
 	return found
 }
 
-// checkSize wants no product file and no function over the tree's limits. Generated files are free.
+// checkSize requires no product file and no function over the tree's limits. Generated files are free.
 func checkSize(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		for _, f := range p.product() {

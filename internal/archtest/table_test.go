@@ -70,7 +70,7 @@ var table = []row{
 	{"test", "", "end-to-end tests and their harness"},
 }
 
-// below tells whether pkg is folder or lies in it.
+// below reports whether pkg is folder or lies in it.
 func below(pkg, folder string) bool { return pkg == folder || strings.HasPrefix(pkg, folder+"/") }
 
 // rowOf returns the longest row that names a package.
@@ -88,17 +88,17 @@ func layerOf(pkg string) int {
 	return slices.IndexFunc(layers, func(layer string) bool { return below(pkg, layer) })
 }
 
-// isCore tells whether the package decides, and so must be pure.
+// isCore reports whether the package decides, and so must be pure.
 func isCore(pkg string) bool {
 	return below(pkg, "core") || below(pkg, "models/schedule") || below(pkg, "models/cost")
 }
 
-// isSuite tells whether the package is made for tests (drivertest, podmantest): never for the product.
+// isSuite reports whether the package is made for tests (drivertest, podmantest): never for the product.
 func isSuite(pkg string) bool {
 	return below(pkg, "test") || strings.HasSuffix(pkg, "test") && strings.Contains(pkg, "/") && pkg != "lab/loadtest"
 }
 
-// checkImports holds every package to the layers and to the table.
+// checkImports checks every import against the layers and the table.
 func checkImports(t *tree) (found []violation) {
 	for _, p := range t.pkgs {
 		r, known := rowOf(p.path)

@@ -19,7 +19,7 @@ import (
 
 const modulePath = "github.com/gpupool/gpupool"
 
-// tree is the parsed source of the module, or of a planted archive.
+// tree is the parsed source of the module, or of a faulty archive.
 type tree struct {
 	fset   *token.FileSet
 	pkgs   []*pkg // by path
@@ -122,7 +122,7 @@ func skipDir(fsys fs.FS, dir string) error {
 	return nil
 }
 
-// ignored tells whether a file is a script that belongs to no package ("//go:build ignore").
+// ignored reports whether a file is a script that belongs to no package ("//go:build ignore").
 func ignored(f *ast.File) bool {
 	return slices.ContainsFunc(f.Comments, func(g *ast.CommentGroup) bool {
 		return g.Pos() < f.Package && g.List[0].Text == "//go:build ignore"

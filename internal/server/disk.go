@@ -21,30 +21,30 @@ import (
 // diskRetry is the Retry-After of a submission that is rejected for disk pressure.
 const diskRetry = 30 * time.Second
 
-// freeOn returns the free bytes on a directory's file system, or MaxInt64 if that is unknown.
-func freeOn(folder string) int64 {
+// freeBytes returns the free bytes on a directory's file system, or MaxInt64 if that is unknown.
+func freeBytes(dir string) int64 {
 	var disk unix.Statfs_t
-	if err := unix.Statfs(folder, &disk); err != nil {
+	if err := unix.Statfs(dir, &disk); err != nil {
 		return math.MaxInt64
 	}
-	return int64(disk.Bavail) * int64(disk.Bsize) //nolint:unconvert // of other types elsewhere
+	return int64(disk.Bavail) * int64(disk.Bsize) //nolint:unconvert // The types differ between platforms.
 }
 
-// roomFor returns an admission check that fails while the disk is nearly full.
-func roomFor(data string, sent secrets.Store, files *retention.Files, log *slog.Logger) func() error {
+// diskPressureCheck returns an admission check that fails while the disk is nearly full.
+func diskPressureCheck(data string, uploads secrets.Store, files *retention.Files, log *slog.Logger) func() error {
 	var full atomic.Bool
 	return func() error {
-		free := freeOn(data)
+		free := freeBytes(data)
 		if free < retention.MinFree { // Try to reclaim space first.
-			sent.DropUploads(nil) //nolint:errcheck // the next one tries again
-			_ = files.Relieve()   // sweepFiles logs the same error.
-			free = freeOn(data)
+			uploads.DropUploads(nil) //nolint:errcheck // The next request retries.
+			_ = files.Relieve()      // sweepFiles logs the same error.
+			free = freeBytes(data)
 		}
-		now := free < retention.MinFree
-		if full.Swap(now) != now {
-			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", now, "folder", data)
+		low := free < retention.MinFree
+		if full.Swap(low) != low {
+			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", low, "folder", data)
 		}
-		if !now {
+		if !low {
 			return nil
 		}
 		err := work.Errorf(work.CodeBusy, "the disk of the server's data directory is nearly full (%s free): new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s", work.FormatMiB(free>>20), data)
@@ -54,13 +54,13 @@ func roomFor(data string, sent secrets.Store, files *retention.Files, log *slog.
 }
 
 // taskFiles returns the retention manager for the files of tasks on this machine.
-func (s *Server) taskFiles(h *loop.Host) *retention.Files {
-	run := filepath.Join(s.o.Config.Server.Data, "run")
+func (s *Server) taskFiles(l *loop.Loop) *retention.Files {
+	run := filepath.Join(s.opts.Config.Server.Data, "run")
 	return &retention.Files{
 		Run: run, Work: s.site.WorkDirs,
-		Free: func() int64 { return freeOn(run) },
+		Free: func() int64 { return freeBytes(run) },
 		Task: func(id work.TaskID) (task retention.Task) {
-			t := h.Status(id)
+			t := l.Status(id)
 			task = retention.Task{Ended: t.Forgotten || t.State.Terminal(), Forgotten: t.Forgotten}
 			if t.Spec != nil {
 				task.Tenant = t.Spec.Tenant
@@ -87,14 +87,14 @@ func (*forgetWatcher) Published(*loop.View) {}
 
 // sweepFiles applies the retention of tasks' files until ctx ends.
 func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
-	s.forgot.Store(true) // The previous server may have stopped before its sweep.
+	s.forgotten.Store(true) // The previous server may have stopped before its sweep.
 	for {
 		var err error
-		if s.forgot.Swap(false) {
+		if s.forgotten.Swap(false) {
 			err = files.RemoveForgotten()
 		}
 		if err := errors.Join(err, files.Relieve()); err != nil {
-			s.o.Log.Warn("cannot delete the files of ended tasks", "err", err)
+			s.opts.Log.Warn("cannot delete the files of ended tasks", "err", err)
 		}
 		select {
 		case <-ctx.Done():

@@ -12,43 +12,49 @@ import (
 
 // These limits protect the server from unauthenticated connections. Package api sets the write deadlines.
 const (
-	headersWithin = 10 * time.Second
-	bodyWithin    = 30 * time.Second
-	idleWithin    = 2 * time.Minute
+	headerTimeout = 10 * time.Second
+	bodyTimeout   = 30 * time.Second
+	idleTimeout   = 2 * time.Minute
 	maxHeaders    = 64 << 10 // bytes
 )
 
 // newHTTPServer returns an HTTP server whose requests and streams are cancelled when ctx ends.
 func newHTTPServer(ctx context.Context, h http.Handler, log *slog.Logger) *http.Server {
-	return &http.Server{Handler: boundBody(h), ReadHeaderTimeout: headersWithin, IdleTimeout: idleWithin, MaxHeaderBytes: maxHeaders,
-		BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
+	return &http.Server{
+		Handler:           withBodyTimeout(h),
+		ReadHeaderTimeout: headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaders,
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}
 }
 
-// boundBody sets a read deadline for each request body. It also covers bodies that no handler reads, which
+// withBodyTimeout sets a read deadline for each request body. It also covers bodies that no handler reads, which
 // net/http drains to reuse the connection.
-func boundBody(next http.Handler) http.Handler {
+func withBodyTimeout(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
-			until := func(t time.Time) {
+			setDeadline := func(t time.Time) {
 				_ = http.NewResponseController(w).SetReadDeadline(t) // Only test recorders lack deadlines.
 			}
-			until(time.Now().Add(bodyWithin))
-			r.Body = &endingBody{ReadCloser: r.Body, ended: func() { until(time.Time{}) }}
+			setDeadline(time.Now().Add(bodyTimeout))
+			r.Body = &eofNotifier{ReadCloser: r.Body, onEOF: func() { setDeadline(time.Time{}) }}
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// endingBody calls a function when the body reaches EOF.
-type endingBody struct {
+// eofNotifier calls a function when the body reaches EOF.
+type eofNotifier struct {
 	io.ReadCloser
-	ended func()
+	onEOF func()
 }
 
-func (b *endingBody) Read(p []byte) (int, error) {
+func (b *eofNotifier) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
-		b.ended()
+		b.onEOF()
 	}
 	return n, err
 }

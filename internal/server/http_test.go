@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// TestSlowClients: who sends its headers, or its body, a byte now and then does not hold a
-// connection for ever.
+// A client that trickles its headers or body is disconnected.
 func TestSlowClients(t *testing.T) {
 	for what, send := range map[string]string{"headers": "GET / HTTP/1.1\r\nHost: x\r\n", "a body": "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n"} {
 		t.Run(what, func(t *testing.T) {
@@ -50,13 +49,13 @@ func TestSlowClients(t *testing.T) {
 				if took := time.Since(began); took < 5*time.Second || took > time.Minute {
 					t.Errorf("it was cut after %s", took)
 				}
-				<-sent // a bubble ends only when everything in it has
+				<-sent // synctest requires all goroutines to finish.
 			})
 		})
 	}
 }
 
-// oneConn listens for connections that are handed to it.
+// oneConn is a listener for in-memory connections.
 type oneConn struct {
 	conns  chan net.Conn
 	closed chan struct{}

@@ -15,7 +15,7 @@ import (
 // newServing completes the options of a model endpoint, and creates it.
 func (s *Server) newServing(o serving.Options) *serving.Serving {
 	o.Machine = s.machine()
-	o.Machine.URL = s.where().URL
+	o.Machine.URL = s.address().URL
 	if len(o.Worker) > 0 {
 		o.Machine.Executable = o.Worker[0]
 	}
@@ -26,7 +26,7 @@ func (s *Server) newServing(o serving.Options) *serving.Serving {
 }
 
 func (s *Server) machine() serving.Machine {
-	c := s.o.Config
+	c := s.opts.Config
 	m := serving.Machine{WorkDir: c.Process.Work, Secrets: access.Secrets(c)}
 	// A locked GPU opens only for the user of the task that holds it.
 	m.SwitchesUsers = runtime.GOOS == "linux" && os.Geteuid() == 0 && !c.NVIDIA.Lock
@@ -44,5 +44,5 @@ func (s *Server) machine() serving.Machine {
 
 // WithWorkers prepares the runner of this machine for the model endpoint's workers.
 func (s *Server) WithWorkers(r local.Runner) local.Runner {
-	return serving.Runner(r, s.machine(), s.o.Worker)
+	return serving.Runner(r, s.machine(), s.opts.Worker)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// TestPortTaken: a user who has the port of the API does not keep away a server that all users
-// reach at its socket, and the port is its own again when it is free.
+// If another user has taken the API's port, a server with a public socket starts anyway, and binds the port once
+// it is free.
 func TestPortTaken(t *testing.T) {
 	other, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -38,10 +38,10 @@ func TestPortTaken(t *testing.T) {
 	}
 	defer s.Close()
 	srv := newHTTPServer(t.Context(), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		io.WriteString(w, "mine") //nolint:errcheck // the client tells
+		io.WriteString(w, "mine") //nolint:errcheck // The client checks the body.
 	}), o.Log)
 	defer srv.Close()
-	go s.retake(t.Context(), srv, time.Millisecond)
+	go s.rebindPort(t.Context(), srv, time.Millisecond)
 	other.Close() //nolint:errcheck // nothing is in it
 	for end := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
 		if res, err := http.Get("http://" + other.Addr().String()); err == nil {

@@ -38,17 +38,23 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		r := doctor.ExamineCluster(ctx, api, inside)
 		if k := o.Config.Kubernetes; k.SharedHome && !inside {
 			binary, _ := os.Executable() // Without a path, the check reports the binary as missing.
-			r = doctor.ExamineHomes(ctx, api, doctor.SharedHome{Namespace: k.Namespace, Image: k.Image, Binary: binary, Listen: o.Config.Server.Listen}, r)
+			r = doctor.ExamineHomes(ctx, api, doctor.SharedHome{
+				Namespace: k.Namespace,
+				Image:     k.Image,
+				Binary:    binary,
+				Listen:    o.Config.Server.Listen,
+			}, r)
 		}
 		return r, nil
 	}
-	data, system := o.Config.Server.Data, doctor.Machine()
+	data := o.Config.Server.Data
+	system := doctor.Machine()
 	if driverRoot != "" {
 		system.FS = doctor.WithDriverFiles(system.FS, os.DirFS(driverRoot))
 	}
 	report := doctor.Examine(ctx, doctor.Options{
 		System: system, Hardware: probeGPUs, Data: data, Listen: o.Config.Server.Listen,
-		Server: askServer(o.Server, data, o.TLS), Journal: readJournal, Redis: askRedis(o.Config.Journal),
+		Server: serverCheck(o.Server, data, o.TLS), Journal: readJournal, Redis: redisCheck(o.Config.Journal),
 	})
 	report.AddServer(serverFacts(ctx, o.Config))
 	return report, nil
@@ -61,16 +67,18 @@ func serverFacts(ctx context.Context, c config.Config) doctor.Server {
 		return s
 	}
 	issuer, err := auth.NewOIDC(auth.OIDCOptions{Issuer: s.Issuer, CA: c.Auth.OIDC.CA})
-	if s.IssuerErr = err; err == nil {
+	s.IssuerErr = err
+	if err == nil {
 		provider, err := issuer.Provider(ctx)
-		s.IssuerErr, s.DeviceFlow = err, provider.DeviceURL != ""
+		s.IssuerErr = err
+		s.DeviceFlow = provider.DeviceURL != ""
 	}
 	return s
 }
 
-// askServer returns a health check for the server at url, or else for the last server of the data directory. It
+// serverCheck returns a health check for the server at url, or else for the last server of the data directory. It
 // returns nil if there is no server.
-func askServer(url, data string, trust client.TLS) func(context.Context) (string, error) {
+func serverCheck(url, data string, trust client.TLS) func(context.Context) (string, error) {
 	url = cmp.Or(url, os.Getenv("GPUPOOL_SERVER"))
 	socket := ""
 	if path, is := strings.CutPrefix(url, client.SocketPrefix); is {
@@ -78,13 +86,15 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 	}
 	if url == "" {
 		info, err := datadir.Find(data)
-		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // This machine has a system-wide server.
-			info, err = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}, nil
+		if _, statErr := os.Stat(datadir.Everyone); err != nil && statErr == nil { // This machine has a system-wide server.
+			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}
+			err = nil
 		}
 		if err != nil {
 			return nil
 		}
-		if url, socket = info.URL, info.Socket; trust.CA == "" {
+		url, socket = info.URL, info.Socket
+		if trust.CA == "" {
 			trust.CA, trust.Name = info.CA, info.Name
 		}
 	}
@@ -93,35 +103,38 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 		if err != nil {
 			return url, err
 		}
-		how, target := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true}, url
+		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true}
+		target := url
 		if socket != "" {
-			how.Proxy, how.DialContext, target = nil, client.BySocket(socket), "http://localhost"
+			transport.Proxy = nil
+			transport.DialContext = client.BySocket(socket)
+			target = "http://localhost"
 		}
-		asks := &http.Client{Transport: how}
+		httpClient := &http.Client{Transport: transport}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(target, "/")+"/healthz", nil) //nolint:gosec // the address is the caller's own
 		if err != nil {
 			return url, err
 		}
-		resp, err := asks.Do(req) //nolint:gosec // as above
+		resp, err := httpClient.Do(req) //nolint:gosec // as above
 		if err != nil {
 			return url, err
 		}
 		defer resp.Body.Close()
-		said, err := io.ReadAll(io.LimitReader(resp.Body, 64))
+		body, err := io.ReadAll(io.LimitReader(resp.Body, 64))
 		switch {
 		case err != nil:
 			return url, err
-		case resp.StatusCode != http.StatusOK || strings.TrimSpace(string(said)) != "ok":
+		case resp.StatusCode != http.StatusOK || strings.TrimSpace(string(body)) != "ok":
 			return url, fmt.Errorf("expected ok, got %s: is it gpupool?", resp.Status)
 		}
 		return url, nil
 	}
 }
 
-// askRedis returns a check of the shared journal's durability, or nil if the journal is a file.
-func askRedis(c config.Journal) func(context.Context) (string, []string, error) {
+// redisCheck returns a check of the shared journal's durability, or nil if the journal is a file.
+func redisCheck(c config.Journal) func(context.Context) (string, []string, error) {
 	if !c.Shared() {
 		return nil
 	}
@@ -149,6 +162,6 @@ func readJournal(ctx context.Context, path string) error {
 		return err
 	}
 	defer j.Close()
-	look := func(uint64, []byte) error { return nil }
-	return j.Load(ctx, look, look)
+	discard := func(uint64, []byte) error { return nil }
+	return j.Load(ctx, discard, discard)
 }

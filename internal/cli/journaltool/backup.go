@@ -43,7 +43,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 		return r, fmt.Errorf("there is no journal in %s: give the server's --data, or its --config if it uses Redis", o.Data)
 	}
 	source.Journal = func(ctx context.Context) ([]byte, error) {
-		export, err := backup.Ask(ctx, o.Data)
+		export, err := backup.RequestExport(ctx, o.Data)
 		switch {
 		case shared != nil:
 			return exportOf(ctx, shared)
@@ -61,14 +61,14 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 	if o.File == "-" {
 		err = write(os.Stdout)
 	} else {
-		err = writeWhole(o.File, write)
+		err = writePrivateFile(o.File, write)
 	}
 	return r, err
 }
 
 func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 	var b bytes.Buffer
-	err := patiently(func() error {
+	err := retryRead(func() error {
 		b.Reset()
 		_, err := portable.Export(ctx, j, &b, nil)
 		return err
@@ -87,7 +87,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	}
 	defer release()
 	if !storage.Exists(o.Data) {
-		defer os.Remove(o.Data) //nolint:errcheck // It goes only if it is still empty.
+		defer os.Remove(o.Data) //nolint:errcheck // It is removed only if it is still empty.
 	}
 	if err := datadir.Make(o.Data); err != nil {
 		return r, err
@@ -187,7 +187,7 @@ func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal
 	if err != nil {
 		return nil, err
 	}
-	if err := leadAlone(ctx, j); err != nil {
+	if err := acquireLeadership(ctx, j); err != nil {
 		return nil, err
 	}
 	old, err := exportOf(ctx, j)

@@ -26,7 +26,8 @@ import (
 
 // Run implements gpupool backup, restore and the journal subcommands.
 func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
-	r.Journal, r.File = shownAddress(o.Address), o.File
+	r.Journal = redactAddress(o.Address)
+	r.File = o.File
 	o.Config.Server.Data = o.Data
 	switch o.Do {
 	case admin.JournalBackup:
@@ -39,25 +40,25 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
 	if o.Do == admin.JournalImport && !redis.Is(o.Address) && !storage.Exists(o.Address) {
-		whole := o.Address
-		o.Address, err = halfOf(whole)
+		target := o.Address
+		o.Address, err = createImportFile(target)
 		defer func() {
 			if err == nil {
-				err = os.Link(o.Address, whole) // Unlike a rename, this cannot replace the journal of a server that started meanwhile.
+				err = os.Link(o.Address, target) // Unlike a rename, this cannot replace the journal of a server that started meanwhile.
 			}
-			os.Remove(o.Address) //nolint:errcheck // a file of no use
+			os.Remove(o.Address) //nolint:errcheck // A leftover temporary file is harmless.
 		}()
 		if err != nil {
 			return r, err
 		}
 	}
-	j, err := openToLook(ctx, o, writes)
+	j, err := openAddress(ctx, o, writes)
 	if err != nil {
 		return r, err
 	}
 	defer j.Close()
 	if shared, is := j.(*redis.Journal); is && writes {
-		if err := leadAlone(ctx, shared); err != nil {
+		if err := acquireLeadership(ctx, shared); err != nil {
 			return r, err
 		}
 	}
@@ -68,8 +69,8 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (_ admin.JournalReport, err error) {
 	switch o.Do {
 	case admin.JournalExport:
-		err = patiently(func() error {
-			return writeWhole(o.File, func(w io.Writer) (err error) {
+		err = retryRead(func() error {
+			return writePrivateFile(o.File, func(w io.Writer) (err error) {
 				r.Last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
 				return err
 			})
@@ -84,19 +85,31 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		r.Last, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
 	case admin.JournalVerify:
-		var x inspect.Holds
-		err = patiently(func() error {
-			x, err = inspect.State(ctx, server.EngineConfig(o.Config), j, o.Progress)
+		var x inspect.Summary
+		err = retryRead(func() error {
+			x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
 			return err
 		})
-		r.Snapshot, r.Records, r.Last, r.Tasks = x.Snapshot, x.Records, x.Last, x.Tasks
+		r.Snapshot = x.Snapshot
+		r.Records = x.Records
+		r.Last = x.Last
+		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalCompact:
 		x, err := inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
-		r.Snapshot, r.Records, r.Last, r.Tasks = x.Snapshot, x.Records, x.Last, x.Tasks
+		r.Snapshot = x.Snapshot
+		r.Records = x.Records
+		r.Last = x.Last
+		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalInspect:
-		return r, inspect.Select(ctx, server.EngineConfig(o.Config), j, inspect.Filter{Task: o.Task, From: o.From, To: o.To, Tail: o.Tail, Follow: o.Follow}, o.Show)
+		return r, inspect.Select(ctx, server.EngineConfig(o.Config), j, inspect.Filter{
+			Task:   o.Task,
+			From:   o.From,
+			To:     o.To,
+			Tail:   o.Tail,
+			Follow: o.Follow,
+		}, o.Show)
 	case admin.JournalAdopt:
 		shared, is := j.(*redis.Journal)
 		if !is {
@@ -108,8 +121,8 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	return r, fmt.Errorf("%q is not known", o.Do)
 }
 
-// halfOf creates the temporary file for an import, so that no server can start from a partial journal.
-func halfOf(address string) (string, error) {
+// createImportFile creates the temporary file for an import, so that no server can start from a partial journal.
+func createImportFile(address string) (string, error) {
 	dir := filepath.Dir(address)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -127,16 +140,16 @@ func halfOf(address string) (string, error) {
 	return f.Name(), errors.Join(err, f.Close())
 }
 
-// shownAddress removes the password from an address.
-func shownAddress(address string) string {
+// redactAddress removes the password from an address.
+func redactAddress(address string) string {
 	if !redis.Is(address) {
 		return address
 	}
 	return redis.Shown(address)
 }
 
-// openToLook opens the journal at o.Address. A file is opened read-only unless writes is set.
-func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journal.Journal, error) {
+// openAddress opens the journal at o.Address. A file is opened read-only unless writes is set.
+func openAddress(ctx context.Context, o admin.JournalOptions, writes bool) (journal.Journal, error) {
 	c := o.Config.Journal
 	switch {
 	case redis.Is(o.Address):
@@ -159,8 +172,8 @@ func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journ
 	return bolt.Open(o.Address, bolt.Options{ReadOnly: !writes})
 }
 
-// leadAlone becomes the leader of a shared journal. It fails if a server is the leader.
-func leadAlone(ctx context.Context, j *redis.Journal) error {
+// acquireLeadership becomes the leader of a shared journal. It fails if a server is the leader.
+func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 	s, err := j.Status(ctx)
 	if err != nil {
 		return err
@@ -179,8 +192,8 @@ func leadAlone(ctx context.Context, j *redis.Journal) error {
 	return nil
 }
 
-// patiently retries a read, which can fail if a server compacts the journal meanwhile.
-func patiently(read func() error) (err error) {
+// retryRead retries a read, which can fail if a server compacts the journal meanwhile.
+func retryRead(read func() error) (err error) {
 	for range 5 {
 		err = read()
 		if e, ours := errors.AsType[*journal.Error](err); !ours || e.Code != journal.ErrFailed {
@@ -190,8 +203,8 @@ func patiently(read func() error) (err error) {
 	return err
 }
 
-// writeWhole atomically writes a file that only its owner can read.
-func writeWhole(path string, write func(io.Writer) error) error {
+// writePrivateFile atomically writes a file that only its owner can read.
+func writePrivateFile(path string, write func(io.Writer) error) error {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("cannot write the backup: %s is not a regular file", path)
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestHalfImported: no server begins with a copy of which only a part was imported.
-func TestHalfImported(t *testing.T) {
+// No server can start from a partially imported journal.
+func TestInterruptedImport(t *testing.T) {
 	j := memory.New()
 	_, err := j.Append(t.Context(), slices.Repeat([][]byte{{1}}, 2000))
 	harness.Must(t, err)
@@ -56,7 +56,7 @@ func TestHalfImported(t *testing.T) {
 	owner := func(path string) uint32 {
 		info, err := os.Stat(path)
 		harness.Must(t, err)
-		return info.Sys().(*syscall.Stat_t).Uid //nolint:forcetypeassert // of this system
+		return info.Sys().(*syscall.Stat_t).Uid
 	}
 	if got, want := owner(file), owner(data); got != want {
 		t.Errorf("the journal that was imported is of user %d, and its folder of user %d", got, want)

@@ -105,7 +105,8 @@ func (s *Shells) release(id work.TaskID) {
 		return
 	}
 	delete(s.of, id)
-	if s.tasks[x]--; s.tasks[x] == 0 {
+	s.tasks[x]--
+	if s.tasks[x] == 0 {
 		delete(s.tasks, x)
 		s.drop(x)
 	}

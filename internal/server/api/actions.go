@@ -11,12 +11,21 @@ import (
 // actionRoutes registers the operations that control an existing task.
 func (s *taskAPI) actionRoutes(tag string) {
 	const one = "/v1/tasks/{id}"
-	register(s.server, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
-	register(s.server, op{id: "change-task", method: post, path: one + "/change", tag: tag, summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit"}, s.changeTask)
-	register(s.server, op{id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201, summary: "Submit an ended task again, or the failed and expired tasks of an array"}, s.rerunTask)
+	register(s.server, op{
+		id: "resize-task", method: post, path: one + "/resize", tag: tag,
+		summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that",
+	}, s.resizeTask)
+	register(s.server, op{
+		id: "change-task", method: post, path: one + "/change", tag: tag,
+		summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit",
+	}, s.changeTask)
+	register(s.server, op{
+		id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201,
+		summary: "Submit an ended task again, or the failed and expired tasks of an array",
+	}, s.rerunTask)
 	for _, a := range []struct {
-		name, says string
-		event      func(id work.TaskID, by string) engine.Event
+		name, summary string
+		event         func(id work.TaskID, by string) engine.Event
 	}{
 		{"hold", "Hold a queued task until it is released", func(id work.TaskID, by string) engine.Event { return engine.Hold{Task: id, On: true, By: by} }},
 		{"release", "Release a held task", func(id work.TaskID, by string) engine.Event { return engine.Hold{Task: id, By: by} }},
@@ -29,9 +38,9 @@ func (s *taskAPI) actionRoutes(tag string) {
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
 		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Preempt{Task: id, By: by} }},
 	} {
-		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, summary: a.says, tag: tag},
-			func(ctx context.Context, in *IDPath) (*answer[apitype.Task], error) {
-				return s.applyToTask(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), who(ctx).String()))
+		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, summary: a.summary, tag: tag},
+			func(ctx context.Context, in *IDPath) (*response[apitype.Task], error) {
+				return s.applyToTask(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), callerFrom(ctx).String()))
 			})
 	}
 }
@@ -40,7 +49,7 @@ func (s *taskAPI) actionRoutes(tag string) {
 func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.TaskChange
-}) (*answer[apitype.Task], error) {
+}) (*response[apitype.Task], error) {
 	priority, runs, waits, err := in.Body.Work()
 	if err != nil {
 		return nil, err
@@ -53,16 +62,24 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	if !at.IsZero() {
 		begin = new(work.TimeOf(at))
 	}
-	id, by := work.TaskID(in.ID), who(ctx)
-	return s.applyToTask(ctx, id, engine.Change{Task: id, By: by.String(), Priority: priority, MaxRuntime: runs, TTL: waits, Begin: begin, Operator: by.seesAll()})
+	id, by := work.TaskID(in.ID), callerFrom(ctx)
+	return s.applyToTask(ctx, id, engine.Change{
+		Task:       id,
+		By:         by.String(),
+		Priority:   priority,
+		MaxRuntime: runs,
+		TTL:        waits,
+		Begin:      begin,
+		Operator:   by.seesAll(),
+	})
 }
 
 // applyToTask applies an event to a task that the caller may see, and shows the result.
-func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
+func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Event) (*response[apitype.Task], error) {
 	if _, err := s.taskStatus(ctx, id); err != nil {
 		return nil, err
 	}
-	if _, err := s.host.Do(ctx, ev); err != nil {
+	if _, err := s.loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.showTask(ctx, id)
@@ -71,8 +88,9 @@ func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Eve
 func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 	IDPath
 	Array bool `query:"array" doc:"Cancel all unfinished tasks of its array"`
-}) (*answer[apitype.Task], error) {
-	id, by := work.TaskID(in.ID), who(ctx).String()
+}) (*response[apitype.Task], error) {
+	id := work.TaskID(in.ID)
+	by := callerFrom(ctx).String()
 	if !in.Array {
 		return s.applyToTask(ctx, id, engine.Cancel{Task: id, By: by})
 	}
@@ -85,7 +103,7 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 // cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
 // that a cancelled one frees.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
-	waiting, others, err := s.host.UnfinishedOfArray(scopeOf(ctx), id)
+	waiting, others, err := s.loop.UnfinishedOfArray(scopeOf(ctx), id)
 	if err != nil {
 		return err
 	}
@@ -101,7 +119,7 @@ func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) e
 	for _, id := range ids {
 		cancels = append(cancels, engine.Cancel{Task: id, By: by})
 	}
-	for _, reply := range s.host.DoAll(ctx, cancels...) {
+	for _, reply := range s.loop.ApplyAll(ctx, cancels...) {
 		if reply.Err != nil && !hasCode(reply.Err, work.CodeConflict, work.CodeNotFound) {
 			return reply.Err
 		}
@@ -112,11 +130,11 @@ func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) e
 func (s *taskAPI) resizeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.Resize
-}) (*answer[apitype.Task], error) {
+}) (*response[apitype.Task], error) {
 	milli, err := in.Body.Milli()
 	if err != nil {
 		return nil, err
 	}
 	id := work.TaskID(in.ID)
-	return s.applyToTask(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
+	return s.applyToTask(ctx, id, engine.Resize{Task: id, Milli: milli, By: callerFrom(ctx).String()})
 }

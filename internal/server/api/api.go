@@ -31,7 +31,7 @@ import (
 
 // Config holds the API's dependencies. Functions and interfaces are required unless they are marked as optional.
 type Config struct {
-	Host        *loop.Host
+	Loop        *loop.Loop
 	Logs        runner.LogReader
 	Reach       runner.Reacher
 	Metrics     http.Handler // serves /metrics
@@ -46,16 +46,16 @@ type Config struct {
 
 	MetricsToken string // hash of the token that can only read /metrics; optional
 
-	Admin       AdminFile
-	OIDC        Verifier                                       // optional
-	Certificate func(*x509.Certificate) (auth.Identity, error) // identifies a verified client certificate; optional
-	Limits      Limits
-	Audit       *audit.Log // optional
-	Secrets     secrets.Store
-	UploadMiB   int64                      // size limit of an uploaded working directory
-	Dirs        []string                   // allowed roots of working directories; empty allows any
-	Refuses     func(work.Container) error // rejects container options that this site does not allow
-	Now         func() time.Time           // optional; defaults to time.Now
+	Admin          AdminFile
+	OIDC           Verifier                                       // optional
+	Certificate    func(*x509.Certificate) (auth.Identity, error) // identifies a verified client certificate; optional
+	Limits         Limits
+	Audit          *audit.Log // optional
+	Secrets        secrets.Store
+	UploadMiB      int64                      // size limit of an uploaded working directory
+	Dirs           []string                   // allowed roots of working directories; empty allows any
+	CheckContainer func(work.Container) error // rejects container options that this site does not allow
+	Now            func() time.Time           // optional; defaults to time.Now
 
 	Slurm      apitype.SlurmSite // only its aliases
 	SharedHome bool              // tasks run on hosts that share their users and home directories
@@ -64,12 +64,12 @@ type Config struct {
 	DefaultImage bool                   // tasks that name no image run in a container too
 	CheckWebhook func(url string) error // rejects webhook URLs that are not allowed
 
-	Models     *serving.Serving           // the model gateway
-	Room       func() error               // fails while the data directory's disk is nearly full
-	NoTask     func(tenant, shell string) // releases the stored environment of a rejected submission
-	AsUsers    bool                       // tasks can run as users of this machine
-	PerGPU     work.Request               // default CPU and memory per GPU
-	NewTenants float64                    // GPU limit of tenants created for local users; 0 is unlimited
+	Models       *serving.Serving           // the model gateway
+	CheckDisk    func() error               // fails while the data directory's disk is nearly full
+	ReleaseShell func(tenant, shell string) // releases the stored environment of a rejected submission
+	AsUsers      bool                       // tasks can run as users of this machine
+	PerGPU       work.Request               // default CPU and memory per GPU
+	NewTenants   float64                    // GPU limit of tenants created for local users; 0 is unlimited
 }
 
 // Verifier checks tokens from an external issuer.
@@ -80,20 +80,20 @@ type Verifier interface {
 }
 
 const (
-	heartbeat    = 15 * time.Second // keepalive interval of event streams
-	writeTimeout = time.Hour        // per write to a stream; long, because the reader may be a pager
-	answerWithin = 2 * time.Minute  // for a response that is not a stream, including long polls
-	bodyWithin   = 30 * time.Second // for reading a request body
-	maxBody      = 1 << 20          // bytes
+	heartbeat       = 15 * time.Second // keepalive interval of event streams
+	writeTimeout    = time.Hour        // per write to a stream; long, because the reader may be a pager
+	responseTimeout = 2 * time.Minute  // for a response that is not a stream, including long polls
+	bodyTimeout     = 30 * time.Second // for reading a request body
+	maxBody         = 1 << 20          // bytes
 )
 
 // server is the core that the handlers of all resources share.
 type server struct {
 	cfg    Config
-	host   *loop.Host
+	loop   *loop.Loop
 	log    *slog.Logger
 	api    huma.API
-	limits *limits
+	limits *limiter
 
 	// tenantMu is held while a tenant or its tokens are read, changed and written back, so that no
 	// concurrent change is lost.
@@ -104,9 +104,11 @@ type server struct {
 // and long polls end when the event loop stops.
 func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
-	s := &server{cfg: cfg, host: cfg.Host, log: cfg.Log, api: humago.New(mux, document()), limits: newLimits(cfg.Limits)}
+	s := &server{cfg: cfg, loop: cfg.Loop, log: cfg.Log, api: humago.New(mux, document()), limits: newLimiter(cfg.Limits)}
 	authn := &authenticator{server: s, sessions: sessions{all: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
-	submit, pools, tokens := &submitter{s}, &poolAPI{s}, &tokenAPI{s, authn}
+	submit := &submitter{s}
+	pools := &poolAPI{s}
+	tokens := &tokenAPI{s, authn}
 	authn.sessionRoutes()
 	authn.signInRoutes(mux)
 	(&taskAPI{submit}).routes()
@@ -136,7 +138,7 @@ func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write
 		b, err := once()
 		if err != nil {
 			s.log.Error("cannot write a document", "path", path, "err", err)
-			writeRefusal(w, err)
+			writeError(w, err)
 			return
 		}
 		w.Header().Set("Content-Type", contentType)

@@ -18,11 +18,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-const streamWords = "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard " +
+const streamDoc = "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard " +
 	"output, 2 standard error, 3 a JSON control message from the server, 4 the terminal size in JSON " +
-	"({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. " + signWords
+	"({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. " + keepaliveDoc
 
-const signWords = "Empty text messages are keepalives."
+const keepaliveDoc = "Empty text messages are keepalives."
 
 // streamAPI connects clients to the programs of tasks: logs, files, attach, exec, forward and signals.
 type streamAPI struct {
@@ -33,18 +33,33 @@ type streamAPI struct {
 
 func (s *streamAPI) routes() {
 	const tag, one = "tasks", "/v1/tasks/{id}"
-	register(s.server, op{id: "task-logs", method: get, path: one + "/logs", summary: "Read a task member's output", tag: tag, streams: "text/plain"}, s.taskLogs)
-	register(s.server, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, summary: "Attach to a task's retained and live output, and to its input",
-		description: streamWords + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
+	register(s.server, op{
+		id: "task-logs", method: get, path: one + "/logs", tag: tag, streams: "text/plain",
+		summary: "Read a task member's output",
+	}, s.taskLogs)
+	register(s.server, op{
+		id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true,
+		summary: "Attach to a task's retained and live output, and to its input",
+		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
-			"{\"lost\":true} reports a gap in the output. Viewers can only read."}, s.attachTask)
-	register(s.server, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, summary: "Run a command inside a running task, with its GPUs",
-		description: streamWords + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
-			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends."}, s.execTask)
-	register(s.server, op{id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, acts: true, summary: "Connect to a TCP port that a task listens on",
-		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + signWords}, s.forwardTask)
-	register(s.server, op{id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204, summary: "Send a signal to a task's processes",
-		description: "The processes may handle or ignore it. To stop a task, use cancel-task."}, s.signalTask)
+			"{\"lost\":true} reports a gap in the output. Viewers can only read.",
+	}, s.attachTask)
+	register(s.server, op{
+		id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, mutates: true,
+		summary: "Run a command inside a running task, with its GPUs",
+		description: streamDoc + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
+			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends.",
+	}, s.execTask)
+	register(s.server, op{
+		id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, mutates: true,
+		summary:     "Connect to a TCP port that a task listens on",
+		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + keepaliveDoc,
+	}, s.forwardTask)
+	register(s.server, op{
+		id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204,
+		summary:     "Send a signal to a task's processes",
+		description: "The processes may handle or ignore it. To stop a task, use cancel-task.",
+	}, s.signalTask)
 	s.fileRoutes()
 }
 
@@ -62,40 +77,46 @@ type attachQuery struct {
 }
 
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s.server, logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true, Tail: in.Tail}, foreground: in.Foreground}
-	o.at, o.last = apitype.Place{Epoch: in.Epoch, At: in.At}, in.Last
-	t, err := o.status(ctx)
-	if err := cmp.Or(err, in.wanted()); err != nil {
+	lr := &logReader{s: s.server, logQuery: logQuery{
+		IDPath: in.IDPath,
+		Member: in.Member,
+		Follow: true,
+		Tail:   in.Tail,
+	}, foreground: in.Foreground}
+	lr.at = apitype.Place{Epoch: in.Epoch, At: in.At}
+	lr.last = in.Last
+	t, err := lr.status(ctx)
+	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
 	input := in.Input && in.Member == 0 && t.Spec.Attended()
 	if input || in.Foreground {
-		if err := cmp.Or(mayAct(ctx, "exec-task"), s.checkTaskAccess(who(ctx), t)); err != nil {
+		if err := cmp.Or(authorizeWrite(ctx, "exec-task"), s.checkTaskAccess(callerFrom(ctx), t)); err != nil {
 			return nil, err
 		}
 	}
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence
-		a := &attachment{c: c, output: o, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
-		a.came.L = &a.mu
+		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
+		a.ready.L = &a.mu
 		if input && a.terminal {
-			defer s.terminals.attach(s.host, work.TaskID(in.ID))()
+			defer s.terminals.attach(s.loop, work.TaskID(in.ID))()
 		}
 		ctx, end := context.WithCancel(c.ctx)
 		defer end()
 		go func() {
 			defer end()
-			a.listen(ctx)
+			a.forwardInput(ctx)
 		}()
-		if a.terminal && o.last > 0 {
+		if a.terminal && lr.last > 0 {
 			if err := a.replay(ctx, t.Attempt); err != nil {
 				return err
 			}
 		}
 		a.partial = in.Last > 0 || in.Tail > 0 || a.terminal
-		err := o.each(ctx, nil, func(l runner.Log) error { return a.show(ctx, l) })
+		err := lr.each(ctx, nil, func(l runner.Log) error { return a.sendLog(ctx, l) })
 		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // Reconnecting would not help.
-			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n")), c.note(apitype.Note{Lost: true}))
+			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n")), c.sendControl(apitype.Note{Lost: true}))
 		}
 		return err
 	}), nil
@@ -103,27 +124,28 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 
 // terminalUsers counts the clients that are attached to each task's terminal.
 type terminalUsers struct {
-	mu sync.Mutex
-	of map[work.TaskID]int
+	mu     sync.Mutex
+	counts map[work.TaskID]int
 }
 
 // attach counts a client until the returned function is called. The engine is notified of the first and the last
 // client. The lock is held meanwhile, to keep these events in order.
-func (p *terminalUsers) attach(host *loop.Host, id work.TaskID) (leaves func()) {
-	count := func(by int) {
+func (p *terminalUsers) attach(lp *loop.Loop, id work.TaskID) (detach func()) {
+	count := func(delta int) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.of == nil {
-			p.of = map[work.TaskID]int{}
+		if p.counts == nil {
+			p.counts = map[work.TaskID]int{}
 		}
-		was := p.of[id]
-		if p.of[id] += by; p.of[id] == 0 {
-			delete(p.of, id)
+		was := p.counts[id]
+		p.counts[id] += delta
+		if p.counts[id] == 0 {
+			delete(p.counts, id)
 		}
-		if was == 0 || was+by == 0 {
-			ctx, done := context.WithTimeout(context.Background(), reachWithin)
+		if was == 0 || was+delta == 0 {
+			ctx, done := context.WithTimeout(context.Background(), connectTimeout)
 			defer done()
-			host.Do(ctx, engine.Attend{Task: id, On: by > 0}) //nolint:errcheck // it has ended, or the server does: the next one begins with nobody
+			lp.Apply(ctx, engine.Attend{Task: id, On: delta > 0}) //nolint:errcheck // The task has ended, or the server is stopping.
 		}
 	}
 	count(1)
@@ -132,33 +154,33 @@ func (p *terminalUsers) attach(host *loop.Host, id work.TaskID) (leaves func()) 
 
 // attachment is a client that reads a task's output, and may write to its input.
 type attachment struct {
-	*output
-	c        socket
+	*logReader
+	conn     socket
 	input    bool // the client sends input
 	terminal bool // the task has a terminal
 	partial  bool // the client does not expect all earlier output, so a gap before its first byte is not reported
 
-	mu   sync.Mutex
-	came sync.Cond    // signalled when stdin or closed is set
-	to   runner.Input // nil until the program accepts input
-	id   runner.ID    // the attempt that stdin belongs to
-	over bool
+	mu     sync.Mutex
+	ready  sync.Cond    // signalled when stdin or closed is set
+	stdin  runner.Input // nil until the program accepts input
+	id     runner.ID    // the attempt that stdin belongs to
+	closed bool
 }
 
-// show sends the output of one attempt, and connects its input.
-func (a *attachment) show(ctx context.Context, l runner.Log) error {
+// sendLog sends the output of one attempt, and connects its input.
+func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 	if a.input {
 		a.mu.Lock()
-		again := a.to != nil
+		restarted := a.stdin != nil
 		a.mu.Unlock()
-		if again { // Input in flight was meant for the previous attempt, so make the client reconnect.
-			a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch}}) //nolint:errcheck // it comes again in any case
-			a.c.Close(websocket.StatusServiceRestart, "")                //nolint:errcheck // as above
+		if restarted { // Input in flight was meant for the previous attempt, so make the client reconnect.
+			a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch}}) //nolint:errcheck // The client reconnects anyway.
+			a.conn.Close(websocket.StatusServiceRestart, "")                       //nolint:errcheck // as above
 			return errors.New("the program was restarted")
 		}
 		ctx, end := context.WithCancel(ctx)
 		defer end()
-		go a.connect(ctx, a.member())
+		go a.connectInput(ctx, a.member())
 	}
 	next := int64(-1)
 	return eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
@@ -169,9 +191,9 @@ func (a *attachment) show(ctx context.Context, l runner.Log) error {
 		}
 		next = at + int64(len(b))
 		if stderr {
-			return a.c.send(apitype.StreamErr, b)
+			return a.conn.send(apitype.StreamErr, b)
 		}
-		return a.c.send(apitype.StreamOut, b)
+		return a.conn.send(apitype.StreamOut, b)
 	})
 }
 
@@ -190,47 +212,47 @@ func (a *attachment) seek(next, at int64) error {
 	lost := next > 0 && at > next || gapNotice(next, at) != "" && !expected && a.foreground
 	if notice := gapNotice(next, at); notice != "" && !expected {
 		// The client counts the notice as output, so it is placed to end where the output goes on.
-		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
+		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
 			return err
 		}
-		if err := a.c.send(apitype.StreamErr, []byte(notice)); err != nil {
+		if err := a.conn.send(apitype.StreamErr, []byte(notice)); err != nil {
 			return err
 		}
 	}
-	return a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}, Lost: lost})
+	return a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}, Lost: lost})
 }
 
-// connect opens an attempt's input once it runs, and sends the client the offset at which to resume.
-func (a *attachment) connect(ctx context.Context, id runner.ID) {
+// connectInput opens an attempt's input once it runs, and sends the client the offset at which to resume.
+func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 	in, err := a.s.cfg.Reach.Input(ctx, id)
 	if err != nil {
 		return // The program has exited, so its output ends too.
 	}
 	defer in.Close()
 	at, over := in.Taken()
-	if err := a.c.note(apitype.Note{In: &apitype.Taken{At: at, Ended: over, Terminal: a.terminal}}); err != nil {
+	if err := a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: at, Ended: over, Terminal: a.terminal}}); err != nil {
 		return
 	}
 	a.mu.Lock()
 	if ctx.Err() == nil { // Otherwise the next attempt may have started.
-		a.to, a.id = in, id
-		a.came.Broadcast()
+		a.stdin, a.id = in, id
+		a.ready.Broadcast()
 	}
 	a.mu.Unlock()
 	<-ctx.Done()
 }
 
-// listen forwards the client's input and terminal size until the connection ends.
-func (a *attachment) listen(ctx context.Context) {
+// forwardInput forwards the client's input and terminal size until the connection ends.
+func (a *attachment) forwardInput(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		a.over = true
-		a.came.Broadcast()
+		a.closed = true
+		a.ready.Broadcast()
 	})()
 	taken := int64(-1)
 	for {
-		kind, b, err := a.c.receive()
+		kind, b, err := a.conn.receive()
 		if err != nil {
 			return
 		}
@@ -238,10 +260,10 @@ func (a *attachment) listen(ctx context.Context) {
 			continue
 		}
 		a.mu.Lock()
-		for a.to == nil && !a.over {
-			a.came.Wait()
+		for a.stdin == nil && !a.closed {
+			a.ready.Wait()
 		}
-		to, id := a.to, a.id
+		to, id := a.stdin, a.id
 		a.mu.Unlock()
 		if to == nil {
 			return
@@ -259,14 +281,14 @@ func (a *attachment) listen(ctx context.Context) {
 		case apitype.StreamResize:
 			var size apitype.Size
 			if json.Unmarshal(b, &size) == nil {
-				a.s.cfg.Reach.Resize(ctx, id, work.Terminal(size)) //nolint:errcheck // it has ended, as its output will say
+				a.s.cfg.Reach.Resize(ctx, id, work.Terminal(size)) //nolint:errcheck // The program has exited.
 			}
 			continue
 		}
 		if a.terminal && !ended {
 			continue
 		}
-		if a.c.note(apitype.Note{In: &apitype.Taken{At: taken, Ended: ended}}) != nil {
+		if a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: taken, Ended: ended}}) != nil {
 			return
 		}
 	}
@@ -289,12 +311,12 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 			err = nil // Other gang members may still run.
 		}
 	}
-	return nil, reachError(in.ID, err)
+	return nil, runnerError(in.ID, err)
 }
 
 // runningProgram returns the runner's ID of a running task, and its number of members.
 func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
-	bound, done := context.WithTimeout(ctx, reachWithin)
+	bound, done := context.WithTimeout(ctx, connectTimeout)
 	defer done()
 	_ = s.waitWhile(bound, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting }) // Errors are reported below.
 	t, err := s.taskStatus(ctx, work.TaskID(task))
@@ -306,11 +328,11 @@ func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bo
 	case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
 	}
-	return runner.ID{Task: task, Epoch: t.Attempt}, t.Spec.Request.Count(), s.checkTaskAccess(who(ctx), t)
+	return runner.ID{Task: task, Epoch: t.Attempt}, t.Spec.Request.Count(), s.checkTaskAccess(callerFrom(ctx), t)
 }
 
-// reachError converts a runner's error to an API error.
-func reachError(task uint64, err error) error {
+// runnerError converts a runner's error to an API error.
+func runnerError(task uint64, err error) error {
 	switch {
 	case err == nil:
 		return nil

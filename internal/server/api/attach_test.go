@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// taking is the input of a member in tests.
+// taking is a fake runner.Input.
 type taking struct {
 	r     *members
 	id    runner.ID
@@ -70,30 +70,30 @@ func (r *members) Dial(_ context.Context, id runner.ID, port int) (net.Conn, err
 	go func() {
 		defer r.hungUp.Add(1)
 		fmt.Fprintf(theirs, "%s", id)
-		theirs.Close() //nolint:errcheck // of a test
+		theirs.Close() //nolint:errcheck // Test cleanup.
 	}()
 	return ours, nil
 }
 
-// text collects what several goroutines write.
-type text struct {
+// syncBuffer is a buffer that is safe for concurrent use.
+type syncBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (x *text) Write(b []byte) (int, error) {
+func (x *syncBuffer) Write(b []byte) (int, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.b.Write(b)
 }
 
-func (x *text) String() string {
+func (x *syncBuffer) String() string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.b.String()
 }
 
-// wire makes connections that can be cut, and that lose what is sent before that.
+// wire dials connections that a test can break, dropping the data in flight.
 type wire struct {
 	mu   sync.Mutex
 	made int
@@ -128,7 +128,7 @@ func (x *wire) now() *lossy {
 	return x.last
 }
 
-// TestAttach: over connections that break again and again no byte is lost or doubled, in or out.
+// No byte of input or output is lost or duplicated when the connection breaks repeatedly.
 func TestAttach(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{Stdin: true})
@@ -136,7 +136,7 @@ func TestAttach(t *testing.T) {
 	c, err := client.New(w.url, w.aliceToken, client.WithHTTPClient(&http.Client{Transport: &http.Transport{DialContext: cable.dial}}))
 	ok(t, err)
 	in, send := io.Pipe()
-	var out text
+	var out syncBuffer
 	ended := make(chan error, 1)
 	go func() {
 		ended <- c.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{In: in, Out: &out}, Input: true})
@@ -180,13 +180,13 @@ func TestAttach(t *testing.T) {
 	}
 }
 
-// TestAttachEnds: the end of a task is its last word, and never looks like a connection that broke.
+// The client can distinguish the end of a task from a broken connection.
 func TestAttachEnds(t *testing.T) {
 	w := start(t, options{})
 	for range 100 {
 		x := w.running(w.alice, apitype.TaskSpec{Stdin: true})
 		in, send := io.Pipe()
-		var out text
+		var out syncBuffer
 		ended := make(chan error, 1)
 		go func() {
 			ended <- w.alice.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{In: in, Out: &out}, Input: true,
@@ -199,9 +199,8 @@ func TestAttachEnds(t *testing.T) {
 	}
 }
 
-// TestInputAgain: a program that is started again gets all input anew. It does not wait for ever
-// for what is not kept any more.
-func TestInputAgain(t *testing.T) {
+// A restarted program receives its input from the start. It does not hang on input that is no longer buffered.
+func TestInputReplayedAfterRestart(t *testing.T) {
 	w := start(t, options{})
 	for _, c := range [][2]string{{"work", ""}, {"work", "data"}, {"silent", "data"}, {"work", strings.Repeat("much data", 200_000)}} {
 		command, data := c[0], c[1]
@@ -234,8 +233,8 @@ func TestInputAgain(t *testing.T) {
 	}
 }
 
-// TestReachRights: a viewer reads and does not touch, and nobody gets into another's task.
-func TestReachRights(t *testing.T) {
+// A viewer can only read, and no caller can enter another tenant's task.
+func TestAttachPermissions(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{Terminal: "80x24"})
 	viewer, readOnly := w.client(w.role("viewer", "alice", false)), w.client(w.role("tenant", "alice", true))
@@ -253,7 +252,7 @@ func TestReachRights(t *testing.T) {
 	refused(t, w.bob.Attach(t.Context(), x.ID, client.Attachment{}), work.CodeNotFound)
 	ok(t, w.alice.Signal(t.Context(), x.ID, "INT"))
 	w.finish(x, 0, 0)
-	var out text
+	var out syncBuffer
 	ok(t, viewer.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{Out: &out}}))
 	if !strings.HasSuffix(out.String(), "INT\n") {
 		t.Errorf("a viewer reads %q", out.String())
@@ -263,12 +262,12 @@ func TestReachRights(t *testing.T) {
 	}
 }
 
-// TestPresent: the engine knows whether someone sits before a terminal, however many do.
-func TestPresent(t *testing.T) {
+// The engine counts a terminal as attached until its last client leaves.
+func TestTerminalAttachedUntilLastClientLeaves(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{Terminal: "80x24"})
 	left := func() (left bool) {
-		w.host.Read(func(e *engine.Engine) { left = e.Task(work.TaskID(x.ID)).Left != 0 })
+		w.host.Inspect(func(e *engine.Engine) { left = e.Task(work.TaskID(x.ID)).Left != 0 })
 		return left
 	}
 	if !left() {
@@ -276,8 +275,8 @@ func TestPresent(t *testing.T) {
 	}
 	sits := func() (leave func()) {
 		ctx, leave := context.WithCancel(t.Context())
-		var out text
-		go w.alice.Attach(ctx, x.ID, client.Attachment{Streams: client.Streams{Out: &out}, Input: true}) //nolint:errcheck // it is given up
+		var out syncBuffer
+		go w.alice.Attach(ctx, x.ID, client.Attachment{Streams: client.Streams{Out: &out}, Input: true}) //nolint:errcheck // The test cancels it.
 		w.poll("it is connected", func() bool { return out.String() != "" })
 		return leave
 	}
@@ -288,7 +287,7 @@ func TestPresent(t *testing.T) {
 	w.poll("all have left", left)
 }
 
-// TestForward: what is sent to a port of a task arrives, and a port that nobody listens on says so.
+// Data reaches the task's port, and a closed port gives an error.
 func TestForward(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{})
@@ -308,7 +307,7 @@ func TestForward(t *testing.T) {
 	}
 }
 
-// TestForwardRefused: a call that cannot go on as a WebSocket leaves no connection behind.
+// A failed WebSocket upgrade does not leak the connection to the task.
 func TestForwardRefused(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{})

@@ -18,8 +18,8 @@ const requestHeader = "X-Request-Id"
 
 var requestID = lazyregexp.New(`^[A-Za-z0-9._-]{1,64}$`)
 
-// requestOf returns the client's request ID if it is valid, and otherwise a new one.
-func requestOf(r *http.Request) string {
+// requestIDOf returns the client's request ID if it is valid, and otherwise a new one.
+func requestIDOf(r *http.Request) string {
 	if id := r.Header.Get(requestHeader); requestID().MatchString(id) {
 		return id
 	}
@@ -34,14 +34,17 @@ func recorderOf(ctx context.Context) *recorder {
 	return rec
 }
 
-func truncate(s string, most int) string { return s[:min(len(s), most)] }
+func truncate(s string, limit int) string { return s[:min(len(s), limit)] }
 
 // auditAPI exports the audit log.
 type auditAPI struct{ *server }
 
 func (s *auditAPI) routes() {
-	register(s.server, op{id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson", summary: "Export the audit log",
-		description: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included."}, s.getAudit)
+	register(s.server, op{
+		id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson",
+		summary:     "Export the audit log",
+		description: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included.",
+	}, s.getAudit)
 }
 
 func (s *auditAPI) getAudit(ctx context.Context, in *struct {

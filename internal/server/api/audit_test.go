@@ -28,7 +28,7 @@ func toJSON(t *testing.T, v any) string {
 	return string(b)
 }
 
-// served asks the handler itself, as after a restart the server in front has the one before.
+// served calls the current handler directly. After a restart, the HTTP server still has the old one.
 func (w *world) served(token string) int {
 	rec := httptest.NewRecorder()
 	r := httptest.NewRequestWithContext(w.t.Context(), http.MethodGet, "/v1/whoami", http.NoBody)
@@ -42,8 +42,7 @@ func (w *world) audited(q client.AuditQuery) []apitype.AuditEntry {
 	return all(w.t, w.admin.Audit(w.t.Context(), q))
 }
 
-// TestAudit: who, what, from where, with what result; every write and every refusal; and
-// nothing secret.
+// The audit log records the caller, operation, address and result of every write and rejection, and no secrets.
 func TestAudit(t *testing.T) {
 	w := start(t, options{})
 	const secret = "hunter2-is-not-to-be-seen"
@@ -57,11 +56,11 @@ func TestAudit(t *testing.T) {
 	for _, x := range []struct {
 		token, method, path, body string
 	}{
-		{w.bobToken, "GET", "/v1/tasks/1?wait=0s&until=ended", ""}, // another's
+		{w.bobToken, "GET", "/v1/tasks/1?wait=0s&until=ended", ""}, // another tenant's task
 		{ci.Token, "POST", "/v1/tokens", `{"role":"admin","name":"` + secret + `"}`},
 		{"gpt_alice_" + secret, "DELETE", "/v1/tasks/1?array=" + secret, ""},
 		{ci.Token, "POST", "/v1/tasks", `{"command":["x"],"gpus":"` + secret + `"}`},
-		{ci.Token, "GET", "/v1/tasks", ""}, // a read that is answered is not in it
+		{ci.Token, "GET", "/v1/tasks", ""}, // Successful reads are not audited.
 	} {
 		w.call(x.token, x.method, x.path, x.body, "X-Request-Id", "req-1", "X-Forwarded-For", "192.0.2.7")
 	}
@@ -110,8 +109,8 @@ func first[T any](seq func(func(T, error) bool)) (x T, err error) {
 	return x, err
 }
 
-// TestRequestIdentity: a client's is kept where it can be one, and every answer has one.
-func TestRequestIdentity(t *testing.T) {
+// Every response has a request ID, which is the client's if that is valid.
+func TestRequestID(t *testing.T) {
 	w := start(t, options{})
 	if a := w.call(w.aliceToken, "GET", "/v1/whoami", "", "X-Request-Id", "abc-1.2"); a.header.Get("X-Request-Id") != "abc-1.2" {
 		t.Errorf("got %q", a.header.Get("X-Request-Id"))
@@ -123,12 +122,11 @@ func TestRequestIdentity(t *testing.T) {
 	}
 }
 
-// TestRateLimit: over HTTP, one who asks too often is told when to come back, others are
-// not held up, and calls without a known token are bounded by address without holding up
-// who has one.
+// A rate-limited caller gets Retry-After and does not affect others. Failed authentications are limited by
+// address, without affecting valid tokens.
 func TestRateLimit(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) { c.Limits = api.Limits{Calls: 0.01, Burst: 3, Failed: 2} }})
-	var last answer
+	var last response
 	for range 4 {
 		last = w.whoami(w.aliceToken)
 	}
@@ -150,8 +148,8 @@ func TestRateLimit(t *testing.T) {
 	}
 }
 
-// TestSecretsNowhere: the value of a secret is in no answer, fact or journal; the name of
-// one that is not there is refused at once.
+// A secret's value appears in no response, fact or journal record. A reference to a missing secret is rejected at
+// submission.
 func TestSecretsNowhere(t *testing.T) {
 	w := start(t, options{})
 	const value = "the-value-itself"
@@ -199,7 +197,7 @@ func TestSecretsNowhere(t *testing.T) {
 	}
 }
 
-// TestDirs: a working directory outside the list is refused before anything is kept.
+// A working directory outside tasks.dirs is rejected before anything is stored.
 func TestDirs(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) { c.Dirs = []string{"/home", "/data/shared"} }})
 	for dir, good := range map[string]bool{"": true, "/home": true, "/home/ann/x": true, "/data/shared": true, "/data": false, "/data/sharedx": false, "/home/../etc": false, "home": false, "/": false, "/homes": false} {
@@ -214,10 +212,10 @@ func TestDirs(t *testing.T) {
 	}
 }
 
-// TestRefusedContainers: an image that may not run here is refused before anything is kept.
+// A forbidden image is rejected before anything is stored.
 func TestRefusedContainers(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) {
-		c.Refuses = func(c work.Container) error {
+		c.CheckContainer = func(c work.Container) error {
 			if c.Image == "evil" {
 				return errors.New("image evil may not be run here")
 			}
@@ -232,9 +230,8 @@ func TestRefusedContainers(t *testing.T) {
 	ok(t, err)
 }
 
-// TestFloodIsNotAudited: calls from nobody known are in the audit log no more often than
-// they are answered, whatever they show, so that a flood neither fills the disk nor pushes
-// out what was there.
+// Unauthenticated requests over the rate limit are not audited, so that a flood cannot fill the disk or rotate the
+// log.
 func TestFloodIsNotAudited(t *testing.T) {
 	away := verifier(func(string) (auth.Identity, error) { return auth.Identity{}, unavailable() })
 	w := start(t, options{change: func(c *api.Config) { c.Limits, c.OIDC = api.Limits{Failed: 5}, away }})
@@ -247,8 +244,8 @@ func TestFloodIsNotAudited(t *testing.T) {
 	}
 }
 
-// TestRefusalsDoNotFlood: nor do refused calls of someone known; how many are left out is
-// told, and what changes something is always there.
+// Audit entries for a known caller's rejections are rate-limited and count the omitted ones. Successful writes are
+// always audited.
 func TestRefusalsDoNotFlood(t *testing.T) {
 	c := clock{at: time.Date(2026, 12, 3, 8, 0, 0, 0, time.UTC)}
 	w := start(t, options{change: func(x *api.Config) { x.Now = c.now }})
@@ -275,7 +272,7 @@ type verifier func(token string) (auth.Identity, error)
 
 func (v verifier) Verify(_ context.Context, token string) (auth.Identity, error) { return v(token) }
 
-// unavailable is what is said while no issuer answers: nothing listens there.
+// unavailable returns the error for an unreachable OIDC issuer.
 func unavailable() error {
 	o, err := auth.NewOIDC(auth.OIDCOptions{Issuer: "http://127.0.0.1:1", Audience: "x"})
 	if err == nil {
@@ -284,8 +281,8 @@ func unavailable() error {
 	return err
 }
 
-// TestOtherSites: with a certificate, which a browser shows whoever's page asks, nothing is
-// changed for a page of another site; with a token, which no other page has, it is.
+// Cross-site writes are rejected with a client certificate, which browsers send automatically, but allowed with a
+// token.
 func TestOtherSites(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) {
 		c.Certificate = auth.Certificates{TenantFrom: "cn"}.Identify
@@ -313,9 +310,9 @@ func TestOtherSites(t *testing.T) {
 	}
 }
 
-// TestOutsiders: who comes in by an issuer acts in its role; a tenant that is not there, and
-// an issuer that does not answer, are told from a token that does not count.
-func TestOutsiders(t *testing.T) {
+// An OIDC user gets the role in its token. A missing tenant, an unreachable issuer and an invalid token give
+// different errors.
+func TestOIDCCallers(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) {
 		c.OIDC = verifier(func(token string) (auth.Identity, error) {
 			id := auth.Identity{Kind: auth.KindOIDC, ID: "ann", Role: work.RoleTenant}

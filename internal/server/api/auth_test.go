@@ -13,18 +13,18 @@ import (
 	"github.com/gpupool/gpupool/internal/server/api"
 )
 
-// made is what the rows of the matrix are about: each caller gets fresh ones.
+// made holds the resources that the matrix operates on. Each caller gets fresh ones.
 type made struct {
 	task  apitype.Task
 	lease apitype.Lease
-	spare string // a tenant that only the admin has a use for
+	spare string // a tenant for the admin to modify
 
 	token, secret string
 }
 
-// matrix says for each operation how it is called on what belongs to alice, and what is
-// answered to bob, alice, a viewer of alice, one of all, an operator and an admin. A token of
-// alice that may only read is answered as her viewer is, mostly. Without a token it is always 401.
+// matrix gives a request on alice's resources for each operation, with the expected status for bob, alice, alice's
+// viewer, a global viewer, an operator and an admin. Alice's read-only token mostly behaves like her viewer.
+// Without a token, the status is always 401.
 var matrix = map[string]struct {
 	path func(m made) string
 	body string
@@ -38,31 +38,31 @@ var matrix = map[string]struct {
 	"get-task":        {task(""), "", 404, 200, 200, 200, 200, 200},
 	"cancel-task":     {task(""), "", 404, 200, 403, 403, 200, 200},
 	"explain-task":    {task("/explain"), "", 404, 200, 200, 200, 200, 200},
-	"attach-task":     {task("/attach"), "", 404, 409, 409, 409, 409, 409}, // it goes on as a WebSocket, if it may
+	"attach-task":     {task("/attach"), "", 404, 409, 409, 409, 409, 409}, // 409: authorized, but not a WebSocket
 	"exec-task":       {task("/exec"), "", 404, 409, 403, 403, 409, 409},
 	"forward-task":    {task("/forward?port=80"), "", 404, 409, 403, 403, 409, 409},
 	"signal-task":     {task("/signal"), `{"signal":"HUP"}`, 404, 204, 403, 403, 204, 204},
 	"hold-task":       {task("/hold"), "", 404, 409, 403, 403, 409, 409}, // it runs
 	"release-task":    {task("/release"), "", 404, 409, 403, 403, 409, 409},
 	"checkpoint-task": {task("/checkpoint"), "", 404, 200, 403, 403, 200, 200},
-	"park-task":       {task("/park"), "", 404, 409, 403, 403, 409, 409}, // a part of a GPU
+	"park-task":       {task("/park"), "", 404, 409, 403, 403, 409, 409}, // a fractional GPU
 	"wake-task":       {task("/wake"), "", 404, 200, 403, 403, 200, 200},
-	"resize-task":     {task("/resize"), `{"gpus":"2"}`, 404, 409, 403, 403, 409, 409},       // a part of a GPU, which has no other size
+	"resize-task":     {task("/resize"), `{"gpus":"2"}`, 404, 409, 403, 403, 409, 409},       // a fractional GPU cannot be resized
 	"change-task":     {task("/change"), `{"priority":"low"}`, 404, 409, 403, 403, 409, 409}, // it runs
 	"preempt-task":    {task("/preempt"), "", 404, 200, 403, 403, 200, 200},
 	"finish-task":     {task("/finish"), "", 404, 200, 403, 403, 200, 200},
 	"rerun-task":      {task("/rerun"), "", 404, 409, 403, 403, 409, 409}, // it runs
 	"task-logs":       {task("/logs"), "", 404, 200, 200, 200, 200, 200},
 	"task-files":      {task("/files"), "", 404, 404, 403, 403, 404, 404},                                    // these have none
-	"put-upload":      {at("/v1/uploads/ABCDEFGHIJKLMNOPQRSTUVWXYZ"), "piece", 204, 204, 403, 403, 204, 204}, // its name is made up by who sends it
+	"put-upload":      {at("/v1/uploads/ABCDEFGHIJKLMNOPQRSTUVWXYZ"), "piece", 204, 204, 403, 403, 204, 204}, // the client chooses the ID
 	"list-bookings":   {at("/v1/bookings"), "", 200, 200, 200, 200, 200, 200},
-	"make-booking":    {at("/v1/bookings"), `{"tenant":"alice","gpus":1,"for":"1h"}`, 403, 409, 403, 403, 409, 409}, // pools of tests take none
+	"make-booking":    {at("/v1/bookings"), `{"tenant":"alice","gpus":1,"for":"1h"}`, 403, 409, 403, 403, 409, 409}, // bookings are disabled
 	"delete-booking":  {at("/v1/bookings/7"), "", 404, 404, 403, 403, 404, 404},
 	"create-lease":    {at("/v1/leases"), `{"tenant":"alice","gpus":"1/7"}`, 403, 201, 403, 403, 201, 201},
 	"list-leases":     {at("/v1/leases"), "", 200, 200, 200, 200, 200, 200},
 	"get-lease":       {lease(""), "", 404, 200, 200, 200, 200, 200},
 	"renew-lease":     {lease("/renew"), `{"epoch":1}`, 404, 200, 403, 403, 200, 200},
-	"renew-leases":    {at("/v1/leases/renew"), `{"leases":[{"id":1,"epoch":1}]}`, 200, 200, 403, 403, 200, 200}, // each is answered by itself
+	"renew-leases":    {at("/v1/leases/renew"), `{"leases":[{"id":1,"epoch":1}]}`, 200, 200, 403, 403, 200, 200}, // errors are reported for each lease
 	"release-lease":   {lease("?epoch=1"), "", 404, 200, 403, 403, 200, 200},
 	"list-hosts":      {at("/v1/hosts"), "", 200, 200, 200, 200, 200, 200},
 	"delete-host":     {at("/v1/hosts/none"), "", 403, 403, 403, 403, 404, 404},
@@ -130,7 +130,7 @@ func spare(rest string) func(made) string {
 
 // TestAuthMatrix calls every operation of the document as every kind of caller.
 func TestAuthMatrix(t *testing.T) {
-	w := start(t, options{shape: "8x8xH100-80GB"}) // each operation uses up some
+	w := start(t, options{shape: "8x8xH100-80GB"}) // Each operation consumes GPUs.
 	ops := operations(t, w)
 	for id := range matrix {
 		if _, known := ops[id]; !known {
@@ -160,7 +160,7 @@ func TestAuthMatrix(t *testing.T) {
 				t.Fatalf("operation %s has no row in the matrix of who may call it: add one", id)
 			}
 			reads := row.reader
-			if id == "task-files" { // hers to read, and no viewer's
+			if id == "task-files" { // Her read-only token may download files, but a viewer may not.
 				reads = row.alice
 			}
 			for _, c := range []struct {
@@ -181,7 +181,7 @@ func TestAuthMatrix(t *testing.T) {
 				if a.status >= 400 {
 					checkProblem(t, a)
 				} else if method != http.MethodGet && row.path(m) != row.path(made{}) {
-					m = fresh() // it may be used up
+					m = fresh() // The request may have consumed them.
 				}
 				if (a.header.Get("WWW-Authenticate") != "") != (c.want == 401) {
 					t.Errorf("%s: WWW-Authenticate is %q at %d", c.who, a.header.Get("WWW-Authenticate"), a.status)
@@ -222,7 +222,7 @@ func operations(t *testing.T, w *world) map[string]string {
 	return ops
 }
 
-func checkProblem(t *testing.T, a answer) apitype.Problem {
+func checkProblem(t *testing.T, a response) apitype.Problem {
 	t.Helper()
 	var p apitype.Problem
 	if err := json.Unmarshal([]byte(a.body), &p); err != nil || a.header.Get("Content-Type") != "application/problem+json" ||
@@ -258,8 +258,7 @@ func TestAuthorizationHeader(t *testing.T) {
 	}
 }
 
-// TestIsolation looks at everything as bob while alice works, and must find no trace
-// of her.
+// While alice's tasks run, no response to bob mentions her.
 func TestIsolation(t *testing.T) {
 	w := start(t, options{})
 	secret := apitype.TaskSpec{Name: "alice-name", GPUs: "1/7", Command: []string{"alice-command"}, Env: []string{"KEY=alice-env"}}

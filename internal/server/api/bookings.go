@@ -15,15 +15,21 @@ func (s *bookingAPI) routes() {
 	const tag = "bookings"
 	register(s.server, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, summary: "List bookings by start time",
 		description: "All callers see all bookings, so that they can plan around them."}, s.listBookings)
-	register(s.server, op{id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201, summary: "Reserve GPUs in advance"}, s.makeBooking)
-	register(s.server, op{id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204, summary: "Cancel a booking"}, s.deleteBooking)
+	register(s.server, op{
+		id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201,
+		summary: "Reserve GPUs in advance",
+	}, s.makeBooking)
+	register(s.server, op{
+		id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204,
+		summary: "Cancel a booking",
+	}, s.deleteBooking)
 }
 
-func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
-	return pageByIndex(s.host.Bookings(), *in), nil
+func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*response[apitype.Page[apitype.Booking]], error) {
+	return pageByIndex(s.loop.Bookings(), *in), nil
 }
 
-func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*answer[apitype.Booking], error) {
+func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*response[apitype.Booking], error) {
 	spec := work.Spec{Tenant: in.Body.Tenant, Pool: in.Body.Pool}
 	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return nil, err
@@ -33,19 +39,26 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.host.Do(ctx, engine.Book{Tenant: spec.Tenant, Pool: spec.Pool, GPUs: in.Body.GPUs, From: from, For: lasts, By: who(ctx).String()})
+	id, err := s.loop.Apply(ctx, engine.Book{
+		Tenant: spec.Tenant,
+		Pool:   spec.Pool,
+		GPUs:   in.Body.GPUs,
+		From:   from,
+		For:    lasts,
+		By:     callerFrom(ctx).String(),
+	})
 	if err != nil {
 		return nil, err
 	}
-	return answerOf(s.host.Booking(scopeOf(ctx), uint64(id)))
+	return respond(s.loop.Booking(scopeOf(ctx), uint64(id)))
 }
 
 func (s *bookingAPI) deleteBooking(ctx context.Context, in *struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the booking"`
 }) (*struct{}, error) {
-	if _, err := s.host.Booking(scopeOf(ctx), in.ID); err != nil {
+	if _, err := s.loop.Booking(scopeOf(ctx), in.ID); err != nil {
 		return nil, err
 	}
-	_, err := s.host.Do(ctx, engine.Unbook{ID: in.ID, By: who(ctx).String()})
+	_, err := s.loop.Apply(ctx, engine.Unbook{ID: in.ID, By: callerFrom(ctx).String()})
 	return nil, err
 }

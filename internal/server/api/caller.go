@@ -20,9 +20,9 @@ type caller struct {
 	readOnly bool
 	token    string // hash of its token, so that streams can detect revocation
 
-	session string    // hash of its browser session token, if any
-	linked  bool      // it presented a single-use sign-in link
-	last    time.Time // latest expiry of any session derived from this one
+	session   string    // hash of its browser session token, if any
+	viaLink   bool      // it presented a single-use sign-in link
+	maxExpiry time.Time // latest expiry of any session derived from this one
 }
 
 func (c caller) String() string {
@@ -63,12 +63,12 @@ func (c caller) scope() query.Scope {
 	return query.Scope{All: c.seesAll(), Tenant: c.Tenant, LocalUser: c.User != nil}
 }
 
-func scopeOf(ctx context.Context) query.Scope { return who(ctx).scope() }
+func scopeOf(ctx context.Context) query.Scope { return callerFrom(ctx).scope() }
 
 type callerKey struct{}
 
-// who returns the caller that authenticate stored in the context.
-func who(ctx context.Context) caller {
+// callerFrom returns the caller that authenticate stored in the context.
+func callerFrom(ctx context.Context) caller {
 	c, _ := ctx.Value(callerKey{}).(caller)
 	return c
 }
@@ -77,8 +77,8 @@ func unauthenticated(format string, args ...any) error {
 	return work.Errorf(work.CodeUnauthed, format, args...)
 }
 
-// guarded reports whether a path needs authentication.
-func guarded(path string) bool {
+// requiresAuth reports whether a path needs authentication.
+func requiresAuth(path string) bool {
 	return path == "/v1" || strings.HasPrefix(path, "/v1/") || apitype.AsksModel(path)
 }
 
@@ -94,7 +94,7 @@ type authenticator struct {
 // authenticate identifies the caller of a guarded path, and applies its rate limits.
 func (s *authenticator) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !guarded(r.URL.Path) {
+		if !requiresAuth(r.URL.Path) {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -114,9 +114,9 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 		}
 		recorderOf(r.Context()).caller = c
 		if !apitype.AsksModel(r.URL.Path) { // Inference has limits of its own.
-			done, err := s.limits.enter(c, s.now())
+			done, err := s.limits.admit(c, s.now())
 			if err != nil {
-				writeRefusal(w, err)
+				writeError(w, err)
 				return
 			}
 			defer done()
@@ -131,7 +131,7 @@ func (s *authenticator) rejectCaller(w http.ResponseWriter, r *http.Request, err
 	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
 		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
-	writeRefusal(w, cmp.Or(s.limits.failed(r.RemoteAddr, s.now()), err))
+	writeError(w, cmp.Or(s.limits.countAuthFailure(r.RemoteAddr, s.now()), err))
 }
 
 // callerOf authenticates a request by its token, else by its Unix socket or client certificate.
@@ -192,7 +192,7 @@ func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 // stillValid reports whether a caller's token, session and tenant still exist and have not expired.
 func (s *authenticator) stillValid(c caller) bool {
 	if c.session != "" {
-		if _, counts := s.sessions.find(c.session, s.now()); !counts {
+		if _, valid := s.sessions.find(c.session, s.now()); !valid {
 			return false
 		}
 	}
@@ -203,7 +203,7 @@ func (s *authenticator) stillValid(c caller) bool {
 	if !c.Expires.IsZero() && !s.now().Before(c.Expires) {
 		return false
 	}
-	return c.Tenant == "" || s.host.Known().Tenant(c.Tenant)
+	return c.Tenant == "" || s.loop.Auth().HasTenant(c.Tenant)
 }
 
 // localCaller is the caller for a local user, whose tenant is created at the first request.

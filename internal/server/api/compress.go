@@ -11,7 +11,7 @@ import (
 func compress(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Add("Vary", "Accept-Encoding")
-		if r.Method != http.MethodGet || !takesGzip(r.Header.Get("Accept-Encoding")) {
+		if r.Method != http.MethodGet || !acceptsGzip(r.Header.Get("Accept-Encoding")) {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -23,7 +23,7 @@ func compress(next http.Handler) http.Handler {
 	})
 }
 
-func takesGzip(accepted string) bool {
+func acceptsGzip(accepted string) bool {
 	for part := range strings.SplitSeq(accepted, ",") {
 		name, quality, _ := strings.Cut(part, ";")
 		if strings.TrimSpace(name) == "gzip" {
@@ -36,15 +36,15 @@ func takesGzip(accepted string) bool {
 // compressor decides whether to compress once the content type is known.
 type compressor struct {
 	http.ResponseWriter
-	metrics bool // compress any content type
-	begun   bool
-	zip     *gzip.Writer // nil if the response is not compressed
+	metrics     bool // compress any content type
+	wroteHeader bool
+	zip         *gzip.Writer // nil if the response is not compressed
 }
 
 // WriteHeader is http.ResponseWriter's.
 func (c *compressor) WriteHeader(status int) {
-	if !c.begun {
-		c.begun = true
+	if !c.wroteHeader {
+		c.wroteHeader = true
 		if status == http.StatusOK && (c.metrics || c.Header().Get("Content-Type") == "application/json") {
 			c.Header().Set("Content-Encoding", "gzip")
 			c.Header().Del("Content-Length")
@@ -55,7 +55,7 @@ func (c *compressor) WriteHeader(status int) {
 }
 
 func (c *compressor) Write(b []byte) (int, error) {
-	if !c.begun {
+	if !c.wroteHeader {
 		c.WriteHeader(http.StatusOK)
 	}
 	if c.zip != nil {

@@ -34,7 +34,8 @@ func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method strin
 
 // preflight answers a browser's CORS preflight request.
 func (s *authenticator) preflight(w http.ResponseWriter, r *http.Request) {
-	h, method := w.Header(), r.Header.Get("Access-Control-Request-Method")
+	h := w.Header()
+	method := r.Header.Get("Access-Control-Request-Method")
 	if !s.allowOrigin(h, r, method) {
 		writeProblem(w, problem(work.CodeForbidden, fmt.Sprintf("pages of origin %q may not call this: the origins in server.cors_origins may use and list models", truncate(r.Header.Get("Origin"), 256))))
 		return

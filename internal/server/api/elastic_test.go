@@ -28,7 +28,7 @@ func TestElasticSubmitted(t *testing.T) {
 		`"gpus":"2..8","max":"8"`:             "given twice",
 	} {
 		a := w.call(w.aliceToken, "POST", "/v1/tasks", `{"command":["x"],`+body+`}`)
-		status := 409 // it is as documented, and contradicts itself
+		status := 409 // It matches the schema, but is contradictory.
 		if want == "on_idle" || want == "on_resize" || want == "resize_signal" {
 			status = 422
 		}
@@ -44,7 +44,7 @@ func TestElasticSubmitted(t *testing.T) {
 	}
 }
 
-// TestResize gives a task another size, as its tenant and as an admin, and nobody else.
+// A task can be resized by its tenant or an admin, but not by another tenant.
 func TestResize(t *testing.T) {
 	w := start(t, options{shape: "4xH100-80GB"})
 	x := w.running(w.alice, apitype.TaskSpec{GPUs: "1..3", OnResize: "restart"})

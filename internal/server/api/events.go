@@ -29,17 +29,19 @@ type eventAPI struct {
 }
 
 func (s *eventAPI) routes() {
-	register(s.server, op{id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
+	register(s.server, op{
+		id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
 		summary:     "Stream events",
-		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained."}, s.events)
+		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained.",
+	}, s.events)
 	s.api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event") // documents the data of the stream
 }
 
 type eventQuery struct {
-	After string `query:"after" format:"cursor" maxLength:"20" doc:"Resume after this sequence number, as far as events are retained; default: from now"`
-	Last  string `header:"Last-Event-ID" maxLength:"20" doc:"Like after, and takes precedence; sent by reconnecting clients"`
-	Task  uint64 `query:"task" doc:"Only this task's events"`
-	Go    bool   `query:"follow" default:"true" doc:"Keep streaming new events; if false, the response ends after the past ones"`
+	After  string `query:"after" format:"cursor" maxLength:"20" doc:"Resume after this sequence number, as far as events are retained; default: from now"`
+	Last   string `header:"Last-Event-ID" maxLength:"20" doc:"Like after, and takes precedence; sent by reconnecting clients"`
+	Task   uint64 `query:"task" doc:"Only this task's events"`
+	Follow bool   `query:"follow" default:"true" doc:"Keep streaming new events; if false, the response ends after the past ones"`
 }
 
 // after returns the sequence number to resume after.
@@ -56,7 +58,7 @@ func (q *eventQuery) after(now uint64) (uint64, error) {
 }
 
 func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResponse, error) {
-	after, err := in.after(s.host.LastEvent())
+	after, err := in.after(s.loop.LastEvent())
 	if err != nil {
 		return nil, err
 	}
@@ -66,8 +68,8 @@ func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResp
 		}
 	}
 	return streamTo("text/event-stream", func(w stream) error {
-		t := &eventStream{s: s, c: who(ctx), task: work.TaskID(in.Task), out: w, seen: after}
-		return t.run(ctx, in.Go)
+		t := &eventStream{s: s, c: callerFrom(ctx), task: work.TaskID(in.Task), out: w, seen: after}
+		return t.run(ctx, in.Follow)
 	}), nil
 }
 
@@ -83,21 +85,21 @@ type eventStream struct {
 
 // run sends the retained events and, if follow is set, new ones until the client disconnects, its token is
 // revoked or the loop stops. The client can always reconnect and resume.
-func (t *eventStream) run(ctx context.Context, follow bool) error {
+func (es *eventStream) run(ctx context.Context, follow bool) error {
 	keepalive := time.NewTicker(heartbeat)
 	defer keepalive.Stop()
 	sendEmpty := true
 	for {
-		update := t.s.host.Watch(t.seen)
-		if update.After > t.seen {
-			t.gap(update.After)
+		update := es.s.loop.Watch(es.seen)
+		if update.After > es.seen {
+			es.gap(update.After)
 		}
 		for _, ev := range update.Events {
-			t.add(ev)
+			es.add(ev)
 		}
-		t.seen = update.Last
-		if sendEmpty || t.buf.Len() > 0 {
-			if err := t.send(); err != nil {
+		es.seen = update.Last
+		if sendEmpty || es.buf.Len() > 0 {
+			if err := es.send(); err != nil {
 				return err
 			}
 		}
@@ -108,7 +110,7 @@ func (t *eventStream) run(ctx context.Context, follow bool) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-keepalive.C:
-			if !t.s.authn.stillValid(t.c) {
+			if !es.s.authn.stillValid(es.c) {
 				return nil
 			}
 			sendEmpty = true
@@ -119,34 +121,34 @@ func (t *eventStream) run(ctx context.Context, follow bool) error {
 }
 
 // add buffers an event if it passes the client's filter and permissions.
-func (t *eventStream) add(ev loop.Event) {
-	if t.task > 0 && ev.Task != t.task || !t.c.seesAll() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
+func (es *eventStream) add(ev loop.Event) {
+	if es.task > 0 && ev.Task != es.task || !es.c.seesAll() && (ev.Task == 0 || !es.c.owns(ev.Tenant)) {
 		return
 	}
-	t.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant))
+	es.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, es.c), ev.Tenant))
 }
 
 // gap reports that the events up to last are no longer retained.
-func (t *eventStream) gap(last uint64) {
-	text := fmt.Sprintf("events %d to %d are no longer retained", t.seen+1, last)
-	t.write(apitype.Event{Seq: last, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
+func (es *eventStream) gap(last uint64) {
+	text := fmt.Sprintf("events %d to %d are no longer retained", es.seen+1, last)
+	es.write(apitype.Event{Seq: last, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
 }
 
-func (t *eventStream) write(ev apitype.Event) {
+func (es *eventStream) write(ev apitype.Event) {
 	data, err := json.Marshal(ev)
 	if err != nil {
-		t.s.log.Error("cannot write an event", "seq", ev.Seq, "err", err)
+		es.s.log.Error("cannot write an event", "seq", ev.Seq, "err", err)
 		return
 	}
-	fmt.Fprintf(&t.buf, "id: %d\nevent: %s\ndata: %s\n\n", ev.Seq, ev.Kind, data)
+	fmt.Fprintf(&es.buf, "id: %d\nevent: %s\ndata: %s\n\n", ev.Seq, ev.Kind, data)
 }
 
 // send flushes the buffer. It appends the current position, so that a client that reconnects skips events that
 // were filtered out.
-func (t *eventStream) send() error {
-	fmt.Fprintf(&t.buf, ": \nid: %d\n\n", t.seen)
-	_, err := t.out.Write(t.buf.Bytes())
-	t.buf.Reset()
+func (es *eventStream) send() error {
+	fmt.Fprintf(&es.buf, ": \nid: %d\n\n", es.seen)
+	_, err := es.out.Write(es.buf.Bytes())
+	es.buf.Reset()
 	return err
 }
 

@@ -43,7 +43,7 @@ func TestEvents(t *testing.T) {
 	ok(t, err)
 	everything := take(t, w.admin, client.EventQuery{All: true}, "part.freed", x.ID)
 	past := 0
-	for _, err := range w.admin.Events(t.Context(), client.EventQuery{All: true, Past: true}) { // which ends
+	for _, err := range w.admin.Events(t.Context(), client.EventQuery{All: true, Past: true}) { // This stream ends.
 		ok(t, err)
 		past++
 	}
@@ -85,7 +85,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// TestEventsResume cuts the connection again and again and wants every event once.
+// Each event arrives exactly once although the connection breaks repeatedly.
 func TestEventsResume(t *testing.T) {
 	w := start(t, options{})
 	var mu sync.Mutex
@@ -102,8 +102,8 @@ func TestEventsResume(t *testing.T) {
 	defer proxy.Close()
 	c, err := client.New(proxy.URL, w.adminToken)
 	ok(t, err)
-	// Each task waits for the one before it to be seen, so that there is always more
-	// to say than one connection may: facts that wait together go out together.
+	// Submit each task only after the previous one was seen. Otherwise the events would be batched into too few
+	// writes to break the connection.
 	const tasks = 5
 	var submitting sync.WaitGroup
 	next := func() { submitting.Go(func() { w.running(w.alice, apitype.TaskSpec{GPUs: "1/7"}) }) }
@@ -151,7 +151,7 @@ func (c *cutter) Write(b []byte) (int, error) {
 
 func (c *cutter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-// TestEventsGap asks a server that was restarted for what it no longer keeps.
+// A restarted server reports a gap for the events from before its start.
 func TestEventsGap(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{GPUs: "1/7"})
@@ -177,9 +177,9 @@ func TestEventsQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := build(t, options{})
 		token := "gpk_1_secret"
-		_, err := w.host.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
+		_, err := w.host.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
 		ok(t, err)
-		_, err = w.host.Do(t.Context(), engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "alice", Hash: api.HashToken(token)}})
+		_, err = w.host.Apply(t.Context(), engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "alice", Hash: api.HashToken(token)}})
 		ok(t, err)
 		rec := &written{header: http.Header{}}
 		req := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/v1/events", nil)
@@ -194,7 +194,7 @@ func TestEventsQuiet(t *testing.T) {
 			t.Errorf("in a quiet minute there were %d signs of life in %q, want one at the start and 4 after it", n, rec.text())
 		}
 		before := rec.count("id: ")
-		_, err = w.host.Do(t.Context(), engine.RemoveToken{ID: "1"}) // no event for a tenant
+		_, err = w.host.Apply(t.Context(), engine.RemoveToken{ID: "1"}) // no event for a tenant
 		ok(t, err)
 		<-ended
 		if rec.count("id: ") != before || rec.count("data:") != 0 {
@@ -217,7 +217,7 @@ func TestEventsSlow(t *testing.T) {
 		}()
 		synctest.Wait()
 		for i := range 3000 {
-			_, err := w.host.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice", LimitGPUs: float64(i)}})
+			_, err := w.host.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice", LimitGPUs: float64(i)}})
 			ok(t, err)
 		}
 		close(stuck.block)
@@ -229,10 +229,10 @@ func TestEventsSlow(t *testing.T) {
 	})
 }
 
-// written is a response that is kept, and that may block.
+// written is a ResponseWriter that records the body and can block.
 type written struct {
 	header http.Header
-	block  chan struct{} // nil: never
+	block  chan struct{} // if set, writes wait until it is closed
 	mu     sync.Mutex
 	b      []byte
 }

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	reachWithin = 10 * time.Second // for connecting to a program
-	lastWords   = 2 * time.Second  // after it exits, for output that its children hold open
+	connectTimeout = 10 * time.Second // for connecting to a program
+	drainTimeout   = 2 * time.Second  // after it exits, for output that its children hold open
 )
 
 type execQuery struct {
@@ -31,10 +31,10 @@ type execQuery struct {
 
 func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
 	id, err := s.runningMember(ctx, in.ID, in.Member)
-	if err := cmp.Or(err, in.wanted()); err != nil {
+	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	by := who(ctx)
+	by := callerFrom(ctx)
 	return s.upgrade(func(c socket) error {
 		x, err := c.readExec()
 		x.Typed = by.isLocalShell()
@@ -45,15 +45,15 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 		if err == nil {
 			ctx, end := context.WithCancel(c.ctx) // The command may use this context for its whole run, so it has no deadline.
 			defer end()
-			late := time.AfterFunc(reachWithin, end)
+			timeout := time.AfterFunc(connectTimeout, end)
 			p, err = s.cfg.Reach.Exec(ctx, id, x)
-			late.Stop()
+			timeout.Stop()
 		}
-		if no, is := errors.AsType[*runner.NotExecuted](err); is {
-			return c.note(apitype.Note{Why: no.Why, Exit: &apitype.Exit{Code: no.Code}})
+		if failure, is := errors.AsType[*runner.NotExecuted](err); is {
+			return c.sendControl(apitype.Note{Why: failure.Why, Exit: &apitype.Exit{Code: failure.Code}})
 		}
 		if err != nil {
-			return c.note(apitype.Note{Why: reachError(in.ID, err).Error()})
+			return c.sendControl(apitype.Note{Why: runnerError(in.ID, err).Error()})
 		}
 		defer p.Close()
 		return c.relay(p)
@@ -69,7 +69,7 @@ func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) 
 
 // readExec reads and validates the first message, which holds the command.
 func (c socket) readExec() (x runner.Exec, err error) {
-	bound, done := context.WithTimeout(c.ctx, bodyWithin)
+	bound, done := context.WithTimeout(c.ctx, bodyTimeout)
 	defer done()
 	b, err := c.Read(bound)
 	if err != nil {
@@ -92,74 +92,74 @@ func (c socket) readExec() (x runner.Exec, err error) {
 // relay copies input and output between a command and the client, and then sends the exit status.
 func (c socket) relay(p *runner.Session) error {
 	defer context.AfterFunc(c.ctx, p.Close)() // This also unblocks a write to a command that does not read its input.
-	left := make(chan struct{})
+	disconnected := make(chan struct{})
 	go func() {
-		defer close(left)
+		defer close(disconnected)
 		defer p.Close() // The command gets SIGHUP.
-		c.feed(p)
+		c.forwardInput(p)
 	}()
-	slow := &pace{turn: make(chan struct{}, 1)}
+	timer := &sendTimer{lock: make(chan struct{}, 1)}
 	var all sync.WaitGroup
 	for kind, from := range map[byte]io.Reader{apitype.StreamOut: p.Out, apitype.StreamErr: p.Err} {
 		if from != nil {
-			all.Go(func() { io.Copy(saying{c, kind, slow}, from) }) //nolint:errcheck // its end, or the connection's
+			all.Go(func() { io.Copy(channelWriter{c, kind, timer}, from) }) //nolint:errcheck // The command or the connection has ended.
 		}
 	}
 	exit, err := p.Wait()
 	if err != nil {
-		return c.note(apitype.Note{Why: err.Error()})
+		return c.sendControl(apitype.Note{Why: err.Error()})
 	}
-	said := make(chan struct{})
+	drained := make(chan struct{})
 	go func() {
-		defer close(said)
+		defer close(drained)
 		all.Wait()
 	}()
-	for rest := lastWords; rest > 0; {
-		took, began := slow.soFar(), time.Now()
+	for remaining := drainTimeout; remaining > 0; {
+		took, began := timer.elapsed(), time.Now()
 		select {
-		case <-said:
-			rest = 0
-		case <-time.After(rest):
-			took = slow.soFar() - took
-			rest -= time.Since(began) - took
+		case <-drained:
+			remaining = 0
+		case <-time.After(remaining):
+			took = timer.elapsed() - took
+			remaining -= time.Since(began) - took
 		}
 	}
-	err = c.note(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
+	err = c.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
 	if err == nil && c.Lively() {
 		p.Close()
-		<-left // Let the client close first, or it may lose the last messages.
+		<-disconnected // Let the client close first, or it may lose the last messages.
 	}
 	return err
 }
 
-// pace measures the time spent sending to the client, which does not count against drainTimeout.
-type pace struct {
-	turn chan struct{} // held during a send
-	took time.Duration
+// sendTimer measures the time spent sending to the client, which does not count against drainTimeout.
+type sendTimer struct {
+	lock  chan struct{} // held during a send
+	total time.Duration
 }
 
-func (p *pace) soFar() time.Duration {
-	p.turn <- struct{}{}
-	defer func() { <-p.turn }()
-	return p.took
+func (p *sendTimer) elapsed() time.Duration {
+	p.lock <- struct{}{}
+	defer func() { <-p.lock }()
+	return p.total
 }
 
-// saying writes to one channel of a socket.
-type saying struct {
-	c    socket
-	kind byte
-	slow *pace
+// channelWriter writes to one channel of a socket.
+type channelWriter struct {
+	c     socket
+	kind  byte
+	timer *sendTimer
 }
 
-func (s saying) Write(b []byte) (int, error) {
-	s.slow.turn <- struct{}{}
-	defer func() { <-s.slow.turn }()
-	defer func(began time.Time) { s.slow.took += time.Since(began) }(time.Now())
+func (s channelWriter) Write(b []byte) (int, error) {
+	s.timer.lock <- struct{}{}
+	defer func() { <-s.timer.lock }()
+	defer func(began time.Time) { s.timer.total += time.Since(began) }(time.Now())
 	return len(b), s.c.send(s.kind, b)
 }
 
-// feed forwards the client's input and terminal size to a command.
-func (c socket) feed(p *runner.Session) {
+// forwardInput forwards the client's input and terminal size to a command.
+func (c socket) forwardInput(p *runner.Session) {
 	for {
 		kind, b, err := c.receive()
 		if err != nil {
@@ -167,7 +167,7 @@ func (c socket) feed(p *runner.Session) {
 		}
 		switch kind {
 		case apitype.StreamIn:
-			p.In.Write(b) //nolint:errcheck // it has closed its input, and may go on
+			p.In.Write(b) //nolint:errcheck // A command may close its input and keep running.
 		case apitype.StreamClose:
 			if p.Resize == nil { // A terminal cannot be half-closed.
 				p.In.Close() //nolint:errcheck // as above
@@ -175,7 +175,7 @@ func (c socket) feed(p *runner.Session) {
 		case apitype.StreamResize:
 			var size apitype.Size
 			if p.Resize != nil && json.Unmarshal(b, &size) == nil {
-				p.Resize(work.Terminal(size)) //nolint:errcheck // it has ended
+				p.Resize(work.Terminal(size)) //nolint:errcheck // The command has exited.
 			}
 		}
 	}
@@ -190,23 +190,23 @@ type forwardQuery struct {
 
 func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.StreamResponse, error) {
 	id, err := s.runningMember(ctx, in.ID, in.Member)
-	if err := cmp.Or(err, in.wanted()); err != nil {
+	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	bound, done := context.WithTimeout(ctx, reachWithin)
+	bound, done := context.WithTimeout(ctx, connectTimeout)
 	defer done()
 	to, err := s.cfg.Reach.Dial(bound, id, in.Port)
 	if err != nil {
-		return nil, reachError(in.ID, err)
+		return nil, runnerError(in.ID, err)
 	}
-	context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // also when it never becomes a WebSocket
+	context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // This also covers a failed upgrade.
 	return s.upgrade(func(c socket) error { return apitype.Splice(c.ctx, c.Line, to) }), nil
 }
 
 // wakeFor wakes a task if it is parked, and otherwise restarts its idle time. A forwarded connection needs no such
 // call: the site sees it like any other, and can tell polling from use.
 func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, what string) error {
-	_, err := s.host.Do(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: what})
+	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: what})
 	return err
 }
 

@@ -54,13 +54,13 @@ func (p *pipes) Close() error {
 
 func (p *pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
-// inVirtualTime gives a test a task that runs, and a client.
+// inVirtualTime runs a test under synctest, with a running task and a client.
 func inVirtualTime(t *testing.T, f func(t *testing.T, w *world, c *client.Client, task uint64)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := build(t, options{change: func(c *api.Config) { c.Audit = nil }}) // its goroutine never ends
-		_, err := w.host.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
+		_, err := w.host.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
 		ok(t, err)
-		id, err := w.host.Do(t.Context(), engine.Submit{Spec: work.Spec{Tenant: "alice", Pool: "main", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
+		id, err := w.host.Apply(t.Context(), engine.Submit{Spec: work.Spec{Tenant: "alice", Pool: "main", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
 		ok(t, err)
 		time.Sleep(time.Minute) // it runs
 		l := newPipes()
@@ -74,7 +74,7 @@ func inVirtualTime(t *testing.T, f func(t *testing.T, w *world, c *client.Client
 	})
 }
 
-// beside is a program that does what f does, for as long as its context lasts and nobody hangs up.
+// beside returns a fake exec session that runs f until its context ends or it is closed.
 func beside(f func(in io.Reader, out io.Writer) int) func(context.Context) *runner.Session {
 	return func(ctx context.Context) *runner.Session {
 		in, toIn := io.Pipe()
@@ -93,23 +93,22 @@ func beside(f func(in io.Reader, out io.Writer) int) func(context.Context) *runn
 	}
 }
 
-// late is a writer that takes its time.
+// late is a slow writer.
 type late struct {
-	text
+	syncBuffer
 	pause time.Duration // before each write
 }
 
 func (l *late) Write(b []byte) (int, error) {
 	time.Sleep(l.pause)
-	return l.text.Write(b)
+	return l.syncBuffer.Write(b)
 }
 
-// TestExecSlow: neither a program that reads its input late, nor a person who reads its output
-// slowly, loses a byte of it.
+// No data is lost if the command or the client reads slowly.
 func TestExecSlow(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, w *world, c *client.Client, task uint64) {
 		w.runs.beside = beside(func(in io.Reader, out io.Writer) int {
-			time.Sleep(time.Minute) // it loads
+			time.Sleep(time.Minute) // a slow start
 			io.Copy(out, in)        //nolint:errcheck // what is missing is found
 			return 3
 		})
@@ -122,8 +121,8 @@ func TestExecSlow(t *testing.T) {
 	})
 }
 
-// TestExecLeft: a program that reads nothing of what it is sent is hung up on when its caller leaves.
-func TestExecLeft(t *testing.T) {
+// A command that never reads its input is still terminated when the client disconnects.
+func TestExecClientDisconnects(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, w *world, c *client.Client, task uint64) {
 		ended := make(chan struct{})
 		w.runs.beside = beside(func(_ io.Reader, out io.Writer) int {

@@ -16,12 +16,18 @@ import (
 // it submits the task. Later it can download the files that the task wrote there.
 
 func (s *streamAPI) fileRoutes() {
-	register(s.server, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", summary: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
-	register(s.server, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", summary: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
+	register(s.server, op{
+		id: "put-upload", method: put, path: "/v1/uploads/{upload}", tag: "tasks", status: 204,
+		summary: "Upload a chunk of a gzipped tar archive, in which a task will run",
+	}, s.putUpload)
+	register(s.server, op{
+		id: "task-files", method: get, path: "/v1/tasks/{id}/files", tag: "tasks", streams: "application/x-tar",
+		summary: "Download the files that a task wrote in its own working directory",
+	}, s.taskFiles)
 }
 
-// uploadsWaiting limits a tenant's unused uploads, as a multiple of the upload size limit.
-const uploadsWaiting = 4
+// maxPendingUploads limits a tenant's unused uploads, as a multiple of the upload size limit.
+const maxPendingUploads = 4
 
 // uploadOf qualifies an upload ID with the caller's tenant.
 func uploadOf(c caller, name string) string { return name + "." + c.Tenant }
@@ -32,18 +38,18 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	Size    int64  `query:"size" minimum:"0" doc:"Total size of all files, so that an oversized upload is rejected early"`
 	RawBody []byte `contentType:"application/octet-stream"`
 }) (*struct{}, error) {
-	most := s.cfg.UploadMiB << 20
-	if max(in.Size, in.At+int64(len(in.RawBody))) > most {
+	maxBytes := s.cfg.UploadMiB << 20
+	if max(in.Size, in.At+int64(len(in.RawBody))) > maxBytes {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)", work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
 	if in.At == 0 { // Abandoned uploads would fill the disk.
-		s.cfg.Secrets.DropUploads(nil) //nolint:errcheck // the next one tries again
+		s.cfg.Secrets.DropUploads(nil) //nolint:errcheck // The next request retries.
 	}
-	c := who(ctx)
-	if c.Tenant != "" && s.cfg.Secrets.Waiting(c.Tenant)+int64(len(in.RawBody)) > uploadsWaiting*most {
-		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour", c.Tenant, work.FormatMiB(uploadsWaiting*s.cfg.UploadMiB))
+	c := callerFrom(ctx)
+	if c.Tenant != "" && s.cfg.Secrets.Waiting(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
+		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour", c.Tenant, work.FormatMiB(maxPendingUploads*s.cfg.UploadMiB))
 	}
-	if err := s.cfg.Room(); err != nil {
+	if err := s.cfg.CheckDisk(); err != nil {
 		return nil, err
 	}
 	return nil, s.cfg.Secrets.KeepUpload(uploadOf(c, in.Upload), in.At, in.RawBody)

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestUploadsForNoTask: a tenant who sends folders and submits no task fills the disk for nobody else.
-func TestUploadsForNoTask(t *testing.T) {
+// A tenant cannot fill the disk with uploads that no task uses.
+func TestUnusedUploadsAreLimited(t *testing.T) {
 	w := start(t, options{})
 	send := func(c *client.Client) (string, error) {
 		return c.Upload(t.Context(), bytes.NewReader(make([]byte, 1<<20)), 1<<20)

@@ -15,12 +15,12 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// text is a regular expression with its description for error messages.
-type text struct{ pattern, words string }
+// stringFormat is a regular expression with its description for error messages.
+type stringFormat struct{ pattern, description string }
 
-// texts returns the formats that fields select with the struct tag "format". The OpenAPI document includes the
+// stringFormats returns the formats that fields select with the struct tag "format". The OpenAPI document includes the
 // patterns, so that clients can validate requests.
-func texts() map[string]text {
+func stringFormats() map[string]stringFormat {
 	const (
 		states = `active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired`
 		short  = `([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}`
@@ -35,7 +35,7 @@ func texts() map[string]text {
 		leap   = `(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29`
 		when   = `(` + day + `|` + leap + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
 	)
-	return map[string]text{
+	return map[string]stringFormat{
 		"span":          {`^(0|` + span + `)?$`, "a duration such as 30s, 1h30m or 2d"},
 		"span-or-none":  {`^(0|` + span + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
 		"span-or-never": {`^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
@@ -59,8 +59,8 @@ func texts() map[string]text {
 	}
 }
 
-// exact is the limit up to which a float64, and so every JSON parser, represents all integers.
-const exact = 1 << 53
+// maxExactInteger is the limit up to which a float64, and so every JSON parser, represents all integers.
+const maxExactInteger = 1 << 53
 
 // completeSchemas expands string formats to patterns, bounds integers, and makes optional fields nullable, because
 // some clients send null for them.
@@ -70,9 +70,10 @@ func completeSchemas(doc *huma.OpenAPI) {
 	for _, name := range engine.Names() {
 		kind.Enum = append(kind.Enum, name)
 	}
-	known, seen := texts(), map[*huma.Schema]bool{}
-	var one func(s *huma.Schema)
-	one = func(s *huma.Schema) {
+	known := stringFormats()
+	seen := map[*huma.Schema]bool{}
+	var visit func(s *huma.Schema)
+	visit = func(s *huma.Schema) {
 		if s != nil && s.Ref != "" {
 			s = doc.Components.Schemas.SchemaFromRef(s.Ref)
 		}
@@ -81,28 +82,32 @@ func completeSchemas(doc *huma.OpenAPI) {
 		}
 		seen[s] = true
 		if x, is := known[s.Format]; is && s.Type == huma.TypeString {
-			s.Format, s.Pattern, s.PatternDescription = "", x.pattern, x.words
+			s.Format = ""
+			s.Pattern = x.pattern
+			s.PatternDescription = x.description
 		}
 		if s.ContentEncoding == "base64" {
-			s.Pattern, s.PatternDescription = `^([A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{2}([A-Za-z0-9+/]{2}|[A-Za-z0-9+/]=|==)$`, "base64"
+			s.Pattern = `^([A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{2}([A-Za-z0-9+/]{2}|[A-Za-z0-9+/]=|==)$`
+			s.PatternDescription = "base64"
 		}
 		if s.Type == huma.TypeInteger && s.Maximum == nil {
-			most := float64(exact)
+			most := float64(maxExactInteger)
 			if s.Format == "int32" {
 				most = math.MaxInt32
 			}
 			s.Maximum = &most
 		}
-		one(s.Items)
+		visit(s.Items)
 		for _, p := range s.Properties {
-			one(p)
+			visit(p)
 		}
 		s.PrecomputeMessages()
 		for name, p := range s.Properties {
 			if p.Ref != "" || slices.Contains(s.Required, name) {
 				continue
 			}
-			if p.Nullable = true; len(p.Enum) > 0 {
+			p.Nullable = true
+			if len(p.Enum) > 0 {
 				p.Enum = append(p.Enum, nil)
 			}
 		}
@@ -113,11 +118,11 @@ func completeSchemas(doc *huma.OpenAPI) {
 				continue
 			}
 			for _, p := range o.Parameters {
-				one(p.Schema)
+				visit(p.Schema)
 			}
 			if o.RequestBody != nil {
 				for _, m := range o.RequestBody.Content {
-					one(m.Schema)
+					visit(m.Schema)
 				}
 			}
 		}
@@ -128,16 +133,16 @@ func completeSchemas(doc *huma.OpenAPI) {
 // instead of Go types.
 func readJSON(body []byte, v any) error {
 	err := json.Unmarshal(body, v)
-	wrong, is := errors.AsType[*json.UnmarshalTypeError](err)
+	typeErr, is := errors.AsType[*json.UnmarshalTypeError](err)
 	if !is {
 		return err
 	}
-	if strings.HasPrefix(wrong.Value, "number") {
-		if plain, changed := wholeNumbers(body); changed {
+	if strings.HasPrefix(typeErr.Value, "number") {
+		if plain, changed := normalizeIntegers(body); changed {
 			return readJSON(plain, v)
 		}
 	}
-	return fmt.Errorf("%s: expected %s, got %s", wrong.Field, kindOf(wrong.Type), wrong.Value)
+	return fmt.Errorf("%s: expected %s, got %s", typeErr.Field, kindOf(typeErr.Type), typeErr.Value)
 }
 
 func kindOf(t reflect.Type) string {
@@ -156,34 +161,34 @@ func kindOf(t reflect.Type) string {
 	return "an object"
 }
 
-// wholeNumbers rewrites the integers in a JSON document without a decimal point or exponent.
-func wholeNumbers(body []byte) (out []byte, changed bool) {
+// normalizeIntegers rewrites the integers in a JSON document without a decimal point or exponent.
+func normalizeIntegers(body []byte) (out []byte, changed bool) {
 	var all any
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
 	if d.Decode(&all) != nil {
 		return nil, false
 	}
-	var plain func(x any) any
-	plain = func(x any) any {
+	var normalize func(x any) any
+	normalize = func(x any) any {
 		switch x := x.(type) {
 		case map[string]any:
 			for k, y := range x {
-				x[k] = plain(y)
+				x[k] = normalize(y)
 			}
 		case []any:
 			for i, y := range x {
-				x[i] = plain(y)
+				x[i] = normalize(y)
 			}
 		case json.Number:
 			f, err := x.Float64()
-			if text := strconv.FormatFloat(f, 'f', -1, 64); err == nil && f == math.Trunc(f) && math.Abs(f) <= exact && text != x.String() {
+			if text := strconv.FormatFloat(f, 'f', -1, 64); err == nil && f == math.Trunc(f) && math.Abs(f) <= maxExactInteger && text != x.String() {
 				changed = true
 				return json.Number(text)
 			}
 		}
 		return x
 	}
-	out, err := json.Marshal(plain(all))
+	out, err := json.Marshal(normalize(all))
 	return out, changed && err == nil
 }

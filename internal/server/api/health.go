@@ -11,23 +11,23 @@ import (
 // healthRoutes registers cordon, drain and uncordon.
 func (s *poolAPI) healthRoutes(tag string) {
 	for _, x := range []struct {
-		name, says string
-		do         gpu.Verdict
+		name, summary string
+		do            gpu.Verdict
 	}{
 		{"cordon", "Mark a GPU unschedulable; running tasks continue", gpu.VerdictCordon},
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, summary: x.says, tag: tag},
+		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, summary: x.summary, tag: tag},
 			func(ctx context.Context, in *struct {
 				GPUPath
 				Body *apitype.GPUReason
-			}) (*answer[apitype.GPU], error) {
-				ev := engine.JudgeGPU{Do: x.do, By: who(ctx).String()}
+			}) (*response[apitype.GPU], error) {
+				ev := engine.JudgeGPU{Do: x.do, By: callerFrom(ctx).String()}
 				if in.Body != nil {
 					ev.Why = in.Body.Reason
 				}
-				return s.judgeGPU(ctx, in.GPU, ev)
+				return s.setVerdict(ctx, in.GPU, ev)
 			})
 	}
 }
@@ -37,18 +37,18 @@ type GPUPath struct {
 	GPU string `path:"gpu" maxLength:"128" doc:"Number or UUID of the GPU" example:"3"`
 }
 
-func (s *poolAPI) judgeGPU(ctx context.Context, name string, ev engine.JudgeGPU) (*answer[apitype.GPU], error) {
-	g, err := s.host.GPU(scopeOf(ctx), name)
+func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.JudgeGPU) (*response[apitype.GPU], error) {
+	g, err := s.loop.GPU(scopeOf(ctx), name)
 	if err != nil {
 		return nil, err
 	}
 	ev.GPU = g.GPU
-	if _, err := s.host.Do(ctx, ev); err != nil {
+	if _, err := s.loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.getGPU(ctx, &GPUPath{name})
 }
 
-func (s *poolAPI) getGPU(ctx context.Context, in *GPUPath) (*answer[apitype.GPU], error) {
-	return answerOf(s.host.GPU(scopeOf(ctx), in.GPU))
+func (s *poolAPI) getGPU(ctx context.Context, in *GPUPath) (*response[apitype.GPU], error) {
+	return respond(s.loop.GPU(scopeOf(ctx), in.GPU))
 }

@@ -53,7 +53,7 @@ func TestDrainGPU(t *testing.T) {
 	}
 }
 
-// What a driver says of a GPU is shown, is not lifted by an operator, and ends by itself.
+// A driver's verdict on a GPU is visible, cannot be lifted by an operator, and ends when the driver withdraws it.
 func TestDriverVerdict(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
@@ -72,7 +72,7 @@ func TestDriverVerdict(t *testing.T) {
 	w.health(ctx, "ok")
 }
 
-// A lease on a GPU that is drained is told, and cannot be renewed.
+// A lease on a drained GPU is marked as recalled, and cannot be renewed.
 func TestRecalledLease(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
@@ -93,9 +93,9 @@ func TestRecalledLease(t *testing.T) {
 	w.health(ctx, "drained")
 }
 
-// A lease of a client that gives back is asked for by who has a right to its GPU. The client hears
-// of it when it renews, with all its leases in one call, and gives it back in time.
-func TestLeaseAskedBack(t *testing.T) {
+// A preemptible lease is recalled for a task that is entitled to its GPU. The client learns this from a batch
+// renewal, and releases it in time.
+func TestLeaseRecall(t *testing.T) {
 	w := start(t, options{shape: "2xH100-80GB"})
 	ctx := t.Context()
 	_, err := w.admin.PutTenant(ctx, "bob", apitype.TenantSpec{Guarantee: 1})
@@ -156,7 +156,7 @@ func TestLeaseAskedBack(t *testing.T) {
 	refused(t, err, work.CodeInvalid)
 }
 
-// A fault is counted once, and only its tenant sees whose it was.
+// A fault is counted once, and other tenants do not see which task it affected.
 func TestFaults(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
@@ -186,7 +186,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// How shares are made is told of each lease as it was when it was made.
+// A lease reports the isolation that was in force when it was granted.
 func TestEnforcement(t *testing.T) {
 	w := start(t, options{shape: "3xH100-80GB"})
 	ctx := t.Context()
@@ -223,7 +223,7 @@ func (w *world) gpus(ctx context.Context) []apitype.GPU {
 	return out
 }
 
-// health waits until the only GPU has it.
+// health waits until the only GPU has the given health.
 func (w *world) health(ctx context.Context, want string) {
 	w.t.Helper()
 	w.poll("the GPU is "+want, func() bool { return w.gpus(ctx)[0].Health == want })

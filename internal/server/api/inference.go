@@ -11,17 +11,17 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// askModel is the operation of an inference request. There are too many for the audit log, which records
+// inferenceOp is the operation of an inference request. There are too many for the audit log, which records
 // only the refused ones.
-const askModel = "ask-model"
+const inferenceOp = "ask-model"
 
 // inference checks the caller's permission, and hands a request to the gateway.
 func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *http.Request, openai.Caller)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		c := who(r.Context())
-		recorderOf(r.Context()).operation = askModel
-		if err := ruleOf(askModel).permits(c, true); err != nil && c.Role != work.RoleInference {
-			writeRefusal(w, err)
+		c := callerFrom(r.Context())
+		recorderOf(r.Context()).operation = inferenceOp
+		if err := ruleOf(inferenceOp).permits(c, true); err != nil && c.Role != work.RoleInference {
+			writeError(w, err)
 			return
 		}
 		if wrapped, ok := w.(*modelErrors); ok { // An engine's own problem documents pass unchanged.
@@ -33,12 +33,14 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 
 // gatewayCaller is a caller with its tenant's weight and its key's limits.
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
-	known := s.host.Known()
+	known := s.loop.Auth()
 	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.Pays, FirstTenant), All: c.seesAll(), Key: c.ID, KeyName: c.Name}
 	from.Weight = known.Tenants[from.Tenant].Weight
 	if c.Role == work.RoleInference {
 		t, valid := known.Tokens[c.ID]
-		from.Models, from.RequestsPerMinute, from.TokensPerMinute = t.Models, t.RequestsPerMinute, t.TokensPerMinute
+		from.Models = t.Models
+		from.RequestsPerMinute = t.RequestsPerMinute
+		from.TokensPerMinute = t.TokensPerMinute
 		if !valid { // It was revoked a moment ago. No model has this name.
 			from.Models = []string{"\x00"}
 		}

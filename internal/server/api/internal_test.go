@@ -46,7 +46,7 @@ func TestPanic(t *testing.T) {
 	if _, err := new(bytes.Buffer).ReadFrom(late.Body); err == nil {
 		t.Error("a panic after half an answer looks like a whole one")
 	}
-	srv.Close() // waits for what writes the log
+	srv.Close() // This waits for the handlers, which write the log.
 	if n := strings.Count(log.String(), "panic=planted"); n != 2 || !strings.Contains(log.String(), "internal_test.go") {
 		t.Errorf("the log holds %d panics, want 2 with their stacks:\n%s", n, log.String())
 	}
@@ -67,8 +67,8 @@ func FuzzTokenID(f *testing.F) {
 	})
 }
 
-// TestShown checks that events do not reveal other tenants' victims and preemptors.
-func TestShown(t *testing.T) {
+// TestRedactFact checks that events do not reveal other tenants' victims and preemptors.
+func TestRedactFact(t *testing.T) {
 	for _, tc := range []struct{ full, redacted engine.Fact }{
 		{engine.Reserved{Task: 1, Victims: []work.TaskID{2}}, engine.Reserved{Task: 1}},
 		{engine.Planned{Task: 1, Plan: engine.Plan{For: 2}}, engine.Planned{Task: 1}},
@@ -92,7 +92,6 @@ func TestRetryAfterRoundsUp(t *testing.T) {
 	}
 }
 
-// tenantCaller and adminCaller are who may see what is of one tenant, and of all.
 func tenantCaller(name string) caller {
 	return caller{Identity: auth.Identity{Role: work.RoleTenant, Tenant: name}}
 }

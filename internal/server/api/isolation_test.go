@@ -11,13 +11,12 @@ import (
 	"github.com/gpupool/gpupool/internal/server/api"
 )
 
-// strangers are callers of bob: whatever their role, nothing of alice is for them.
+// strangers returns tokens of tenant bob in each role. None may access alice's resources.
 func (w *world) strangers() map[string]string {
 	return map[string]string{"bob": w.bobToken, "another token of bob": w.role("tenant", "bob", false), "a viewer of bob": w.role("viewer", "bob", false)}
 }
 
-// TestIsolationReads: everything that can be read is read as bob while alice has a task
-// that writes, a lease, an array, a secret, a history and money spent; nothing of it shows.
+// Bob calls every read operation, and sees nothing of alice's tasks, logs, leases, secrets or usage.
 func TestIsolationReads(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) {
 		c.Metrics = http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
@@ -40,10 +39,10 @@ func TestIsolationReads(t *testing.T) {
 	}
 	for who, token := range w.strangers() {
 		for _, path := range paths {
-			a := w.call(token, "GET", path, "", "X-Forwarded-For", "192.0.2.1") // not of this machine, for /metrics
+			a := w.call(token, "GET", path, "", "X-Forwarded-For", "192.0.2.1") // a remote client, for /metrics
 			body := strings.ReplaceAll(a.body, fmt.Sprintf("%q", "/v1/tenants/alice"), "")
 			if asked := strings.Contains(path, "tenants/alice"); asked && a.status == 404 {
-				body = strings.ReplaceAll(body, `\"alice\"`, "") // only what was asked for comes back
+				body = strings.ReplaceAll(body, `\"alice\"`, "") // Errors may echo the name in the request.
 			}
 			if strings.Contains(body, "alice") || strings.Contains(body, "ALICE") {
 				t.Errorf("%s: GET %s: %d, and alice is in %s", who, path, a.status, a.body)
@@ -58,8 +57,7 @@ func TestIsolationReads(t *testing.T) {
 	}
 }
 
-// TestIsolationEvents: of what happens to alice, a stream of bob tells nothing, whatever it
-// asks for.
+// Bob's event stream has no events about alice, with any filter.
 func TestIsolationEvents(t *testing.T) {
 	w := start(t, options{})
 	before := w.host.LastEvent()
@@ -67,22 +65,21 @@ func TestIsolationEvents(t *testing.T) {
 	w.finish(x, 0, 0)
 	_, err := w.alice.WaitTask(t.Context(), x.ID, patience)
 	ok(t, err)
-	for who, token := range w.strangers() { // their tokens are facts too, of bob
+	for who, token := range w.strangers() { // Creating the tokens adds events.
 		y := w.submit(w.bob, apitype.TaskSpec{GPUs: "1/7"})
 		for ev, err := range w.client(token).Events(t.Context(), client.EventQuery{After: before}) {
 			ok(t, err)
 			if text := toJSON(t, ev); ev.Tenant != "bob" || ev.Task == x.ID || strings.Contains(text, "alice") {
 				t.Errorf("%s is told %s", who, text)
 			}
-			if ev.Task == y.ID { // what came before it is behind us
+			if ev.Task == y.ID { // All of alice's events came before this one.
 				break
 			}
 		}
 	}
 }
 
-// TestIsolationWrites: everything that changes something is tried as bob on what is
-// alice's, and as her viewer; afterwards all is as it was.
+// Bob and alice's viewer try every write on alice's resources, and nothing changes.
 func TestIsolationWrites(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{GPUs: "1/7"})
@@ -127,14 +124,14 @@ func TestIsolationWrites(t *testing.T) {
 	}
 	for ev, err := range w.admin.Events(t.Context(), client.EventQuery{After: newest - 1}) {
 		ok(t, err)
-		if ev.Seq > newest && ev.Kind != "task.use" { // task.use is measured, by itself
+		if ev.Seq > newest && ev.Kind != "task.use" { // task.use comes from sampling.
 			t.Errorf("a refused call left a fact: %+v", ev)
 		}
 		if ev.Seq >= w.host.LastEvent() {
 			break
 		}
 	}
-	// One of another tenant may depend on nothing of alice's either.
+	// Nor can another tenant's task depend on one of alice's.
 	if a := w.call(w.bobToken, "POST", "/v1/tasks", fmt.Sprintf(`{"command":["x"],"after":[%d]}`, x.ID)); a.status < 400 || strings.Contains(a.body, "alice") {
 		t.Errorf("bob's task comes after alice's: %d %s", a.status, a.body)
 	}

@@ -15,19 +15,34 @@ type leaseAPI struct{ *submitter }
 
 func (s *leaseAPI) routes() {
 	const tag = "leases"
-	register(s.server, op{id: "create-lease", method: post, path: "/v1/leases", summary: "Request a lease on GPUs for an external program", tag: tag, status: 201}, s.createLease)
+	register(s.server, op{
+		id: "create-lease", method: post, path: "/v1/leases", tag: tag, status: 201,
+		summary: "Request a lease on GPUs for an external program",
+	}, s.createLease)
 	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", summary: "List leases by ID", tag: tag}, s.listLeases)
-	register(s.server, op{id: "get-lease", method: get, path: "/v1/leases/{id}", summary: "Show a lease, optionally waiting until it is granted or has ended", tag: tag}, s.getLease)
-	register(s.server, op{id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", summary: "Renew a lease for another TTL", tag: tag}, s.renewLease)
-	register(s.server, op{id: "renew-leases", method: post, path: "/v1/leases/renew", summary: "Renew several leases or tasks, report their load, and learn which are being preempted", tag: tag}, s.renewLeases)
-	register(s.server, op{id: "release-lease", method: del, path: "/v1/leases/{id}", summary: "Release a lease, or cancel a queued one", tag: tag}, s.releaseLease)
+	register(s.server, op{
+		id: "get-lease", method: get, path: "/v1/leases/{id}", tag: tag,
+		summary: "Show a lease, optionally waiting until it is granted or has ended",
+	}, s.getLease)
+	register(s.server, op{
+		id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", tag: tag,
+		summary: "Renew a lease for another TTL",
+	}, s.renewLease)
+	register(s.server, op{
+		id: "renew-leases", method: post, path: "/v1/leases/renew", tag: tag,
+		summary: "Renew several leases or tasks, report their load, and learn which are being preempted",
+	}, s.renewLeases)
+	register(s.server, op{
+		id: "release-lease", method: del, path: "/v1/leases/{id}", tag: tag,
+		summary: "Release a lease, or cancel a queued one",
+	}, s.releaseLease)
 }
 
 func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 	KeyHeader
 	TraceHeader
 	Body apitype.LeaseSpec
-}) (*answer[apitype.Lease], error) {
+}) (*response[apitype.Lease], error) {
 	spec, err := in.Body.Work()
 	if err != nil {
 		return nil, err
@@ -46,25 +61,25 @@ func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskS
 	return t, nil
 }
 
-func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
-	return answerOf(s.host.Lease(scopeOf(ctx), id))
+func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*response[apitype.Lease], error) {
+	return respond(s.loop.Lease(scopeOf(ctx), id))
 }
 
 func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
 	PageQuery
 	State []string `query:"state,explode" format:"states" doc:"As for tasks; default: active"`
-}) (*answer[apitype.Page[apitype.Lease]], error) {
+}) (*response[apitype.Page[apitype.Lease]], error) {
 	if len(in.State) == 0 {
 		in.State = []string{query.Active}
 	}
-	items := s.host.Leases(scopeOf(ctx), in.State, in.first(), in.Limit)
+	items := s.loop.Leases(scopeOf(ctx), in.State, in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(l apitype.Lease) string { return strconv.FormatUint(l.ID, 10) }), nil
 }
 
 func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 	IDPath
 	WaitQuery
-}) (*answer[apitype.Lease], error) {
+}) (*response[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
 	if _, err := s.leaseStatus(ctx, id); err != nil {
 		return nil, err
@@ -78,19 +93,19 @@ func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.Renewal
-}) (*answer[apitype.Lease], error) {
+}) (*response[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
 	if _, err := s.leaseStatus(ctx, id); err != nil {
 		return nil, err
 	}
-	if _, err := s.host.Do(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
+	if _, err := s.loop.Apply(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
 		return nil, err
 	}
 	return s.showLease(ctx, id)
 }
 
 // renewLeases reports a result for each lease, so that one lost lease does not fail the others.
-func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*answer[apitype.Renewed], error) {
+func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*response[apitype.Renewed], error) {
 	refused := make(map[work.TaskID]error, len(in.Body.Leases))
 	for _, l := range in.Body.Leases {
 		id := work.TaskID(l.ID)
@@ -99,17 +114,17 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 		}
 		refused[id] = nil
 	}
-	reply := s.host.DoAll(ctx, s.host.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
+	reply := s.loop.ApplyAll(ctx, s.loop.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
 	for _, r := range reply.Refused {
 		refused[r.Task] = r.Err
 	}
-	return answerOf(s.host.Terms(scopeOf(ctx), in.Body.Leases, refused), reply.Err)
+	return respond(s.loop.Terms(scopeOf(ctx), in.Body.Leases, refused), reply.Err)
 }
 
 func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	IDPath
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`
-}) (*answer[apitype.Lease], error) {
+}) (*response[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
 	var ev engine.Event
 	switch t, err := s.leaseStatus(ctx, id); {
@@ -118,11 +133,11 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	case in.Epoch > 0 && t.Leased:
 		ev = engine.Release{Task: id, Epoch: in.Epoch}
 	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
-		ev = engine.Cancel{Task: id, By: who(ctx).String()}
+		ev = engine.Cancel{Task: id, By: callerFrom(ctx).String()}
 	default:
 		return nil, work.Errorf(work.CodeInvalid, "lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}
-	if _, err := s.host.Do(ctx, ev); err != nil {
+	if _, err := s.loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.showLease(ctx, id)

@@ -21,19 +21,19 @@ type Limits struct {
 	Failed float64 // failed authentications per minute for each address
 }
 
-// limits enforces Limits with token buckets.
-type limits struct {
+// limiter enforces Limits with token buckets.
+type limiter struct {
 	Limits
-	mu     sync.Mutex
-	calls  map[string]*bucket // by caller
-	unsure map[string]*bucket // by address
-	noted  map[string]*bucket // audit entries for rejected requests, by caller
+	mu           sync.Mutex
+	calls        map[string]*bucket // by caller
+	authFailures map[string]*bucket // by address
+	audited      map[string]*bucket // audit entries for rejected requests, by caller
 }
 
 // bucket is the state of one caller or address.
 type bucket struct {
-	left *rate.Limiter
-	open int // requests in flight
+	tokens   *rate.Limiter
+	inFlight int // requests in flight
 
 	omitted int // rejected requests left out of the audit log since its last entry
 }
@@ -41,28 +41,28 @@ type bucket struct {
 // maxBuckets is the map size at which idle buckets are evicted.
 const maxBuckets = 10_000
 
-func newLimits(l Limits) *limits {
+func newLimiter(l Limits) *limiter {
 	if l.Burst <= 0 {
 		l.Burst = max(1, int(l.Calls))
 	}
-	return &limits{Limits: l, calls: map[string]*bucket{}, unsure: map[string]*bucket{}, noted: map[string]*bucket{}}
+	return &limiter{Limits: l, calls: map[string]*bucket{}, authFailures: map[string]*bucket{}, audited: map[string]*bucket{}}
 }
 
 // Audit entries for a caller's rejected requests are rate-limited, so that a flood cannot rotate older entries out
 // of the log.
 const (
-	notedAtOnce    = 100
-	notedPerSecond = 0.5
+	auditBurst     = 100
+	auditPerSecond = 0.5
 )
 
-// note reports whether to audit a rejected request, and how many were omitted before it.
-func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
+// shouldAudit reports whether to audit a rejected request, and how many were omitted before it.
+func (l *limiter) shouldAudit(c caller, now time.Time) (omitted int, written bool) {
 	if c.Kind == "" || c.Role.AtLeast(asOperator) {
 		return 0, true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := bucketFor(l.noted, c.key(), notedPerSecond, notedAtOnce, now)
+	b := bucketFor(l.audited, c.key(), auditPerSecond, auditBurst, now)
 	if _, ok := b.take(now); !ok {
 		b.omitted++
 		return 0, false
@@ -71,36 +71,36 @@ func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
 	return omitted, true
 }
 
-// enter admits or rejects a request. Call done when an admitted request ends.
-func (l *limits) enter(c caller, now time.Time) (done func(), err error) {
+// admit admits or rejects a request. Call done when an admitted request ends.
+func (l *limiter) admit(c caller, now time.Time) (done func(), err error) {
 	if c.Role.AtLeast(asOperator) || l.Calls <= 0 && l.AtOnce <= 0 {
 		return func() {}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := bucketFor(l.calls, c.key(), l.Calls, l.Burst, now)
-	if l.AtOnce > 0 && b.open >= l.AtOnce {
-		return nil, rateLimited(time.Second, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.open)
+	if l.AtOnce > 0 && b.inFlight >= l.AtOnce {
+		return nil, rateLimited(time.Second, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.inFlight)
 	}
 	if wait, ok := b.take(now); !ok {
 		return nil, rateLimited(wait, "rate limit of %g requests per second exceeded: slow down, and stream events instead of polling", l.Calls)
 	}
-	b.open++
+	b.inFlight++
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		b.open--
+		b.inFlight--
 	}, nil
 }
 
-// failed counts a failed authentication, and returns an error if the address is over its limit.
-func (l *limits) failed(addr string, now time.Time) error {
+// countAuthFailure counts a failed authentication, and returns an error if the address is over its limit.
+func (l *limiter) countAuthFailure(addr string, now time.Time) error {
 	if l.Failed <= 0 {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	wait, ok := bucketFor(l.unsure, network(addr), l.Failed/60, int(l.Failed), now).take(now)
+	wait, ok := bucketFor(l.authFailures, addressKey(addr), l.Failed/60, int(l.Failed), now).take(now)
 	if ok {
 		return nil
 	}
@@ -118,7 +118,7 @@ func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int,
 	}
 	if len(all) >= maxBuckets {
 		for k, b := range all {
-			if b.open == 0 && b.left.TokensAt(now) >= float64(burst) {
+			if b.inFlight == 0 && b.tokens.TokensAt(now) >= float64(burst) {
 				delete(all, k)
 			}
 		}
@@ -130,24 +130,25 @@ func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int,
 	if perSecond <= 0 {
 		limit = rate.Inf
 	}
-	b := &bucket{left: rate.NewLimiter(limit, max(burst, 1))}
+	b := &bucket{tokens: rate.NewLimiter(limit, max(burst, 1))}
 	all[key] = b
 	return b
 }
 
 // take consumes a token, or returns the time until one is available.
 func (b *bucket) take(now time.Time) (wait time.Duration, ok bool) {
-	r := b.left.ReserveN(now, 1)
-	if wait = r.DelayFrom(now); wait > 0 {
+	r := b.tokens.ReserveN(now, 1)
+	wait = r.DelayFrom(now)
+	if wait > 0 {
 		r.CancelAt(now)
 		return wait, false
 	}
 	return 0, true
 }
 
-// network returns the rate-limit key of an address: the IPv4 address, or the IPv6 /64, which one client usually
+// addressKey returns the rate-limit key of an address: the IPv4 address, or the IPv6 /64, which one client usually
 // controls.
-func network(addr string) string {
+func addressKey(addr string) string {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		return addr

@@ -13,16 +13,15 @@ func limited(role work.Role, id string) caller {
 	return caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id, Role: role, Tenant: "a"}}
 }
 
-// TestLimits: each token has its own share, operators have no bound, and whoever waits as
-// long as told is let in.
+// Each token has its own limit, operators are exempt, and a retry after Retry-After succeeds.
 func TestLimits(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	l := newLimits(Limits{Calls: 10, Burst: 20})
+	l := newLimiter(Limits{Calls: 10, Burst: 20})
 	enter := func(c caller) (int, time.Duration) {
 		for n := 0; ; n++ {
-			done, err := l.enter(c, now)
+			done, err := l.admit(c, now)
 			if err != nil {
-				e, ours := err.(*work.Error) //nolint:errorlint // made there
+				e, ours := err.(*work.Error) //nolint:errorlint // It is not wrapped.
 				if !ours || e.Code != work.CodeRate || e.Retry <= 0 {
 					t.Fatalf("refused with %#v", err)
 				}
@@ -54,7 +53,7 @@ func TestLimits(t *testing.T) {
 			t.Errorf("%s gets %d calls in", r, n)
 		}
 	}
-	if l = newLimits(Limits{}); l != nil {
+	if l = newLimiter(Limits{}); l != nil {
 		if n, _ := enter(limited(work.RoleTenant, "1")); n != 1000 {
 			t.Errorf("without bounds %d calls got in", n)
 		}
@@ -62,35 +61,35 @@ func TestLimits(t *testing.T) {
 }
 
 func TestLimitsAtOnce(t *testing.T) {
-	l := newLimits(Limits{AtOnce: 2})
+	l := newLimiter(Limits{AtOnce: 2})
 	c, now := limited(work.RoleTenant, "1"), time.Unix(1e9, 0)
 	var open []func()
 	for range 2 {
-		done, err := l.enter(c, now)
+		done, err := l.admit(c, now)
 		if err != nil {
 			t.Fatal(err)
 		}
 		open = append(open, done)
 	}
-	if _, err := l.enter(c, now); err == nil {
+	if _, err := l.admit(c, now); err == nil {
 		t.Error("a third call is open")
 	}
-	if _, err := l.enter(limited(work.RoleTenant, "2"), now); err != nil {
+	if _, err := l.admit(limited(work.RoleTenant, "2"), now); err != nil {
 		t.Errorf("another's: %s", err)
 	}
 	open[0]()
-	if _, err := l.enter(c, now); err != nil {
+	if _, err := l.admit(c, now); err != nil {
 		t.Errorf("one has ended, and the next is refused: %s", err)
 	}
 }
 
-// TestLimitsUnknown: by address, of which one party holds many in IPv6; and a flood of
-// addresses does not make the server grow.
+// Failed authentications are limited by address, or by /64 for IPv6. Memory stays bounded under a flood of
+// addresses.
 func TestLimitsUnknown(t *testing.T) {
-	l, now := newLimits(Limits{Failed: 60}), time.Unix(1e9, 0)
+	l, now := newLimiter(Limits{Failed: 60}), time.Unix(1e9, 0)
 	failed := func(addr string) (n int) {
 		for ; n < 1000; n++ {
-			if l.failed(addr, now) != nil {
+			if l.countAuthFailure(addr, now) != nil {
 				return n
 			}
 		}
@@ -111,8 +110,8 @@ func TestLimitsUnknown(t *testing.T) {
 		t.Error("after two seconds there are not two more")
 	}
 	for i := range 3 * maxBuckets {
-		if l.failed(fmt.Sprintf("10.%d.%d.%d:1", i>>16, i>>8&255, i&255), now); len(l.unsure) > maxBuckets { //nolint:errcheck // only counted
-			t.Fatalf("%d addresses are kept", len(l.unsure))
+		if l.countAuthFailure(fmt.Sprintf("10.%d.%d.%d:1", i>>16, i>>8&255, i&255), now); len(l.authFailures) > maxBuckets { //nolint:errcheck // only counted
+			t.Fatalf("%d addresses are kept", len(l.authFailures))
 		}
 	}
 }

@@ -25,12 +25,12 @@ type logQuery struct {
 	Attempt uint32 `query:"attempt" doc:"Attempt number (its epoch), starting at 1; default: the latest"`
 }
 
-// output reads the log of one gang member across the attempts of its task.
-type output struct {
+// logReader reads the log of one gang member across the attempts of its task.
+type logReader struct {
 	s *server
 	logQuery
-	epoch uint32 // the attempt opened last, or 0
-	whole bool   // report a gap at the start of the log
+	epoch     uint32 // the attempt opened last, or 0
+	reportGap bool   // report a gap at the start of the log
 
 	at   apitype.Place // where to resume; epoch 0 means the start
 	last int64         // only the last bytes; 0 = all
@@ -39,14 +39,14 @@ type output struct {
 }
 
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s.server, logQuery: *in, whole: in.Tail == 0}
-	o.Follow = in.Follow && in.Attempt == 0 // A specific attempt is never followed.
-	t, err := o.status(ctx)
+	lr := &logReader{s: s.server, logQuery: *in, reportGap: in.Tail == 0}
+	lr.Follow = in.Follow && in.Attempt == 0 // A specific attempt is never followed.
+	t, err := lr.status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	live, end := context.WithCancel(ctx)
-	r, err := o.open(live, t)
+	r, err := lr.open(live, t)
 	switch {
 	case err != nil || r != nil:
 	case in.Attempt > 0:
@@ -69,12 +69,12 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	}
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer end()
-		if o.Follow {
-			go s.authn.cancelOnRevoke(live, end, who(ctx))
+		if lr.Follow {
+			go s.authn.cancelOnRevoke(live, end, callerFrom(ctx))
 		}
-		err := o.each(live, r, func(l runner.Log) error {
-			whole := o.whole
-			o.whole = true // Tail applies only to the first attempt.
+		err := lr.each(live, r, func(l runner.Log) error {
+			whole := lr.reportGap
+			lr.reportGap = true // Tail applies only to the first attempt.
 			return copyLog(w, l, whole)
 		})
 		if live.Err() != nil && ctx.Err() == nil {
@@ -85,15 +85,15 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 }
 
 // status returns the task's status, or an error if the requested member cannot have a log.
-func (o *output) status(ctx context.Context) (query.TaskStatus, error) {
-	t, err := o.s.taskStatus(ctx, work.TaskID(o.ID))
+func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
+	t, err := lr.s.taskStatus(ctx, work.TaskID(lr.ID))
 	if err != nil {
 		return t, err
 	}
 	if t.Spec.External() {
-		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", o.ID)
+		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", lr.ID)
 	}
-	return t, checkMember(o.ID, o.Member, t.Spec.Request.Count())
+	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.Count())
 }
 
 func checkMember(task uint64, member, members int) error {
@@ -105,38 +105,40 @@ func checkMember(task uint64, member, members int) error {
 
 // open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
 // started, so open falls back to earlier ones, unless it is following an unfinished task.
-func (o *output) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
-	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // Finish the log that the client was reading.
-		o.epoch = at.Epoch
-		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At, Foreground: o.foreground})
+func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
+	if at := lr.at; at.Epoch > 0 && lr.epoch == 0 { // Finish the log that the client was reading.
+		lr.epoch = at.Epoch
+		r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: lr.Follow, From: at.At, Foreground: lr.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
-	for o.foreground && o.epoch+1 < t.Attempt { // These attempts ended while the reader was behind.
-		o.epoch++
-		if r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
+	for lr.foreground && lr.epoch+1 < t.Attempt { // These attempts ended while the reader was behind.
+		lr.epoch++
+		if r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
 	newest := t.Attempt
 	switch {
-	case o.Attempt > newest:
+	case lr.Attempt > newest:
 		return nil, nil
-	case o.Attempt > 0:
-		newest = o.Attempt
-		o.epoch = max(o.epoch, newest-1) // Do not fall back to earlier attempts.
+	case lr.Attempt > 0:
+		newest = lr.Attempt
+		lr.epoch = max(lr.epoch, newest-1) // Do not fall back to earlier attempts.
 	}
-	for epoch := newest; epoch > o.epoch; epoch-- {
-		id := runner.ID{Task: o.ID, Epoch: epoch, Member: o.Member}
-		r, err := o.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: o.Follow, Tail: o.Tail, Last: o.last, Foreground: o.foreground})
+	for epoch := newest; epoch > lr.epoch; epoch-- {
+		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
+		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: lr.Follow, Tail: lr.Tail, Last: lr.last, Foreground: lr.foreground})
 		switch {
 		case err == nil:
-			o.epoch, o.Tail, o.last = epoch, 0, 0
+			lr.epoch = epoch
+			lr.Tail = 0
+			lr.last = 0
 			return r, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, err
-		case o.Follow && !t.State.Terminal():
+		case lr.Follow && !t.State.Terminal():
 			return nil, nil
 		}
 	}
@@ -144,12 +146,12 @@ func (o *output) open(ctx context.Context, t query.TaskStatus) (runner.Log, erro
 }
 
 // member identifies the log that was opened last.
-func (o *output) member() runner.ID {
-	return runner.ID{Task: o.ID, Epoch: o.epoch, Member: o.Member}
+func (lr *logReader) member() runner.ID {
+	return runner.ID{Task: lr.ID, Epoch: lr.epoch, Member: lr.Member}
 }
 
 // each calls show with the open log and, when following, with the log of each later attempt.
-func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) error) error {
+func (lr *logReader) each(ctx context.Context, r runner.Log, show func(runner.Log) error) error {
 	for {
 		if r != nil {
 			err := show(r)
@@ -158,16 +160,16 @@ func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) e
 				return err
 			}
 		}
-		if !o.Follow {
+		if !lr.Follow {
 			return nil
 		}
 		r = nil
-		err := o.s.await(ctx, work.TaskID(o.ID), func(t query.TaskStatus) (done bool, err error) {
-			if r, err = o.open(ctx, t); r != nil || err != nil {
+		err := lr.s.await(ctx, work.TaskID(lr.ID), func(t query.TaskStatus) (done bool, err error) {
+			if r, err = lr.open(ctx, t); r != nil || err != nil {
 				return r != nil, err
 			}
-			memberExited := o.Member < len(t.Members) && t.Members[o.Member] == engine.PhaseEnded
-			return t.State.Terminal() || memberExited && t.Attempt == o.epoch, nil
+			memberExited := lr.Member < len(t.Members) && t.Members[lr.Member] == engine.PhaseEnded
+			return t.State.Terminal() || memberExited && t.Attempt == lr.epoch, nil
 		})
 		if err != nil || r == nil {
 			return err

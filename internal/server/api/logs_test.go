@@ -59,14 +59,14 @@ func TestLogs(t *testing.T) {
 	if a := w.call(w.aliceToken, "HEAD", fmt.Sprintf("/v1/tasks/%d/logs?follow=true", x.ID), ""); a.status != 200 || a.header.Get("Content-Type") != "text/plain; charset=utf-8" || a.header.Get("X-Accel-Buffering") != "no" {
 		t.Errorf("a HEAD of a log that goes on: %d %v", a.status, a.header)
 	}
-	// A member that has ended is followed no longer, though the other still runs.
+	// Following a member ends when it exits, although the other member still runs.
 	w.finish(x, 1, 0)
 	if got := readAll(t, w.logs(x, client.LogQuery{Member: 1, Follow: true})); !strings.HasPrefix(got, "started") {
 		t.Errorf("the ended member's log is %q", got)
 	}
 }
 
-// TestLogsStarting: a task that has its GPUs and is about to run has said nothing, which is no error.
+// The log of a starting task is empty, and not an error.
 func TestLogsStarting(t *testing.T) {
 	w := start(t, options{})
 	w.runs.gate = make(chan struct{})
@@ -115,17 +115,16 @@ func expect(t *testing.T, r *bufio.Reader, want string) {
 	}
 }
 
-// TestLogsRevoked: whoever follows output is let go when its token counts no more, though the
-// task goes on.
+// Revoking a token ends its log stream.
 func TestLogsRevoked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := build(t, options{})
 		token := "gpk_1_secret"
-		_, err := w.host.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
+		_, err := w.host.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice"}})
 		ok(t, err)
-		_, err = w.host.Do(t.Context(), engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "alice", Hash: api.HashToken(token)}})
+		_, err = w.host.Apply(t.Context(), engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "alice", Hash: api.HashToken(token)}})
 		ok(t, err)
-		id, err := w.host.Do(t.Context(), engine.Submit{Spec: work.Spec{Tenant: "alice", Pool: "main", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
+		id, err := w.host.Apply(t.Context(), engine.Submit{Spec: work.Spec{Tenant: "alice", Pool: "main", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
 		ok(t, err)
 		time.Sleep(time.Minute) // it runs
 		rec := &written{header: http.Header{}}
@@ -142,7 +141,7 @@ func TestLogsRevoked(t *testing.T) {
 			t.Fatalf("the stream ended: %q", rec.text())
 		default:
 		}
-		_, err = w.host.Do(t.Context(), engine.RemoveToken{ID: "1"})
+		_, err = w.host.Apply(t.Context(), engine.RemoveToken{ID: "1"})
 		ok(t, err)
 		<-ended
 		if !strings.Contains(rec.text(), "started") {
@@ -187,7 +186,7 @@ func TestLogsMoved(t *testing.T) {
 	}
 }
 
-// TestLogsNeverStarted follows a task that is cancelled in line.
+// Following a task ends if it is cancelled while queued.
 func TestLogsNeverStarted(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	w.running(w.alice, apitype.TaskSpec{})
@@ -204,8 +203,8 @@ func TestLogsNeverStarted(t *testing.T) {
 	}
 }
 
-// TestLogsCut wants a follower to tell a server that stops from a log that ends.
-func TestLogsCut(t *testing.T) {
+// A client can distinguish a server shutdown from the end of a log.
+func TestLogsAbortedOnShutdown(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	w.running(w.alice, apitype.TaskSpec{})
 	x := w.submit(w.alice, apitype.TaskSpec{})
@@ -216,8 +215,8 @@ func TestLogsCut(t *testing.T) {
 	}
 }
 
-// TestLogsPaged: a person who reads the output of a task slowly gets all of it.
-func TestLogsPaged(t *testing.T) {
+// A slow reader gets the whole log.
+func TestLogsSlowReader(t *testing.T) {
 	hosttest.Long(t)
 	inVirtualTime(t, func(t *testing.T, w *world, c *client.Client, task uint64) {
 		w.print(apitype.Task{ID: task, Epoch: 1}, strings.Repeat("0123456789abcde\n", 16<<10))

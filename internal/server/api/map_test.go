@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// TestMap draws what alice holds, for her and for bob.
+// The map shows alice's slices in full to her, and redacted to bob.
 func TestMap(t *testing.T) {
 	w := start(t, options{shape: "1x2xH100-80GB"})
 	mig := w.running(w.alice, apitype.TaskSpec{GPUs: "2g.20gb"})
@@ -50,7 +50,7 @@ func TestMap(t *testing.T) {
 	}
 }
 
-// TestGzip wants JSON in gzip for those who take it, and nothing else.
+// Only JSON is compressed, and only if the client accepts gzip.
 func TestGzip(t *testing.T) {
 	w := start(t, options{})
 	for _, c := range []struct {

@@ -31,7 +31,7 @@ func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
-		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && local(r, s.cfg.Proxied):
+		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
@@ -43,20 +43,20 @@ func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	})
 }
 
-// local reports whether a request comes directly from a program on this machine. It rejects local proxies by their
+// isLocalRequest reports whether a request comes directly from a program on this machine. It rejects local proxies by their
 // headers, and DNS rebinding by Host and Origin. A proxy need not add a header, so loopback TCP is not trusted if
 // the server is configured for one. HTTP/1.0 is rejected because nginx uses it by default, and no scraper does.
-func local(r *http.Request, proxied bool) bool {
+func isLocalRequest(r *http.Request, proxied bool) bool {
 	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via", "Origin"} {
 		if r.Header.Get(h) != "" {
 			return false
 		}
 	}
 	_, socket := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
-	return (socket || !proxied && r.ProtoAtLeast(1, 1) && loopback(r.RemoteAddr)) && loopback(r.Host)
+	return (socket || !proxied && r.ProtoAtLeast(1, 1) && isLoopback(r.RemoteAddr)) && isLoopback(r.Host)
 }
 
-func loopback(addr string) bool {
+func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		host = addr

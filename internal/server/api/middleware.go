@@ -24,7 +24,7 @@ type recorder struct {
 	request   string // the request ID
 	operation string // empty if no route matched
 	code      string // the error code, if it was rejected
-	acts      bool   // the operation may change state
+	mutates   bool   // the operation may change state
 }
 
 // WriteHeader implements http.ResponseWriter. Calls after the first are ignored.
@@ -51,14 +51,14 @@ func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 func (s *server) recordRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
-		rec := &recorder{ResponseWriter: w, request: requestOf(r)}
+		rec := &recorder{ResponseWriter: w, request: requestIDOf(r)}
 		w.Header().Set(requestHeader, rec.request)
-		setWriteDeadline(rec, start.Add(answerWithin))
+		setWriteDeadline(rec, start.Add(responseTimeout))
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-store")
 		defer func() {
 			fault := recover()
-			if fault != nil && fault != http.ErrAbortHandler { //nolint:errorlint // net/http compares so too
+			if fault != nil && fault != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
 				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", fault, "stack", string(debug.Stack()))
 				if rec.status == 0 {
 					writeProblem(rec, problem(codeInternal, "the server failed at this; its log says why"))
@@ -88,32 +88,32 @@ func route(mux *http.ServeMux) http.Handler {
 			mux.ServeHTTP(w, r)
 			return
 		}
-		no := refused{header: http.Header{}}
-		h.ServeHTTP(&no, r) // Only the mux can distinguish 404 from 405.
+		captured := statusCapture{header: http.Header{}}
+		h.ServeHTTP(&captured, r) // Only the mux can distinguish 404 from 405.
 		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: see /openapi.yaml", r.URL.Path))
-		if no.status == http.StatusMethodNotAllowed {
-			allow := no.Header().Get("Allow")
+		if captured.status == http.StatusMethodNotAllowed {
+			allow := captured.Header().Get("Allow")
 			w.Header().Set("Allow", allow)
-			p = &apitype.Problem{Title: http.StatusText(no.status), Status: no.status, Code: string(work.CodeInvalid),
+			p = &apitype.Problem{Title: http.StatusText(captured.status), Status: captured.status, Code: string(work.CodeInvalid),
 				Detail: fmt.Sprintf("%s takes %s, not %s", r.URL.Path, allow, r.Method)}
 		}
 		writeProblem(w, p)
 	})
 }
 
-// refused records the status and headers of a response, and discards its body.
-type refused struct {
+// statusCapture records the status and headers of a response, and discards its body.
+type statusCapture struct {
 	header http.Header
 	status int
 }
 
 // Header is http.ResponseWriter's.
-func (r *refused) Header() http.Header { return r.header }
+func (r *statusCapture) Header() http.Header { return r.header }
 
 // WriteHeader is http.ResponseWriter's.
-func (r *refused) WriteHeader(status int) { r.status = status }
+func (r *statusCapture) WriteHeader(status int) { r.status = status }
 
-func (r *refused) Write(b []byte) (int, error) { return len(b), nil }
+func (r *statusCapture) Write(b []byte) (int, error) { return len(b), nil }
 
 // stream is a response writer that flushes each write, within writeTimeout.
 type stream struct{ w http.ResponseWriter }
@@ -155,20 +155,35 @@ func (s stream) flush() error {
 // writeAudit records every mutating request and every refused one. Refusals are rate-limited by caller,
 // so that a flood neither fills the disk nor rotates older entries out.
 func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
-	writes := rec.acts || r.Method != http.MethodGet && r.Method != http.MethodHead
-	if s.cfg.Audit == nil || !guarded(r.URL.Path) && !rec.acts || rec.operation == askModel && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
+	writes := rec.mutates || r.Method != http.MethodGet && r.Method != http.MethodHead
+	if s.cfg.Audit == nil || !requiresAuth(r.URL.Path) && !rec.mutates || rec.operation == inferenceOp && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
 		return
 	}
 	c, omitted := rec.caller, 0
 	if rec.status >= 400 {
 		var written bool
-		if omitted, written = s.limits.note(c, s.now()); !written {
+		omitted, written = s.limits.shouldAudit(c, s.now())
+		if !written {
 			return
 		}
 	}
 	e := audit.Entry{
-		Omitted: omitted, At: s.now().UTC(), Request: rec.request, Operation: rec.operation, Method: r.Method, Path: truncate(r.URL.Path, 512), Object: rec.Header().Get("Location"), Name: c.Name, By: c.ID, How: string(c.Kind), Role: string(c.Role),
-		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: truncate(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
+		Omitted:   omitted,
+		At:        s.now().UTC(),
+		Request:   rec.request,
+		Operation: rec.operation,
+		Method:    r.Method,
+		Path:      truncate(r.URL.Path, 512),
+		Object:    rec.Header().Get("Location"),
+		Name:      c.Name,
+		By:        c.ID,
+		How:       string(c.Kind),
+		Role:      string(c.Role),
+		Tenant:    c.Tenant,
+		From:      r.RemoteAddr,
+		Forwarded: truncate(r.Header.Get("X-Forwarded-For"), 256),
+		Status:    rec.status,
+		TookMS:    float64(took.Microseconds()) / 1000,
 	}
 	if rec.status >= 400 {
 		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))

@@ -12,33 +12,48 @@ import (
 // modelOperationRoutes registers the operations on an existing model.
 func (s *modelAPI) modelOperationRoutes() {
 	const tag, one = "models", "/v1/models/{model}"
-	register(s.server, op{id: "update-model", method: post, path: one + "/update", summary: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)
-	register(s.server, op{id: "load-model", method: post, path: one + "/load", summary: "Start or wake a model", tag: tag,
-		description: "It returns at once. The model's field loading is set until it is awake or has failed."}, s.actOnModel((*serving.Serving).Load))
-	register(s.server, op{id: "unload-model", method: post, path: one + "/unload", summary: "Stop a model's engines once their requests have finished", tag: tag,
-		description: "It returns at once. The next request starts the model again."}, s.actOnModel((*serving.Serving).Unload))
-	register(s.server, op{id: "sleep-model", method: post, path: one + "/sleep", summary: "Put a model's idle engines to sleep", tag: tag,
-		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it."}, s.actOnModel((*serving.Serving).Sleep))
-	register(s.server, op{id: "model-logs", method: get, path: one + "/logs", summary: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
+	register(s.server, op{
+		id: "update-model", method: post, path: one + "/update", tag: tag,
+		summary: "Change some fields of a model and keep the others",
+	}, s.updateModel)
+	register(s.server, op{
+		id: "load-model", method: post, path: one + "/load", tag: tag,
+		summary:     "Start or wake a model",
+		description: "It returns at once. The model's field loading is set until it is awake or has failed.",
+	}, s.actOnModel((*serving.Serving).Load))
+	register(s.server, op{
+		id: "unload-model", method: post, path: one + "/unload", tag: tag,
+		summary:     "Stop a model's engines once their requests have finished",
+		description: "It returns at once. The next request starts the model again.",
+	}, s.actOnModel((*serving.Serving).Unload))
+	register(s.server, op{
+		id: "sleep-model", method: post, path: one + "/sleep", tag: tag,
+		summary:     "Put a model's idle engines to sleep",
+		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.",
+	}, s.actOnModel((*serving.Serving).Sleep))
+	register(s.server, op{
+		id: "model-logs", method: get, path: one + "/logs", tag: tag, streams: "text/plain",
+		summary: "Read the output of a model's engines",
+	}, s.modelLogs)
 }
 
 func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 	ModelPath
 	Body apitype.ModelUpdate
-}) (*answer[apitype.Model], error) {
+}) (*response[apitype.Model], error) {
 	before, err := s.getModel(ctx, &in.ModelPath)
 	if err != nil {
 		return nil, err
 	}
 	name := before.Body.ID // The path may have an alias that the update removes.
-	if err := s.cfg.Models.Update(ctx, name, in.Body, who(ctx).User); err != nil {
+	if err := s.cfg.Models.Update(ctx, name, in.Body, callerFrom(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{name})
 }
 
-func (s *modelAPI) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*answer[apitype.Model], error) {
-	return func(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
+func (s *modelAPI) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*response[apitype.Model], error) {
+	return func(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
 		if err := act(s.cfg.Models, in.Model); err != nil {
 			return nil, err
 		}
@@ -58,7 +73,7 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		live, end := context.WithCancel(ctx)
 		defer end()
-		go s.authn.cancelOnRevoke(live, end, who(ctx))
+		go s.authn.cancelOnRevoke(live, end, callerFrom(ctx))
 		return write(live, w)
 	}), nil
 }

@@ -24,18 +24,36 @@ type modelAPI struct {
 // routes registers the model API, and the operations that manage models.
 func (s *modelAPI) routes(mux *http.ServeMux) {
 	const tag, all, one = "models", "/v1/models", "/v1/models/{model}"
-	register(s.server, op{id: "list-models", method: get, path: all, summary: "List the models that the caller may use, as OpenAI's API does", tag: tag,
-		description: "Each alias has an entry of its own, and unlisted models have none."}, s.listModels)
-	register(s.server, op{id: "put-model", method: put, path: all, summary: "Add or replace a model", tag: tag,
-		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/."}, s.putModel)
+	register(s.server, op{
+		id: "list-models", method: get, path: all, tag: tag,
+		summary:     "List the models that the caller may use, as OpenAI's API does",
+		description: "Each alias has an entry of its own, and unlisted models have none.",
+	}, s.listModels)
+	register(s.server, op{
+		id: "put-model", method: put, path: all, tag: tag,
+		summary:     "Add or replace a model",
+		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.",
+	}, s.putModel)
 	register(s.server, op{id: "get-model", method: get, path: one, summary: "Show a model", tag: tag}, s.getModel)
 	register(s.server, op{id: "delete-model", method: del, path: one, summary: "Remove a model", tag: tag}, s.deleteModel)
-	register(s.server, op{id: "model-usage", method: get, path: "/v1/model-usage", summary: "List the use of each model by each key", tag: tag,
-		description: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
-	register(s.server, op{id: "model-host", method: get, path: "/v1/model-host", summary: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
-	register(s.server, op{id: "model-requests", method: get, path: "/v1/model-requests", summary: "Export the request log", tag: tag, streams: "application/x-ndjson",
-		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own."}, s.modelRequests)
-	register(s.server, op{id: "model-activity", method: get, path: "/v1/model-activity", summary: "Show which models were awake on which GPU, and their latest requests", tag: tag}, s.modelActivity)
+	register(s.server, op{
+		id: "model-usage", method: get, path: "/v1/model-usage", tag: tag,
+		summary:     "List the use of each model by each key",
+		description: "A tenant sees its own keys, and an inference key sees itself.",
+	}, s.modelUsage)
+	register(s.server, op{
+		id: "model-host", method: get, path: "/v1/model-host", tag: tag,
+		summary: "Show where the engines of a new model would run",
+	}, s.modelHost)
+	register(s.server, op{
+		id: "model-requests", method: get, path: "/v1/model-requests", tag: tag, streams: "application/x-ndjson",
+		summary:     "Export the request log",
+		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own.",
+	}, s.modelRequests)
+	register(s.server, op{
+		id: "model-activity", method: get, path: "/v1/model-activity", tag: tag,
+		summary: "Show which models were awake on which GPU, and their latest requests",
+	}, s.modelActivity)
 	s.modelOperationRoutes()
 	mux.Handle("GET /metrics/engines", s.authn.guardMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
@@ -51,7 +69,7 @@ type ModelPath struct {
 }
 
 func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
-	m, c := s.cfg.Models, who(ctx)
+	m, c := s.cfg.Models, callerFrom(ctx)
 	key := s.gatewayCaller(c)
 	all := slices.DeleteFunc(m.Models(c.Tenant, true), func(x apitype.Model) bool { return !key.Allows(x.ID, x.Aliases) })
 	for i := range all {
@@ -61,7 +79,10 @@ func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
 			x.Spec = nil
 		}
 		if c.Role == work.RoleInference { // It may be handed to people outside the tenant.
-			x.Usage, x.RunsAs, x.Reason, x.Copies = nil, "", "", []apitype.ModelCopy{}
+			x.Usage = nil
+			x.RunsAs = ""
+			x.Reason = ""
+			x.Copies = []apitype.ModelCopy{}
 			x.Cache = nil
 		}
 	}
@@ -74,46 +95,46 @@ type ModelListView struct {
 	View string `header:"Gpupool-View" maxLength:"32" doc:"manage: one entry for each model, unlisted ones too, and none for aliases"`
 }
 
-func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*answer[apitype.ModelList], error) {
+func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response[apitype.ModelList], error) {
 	all := s.shownModels(ctx)
 	if in.View != "manage" {
 		all = withAliases(slices.DeleteFunc(all, func(m apitype.Model) bool { return m.Unlisted }))
 	}
 	list := apitype.ModelList{Object: "list", Data: all}
-	if c := who(ctx); c.Role != work.RoleInference {
+	if c := callerFrom(ctx); c.Role != work.RoleInference {
 		list.GPUs = s.cfg.Models.Ledgers(c.Tenant)
 		if in.View == "manage" && c.Role.AtLeast(asOperator) {
 			list.Warnings = s.cfg.Models.Warnings()
 		}
 	}
-	return answerOf(list, nil)
+	return respond(list, nil)
 }
 
-func (s *modelAPI) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype.UsageList], error) {
-	c := who(ctx)
+func (s *modelAPI) modelUsage(ctx context.Context, _ *struct{}) (*response[apitype.UsageList], error) {
+	c := callerFrom(ctx)
 	hidden := func(u apitype.KeyUsage) bool {
 		return !c.owns(u.Tenant) || c.Role == work.RoleInference && u.Key != c.ID
 	}
-	return answerOf(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
+	return respond(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
 }
 
 func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 	Since string `query:"since" format:"time-or-ago" maxLength:"64" example:"24h" doc:"Start of the period: an RFC 3339 time, or a duration ago"`
 }) (*huma.StreamResponse, error) {
 	since, err := s.parseTime("since", in.Since)
-	return exportLog(ctx, s.cfg.Models.Requests, audit.Query{Since: since, Tenant: who(ctx).Tenant}), err
+	return exportLog(ctx, s.cfg.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant}), err
 }
 
 func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
 	Minutes int `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline"`
-}) (*answer[apitype.ModelActivity], error) {
-	return answerOf(s.cfg.Models.Activity(time.Duration(in.Minutes)*time.Minute, who(ctx).Tenant), nil)
+}) (*response[apitype.ModelActivity], error) {
+	return respond(s.cfg.Models.Activity(time.Duration(in.Minutes)*time.Minute, callerFrom(ctx).Tenant), nil)
 }
 
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {
 	Pool string `query:"pool" maxLength:"128" doc:"Default: the first"`
-}) (*answer[apitype.ModelHost], error) {
-	return answerOf(s.cfg.Models.Where(in.Pool, who(ctx).User), nil)
+}) (*response[apitype.ModelHost], error) {
+	return respond(s.cfg.Models.Where(in.Pool, callerFrom(ctx).User), nil)
 }
 
 // withAliases appends an entry for each alias. It has no counters, so that sums over the list stay right.
@@ -130,7 +151,7 @@ func withAliases(models []apitype.Model) []apitype.Model {
 	return all
 }
 
-func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
+func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
 	all := s.shownModels(ctx)
 	i := slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == in.Model })
 	if i < 0 {
@@ -143,30 +164,35 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*answer[apitype
 	if m.Spec != nil {
 		m.Fit = s.cfg.Models.Fit(m.ID)
 	}
-	return answerOf(m, nil)
+	return respond(m, nil)
 }
 
 func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	DryRun bool `query:"dry_run" doc:"Only check the model"`
 	Body   apitype.ModelSpec
-}) (*answer[apitype.Model], error) {
+}) (*response[apitype.Model], error) {
 	if in.Body.Base == "" { // An adapter runs in the image of its base model.
-		if err := s.cfg.Refuses(work.Container{Image: in.Body.Image}); err != nil {
+		if err := s.cfg.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
 		}
 	}
 	if in.DryRun {
-		return answerOf(apitype.Model{ID: in.Body.Name, Object: "model", State: "cold", Copies: []apitype.ModelCopy{}}, s.cfg.Models.Check(ctx, in.Body, who(ctx).User))
+		return respond(apitype.Model{
+			ID:     in.Body.Name,
+			Object: "model",
+			State:  "cold",
+			Copies: []apitype.ModelCopy{},
+		}, s.cfg.Models.Check(ctx, in.Body, callerFrom(ctx).User))
 	}
-	if err := s.cfg.Models.Put(ctx, in.Body, who(ctx).User); err != nil {
+	if err := s.cfg.Models.Put(ctx, in.Body, callerFrom(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{in.Body.Name})
 }
 
-func (s *modelAPI) deleteModel(ctx context.Context, in *ModelPath) (*answer[apitype.ModelGone], error) {
+func (s *modelAPI) deleteModel(ctx context.Context, in *ModelPath) (*response[apitype.ModelGone], error) {
 	if err := s.cfg.Models.Remove(ctx, in.Model); err != nil {
 		return nil, err
 	}
-	return answerOf(apitype.ModelGone{ID: in.Model, Object: "model", Deleted: true}, nil)
+	return respond(apitype.ModelGone{ID: in.Model, Object: "model", Deleted: true}, nil)
 }

@@ -34,10 +34,10 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// TestPoolRenamed: a pool that the settings do not name any more is not shown once it is empty.
+// A pool that was removed from the configuration is hidden once it is empty.
 func TestPoolRenamed(t *testing.T) {
 	w := start(t, options{})
-	if _, err := w.host.Do(t.Context(), engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}}); err != nil {
+	if _, err := w.host.Apply(t.Context(), engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}}); err != nil {
 		t.Fatal(err)
 	}
 	if all, err := w.alice.Pools(t.Context()); err != nil || len(all) != 1 || all[0].Name != "lab" || all[0].Hosts == 0 {

@@ -27,11 +27,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// The fuzz reads docs/openapi.yaml as a client would, makes requests of it for every
-// operation and every role, good ones and bad ones, and holds the answers against it: no
-// 5xx, a status and a body that are documented, nothing of another tenant, and no panic.
+// The fuzzer generates valid and invalid requests from docs/openapi.yaml, for every operation and role. A response
+// must have a documented status and body, must not be a 5xx or a panic, and must not reveal another tenant's data.
 
-// document is what the fuzz needs of the OpenAPI document.
+// document is the parsed OpenAPI document.
 type document struct {
 	ops     []docOp
 	schemas *jsonschema.Compiler
@@ -101,12 +100,11 @@ func (d *document) resolve(s map[string]any) map[string]any {
 	}
 }
 
-// edges are values that have broken programs before.
+// edges are boundary values that commonly expose bugs.
 var edges = []any{"", "x", " ", "0", "-1", "99999999999999999999", "1e308", "null", "true", "../../etc/passwd", "a\x00b", "\u202e", strings.Repeat("a", 5000), "%00", "'; --", "{}", "１", "nan", "1h", "9999999h", "0-9999%3", "2..8", "1/7", "7/7", "1/0",
 	-1, 0, 1, 2, 1 << 31, int64(1) << 62, 1.5, -0.5, 1e300, true, false, nil, []any{}, map[string]any{}, []any{nil}, []any{"x", "x"}, map[string]any{"": ""}}
 
-// fitting are good values by the name of what they are for, where the schema alone says
-// too little. ids are those of tasks and tokens that there are.
+// fitting holds valid values by field name, for fields whose schema is too loose to generate them.
 var fitting = map[string][]any{
 	"tenant": {"alice", "bob"}, "pool": {"main"}, "name": {"alice", "bob", "spare", "main"}, "gpus": {"1", "2", "1/7", "0.3", "0", "3g.40gb", "20GiB", "1..2"}, "gpu_memory": {"10GiB"}, "memory": {"1GiB"},
 	"command": {"cmd"}, "env": {"A=1"}, "secrets": {"KEY", "V=KEY"}, "secret": {"KEY", "OTHER"}, "grace": {"1s"}, "ttl": {"1h", "none"}, "lease_ttl": {"1m", "2s"}, "max_runtime": {"1h"}, "estimate": {"10m"}, "checkpoint_every": {"5m"},
@@ -115,7 +113,7 @@ var fitting = map[string][]any{
 	"Last-Event-ID": {"1"}, "Idempotency-Key": {"a", "b", "c"}, "limit": {1, 10, 1000}, "cpus": {1, 0.5}, "wait_ratio": {1.5}, "failures": {0.5}, "dir": {"/tmp"}, "value": {"v"}, "tail": {1}, "model": {"m", "none"}, "engine": {"vllm", "command"}, "health": {"/health"}, "first_token": {"1s"}, "next_token": {"50ms"}, "member": {0},
 }
 
-// value draws a value for a schema: mostly one that fits, at times anything.
+// value generates a value for a schema. It is usually valid.
 func (d *document) value(t *rapid.T, name string, s map[string]any, depth int) any {
 	s = d.resolve(s)
 	if rapid.IntRange(0, 29).Draw(t, "odd") == 0 || depth > 4 {
@@ -152,7 +150,7 @@ func (d *document) value(t *rapid.T, name string, s map[string]any, depth int) a
 	return rapid.SampledFrom([]string{"", "x", "1", "main", "alice"}).Draw(t, "word")
 }
 
-// good are values that fit a name.
+// good returns valid values for a field name.
 func (d *document) good(name string) []any {
 	switch name {
 	case "id", "task", "after":
@@ -266,15 +264,15 @@ func (d *document) bodyOf(t *rapid.T, o docOp) []byte {
 	return b
 }
 
-// fuzzWorld is a world whose callers stay, whatever a request has done.
+// fuzzWorld is a test server that recreates its tenants and tokens if a request deletes them.
 type fuzzWorld struct {
 	*world
 	doc    *document
-	tokens map[string]string // by who it is of
+	tokens map[string]string // by caller
 	seen   map[string]map[int]int
 }
 
-// marker is in everything of alice's, and in no request.
+// marker appears in all of alice's resources, and in no generated request.
 const marker = "m4rker-of-alice"
 
 func newFuzzWorld(t testing.TB) *fuzzWorld {
@@ -283,7 +281,7 @@ func newFuzzWorld(t testing.TB) *fuzzWorld {
 	return w
 }
 
-// restore makes again what a request may have removed.
+// restore recreates the resources that a request may have deleted.
 func (w *fuzzWorld) restore() {
 	for _, name := range []string{"alice", "bob"} {
 		w.plain(http.MethodPut, "/v1/tenants/"+name, "{}", nil)
@@ -307,7 +305,7 @@ func (w *fuzzWorld) restore() {
 	}
 	var tasks apitype.Page[apitype.Task]
 	w.plain(http.MethodGet, "/v1/tasks?state=active&name="+marker, "", &tasks)
-	if len(tasks.Items) == 0 { // where the queue is full there is none for a while
+	if len(tasks.Items) == 0 { // The submission may fail while the queue is full.
 		w.plain(http.MethodPost, "/v1/tasks", `{"tenant":"alice","name":"`+marker+`","priority":"high","command":["`+marker+`"],"gpus":"1/7"}`, nil)
 	}
 }
@@ -318,10 +316,10 @@ func (w *fuzzWorld) secretNames() []string {
 	return page.Items
 }
 
-// look finds what there is to ask about.
+// look collects the IDs of existing tasks and tokens.
 func (w *fuzzWorld) look() {
 	w.doc.ids, w.doc.tokens = []any{1}, []any{"admin"}
-	w.host.Read(func(e *engine.Engine) {
+	w.host.Inspect(func(e *engine.Engine) {
 		for _, t := range e.Tokens() {
 			w.doc.tokens = append(w.doc.tokens, t.ID)
 		}
@@ -336,7 +334,7 @@ func (w *fuzzWorld) look() {
 	})
 }
 
-// plain is a call of the admin that is not part of the fuzz.
+// plain sends a setup request as the admin.
 func (w *fuzzWorld) plain(method, path, body string, out any) {
 	rec := httptest.NewRecorder()
 	r := httptest.NewRequestWithContext(w.t.Context(), method, path, strings.NewReader(body))
@@ -348,17 +346,17 @@ func (w *fuzzWorld) plain(method, path, body string, out any) {
 	}
 }
 
-// patienceOfFuzz is how long one call of the fuzz may wait; streams end by it.
+// patienceOfFuzz is the timeout of one request, which also ends streams.
 const patienceOfFuzz = 30 * time.Millisecond
 
-// one draws a call, makes it and holds the answer against the document.
+// one sends a generated request and fails the test if the response is invalid.
 func (w *fuzzWorld) one(t *rapid.T) {
 	if fault := w.try(t); fault != "" {
 		t.Fatal(fault)
 	}
 }
 
-// try does, and says what is wrong with the answer.
+// try sends a generated request and returns any violation.
 func (w *fuzzWorld) try(t *rapid.T) (fault string) {
 	w.restore()
 	w.look()
@@ -385,7 +383,7 @@ func (w *fuzzWorld) try(t *rapid.T) (fault string) {
 	}
 	content, documented := o.answers[strconv.Itoa(rec.Code)]
 	switch {
-	case rec.Code == http.StatusServiceUnavailable && ctx.Err() != nil: // it was given up: documented
+	case rec.Code == http.StatusServiceUnavailable && ctx.Err() != nil: // A timeout is documented.
 	case rec.Code >= 500:
 		return "the server failed at it: " + what
 	case cut && !isStream(content):
@@ -402,8 +400,8 @@ func (w *fuzzWorld) try(t *rapid.T) (fault string) {
 	return w.checkBody(o, rec, content, what)
 }
 
-// judged holds what became of a body against its schema: what fits is taken or contradicts
-// something, what does not is refused, and no refusal speaks of Go.
+// judged checks that validation agrees with the schema: a valid body is accepted or conflicts, an invalid one is
+// rejected, and no error mentions Go types.
 func (d *document) judged(o docOp, sent []byte, kind string, rec *httptest.ResponseRecorder) (fault string) {
 	if strings.Contains(rec.Body.String(), "Go struct") || strings.Contains(rec.Body.String(), "Go value") {
 		return "it speaks of Go types"
@@ -417,7 +415,7 @@ func (d *document) judged(o docOp, sent []byte, kind string, rec *httptest.Respo
 		return err.Error()
 	}
 	var p apitype.Problem
-	_ = json.Unmarshal(rec.Body.Bytes(), &p) // where it is one
+	_ = json.Unmarshal(rec.Body.Bytes(), &p) // It may not be a problem document.
 	ofBody := slices.ContainsFunc(p.Errors, func(f apitype.Fault) bool { return strings.HasPrefix(f.Where, "body") })
 	switch err := schema.Validate(body); {
 	case err == nil && rec.Code == http.StatusUnprocessableEntity && ofBody:
@@ -435,7 +433,7 @@ func isStream(content map[string]any) bool {
 	return false
 }
 
-// serve runs a handler; cut says that it ended an answer in its midst, as streams do.
+// serve runs a handler. cut reports that it aborted the response, as streams do.
 func serve(h http.Handler, rec *httptest.ResponseRecorder, r *http.Request) (cut bool) {
 	defer func() {
 		switch fault := recover(); fault {
@@ -450,7 +448,7 @@ func serve(h http.Handler, rec *httptest.ResponseRecorder, r *http.Request) (cut
 	return false
 }
 
-// checkBody holds a body against the schema of its status.
+// checkBody validates a response body against the schema for its status.
 func (w *fuzzWorld) checkBody(o docOp, rec *httptest.ResponseRecorder, content map[string]any, what string) (fault string) {
 	if len(content) == 0 {
 		if rec.Body.Len() > 0 {
@@ -487,7 +485,7 @@ func (w *fuzzWorld) checkBody(o docOp, rec *httptest.ResponseRecorder, content m
 	return ""
 }
 
-// escaped writes a word into a JSON pointer in a URL.
+// escaped escapes a JSON pointer segment for use in a URL.
 func escaped(s string) string {
 	return url.PathEscape(strings.ReplaceAll(strings.ReplaceAll(s, "~", "~0"), "/", "~1"))
 }
@@ -497,7 +495,7 @@ func TestOpenAPIFuzz(t *testing.T) {
 	hosttest.Long(t)
 	w := newFuzzWorld(t)
 	calls := 100 // of each of the 100 checks, or 20 with -short
-	// It is worth something only if it gets far. An unlucky round is followed by another.
+	// Most operations must succeed at least once. If they do not, run another round.
 	var never []string
 	most := len(w.doc.ops) / 3 // usually a fifth, as the calls are by chance
 	if testing.Short() {       // a fifth of the calls
@@ -510,7 +508,7 @@ func TestOpenAPIFuzz(t *testing.T) {
 			}
 			// A call may submit an array of 10,000 tasks, which would slow all later calls.
 			tasks := 0
-			if w.host.Read(func(e *engine.Engine) { tasks = len(e.Tasks()) }); tasks > 1000 {
+			if w.host.Inspect(func(e *engine.Engine) { tasks = len(e.Tasks()) }); tasks > 1000 {
 				seen := w.seen
 				w = newFuzzWorld(t)
 				w.seen = seen
@@ -535,8 +533,7 @@ func FuzzOpenAPI(f *testing.F) {
 	f.Fuzz(rapid.MakeFuzz(w.one))
 }
 
-// TestOpenAPIFuzzBites plants faults that show only on some requests, and wants the fuzz to
-// find each.
+// The fuzzer must find injected bugs that affect only some requests.
 func TestOpenAPIFuzzBites(t *testing.T) {
 	hosttest.Long(t)
 	answer := func(rw http.ResponseWriter, status int, kind, body string) {

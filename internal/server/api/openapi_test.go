@@ -14,7 +14,7 @@ var update = flag.Bool("update", false, "rewrite docs/openapi.yaml")
 
 const kept = "../../../docs/openapi.yaml"
 
-// TestDocument holds the document in the repository against the one that is served.
+// The served OpenAPI document must match docs/openapi.yaml.
 func TestDocument(t *testing.T) {
 	w := start(t, options{})
 	got := w.call("", "GET", "/openapi.yaml", "").body

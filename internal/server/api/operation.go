@@ -25,17 +25,17 @@ type op struct {
 	status           int    // on success; defaults to 200
 	streams          string // content type, if the response is a stream
 	socket           bool   // it upgrades to a WebSocket
-	acts             bool   // it changes something although it is a GET
+	mutates          bool   // it changes something although it is a GET
 }
 
 // register adds an operation to the API and its document.
 func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, error)) {
 	h := huma.Operation{
 		OperationID: o.id, Method: o.method, Path: o.path, Summary: o.summary, Tags: []string{o.tag}, DefaultStatus: o.status,
-		MaxBodyBytes: maxBody, BodyReadTimeout: bodyWithin,
+		MaxBodyBytes: maxBody, BodyReadTimeout: bodyTimeout,
 	}
-	h.Description = strings.TrimSpace(ruleOf(o.id).words() + " " + o.description)
-	h.Middlewares = huma.Middlewares{permit(o.id, o.acts || o.method != get)}
+	h.Description = strings.TrimSpace(ruleOf(o.id).describe() + " " + o.description)
+	h.Middlewares = huma.Middlewares{permit(o.id, o.mutates || o.method != get)}
 	if o.streams != "" {
 		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streams: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
 	}
@@ -46,29 +46,29 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	huma.Register(s.api, h, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
 		// After a failed commit, the handler may have read an empty state.
-		if err := cmp.Or(s.host.Err(), err); err != nil {
+		if err := cmp.Or(s.loop.Err(), err); err != nil {
 			return nil, s.problemOf(ctx, err)
 		}
 		return out, nil
 	})
 }
 
-// answer is a response body, with the location of the resource if one was created.
-type answer[T any] struct {
+// response is a response body, with the location of the resource if one was created.
+type response[T any] struct {
 	Location string `header:"Location" hidden:"true"`
 	Body     T
 }
 
 // created is the response for a new resource in a collection.
-func created[T any](body T, collection string, id any) *answer[T] {
-	return &answer[T]{fmt.Sprint(collection, id), body}
+func created[T any](body T, collection string, id any) *response[T] {
+	return &response[T]{fmt.Sprint(collection, id), body}
 }
 
-func answerOf[T any](x T, err error) (*answer[T], error) {
+func respond[T any](x T, err error) (*response[T], error) {
 	if err != nil {
 		return nil, err
 	}
-	return &answer[T]{Body: x}, nil
+	return &response[T]{Body: x}, nil
 }
 
 // Embedded input types are exported because huma ignores unexported fields.
@@ -95,8 +95,8 @@ func (q PageQuery) first() uint64 {
 }
 
 // pageOf returns up to limit items, with a cursor if there are more.
-func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.Page[T]] {
-	out := &answer[apitype.Page[T]]{}
+func pageOf[T any](items []T, limit int, cursor func(T) string) *response[apitype.Page[T]] {
+	out := &response[apitype.Page[T]]{}
 	out.Body.Items = items
 	if items == nil {
 		out.Body.Items = []T{}
@@ -109,7 +109,7 @@ func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.
 }
 
 // pageByIndex returns a page of a complete list. The cursor is the index of the last item.
-func pageByIndex[T any](all []T, q PageQuery) *answer[apitype.Page[T]] {
+func pageByIndex[T any](all []T, q PageQuery) *response[apitype.Page[T]] {
 	last := q.first() + uint64(q.Limit) - 1
 	return pageOf(query.Skip(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
 }

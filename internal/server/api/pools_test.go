@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func decode(t testing.TB, a answer, out any) {
+func decode(t testing.TB, a response, out any) {
 	t.Helper()
 	if a.status != 200 {
 		t.Fatalf("got %d %s", a.status, a.body)
@@ -36,7 +36,7 @@ func pages(t *testing.T, w *world, path string, limit int) (out []string) {
 	}
 }
 
-// TestListPages wants the same items whatever the size of a page.
+// A list has the same items for any page size.
 func TestListPages(t *testing.T) {
 	w := start(t, options{shape: "3x4xH100-80GB", pools: []work.Pool{{Name: "one", Mode: work.Static, Hosts: []string{"*1"}}, {Name: "two", Mode: work.Dynamic}, {Name: "three", Mode: work.Dynamic, Hosts: []string{"x"}}}})
 	for path, want := range map[string]int{"/v1/hosts?": 3, "/v1/gpus?": 12, "/v1/gpus?pool=one&": 4, "/v1/gpus?health=broken&": 0, "/v1/pools?": 3, "/v1/tenants?": 2} {
@@ -104,7 +104,7 @@ func TestInventory(t *testing.T) {
 	}
 }
 
-func TestTenantLife(t *testing.T) {
+func TestTenantLifecycle(t *testing.T) {
 	w := start(t, options{})
 	made, err := w.admin.PutTenant(t.Context(), "carol", apitype.TenantSpec{LimitGPUs: 2.5})
 	ok(t, err)
@@ -157,8 +157,8 @@ func TestTenantLife(t *testing.T) {
 	}
 }
 
-// TestTenantChangesAtOnce lets tokens be made while limits are set: none may be lost.
-func TestTenantChangesAtOnce(t *testing.T) {
+// No token is lost when tokens and limits are changed concurrently.
+func TestConcurrentTenantChanges(t *testing.T) {
 	w := start(t, options{})
 	tokens := make([]string, 20)
 	var writers sync.WaitGroup

@@ -73,7 +73,7 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	refused, ours := errors.AsType[*work.Error](err)
 	switch {
 	case ours:
-		p = ofError(refused)
+		p = toProblem(refused)
 	case ctx.Err() != nil: // The client has disconnected or timed out.
 		p = problem(work.CodeUnavailable, "the request was aborted: "+ctx.Err().Error())
 	default:
@@ -81,7 +81,8 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 		p = problem(codeInternal, "internal server error; see the server's log")
 	}
 	if p.Status == http.StatusUnprocessableEntity { // 422 is reserved for schema violations, and this request passed validation.
-		p.Status, p.Title = http.StatusConflict, http.StatusText(http.StatusConflict)
+		p.Status = http.StatusConflict
+		p.Title = http.StatusText(http.StatusConflict)
 	}
 	recorderOf(ctx).code = p.Code
 	if p.Status == http.StatusServiceUnavailable {
@@ -93,9 +94,9 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	return p
 }
 
-// ofError converts a work.Error. A full queue without a retry delay means that the request can never fit, so that
+// toProblem converts a work.Error. A full queue without a retry delay means that the request can never fit, so that
 // is not reported as 429.
-func ofError(e *work.Error) *apitype.Problem {
+func toProblem(e *work.Error) *apitype.Problem {
 	p := problem(e.Code, e.Msg)
 	p.Retry = seconds(e.Retry)
 	if e.Code == work.CodeBusy && e.Retry <= 0 {
@@ -115,25 +116,25 @@ func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 		return v, nil
 	}
 	p := &apitype.Problem{Title: http.StatusText(m.Status), Status: m.Status, Code: string(codeOf(m.Status)), Detail: m.Detail}
-	var says []string
+	var details []string
 	for _, e := range m.Errors {
-		said := strings.Replace(e.Message, "expected string to be ", "expected ", 1)
-		p.Errors = append(p.Errors, apitype.Fault{Where: e.Location, Message: said})
-		says = append(says, strings.TrimSpace(e.Location+" "+said))
+		message := strings.Replace(e.Message, "expected string to be ", "expected ", 1)
+		p.Errors = append(p.Errors, apitype.Fault{Where: e.Location, Message: message})
+		details = append(details, strings.TrimSpace(e.Location+" "+message))
 	}
-	if len(says) > 0 {
-		p.Detail = "invalid request: " + strings.Join(says[:min(len(says), 3)], "; ")
+	if len(details) > 0 {
+		p.Detail = "invalid request: " + strings.Join(details[:min(len(details), 3)], "; ")
 	}
-	if len(says) > 3 {
-		p.Detail += "; and " + strconv.Itoa(len(says)-3) + " more"
+	if len(details) > 3 {
+		p.Detail += "; and " + strconv.Itoa(len(details)-3) + " more"
 	}
 	return p, nil
 }
 
-// writeRefusal writes an error response from outside a huma operation.
-func writeRefusal(w http.ResponseWriter, err error) {
+// writeError writes an error response from outside a huma operation.
+func writeError(w http.ResponseWriter, err error) {
 	if refused, ours := errors.AsType[*work.Error](err); ours {
-		writeProblem(w, ofError(refused))
+		writeProblem(w, toProblem(refused))
 		return
 	}
 	writeProblem(w, problem(codeInternal, "internal server error; see the server's log"))

@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// full is a pool of one GPU that takes four waiting tasks, three of normal priority,
-// two of low.
+// full is a pool of one GPU with a queue capacity of four. It admits normal priority up to three queued tasks, and
+// low up to two.
 var full = options{shape: "1xH100-80GB", pools: []work.Pool{{Name: "main", Mode: work.Dynamic, TTL: time.Hour, Capacity: 4, BackPressure: 0.75, AskAt: 2}}}
 
 func TestQueueFull(t *testing.T) {
@@ -45,7 +45,7 @@ func TestQueueFull(t *testing.T) {
 	}
 }
 
-// TestNeverFits: waiting does not help who asks for more places than there are.
+// A submission that is larger than the queue's capacity is not retryable.
 func TestNeverFits(t *testing.T) {
 	w := start(t, full)
 	a := w.call(w.aliceToken, "POST", "/v1/tasks", `{"command":["x"],"array":"0-9"}`)
@@ -171,7 +171,7 @@ func TestArray(t *testing.T) {
 	})
 	w.finish(first, 0, 1)
 	var e apitype.Explanation
-	w.poll("the second runs", func() bool { // and not the first still, whose end takes a moment to be known
+	w.poll("the second runs", func() bool { // The first task's exit is reported asynchronously.
 		e, err = w.alice.Explain(t.Context(), first.ID)
 		ok(t, err)
 		return e.Array.Failed == 1 && e.Array.Running == 1
@@ -200,7 +200,7 @@ func TestArray(t *testing.T) {
 	refused(t, err, work.CodeInvalid)
 }
 
-// TestCancelBigArray ends more tasks than are asked for at once.
+// Cancelling an array works across several batches.
 func TestCancelBigArray(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	first := w.submit(w.alice, apitype.TaskSpec{Array: "0-299"})

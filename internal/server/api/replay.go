@@ -24,14 +24,15 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 		return nil // There is no output yet.
 	}
 	defer l.Close()
-	var said []byte
+	var history []byte
 	begin, buf := int64(-1), make([]byte, 32<<10)
-	for len(said) < 2*maxReplay { // The program may write faster than this reads.
+	for len(history) < 2*maxReplay { // The program may write faster than this reads.
 		n, err := l.Read(buf)
 		if at, _ := l.Last(); n > 0 && begin < 0 {
 			begin = at
 		}
-		if said = append(said, buf[:n]...); err == io.EOF { //nolint:errorlint // of a reader
+		history = append(history, buf[:n]...)
+		if err == io.EOF { //nolint:errorlint // Read returns io.EOF unwrapped.
 			break
 		}
 		if err != nil {
@@ -41,16 +42,17 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	if begin < 0 {
 		return nil
 	}
-	a.at, a.last = apitype.Place{Epoch: epoch, At: begin + int64(len(said))}, 0
+	a.at = apitype.Place{Epoch: epoch, At: begin + int64(len(history))}
+	a.last = 0
 	if begin > 0 { // The output may start inside an escape sequence.
-		said = said[bytes.IndexByte(said, '\n')+1:]
+		history = history[bytes.IndexByte(history, '\n')+1:]
 	}
-	for chunk := range slices.Chunk(withoutQueries(said), apitype.StreamLimit/2) {
-		if err := a.c.send(apitype.StreamOut, chunk); err != nil {
+	for chunk := range slices.Chunk(withoutQueries(history), apitype.StreamLimit/2) {
+		if err := a.conn.send(apitype.StreamOut, chunk); err != nil {
 			return err
 		}
 	}
-	return a.c.note(apitype.Note{From: &a.at})
+	return a.conn.sendControl(apitype.Note{From: &a.at})
 }
 
 // withoutQueries removes the escape sequences that make a terminal respond.

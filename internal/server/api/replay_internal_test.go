@@ -2,8 +2,8 @@ package api
 
 import "testing"
 
-// TestUnasked: what is shown again makes no terminal answer, and looks as it did.
-func TestUnasked(t *testing.T) {
+// Replay removes terminal queries and keeps all other output.
+func TestWithoutQueries(t *testing.T) {
 	for said, want := range map[string]string{
 		"plain é 漢\r\n":                           "plain é 漢\r\n",
 		"\x1b[1;31mred\x1b[m\x1b[?1049h\x1b[2J":   "\x1b[1;31mred\x1b[m\x1b[?1049h\x1b[2J",

@@ -13,8 +13,11 @@ import (
 )
 
 func (s *poolAPI) reportRoutes() {
-	register(s.server, op{id: "report", method: get, path: "/v1/report", tag: "pool", summary: "Report allocated GPU time, compared with static allocation for the same tasks",
-		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained."}, s.report)
+	register(s.server, op{
+		id: "report", method: get, path: "/v1/report", tag: "pool",
+		summary:     "Report allocated GPU time, compared with static allocation for the same tasks",
+		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained.",
+	}, s.report)
 }
 
 // ReportQuery selects the period and grouping of a report.
@@ -33,16 +36,17 @@ func dayOr(text string, fallback int) int {
 	return accounting.DayOf(work.TimeOf(t))
 }
 
-func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.Report], error) {
-	from, to := dayOr(in.From, 0), dayOr(in.To, math.MaxInt32)
+func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apitype.Report], error) {
+	from := dayOr(in.From, 0)
+	to := dayOr(in.To, math.MaxInt32)
 	if from > to {
 		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", in.To, in.From)
 	}
-	all, now := s.host.DailyUsage(from, to)
+	all, now := s.loop.DailyUsage(from, to)
 	today := accounting.DayOf(now)
-	r := reporting{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !who(ctx).seesAll()}
+	r := reportBuilder{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !callerFrom(ctx).seesAll()}
 	for _, p := range all {
-		if p, seen := visible(p, who(ctx)); seen {
+		if p, seen := visible(p, callerFrom(ctx)); seen {
 			r.pools = append(r.pools, p)
 		}
 	}
@@ -50,7 +54,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 	if !r.partial {
 		out.Models = s.cfg.Models.History.Report(in.From, in.To)
 	}
-	return answerOf(out, nil)
+	return respond(out, nil)
 }
 
 // visible filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
@@ -58,7 +62,8 @@ func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
 	if c.seesAll() {
 		return p, true
 	}
-	p.Whole, p.Tenants = nil, slices.DeleteFunc(p.Tenants, func(t accounting.TenantBooks) bool { return !c.owns(t.Tenant) })
+	p.Whole = nil
+	p.Tenants = slices.DeleteFunc(p.Tenants, func(t accounting.TenantBooks) bool { return !c.owns(t.Tenant) })
 	if len(p.Tenants) == 0 {
 		return p, false
 	}
@@ -66,8 +71,8 @@ func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
 	return p, true
 }
 
-// reporting builds a report from the pools' daily usage.
-type reporting struct {
+// reportBuilder builds a report from the pools' daily usage.
+type reportBuilder struct {
 	from, to int // day numbers, inclusive
 	now      work.Time
 	pools    []accounting.PoolBooks
@@ -77,7 +82,7 @@ type reporting struct {
 func dayStart(day int) work.Time { return work.Time(day) * work.Time(accounting.DayLength) }
 
 // span returns the part of a range of days for which the pools have records.
-func (r reporting) span(from, to int, pools ...accounting.PoolBooks) (since, until work.Time) {
+func (r reportBuilder) span(from, to int, pools ...accounting.PoolBooks) (since, until work.Time) {
 	if len(pools) == 0 {
 		return r.now, r.now
 	}
@@ -89,10 +94,17 @@ func (r reporting) span(from, to int, pools ...accounting.PoolBooks) (since, unt
 	return min(max(since, dayStart(from)), until), until
 }
 
-func (r reporting) report(by string) apitype.Report {
+func (r reportBuilder) report(by string) apitype.Report {
 	since, until := r.span(r.from, r.to, r.pools...)
 	r.from = min(max(r.from, accounting.DayOf(since)), r.to)
-	out := apitype.Report{By: by, Since: since.Std(), Until: until.Std(), From: date(r.from), To: date(r.to), Rows: []apitype.ReportRow{}}
+	out := apitype.Report{
+		By:    by,
+		Since: since.Std(),
+		Until: until.Std(),
+		From:  date(r.from),
+		To:    date(r.to),
+		Rows:  []apitype.ReportRow{},
+	}
 	var all [][]accounting.Day
 	for _, p := range r.pools {
 		all = append(all, p.Whole)
@@ -116,8 +128,9 @@ func (r reporting) report(by string) apitype.Report {
 	return out
 }
 
-func (r reporting) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
-	of, in := map[string][][]accounting.Day{}, map[string][]accounting.PoolBooks{}
+func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
+	of := map[string][][]accounting.Day{}
+	in := map[string][]accounting.PoolBooks{}
 	for _, p := range r.pools {
 		for _, t := range p.Tenants {
 			of[t.Tenant] = append(of[t.Tenant], t.Days)
@@ -134,7 +147,7 @@ func (r reporting) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
 }
 
 // byDay appends a row for each day, including days without usage.
-func (r reporting) byDay(rows []apitype.ReportRow, first, last int) []apitype.ReportRow {
+func (r reportBuilder) byDay(rows []apitype.ReportRow, first, last int) []apitype.ReportRow {
 	for day := first; day <= last; day++ {
 		var of [][]accounting.Day
 		for _, p := range r.pools {
@@ -163,15 +176,30 @@ func row(d accounting.Day, took time.Duration, wholePools bool) apitype.ReportRo
 		return hours(amount) / took.Hours()
 	}
 	x := apitype.ReportRow{
-		Hours:       took.Hours(),
-		StaticHours: hours(d.Static.Sum()), StaticIdle: hours(d.Static[accounting.Idle]), StaticUnknown: hours(d.Static[accounting.Unknown]),
-		HeldHours: hours(d.Held.Sum()), HeldIdle: hours(d.Held[accounting.Idle]), HeldUnknown: hours(d.Held[accounting.Unknown]),
-		StaticPeak: int(d.PeakStatic), StaticMean: mean(d.Static.Sum()),
-		Placed: d.Placed, WaitedS: float64(d.WaitedMs) / 1000, Woken: d.Woken, WokenS: float64(d.WokenMs) / 1000,
-		Succeeded: d.Succeeded, Failed: d.Failed, Cancelled: d.Cancelled, Expired: d.Expired, Moves: d.Moves, MoveFailed: d.MoveFailed, Preempted: d.Preempted,
+		Hours:         took.Hours(),
+		StaticHours:   hours(d.Static.Sum()),
+		StaticIdle:    hours(d.Static[accounting.Idle]),
+		StaticUnknown: hours(d.Static[accounting.Unknown]),
+		HeldHours:     hours(d.Held.Sum()),
+		HeldIdle:      hours(d.Held[accounting.Idle]),
+		HeldUnknown:   hours(d.Held[accounting.Unknown]),
+		StaticPeak:    int(d.PeakStatic),
+		StaticMean:    mean(d.Static.Sum()),
+		Placed:        d.Placed,
+		WaitedS:       float64(d.WaitedMs) / 1000,
+		Woken:         d.Woken,
+		WokenS:        float64(d.WokenMs) / 1000,
+		Succeeded:     d.Succeeded,
+		Failed:        d.Failed,
+		Cancelled:     d.Cancelled,
+		Expired:       d.Expired,
+		Moves:         d.Moves,
+		MoveFailed:    d.MoveFailed,
+		Preempted:     d.Preempted,
 	}
 	if wholePools {
-		x.InUsePeak, x.InUseMean = new(int(d.PeakInUse)), new(mean(d.InUse))
+		x.InUsePeak = new(int(d.PeakInUse))
+		x.InUseMean = new(mean(d.InUse))
 	}
 	return x
 }

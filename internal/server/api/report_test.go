@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// reportOf asks for a report as someone.
+// reportOf requests a report with a token.
 func reportOf(t *testing.T, c *client.Client, by string) apitype.Report {
 	t.Helper()
 	r, err := c.Report(t.Context(), client.ReportQuery{By: by})
@@ -21,8 +21,8 @@ func reportOf(t *testing.T, c *client.Client, by string) apitype.Report {
 
 func near(a, b float64) bool { return math.Abs(a-b) < 1e-9 }
 
-// TestReport: rows add up to the total however they are cut, static has whole GPUs where a
-// part is held, and a tenant gets what is its own and nothing of GPUs that it shares.
+// Rows add up to the total in every grouping, the static baseline rounds fractions up to whole GPUs, and a tenant
+// sees only its own usage.
 func TestReport(t *testing.T) {
 	w := start(t, options{pools: []work.Pool{{Name: "main", Mode: work.Dynamic, Hosts: []string{"*1"}}, {Name: "rest", Mode: work.Dynamic}}})
 	if r := reportOf(t, w.alice, "day"); len(r.Rows) != 0 || r.Total.StaticHours != 0 || r.Total.InUsePeak != nil {

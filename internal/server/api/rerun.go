@@ -15,22 +15,22 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	TraceHeader
 	Array bool `query:"array" doc:"All failed and expired tasks of its array, if it is in one"`
 	Body  *apitype.RerunSpec
-}) (*answer[apitype.Rerun], error) {
+}) (*response[apitype.Rerun], error) {
 	t, err := s.accessibleTask(ctx, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	ev, err := s.host.PlanRerun(t.ID, in.Array)
+	ev, err := s.loop.PlanRerun(t.ID, in.Array)
 	if err != nil {
 		return nil, err
 	}
 	ev.Spec.Trace = in.trace()
-	if err := s.checkAdmission(who(ctx), &ev.Spec); err != nil {
+	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
 	out := apitype.Rerun{Of: query.IDs(ev.Of), Left: ev.Left}
 	if _, gone := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); gone != nil {
-		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(who(ctx), &ev.Spec) {
+		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}
 		if err := s.storeShell(ctx, &ev.Spec, in.Body.Shell); err != nil {

@@ -11,8 +11,8 @@ import (
 
 // rule is the permission that an operation requires.
 type rule struct {
-	least work.Role
-	all   bool // the caller must see all tenants
+	minRole    work.Role
+	allTenants bool // the caller must see all tenants
 }
 
 const (
@@ -24,33 +24,84 @@ const (
 
 // rules maps operation IDs to permissions. Handlers further restrict a tenant to its own resources.
 var rules = map[string]rule{
-	"whoami": {work.RoleInference, false}, "report": {asViewer, false}, "events": {asViewer, false},
-	"list-hosts": {asViewer, false}, "list-gpus": {asViewer, false}, "get-gpu": {asViewer, false}, "get-map": {asViewer, false},
-	"list-pools": {asViewer, false}, "get-slurm-site": {asViewer, false}, "pool-shadow": {asViewer, false}, "get-rollout": {asViewer, true},
-	"list-tasks": {asViewer, false}, "get-task": {asViewer, false}, "explain-task": {asViewer, false}, "task-logs": {asViewer, false}, "attach-task": {asViewer, false},
-	"task-files": {asTenant, false}, "put-upload": {asTenant, false},
-	"list-leases": {asViewer, false}, "get-lease": {asViewer, false},
-	"list-tenants": {asViewer, false}, "get-tenant": {asViewer, false}, "list-secrets": {asViewer, false},
-
-	"open-session": {asTenant, false}, "submit-task": {asTenant, false}, "cancel-task": {asTenant, false}, "hold-task": {asTenant, false}, "release-task": {asTenant, false},
-	"checkpoint-task": {asTenant, false}, "park-task": {asTenant, false}, "wake-task": {asTenant, false}, "resize-task": {asTenant, false},
-	"preempt-task": {asTenant, false}, "signal-task": {asTenant, false}, "exec-task": {asTenant, false}, "forward-task": {asTenant, false},
-	"change-task": {asTenant, false},
-	"finish-task": {asTenant, false}, "rerun-task": {asTenant, false},
-	"list-bookings": {asViewer, false}, "make-booking": {asTenant, false}, "delete-booking": {asTenant, false},
-	"create-lease": {asTenant, false}, "renew-lease": {asTenant, false}, "renew-leases": {asTenant, false}, "release-lease": {asTenant, false},
-	"list-models": {work.RoleInference, false}, "get-model": {work.RoleInference, false}, "model-usage": {work.RoleInference, false}, "model-host": {asOperator, true},
-	"put-model": {asOperator, true}, "delete-model": {asOperator, true}, "ask-model": {asTenant, false},
-	"update-model": {asOperator, true}, "load-model": {asOperator, true}, "unload-model": {asOperator, true}, "model-logs": {asOperator, true},
-	"sleep-model": {asOperator, true}, "model-requests": {asViewer, false}, "model-activity": {asViewer, false},
-	"put-secret": {asTenant, false}, "delete-secret": {asTenant, false},
-
-	"delete-host": {asOperator, true}, "cordon-gpu": {asOperator, true}, "drain-gpu": {asOperator, true}, "uncordon-gpu": {asOperator, true},
-	"set-pool-mode": {asOperator, true}, "start-rollout": {asOperator, true}, "stop-rollout": {asOperator, true},
-
-	"put-tenant": {asAdmin, true}, "delete-tenant": {asAdmin, true}, "create-token": {asAdmin, true}, "revoke-tokens": {asAdmin, true},
-	"list-tokens": {asAdmin, true}, "make-token": {asAdmin, true}, "rotate-token": {asAdmin, true}, "revoke-token": {asAdmin, true},
-	"get-audit": {asAdmin, true},
+	"whoami":          {work.RoleInference, false},
+	"report":          {asViewer, false},
+	"events":          {asViewer, false},
+	"list-hosts":      {asViewer, false},
+	"list-gpus":       {asViewer, false},
+	"get-gpu":         {asViewer, false},
+	"get-map":         {asViewer, false},
+	"list-pools":      {asViewer, false},
+	"get-slurm-site":  {asViewer, false},
+	"pool-shadow":     {asViewer, false},
+	"get-rollout":     {asViewer, true},
+	"list-tasks":      {asViewer, false},
+	"get-task":        {asViewer, false},
+	"explain-task":    {asViewer, false},
+	"task-logs":       {asViewer, false},
+	"attach-task":     {asViewer, false},
+	"task-files":      {asTenant, false},
+	"put-upload":      {asTenant, false},
+	"list-leases":     {asViewer, false},
+	"get-lease":       {asViewer, false},
+	"list-tenants":    {asViewer, false},
+	"get-tenant":      {asViewer, false},
+	"list-secrets":    {asViewer, false},
+	"open-session":    {asTenant, false},
+	"submit-task":     {asTenant, false},
+	"cancel-task":     {asTenant, false},
+	"hold-task":       {asTenant, false},
+	"release-task":    {asTenant, false},
+	"checkpoint-task": {asTenant, false},
+	"park-task":       {asTenant, false},
+	"wake-task":       {asTenant, false},
+	"resize-task":     {asTenant, false},
+	"preempt-task":    {asTenant, false},
+	"signal-task":     {asTenant, false},
+	"exec-task":       {asTenant, false},
+	"forward-task":    {asTenant, false},
+	"change-task":     {asTenant, false},
+	"finish-task":     {asTenant, false},
+	"rerun-task":      {asTenant, false},
+	"list-bookings":   {asViewer, false},
+	"make-booking":    {asTenant, false},
+	"delete-booking":  {asTenant, false},
+	"create-lease":    {asTenant, false},
+	"renew-lease":     {asTenant, false},
+	"renew-leases":    {asTenant, false},
+	"release-lease":   {asTenant, false},
+	"list-models":     {work.RoleInference, false},
+	"get-model":       {work.RoleInference, false},
+	"model-usage":     {work.RoleInference, false},
+	"model-host":      {asOperator, true},
+	"put-model":       {asOperator, true},
+	"delete-model":    {asOperator, true},
+	"ask-model":       {asTenant, false},
+	"update-model":    {asOperator, true},
+	"load-model":      {asOperator, true},
+	"unload-model":    {asOperator, true},
+	"model-logs":      {asOperator, true},
+	"sleep-model":     {asOperator, true},
+	"model-requests":  {asViewer, false},
+	"model-activity":  {asViewer, false},
+	"put-secret":      {asTenant, false},
+	"delete-secret":   {asTenant, false},
+	"delete-host":     {asOperator, true},
+	"cordon-gpu":      {asOperator, true},
+	"drain-gpu":       {asOperator, true},
+	"uncordon-gpu":    {asOperator, true},
+	"set-pool-mode":   {asOperator, true},
+	"start-rollout":   {asOperator, true},
+	"stop-rollout":    {asOperator, true},
+	"put-tenant":      {asAdmin, true},
+	"delete-tenant":   {asAdmin, true},
+	"create-token":    {asAdmin, true},
+	"revoke-tokens":   {asAdmin, true},
+	"list-tokens":     {asAdmin, true},
+	"make-token":      {asAdmin, true},
+	"rotate-token":    {asAdmin, true},
+	"revoke-token":    {asAdmin, true},
+	"get-audit":       {asAdmin, true},
 }
 
 // ruleOf returns an operation's rule. Unlisted operations require an admin.
@@ -61,16 +112,16 @@ func ruleOf(id string) rule {
 	return rule{asAdmin, true}
 }
 
-// words describes the rule for the OpenAPI document.
-func (r rule) words() string {
+// describe describes the rule for the OpenAPI document.
+func (r rule) describe() string {
 	switch {
-	case r.least == asAdmin:
+	case r.minRole == asAdmin:
 		return "For admins only."
-	case r.least == asOperator:
+	case r.minRole == asOperator:
 		return "For operators and admins."
-	case r.least == asTenant:
+	case r.minRole == asTenant:
 		return "For tenants, operators and admins."
-	case r.all:
+	case r.allTenants:
 		return "For callers who see all tenants."
 	}
 	return ""
@@ -81,31 +132,31 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	r := ruleOf(id)
 	return func(ctx huma.Context, next func(huma.Context)) {
 		rec := recorderOf(ctx.Context())
-		rec.operation, rec.acts = id, writes
-		if err := r.permits(who(ctx.Context()), writes); err != nil {
+		rec.operation, rec.mutates = id, writes
+		if err := r.permits(callerFrom(ctx.Context()), writes); err != nil {
 			_, w := humago.Unwrap(ctx)
-			writeRefusal(w, err)
+			writeError(w, err)
 			return
 		}
 		next(ctx)
 	}
 }
 
-// mayAct authorizes and audits a read request that turns out to mutate, by the rule of another operation.
-func mayAct(ctx context.Context, like string) error {
-	recorderOf(ctx).acts = true
-	return ruleOf(like).permits(who(ctx), true)
+// authorizeWrite authorizes and audits a read request that turns out to mutate, by the rule of another operation.
+func authorizeWrite(ctx context.Context, like string) error {
+	recorderOf(ctx).mutates = true
+	return ruleOf(like).permits(callerFrom(ctx), true)
 }
 
 func (r rule) permits(c caller, writes bool) error {
 	switch {
-	case c.Role == work.RoleInference && r.least != work.RoleInference:
+	case c.Role == work.RoleInference && r.minRole != work.RoleInference:
 		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
-	case !c.Role.AtLeast(r.least) && c.isLocalShell():
-		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): sudo usermod -aG gpupool %s, then log in again", atLeast(r.least), c, c.User.Name)
-	case !c.Role.AtLeast(r.least):
-		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", atLeast(r.least), c)
-	case r.all && !c.seesAll():
+	case !c.Role.AtLeast(r.minRole) && c.isLocalShell():
+		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): sudo usermod -aG gpupool %s, then log in again", describeMinRole(r.minRole), c, c.User.Name)
+	case !c.Role.AtLeast(r.minRole):
+		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", describeMinRole(r.minRole), c)
+	case r.allTenants && !c.seesAll():
 		return work.Errorf(work.CodeForbidden, "only callers who see all tenants may do that; you are %s", c)
 	case writes && c.readOnly:
 		return work.Errorf(work.CodeForbidden, "this token is read-only; you are %s", c)
@@ -113,7 +164,7 @@ func (r rule) permits(c caller, writes bool) error {
 	return nil
 }
 
-func atLeast(r work.Role) string {
+func describeMinRole(r work.Role) string {
 	switch r {
 	case asAdmin:
 		return "an admin"

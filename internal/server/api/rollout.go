@@ -11,22 +11,31 @@ import (
 
 func (s *poolAPI) rolloutRoutes() {
 	const tag, path = "pool", "/v1/rollout"
-	register(s.server, op{id: "start-rollout", method: post, path: path, summary: "Change the mode of pools or tenants in stages, with automatic rollback", tag: tag}, s.startRollout)
-	register(s.server, op{id: "get-rollout", method: get, path: path, summary: "Show the running rollout, else the last one", tag: tag}, s.getRollout)
-	register(s.server, op{id: "stop-rollout", method: del, path: path, summary: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
+	register(s.server, op{
+		id: "start-rollout", method: post, path: path, tag: tag,
+		summary: "Change the mode of pools or tenants in stages, with automatic rollback",
+	}, s.startRollout)
+	register(s.server, op{
+		id: "get-rollout", method: get, path: path, tag: tag,
+		summary: "Show the running rollout, else the last one",
+	}, s.getRollout)
+	register(s.server, op{
+		id: "stop-rollout", method: del, path: path, tag: tag,
+		summary: "Stop the rollout, and roll back or keep its changes",
+	}, s.stopRollout)
 }
 
-func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*answer[apitype.Rollout], error) {
+func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*response[apitype.Rollout], error) {
 	spec := in.Body
 	start := rollout.Start{Pools: spec.Pools, Tenants: spec.Tenants, Mode: work.PoolMode(spec.Mode),
-		MaxWaitRatio: spec.MaxWaitRatio, MaxMoreFailures: spec.MaxMoreFailures, By: who(ctx).String()}
+		MaxWaitRatio: spec.MaxWaitRatio, MaxMoreFailures: spec.MaxMoreFailures, By: callerFrom(ctx).String()}
 	if spec.Step != "" {
 		var err error
 		if start.Period, err = work.ParseDuration(spec.Step); err != nil || start.Period <= 0 {
 			return nil, work.Errorf(work.CodeInvalid, "invalid step %q: expected a duration such as 1h", spec.Step)
 		}
 	}
-	if _, err := s.host.Do(ctx, start); err != nil {
+	if _, err := s.loop.Apply(ctx, start); err != nil {
 		return nil, err
 	}
 	return s.getRollout(ctx, nil)
@@ -34,20 +43,31 @@ func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.Rol
 
 func (s *poolAPI) stopRollout(ctx context.Context, in *struct {
 	Keep bool `query:"keep" doc:"Keep the modes that it has set"`
-}) (*answer[apitype.Rollout], error) {
-	if _, err := s.host.Do(ctx, rollout.Stop{Keep: in.Keep, By: who(ctx).String()}); err != nil {
+}) (*response[apitype.Rollout], error) {
+	if _, err := s.loop.Apply(ctx, rollout.Stop{Keep: in.Keep, By: callerFrom(ctx).String()}); err != nil {
 		return nil, err
 	}
 	return s.getRollout(ctx, nil)
 }
 
-func (s *poolAPI) getRollout(context.Context, *struct{}) (*answer[apitype.Rollout], error) {
-	r := s.host.Rollout()
+func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Rollout], error) {
+	r := s.loop.Rollout()
 	if r == nil {
 		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: gpupool rollout start begins one")
 	}
-	out := apitype.Rollout{By: r.By, Begun: r.Begun.Std(), Mode: string(r.Mode), State: string(r.Outcome), Why: r.Why, Until: query.OptionalTime(r.Until), Ended: query.OptionalTime(r.Ended),
-		Step: work.FormatDuration(r.Period), MaxWaitRatio: r.MaxWaitRatio, MaxMoreFailures: r.MaxMoreFailures, Summary: r.Summary(work.TimeOf(s.now()))}
+	out := apitype.Rollout{
+		By:              r.By,
+		Begun:           r.Begun.Std(),
+		Mode:            string(r.Mode),
+		State:           string(r.Outcome),
+		Why:             r.Why,
+		Until:           query.OptionalTime(r.Until),
+		Ended:           query.OptionalTime(r.Ended),
+		Step:            work.FormatDuration(r.Period),
+		MaxWaitRatio:    r.MaxWaitRatio,
+		MaxMoreFailures: r.MaxMoreFailures,
+		Summary:         r.Summary(work.TimeOf(s.now())),
+	}
 	switch {
 	case r.Running() && r.Current < 0:
 		out.State = "baseline"
@@ -55,9 +75,15 @@ func (s *poolAPI) getRollout(context.Context, *struct{}) (*answer[apitype.Rollou
 		out.State = "trial"
 	}
 	for i, x := range r.Steps {
-		out.Steps = append(out.Steps, apitype.RolloutStep{Pool: x.Pool, Tenant: x.Tenant, State: r.StepState(i), Baseline: measured(x.Baseline), Trial: measured(x.Trial)})
+		out.Steps = append(out.Steps, apitype.RolloutStep{
+			Pool:     x.Pool,
+			Tenant:   x.Tenant,
+			State:    r.StepState(i),
+			Baseline: measured(x.Baseline),
+			Trial:    measured(x.Trial),
+		})
 	}
-	return answerOf(out, nil)
+	return respond(out, nil)
 }
 
 func measured(s rollout.Sample) apitype.Measured {

@@ -9,9 +9,18 @@ import (
 
 func (s *tenantAPI) secretRoutes() {
 	const tag, all = "secrets", "/v1/tenants/{name}/secrets"
-	register(s.server, op{id: "list-secrets", method: get, path: all, summary: "List the names of a tenant's secrets; values are never returned", tag: tag}, s.listSecrets)
-	register(s.server, op{id: "put-secret", method: put, path: all + "/{secret}", summary: "Store a secret for the tenant's tasks", tag: tag, status: 204}, s.putSecret)
-	register(s.server, op{id: "delete-secret", method: del, path: all + "/{secret}", summary: "Delete a secret; running tasks keep its value", tag: tag, status: 204}, s.deleteSecret)
+	register(s.server, op{
+		id: "list-secrets", method: get, path: all, tag: tag,
+		summary: "List the names of a tenant's secrets; values are never returned",
+	}, s.listSecrets)
+	register(s.server, op{
+		id: "put-secret", method: put, path: all + "/{secret}", tag: tag, status: 204,
+		summary: "Store a secret for the tenant's tasks",
+	}, s.putSecret)
+	register(s.server, op{
+		id: "delete-secret", method: del, path: all + "/{secret}", tag: tag, status: 204,
+		summary: "Delete a secret; running tasks keep its value",
+	}, s.deleteSecret)
 }
 
 // SecretPath names a secret.
@@ -22,18 +31,18 @@ type SecretPath struct {
 
 // checkOwnTenant reports another tenant as not found, so that its existence is not revealed.
 func (s *tenantAPI) checkOwnTenant(ctx context.Context, name string) error {
-	if !s.host.Known().Tenant(name) || !who(ctx).owns(name) {
+	if !s.loop.Auth().HasTenant(name) || !callerFrom(ctx).owns(name) {
 		return unknownTenant(name)
 	}
 	return nil
 }
 
-func (s *tenantAPI) listSecrets(ctx context.Context, in *NamePath) (*answer[apitype.Page[string]], error) {
+func (s *tenantAPI) listSecrets(ctx context.Context, in *NamePath) (*response[apitype.Page[string]], error) {
 	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
 	names, err := s.cfg.Secrets.List(in.Name)
-	return answerOf(apitype.Page[string]{Items: names}, err)
+	return respond(apitype.Page[string]{Items: names}, err)
 }
 
 func (s *tenantAPI) putSecret(ctx context.Context, in *struct {
@@ -60,10 +69,10 @@ func (s *tenantAPI) deleteSecret(ctx context.Context, in *SecretPath) (*struct{}
 
 // ensureModelsTenant lets an operator set the endpoint's secrets before the first model creates its tenant.
 func (s *tenantAPI) ensureModelsTenant(ctx context.Context, tenant string) error {
-	if tenant != serving.Tenant || s.host.Known().Tenant(tenant) {
+	if tenant != serving.Tenant || s.loop.Auth().HasTenant(tenant) {
 		return nil
 	}
-	if mayAddModels := ruleOf("put-model").permits(who(ctx), true) == nil; !mayAddModels {
+	if mayAddModels := ruleOf("put-model").permits(callerFrom(ctx), true) == nil; !mayAddModels {
 		return nil
 	}
 	return s.cfg.Models.EnsureTenant(ctx)

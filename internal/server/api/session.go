@@ -21,8 +21,8 @@ import (
 // stores them for all its servers.
 const (
 	sessionPrefix = "gps_"
-	linkLasts     = 5 * time.Minute // long enough to set up an SSH tunnel
-	sessionLasts  = 12 * time.Hour
+	linkTTL       = 5 * time.Minute // long enough to set up an SSH tunnel
+	sessionTTL    = 12 * time.Hour
 	maxSessions   = 20 // per caller; a new session evicts the one that expires first
 )
 
@@ -44,27 +44,28 @@ func sharedSessionName(hash string) string { return "sessions/" + hash }
 
 type session struct {
 	caller
-	link bool // it can only be exchanged for a session, once
-	ends time.Time
-	last time.Time // latest expiry of any session derived from this one
+	link      bool // it can only be exchanged for a session, once
+	expires   time.Time
+	maxExpiry time.Time // latest expiry of any session derived from this one
 }
 
 // add stores a session and returns its token.
 func (x *sessions) add(s session, now time.Time) string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	maps.DeleteFunc(x.all, func(_ string, s session) bool { return !now.Before(s.ends) })
-	mine, first := 0, ""
+	maps.DeleteFunc(x.all, func(_ string, s session) bool { return !now.Before(s.expires) })
+	count, soonest := 0, ""
 	for hash, other := range x.all {
 		if other.key() != s.key() {
 			continue
 		}
-		if mine++; first == "" || other.ends.Before(x.all[first].ends) {
-			first = hash
+		count++
+		if soonest == "" || other.expires.Before(x.all[soonest].expires) {
+			soonest = hash
 		}
 	}
-	if mine >= maxSessions {
-		delete(x.all, first)
+	if count >= maxSessions {
+		delete(x.all, soonest)
 	}
 	token := sessionPrefix + randomHex(32)
 	x.all[HashToken(token)] = s
@@ -79,9 +80,9 @@ func (s *authenticator) newSession(ctx context.Context, x session) (string, erro
 	if mirror == nil {
 		return token, nil
 	}
-	b, err := json.Marshal(sharedSession{x.Identity, x.token, x.link, x.ends, x.last})
+	b, err := json.Marshal(sharedSession{x.Identity, x.token, x.link, x.expires, x.maxExpiry})
 	if err == nil {
-		err = mirror.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, x.ends.Sub(now)))
+		err = mirror.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, x.expires.Sub(now)))
 	}
 	if err != nil {
 		return "", work.Errorf(work.CodeUnavailable, "cannot store the session: %s", err)
@@ -90,11 +91,11 @@ func (s *authenticator) newSession(ctx context.Context, x session) (string, erro
 }
 
 // findSession finds a session in memory or in the shared journal. It consumes a single-use link.
-func (s *authenticator) findSession(ctx context.Context, hash string) (x session, counts bool, err error) {
-	x, counts = s.sessions.find(hash, s.now())
+func (s *authenticator) findSession(ctx context.Context, hash string) (x session, valid bool, err error) {
+	x, valid = s.sessions.find(hash, s.now())
 	mirror := s.cfg.Secrets.Mirror
-	if mirror == nil || counts && !x.link {
-		return x, counts, nil
+	if mirror == nil || valid && !x.link {
+		return x, valid, nil
 	}
 	var shared sharedSession
 	b, err := mirror.File(ctx, sharedSessionName(hash))
@@ -121,7 +122,7 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (x session
 		s.sessions.all[hash] = x
 		s.sessions.mu.Unlock()
 	}
-	return x, s.now().Before(x.ends), nil
+	return x, s.now().Before(x.expires), nil
 }
 
 // find returns a session and whether it is valid. It consumes a single-use link.
@@ -132,36 +133,43 @@ func (x *sessions) find(hash string, now time.Time) (session, bool) {
 	if s.link {
 		delete(x.all, hash)
 	}
-	return s, known && now.Before(s.ends)
+	return s, known && now.Before(s.expires)
 }
 
 // sessionCaller finds the caller by a session token. A sign-in link can only be exchanged for a session.
 func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
-	x, counts, err := s.findSession(r.Context(), hash)
+	x, valid, err := s.findSession(r.Context(), hash)
 	if err != nil {
 		return caller{}, err
 	}
 	c := x.caller
-	if !counts || x.link && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
+	if !valid || x.link && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
 		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
-	if c.session = hash; x.link {
+	c.session = hash
+	if x.link {
 		c.session = ""
 	}
-	c.linked, c.last = x.link, x.last
+	c.viaLink, c.maxExpiry = x.link, x.maxExpiry
 	return c, nil
 }
 
 const sessionPath = "/v1/session"
 
 func (s *authenticator) sessionRoutes() {
-	register(s.server, op{id: "whoami", method: get, path: "/v1/whoami", summary: "Show the caller's identity and the server's version", tag: "pool"}, s.whoami)
-	register(s.server, op{id: "open-session", method: post, path: sessionPath, tag: "tokens", summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token"}, s.openSession)
+	register(s.server, op{
+		id: "whoami", method: get, path: "/v1/whoami", tag: "pool",
+		summary: "Show the caller's identity and the server's version",
+	}, s.whoami)
+	register(s.server, op{
+		id: "open-session", method: post, path: sessionPath, tag: "tokens",
+		summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token",
+	}, s.openSession)
 }
 
-func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*answer[apitype.Session], error) {
-	return answerOf(s.nextSession(ctx, who(ctx)))
+func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*response[apitype.Session], error) {
+	return respond(s.nextSession(ctx, callerFrom(ctx)))
 }
 
 // nextSession exchanges a sign-in link for a session. Any other caller gets a new link.
@@ -170,24 +178,35 @@ func (s *authenticator) nextSession(ctx context.Context, c caller) (apitype.Sess
 	if c.Kind == auth.KindOIDC { // OIDC tokens last minutes, and the web UI cannot refresh them.
 		c.Expires = time.Time{}
 	}
-	x := session{caller: c, link: !c.linked, last: c.last}
-	if x.last.IsZero() {
-		x.last = now.Add(sessionLasts)
+	x := session{caller: c, link: !c.viaLink, maxExpiry: c.maxExpiry}
+	if x.maxExpiry.IsZero() {
+		x.maxExpiry = now.Add(sessionTTL)
 	}
-	if x.ends = x.last; x.link && now.Add(linkLasts).Before(x.last) {
-		x.ends = now.Add(linkLasts)
+	x.expires = x.maxExpiry
+	if x.link && now.Add(linkTTL).Before(x.maxExpiry) {
+		x.expires = now.Add(linkTTL)
 	}
-	x.session, x.linked = "", false
+	x.session, x.viaLink = "", false
 	token, err := s.newSession(ctx, x)
-	return apitype.Session{Token: token, Expires: x.ends.UTC(), URL: s.cfg.URL}, err
+	return apitype.Session{Token: token, Expires: x.expires.UTC(), URL: s.cfg.URL}, err
 }
 
-func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*answer[apitype.Self], error) {
-	c := who(ctx)
-	out := apitype.Self{Role: string(c.Role), Tenant: c.Tenant, Pays: s.defaultTenant(c), ReadOnly: c.readOnly, ID: c.ID, Name: c.Name, How: string(c.Kind), Version: s.cfg.Version, Hardware: s.cfg.Hardware}
+func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apitype.Self], error) {
+	c := callerFrom(ctx)
+	out := apitype.Self{
+		Role:     string(c.Role),
+		Tenant:   c.Tenant,
+		Pays:     s.defaultTenant(c),
+		ReadOnly: c.readOnly,
+		ID:       c.ID,
+		Name:     c.Name,
+		How:      string(c.Kind),
+		Version:  s.cfg.Version,
+		Hardware: s.cfg.Hardware,
+	}
 	out.SharedHome = s.cfg.SharedHome
 	if !c.Expires.IsZero() {
 		out.Expires = &c.Expires
 	}
-	return answerOf(out, nil)
+	return respond(out, nil)
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/api"
 )
 
-// TestSession: a link signs a browser in once, for a while, as who asked for it; what is taken from
-// them is taken from it, too.
+// A sign-in link works once and gives its creator's identity. The session ends when it expires or the creator's
+// token is revoked.
 func TestSession(t *testing.T) {
 	now := time.Now()
 	w := start(t, options{change: func(c *api.Config) { c.Now = func() time.Time { return now } }})

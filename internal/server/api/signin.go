@@ -53,11 +53,13 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 	// Unlike POST /v1/session, this serves viewers too.
 	handle("POST "+signInSessionPath, func(w http.ResponseWriter, r *http.Request, _ signInProvider) error {
 		c, err := s.sessionCaller(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
-		if err != nil || !c.linked {
+		if err != nil || !c.viaLink {
 			return unauthenticated("this sign-in has expired: sign in again")
 		}
 		rec := recorderOf(r.Context())
-		rec.caller, rec.operation, rec.acts = c, "open-session", true
+		rec.caller = c
+		rec.operation = "open-session"
+		rec.mutates = true
 		session, err := s.nextSession(r.Context(), c)
 		return sendJSON(w, session, err)
 	})
@@ -82,7 +84,8 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	if err != nil {
 		return err
 	}
-	state, verifier := randomHex(16), oauth2.GenerateVerifier()
+	state := randomHex(16)
+	verifier := oauth2.GenerateVerifier()
 	pending := url.Values{"state": {state}, "verifier": {verifier}, "redirect": {client.RedirectURL}}
 	http.SetCookie(w, &http.Cookie{ //nolint:gosec // Secure would break sign-in over HTTP on loopback.
 		Name: signInCookie, Value: pending.Encode(), Path: signInCallbackPath, MaxAge: 600, HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
@@ -96,7 +99,7 @@ func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p s
 	link, err := s.redeemSignIn(r, p)
 	if err != nil { // A person reads this, in a browser.
 		status := http.StatusForbidden
-		if s.limits.failed(r.RemoteAddr, s.now()) != nil {
+		if s.limits.countAuthFailure(r.RemoteAddr, s.now()) != nil {
 			status = http.StatusTooManyRequests
 		}
 		http.Error(w, "The sign-in failed: "+err.Error(), status)

@@ -8,10 +8,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func (s *poolAPI) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSite], error) {
+func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.SlurmSite], error) {
 	out := s.cfg.Slurm
-	out.Pools, out.SharedHome = []string{}, s.cfg.SharedHome
-	for _, p := range s.host.PoolConfigs() {
+	out.Pools = []string{}
+	out.SharedHome = s.cfg.SharedHome
+	for _, p := range s.loop.PoolConfigs() {
 		switch {
 		case p.Name == s.cfg.DefaultPool:
 			out.Pools = slices.Insert(out.Pools, 0, p.Name)
@@ -19,6 +20,6 @@ func (s *poolAPI) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSi
 			out.Pools = append(out.Pools, p.Name)
 		}
 	}
-	out.Nodes = s.host.NodeTypes()
-	return answerOf(out, nil)
+	out.Nodes = s.loop.NodeTypes()
+	return respond(out, nil)
 }

@@ -19,7 +19,7 @@ type UpgradeHeader struct {
 	Upgrade string `header:"Upgrade" hidden:"true"`
 }
 
-func (h UpgradeHeader) wanted() error {
+func (h UpgradeHeader) requireWebSocket() error {
 	if h.Upgrade != "websocket" {
 		return work.Errorf(work.CodeInvalid, "this endpoint is a WebSocket (RFC 6455): expected the header Upgrade: websocket")
 	}
@@ -30,7 +30,7 @@ func (h UpgradeHeader) wanted() error {
 // connection mid-message, so all of them use the connection's context.
 type socket struct {
 	*apitype.Line
-	ctx context.Context //nolint:containedctx
+	ctx context.Context
 }
 
 // upgrade switches to a WebSocket and runs f. If f fails, the connection is dropped without a close frame, so that
@@ -51,10 +51,10 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 			defer end()
 			c.Live(ctx)
 		}()
-		go s.authn.cancelOnRevoke(ctx, end, who(ctx))
+		go s.authn.cancelOnRevoke(ctx, end, callerFrom(ctx))
 		if err := f(c); err != nil {
 			s.log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
-			conn.CloseNow() //nolint:errcheck // gone already, then
+			conn.CloseNow() //nolint:errcheck // The connection may be closed already.
 			return
 		}
 		conn.Close(websocket.StatusNormalClosure, "") //nolint:errcheck // as above
@@ -66,7 +66,7 @@ func (c socket) send(kind byte, b []byte) error {
 	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{kind}, b...))
 }
 
-func (c socket) note(n apitype.Note) error {
+func (c socket) sendControl(n apitype.Note) error {
 	b, err := json.Marshal(n)
 	if err != nil {
 		return err

@@ -44,7 +44,7 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, 
 		return out, err
 	}
 	s.resolvePool(&spec)
-	if err := s.checkAdmission(who(ctx), &spec); err != nil {
+	if err := s.checkAdmission(callerFrom(ctx), &spec); err != nil {
 		return out, err
 	}
 	if err := s.resolveUser(ctx, &spec); err != nil {
@@ -59,7 +59,7 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, 
 // checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.
 func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	if spec.Priority == work.High && !c.seesAll() {
-		err = s.host.CheckPriority(spec)
+		err = s.loop.CheckPriority(spec)
 	}
 	if err == nil && spec.Webhook != "" {
 		err = s.cfg.CheckWebhook(spec.Webhook)
@@ -70,29 +70,29 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	if err := s.checkReferences(spec); err != nil {
 		return err
 	}
-	return s.cfg.Room()
+	return s.cfg.CheckDisk()
 }
 
 // enqueue applies an event that submits a spec. It releases the stored shell if no task can need it.
 func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
-	out, err := s.host.Submit(ctx, ev)
+	out, err := s.loop.Submit(ctx, ev)
 	e, is := errors.AsType[*work.Error](err)
 	rejected := is && e.Code != work.CodeUnavailable // Otherwise the task may have been stored.
 	ended := work.State(out.Task.State).Terminal()   // An idempotent retry can return a task that has ended.
 	if spec.Shell != "" && (rejected || ended) {
-		s.cfg.NoTask(spec.Tenant, spec.Shell)
+		s.cfg.ReleaseShell(spec.Tenant, spec.Shell)
 	}
 	return out, err
 }
 
 // resolvePool fills in the default pool, or else the first, if the spec names none.
 func (s *submitter) resolvePool(spec *work.Spec) {
-	spec.Pool = s.host.PoolOrFirst(cmp.Or(spec.Pool, s.cfg.DefaultPool))
+	spec.Pool = s.loop.PoolOrFirst(cmp.Or(spec.Pool, s.cfg.DefaultPool))
 }
 
 // resolveTenant fills in a spec's tenant: the caller's own, its default, or the only one.
 func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
-	c := who(ctx)
+	c := callerFrom(ctx)
 	if !c.seesAll() {
 		spec.Tenant = cmp.Or(spec.Tenant, c.Tenant)
 		if spec.Tenant != c.Tenant {
@@ -110,11 +110,11 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.
-	if s.host.OnKubernetes() && s.host.Known().Tenant(FirstTenant) {
+	if s.loop.OnKubernetes() && s.loop.Auth().HasTenant(FirstTenant) {
 		spec.Tenant = FirstTenant
 		return nil
 	}
-	tenants := slices.Collect(maps.Keys(s.host.Known().Tenants))
+	tenants := slices.Collect(maps.Keys(s.loop.Auth().Tenants))
 	if len(tenants) != 1 {
 		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant", len(tenants), c)
 	}
@@ -125,12 +125,13 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 // resolveUser fills in the Unix user of a task: its submitter, else the user for whom its tenant was
 // created. A caller cannot choose it. Without either, the configuration decides.
 func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
-	if spec.User = who(ctx).User; spec.User != nil || !s.cfg.AsUsers {
+	spec.User = callerFrom(ctx).User
+	if spec.User != nil || !s.cfg.AsUsers {
 		return nil
 	}
 	var uid uint32
-	if n, err := fmt.Sscanf(s.host.Known().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
-		return nil //nolint:nilerr // it is nobody's, or a group's
+	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
+		return nil //nolint:nilerr // The tenant belongs to a group, or has no owner.
 	}
 	p, err := people.ByID(uid)
 	if err != nil {
@@ -142,22 +143,22 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 
 // storeShell stores the submitter's directory and environment where only the task can read them.
 // Resource limits are read from the calling process, not from the request.
-func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, said *apitype.Shell) (err error) {
-	if said == nil {
+func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (err error) {
+	if requested == nil {
 		return nil
 	}
-	shell := secrets.Shell{Dir: said.Dir, Environ: said.Environ}
-	if said.Upload != "" {
-		shell.Upload = uploadOf(who(ctx), said.Upload)
+	shell := secrets.Shell{Dir: requested.Dir, Environ: requested.Environ}
+	if requested.Upload != "" {
+		shell.Upload = uploadOf(callerFrom(ctx), requested.Upload)
 	}
-	if said.Umask != "" {
-		mask, err := strconv.ParseInt(said.Umask, 8, 32)
+	if requested.Umask != "" {
+		mask, err := strconv.ParseInt(requested.Umask, 8, 32)
 		if err != nil {
-			return work.Errorf(work.CodeInvalid, "invalid umask %q: expected an octal number such as 022", said.Umask)
+			return work.Errorf(work.CodeInvalid, "invalid umask %q: expected an octal number such as 022", requested.Umask)
 		}
 		shell.Umask = new(int(mask))
 	}
-	if c := who(ctx); spec.User != nil && c.isLocalShell() {
+	if c := callerFrom(ctx); spec.User != nil && c.isLocalShell() {
 		if shell.Limits, err = people.LimitsOf(c.Peer.PID, c.Peer.UID); err != nil {
 			return work.Errorf(work.CodeConflict, "%s", err)
 		}
@@ -174,7 +175,7 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 			return work.Errorf(work.CodeInvalid, "tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
 		}
 	}
-	if err := s.cfg.Refuses(spec.Container); err != nil {
+	if err := s.cfg.CheckContainer(spec.Container); err != nil {
 		return work.Errorf(work.CodeForbidden, "%s", err)
 	}
 	if spec.Redirected() && s.cfg.DefaultImage {

@@ -17,12 +17,27 @@ type taskAPI struct{ *submitter }
 
 func (s *taskAPI) routes() {
 	const tag = "tasks"
-	register(s.server, op{id: "submit-task", method: post, path: "/v1/tasks", summary: "Submit a task", tag: tag, status: 201}, s.submitTask)
-	register(s.server, op{id: "list-tasks", method: get, path: "/v1/tasks", summary: "List tasks by ID, including external leases", tag: tag}, s.listTasks)
-	register(s.server, op{id: "get-task", method: get, path: "/v1/tasks/{id}", summary: "Show a task, optionally waiting for it to start or end", tag: tag}, s.getTask)
-	register(s.server, op{id: "cancel-task", method: del, path: "/v1/tasks/{id}", summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period", tag: tag}, s.cancelTask)
+	register(s.server, op{
+		id: "submit-task", method: post, path: "/v1/tasks", tag: tag, status: 201,
+		summary: "Submit a task",
+	}, s.submitTask)
+	register(s.server, op{
+		id: "list-tasks", method: get, path: "/v1/tasks", tag: tag,
+		summary: "List tasks by ID, including external leases",
+	}, s.listTasks)
+	register(s.server, op{
+		id: "get-task", method: get, path: "/v1/tasks/{id}", tag: tag,
+		summary: "Show a task, optionally waiting for it to start or end",
+	}, s.getTask)
+	register(s.server, op{
+		id: "cancel-task", method: del, path: "/v1/tasks/{id}", tag: tag,
+		summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period",
+	}, s.cancelTask)
 	s.actionRoutes(tag)
-	register(s.server, op{id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", summary: "Explain why a task is queued, where it runs, or how it ended", tag: tag}, s.explainTask)
+	register(s.server, op{
+		id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", tag: tag,
+		summary: "Explain why a task is queued, where it runs, or how it ended",
+	}, s.explainTask)
 }
 
 // KeyHeader makes a submission idempotent.
@@ -34,7 +49,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 	KeyHeader
 	TraceHeader
 	Body apitype.TaskSpec
-}) (*answer[apitype.Task], error) {
+}) (*response[apitype.Task], error) {
 	spec, err := in.Body.Work()
 	if err != nil {
 		return nil, err
@@ -48,9 +63,9 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	PageQuery
 	query.TaskFilter
-}) (*answer[apitype.Page[apitype.Task]], error) {
+}) (*response[apitype.Page[apitype.Task]], error) {
 	in.Everyone = in.Everyone && !s.cfg.PrivateQueue
-	tasks := s.host.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
+	tasks := s.loop.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker := s.workerNamer()
 	for i := range tasks {
 		nameWorker(&tasks[i])
@@ -59,17 +74,17 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 }
 
 // showTask responds with a task, including why it is queued.
-func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*answer[apitype.Task], error) {
-	out, err := s.host.Task(scopeOf(ctx), id)
+func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*response[apitype.Task], error) {
+	out, err := s.loop.Task(scopeOf(ctx), id)
 	s.workerNamer()(&out)
-	return answerOf(out, err)
+	return respond(out, err)
 }
 
 func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	IDPath
 	WaitQuery
 	Until string `query:"until" enum:"running,ended" default:"ended" doc:"Condition to wait for: that the task has started running, or has ended"`
-}) (*answer[apitype.Task], error) {
+}) (*response[apitype.Task], error) {
 	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t query.TaskStatus) bool {
 		return t.Pending() || in.Until != "running" && !t.State.Terminal()
 	})
@@ -79,10 +94,10 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	return s.showTask(ctx, work.TaskID(in.ID))
 }
 
-func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*answer[apitype.Explanation], error) {
-	out, err := s.host.Explain(scopeOf(ctx), work.TaskID(in.ID))
+func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apitype.Explanation], error) {
+	out, err := s.loop.Explain(scopeOf(ctx), work.TaskID(in.ID))
 	s.workerNamer()(&out.Task)
-	return answerOf(out, err)
+	return respond(out, err)
 }
 
 // workerNamer returns a function that appends to the name of a model worker the models that are awake on it.

@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func TestTaskLife(t *testing.T) {
+func TestTaskLifecycle(t *testing.T) {
 	w := start(t, options{})
 	spec := apitype.TaskSpec{Name: "life", GPUs: "2/7", Priority: "high", Class: "training", CPUs: 1.5, Memory: "2GiB", Command: []string{"train", "--fast"}}
 	x := w.running(w.alice, spec)
@@ -95,7 +95,7 @@ func TestWait(t *testing.T) {
 			t.Errorf("wait=%s: got %d %s", bad, a.status, a.body)
 		}
 	}
-	// Many wait while thousands of facts about others rush past their buffers.
+	// Long polls must survive thousands of facts about other tasks.
 	var waiters sync.WaitGroup
 	for range 8 {
 		waiters.Go(func() {
@@ -113,10 +113,10 @@ func TestWait(t *testing.T) {
 	waiters.Wait()
 }
 
-func TestWaitEndsWithTheHost(t *testing.T) {
+func TestLongPollEndsOnShutdown(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{})
-	got := make(chan answer, 1)
+	got := make(chan response, 1)
 	go func() { got <- w.call(w.aliceToken, "GET", fmt.Sprintf("/v1/tasks/%d?wait=1m", x.ID), "") }()
 	time.Sleep(20 * time.Millisecond) // usually the wait has begun then; either way it must end
 	w.stop()
@@ -260,7 +260,7 @@ func TestTaskPages(t *testing.T) {
 	}
 }
 
-func TestLeaseLife(t *testing.T) {
+func TestLeaseLifecycle(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	l := w.held(w.alice, apitype.LeaseSpec{Name: "l", LeaseTTL: "5m"})
 	if len(l.Devices) != 1 || l.Epoch != 1 || l.Expires == nil || time.Until(*l.Expires) < 4*time.Minute || l.Tenant != "alice" || len(l.Members) != 1 {
@@ -307,15 +307,14 @@ func TestLeaseLife(t *testing.T) {
 	}
 	task := w.running(w.alice, apitype.TaskSpec{})
 	_, err = w.alice.Lease(t.Context(), task.ID)
-	refused(t, err, work.CodeNotFound) // it is no lease of an outside client
+	refused(t, err, work.CodeNotFound) // It is not an external lease.
 }
 
-// TestGangExplained looks at everything at once while gangs wait: explaining one
-// tries placements on the state, which nobody else may see.
+// Explaining a gang tries out placements, which concurrent requests must not observe.
 func TestGangExplained(t *testing.T) {
 	w := start(t, options{shape: "2x8xH100-80GB"})
 	w.running(w.alice, apitype.TaskSpec{GPUs: "1"})
-	gang := w.submit(w.alice, apitype.TaskSpec{GPUs: "1/7", Members: 2 * 8 * 7}) // all but the last seven have room
+	gang := w.submit(w.alice, apitype.TaskSpec{GPUs: "1/7", Members: 2 * 8 * 7}) // All but the last seven members fit.
 	var readers sync.WaitGroup
 	for i := range 6 {
 		readers.Go(func() {

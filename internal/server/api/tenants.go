@@ -23,10 +23,19 @@ type tenantAPI struct{ *server }
 func (s *tenantAPI) routes() {
 	const tag = "tenants"
 	const one = "/v1/tenants/{name}"
-	register(s.server, op{id: "list-tenants", method: get, path: "/v1/tenants", summary: "List tenants by name; a tenant sees itself", tag: tag}, s.listTenants)
+	register(s.server, op{
+		id: "list-tenants", method: get, path: "/v1/tenants", tag: tag,
+		summary: "List tenants by name; a tenant sees itself",
+	}, s.listTenants)
 	register(s.server, op{id: "get-tenant", method: get, path: one, summary: "Show a tenant", tag: tag}, s.getTenant)
-	register(s.server, op{id: "put-tenant", method: put, path: one, summary: "Create or update a tenant; its tokens are kept", tag: tag}, s.putTenant)
-	register(s.server, op{id: "delete-tenant", method: del, path: one, summary: "Remove a tenant that has no unfinished tasks", tag: tag, status: 204}, s.deleteTenant)
+	register(s.server, op{
+		id: "put-tenant", method: put, path: one, tag: tag,
+		summary: "Create or update a tenant; its tokens are kept",
+	}, s.putTenant)
+	register(s.server, op{
+		id: "delete-tenant", method: del, path: one, tag: tag, status: 204,
+		summary: "Remove a tenant that has no unfinished tasks",
+	}, s.deleteTenant)
 	s.secretRoutes()
 }
 
@@ -35,8 +44,8 @@ type NamePath struct {
 	Name string `path:"name" maxLength:"128" doc:"Name of the tenant"`
 }
 
-func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.Tenant]], error) {
-	items := s.host.Tenants(scopeOf(ctx), in.After)
+func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.Tenant]], error) {
+	items := s.loop.Tenants(scopeOf(ctx), in.After)
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
 }
 
@@ -44,35 +53,47 @@ func unknownTenant(name string) error {
 	return work.Errorf(work.CodeNotFound, "tenant %q not found", name)
 }
 
-func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*answer[apitype.Tenant], error) {
-	items := s.host.Tenants(query.Scope{Tenant: in.Name}, "")
-	if len(items) == 0 || !who(ctx).owns(in.Name) {
+func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apitype.Tenant], error) {
+	items := s.loop.Tenants(query.Scope{Tenant: in.Name}, "")
+	if len(items) == 0 || !callerFrom(ctx).owns(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
-	return answerOf(items[0], nil)
+	return respond(items[0], nil)
 }
 
 func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128" pattern:"^[A-Za-z0-9][A-Za-z0-9._-]*$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit"`
 	Body apitype.TenantSpec
-}) (*answer[apitype.Tenant], error) {
+}) (*response[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	old, exists := s.host.Known().Tenants[in.Name]
+	old, exists := s.loop.Auth().Tenants[in.Name]
 	if !exists { // An interrupted removal may have left secrets under this name.
 		if err := s.cfg.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
 		}
 	}
 	b := in.Body
-	t := work.Tenant{Name: in.Name, LimitGPUs: b.LimitGPUs, GuaranteeGPUs: b.Guarantee, MaxWaiting: b.MaxWaiting, MaxRunning: b.MaxRunning, Weight: b.Weight, Owner: old.Owner}
-	if b.Limits != nil {
-		t.LimitModels, t.LimitCPUMilli, t.LimitMemMiB = b.Limits.Models, int64(math.Ceil(b.Limits.CPUs*1000)), b.Limits.MemoryMiB
-	} else { // A client that does not know these limits must not lift them.
-		t.LimitModels, t.LimitCPUMilli, t.LimitMemMiB = old.LimitModels, old.LimitCPUMilli, old.LimitMemMiB
+	t := work.Tenant{
+		Name:          in.Name,
+		LimitGPUs:     b.LimitGPUs,
+		GuaranteeGPUs: b.Guarantee,
+		MaxWaiting:    b.MaxWaiting,
+		MaxRunning:    b.MaxRunning,
+		Weight:        b.Weight,
+		Owner:         old.Owner,
 	}
-	warnings := QuotaWarnings(s.host, []work.Tenant{t})
-	if _, err := s.host.Do(ctx, engine.SetTenant{Tenant: t}); err != nil {
+	if b.Limits != nil {
+		t.LimitModels = b.Limits.Models
+		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))
+		t.LimitMemMiB = b.Limits.MemoryMiB
+	} else { // A client that does not know these limits must not lift them.
+		t.LimitModels = old.LimitModels
+		t.LimitCPUMilli = old.LimitCPUMilli
+		t.LimitMemMiB = old.LimitMemMiB
+	}
+	warnings := QuotaWarnings(s.loop, []work.Tenant{t})
+	if _, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t}); err != nil {
 		return nil, err
 	}
 	out, err := s.getTenant(ctx, &NamePath{in.Name})
@@ -85,7 +106,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if _, err := s.host.Do(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
+	if _, err := s.loop.Apply(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
 		return nil, err
 	}
 	s.cfg.Models.ForgetTenant(in.Name)
@@ -94,25 +115,25 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 
 // QuotaWarnings describes likely typing errors in quotas that are about to be set: GPU models that no host has, and new
 // tenants that are named after no user or group. Neither is an error, since the hardware or the user may come later.
-func QuotaWarnings(h *loop.Host, tenants []work.Tenant) (out []string) {
-	models := h.GPUModels()
-	known := slices.Sorted(maps.Keys(h.Known().Tenants))
-	onKubernetes := h.OnKubernetes()
+func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
+	models := l.GPUModels()
+	known := slices.Sorted(maps.Keys(l.Auth().Tenants))
+	onKubernetes := l.OnKubernetes()
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			if !slices.ContainsFunc(models, func(key string) bool { return work.IsModel(name, key) }) {
-				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s", t.Name, name, someOf(models)))
+				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s", t.Name, name, abbreviate(models)))
 			}
 		}
 		if t.Name != work.AnyTenant && !onKubernetes && !slices.Contains(known, t.Name) && !people.Exists(t.Name) {
 			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
-				t.Name, someOf(known), someOf(people.Logins())))
+				t.Name, abbreviate(known), abbreviate(people.Logins())))
 		}
 	}
 	return out
 }
 
-func someOf(names []string) string {
+func abbreviate(names []string) string {
 	const most = 20
 	if len(names) > most {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)

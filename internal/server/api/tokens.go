@@ -31,9 +31,15 @@ type tokenAPI struct {
 func (s *tokenAPI) routes() {
 	const tag, one = "tokens", "/v1/tokens/{id}"
 	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
-	register(s.server, op{id: "make-token", method: post, path: "/v1/tokens", summary: "Create a token, which is returned only once", tag: tag, status: 201}, s.makeToken)
-	register(s.server, op{id: "rotate-token", method: post, path: one + "/rotate", summary: "Rotate a token; the old value stays valid for an overlap period", tag: tag,
-		description: "The ID admin means the admin token in the server's data directory."}, s.rotateToken)
+	register(s.server, op{
+		id: "make-token", method: post, path: "/v1/tokens", tag: tag, status: 201,
+		summary: "Create a token, which is returned only once",
+	}, s.makeToken)
+	register(s.server, op{
+		id: "rotate-token", method: post, path: one + "/rotate", tag: tag,
+		summary:     "Rotate a token; the old value stays valid for an overlap period",
+		description: "The ID admin means the admin token in the server's data directory.",
+	}, s.rotateToken)
 	register(s.server, op{id: "revoke-token", method: del, path: one, summary: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
 }
 
@@ -43,8 +49,18 @@ type TokenPath struct {
 }
 
 func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
-	out := apitype.TokenInfo{ID: t.ID, Name: t.Name, Role: string(t.Role), Tenant: t.Tenant, ReadOnly: t.ReadOnly, Created: t.Created.Std(),
-		Rotated: query.OptionalTime(t.Rotated), OldUntil: query.OptionalTime(t.OldEnds), Expires: query.OptionalTime(t.Expires), Expired: t.Expired(work.TimeOf(s.now()))}
+	out := apitype.TokenInfo{
+		ID:       t.ID,
+		Name:     t.Name,
+		Role:     string(t.Role),
+		Tenant:   t.Tenant,
+		ReadOnly: t.ReadOnly,
+		Created:  t.Created.Std(),
+		Rotated:  query.OptionalTime(t.Rotated),
+		OldUntil: query.OptionalTime(t.OldEnds),
+		Expires:  query.OptionalTime(t.Expires),
+		Expired:  t.Expired(work.TimeOf(s.now())),
+	}
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
@@ -55,10 +71,10 @@ func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
 	return out
 }
 
-func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.TokenInfo]], error) {
+func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apitype.Page[apitype.TokenInfo]], error) {
 	var items []apitype.TokenInfo
 	after := in.After
-	for _, t := range s.host.Known().TokensByAge {
+	for _, t := range s.loop.Auth().TokensByAge {
 		if after == "" && len(items) <= in.Limit {
 			items = append(items, s.tokenOf(t))
 		}
@@ -69,22 +85,32 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*answer[apityp
 	return pageOf(items, in.Limit, func(t apitype.TokenInfo) string { return t.ID }), nil
 }
 
-func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*answer[apitype.NewToken], error) {
+func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*response[apitype.NewToken], error) {
 	made, err := s.issueToken(ctx, in.Body)
 	return created(made, "/v1/tokens/", made.ID), err
 }
 
 func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made apitype.NewToken, err error) {
 	now := s.now()
-	expires, err := lifetime("expires_in", spec.ExpiresIn, defaultExpiry, now)
+	expires, err := parseExpiry("expires_in", spec.ExpiresIn, defaultExpiry, now)
 	if err != nil {
 		return made, err
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t := work.Token{ID: randomHex(idBytes), Name: spec.Name, Role: work.Role(spec.Role), Tenant: spec.Tenant, ReadOnly: spec.ReadOnly, Created: work.TimeOf(now), Expires: expires}
+	t := work.Token{
+		ID:       randomHex(idBytes),
+		Name:     spec.Name,
+		Role:     work.Role(spec.Role),
+		Tenant:   spec.Tenant,
+		ReadOnly: spec.ReadOnly,
+		Created:  work.TimeOf(now),
+		Expires:  expires,
+	}
 	if l := spec.Limits; l != nil {
-		t.Models, t.RequestsPerMinute, t.TokensPerMinute = l.Models, l.RequestsPerMinute, l.TokensPerMinute
+		t.Models = l.Models
+		t.RequestsPerMinute = l.RequestsPerMinute
+		t.TokensPerMinute = l.TokensPerMinute
 	}
 	if t.Role == work.RoleInference && t.Tenant == "" {
 		t.Tenant = FirstTenant
@@ -99,7 +125,7 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made
 func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.NewToken, error) {
 	secret := newSecret(t.ID)
 	t.Hash = HashToken(secret)
-	if _, err := s.host.Do(ctx, engine.SetToken{Token: t}); err != nil {
+	if _, err := s.loop.Apply(ctx, engine.SetToken{Token: t}); err != nil {
 		return apitype.NewToken{}, err
 	}
 	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
@@ -115,7 +141,7 @@ func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
 	if err := s.removeTokens(ctx, func(t work.Token) bool { return t.Expired(now.Add(-keepExpired)) }); err != nil {
 		return err
 	}
-	known := s.host.Known()
+	known := s.loop.Auth()
 	s.cfg.Models.FoldUsage(func(key string) bool {
 		id, err := hex.DecodeString(key) // The other keys are users.
 		_, exists := known.Tokens[key]
@@ -127,9 +153,9 @@ func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
 func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	TokenPath
 	Body apitype.Rotation
-}) (*answer[apitype.NewToken], error) {
+}) (*response[apitype.NewToken], error) {
 	now := s.now()
-	overlap, err := period("overlap", in.Body.Overlap, defaultOverlap)
+	overlap, err := parsePeriod("overlap", in.Body.Overlap, defaultOverlap)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +164,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, known := s.host.Known().Tokens[in.ID]
+	t, known := s.loop.Auth().Tokens[in.ID]
 	if !known {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
@@ -148,25 +174,33 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 		span = t.Expires.Sub(max(t.Created, t.Rotated))
 	}
 	if t.Expires != 0 || in.Body.ExpiresIn != "" {
-		if t.Expires, err = lifetime("expires_in", in.Body.ExpiresIn, span, now); err != nil {
+		if t.Expires, err = parseExpiry("expires_in", in.Body.ExpiresIn, span, now); err != nil {
 			return nil, err
 		}
 	}
-	t.Old, t.OldEnds, t.Rotated = t.Hash, at.Add(overlap), at
+	t.Old = t.Hash
+	t.OldEnds = at.Add(overlap)
+	t.Rotated = at
 	if overlap == 0 {
 		t.Old, t.OldEnds = "", 0
 	}
-	return answerOf(s.storeWithNewSecret(ctx, t))
+	return respond(s.storeWithNewSecret(ctx, t))
 }
 
 // rotateAdmin rotates the admin token that is in a file of this server.
-func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*answer[apitype.NewToken], error) {
+func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[apitype.NewToken], error) {
 	secret, err := s.cfg.Admin.Rotate(now.Add(overlap))
 	if err != nil {
 		return nil, err
 	}
 	until := now.Add(overlap)
-	return answerOf(apitype.NewToken{TokenInfo: apitype.TokenInfo{ID: adminID, Role: string(asAdmin), Created: now, Rotated: &now, OldUntil: &until}, Token: secret}, nil)
+	return respond(apitype.NewToken{TokenInfo: apitype.TokenInfo{
+		ID:       adminID,
+		Role:     string(asAdmin),
+		Created:  now,
+		Rotated:  &now,
+		OldUntil: &until,
+	}, Token: secret}, nil)
 }
 
 func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
@@ -175,17 +209,17 @@ func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, e
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	_, err := s.host.Do(ctx, engine.RemoveToken{ID: in.ID})
+	_, err := s.loop.Apply(ctx, engine.RemoveToken{ID: in.ID})
 	s.authn.lastUsed.Delete(in.ID)
 	return nil, err
 }
 
-// lifetime parses a lifetime and returns the expiry time, or 0 for never.
-func lifetime(name, text string, usual time.Duration, now time.Time) (work.Time, error) {
+// parseExpiry parses a lifetime and returns the expiry time, or 0 for never.
+func parseExpiry(name, text string, fallback time.Duration, now time.Time) (work.Time, error) {
 	if strings.EqualFold(text, never) {
 		return 0, nil
 	}
-	d, err := period(name, text, usual)
+	d, err := parsePeriod(name, text, fallback)
 	if err != nil {
 		return 0, err
 	}
@@ -195,9 +229,9 @@ func lifetime(name, text string, usual time.Duration, now time.Time) (work.Time,
 	return work.TimeOf(now.Add(d)), nil
 }
 
-func period(name, text string, usual time.Duration) (time.Duration, error) {
+func parsePeriod(name, text string, fallback time.Duration) (time.Duration, error) {
 	if text == "" {
-		return usual, nil
+		return fallback, nil
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 || d > maxExpiry {
@@ -206,15 +240,15 @@ func period(name, text string, usual time.Duration) (time.Duration, error) {
 	return d, nil
 }
 
-func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*answer[apitype.Token], error) {
+func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*response[apitype.Token], error) {
 	made, err := s.issueToken(ctx, apitype.TokenSpec{Role: string(asTenant), Tenant: in.Name, ExpiresIn: never})
-	return answerOf(apitype.Token{Tenant: in.Name, Token: made.Token}, err)
+	return respond(apitype.Token{Tenant: in.Name, Token: made.Token}, err)
 }
 
 func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struct{}, error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if !s.host.Known().Tenant(in.Name) {
+	if !s.loop.Auth().HasTenant(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
 	return nil, s.removeTokens(ctx, func(t work.Token) bool { return t.Tenant == in.Name })
@@ -223,13 +257,13 @@ func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struc
 // removeTokens deletes the tokens that match. The caller holds tenantMu.
 func (s *tokenAPI) removeTokens(ctx context.Context, match func(work.Token) bool) (err error) {
 	var removals []engine.Event
-	for _, t := range s.host.Known().TokensByAge {
+	for _, t := range s.loop.Auth().TokensByAge {
 		if match(t) {
 			removals = append(removals, engine.RemoveToken{ID: t.ID})
 			s.authn.lastUsed.Delete(t.ID)
 		}
 	}
-	for _, reply := range s.host.DoAll(ctx, removals...) {
+	for _, reply := range s.loop.ApplyAll(ctx, removals...) {
 		err = errors.Join(err, reply.Err)
 	}
 	return err

@@ -12,22 +12,21 @@ import (
 	"github.com/gpupool/gpupool/internal/server/api"
 )
 
-// clock is the API's, moved by hand.
+// clock is a fake clock for the API.
 type clock struct{ at time.Time }
 
 func (c *clock) now() time.Time { return c.at }
 
-// timed makes a world whose API asks the clock that is returned.
+// timed returns a test server and its fake clock.
 func timed(t *testing.T) (*world, *clock) {
 	t.Helper()
 	c := &clock{at: time.Now()}
 	return start(t, options{change: func(cfg *api.Config) { cfg.Now = c.now }}), c
 }
 
-func (w *world) whoami(token string) answer { return w.call(token, "GET", "/v1/whoami", "") }
+func (w *world) whoami(token string) response { return w.call(token, "GET", "/v1/whoami", "") }
 
-// TestTokenExpiry: a token that has expired is refused in words that say so, and only to
-// whoever holds it.
+// Only a caller with the correct secret learns that a token has expired.
 func TestTokenExpiry(t *testing.T) {
 	w, c := timed(t)
 	short, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Name: "ci", Role: "tenant", Tenant: "alice", ExpiresIn: "1h"})
@@ -59,7 +58,7 @@ func TestTokenExpiry(t *testing.T) {
 			t.Errorf("%.12s… after 91 days: got %d %s, want %d", token, a.status, a.body, want)
 		}
 	}
-	// What has been expired for long goes when room is made for another.
+	// Creating a token deletes those that expired long ago.
 	_, err = w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice"})
 	ok(t, err)
 	all, err := w.admin.Tokens(t.Context())
@@ -71,8 +70,7 @@ func TestTokenExpiry(t *testing.T) {
 	}
 }
 
-// TestTokenRotation: both count for the overlap, then the new one; and never longer than
-// the token's own life.
+// After a rotation both secrets work for the overlap period, but not beyond the token's expiry.
 func TestTokenRotation(t *testing.T) {
 	w, c := timed(t)
 	first, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice", ExpiresIn: "10h"})
@@ -107,11 +105,11 @@ func TestTokenRotation(t *testing.T) {
 	_, err = w.admin.RotateToken(t.Context(), first.ID, apitype.Rotation{})
 	refused(t, err, work.CodeNotFound)
 	_, err = w.admin.RotateToken(t.Context(), "admin", apitype.Rotation{})
-	refused(t, err, work.CodeConflict) // this one is in no file
+	refused(t, err, work.CodeConflict) // The test's admin token has no file.
 	refused(t, w.admin.RevokeToken(t.Context(), "admin"), work.CodeConflict)
 }
 
-// TestTokensRefused: what no token is made from.
+// Invalid token specs are rejected.
 func TestTokensRefused(t *testing.T) {
 	w := start(t, options{})
 	for _, x := range []struct {
@@ -147,8 +145,7 @@ func TestTokensRefused(t *testing.T) {
 	}
 }
 
-// TestTokensOverRestart: tokens count over a restart, also those that an older version made,
-// without a name or an end; and facts tell of them without their hashes.
+// Tokens survive a restart, including legacy ones without a name or expiry. Events omit their hashes.
 func TestTokensOverRestart(t *testing.T) {
 	w := start(t, options{})
 	before := w.host.LastEvent()
@@ -174,7 +171,7 @@ func TestTokensOverRestart(t *testing.T) {
 				t.Errorf("after a restart from %s %.8s… gets %d", from, token, r)
 			}
 		}
-		_, err = w.host.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice", Weight: 2}})
+		_, err = w.host.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "alice", Weight: 2}})
 		ok(t, err)
 		if r := w.served(old); r != 200 {
 			t.Errorf("once its tenant has changed, a token of an older version gets %d", r)
@@ -182,7 +179,7 @@ func TestTokensOverRestart(t *testing.T) {
 		w.stop()
 	}
 	w.run()
-	_, err = w.host.Do(t.Context(), engine.RemoveTenant{Name: "alice"})
+	_, err = w.host.Apply(t.Context(), engine.RemoveTenant{Name: "alice"})
 	ok(t, err)
 	for _, token := range []string{x.Token, w.aliceToken, old} {
 		if r := w.served(token); r != 401 {

@@ -9,8 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestTrace keeps what the client calls its trace, unless it is malformed; a task that is
-// submitted again, as part of another trace, is the same task.
+// A valid traceparent is stored with the task. It does not affect idempotency.
 func TestTrace(t *testing.T) {
 	const one, two = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "00-1af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00"
 	w := start(t, options{})
@@ -21,7 +20,7 @@ func TestTrace(t *testing.T) {
 		task, err := c.Submit(t.Context(), apitype.TaskSpec{Command: []string{"work"}, Hold: true}, key)
 		ok(t, err)
 		kept := ""
-		w.host.Read(func(e *engine.Engine) { kept = e.Task(work.TaskID(task.ID)).Spec.Trace })
+		w.host.Inspect(func(e *engine.Engine) { kept = e.Task(work.TaskID(task.ID)).Spec.Trace })
 		return task.ID, kept
 	}
 	first, kept := submit(one, "k")

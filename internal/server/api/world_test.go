@@ -33,8 +33,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// world is a whole server in this process: a real host over fake GPUs, a runner
-// whose members do what the test says, and clients for three callers.
+// world is an in-process server with a real event loop, fake GPUs, a scripted runner, and clients for three
+// callers.
 type world struct {
 	t       testing.TB
 	journal *memory.Journal
@@ -43,8 +43,8 @@ type world struct {
 	drv     *fake.Driver
 	runs    *members
 	handler http.Handler
-	host    *loop.Host
-	stop    func() // ends the host and waits for it
+	host    *loop.Loop
+	stop    func() // stops the loop and waits for it
 	change  func(*api.Config)
 
 	url               string
@@ -95,11 +95,11 @@ func build(t testing.TB, o options) *world {
 	ok(t, err)
 	w.change = o.change
 	w.run()
-	_, err = w.host.Do(context.Background(), engine.SetPools{Pools: o.pools})
+	_, err = w.host.Apply(context.Background(), engine.SetPools{Pools: o.pools})
 	ok(t, err)
 	w.poll("every host is up", func() bool {
 		up := 0
-		w.host.Read(func(e *engine.Engine) {
+		w.host.Inspect(func(e *engine.Engine) {
 			for _, h := range e.Hosts() {
 				if h.Up {
 					up++
@@ -111,7 +111,7 @@ func build(t testing.TB, o options) *world {
 	return w
 }
 
-// geometries are those of every model, counted once: with the race detector it takes a while.
+// geometries computes the geometry of every GPU model once, because that is slow under the race detector.
 var geometries = sync.OnceValue(func() (all []*gpu.Geometry) {
 	for _, m := range gpu.Builtin() {
 		all = append(all, gpu.NewGeometry(m))
@@ -124,7 +124,7 @@ func newAdminToken(t testing.TB) string {
 	return api.NewAdminToken()
 }
 
-// run opens a host over the world's journal and serves it.
+// run starts an event loop and an API handler on the world's journal.
 func (w *world) run() {
 	log := slog.New(slog.DiscardHandler)
 	h, err := loop.Open(context.Background(), loop.Config{Engine: engine.Config{Models: geometries()}, Journal: w.journal, Log: log,
@@ -138,9 +138,9 @@ func (w *world) run() {
 		ok(w.t, <-ended)
 	})
 	w.t.Cleanup(w.stop)
-	cfg := api.Config{Host: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
-	cfg.Metrics, cfg.Room, cfg.NoTask = http.NotFoundHandler(), func() error { return nil }, func(string, string) {}
-	cfg.Refuses, cfg.CheckWebhook = func(work.Container) error { return nil }, func(string) error { return nil }
+	cfg := api.Config{Loop: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
+	cfg.Metrics, cfg.CheckDisk, cfg.ReleaseShell = http.NotFoundHandler(), func() error { return nil }, func(string, string) {}
+	cfg.CheckContainer, cfg.CheckWebhook = func(work.Container) error { return nil }, func(string) error { return nil }
 	requests, err := modelhistory.OpenLog(w.t.TempDir(), log)
 	if err != nil {
 		w.t.Fatal(err)
@@ -183,7 +183,7 @@ func (w *world) role(role, tenant string, readOnly bool) string {
 	return x.Token
 }
 
-// submit hands in a task of a tenant.
+// submit submits a task.
 func (w *world) submit(c *client.Client, s apitype.TaskSpec) apitype.Task {
 	w.t.Helper()
 	if s.Command == nil {
@@ -212,7 +212,7 @@ func (w *world) running(c *client.Client, s apitype.TaskSpec) apitype.Task {
 	return task
 }
 
-// held asks for a lease and waits until it is held.
+// held requests a lease and waits until it is granted.
 func (w *world) held(c *client.Client, s apitype.LeaseSpec) apitype.Lease {
 	w.t.Helper()
 	l, err := c.CreateLease(w.t.Context(), s, "")
@@ -244,15 +244,15 @@ func (w *world) poll(what string, done func() bool) {
 	}
 }
 
-// answer is a raw HTTP answer.
-type answer struct {
+// response is a raw HTTP response.
+type response struct {
 	status int
 	header http.Header
 	body   string
 }
 
 // call makes a raw request; header pairs follow the body.
-func (w *world) call(token, method, path, body string, header ...string) answer {
+func (w *world) call(token, method, path, body string, header ...string) response {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 2*time.Minute)
 	defer cancel()
@@ -270,9 +270,9 @@ func (w *world) call(token, method, path, body string, header ...string) answer 
 	resp, err := http.DefaultClient.Do(req)
 	ok(w.t, err)
 	defer resp.Body.Close()
-	a := answer{status: resp.StatusCode, header: resp.Header}
+	a := response{status: resp.StatusCode, header: resp.Header}
 	if resp.Header.Get("Content-Type") == "text/event-stream" {
-		return a // has no end
+		return a // The stream never ends.
 	}
 	b, err := io.ReadAll(resp.Body)
 	ok(w.t, err)
@@ -298,7 +298,7 @@ func all[T any](t testing.TB, seq func(func(T, error) bool)) []T {
 	return out
 }
 
-// refused wants an error of a code and returns its sentence.
+// refused requires an error with the given code, and returns its message.
 func refused(t testing.TB, err error, code work.Code) string {
 	t.Helper()
 	e, is := err.(*client.Error) //nolint:errorlint // methods of the client return it as it is
@@ -308,24 +308,24 @@ func refused(t testing.TB, err error, code work.Code) string {
 	return e.Detail
 }
 
-// members is a runner whose members write and end when told to.
+// members is a fake runner whose output and exits the test controls.
 type members struct {
-	local.Runner // nothing else is asked of it
+	local.Runner // nil; its other methods are not called
 
 	mu      sync.Mutex
 	byID    map[runner.ID]*member
-	banner  string        // what each that starts writes first
-	gate    chan struct{} // what is to start waits until it is closed; nil: for nothing
+	banner  string        // the first output of each member
+	gate    chan struct{} // if set, starts wait until it is closed
 	changed chan struct{} // closed and replaced at every change
 
-	beside func(context.Context) *runner.Session // a program that Exec starts; nil: none can be
+	beside func(context.Context) *runner.Session // implements Exec; optional
 	hungUp atomic.Int32                          // connections of Dial that have ended
 }
 
 type member struct {
 	out  []byte
-	in   []byte // that it was sent
-	eof  bool   // after that
+	in   []byte // the input received
+	eof  bool   // the input was closed
 	exit *runner.Exit
 }
 
@@ -333,7 +333,7 @@ func newMembers() *members {
 	return &members{byID: map[runner.ID]*member{}, changed: make(chan struct{})}
 }
 
-// change does something to a member and wakes those who wait.
+// change modifies a member and wakes the waiters.
 func (r *members) change(id runner.ID, f func(*member)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -347,7 +347,7 @@ func (r *members) change(id runner.ID, f func(*member)) {
 	r.changed = make(chan struct{})
 }
 
-// see returns what a member is now, and what is closed when that may have changed.
+// see returns a copy of a member, and a channel that is closed at the next change.
 func (r *members) see(id runner.ID) (out []byte, exit *runner.Exit, known bool, changed chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -479,5 +479,5 @@ func (r *members) Status(id runner.ID) (runner.Status, error) {
 	return runner.Status{ID: id, State: runner.Running}, nil
 }
 
-// Refuses accepts every image: the server asks when a model is added.
+// Refuses accepts every image.
 func (*members) Refuses(work.Container) error { return nil }

@@ -109,18 +109,18 @@ func (w writer) addFile(name string) error {
 	return nil
 }
 
-var errForeign = errors.New("it is not an archive of gpupool backup (for a file of gpupool journal export, use gpupool journal import)")
+var errNotBackup = errors.New("it is not an archive of gpupool backup (for a file of gpupool journal export, use gpupool journal import)")
 
 // unpack extracts an archive into an empty directory. It fails if the archive is incomplete.
 func unpack(from io.Reader, dir string) (m Manifest, err error) {
 	zipped, err := gzip.NewReader(from)
 	if err != nil {
-		return m, errForeign
+		return m, errNotBackup
 	}
 	entries := tar.NewReader(zipped)
 	first, err := entries.Next()
 	if err != nil || first.Name != manifestName || json.NewDecoder(io.LimitReader(entries, 1<<20)).Decode(&m) != nil {
-		return m, errForeign
+		return m, errNotBackup
 	}
 	if m.Format != format {
 		return m, fmt.Errorf("it has format %d, and this gpupool reads %d: use the version that wrote it, or a newer one", m.Format, format)

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// FuzzUnpack: whatever an entry is called, nothing but the files of a backup is written, and only inside.
+// FuzzUnpack checks that no entry name can write outside the directory, or a file that no backup has.
 func FuzzUnpack(f *testing.F) {
 	for _, name := range []string{"secrets/a/KEY", "../outside", "/outside", "secrets/../../outside", "nvidia/records"} {
 		f.Add(name, byte(tar.TypeReg))

@@ -26,9 +26,9 @@ const skippedIDs = 1_000_000
 // CarryOver changes the staged state so that the restore widens no access and reuses no ID. current is an export of the
 // journal that it replaces, or nil if there is none that can be read. The warning is for the admin, and may be empty.
 func (s *Staged) CarryOver(ctx context.Context, c engine.Config, current []byte) (warning string, err error) {
-	here, err := os.ReadFile(filepath.Join(s.data, datadir.InstallationFile))
+	installed, err := os.ReadFile(filepath.Join(s.data, datadir.InstallationFile))
 	staged, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // Without it, the installations differ.
-	if same := err != nil || bytes.Equal(here, staged); same {
+	if same := err != nil || bytes.Equal(installed, staged); same {
 		s.keepCurrent(datadir.AdminToken, datadir.AdminToken+".old")
 		s.keepCurrent(datadir.MetricsToken)
 		s.keepCurrent(auditDir)
@@ -39,18 +39,19 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, current []byte)
 	if err != nil || seq == 0 {
 		return "", err
 	}
-	var was, now carried
-	if err := json.Unmarshal(state, &was); err != nil {
+	var restored, latest carried
+	if err := json.Unmarshal(state, &restored); err != nil {
 		return "", err
 	}
-	if newer, last, err := snapshotOf(ctx, c, current); err != nil || last == 0 || json.Unmarshal(newer, &now) != nil {
-		now = carried{was.LastTask + skippedIDs, was.LastBooking + skippedIDs, was.Tokens}
-		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", now.LastTask+1)
+	if newer, last, err := snapshotOf(ctx, c, current); err != nil || last == 0 || json.Unmarshal(newer, &latest) != nil {
+		latest = carried{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
+		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", latest.LastTask+1)
 	}
-	if now = was.update(now); reflect.DeepEqual(was, now) { // The facts since the last snapshot can stay.
+	latest = restored.update(latest)
+	if reflect.DeepEqual(restored, latest) { // The facts since the last snapshot can stay.
 		return warning, nil
 	}
-	if state, err = now.patch(state); err != nil {
+	if state, err = latest.patch(state); err != nil {
 		return "", err
 	}
 	return warning, fsutil.Replace(filepath.Join(s.Dir, JournalName), 0o600, func(w io.Writer) error {
@@ -74,13 +75,13 @@ type carried struct {
 }
 
 // update returns the highest IDs, and the tokens that both states have, with their current secrets.
-func (c carried) update(now carried) carried {
+func (c carried) update(latest carried) carried {
 	backedUp := map[string]bool{}
 	for _, t := range c.Tokens {
 		backedUp[t.ID] = true
 	}
-	tokens := slices.DeleteFunc(now.Tokens, func(t work.Token) bool { return !backedUp[t.ID] })
-	return carried{max(c.LastTask, now.LastTask), max(c.LastBooking, now.LastBooking), tokens}
+	tokens := slices.DeleteFunc(latest.Tokens, func(t work.Token) bool { return !backedUp[t.ID] })
+	return carried{max(c.LastTask, latest.LastTask), max(c.LastBooking, latest.LastBooking), tokens}
 }
 
 // patch returns a snapshot with these values.

@@ -22,8 +22,8 @@ import (
 // unfinishedName is a marker file that exists while a restore is replacing files.
 const unfinishedName = "restore-unfinished"
 
-// Unfinished returns an error if a restore into the data directory was interrupted.
-func Unfinished(data string) error {
+// CheckFinished returns an error if a restore into the data directory was interrupted.
+func CheckFinished(data string) error {
 	if _, err := os.Stat(filepath.Join(data, unfinishedName)); err == nil {
 		return fmt.Errorf("a restore into %s is under way or was interrupted: run gpupool restore again", data)
 	}
@@ -89,15 +89,15 @@ func (s *Staged) CheckMovable() error {
 
 // Install moves the staged files into the data directory, and returns the directory that holds the replaced ones.
 // extra names further entries to replace. finish runs before a server may start again.
-func (s *Staged) Install(more []string, last func(kept string) error) (kept string, err error) {
+func (s *Staged) Install(extra []string, finish func(kept string) error) (kept string, err error) {
 	if kept, err = os.MkdirTemp(s.data, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
 		return "", err
 	}
 	marker := filepath.Join(s.data, unfinishedName)
-	if err := errors.Join(s.giveToOwner(s.Dir), datadir.Write(marker, nil)); err != nil {
+	if err := errors.Join(s.chownToServer(s.Dir), datadir.Write(marker, nil)); err != nil {
 		return kept, err
 	}
-	for _, name := range slices.Concat(s.replaced, more) {
+	for _, name := range slices.Concat(s.replaced, extra) {
 		if err := move(s.data, kept, name); err != nil {
 			return kept, err
 		}
@@ -105,7 +105,7 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 			return kept, err
 		}
 	}
-	if err := errors.Join(last(kept), fsutil.SyncDir(s.data)); err != nil {
+	if err := errors.Join(finish(kept), fsutil.SyncDir(s.data)); err != nil {
 		return kept, err
 	}
 	return kept, os.Remove(marker)
@@ -118,8 +118,16 @@ func (s *Staged) Audit(file string, o audit.Options) error {
 	if err != nil {
 		return fmt.Errorf("the backup was restored, but the audit log does not say so: %w", err)
 	}
-	log.Add(audit.Entry{At: time.Now(), Operation: "restore", Method: "RESTORE", Path: file, From: "local", By: fmt.Sprint("uid ", os.Getuid()), Status: http.StatusOK})
-	return errors.Join(log.Close(), s.giveToOwner(dir))
+	log.Add(audit.Entry{
+		At:        time.Now(),
+		Operation: "restore",
+		Method:    "RESTORE",
+		Path:      file,
+		From:      "local",
+		By:        fmt.Sprint("uid ", os.Getuid()),
+		Status:    http.StatusOK,
+	})
+	return errors.Join(log.Close(), s.chownToServer(dir))
 }
 
 // SetAside moves the working directories of attempts that the backup does not know out of a directory. A
@@ -143,8 +151,8 @@ func move(from, to, name string) error {
 	return nil
 }
 
-// giveToOwner lets root restore for a server that runs as another user.
-func (s *Staged) giveToOwner(dir string) error {
+// chownToServer lets root restore for a server that runs as another user.
+func (s *Staged) chownToServer(dir string) error {
 	info, err := os.Stat(s.data)
 	if err != nil {
 		return err

@@ -34,7 +34,8 @@ func Serve(ctx context.Context, data string, j journal.Journal, flush func()) er
 			}
 			go func() {
 				defer c.Close()
-				if flush(); j != nil {
+				flush()
+				if j != nil {
 					_ = send(ctx, j, c) // The client detects a truncated export.
 				}
 			}()
@@ -61,9 +62,9 @@ func send(ctx context.Context, j journal.Journal, to io.Writer) error {
 // ErrNoServer means that no server listens in the data directory.
 var ErrNoServer = errors.New("no server is running")
 
-// Ask makes the running server flush its buffered data, and returns its journal export. The export is empty if the
+// RequestExport makes the running server flush its buffered data, and returns its journal export. The export is empty if the
 // journal is shared.
-func Ask(ctx context.Context, data string) ([]byte, error) {
+func RequestExport(ctx context.Context, data string) ([]byte, error) {
 	c, err := client.BySocket(filepath.Join(data, socketName))(ctx, "unix", "")
 	if err != nil {
 		return nil, ErrNoServer

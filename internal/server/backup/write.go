@@ -162,6 +162,7 @@ func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*
 	if err != nil {
 		return nil, err
 	}
-	m.Last, m.Tasks = w.Last(), len(w.Engine.Tasks())
+	m.Last = w.Last()
+	m.Tasks = len(w.Engine.Tasks())
 	return w.Engine, nil
 }

@@ -25,58 +25,58 @@ type Config struct {
 	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// OneLead is set if only the leader watches the site. Followers then forward log requests, and a server exits
+	// LeaderOnly is set if only the leader watches the site. Followers then forward log requests, and a server exits
 	// when it loses leadership.
-	OneLead bool
+	LeaderOnly bool
 
-	Open    func(context.Context) (*loop.Host, error)            // recovers the state from the journal
-	Fetch   func(context.Context) error                          // runs first after an election; on error, the server steps down
-	Take    func(*loop.Host) error                               // runs before the loop starts; on error, the server exits
-	Begin   func(context.Context, *loop.Host) error              // runs after the loop starts, before requests are served
-	Handler func(*loop.Host) http.Handler                        // returns the API and web UI
-	Role    func(leads bool, behind uint64, heard time.Duration) // reports the role and replication lag to metrics
+	Open          func(context.Context) (*loop.Loop, error)            // recovers the state from the journal
+	FetchSecrets  func(context.Context) error                          // runs first after an election; on error, the server steps down
+	Reconcile     func(*loop.Loop) error                               // runs before the loop starts; on error, the server exits
+	StartServices func(context.Context, *loop.Loop) error              // runs after the loop starts, before requests are served
+	Handler       func(*loop.Loop) http.Handler                        // returns the API and web UI
+	ReportRole    func(leads bool, behind uint64, heard time.Duration) // reports the role and replication lag to metrics
 }
 
 // Member is one server of a cluster. It serves HTTP according to its current role.
 type Member struct {
 	Config
 
-	handles atomic.Pointer[http.Handler]
-	leader  atomic.Pointer[string] // its URL; nil while none is known
-	decides atomic.Pointer[loop.Host]
-	foreign atomic.Bool // tasks run on a site that this server cannot access
+	current    atomic.Pointer[http.Handler]
+	leader     atomic.Pointer[string] // its URL; nil while none is known
+	leaderLoop atomic.Pointer[loop.Loop]
+	remoteSite atomic.Bool // tasks run on a site that this server cannot access
 }
 
 // New returns a member that responds with 503 until Run has loaded the state.
 func New(c Config) *Member {
 	m := &Member{Config: c}
-	m.handle(unavailable("this server has just started: try again in a moment"))
+	m.setHandler(unavailable("this server has just started: try again in a moment"))
 	return m
 }
 
 // Alive checks that the leader's event loop responds. A follower always passes, even while the journal is
 // unreachable, and so does a leader that steps down during the check.
 func (m *Member) Alive(ctx context.Context) error {
-	h := m.decides.Load()
-	if h == nil {
+	l := m.leaderLoop.Load()
+	if l == nil {
 		return nil
 	}
-	err := h.Ping(ctx)
-	if m.decides.Load() != h {
+	err := l.Ping(ctx)
+	if m.leaderLoop.Load() != l {
 		err = nil
 	}
 	return err
 }
 
-// resignWait bounds the release of the leader lease.
-const resignWait = 5 * time.Second
+// resignTimeout bounds the release of the leader lease.
+const resignTimeout = 5 * time.Second
 
 // Run alternates between following and leading, until ctx ends or the journal becomes unusable.
 func (m *Member) Run(ctx context.Context) error {
 	for {
 		lost, err := m.follow(ctx)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end was asked for
+			return nil //nolint:nilerr // This is a normal shutdown.
 		}
 		if err != nil {
 			return err
@@ -85,19 +85,19 @@ func (m *Member) Run(ctx context.Context) error {
 		if failed != nil && ctx.Err() == nil {
 			m.Log.Error("this server is stepping down as leader", "err", failed)
 		}
-		bound, done := context.WithTimeout(context.WithoutCancel(ctx), resignWait)
+		bound, done := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
 		if err := m.Journal.Resign(bound); err != nil {
 			m.Log.Debug("cannot release the leader lease; it will expire", "err", err)
 		}
 		done()
 		m.leader.Store(nil)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end was asked for
+			return nil //nolint:nilerr // This is a normal shutdown.
 		}
-		if no, is := errors.AsType[*refusal](failed); is {
-			return no.error
+		if fatal, is := errors.AsType[*fatalError](failed); is {
+			return fatal.error
 		}
-		if m.OneLead {
+		if m.LeaderOnly {
 			return errors.New("this server lost leadership and is exiting: restart it, and it joins as a follower")
 		}
 	}
@@ -114,13 +114,13 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	}
 	won := make(chan result, 1)
 	go func() {
-		for said := false; ; said = true {
+		for logged := false; ; logged = true {
 			lost, err := m.Journal.Lead(ctx, m.URL)
 			if e, ours := errors.AsType[*journal.Error](err); !ours || e.Code != journal.ErrSite {
 				won <- result{lost, err}
 				return
 			}
-			if !said {
+			if !logged {
 				m.Log.Warn("this server cannot become leader and stays a follower", "why", err)
 			}
 			select { // An admin may run gpupool journal adopt meanwhile.
@@ -130,17 +130,17 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		}
 	}()
 	for {
-		know := newHeard(time.Now())
-		h, err := m.state(ctx)
+		lag := newLagTracker(time.Now())
+		l, err := m.openLoop(ctx)
 		if err != nil {
 			return nil, err
 		}
-		m.Role(false, 0, 0)
+		m.ReportRole(false, 0, 0)
 		followed := make(chan error, 1)
-		here, stop := context.WithCancel(ctx)
-		go func() { followed <- h.Follow(here, m.Journal) }()
-		go m.lag(here, h, know)
-		m.serveAs(ctx, h, know)
+		followCtx, stop := context.WithCancel(ctx)
+		go func() { followed <- l.Follow(followCtx, m.Journal) }()
+		go m.pollStatus(followCtx, l, lag)
+		m.serveAs(ctx, l, lag)
 		for waiting := true; waiting; {
 			select {
 			case r := <-won:
@@ -165,13 +165,13 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	}
 }
 
-// state recovers the state from the journal, retrying transient errors. Corruption is retried briefly too, because
+// openLoop recovers the state from the journal, retrying transient errors. Corruption is retried briefly too, because
 // a Redis failover during the read has the same symptoms.
-func (m *Member) state(ctx context.Context) (*loop.Host, error) {
+func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
-		h, err := m.Open(ctx)
+		l, err := m.Open(ctx)
 		if err == nil {
-			return h, nil
+			return l, nil
 		}
 		e, ours := errors.AsType[*journal.Error](err)
 		if !ours || e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || e.Code == journal.ErrCorrupt && pause > time.Second {
@@ -186,13 +186,13 @@ func (m *Member) state(ctx context.Context) (*loop.Host, error) {
 	}
 }
 
-// refusal is an error that needs an admin's action, so the server exits instead of following.
-type refusal struct{ error }
+// fatalError is an error that needs an admin's action, so the server exits instead of following.
+type fatalError struct{ error }
 
 // lead runs the event loop until leadership is lost or ctx ends.
 func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	began := time.Now()
-	m.handle(unavailable("this server is becoming leader: try again in a moment"))
+	m.setHandler(unavailable("this server is becoming leader: try again in a moment"))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func(done <-chan struct{}) {
@@ -202,40 +202,40 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 		case <-done:
 		}
 	}(ctx.Done())
-	h, err := m.state(ctx)
+	l, err := m.openLoop(ctx)
 	if err != nil {
 		return err
 	}
-	if err := m.Fetch(ctx); err != nil {
+	if err := m.FetchSecrets(ctx); err != nil {
 		select { // Pause before the next election, which another server may handle better.
 		case <-time.After(m.Lease / 3):
 		case <-ctx.Done():
 		}
 		return err
 	}
-	if err := m.Take(h); err != nil {
-		return &refusal{err}
+	if err := m.Reconcile(l); err != nil {
+		return &fatalError{err}
 	}
-	ctx, ended := h.Start(ctx)
-	if err = m.Begin(ctx, h); err == nil {
-		m.Role(true, 0, 0)
-		m.serveAs(ctx, h, nil)
-		m.decides.Store(h)
-		m.Log.Info("this server is the leader", "url", m.URL, "after", time.Since(began).Round(time.Millisecond), "facts", h.LastEvent())
+	ctx, ended := l.Start(ctx)
+	if err = m.StartServices(ctx, l); err == nil {
+		m.ReportRole(true, 0, 0)
+		m.serveAs(ctx, l, nil)
+		m.leaderLoop.Store(l)
+		m.Log.Info("this server is the leader", "url", m.URL, "after", time.Since(began).Round(time.Millisecond), "facts", l.LastEvent())
 		<-ctx.Done()
-		m.decides.Store(nil)
+		m.leaderLoop.Store(nil)
 	}
 	cancel()
-	m.handle(unavailable("this server is no longer the leader: try again in a moment"))
-	m.Role(false, 0, 0)
+	m.setHandler(unavailable("this server is no longer the leader: try again in a moment"))
+	m.ReportRole(false, 0, 0)
 	select {
 	case e := <-ended:
 		return errors.Join(err, e)
-	case <-time.After(stuckWait):
+	case <-time.After(stopTimeout):
 		// A hung driver call must not keep this server from following again.
-		return fmt.Errorf("shutdown is stuck and was abandoned after %s", stuckWait)
+		return fmt.Errorf("shutdown is stuck and was abandoned after %s", stopTimeout)
 	}
 }
 
-// stuckWait bounds the wait for the event loop to stop.
-const stuckWait = 10 * time.Second
+// stopTimeout bounds the wait for the event loop to stop.
+const stopTimeout = 10 * time.Second

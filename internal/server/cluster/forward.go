@@ -31,51 +31,51 @@ const (
 
 // ServeHTTP implements http.Handler.
 func (m *Member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	(*m.handles.Load()).ServeHTTP(w, r)
+	(*m.current.Load()).ServeHTTP(w, r)
 }
 
-func (m *Member) handle(h http.Handler) { m.handles.Store(&h) }
+func (m *Member) setHandler(h http.Handler) { m.current.Store(&h) }
 
 // serveAs installs the handler of a follower, or of the leader if lag is nil. Its streams end with ctx.
-func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) {
-	local := m.Handler(h)
-	bound := func(next http.Handler) http.Handler {
+func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
+	local := m.Handler(l)
+	untilRoleEnds := func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			here, cancel := context.WithCancel(r.Context())
+			requestCtx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
-			next.ServeHTTP(w, r.WithContext(here))
+			next.ServeHTTP(w, r.WithContext(requestCtx))
 		})
 	}
-	if follows == nil {
-		m.handle(bound(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	if lag == nil {
+		m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set(HeaderRole, "leader")
-			if r.Header.Get(headerForwarded) != "" && !reads(r) {
-				w = &stamped{ResponseWriter: w, host: h}
+			if r.Header.Get(headerForwarded) != "" && !followerCanServe(r) {
+				w = &seqWriter{ResponseWriter: w, loop: l}
 			}
 			local.ServeHTTP(w, r)
 		})))
 		return
 	}
-	pass := m.proxy(h)
-	m.handle(bound(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := m.proxy(l)
+	m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(HeaderRole, "follower")
-		if since := follows.since(time.Now()); since > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
+		if since := lag.since(time.Now()); since > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
 			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: try again, use another server, or check its connection to Redis", since.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
-		seesTasks := !m.OneLead && !m.foreign.Load()
-		if reads(r) && (seesTasks || !strings.HasSuffix(r.URL.Path, "/logs")) {
+		seesTasks := !m.LeaderOnly && !m.remoteSite.Load()
+		if followerCanServe(r) && (seesTasks || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)
 			return
 		}
-		pass.ServeHTTP(w, r)
+		proxy.ServeHTTP(w, r)
 	})))
 }
 
-// reads reports whether a follower can serve a request. Only the leader knows the live state of models, processes
+// followerCanServe reports whether a follower can serve a request. Only the leader knows the live state of models, processes
 // and external leases.
-func reads(r *http.Request) bool {
+func followerCanServe(r *http.Request) bool {
 	p := r.URL.Path
 	if r.Method != http.MethodGet && r.Method != http.MethodHead || apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || p == "/v1/report" ||
 		strings.HasPrefix(p, "/v1/leases") || p == "/auth/callback" {
@@ -84,44 +84,44 @@ func reads(r *http.Request) bool {
 	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))
 }
 
-// stamped adds headerFact to a response.
-type stamped struct {
+// seqWriter adds headerFact to a response.
+type seqWriter struct {
 	http.ResponseWriter
-	host *loop.Host
-	said bool
+	loop        *loop.Loop
+	wroteHeader bool
 }
 
 // WriteHeader is http.ResponseWriter's.
-func (s *stamped) WriteHeader(status int) {
-	if !s.said {
-		s.said = true
-		s.Header().Set(headerFact, strconv.FormatUint(s.host.LastEvent(), 10))
+func (s *seqWriter) WriteHeader(status int) {
+	if !s.wroteHeader {
+		s.wroteHeader = true
+		s.Header().Set(headerFact, strconv.FormatUint(s.loop.LastEvent(), 10))
 	}
 	s.ResponseWriter.WriteHeader(status)
 }
 
-func (s *stamped) Write(b []byte) (int, error) {
-	if !s.said {
+func (s *seqWriter) Write(b []byte) (int, error) {
+	if !s.wroteHeader {
 		s.WriteHeader(http.StatusOK)
 	}
 	return s.ResponseWriter.Write(b)
 }
 
 // Unwrap lets http.ResponseController reach the connection.
-func (s *stamped) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+func (s *seqWriter) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
-// catchUp bounds how long a follower delays a forwarded response until it has replayed the write. That gives its
+// catchUpTimeout bounds how long a follower delays a forwarded response until it has replayed the write. That gives its
 // clients read-your-writes consistency.
-const catchUp = 2 * time.Second
+const catchUpTimeout = 2 * time.Second
 
 // proxy returns a handler that forwards requests to the leader.
-func (m *Member) proxy(h *loop.Host) http.Handler {
-	between := &http.Transport{
+func (m *Member) proxy(l *loop.Loop) http.Handler {
+	transport := &http.Transport{
 		DialContext:    (&net.Dialer{Timeout: time.Second}).DialContext,
-		DialTLSContext: m.dialTLS, ResponseHeaderTimeout: answerWait, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
+		DialTLSContext: m.dialTLS, ResponseHeaderTimeout: responseTimeout, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
 	}
-	patient := between.Clone() // Cold starts of models and long polls need more time.
-	patient.ResponseHeaderTimeout = 0
+	noTimeout := transport.Clone() // Cold starts of models and long polls need more time.
+	noTimeout.ResponseHeaderTimeout = 0
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		leader := m.leader.Load()
 		switch {
@@ -137,7 +137,7 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 			unavailable("the leader's address is invalid: set journal.advertise on the leader").ServeHTTP(w, r)
 			return
 		}
-		if m.foreign.Load() && loopback(to.Hostname()) {
+		if m.remoteSite.Load() && loopback(to.Hostname()) {
 			unavailable(fmt.Sprintf("the leader is on another machine but advertises %s, which from here is this server: set journal.advertise on the leader to an address that others can reach", to.Host)).ServeHTTP(w, r)
 			return
 		}
@@ -147,8 +147,8 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 			http.Redirect(w, r, there.String(), http.StatusTemporaryRedirect)
 			return
 		}
-		pass := &httputil.ReverseProxy{
-			FlushInterval: -1, Transport: between, ErrorLog: slog.NewLogLogger(m.Log.Handler(), slog.LevelDebug),
+		proxy := &httputil.ReverseProxy{
+			FlushInterval: -1, Transport: transport, ErrorLog: slog.NewLogLogger(m.Log.Handler(), slog.LevelDebug),
 			Rewrite: func(r *httputil.ProxyRequest) {
 				r.SetURL(to)
 				r.Out.Host = r.In.Host
@@ -157,7 +157,7 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 			},
 			ModifyResponse: func(r *http.Response) error {
 				if fact, err := strconv.ParseUint(r.Header.Get(headerFact), 10, 64); err == nil {
-					awaitFact(r.Request.Context(), h, fact)
+					awaitFact(r.Request.Context(), l, fact)
 				}
 				r.Header.Del(HeaderRole) // The follower has set its own.
 				return nil
@@ -167,9 +167,9 @@ func (m *Member) proxy(h *loop.Host) http.Handler {
 			},
 		}
 		if apitype.AsksModel(r.URL.Path) || r.Method == http.MethodGet {
-			pass.Transport = patient
+			proxy.Transport = noTimeout
 		}
-		pass.ServeHTTP(w, r)
+		proxy.ServeHTTP(w, r)
 	})
 }
 
@@ -185,22 +185,22 @@ func (m *Member) dialTLS(ctx context.Context, network, addr string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialWait)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	return (&tls.Dialer{Config: config}).DialContext(ctx, network, addr)
 }
 
-// dialWait bounds the TLS connection to the leader.
-const dialWait = 3 * time.Second
+// dialTimeout bounds the TLS connection to the leader.
+const dialTimeout = 3 * time.Second
 
-// answerWait bounds the leader's response to a write.
-const answerWait = 30 * time.Second
+// responseTimeout bounds the leader's response to a write.
+const responseTimeout = 30 * time.Second
 
 // awaitFact waits up to catchUpTimeout until the follower has replayed a fact.
-func awaitFact(ctx context.Context, h *loop.Host, fact uint64) {
-	bound, cancel := context.WithTimeout(ctx, catchUp)
+func awaitFact(ctx context.Context, l *loop.Loop, fact uint64) {
+	bound, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	_ = h.Await(bound, func(loop.Event) (bool, error) { return h.LastEvent() >= fact, nil }) // The response is sent anyway.
+	_ = l.Await(bound, func(loop.Event) (bool, error) { return l.LastEvent() >= fact, nil }) // The response is sent anyway.
 }
 
 // unavailable responds with 503 and Retry-After to everything except /healthz.

@@ -12,14 +12,14 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// TestForward: a follower answers reads, and passes writes on to whoever leads, once; where it cannot, it says why.
+// A follower serves reads and forwards writes once. If it cannot, it responds with 503 and the reason.
 func TestForward(t *testing.T) {
 	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, "leader heard "+r.Method+" from "+r.Header.Get(headerForwarded)) //nolint:errcheck // the answer is looked at
 	}))
 	defer leader.Close()
 	local := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "local") }) //nolint:errcheck // as above
-	m := New(Config{URL: "http://me", Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Host) http.Handler { return local }})
+	m := New(Config{URL: "http://me", Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Loop) http.Handler { return local }})
 	ask := func(method, path string, header ...string) (int, string) {
 		t.Helper()
 		r := httptest.NewRequest(method, path, http.NoBody)
@@ -41,7 +41,7 @@ func TestForward(t *testing.T) {
 	status, body = ask("GET", "/healthz")
 	expect("its health", status, body, http.StatusOK, "ok")
 
-	m.serveAs(t.Context(), nil, newHeard(time.Now()))
+	m.serveAs(t.Context(), nil, newLagTracker(time.Now()))
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read", status, body, http.StatusOK, "local")
 	status, body = ask("POST", "/v1/tasks")
@@ -55,11 +55,11 @@ func TestForward(t *testing.T) {
 	}
 	status, body = ask("POST", "/v1/tasks", headerForwarded, "http://other")
 	expect("a write that another passed on", status, body, http.StatusServiceUnavailable, "is no longer the leader")
-	m.foreign.Store(true)
+	m.remoteSite.Store(true)
 	status, body = ask("POST", "/v1/tasks")
 	expect("a leader elsewhere that says it is at 127.0.0.1", status, body, http.StatusServiceUnavailable, "journal.advertise")
 
-	m.serveAs(t.Context(), nil, newHeard(time.Now().Add(-time.Minute)))
+	m.serveAs(t.Context(), nil, newLagTracker(time.Now().Add(-time.Minute)))
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read of one who heard nothing for a minute", status, body, http.StatusServiceUnavailable, "has had no contact")
 }

@@ -87,7 +87,7 @@ func must(t *testing.T, err error) {
 }
 
 // serve runs an event loop on a journal, and a sender that may call loopback addresses.
-func serve(t *testing.T, j *memory.Journal) (h *loop.Host, stop func()) {
+func serve(t *testing.T, j *memory.Journal) (h *loop.Loop, stop func()) {
 	t.Helper()
 	h, err := loop.Open(t.Context(), loop.Config{Journal: j, Log: slog.New(slog.DiscardHandler), Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}})
 	must(t, err)
@@ -109,9 +109,9 @@ func serve(t *testing.T, j *memory.Journal) (h *loop.Host, stop func()) {
 }
 
 // endTask submits a task with a webhook, and cancels it in the queue.
-func endTask(t *testing.T, h *loop.Host, url string) {
+func endTask(t *testing.T, h *loop.Loop, url string) {
 	t.Helper()
-	for _, reply := range h.DoAll(t.Context(),
+	for _, reply := range h.ApplyAll(t.Context(),
 		engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}},
 		engine.Submit{Spec: work.Spec{Name: "train", Tenant: "a", Pool: "p", Command: []string{"x"}, Hold: true, Webhook: url}},
 		engine.Cancel{Task: 1, By: "ann"},
@@ -121,9 +121,9 @@ func endTask(t *testing.T, h *loop.Host, url string) {
 }
 
 // outcome waits until the first task's webhook has an outcome, and returns its error.
-func outcome(h *loop.Host) (failure string) {
+func outcome(h *loop.Loop) (failure string) {
 	_ = h.Await(context.Background(), func(loop.Event) (done bool, _ error) {
-		h.Read(func(e *engine.Engine) { done, failure = e.Task(1).Notified, e.Task(1).NotifyErr })
+		h.Inspect(func(e *engine.Engine) { done, failure = e.Task(1).Notified, e.Task(1).NotifyErr })
 		return done, nil
 	})
 	return failure

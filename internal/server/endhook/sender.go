@@ -27,7 +27,7 @@ const (
 
 // sender delivers the webhooks of ended tasks.
 type sender struct {
-	host   *loop.Host
+	loop   *loop.Loop
 	policy Policy
 
 	deliveries sync.WaitGroup
@@ -36,12 +36,12 @@ type sender struct {
 }
 
 // Run delivers pending webhooks until ctx ends. Only the leader may run it.
-func Run(ctx context.Context, h *loop.Host, p Policy) {
-	s := &sender{host: h, policy: p, slots: map[string]chan struct{}{}}
+func Run(ctx context.Context, l *loop.Loop, p Policy) {
+	s := &sender{loop: l, policy: p, slots: map[string]chan struct{}{}}
 	defer s.deliveries.Wait()
-	_ = h.Await(ctx, func(ev loop.Event) (bool, error) { // It ends only with ctx or the host.
+	_ = l.Await(ctx, func(ev loop.Event) (bool, error) { // It ends only with ctx or the host.
 		if ev.Fact == nil {
-			for _, id := range h.PendingWebhooks() {
+			for _, id := range l.PendingWebhooks() {
 				s.start(ctx, id)
 			}
 		} else if f, is := ev.Fact.(engine.Became); is && f.State.Terminal() {
@@ -57,7 +57,7 @@ func (s *sender) start(ctx context.Context, id work.TaskID) {
 	if _, started := s.inFlight.Load(id); started {
 		return
 	}
-	url, body := s.host.Webhook(id)
+	url, body := s.loop.Webhook(id)
 	if url == "" {
 		return
 	}
@@ -76,7 +76,7 @@ func (s *sender) start(ctx context.Context, id work.TaskID) {
 		if err != nil {
 			done.Err = fmt.Sprintf("%.200s", err)
 		}
-		s.host.Do(ctx, done) //nolint:errcheck // it fails only when the host stops, and then stays pending
+		s.loop.Apply(ctx, done) //nolint:errcheck // If the loop has stopped, the webhook stays pending.
 	})
 }
 

@@ -11,32 +11,32 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Holds summarizes the contents of a journal.
-type Holds struct {
+// Summary summarizes the contents of a journal.
+type Summary struct {
 	Snapshot uint64 // sequence number of the snapshot, or 0
 	Records  int    // after the snapshot
 	Last     uint64
 	Tasks    int // in the replayed state
 }
 
-// State replays a journal and checks the invariants. It calls progress for each record.
-func State(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
-	_, err = verify(ctx, cfg, counting{j, &holds, progress}, "the journal is readable, but")
-	return holds, err
+// Verify replays a journal and checks the invariants. It calls progress for each record.
+func Verify(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (summary Summary, err error) {
+	_, err = verify(ctx, cfg, countingJournal{j, &summary, progress}, "the journal is readable, but")
+	return summary, err
 }
 
 // Compact verifies a journal and replaces its records with one snapshot. It returns the summary from before the
 // compaction.
-func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
-	w, err := verify(ctx, cfg, counting{j, &holds, progress}, "the journal was not changed, because")
+func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (summary Summary, err error) {
+	w, err := verify(ctx, cfg, countingJournal{j, &summary, progress}, "the journal was not changed, because")
 	if err != nil {
-		return holds, err
+		return summary, err
 	}
-	return holds, w.Snapshot(ctx)
+	return summary, w.Snapshot(ctx)
 }
 
 // verify replays a journal and checks the invariants. The message for a violation begins with outcome.
-func verify(ctx context.Context, cfg engine.Config, j counting, outcome string) (*loop.Writer, error) {
+func verify(ctx context.Context, cfg engine.Config, j countingJournal, outcome string) (*loop.Writer, error) {
 	w, err := loop.Recover(ctx, cfg, j, 0)
 	if err != nil {
 		return nil, err
@@ -44,25 +44,25 @@ func verify(ctx context.Context, cfg engine.Config, j counting, outcome string) 
 	if err := w.Check(); err != nil {
 		return nil, fmt.Errorf("%s its state violates an invariant: %w", outcome, err)
 	}
-	j.holds.Tasks = len(w.Engine.Tasks())
+	j.summary.Tasks = len(w.Engine.Tasks())
 	return w, nil
 }
 
-// counting wraps a journal and counts the records that are loaded.
-type counting struct {
+// countingJournal wraps a journal and counts the records that are loaded.
+type countingJournal struct {
 	journal.Journal
-	holds    *Holds
+	summary  *Summary
 	progress func(int)
 }
 
 // Load implements journal.Journal.
-func (c counting) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
+func (c countingJournal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	return c.Journal.Load(ctx, func(seq uint64, b []byte) error {
-		c.holds.Snapshot, c.holds.Last = seq, seq
+		c.summary.Snapshot, c.summary.Last = seq, seq
 		return snapshot(seq, b)
 	}, func(seq uint64, b []byte) error {
-		c.holds.Records++
-		c.holds.Last = seq
+		c.summary.Records++
+		c.summary.Last = seq
 		c.progress(1)
 		return record(seq, b)
 	})

@@ -13,8 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// TestFacts: whoever reads a journal sees whose each fact is, and neither environments nor hashes of tokens; verifying it
-// counts what is there.
+// Listed facts name their tenant and omit environments and token hashes. Verification counts them.
 func TestFacts(t *testing.T) {
 	j, cfg := memory.New(), engine.Config{Models: []*gpu.Geometry{gpu.NewGeometry(gpu.Builtin()[0])}}
 	w, err := loop.Recover(t.Context(), cfg, j, 0)
@@ -42,8 +41,8 @@ func TestFacts(t *testing.T) {
 	if err != nil || !strings.Contains(string(text), "task.submitted") || strings.Contains(string(text), "hash-of-a-token") || strings.Contains(string(text), "a-secret") {
 		t.Errorf("shown: %s, %v", text, err)
 	}
-	holds, err := State(t.Context(), cfg, j, func(int) {})
-	if want := (Holds{Records: len(all), Last: uint64(len(all)), Tasks: 1}); err != nil || holds != want {
+	holds, err := Verify(t.Context(), cfg, j, func(int) {})
+	if want := (Summary{Records: len(all), Last: uint64(len(all)), Tasks: 1}); err != nil || holds != want {
 		t.Errorf("it holds %+v, %v, want %+v", holds, err, want)
 	}
 	all = nil

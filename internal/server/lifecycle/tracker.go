@@ -76,7 +76,16 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 	defer tr.mu.Unlock()
 	for _, ev := range commit.Events {
 		if f, is := ev.Fact.(engine.Submitted); is {
-			tr.add(&Task{ID: f.Task, Spec: f.Spec, Array: f.Array, Index: f.Index, State: work.Queued, Held: f.Spec.Hold, Submitted: ev.At, Queued: ev.At})
+			tr.add(&Task{
+				ID:        f.Task,
+				Spec:      f.Spec,
+				Array:     f.Array,
+				Index:     f.Index,
+				State:     work.Queued,
+				Held:      f.Spec.Hold,
+				Submitted: ev.At,
+				Queued:    ev.At,
+			})
 		}
 		c := &tr.change
 		*c = Change{Event: ev, Task: tr.tasks[ev.Task]}
@@ -142,7 +151,8 @@ func (tr *Tracker) ended(t *Task) {
 		delete(tr.arrays, t.Array)
 	}
 	for _, x := range tr.dependents[t.ID] {
-		if x.Awaits--; x.Awaits == 0 && !x.Held {
+		x.Awaits--
+		if x.Awaits == 0 && !x.Held {
 			x.Queued = t.Ended
 		}
 	}

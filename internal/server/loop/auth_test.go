@@ -7,29 +7,28 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestKnown: once an event about who may come in is answered, it is seen at once; and what a
-// look at the answer finds wrong is the fault of who looks, not of the writer.
-func TestKnown(t *testing.T) {
+// A change to a tenant or token is visible as soon as Apply returns, and after a restart.
+func TestAuthSnapshot(t *testing.T) {
 	w := newWorld(t, "1xH100-80GB")
 	h := w.start()
 	must := func(ev engine.Event) {
 		t.Helper()
-		if _, err := h.Do(t.Context(), ev); err != nil {
+		if _, err := h.Apply(t.Context(), ev); err != nil {
 			t.Fatal(err)
 		}
 	}
 	must(engine.SetTenant{Tenant: work.Tenant{Name: "known"}})
 	must(engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "known", Hash: "h"}})
-	known := h.Known().Tenant("known")
-	if tok, there := h.Known().Tokens["1"]; !known || !there || tok.Hash != "h" {
+	known := h.Auth().HasTenant("known")
+	if tok, there := h.Auth().Tokens["1"]; !known || !there || tok.Hash != "h" {
 		t.Errorf("got %v, %+v %v", known, tok, there)
 	}
 	must(engine.RemoveToken{ID: "1"})
-	if _, there := h.Known().Tokens["1"]; there {
+	if _, there := h.Auth().Tokens["1"]; there {
 		t.Error("a token that was revoked is still known")
 	}
 	must(engine.RemoveTenant{Name: "known"})
-	if h.Known().Tenant("known") {
+	if h.Auth().HasTenant("known") {
 		t.Error("a tenant that was removed is still known")
 	}
 	must(engine.SetTenant{Tenant: work.Tenant{Name: "again"}})
@@ -37,7 +36,7 @@ func TestKnown(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := w.start()
-	if !again.Known().Tenant("again") {
+	if !again.Auth().HasTenant("again") {
 		t.Error("after a restart a tenant is not known")
 	}
 	if err := again.end(); err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 )
 
-// BenchmarkSubmit measures how fast submissions of 64 clients become durable: each is answered
-// once the journal has synced it. They are held, so nothing is placed or started.
+// BenchmarkSubmit measures durable submissions per second from 64 clients. The tasks are held, so nothing is
+// placed or started.
 func BenchmarkSubmit(b *testing.B) {
 	const clients = 64
 	j, err := bolt.Open(filepath.Join(b.TempDir(), "journal"), bolt.Options{})
@@ -29,7 +29,7 @@ func BenchmarkSubmit(b *testing.B) {
 	ctx, stop := context.WithCancel(b.Context())
 	_, ended := h.Start(ctx)
 	for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}}} {
-		if _, err := h.Do(ctx, ev); err != nil {
+		if _, err := h.Apply(ctx, ev); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -40,7 +40,7 @@ func BenchmarkSubmit(b *testing.B) {
 	began := time.Now()
 	b.RunParallel(func(p *testing.PB) {
 		for p.Next() {
-			if _, err := h.Do(ctx, engine.Submit{Spec: held}); err != nil {
+			if _, err := h.Apply(ctx, engine.Submit{Spec: held}); err != nil {
 				b.Error(err)
 				return
 			}

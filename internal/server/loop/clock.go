@@ -25,7 +25,7 @@ func newClock(newest, wall work.Time) clock { return clock{at: max(newest, wall)
 func (c *clock) now(wall work.Time, elapsed time.Duration) work.Time {
 	passed := max(elapsed-c.elapsed, 0)
 	c.elapsed += passed
-	part := time.Duration(slew * float64(passed))
-	c.at = min(max(wall, c.at.Add(passed-part)), c.at.Add(passed+part))
+	maxSlew := time.Duration(slew * float64(passed))
+	c.at = min(max(wall, c.at.Add(passed-maxSlew)), c.at.Add(passed+maxSlew))
 	return c.at
 }

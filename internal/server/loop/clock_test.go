@@ -10,8 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Whatever is done to the wall clock, the pool's time goes on, by nearly as much as passes,
-// and finds back to it.
+// After a jump of the wall clock, the engine's time advances at nearly the real rate and converges to it.
 func TestClock(t *testing.T) {
 	const start = work.Time(1_000_000 * int64(time.Hour))
 	for _, x := range []struct {
@@ -19,7 +18,7 @@ func TestClock(t *testing.T) {
 		newest, wall work.Time // at the start
 		jumps        map[time.Duration]time.Duration
 		after        time.Duration
-		want         time.Duration // of the pool's time from the wall clock, after that
+		want         time.Duration // the final offset from the wall clock
 	}{
 		{what: "no jump", wall: start, after: time.Hour},
 		{what: "an hour ahead", wall: start, jumps: map[time.Duration]time.Duration{time.Minute: time.Hour}, after: 11 * time.Hour},
@@ -55,8 +54,7 @@ func TestClock(t *testing.T) {
 	}
 }
 
-// A wall clock that jumps makes nothing fire early, and nothing stops firing when it is set
-// right again.
+// A jump of the wall clock neither fires timers early nor stalls them when it is corrected.
 func TestWallClockJumps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
@@ -64,7 +62,7 @@ func TestWallClockJumps(t *testing.T) {
 		w.wall = func() time.Time { return time.Now().Add(time.Duration(off.Load())) }
 		l := w.start()
 		l.setUp()
-		if _, err := l.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "b"}}); err != nil {
+		if _, err := l.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "b"}}); err != nil {
 			t.Fatal(err)
 		}
 		holder := spec("1", "24h")
@@ -98,7 +96,7 @@ func TestWallClockJumps(t *testing.T) {
 		if err := l.end(); err != nil {
 			t.Error(err)
 		}
-		l = w.start() // the wall clock is a day behind what the journal knows
+		l = w.start() // The wall clock is now a day behind the journal.
 		expires(waiting())
 		if err := l.end(); err != nil {
 			t.Error(err)

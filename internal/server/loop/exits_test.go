@@ -11,14 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TestRunnerFails: a runner that cannot say how a program is says nothing of it. The program
-// keeps its GPU until it has ended, and its true end is heard once the runner can say it.
+// A runner error does not mean that the program has exited. The task keeps its GPU, and gets its real exit status
+// once the runner recovers.
 func TestRunnerFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		l := w.start()
 		l.setUp()
-		w.runner.Break(errPlanted)
+		w.runner.Break(errInjected)
 		id, next := l.submit(spec("1", "10m", "badly")), l.submit(spec("1", "1s"))
 		after(9 * time.Minute)
 		if s := l.state(id); s != work.StateRunning {
@@ -27,8 +27,8 @@ func TestRunnerFails(t *testing.T) {
 		if s := l.state(next); s != work.Queued {
 			t.Errorf("the next one is %s on a GPU that is in use", s)
 		}
-		l.Read(func(e *engine.Engine) {
-			if x, err := e.Explain(id); err != nil || !strings.Contains(x.Reason.Msg, errPlanted.Error()) {
+		l.Inspect(func(e *engine.Engine) {
+			if x, err := e.Explain(id); err != nil || !strings.Contains(x.Reason.Msg, errInjected.Error()) {
 				t.Errorf("explain says %q, %v; want why it is not known how it is", x.Reason.Msg, err)
 			}
 		})
@@ -40,25 +40,25 @@ func TestRunnerFails(t *testing.T) {
 		if s := l.state(next); s != work.Succeeded {
 			t.Errorf("the next one is %s", s)
 		}
-		l.sound()
-		l.end() //nolint:errcheck // of no interest here
+		l.checkConsistent()
+		_ = l.end()
 	})
 }
 
-// TestStopFails: whoever could not be ended is told again, also who belongs to nobody.
+// A failed stop is retried, also for an orphaned process.
 func TestStopFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		stray := runner.ID{Task: 99, Epoch: 1}
 		w.runner.Start(t.Context(), runner.Spec{ID: stray, Command: []string{"10h"}}) //nolint:errcheck // it cannot fail
-		w.runner.Break(errPlanted)
+		w.runner.Break(errInjected)
 		l := w.start()
 		l.setUp()
 		w.runner.Break(nil)
 		id := l.submit(spec("1", "10h"))
 		after(10 * time.Second)
-		w.runner.Break(errPlanted)
-		if _, err := l.Do(t.Context(), engine.Cancel{Task: id, By: "test"}); err != nil {
+		w.runner.Break(errInjected)
+		if _, err := l.Apply(t.Context(), engine.Cancel{Task: id, By: "test"}); err != nil {
 			t.Fatal(err)
 		}
 		after(10 * time.Minute)
@@ -73,14 +73,14 @@ func TestStopFails(t *testing.T) {
 		if !w.runner.Program(stray).Stopped {
 			t.Error("a process that nobody owns was left running")
 		}
-		l.sound()
+		l.checkConsistent()
 		w.nothingHeld()
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// TestEndedUnheard: a program that ended while no server ran has not run until one heard of it.
-func TestEndedUnheard(t *testing.T) {
+// A program that exited while the server was down is not charged for the time after its exit.
+func TestExitDuringDowntime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		l := w.start()
@@ -89,16 +89,16 @@ func TestEndedUnheard(t *testing.T) {
 		s.MaxRuntime = 3 * time.Hour
 		id := l.submit(s)
 		after(time.Hour)
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 		after(9 * time.Hour)
 		l = w.start()
 		after(2 * time.Minute)
-		l.Read(func(e *engine.Engine) {
+		l.Inspect(func(e *engine.Engine) {
 			if x := e.Task(id); x.State != work.Succeeded || x.Ran.Round(time.Minute) != 2*time.Hour {
 				t.Errorf("it %s after %s, want succeeded after 2h", x.State, x.Ran)
 			}
 		})
-		l.sound()
-		l.end() //nolint:errcheck // of no interest here
+		l.checkConsistent()
+		_ = l.end()
 	})
 }

@@ -17,8 +17,8 @@ func TestUncommittedStateIsNotReadable(t *testing.T) {
 		l := w.start()
 		l.setUp()
 		seen := l.LastEvent()
-		w.journal.FailWith(func(string) error { return errPlanted })
-		if _, err := l.Do(t.Context(), engine.Submit{Spec: spec("1", "1h")}); err == nil {
+		w.journal.FailWith(func(string) error { return errInjected })
+		if _, err := l.Apply(t.Context(), engine.Submit{Spec: spec("1", "1h")}); err == nil {
 			t.Fatal("the submission succeeded although the journal failed")
 		}
 		if state := l.state(1); state != "" {
@@ -33,7 +33,7 @@ func TestUncommittedStateIsNotReadable(t *testing.T) {
 		if update := l.Watch(seen); len(update.Events) > 0 {
 			t.Errorf("uncommitted facts were published: %+v", update.Events)
 		}
-		if !l.Known().Tenant("a") {
+		if !l.Auth().HasTenant("a") {
 			t.Error("a committed tenant can no longer authenticate")
 		}
 		<-l.err
@@ -58,6 +58,6 @@ func TestPanicEndsProcess(t *testing.T) {
 		l.background.Go(func() { l.state(1) })
 		panic("injected")
 	})
-	_, _ = l.Do(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "a"}})
+	_, _ = l.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "a"}})
 	<-l.err
 }

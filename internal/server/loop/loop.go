@@ -43,8 +43,8 @@ type Config struct {
 // maxBatch bounds the events of one commit, so that a flood cannot delay the replies to earlier requests.
 const maxBatch = 512
 
-// Host runs an engine in real time. It is safe for concurrent use.
-type Host struct {
+// Loop runs an engine in real time. It is safe for concurrent use.
+type Loop struct {
 	query.Reader
 
 	cfg    Config
@@ -61,7 +61,7 @@ type Host struct {
 	samples   sync.Map // the latest []driver.Sample of each site
 	view      atomic.Pointer[View]
 	viewStale atomic.Bool
-	auth      atomic.Pointer[Known]
+	auth      atomic.Pointer[AuthSnapshot]
 
 	follows    atomic.Bool
 	background sync.WaitGroup
@@ -71,28 +71,28 @@ type Host struct {
 }
 
 // Open recovers the state from the journal. Call Start or Follow next.
-func Open(ctx context.Context, cfg Config) (*Host, error) {
+func Open(ctx context.Context, cfg Config) (*Loop, error) {
 	w, err := Recover(ctx, cfg.Engine, cfg.Journal, cmp.Or(cfg.SnapshotEvery, 20_000))
 	if err != nil {
 		return nil, err
 	}
 	w.realTime = true
-	h := &Host{
+	l := &Loop{
 		cfg: cfg, inbox: make(chan request, 4*maxBatch), writer: w, wall: time.Now, done: make(chan struct{}),
 		feed: feed{last: w.seq, changed: make(chan struct{})},
 	}
-	h.Reader = query.NewReader(&h.state)
-	h.expose(w)
-	h.view.Store(h.takeView())
-	h.refreshAuth()
-	return h, nil
+	l.Reader = query.NewReader(&l.state)
+	l.expose(w)
+	l.view.Store(l.takeView())
+	l.refreshAuth()
+	return l, nil
 }
 
 // expose makes queries read a writer's state.
-func (h *Host) expose(w *Writer) {
-	h.state.Engine = w.Engine
-	h.state.Books = w.Books
-	h.state.Rollouts = &w.Rollouts
+func (l *Loop) expose(w *Writer) {
+	l.state.Engine = w.Engine
+	l.state.Books = w.Books
+	l.state.Rollouts = &w.Rollouts
 }
 
 // Start runs the loop until ctx ends or a commit fails. The channel then receives the commit's error, or the
@@ -100,17 +100,17 @@ func (h *Host) expose(w *Writer) {
 //
 // Services that act on query results must run under the returned context, which ends before a failed commit
 // empties the state (see Err).
-func (h *Host) Start(ctx context.Context) (context.Context, <-chan error) {
-	ctx, h.cancel = context.WithCancel(ctx)
+func (l *Loop) Start(ctx context.Context) (context.Context, <-chan error) {
+	ctx, l.cancel = context.WithCancel(ctx)
 	result := make(chan error, 1)
-	go func() { result <- h.run(ctx) }()
+	go func() { result <- l.run(ctx) }()
 	return ctx, result
 }
 
 // Err returns the error of a failed commit, or nil. Such a failure leaves the engine ahead of the journal, so
 // the loop discards it, and queries find an empty state. If Err is nil after a query, the result is valid.
-func (h *Host) Err() error {
-	if err := h.failure.Load(); err != nil {
+func (l *Loop) Err() error {
+	if err := l.failure.Load(); err != nil {
 		return err
 	}
 	return nil
@@ -118,42 +118,42 @@ func (h *Host) Err() error {
 
 // run must not defer its cleanup. After a panic the lock is still held, and waiting for a goroutine that
 // needs it would hang the process instead of ending it.
-func (h *Host) run(ctx context.Context) error {
-	h.started = time.Now()
-	h.clock = newClock(h.writer.Engine.Now(), work.TimeOf(h.wall()))
-	h.post(ctx, engine.Resume{})
-	if h.cfg.Pools != nil {
-		h.post(ctx, engine.SetPools{Pools: h.cfg.Pools})
+func (l *Loop) run(ctx context.Context) error {
+	l.started = time.Now()
+	l.clock = newClock(l.writer.Engine.Now(), work.TimeOf(l.wall()))
+	l.post(ctx, engine.Resume{})
+	if l.cfg.Pools != nil {
+		l.post(ctx, engine.SetPools{Pools: l.cfg.Pools})
 	}
-	for name, hosts := range h.unserved() {
-		h.post(ctx, engine.Inventory{Driver: name, Part: true, Away: hosts})
+	for name, hosts := range l.orphanedHosts() {
+		l.post(ctx, engine.Inventory{Driver: name, Part: true, Away: hosts})
 	}
-	for name, s := range h.cfg.Sites {
-		h.background.Go(s.Watch(ctx, ears{h, ctx, name}))
+	for name, s := range l.cfg.Sites {
+		l.background.Go(s.Watch(ctx, siteReporter{l, ctx, name}))
 	}
-	h.background.Go(func() { h.publish(ctx) })
+	l.background.Go(func() { l.publishViews(ctx) })
 
-	err := h.processEvents(ctx)
-	h.shutDown()
+	err := l.processEvents(ctx)
+	l.shutDown()
 	if err != nil {
-		_ = h.writer.saved(true) // The commit's error matters more than a snapshot's.
+		_ = l.writer.snapshotResult(true) // The commit's error matters more than a snapshot's.
 		return err
 	}
-	h.state.Lock()
-	defer h.state.Unlock()
-	return h.writer.Snapshot(context.WithoutCancel(ctx))
+	l.state.Lock()
+	defer l.state.Unlock()
+	return l.writer.Snapshot(context.WithoutCancel(ctx))
 }
 
 // shutDown releases waiting callers and watches, and waits for the background goroutines.
-func (h *Host) shutDown() {
-	h.cancel()
-	close(h.done)
-	h.feed.close()
-	h.background.Wait()
+func (l *Loop) shutDown() {
+	l.cancel()
+	close(l.done)
+	l.feed.close()
+	l.background.Wait()
 }
 
 // processEvents commits batches of events until ctx ends or a commit fails.
-func (h *Host) processEvents(ctx context.Context) error {
+func (l *Loop) processEvents(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	var batch []request
 	for {
@@ -162,13 +162,13 @@ func (h *Host) processEvents(ctx context.Context) error {
 			return nil
 		case <-timer.C:
 			batch = append(batch[:0], request{ev: engine.Tick{}})
-		case r := <-h.inbox:
+		case r := <-l.inbox:
 			batch = append(batch[:0], r)
 		}
-		for len(h.inbox) > 0 && len(batch) < maxBatch {
-			batch = append(batch, <-h.inbox)
+		for len(l.inbox) > 0 && len(batch) < maxBatch {
+			batch = append(batch, <-l.inbox)
 		}
-		next, err := h.commit(ctx, batch)
+		next, err := l.commit(ctx, batch)
 		if err != nil {
 			return err
 		}
@@ -177,39 +177,39 @@ func (h *Host) processEvents(ctx context.Context) error {
 }
 
 // commit applies a batch, sends its replies and commands, and returns the time until the engine's next deadline.
-func (h *Host) commit(ctx context.Context, batch []request) (time.Duration, error) {
+func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, error) {
 	evs := make([]engine.Event, len(batch))
 	for i, r := range batch {
 		evs[i] = r.ev
 	}
-	h.state.Lock()
-	out, err := h.writer.Apply(context.WithoutCancel(ctx), h.clock.now(work.TimeOf(h.wall()), time.Since(h.started)), evs...)
+	l.state.Lock()
+	out, err := l.writer.Apply(context.WithoutCancel(ctx), l.clock.now(work.TimeOf(l.wall()), time.Since(l.started)), evs...)
 	if err != nil {
-		h.failure.Store(work.Errorf(work.CodeUnavailable, "%s: the server is stopping, and the request may or may not have been stored", err))
-		h.cancel()
-		h.expose(NewWriter(h.cfg.Engine))
-		h.state.Unlock()
+		l.failure.Store(work.Errorf(work.CodeUnavailable, "%s: the server is stopping, and the request may or may not have been stored", err))
+		l.cancel()
+		l.expose(NewWriter(l.cfg.Engine))
+		l.state.Unlock()
 		return 0, err
 	}
 	for i, r := range batch {
 		if r.submitted != nil && out.Replies[i].Err == nil {
-			*r.submitted = h.state.Submitted(out.Replies[i].Task)
+			*r.submitted = l.state.Submitted(out.Replies[i].Task)
 		}
 	}
-	now := h.state.Now()
-	deadline, hasDeadline := h.writer.NextDeadline()
-	events := h.publishFacts(out, now) // Before the replies, so that a caller can watch from its own facts on.
-	h.state.Unlock()
+	now := l.state.Now()
+	deadline, hasDeadline := l.writer.NextDeadline()
+	events := l.publishFacts(out, now) // Before the replies, so that a caller can watch from its own facts on.
+	l.state.Unlock()
 
 	for i, r := range batch {
 		if reply := out.Replies[i]; r.reply != nil {
 			r.reply <- reply
 		} else if reply.Err != nil {
-			h.cfg.Log.Warn("an event was refused", "event", fmt.Sprintf("%T", r.ev), "err", reply.Err)
+			l.cfg.Log.Warn("an event was refused", "event", fmt.Sprintf("%T", r.ev), "err", reply.Err)
 		}
 	}
-	h.dispatch(ctx, out)
-	h.tell(now, batch, out, events)
+	l.dispatch(ctx, out)
+	l.notifyWatcher(now, batch, out, events)
 	if !hasDeadline {
 		return time.Hour, nil
 	}
@@ -217,29 +217,29 @@ func (h *Host) commit(ctx context.Context, batch []request) (time.Duration, erro
 }
 
 // dispatch performs the side effects of a committed batch.
-func (h *Host) dispatch(ctx context.Context, out Batch) {
+func (l *Loop) dispatch(ctx context.Context, out Batch) {
 	for _, w := range out.Commands {
-		h.want(ctx, w)
+		l.sendCommand(ctx, w)
 	}
 	if out.Unsaved != nil {
-		h.cfg.Log.Warn("cannot store a snapshot; the journal grows until a retry succeeds", "err", out.Unsaved)
+		l.cfg.Log.Warn("cannot store a snapshot; the journal grows until a retry succeeds", "err", out.Unsaved)
 	}
 	for _, f := range out.Facts {
 		switch x := f.(type) {
 		case engine.AskedForMore:
-			h.scaleOut(ctx, x)
+			l.scaleOut(ctx, x)
 		case engine.ModeSet:
 			if x.By == engine.ByGuard {
-				h.cfg.Log.Warn("a pool fell back to static: it stays so until its mode is set again", "pool", x.Pool, "why", x.Reason, "log", x.Log)
+				l.cfg.Log.Warn("a pool fell back to static: it stays so until its mode is set again", "pool", x.Pool, "why", x.Reason, "log", x.Log)
 			}
 		}
 	}
 }
 
-// Read calls f with the engine, under the lock. It is for seeding watchers before the loop starts, and for
+// Inspect calls f with the engine, under the lock. It is for seeding watchers before the loop starts, and for
 // tests. The architecture test rejects other uses: add a query instead.
-func (h *Host) Read(f func(*engine.Engine)) {
-	h.state.Lock()
-	defer h.state.Unlock()
-	f(h.state.Engine)
+func (l *Loop) Inspect(f func(*engine.Engine)) {
+	l.state.Lock()
+	defer l.state.Unlock()
+	f(l.state.Engine)
 }

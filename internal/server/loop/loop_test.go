@@ -27,7 +27,7 @@ func TestTaskRuns(t *testing.T) {
 		if s := l.state(id); s != work.Starting {
 			t.Errorf("after its submission it is %s, want starting: there is room", s)
 		}
-		after(1900 * time.Millisecond) // MIG on and an instance made take two seconds
+		after(1900 * time.Millisecond) // Enabling MIG and creating an instance take two seconds.
 		if s := l.state(id); s != work.Starting {
 			t.Errorf("while its slice is made it is %s", s)
 		}
@@ -44,7 +44,7 @@ func TestTaskRuns(t *testing.T) {
 		if s := l.state(failing); s != work.Failed {
 			t.Errorf("the failing one is %s", s)
 		}
-		l.sound()
+		l.checkConsistent()
 		w.nothingHeld()
 		if err := l.end(); err != nil {
 			t.Error(err)
@@ -52,23 +52,23 @@ func TestTaskRuns(t *testing.T) {
 	})
 }
 
-// TestFirstLook: a host that is seen before there is a pool for it is refused until the next look.
-func TestFirstLook(t *testing.T) {
+// Config.Pools is applied before the first inventory, which would otherwise be rejected.
+func TestPoolsPrecedeFirstInventory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
 		w.cfg.Pools = []work.Pool{{Name: "p", Mode: work.Dynamic}}
 		l := w.start()
 		synctest.Wait()
-		l.Read(func(e *engine.Engine) {
+		l.Inspect(func(e *engine.Engine) {
 			if len(e.Hosts()) != 1 {
 				t.Errorf("after the first look %d hosts are known", len(e.Hosts()))
 			}
 		})
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// slowJournal lets a test hold an append up, and counts them.
+// slowJournal counts appends, and can block them.
 type slowJournal struct {
 	*memory.Journal
 	gate    chan struct{} // nil = open
@@ -83,8 +83,8 @@ func (j *slowJournal) Append(ctx context.Context, records [][]byte) (uint64, err
 	return j.Journal.Append(ctx, records)
 }
 
-// TestDurableFirst: before facts are in the journal no reply, no command and no
-// fact leaves; what arrives meanwhile shares the next commit.
+// No reply, command or event is sent before its facts are durable. Events that arrive meanwhile share the next
+// commit.
 func TestDurableFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
@@ -116,7 +116,7 @@ func TestDurableFirst(t *testing.T) {
 		if len(l.Watch(seen).Events) == 0 {
 			t.Error("subscribers heard nothing")
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
@@ -139,22 +139,22 @@ func TestPublishedBeforeReply(t *testing.T) {
 		l.setUp()
 		synctest.Wait()
 		gate := make(chan struct{})
-		l.Host.state.Lock()
+		l.Loop.state.Lock()
 		for name, s := range l.cfg.Sites {
 			l.cfg.Sites[name] = slowSite{s, gate}
 		}
-		l.Host.state.Unlock()
+		l.Loop.state.Unlock()
 		l.submit(spec("1", "1h"))
 		if published, stored := l.LastEvent(), l.writer.Last(); published != stored {
 			t.Errorf("at the reply, %d of %d facts are published", published, stored)
 		}
 		close(gate)
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// TestAllTogether: what is handed over together is done in its order, in one commit or two, and each gets its own answer.
-func TestAllTogether(t *testing.T) {
+// ApplyAll keeps the order of events, batches them, and replies to each.
+func TestApplyAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
 		slow := &slowJournal{Journal: w.journal}
@@ -163,36 +163,36 @@ func TestAllTogether(t *testing.T) {
 		l.setUp()
 		before := slow.appends
 		evs := []engine.Event{engine.Submit{Spec: spec("1", "1h")}, engine.Submit{Spec: work.Spec{Tenant: "nobody"}}, engine.Submit{Spec: spec("1", "1h")}}
-		got := l.DoAll(t.Context(), evs...)
+		got := l.ApplyAll(t.Context(), evs...)
 		if got[0].Err != nil || got[1].Err == nil || got[2].Err != nil || got[2].Task <= got[0].Task {
 			t.Errorf("the answers are %+v", got)
 		}
 		if n := slow.appends - before; n > 2 {
 			t.Errorf("three events took %d commits, want two at most", n)
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// TestJournalFails: the host stops, whoever waits is told, no command leaves, and a
-// new host goes on from what is durable.
+// When the journal fails, the loop stops, callers get an error and no command is sent. A new loop resumes from the
+// durable state.
 func TestJournalFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
 		l := w.start()
 		l.setUp()
 		kept := l.submit(spec("1", "1m"))
-		synctest.Wait() // its carve has reached the driver
-		w.journal.FailWith(func(op string) error { return errPlanted })
-		_, err := l.Do(t.Context(), engine.Submit{Spec: spec("1", "1m")})
+		synctest.Wait() // The driver has received the allocation.
+		w.journal.FailWith(func(op string) error { return errInjected })
+		_, err := l.Apply(t.Context(), engine.Submit{Spec: spec("1", "1m")})
 		var refused *work.Error
 		if !errors.As(err, &refused) || refused.Code != work.CodeUnavailable {
 			t.Errorf("the submission got %v, want unavailable", err)
 		}
-		if err := <-l.err; !errors.Is(err, errPlanted) {
+		if err := <-l.err; !errors.Is(err, errInjected) {
 			t.Errorf("Run returned %v, want the journal's error", err)
 		}
-		if _, err := l.Do(t.Context(), engine.Tick{}); err == nil {
+		if _, err := l.Apply(t.Context(), engine.Tick{}); err == nil {
 			t.Error("a stopped host took an event")
 		}
 		if inv, err := w.driver.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
@@ -207,8 +207,8 @@ func TestJournalFails(t *testing.T) {
 		if s := l.state(kept + 1); s != "" {
 			t.Errorf("the task that was not acknowledged is %s", s)
 		}
-		l.sound()
-		l.end() //nolint:errcheck // of no interest here
+		l.checkConsistent()
+		_ = l.end()
 	})
 }
 
@@ -218,15 +218,15 @@ func failFrom(j *memory.Journal, n int) {
 	j.FailWith(func(op string) error {
 		if op == "append" {
 			if seen++; seen >= n {
-				return errPlanted
+				return errInjected
 			}
 		}
 		return nil
 	})
 }
 
-// TestCrashEverywhere lets the server die at every commit of a history in turn, and
-// checks that the next one brings all that was acknowledged to its one true end.
+// The server crashes at each commit of a history in turn. After recovery, every acknowledged task must finish
+// once, with the right result.
 func TestCrashEverywhere(t *testing.T) {
 	for n := 1; ; n++ {
 		died := false
@@ -254,27 +254,27 @@ func crashAt(t *testing.T, n int) (died bool) {
 	acked := map[work.TaskID]work.Spec{}
 	for i, s := range specs {
 		s.Key = fmt.Sprint(i)
-		if id, err := l.Do(t.Context(), engine.Submit{Spec: s}); err == nil {
+		if id, err := l.Apply(t.Context(), engine.Submit{Spec: s}); err == nil {
 			acked[id] = s
 		}
 		after(time.Second)
 	}
-	l.Do(t.Context(), engine.Cancel{Task: 5, By: "test"}) //nolint:errcheck // the server may be dead
+	l.Apply(t.Context(), engine.Cancel{Task: 5, By: "test"}) //nolint:errcheck // the server may be dead
 	after(2 * time.Minute)
 	select {
 	case err := <-l.err:
 		died = true
-		if !errors.Is(err, errPlanted) {
+		if !errors.Is(err, errInjected) {
 			t.Errorf("Run returned %v", err)
 		}
 	default:
-		l.end() //nolint:errcheck // not killed: the last round
+		_ = l.end()
 	}
 	w.journal.FailWith(nil)
 	l = w.start()
-	for i, s := range specs { // clients try again what was not acknowledged
+	for i, s := range specs { // Clients retry with the same idempotency keys.
 		s.Key = fmt.Sprint(i)
-		id, err := l.Do(t.Context(), engine.Submit{Spec: s})
+		id, err := l.Apply(t.Context(), engine.Submit{Spec: s})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -296,7 +296,7 @@ func crashAt(t *testing.T, n int) (died bool) {
 	if len(acked) != len(specs) {
 		t.Errorf("%d tasks for %d submissions", len(acked), len(specs))
 	}
-	l.sound()
+	l.checkConsistent()
 	w.nothingHeld()
 	if err := l.end(); err != nil {
 		t.Error(err)
@@ -304,8 +304,7 @@ func crashAt(t *testing.T, n int) (died bool) {
 	return died
 }
 
-// TestAdoption: what runs while no server does is found again, with its true end,
-// and what nobody owns is ended.
+// After a restart, the server adopts running programs, collects exit statuses, and stops orphans.
 func TestAdoption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
@@ -333,7 +332,7 @@ func TestAdoption(t *testing.T) {
 		if w.runner.Program(runner.ID{Task: uint64(long), Epoch: 1}).Stopped {
 			t.Error("a process with an owner was stopped")
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
@@ -342,9 +341,9 @@ func TestDriverFaults(t *testing.T) {
 		name    string
 		fault   func(w *world)
 		heal    func(w *world)
-		failing int // allocations that fail at least
+		failing int // minimum number of failed allocations
 	}{
-		{"a carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // both members at once, or one after the other,
+		{"a carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
 		{"a carve stops half way", func(w *world) { w.driver.HalfCarves(1) }, nil, 1},
 		{"a free stops half way", func(w *world) { w.driver.HalfFrees(2) }, nil, 0},
 		{"the driver hangs", func(w *world) { w.driver.Slow(-1) }, func(w *world) { w.driver.Slow(0) }, 1},
@@ -368,13 +367,13 @@ func TestDriverFaults(t *testing.T) {
 				}
 				after(5 * time.Minute)
 				failures := 0
-				l.Read(func(e *engine.Engine) { failures = int(e.Task(id).Epoch) - 1 })
+				l.Inspect(func(e *engine.Engine) { failures = int(e.Task(id).Epoch) - 1 })
 				if s := l.state(id); s != work.Succeeded || failures < x.failing {
 					t.Errorf("at the end it is %s after %d failed allocations, want it done after %d at least", s, failures, x.failing)
 				}
-				l.sound()
+				l.checkConsistent()
 				w.nothingHeld()
-				l.end() //nolint:errcheck // of no interest here
+				_ = l.end()
 			})
 		})
 	}
@@ -388,12 +387,12 @@ func TestHostLost(t *testing.T) {
 		id := l.submit(spec("1", "1m"))
 		after(10 * time.Second)
 		var on string
-		l.Read(func(e *engine.Engine) { on = e.Hosts()[e.Task(id).Lease().Parts[0].Host].Info.Name })
+		l.Inspect(func(e *engine.Engine) { on = e.Hosts()[e.Task(id).Lease().Parts[0].Host].Info.Name })
 		w.driver.LoseHost(on, true)
 		after(20 * time.Second)
 		var epoch uint32
 		var now string
-		l.Read(func(e *engine.Engine) {
+		l.Inspect(func(e *engine.Engine) {
 			epoch = e.Task(id).Epoch
 			now = e.Hosts()[e.Task(id).Lease().Parts[0].Host].Info.Name
 		})
@@ -408,15 +407,14 @@ func TestHostLost(t *testing.T) {
 		if !w.runner.Program(runner.ID{Task: uint64(id), Epoch: 1}).Stopped {
 			t.Error("the old member was not ended when its host came back")
 		}
-		l.sound()
+		l.checkConsistent()
 		w.nothingHeld()
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// TestOtherSite: GPUs that were served by another site before, as fake ones were until the driver was
-// installed, get no new work, and can be removed.
-func TestOtherSite(t *testing.T) {
+// Hosts of a site that is no longer configured get no new tasks, and can be removed.
+func TestRemovedSite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		l := w.start()
@@ -431,10 +429,10 @@ func TestOtherSite(t *testing.T) {
 		if s := l.state(id); s != work.Queued {
 			t.Errorf("a task for GPUs that nobody serves is %s, want it to wait", s)
 		}
-		if _, err := l.Do(t.Context(), engine.RemoveHost{Host: "fake-0001", By: "ann"}); err != nil {
+		if _, err := l.Apply(t.Context(), engine.RemoveHost{Host: "fake-0001", By: "ann"}); err != nil {
 			t.Error(err)
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
@@ -448,36 +446,35 @@ func TestSnapshots(t *testing.T) {
 			l.submit(spec("1/7", "1s"))
 			after(5 * time.Second)
 		}
-		snapshots, records := kept(t, w.journal)
+		snapshots, records := countStored(t, w.journal)
 		if snapshots != 1 || records > 50 {
 			t.Errorf("the journal holds %d snapshots and %d records, want one and at most 50", snapshots, records)
 		}
-		l.sound()
+		l.checkConsistent()
 		if err := l.end(); err != nil {
 			t.Fatal(err)
 		}
 		w.journal.Open()
-		if snapshots, records = kept(t, w.journal); snapshots != 1 || records != 0 {
+		if snapshots, records = countStored(t, w.journal); snapshots != 1 || records != 0 {
 			t.Errorf("after the end the journal holds %d snapshots and %d records, want one and none", snapshots, records)
 		}
 		l = w.start()
-		l.sound()
-		l.end() //nolint:errcheck // of no interest here
+		l.checkConsistent()
+		_ = l.end()
 	})
 }
 
-// TestSnapshotFails: a snapshot is there to save time, and the facts before it are stored: that
-// it fails ends nothing. It is tried again, and not at each commit.
+// A failed snapshot does not stop the loop. It is retried, but not at every commit.
 func TestSnapshotFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
-		heard := &listener{}
+		heard := &recordingWatcher{}
 		w.cfg.SnapshotEvery, w.cfg.Watch = 40, heard
 		tries := 0
 		w.journal.FailWith(func(op string) error {
 			if op == "snapshot" {
 				tries++
-				return errPlanted
+				return errInjected
 			}
 			return nil
 		})
@@ -502,7 +499,7 @@ func TestSnapshotFails(t *testing.T) {
 			l.submit(spec("1/7", "1s"))
 			after(5 * time.Second)
 		}
-		if snapshots, records := kept(t, w.journal); snapshots != 1 || records > 20 {
+		if snapshots, records := countStored(t, w.journal); snapshots != 1 || records > 20 {
 			t.Errorf("the journal holds %d snapshots and %d records, want one and at most 20", snapshots, records)
 		}
 		if err := l.end(); err != nil {
@@ -511,7 +508,7 @@ func TestSnapshotFails(t *testing.T) {
 	})
 }
 
-func kept(t *testing.T, j journal.Journal) (snapshots, records int) {
+func countStored(t *testing.T, j journal.Journal) (snapshots, records int) {
 	t.Helper()
 	err := j.Load(t.Context(), func(uint64, []byte) error { snapshots++; return nil }, func(uint64, []byte) error { records++; return nil })
 	if err != nil {
@@ -539,14 +536,14 @@ func TestIdempotency(t *testing.T) {
 				t.Errorf("one key gave tasks %d and %d", first, id)
 			}
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }
 
-// TestLooksDoNotQueue: a site that looks faster than the engine decides holds up nobody.
-func TestLooksDoNotQueue(t *testing.T) {
+// A site that polls faster than the engine runs has at most one report in the inbox.
+func TestSiteReportsDoNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, err := Open(t.Context(), newWorld(t, "1xH100-80GB").cfg) // it decides nothing before Run
+		h, err := Open(t.Context(), newWorld(t, "1xH100-80GB").cfg) // It is never started, so reports stay queued.
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -555,7 +552,7 @@ func TestLooksDoNotQueue(t *testing.T) {
 		defer close(h.done)
 		go func() {
 			for range 100 {
-				ears{h, ctx, "fake"}.Saw(driver.Inventory{})
+				siteReporter{h, ctx, "fake"}.Saw(driver.Inventory{})
 			}
 		}()
 		synctest.Wait()

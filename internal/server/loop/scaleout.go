@@ -13,18 +13,18 @@ type ScaleOut interface {
 }
 
 // scaleOut calls the hook in the background. Each pool has at most one call in flight.
-func (h *Host) scaleOut(ctx context.Context, f engine.AskedForMore) {
-	log := h.cfg.Log.With("pool", f.Pool, "waiting", f.Waiting, "gpus", f.GPUs)
-	if h.cfg.ScaleOut == nil {
+func (l *Loop) scaleOut(ctx context.Context, f engine.AskedForMore) {
+	log := l.cfg.Log.With("pool", f.Pool, "waiting", f.Waiting, "gpus", f.GPUs)
+	if l.cfg.ScaleOut == nil {
 		return
 	}
-	if _, busy := h.scaling.LoadOrStore(f.Pool, true); busy {
+	if _, busy := l.scaling.LoadOrStore(f.Pool, true); busy {
 		log.Warn("the scale-out hook is still running; skipping this call")
 		return
 	}
-	h.background.Go(func() {
-		err := h.cfg.ScaleOut.Ask(ctx, f.Pool, f.Waiting, f.GPUs)
-		h.scaling.Delete(f.Pool)
+	l.background.Go(func() {
+		err := l.cfg.ScaleOut.Ask(ctx, f.Pool, f.Waiting, f.GPUs)
+		l.scaling.Delete(f.Pool)
 		if err != nil {
 			log.Error("the scale-out hook failed", "err", err)
 			return

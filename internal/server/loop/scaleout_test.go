@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// hook notes who asked, and hangs until it is let go or told to end.
+// hook records its calls, and blocks until it is released or cancelled.
 type hook struct {
 	asked chan string
 	gate  chan struct{}
@@ -30,8 +30,7 @@ func (h *hook) Ask(ctx context.Context, pool string, _ int, gpus float64) error 
 	}
 }
 
-// TestScaleOut: a hook that hangs holds up neither tasks nor the end, and is not
-// called again before it is back.
+// A hook that hangs delays neither tasks nor shutdown, and is not called again until it returns.
 func TestScaleOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
@@ -40,7 +39,7 @@ func TestScaleOut(t *testing.T) {
 		l := w.start()
 		l.setUp()
 		pool := work.Pool{Name: "p", Mode: work.Dynamic, AskAt: 1, ScaleOutEvery: time.Minute}
-		if _, err := l.Do(t.Context(), engine.SetPools{Pools: []work.Pool{pool}}); err != nil {
+		if _, err := l.Apply(t.Context(), engine.SetPools{Pools: []work.Pool{pool}}); err != nil {
 			t.Fatal(err)
 		}
 		for range 4 {

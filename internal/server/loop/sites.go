@@ -16,34 +16,34 @@ import (
 	"github.com/gpupool/gpupool/internal/site/freeze"
 )
 
-// want sends the engine's desired state to a site.
-func (h *Host) want(ctx context.Context, w work.Want) {
-	s := h.cfg.Sites[w.Site]
-	if s == nil && !w.Do.OfSlices() && len(h.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
-		for _, s = range h.cfg.Sites { // There is exactly one.
+// sendCommand sends the engine's desired state to a site.
+func (l *Loop) sendCommand(ctx context.Context, command work.Want) {
+	s := l.cfg.Sites[command.Site]
+	if s == nil && !command.Do.OfSlices() && len(l.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
+		for _, s = range l.cfg.Sites { // There is exactly one.
 		}
 	}
 	if s == nil {
-		h.background.Go(func() { // The writer must not block on its own inbox.
-			ears{h, ctx, w.Site}.Failed(w, fmt.Errorf("site %s is not served here", w.Site))
+		l.background.Go(func() { // The writer must not block on its own inbox.
+			siteReporter{l, ctx, command.Site}.Failed(command, fmt.Errorf("site %s is not served here", command.Site))
 		})
 		return
 	}
-	if w.Do == work.Start {
-		w.Env = h.traced(w)
+	if command.Do == work.Start {
+		command.Env = l.traceEnv(command)
 	}
-	if err := s.Want(w); err != nil { // The command is stale, so the engine needs no reply.
-		h.cfg.Log.Warn("a site rejected a command", "site", w.Site, "err", err)
+	if err := s.Want(command); err != nil { // The command is stale, so the engine needs no reply.
+		l.cfg.Log.Warn("a site rejected a command", "site", command.Site, "err", err)
 	}
 }
 
-// unserved returns the hosts that are marked up although their site is no longer configured, by site. An example
+// orphanedHosts returns the hosts that are marked up although their site is no longer configured, by site. An example
 // is the fake hosts from before the NVIDIA driver was installed.
-func (h *Host) unserved() map[string][]string {
+func (l *Loop) orphanedHosts() map[string][]string {
 	out := map[string][]string{}
-	h.Read(func(e *engine.Engine) {
+	l.Inspect(func(e *engine.Engine) {
 		for _, x := range e.Hosts() {
-			if site := x.Info.Driver; x.Up && h.cfg.Sites[site] == nil {
+			if site := x.Info.Driver; x.Up && l.cfg.Sites[site] == nil {
 				out[site] = append(out[site], x.Info.Name)
 			}
 		}
@@ -51,12 +51,12 @@ func (h *Host) unserved() map[string][]string {
 	return out
 }
 
-// traced returns the TRACEPARENT variable that links a program's spans to its task's trace, unless the task sets
+// traceEnv returns the TRACEPARENT variable that links a program's spans to its task's trace, unless the task sets
 // its own.
-func (h *Host) traced(w work.Want) []string {
+func (l *Loop) traceEnv(w work.Want) []string {
 	trace := w.Spec.Trace
-	if h.cfg.Trace != nil {
-		trace = h.cfg.Trace(w.Owner.Task, w.Owner.Epoch, trace)
+	if l.cfg.Trace != nil {
+		trace = l.cfg.Trace(w.Owner.Task, w.Owner.Epoch, trace)
 	}
 	const name = "TRACEPARENT="
 	if trace == "" || slices.ContainsFunc(w.Spec.Env, func(kv string) bool { return strings.HasPrefix(kv, name) }) {
@@ -65,89 +65,89 @@ func (h *Host) traced(w work.Want) []string {
 	return []string{name + trace}
 }
 
-// ears converts a site's reports to events.
-type ears struct {
-	h    *Host
-	ctx  context.Context //nolint:containedctx // ends when the loop stops
+// siteReporter converts a site's reports to events.
+type siteReporter struct {
+	loop *Loop
+	ctx  context.Context // ends when the loop stops
 	site string
 }
 
 var (
-	_ site.Reports         = ears{}
-	_ site.ActivityReports = ears{}
+	_ site.Reports         = siteReporter{}
+	_ site.ActivityReports = siteReporter{}
 )
 
 // Saw implements site.Reports.
-func (e ears) Saw(inv driver.Inventory) { e.seen(Inventory(e.site, inv)) }
+func (r siteReporter) Saw(inv driver.Inventory) { r.applyReport(Inventory(r.site, inv)) }
 
 // Used implements site.Reports.
-func (e ears) Used(samples []driver.Sample, since time.Duration) {
-	e.h.samples.Store(e.site, samples)
-	e.h.state.SetSamples(e.h.Samples())
-	e.h.viewStale.Store(true)
-	e.seen(used(samples, since))
+func (r siteReporter) Used(samples []driver.Sample, since time.Duration) {
+	r.loop.samples.Store(r.site, samples)
+	r.loop.state.SetSamples(r.loop.latestSamples())
+	r.loop.viewStale.Store(true)
+	r.applyReport(usageEvent(samples, since))
 }
 
 // MayPark implements site.ActivityReports.
-func (e ears) MayPark(o work.Owner) (may bool) {
-	e.h.Read(func(x *engine.Engine) { may = x.MayParkIdle(o.Task) })
+func (r siteReporter) MayPark(o work.Owner) (may bool) {
+	r.loop.Inspect(func(x *engine.Engine) { may = x.MayParkIdle(o.Task) })
 	return may
 }
 
 // Active implements site.ActivityReports.
-func (e ears) Active(o work.Owner, waiting string) {
-	e.h.post(e.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, Waiting: waiting})
+func (r siteReporter) Active(o work.Owner, waiting string) {
+	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, Waiting: waiting})
 }
 
 // Runs implements site.Reports.
-func (e ears) Runs(owners []work.Owner) {
-	e.h.post(e.ctx, engine.ProcessesSeen{Site: e.site, Owners: owners})
+func (r siteReporter) Runs(owners []work.Owner) {
+	r.loop.post(r.ctx, engine.ProcessesSeen{Site: r.site, Owners: owners})
 }
 
 // Done implements site.Reports.
-func (e ears) Done(w work.Want, devices []string) {
+func (r siteReporter) Done(w work.Want, devices []string) {
 	if ev := engine.Done(w, devices); ev != nil {
-		e.h.post(e.ctx, ev)
+		r.loop.post(r.ctx, ev)
 	}
 }
 
 // Progress implements site.Reports.
-func (e ears) Progress(w work.Want, what string) {
-	e.h.post(e.ctx, engine.Progress{Owner: w.Owner, What: text(what)})
+func (r siteReporter) Progress(w work.Want, what string) {
+	r.loop.post(r.ctx, engine.Progress{Owner: w.Owner, What: validUTF8(what)})
 }
 
 // Failed implements site.Reports.
-func (e ears) Failed(w work.Want, err error) {
-	if e.ctx.Err() != nil {
+func (r siteReporter) Failed(w work.Want, err error) {
+	if r.ctx.Err() != nil {
 		return
 	}
-	e.h.cfg.Log.Warn("a site command failed", "site", e.site, "do", w.Do, "owner", w.Owner.String(), "err", err)
+	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", w.Do, "owner", w.Owner.String(), "err", err)
 	if errors.Is(err, freeze.ErrElsewhere) {
-		e.h.post(e.ctx, engine.ResumeRefused{Owner: w.Owner, Err: text(err.Error())})
+		r.loop.post(r.ctx, engine.ResumeRefused{Owner: w.Owner, Err: validUTF8(err.Error())})
 		return
 	}
-	e.h.post(e.ctx, engine.Failed(w, text(err.Error())))
+	r.loop.post(r.ctx, engine.Failed(w, validUTF8(err.Error())))
 }
 
-// seen applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
+// applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
 // the inbox with stale reports.
-func (e ears) seen(ev engine.Event) {
-	if _, err := e.h.Do(e.ctx, ev); err != nil && e.ctx.Err() == nil {
-		e.h.cfg.Log.Warn("a site's report was rejected", "site", e.site, "err", err)
+func (r siteReporter) applyReport(ev engine.Event) {
+	if _, err := r.loop.Apply(r.ctx, ev); err != nil && r.ctx.Err() == nil {
+		r.loop.cfg.Log.Warn("a site's report was rejected", "site", r.site, "err", err)
 	}
 }
 
 // Ended implements site.Reports. It returns once the exit is durable.
-func (e ears) Ended(o work.Owner, _ int, x work.Exit) error {
-	_, err := e.h.Do(e.ctx, engine.ProcessExited{Owner: o, Exit: x})
+func (r siteReporter) Ended(o work.Owner, _ int, x work.Exit) error {
+	_, err := r.loop.Apply(r.ctx, engine.ProcessExited{Owner: o, Exit: x})
 	return err
 }
 
-// text makes a driver's message safe to store in the journal.
-func text(s string) string { return strings.ToValidUTF8(s, "?") }
+// validUTF8 makes a driver's message safe to store in the journal.
+func validUTF8(s string) string { return strings.ToValidUTF8(s, "?") }
 
-// used converts utilisation samples to an event, grouped by task.
-func used(samples []driver.Sample, took time.Duration) engine.Usage {
+// usageEvent converts utilisation samples to an event, grouped by task.
+func usageEvent(samples []driver.Sample, took time.Duration) engine.Usage {
 	var u engine.Usage
 	for _, s := range samples {
 		u.Samples = append(u.Samples, engine.UsageSample{Owner: s.Owner, For: took, Compute: s.Compute, MemMiB: s.MemMiB})
@@ -162,10 +162,16 @@ func used(samples []driver.Sample, took time.Duration) engine.Usage {
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	ev := engine.Inventory{Driver: site, Part: inv.Part, Away: inv.Away, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts {
-		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Do, Why: text(v.Why), Mend: text(v.Mend)})
+		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Do, Why: validUTF8(v.Why), Mend: validUTF8(v.Mend)})
 	}
 	for _, f := range inv.Faults {
-		ev.Faults = append(ev.Faults, engine.Fault{ID: f.GPUID, At: work.TimeOf(f.At), Owner: f.Owner, Code: text(f.Code), What: text(f.What)})
+		ev.Faults = append(ev.Faults, engine.Fault{
+			ID:    f.GPUID,
+			At:    work.TimeOf(f.At),
+			Owner: f.Owner,
+			Code:  validUTF8(f.Code),
+			What:  validUTF8(f.What),
+		})
 	}
 	for _, p := range inv.Parts {
 		ev.Parts = append(ev.Parts, engine.SeenPart{Host: p.Host, Owner: p.Owner})
@@ -173,10 +179,10 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	return ev
 }
 
-// Samples returns the newest samples of each site. They must not be changed.
-func (h *Host) Samples() (all [][]driver.Sample) {
-	for _, samples := range h.samples.Range {
-		all = append(all, samples.([]driver.Sample)) //nolint:forcetypeassert
+// latestSamples returns the newest samples of each site. They must not be changed.
+func (l *Loop) latestSamples() (all [][]driver.Sample) {
+	for _, samples := range l.samples.Range {
+		all = append(all, samples.([]driver.Sample))
 	}
 	return all
 }

@@ -18,8 +18,8 @@ func (s slowSnapshots) Snapshot(ctx context.Context, seq uint64, state []byte) e
 	return s.Journal.Snapshot(ctx, seq, state)
 }
 
-// TestSnapshotBeside: nobody waits for a snapshot, and what came while it was stored is kept.
-func TestSnapshotBeside(t *testing.T) {
+// Commits proceed during a snapshot, and are not lost.
+func TestBackgroundSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
 		w.cfg.SnapshotEvery, w.cfg.Journal = 40, slowSnapshots{w.journal}
@@ -33,17 +33,17 @@ func TestSnapshotBeside(t *testing.T) {
 		if took := time.Since(began); took > 30*time.Second {
 			t.Errorf("20 submissions, a second apart, took %s", took)
 		}
-		if snapshots, _ := kept(t, w.journal); snapshots != 0 {
+		if snapshots, _ := countStored(t, w.journal); snapshots != 0 {
 			t.Error("the snapshot took no time")
 		}
 		after(2 * time.Minute)
-		if snapshots, _ := kept(t, w.journal); snapshots != 1 {
+		if snapshots, _ := countStored(t, w.journal); snapshots != 1 {
 			t.Errorf("the journal holds %d snapshots, want one", snapshots)
 		}
-		l.sound()
+		l.checkConsistent()
 		if s := l.state(20); s != work.Succeeded {
 			t.Errorf("the last task is %s", s)
 		}
-		l.end() //nolint:errcheck // of no interest here
+		_ = l.end()
 	})
 }

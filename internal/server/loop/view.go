@@ -64,11 +64,11 @@ type TenantView struct {
 const publishEvery = time.Second
 
 // View returns the latest snapshot. While the loop runs, it is at most about a second old.
-func (h *Host) View() *View { return h.view.Load() }
+func (l *Loop) View() *View { return l.view.Load() }
 
-// publish refreshes the View each second in which the state has changed. That holds the lock for a millisecond or
+// publishViews refreshes the View each second in which the state has changed. That holds the lock for a millisecond or
 // two at 10,000 GPUs.
-func (h *Host) publish(ctx context.Context) {
+func (l *Loop) publishViews(ctx context.Context) {
 	tick := time.NewTicker(publishEvery)
 	defer tick.Stop()
 	for {
@@ -77,22 +77,22 @@ func (h *Host) publish(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		if h.viewStale.Swap(false) {
-			h.look()
+		if l.viewStale.Swap(false) {
+			l.publishView()
 		}
 	}
 }
 
-func (h *Host) look() {
-	v := h.takeView()
-	h.view.Store(v)
-	if h.cfg.Watch != nil {
-		h.cfg.Watch.Published(v)
+func (l *Loop) publishView() {
+	v := l.takeView()
+	l.view.Store(v)
+	if l.cfg.Watch != nil {
+		l.cfg.Watch.Published(v)
 	}
 }
 
-func (h *Host) takeView() *View {
-	old := h.view.Load()
+func (l *Loop) takeView() *View {
+	old := l.view.Load()
 	if old == nil {
 		old = &View{}
 	}
@@ -100,16 +100,18 @@ func (h *Host) takeView() *View {
 		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Held: make([]HeldView, 0, len(old.Held)+len(old.Held)/8+64),
 		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
 	}
-	h.state.Lock()
-	v.Debts = h.state.Books.Debts()
-	v.copy(h.state.Engine)
-	h.state.Unlock()
-	v.Samples = h.Samples()
+	l.state.Lock()
+	v.Debts = l.state.Books.Debts()
+	v.copyFrom(l.state.Engine)
+	l.state.Unlock()
+	v.Samples = l.latestSamples()
 	return v
 }
 
-func (v *View) copy(e *engine.Engine) {
-	v.At, v.Pools, v.Expiring = e.Now(), e.Pools(), e.Expiring()
+func (v *View) copyFrom(e *engine.Engine) {
+	v.At = e.Now()
+	v.Pools = e.Pools()
+	v.Expiring = e.Expiring()
 	for _, h := range e.Hosts() {
 		v.Hosts = append(v.Hosts, HostView{h.Info.Name, h.Pool, h.Up && !h.Cordoned})
 	}
@@ -117,7 +119,17 @@ func (v *View) copy(e *engine.Engine) {
 		if v.Models[g.Model] == nil && !g.Gone() {
 			v.Models[g.Model] = e.Cluster().Geometry(g.Number)
 		}
-		x := GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, Mask: g.Mask, Milli: g.Milli, First: len(v.Held), Held: len(g.Held)}
+		x := GPUView{
+			ID:     g.ID,
+			Model:  g.Model,
+			Host:   g.Host,
+			Health: g.Health,
+			Mode:   g.Mode,
+			Mask:   g.Mask,
+			Milli:  g.Milli,
+			First:  len(v.Held),
+			Held:   len(g.Held),
+		}
 		if g.Health.Out() {
 			x.Operator, x.Driver = e.VerdictsOn(g.Number)
 		}

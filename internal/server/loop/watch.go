@@ -63,8 +63,8 @@ func (f *feed) close() {
 }
 
 // Watch returns the retained events after a sequence number. It does not block.
-func (h *Host) Watch(after uint64) Update {
-	f := &h.feed
+func (l *Loop) Watch(after uint64) Update {
+	f := &l.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dropped := f.last - uint64(len(f.events))
@@ -73,14 +73,14 @@ func (h *Host) Watch(after uint64) Update {
 }
 
 // LastEvent returns the sequence number of the latest committed fact.
-func (h *Host) LastEvent() uint64 { return h.Watch(0).Last }
+func (l *Loop) LastEvent() uint64 { return l.Watch(0).Last }
 
 // Await calls check with each new event, until it returns true or an error. At the start, and after missing
 // events, check gets the zero Event and must query the state. Await fails when ctx ends or the loop stops.
-func (h *Host) Await(ctx context.Context, check func(Event) (bool, error)) error {
+func (l *Loop) Await(ctx context.Context, check func(Event) (bool, error)) error {
 	// No event follows this position, so the first round resynchronises.
 	for seen := uint64(math.MaxUint64); ; {
-		update := h.Watch(seen)
+		update := l.Watch(seen)
 		if update.After != seen {
 			update.Events = []Event{{}}
 		}
@@ -102,17 +102,17 @@ func (h *Host) Await(ctx context.Context, check func(Event) (bool, error)) error
 }
 
 // publishFacts makes a committed batch visible to Auth and Watch. The caller holds the lock.
-func (h *Host) publishFacts(b Batch, at work.Time) []Event {
+func (l *Loop) publishFacts(b Batch, at work.Time) []Event {
 	if slices.ContainsFunc(b.Facts, changesAuth) {
-		h.refreshAuth()
+		l.refreshAuth()
 	}
 	events := make([]Event, len(b.Facts))
 	for i, f := range b.Facts {
 		events[i] = Event{Seq: b.First + uint64(i), At: at, Fact: f, Task: engine.TaskOf(f)}
-		if t := h.state.Task(events[i].Task); t != nil {
+		if t := l.state.Task(events[i].Task); t != nil {
 			events[i].Tenant = t.Spec.Tenant
 		}
 	}
-	h.feed.publish(events)
+	l.feed.publish(events)
 	return events
 }

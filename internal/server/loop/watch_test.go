@@ -11,14 +11,14 @@ import (
 )
 
 // publishEvents adds n events to the feed, one commit at a time.
-func publishEvents(h *Host, n int) {
+func publishEvents(h *Loop, n int) {
 	for range n {
 		h.feed.publish([]Event{{Seq: h.LastEvent() + 1}})
 	}
 }
 
 func TestWatch(t *testing.T) {
-	h := &Host{feed: feed{last: 10, changed: make(chan struct{})}}
+	h := &Loop{feed: feed{last: 10, changed: make(chan struct{})}}
 	publishEvents(h, 3)
 	for _, tc := range []struct {
 		name             string
@@ -42,7 +42,7 @@ func TestWatch(t *testing.T) {
 }
 
 func TestAwaitResynchronisesAfterGap(t *testing.T) {
-	h := &Host{feed: feed{changed: make(chan struct{})}}
+	h := &Loop{feed: feed{changed: make(chan struct{})}}
 	var got []uint64
 	err := h.Await(t.Context(), func(ev Event) (bool, error) {
 		got = append(got, ev.Seq)

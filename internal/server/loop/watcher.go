@@ -17,57 +17,59 @@ type Watcher interface {
 	Published(*View)
 }
 
-// Follower buffers commits and views, and delivers them to other watchers outside the writer's goroutine.
-type Follower struct {
-	To []Watcher
+// AsyncWatcher buffers commits and views, and delivers them to other watchers outside the writer's goroutine.
+type AsyncWatcher struct {
+	Watchers []Watcher
 
-	telling sync.Mutex
+	drainMu sync.Mutex
 	mu      sync.Mutex // guards commits and views
 	commits []Commit
 	views   []*View
 	wake    chan struct{}
 }
 
-// NewFollower returns a watcher that buffers until Run or Drain is called.
-func NewFollower(to ...Watcher) *Follower { return &Follower{To: to, wake: make(chan struct{}, 1)} }
+// NewAsyncWatcher returns a watcher that buffers until Run or Drain is called.
+func NewAsyncWatcher(to ...Watcher) *AsyncWatcher {
+	return &AsyncWatcher{Watchers: to, wake: make(chan struct{}, 1)}
+}
 
 // Commit implements Watcher.
-func (f *Follower) Commit(c Commit) { f.keep(func() { f.commits = append(f.commits, c) }) }
+func (a *AsyncWatcher) Commit(c Commit) { a.enqueue(func() { a.commits = append(a.commits, c) }) }
 
 // Published implements Watcher.
-func (f *Follower) Published(v *View) { f.keep(func() { f.views = append(f.views, v) }) }
+func (a *AsyncWatcher) Published(v *View) { a.enqueue(func() { a.views = append(a.views, v) }) }
 
-func (f *Follower) keep(add func()) {
-	f.mu.Lock()
+func (a *AsyncWatcher) enqueue(add func()) {
+	a.mu.Lock()
 	add()
-	f.mu.Unlock()
+	a.mu.Unlock()
 	select {
-	case f.wake <- struct{}{}:
+	case a.wake <- struct{}{}:
 	default:
 	}
 }
 
 // Run delivers updates until ctx ends.
-func (f *Follower) Run(ctx context.Context) {
+func (a *AsyncWatcher) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-f.wake:
-			f.Drain()
+		case <-a.wake:
+			a.Drain()
 		}
 	}
 }
 
 // Drain delivers all buffered updates before it returns.
-func (f *Follower) Drain() {
-	f.telling.Lock()
-	defer f.telling.Unlock()
-	f.mu.Lock()
-	commits, views := f.commits, f.views
-	f.commits, f.views = nil, nil
-	f.mu.Unlock()
-	for _, w := range f.To {
+func (a *AsyncWatcher) Drain() {
+	a.drainMu.Lock()
+	defer a.drainMu.Unlock()
+	a.mu.Lock()
+	commits, views := a.commits, a.views
+	a.commits, a.views = nil, nil
+	a.mu.Unlock()
+	for _, w := range a.Watchers {
 		for _, v := range views {
 			w.Published(v)
 		}
@@ -94,12 +96,12 @@ type Refusal struct {
 	Err   error
 }
 
-// tell marks the view as stale and notifies the watcher.
-func (h *Host) tell(at work.Time, batch []request, out Batch, events []Event) {
+// notifyWatcher marks the view as stale and notifies the watcher.
+func (l *Loop) notifyWatcher(at work.Time, batch []request, out Batch, events []Event) {
 	if len(out.Facts) > 0 {
-		h.viewStale.Store(true)
+		l.viewStale.Store(true)
 	}
-	if h.cfg.Watch == nil {
+	if l.cfg.Watch == nil {
 		return
 	}
 	c := Commit{At: at, Events: events, Asked: len(batch), Stepped: out.Stepped, Stored: out.Stored, Unsaved: out.Unsaved}
@@ -108,5 +110,5 @@ func (h *Host) tell(at work.Time, batch []request, out Batch, events []Event) {
 			c.Refused = append(c.Refused, Refusal{batch[i].ev, r.Err})
 		}
 	}
-	h.cfg.Watch.Commit(c)
+	l.cfg.Watch.Commit(c)
 }

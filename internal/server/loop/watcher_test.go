@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/local"
 )
 
-// listener writes down what it is told.
-type listener struct {
+// recordingWatcher is a Watcher that records its calls.
+type recordingWatcher struct {
 	mu      sync.Mutex
 	kinds   []string
 	last    uint64
@@ -27,7 +27,7 @@ type listener struct {
 	views   int
 }
 
-func (l *listener) Commit(c Commit) {
+func (l *recordingWatcher) Commit(c Commit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, e := range c.Events {
@@ -39,42 +39,42 @@ func (l *listener) Commit(c Commit) {
 		l.unsaved++
 	}
 	for _, r := range c.Refused {
-		if _, is := r.Event.(engine.Submit); is { // the first look at a driver may come before there is a pool
+		if _, is := r.Event.(engine.Submit); is { // The first inventory may be rejected too, if there is no pool yet.
 			l.refused++
 		}
 	}
 }
 
-func (l *listener) Published(*View) {
+func (l *recordingWatcher) Published(*View) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.views++
 }
 
-func (l *listener) count() int {
+func (l *recordingWatcher) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.views
 }
 
-// A watcher is told every fact and every refusal, in order; a view follows within about a
-// second of what it shows, and none is made while nothing changes.
+// A watcher gets every fact and rejection in order. A view is published within about a second of a change, and not
+// otherwise.
 func TestWatcher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, heard := newWorld(t, "2xH100-80GB"), &listener{}
+		w, heard := newWorld(t, "2xH100-80GB"), &recordingWatcher{}
 		w.cfg.Watch, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{Every: time.Hour})
 		l := w.start()
 		for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a", LimitGPUs: 3}}} {
-			if _, err := l.Do(t.Context(), ev); err != nil {
+			if _, err := l.Apply(t.Context(), ev); err != nil {
 				t.Fatal(err)
 			}
 		}
 		l.post(t.Context(), Inventory("fake", must(w.driver.Observe(t.Context()))))
 		id := l.submit(spec("1g.10gb", "1h"))
-		if _, err := l.Do(t.Context(), engine.Submit{Spec: spec("9", "1h")}); err == nil {
+		if _, err := l.Apply(t.Context(), engine.Submit{Spec: spec("9", "1h")}); err == nil {
 			t.Error("nine GPUs of two were granted")
 		}
-		after(20 * time.Second) // the first cut of a GPU takes a while
+		after(20 * time.Second) // Enabling MIG takes a while.
 		v := l.View()
 		if len(v.GPUs) != 2 || len(v.Held) != 1 || v.Held[0].Owner.Task != id || v.GPUs[0].Held+v.GPUs[1].Held != 1 ||
 			len(v.Tenants) != 1 || v.Tenants[0].HeldMilli == 0 || v.Tenants[0].LimitGPUs != 3 || len(v.Pools) != 1 || v.Models["H100-80GB"] == nil {
@@ -99,13 +99,12 @@ func TestWatcher(t *testing.T) {
 
 func must[T any](x T, err error) T {
 	if err != nil {
-		panic(err) // of the test's own making
+		panic(err)
 	}
 	return x
 }
 
-// BenchmarkView measures what the engine waits for when a view of 10,000 GPUs is made, half
-// of them given out: once a second at most, and not for a scrape.
+// BenchmarkView measures how long a view of 10,000 half-allocated GPUs blocks the writer.
 func BenchmarkView(b *testing.B) {
 	h, err := Open(context.Background(), Config{Engine: engine.Config{Models: []*gpu.Geometry{h100()}}, Journal: memory.New()})
 	if err != nil {
@@ -127,7 +126,7 @@ func BenchmarkView(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		h.look()
+		h.publishView()
 	}
 	b.ReportMetric(float64(len(h.View().Held)), "slices")
 }

@@ -20,14 +20,14 @@ import (
 	programs "github.com/gpupool/gpupool/internal/site/runner/fake"
 )
 
-// world is what outlives a host: the journal, the hardware and the processes.
+// world holds everything that survives a server restart: the journal, the hardware and the processes.
 type world struct {
 	t       *testing.T
 	journal *memory.Journal
 	driver  *fake.Driver
 	runner  *programs.Runner
 	cfg     Config
-	wall    func() time.Time // nil: a wall clock that nobody sets
+	wall    func() time.Time // replaces the wall clock; optional
 }
 
 func newWorld(t *testing.T, shape string) *world {
@@ -56,17 +56,17 @@ func (w *world) site(d driver.Driver, r local.Runner) {
 	w.cfg.Sites = map[string]site.Site{"fake": local.New(d, r, local.Options{})}
 }
 
-// live is a running host.
-type live struct {
-	*Host
+// runningLoop is a running loop.
+type runningLoop struct {
+	*Loop
 	w    *world
 	stop context.CancelFunc
 	err  <-chan error
 	ctx  context.Context // as Start returned it
 }
 
-// start opens a host over the world and lets it run.
-func (w *world) start() *live {
+// start recovers a loop from the world's journal and starts it.
+func (w *world) start() *runningLoop {
 	w.t.Helper()
 	w.journal.Open()
 	h, err := Open(w.t.Context(), w.cfg)
@@ -77,25 +77,25 @@ func (w *world) start() *live {
 		h.wall = w.wall
 	}
 	ctx, cancel := context.WithCancel(w.t.Context())
-	l := &live{Host: h, w: w, stop: cancel}
+	l := &runningLoop{Loop: h, w: w, stop: cancel}
 	l.ctx, l.err = h.Start(ctx)
 	return l
 }
 
-// setUp makes the pool and a tenant; at the second start they are there already.
-func (l *live) setUp() {
+// setUp creates pool p and tenant a.
+func (l *runningLoop) setUp() {
 	l.w.t.Helper()
 	for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a"}}} {
-		if _, err := l.Do(l.w.t.Context(), ev); err != nil {
+		if _, err := l.Apply(l.w.t.Context(), ev); err != nil {
 			l.w.t.Fatal(err)
 		}
 	}
-	time.Sleep(6 * time.Second) // the first look came before the pool was there
+	time.Sleep(6 * time.Second) // Wait for the second inventory, because the first came before the pool.
 	synctest.Wait()
 }
 
-// end stops the host and returns what Run did.
-func (l *live) end() error {
+// end stops the loop and returns its result.
+func (l *runningLoop) end() error {
 	l.stop()
 	return <-l.err
 }
@@ -108,17 +108,17 @@ func spec(gpus string, command ...string) work.Spec {
 	return work.Spec{Tenant: "a", Pool: "p", Request: r, Command: command, Priority: work.Normal}
 }
 
-func (l *live) submit(s work.Spec) work.TaskID {
+func (l *runningLoop) submit(s work.Spec) work.TaskID {
 	l.w.t.Helper()
-	id, err := l.Do(l.w.t.Context(), engine.Submit{Spec: s})
+	id, err := l.Apply(l.w.t.Context(), engine.Submit{Spec: s})
 	if err != nil {
 		l.w.t.Fatal(err)
 	}
 	return id
 }
 
-func (l *live) state(id work.TaskID) (s work.State) {
-	l.Read(func(e *engine.Engine) {
+func (l *runningLoop) state(id work.TaskID) (s work.State) {
+	l.Inspect(func(e *engine.Engine) {
 		if t := e.Task(id); t != nil {
 			s = t.State
 		}
@@ -126,17 +126,17 @@ func (l *live) state(id work.TaskID) (s work.State) {
 	return s
 }
 
-// after lets time pass and everything that was started come to rest.
+// after advances virtual time and waits until all goroutines are blocked.
 func after(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// sound checks the state, and that the journal gives the same one.
-func (l *live) sound() {
+// checkConsistent checks the invariants, and that replaying the journal gives the same state.
+func (l *runningLoop) checkConsistent() {
 	l.w.t.Helper()
 	var snapshot []byte
-	l.Read(func(e *engine.Engine) {
+	l.Inspect(func(e *engine.Engine) {
 		if err := e.Check(); err != nil {
 			l.w.t.Error(err)
 		}
@@ -155,8 +155,7 @@ func (l *live) sound() {
 	}
 }
 
-// sameButTime compares two snapshots apart from the moment of the last step, which
-// is no fact.
+// sameButTime compares two snapshots, except for the time of the last step, which is not journaled.
 func sameButTime(a, b []byte) bool {
 	cut := func(s []byte) []byte {
 		i := slices.Index(s, ',')               // after the version
@@ -175,4 +174,4 @@ func (w *world) nothingHeld() {
 	}
 }
 
-var errPlanted = errors.New("the disk is gone")
+var errInjected = errors.New("the disk is gone")

@@ -25,7 +25,7 @@ type Writer struct {
 	batch         Batch
 	records       [][]byte
 	realTime      bool       // measure each batch and store snapshots in the background
-	saving        chan error // the result of the snapshot in progress, or nil
+	snapshotDone  chan error // the result of the snapshot in progress, or nil
 }
 
 // Reply is the result of one event.
@@ -120,12 +120,13 @@ func (w *Writer) NextDeadline() (work.Time, bool) {
 func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) (Batch, error) {
 	start := w.clock()
 	b := w.Decide(now, evs...)
-	b.Unsaved = w.saved(false)
+	b.Unsaved = w.snapshotResult(false)
 	decided := w.clock()
 	if err := w.store(ctx, b.Facts); err != nil {
 		return Batch{}, err
 	}
-	b.Stepped, b.Stored = decided.Sub(start), w.clock().Sub(decided)
+	b.Stepped = decided.Sub(start)
+	b.Stored = w.clock().Sub(decided)
 	if len(b.Facts) == 0 {
 		b.Stored = 0
 	}
@@ -135,7 +136,10 @@ func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) 
 // Decide is Apply without the commit.
 func (w *Writer) Decide(now work.Time, evs ...engine.Event) *Batch {
 	b := &w.batch
-	b.First, b.Facts, b.Commands, b.Replies = w.seq+1, b.Facts[:0], b.Commands[:0], b.Replies[:0]
+	b.First = w.seq + 1
+	b.Facts = b.Facts[:0]
+	b.Commands = b.Commands[:0]
+	b.Replies = b.Replies[:0]
 	for _, ev := range evs {
 		b.Replies = append(b.Replies, w.handle(now, ev))
 		for _, fall := range w.Books.Falls() {
@@ -215,29 +219,32 @@ func (w *Writer) store(ctx context.Context, facts []engine.Fact) error {
 	}
 	w.seq = last
 	w.sinceSnapshot += len(facts)
-	if w.snapshotEvery > 0 && w.sinceSnapshot >= w.snapshotEvery && w.saving == nil {
-		if err := w.save(ctx); err != nil {
+	if w.snapshotEvery > 0 && w.sinceSnapshot >= w.snapshotEvery && w.snapshotDone == nil {
+		if err := w.startSnapshot(ctx); err != nil {
 			return err
 		}
 		if !w.realTime {
-			w.batch.Unsaved = w.saved(true)
+			w.batch.Unsaved = w.snapshotResult(true)
 		}
 	}
 	return nil
 }
 
-// snapshotTries is how often a failed snapshot is retried within one snapshot interval.
-const snapshotTries = 8
+// snapshotRetries is how often a failed snapshot is retried within one snapshot interval.
+const snapshotRetries = 8
 
-// save copies the state, which is fast, and then encodes and stores the copy. In real time that happens in the
+// startSnapshot copies the state, which is fast, and then encodes and stores the copy. In real time that happens in the
 // background, and commits wait only for the final write.
-func (w *Writer) save(ctx context.Context) error {
+func (w *Writer) startSnapshot(ctx context.Context) error {
 	state, err := w.Engine.State()
 	if err != nil {
 		return err
 	}
-	books, last, seq, done := w.Books.State(), w.Rollouts.Last(), w.seq, make(chan error, 1)
-	w.saving, w.sinceSnapshot = done, 0
+	books := w.Books.State()
+	last := w.Rollouts.Last()
+	seq := w.seq
+	done := make(chan error, 1)
+	w.snapshotDone, w.sinceSnapshot = done, 0
 	store := func() {
 		b, err := state.Encode()
 		if err == nil {
@@ -259,17 +266,17 @@ func (w *Writer) save(ctx context.Context) error {
 	return nil
 }
 
-// saved collects the result of the last snapshot, once. If that is still in progress, it returns nil unless wait
+// snapshotResult collects the result of the last snapshot, once. If that is still in progress, it returns nil unless wait
 // is set. A failed snapshot must not fail a commit, whose facts are durable. If the journal itself is broken, the
 // next append fails.
-func (w *Writer) saved(wait bool) error {
-	if w.saving == nil || !wait && len(w.saving) == 0 {
+func (w *Writer) snapshotResult(wait bool) error {
+	if w.snapshotDone == nil || !wait && len(w.snapshotDone) == 0 {
 		return nil
 	}
-	err := <-w.saving
-	w.saving = nil
+	err := <-w.snapshotDone
+	w.snapshotDone = nil
 	if err != nil {
-		w.sinceSnapshot = max(w.sinceSnapshot, w.snapshotEvery-w.snapshotEvery/snapshotTries)
+		w.sinceSnapshot = max(w.sinceSnapshot, w.snapshotEvery-w.snapshotEvery/snapshotRetries)
 		return fmt.Errorf("the snapshot could not be written: %w", err)
 	}
 	return nil
@@ -280,9 +287,9 @@ func (w *Writer) Snapshot(ctx context.Context) error {
 	if w.journal == nil {
 		return nil
 	}
-	w.saved(true) //nolint:errcheck // a newer one takes its place
-	if err := w.save(ctx); err != nil {
+	w.snapshotResult(true) //nolint:errcheck // The new snapshot supersedes it.
+	if err := w.startSnapshot(ctx); err != nil {
 		return err
 	}
-	return w.saved(true)
+	return w.snapshotResult(true)
 }

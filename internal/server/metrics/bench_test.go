@@ -14,8 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// largeWorld is 10,000 GPUs in 40 pools, 100 tenants and 100,000 tasks that have ended, with
-// half of the GPUs given out and 2,000 tasks in line.
+// largeWorld has 10,000 half-allocated GPUs in 40 pools, 100 tenants, 100,000 ended tasks and 2,000 queued ones.
 func largeWorld(b testing.TB) *world {
 	w := newWorld(b, 10_000, 250, 100)
 	mix := []string{"1g.10gb", "3g.40gb", "1", "2g.20gb", "1/7", "1"}
@@ -47,7 +46,7 @@ func largeWorld(b testing.TB) *world {
 		submit(i)
 		w.answer(all)
 	}
-	for i := range 2_000 { // what no pool has room for
+	for i := range 2_000 { // These fit in no pool.
 		s := spec(i%100, "8")
 		s.Pool, s.Request.Members = fmt.Sprintf("p%d", i%40), 31
 		if _, err := w.do(engine.Submit{Spec: s}); err != nil {
@@ -59,8 +58,7 @@ func largeWorld(b testing.TB) *world {
 	return w
 }
 
-// BenchmarkScrape measures one answer of /metrics at the size that it is meant for, each
-// time of another view.
+// BenchmarkScrape measures a scrape of a large cluster, with a new view each time.
 func BenchmarkScrape(b *testing.B) {
 	w := largeWorld(b)
 	text := w.read().scrape(b, "")
@@ -108,7 +106,7 @@ func fetch(b *testing.B, url, accept string) int {
 	return int(n)
 }
 
-// heard keeps what it is told.
+// heard records commits.
 type heard struct{ commits []loop.Commit }
 
 func (h *heard) Commit(c loop.Commit)   { h.commits = append(h.commits, c) }
@@ -125,7 +123,7 @@ func BenchmarkFacts(b *testing.B) {
 	}
 	life()
 	w.f.Drain()
-	w.f.To = append(w.f.To, h)
+	w.f.Watchers = append(w.f.Watchers, h)
 	life()
 	w.f.Drain()
 	facts := 0

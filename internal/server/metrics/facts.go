@@ -133,7 +133,8 @@ func (m *Metrics) poolOfGPU(n int) string {
 
 func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	v, t := &m.vecs, c.Task
-	pool, tenant := t.Spec.Pool, m.tenants.name(t.Spec.Tenant)
+	pool := t.Spec.Pool
+	tenant := m.tenants.name(t.Spec.Tenant)
 	if t.Lease != c.Was.Lease || t.Spec != c.Was.Spec {
 		m.addStatic(&c.Was, -1, c.At)
 		m.addStatic(t, 1, c.At)
@@ -183,10 +184,11 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 // observe records a duration with the task's ID as its exemplar, which unlike a label adds no series.
 func observe(o prometheus.Observer, d time.Duration, id work.TaskID) {
 	exemplar := prometheus.Labels{"task": strconv.FormatUint(uint64(id), 10)}
-	o.(prometheus.ExemplarObserver).ObserveWithExemplar(max(0, d.Seconds()), exemplar) //nolint:forcetypeassert // All histograms are.
+	o.(prometheus.ExemplarObserver).ObserveWithExemplar(max(0, d.Seconds()), exemplar) // All histograms support exemplars.
 }
 
-// staticUse is what a pool's tasks would hold if each had whole GPUs from its start to its end, also while parked.
+// staticUse is a pool's usage under static allocation, in which each task holds whole GPUs from start to end, even
+// while parked.
 type staticUse struct {
 	gpus    int
 	seconds float64 // GPU seconds up to at
@@ -211,7 +213,8 @@ func (m *Metrics) pool(name string) *staticUse {
 // addStatic adds a task that has a lease to its pool's static use, or with sign -1 subtracts it.
 func (m *Metrics) addStatic(t *lifecycle.Task, sign int, at work.Time) {
 	if t.Lease != nil {
-		p, whole := m.pool(t.Spec.Pool), t.Spec.Request.WholeGPUs()
+		p := m.pool(t.Spec.Pool)
+		whole := t.Spec.Request.WholeGPUs()
 		p.upTo(at)
 		p.gpus += sign * whole.GPUs * whole.Count()
 	}

@@ -11,31 +11,32 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// The series of each GPU are most of what there is in a large pool, so they do not go
-// through the registry, which checks and sorts every one of them at every scrape: their
-// families are built here, in order, and once for each view.
+// Per-GPU series dominate in a large cluster. They bypass the registry, which would validate and sort them at
+// every scrape, and are built here once for each view.
 
-// gpuCache is the families as of one view.
+// gpuCache holds the per-GPU metric families of one view.
 type gpuCache struct {
-	of       *loop.View
+	view     *loop.View
 	readings []reading
-	made     []*dto.MetricFamily
+	families []*dto.MetricFamily
 }
 
 func (c *gpuCache) read(v *loop.View, rs []reading) {
-	if c.of != v {
-		c.of, c.readings, c.made = v, rs, nil
+	if c.view != v {
+		c.view = v
+		c.readings = rs
+		c.families = nil
 	}
 }
 
 // gpuFamily is one of the metrics that each GPU has.
 type gpuFamily struct {
 	name, help string
-	labels     []string // beside those that all have
+	labels     []string // in addition to gpuLabels
 	value      func(v *loop.View, g *loop.GPUView, r reading) (float64, bool)
 }
 
-// gpuLabels are in the order of their names, as the formats want them.
+// gpuLabels returns the common labels, sorted as the exposition formats require.
 func gpuLabels() []string { return []string{"gpu", "host", "model", "pool"} }
 
 func gpuFamilies() []gpuFamily {
@@ -63,9 +64,8 @@ func (m *Metrics) defineGPUs() {
 	}
 }
 
-// Gather implements prometheus.Gatherer.
-//
-// Of several servers all know the pool, and only the one that leads shows it: else sums count it twice.
+// Gather implements prometheus.Gatherer. A follower exports only its process metrics, so that sums across servers
+// count the cluster once.
 func (m *Metrics) Gather() ([]*dto.MetricFamily, error) {
 	if m.follows.Load() {
 		return m.own.Gather()
@@ -76,18 +76,18 @@ func (m *Metrics) Gather() ([]*dto.MetricFamily, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.gpus.made == nil && m.gpus.of != nil {
-		m.gpus.made = buildGPUs(m.gpus.of, m.gpus.readings, m.opts.GPUs)
+	if m.gpus.families == nil && m.gpus.view != nil {
+		m.gpus.families = buildGPUs(m.gpus.view, m.gpus.readings, m.opts.GPUs)
 	}
-	out = append(out, m.gpus.made...)
+	out = append(out, m.gpus.families...)
 	slices.SortFunc(out, func(a, b *dto.MetricFamily) int { return strings.Compare(a.GetName(), b.GetName()) })
 	return out, nil
 }
 
-// buildGPUs makes the families of the first so many GPUs. The rest of a kind is one series:
-// the mean of what is a share, the sum of bytes.
-func buildGPUs(v *loop.View, rs []reading, most int) []*dto.MetricFamily {
-	shown := min(most, len(v.GPUs))
+// buildGPUs builds a series for each GPU up to a limit. The remaining GPUs are aggregated by pool and model:
+// ratios are averaged, and bytes are summed.
+func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
+	shown := min(limit, len(v.GPUs))
 	labels := make([][]*dto.LabelPair, shown)
 	for i := range labels {
 		g := &v.GPUs[i]
@@ -95,10 +95,12 @@ func buildGPUs(v *loop.View, rs []reading, most int) []*dto.MetricFamily {
 	}
 	var out []*dto.MetricFamily
 	for _, f := range gpuFamilies() {
-		metrics, gauges, values := make([]dto.Metric, shown), make([]dto.Gauge, shown), make([]float64, shown)
+		metrics := make([]dto.Metric, shown)
+		gauges := make([]dto.Gauge, shown)
+		values := make([]float64, shown)
 		list := make([]*dto.Metric, 0, shown)
 		for i := range shown {
-			if v.GPUs[i].ID == "" { // no GPU has this number any more
+			if v.GPUs[i].ID == "" { // The GPU was removed.
 				continue
 			}
 			x, known := f.value(v, &v.GPUs[i], rs[i])
@@ -107,7 +109,8 @@ func buildGPUs(v *loop.View, rs []reading, most int) []*dto.MetricFamily {
 			}
 			values[i] = x
 			gauges[i].Value = &values[i]
-			metrics[i].Gauge, metrics[i].Label = &gauges[i], labels[i]
+			metrics[i].Gauge = &gauges[i]
+			metrics[i].Label = labels[i]
 			if len(f.labels) > 0 {
 				metrics[i].Label = append(slices.Clip(labels[i]), pairs(f.labels, v.GPUs[i].ID)...)
 			}
@@ -124,7 +127,8 @@ func buildGPUs(v *loop.View, rs []reading, most int) []*dto.MetricFamily {
 }
 
 func restOfGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (list []*dto.Metric) {
-	sums, counts := map[kind]float64{}, map[kind]float64{}
+	sums := map[kind]float64{}
+	counts := map[kind]float64{}
 	for i := from; i < len(v.GPUs); i++ {
 		g := &v.GPUs[i]
 		if x, known := f.value(v, g, rs[i]); known && g.ID != "" {
@@ -133,7 +137,7 @@ func restOfGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (list []*dto.
 			counts[k]++
 		}
 	}
-	for k, x := range sums { // order: of no account within a family
+	for k, x := range sums {
 		if !strings.HasSuffix(f.name, "_bytes") {
 			x /= counts[k]
 		}

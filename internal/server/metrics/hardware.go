@@ -8,42 +8,42 @@ import (
 
 const mib = 1 << 20
 
-// kind is GPUs of one model in one pool.
+// kind groups the GPUs of one model in one pool.
 type kind struct{ pool, model string }
 
-// cut is GPUs of a kind that are cut alike, or slices of one profile.
-type cut struct {
+// sliceKind groups the slices of one profile.
+type sliceKind struct {
 	kind
 	profile string
 }
 
-// want is what someone wants done with GPUs.
-type want struct {
-	by   string // operator or driver
-	what gpu.Verdict
+// verdictKey is a health verdict with its source.
+type verdictKey struct {
+	by      string // operator or driver
+	verdict gpu.Verdict
 }
 
-// wants lists those that can be.
-func wants() []want {
-	return []want{{"operator", gpu.VerdictCordon}, {"operator", gpu.VerdictDrain}, {"driver", gpu.VerdictCordon}, {"driver", gpu.VerdictDrain}, {"driver", gpu.VerdictBroken}}
+// verdictKeys lists the valid combinations.
+func verdictKeys() []verdictKey {
+	return []verdictKey{{"operator", gpu.VerdictCordon}, {"operator", gpu.VerdictDrain}, {"driver", gpu.VerdictCordon}, {"driver", gpu.VerdictDrain}, {"driver", gpu.VerdictBroken}}
 }
 
 type kindSums struct {
 	states         map[string]int
-	wanted         map[want]int
-	held, measured int // thousandths
+	verdicts       map[verdictKey]int
+	held, measured int // thousandths allocated; number of GPUs with samples
 	free           int // whole GPUs
-	idle, stranded int // thousandths that are not given out; of those, beside what is
+	idle, stranded int // unallocated thousandths: in total, and on partly allocated GPUs
 	largest        int
-	compute        float64 // of measured
+	compute        float64 // sum over the measured GPUs
 	memory, used   int64   // MiB
 	masks          map[gpu.Mask]int
 	profiles       map[string]int
 }
 
-// reading is what was measured of one GPU.
+// reading is the measured usage of one GPU.
 type reading struct {
-	compute float64 // of all of it; negative = not known
+	compute float64 // fraction of the whole GPU; negative if unknown
 	memMiB  int64
 }
 
@@ -53,13 +53,13 @@ type sliceSums struct {
 	memMiB  int64
 }
 
-// readings joins the samples of a view with what stands on its GPUs.
-func readings(v *loop.View) ([]reading, map[cut]*sliceSums) {
+// readings aggregates a view's samples by GPU and by slice profile.
+func readings(v *loop.View) ([]reading, map[sliceKind]*sliceSums) {
 	type key struct {
 		owner work.Owner
 		gpu   string
 	}
-	samples := map[key]int{} // into flat
+	samples := map[key]int{} // index in all
 	type flat struct {
 		compute float64
 		memMiB  int64
@@ -70,11 +70,12 @@ func readings(v *loop.View) ([]reading, map[cut]*sliceSums) {
 		for _, s := range ss {
 			k := key{s.Owner, s.GPUID}
 			i, is := samples[k]
-			if !is { // one owner may hold several slices of a GPU: their mean
+			if !is { // An owner may hold several slices of a GPU, which are averaged.
 				i = len(all)
 				samples[k], all = i, append(all, flat{})
 			}
-			if all[i].n++; s.Compute < 0 || all[i].compute < 0 {
+			all[i].n++
+			if s.Compute < 0 || all[i].compute < 0 {
 				all[i].compute = -1
 			} else {
 				all[i].compute += s.Compute
@@ -83,7 +84,7 @@ func readings(v *loop.View) ([]reading, map[cut]*sliceSums) {
 		}
 	}
 	out := make([]reading, len(v.GPUs))
-	bySlice := map[cut]*sliceSums{}
+	bySlice := map[sliceKind]*sliceSums{}
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		r := &out[i]
@@ -97,20 +98,22 @@ func readings(v *loop.View) ([]reading, map[cut]*sliceSums) {
 			compute := x.compute / float64(x.n)
 			r.compute += compute * float64(h.Milli) / 1000
 			r.memMiB += x.memMiB / int64(x.n)
-			c := cut{kind{v.Hosts[g.Host].Pool, g.Model}, profileOf(h.Mode, h.Profile)}
+			c := sliceKind{kind{v.Hosts[g.Host].Pool, g.Model}, profileOf(h.Mode, h.Profile)}
 			s := bySlice[c]
 			if s == nil {
 				s = &sliceSums{}
 				bySlice[c] = s
 			}
-			s.n, s.compute, s.memMiB = s.n+1, s.compute+compute, s.memMiB+x.memMiB/int64(x.n)
+			s.n = s.n + 1
+			s.compute = s.compute + compute
+			s.memMiB = s.memMiB + x.memMiB/int64(x.n)
 		}
 		r.compute = min(r.compute, 1)
 	}
 	return out, bySlice
 }
 
-// stateOf says how a GPU stands.
+// stateOf returns a GPU's value for the label "state".
 func stateOf(v *loop.View, g *loop.GPUView) string {
 	switch {
 	case !v.Hosts[g.Host].Up:
@@ -138,19 +141,19 @@ func sumKinds(v *loop.View, rs []reading) map[kind]*kindSums {
 	freeOn := map[place]int{}
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
-		if g.ID == "" { // no GPU has this number any more
+		if g.ID == "" { // The GPU was removed.
 			continue
 		}
 		k := kind{v.Hosts[g.Host].Pool, g.Model}
 		x := kinds[k]
 		if x == nil {
-			x = &kindSums{states: map[string]int{}, wanted: map[want]int{}, masks: map[gpu.Mask]int{}, profiles: map[string]int{}}
+			x = &kindSums{states: map[string]int{}, verdicts: map[verdictKey]int{}, masks: map[gpu.Mask]int{}, profiles: map[string]int{}}
 			kinds[k] = x
 		}
 		state := stateOf(v, g)
 		x.states[state]++
-		x.wanted[want{"operator", g.Operator}]++
-		x.wanted[want{"driver", g.Driver}]++
+		x.verdicts[verdictKey{"operator", g.Operator}]++
+		x.verdicts[verdictKey{"driver", g.Driver}]++
 		x.held += g.Milli
 		for _, h := range v.Held[g.First : g.First+g.Held] {
 			x.profiles[profileOf(h.Mode, h.Profile)]++
@@ -165,7 +168,7 @@ func sumKinds(v *loop.View, rs []reading) map[kind]*kindSums {
 	return kinds
 }
 
-// measure adds what can be used of a GPU, and is.
+// measure adds the capacity and usage of a GPU, if it is schedulable.
 func (x *kindSums) measure(v *loop.View, g *loop.GPUView, state string, r reading) {
 	if state != "free" && state != "part" && state != "full" {
 		return
@@ -193,12 +196,12 @@ func (m *Metrics) collectHardware(s sink) {
 	v := m.view
 	rs, bySlice := readings(v)
 	m.gpus.read(v, rs)
-	for k, x := range sumKinds(v, rs) { // order: the registry sorts
+	for k, x := range sumKinds(v, rs) {
 		for _, state := range gpuStates() {
 			s.gauge(m.state.gpus, float64(x.states[state]), k.pool, k.model, state)
 		}
-		for _, w := range wants() {
-			s.gauge(m.state.wanted, float64(x.wanted[w]), k.pool, k.model, w.by, string(w.what))
+		for _, w := range verdictKeys() {
+			s.gauge(m.state.wanted, float64(x.verdicts[w]), k.pool, k.model, w.by, string(w.verdict))
 		}
 		s.gauge(m.state.heldGPUs, float64(x.held)/1000, k.pool, k.model)
 		s.gauge(m.state.largest, float64(x.largest), k.pool, k.model)
@@ -208,20 +211,20 @@ func (m *Metrics) collectHardware(s sink) {
 		if x.measured > 0 {
 			s.gauge(m.state.util, x.compute/float64(x.measured), k.pool, k.model)
 		}
-		for profile, n := range x.profiles { // order: the registry sorts
+		for profile, n := range x.profiles {
 			s.gauge(m.state.slicesHeld, float64(n), k.pool, k.model, profile)
 		}
 		s.gauge(m.state.placeable, float64(x.free), k.pool, k.model, "whole")
 		geo := v.Models[k.model]
 		for i, p := range geo.Model.Profiles {
 			n := 0
-			for mask, gpus := range x.masks { // order: a sum
+			for mask, gpus := range x.masks {
 				n += gpus * geo.Count(i, mask)
 			}
 			s.gauge(m.state.placeable, float64(n), k.pool, k.model, p.Name)
 		}
 	}
-	for c, x := range bySlice { // order: the registry sorts
+	for c, x := range bySlice {
 		s.gauge(m.state.sliceUtil, x.compute/float64(x.n), c.pool, c.model, c.profile)
 		s.gauge(m.state.sliceMem, float64(x.memMiB)*mib, c.pool, c.model, c.profile)
 	}

@@ -1,9 +1,8 @@
-// Package metrics shows what the pool does to Prometheus: an observer of the host's facts
-// (counters, histograms and who waits) and of the view that it publishes (what there is).
+// Package metrics exports Prometheus metrics (docs/metrics.md). Counters and histograms come from the event loop's
+// facts, and gauges from its published view.
 //
-// Facts cost the writer nothing: they are counted beside it. A scrape asks neither engine nor journal: it walks the newest view, the tasks that
-// wait and the parts that stand, so it grows with the GPUs and with those. How many
-// series there are never grows with tasks. docs/metrics.md lists what there is.
+// Facts are counted outside the writer's goroutine, and a scrape never takes the engine's lock. A scrape's cost
+// grows with the GPUs and the unfinished tasks. The number of series does not depend on tasks.
 package metrics
 
 import (
@@ -22,28 +21,28 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Options are what a Metrics needs to know. Zero values mean the defaults.
+// Options configure Metrics. Zero values select the defaults.
 type Options struct {
 	Version string
-	Tenants int                // names of tenants that are shown; the rest is counted as other. Default 500
-	GPUs    int                // GPUs with series of their own; the rest is one of each pool and model. Default 20,000
-	Bounds  map[string]float64 // what alerts compare with, by name
+	Tenants int                // maximum number of tenant label values
+	GPUs    int                // maximum number of GPUs with their own series
+	Bounds  map[string]float64 // alert thresholds by name
 }
 
-// Bounds of what is shown by name, unless set otherwise.
+// Default limits on label cardinality.
 const (
 	DefaultTenants = 500
 	DefaultGPUs    = 20_000
 )
 
-// other stands for all tenants or GPUs beyond the bound.
+// other is the label value of all tenants or GPUs beyond the limit.
 const other = "other"
 
 // Metrics is a loop.Watcher and an HTTP handler. It has a registry of its own.
 type Metrics struct {
 	opts     Options
 	registry *prometheus.Registry
-	own      *prometheus.Registry // of them, what is this server's alone
+	own      *prometheus.Registry // the subset that a follower exports
 	follows  atomic.Bool
 	defs     []Def
 	vecs     vecs
@@ -51,26 +50,27 @@ type Metrics struct {
 	role     role
 	models   *models
 
-	dropped atomic.Pointer[func() uint64] // spans; nil: there are no traces
+	dropped atomic.Pointer[func() uint64] // counts dropped spans; nil without tracing
 
 	tasks *lifecycle.Tracker // its lock comes before mu
 
-	mu      sync.Mutex // of what follows
+	mu      sync.Mutex // guards the fields below
 	tenants bounded
 	view    *loop.View
-	gone    integrals
+	gpuTime integrals
 	gpus    gpuCache
 
 	committed    work.Time // the engine's clock at the newest commit
 	pools        map[string]*staticUse
 	gpuModels    []string          // by GPU
-	suspectUntil map[int]work.Time // by GPU, after its last failed carve
+	suspectUntil map[int]work.Time // by GPU, after its last failed slice creation
 }
 
-// New makes a Metrics that observes a tracker. Let a loop.Follower tell both, the Metrics first, and
-// Seed both with each host before that runs.
+// New returns metrics that observe a tracker. Register both with a loop.AsyncWatcher, the Metrics first, and seed
+// both before each event loop starts.
 func New(o Options, tasks *lifecycle.Tracker) *Metrics {
-	o.Tenants, o.GPUs = cmp.Or(o.Tenants, DefaultTenants), cmp.Or(o.GPUs, DefaultGPUs)
+	o.Tenants = cmp.Or(o.Tenants, DefaultTenants)
+	o.GPUs = cmp.Or(o.GPUs, DefaultGPUs)
 	m := &Metrics{
 		opts: o, registry: prometheus.NewRegistry(), own: prometheus.NewRegistry(), tasks: tasks,
 		tenants: bounded{most: o.Tenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
@@ -83,7 +83,7 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	build := m.gauge("gpupool_build_info", "Always 1; the labels give the gpupool and Go versions.", "version", "goversion")
 	build.WithLabelValues(o.Version, runtime.Version()).Set(1)
 	bound := m.gauge("gpupool_alert_bound", "Alert thresholds, from the alerts and agent sections of the configuration.", "bound")
-	for name, x := range o.Bounds { // order: each is set alone
+	for name, x := range o.Bounds {
 		bound.WithLabelValues(name).Set(x)
 	}
 	m.counterFunc("gpupool_trace_spans_dropped_total", "Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
@@ -98,15 +98,17 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	return m
 }
 
-// Traces says whom to ask how many spans were lost.
+// Traces registers the counter of dropped spans.
 func (m *Metrics) Traces(dropped func() uint64) { m.dropped.Store(&dropped) }
 
-// Seed starts from the state of a host that does not run yet. The tracker must have been seeded.
+// Seed initializes the metrics from a loop that has not started yet. Seed the tracker first.
 func (m *Metrics) Seed(v *loop.View) {
 	m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.view, m.committed, m.gpuModels = v, v.At, make([]string, len(v.GPUs))
+		m.view = v
+		m.committed = v.At
+		m.gpuModels = make([]string, len(v.GPUs))
 		clear(m.pools)
 		clear(m.suspectUntil)
 		for _, t := range v.Tenants {
@@ -120,7 +122,7 @@ func (m *Metrics) Seed(v *loop.View) {
 				m.initGPU(n, v.Hosts[g.Host].Pool, g.Model)
 			}
 		}
-		for _, t := range tasks { // order: sums
+		for _, t := range tasks {
 			m.addStatic(t, 1, v.At)
 		}
 	})
@@ -130,13 +132,12 @@ func (m *Metrics) Seed(v *loop.View) {
 func (m *Metrics) Published(v *loop.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.gone.upTo(m.view, v.At, &m.tenants)
+	m.gpuTime.upTo(m.view, v.At, &m.tenants)
 	m.view = v
 }
 
-// Handler answers scrapes, in the text format, in OpenMetrics with exemplars, and in
-// protobuf with native histograms, as the scraper asks. The API compresses it: promhttp's own
-// way takes half as long again as all the rest.
+// Handler serves the text format, OpenMetrics with exemplars, and protobuf with native histograms. Compression is
+// left to the API, because promhttp's is much slower.
 func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m, promhttp.HandlerOpts{EnableOpenMetrics: true, ErrorHandling: promhttp.HTTPErrorOnError, DisableCompression: true})
 }

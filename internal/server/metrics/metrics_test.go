@@ -68,7 +68,7 @@ func TestLifeOfATask(t *testing.T) {
 	}
 }
 
-// TestFollower: of several servers one shows the pool, or sums over all of them count it twice.
+// Only the leader exports the cluster's metrics, so that sums across servers count them once.
 func TestFollower(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	w.submit(spec(0, "8"))
@@ -151,7 +151,7 @@ func TestCarveFails(t *testing.T) {
 	id := w.submit(spec(0, "1"))
 	w.tell(engine.CarveFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "no"})
 	w.show(0)
-	w.tell(engine.JudgeGPU{GPU: 0, Do: gpu.VerdictCordon, By: "ann"}) // which is no failed carve
+	w.tell(engine.JudgeGPU{GPU: 0, Do: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
 	w.tell(engine.JudgeGPU{GPU: 0, By: "ann"})
 	w.has(`gpupool_carves_failed_total{model="H100-80GB",pool="p0"} 1`, `gpupool_tasks_requeued_total{pool="p0",reason="carve_failed"} 1`, `gpupool_gpus{model="H100-80GB",pool="p0",state="suspect"} 1`)
 }
@@ -178,7 +178,7 @@ func TestHealth(t *testing.T) {
 		`gpupool_gpus{model="H100-80GB",pool="p0",state="cordoned"} 1`, `gpupool_gpus{model="H100-80GB",pool="p0",state="drained"} 1`)
 }
 
-// hostsOf is what the driver saw.
+// hostsOf returns the hosts as their driver reported them.
 func hostsOf(e *engine.Engine) (out []gpu.HostInfo) {
 	for _, h := range e.Hosts() {
 		out = append(out, h.Info)
@@ -196,7 +196,7 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// Names beyond the bounds are one together, and nothing is lost.
+// Tenants and GPUs beyond the label limits are aggregated, and totals are preserved.
 func TestBounds(t *testing.T) {
 	w := newWorld(t, 16, 16, 5)
 	w.m.opts.GPUs, w.m.tenants.most = 3, 2
@@ -212,8 +212,7 @@ func TestBounds(t *testing.T) {
 	w.has(`gpupool_tenant_tasks_submitted_total{tenant="other"} 3`, `gpupool_tenant_held_gpus{tenant="other"} 3`, `gpupool_tenant_tasks_submitted_total{tenant="t1"} 1`)
 }
 
-// What a Metrics says of who waits is what the engine says, whatever happens; and one that
-// is seeded from an engine says the same as one that saw it all.
+// Over random histories, the queue metrics agree with the engine, and with metrics seeded after a restart.
 func TestAgreesWithEngine(t *testing.T) {
 	n := uint64(20)
 	if testing.Short() {
@@ -250,7 +249,7 @@ func TestAgreesWithEngine(t *testing.T) {
 	}
 }
 
-// TestChanged: what a task was submitted with can change, and so can its pool.
+// Metrics follow changes to a task's spec and pool.
 func TestChanged(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	s := spec(0, "8")
@@ -264,7 +263,7 @@ func TestChanged(t *testing.T) {
 	w.has(`gpupool_static_gpus{pool="lab"} 8`, `gpupool_queue_tasks{pool="lab",priority="normal"} 1`)
 }
 
-// anything does something that a user or the outside may do.
+// anything applies a random event.
 func (w *world) anything(r *rand.Rand) {
 	id := work.TaskID(1 + r.IntN(max(1, int(w.e.LastTask()))))
 	switch r.IntN(12) {
@@ -351,7 +350,7 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 	}
 }
 
-// A histogram is both: native for those who can read that, and in buckets.
+// Histograms are exported both natively and with classic buckets.
 func TestHistogramsAreBoth(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	w.submit(spec(0, "1"))
@@ -371,7 +370,7 @@ func TestHistogramsAreBoth(t *testing.T) {
 	t.Error("there is no such histogram")
 }
 
-// How many series there are must not grow with what was done.
+// The number of series does not grow with the number of tasks.
 func TestSeriesDoNotGrow(t *testing.T) {
 	w := newWorld(t, 8, 8, 2)
 	count := func(rounds int) int {
@@ -400,7 +399,7 @@ func TestSeriesDoNotGrow(t *testing.T) {
 	})
 }
 
-// What is shown is what is defined, with these labels, and the page has it all.
+// The exported metrics and labels match their definitions and the documentation.
 func TestDefined(t *testing.T) {
 	w := newWorld(t, 8, 8, 2)
 	r := rand.New(rand.NewPCG(7, 7))
@@ -463,7 +462,7 @@ func labelNames(m *dto.Metric) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// The view that a host publishes, and what it is told, reach the metrics.
+// Metrics can be seeded from a recovered loop.
 func TestSeeded(t *testing.T) {
 	m := seeded(t, Options{Bounds: map[string]float64{"waiting_above": 5}}, engine.Config{}, memory.New())
 	if got := m.scrape(t, ""); !strings.Contains(got, `gpupool_alert_bound{bound="waiting_above"} 5`) || !strings.Contains(got, "process_cpu_seconds_total") {

@@ -71,8 +71,7 @@ func (m *Metrics) newState() stateDescs {
 	}
 }
 
-// Describe implements prometheus.Collector. It describes nothing, as what there is
-// depends on the view; names and labels are in defs.
+// Describe implements prometheus.Collector. The collector is unchecked, because its series depend on the view.
 func (m *Metrics) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -92,7 +91,7 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	})
 }
 
-// sink makes metrics of what is found.
+// sink emits constant metrics.
 type sink struct{ ch chan<- prometheus.Metric }
 
 func (s sink) gauge(d *prometheus.Desc, x float64, labels ...string) {
@@ -104,15 +103,15 @@ func (s sink) counter(d *prometheus.Desc, x float64, labels ...string) {
 }
 
 func (m *Metrics) collectPools(s sink) {
-	careful := map[work.PoolMode]int{}
+	rank := map[work.PoolMode]int{}
 	for i, mode := range work.Modes() {
-		careful[mode] = i
+		rank[mode] = i
 	}
 	for _, p := range m.view.Pools {
 		for _, mode := range work.Modes() {
 			s.gauge(m.state.mode, truth(p.InForce == mode), p.Name, string(mode))
 		}
-		s.gauge(m.state.fallen, truth(careful[p.InForce] < careful[p.Mode]), p.Name)
+		s.gauge(m.state.fallen, truth(rank[p.InForce] < rank[p.Mode]), p.Name)
 		s.gauge(m.state.idle, float64(p.Idle), p.Name)
 		s.gauge(m.state.parked, float64(p.Parked), p.Name)
 	}
@@ -133,16 +132,19 @@ func truth(b bool) float64 {
 	return 0
 }
 
-// collectQueue shows the waiting tasks of each pool, and returns their number by tenant.
+// collectQueue exports the queue of each pool, and returns the number of queued tasks by tenant.
 func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, now work.Time) (byTenant map[string]int) {
-	type line struct {
+	type queueKey struct {
 		pool     string
 		priority work.Priority
 	}
 	byTenant = map[string]int{}
-	gated, length, oldest, ttlUsed := map[string]int{}, map[line]int{}, map[line]time.Duration{}, map[line]float64{}
-	for _, t := range tasks { // order: sums and maxima
-		switch l := (line{t.Spec.Pool, t.Spec.Priority}); {
+	gated := map[string]int{}
+	length := map[queueKey]int{}
+	oldest := map[queueKey]time.Duration{}
+	ttlUsed := map[queueKey]float64{}
+	for _, t := range tasks {
+		switch l := (queueKey{t.Spec.Pool, t.Spec.Priority}); {
 		case t.Gated(m.committed):
 			gated[l.pool]++
 		case t.Waiting():
@@ -152,12 +154,12 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 		}
 	}
 	for _, x := range m.view.Expiring {
-		l := line{x.Pool, x.Priority}
+		l := queueKey{x.Pool, x.Priority}
 		ttlUsed[l] = max(ttlUsed[l], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
 	}
-	for pool := range m.pools { // order: the registry sorts
+	for pool := range m.pools {
 		for _, priority := range []work.Priority{work.Low, work.Normal, work.High} {
-			l := line{pool, priority}
+			l := queueKey{pool, priority}
 			s.gauge(m.state.queue, float64(length[l]), pool, priority.String())
 			s.gauge(m.state.oldest, oldest[l].Seconds(), pool, priority.String())
 			s.gauge(m.state.ttl, ttlUsed[l], pool, priority.String())
@@ -167,7 +169,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 	return byTenant
 }
 
-// collectTenants shows what tenants have; those beyond the bound are one together.
+// collectTenants exports quotas and usage. Tenants beyond the label limit are summed.
 func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) {
 	type sums struct{ held, limit, guarantee float64 }
 	all := map[string]*sums{}
@@ -182,9 +184,9 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 		x.limit += t.LimitGPUs
 		x.guarantee += t.GuaranteeGPUs
 	}
-	m.gone.upTo(m.view, now, &m.tenants)
-	used := m.gone.byTenant
-	for name, x := range all { // order: the registry sorts
+	m.gpuTime.upTo(m.view, now, &m.tenants)
+	used := m.gpuTime.byTenant
+	for name, x := range all {
 		s.gauge(m.state.tenantHeld, x.held, name)
 		s.gauge(m.state.tenantGuarantee, x.guarantee, name)
 		s.gauge(m.state.tenantWaiting, float64(waiting[name]), name)
@@ -195,10 +197,11 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 	}
 }
 
-// collectOverdue shows the parts whose slices should be free by now.
+// collectOverdue exports the allocations that should have been freed by now.
 func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, now work.Time) {
-	count, oldest := map[string]int{}, map[string]time.Duration{}
-	for _, t := range tasks { // order: sums and maxima
+	count := map[string]int{}
+	oldest := map[string]time.Duration{}
+	for _, t := range tasks {
 		for _, l := range t.Leases {
 			for _, p := range l.Parts {
 				if len(p.Slices) > 0 && p.Due != 0 && p.Due <= now {
@@ -209,35 +212,36 @@ func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, 
 			}
 		}
 	}
-	for pool := range m.pools { // order: the registry sorts
+	for pool := range m.pools {
 		s.gauge(m.state.freeing, float64(count[pool]), pool)
 		s.gauge(m.state.freeingOldest, oldest[pool].Seconds(), pool)
 	}
 }
 
-// collectSavings shows what is held, and what static allocation would hold.
+// collectSavings exports actual GPU usage next to that of static allocation.
 func (m *Metrics) collectSavings(s sink, now work.Time) {
-	for name, p := range m.pools { // order: the registry sorts
+	for name, p := range m.pools {
 		p.upTo(now)
 		s.gauge(m.state.static, float64(p.gpus), name)
 		s.counter(m.state.staticSeconds, p.seconds, name)
 	}
-	for name, x := range m.gone.byPool { // order: the registry sorts
+	for name, x := range m.gpuTime.byPool {
 		s.counter(m.state.heldSeconds, x, name)
 	}
 }
 
-// integrals add up over time what views show, so that what came and went between two
-// scrapes counts too.
+// integrals accumulate GPU time over all views, so that allocations between two scrapes count too.
 type integrals struct {
-	byPool, byTenant map[string]float64 // GPU seconds held; tenants as they are shown
-	at               work.Time          // up to when; 0 = nothing was added yet
+	byPool, byTenant map[string]float64 // allocated GPU seconds, by label value
+	at               work.Time          // counted up to this time; 0 before the first view
 }
 
-// upTo adds what a view showed until now, or until the next one came.
+// upTo adds a view's allocations for the time since the last call.
 func (g *integrals) upTo(v *loop.View, now work.Time, names *bounded) {
-	if g.at == 0 { // the state before a restart says nothing of the time until then
-		g.byPool, g.byTenant, g.at = map[string]float64{}, map[string]float64{}, now
+	if g.at == 0 { // The time before the server's start is not counted.
+		g.byPool = map[string]float64{}
+		g.byTenant = map[string]float64{}
+		g.at = now
 	}
 	d := max(0, now.Sub(g.at).Seconds())
 	for i := range v.GPUs {

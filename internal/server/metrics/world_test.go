@@ -20,18 +20,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// world is an engine in virtual time whose commits go to a Metrics, and which nobody answers
-// but the test.
+// world is an engine in virtual time that feeds a Metrics. The test plays the site.
 type world struct {
 	t     testing.TB
 	m     *Metrics
 	books *accounting.Books
-	f     *loop.Follower // tells m
+	f     *loop.AsyncWatcher // delivers to m
 	cfg   engine.Config
 	e     *engine.Engine
 	now   work.Time
 	seq   uint64
-	out   []work.Want // not yet answered
+	out   []work.Want // pending commands
 }
 
 const second = work.Time(time.Second)
@@ -45,7 +44,7 @@ func newWorld(t testing.TB, gpus, perPool, tenants int) *world {
 		}
 	}
 	w := &world{t: t, m: New(Options{Version: "test"}, lifecycle.NewTracker()), cfg: cfg, e: engine.New(cfg), now: work.TimeOf(time.Now().Add(-time.Hour))}
-	w.f, w.books = loop.NewFollower(w.m, w.m.tasks), accounting.Follow(w.e)
+	w.f, w.books = loop.NewAsyncWatcher(w.m, w.m.tasks), accounting.Follow(w.e)
 	var pools []work.Pool
 	inv := engine.Inventory{Driver: "fake"}
 	for h := range gpus / 8 {
@@ -67,13 +66,13 @@ func newWorld(t testing.TB, gpus, perPool, tenants int) *world {
 	return w
 }
 
-// read is the Metrics, which has heard of all that happened.
+// read delivers all commits and returns the Metrics.
 func (w *world) read() *Metrics {
 	w.f.Drain()
 	return w.m
 }
 
-// do lets the engine take an event, and the Metrics hear of it.
+// do applies an event and passes the commit to the watcher.
 func (w *world) do(ev engine.Event) (work.TaskID, error) {
 	w.t.Helper()
 	out := w.e.Step(w.now, ev)
@@ -90,13 +89,13 @@ func (w *world) do(ev engine.Event) (work.TaskID, error) {
 	return out.Task, out.Err
 }
 
-// tell is do for events whose answer is of no account: random ones are often refused.
+// tell is do for events that may be rejected.
 func (w *world) tell(ev engine.Event) {
 	w.t.Helper()
 	w.do(ev) //nolint:errcheck // see above
 }
 
-// answer answers commands well until there are none, of those that pick takes.
+// answer completes the commands that pick selects, until none is left.
 func (w *world) answer(pick func(work.Want) bool) {
 	for again := true; again; {
 		again = false
@@ -119,7 +118,7 @@ func (w *world) answer(pick func(work.Want) bool) {
 
 func all(work.Want) bool { return true }
 
-// show publishes a view in which every slice is as busy as compute says.
+// show publishes a view in which every slice has the given utilisation.
 func (w *world) show(compute float64) {
 	v := &loop.View{At: w.e.Now(), Pools: w.e.Pools(), Debts: w.books.Debts(), Models: map[string]*gpu.Geometry{}}
 	for _, h := range w.e.Hosts() {
@@ -142,7 +141,7 @@ func (w *world) show(compute float64) {
 	w.f.Published(v)
 }
 
-// scrape is what a Prometheus gets, as text.
+// scrape returns the metrics in the text format.
 func (m *Metrics) scrape(t testing.TB, accept string) string {
 	t.Helper()
 	r := httptest.NewRequestWithContext(context.Background(), http.MethodGet, "/metrics", http.NoBody)
@@ -182,7 +181,7 @@ func grep(text, start string) (out []string) {
 func spec(tenant int, gpus string) work.Spec {
 	r, err := work.ParseGPUs(gpus)
 	if err != nil {
-		panic(err) // of the test's own making
+		panic(err)
 	}
 	return work.Spec{Tenant: fmt.Sprintf("t%d", tenant), Pool: "p0", Priority: work.Normal, Request: r, Command: []string{"x"}, TTL: 2 * time.Hour}
 }
@@ -195,7 +194,7 @@ func seeded(t testing.TB, o Options, cfg engine.Config, j *memory.Journal) *Metr
 		t.Fatal(err)
 	}
 	m := New(o, lifecycle.NewTracker())
-	h.Read(m.tasks.Seed)
+	h.Inspect(m.tasks.Seed)
 	m.Seed(h.View())
 	return m
 }

@@ -51,7 +51,8 @@ func (s *Serving) all() []stored {
 	if same {
 		return c.stored
 	}
-	all, old := make([]stored, 0, len(served)), c.stored
+	all := make([]stored, 0, len(served))
+	old := c.stored
 	for _, f := range served {
 		for len(old) > 0 && old[0].Name < f.Name {
 			old = old[1:]
@@ -74,7 +75,8 @@ func (s *Serving) describeAll(all []stored) (models []*described, unusable map[s
 	defer c.mu.Unlock()
 	c.pass++
 	unusable = map[string]error{}
-	loras, usable := map[string]engine.LoRA{}, make([]*cached, 0, len(all))
+	loras := map[string]engine.LoRA{}
+	usable := make([]*cached, 0, len(all))
 	for _, adapters := range []bool{false, true} {
 		for i := range all {
 			k := &all[i]
@@ -86,11 +88,13 @@ func (s *Serving) describeAll(all []stored) (models []*described, unusable map[s
 				base = b.own
 			}
 			x := s.refresh(c.described[k.Name], k, base)
-			if c.described[k.Name], x.pass = x, c.pass; x.err != nil {
+			c.described[k.Name], x.pass = x, c.pass
+			if x.err != nil {
 				unusable[k.Name] = x.err
 				continue
 			}
-			if usable = append(usable, x); adapters {
+			usable = append(usable, x)
+			if adapters {
 				loras[k.Base] = withAdapter(loras[k.Base], x.own, base)
 			}
 		}
@@ -103,7 +107,10 @@ func (s *Serving) describeAll(all []stored) (models []*described, unusable map[s
 		}
 		lora := loras[x.own.Name]
 		if x.complete == nil || x.fleet != fleet || x.completeBase != base || x.lora.Rank != lora.Rank || !slices.Equal(x.lora.All, lora.All) {
-			x.complete, x.completeBase, x.lora, x.fleet = s.complete(*x.own, base, lora), base, lora, fleet
+			x.complete = s.complete(*x.own, base, lora)
+			x.completeBase = base
+			x.lora = lora
+			x.fleet = fleet
 		}
 		models[i] = x.complete
 	}
@@ -147,6 +154,7 @@ func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
 		lora.All = append(lora.All, adapter.AsAdapter())
 	}
 	// The least rank is generous, because a higher one restarts the engines. An unknown rank gets 64.
-	lora.Slots, lora.Rank = cost.AdapterSlots, max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
+	lora.Slots = cost.AdapterSlots
+	lora.Rank = max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
 	return lora
 }

@@ -100,7 +100,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 		return dir
 	}
 	o.Machine.DataDir = dataDir("shared")
-	_, err := o.Host.Do(t.Context(), engine.SetServed{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
+	_, err := o.Host.Apply(t.Context(), engine.SetServed{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
 	must(t, err)
 	s := New(o)
 	must(t, s.applyConfigured(t.Context()))

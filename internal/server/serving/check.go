@@ -49,7 +49,8 @@ func (s *Serving) check(ctx context.Context, all, affected []stored, names ...st
 	p, waited := s.propose(all, affected), false
 	for _, d := range p.models {
 		if d.Unready != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
-			if waited = true; !d.reading.wait(ctx) {
+			waited = true
+			if !d.reading.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
 			}
 		}

@@ -34,7 +34,8 @@ func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) 
 			continue
 		}
 		counted[cmp.Or(d.Family, d.Name)] = true
-		size, width := d.largest.size(d.Memory), int64(max(d.Memory.Devices, 1))
+		size := d.largest.size(d.Memory)
+		width := int64(max(d.Memory.Devices, 1))
 		usable := cost.Usable(d.largest.totalMiB)
 		hostMiB += size.HostMiB
 		engines += width
@@ -46,7 +47,8 @@ func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) 
 	if gpus == 0 || awakeGPUs <= float64(gpus) { // No model has to sleep.
 		return nil
 	}
-	if haveMiB = cmp.Or(s.HostMiB, haveMiB); haveMiB > 0 && hostMiB > haveMiB {
+	haveMiB = cmp.Or(s.HostMiB, haveMiB)
+	if haveMiB > 0 && hostMiB > haveMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
 			pool, gib(hostMiB), gib(haveMiB)))
 	}

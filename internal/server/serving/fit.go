@@ -110,7 +110,8 @@ func (s *Serving) checkFit(d *described) error {
 // tooLarge gives the arithmetic if the model needs more than haveMiB of each device, and else "".
 func (d *described) tooLarge(v device, haveMiB int64, have string) string {
 	m := d.Memory
-	weights, kv := m.WeightsMiB/int64(max(m.Devices, 1)), m.UserKVMiB
+	weights := m.WeightsMiB / int64(max(m.Devices, 1))
+	kv := m.UserKVMiB
 	if kv == 0 {
 		kv = d.sizing().LeastKVMiB()
 	}
@@ -147,7 +148,9 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + lessonText(d.lesson)
 		return fit
 	}
-	fit.AwakeMiB, fit.KVMiB, fit.WeightsMiB = size.AwakeMiB, cmp.Or(size.KVMiB, d.Memory.UserKVMiB), d.Memory.WeightsMiB
+	fit.AwakeMiB = size.AwakeMiB
+	fit.KVMiB = cmp.Or(size.KVMiB, d.Memory.UserKVMiB)
+	fit.WeightsMiB = d.Memory.WeightsMiB
 	fit.Summary = fmt.Sprintf("Awake it takes %s of %s", gib(size.AwakeMiB), v)
 	if d.Memory.Devices > 1 {
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, v.name)
@@ -157,7 +160,8 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
 	if d.Memory.Sleeps {
-		fit.AsleepMiB, fit.HostMiB = size.AsleepMiB, size.HostMiB
+		fit.AsleepMiB = size.AsleepMiB
+		fit.HostMiB = size.HostMiB
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
 	d.addNeighbours(fit, v, all)
@@ -227,7 +231,8 @@ func (d *described) warnings(v device, size cost.Footprint) (all []string) {
 	if d.Class.Request.GPUs < 2 && slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
-	command, sleepers := strings.Join(d.Command, " "), engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
+	command := strings.Join(d.Command, " ")
+	sleepers := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
 	if d.kind.Program == "" && slices.ContainsFunc(sleepers, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}

@@ -143,7 +143,18 @@ func locate(t *endpoint.Task, w query.Worker) {
 
 // spec returns the task spec of a worker.
 func (p *pool) spec(c endpoint.Class) work.Spec {
-	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, Secrets: c.Secrets, User: c.User, Grace: grace, TTL: -1}
+	s := work.Spec{
+		Name:    "models",
+		Tenant:  Tenant,
+		Pool:    c.Pool,
+		Class:   work.Inference,
+		Request: c.Request,
+		Command: p.o.Worker,
+		Secrets: c.Secrets,
+		User:    c.User,
+		Grace:   grace,
+		TTL:     -1,
+	}
 	s.Priority = work.Normal
 	if c.AnyUser && p.o.Machine.DefaultUser != nil { // Without one, the task is root anyway.
 		s.User = &work.User{Name: "root"}
@@ -154,7 +165,9 @@ func (p *pool) spec(c endpoint.Class) work.Spec {
 	if p.o.Remote {
 		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPU, c.HostMiB))
 	}
-	s.Container, s.Stdin, s.Split = containerOf(c), true, true
+	s.Container = containerOf(c)
+	s.Stdin = true
+	s.Split = true
 	s.OnIdle, s.Labels = work.IdleKeep, map[string]string{label: c.String()} // The endpoint releases idle workers itself.
 	return s
 }
@@ -165,7 +178,7 @@ func containerOf(c endpoint.Class) work.Container {
 
 // Submit implements endpoint.Pool.
 func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
-	id, err := p.o.Host.Do(ctx, engine.Submit{Spec: p.spec(c)})
+	id, err := p.o.Host.Apply(ctx, engine.Submit{Spec: p.spec(c)})
 	if err == nil {
 		p.add(id)
 	}
@@ -174,7 +187,7 @@ func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
 
 // Cancel implements endpoint.Pool.
 func (p *pool) Cancel(ctx context.Context, id work.TaskID) error {
-	_, err := p.o.Host.Do(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
+	_, err := p.o.Host.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
 	return err
 }
 

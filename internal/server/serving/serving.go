@@ -31,7 +31,7 @@ const owner = "the endpoint for models"
 
 // Options configure a Serving.
 type Options struct {
-	Host      *loop.Host
+	Host      *loop.Loop
 	Programs  site.Programs
 	Worker    []string            // command of a worker
 	Pool      string              // the default pool of models
@@ -78,8 +78,16 @@ func New(o Options) *Serving {
 	s.catalogue.described = map[string]*cached{}
 	s.files = newFileReader(s.loadSoon)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
-	s.endpoint = endpoint.New(endpoint.Options{Pool: s.pool, Programs: o.Programs, Scheduler: schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}), Log: o.Log,
-		HostMiB: o.HostMiB, Downloaded: s.downloaded, Wanted: s.pool.wanted, Reported: s.History.Observe})
+	s.endpoint = endpoint.New(endpoint.Options{
+		Pool:       s.pool,
+		Programs:   o.Programs,
+		Scheduler:  schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}),
+		Log:        o.Log,
+		HostMiB:    o.HostMiB,
+		Downloaded: s.downloaded,
+		Wanted:     s.pool.wanted,
+		Reported:   s.History.Observe,
+	})
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Used: o.Used, Account: s.account, Log: o.Log}
 	if o.Usage != "" {
 		s.Gateway.Dir = filepath.Dir(o.Usage)
@@ -157,7 +165,8 @@ func (s *Serving) load() {
 			s.Log.Warn("a model cannot be served", "model", name, "err", err)
 		}
 	}
-	if s.skipped = unusable; s.loaded != nil && slices.Equal(s.loaded, all) {
+	s.skipped = unusable
+	if s.loaded != nil && slices.Equal(s.loaded, all) {
 		return
 	}
 	s.loaded = all

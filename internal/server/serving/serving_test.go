@@ -20,7 +20,7 @@ import (
 	programs "github.com/gpupool/gpupool/internal/site/runner/fake"
 )
 
-// host runs a pool of one GPU, in which programs are nothing but their end.
+// host runs an event loop with one fake GPU and a fake runner.
 func host(t testing.TB) Options {
 	t.Helper()
 	must := func(err error) {
@@ -47,13 +47,13 @@ func host(t testing.TB) Options {
 	})
 	// The site reports its GPU in the background, and every model is described again when a kind of GPU joins.
 	must(h.Await(ctx, func(loop.Event) (joined bool, _ error) {
-		h.Read(func(e *engine.Engine) { joined = len(e.Cluster().Candidates("main", work.Request{GPUs: 1})) > 0 })
+		h.Inspect(func(e *engine.Engine) { joined = len(e.Cluster().Candidates("main", work.Request{GPUs: 1})) > 0 })
 		return joined, nil
 	}))
 	return Options{Host: h, Programs: runs, Log: log}
 }
 
-// TestSettings: models of the settings may get other names, and have each other's aliases.
+// Configured models can be renamed, and can swap aliases.
 func TestSettings(t *testing.T) {
 	o := host(t)
 	model := func(name string, aliases ...string) apitype.ModelSpec {

@@ -37,7 +37,8 @@ func (s *Serving) decode(raw json.RawMessage) (k stored, err error) {
 	if err := json.Unmarshal(raw, &k); err != nil {
 		return k, err
 	}
-	if k.ModelSpec.User, k.raw = k.UserName, raw; k.SealedKey != nil {
+	k.ModelSpec.User, k.raw = k.UserName, raw
+	if k.SealedKey != nil {
 		k.Key = s.seal.open(k.SealedKey)
 	}
 	return k, nil
@@ -56,7 +57,10 @@ func named(all []stored, name string) *stored {
 func newStored(spec apitype.ModelSpec, user *work.User, old *stored) stored {
 	k := stored{ModelSpec: spec, Created: time.Now().UTC().Truncate(time.Second), Key: rand.Text(), User: user, Revision: rand.Text()}
 	if old != nil {
-		k.Created, k.Key, k.SealedKey, k.Learned = old.Created, old.Key, old.SealedKey, old.Learned
+		k.Created = old.Created
+		k.Key = old.Key
+		k.SealedKey = old.SealedKey
+		k.Learned = old.Learned
 	}
 	return k
 }
@@ -171,13 +175,13 @@ func (s *Serving) save(ctx context.Context, k stored) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.Host.Do(ctx, engine.SetServed{Name: k.Name, Model: b})
+	_, err = s.Host.Apply(ctx, engine.SetServed{Name: k.Name, Model: b})
 	return err
 }
 
 // EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
 func (s *Serving) EnsureTenant(ctx context.Context) error {
-	t, exists := s.Host.Known().Tenants[Tenant]
+	t, exists := s.Host.Auth().Tenants[Tenant]
 	if !exists {
 		t = work.Tenant{Name: Tenant, Source: work.FromServer}
 	}
@@ -189,7 +193,7 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): remove that tenant, or assign tenants by group (auth.users.tenant)", Tenant, t.Owner)
 	}
 	t.Owner = owner
-	_, err := s.Host.Do(ctx, engine.SetTenant{Tenant: t})
+	_, err := s.Host.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
@@ -210,7 +214,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 }
 
 func (s *Serving) forget(ctx context.Context, name string) error {
-	_, err := s.Host.Do(ctx, engine.SetServed{Name: name})
+	_, err := s.Host.Apply(ctx, engine.SetServed{Name: name})
 	if err == nil {
 		s.usage.forget(name)
 	}

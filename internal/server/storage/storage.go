@@ -29,31 +29,35 @@ const (
 	SeenFile    = "journal-seen.json" // the last known position of a shared journal
 )
 
-// journalRoom is the disk space preallocated for the journal: enough for two snapshots and the facts between them.
-const journalRoom = 32 << 20
+// preallocBytes is the disk space preallocated for the journal: enough for two snapshots and the facts between them.
+const preallocBytes = 32 << 20
 
 // OpenJournal opens the configured journal for a server: Redis, or a file in the data directory.
-func OpenJournal(ctx context.Context, set config.Config, log *slog.Logger) (journal.Journal, error) {
-	data, c := set.Server.Data, set.Journal
-	file, seen := filepath.Join(data, JournalFile), filepath.Join(data, SeenFile)
-	if err := backup.Unfinished(data); err != nil {
+func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (journal.Journal, error) {
+	data, c := cfg.Server.Data, cfg.Journal
+	file := filepath.Join(data, JournalFile)
+	seen := filepath.Join(data, SeenFile)
+	if err := backup.CheckFinished(data); err != nil {
 		return nil, err
 	}
 	if !c.Shared() {
 		if Exists(seen) && !Exists(file) {
 			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", seen)
 		}
-		return bolt.Open(file, bolt.Options{Room: journalRoom})
+		return bolt.Open(file, bolt.Options{Room: preallocBytes})
 	}
 	if Exists(file) {
 		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
 	}
-	site, err := SiteID(set)
+	site, err := SiteID(cfg)
 	if err != nil {
 		return nil, err
 	}
 	ro := RedisOptions(c)
-	ro.Site, ro.Seen, ro.Log, ro.Patient = site, seen, log, true
+	ro.Site = site
+	ro.Seen = seen
+	ro.Log = log
+	ro.Patient = true
 	j, err := redis.Open(ctx, ro)
 	if err != nil {
 		return nil, err

@@ -34,7 +34,7 @@ type collector struct {
 	who     map[string]string
 	headers http.Header
 	answers []int         // status of the first requests; then 200
-	hang    chan struct{} // if there is one, requests wait for its end
+	hang    chan struct{} // if set, requests wait until it is closed
 	asked   int
 }
 
@@ -88,19 +88,19 @@ func (c *collector) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// told tells a Tracer the facts that a test makes.
+// told feeds facts to a Tracer.
 type told struct{ tr *Tracer }
 
 const second = work.Time(time.Second)
 
-// say tells facts, at seconds since the beginning.
+// say commits facts at a time in seconds.
 func (f *told) say(at work.Time, facts ...engine.Fact) {
 	for _, x := range facts {
 		f.tr.tasks.Commit(loop.Commit{Events: []loop.Event{{At: at * second, Fact: x, Task: engine.TaskOf(x)}}})
 	}
 }
 
-// log is what a server said.
+// log collects the server's log.
 type log struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -145,7 +145,7 @@ func became(s work.State, code string) engine.Became {
 	return engine.Became{Task: 1, State: s, Reason: why(code, "as "+code)}
 }
 
-// lines are the spans as a person would draw them: name, from, to, epoch, error.
+// lines formats each span as name, start, end, epoch and error.
 func (c *collector) lines() (out []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,8 +235,7 @@ func TestLife(t *testing.T) {
 	}
 }
 
-// oneTrace checks that the spans are one tree with ids of their own, and that nobody's
-// secrets are in it.
+// oneTrace checks that the spans form one tree, have unique IDs and contain no secrets.
 func (c *collector) oneTrace(t *testing.T) {
 	t.Helper()
 	ids := map[string]string{}
@@ -265,8 +264,7 @@ func (c *collector) oneTrace(t *testing.T) {
 	}
 }
 
-// TestParent joins the trace of the client, and tells the process of the task where its
-// own spans belong.
+// A task's spans join the client's trace, and its process gets a matching TRACEPARENT.
 func TestParent(t *testing.T) {
 	const trace, parent = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 	c := collect(t)
@@ -324,7 +322,7 @@ func TestTraceparent(t *testing.T) {
 	}
 }
 
-// until waits for something that another goroutine does.
+// until polls for a condition.
 func until(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for range 24000 {
@@ -336,8 +334,8 @@ func until(t *testing.T, what string, done func() bool) {
 	t.Fatal("waited in vain: " + what)
 }
 
-// TestHangingCollector never waits for one: facts are taken, spans dropped and counted,
-// the log says so once; and when it is back, it gets what follows.
+// A hanging collector blocks nothing. Spans are dropped, counted and logged once, and export resumes when it
+// recovers.
 func TestHangingCollector(t *testing.T) {
 	c := collect(t)
 	c.hang = make(chan struct{})
@@ -365,7 +363,7 @@ func TestHangingCollector(t *testing.T) {
 	}
 }
 
-// TestClose does not wait for a collector that hangs for longer than it is told to.
+// Close respects its deadline even if the collector hangs.
 func TestClose(t *testing.T) {
 	c := collect(t)
 	c.hang = make(chan struct{})
@@ -380,7 +378,7 @@ func TestClose(t *testing.T) {
 	}
 }
 
-// TestRefused tries again where that may help, and only there.
+// Only transient export errors are retried.
 func TestRefused(t *testing.T) {
 	for status, want := range map[int]struct{ asked, spans int }{503: {2, 2}, 429: {2, 2}, 400: {1, 0}, 401: {1, 0}} {
 		c := collect(t)
@@ -395,7 +393,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestSubmit times the call that made a task, of the client's trace if there is one.
+// A submission gets a span, in the client's trace if there is one.
 func TestSubmit(t *testing.T) {
 	c := collect(t)
 	tr, _, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
@@ -419,7 +417,7 @@ func TestSubmit(t *testing.T) {
 	}
 }
 
-// A wake that cancels a parking is over with it: the next parking is not a wait for GPUs.
+// A wake that cancels parking ends immediately, so the next parking is not traced as a wait for GPUs.
 func TestParkedAfterCancelledParking(t *testing.T) {
 	c := collect(t)
 	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})

@@ -38,22 +38,22 @@ type crash struct {
 	acked map[uint64]job // by task number
 }
 
-// job is what was submitted.
+// job is a submitted task.
 type job struct {
 	n         int
 	members   int
-	code      int  // it exits with
+	code      int  // its exit code
 	cancelled bool // the cancel was acknowledged
 }
 
-// crashWay is what a crash test runs on, and for how long.
+// crashWay configures a crash test.
 type crashWay struct {
-	flags        []string // of serve, beside its data and address: which driver, which runner
+	flags        []string // extra flags of serve, which select the driver and runner
 	env          []string // of serve
 	kills, tasks int
 	pause        time.Duration              // between two kills, at most
 	image        string                     // of the tasks; "" = they run as processes
-	left         func(data string) []string // what must not be left at the end, beside processes
+	left         func(data string) []string // lists leaked resources other than processes
 }
 
 // TestCrash kills the server with SIGKILL at random moments while tasks flow. At the
@@ -76,8 +76,8 @@ func TestCrashOverMock(t *testing.T) {
 	nothingCarved(t, w, data)
 }
 
-// overMock is a way over GPUs of a mock NVML that refuses what hardware refuses while a process
-// is there, and sometimes at once; the process that speaks to it dies now and then.
+// overMock configures a crash test on the NVML mock. The mock rejects changes to a busy GPU as hardware does, and
+// injects errors and helper crashes.
 func overMock(t *testing.T) crashWay {
 	t.Helper()
 	// The mock finds a GPU's processes by its UUID in their environment, so no other suite may have the same UUIDs.
@@ -86,7 +86,7 @@ func overMock(t *testing.T) crashWay {
 	return crashWay{env: env, kills: 20, tasks: 80, pause: 380 * time.Millisecond}
 }
 
-// nothingCarved checks that no instance and no part is left.
+// nothingCarved checks that no MIG instance or allocation is left.
 func nothingCarved(t *testing.T, w crashWay, data string) {
 	t.Helper()
 	gpus := harness.ProbeGPUs(t, w.env)
@@ -99,7 +99,7 @@ func nothingCarved(t *testing.T, w crashWay, data string) {
 	}
 }
 
-// crashes is the crash test in one of its ways. It returns the data folder.
+// crashes runs a crash test, and returns the data directory.
 func crashes(t *testing.T, way crashWay) string {
 	t.Helper()
 	if _, err := os.Stat("/proc/self/environ"); err != nil {
@@ -120,9 +120,9 @@ func crashes(t *testing.T, way crashWay) string {
 
 	rng := rand.New(rand.NewPCG(1, 50))
 	for range way.kills {
-		time.Sleep(20*time.Millisecond + time.Duration(rng.Int64N(int64(way.pause)))) // the moment is the input of this test, not its result
+		time.Sleep(20*time.Millisecond + time.Duration(rng.Int64N(int64(way.pause)))) // The random delay is an input of the test.
 		c.server.StopWith(syscall.SIGKILL)
-		time.Sleep(time.Duration(rng.IntN(120)) * time.Millisecond) // and members end while nobody watches
+		time.Sleep(time.Duration(rng.IntN(120)) * time.Millisecond) // Some members exit while the server is down.
 		c.server.Start()
 	}
 	api = c.server.Ready(ctx)
@@ -160,8 +160,7 @@ func (c *crash) awaitCleanup(ctx context.Context) {
 	}
 }
 
-// submit hands in tasks of all shapes, some of which fail and some of which are
-// cancelled.
+// submit submits tasks of all shapes. Some fail, and some are cancelled.
 func (c *crash) submit(ctx context.Context, api *client.Client, tasks int) error {
 	rng := rand.New(rand.NewPCG(2, 200))
 	shapes := []apitype.TaskSpec{{GPUs: "1/7"}, {GPUs: "1"}, {GPUs: "3g.40gb"}, {GPUs: "20GiB"}, {GPUs: "0.3", Isolation: "shared"}, {GPUs: "2", Members: 2}, {GPUs: "1/7", Members: 3}}
@@ -177,7 +176,7 @@ func (c *crash) submit(ctx context.Context, api *client.Client, tasks int) error
 			file = "/out/" + fmt.Sprint(n)
 		}
 		owner := "$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER"
-		last := rng.IntN(40) * rng.IntN(2) // half of them end at once: before the server could note that they began
+		last := rng.IntN(40) * rng.IntN(2) // Half of them exit before the server can record their start.
 		spec.Command = []string{"/bin/sh", "-c", fmt.Sprintf("echo %s >> %s; sleep 0.%02d; exit %d", owner, file, last, j.code)}
 		t, err := api.Submit(ctx, spec, fmt.Sprint("job-", n))
 		if err != nil {

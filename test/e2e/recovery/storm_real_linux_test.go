@@ -27,11 +27,10 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestRealStorm lets three real servers share a Redis with two replicas and three
-// sentinels, each machine in a network namespace of its own, while clients keep submitting;
-// then machines are killed, paused, cut off, and run out of disk. At the end every
-// acknowledgement is checked: nothing may be lost, run twice, or written by a server
-// that led no more. GPUPOOL_STORM_FAULTS says how many faults (make storm-real: 100).
+// TestRealStorm runs three servers on a Redis with two replicas and three sentinels, each in its own network
+// namespace. While clients submit, machines are killed, paused, partitioned and run out of disk. No acknowledged
+// task may be lost or run twice, and no deposed leader may write. GPUPOOL_STORM_FAULTS sets the number of faults
+// (make storm-real: 100).
 func TestRealStorm(t *testing.T) {
 	hosttest.Long(t)
 	faults := 6
@@ -76,7 +75,7 @@ type storm struct {
 	t       *testing.T
 	net     *network
 	rng     *rand.Rand
-	dir     string // of all that the run writes
+	dir     string // holds all files of the run
 	out     string // each task appends to a file of its own here
 	redis   []*stormRedis
 	servers []*harness.Replica
@@ -87,12 +86,12 @@ type storm struct {
 	mu      sync.Mutex
 	acked   map[string]uint64 // task by key
 	asked   int
-	began   time.Time       // of the fault that is waited for
-	first   chan struct{}   // closed at the first acknowledgement of what was asked for after it
-	took    []time.Duration // of faults that hit whoever leads, or the store
+	began   time.Time       // start of the current fault
+	first   chan struct{}   // closed when the first request since then is acknowledged
+	took    []time.Duration // outages caused by faults of the leader or Redis
 	retries int
-	deposed int // records that a server wrote that led no more
-	records int // that were looked at
+	deposed int // records written by a deposed leader
+	records int // records checked
 }
 
 // stormRedis is one Redis on a machine of its own, over a small disk.
@@ -101,10 +100,10 @@ type stormRedis struct {
 	cmd             *exec.Cmd
 }
 
-// fault is something that goes wrong for a while.
+// fault is a temporary failure.
 type fault struct {
 	name   string
-	counts bool          // it takes away whoever leads, or the store
+	counts bool          // it disables the leader or the Redis primary
 	lasts  time.Duration // at least, after the first acknowledgement
 	hurt   func() (heal func())
 }
@@ -173,7 +172,7 @@ func (r *stormRedis) end(sig syscall.Signal) {
 	r.cmd = nil
 }
 
-// up starts a Redis over what its disk holds.
+// up starts a Redis from the data on its disk.
 func (s *storm) up(r *stormRedis) {
 	s.t.Helper()
 	conf := filepath.Join(r.dir, "redis.conf")
@@ -192,7 +191,7 @@ func (s *storm) up(r *stormRedis) {
 	}
 }
 
-// cli asks a Redis or a sentinel something, from the clients' machine.
+// cli runs a command on a Redis or sentinel, from the clients' machine.
 func (s *storm) cli(addr, port string, args ...string) string {
 	out, _ := s.net.command("c", "timeout", append([]string{"2", "redis-cli", "-h", addr, "-p", port, "--raw"}, args...)...).Output()
 	return string(out)
@@ -223,8 +222,7 @@ func (s *storm) start(ctx context.Context) {
 	s.settle(ctx)
 }
 
-// primary is the Redis that sentinel says is the primary, when all is well: its replicas
-// are in step, and the sentinels know each other.
+// primary returns the Redis primary, provided that its replicas are in sync and the sentinels know each other.
 func (s *storm) primary() *stormRedis {
 	said := map[string]int{}
 	for _, m := range s.servers {
@@ -243,7 +241,7 @@ func (s *storm) primary() *stormRedis {
 	return nil
 }
 
-// settle waits until all is well.
+// settle waits until the cluster is healthy.
 func (s *storm) settle(ctx context.Context) {
 	s.t.Helper()
 	limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
@@ -263,7 +261,7 @@ func (s *storm) settle(ctx context.Context) {
 	s.t.Fatal("the servers and the store did not come together again")
 }
 
-// faults are all that can go wrong.
+// faults lists the faults to inject.
 func (s *storm) faults() []fault {
 	pick := func() *harness.Replica { return s.servers[s.rng.IntN(len(s.servers))] }
 	lead := func() *harness.Replica { return harness.Leader(context.Background(), s.servers) }
@@ -327,7 +325,7 @@ func (s *storm) faults() []fault {
 	}
 }
 
-// order is what happens: each fault as often as any other, in any order.
+// order returns a shuffled schedule in which all faults are equally frequent.
 func (s *storm) order(n int) (out []fault) {
 	for len(out) < n {
 		all := s.faults()
@@ -337,7 +335,7 @@ func (s *storm) order(n int) (out []fault) {
 	return out[:n]
 }
 
-// strike lets a fault happen and heal, and says how long nothing was acknowledged.
+// strike injects and heals a fault, and returns the length of the outage.
 func (s *storm) strike(ctx context.Context, f fault) time.Duration {
 	s.t.Helper()
 	heal := f.hurt()
@@ -356,13 +354,12 @@ func (s *storm) strike(ctx context.Context, f fault) time.Duration {
 	if f.counts {
 		s.took = append(s.took, took)
 	}
-	time.Sleep(f.lasts + time.Duration(s.rng.IntN(1000))*time.Millisecond) // the fault lasts: this is the input of this test
+	time.Sleep(f.lasts + time.Duration(s.rng.IntN(1000))*time.Millisecond) // The fault's duration is an input of the test.
 	heal()
 	return took
 }
 
-// submit is one client: it asks any server, again and again with the same key, until it
-// is told a task.
+// submit is one client. It retries on random servers with the same idempotency key until it gets a task.
 func (s *storm) submit(ctx context.Context, c int) {
 	rng := rand.New(rand.NewPCG(uint64(c), 2))
 	for n := 0; ctx.Err() == nil; n++ {
@@ -384,7 +381,7 @@ func (s *storm) submit(ctx context.Context, c int) {
 			s.mu.Unlock()
 			time.Sleep(50 * time.Millisecond)
 		}
-		time.Sleep(time.Duration(200+rng.IntN(300)) * time.Millisecond) // how often they ask is the input of this test
+		time.Sleep(time.Duration(200+rng.IntN(300)) * time.Millisecond) // The request rate is an input of the test.
 	}
 }
 
@@ -403,7 +400,7 @@ func (s *storm) ask(ctx context.Context, m *harness.Replica, spec apitype.TaskSp
 	return t.ID, err
 }
 
-// note keeps an acknowledgement.
+// note records an acknowledgement.
 func (s *storm) note(key string, id uint64, asked time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -446,7 +443,7 @@ return bad .. ' ' .. n`
 	}
 }
 
-// judge replays every acknowledgement.
+// judge verifies every acknowledged task.
 func (s *storm) judge(ctx context.Context) {
 	s.t.Helper()
 	live := s.drain(ctx)
@@ -533,7 +530,7 @@ func (s *storm) drain(ctx context.Context) (live map[uint64]apitype.Task) {
 	return live
 }
 
-// replay copies the journal and makes the state of it again.
+// replay exports the journal and rebuilds the state from it.
 func (s *storm) replay(ctx context.Context, tasks int) {
 	s.t.Helper()
 	file := filepath.Join(s.dir, "journal.copy")

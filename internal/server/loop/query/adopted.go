@@ -22,7 +22,15 @@ func (r Reader) Adopted() (out []site.Adopted) {
 		if t.Spec.Adopted == "" || t.State.Terminal() {
 			continue
 		}
-		a := site.Adopted{Task: t.ID, Name: t.Spec.Adopted, Members: t.Spec.Request.Count(), Waits: t.State == work.Queued, Held: t.Held, Idles: t.Use.Kind == elastic.Idle, Epoch: t.Epoch}
+		a := site.Adopted{
+			Task:    t.ID,
+			Name:    t.Spec.Adopted,
+			Members: t.Spec.Request.Count(),
+			Waits:   t.State == work.Queued,
+			Held:    t.Held,
+			Idles:   t.Use.Kind == elastic.Idle,
+			Epoch:   t.Epoch,
+		}
 		a.Request = t.Spec.Request
 		a.Tenant = t.Spec.Tenant
 		a.Loose = t.Spec.Loose
@@ -84,7 +92,8 @@ func (r Reader) Why(ids []work.TaskID) map[work.TaskID]string {
 func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	st := r.lock()
 	defer st.Unlock()
-	tenant, milli = st.TenantOf(namespace), math.MaxInt
+	tenant = st.TenantOf(namespace)
+	milli = math.MaxInt
 	if t, _ := st.Tenant(tenant); t.LimitGPUs > 0 {
 		milli = int(t.LimitGPUs*1000) - st.HeldMilli(tenant)
 	}

@@ -17,16 +17,40 @@ import (
 
 func (st *State) task(t *engine.Task) apitype.Task {
 	out := apitype.Task{
-		ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Priority: t.Spec.Priority.String(),
-		Class: string(t.Spec.Class), Request: t.Spec.Request.String(), Gang: t.Spec.Request.Members, CPUs: cores(t.Spec.Request.CPUMilli), MemoryMiB: t.Spec.Request.MemMiB,
-		Command: slices.Clone(t.Spec.Command), OnTerminal: t.Spec.Terminal != work.Terminal{}, Image: t.Spec.Image, Volumes: volumesOf(t.Spec.Volumes), Network: t.Spec.Network, State: string(t.State), Reason: reason(t.Reason), Submitted: t.Submitted.Std(),
-		Started: OptionalTime(t.Started), Ended: OptionalTime(t.Ended), Epoch: t.Epoch, Failures: t.Failures, Preempted: t.Preempted, Exit: exit(t.Exit),
-		Retried: t.Retried, Drained: t.Drained, Faults: t.Faults, LastFault: st.fault(t.Fault, Scope{All: true}),
+		ID:         uint64(t.ID),
+		Name:       t.Spec.Name,
+		Tenant:     t.Spec.Tenant,
+		Pool:       t.Spec.Pool,
+		Priority:   t.Spec.Priority.String(),
+		Class:      string(t.Spec.Class),
+		Request:    t.Spec.Request.String(),
+		Gang:       t.Spec.Request.Members,
+		CPUs:       cores(t.Spec.Request.CPUMilli),
+		MemoryMiB:  t.Spec.Request.MemMiB,
+		Command:    slices.Clone(t.Spec.Command),
+		OnTerminal: t.Spec.Terminal != work.Terminal{},
+		Image:      t.Spec.Image,
+		Volumes:    volumesOf(t.Spec.Volumes),
+		Network:    t.Spec.Network,
+		State:      string(t.State),
+		Reason:     reason(t.Reason),
+		Submitted:  t.Submitted.Std(),
+		Started:    OptionalTime(t.Started),
+		Ended:      OptionalTime(t.Ended),
+		Epoch:      t.Epoch,
+		Failures:   t.Failures,
+		Preempted:  t.Preempted,
+		Exit:       exit(t.Exit),
+		Retried:    t.Retried,
+		Drained:    t.Drained,
+		Faults:     t.Faults,
+		LastFault:  st.fault(t.Fault, Scope{All: true}),
 	}
 	st.addSchedule(&out, t)
 	st.addElastic(&out, t)
 	if l := t.Lease(); l != nil {
-		out.Members, out.Enforcement = st.members(l), string(l.Enforcement())
+		out.Members = st.members(l)
+		out.Enforcement = string(l.Enforcement())
 	}
 	return out
 }
@@ -35,7 +59,14 @@ func (st *State) members(l *engine.Lease) []apitype.Member {
 	out := make([]apitype.Member, 0, len(l.Parts))
 	for i, p := range l.Parts {
 		owner := work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i}
-		m := apitype.Member{Member: i, Host: st.Hosts()[p.Host].Info.Name, Phase: string(p.Phase), Exit: exit(p.Exit), Slices: []apitype.Slice{}, Enforcement: string(p.Enforcement())}
+		m := apitype.Member{
+			Member:      i,
+			Host:        st.Hosts()[p.Host].Info.Name,
+			Phase:       string(p.Phase),
+			Exit:        exit(p.Exit),
+			Slices:      []apitype.Slice{},
+			Enforcement: string(p.Enforcement()),
+		}
 		for k, x := range p.Slices {
 			m.Slices = append(m.Slices, st.slice(owner, x, device(p, k)))
 		}
@@ -60,7 +91,8 @@ func (st *State) slice(o work.Owner, s work.Slice, device string) apitype.Slice 
 	switch s.Mode {
 	case gpu.ModeMIG:
 		p, _ := model.Profile(s.Profile)
-		out.Units, out.MemoryMiB = p.Units, p.MemoryMiB
+		out.Units = p.Units
+		out.MemoryMiB = p.MemoryMiB
 	case gpu.ModeShared:
 		out.MemoryMiB = s.Share.MemMiB
 	case gpu.ModeWhole, gpu.ModeFree:
@@ -100,31 +132,49 @@ func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 }
 
 func setExpectedStart(t *apitype.Task, at engine.Start) {
-	t.ExpectedStart, t.ExpectedStartLate = knownTime(at.Likely), knownTime(at.Late)
+	t.ExpectedStart = knownTime(at.Likely)
+	t.ExpectedStartLate = knownTime(at.Late)
 }
 
 // addSchedule adds a task's times, limits and dependencies.
 func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	s := t.Spec
 	if t.Array != 0 {
-		out.Array, out.Index, out.Size, out.ArraySpec = uint64(t.Array), new(t.Index), s.Array.Size(), s.Array.String()
+		out.Array = uint64(t.Array)
+		out.Index = new(t.Index)
+		out.Size = s.Array.Size()
+		out.ArraySpec = s.Array.String()
 	}
-	out.Held, out.After, out.AfterAny = t.Held && t.State == work.Queued, IDs(s.After), IDs(s.AfterAny)
-	out.MaxRuntime, out.Estimate, out.Checkpoint = span(st.MaxRun(t)), span(s.Estimate), span(s.Checkpoint)
+	out.Held = t.Held && t.State == work.Queued
+	out.After = IDs(s.After)
+	out.AfterAny = IDs(s.AfterAny)
+	out.MaxRuntime = formatDuration(st.MaxRun(t))
+	out.Estimate = formatDuration(s.Estimate)
+	out.Checkpoint = formatDuration(s.Checkpoint)
 	out.Deadline = knownTime(s.Deadline)
 	if !s.External() {
 		out.Forecast = forecastOf(t)
 	}
 	out.WaitsUntil = knownTime(t.Expires())
-	out.RerunOf, out.RerunAs = uint64(t.RerunOf), uint64(t.RerunAs)
+	out.RerunOf = uint64(t.RerunOf)
+	out.RerunAs = uint64(t.RerunAs)
 	out.RunsUntil = knownTime(st.RunsUntil(t))
-	out.Begin, out.AfterFailure, out.AfterEach = knownTime(s.Begin), IDs(s.AfterFailure), IDs(s.AfterEach)
-	out.LimitPerAttempt, out.TimeoutRequeues, out.TimedOut = s.LimitPerAttempt, s.TimeoutRequeues, t.TimedOut
+	out.Begin = knownTime(s.Begin)
+	out.AfterFailure = IDs(s.AfterFailure)
+	out.AfterEach = IDs(s.AfterEach)
+	out.LimitPerAttempt = s.LimitPerAttempt
+	out.TimeoutRequeues = s.TimeoutRequeues
+	out.TimedOut = t.TimedOut
 	out.Restarts = t.Preempted + t.Retried + t.TimedOut + t.Drained + t.Interrupted
 	out.Consumed = consumed(t.Consumed())
 	out.RunSeconds = t.RunTime(st.wallClock()).Round(time.Millisecond).Seconds()
-	out.OutputFile, out.ErrorFile, out.Dir = s.OutputFile, s.ErrorFile, s.Dir
-	out.OnEnd, out.OnEndAs, out.OnEndOf, out.Webhook = slices.Clone(s.OnEnd), uint64(t.OnEndAs), uint64(t.OnEndOf), webhookOf(t)
+	out.OutputFile = s.OutputFile
+	out.ErrorFile = s.ErrorFile
+	out.Dir = s.Dir
+	out.OnEnd = slices.Clone(s.OnEnd)
+	out.OnEndAs = uint64(t.OnEndAs)
+	out.OnEndOf = uint64(t.OnEndOf)
+	out.Webhook = webhookOf(t)
 	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
 	if s.User != nil {
 		out.User = s.User.Name
@@ -135,7 +185,12 @@ func consumed(u *work.Usage) *apitype.Consumed {
 	if u == nil {
 		return nil
 	}
-	out := &apitype.Consumed{UserCPUSeconds: u.UserCPU.Seconds(), SystemCPUSeconds: u.SystemCPU.Seconds(), MaxRSSKiB: u.MaxRSSKiB, GPUMemoryMiB: u.GPUMemMiB}
+	out := &apitype.Consumed{
+		UserCPUSeconds:   u.UserCPU.Seconds(),
+		SystemCPUSeconds: u.SystemCPU.Seconds(),
+		MaxRSSKiB:        u.MaxRSSKiB,
+		GPUMemoryMiB:     u.GPUMemMiB,
+	}
 	if u.GPUSampled > 0 {
 		out.GPUUtilization = new(math.Round(1000*u.GPUBusy.Seconds()/u.GPUSampled.Seconds()) / 1000)
 	}
@@ -172,8 +227,8 @@ func IDs(ids []work.TaskID) (out []uint64) {
 	return out
 }
 
-// span formats a rounded duration, or returns "" if it is not positive.
-func span(d time.Duration) string {
+// formatDuration formats a rounded duration, or returns "" if it is not positive.
+func formatDuration(d time.Duration) string {
 	if d <= 0 {
 		return ""
 	}
@@ -189,7 +244,7 @@ func forecastOf(t *engine.Task) *apitype.Forecast {
 	if !f.Evident() {
 		return nil
 	}
-	return &apitype.Forecast{P50: span(f.P50), P90: span(f.P90), Basis: string(f.Basis), Samples: f.Samples}
+	return &apitype.Forecast{P50: formatDuration(f.P50), P90: formatDuration(f.P90), Basis: string(f.Basis), Samples: f.Samples}
 }
 
 // knownTime converts a time, or returns nil if it is unset or infinite.
@@ -203,9 +258,14 @@ func knownTime(t work.Time) *time.Time {
 // addElastic adds a task's idle and resize policies, its utilisation and its planned move.
 func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	x := t.Spec.Elastic
-	out.OnIdle, out.OnResize, out.Signal = string(x.OnIdle), string(x.OnResize), x.Signal
-	out.NoShare, out.NoPreempt, out.Labels = x.NoShare, x.NoPreempt, maps.Clone(x.Labels)
-	out.MinGPUs, out.MaxGPUs = cores(int64(x.MinMilli)), cores(int64(x.MaxMilli))
+	out.OnIdle = string(x.OnIdle)
+	out.OnResize = string(x.OnResize)
+	out.Signal = x.Signal
+	out.NoShare = x.NoShare
+	out.NoPreempt = x.NoPreempt
+	out.Labels = maps.Clone(x.Labels)
+	out.MinGPUs = cores(int64(x.MinMilli))
+	out.MaxGPUs = cores(int64(x.MaxMilli))
 	if t.State.Terminal() {
 		return
 	}
@@ -214,7 +274,13 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	}
 	out.ResizedBy = t.SizedBy
 	if t.State == work.StateRunning && t.Use.Kind != "" {
-		out.Usage = &apitype.Judged{Kind: string(t.Use.Kind), Since: t.Use.Since.Std(), Compute: t.Use.Compute, MemoryMiB: t.Use.MemMiB, Text: events.Use(t.Use)}
+		out.Usage = &apitype.Judged{
+			Kind:      string(t.Use.Kind),
+			Since:     t.Use.Since.Std(),
+			Compute:   t.Use.Compute,
+			MemoryMiB: t.Use.MemMiB,
+			Text:      events.Use(t.Use),
+		}
 	}
 	if t.Plan != nil {
 		out.Plan = st.plan(t)

@@ -10,8 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestPlanShown: of a move that was announced its tenant sees what it is and when, and of
-// who waits for it only tasks of its own.
+// A tenant sees the kind and time of a planned move, and the preemptor only if that is its own task.
 func TestPlanShown(t *testing.T) {
 	now := work.TimeOf(time.Date(2026, 12, 3, 10, 0, 0, 0, time.UTC))
 	e := engine.New(engine.Config{})
@@ -60,10 +59,10 @@ func TestPlanShown(t *testing.T) {
 	}
 }
 
-func TestExpect(t *testing.T) {
+func TestExpectedStart(t *testing.T) {
 	at := work.TimeOf(time.Date(2026, 12, 2, 14, 20, 0, 0, time.UTC))
 	var x apitype.Task
-	setExpectedStart(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // late is the end of time: not known
+	setExpectedStart(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // An infinite time means unknown.
 	if x.ExpectedStart == nil || !x.ExpectedStart.Equal(at.Std()) || x.ExpectedStartLate != nil {
 		t.Errorf("got %v and %v", x.ExpectedStart, x.ExpectedStartLate)
 	}
@@ -72,8 +71,8 @@ func TestExpect(t *testing.T) {
 	}
 }
 
-// TestAccepted are the numbers that admit in package engine refuses at.
-func TestAccepted(t *testing.T) {
+// The reported limits must match the engine's admission rules.
+func TestAdmissionLimits(t *testing.T) {
 	for _, x := range []struct {
 		pool        work.Pool
 		normal, low int // -1: any number
@@ -81,7 +80,7 @@ func TestAccepted(t *testing.T) {
 		{work.Pool{}, -1, -1}, {work.Pool{AskAt: 10}, -1, 10}, {work.Pool{Capacity: 1000, BackPressure: 0.8, AskAt: 10}, 800, 10},
 		{work.Pool{Capacity: 10, BackPressure: 0.8, AskAt: 10}, 8, 8}, {work.Pool{Capacity: 5, BackPressure: 0}, 0, 0},
 	} {
-		normal, low := accepted(x.pool)
+		normal, low := admissionLimits(x.pool)
 		number := func(n *int) int {
 			if n == nil {
 				return -1

@@ -23,7 +23,8 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		return out, err
 	}
 	out = apitype.Explanation{Task: st.task(x.Task), Code: string(x.Reason.Code), Message: x.Reason.Msg, Ahead: x.Ahead}
-	out.Task.Reason, out.Task.Borrowed = reason(x.Reason), st.Borrowed(x.Task)
+	out.Task.Reason = reason(x.Reason)
+	out.Task.Borrowed = st.Borrowed(x.Task)
 	if l := x.Task.Lease(); l != nil {
 		for i, m := range out.Task.Members {
 			if p := l.Parts[i]; p.QuotaMilli > 0 {
@@ -43,7 +44,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	}
 	st.addQueueDetails(&out, x)
 	if x.Task.Array != 0 {
-		out.Array = st.progress(x.Task)
+		out.Array = st.arrayProgress(x.Task)
 	}
 	if m := st.MaxRun(x.Task); m > 0 && !x.Task.State.Terminal() {
 		left := m - x.Task.LimitUsed(st.Now())
@@ -81,8 +82,8 @@ func (st *State) addQueueDetails(out *apitype.Explanation, x engine.Explanation)
 	}
 }
 
-// progress counts the tasks of an array by state. Tasks that are no longer retained are not counted.
-func (st *State) progress(t *engine.Task) *apitype.Progress {
+// arrayProgress counts the tasks of an array by state. Tasks that are no longer retained are not counted.
+func (st *State) arrayProgress(t *engine.Task) *apitype.Progress {
 	out := &apitype.Progress{Size: t.Spec.Array.Size()}
 	for i := range out.Size {
 		x := st.Task(t.Array + work.TaskID(i))

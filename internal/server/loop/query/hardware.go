@@ -86,8 +86,17 @@ func (r Reader) GPUModels() (models []string) {
 
 func (st *State) host(n int) apitype.Host {
 	h := st.Hosts()[n]
-	out := apitype.Host{Name: h.Info.Name, Driver: h.Info.Driver, Pool: h.Pool, Up: h.Up, CPUs: cores(h.Info.CPUMilli), FreeCPUs: cores(max(h.CPUMilli, 0)),
-		MemoryMiB: h.Info.MemMiB, FreeMemoryMiB: max(h.MemMiB, 0), GPUs: append([]int{}, h.GPUs...)}
+	out := apitype.Host{
+		Name:          h.Info.Name,
+		Driver:        h.Info.Driver,
+		Pool:          h.Pool,
+		Up:            h.Up,
+		CPUs:          cores(h.Info.CPUMilli),
+		FreeCPUs:      cores(max(h.CPUMilli, 0)),
+		MemoryMiB:     h.Info.MemMiB,
+		FreeMemoryMiB: max(h.MemMiB, 0),
+		GPUs:          append([]int{}, h.GPUs...),
+	}
 	for _, n := range h.GPUs {
 		if len(st.GPUs()[n].Held) == 0 {
 			out.FreeGPUs++
@@ -104,14 +113,28 @@ func (st *State) gpu(n int, scope Scope) apitype.GPU {
 	g := st.GPUs()[n]
 	h := st.Hosts()[g.Host]
 	model := st.Cluster().Board(g.Number).Model
-	out := apitype.GPU{GPU: g.Number, ID: g.ID, Model: g.Model, Host: h.Info.Name, Pool: h.Pool, Health: string(g.Health), Why: g.Why, Mode: string(g.Mode),
-		Units: model.Units, Taken: []int{}, Milli: g.Milli, MemoryMiB: model.MemoryMiB, Holders: []apitype.Holding{}}
+	out := apitype.GPU{
+		GPU:       g.Number,
+		ID:        g.ID,
+		Model:     g.Model,
+		Host:      h.Info.Name,
+		Pool:      h.Pool,
+		Health:    string(g.Health),
+		Why:       g.Why,
+		Mode:      string(g.Mode),
+		Units:     model.Units,
+		Taken:     []int{},
+		Milli:     g.Milli,
+		MemoryMiB: model.MemoryMiB,
+		Holders:   []apitype.Holding{},
+	}
 	for u := range model.Units {
 		if g.Mode == gpu.ModeWhole || g.Mask&(1<<u) != 0 {
 			out.Taken = append(out.Taken, u)
 		}
 	}
-	out.Capabilities, out.Replica = capabilities(st.Cluster(), n), h.Info.Sharing == gpu.SharingReplicas
+	out.Capabilities = capabilities(st.Cluster(), n)
+	out.Replica = h.Info.Sharing == gpu.SharingReplicas
 	st.addHealth(&out, n, scope)
 	for _, held := range g.Held {
 		out.Holders = append(out.Holders, st.holding(held.Owner, held.Slice, scope))
@@ -151,12 +174,14 @@ func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	if h.Health != gpu.HealthOK {
 		out.HealthSince = OptionalTime(h.Since)
 	}
-	out.Operator, out.Driver = verdict(h.Operator), verdict(h.Driver)
+	out.Operator = verdict(h.Operator)
+	out.Driver = verdict(h.Driver)
 	if out.Operator != nil && !scope.All {
 		out.Operator.By = someOperator
 	}
 	if f := st.FaultsOf(n); f.Count > 0 {
-		out.Faults, out.LastFault = f.Count, st.fault(&f.Last, scope)
+		out.Faults = f.Count
+		out.LastFault = st.fault(&f.Last, scope)
 	}
 }
 
@@ -191,7 +216,8 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 		if h.Gone() {
 			continue
 		}
-		counts, boards := map[string]int{}, map[string]gpu.Model{}
+		counts := map[string]int{}
+		boards := map[string]gpu.Model{}
 		for _, n := range h.GPUs {
 			board := st.Cluster().Board(n).Model
 			counts[board.Key]++
@@ -214,7 +240,9 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 				})
 			}
 			t := &types[i]
-			t.Hosts, t.CPUs, t.MemoryMiB = append(t.Hosts, h.Info.Name), min(t.CPUs, cpus), min(t.MemoryMiB, h.Info.MemMiB)
+			t.Hosts = append(t.Hosts, h.Info.Name)
+			t.CPUs = min(t.CPUs, cpus)
+			t.MemoryMiB = min(t.MemoryMiB, h.Info.MemMiB)
 		}
 	}
 	return types

@@ -34,7 +34,8 @@ func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task
 		}
 		if shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String(); t.Spec.Tenant != tenant && !slices.Contains(tried, shape) {
 			tried = append(tried, shape)
-			if worker = st.workerFor(t, workers); worker != 0 && waitsForGPUs(st.Why(t).Code) {
+			worker = st.workerFor(t, workers)
+			if worker != 0 && waitsForGPUs(st.Why(t).Code) {
 				return worker, t.ID
 			}
 		}
@@ -62,7 +63,8 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 			continue
 		}
 		if part := t.Lease().Parts[0].Part; part.Milli() <= spareMilli {
-			all, spareMilli = append(all, idleWorker{id, part}), spareMilli-part.Milli()
+			all = append(all, idleWorker{id, part})
+			spareMilli = spareMilli - part.Milli()
 		}
 	}
 	return all
@@ -72,7 +74,8 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 // GPUs for it. Otherwise a model would lose its warm engines for nothing.
 func (st *State) workerFor(t *engine.Task, workers []idleWorker) work.TaskID {
 	r, c := t.Spec.Request, st.Cluster()
-	models, perMember := c.Candidates(t.Spec.Pool, r), max(r.GPUs, 1)
+	models := c.Candidates(t.Spec.Pool, r)
+	perMember := max(r.GPUs, 1)
 	suits := func(n int) bool {
 		host := st.Hosts()[st.GPUs()[n].Host]
 		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(models, c.ModelOf(n)) &&

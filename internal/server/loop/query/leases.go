@@ -46,13 +46,26 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 }
 
 func (st *State) lease(t *engine.Task) apitype.Lease {
-	out := apitype.Lease{ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Request: t.Spec.Request.String(),
-		State: string(t.State), Reason: reason(t.Reason), Epoch: t.Epoch, Devices: []string{}, GivesBack: t.Spec.GivesBack, First: uint64(t.Array)}
+	out := apitype.Lease{
+		ID:        uint64(t.ID),
+		Name:      t.Spec.Name,
+		Tenant:    t.Spec.Tenant,
+		Pool:      t.Spec.Pool,
+		Request:   t.Spec.Request.String(),
+		State:     string(t.State),
+		Reason:    reason(t.Reason),
+		Epoch:     t.Epoch,
+		Devices:   []string{},
+		GivesBack: t.Spec.GivesBack,
+		First:     uint64(t.Array),
+	}
 	l := t.Lease()
 	if l == nil {
 		return out
 	}
-	out.Members, out.Enforcement, out.Recalled = st.members(l), string(l.Enforcement()), l.Recalled
+	out.Members = st.members(l)
+	out.Enforcement = string(l.Enforcement())
+	out.Recalled = l.Recalled
 	if t.State == work.StateRunning && !l.Closing {
 		out.Expires = OptionalTime(l.Until())
 		for _, p := range l.Parts {
@@ -85,21 +98,23 @@ func (r Reader) Terms(scope Scope, leases []apitype.Held, rejected map[work.Task
 }
 
 // term returns a lease's expiry after a renewal, or the reason why it was not renewed.
-func (st *State) term(scope Scope, h apitype.Held, refused error) apitype.Term {
+func (st *State) term(scope Scope, h apitype.Held, rejection error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
 	t, err := st.findTask(scope, work.TaskID(h.ID))
 	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
 		out.Expires = OptionalTime(l.Until())
-		if by, why, asked := st.Asked(l); asked {
-			out.Expires, out.Recalled, out.Reason = OptionalTime(by), true, new(reason(why))
+		if by, why, recalled := st.Asked(l); recalled {
+			out.Expires = OptionalTime(by)
+			out.Recalled = true
+			out.Reason = new(reason(why))
 		}
 		return out
 	}
 	if err != nil {
-		refused = LeaseNotFound(work.TaskID(h.ID))
+		rejection = LeaseNotFound(work.TaskID(h.ID))
 	}
-	why, known := errors.AsType[*work.Error](refused)
+	why, known := errors.AsType[*work.Error](rejection)
 	if !known { // It ended after the renewal.
 		out.Reason = new(reason(t.Reason))
 		return out

@@ -21,13 +21,19 @@ func (r Reader) Map(scope Scope) apitype.Map {
 	st := r.lock()
 	defer st.Unlock()
 	b := mapBuilder{State: st, scope: scope, tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
-	b.out = apitype.Map{Tenants: []string{}, Pools: []string{}, Models: []apitype.MapModel{}, Hosts: []apitype.MapHost{}, GPUs: []apitype.MapGPU{}}
+	b.out = apitype.Map{
+		Tenants: []string{},
+		Pools:   []string{},
+		Models:  []apitype.MapModel{},
+		Hosts:   []apitype.MapHost{},
+		GPUs:    []apitype.MapGPU{},
+	}
 	for _, h := range b.Hosts() {
 		if h.Gone() {
 			b.out.Hosts = append(b.out.Hosts, apitype.MapHost{})
 			continue
 		}
-		b.out.Hosts = append(b.out.Hosts, apitype.MapHost{Name: h.Info.Name, Pool: nth(b.pools, &b.out.Pools, h.Pool), Up: h.Up})
+		b.out.Hosts = append(b.out.Hosts, apitype.MapHost{Name: h.Info.Name, Pool: intern(b.pools, &b.out.Pools, h.Pool), Up: h.Up})
 	}
 	for _, g := range b.GPUs() {
 		if g.Gone() {
@@ -66,12 +72,15 @@ func (b *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
 	row := apitype.MapSlice{Start: s.Start, Units: b.units(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := b.Task(o.Task)
 	if t != nil && b.scope.Includes(t.Spec.Tenant) {
-		row.Task, row.Epoch, row.Member, row.Tenant = uint64(o.Task), o.Epoch, o.Member, nth(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+		row.Task = uint64(o.Task)
+		row.Epoch = o.Epoch
+		row.Member = o.Member
+		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Spec.Tenant)
 		if u, known := (*b.samples.Load())[sliceKey{o, id}]; known && u.Compute >= 0 {
 			row.Use = int(math.Round(100 * u.Compute))
 		}
 	} else if b.scope.seesOwner(t) {
-		row.Tenant = nth(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Spec.Tenant)
 	}
 	return row.Numbers()
 }
@@ -84,8 +93,8 @@ func (b *mapBuilder) units(s work.Slice) int {
 	return p.Units
 }
 
-// nth returns the index of a name in a list, appending the name if it is new.
-func nth(known map[string]int, list *[]string, name string) int {
+// intern returns the index of a name in a list, appending the name if it is new.
+func intern(known map[string]int, list *[]string, name string) int {
 	i, ok := known[name]
 	if !ok {
 		i = len(*list)

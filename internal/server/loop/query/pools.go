@@ -17,17 +17,19 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	st := r.lock()
 	defer st.Unlock()
 	var out []apitype.Pool
-	index, gone := map[string]int{}, map[string]bool{}
+	index := map[string]int{}
+	gone := map[string]bool{}
 	for i, p := range st.Pools() {
-		index[p.Name], gone[p.Name] = i, p.Place == work.PoolGone
+		index[p.Name] = i
+		gone[p.Name] = p.Place == work.PoolGone
 		x := apitype.Pool{Name: p.Name, Mode: string(p.InForce), Waiting: p.Waiting, Idle: p.Idle, Parked: p.Parked, Capacity: p.Capacity,
 			BorrowFrom: slices.Clone(p.BorrowFrom), Reserve: p.ReserveGPUs, LendGPUs: p.LendGPUs}
 		x.Throttled = st.Throttled(p.Name)
-		x.NormalUpTo, x.LowUpTo = accepted(p.Pool)
+		x.NormalUpTo, x.LowUpTo = admissionLimits(p.Pool)
 		if p.TTL > 0 {
 			x.TTL = work.FormatDuration(p.TTL)
 		}
-		modes(&x, p, scope)
+		addModes(&x, p, scope)
 		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
@@ -78,8 +80,8 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return gone[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
 }
 
-// accepted returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
-func accepted(p work.Pool) (normal, low *int) {
+// admissionLimits returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
+func admissionLimits(p work.Pool) (normal, low *int) {
 	if p.Capacity > 0 {
 		n := int(float64(p.Capacity) * p.BackPressure)
 		normal, low = &n, &n
@@ -91,16 +93,24 @@ func accepted(p work.Pool) (normal, low *int) {
 }
 
 func loan(d accounting.Debt) apitype.Loan {
-	x := apitype.Loan{Borrower: d.Borrower, GPUs: float64(d.Milli) / 1000, GPUHours: float64(d.GPUMs) / 3.6e6, Loans: d.Loans, Called: d.Called, LongestS: d.Longest.Seconds()}
+	x := apitype.Loan{
+		Borrower: d.Borrower,
+		GPUs:     float64(d.Milli) / 1000,
+		GPUHours: float64(d.GPUMs) / 3.6e6,
+		Loans:    d.Loans,
+		Called:   d.Called,
+		LongestS: d.Longest.Seconds(),
+	}
 	if d.Called > 0 {
 		x.MeanS = d.Took.Seconds() / float64(d.Called)
 	}
 	return x
 }
 
-// modes adds a pool's mode overrides. A tenant sees only its own.
-func modes(out *apitype.Pool, p engine.PoolView, scope Scope) {
-	out.Fallbacks, out.Fallback = p.Fallbacks, p.Unsettled
+// addModes adds a pool's mode overrides. A tenant sees only its own.
+func addModes(out *apitype.Pool, p engine.PoolView, scope Scope) {
+	out.Fallbacks = p.Fallbacks
+	out.Fallback = p.Unsettled
 	out.TenantModes = map[string]string{}
 	for tenant, mode := range p.TenantModes {
 		if scope.Includes(tenant) {
@@ -110,7 +120,9 @@ func modes(out *apitype.Pool, p engine.PoolView, scope Scope) {
 	if x := p.Change; x != nil {
 		out.ModeSince = new(x.At.Std())
 		if scope.All {
-			out.ModeBy, out.ModeWhy, out.ModeLog = x.By, x.Reason, x.Log
+			out.ModeBy = x.By
+			out.ModeWhy = x.Reason
+			out.ModeLog = x.Log
 		}
 	}
 }
@@ -127,8 +139,20 @@ func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := apitype.Shadow{Pool: pool, Mode: string(x.Mode), TellsMoves: x.Mode == work.Shadow, Since: st.Now().Add(-x.For).Std(), GPUs: x.Static, Needed: x.GPUs, Mean: x.Mean, Most: x.Most,
-		Parks: x.Parks, Wakes: x.Wakes, Idle: x.Idle, IdleIf: x.IdleIf}
+	out := apitype.Shadow{
+		Pool:       pool,
+		Mode:       string(x.Mode),
+		TellsMoves: x.Mode == work.Shadow,
+		Since:      st.Now().Add(-x.For).Std(),
+		GPUs:       x.Static,
+		Needed:     x.GPUs,
+		Mean:       x.Mean,
+		Most:       x.Most,
+		Parks:      x.Parks,
+		Wakes:      x.Wakes,
+		Idle:       x.Idle,
+		IdleIf:     x.IdleIf,
+	}
 	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", x.Mode, x.Static, x.GPUs)
 	if x.Wakes > 0 {
 		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*x.Found, x.Wakes)

@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// explained limits the queued tasks of a page that get a detailed reason. Each costs a scan of the pool.
-const explained = 100
+// maxExplained limits the queued tasks of a page that get a detailed reason. Each costs a scan of the pool.
+const maxExplained = 100
 
 // Active selects all non-terminal states in a filter.
 const Active = "active"
@@ -97,7 +97,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
 		case t.State != work.Queued:
-		case t.Held || t.Deferred || i < explained:
+		case t.Held || t.Deferred || i < maxExplained:
 			out[i].Reason = reason(st.Why(t))
 		default: // Listing its dependencies would cost a scan of them.
 			out[i].Reason = apitype.Reason{Code: string(work.WaitAfter), Message: "it depends on other tasks; show the task to see which"}
@@ -110,11 +110,34 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 // fields are private by default.
 func redacted(t apitype.Task) apitype.Task {
 	out := apitype.Task{
-		Redacted: true, ID: t.ID, Tenant: t.Tenant, User: t.User, Pool: t.Pool, Priority: t.Priority, Class: t.Class,
-		Request: t.Request, GPUs: t.GPUs, Gang: t.Gang, CPUs: t.CPUs, MemoryMiB: t.MemoryMiB,
-		State: t.State, Reason: apitype.Reason{Code: t.Reason.Code, Message: strings.ReplaceAll(t.Reason.Code, "_", " ")}, Held: t.Held, Position: t.Position,
-		Submitted: t.Submitted, Begin: t.Begin, Started: t.Started, RunSeconds: t.RunSeconds, MaxRuntime: t.MaxRuntime, RunsUntil: t.RunsUntil,
-		ExpectedStart: t.ExpectedStart, ExpectedStartLate: t.ExpectedStartLate, Array: t.Array, Index: t.Index, Size: t.Size, ArraySpec: t.ArraySpec,
+		Redacted:          true,
+		ID:                t.ID,
+		Tenant:            t.Tenant,
+		User:              t.User,
+		Pool:              t.Pool,
+		Priority:          t.Priority,
+		Class:             t.Class,
+		Request:           t.Request,
+		GPUs:              t.GPUs,
+		Gang:              t.Gang,
+		CPUs:              t.CPUs,
+		MemoryMiB:         t.MemoryMiB,
+		State:             t.State,
+		Reason:            apitype.Reason{Code: t.Reason.Code, Message: strings.ReplaceAll(t.Reason.Code, "_", " ")},
+		Held:              t.Held,
+		Position:          t.Position,
+		Submitted:         t.Submitted,
+		Begin:             t.Begin,
+		Started:           t.Started,
+		RunSeconds:        t.RunSeconds,
+		MaxRuntime:        t.MaxRuntime,
+		RunsUntil:         t.RunsUntil,
+		ExpectedStart:     t.ExpectedStart,
+		ExpectedStartLate: t.ExpectedStartLate,
+		Array:             t.Array,
+		Index:             t.Index,
+		Size:              t.Size,
+		ArraySpec:         t.ArraySpec,
 	}
 	for _, m := range t.Members {
 		out.Members = append(out.Members, apitype.Member{Member: m.Member, Host: m.Host, Phase: m.Phase, Slices: []apitype.Slice{}})
@@ -125,19 +148,20 @@ func redacted(t apitype.Task) apitype.Task {
 func (f *TaskFilter) matches(t *engine.Task, wanted map[work.State]bool) bool {
 	return (len(wanted) == 0 || wanted[t.State]) && matches(f.Tenant, t.Spec.Tenant) &&
 		matches(f.Pool, t.Spec.Pool) && matches(f.Name, t.Spec.Name) &&
-		(len(f.ID) == 0 || f.names(t.ID) || t.Array != 0 && f.names(t.Array)) &&
+		(len(f.ID) == 0 || f.hasID(t.ID) || t.Array != 0 && f.hasID(t.Array)) &&
 		(t.Ended == 0 || !t.Ended.Std().Before(f.Since))
 }
 
-// names reports whether the filter lists an ID. The list must be sorted.
-func (f *TaskFilter) names(id work.TaskID) bool {
+// hasID reports whether the filter lists an ID. The list must be sorted.
+func (f *TaskFilter) hasID(id work.TaskID) bool {
 	_, found := slices.BinarySearch(f.ID, uint64(id))
 	return found
 }
 
 // parseStates converts a list of states, which the API has validated, to a set.
 func parseStates(filter []string) map[work.State]bool {
-	words, out := strings.Split(strings.Join(filter, ","), ","), map[work.State]bool{}
+	words := strings.Split(strings.Join(filter, ","), ",")
+	out := map[work.State]bool{}
 	for _, st := range work.States() {
 		if slices.Contains(words, string(st)) || !st.Terminal() && slices.Contains(words, Active) {
 			out[st] = true
@@ -157,7 +181,7 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 			continue
 		}
 		eligible++
-		if eligible <= explained {
+		if eligible <= maxExplained {
 			if why := r.whyQueued(work.TaskID(t.ID)); why.Code != "" {
 				t.Reason = reason(why)
 			}

@@ -22,8 +22,16 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 			continue
 		}
 		index[t.Name] = len(out)
-		x := apitype.Tenant{Name: t.Name, LimitGPUs: t.LimitGPUs, Guarantee: t.GuaranteeGPUs, MaxWaiting: t.MaxWaiting, MaxRunning: t.MaxRunning,
-			Weight: cmp.Or(t.Weight, 1), Tokens: tokens[t.Name], HeldGPUs: float64(st.HeldMilli(t.Name)) / 1000}
+		x := apitype.Tenant{
+			Name:       t.Name,
+			LimitGPUs:  t.LimitGPUs,
+			Guarantee:  t.GuaranteeGPUs,
+			MaxWaiting: t.MaxWaiting,
+			MaxRunning: t.MaxRunning,
+			Weight:     cmp.Or(t.Weight, 1),
+			Tokens:     tokens[t.Name],
+			HeldGPUs:   float64(st.HeldMilli(t.Name)) / 1000,
+		}
 		x.Configured = t.Source == work.FromConfig
 		x.Limits, x.Held = st.resourcesOf(t)
 		out = append(out, x)

@@ -73,7 +73,7 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 		}
 		return caller{}, errUnknownToken
 	}
-	t := s.host.Known().Tokens[id]
+	t := s.loop.Auth().Tokens[id]
 	now := work.TimeOf(s.now())
 	switch {
 	case containsHash(t.Hashes(now), hash):
@@ -85,7 +85,11 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 		return caller{}, errUnknownToken
 	}
 	s.lastUsed.Store(id, now)
-	c.Role, c.readOnly, c.Tenant, c.Name, c.Expires = t.Role, t.ReadOnly, t.Tenant, t.Name, t.Expires.Std()
+	c.Role = t.Role
+	c.readOnly = t.ReadOnly
+	c.Tenant = t.Tenant
+	c.Name = t.Name
+	c.Expires = t.Expires.Std()
 	return c, nil
 }
 

@@ -13,12 +13,12 @@ import (
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.host.Known().Tenants[id.Pays].Owner == id.Owner {
+	if s.loop.Auth().Tenants[id.Pays].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, exists := s.host.Known().Tenants[id.Pays]
+	t, exists := s.loop.Auth().Tenants[id.Pays]
 	if !exists {
 		t = work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
 	} else if t.Source == work.FromDefaults && s.cfg.NewTenants > 0 { // It was removed from the configuration before its user's first request.
@@ -37,7 +37,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 		}
 	}
 	t.Owner = id.Owner
-	_, err := s.host.Do(ctx, engine.SetTenant{Tenant: t})
+	_, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
@@ -47,7 +47,7 @@ func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatu
 	if err != nil {
 		return t, err
 	}
-	return t, s.checkTaskAccess(who(ctx), t)
+	return t, s.checkTaskAccess(callerFrom(ctx), t)
 }
 
 // checkTaskAccess refuses a caller who would act as another Unix user by entering a task. The members
@@ -58,7 +58,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
 	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||
-		c.User == nil && s.host.Known().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) {
+		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) {
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
@@ -66,7 +66,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 
 // defaultTenant is the tenant of a caller's submissions that name none, or "" if it has none.
 func (s *server) defaultTenant(c caller) string {
-	if c.Pays == "" && c.Kind == auth.KindUser && s.host.Known().Tenant(FirstTenant) {
+	if c.Pays == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(FirstTenant) {
 		return FirstTenant
 	}
 	return c.Pays

@@ -18,8 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// TestPeople: users of the machine come in without a token, have a tenant of their own, and run
-// tasks as nobody but themselves.
+// Local users need no token, get their own tenant, and can run tasks only as themselves.
 func TestPeople(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) { c.AsUsers, c.NewTenants = true, 3 }})
 	user := func(name string, uid uint32, role work.Role) auth.Identity {
@@ -49,7 +48,7 @@ func TestPeople(t *testing.T) {
 	}))
 	defer srv.Close()
 	w.url = srv.URL
-	call := func(who, method, path, body string, status int, says string) answer {
+	call := func(who, method, path, body string, status int, says string) response {
 		t.Helper()
 		a := w.call("", method, path, body, "Peer", who)
 		if a.status != status || !strings.Contains(a.body, says) {
@@ -62,7 +61,7 @@ func TestPeople(t *testing.T) {
 		var task apitype.Task
 		ok(t, json.Unmarshal([]byte(call(who, "POST", "/v1/tasks", body, 201, "").body), &task))
 		var spec *work.Spec
-		w.host.Read(func(e *engine.Engine) { spec = e.Task(work.TaskID(task.ID)).Spec })
+		w.host.Inspect(func(e *engine.Engine) { spec = e.Task(work.TaskID(task.ID)).Spec })
 		return spec
 	}
 	call("ann", "GET", "/v1/whoami", "", 200, `"tenant":"ann"`)
@@ -107,7 +106,7 @@ func TestPeople(t *testing.T) {
 	submit("root", task+`,"tenant":"models"}`)
 	call("ada", "GET", "/v1/tasks/5/files", "", 403, "a model worker that runs as root")
 	call("ada", "PUT", "/v1/tenants/ann", `{"limit_gpus":5}`, 200, "")
-	call("another ann", "GET", "/v1/whoami", "", 403, "a previous user with your name") // who owns a tenant is no limit of it
+	call("another ann", "GET", "/v1/whoami", "", 403, "a previous user with your name") // Updating a tenant keeps its owner.
 
 	// A token of a user's tenant gives no more than the user has.
 	call("nobody", "GET", "/v1/whoami", "", 200, "")
@@ -116,7 +115,7 @@ func TestPeople(t *testing.T) {
 	if a := w.call(made.Token, "POST", "/v1/tasks", task+`}`); a.status != 201 {
 		t.Fatal(a.body)
 	}
-	w.host.Read(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
+	w.host.Inspect(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
 	if s.User == nil || s.User.UID != 65534 {
 		t.Errorf("a token's task runs as %+v", s.User)
 	}
@@ -133,14 +132,14 @@ func TestPeople(t *testing.T) {
 	page := session("Authorization", session("Peer", "ann"))
 	for what, header := range map[string][]string{"a page": {"Authorization", page}, "a task of a token": {"Peer", "ann confined"}} {
 		a := w.call("", "POST", "/v1/tasks", task+`,"shell":{"dir":"/here"}}`, header...)
-		w.host.Read(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
+		w.host.Inspect(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
 		if shell, err := w.secrets.Shell("ann", s.Shell); a.status != 201 || err != nil || shell.Dir != "/here" || shell.Limits != nil {
 			t.Errorf("what %s submits counts as typed: %d %+v, %v", what, a.status, shell, err)
 		}
 	}
 }
 
-// journalLacks looks for what must not be stored.
+// journalLacks checks that the journal does not contain a string.
 func (w *world) journalLacks(text string) {
 	w.t.Helper()
 	ok(w.t, w.journal.Load(w.t.Context(), func(uint64, []byte) error { return nil }, func(seq uint64, b []byte) error {

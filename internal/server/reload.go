@@ -31,26 +31,26 @@ func (s *Server) Reload(ctx context.Context, c config.Config) error {
 		_, _, undo := models.Reload(ctx, oldModels)
 		return errors.Join(err, undo)
 	}
-	s.o.Log.Info("reloaded the tenants and models of the configuration file; its other settings need a restart",
+	s.opts.Log.Info("reloaded the tenants and models of the configuration file; its other settings need a restart",
 		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
 	return nil
 }
 
-func (s *Server) configureTenants(ctx context.Context, h *loop.Host) error {
-	tenants := s.o.Config.WorkTenants()
+func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
+	tenants := s.opts.Config.WorkTenants()
 	if reloaded := s.tenants.Load(); reloaded != nil {
 		tenants = *reloaded
 	}
-	for _, warning := range api.QuotaWarnings(h, tenants) {
-		s.o.Log.Warn(warning)
+	for _, warning := range api.QuotaWarnings(l, tenants) {
+		s.opts.Log.Warn(warning)
 	}
 	for _, t := range tenants {
-		if t.Name != work.AnyTenant && !h.Known().Tenant(t.Name) { // An interrupted removal may have left secrets under this name.
-			if err := access.Secrets(s.o.Config).RemoveAll(t.Name); err != nil {
+		if t.Name != work.AnyTenant && !l.Auth().HasTenant(t.Name) { // An interrupted removal may have left secrets under this name.
+			if err := access.Secrets(s.opts.Config).RemoveAll(t.Name); err != nil {
 				return err
 			}
 		}
 	}
-	_, err := h.Do(ctx, engine.ConfigureTenants{Tenants: tenants, UserLimitGPUs: s.o.Config.Auth.Users.LimitGPUs})
+	_, err := l.Apply(ctx, engine.ConfigureTenants{Tenants: tenants, UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs})
 	return err
 }

@@ -14,9 +14,13 @@ import (
 // EngineConfig extracts the engine's configuration.
 func EngineConfig(c config.Config) engine.Config {
 	cfg := engine.Config{
-		AllocTimeout: time.Duration(c.Allocation.Timeout), AllocRetries: c.Allocation.Retries,
-		Sharers: c.Sharing.Tasks, Topology: c.Allocation.Topology, Grace: time.Duration(c.Allocation.Grace), MaxGrace: time.Duration(c.Allocation.MaxGrace),
-		KeepEnded: c.Server.Keep,
+		AllocTimeout: time.Duration(c.Allocation.Timeout),
+		AllocRetries: c.Allocation.Retries,
+		Sharers:      c.Sharing.Tasks,
+		Topology:     c.Allocation.Topology,
+		Grace:        time.Duration(c.Allocation.Grace),
+		MaxGrace:     time.Duration(c.Allocation.MaxGrace),
+		KeepEnded:    c.Server.Keep,
 	}
 	for _, m := range gpu.Builtin() {
 		cfg.Models = append(cfg.Models, gpu.NewGeometry(m))

@@ -1,0 +1,75 @@
+package cluster
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/server/loop"
+)
+
+// pollInterval is how often a follower polls the journal's status.
+const pollInterval = 500 * time.Millisecond
+
+// pollStatus tracks the leader's address and this follower's replication lag until ctx ends.
+func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for {
+		polledAt := time.Now()
+		s, err := m.Journal.Status(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		behind := uint64(0)
+		if err == nil {
+			m.leader.Store(nil)
+			m.remoteSite.Store(s.Elsewhere) // Set this first, because the proxy needs it to interpret a loopback address.
+			if s.Leader != "" && !s.Self {
+				m.leader.Store(&s.Leader)
+			}
+			replayed := l.LastEvent()
+			behind = s.Last - min(s.Last, replayed)
+			lag.observe(polledAt, s.Last, replayed)
+		}
+		m.ReportRole(false, behind, lag.since(time.Now()))
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// lagTracker tracks the latest time up to which a follower has replayed every fact. Its responses and authentication
+// are as of that time: a token revoked since then still works here.
+type lagTracker struct {
+	syncedAt   atomic.Pointer[time.Time]
+	targetTime time.Time // the time of the poll that returned targetSeq
+	targetSeq  uint64
+}
+
+func newLagTracker(at time.Time) *lagTracker {
+	t := &lagTracker{targetTime: at}
+	t.syncedAt.Store(&at)
+	return t
+}
+
+// observe records a poll, given the last sequence numbers in the journal and on this follower. Under continuous
+// writes a follower never matches the latest poll, so it is also compared with an earlier one.
+func (t *lagTracker) observe(polledAt time.Time, stored, replayed uint64) {
+	if replayed >= t.targetSeq {
+		synced := t.targetTime
+		t.targetTime, t.targetSeq = polledAt, stored
+		if replayed >= stored {
+			synced = polledAt
+		}
+		t.syncedAt.Store(&synced)
+	}
+}
+
+func (t *lagTracker) since(now time.Time) time.Duration { return now.Sub(*t.syncedAt.Load()) }
+
+// staleAfter is the lag at which a follower stops serving the API. It allows for a leader election or a Redis
+// failover.
+func (m *Member) staleAfter() time.Duration { return max(5*m.Lease, 5*time.Second) }

@@ -1,0 +1,211 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/server/api"
+	"github.com/gpupool/gpupool/internal/server/backup"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/server/endhook"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/serving"
+)
+
+// openLoop recovers an event loop from the journal, and seeds the metrics with its state.
+func (s *Server) openLoop(ctx context.Context) (*loop.Loop, error) {
+	s.watchers.Drain() // Deliver the previous loop's commits first.
+	if s.traces != nil {
+		s.traces.Stop()
+	}
+	l, err := loop.Open(ctx, s.loopConfig)
+	if err == nil {
+		l.Inspect(s.tasks.Seed)
+		s.metrics.Seed(l.View())
+	}
+	return l, err
+}
+
+// reconcile reconciles the recovered state with the site, before this server's loop starts as the leader.
+func (s *Server) reconcile(l *loop.Loop) error {
+	if err := checkJournalCurrent(l, filepath.Join(s.opts.Config.Server.Data, "run")); err != nil {
+		return err
+	}
+	if err := discardUnknownOutput(l, filepath.Join(s.opts.Config.Server.Data, datadir.Output)); err != nil {
+		return err
+	}
+	if s.site.Recover != nil {
+		if err := s.site.Recover(); err != nil {
+			return err
+		}
+	}
+	if s.site.Adopter != nil {
+		s.site.Adopter.Recover(l.Adopted())
+	}
+	l.Inspect(s.access.Shells.Seed)
+	if s.traces != nil {
+		s.traces.Start(l.View().At)
+	}
+	return nil
+}
+
+// startServices applies the configuration to a running loop and starts the background services, before any request is
+// served.
+func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
+	if _, err := l.Apply(ctx, engine.SetPools{Pools: s.opts.Config.WorkPools()}); err != nil {
+		return err
+	}
+	if err := ensureFirstTenant(ctx, l); err != nil {
+		return err
+	}
+	awaitInventory(ctx, l)
+	if err := s.configureTenants(ctx, l); err != nil { // Running tasks need the server more than it needs new quotas.
+		s.opts.Log.Error("the tenants of the configuration file were not applied; send SIGHUP to try again", "err", err)
+	}
+	go s.modelsOf(l).Run(ctx)
+	go s.sweepFiles(ctx, s.taskFiles(l))
+	go endhook.Run(ctx, l, endhook.Policy(s.opts.Config.Tasks.Webhooks))
+	if s.site.Adopter != nil {
+		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config})
+	}
+	s.publishAddress()
+	return nil
+}
+
+// modelsOf returns the model gateway of a loop, creating it on first use. Only the leader runs it.
+func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
+	if models := s.serving.Load(); models != nil && models.Host == l {
+		return models
+	}
+	c := s.opts.Config
+	hostMiB, err := work.ParseMiB(cmp.Or(os.Getenv("GPUPOOL_MODELS_HOST_MEMORY"), "0"))
+	if err != nil {
+		s.opts.Log.Warn("GPUPOOL_MODELS_HOST_MEMORY is ignored", "err", err)
+	}
+	models := s.newServing(serving.Options{
+		Remote:    s.site.Adopter != nil,
+		HostMiB:   hostMiB,
+		NoPrewarm: !c.PrewarmModels,
+		Host:      l,
+		Programs:  s.site,
+		Worker:    s.opts.Worker,
+		Pool:      c.WorkPools()[0].Name,
+		Fixed:     c.Models,
+		Limits:    &openai.Limits{AtOnce: c.Limits.Asks, Tokens: c.Limits.Tokens, Bytes: 512 << 20},
+		Used:      s.metrics,
+		Log:       s.opts.Log,
+		Usage:     filepath.Join(c.Server.Data, datadir.ModelUsage),
+		Savings:   filepath.Join(c.Server.Data, "model-savings.json"),
+		Requests:  s.requests,
+	})
+	s.serving.Store(models)
+	return models
+}
+
+// publishAddress writes this server's address to the data directory, where local clients find it.
+func (s *Server) publishAddress() {
+	file, err := datadir.Tell(s.opts.Config.Server.Data, s.address())
+	if err != nil {
+		s.opts.Log.Warn("cannot publish the server's address; local clients need --server", "err", err)
+	}
+	s.addressFile.Close() //nolint:errcheck // It is nil or superseded.
+	s.addressFile = file
+}
+
+// ensureFirstTenant creates the default tenant in a new installation, so that the first command works without setup.
+func ensureFirstTenant(ctx context.Context, l *loop.Loop) error {
+	if submitted, _ := l.Counts(); submitted > 0 || len(l.Auth().Tenants) > 0 {
+		return nil
+	}
+	_, err := l.Apply(ctx, engine.SetTenant{Tenant: work.Tenant{Name: api.FirstTenant}})
+	return err
+}
+
+// inventoryTimeout bounds the wait for the site's first inventory.
+const inventoryTimeout = 5 * time.Second
+
+// awaitInventory waits up to inventoryTimeout for the first host. Until then, admission cannot reject tasks that fit
+// no host.
+func awaitInventory(ctx context.Context, l *loop.Loop) {
+	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
+	defer cancel()
+	_ = l.Await(ctx, func(loop.Event) (bool, error) { // The server also starts without hosts.
+		hosts, _ := l.Hosts(0, 1)
+		return len(hosts) > 0, nil
+	})
+}
+
+// attempt is a directory of one member of a task, named TASK.EPOCH.MEMBER.
+type attempt struct {
+	path  string
+	task  work.TaskID
+	epoch uint32
+}
+
+// unknownAttempts lists the attempts in a directory that are newer than the journal. The directory need not exist.
+func unknownAttempts(l *loop.Loop, dir string) (unknown []attempt, err error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, entry := range entries {
+		a := attempt{path: filepath.Join(dir, entry.Name())}
+		if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
+			continue
+		}
+		if t := l.Status(a.task); !t.Forgotten && (t.Spec == nil || t.Epoch < a.epoch) {
+			unknown = append(unknown, a)
+		}
+	}
+	return unknown, err
+}
+
+// discardUnknownOutput removes the recorded output of attempts that are newer than the journal, as after
+// a backup was restored. Their IDs will be used again, perhaps for another tenant's tasks.
+func discardUnknownOutput(l *loop.Loop, dir string) error {
+	unknown, err := unknownAttempts(l, dir)
+	for _, a := range unknown {
+		err = errors.Join(err, os.RemoveAll(a.path))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot remove the output of tasks that the journal does not know: %w", err)
+	}
+	return nil
+}
+
+// checkJournalCurrent fails if the journal is older than the attempts on this machine. It would reuse their task IDs and
+// epochs, and mistake old processes for new ones. Facts are durable before anything starts, so this happens only
+// if the journal was rolled back.
+func checkJournalCurrent(l *loop.Loop, runDir string) error {
+	unknown, err := unknownAttempts(l, runDir)
+	if err != nil {
+		return fmt.Errorf("cannot read the task state directory: %w", err)
+	}
+	if len(unknown) == 0 {
+		return nil
+	}
+	a := unknown[len(unknown)-1]
+	return fmt.Errorf("the journal is older than what ran here: it does not know that task %d was started for the %d. time. If it was put back to older data on purpose, "+
+		"end what still runs and move %s away (docs/operations.md); else find the newer journal", a.task, a.epoch, filepath.Clean(runDir))
+}
+
+// lead starts the backup socket and the leader's other services. They run until ctx ends.
+func (s *Server) lead(ctx context.Context, l *loop.Loop) error {
+	j := s.loopConfig.Journal
+	if s.opts.Config.Journal.Shared() { // gpupool backup reads a shared journal directly.
+		j = nil
+	}
+	if err := backup.Serve(ctx, s.opts.Config.Server.Data, j, s.modelsOf(l).FlushUsage); err != nil {
+		s.opts.Log.Warn("gpupool backup will need this server stopped", "err", err)
+	}
+	return s.startServices(ctx, l)
+}
