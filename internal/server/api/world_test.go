@@ -3,6 +3,7 @@ package api_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -42,6 +43,7 @@ type world struct {
 	secrets secrets.Store
 	drv     *fake.Driver
 	runs    *members
+	config  api.Config
 	handler http.Handler
 	host    *loop.Loop
 	stop    func() // stops the loop and waits for it
@@ -135,7 +137,9 @@ func (w *world) run() {
 	w.host = h
 	w.stop = sync.OnceFunc(func() {
 		cancel()
-		ok(w.t, <-ended)
+		if err := <-ended; !errors.Is(err, errInjected) {
+			ok(w.t, err)
+		}
 	})
 	w.t.Cleanup(w.stop)
 	cfg := api.Config{Loop: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
@@ -151,6 +155,7 @@ func (w *world) run() {
 	if w.change != nil {
 		w.change(&cfg)
 	}
+	w.config = cfg
 	w.handler = api.New(cfg)
 }
 

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -48,5 +49,33 @@ func TestFacts(t *testing.T) {
 	all = nil
 	if err := Select(t.Context(), cfg, j, Filter{Task: 1}, show); err != nil || len(all) != 1 || all[0].Tenant != "ann" {
 		t.Errorf("the facts of task 1: %+v, %v", all, err)
+	}
+}
+
+func TestFilterAndCompact(t *testing.T) {
+	j := memory.New()
+	w, err := loop.Recover(t.Context(), engine.Config{}, j, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"a", "b", "c", "d"} {
+		if _, err := w.Apply(t.Context(), 1, engine.SetTenant{Tenant: work.Tenant{Name: name}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for filter, want := range map[Filter][]uint64{{From: 2, To: 3}: {2, 3}, {Tail: 2}: {3, 4}, {To: 2, Tail: 1}: {2}, {Follow: true}: nil} {
+		var got []uint64
+		err := Select(t.Context(), engine.Config{}, j, filter, func(ev apitype.Event) error {
+			got = append(got, ev.Seq)
+			return nil
+		})
+		if !slices.Equal(got, want) || (err != nil) != filter.Follow { // Only a shared journal can be followed.
+			t.Errorf("%+v selects %v, %v; want %v", filter, got, err, want)
+		}
+	}
+	for _, want := range []Summary{{Records: 4, Last: 4}, {Snapshot: 4, Last: 4}} {
+		if got, err := Compact(t.Context(), engine.Config{}, j, func(int) {}); err != nil || got != want {
+			t.Errorf("Compact found %+v, %v; want %+v", got, err, want)
+		}
 	}
 }
