@@ -107,7 +107,7 @@ func exists(path string) bool {
 
 // adopt queues a held pod of a namespace.
 func (s leader) adopt(t *testing.T, namespace string) work.TaskID {
-	result := s.adopter.queue.Submit(t.Context(), []work.Spec{{Tenant: namespace, Adopted: "pod", Hold: true, Request: work.Request{GPUs: 1}}})[0]
+	result := s.adopter.queue.Submit(t.Context(), []work.Spec{{Tenant: namespace, Adopted: "pod", Command: []string{"x"}, Hold: true, Request: work.Request{GPUs: 1}}})[0]
 	must(t, result.Err)
 	return result.Task
 }

@@ -82,3 +82,15 @@ func TestOldestSessionIsEvicted(t *testing.T) {
 		}
 	}
 }
+
+func TestStreamsEndWithTheCredential(t *testing.T) {
+	s := &authenticator{server: &server{}}
+	for name, c := range map[string]caller{
+		"ended session":    {session: "unknown"},
+		"expired ID token": {Identity: auth.Identity{Expires: time.Unix(1, 0)}},
+	} {
+		if s.stillValid(c) {
+			t.Errorf("a caller with an %s is still valid", name)
+		}
+	}
+}

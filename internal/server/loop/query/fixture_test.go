@@ -83,7 +83,7 @@ func (f *fixture) submit(gpus string, spec work.Spec) work.TaskID {
 	spec.Tenant = cmp.Or(spec.Tenant, "ann")
 	spec.Pool = cmp.Or(spec.Pool, "p")
 	spec.Priority = work.Normal
-	if !spec.External() && spec.Adopted == "" {
+	if !spec.External() {
 		spec.Command = []string{"x"}
 	}
 	return f.apply(engine.Submit{Spec: spec})

@@ -69,10 +69,12 @@ func TestPools(t *testing.T) {
 	f := newFixture(t, newHost("a", 3))
 	f.setPools(
 		work.Pool{Name: "p", Mode: work.Dynamic, TTL: time.Hour, LendGPUs: 1},
-		work.Pool{Name: "q", Mode: work.Dynamic, Hosts: []string{"none"}, BorrowFrom: []string{"p"}},
+		work.Pool{Name: "q", Mode: work.Dynamic, Hosts: []string{"none"}, AskAt: 1, BorrowFrom: []string{"p"}},
 	)
 	f.apply(engine.JudgeGPU{GPU: 2, Do: gpu.VerdictCordon, By: "root"})
-	f.submit("1", work.Spec{Pool: "q"})
+	for range 2 { // A pool borrows only when it has a backlog.
+		f.submit("1", work.Spec{Pool: "q"})
+	}
 	pools := f.Pools(admin)
 	p := pools[0]
 	f.expect(`"1h",3,1,1,1,"q",null`, p.TTL, p.GPUs, p.FreeGPUs, p.Cordoned, p.HeldGPUs, p.Lent[0].Borrower, p.Shadow)

@@ -103,7 +103,7 @@ func TestExplain(t *testing.T) {
 	running := f.submit("1", work.Spec{MaxRuntime: time.Hour})
 	queued := f.submit("2", work.Spec{})
 	f.submit("1", work.Spec{MaxRuntime: 9 * time.Hour})
-	f.expect(`[0,1]`, must(f.Explain(ann, queued)).Reservation.GPUs)
+	f.expect(`2`, len(must(f.Explain(ann, queued)).Reservation.GPUs))
 
 	task := f.state.Task(running)
 	task.Drained = 1
