@@ -83,6 +83,7 @@ func withLeader(t *testing.T, test func(*testing.T, leader)) {
 		defer func() {
 			stop()
 			time.Sleep(time.Minute)
+			synctest.Wait()
 			s.serving.Load().Close()
 			_ = s.addressFile.Close()
 		}()
