@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -14,7 +16,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // idle is a line whose only task was just found to idle.
@@ -74,5 +79,99 @@ func TestKeepsUsersSuspension(t *testing.T) {
 	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1}))
 	if slices.Contains(did, http.MethodPatch) {
 		t.Errorf("it was stopped by %q", did)
+	}
+}
+
+// adopt makes a gated pod the fixture's member. Once ungated, the pod is bound at once.
+func (f *fixture) adopt(b kubetest.PodBuilder) {
+	f.spec.Adopted = "group"
+	f.updatePod(b.Gated().Pod.DeepCopy(), false)
+	f.pods.Add(members.NewTaskPods(site.Adopted{Task: 1, Epoch: 1, Members: 1}, []*corev1.Pod{b.Pod}))
+	f.stub.Reply("PATCH pods/p", b.BoundTo("n").Pod)
+}
+
+func TestAdoptedPodIsSteered(t *testing.T) {
+	const nominate, ungate = "PATCH pods/p/status", "PATCH pods/p"
+	pod := func() kubetest.PodBuilder { return kubetest.MakePod("p") }
+	for name, c := range map[string]struct {
+		pod                     kubetest.PodBuilder
+		gang, staggered, pinned bool
+		writes                  []string
+		err                     string
+	}{
+		"bare pod":               {pod: pod(), writes: []string{nominate, ungate}},
+		"replaceable pod":        {pod: pod().OwnedBy("apps/v1", "ReplicaSet"), writes: []string{ungate}, pinned: true},
+		"larger than its lease":  {pod: pod().Requests(1, 2), err: "needs more CPU or memory"},
+		"misfit in a loose gang": {pod: pod().Requests(9, 0).OfJob(), gang: true, writes: []string{ungate}},
+		"late misfit":            {pod: pod().Requests(9, 0), staggered: true, writes: []string{ungate}},
+		"late misfit that needs its node": {
+			pod: pod().Requests(1, 99).Annotation(podinfo.AnnotationGPUs, "20GiB"), staggered: true, err: "other pods are using the CPU",
+		},
+	} {
+		scenario(t, name, func(f *fixture) {
+			f.adopt(c.pod)
+			if c.gang {
+				f.spec.Members = 2
+			}
+			if c.staggered {
+				f.spec.Adopted += podinfo.MarkStaggered
+			}
+			f.o.Image = ""
+			unittest.Contains(f.t, "Start", f.start(), c.err)
+			f.expectWrites(c.writes...)
+			unittest.Equal(f.t, "pinned", strings.Contains(f.stub.Body(ungate), "affinity"), c.pinned)
+		})
+	}
+}
+
+func TestUnboundPodIsEvictedOnlyIfPinnedAndRecreated(t *testing.T) {
+	for name, pod := range map[string]kubetest.PodBuilder{
+		"replica":   kubetest.MakePod("p").OwnedBy("apps/v1", "ReplicaSet"),
+		"nominated": kubetest.MakePod("p").OfJob(),
+		"bare":      kubetest.MakePod("p").Annotation(podinfo.AnnotationGPUs, "20GiB"),
+	} {
+		scenario(t, name, func(f *fixture) {
+			f.adopt(pod)
+			f.stub.Reply("PATCH pods/p", pod.BoundTo("").Unschedulable().Pod)
+			kubetest.Must(f.t, f.start())
+			time.Sleep(time.Minute)
+			unittest.Equal(f.t, "evicted", strings.Contains(f.stub.TakeWrites(), "eviction"), name == "replica")
+		})
+	}
+}
+
+func TestAdoptedPodLifecycle(t *testing.T) {
+	scenario(t, "its Job is suspended until it has ended", func(f *fixture) {
+		f.adopt(kubetest.MakePod("p").OfJob())
+		kubetest.Must(f.t, f.start())
+		kubetest.Must(f.t, f.Stop(f.t.Context(), f.spec.ID, 0, ""))
+		unittest.Contains(f.t, "after Stop", f.stub.Body("PATCH jobs/owner"), `"suspend":true`)
+		f.updatePod(kubetest.MakePod("p").OfJob().Adopted(0).Pod, true)
+		synctest.Wait()
+		unittest.Contains(f.t, "after its end", f.stub.Body("PATCH jobs/owner"), `"suspend":false`)
+		f.stub.TakeWrites()
+		kubetest.Must(f.t, f.Forget(f.t.Context(), f.spec.ID))
+		f.expectWrites()
+	})
+	scenario(t, "ungating fails in the background", func(f *fixture) {
+		f.adopt(kubetest.MakePod("p"))
+		f.stub.Reply("PATCH pods/p", http.StatusServiceUnavailable)
+		kubetest.Must(f.t, f.start())
+		f.stub.Reply("PATCH pods/p", http.StatusBadRequest)
+		status, err := f.Wait(f.t.Context(), f.spec.ID)
+		kubetest.Must(f.t, err)
+		unittest.Contains(f.t, "exit", status.Exit.Lost, "cannot ungate pod team/p")
+	})
+	for _, status := range []int{http.StatusOK, http.StatusNotFound, http.StatusBadRequest} {
+		scenario(t, fmt.Sprint("ungating its replacement returns ", status), func(f *fixture) {
+			f.updatePod(kubetest.MakePod("failed").OfJob().Adopted(0).Exited(1).Pod, false)
+			f.adopt(kubetest.MakePod("p").OfJob())
+			if status != http.StatusOK {
+				f.stub.Reply("PATCH pods/p", status)
+			}
+			f.replace(f.t.Context(), f.spec)
+			synctest.Wait()
+			unittest.Equal(f.t, "requeued", f.pods.Status(f.spec.ID).Exit != nil, status == http.StatusBadRequest)
+		})
 	}
 }

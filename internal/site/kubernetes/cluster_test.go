@@ -26,6 +26,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // TestAllocates: a call that fails as the server begins does not hide what is claimed until it begins anew.
@@ -154,4 +155,34 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		looks("it is gone", "", "no dcgm-exporter")
 		c.wait.Wait()
 	})
+}
+
+func TestTrimObjectKeepsOnlyClaimsOfGPUPods(t *testing.T) {
+	for gpus, want := range []int{0, 1} {
+		p := kubetest.Pod("p", int64(gpus), 1)
+		p.Spec.Volumes = make([]corev1.Volume, 2)
+		p.Spec.Volumes[0].PersistentVolumeClaim = &corev1.PersistentVolumeClaimVolumeSource{}
+		kept, err := trimObject(p)
+		kubetest.Must(t, err)
+		unittest.Equal(t, "volumes", len(kept.(*corev1.Pod).Spec.Volumes), want)
+	}
+}
+
+func TestLeaveRefuses(t *testing.T) {
+	for jobs, want := range map[string]string{`{"items": [{}]}`: "1 jobs run in other clusters", "{}": "cannot remove the scheduling gate"} {
+		_, _, err := Leave(t.Context(), kubetest.Kubeconfig(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodDelete {
+				w.WriteHeader(http.StatusForbidden)
+			}
+			fmt.Fprint(w, jobs)
+		}))
+		unittest.Contains(t, jobs, err, want)
+	}
+}
+
+func TestJSONCallSendsAndDecodesBodies(t *testing.T) {
+	var echo []int
+	_, err := (&Asker{kubetest.NewStub(t).Client}).Ask(t.Context(), http.MethodPost, "/echo", []int{7}, &echo)
+	kubetest.Must(t, err)
+	unittest.Equal(t, "response", echo, []int{7})
 }

@@ -57,6 +57,14 @@ func Resources(of map[corev1.ResourceName]int64) corev1.ResourceList {
 // Answering returns a client of an API server that f stands in for. With nil, the test must set the client's transport.
 func Answering(t *testing.T, f http.HandlerFunc) *kubeapi.Client {
 	t.Helper()
+	a, _, err := kubeapi.Connect(Kubeconfig(t, f))
+	Must(t, err)
+	return a
+}
+
+// Kubeconfig starts such an API server, and returns the path of a kubeconfig file for it.
+func Kubeconfig(t *testing.T, f http.HandlerFunc) string {
+	t.Helper()
 	url := "http://127.0.0.1:1"
 	if f != nil {
 		s := httptest.NewServer(f)
@@ -66,7 +74,5 @@ func Answering(t *testing.T, f http.HandlerFunc) *kubeapi.Client {
 	file := filepath.Join(t.TempDir(), "kubeconfig")
 	Must(t, os.WriteFile(file, []byte(`{"clusters": [{"name": "old", "cluster": {"server": "`+url+`"}}],
 		"contexts": [{"name": "old", "context": {"cluster": "old"}}], "current-context": "old"}`), 0o600))
-	a, _, err := kubeapi.Connect(file)
-	Must(t, err)
-	return a
+	return file
 }

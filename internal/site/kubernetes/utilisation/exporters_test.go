@@ -3,10 +3,19 @@ package utilisation
 import (
 	"errors"
 	"fmt"
+	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"k8s.io/apimachinery/pkg/types"
+
 	"github.com/gpupool/gpupool/internal/site/driver/dcgm"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/inventory"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // TestUseIsKnownLate: a GPU idles once an exporter has said so for a minute. Until then, and where anything is
@@ -57,4 +66,32 @@ func TestUseIsKnownLate(t *testing.T) {
 			t.Errorf("%s: %v, want %s", x.what, got, x.want)
 		}
 	}
+}
+
+func TestNewestExporterOfNodeIsUsed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := inventory.New("", nil, false)
+		n, slice := kubetest.DRANode("n")
+		nodes.UpdateResourceSlice(slice, false)
+		nodes.UpdateNode(n, false)
+		e := New(nodes, members.NewTable("", "", nodes, members.Reactions{}))
+		e.pods.Observe(kubetest.MakePod("p").Member(0).Annotation(podinfo.AnnotationNumbers, "0").RunningOn("n").Pod, false)
+		unittest.Equal(t, "without exporters", e.Usage(), nil)
+
+		pod := kubetest.MakePod("exporter").OwnedBy("apps/v1", "DaemonSet").BoundTo("n").Pod
+		current := &exporter{pod: pod}
+		e.byPod = map[types.UID]*exporter{"old": {pod: pod}, "current": current}
+		for range scrapeWindow + 1 {
+			time.Sleep(scrapeInterval)
+			current.record(time.Now(), []dcgm.Use{{Pod: "team/p", Compute: 0.5}}, nil)
+		}
+		unittest.Equal(t, "utilisation", e.Usage()[0].Compute, 0.5)
+		unittest.Equal(t, "advice", e.Unmeasured(), "")
+
+		current.record(time.Now(), []dcgm.Use{{}}, nil)
+		unittest.Equal(t, "without pod labels", e.Unmeasured(), "dcgm-exporter on n does not report pod labels\n"+
+			"kubectl -n team set env daemonset/owner DCGM_EXPORTER_KUBERNETES=true KUBERNETES_ENABLE_DRA=true")
+		current.record(time.Now(), nil, &net.OpError{Op: "dial", Err: errors.New("refused")})
+		unittest.Contains(t, "unreachable", e.Unmeasured(), "/metrics: refused\n")
+	})
 }

@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"path"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -14,6 +16,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // owner is an object's apiVersion, its kind, and the rest of its JSON. "403" stands for one that may not be read.
@@ -167,5 +172,59 @@ func FuzzDecode(f *testing.F) {
 		if g := x.kind.Gang(p, alone()).Split(); g.Size < 1 && !g.Cohort {
 			t.Errorf("a gang of %d", g.Size)
 		}
+	})
+}
+
+func TestJobSettings(t *testing.T) {
+	read := func(fields string) Workload {
+		owners, p := cluster([]owner{{"batch/v1", "Job", fields}}, nil)
+		w, err := owners.Of(t.Context(), p, time.Time{})
+		kubetest.Must(t, err)
+		return w
+	}
+	unittest.Equal(t, "finished work queue", describe(read(`"status": {"succeeded": 1}`)), "1 of 0")
+	unittest.Equal(t, "from another cluster", read(`"spec": {"completions": 1}, "metadata": {"labels": {"gpupool.dev/visitor": "x"}}`).SuspendField, nil)
+	unittest.Equal(t, "path", read("").Path, "/apis/batch/v1/namespaces/a/jobs/0")
+	unittest.Equal(t, "backs off", read("").BacksOff(), true)
+}
+
+func TestSuspendPatch(t *testing.T) {
+	field := SuspendFieldOf(metav1.TypeMeta{APIVersion: "kubeflow.org/v1", Kind: "TFJob"})
+	unittest.Equal(t, "patch", string(SuspendPatch(field, true, true)),
+		`{"metadata":{"annotations":{"gpupool.dev/suspended":"true"}},"spec":{"runPolicy":{"suspend":true}}}`)
+}
+
+func TestOwnerLookup(t *testing.T) {
+	api, p := kubetest.NewStub(t), kubetest.MakePod("p").OwnedBy("example.com/v2", "Study").Pod
+	owners := NewOwners(api.GetJSON)
+	lookup := func(since time.Time) string {
+		w, err := owners.Of(t.Context(), p, since)
+		return fmt.Sprint(w.Path, w.Unreadable, err)
+	}
+	uncached := time.Now().Add(time.Hour)
+	unittest.Contains(t, "version not served", lookup(uncached), "Study/owner<nil>")
+	api.Reply("GET v2", `{"resources": [{"name": "studies", "kind": "Study"}, {"name": "studies/status", "kind": "Study"}]}`)
+	unittest.Contains(t, "irregular plural", lookup(uncached), "/studies/owner<nil>")
+	api.Reply("GET v2", http.StatusBadGateway)
+	api.Reply("GET studies/owner", http.StatusForbidden)
+	api.Reply("GET nodes", http.StatusForbidden)
+	unittest.Contains(t, "cached", lookup(time.Time{}), "/studies/owner<nil>")
+	unittest.Contains(t, "RBAC not loaded yet", lookup(uncached), "cannot read Study owner")
+	p.OwnerReferences[0].Name = "../x"
+	unittest.Contains(t, "path in the name", lookup(uncached), "not a valid owner")
+}
+
+func TestHungAPIIsSkipped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		owners := NewOwners(func(ctx context.Context, _ string) ([]byte, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		start := time.Now()
+		for range 3 {
+			_, err := owners.Of(t.Context(), kubetest.MakePod("p").OwnedBy("example.com/v1", "Study").Pod, start)
+			unittest.Contains(t, "error", err, "deadline exceeded")
+		}
+		unittest.Equal(t, "time spent", time.Since(start), readTimeout)
 	})
 }

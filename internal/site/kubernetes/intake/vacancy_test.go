@@ -1,0 +1,73 @@
+package intake
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestQueuedTaskLosesPod(t *testing.T) {
+	scenario(t, "it is held until the pod is replaced", job(1), func(f *fixture) {
+		f.create("a")
+		f.remove(f.pod("a"))
+		f.resyncAfter(jobReplacementWait)
+		f.expect("submit 1 pods", "hold true")
+		f.create("b")
+		f.resyncAfter(0)
+		f.expect("hold false")
+		unittest.Equal(f.t, "complete gangs", len(f.queuedGangs()), 1)
+	})
+	for name, next := range map[string]owner{"scaled down": job(0), "suspended by its user": job(1).with(`"spec": {"suspend": true}`)} {
+		scenario(t, name, job(1), func(f *fixture) {
+			f.create("a")
+			f.setOwner(next)
+			f.remove(f.pod("a"))
+			f.resyncAfter(0)
+			f.expect("submit 1 pods", "hold true", "cancel")
+			unittest.Equal(f.t, "groups", len(f.groups), 0)
+		})
+	}
+	scenario(t, "a Job that gpupool suspended is resumed", job(1), func(f *fixture) {
+		f.create("a")
+		f.setOwner(job(1).with(`"spec": {"suspend": true}, "metadata": {"annotations": {"gpupool.dev/suspended": "true"}}`))
+		f.remove(f.pod("a"))
+		unittest.Contains(f.t, "patch", f.api.Body("PATCH jobs/owner"), `"suspend":false`)
+	})
+}
+
+func TestRunningTaskLosesPod(t *testing.T) {
+	scenario(t, "a crashed pod's GPUs are held briefly", job(1), func(f *fixture) {
+		f.start("a")
+		f.observe(f.member("a", 0).Exited(3))
+		f.resyncAfter(replacementWait)
+		f.expectExit(0, -1)
+		f.expect(`status "pod a: it exited with code 3; its GPUs are held for a replacement"`)
+		f.resyncAfter(time.Second)
+		f.expectExit(0, 3)
+		f.queue.calls = nil
+		f.resyncAfter(0)
+		f.expect(`status ""`)
+	})
+	scenario(t, "a pod from before the restart counts as a replica", replicaSet(1), func(f *fixture) {
+		f.start("a")
+		f.observe(f.pod("older").RunningOn("n"))
+		f.remove(f.member("a", 0))
+		f.expect("cancel")
+	})
+	scenario(t, "a completed pod does not", replicaSet(1), func(f *fixture) {
+		f.start("a")
+		f.observe(f.pod("older").Exited(0))
+		f.remove(f.member("a", 0))
+		f.expect()
+	})
+	scenario(t, "a gang continues without a pod that is no longer wanted", kubeflowJob("TFJob", 1), func(f *fixture) {
+		f.start("launcher", "worker")
+		f.owner.fields = strings.Replace(f.owner.fields, `"Launcher": {`, `"Launcher": {"replicas": 0, `, 1)
+		f.setOwner(f.owner)
+		f.observe(f.member("launcher", 0).Exited(143))
+		f.expectExit(0, 0)
+		f.expectExit(1, -1)
+	})
+}

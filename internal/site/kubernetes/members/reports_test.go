@@ -1,0 +1,107 @@
+package members
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site"
+	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestUnseen(t *testing.T) {
+	f := newFixture(2).see(jobPod(1))
+	p := jobPod(0).Pod
+	f.NoteStarted(memberID(0), p)
+	for i, want := range [][]*corev1.Pod{nil, {p}, {p}} {
+		unittest.Equal(t, fmt.Sprint("resync ", i), f.Unseen(10), want)
+	}
+}
+
+func TestLeaseFollowsMisplacedPod(t *testing.T) {
+	f := newFixture(4).see(jobPod(0).BoundTo("other"), jobPod(1).BoundTo("n"), jobPod(2))
+	f.task.Request.QuotaMilli = 1000
+	owner := OwnerOfProgram(memberID(0))
+	unittest.Equal(t, "the intake is notified", f.TakeChanges().Misplaced, true)
+	bindings, _ := f.Misplaced()
+	unittest.Equal(t, "bindings", bindings, []site.Binding{{Owner: owner, Host: "other", Request: &work.Request{GPUs: 1, Members: 4}}})
+	f.Rebind(map[work.Owner]site.Part{owner: {Host: "other", Slices: make([]driver.Slice, 1)}})
+	bindings, _ = f.Misplaced()
+	unittest.Equal(t, "bindings after Rebind", bindings, nil)
+}
+
+func TestTrim(t *testing.T) {
+	f := newFixture(3).see(jobPod(0).Requests(2, 0).BoundTo("n"), jobPod(1).BoundTo("n"))
+	two := make([]driver.Slice, 2)
+	f.task.Parts = []site.Part{{Host: "n", Slices: two}, {Host: "n", Slices: two}, {Host: "n", Slices: two, Done: true}}
+	unittest.Equal(t, "bindings", f.Trim(f.task), []site.Binding{
+		{Owner: OwnerOfProgram(memberID(1)), Keep: new(1)},
+		{Owner: OwnerOfProgram(memberID(2)), Keep: new(0)},
+	})
+}
+
+func TestTroubles(t *testing.T) {
+	initializing := func(p *corev1.Pod) {
+		p.Spec.InitContainers = make([]corev1.Container, 1)
+		p.Status.InitContainerStatuses = []corev1.ContainerStatus{{Name: "fetch", State: corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}}}
+	}
+	for want, pod := range map[string]kubetest.PodBuilder{
+		"":                                jobPod(0).RunningOn("n"),
+		"it exited with code 2":           jobPod(0).Exited(2),
+		"its node lost is unreachable":    jobPod(0).RunningOn("lost"),
+		"no node fits":                    jobPod(0).Unschedulable(),
+		"ErrImagePull: denied":            jobPod(0).Waiting("ErrImagePull", "denied"),
+		"init container fetch is running": jobPod(0).With(initializing),
+	} {
+		unittest.Contains(t, "status", newFixture(2).see(pod).Troubles()[1].Text, want)
+	}
+	f := newFixture(1).see(jobPod(0).Waiting("CrashLoopBackOff", ""))
+	unittest.Contains(t, "wait reason", f.Status(memberID(0)).Waits, "CrashLoopBackOff after 0 restarts")
+}
+
+func TestStranded(t *testing.T) {
+	stranded := jobPod(0).RunningOn("lost").Terminating()
+	f := newFixture(3).see(stranded, jobPod(1).RunningOn("lost"), jobPod(2).RunningOn("n").Terminating())
+	unittest.Equal(t, "stranded", f.Stranded(), []*corev1.Pod{stranded.Pod})
+}
+
+func TestExceeding(t *testing.T) {
+	greedy := jobPod(0).ClaimTemplate("t")
+	f := newFixture(3).see(greedy, jobPod(1).ClaimTemplate("t"), jobPod(2).ClaimTemplate("t").Terminating())
+	unittest.Equal(t, "exceeding", f.Exceeding(map[types.UID]int{"p0": 2000, "p1": 1000, "p2": 2000}), []*corev1.Pod{greedy.Pod})
+}
+
+func TestOverdue(t *testing.T) {
+	const timeout = 10 * time.Minute
+	for name, c := range map[string]struct {
+		pod    kubetest.PodBuilder
+		wait   time.Duration
+		change func(*fixture)
+		want   string
+	}{
+		"in time":              {pod: jobPod(0), wait: timeout},
+		"slow":                 {pod: jobPod(0), wait: timeout + 1, want: "pod p0 has not started after 10m"},
+		"stuck":                {pod: jobPod(0).Unschedulable(), wait: 2 * time.Minute, want: "no node fits"},
+		"stopped":              {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.GiveUp(memberID(0)) }},
+		"loose gang that runs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.see(jobPod(1).RunningOn("n")).task.Loose = true }},
+		"holds no GPUs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) {
+			f.Rebind(map[work.Owner]site.Part{OwnerOfProgram(memberID(0)): {}, OwnerOfProgram(memberID(1)): {}})
+		}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(2).see(c.pod)
+			if c.change != nil {
+				c.change(f)
+			}
+			time.Sleep(c.wait)
+			unittest.Contains(t, name, f.Overdue(f.task, timeout, false).Why, c.want)
+		})
+	}
+}
