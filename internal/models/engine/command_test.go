@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // TestPrepare: what is added to a command for its memory and adapters. The user's own options win.
@@ -88,5 +90,17 @@ func TestRejected(t *testing.T) {
 		if got := Rejected(line, optional); !slices.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", line, got, want)
 		}
+	}
+}
+
+func TestPrepareExtendsTheUsersVariables(t *testing.T) {
+	for _, c := range []struct{ kind, given, want string }{
+		{"vllm", "PYTHONPATH=/own", "PYTHONPATH=/dir:/own"},
+		{"vllm", "PYTORCH_ALLOC_CONF=a:1", "PYTORCH_ALLOC_CONF=a:1," + ExactPinning},
+		{"llama.cpp", "PORT=7", "LLAMA_ARG_PORT=7"},
+	} {
+		got, err := kindOf(t, c.kind).Prepare(Command{Args: []string{"program"}, Env: []string{c.given}, Dir: "/dir"}, Setup{})
+		unittest.Contains(t, "Prepare", err, "")
+		unittest.Contains(t, c.given, got.Env, c.want)
 	}
 }

@@ -2,9 +2,12 @@ package engine
 
 import (
 	"encoding/json"
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func kindOf(t testing.TB, name string) Kind {
@@ -145,4 +148,34 @@ func TestSelectsAdapter(t *testing.T) {
 			t.Errorf("%s: want %t", api, want)
 		}
 	}
+}
+
+func TestMemoryOptions(t *testing.T) {
+	o := vLLM().Options(strings.Fields("vllm serve m --dtype float32 --cpu-offload-gb 2"), nil)
+	unittest.Equal(t, "bits and offloaded MiB", fmt.Sprint(o.WeightBits, o.KVBits, o.OffloadMiB), "32 32 2048")
+	unittest.Equal(t, "tokens in flight on a large GPU", vLLM().KVSetup(o, 180<<10).InFlight, 32768)
+	o = llamaCPP().Options(strings.Fields("llama-server -dev none -cmoe -ctk q8_0"), nil)
+	unittest.Equal(t, "GPU layers, CPU expert layers and KV bits", fmt.Sprint(*o.GPULayers, o.CPUExpertLayers, o.KVBits), "0 1024 12.25")
+}
+
+func TestAddressWithoutServedName(t *testing.T) {
+	for slots, want := range []int{2, 0} {
+		fields := map[string]json.RawMessage{"model": nil, "lora": nil}
+		vLLM().Address(fields, "", nil, LoRA{Slots: slots})
+		unittest.Equal(t, fmt.Sprint("fields left with ", slots, " adapter slots"), len(fields), want)
+	}
+}
+
+func TestKindLookups(t *testing.T) {
+	bin := virtualEnv(t)
+	t.Setenv("PATH", bin+":.:"+bin)
+	unittest.Equal(t, "installed", Installed(), map[string]string{"vllm": bin + "/vllm"})
+	unittest.Equal(t, "supported", Supported(), []string{"vllm", "sglang", "llama.cpp"})
+	unittest.Equal(t, "dialect by owner", DialectOf("command", "llamacpp"), llamaCPP().Dialect)
+	unittest.Equal(t, "fixed port", vLLM().FixedPort([]string{"vllm", "--port=80"}), "80")
+	unittest.Equal(t, "port in a container", vLLM().FixedPort([]string{"docker", "run", "vllm", "--port=80"}), "")
+	_, err := LookPath("./vllm", bin, nil)
+	unittest.Contains(t, "relative to the directory", err, "")
+	_, err = LookPath("absent", "", nil)
+	unittest.Contains(t, "searched", err, "("+bin+")")
 }

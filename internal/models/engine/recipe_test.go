@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // The templates are reduced to the markup with which each family's own template writes a tool call.
@@ -74,4 +75,9 @@ func TestRejectedGuessesAreDropped(t *testing.T) {
 			t.Errorf("%s: got %q, %v", line, second.Args, err)
 		}
 	}
+}
+
+func TestServeLargeReranker(t *testing.T) {
+	files := modelfile.Info{Task: modelfile.Rerank, Architecture: "Qwen3ForCausalLM"}
+	unittest.Contains(t, "command", vLLM().Serve(Recipe{GPUs: 2, Tight: true, Files: files}), "--tensor-parallel-size 2 --max-model-len -1 --hf-overrides")
 }

@@ -1,6 +1,7 @@
 package hub_test
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -16,6 +17,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 const weights = "the weights of a small model"
@@ -137,4 +140,59 @@ func TestParseSource(t *testing.T) {
 			t.Errorf("%s: got %v, %t", text, got, ok)
 		}
 	}
+}
+
+// A wrong resumption would be hidden by the second download that follows a bad checksum, so the requests are counted.
+func TestDownloadResumesIfRangeIsIgnored(t *testing.T) {
+	var requests atomic.Int64
+	env := mockHub(t, int64(len(weights)), func(w http.ResponseWriter, _ *http.Request) {
+		requests.Add(1)
+		fmt.Fprint(w, weights)
+	})
+	repo, err := hub.Find(t.Context(), hub.Source{ID: "org/m"}, env, io.Discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "weights")
+	unittest.Contains(t, "WriteFile", os.WriteFile(file+".incomplete", []byte(weights[:5]), 0o600), "")
+	unittest.Contains(t, "Fetch", hub.Fetch(t.Context(), "org/m", env, repo.Files[0], file), "")
+	got, err := os.ReadFile(file)
+	if err != nil || string(got) != weights || requests.Load() != 1 {
+		t.Errorf("got %q and %v after %d requests", got, err, requests.Load())
+	}
+}
+
+// cancelOnWrite is a log that ends a download at its first message.
+type cancelOnWrite struct {
+	text   string
+	cancel context.CancelFunc
+}
+
+func (c *cancelOnWrite) Write(b []byte) (int, error) {
+	c.text = string(b)
+	c.cancel()
+	return len(b), nil
+}
+
+func TestRateLimitSetsThePause(t *testing.T) {
+	env := hubtest.Serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Ratelimit", `"api";r=0;t=42`)
+		w.WriteHeader(http.StatusTooManyRequests)
+	}))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	log := &cancelOnWrite{cancel: cancel}
+	_, err := hub.Find(ctx, hub.Source{ID: "org/m"}, env, log)
+	unittest.Equal(t, "error", err, context.Canceled)
+	unittest.Contains(t, "log", log.text, "trying again in 42s")
+}
+
+func TestInvalidCommitIsRefused(t *testing.T) {
+	env := hubtest.Serve(t, sendText(`{"sha": "../x"}`))
+	_, err := download(t, "org/m", env)
+	unittest.Contains(t, "error", err, "expected a commit")
+}
+
+func TestCacheExpandsHome(t *testing.T) {
+	unittest.Equal(t, "cache", hub.Cache([]string{"HOME=/h", "HF_HOME=~/hf"}), "/h/hf/hub")
 }

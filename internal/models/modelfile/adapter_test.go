@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestAdapterFitsItsBase(t *testing.T) {
@@ -74,5 +75,23 @@ func TestAdapterForAnotherBase(t *testing.T) {
 	put(t, filepath.Join(partial, adapterConfigName), `{"r": 8, "target_modules": ["q_proj", "v_proj"], "layers_to_transform": [0]}`)
 	if _, err := ReadAdapter(partial, base); err != nil {
 		t.Errorf("an adapter for some of the layers was refused: %v", err)
+	}
+}
+
+func TestUnusualAdapters(t *testing.T) {
+	dir := t.TempDir()
+	put(t, filepath.Join(dir, adapterConfigName), `{"r": 8, "use_dora": true}`)
+	put(t, filepath.Join(dir, "adapter_model.bin"), "\x80")
+	info, err := ReadAdapter(dir, Info{})
+	must(t, err)
+	unittest.Equal(t, "format", info.Format, PyTorch)
+	unittest.Contains(t, "warning", info.Warning, "use_dora")
+	_, err = ReadAdapter(filepath.Join(dir, adapterConfigName), Info{})
+	wantError(t, err, "got one of its files")
+
+	for header, want := range map[string]string{`{}`: "got none among 0", `{"embed.lora_A": {"dtype": "F16", "shape": [8, 4]}}`: "expected A and B"} {
+		put(t, filepath.Join(dir, "adapter_model.safetensors"), littleEndian(t, header))
+		_, err = ReadAdapter(dir, Info{})
+		wantError(t, err, want)
 	}
 }

@@ -3,6 +3,8 @@ package modelfile
 import (
 	"encoding/json"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestConfig(t *testing.T) {
@@ -50,4 +52,22 @@ func TestGGUFWindows(t *testing.T) {
 	if got, want := h.kvCache().Bytes(KVSetup{}, 128000), int64(128000*80<<10+52*1024*8<<10); got != want {
 		t.Errorf("got %d bytes, want %d", got, want)
 	}
+}
+
+func TestLayerKinds(t *testing.T) {
+	for settings, want := range map[string]map[cacheLayer]int64{
+		`"global_head_dim": 32`:                                  {{heads: 2, width: 64}: 1},
+		`"is_encoder_decoder": true, "max_source_positions": 10`: {{heads: 2, width: 16}: 1, {stateBytes: 640}: 1},
+		`"layer_types": ["mamba"], "mamba_n_heads": 2, "mamba_d_head": 3, "mamba_d_state": 5, "mamba_ssm_dtype": "float32"`: {{stateBytes: 120, snapshots: 2}: 1},
+	} {
+		var o object
+		must(t, json.Unmarshal([]byte(`{"n_layer": 1, "n_head": 2, "head_dim": 8, `+settings+"}"), &o))
+		unittest.Equal(t, settings, Describe(o).KV.Layers, want)
+	}
+}
+
+func TestGroupedLayersArePadded(t *testing.T) {
+	cache := KVCache{Layers: map[cacheLayer]int64{{heads: 1, width: 1}: 5, {stateBytes: 100, snapshots: 1}: 4}}
+	unittest.Equal(t, "plain", cache.Bytes(KVSetup{}, 10), 5*20+4*100)
+	unittest.Equal(t, "grouped", cache.Bytes(KVSetup{Grouped: true}, 10), 5*20+5*230)
 }

@@ -7,7 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func must(t testing.TB, err error) {
@@ -186,4 +188,41 @@ func TestHubCache(t *testing.T) {
 			t.Errorf("%v: got %v, want ErrNotLocal", c, err)
 		}
 	}
+}
+
+func TestCheckpointVariants(t *testing.T) {
+	spec := modelfiletest.Qwen7B()
+	spec.Config = map[string]any{"tie_word_embeddings": true}
+	dir := modelfiletest.Write(t, t.TempDir(), spec)
+	unittest.Equal(t, "chat template", ChatTemplate(dir), spec.ChatTemplate)
+	must(t, os.Rename(filepath.Join(dir, "config.json"), filepath.Join(dir, "params.json")))
+	must(t, os.Remove(filepath.Join(dir, "tokenizer.json")))
+	info := mustRead(t, dir)
+	unittest.Equal(t, "MiB without the tied output layer", info.WeightsMiB, toMiB(2*(7_615_616_512-spec.Vocabulary*spec.Hidden)))
+	unittest.Equal(t, "family without a tokenizer", info.Family, "")
+}
+
+func TestRevisionStaysInsideTheCache(t *testing.T) {
+	cache := t.TempDir()
+	put(t, filepath.Join(cache, "models--org--m", "refs", "main"), "../x")
+	put(t, filepath.Join(cache, "models--org--m", "refs", "pr", "1"), "abc")
+	for revision, want := range map[string]string{"../x": "expected a branch", "main": "expected a commit", "pr": "expected a regular file"} {
+		_, err := Read("org/m", revision, []string{"HF_HUB_CACHE=" + cache})
+		wantError(t, err, want)
+	}
+}
+
+func TestRemoteModelIsDescribedLikeALocalOne(t *testing.T) {
+	checkpoint := modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny())
+	gguf := modelfiletest.WriteGGUF(t, filepath.Join(t.TempDir(), "m.gguf"), modelfiletest.Tiny())
+	for _, dir := range []string{checkpoint, filepath.Dir(gguf)} {
+		env := hubtest.Serve(t, hubtest.Directory(t, dir))
+		remote, err := ReadOrAsk(t.Context(), "org/m", "", env)
+		must(t, err)
+		local, err := ReadOrAsk(t.Context(), dir, "", append(env, "HF_HUB_OFFLINE=1"))
+		must(t, err)
+		unittest.Equal(t, "KV cache", remote.KV, local.KV)
+	}
+	_, err := ReadOrAsk(t.Context(), "org/m", "", hubtest.Serve(t, hubtest.Repo{"model.safetensors": "x"}))
+	wantError(t, err, "has no config.json")
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // TestSleep: on real GPUs each engine leaves in the best way that it has, and reports what stays behind.
@@ -117,4 +118,13 @@ func TestUnknownSize(t *testing.T) {
 		h.move(mock("vllm", "m", gpu, c.env), awake)
 		h.awaitLog("--gpu-memory-utilization "+c.share+"\n", 1)
 	}
+}
+
+func TestRecordKeepsTheNewestSteadyFigures(t *testing.T) {
+	var w worker
+	devices := []Device{{ID: "GPU-1"}}
+	w.record(sample{began: time.Unix(2, 0), hostFreeMiB: 1000, devices: devices})
+	w.record(sample{began: time.Unix(3, 0), hostFreeMiB: 1010})
+	w.record(sample{began: time.Unix(1, 0), hostFreeMiB: 5})
+	unittest.Equal(t, "sample", w.sampled, sample{began: time.Unix(3, 0), hostFreeMiB: 1000, devices: devices})
 }

@@ -1,11 +1,20 @@
 package serving
 
 import (
+	"context"
+	"io"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	core "github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestWhichUsersShareWorkers(t *testing.T) {
@@ -49,4 +58,71 @@ func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
 	if task.Class != class.String() || task.Dedicated || spec.User.UID != 0 {
 		t.Errorf("a new worker: got %+v, run by %+v", task, spec.User)
 	}
+}
+
+// cannedLogs gives every program the same standard error.
+type cannedLogs struct {
+	site.Programs
+	text string
+}
+
+func (c cannedLogs) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
+	return cannedLog{io.NopCloser(strings.NewReader(c.text))}, nil
+}
+
+type cannedLog struct{ io.ReadCloser }
+
+func (cannedLog) Last() (at int64, stderr bool) { return 0, true }
+
+func TestRunningWorker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := servingWith(t, commandModel("m"))
+		s.pool.o.Worker = []string{"1h"}
+		s.Programs = cannedLogs{text: "m: one\nm2: other\nm: two\n"}
+		must(t, s.pool.Submit(t.Context(), endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}))
+		go s.pool.follow(t.Context(), func() {})
+		time.Sleep(time.Minute)
+		held, _ := s.sampleGPUs()
+		unittest.Equal(t, "GPUs held", held, 1)
+
+		logs := func(lines int, follow bool) string {
+			write, err := s.Logs("m", lines, follow)
+			must(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			var out strings.Builder
+			must(t, write(ctx, &out))
+			return out.String()
+		}
+		unittest.Equal(t, "last line", logs(1, false), "two\n")
+		unittest.Equal(t, "followed", logs(-1, true), "one\ntwo\n")
+
+		worker, _ := s.pool.wanted([]work.TaskID{1})
+		unittest.Equal(t, "released with an empty queue", worker, 0)
+		_, err := s.Host.Do(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
+		must(t, err)
+		queued, err := s.Host.Do(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
+		must(t, err)
+		worker, task := s.pool.wanted([]work.TaskID{99, 1})
+		unittest.Equal(t, "worker and task", []work.TaskID{worker, task}, []work.TaskID{1, queued})
+
+		_, changed := s.pool.Tasks()
+		must(t, s.pool.Cancel(t.Context(), 1))
+		time.Sleep(time.Minute)
+		select {
+		case <-changed:
+		default:
+			t.Error("the endpoint was not notified of the worker's end")
+		}
+		workers, _ := s.pool.Tasks()
+		unittest.Equal(t, "workers", workers, nil)
+		unittest.Equal(t, "log of the ended worker", logs(0, false), "one\ntwo\n")
+	})
+}
+
+func TestWorkerEnvironment(t *testing.T) {
+	t.Setenv("HF_HOME", "/cache")
+	class := endpoint.Class{HostMiB: 7}
+	unittest.Contains(t, "local", newPool(Options{}).spec(class).Env, "HF_HOME=/cache")
+	unittest.Equal(t, "pod", newPool(Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPU + "7"})
 }

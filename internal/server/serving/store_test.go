@@ -1,12 +1,17 @@
 package serving
 
 import (
+	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestPutRefusesWhatCannotStart(t *testing.T) {
@@ -64,4 +69,70 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	if err != nil || !slices.Equal(changed, []string{"new"}) || !slices.Equal(removed, []string{"old"}) {
 		t.Errorf("changed %v, removed %v: %v", changed, removed, err)
 	}
+}
+
+func TestPutRefusesConflictsAndMisfits(t *testing.T) {
+	taken, split, missing := commandModel("taken"), vllmModel(t, "m", modelfiletest.Tiny(), "-tp", "2"), vllmModel(t, "m", modelfiletest.Tiny())
+	taken.Aliases = []string{"alias"}
+	split.GPUs = "1"
+	missing.Command[2] = "/no/model"
+	s := servingWith(t, taken)
+	for want, spec := range map[string]apitype.ModelSpec{
+		"already names model taken":   commandModel("alias"),
+		"--port has no value":         commandModel("m", "--port"),
+		"/no/m.gguf does not exist":   commandModel("m", "--model=/no/m.gguf"),
+		"/no/model: no such file":     missing,
+		"leave out --gpus":            split,
+		"shorten its context":         vllmModel(t, "m", modelfiletest.Qwen7B(), "--max-model-len", "2M"),
+		"needs the base model":        adapterModel(t, "m", "absent"),
+		"that loads LoRA adapters":    adapterModel(t, "m", "taken"),
+		"does not select the adapter": {Name: "m", Engine: "llama.cpp", Aliases: []string{"sql"}, Command: []string{"sleep", "--lora", "/sql.gguf"}},
+	} {
+		unittest.Contains(t, "Put", s.Put(t.Context(), spec, nil), want)
+	}
+	script := apitype.ModelSpec{Name: "m", Command: []string{"sh", "-c", "/no/app.py"}}
+	unittest.Contains(t, "a script's paths are not checked", s.Put(t.Context(), script, nil), "")
+}
+
+func TestChangesKeepTheEngineKey(t *testing.T) {
+	s := servingWith(t, commandModel("m"))
+	first := s.all()[0]
+	update := apitype.ModelUpdate{Fields: []string{"command"}, Spec: commandModel("m", "1")}
+	unittest.Contains(t, "unknown model", s.Update(t.Context(), "absent", update, nil), "not found")
+	must(t, s.Update(t.Context(), "m", update, nil))
+	unittest.Equal(t, "a new command gets a new revision", s.all()[0].Revision != first.Revision, true)
+	current, err := s.commit(t.Context(), &first, first)
+	must(t, err)
+	unittest.Equal(t, "a change of a stale version is stored", current, false)
+	must(t, s.Put(t.Context(), commandModel("m"), nil))
+	unittest.Equal(t, "key", s.all()[0].Key, first.Key)
+}
+
+func TestConfiguredModelsAreReadOnly(t *testing.T) {
+	s, base := servingWith(t), vllmModel(t, "base", modelfiletest.Tiny())
+	_, _, err := s.Reload(t.Context(), []apitype.ModelSpec{base})
+	must(t, err)
+	unittest.Equal(t, "models stored by a standby", len(s.all()), 0)
+	must(t, s.applyConfigured(t.Context()))
+	for _, err := range []error{s.Put(t.Context(), base, nil), s.Check(t.Context(), base, nil), s.Remove(t.Context(), "base")} {
+		unittest.Contains(t, "change", err, "defined in the server's configuration file")
+	}
+	must(t, s.Put(t.Context(), adapterModel(t, "adapter", "base"), nil))
+	_, _, err = s.Reload(t.Context(), nil)
+	unittest.Contains(t, "dropping a base", err, "is the base of adapter")
+
+	var log strings.Builder
+	s.Log = slog.New(slog.NewTextHandler(&log, nil))
+	must(t, os.Remove(base.Command[0]))
+	s.warnOfConfigured(t.Context())
+	unittest.Contains(t, "log", &log, `will probably not start" model=base`)
+}
+
+func TestMeasurementsAccumulate(t *testing.T) {
+	s := servingWith(t, commandModel("m"))
+	for _, l := range []endpoint.Lesson{{MeasuredMiB: 500}, {MaxKVMiB: 10, TooSmallMiB: 900}} {
+		s.storeLesson(t.Context(), lessonOf{"removed", learned{Lesson: l}})
+		s.storeLesson(t.Context(), lessonOf{"m", learned{Lesson: l}})
+	}
+	unittest.Equal(t, "stored", s.all()[0].Learned.Lesson, endpoint.Lesson{MeasuredMiB: 500, TooSmallMiB: 900})
 }

@@ -1,0 +1,306 @@
+package endpoint
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// fixture is a running endpoint, whose workers start at once and report what the test tells them to. It needs synctest.
+type fixture struct {
+	*Endpoint
+	t     *testing.T
+	pool  *crew
+	input chan string
+	want  protocol.Want
+}
+
+func testModel(name string) Model {
+	return Model{ModelSpec: apitype.ModelSpec{Name: name, Command: []string{"serve", name}}, Key: "key of " + name}
+}
+
+func newFixture(t *testing.T, models ...Model) *fixture {
+	f := &fixture{t: t, input: make(chan string, 1000)}
+	f.pool = &crew{changed: make(chan struct{}), becomes: func(task *Task) error {
+		task.Runs = true
+		task.DeviceMiB, task.SliceMiB = 80000, 40000
+		return nil
+	}}
+	f.Endpoint = New(Options{
+		Pool: f.pool, Programs: one{told: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true}), Log: slog.New(slog.DiscardHandler),
+	})
+	go f.Run(t.Context())
+	f.Serve(models)
+	synctest.Wait()
+	return f
+}
+
+// request queues a request. Its reply stays in the ticket.
+func (f *fixture) request(model string) *Ticket {
+	ticket := f.Ask(f.Catalogue().Find(model, ""), schedule.Ask{})
+	f.do(ticket.queue)
+	synctest.Wait()
+	return ticket
+}
+
+// outcome returns the URL of a request's engine, its error, or "" while it waits.
+func outcome(ticket *Ticket) string {
+	synctest.Wait()
+	select {
+	case r := <-ticket.reply:
+		if r.err != nil {
+			return r.err.Error()
+		}
+		return r.engine.URL
+	default:
+		return ""
+	}
+}
+
+// desired returns the last desired state that was sent to a worker.
+func (f *fixture) desired() protocol.Want {
+	synctest.Wait()
+	for len(f.input) > 0 {
+		var want protocol.Want
+		if json.Unmarshal([]byte(<-f.input), &want) == nil {
+			f.want = want
+		}
+	}
+	return f.want
+}
+
+// report delivers a report of worker 1 that acknowledges the last desired state.
+func (f *fixture) report(engines ...protocol.Status) {
+	r := protocol.Report{Protocol: protocol.Version, Revision: f.desired().Revision, GPUMiB: 80000, HostMiB: 1 << 20, HostFreeMiB: 1 << 16, Engines: engines}
+	r.PublicKey = protocol.NewKey().PublicKey().Bytes()
+	for i := range engines {
+		engines[i].Asked = r.Revision
+	}
+	f.do(func() { f.workers[1].applyReport(r) })
+	synctest.Wait()
+}
+
+func awake(adapters ...engine.Loaded) protocol.Status {
+	return protocol.Status{Model: "m", State: schedule.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
+}
+
+// serveOne starts the model "m" for a request, which is then running.
+func (f *fixture) serveOne() *Ticket {
+	ticket := f.request("m")
+	f.report()
+	f.report(awake())
+	unittest.Equal(f.t, "engine", outcome(ticket), "http://127.0.0.1:1")
+	return ticket
+}
+
+func (f *fixture) status(model string) apitype.Model {
+	synctest.Wait()
+	all, _ := f.Statuses()
+	return all[model]
+}
+
+func TestColdStartAndUnload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, lessons, reports := testModel("m"), 0, 0
+		m.Learn = func(Lesson) { lessons++ }
+		m.ReadSecrets = func([]string) ([]string, error) { return []string{"TOKEN=x"}, nil }
+		f := newFixture(t, m, testModel("other"))
+		f.Reported = func(Task, []protocol.Status) { reports++ }
+		ticket := f.request("m")
+		unittest.Equal(t, "before the first report", f.status("m").Reason, "waiting for GPU memory")
+		f.report()
+		unittest.Equal(t, "limit", f.desired().LimitMiB, 40000)
+		unittest.Equal(t, "command", f.desired().Engines[0].Command, m.Command)
+		unittest.Equal(t, "has secrets", len(f.desired().Engines[0].Sealed) > 0, true)
+		f.report(protocol.Status{Model: "m", State: schedule.Cold, Changes: schedule.Awake})
+		unittest.Contains(t, "while it starts", f.status("m").Reason, "health check")
+		unittest.Equal(t, "ledger", f.Ledgers()[0].Engines[0].Changes, "awake")
+		unittest.Equal(t, "has an engine", ticket.HasEngine(), true)
+
+		f.report(awake())
+		all, switches := f.Statuses()
+		unittest.Equal(t, "states", all["m"].State+" "+all["other"].State, "awake cold")
+		unittest.Equal(t, "running, switches, lessons, reports", []int{all["m"].Running, int(switches), lessons, reports}, []int{1, 1, 1, 3})
+		unittest.Equal(t, "awake engines", len(f.AwakeEngines("m")), 1)
+		unittest.Equal(t, "host memory", f.Ledgers()[0].HostCapacityMiB, 1<<16+100)
+
+		ticket.Over()
+		f.Unload("m")
+		unittest.Equal(t, "after Unload", f.desired().Engines, nil)
+		f.report()
+		unittest.Equal(t, "slots", len(f.workers[1].slots), 0)
+	})
+}
+
+func TestWorkerOfRemovedModelFinishesItsRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		ticket := f.serveOne()
+		f.Serve(nil)
+		unittest.Equal(t, "ends during the request", f.desired().End, false)
+		ticket.Over()
+		f.report()
+		unittest.Equal(t, "ends afterwards", f.desired().End, true)
+		time.Sleep(releaseWait + time.Second)
+		f.read(func() { f.syncWorkers() })
+		unittest.Equal(t, "workers left", len(f.workers), 0)
+	})
+}
+
+func TestIdleWorkerYieldsToQueuedTask(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.Wanted = func(idle []work.TaskID) (worker, task work.TaskID) { return idle[0], 9 }
+		f.serveOne().Over()
+		time.Sleep(yieldAfter - time.Second)
+		unittest.Equal(t, "ends early", f.desired().End, false)
+		time.Sleep(3 * time.Second)
+		unittest.Equal(t, "ends", f.desired().End, true)
+	})
+}
+
+func TestRestartedWorkerLosesItsEngines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.serveOne().Over()
+		reported := -1
+		f.read(func() {
+			f.Reported = func(_ Task, engines []protocol.Status) { reported = len(engines) }
+			old := f.workers[1]
+			f.pool.tasks[0].ID.Epoch++
+			f.syncWorkers()
+			old.applyReport(protocol.Report{Engines: []protocol.Status{awake()}})
+		})
+		unittest.Equal(t, "reported engines", reported, 0)
+		unittest.Equal(t, "ledgers", f.Ledgers(), nil)
+	})
+}
+
+func TestAdoptedEngineKeepsKeyOfItsFirstModel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"), testModel("first"))
+		f.request("m")
+		reloaded := awake()
+		reloaded.StartedAs = "first"
+		f.report(reloaded, protocol.Status{Model: "first", State: schedule.Cold})
+		unittest.Equal(t, "key", f.AwakeEngines("m")[0].Key, "key of first")
+		unittest.Equal(t, "slots", len(f.workers[1].slots), 1)
+	})
+}
+
+func TestRunCommandsBecomeDesiredState(t *testing.T) {
+	next := testModel("next")
+	next.Weights = "/next"
+	next.Memory = cost.Model{KVBytesPerToken: 1 << 20, ContextTokens: 100, AutoContext: true}
+	l := &link{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*slot{}}
+	l.Devices = []string{"a", "b"}
+	l.report = protocol.Report{Protocol: protocol.Version, GPUMiB: 500}
+	l.run(schedule.Run{Model: "m", State: schedule.Awake})
+	l.run(schedule.Run{Model: "next", State: schedule.Awake, From: "m", Device: 1, Devices: 1, KVMiB: 200})
+	unittest.Equal(t, "reload", l.slots["next"].Engine, protocol.Engine{
+		Model: "next", Command: next.Command, State: schedule.Awake, From: "m", Weights: "/next", Key: "key of m",
+		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{Device: 1, Devices: 1},
+	})
+	l.run(schedule.Run{Model: "next", State: schedule.Awake, KVMiB: 50})
+	unittest.Equal(t, "a cache that is too small to set", []int64{l.slots["next"].KVMiB, l.slots["next"].GPUMiB}, []int64{0, 500})
+}
+
+func TestStartFailuresReachTheClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		secret := testModel("secret")
+		secret.Secrets = []string{"TOKEN"}
+		secret.ReadSecrets = func([]string) ([]string, error) { return nil, errors.New("TOKEN is not set") }
+		f := newFixture(t, testModel("m"), secret)
+		unittest.Contains(t, "missing secret", outcome(f.request("secret")), "cannot start: TOKEN is not set")
+
+		f.pool.becomes = func(*Task) error { return work.Errorf(work.CodeLimit, "over quota") }
+		unittest.Contains(t, "refused worker", outcome(f.request("m")), "cannot start: over quota")
+
+		f.pool.becomes = func(task *Task) error {
+			task.Failed, task.Why = now(), work.Reasonf(work.StartFailed, "no image")
+			return nil
+		}
+		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")
+		f.Load(f.Catalogue().Find("m", ""))
+		synctest.Wait()
+		unittest.Equal(t, "submissions after Load skipped the backoff", f.pool.asked, 3)
+		time.Sleep(time.Hour)
+		unittest.Contains(t, "reason", f.status("m").Reason, "no image")
+	})
+}
+
+func TestAdapterIsLoadedBeforeItsRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		adapter := Model{ModelSpec: apitype.ModelSpec{Name: "a", Base: "m", Adapter: "/a"}, AdapterID: "id"}
+		f := newFixture(t, testModel("m"), adapter)
+		f.serveOne()
+		ticket := f.request("a")
+		unittest.Equal(t, "before it is loaded", outcome(ticket), "")
+		f.report(awake(engine.Loaded{Adapter: adapter.AsAdapter(), Why: "bad rank"}))
+		unittest.Contains(t, "failed", outcome(ticket), "cannot be loaded: bad rank")
+		ticket.Over()
+		f.report(awake())
+
+		ticket = f.request("a")
+		f.report(awake(engine.Loaded{Adapter: adapter.AsAdapter()}))
+		unittest.Equal(t, "loaded", outcome(ticket), "http://127.0.0.1:1")
+		time.Sleep(2 * cost.AdapterTTL)
+		unittest.Equal(t, "in use", f.desired().Engines[0].Adapters, []engine.Adapter{adapter.AsAdapter()})
+		ticket.Over()
+		time.Sleep(cost.AdapterTTL + 2*time.Minute)
+		unittest.Equal(t, "expired", f.desired().Engines[0].Adapters, nil)
+	})
+}
+
+// streamingEngine responds at once, with a body that the test writes.
+type streamingEngine struct{ body io.ReadCloser }
+
+func (e streamingEngine) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, ContentLength: -1, Body: e.body}, nil
+}
+
+func TestSilenceIsReportedToTheWorker(t *testing.T) {
+	for _, c := range []struct {
+		method, chunk string
+		want          time.Duration
+	}{{http.MethodPost, ": ping\n", 10 * time.Second}, {http.MethodPost, "data: x\n", 0}, {http.MethodGet, ": ping\n", 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, testModel("m"))
+			f.serveOne()
+			body, stream := io.Pipe()
+			defer stream.Close()
+			m := f.workers[1].slots["m"].meter
+			m.next = streamingEngine{body}
+			resp, err := m.RoundTrip(&http.Request{Method: c.method})
+			unittest.Contains(t, "RoundTrip", err, "")
+			defer resp.Body.Close()
+			go func() { _, _ = io.ReadAll(resp.Body) }()
+			for range 3 {
+				fmt.Fprint(stream, c.chunk)
+				time.Sleep(5 * time.Second)
+			}
+			unittest.Equal(t, c.method+" "+c.chunk, f.desired().Engines[0].Silence, c.want)
+		})
+	}
+}
+
+func TestNearNames(t *testing.T) {
+	private := testModel("qwen2")
+	private.Tenants = []string{"other"}
+	c := newCatalogue([]Model{testModel("qwan"), testModel("Qwen3-8B-Instruct"), testModel("mistral"), private})
+	unittest.Equal(t, "suggestions", c.Near("qwen", "team"), []string{"qwan", "Qwen3-8B-Instruct"})
+}

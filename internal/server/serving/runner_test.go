@@ -1,0 +1,37 @@
+package serving
+
+import (
+	"context"
+	"os"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/local"
+	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// envRecorder is a runner that only notes the environment of the last start.
+type envRecorder struct {
+	local.Runner
+	env []string
+}
+
+func (r *envRecorder) Start(_ context.Context, s runner.Spec) error {
+	r.env = s.Env
+	return nil
+}
+
+func TestOnlyWorkersWithoutHomeGetOne(t *testing.T) {
+	dir, command := t.TempDir(), []string{"worker"}
+	for _, c := range []struct {
+		tenant, home string
+		want         []string
+	}{{Tenant, "", []string{"HOME=" + dir + "/models/home"}}, {Tenant, dir, nil}, {"team", "", nil}} {
+		t.Setenv("HOME", c.home)
+		next := &envRecorder{}
+		spec := runner.Spec{Tenant: c.tenant, Command: command, User: &work.User{UID: uint32(os.Geteuid())}}
+		must(t, Runner(next, Machine{DataDir: dir}, command).Start(t.Context(), spec))
+		unittest.Equal(t, "environment", next.env, c.want)
+	}
+}

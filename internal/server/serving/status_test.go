@@ -1,0 +1,106 @@
+package serving
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func commandModel(name string, args ...string) apitype.ModelSpec {
+	return apitype.ModelSpec{Name: name, Command: append([]string{"sleep"}, args...)}
+}
+
+func adapterModel(t *testing.T, name, base string) apitype.ModelSpec {
+	return apitype.ModelSpec{Name: name, Base: base, Adapter: modelfiletest.WriteAdapter(t, t.TempDir(), modelfiletest.Tiny(), 64)}
+}
+
+func servingWith(t *testing.T, specs ...apitype.ModelSpec) *Serving {
+	t.Helper()
+	o := host(t)
+	o.Pool = "main"
+	s := New(o)
+	for _, spec := range specs {
+		must(t, s.Put(t.Context(), spec, nil))
+	}
+	return s
+}
+
+func TestAdapterInheritsFromItsBase(t *testing.T) {
+	base := vllmModel(t, "base", modelfiletest.Tiny())
+	base.Tenants = []string{"team"}
+	s := servingWith(t, base, adapterModel(t, "adapter", "base"))
+	unittest.Equal(t, "another tenant's list", len(s.Models("other", false)), 0)
+	unittest.Equal(t, "another tenant's lookup", s.endpoint.Catalogue().Find("adapter", "other"), nil)
+	adapter := s.Models("team", true)[0]
+	unittest.Equal(t, "base", adapter.Base, "base")
+	unittest.Equal(t, "context", adapter.ContextLength, 2048)
+	unittest.Equal(t, "command", adapter.Spec.Command, []string{})
+	unittest.Equal(t, "rank of the base's engines", s.described("base").LoRA.Rank, 64)
+	unittest.Contains(t, "summary", s.Fit("adapter").Summary, "loaded on demand into the engines of base")
+	unittest.Contains(t, "warnings", s.Fit("adapter").Warnings, "was trained on example/tiny")
+
+	unittest.Contains(t, "removing the base", s.Remove(t.Context(), "base"), "remove that first")
+	unittest.Contains(t, "replacing the base", s.Put(t.Context(), vllmModel(t, "base", modelfiletest.Qwen7B()), nil), "would not suit its adapter")
+	unittest.Contains(t, "unloading the adapter", s.Unload("adapter"), "unload its base model")
+	gguf := modelfiletest.WriteGGUFAdapter(t, filepath.Join(t.TempDir(), "a.gguf"), modelfiletest.Tiny(), 8)
+	base.Name, base.Command[2] = "remote", "example/not-downloaded"
+	must(t, s.Put(t.Context(), base, nil))
+	unittest.Contains(t, "wrong format", s.Put(t.Context(), apitype.ModelSpec{Name: "gguf", Base: "remote", Adapter: gguf}, nil), "which vllm cannot load")
+	must(t, s.Remove(t.Context(), "adapter"))
+	unittest.Equal(t, "cached descriptions", len(s.catalogue.described), 2)
+}
+
+func TestFitExplainsMemory(t *testing.T) {
+	qwen := func(options ...string) apitype.ModelSpec {
+		return vllmModel(t, "m", modelfiletest.Qwen7B(), options...)
+	}
+	half := qwen()
+	half.GPUs = "3g.40gb"
+	unknown := modelfiletest.Tiny()
+	unknown.Config = map[string]any{"layer_types": []string{"new"}}
+	s := servingWith(t)
+	for _, c := range []struct {
+		spec apitype.ModelSpec
+		want []string
+	}{
+		{qwen(), []string{"That is on a crowded GPU", "Asleep it keeps 1.8 GiB", "3 models of this size"}},
+		{half, []string{"a slice of 39.5 GiB"}},
+		{qwen("--gpu-memory-utilization", "0.1"), []string{"its memory flag (0.1) allows 8.0 GiB"}},
+		{qwen("--gpu-memory-utilization", "0.9"), []string{"leaves room for 3 sleeping models"}},
+		{qwen("--kv-cache-memory-bytes", "1G"), []string{"its command gives it 1.0 GiB of KV cache"}},
+		{qwen("--max-model-len", "2M", "-q", "awq"), []string{"by its files it does not fit"}},
+		{vllmModel(t, "m", unknown), []string{"The KV cache that it needs is unknown"}},
+		{commandModel("m", "run-vllm"), []string{"Its size is not known yet", "cannot be sized or put to sleep"}},
+		{apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep", "-ts", "1,1"}}, []string{"give --gpus with their number"}},
+	} {
+		must(t, s.Put(t.Context(), c.spec, nil))
+		for _, want := range c.want {
+			unittest.Contains(t, "fit", s.Fit("m"), want)
+		}
+		unittest.Equal(t, "mentions measurements", strings.Contains(s.Fit("m").Summary, "Learned"), false)
+	}
+}
+
+func TestFineTunesFormAFamily(t *testing.T) {
+	a, b, whole := vllmModel(t, "a", modelfiletest.Tiny()), vllmModel(t, "b", modelfiletest.Tiny()), commandModel("whole")
+	b.Command[0] = a.Command[0]
+	whole.GPUs = "1"
+	fit := servingWith(t, a, b, whole).Fit("a")
+	unittest.Equal(t, "family, beside, not beside", [][]string{fit.Family, fit.Beside, fit.NotBeside}, [][]string{{"b"}, {"b"}, {"whole"}})
+}
+
+func TestWhereEnginesRun(t *testing.T) {
+	s := servingWith(t, commandModel("m"))
+	s.Machine.DefaultUser = &people.Person{User: work.User{Name: "engines", UID: 54321}}
+	unittest.Equal(t, "UID", s.Where("", nil).UID, 54321)
+	unittest.Equal(t, "user", s.Models("", true)[0].RunsAs, "engines")
+	s.Remote = true
+	unittest.Equal(t, "host of pods", s.Where("", nil).Hostname, "")
+	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "m", Command: []string{"only-in-the-pod"}}, nil))
+}
