@@ -25,7 +25,8 @@ type loadedAdapter struct {
 func (s *slot) wantedAdapters(revision uint64) (all []engine.Adapter) {
 	for _, name := range slices.Sorted(maps.Keys(s.adapters)) {
 		a := s.adapters[name]
-		a.asked, all = cmp.Or(a.asked, revision), append(all, a.Adapter)
+		a.asked = cmp.Or(a.asked, revision)
+		all = append(all, a.Adapter)
 	}
 	return all
 }
@@ -55,19 +56,21 @@ func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, e
 	}
 	if loaded != nil && loaded.Why != "" {
 		delete(s.adapters, want.Name) // The worker tries again once it has been absent from a Want.
-		l.e.dirty[l], l.e.failures[t.Model.Name] = true, loaded.Why
+		l.e.dirty[l] = true
+		l.e.failures[t.Model.Name] = loaded.Why
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Why)
 	}
 	if t.adapter == nil || t.adapter != s.adapters[want.Name] {
 		if s.adapters[want.Name] == nil {
-			s.adapters[want.Name], l.e.dirty[l] = &loadedAdapter{Adapter: want}, true
+			s.adapters[want.Name] = &loadedAdapter{Adapter: want}
+			l.e.dirty[l] = true
 		}
 		t.adapter = s.adapters[want.Name]
 		t.adapter.users++
 		s.evictAdapters()
 	}
 	if loaded == nil || t.adapter.asked == 0 || l.report.Revision < t.adapter.asked {
-		return nil, nil //nolint:nilnil // it is still being loaded
+		return nil, nil // it is still being loaded
 	}
 	delete(l.e.failures, t.Model.Name)
 	return loaded, nil
@@ -75,6 +78,8 @@ func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, e
 
 func (t *Ticket) releaseAdapter() {
 	if a := t.adapter; a != nil {
-		a.users, a.lastUsed, t.adapter = a.users-1, time.Now(), nil
+		a.users = a.users - 1
+		a.lastUsed = time.Now()
+		t.adapter = nil
 	}
 }

@@ -84,7 +84,7 @@ type Endpoint struct {
 	catalogue   atomic.Pointer[Catalogue]
 
 	// The rest belongs to the loop.
-	ctx      context.Context   //nolint:containedctx // of Run
+	ctx      context.Context   // of Run
 	models   map[string]*Model // that have engines, as the scheduler knows them; nil until the first Serve
 	failures map[string]string // the last failure of each model, until it runs again
 	loading  map[string]bool   // models for which Load is under way
@@ -109,7 +109,9 @@ func (e *Endpoint) Run(ctx context.Context) {
 	defer close(e.ended)
 	e.ctx = ctx
 	e.running.Store(true)
-	timer, sweep, watch := time.NewTimer(time.Hour), time.NewTicker(time.Minute), time.NewTicker(watchEvery)
+	timer := time.NewTimer(time.Hour)
+	sweep := time.NewTicker(time.Minute)
+	watch := time.NewTicker(watchEvery)
 	defer watch.Stop()
 	defer timer.Stop()
 	defer sweep.Stop()
@@ -121,7 +123,8 @@ func (e *Endpoint) Run(ctx context.Context) {
 		case <-changed:
 			changed = e.syncWorkers()
 		case f := <-e.inbox:
-			if f(); changed == nil && e.models != nil {
+			f()
+			if changed == nil && e.models != nil {
 				changed = e.syncWorkers()
 			}
 		case <-timer.C:
@@ -147,7 +150,7 @@ func now() work.Time { return work.TimeOf(time.Now()) }
 func (e *Endpoint) flush() {
 	e.refuseUnservable()
 	e.reportBlocked()
-	for l := range e.dirty { // order: each is sent alone
+	for l := range e.dirty { // order: the iterations are independent
 		l.sendWant()
 	}
 	clear(e.dirty)
@@ -155,7 +158,7 @@ func (e *Endpoint) flush() {
 
 // sweep drops unused adapters, and passes on what the scheduler has learned from load alone.
 func (e *Endpoint) sweep() {
-	for _, l := range e.workers { // order: each is changed alone
+	for _, l := range e.workers { // order: the iterations are independent
 		for _, s := range l.slots { // order: as above
 			l.reportLesson(s.observed)
 			if s.evictAdapters() {
@@ -196,7 +199,7 @@ func (e *Endpoint) Serve(all []Model) {
 			return m == nil || was == nil || was.program() != m.program() || was.AsAdapter() != m.AsAdapter()
 		})
 		e.setModels(c.All)
-		for _, l := range e.workers { // order: each is released alone
+		for _, l := range e.workers { // order: the iterations are independent
 			e.releaseIfUnused(l)
 		}
 		e.provisionAll()
@@ -219,7 +222,7 @@ func (e *Endpoint) setModels(all []*Model) {
 			}
 		}
 	}
-	for _, l := range e.workers { // order: each is updated alone
+	for _, l := range e.workers { // order: the iterations are independent
 		if l.known && l.isDedicated() {
 			l.announce(nil)
 		}
@@ -249,7 +252,8 @@ func (e *Endpoint) step(ev schedule.Event) {
 			}
 		case schedule.Prefetch:
 			if l := e.workers[c.Worker]; l != nil {
-				l.prefetch, e.dirty[l] = c.Model, true
+				l.prefetch = c.Model
+				e.dirty[l] = true
 			}
 		case schedule.Send:
 			if t := e.tickets[c.Request]; t != nil {

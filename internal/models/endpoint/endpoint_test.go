@@ -24,7 +24,7 @@ import (
 type fixture struct {
 	*Endpoint
 	t     *testing.T
-	pool  *crew
+	pool  *scriptedPool
 	input chan string
 	want  protocol.Want
 }
@@ -35,13 +35,13 @@ func testModel(name string) Model {
 
 func newFixture(t *testing.T, models ...Model) *fixture {
 	f := &fixture{t: t, input: make(chan string, 1000)}
-	f.pool = &crew{changed: make(chan struct{}), becomes: func(task *Task) error {
+	f.pool = &scriptedPool{changed: make(chan struct{}), onSubmit: func(task *Task) error {
 		task.Runs = true
 		task.DeviceMiB, task.SliceMiB = 80000, 40000
 		return nil
 	}}
 	f.Endpoint = New(Options{
-		Pool: f.pool, Programs: one{told: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true}), Log: slog.New(slog.DiscardHandler),
+		Pool: f.pool, Programs: singleWorker{written: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true}), Log: slog.New(slog.DiscardHandler),
 	})
 	go f.Run(t.Context())
 	f.Serve(models)
@@ -227,17 +227,17 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 		f := newFixture(t, testModel("m"), secret)
 		unittest.Contains(t, "missing secret", outcome(f.request("secret")), "cannot start: TOKEN is not set")
 
-		f.pool.becomes = func(*Task) error { return work.Errorf(work.CodeLimit, "over quota") }
+		f.pool.onSubmit = func(*Task) error { return work.Errorf(work.CodeLimit, "over quota") }
 		unittest.Contains(t, "refused worker", outcome(f.request("m")), "cannot start: over quota")
 
-		f.pool.becomes = func(task *Task) error {
+		f.pool.onSubmit = func(task *Task) error {
 			task.Failed, task.Why = now(), work.Reasonf(work.StartFailed, "no image")
 			return nil
 		}
 		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")
 		f.Load(f.Catalogue().Find("m", ""))
 		synctest.Wait()
-		unittest.Equal(t, "submissions after Load skipped the backoff", f.pool.asked, 3)
+		unittest.Equal(t, "submissions after Load skipped the backoff", f.pool.submissions, 3)
 		time.Sleep(time.Hour)
 		unittest.Contains(t, "reason", f.status("m").Reason, "no image")
 	})

@@ -2,7 +2,7 @@ package endpoint
 
 import "github.com/gpupool/gpupool/internal/models/schedule"
 
-// Lesson is what a model's engines have shown about its memory, on each GPU. Zero means nothing yet.
+// Lesson holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
 type Lesson struct {
 	MeasuredMiB int64 `json:"measured_mib,omitempty"`  // see cost.Model
 	MinKVMiB    int64 `json:"min_kv_mib,omitempty"`    // as above
@@ -11,7 +11,7 @@ type Lesson struct {
 	BusyTokens  int   `json:"busy_tokens,omitempty"`   // see cost.Model
 }
 
-// reportLesson passes on what the scheduler has made of an engine's report.
+// reportLesson passes the scheduler's current memory figures for a model to Model.Learn.
 func (l *link) reportLesson(ev schedule.Engine) {
 	m := l.e.modelOf(ev.Model)
 	if m == nil || m.Learn == nil {

@@ -69,7 +69,7 @@ func (l *link) drain() {
 
 // refuseUnservable refuses the queued requests of classes that have no worker and cannot get one.
 func (e *Endpoint) refuseUnservable() {
-	for class, f := range e.faults { // order: each is refused alone
+	for class, f := range e.faults { // order: the iterations are independent
 		if e.hasWorker(class) {
 			continue
 		}

@@ -100,7 +100,9 @@ func (l *link) run(c schedule.Run) {
 	}
 	m := l.e.modelOf(c.Model)
 	if from := l.slots[c.From]; from != nil && m != nil {
-		s.From, s.Weights, s.Key = c.From, m.Weights, from.Key
+		s.From = c.From
+		s.Weights = m.Weights
+		s.Key = from.Key
 		delete(l.slots, c.From)
 	}
 	if m != nil {
@@ -109,7 +111,11 @@ func (l *link) run(c schedule.Run) {
 		}
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
-	s.State, s.GPUMiB, s.KVMiB, s.Busy, s.Asked = c.State, c.GPUMiB, c.KVMiB, c.Busy, 0
+	s.State = c.State
+	s.GPUMiB = c.GPUMiB
+	s.KVMiB = c.KVMiB
+	s.Busy = c.Busy
+	s.Asked = 0
 	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
 	}

@@ -95,7 +95,7 @@ func (c Class) String() string {
 	if c.text != "" {
 		return c.text
 	}
-	b, _ := json.Marshal(c) //nolint:errchkjson // it holds nothing that could fail
+	b, _ := json.Marshal(c) // it holds nothing that could fail
 	return string(b)
 }
 

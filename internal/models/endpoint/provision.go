@@ -47,12 +47,13 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 		if l := e.workers[id]; l != nil && l.ID != t.ID {
 			e.removeWorker(l)
 		}
-		if running[id] = t.Runs; t.Runs && e.workers[id] == nil {
+		running[id] = t.Runs
+		if t.Runs && e.workers[id] == nil {
 			e.workers[id] = e.newLink(t)
 			e.releaseIfUnused(e.workers[id])
 		}
 	}
-	for id, l := range e.workers { // order: each is removed alone
+	for id, l := range e.workers { // order: the iterations are independent
 		if !running[id] {
 			e.removeWorker(l)
 		}
@@ -103,7 +104,7 @@ func (e *Endpoint) requeue(l *link, engine string) {
 }
 
 func (e *Endpoint) provisionAll() {
-	for class := range e.needs { // order: each is provisioned alone
+	for class := range e.needs { // order: the iterations are independent
 		e.provision(class)
 	}
 }
@@ -174,9 +175,12 @@ func (e *Endpoint) countWorkers(class string) (have int, pending, failed []Task)
 		case t.Failed == 0 && t.Runs:
 			have++
 		case t.Failed == 0:
-			have, pending, e.shortage[class] = have+1, append(pending, t), t.Why
+			have = have + 1
+			pending = append(pending, t)
+			e.shortage[class] = t.Why
 		case id > e.proven[class]:
-			failed, e.shortage[class] = append(failed, t), t.Why
+			failed = append(failed, t)
+			e.shortage[class] = t.Why
 		}
 	}
 	return have, pending, failed
@@ -190,9 +194,11 @@ func (e *Endpoint) submit(c Class) {
 		e.do(func() { e.endBackoff(class) })
 		return
 	}
-	why, backoff := work.Reason{Code: work.CodeUnavailable, Msg: err.Error()}, submitBackoff
+	why := work.Reason{Code: work.CodeUnavailable, Msg: err.Error()}
+	backoff := submitBackoff
 	if refused, is := errors.AsType[*work.Error](err); is {
-		why, backoff = work.Reason{Code: refused.Code, Msg: refused.Msg}, max(backoff, refused.Retry)
+		why = work.Reason{Code: refused.Code, Msg: refused.Msg}
+		backoff = max(backoff, refused.Retry)
 	}
 	e.do(func() {
 		e.provisionAfter(class, backoff)
@@ -231,7 +237,8 @@ func (e *Endpoint) reportBlocked() {
 	for !maps.Equal(e.blocked, e.reported) {
 		for _, class := range slices.Sorted(maps.Keys(e.blocked)) {
 			blocked, was := e.blocked[class], e.reported[class]
-			if e.reported[class] = blocked; blocked != was {
+			e.reported[class] = blocked
+			if blocked != was {
 				e.step(schedule.Blocked{Class: class, Blocked: blocked})
 			}
 		}

@@ -16,21 +16,20 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// full is a pool that gives no worker before a time.
-type full struct{ until work.Time }
+// fullPool is a pool whose only worker is queued, and expected to start at a given time.
+type fullPool struct{ until work.Time }
 
-func (full) Tasks() ([]Task, <-chan struct{}) {
+func (fullPool) Tasks() ([]Task, <-chan struct{}) {
 	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String()}}, nil
 }
-func (full) Submit(context.Context, Class) error       { return nil }
-func (full) Cancel(context.Context, work.TaskID) error { return nil }
-func (f full) Starts(work.TaskID) work.Time            { return f.until }
+func (fullPool) Submit(context.Context, Class) error       { return nil }
+func (fullPool) Cancel(context.Context, work.TaskID) error { return nil }
+func (f fullPool) Starts(work.TaskID) work.Time            { return f.until }
 
-// TestNoRoom: who waited in vain is told to come back when the pool expects a GPU to be free.
-func TestNoRoom(t *testing.T) {
+func TestRetryAfterFollowsForecast(t *testing.T) {
 	for _, x := range []struct{ free, after time.Duration }{{time.Hour, 55 * time.Minute}, {0, 5 * time.Minute}} {
 		synctest.Test(t, func(t *testing.T) {
-			pool := full{}
+			pool := fullPool{}
 			if x.free != 0 {
 				pool.until = now().Add(x.free)
 			}
@@ -45,28 +44,28 @@ func TestNoRoom(t *testing.T) {
 	}
 }
 
-// crew is a pool whose workers become what a test says.
-type crew struct {
-	full
-	mu      sync.Mutex
-	tasks   []Task
-	asked   int // for how many workers
-	changed chan struct{}
-	becomes func(*Task) error
+// scriptedPool is a pool in which the test decides the outcome of each submission.
+type scriptedPool struct {
+	fullPool
+	mu          sync.Mutex
+	tasks       []Task
+	submissions int // for how many workers
+	changed     chan struct{}
+	onSubmit    func(*Task) error
 }
 
-func (c *crew) Tasks() ([]Task, <-chan struct{}) {
+func (c *scriptedPool) Tasks() ([]Task, <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.tasks), c.changed
 }
 
-func (c *crew) Submit(_ context.Context, class Class) error {
+func (c *scriptedPool) Submit(_ context.Context, class Class) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asked++
-	t := Task{ID: runner.ID{Task: uint64(c.asked)}, Class: class.String()}
-	if err := c.becomes(&t); err != nil {
+	c.submissions++
+	t := Task{ID: runner.ID{Task: uint64(c.submissions)}, Class: class.String()}
+	if err := c.onSubmit(&t); err != nil {
 		return err
 	}
 	c.tasks = append(c.tasks, t)
@@ -75,16 +74,15 @@ func (c *crew) Submit(_ context.Context, class Class) error {
 	return nil
 }
 
-func (c *crew) Cancel(_ context.Context, id work.TaskID) error {
+func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.tasks = slices.DeleteFunc(c.tasks, func(t Task) bool { return t.ID.Task == uint64(id) })
 	return nil
 }
 
-// after tells how many workers were asked for when somebody has waited so long for a model, and why it
-// has none.
-func (c *crew) after(t *testing.T, d time.Duration) (asked int, why string) {
+// after lets a request wait for a duration, and returns the number of submitted workers and the model's reason.
+func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why string) {
 	c.changed = make(chan struct{})
 	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{Patience: -1}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
@@ -94,15 +92,14 @@ func (c *crew) after(t *testing.T, d time.Duration) (asked int, why string) {
 	all, _ := e.Statuses()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.asked, all["m"].Reason
+	return c.submissions, all["m"].Reason
 }
 
-// TestRefusedOnce: a worker that the pool refuses is asked for again, though nothing else happens.
-func TestRefusedOnce(t *testing.T) {
+func TestRefusedWorkerIsResubmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &crew{}
-		c.becomes = func(*Task) error {
-			if c.asked == 1 {
+		c := &scriptedPool{}
+		c.onSubmit = func(*Task) error {
+			if c.submissions == 1 {
 				return errors.New("not now")
 			}
 			return nil
@@ -113,11 +110,9 @@ func TestRefusedOnce(t *testing.T) {
 	})
 }
 
-// TestCannotStart: workers that fail before they are of any use are asked for more and more seldom, and
-// it is said why.
-func TestCannotStart(t *testing.T) {
+func TestFailingWorkersBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &crew{becomes: func(t *Task) error {
+		c := &scriptedPool{onSubmit: func(t *Task) error {
 			t.Failed, t.Why = now(), work.Reason{Msg: "there is no secret"}
 			return nil
 		}}
@@ -127,10 +122,9 @@ func TestCannotStart(t *testing.T) {
 	})
 }
 
-// TestOnlyModel: the only model of its class is removed and added again, and gets a worker.
-func TestOnlyModel(t *testing.T) {
+func TestReaddedModelGetsWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &crew{changed: make(chan struct{}), becomes: func(*Task) error { return nil }}
+		c := &scriptedPool{changed: make(chan struct{}), onSubmit: func(*Task) error { return nil }}
 		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
 		go e.Run(t.Context())
 		for _, all := range [][]Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {

@@ -24,7 +24,8 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	var existing []schedule.Engine
 	if first {
-		if existing = l.adoptEngines(); existing != nil {
+		existing = l.adoptEngines()
+		if existing != nil {
 			delete(l.e.hostMiB, l.Host) // That figure lacks what these engines hold.
 		}
 		l.e.outdated[l.Class] = r.Protocol < 2
@@ -32,7 +33,9 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
 		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) {
-			s.port, s.instance, s.meter = status.Port, rand.Text(), &meter{next: l.conn.HTTP}
+			s.port = status.Port
+			s.instance = rand.Text()
+			s.meter = &meter{next: l.conn.HTTP}
 		}
 	}
 	if c := l.measureCapacity(); first || c != l.capacity {
@@ -55,7 +58,7 @@ func (l *link) applyReport(r protocol.Report) {
 	if !r.Leave.IsZero() && !r.Leave.Equal(before.Leave) {
 		l.e.step(schedule.Leave{Worker: l.workerID(), By: work.TimeOf(r.Leave)})
 	}
-	for _, t := range l.e.tickets { // order: each is delivered alone
+	for _, t := range l.e.tickets { // order: the iterations are independent
 		if t.worker == l {
 			t.deliver()
 		}
@@ -93,7 +96,9 @@ func (l *link) adoptEngines() (all []schedule.Engine) {
 			continue
 		}
 		s := l.newSlot(status.Model)
-		s.State, s.KVMiB, s.observed = cmp.Or(status.Changes, status.State), status.KVMiB, l.event(status)
+		s.State = cmp.Or(status.Changes, status.State)
+		s.KVMiB = status.KVMiB
+		s.observed = l.event(status)
 		s.Placement, s.OffloadMiB = status.Placement, status.OffloadMiB
 		if origin := l.e.models[status.StartedAs]; origin != nil {
 			s.Key = origin.Key

@@ -60,7 +60,7 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
 func (e *Endpoint) watchSilence() {
 	const steps = 6               // for each stall timeout
-	for _, l := range e.workers { // order: each is watched alone
+	for _, l := range e.workers { // order: the iterations are independent
 		for name, s := range l.slots { // order: as above
 			if m := e.modelOf(name); m != nil {
 				s.Stall = m.engine().Stall
@@ -74,7 +74,8 @@ func (e *Endpoint) watchSilence() {
 				s.meter.silence += watchEvery
 			}
 			if silence := s.meter.silence.Truncate(cmp.Or(s.Stall, protocol.DefaultStall) / steps); silence != s.Silence {
-				s.Silence, e.dirty[l] = silence, true
+				s.Silence = silence
+				e.dirty[l] = true
 			}
 		}
 	}

@@ -18,7 +18,8 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 		switches = e.switches
 		for _, t := range e.tickets { // order: a sum
 			s := all[t.Model.Name]
-			if s.State = string(schedule.Cold); t.delivered {
+			s.State = string(schedule.Cold)
+			if t.delivered {
 				s.Running++
 			} else {
 				s.Waiting++
@@ -35,7 +36,10 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 // withState completes the status of a model whose requests have been counted.
 func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
-	s.State, s.Copies, s.Loading, s.Unloading = cold, e.copies(m), e.loading[m.Name], e.Scheduler.Retiring(m.Name)
+	s.State = cold
+	s.Copies = e.copies(m)
+	s.Loading = e.loading[m.Name]
+	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
 	class, starting := m.Class.String(), false
 	for _, c := range s.Copies {

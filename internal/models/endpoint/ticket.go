@@ -87,7 +87,9 @@ func (t *Ticket) queue() {
 	}
 	t.releaseAdapter()
 	t.held.Store(false)
-	t.e.tickets[t.ask.Request], t.worker, t.delivered = t, nil, false
+	t.e.tickets[t.ask.Request] = t
+	t.worker = nil
+	t.delivered = false
 	t.e.step(t.ask)
 }
 

@@ -38,6 +38,6 @@ func (k Kind) SelectsAdapter(path string) bool {
 }
 
 func jsonString(s string) json.RawMessage {
-	b, _ := json.Marshal(s) //nolint:errchkjson // a string always encodes
+	b, _ := json.Marshal(s) // a string always encodes
 	return b
 }

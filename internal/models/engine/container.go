@@ -74,7 +74,8 @@ func (c *Container) Prepare(command *Command, label, key string) bool {
 		options = append(options, "-e", "CUDA_VISIBLE_DEVICES="+devices)
 	}
 	for _, name := range []string{"API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"} { // By name, so that ps does not show the key.
-		command.Env, options = append(command.Env, name+"="+key), append(options, "-e", name)
+		command.Env = append(command.Env, name+"="+key)
+		options = append(options, "-e", name)
 	}
 	command.Args = slices.Insert(command.Args, c.optionsAt, options...)
 	return true

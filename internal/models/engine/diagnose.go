@@ -45,7 +45,8 @@ func Rejected(line string, optional []string) (rejected []string) {
 	if _, cause, found := strings.Cut(parser, "cannot be used with"); found {
 		parser = cause
 	}
-	ofTools, ofReasoning := containsAny(parser, "tool ", "tool-", "tool_", "toolp"), containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
+	ofTools := containsAny(parser, "tool ", "tool-", "tool_", "toolp")
+	ofReasoning := containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
 	for _, entry := range optional {
 		switch {
 		case parser != "" && (entry == toolParser && (ofTools || !ofReasoning) || entry == reasoningParser && (ofReasoning || !ofTools)),

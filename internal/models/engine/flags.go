@@ -140,7 +140,8 @@ func parseCount(text string) int64 {
 		}
 	}
 	n, err := strconv.ParseFloat(strings.ReplaceAll(text, "_", ""), 64)
-	if n *= scale; err != nil || !(n > 0 && n < 1<<60) {
+	n *= scale
+	if err != nil || !(n > 0 && n < 1<<60) {
 		return 0
 	}
 	return int64(n)

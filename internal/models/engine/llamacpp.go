@@ -98,7 +98,9 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 	for _, a := range s.LoRA.All {
 		samePath := func(b Adapter) bool { return a.Path == b.Path }
 		if !slices.ContainsFunc(loaded, samePath) && !slices.Contains(s.Without, a.Path) && !strings.Contains(a.Path, ",") {
-			c.Args, c.Optional, loaded = append(c.Args, "--lora", a.Path), append(c.Optional, a.Path), append(loaded, a)
+			c.Args = append(c.Args, "--lora", a.Path)
+			c.Optional = append(c.Optional, a.Path)
+			loaded = append(loaded, a)
 		}
 	}
 	c.offer("--lora-init-without-apply")

@@ -27,7 +27,8 @@ func (k Kind) Serve(r Recipe) []string { return k.Compose(r).Args }
 func (k Kind) Compose(r Recipe) Command {
 	c := Command{Args: []string{r.Program}, user: parseFlags(append([]string{r.Program}, r.Flags...), k.isProgram)}
 	k.compose(&c, r)
-	if c.Args = append(c.Args, r.Flags...); len(c.Optional) > 0 {
+	c.Args = append(c.Args, r.Flags...)
+	if len(c.Optional) > 0 {
 		c.Env = []string{guessesVariable + "=" + strings.Join(c.Optional, " ")}
 	}
 	return c

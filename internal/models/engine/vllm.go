@@ -238,7 +238,8 @@ func withVLLMModel(f flags) flags {
 		}
 		if len(o.values) == takes+1 && !o.is(vllmName, "--lora-mod|ules", "--api-key") {
 			f.options = slices.Clone(f.options)
-			f.positional, f.options[i].values = o.values[takes:], o.values[:takes]
+			f.positional = o.values[takes:]
+			f.options[i].values = o.values[:takes]
 			break
 		}
 	}

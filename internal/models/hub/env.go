@@ -1,5 +1,5 @@
-// Package hub downloads models from Hugging Face into the cache of huggingface_hub, which engines and
-// other tools share. It honours that library's environment variables. Its cost is that of the download.
+// Package hub downloads models from Hugging Face into the cache of huggingface_hub, which engines and other tools
+// share. It honours that library's environment variables.
 package hub
 
 import (
@@ -19,8 +19,8 @@ func Getenv(env []string, name string) string {
 	return ""
 }
 
-// place returns the directory of the first variable that is set, with what follows its name.
-func place(env []string, candidates ...string) string {
+// resolveDir resolves the first candidate whose variable is set. A candidate is VARIABLE or VARIABLE/SUBPATH.
+func resolveDir(env []string, candidates ...string) string {
 	for _, candidate := range candidates {
 		variable, below, _ := strings.Cut(candidate, "/")
 		dir := os.Expand(Getenv(env, variable), func(name string) string { return Getenv(env, name) })
@@ -36,7 +36,7 @@ func place(env []string, candidates ...string) string {
 
 // Cache follows huggingface_hub's constants.py. It returns "" if env names no cache.
 func Cache(env []string) string {
-	return place(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub", "HOME/.cache/huggingface/hub")
+	return resolveDir(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub", "HOME/.cache/huggingface/hub")
 }
 
 // RepoDir is the directory of a model in a cache.

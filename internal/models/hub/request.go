@@ -91,7 +91,7 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	if err != nil {
 		return nil, 0, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
 	}
-	saved, _ := os.ReadFile(place(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
+	saved, _ := os.ReadFile(resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
 	if token := strings.TrimSpace(cmp.Or(Getenv(r.env, "HF_TOKEN"), Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}

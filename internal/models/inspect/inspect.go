@@ -64,7 +64,7 @@ func (q Request) Run(ctx context.Context, program string) (Files, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	input, _ := json.Marshal(q)                         //nolint:errchkjson // It has only strings and numbers.
+	input, _ := json.Marshal(q)                         // It has only strings and numbers.
 	child := exec.CommandContext(ctx, program, Command) //nolint:gosec // It is gpupool itself.
 	child.Stdin = bytes.NewReader(input)
 	child.Env = []string{"PATH=" + os.Getenv("PATH")}

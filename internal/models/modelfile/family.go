@@ -56,7 +56,8 @@ func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err
 			traits["chat template"] = digest(template)
 			delete(o, "chat_template")
 		}
-		if o = normalize(o); len(o) > 0 { // An absent file equals one without keys that matter.
+		o = normalize(o)
+		if len(o) > 0 { // An absent file equals one without keys that matter.
 			traits[name] = digest(o)
 		}
 	}

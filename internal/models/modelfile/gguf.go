@@ -88,8 +88,10 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 		return KVCache{Unknown: "no layers or attention heads"}
 	}
 	periods := map[string]int64{"gemma2": 2, "gemma3": 6, "gemma3n": 5, "cohere2": 4, "gpt-oss": 2, "exaone4": 4, "olmo2": 4}
-	headDim, interval := h.count("embedding_length")/heads, max(h.count("full_attention_interval"), 1)
-	key, value := cmp.Or(h.count("attention.key_length"), headDim), cmp.Or(h.count("attention.value_length"), headDim)
+	headDim := h.count("embedding_length") / heads
+	interval := max(h.count("full_attention_interval"), 1)
+	key := cmp.Or(h.count("attention.key_length"), headDim)
+	value := cmp.Or(h.count("attention.value_length"), headDim)
 	state, _ := product(h.count("ssm.inner_size"), h.count("ssm.state_size"), 4)
 	for i := range min(h.count("block_count")-h.count("attention.shared_kv_layers"), maxLayers) {
 		kvHeads, perLayer := h.ofLayer("attention.head_count_kv", i)

@@ -48,14 +48,16 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	}
 	const maxKeys = 1 << 14
 	h := ggufHeader{metadata: object{}, perLayer: map[string][]int64{}, tensors: map[string]tensor{}}
-	tensors, keys := r.count(8, maxTensors, "tensors"), r.count(8, maxKeys, "metadata keys")
+	tensors := r.count(8, maxTensors, "tensors")
+	keys := r.count(8, maxKeys, "metadata keys")
 	for ; keys > 0 && r.err == nil; keys-- {
 		r.readKey(&h)
 	}
 	var dataEnd int64
 	for ; tensors > 0 && r.err == nil; tensors-- {
 		name, t, end := r.readTensor()
-		h.tensors[name], dataEnd = t, max(dataEnd, end)
+		h.tensors[name] = t
+		dataEnd = max(dataEnd, end)
 	}
 	if r.err != nil {
 		return ggufHeader{}, r.err
@@ -93,7 +95,8 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 		for i := range list {
 			list[i] = int64(min(r.number(width), maxDimension))
 		}
-		h.perLayer[key], h.metadata[key] = list, float64(slices.Max(list))
+		h.perLayer[key] = list
+		h.metadata[key] = float64(slices.Max(list))
 	}
 }
 

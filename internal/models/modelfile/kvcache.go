@@ -63,7 +63,9 @@ type KVSetup struct {
 // Bytes is the KV cache that one request of so many tokens needs, summed over the GPUs of a replica.
 // A GPU holds at least one KV head, so latent attention and models with few heads are replicated.
 func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
-	ranks, padding, sum := int64(max(s.TensorParallel, 1)), c.padding(s), 0.0
+	ranks := int64(max(s.TensorParallel, 1))
+	padding := c.padding(s)
+	sum := 0.0
 	for l, count := range c.Layers { // order: a sum
 		kept, state := int64(tokens), l.stateBytes
 		if l.window > 0 && !s.FullWindows {
@@ -96,7 +98,7 @@ func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
 		size = largest
 	}
 	factors := map[cacheLayer]float64{}
-	for group, count := range counts { // order: each is padded alone
+	for group, count := range counts { // order: the iterations are independent
 		factors[group] = float64((count+size-1)/size*size) / float64(count)
 	}
 	return factors

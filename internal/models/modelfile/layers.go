@@ -30,7 +30,8 @@ func (c config) kvCache() (cache KVCache) {
 		switch kind := kindOf(i); kind {
 		case fullAttention, "attention":
 			if head := c.text.count("global_head_dim"); head > 0 { // Gemma 4
-				l.heads, l.width = cmp.Or(c.text.count("num_global_key_value_heads"), l.heads), 2*head
+				l.heads = cmp.Or(c.text.count("num_global_key_value_heads"), l.heads)
+				l.width = 2 * head
 			}
 		case slidingAttention:
 			l.window = c.text.count("sliding_window")

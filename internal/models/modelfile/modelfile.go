@@ -95,7 +95,8 @@ func Read(source, revision string, env []string) (Info, error) {
 			embeddings += t.loadedBytes()
 		}
 	}
-	info.ExpertsMiB, info.EmbeddingsMiB = min(experts>>20, info.WeightsMiB), min(embeddings>>20, info.WeightsMiB)
+	info.ExpertsMiB = min(experts>>20, info.WeightsMiB)
+	info.EmbeddingsMiB = min(embeddings>>20, info.WeightsMiB)
 	return info, nil
 }
 

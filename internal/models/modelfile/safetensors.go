@@ -75,7 +75,9 @@ func decodeTensors(d *json.Decoder) (tensors map[string]tensor, dataBytes int64,
 		if err != nil {
 			return nil, 0, fmt.Errorf("tensor %.80q: %w", name, err)
 		}
-		tensors[name], dataBytes, sum = t, max(dataBytes, end), sum+t.bytes
+		tensors[name] = t
+		dataBytes = max(dataBytes, end)
+		sum = sum + t.bytes
 		if len(tensors) > maxTensors || sum > maxFileBytes {
 			return nil, 0, errors.New("its tensors are too many or too large")
 		}

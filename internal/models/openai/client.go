@@ -147,7 +147,9 @@ func (c *client) enqueue(b []byte) {
 	if c.err != nil {
 		return
 	}
-	c.unread, c.total, c.lastSend = append(c.unread, b...), c.total+len(b), time.Now()
+	c.unread = append(c.unread, b...)
+	c.total = c.total + len(b)
+	c.lastSend = time.Now()
 	c.behind.Add(int64(len(b)))
 	if c.writing {
 		return

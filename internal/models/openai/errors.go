@@ -129,7 +129,9 @@ func Refusal(code work.Code, text string, after time.Duration) *Error {
 	case work.CodeForbidden, work.CodeLimit:
 		e.Status = http.StatusForbidden
 	case work.CodeBusy, work.CodeRate:
-		e.Status, e.Code, e.After = http.StatusTooManyRequests, "rate_limit_exceeded", max(after, time.Second)
+		e.Status = http.StatusTooManyRequests
+		e.Code = "rate_limit_exceeded"
+		e.After = max(after, time.Second)
 	}
 	return e
 }

@@ -33,7 +33,8 @@ func (f *eventFilter) filter(out, piece []byte) ([]byte, position) {
 		line := piece[:end]
 		piece = piece[end:]
 		if f.partial != nil {
-			line, f.partial = append(f.partial, line...), nil
+			line = append(f.partial, line...)
+			f.partial = nil
 		}
 		out = f.filterLine(out, line)
 	}
@@ -58,7 +59,9 @@ func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	if isField && f.at != withinLine && len(f.partial) <= maxBuffered {
 		return out
 	}
-	out, f.partial, f.at = append(out, f.partial...), nil, withinLine
+	out = append(out, f.partial...)
+	f.partial = nil
+	f.at = withinLine
 	return out
 }
 

@@ -18,8 +18,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestAnswers: whole answers and streams reach the client as the engine gives them, under the name that was asked.
-func TestAnswers(t *testing.T) {
+// They carry the model name that the client used.
+func TestResponsesArePassedThrough(t *testing.T) {
 	m := model("small")
 	m.Aliases = []string{"org/small"}
 	w := start(t, 1, m)
@@ -63,7 +63,7 @@ type refused struct {
 	Error struct{ Message, Type, Param, Code string }
 }
 
-// TestErrors: whatever is wrong, the client reads it in OpenAI's form, and knows what to do.
+// Every error has OpenAI's format, and advises the client.
 func TestErrors(t *testing.T) {
 	secret := model("secret")
 	secret.Tenants = []string{"bob"}
@@ -96,8 +96,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// TestJustBegun: while the server does not know its models yet, clients are told to ask again.
-func TestJustBegun(t *testing.T) {
+func TestRetryWhileModelsAreLoading(t *testing.T) {
 	g := &openai.Gateway{Endpoint: endpoint.New(endpoint.Options{}), Limits: &openai.Limits{}}
 	w := httptest.NewRecorder()
 	g.Ask(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", strings.NewReader(`{"model":"m"}`)), openai.Caller{})
@@ -106,7 +105,7 @@ func TestJustBegun(t *testing.T) {
 	}
 }
 
-// TestEngineDies: one that dies before it said anything is replaced unseen; later the client is told within the stream.
+// Before the first byte, the request is retried on a new engine. After it, the stream ends with an error.
 func TestEngineDies(t *testing.T) {
 	m := model("m")
 	m.Env = append(m.Env, "MARK="+filepath.Join(t.TempDir(), "mark"))
@@ -122,7 +121,7 @@ func TestEngineDies(t *testing.T) {
 	}
 }
 
-// state is what the double says of itself.
+// state reads the mock engine's counters.
 type state struct{ PID, Busy, Asked int }
 
 func (w *world) state(name string) (s state) {
@@ -133,7 +132,7 @@ func (w *world) state(name string) (s state) {
 	return s
 }
 
-// TestClientLeaves: a client that goes away frees its place at once, and one that does not read holds up nobody.
+// A client that disconnects frees its slot at once, and a stalled one blocks no other.
 func TestClientLeaves(t *testing.T) {
 	hosttest.Long(t)
 	m := model("m")
@@ -203,7 +202,7 @@ func TestManyAtOnce(t *testing.T) {
 	all.Wait()
 }
 
-// TestLimits: what a tenant may ask is bounded, with an honest word when to come back.
+// Rate limits apply to each tenant, with an accurate Retry-After.
 func TestLimits(t *testing.T) {
 	w := start(t, 1, model("m"))
 	w.limits.AtOnce, w.limits.Tokens = 1, 60

@@ -139,9 +139,15 @@ func (a *admission) setExpected(tokens int) {
 func (a *admission) reserve(n int, onDisk bool) error {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
-	what, limit, total, own := "requests", a.limits.Bytes, &a.load.memory, &a.memory
+	what := "requests"
+	limit := a.limits.Bytes
+	total := &a.load.memory
+	own := &a.memory
 	if onDisk {
-		what, limit, total, own = "uploads", diskFactor*a.limits.Bytes, &a.load.disk, &a.disk
+		what = "uploads"
+		limit = diskFactor * a.limits.Bytes
+		total = &a.load.disk
+		own = &a.disk
 	}
 	if limit > 0 && *total+n > limit {
 		return Refusal(work.CodeRate, fmt.Sprintf("the %s that tenant %s has in flight are over %d MiB together: retry when some have finished", what, a.tenant, limit>>20), time.Second)

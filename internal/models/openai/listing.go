@@ -48,7 +48,8 @@ func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model
 		l.byEngine, l.byModel = map[string]*listing{}, map[string]*listing{}
 	}
 	list.of = m
-	l.byEngine[e.Instance], l.byModel[m.Name] = list, list
+	l.byEngine[e.Instance] = list
+	l.byModel[m.Name] = list
 	return list
 }
 

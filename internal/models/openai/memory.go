@@ -67,7 +67,9 @@ func (x *exchange) spill() (err error) {
 	case q.spool == nil && len(q.json.fields) <= maxHeldFields:
 		return nil
 	case q.json.fields == nil: // It is passed on as it came.
-		q.upload, q.spool, q.raw = q.spool, nil, nil
+		q.upload = q.spool
+		q.spool = nil
+		q.raw = nil
 		return nil
 	case q.spool == nil:
 		if q.spool, err = newUpload(x.g.Dir); err != nil {

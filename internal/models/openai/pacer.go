@@ -43,7 +43,9 @@ func (p *pacer) add(next piece, hold bool) error {
 		return p.err
 	}
 	next.data = bytes.Clone(next.data)
-	p.held, p.withToken, p.bytes = append(p.held, next), p.withToken+min(next.tokens, 1), p.bytes+len(next.data)
+	p.held = append(p.held, next)
+	p.withToken = p.withToken + min(next.tokens, 1)
+	p.bytes = p.bytes + len(next.data)
 	p.release(!hold && next.tokens > 0)
 	return p.err
 }
@@ -72,7 +74,9 @@ func (p *pacer) release(all bool) {
 			return
 		}
 		p.held[0] = piece{}
-		p.held, p.withToken, p.bytes = p.held[1:], p.withToken-min(next.tokens, 1), p.bytes-len(next.data)
+		p.held = p.held[1:]
+		p.withToken = p.withToken - min(next.tokens, 1)
+		p.bytes = p.bytes - len(next.data)
 		p.send(next)
 	}
 }

@@ -97,7 +97,9 @@ const (
 // relayStream relays a response piece by piece. The status is held back until the first piece, so that
 // another engine can take over until then.
 func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
-	in, out, sent := make([]byte, minRead), []byte(nil), false
+	in := make([]byte, minRead)
+	out := []byte(nil)
+	sent := false
 	p := &pacer{x: x, resp: resp}
 	defer p.flush() //nolint:errcheck // What is held goes before the error that ends the response.
 	for {
@@ -152,7 +154,8 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 		return append(out, piece...), notEvents
 	}
 	if len(f.tail) > 2*tailBytes {
-		f.tail, f.cut = append(f.tail[:0], f.tail[len(f.tail)-tailBytes:]...), true
+		f.tail = append(f.tail[:0], f.tail[len(f.tail)-tailBytes:]...)
+		f.cut = true
 	}
 	f.tail = append(f.tail, piece...)
 	if !f.cut {

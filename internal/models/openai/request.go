@@ -157,7 +157,8 @@ func (x *exchange) prepare() (ask schedule.Ask, err error) {
 	x.expected = ask.Prompt*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
 	if generatesText(x.path) {
 		const unstated = 1024
-		each, choices := q.number("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict"), max(q.number("n", "n_cmpl"), 1)
+		each := q.number("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict")
+		choices := max(q.number("n", "n_cmpl"), 1)
 		ask.Affinity = q.affinityKey(x.caller.Tenant)
 		ask.Answer = each * choices
 		x.expected += cmp.Or(each, unstated) * choices

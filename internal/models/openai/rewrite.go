@@ -70,7 +70,7 @@ func (q *request) applyPresets(m *endpoint.Model, pathName string) {
 	}
 	for _, params := range []map[string]any{m.SetParams, q.preset(m, pathName)} {
 		for _, path := range slices.Sorted(maps.Keys(params)) {
-			value, _ := json.Marshal(params[path]) //nolint:errchkjson // Model definitions are stored as JSON.
+			value, _ := json.Marshal(params[path]) // Model definitions are stored as JSON.
 			set(path, value)
 		}
 	}

@@ -52,7 +52,8 @@ func (s *storedIndex) load(dir string) error {
 	for line := range bytes.Lines(lines) {
 		r := &storedResponse{}
 		if json.Unmarshal(line, r) == nil { // A crash may have torn a line.
-			s.byID[r.ID], s.log = r, append(s.log, r)
+			s.byID[r.ID] = r
+			s.log = append(s.log, r)
 		}
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -83,7 +84,7 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	var lines []byte
 	for _, r := range added {
 		s.byID[r.ID] = r
-		line, _ := json.Marshal(r) //nolint:errchkjson // It holds nothing that could fail.
+		line, _ := json.Marshal(r) // It holds nothing that could fail.
 		lines = append(append(lines, '\n'), line...)
 	}
 	if dir == "" {

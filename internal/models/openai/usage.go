@@ -131,7 +131,7 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	}
 	c := counts{Index: index}
 	// Decoding only these fields keeps megabytes of embeddings out of encoding/json.
-	for name, to := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: each is read alone
+	for name, to := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: the iterations are independent
 		if raw := o.fields[name]; raw != nil {
 			_ = json.Unmarshal(raw, to) // A field of another type is not a count.
 		}

@@ -56,7 +56,7 @@ func start(t testing.TB, n int, models ...endpoint.Model) *world {
 // Answered implements openai.Used.
 func (w *world) Answered(u openai.Usage) { w.used <- u }
 
-// serve begins an endpoint, as a server does that starts.
+// serve starts an endpoint, as a starting server does.
 func (w *world) serve(models ...endpoint.Model) {
 	log := slog.New(slog.DiscardHandler)
 	if testing.Verbose() {
@@ -86,13 +86,13 @@ func callerOf(r *http.Request) openai.Caller {
 	return openai.Caller{Tenant: strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")}
 }
 
-// model is one that the double answers for.
+// model defines a model that the mock engine serves.
 func model(name string) endpoint.Model {
 	spec := apitype.ModelSpec{Name: name, Engine: "command", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}}
 	return endpoint.Model{ModelSpec: spec, Key: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, First: time.Minute, Next: time.Second}
 }
 
-// ask makes a request, and gives its status and its answer.
+// ask makes a request, and returns the status and the body.
 func (w *world) ask(path, body string) (int, string) {
 	w.t.Helper()
 	resp := w.open(w.t.Context(), path, body)
@@ -118,7 +118,7 @@ func (w *world) open(ctx context.Context, path, body string) *http.Response {
 	return resp
 }
 
-// pool is one that has room for n workers, and the programs that run there.
+// pool runs up to n workers.
 type pool struct {
 	n int
 
@@ -128,7 +128,7 @@ type pool struct {
 	changed chan struct{}
 }
 
-// task is a worker in this process; its engines are others.
+// task is a worker that runs in this process. Its engines are child processes.
 type task struct {
 	endpoint.Task
 	in    *io.PipeWriter
@@ -149,7 +149,7 @@ func (t *task) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// update starts who has room, and tells of what is other now. The lock is held.
+// update starts the queued workers that fit, and signals the change. The caller holds the lock.
 func (p *pool) update() {
 	runs := 0
 	for _, t := range p.all {
@@ -240,7 +240,7 @@ func (p *pool) Dial(ctx context.Context, _ runner.ID, port int) (net.Conn, error
 	return new(net.Dialer).DialContext(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", port))
 }
 
-// input lets go of a worker's input without ending it.
+// input is a worker's standard input, which Close leaves open.
 type input struct{ io.Writer }
 
 func (input) Close() error              { return nil }
@@ -264,7 +264,7 @@ func (p *pool) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (run
 }
 
 type output struct {
-	ctx      context.Context //nolint:containedctx // of the reader's life
+	ctx      context.Context // of the reader's life
 	t        *task
 	at, last int64
 	follow   bool
@@ -295,7 +295,7 @@ func (o *output) Read(b []byte) (int, error) {
 	}
 }
 
-// double is an engine that does what a request tells it in "user": it shows what a real one does only at times.
+// double is a mock engine. A request's "user" field selects a fault that real engines show only occasionally.
 func double() {
 	var mu sync.Mutex
 	asked, busy := 0, 0

@@ -72,7 +72,7 @@ func (s *Scheduler) recordUsage(ev Usage) bool {
 	if m.Memory.KVBytesPerToken == 0 && e.kvMiB > 0 && ev.KV > 0.25 && held > 0 && running > 0 { // Its files cannot be read, as in an image.
 		m.kvBytes = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(held*running)
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // So much is known to hold its context.
-		m.recall()
+		m.restoreLearned()
 	}
 	e.reportsFull = ev.KV > 0.8 && ev.Waiting > 0
 	if ev.Waiting == 0 && ev.KV > 0 && held > e.kvTokens()/4 {
@@ -110,7 +110,8 @@ func (s *Scheduler) shed(m *model) {
 			return
 		}
 		start := m.timesOn(e.worker).Start
-		if ready = max(ready, e.readyAt.Add(start/2)); m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
+		ready = max(ready, e.readyAt.Add(start/2))
+		if m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
 			onset = max(onset, m.TTFT+2*start) // A larger cache may yet come.
 		}
 	}

@@ -28,7 +28,8 @@ func (m *model) recordTurn(r *request, now work.Time) {
 		return
 	}
 	c := &conversation{r.engine, r.cacheTokens(), now, before != nil}
-	if m.conversations[r.Affinity] = c; c.returns {
+	m.conversations[r.Affinity] = c
+	if c.returns {
 		before.engine.histories = max(before.engine.histories-before.tokens, 0)
 		c.engine.histories += c.tokens
 	}
@@ -73,7 +74,7 @@ func (m *model) chooseReplica(r *request, open []*engine) *engine {
 
 // boundTo reports whether only this engine can serve the request, because it holds the request's state.
 func (r *request) boundTo(e *engine) bool {
-	return r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name && e.ready && e.usable() && (e.want == Awake || !e.barred())
+	return r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name && e.ready && e.usable() && (e.want == Awake || !e.blockedByPinned())
 }
 
 // hasBoundRequests reports whether queued requests need this replica rather than any of the model's.

@@ -42,9 +42,9 @@ type class struct {
 	crowded bool    // a cold start waits for another worker
 	starved bool    // a demand has no worker that could serve it
 
-	retry     work.Time // no claim before then, because the last one gained it nothing
-	vainTries int
-	cutStarts int // times in a row that a worker was drained before its first request
+	retry         work.Time // no claim before then, because the last one gained it nothing
+	failedClaims  int
+	abortedStarts int // times in a row that a worker was drained before its first request
 }
 
 func (s *Scheduler) class(name string) *class {
@@ -56,7 +56,8 @@ func (s *Scheduler) class(name string) *class {
 }
 
 func (c *class) setBlocked(blocked bool, now work.Time) {
-	if c.blocked = cmp.Or(c.blocked, now); !blocked {
+	c.blocked = cmp.Or(c.blocked, now)
+	if !blocked {
 		c.blocked = 0
 	}
 }
@@ -162,7 +163,9 @@ func (s *Scheduler) review(c *class, have int) {
 		}
 	}
 	missing := late > 1+maxLate*requests // Among many GPUs, one always has a few late requests.
-	residue, cramped, resizes := 0.0, false, 0
+	residue := 0.0
+	cramped := false
+	resizes := 0
 	for _, m := range c.models {
 		if !m.inUse(s.now) {
 			continue
@@ -186,7 +189,8 @@ func (s *Scheduler) review(c *class, have int) {
 		})
 	})
 	if cramped {
-		if c.proven.slots = have; !vacant {
+		c.proven.slots = have
+		if !vacant {
 			c.proven.slots++
 		}
 		c.proven.inFlight, c.proven.at = c.inFlight, s.now
@@ -201,7 +205,8 @@ func (s *Scheduler) minSlots(c *class) int {
 	least, pinned := 0, 0.0
 	for _, m := range s.active {
 		if m.class == c {
-			if least = 1; m.Pinned {
+			least = 1
+			if m.Pinned {
 				pinned += s.gpuShare(m)
 			}
 		}
@@ -275,7 +280,9 @@ type windowMax struct {
 
 func (p *windowMax) add(now work.Time, window time.Duration, n int) {
 	if now >= p.since.Add(window) {
-		p.since, p.previous, p.current = now, p.current, 0
+		p.since = now
+		p.previous = p.current
+		p.current = 0
 	}
 	p.current = max(p.current, n)
 }

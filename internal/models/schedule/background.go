@@ -29,7 +29,8 @@ func (s *Scheduler) startInBackground() {
 	for _, w := range s.workers {
 		s.reached(s.background.Add(backgroundEvery))
 		if len(s.planned) == 0 && s.prewarmsEarly(w) {
-			if s.planBackground(); len(s.planned) == 0 {
+			s.planBackground()
+			if len(s.planned) == 0 {
 				w.prewarmed = w.quietAt()
 			}
 		}
@@ -168,7 +169,8 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 		for _, x := range d.engines {
 			residue += x.asleepMiB
 			size := x.awakeMiB - x.asleepMiB
-			if largest = max(largest, size); x.model.duty > 0.5 || x.model.Pinned {
+			largest = max(largest, size)
+			if x.model.duty > 0.5 || x.model.Pinned {
 				busy += size
 			} else if e.replaces != nil && x.model.perSecond*m.timesOn(w).Start.Seconds() > 0.3 { // It would interrupt the start.
 				inUse = max(inUse, size)
@@ -187,7 +189,9 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 // advanceBackground makes room for a planned engine from idle ones, and starts it once there is. It reports
 // whether that is still under way.
 func (s *Scheduler) advanceBackground(e *engine) bool {
-	m, old, isNew := e.model, e.replaces, e.since == 0
+	m := e.model
+	old := e.replaces
+	isNew := e.since == 0
 	if e.contended() || m.unloaded || !e.worker.stays() || !isNew && e.want != Asleep {
 		return false
 	}
@@ -203,7 +207,8 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 		return true
 	}
 	started := s.execute(d, p)
-	if m.promised = (slot{}); started && isNew && old != nil {
+	m.promised = (slot{})
+	if started && isNew && old != nil {
 		old.successor, e.created = e, s.now
 		old.noteReplacement(s.now)
 	}

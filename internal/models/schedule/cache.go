@@ -20,7 +20,8 @@ func defaultEngine(at slot, m *model) *engine {
 // newEngine is defaultEngine with caches that suit the model's load and its neighbours.
 func (s *Scheduler) newEngine(at slot, m *model, replaces *engine) *engine {
 	e := defaultEngine(at, m)
-	if e.replaces = replaces; !m.Memory.Elastic() || e.awakeMiB == 0 {
+	e.replaces = replaces
+	if !m.Memory.Elastic() || e.awakeMiB == 0 {
 		return e
 	}
 	wantedGPU, spareHost := s.coldModelsWant(e)
@@ -73,7 +74,8 @@ func (e *engine) setSize(kvMiB int64) {
 		e.leastKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
 	}
 	if size.AwakeMiB > 0 && size.AwakeMiB < w.GPUMiB && !m.exclusive {
-		if e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB; m.measuredMiB == 0 && m.Memory.Sizable && !w.Fake {
+		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
+		if m.measuredMiB == 0 && m.Memory.Sizable && !w.Fake {
 			e.awakeMiB += marginStep // The estimate may be low.
 		}
 		e.awakeMiB = min(e.awakeMiB, w.GPUMiB)
@@ -98,12 +100,15 @@ func (e *engine) sizes() (least, needed int64) {
 func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 	least, needed := e.sizes()
 	capacity := e.worker.capacity()
-	spare, unused, left := capacity-needed-coldMiB, capacity, capacity-least
+	spare := capacity - needed - coldMiB
+	unused := capacity
+	left := capacity - least
 	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.RequestTokens) }
 	weights, together := weight(e)+coldMiB/8, true
 	for _, x := range neighbours {
 		smallest, needs := x.sizes()
-		if left -= x.asleepMiB; smallest+least > capacity { // They can only take turns.
+		left -= x.asleepMiB
+		if smallest+least > capacity { // They can only take turns.
 			residue := max(x.asleepMiB, x.model.Memory.AsleepMiB()) // So much is booked again if its command changes.
 			spare, unused = spare-residue, unused-residue
 			together = false
@@ -169,7 +174,8 @@ func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.GPUMiB)
-		if hostMiB, cold = hostMiB+size.HostMiB, cold+1; w.canRun(m) && !m.unloaded {
+		hostMiB, cold = hostMiB+size.HostMiB, cold+1
+		if w.canRun(m) && !m.unloaded {
 			wants := cmp.Or(size.AwakeMiB, w.GPUMiB/2)
 			if wants+e.awakeMiB > w.GPUMiB {
 				wants = size.AsleepMiB
@@ -189,7 +195,8 @@ func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 		spare := h.spareMiB() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*here/gpus
 		return min(spare, (spare+offloadMiB)*5/6/(1+engines+cold*here/gpus))
 	}
-	if spareHostMiB = partOf(w.host); w.host.sharesMachine() {
+	spareHostMiB = partOf(w.host)
+	if w.host.sharesMachine() {
 		spareHostMiB = min(spareHostMiB, partOf(w.host.machine))
 	}
 	return gpuMiB/gpus + unmet, spareHostMiB
@@ -205,7 +212,8 @@ func (e *engine) unmetMiB(now work.Time, d *device) int64 {
 	var sum, largest int64
 	for _, x := range e.neighbours(d) {
 		_, needed := x.sizes()
-		if sum += needed; needed+e.awakeMiB <= e.worker.capacity() && x.model.inUse(now) && e.worker.canRun(x.model) {
+		sum += needed
+		if needed+e.awakeMiB <= e.worker.capacity() && x.model.inUse(now) && e.worker.canRun(x.model) {
 			largest = max(largest, needed)
 		}
 	}

@@ -34,7 +34,7 @@ func (s *Scheduler) displace() {
 			c.victims[0].draining = false
 			s.reached(s.now + 1)
 		}
-		c.class.vainTries, s.claim = 0, nil
+		c.class.failedClaims, s.claim = 0, nil
 	}
 	if s.claim == nil && !s.openClaim() {
 		return
@@ -53,8 +53,8 @@ func (s *Scheduler) displace() {
 			s.drain(c.victims[0])
 		}
 	} else if s.reached(c.freed.Add(grantWait)) { // Tasks took the GPUs, or they were of no use.
-		c.class.retry = s.now.Add(grantWait << min(c.class.vainTries, 5))
-		c.class.vainTries, s.claim = c.class.vainTries+1, nil
+		c.class.retry = s.now.Add(grantWait << min(c.class.failedClaims, 5))
+		c.class.failedClaims, s.claim = c.class.failedClaims+1, nil
 		s.reached(c.class.retry)
 	}
 }
@@ -113,7 +113,7 @@ func (s *Scheduler) hadTurn(w *worker) bool {
 	case !w.busy():
 		return true
 	case w.firstServed == 0:
-		return s.reached(w.joined.Add(startTenure << min(w.class.cutStarts, 4)))
+		return s.reached(w.joined.Add(startTenure << min(w.class.abortedStarts, 4)))
 	}
 	return s.reached(w.firstServed.Add(minTenure + min(w.firstServed.Sub(w.joined), slowStart)))
 }
@@ -121,8 +121,9 @@ func (s *Scheduler) hadTurn(w *worker) bool {
 // drain makes a worker finish its requests, after which scale releases it.
 func (s *Scheduler) drain(w *worker) {
 	c := w.class
-	if c.cutStarts++; w.firstServed != 0 {
-		c.cutStarts = 0
+	c.abortedStarts++
+	if w.firstServed != 0 {
+		c.abortedStarts = 0
 	}
 	s.retireWorker(w)
 	s.claim.ceiling[c] = c.size()
@@ -139,7 +140,8 @@ func (c *class) lacksHostMemory(now work.Time) bool {
 	}
 	for _, w := range c.workers {
 		if !slices.Contains(hosts, w.host) {
-			hosts, missing = append(hosts, w.host), missing-w.host.capacityMiB
+			hosts = append(hosts, w.host)
+			missing = missing - w.host.capacityMiB
 		}
 	}
 	return missing > 0 && len(c.models) > len(c.workers)

@@ -107,7 +107,9 @@ func (s *Scheduler) removeEngine(e *engine) {
 		r.engine = nil
 	}
 	w.inFlight -= len(e.requests)
-	e.requests, e.want, e.state = nil, Cold, Cold
+	e.requests = nil
+	e.want = Cold
+	e.state = Cold
 }
 
 func (s *Scheduler) command(e *engine, want State, from string) {
@@ -134,12 +136,14 @@ func (s *Scheduler) sleep(e *engine) {
 	if e.ready {
 		e.hostMiB = e.sleepHostMiB()
 		for _, r := range e.requests {
-			if r.vainPauses++; r.lastToken > e.since {
-				r.vainPauses = 0
+			r.turnsWithoutToken++
+			if r.lastToken > e.since {
+				r.turnsWithoutToken = 0
 			}
 		}
 	} else {
-		if e.loading += s.now.Sub(e.since); e.progresses() {
+		e.loading += s.now.Sub(e.since)
+		if e.progresses() {
 			e.worker.progressed = s.now
 		}
 	}
@@ -156,7 +160,10 @@ func (s *Scheduler) stop(e *engine) {
 func (s *Scheduler) reload(e *engine, m *model) {
 	from, name := e.model, e.name
 	from.engines, m.engines = without(from.engines, e), append(m.engines, e)
-	e.model, e.reloading, e.state, e.replaces = m, true, Asleep, nil
+	e.model = m
+	e.reloading = true
+	e.state = Asleep
+	e.replaces = nil
 	e.name, e.successor = e.worker.freeName(m), nil
 	s.wake(e, name)
 }
@@ -187,7 +194,10 @@ func (s *Scheduler) observe(ev Engine) {
 	case ev.Why != "":
 		s.fail(e, ev)
 	case ev.State == Cold && e.want == Awake: // The worker restarts it, because its command changed.
-		e.state, e.ready, e.slept, e.since = Cold, false, false, s.now
+		e.state = Cold
+		e.ready = false
+		e.slept = false
+		e.since = s.now
 	case ev.State == Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e)
 		s.removeEngine(e)
@@ -204,7 +214,9 @@ func (s *Scheduler) completeChange(e *engine, ev Engine) {
 	m, started := e.model, !e.ready && !ev.Suspended
 	if started || e.reloading {
 		e.coldStart = e.awaited()
-		m.lastUsed, e.worker.progressed, e.stalled = s.now, s.now, false
+		m.lastUsed = s.now
+		e.worker.progressed = s.now
+		e.stalled = false
 		e.readyAt, e.offloadMiB = s.now, ev.OffloadMiB
 	}
 	switch {
@@ -221,7 +233,9 @@ func (s *Scheduler) completeChange(e *engine, ev Engine) {
 	default:
 		average(&m.times.FirstSleep, ev.Took)
 	}
-	e.state, e.since, e.reloading = ev.State, s.now, false
+	e.state = ev.State
+	e.since = s.now
+	e.reloading = false
 	if ev.Suspended {
 		return
 	}
@@ -231,7 +245,11 @@ func (s *Scheduler) completeChange(e *engine, ev Engine) {
 		e.Sleeps, e.Pauses = true, true
 	}
 	if ev.State == Awake && !e.retired {
-		m.failures, m.abandoned, m.attempts, m.exclusive, m.alone = 0, 0, 0, false, false
+		m.failures = 0
+		m.abandoned = 0
+		m.attempts = 0
+		m.exclusive = false
+		m.alone = false
 		delete(e.worker.backoff, m.Name)
 	}
 	if old := e.replaces; old != nil {
@@ -305,7 +323,8 @@ func (s *Scheduler) adopt(w *worker, ev Engine) {
 		s.completeChange(e, ev)
 		e.measure(ev)
 	}
-	if e.want = want; want == Awake && e.state != Awake || e.state == Awake && e.gpuMiB == 0 {
+	e.want = want
+	if want == Awake && e.state != Awake || e.state == Awake && e.gpuMiB == 0 {
 		e.gpuMiB = e.awakeFootprint()
 	}
 	if want == Cold {

@@ -27,7 +27,8 @@ func (s *Scheduler) fail(e *engine, ev Engine) {
 	w, m := e.worker, e.model
 	if e.want != Cold && !e.retired && !(ev.OutOfMemory && m.resizeAfter(e, ev)) {
 		b := w.backoff[m.Name]
-		b.until, b.count = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10))), b.count+1
+		b.until = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10)))
+		b.count = b.count + 1
 		w.backoff[m.Name] = b
 		m.failures, m.lastFailure = m.failures+1, ev.Why
 		if m.failures >= maxFailures || ev.Permanent {
@@ -62,7 +63,8 @@ const (
 // resizeAfter chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
 // left, so that the failure counts.
 func (m *model) resizeAfter(e *engine, ev Engine) bool {
-	if m.attempts++; m.attempts > maxResizes {
+	m.attempts++
+	if m.attempts > maxResizes {
 		return false
 	}
 	switch {

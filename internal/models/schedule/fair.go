@@ -87,7 +87,8 @@ func (q *fairQueue) leave(r fairShare, now work.Time) {
 		r.key.next += took - r.charged
 		q.mean = (7*cmp.Or(q.mean, took) + took) / 8
 	}
-	if q.requests--; q.requests == 0 {
+	q.requests--
+	if q.requests == 0 {
 		q.all = fairTurn{}
 	}
 }

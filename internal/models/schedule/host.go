@@ -34,7 +34,8 @@ func (h *host) engines(yield func(*engine) bool) {
 func (h *host) freeMiB() (now, soon int64) {
 	now, soon = h.capacityMiB, h.capacityMiB
 	for e := range h.engines {
-		if now -= e.hostMiB; e.want != Cold {
+		now -= e.hostMiB
+		if e.want != Cold {
 			soon -= e.hostMiB
 		}
 	}
@@ -96,7 +97,8 @@ func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) 
 	}
 	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.worth(now), b.worth(now)) })
 	for i, e := range all {
-		if free += e.hostMiB; free >= mib {
+		free += e.hostMiB
+		if free >= mib {
 			return all[:i+1], true
 		}
 	}

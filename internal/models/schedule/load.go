@@ -78,7 +78,8 @@ func (r *request) recordEnd(now work.Time) {
 		e.stalls.add(now)
 	}
 	for _, d := range e.devices() {
-		if d.requests.add(now); missed {
+		d.requests.add(now)
+		if missed {
 			d.late.add(now)
 		}
 	}

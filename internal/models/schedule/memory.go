@@ -131,8 +131,8 @@ func (e *engine) awakeFootprint() int64 {
 	return max(left, (e.worker.capacity()+1)/2) // Sleepers are stopped if they leave it less than half.
 }
 
-// barred reports whether pinned models leave the engine no room to be awake.
-func (e *engine) barred() bool {
+// blockedByPinned reports whether pinned models leave the engine no room to be awake.
+func (e *engine) blockedByPinned() bool {
 	return e.awakeFootprint() > e.leftMiB(func(x *engine) int64 {
 		if x.model.Pinned && x.want == Awake && !x.retired {
 			return x.gpuMiB

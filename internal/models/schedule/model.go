@@ -62,7 +62,9 @@ func (s *Scheduler) setModels(all []Model) {
 	old := s.models
 	s.models = make(map[string]*model, len(all))
 	for _, x := range all {
-		x.TTFT, x.ITL, x.Copies = cmp.Or(x.TTFT, defaultTTFT), cmp.Or(x.ITL, defaultITL), max(x.Copies, 1)
+		x.TTFT = cmp.Or(x.TTFT, defaultTTFT)
+		x.ITL = cmp.Or(x.ITL, defaultITL)
+		x.Copies = max(x.Copies, 1)
 		x.StartWait = cmp.Or(x.StartWait, StartWait)
 		m := cmp.Or(old[x.Name], &model{conversations: map[uint64]*conversation{}})
 		if m.Program != x.Program || m.Class.Name != x.Class.Name {
@@ -75,7 +77,7 @@ func (s *Scheduler) setModels(all []Model) {
 			}
 		}
 		m.Model, m.class = x, s.class(x.Class.Name)
-		m.recall()
+		m.restoreLearned()
 		m.class.Class, m.class.guestOf = x.Class, x.GuestOf
 		s.models[x.Name] = m
 	}
@@ -119,7 +121,10 @@ func (s *Scheduler) updateActive(m *model) {
 // memory is the model's estimate with the corrections learned so far.
 func (m *model) memory() cost.Model {
 	x := m.Memory
-	x.MeasuredMiB, x.MinKVMiB, x.MaxKVMiB, x.BusyTokens = m.measuredMiB, m.minKVMiB, m.maxKVMiB, m.kvTokens
+	x.MeasuredMiB = m.measuredMiB
+	x.MinKVMiB = m.minKVMiB
+	x.MaxKVMiB = m.maxKVMiB
+	x.BusyTokens = m.kvTokens
 	return x
 }
 
@@ -130,7 +135,9 @@ const fakeSwitch = 20 * time.Millisecond
 func (m *model) timesOn(w *worker) cost.Times {
 	guess := m.Times
 	if w.Fake && !m.Memory.Sleeps {
-		guess.FirstSleep, guess.Sleep, guess.Wake = fakeSwitch, fakeSwitch, fakeSwitch
+		guess.FirstSleep = fakeSwitch
+		guess.Sleep = fakeSwitch
+		guess.Wake = fakeSwitch
 	}
 	start := cmp.Or(m.times.Start, m.class.startTime, guess.Start, cost.ColdStart)
 	return cost.Times{

@@ -17,7 +17,7 @@ const (
 	coldWeight      = 10  // in its place, if they cannot even sleep together
 	widthWeight     = 2   // a factor for different widths: the wide engine waits for the slowest of its GPUs
 
-	tolerable = 0.5 // Below this crowding an engine has no need to move.
+	tolerableCrowding = 0.5 // Below this crowding an engine has no need to move.
 )
 
 // resident reports whether the engine is to stay on its GPUs.
@@ -119,7 +119,9 @@ func (e *engine) cramped(now work.Time) bool {
 }
 
 // hasRoom reports whether a further replica would take little from other models.
-func (e *engine) hasRoom(now work.Time) bool { return e.crowding() < tolerable && !e.cramped(now) }
+func (e *engine) hasRoom(now work.Time) bool {
+	return e.crowding() < tolerableCrowding && !e.cramped(now)
+}
 
 // coldStarts returns the new engines that could serve a demand. An engine stays where it starts, so for a while the demand
 // rather waits for a good place, or for a worker that the pool is about to grant, than takes a crowded one that is free.
@@ -130,8 +132,9 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 			if !s.accepts(w, m) || m.runsOn(at, nil) {
 				continue
 			}
-			if e := defaultEngine(at, m); !e.barred() && (!d.replica || e.hasRoom(s.now)) {
-				all, least = append(all, e), min(least, e.crowding())
+			if e := defaultEngine(at, m); !e.blockedByPinned() && (!d.replica || e.hasRoom(s.now)) {
+				all = append(all, e)
+				least = min(least, e.crowding())
 			}
 		}
 	}
@@ -139,11 +142,13 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 		return nil
 	}
 	start := m.timesOn(all[0].worker).Start
-	if least > tolerable && m.class.blocked == 0 && !s.reached(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
+	if least > tolerableCrowding && m.class.blocked == 0 && !s.reached(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
 		m.class.crowded = true
 		return nil
 	}
-	return slices.DeleteFunc(all, func(e *engine) bool { return e.crowding() > least+tolerable/12 && !s.reached(d.due.Add(3*start)) })
+	return slices.DeleteFunc(all, func(e *engine) bool {
+		return e.crowding() > least+tolerableCrowding/12 && !s.reached(d.due.Add(3*start))
+	})
 }
 
 // gathers reports whether the worker is the one of several wide ones that a class without workers of its own should fill.

@@ -34,7 +34,8 @@ func (s *Scheduler) collectDemands() []demand {
 			if paused {
 				all = append(all, demand{model: m, paused: e, due: min(e.deadline(), m.queueDeadline())})
 			} else if e.want == Asleep && e.hasBoundRequests() {
-				all, paused = append(all, demand{model: m, paused: e, due: m.queueDeadline()}), true
+				all = append(all, demand{model: m, paused: e, due: m.queueDeadline()})
+				paused = true
 			}
 			if e.usable() && e.replaces == nil && (paused || e.want == Awake) {
 				copies, coming = copies+1, coming || e.state != Awake || paused
@@ -155,7 +156,7 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 	}
 	warm := false
 	for _, e := range m.engines {
-		if e.usable() && e.want == Asleep && e.idle() && e.replaces == nil && !e.barred() {
+		if e.usable() && e.want == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
 			// A slow start beside a sleeper would take memory from others for longer than the wait.
 			warm = warm || !e.ready || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.planFor(d, e, false))
@@ -182,9 +183,9 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 
 // hasPlace reports whether some worker can serve a model once the demands before it are served.
 func (s *Scheduler) hasPlace(m *model) bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.barred() }) ||
+	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
 		slices.ContainsFunc(s.workers, func(w *worker) bool {
-			return s.suits(w, m) && slices.ContainsFunc(w.slots(m.class), func(at slot) bool { return !defaultEngine(at, m).barred() })
+			return s.suits(w, m) && slices.ContainsFunc(w.slots(m.class), func(at slot) bool { return !defaultEngine(at, m).blockedByPinned() })
 		})
 }
 
@@ -233,7 +234,8 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts double.
-		p.takes, p.score = times.Start, times.Start+time.Duration(e.crowding()*pressureCost*float64(times.Start))
+		p.takes = times.Start
+		p.score = times.Start + time.Duration(e.crowding()*pressureCost*float64(times.Start))
 		if w.surplus != 0 || !m.class.uses(w) {
 			p.score += times.Start
 		}
@@ -270,7 +272,9 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 // execute reserves a plan's memory and issues the commands that are due. It reports whether the
 // engine was told to be awake.
 func (s *Scheduler) execute(d demand, p *plan) bool {
-	e, w, m := p.engine, p.engine.worker, d.model
+	e := p.engine
+	w := p.engine.worker
+	m := d.model
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
 	e.claimed = true
 	due := !p.waits && s.reached(p.begins)
@@ -330,7 +334,8 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 		}
 	}
 	if least != nil && least.ready && s.reached(least.since.Add(typicalRequest)) {
-		if least.retired = true; least.idle() {
+		least.retired = true
+		if least.idle() {
 			s.stop(least)
 		}
 	}

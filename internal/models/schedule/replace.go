@@ -9,8 +9,8 @@ import (
 
 // An engine is moved or resized by starting another. Where there is room, the old one serves until then.
 
-// unbearable is the share of missed requests from which a restart is the lesser harm.
-const unbearable = 0.04
+// restartMissRate is the share of missed requests from which a restart is the lesser harm.
+const restartMissRate = 0.04
 
 // replacementGain says how useful it would be to replace an engine, which meets some crowding, by one that meets another.
 func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
@@ -24,7 +24,7 @@ func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
 	switch {
 	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !e.cramped(s.now):
 		return 5 + 1/(1+to)
-	case from-to > margin && e.slot != old.slot && (from > tolerable || old.cramped(s.now)):
+	case from-to > margin && e.slot != old.slot && (from > tolerableCrowding || old.cramped(s.now)):
 		return (m.duty + m.stake()) * (from - to)
 	case to <= from+margin && s.needsResize(old, e.slot):
 		return 1 / (1 + to)
@@ -42,7 +42,7 @@ func (s *Scheduler) needsResize(e *engine, at slot) bool {
 	if (e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2) && s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4 {
 		return true
 	}
-	return at == e.slot && (e.awakeMiB-needed > marginStep || e.model.duty > busyDuty && e.missing(s.now, unbearable)) && s.excessMiB(e) > 0
+	return at == e.slot && (e.awakeMiB-needed > marginStep || e.model.duty > busyDuty && e.missing(s.now, restartMissRate)) && s.excessMiB(e) > 0
 }
 
 // excessMiB is what a replacement of the engine would give back to neighbours that need it.
@@ -81,7 +81,7 @@ func (s *Scheduler) restartInPlace() {
 			if e.established() && s.inTheWay(e, unplaced) {
 				e.retired = true
 			}
-			if e.starved(s.now, unbearable) {
+			if e.starved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
 			}
 			if !e.established() || s.now < m.replaced.until || !s.needsResize(e, e.slot) {
@@ -91,9 +91,9 @@ func (s *Scheduler) restartInPlace() {
 			e.misfits++
 			excess := s.excessMiB(e)
 			stopsSleepers := e.state == Asleep && e.idle() && e.awakeMiB > e.leftMiB(func(x *engine) int64 { return x.asleepMiB })
-			hoards := excess > 0 && (stopsSleepers || e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
+			hoards := excess > 0 && (stopsSleepers || e.missing(s.now, restartMissRate) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
 			// Another worker gets a moment to arrive, unless a start takes no longer.
-			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
+			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, restartMissRate)) {
 				e.retired, m.promised = true, e.slot
 				e.noteReplacement(s.now)
 			}
@@ -132,7 +132,8 @@ func (e *engine) worthColdMove(now work.Time, next *engine) bool {
 		late = max(late, d.late.recent(now))
 	}
 	for _, x := range e.occupants() {
-		if stakes += x.model.stake(); !x.ready || x.retired {
+		stakes += x.model.stake()
+		if !x.ready || x.retired {
 			return false
 		}
 	}

@@ -31,10 +31,10 @@ type request struct {
 	clock     clock // of its engine, when it was sent
 	overflows bool  // the KV cache had no room for it, or for its history
 
-	tokens     int
-	lastToken  work.Time
-	vainPauses int // turns in a row that gave it no token
-	lost       int // engines that ended while they had it
+	tokens            int
+	lastToken         work.Time
+	turnsWithoutToken int // turns in a row that gave it no token
+	lost              int // engines that ended while they had it
 }
 
 // A model stays in use for one Config.Keep more than it has had requests, up to so many.
@@ -63,7 +63,8 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 		return true
 	}
 	r.deadline = r.arrived.Add(m.TTFT)
-	s.requests[ev.Request], r.share = r, m.fair.join(ev.Tenant, ev.Key, ev.Weight)
+	s.requests[ev.Request] = r
+	r.share = m.fair.join(ev.Tenant, ev.Key, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 	m.recordArrival(s.now)
@@ -72,7 +73,8 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	if ev.Load && before == nil {
 		s.clearFailures(m)
 	}
-	if m.requests++; m.requests == 1 {
+	m.requests++
+	if m.requests == 1 {
 		s.updateActive(m)
 	}
 	r.overflows = slices.ContainsFunc(m.engines, (*engine).cacheFull)
@@ -178,7 +180,8 @@ func (s *Scheduler) forget(r *request) {
 	if e := r.engine; e != nil {
 		e.worker.advanceClocks(s.now)
 		r.recordEnd(s.now)
-		if e.requests = without(e.requests, r); e.idle() {
+		e.requests = without(e.requests, r)
+		if e.idle() {
 			e.limit = 0
 		}
 		e.finished++
@@ -186,7 +189,8 @@ func (s *Scheduler) forget(r *request) {
 		e.worker.lastUsed = s.now
 	}
 	delete(s.requests, r.Request)
-	if m.requests--; m.requests == 0 {
+	m.requests--
+	if m.requests == 0 {
 		s.updateActive(m)
 	}
 }

@@ -19,7 +19,7 @@ const ReportEvery = 100 * time.Millisecond
 func (s *Scheduler) updateHolds() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if e.state == Awake && e.want == Awake && !e.stutters(s.now) && !(e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })) {
+			if e.state == Awake && e.want == Awake && !e.stallsOften(s.now) && !(e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })) {
 				e.heldSince = 0
 			} else {
 				e.heldSince = cmp.Or(e.heldSince, s.now)
@@ -31,9 +31,9 @@ func (s *Scheduler) updateHolds() {
 	}
 }
 
-// stutters reports whether the engine's streams keep stalling on a shared GPU, as they do when a neighbour stretches a
+// stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when a neighbour stretches a
 // step of prefill beyond a second. A reserve bridges that like a pause.
-func (e *engine) stutters(now work.Time) bool {
+func (e *engine) stallsOften(now work.Time) bool {
 	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxLate/2*e.model.rate.recent(now)
 }
 

@@ -82,7 +82,8 @@ func (e *engine) startTimes(now work.Time) (spent, expected time.Duration) {
 	if e.ready || e.want == Cold {
 		return 0, 0
 	}
-	if spent = e.loading; e.want == Awake {
+	spent = e.loading
+	if e.want == Awake {
 		spent += now.Sub(e.since)
 	}
 	return spent, e.model.timesOn(e.worker).Start

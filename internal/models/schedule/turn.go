@@ -36,7 +36,9 @@ func soleTurn(e *engine, d demand, switchTime time.Duration) time.Duration {
 	var sum, most, switches float64
 	add := func(m *model) {
 		times := m.timesOn(e.worker)
-		sum, most, switches = sum+m.computeShare(), max(most, m.computeShare()), switches+(times.Sleep+times.Wake).Seconds()
+		sum = sum + m.computeShare()
+		most = max(most, m.computeShare())
+		switches = switches + (times.Sleep + times.Wake).Seconds()
 	}
 	for _, x := range e.occupants() {
 		if x.want == Asleep && !x.idle() && x.model != d.model {
@@ -63,18 +65,22 @@ func soleTurn(e *engine, d demand, switchTime time.Duration) time.Duration {
 // conversations could take turns and produce nothing.
 func (e *engine) recomputeTurn(now work.Time) time.Duration {
 	const tokensPerStep = 100 // A GPU reads about 400 in the time of one step, so a quarter of the turn goes to that.
-	tokens, streams, produces := 0, false, false
-	vain := 0
+	tokens := 0
+	streams := false
+	produces := false
+	emptyTurns := 0
 	for _, r := range e.requests {
-		vain = max(vain, r.vainPauses)
-		tokens, streams, produces = tokens+r.Prompt+r.tokens, streams || r.stallsAt != 0, produces || r.lastToken > e.since
+		emptyTurns = max(emptyTurns, r.turnsWithoutToken)
+		tokens = tokens + r.Prompt + r.tokens
+		streams = streams || r.stallsAt != 0
+		produces = produces || r.lastToken > e.since
 	}
 	turn := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
 	if e.offloadMiB > 0 && produces { // It loads them from host memory instead.
 		turn /= 2
 	}
-	stretch := time.Duration(min(1+vain, 16)) // Attention over a long prompt can take far longer.
-	turn *= stretch                           //nolint:durationcheck // stretch is a count.
+	stretch := time.Duration(min(1+emptyTurns, 16)) // Attention over a long prompt can take far longer.
+	turn *= stretch                                 //nolint:durationcheck // stretch is a count.
 	if streams && !produces {
 		turn = now.Sub(e.since) + ReportEvery
 	}

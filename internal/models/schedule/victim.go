@@ -50,7 +50,8 @@ func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 		}
 		longest = max(longest, leaving)
 	}
-	if p.takes += longest; p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) {
+	p.takes += longest
+	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) {
 		p.takes += d.model.timesOn(p.engine.worker).Sleep / 2
 	}
 	return true
@@ -130,9 +131,13 @@ func (s *Scheduler) withSleepers(on *device, all []victim, p *plan, missing int6
 			v.freesMiB = 0
 		}
 		if rest := v.targetMiB() - v.freesMiB; missing > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
-			missing, v.freesMiB, v.stops = missing-rest, v.freesMiB+rest, true
+			missing = missing - rest
+			v.freesMiB = v.freesMiB + rest
+			v.stops = true
 			v.harm += time.Duration(v.model.duty * float64(v.model.timesOn(v.worker).Start) * 4)
-			v.drains, v.closes, v.waits = true, max(v.turnEnds, 1), v.waits || !v.idle()
+			v.drains = true
+			v.closes = max(v.turnEnds, 1)
+			v.waits = v.waits || !v.idle()
 		}
 	}
 	if missing > 0 {
@@ -159,8 +164,11 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	if !e.slept {
 		v.takes = times.FirstSleep
 	}
-	if v.stops = !e.Sleeps || !e.hostCanHold(s.now); v.stops {
-		v.freesMiB, v.takes, back = e.gpuMiB, min(stopTime, times.Start/10), times.Start
+	v.stops = !e.Sleeps || !e.hostCanHold(s.now)
+	if v.stops {
+		v.freesMiB = e.gpuMiB
+		v.takes = min(stopTime, times.Start/10)
+		back = times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
 	v.harm = time.Duration(e.model.duty * float64(v.takes+back))
@@ -169,14 +177,16 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	if p.isNew && !v.drains && p.takes < d.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // A short start is due anyway; only the pause is extra.
 	}
-	if v.turnEnds = e.turnEnd(s.now, d, switchTime); v.drains {
+	v.turnEnds = e.turnEnd(s.now, d, switchTime)
+	if v.drains {
 		v.closes = v.turnEnds
 	}
 	if e.idle() && e.settled() {
 		return v, true
 	}
 	v.harm += typicalRequest + back
-	if v.waits = !e.settled(); v.waits {
+	v.waits = !e.settled()
+	if v.waits {
 		v.from = max(v.turnEnds, s.now).Add(times.Wake)
 		return v, true
 	}
@@ -194,14 +204,16 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpuMiB - e.loadedMiB, from: s.now, harm: typicalRequest}
-	if v.stops = !w.Suspends || e.model.External || !w.Fake && !w.measures && w.GPUMiB > 0; v.stops {
+	v.stops = !w.Suspends || e.model.External || !w.Fake && !w.measures && w.GPUMiB > 0
+	if v.stops {
 		v.freesMiB = e.gpuMiB
 	}
 	if !e.awaited() {
 		return v, true
 	}
 	if v.stops {
-		if v.waits = !s.mayAbandon(e); v.waits {
+		v.waits = !s.mayAbandon(e)
+		if v.waits {
 			v.from = max(e.since.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequest))
 		}
 		return v, true

@@ -28,12 +28,15 @@ const (
 
 // Estimate sizes the model for GPUs or slices of deviceMiB. 0 stands for a large GPU.
 func (in Input) Estimate(deviceMiB int64) cost.Model {
-	o, kv, setup := in.Options, in.Files.KV, in.kvSetup(deviceMiB)
+	o := in.Options
+	kv := in.Files.KV
+	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{Sizable: in.Kind.Sizable, Sleeps: in.Kind.CanSleep, Parallel: in.Parallel, Devices: cmp.Or(o.Devices, in.GPUs), UserShare: o.Share, UserKVMiB: o.KVMiB}
 	m.Offloads, m.UserOffloadMiB = o.CanOffloadKV, o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB, m.NoKV = in.weightsMiB(), kv.None()
-		m.KVBytesPerToken, m.ContextTokens = in.kvBytes(setup, cost.RequestTokens)/cost.RequestTokens, cmp.Or(o.ContextTokens, in.Files.ContextTokens)
+		m.KVBytesPerToken = in.kvBytes(setup, cost.RequestTokens) / cost.RequestTokens
+		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
 	switch {
 	case o.KVTokens > 0 && m.UserKVMiB == 0:
@@ -43,7 +46,8 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
 		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Windows and states do not grow.
-		m.MaxTokens, m.ContextTokens = m.ContextTokens*max(in.Parallel, 1), min(m.ContextTokens, sharedContext)
+		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
+		m.ContextTokens = min(m.ContextTokens, sharedContext)
 	case kv.Unknown != "":
 		m.ContextTokens = min(m.ContextTokens, unknownContext)
 	default:
@@ -55,7 +59,8 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	}
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
 	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
-		m.OverheadMiB, m.Overflows = 1024+int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048)), !o.SplitContext
+		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))
+		m.Overflows = !o.SplitContext
 	}
 	return m
 }
@@ -75,7 +80,9 @@ func (in Input) kvSetup(deviceMiB int64) (s modelfile.KVSetup) {
 	if in.Kind.KVSetup != nil {
 		s = in.Kind.KVSetup(o, deviceMiB)
 	}
-	s.Bits, s.TensorParallel, s.FullWindows = o.KVBits, o.Tensor, s.FullWindows || o.FullWindows
+	s.Bits = o.KVBits
+	s.TensorParallel = o.Tensor
+	s.FullWindows = s.FullWindows || o.FullWindows
 	return s
 }
 
@@ -101,7 +108,8 @@ func (in Input) weightsMiB() int64 {
 	case scale > 1 && !f.Quantized:
 		all, experts = all*scale, experts*scale
 	case scale > 0 && !f.Quantized: // Embeddings keep their 16 bits.
-		all, experts = (all-float64(f.EmbeddingsMiB))*scale+float64(f.EmbeddingsMiB), experts*scale
+		all = (all-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
+		experts = experts * scale
 	}
 	all -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
 	if !in.Kind.SplitsExperts {

@@ -39,15 +39,15 @@ const (
 	// MaxHeld is the most tokens that are held back. At the default ITL they last for most of a minute.
 	MaxHeld = 512
 
-	// The reserve is spread over this long, and spread again after each token. So a stream slows down
-	// gradually if a pause goes on, and nobody has to know when it will end.
+	// The reserve is spread over this long, and spread again after each token. A stream thus slows down gradually
+	// during a long pause, whose end need not be predicted.
 	horizon = 4 * time.Second
 
 	// A held token leaves this long before it would be late or end too long a gap, since timers fire late.
 	margin = 250 * time.Millisecond
 )
 
-// ReleaseAt is when the first of so many held tokens should go to the client. A first token is never held.
+// ReleaseAt returns when to send the next token, given the number that are held. A first token is never held.
 func (s *Stream) ReleaseAt(held int) time.Duration {
 	if s.Tokens == 0 || held > MaxHeld {
 		return s.Last
@@ -59,7 +59,7 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 	return max(min(at, s.due()-margin), s.Last)
 }
 
-// StallsAt is when the client's wait becomes too long if no token follows those that are held.
+// StallsAt returns when the gap would exceed MaxGap if the engine produced nothing beyond the held tokens.
 func (s *Stream) StallsAt(held int) time.Duration {
 	future := *s
 	if steady := held - int(horizon/max(s.ITL, 1)); s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin { // These leave at the ITL.

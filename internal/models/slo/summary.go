@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Summary is how a set of requests was served. Percentiles are of those that were answered in full.
+// Summary describes how a set of requests was served. Percentiles cover only complete responses.
 type Summary struct {
 	Requests   int         `json:"requests"`
 	Failed     int         `json:"failed"`
@@ -22,7 +22,7 @@ type Percentiles struct {
 	P99 float64 `json:"p99"`
 }
 
-// Definition says what a report means by a good request.
+// Definition is the text with which reports define a good request.
 const Definition = "A request is good if it is answered in full, its first token comes within the TTFT limit, token n comes by that " +
 	"limit plus n inter-token limits, and no two tokens are more than 1 s apart."
 
@@ -53,7 +53,9 @@ func (t *Tally) Add(s *Stream, complete bool) {
 	if s.Good() {
 		t.good++
 	}
-	t.ttft, t.gaps, t.total = append(t.ttft, s.First), append(t.gaps, s.LongestGap), append(t.total, s.Last)
+	t.ttft = append(t.ttft, s.First)
+	t.gaps = append(t.gaps, s.LongestGap)
+	t.total = append(t.total, s.Last)
 }
 
 // Summary summarises the requests so far.

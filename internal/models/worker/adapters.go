@@ -39,7 +39,7 @@ func (s *adapterSet) report(wanted []engine.Adapter) (known []engine.Loaded) {
 
 // forgetFailures lets adapters that failed and are no longer wanted be tried again.
 func (s *adapterSet) forgetFailures(wanted []engine.Adapter) {
-	for name, l := range s.loaded { // order: each is dropped alone
+	for name, l := range s.loaded { // order: the iterations are independent
 		if l.Why != "" && !slices.Contains(wanted, l.Adapter) {
 			delete(s.loaded, name)
 		}
@@ -71,7 +71,7 @@ func (s *adapterSet) staticName(path string) (string, bool) {
 // syncAdapters loads and unloads the adapters of an awake engine, all at once but one step at a time for each name.
 func (w *worker) syncAdapters(r *replica) {
 	set, p := &r.adapters, r.process
-	for name, l := range set.loaded { // order: each is unloaded alone
+	for name, l := range set.loaded { // order: the iterations are independent
 		if slices.Contains(r.want.Adapters, l.Adapter) {
 			continue
 		}
@@ -115,7 +115,9 @@ func (w *worker) loadAdapter(r *replica, l engine.Loaded) {
 }
 
 func (w *worker) unloadAdapter(r *replica, l engine.Loaded) {
-	set, p, model := r.adapters, r.process, r.Model
+	set := r.adapters
+	p := r.process
+	model := r.Model
 	set.pending[l.Name] = true
 	set.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), switchTimeout)

@@ -26,7 +26,7 @@ func (p *process) isExternal() bool {
 // servingPort is the port at which the endpoint reaches the engine.
 func (p *process) servingPort() int {
 	if relay := p.relay.Load(); relay != nil {
-		return relay.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // a TCP listener
+		return relay.Addr().(*net.TCPAddr).Port
 	}
 	return p.port
 }

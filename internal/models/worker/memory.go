@@ -77,7 +77,8 @@ func (o *Options) measureKnown(ctx context.Context, known bool, processes []*pro
 			status := proc.ReadCounters(proc.Path(pid, "status"))
 			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
 			stat := proc.Stat(pid)
-			u.cpu, u.waitsForDisk = u.cpu+proc.CPUTime(pid), u.waitsForDisk || len(stat) > 0 && stat[0] == "D"
+			u.cpu = u.cpu + proc.CPUTime(pid)
+			u.waitsForDisk = u.waitsForDisk || len(stat) > 0 && stat[0] == "D"
 			for i, d := range s.devices {
 				u.deviceMiB[i] += d.ByPID[pid]
 				u.gpuMiB = max(u.gpuMiB, u.deviceMiB[i])
@@ -105,7 +106,7 @@ func (w *worker) survey() {
 		w.post(func() {
 			w.surveying = false
 			w.record(s)
-			for _, r := range w.replicas { // order: each is updated alone
+			for _, r := range w.replicas { // order: the iterations are independent
 				u, measured := s.usage[r.process]
 				if measured {
 					r.watchStart(u, s.began)

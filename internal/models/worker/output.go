@@ -106,15 +106,18 @@ func (o *output) scan(line string) {
 		return
 	}
 	fmt.Fprintf(o.log, "%s: %s\n", o.model, line)
-	if line = strings.TrimSpace(line); line == "" {
+	line = strings.TrimSpace(line)
+	if line == "" {
 		return
 	}
-	if o.last = quote(line); !strings.Contains(line, "GET /") {
+	o.last = quote(line)
+	if !strings.Contains(line, "GET /") {
 		o.lines++
 	}
 	o.rejected = append(o.rejected, engine.Rejected(line, o.optional)...)
 	if is, need := engine.OutOfMemory(line); is {
-		o.recent.outOfMemory, o.recent.needKVMiB = cmp.Or(o.recent.outOfMemory, o.last), max(o.recent.needKVMiB, need)
+		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)
+		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
 	}
 	if i := strings.Index(line, "Error: "); i >= 0 && o.recent.exception == "" && !strings.Contains(line, "WARNING") {
 		o.recent.exception = quote(line[strings.LastIndexByte(line[:i], ' ')+1:])

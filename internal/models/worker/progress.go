@@ -34,9 +34,12 @@ func (r *replica) watchStart(u usage, now time.Time) {
 	if w.sampled.Before(r.attempt.resumed) {
 		w.sampled = r.attempt.resumed
 	}
-	if w.idle += now.Sub(w.sampled); computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+noiseMiB {
+	w.idle += now.Sub(w.sampled)
+	if computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+noiseMiB {
 		w.idle = 0
 	}
-	w.last, w.lines, w.sampled = u, lines, now
+	w.last = u
+	w.lines = lines
+	w.sampled = now
 	r.attempt.stalled = w.idle >= startStall
 }

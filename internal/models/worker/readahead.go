@@ -23,7 +23,8 @@ func readAhead(e protocol.Engine, cacheMiB int64) (mib int64) {
 				bytes += info.Size()
 			}
 		}
-		if mib = bytes >> 20; mib > cacheMiB { // The first file would be evicted before the last is read.
+		mib = bytes >> 20
+		if mib > cacheMiB { // The first file would be evicted before the last is read.
 			return nil
 		}
 		for _, name := range files {

@@ -36,11 +36,17 @@ func (w *worker) takeOver(r, donor *replica) {
 	if donor.State == schedule.Asleep {
 		wake = w.waker(donor)
 	}
-	r.run, r.Port, r.KVMiB, r.StartedAs = donor.run, donor.Port, donor.KVMiB, cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
-	donor.Status, donor.run = protocol.Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}, run{}
+	r.run = donor.run
+	r.Port = donor.Port
+	r.KVMiB = donor.KVMiB
+	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
+	donor.Status = protocol.Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}
+	donor.run = run{}
 	p := r.process
 	clear(r.heldMiB) // Other weights may take other memory.
-	r.spec, r.frozen, r.stall = r.want, false, stallWatch{}
+	r.spec = r.want
+	r.frozen = false
+	r.stall = stallWatch{}
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.Model)
 	weights := r.spec.Weights

@@ -148,8 +148,12 @@ func (w *worker) begin(r *replica, op operation) {
 	r.change++
 	r.load = usageWatch{}
 	w.changes++
-	r.Changes, r.cancel, r.onFailure = op.to, cancel, op.failed
-	change, began, p := r.change, time.Now(), r.process
+	r.Changes = op.to
+	r.cancel = cancel
+	r.onFailure = op.failed
+	change := r.change
+	began := time.Now()
+	p := r.process
 	go func() {
 		defer cancel()
 		err := op.do(ctx)
@@ -175,7 +179,10 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 	if r.ready {
 		r.heldMiB[r.State] = r.GPUMiB
 	}
-	r.State, r.Changes, r.Took, r.changedAt = op.to, "", took, time.Now()
+	r.State = op.to
+	r.Changes = ""
+	r.Took = took
+	r.changedAt = time.Now()
 	w.changes++
 	if op.routine {
 		r.GPUMiB, w.switchedAt = r.heldMiB[op.to], r.changedAt
@@ -205,7 +212,9 @@ func (w *worker) handleFailure(r *replica, err error) {
 
 // stop ends an engine. With a cause it has failed, and stays cold until it is asked for again.
 func (w *worker) stop(r *replica, cause error) {
-	p, revision, ready := r.process, max(w.want.Revision, 1), r.ready
+	p := r.process
+	revision := max(w.want.Revision, 1)
+	ready := r.ready
 	w.begin(r, operation{
 		to: schedule.Cold, timeout: switchTimeout,
 		do: func(context.Context) error {
@@ -214,7 +223,8 @@ func (w *worker) stop(r *replica, cause error) {
 		},
 		done: func() {
 			spec := r.spec
-			r.Status, r.run = protocol.Status{Model: r.Model, State: schedule.Cold, Asked: r.Asked, Took: r.Took}, run{}
+			r.Status = protocol.Status{Model: r.Model, State: schedule.Cold, Asked: r.Asked, Took: r.Took}
+			r.run = run{}
 			if cause == nil {
 				r.attempt = attempt{}
 			} else if ready || !w.retryStart(r, spec, p) {
@@ -228,10 +238,13 @@ func (w *worker) stop(r *replica, cause error) {
 // fail records why a replica is cold. The clues are read only after its processes have ended, because an engine may
 // log the cause after it has returned an error.
 func (r *replica) fail(cause error, c clues, revision uint64) {
-	r.Why, r.failedAt, r.attempt = cause.Error(), revision, attempt{}
+	r.Why = cause.Error()
+	r.failedAt = revision
+	r.attempt = attempt{}
 	_, r.Permanent = errors.AsType[permanentError](cause)
 	inCause, need := engine.OutOfMemory(r.Why)
-	r.OutOfMemory, r.NeedKVMiB = inCause || c.outOfMemory != "", cmp.Or(c.needKVMiB, need)
+	r.OutOfMemory = inCause || c.outOfMemory != ""
+	r.NeedKVMiB = cmp.Or(c.needKVMiB, need)
 	if r.OutOfMemory && !inCause {
 		r.Why = "out of GPU memory: " + c.outOfMemory + "; " + r.Why
 	}
@@ -248,7 +261,8 @@ func (w *worker) status(r *replica) protocol.Status {
 	if r.ready {
 		s.Version, s.Reloads = r.can.Version, r.can.Reloads
 		s.RoundsPinned = r.roundsPinned
-		s.Sleeps, s.Pauses = w.o.Freezes || r.can.Sleeps || w.canCheckpoint(r), w.o.Freezes || r.can.Pauses
+		s.Sleeps = w.o.Freezes || r.can.Sleeps || w.canCheckpoint(r)
+		s.Pauses = w.o.Freezes || r.can.Pauses
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

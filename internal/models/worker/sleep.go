@@ -24,7 +24,9 @@ const (
 // sleep takes an engine off the GPU in the best way that it has, or stops it.
 func (w *worker) sleep(r *replica) {
 	var leave func(context.Context) error
-	p, can, routine := r.process, r.can, r.isRoutine()
+	p := r.process
+	can := r.can
+	routine := r.isRoutine()
 	switch {
 	case w.o.Freezes:
 		r.frozen = true
@@ -128,7 +130,9 @@ func (w *worker) wake(r *replica) {
 	w.begin(r, operation{
 		to: schedule.Awake, routine: r.isRoutine(), timeout: switchTimeout, do: w.waker(r),
 		done: func() {
-			r.frozen, r.checkpointed, r.missedChecks = false, false, 0
+			r.frozen = false
+			r.checkpointed = false
+			r.missedChecks = 0
 			r.process.output.forget()
 		},
 	})
@@ -136,7 +140,10 @@ func (w *worker) wake(r *replica) {
 
 // waker returns the function that undoes the way in which a replica sleeps.
 func (w *worker) waker(r *replica) func(context.Context) error {
-	p, can, frozen, freezer := r.process, r.can, r.frozen, w.freezer(r)
+	p := r.process
+	can := r.can
+	frozen := r.frozen
+	freezer := w.freezer(r)
 	return func(ctx context.Context) (err error) {
 		if frozen {
 			err = freezer.Thaw(ctx, nil, nil)
@@ -152,7 +159,7 @@ func (w *worker) waker(r *replica) func(context.Context) error {
 
 // refreeze freezes sleepers again after the whole task was parked and continued.
 func (w *worker) refreeze() {
-	for _, r := range w.replicas { // order: each changes alone
+	for _, r := range w.replicas { // order: the iterations are independent
 		if r.frozen && r.Changes == "" {
 			w.beginSleep(r, w.freezer(r).Freeze)
 		}

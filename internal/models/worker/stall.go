@@ -58,7 +58,9 @@ func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 
 // checkProgress restarts an engine that passes its health checks and serves nothing.
 func (w *worker) checkProgress(r *replica) {
-	silence, p, change := r.want.Silence, r.process, r.change
+	silence := r.want.Silence
+	p := r.process
+	change := r.change
 	if silence < r.stall.probed {
 		r.stall = stallWatch{}
 	}

@@ -14,7 +14,11 @@ import (
 
 // bringUp gives a cold replica an engine: that of Engine.From if it can, else a new one.
 func (w *worker) bringUp(r *replica) {
-	r.Why, r.Permanent, r.OutOfMemory, r.NeedKVMiB, r.failedAt = "", false, false, 0, 0
+	r.Why = ""
+	r.Permanent = false
+	r.OutOfMemory = false
+	r.NeedKVMiB = 0
+	r.failedAt = 0
 	donor := w.replicas[r.want.From]
 	switch {
 	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake:
@@ -30,7 +34,8 @@ func (w *worker) bringUp(r *replica) {
 }
 
 func (w *worker) start(r *replica) {
-	if r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now()); w.sampled.began.Before(w.switchedAt) && w.sampled.began.Before(r.attempt.dueAt) {
+	r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now())
+	if w.sampled.began.Before(w.switchedAt) && w.sampled.began.Before(r.attempt.dueAt) {
 		r.Changes = schedule.Awake // The engine is sized by the free memory, which a switch has changed since it was measured.
 		w.survey()
 		return
@@ -48,8 +53,11 @@ func (w *worker) start(r *replica) {
 		return
 	}
 	e.Weights = ""
-	r.run, r.Port, r.KVMiB = run{process: p, spec: e, heldMiB: map[schedule.State]int64{}}, p.port, e.KVMiB
-	if r.roundsPinned = slices.Contains(without, engine.ExactPinning); r.roundsPinned {
+	r.run = run{process: p, spec: e, heldMiB: map[schedule.State]int64{}}
+	r.Port = p.port
+	r.KVMiB = e.KVMiB
+	r.roundsPinned = slices.Contains(without, engine.ExactPinning)
+	if r.roundsPinned {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: upgrade vLLM to keep more models asleep")
 	}
 	model := schedule.ModelOf(e.Model)
@@ -91,7 +99,11 @@ func (w *worker) resume(r *replica) {
 		},
 		done: func() {
 			r.Took, r.Port = r.Took+r.attempt.spent, p.servingPort()
-			r.ready, r.can, r.weightsMiB, r.Suspended, r.attempt = true, can, weightsMiB, false, attempt{}
+			r.ready = true
+			r.can = can
+			r.weightsMiB = weightsMiB
+			r.Suspended = false
+			r.attempt = attempt{}
 			r.adapters = newAdapterSet(can.Models, p.kind.Options(e.Command, e.Env).StaticAdapters)
 			w.versions[commandKey(e)] = can.Version
 			p.output.forget()

@@ -30,7 +30,8 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 		}
 	}
 	all := s.all()
-	next, updates := slices.DeleteFunc(slices.Clone(all), func(k stored) bool { return k.Fixed || defines(s.Fixed, k.Name) }), []stored{}
+	next := slices.DeleteFunc(slices.Clone(all), func(k stored) bool { return k.Fixed || defines(s.Fixed, k.Name) })
+	updates := []stored{}
 	refuse := func(name string, err error) {
 		s.Log.Error("a model of the configuration cannot be served", "model", name, "err", err)
 	}
@@ -40,7 +41,8 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 			refuse(spec.Name, err)
 			continue
 		}
-		if next = append(next, k); changed {
+		next = append(next, k)
+		if changed {
 			updates = append(updates, k)
 		}
 	}
@@ -142,7 +144,8 @@ func (s *Serving) planReload(ctx context.Context, all []stored, specs []apitype.
 		}
 		next = append(next, k)
 		if changed {
-			updates, names = append(updates, k), append(names, k.Name)
+			updates = append(updates, k)
+			names = append(names, k.Name)
 		}
 	}
 	return updates, s.check(ctx, next, next, names...)

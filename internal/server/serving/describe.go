@@ -21,7 +21,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// described is a stored model together with what its command, its files and its engines say.
+// described is a stored model with the properties derived from its command, its files and its engines'
+// measurements.
 type described struct {
 	endpoint.Model
 	stored  stored
@@ -29,7 +30,7 @@ type described struct {
 	kind    engine.Kind
 	options engine.Options
 	lesson  endpoint.Lesson
-	largest device // that its workers can get
+	largest device // the largest GPU or slice that its workers can get
 
 	files    files
 	filesKey string
@@ -40,7 +41,8 @@ func digest(parts ...any) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%#v", parts)))
 }
 
-// describe describes a model apart from the others and from the pool. base is that of an adapter.
+// describe derives the properties that depend on neither other models nor the pool. base is nil except for an
+// adapter.
 func (s *Serving) describe(k stored, base *described) (d *described, err error) {
 	d = &described{stored: k, Model: endpoint.Model{ModelSpec: k.ModelSpec}}
 	if d.First, d.Next, err = k.Objectives(); err != nil {
@@ -90,8 +92,8 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 	return d, nil
 }
 
-// read gives a model its files if they have been read, and otherwise sees to that. base is the model whose engines
-// serve it.
+// read fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
+// unready. base is the model whose engines serve it.
 func (s *Serving) read(d, base *described) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
 	d.reading = s.files.get(d.filesKey, func() (f files) {
@@ -103,12 +105,13 @@ func (s *Serving) read(d, base *described) {
 		}
 		return f
 	})
-	if d.files = d.reading.result(); errors.Is(d.files.err, errReading) {
+	d.files = d.reading.result()
+	if errors.Is(d.files.err, errReading) {
 		d.Unready = errReading.Error()
 	}
 }
 
-// complete adds to a description what depends on the pool's GPUs, and on the model's adapters or base.
+// complete adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
 func (s *Serving) complete(d described, base *described, lora engine.LoRA) *described {
 	if base != nil {
 		d.Class = base.Class
@@ -116,11 +119,12 @@ func (s *Serving) complete(d described, base *described, lora engine.LoRA) *desc
 		return &d
 	}
 	d.LoRA = lora
-	s.recall(&d)
+	s.applyLearned(&d)
 	d.chooseGPUs(s.devices(d.Class))
 	// A reload would leave the old model's adapters on the new weights.
 	if d.files.Family != "" && d.options.Template != "" && d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0 {
-		d.Family, d.Weights = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB), d.files.Path
+		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
+		d.Weights = d.files.Path
 	}
 	d.Seal()
 	return &d
@@ -149,11 +153,13 @@ func (d *described) sizing() sizing.Input {
 	return sizing.Input{Kind: d.kind, Options: d.options, Files: d.files.Info, GPUs: d.Class.Request.GPUs, Parallel: d.Parallel}
 }
 
-// estimate combines the model's files, its command, its declared size and what its engines have shown.
+// estimate builds the memory model from the files, the command, the declared size and earlier measurements.
 func (d *described) estimate(v device) cost.Model {
 	m, r := d.sizing().Estimate(v.sliceMiB), d.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
-	m.MeasuredMiB, m.MinKVMiB, m.MaxKVMiB = d.lesson.MeasuredMiB, d.lesson.MinKVMiB, d.lesson.MaxKVMiB
+	m.MeasuredMiB = d.lesson.MeasuredMiB
+	m.MinKVMiB = d.lesson.MinKVMiB
+	m.MaxKVMiB = d.lesson.MaxKVMiB
 	m.BusyTokens = d.lesson.BusyTokens
 	switch {
 	case d.stored.GPUs == "":
@@ -184,7 +190,10 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	}
 	// The engine's name for it cannot be guessed by other tenants, and changes when it is added again.
 	d.AdapterID = "adapter-" + digest(k.Key, k.Revision)
-	d.Engine, d.Class, d.First, d.Next = base.Engine, base.Class, base.First, base.Next
+	d.Engine = base.Engine
+	d.Class = base.Class
+	d.First = base.First
+	d.Next = base.Next
 	d.user = base.user
 	d.ContextLength = cmp.Or(d.ContextLength, base.ContextLength)
 	if len(d.Tenants) == 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
-// files is what was read from a model's or an adapter's files.
+// files is the metadata of a model's or an adapter's files.
 type files struct {
 	inspect.Files
 	err error // modelfile.ErrNotLocal if they are not on this machine, and errReading until they have been read
@@ -20,7 +20,7 @@ type files struct {
 
 var errReading = inspect.ErrTimeout
 
-// fault is the error, unless the files are merely not there to be read.
+// fault returns the error, unless the files are only not downloaded or not read yet.
 func (f files) fault() error {
 	if errors.Is(f.err, modelfile.ErrNotLocal) || errors.Is(f.err, errReading) {
 		return nil
@@ -28,7 +28,7 @@ func (f files) fault() error {
 	return f.err
 }
 
-// reading is one reading of a model's files.
+// reading is a background read of a model's files.
 type reading struct {
 	read func() files
 
@@ -57,7 +57,7 @@ func (r *reading) wait(ctx context.Context) bool {
 	}
 }
 
-// fileReader reads files in the background, so that nothing but their own model waits for them.
+// fileReader reads and caches file metadata in the background, so that a hung mount blocks only the models on it.
 type fileReader struct {
 	ended func() // is called after each reading
 
@@ -88,8 +88,9 @@ func (c *fileReader) start(key string, read func() files) *reading {
 		c.slots <- struct{}{}
 		free := sync.OnceFunc(func() { <-c.slots })
 		defer free()
-		defer time.AfterFunc(time.Second, free).Stop()            // One that hangs must not delay the others.
-		if r.files = read(); errors.Is(r.files.err, errReading) { // It is read anew if its model is still wanted.
+		defer time.AfterFunc(time.Second, free).Stop() // One that hangs must not delay the others.
+		r.files = read()
+		if errors.Is(r.files.err, errReading) { // Timeouts are not cached.
 			c.mu.Lock()
 			delete(c.all, key)
 			c.mu.Unlock()
@@ -100,7 +101,7 @@ func (c *fileReader) start(key string, read func() files) *reading {
 	return r
 }
 
-// again reads a key's files once more, and waits for that. The old reading stands until then.
+// again refreshes a cache entry, and blocks until that is done. The old entry is served meanwhile.
 func (c *fileReader) again(key string, old *reading) {
 	r := c.start(key, old.read)
 	<-r.done
@@ -117,7 +118,7 @@ func (c *fileReader) current(key string) *reading {
 	return c.all[key]
 }
 
-// keepOnly forgets the readings that are not in use, except those of models that may still be added.
+// keepOnly evicts unused entries. Recent ones stay, because their models may still be in validation.
 func (c *fileReader) keepOnly(inUse func(name, key string) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

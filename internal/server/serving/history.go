@@ -42,7 +42,7 @@ func (s *Serving) sampleGPUs() (held float64, sizes map[string]modelhistory.Size
 	return held, sizes
 }
 
-// Activity returns what a tenant may see of a period up to now. The tenant "" sees all.
+// Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.
 func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
 	return s.History.Activity(period, tenant, visibleTo(tenant, s.all()))
 }

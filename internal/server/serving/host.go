@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
-// Where says where the engines of a model would run, if a caller added it to a pool.
+// Where describes the host and the user on which the engines would run, if the caller added a model to a pool.
 func (s *Serving) Where(pool string, caller *work.User) apitype.ModelHost {
 	class := endpoint.Class{Pool: cmp.Or(pool, s.Pool), Request: work.Request{GPUs: 1}}
 	h := apitype.ModelHost{URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
@@ -19,7 +19,8 @@ func (s *Serving) Where(pool string, caller *work.User) apitype.ModelHost {
 		return h
 	}
 	user, _ := s.Machine.resolveUser("", caller) // It fails only for a name.
-	if user = s.Machine.userOf(user); user != nil {
+	user = s.Machine.userOf(user)
+	if user != nil {
 		h.UID = int(user.UID)
 	}
 	h.Hostname, _ = os.Hostname() // Without one, the caller takes this for another machine.

@@ -8,13 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
-// learned is what a model's engines have shown about its memory, as the journal has it.
+// learned is the stored form of the memory figures that a model's engines have reported.
 type learned struct {
 	endpoint.Lesson
-	For string `json:"for"` // a digest of the command and the other settings that it holds for
+	For string `json:"for"` // a digest of the command and the other settings for which they are valid
 }
 
-// lessonOf is a lesson on its way to the journal.
+// lessonOf is a pending update of one model's figures.
 type lessonOf struct {
 	model string
 	learned
@@ -34,15 +34,17 @@ func (l learned) with(next learned) learned {
 	if next.BusyTokens > l.BusyTokens*5/4+fewTokens || next.BusyTokens < l.BusyTokens/2-fewTokens {
 		l.BusyTokens = next.BusyTokens
 	}
-	l.MinKVMiB, l.MaxKVMiB, l.TooSmallMiB = max(l.MinKVMiB, next.MinKVMiB), next.MaxKVMiB, max(l.TooSmallMiB, next.TooSmallMiB)
+	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
+	l.MaxKVMiB = next.MaxKVMiB
+	l.TooSmallMiB = max(l.TooSmallMiB, next.TooSmallMiB)
 	if next.TooSmallMiB > 0 { // A smaller KV cache did not help, and a larger GPU needs none.
 		l.MaxKVMiB = 0
 	}
 	return l
 }
 
-// recall gives a model what was learned about its present command, and a way to learn more.
-func (s *Serving) recall(d *described) {
+// applyLearned applies the stored figures if they match the model's current command, and sets its Learn callback.
+func (s *Serving) applyLearned(d *described) {
 	known := learned{For: digest(d.Engine, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
 	if l := d.stored.Learned; l != nil && l.For == known.For {
 		known = *l
@@ -70,14 +72,15 @@ func (s *Serving) storeLesson(ctx context.Context, l lessonOf) {
 	if old.Learned != nil {
 		before = *old.Learned
 	}
-	if k.Learned = new(before.with(l.learned)); *k.Learned != before {
+	k.Learned = new(before.with(l.learned))
+	if *k.Learned != before {
 		if err := s.save(ctx, k); err != nil && ctx.Err() == nil {
 			s.Log.Warn("cannot store what was learned about a model's memory", "model", k.Name, "err", err)
 		}
 	}
 }
 
-// lessonText says what was learned, or is "".
+// lessonText formats the learned figures for users, or returns "" if there are none.
 func lessonText(l endpoint.Lesson) string {
 	var parts []string
 	for _, part := range []struct {

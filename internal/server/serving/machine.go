@@ -17,10 +17,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Machine is what the configuration says about the place where engines run.
+// Machine is the configuration of the host on which engines run.
 type Machine struct {
 	DefaultUser   *people.Person // of the tenant's tasks; nil is the server's own user
-	DefaultImage  string         // of tasks that name none
+	DefaultImage  string         // for tasks without an image
 	Secrets       secrets.Store
 	SwitchesUsers bool // a worker outside a container may be root, and run each engine as its own user
 
@@ -45,7 +45,8 @@ func (m Machine) userOf(u *work.User) *work.User {
 // home returns the home directory of a user's engines, in which they cache downloads and compiled kernels.
 // It outlives workers. If the user has none, or it is not in their container, gpupool manages one.
 func (m Machine) home(u *work.User, inContainer bool) (dir string, managed bool) {
-	if u = m.userOf(u); u == nil {
+	u = m.userOf(u)
+	if u == nil {
 		if own := os.Getenv("HOME"); own != "" && !inContainer {
 			return own, false
 		}
@@ -61,8 +62,8 @@ func (m Machine) managedHome(u *work.User) string {
 	return filepath.Join(m.WorkDir, "models", strconv.FormatUint(uint64(u.UID), 10))
 }
 
-// share takes a class that names the Unix user of an engine. It returns the class of workers that the engine can share
-// with most others, and the user as which those must start it; nil is the worker's own.
+// share generalises a class that names an engine's Unix user, so that as many models as possible share its
+// workers. It also returns the user as which those workers must start the engine; nil is the worker's own.
 func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Person) {
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
@@ -98,7 +99,7 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 	}
 	switch {
 	case p.UID == defaultUID:
-		return nil, nil //nolint:nilnil // the default
+		return nil, nil // the default
 	case os.Geteuid() != 0:
 		return nil, work.Errorf(work.CodeInvalid, "only a server that runs as root can run an engine as user %s: leave out --user", name)
 	case caller != nil && caller.UID == p.UID:

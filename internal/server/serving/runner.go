@@ -59,7 +59,8 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	if err != nil {
 		return fmt.Errorf("cannot mount gpupool into the container: %w", err)
 	}
-	s.Command, s.Env = append(command, s.Command[1:]...), append([]string{"HOME=" + containerDir + "/home"}, s.Env...)
+	s.Command = append(command, s.Command[1:]...)
+	s.Env = append([]string{"HOME=" + containerDir + "/home"}, s.Env...)
 	return containers.StartWith(ctx, s, append(mounts, work.Volume{Source: home, Target: containerDir + "/home"}))
 }
 

@@ -20,9 +20,17 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 			continue
 		}
 		m := now[k.Name] // A standby server knows no state.
-		m.State, m.Copies = cmp.Or(m.State, string(schedule.Cold)), append([]apitype.ModelCopy{}, m.Copies...)
-		m.ID, m.Object, m.Created, m.OwnedBy = k.Name, "model", k.Created.Unix(), "gpupool"
-		m.Aliases, m.Fixed, m.Unlisted, m.ContextLength, m.Usage = k.Aliases, k.Fixed, k.Unlisted, k.ContextLength, s.usage.of(k.Name, tenant)
+		m.State = cmp.Or(m.State, string(schedule.Cold))
+		m.Copies = append([]apitype.ModelCopy{}, m.Copies...)
+		m.ID = k.Name
+		m.Object = "model"
+		m.Created = k.Created.Unix()
+		m.OwnedBy = "gpupool"
+		m.Aliases = k.Aliases
+		m.Fixed = k.Fixed
+		m.Unlisted = k.Unlisted
+		m.ContextLength = k.ContextLength
+		m.Usage = s.usage.of(k.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(k.Name, ""); served != nil {
 			m.ContextLength = served.ContextLength
 		}
@@ -30,7 +38,8 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 			m.Base = k.Base
 		}
 		if spec {
-			if m.Spec = &k.ModelSpec; k.Command == nil {
+			m.Spec = &k.ModelSpec
+			if k.Command == nil {
 				m.Spec.Command = []string{}
 			}
 			m.RunsAs = s.runsAs(k)

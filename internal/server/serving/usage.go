@@ -17,18 +17,18 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// keepAfter is how long an answer may be counted in memory alone.
-const keepAfter = 10 * time.Second
+// flushDelay is the longest delay before new usage is written to disk.
+const flushDelay = 10 * time.Second
 
-// usage is what was asked, by model, tenant and key. It is kept in a file of this server: the journal would have a
-// fact for every answer.
+// usage counts requests and tokens by model, tenant and API key. It is stored in a local file, because the journal
+// would need a record for every request.
 type usage struct {
-	file string // "" = it is not kept
+	file string // "" disables persistence
 	log  *slog.Logger
 
 	mu    sync.Mutex
 	all   map[string]map[string]tenantUsage
-	fresh bool // there is more than the file has
+	dirty bool // there are unsaved changes
 }
 
 // tenantUsage is a tenant's total, and its parts by key. Earlier releases stored only the total.
@@ -48,10 +48,10 @@ func readUsage(file string, log *slog.Logger) *usage {
 		err = json.Unmarshal(b, &stored)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Error("what models were asked is not known, and not kept from now on: repair the file or remove it, and start again", "file", file, "err", err)
+		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server", "file", file, "err", err)
 		u.file, stored = "", nil
 	}
-	for model, tenants := range stored { // order: each is completed alone
+	for model, tenants := range stored { // order: the iterations are independent
 		u.all[model] = tenants
 		for name, t := range tenants { // order: as above
 			if t.Keys == nil {
@@ -88,36 +88,37 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 		t.Keys = map[string]apitype.KeyUsage{}
 	}
 	t.ModelUsage, x.ModelUsage = x.Plus(t.ModelUsage), x.Plus(t.Keys[x.Key].ModelUsage)
-	t.Keys[x.Key], u.all[model][x.Tenant] = x, t
-	u.keepSoon()
+	t.Keys[x.Key] = x
+	u.all[model][x.Tenant] = t
+	u.scheduleFlush()
 }
 
-func (u *usage) keepSoon() {
-	if !u.fresh {
-		u.fresh = true
-		time.AfterFunc(keepAfter, u.keep)
+func (u *usage) scheduleFlush() {
+	if !u.dirty {
+		u.dirty = true
+		time.AfterFunc(flushDelay, u.keep)
 	}
 }
 
-// keep writes down what is new.
+// keep writes unsaved changes to the file, and retries later if that fails.
 func (u *usage) keep() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if !u.fresh || u.file == "" {
+	if !u.dirty || u.file == "" {
 		return
 	}
-	u.fresh = false
+	u.dirty = false
 	b, err := json.Marshal(u.all)
 	if err == nil {
 		err = datadir.Write(u.file, b)
 	}
 	if err != nil {
 		u.log.Warn("cannot write the usage of models; trying again", "file", u.file, "err", err)
-		u.keepSoon()
+		u.scheduleFlush()
 	}
 }
 
-// close leaves the file to the next server.
+// close prevents further writes, since another server may take over the file.
 func (u *usage) close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -151,12 +152,12 @@ func (s *Serving) ForgetTenant(name string) {
 	}
 }
 
-// FoldUsage adds up the keys that are gone, except the hundred of each model and tenant that were used most.
+// FoldUsage merges the rows of revoked keys into one, except for the 100 most used of each model and tenant.
 func (s *Serving) FoldUsage(gone func(key string) bool) {
 	const kept, others = 100, "(revoked)"
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
-	for _, tenants := range s.usage.all { // order: each is folded alone
+	for _, tenants := range s.usage.all { // order: the iterations are independent
 		for _, t := range tenants { // order: as above
 			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
 			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !gone(x.Key) })

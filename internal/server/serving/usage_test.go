@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// TestUsage: what was asked is known after a restart; a file that cannot be read is left as it is.
-func TestUsage(t *testing.T) {
+// A corrupt file must not be overwritten.
+func TestUsageSurvivesRestart(t *testing.T) {
 	file, log := filepath.Join(t.TempDir(), "usage.json"), slog.New(slog.DiscardHandler)
 	u := readUsage(file, log)
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 3, Tokens: 4})
@@ -66,9 +66,9 @@ func TestUsageIsWrittenOnceTheDiskWorks(t *testing.T) {
 		u := readUsage(file, slog.New(slog.DiscardHandler))
 		must(t, os.Mkdir(file, 0o700))
 		u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann"})
-		time.Sleep(keepAfter * 3 / 2)
+		time.Sleep(flushDelay * 3 / 2)
 		must(t, os.Remove(file))
-		time.Sleep(keepAfter)
+		time.Sleep(flushDelay)
 		if got := readUsage(file, u.log).requests("m"); got != 1 {
 			t.Errorf("got %d requests", got)
 		}

@@ -22,15 +22,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-// idle is a line whose only task was just found to idle.
-type idle struct{ site.Queue }
+// idleQueue is a queue whose only task is being stopped for idleness.
+type idleQueue struct{ site.Queue }
 
-func (idle) WhyStopping(work.TaskID) (work.Reason, bool) {
+func (idleQueue) WhyStopping(work.TaskID) (work.Reason, bool) {
 	return work.Reasonf(work.Idle, "its GPU was idle"), false
 }
 
-// TestStopsNotebook: a notebook that idles is stopped, and not evicted, also if it did not idle when all was compared last.
-func TestStopsNotebook(t *testing.T) {
+func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {
 	const path = "/apis/kubeflow.org/v1/namespaces/research/notebooks/lab"
 	var did []string
 	c := newCluster(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
@@ -38,7 +37,7 @@ func TestStopsNotebook(t *testing.T) {
 			did = append(did, r.Method+" "+r.URL.Path)
 		}
 	}), Options{})
-	c.pods.Open(idle{})
+	c.pods.Open(idleQueue{})
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "lab-0", Namespace: "research", OwnerReferences: controlledBy("kubeflow.org/v1", "Notebook", "lab")}}
 	why, _ := c.pods.WhyStopping(1)
 	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Why: why}))
@@ -47,7 +46,7 @@ func TestStopsNotebook(t *testing.T) {
 	}
 }
 
-// TestForgedOwner: a pod that names another's job as its owner, by a name that leads there, never has it suspended.
+// A forged owner reference must not get another tenant's Job suspended.
 func TestForgedOwner(t *testing.T) {
 	yes := true
 	for _, name := range []string{"victim", "../../other/jobs/victim"} {

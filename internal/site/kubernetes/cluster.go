@@ -66,7 +66,7 @@ type Cluster struct {
 	o      Options
 	api    *kubeapi.Client
 	wait   sync.WaitGroup
-	life   context.Context //nolint:containedctx // from Open to Close
+	life   context.Context // from Open to Close
 	cancel context.CancelFunc
 
 	nodes      *inventory.Inventory
@@ -88,8 +88,10 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	c := &Cluster{o: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
 	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Reactions{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.replace})
-	c.binder, c.evictor = podctl.NewBinder(a, c.nodes, o.Installation, o.Log), podctl.NewEvictor(a, c.owners, o.Log)
-	c.exporters, c.visits = utilisation.New(c.nodes, c.pods), multicluster.New(a, c.pods, o.Installation, o.Log)
+	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
+	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
+	c.exporters = utilisation.New(c.nodes, c.pods)
+	c.visits = multicluster.New(a, c.pods, o.Installation, o.Log)
 	return c
 }
 
@@ -135,9 +137,9 @@ func (c *Cluster) Look(ctx context.Context) error {
 	defer done()
 	inv := c.nodes
 	all := []informer{newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode), newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod)}
-	notShown := c.checkListable(first, a.DRA, "resourceslices")
-	c.withoutDRA = kubeapi.StatusCode(notShown) == http.StatusNotFound
-	if notShown == nil && c.canList(first, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
+	draErr := c.checkListable(first, a.DRA, "resourceslices")
+	c.withoutDRA = kubeapi.StatusCode(draErr) == http.StatusNotFound
+	if draErr == nil && c.canList(first, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
 		// Slices sync before their nodes, and claims after their pods.
 		all = slices.Insert(all, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
 		all = append(all, newInformer(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.UpdateResourceClaim))
@@ -184,7 +186,7 @@ func (c *Cluster) checkListable(ctx context.Context, from *rest.RESTClient, reso
 	list := func(of *rest.RESTClient, what string) error {
 		return of.Get().Resource(what).Param("limit", "1").Do(ctx).Error()
 	}
-	var not error
+	var unlistable error
 	kubeapi.Retry(ctx, func() error { //nolint:errcheck // The informer keeps trying.
 		err := list(from, resource)
 		if kubeapi.StatusCode(err) == http.StatusForbidden {
@@ -194,16 +196,16 @@ func (c *Cluster) checkListable(ctx context.Context, from *rest.RESTClient, reso
 			err = list(from, resource)
 		}
 		if kubeapi.HasStatus(err, http.StatusForbidden, http.StatusNotFound) {
-			not, err = err, nil
+			unlistable, err = err, nil
 		}
 		return err
 	})
-	if kubeapi.StatusCode(not) == http.StatusNotFound && from == c.api.DRA {
+	if kubeapi.StatusCode(unlistable) == http.StatusNotFound && from == c.api.DRA {
 		c.o.Log.Info("this cluster does not serve resource.k8s.io/v1 (Kubernetes 1.34): GPUs of a DRA driver are not managed")
-	} else if not != nil {
-		c.o.Log.Warn("placing pods without considering this resource kind: apply rights.yaml", "kind", resource, "err", not)
+	} else if unlistable != nil {
+		c.o.Log.Warn("placing pods without considering this resource kind: apply rights.yaml", "kind", resource, "err", unlistable)
 	}
-	return not
+	return unlistable
 }
 
 // Where is the address of the cluster.
@@ -225,22 +227,22 @@ type informer struct {
 
 // newInformer calls f with the latest state of each object of a resource.
 func newInformer[T runtime.Object](from *rest.RESTClient, resource string, kind T, f func(x T, gone bool)) informer {
-	tell := func(x any, gone bool) {
+	deliver := func(x any, gone bool) {
 		if last, is := x.(cache.DeletedFinalStateUnknown); is {
 			x = last.Obj
 		}
-		f(x.(T), gone) //nolint:forcetypeassert // as listed
+		f(x.(T), gone)
 	}
 	_, w := cache.NewInformerWithOptions(cache.InformerOptions{
 		ListerWatcher: cache.NewListWatchFromClient(from, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
 		Handler: cache.ResourceEventHandlerFuncs{
-			AddFunc: func(x any) { tell(x, false) }, DeleteFunc: func(x any) { tell(x, true) },
+			AddFunc: func(x any) { deliver(x, false) }, DeleteFunc: func(x any) { deliver(x, true) },
 			UpdateFunc: func(old, x any) {
 				// After a relist, an object that was replaced under its name comes as one update.
-				if old.(metav1.Object).GetUID() != x.(metav1.Object).GetUID() { //nolint:forcetypeassert // All have metadata.
-					tell(old, true)
+				if old.(metav1.Object).GetUID() != x.(metav1.Object).GetUID() {
+					deliver(old, true)
 				}
-				tell(x, false)
+				deliver(x, false)
 			},
 		},
 	})
@@ -272,7 +274,9 @@ func trimObject(x any) (any, error) {
 			}
 		}
 	case *corev1.PersistentVolume:
-		x.ManagedFields, x.Annotations, x.Spec = nil, nil, corev1.PersistentVolumeSpec{NodeAffinity: x.Spec.NodeAffinity}
+		x.ManagedFields = nil
+		x.Annotations = nil
+		x.Spec = corev1.PersistentVolumeSpec{NodeAffinity: x.Spec.NodeAffinity}
 	case *corev1.PersistentVolumeClaim:
 		x.ManagedFields, x.Status = nil, corev1.PersistentVolumeClaimStatus{}
 	case *resourcev1.ResourceSlice:

@@ -29,8 +29,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-// TestAllocates: a call that fails as the server begins does not hide what is claimed until it begins anew.
-func TestAllocates(t *testing.T) {
+func TestTransientErrorDoesNotDisableDRA(t *testing.T) {
 	for _, x := range []struct {
 		says []int
 		want bool
@@ -79,20 +78,18 @@ func (unanswered) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, r.Context().Err()
 }
 
-// TestPreparesWithGPUs: a pod asks for the GPUs that it prepares itself with, but not for them and its own at once.
-func TestPreparesWithGPUs(t *testing.T) {
+func TestInitContainerGPUsAreNotAdded(t *testing.T) {
 	gpus := func(n int64) corev1.ResourceRequirements {
 		return corev1.ResourceRequirements{Limits: kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: n})}
 	}
 	kept, err := trimObject(&corev1.Pod{Spec: corev1.PodSpec{InitContainers: []corev1.Container{{Resources: gpus(2)}}, Containers: []corev1.Container{{Resources: gpus(1)}}}})
 	kubetest.Must(t, err)
-	if got := podinfo.GPUsOf(kept.(*corev1.Pod)); !maps.Equal(got, podinfo.GPUCounts{podinfo.ResourceGPU: 2}) { //nolint:forcetypeassert // as it was
+	if got := podinfo.GPUsOf(kept.(*corev1.Pod)); !maps.Equal(got, podinfo.GPUCounts{podinfo.ResourceGPU: 2}) {
 		t.Errorf("it asks for %v", got)
 	}
 }
 
-// TestUsage follows an exporter that says how busy the GPU of a pod is, breaks, and goes.
-func TestUsage(t *testing.T) {
+func TestUsageFollowsExporter(t *testing.T) {
 	const says = `# TYPE DCGM_FI_DEV_GPU_UTIL gauge
 DCGM_FI_DEV_GPU_UTIL{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",container="main",namespace="research",pod="notebook-0"} 0
 # TYPE DCGM_FI_DEV_FB_USED gauge
@@ -101,7 +98,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 	var text atomic.Value
 	text.Store(says)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		io.WriteString(w, text.Load().(string)) //nolint:errcheck,forcetypeassert // a test
+		io.WriteString(w, text.Load().(string)) //nolint:errcheck // a test
 	}))
 	defer server.Close()
 	host, port, _ := net.SplitHostPort(server.Listener.Addr().String())
@@ -140,7 +137,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		see := func(gone bool) {
 			kept, err := trimObject(pod.DeepCopy())
 			kubetest.Must(t, err)
-			c.updatePod(kept.(*corev1.Pod), gone) //nolint:forcetypeassert // as given
+			c.updatePod(kept.(*corev1.Pod), gone)
 		}
 		see(false)
 		looks("one that only has the name of its image", "", "no dcgm-exporter runs on one")

@@ -51,14 +51,18 @@ func (c *Cluster) usesHostFS(s runner.Spec) bool {
 func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	root, follow, mode := int64(0), corev1.MountPropagationHostToContainer, int32(0o400) // homes may be mounted later
 	p.Annotations[podinfo.AnnotationHome] = "true"
-	p.Spec.HostPID, p.Spec.HostNetwork, p.Spec.HostIPC = true, true, true
+	p.Spec.HostPID = true
+	p.Spec.HostNetwork = true
+	p.Spec.HostIPC = true
 	p.Spec.Volumes = []corev1.Volume{
 		{Name: "node", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}},
 		{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}, // so that a killed Slurm job leaves no files
 		{Name: homePacked, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: &mode}}},
 	}
 	k := &p.Spec.Containers[0]
-	k.Image, k.Command, k.WorkingDir = cmp.Or(c.o.Image, homeImage), nil, ""
+	k.Image = cmp.Or(c.o.Image, homeImage)
+	k.Command = nil
+	k.WorkingDir = ""
 	k.Env = slices.DeleteFunc(k.Env, func(v corev1.EnvVar) bool { return !podio.IsForeground(v) })
 	for _, word := range c.o.Home.enter(homeBegin) {
 		k.Command = append(k.Command, podinfo.EscapeVariables(word))

@@ -67,23 +67,23 @@ func addNodes(t *testing.T, c *Cluster, gpus string, names ...string) {
 	})
 }
 
-// until waits for what comes by itself.
+// until polls a condition, and fails the test after two minutes.
 func until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for end := time.Now().Add(2 * time.Minute); !is(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("in vain it was waited until " + what)
+			t.Fatal("timed out waiting until " + what)
 		}
 	}
 }
 
-// fragile can neither end a program nor say how it is, when it is told so.
-type fragile struct {
+// failingCluster is a cluster whose Stop fails while broken is set.
+type failingCluster struct {
 	*Cluster
 	broken atomic.Bool
 }
 
-func (f *fragile) Stop(ctx context.Context, id runner.ID, grace time.Duration, signal string) error {
+func (f *failingCluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, signal string) error {
 	if f.broken.Load() {
 		return errors.New("told to fail")
 	}
@@ -105,7 +105,7 @@ func TestConforms(t *testing.T) {
 		})
 		c := open(t, p)
 		until(t, "all pods are gone", func() bool { return len(c.pods.List()) == 0 })
-		f := &fragile{Cluster: c}
+		f := &failingCluster{Cluster: c}
 		return sitetest.Place{
 			Site: local.New(c, f, local.Options{Every: 20 * time.Millisecond}), Whole: true, Runs: []string{"sleep", "1000"}, Fails: []string{"exit", "3"}, Break: f.broken.Store,
 			Mute: func(host string, on bool) { mute(t, c, host, on) },
@@ -119,7 +119,7 @@ func TestConforms(t *testing.T) {
 	})
 }
 
-// mute lets a node be heard no more.
+// mute makes a node unreachable, or ready again.
 func mute(t *testing.T, c *Cluster, node string, on bool) {
 	t.Helper()
 	status, muted := "True", "null"

@@ -48,7 +48,8 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 		if err != nil && (ctx.Err() != nil || time.Since(last) > initialSyncTimeout) {
 			return pods, 0, fmt.Errorf("could not ungate all pods: %w; try again", err)
 		}
-		if pods += n; n > 0 {
+		pods += n
+		if n > 0 {
 			last = time.Now()
 		}
 		select {

@@ -27,7 +27,7 @@ func (c *Cluster) podName(id runner.ID) string {
 // checks that it fits.
 func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	limits := podinfo.Quantities(s.CPUMilli, s.MemoryMiB)
-	for r, n := range c.nodes.LimitsFor(s.Host, s.Devices) { // order: each is set alone
+	for r, n := range c.nodes.LimitsFor(s.Host, s.Devices) { // order: the iterations are independent
 		limits[r] = *resource.NewQuantity(int64(n), resource.DecimalSI)
 	}
 	no, streams := false, podio.StreamsOf(s)

@@ -87,8 +87,11 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: k.SecurityContext,
 		}}
 		hash := relay.Hash(c.relayToken(p))
-		k.VolumeMounts, k.Env = append(k.VolumeMounts, mount), append(k.Env, corev1.EnvVar{Name: relay.Variable, Value: hash})
-		k.Command, k.Stdin, k.StdinOnce = w.Installed, false, false
+		k.VolumeMounts = append(k.VolumeMounts, mount)
+		k.Env = append(k.Env, corev1.EnvVar{Name: relay.Variable, Value: hash})
+		k.Command = w.Installed
+		k.Stdin = false
+		k.StdinOnce = false
 		p.Annotations[annotationRelay] = hash
 	}
 	if w.Template != nil {
@@ -107,7 +110,7 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 
 // mergeTemplate overlays the fields that gpupool must set on a pod template.
 func mergeTemplate(p, t *corev1.Pod) {
-	for to, from := range map[*map[string]string]map[string]string{&p.Labels: t.Labels, &p.Annotations: t.Annotations} { // order: each by itself
+	for to, from := range map[*map[string]string]map[string]string{&p.Labels: t.Labels, &p.Annotations: t.Annotations} { // order: the iterations are independent
 		all := map[string]string{}
 		maps.Copy(all, from)
 		maps.Copy(all, *to)
@@ -118,9 +121,16 @@ func mergeTemplate(p, t *corev1.Pod) {
 	}
 	own, s := p.Spec, &t.Spec
 	from, k := own.Containers[0], &s.Containers[0]
-	k.Name, k.Image, k.Command, k.Args, k.Stdin, k.StdinOnce = from.Name, from.Image, from.Command, nil, from.Stdin, from.StdinOnce
-	k.Env, k.VolumeMounts = append(k.Env, from.Env...), append(k.VolumeMounts, from.VolumeMounts...)
-	k.SecurityContext, k.Resources.Claims = cmp.Or(k.SecurityContext, from.SecurityContext), append(k.Resources.Claims, from.Resources.Claims...)
+	k.Name = from.Name
+	k.Image = from.Image
+	k.Command = from.Command
+	k.Args = nil
+	k.Stdin = from.Stdin
+	k.StdinOnce = from.StdinOnce
+	k.Env = append(k.Env, from.Env...)
+	k.VolumeMounts = append(k.VolumeMounts, from.VolumeMounts...)
+	k.SecurityContext = cmp.Or(k.SecurityContext, from.SecurityContext)
+	k.Resources.Claims = append(k.Resources.Claims, from.Resources.Claims...)
 	limits := corev1.ResourceList{}
 	maps.Copy(limits, k.Resources.Limits)
 	maps.Copy(limits, from.Resources.Limits)
@@ -129,9 +139,12 @@ func mergeTemplate(p, t *corev1.Pod) {
 		own.InitContainers[i].SecurityContext = k.SecurityContext
 	}
 	s.Affinity, s.RestartPolicy = own.Affinity, own.RestartPolicy
-	s.AutomountServiceAccountToken, s.EnableServiceLinks = cmp.Or(s.AutomountServiceAccountToken, own.AutomountServiceAccountToken), cmp.Or(s.EnableServiceLinks, own.EnableServiceLinks)
-	s.InitContainers, s.Volumes = append(own.InitContainers, s.InitContainers...), append(s.Volumes, own.Volumes...)
-	s.Tolerations, s.ResourceClaims = append(s.Tolerations, own.Tolerations...), append(s.ResourceClaims, own.ResourceClaims...)
+	s.AutomountServiceAccountToken = cmp.Or(s.AutomountServiceAccountToken, own.AutomountServiceAccountToken)
+	s.EnableServiceLinks = cmp.Or(s.EnableServiceLinks, own.EnableServiceLinks)
+	s.InitContainers = append(own.InitContainers, s.InitContainers...)
+	s.Volumes = append(s.Volumes, own.Volumes...)
+	s.Tolerations = append(s.Tolerations, own.Tolerations...)
+	s.ResourceClaims = append(s.ResourceClaims, own.ResourceClaims...)
 	s.ImagePullSecrets = append(s.ImagePullSecrets, own.ImagePullSecrets...)
 	p.Spec = *s
 }

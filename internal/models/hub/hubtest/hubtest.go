@@ -34,7 +34,8 @@ func (files Repo) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			hash = fmt.Sprintf("%x", sha256.Sum256([]byte(text)))
 			entry["lfs"] = map[string]any{"oid": hash, "sha256": hash, "size": len(text), "pointerSize": 130}
 		}
-		if tree = append(tree, entry); strings.HasSuffix(r.URL.Path, "/resolve/"+Commit+"/"+name) {
+		tree = append(tree, entry)
+		if strings.HasSuffix(r.URL.Path, "/resolve/"+Commit+"/"+name) {
 			w.Header().Set("X-Repo-Commit", Commit)
 			w.Header().Set("ETag", strconv.Quote(hash))
 			http.ServeContent(w, r, "", time.Time{}, strings.NewReader(text))
@@ -63,7 +64,8 @@ func Directory(t testing.TB, dir string) Repo {
 	entries, err := os.ReadDir(dir)
 	for _, entry := range entries {
 		text, unreadable := os.ReadFile(filepath.Join(dir, entry.Name()))
-		files[entry.Name()], err = string(text), cmp.Or(err, unreadable)
+		files[entry.Name()] = string(text)
+		err = cmp.Or(err, unreadable)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -115,7 +115,8 @@ func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Repor
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
-		if *from = end; last != nil {
+		*from = end
+		if last != nil {
 			handle(*last)
 		}
 	}
@@ -145,7 +146,8 @@ func ScanLines(ctx context.Context, p Programs, id runner.ID, o runner.LogOption
 		for line := range bytes.Lines(text[:end]) {
 			handle(line, stderr)
 		}
-		if partial[stderr] = text[end:]; len(partial[false]) == 0 {
+		partial[stderr] = text[end:]
+		if len(partial[false]) == 0 {
 			next = at + int64(n)
 		}
 	}

@@ -20,9 +20,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Version is what this worker reports in Report.Protocol. Workers that report 0 keep one engine awake
-// unless they measured room for more, cannot suspend a start, and know neither adapters nor reloading.
-// Workers that report 1 run every engine on all their GPUs, with their own secrets and Unix user.
+// Version is this worker's Report.Protocol. Workers of version 0 keep one engine awake unless they measured room
+// for more, cannot suspend a start, and support neither adapters nor reloading. Workers of version 1 run every
+// engine on all their GPUs, with their own secrets and Unix user.
 const Version = 2
 
 // DefaultStall is how long an engine may leave requests without output while it is not computing.
@@ -69,8 +69,8 @@ type Engine struct {
 	// KVTokens is KVMiB in tokens, for engines that are sized that way; 0 means unknown.
 	KVTokens int `json:"kv_tokens,omitempty"`
 
-	// Busy says that the engine has requests, perhaps some that it has not seen yet. A busy engine is
-	// told to sleep only if it reported Status.Pauses.
+	// Busy is true if requests have been dispatched to the engine, even if they have not reached it yet. A busy
+	// engine is put to sleep only if it reported Status.Pauses.
 	Busy bool `json:"busy,omitempty"`
 
 	// LoRA prepares the engine for adapters when it starts. Adapters are those to have loaded while it
@@ -92,8 +92,8 @@ type Engine struct {
 	Silence time.Duration `json:"silence,omitempty"`
 	Stall   time.Duration `json:"stall,omitempty"`
 
-	// Asked is the revision that last asked for State. An engine that failed stays cold until it is
-	// asked for again, so that a broken model is not restarted in a loop.
+	// Asked is the revision in which State was last requested. A failed engine stays cold until this increases, so
+	// that a broken model is not restarted in a loop.
 	Asked uint64 `json:"asked,omitempty"`
 
 	Placement
@@ -133,8 +133,8 @@ type Report struct {
 	HostMiB     int64 `json:"main_mib"`
 	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
 
-	// GPUMiB is the memory on each device that this worker's engines can use together: what is free
-	// plus what they hold, on the fullest device. It is 0 if that is unknown, as on fake GPUs.
+	// GPUMiB is the memory on each device that this worker's engines can use together: the free memory plus their
+	// own, on the fullest device. It is 0 if that is unknown, as on fake GPUs.
 	GPUMiB int64 `json:"gpu_mib"`
 
 	// Freezes says that the GPUs are fake, so any engine is paused by stopping its processes.
@@ -185,7 +185,7 @@ type Status struct {
 	Suspended bool  `json:"suspended,omitempty"` // State is asleep, but its start is not complete
 	Stalled   bool  `json:"stalled,omitempty"`   // its start has shown no sign of progress for a while
 
-	// What the running engine was found to be able to do. They are set once it is ready.
+	// The capabilities of the running engine, which are detected once it is ready.
 	Version string `json:"version,omitempty"`
 	Sleeps  bool   `json:"sleeps,omitempty"`  // leave the GPU and keep its process
 	Pauses  bool   `json:"pauses,omitempty"`  // do so with requests in flight, and finish them later

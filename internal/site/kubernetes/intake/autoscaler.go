@@ -44,7 +44,8 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	}
 	created := 0
 	for _, placeholder := range want { // order: random, so that rejected ones do not hold up the others
-		if created++; created > placeholdersPerResync {
+		created++
+		if created > placeholdersPerResync {
 			break
 		}
 		p, e := in.API.CreatePod(ctx, placeholder)
@@ -56,7 +57,8 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		}
 		err = cmp.Or(err, e)
 	}
-	if in.placeholdersSynced = none && err == nil; err != nil {
+	in.placeholdersSynced = none && err == nil
+	if err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
 	}
 }
@@ -94,7 +96,7 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 // NewGPUs is reached.
 func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
 	out, left := map[string]*corev1.Pod{}, in.NewGPUs*1000
-	asked := map[string]int{} // by tenant
+	requestedMilli := map[string]int{} // by tenant
 	for _, x := range queued {
 		if left <= 0 {
 			break
@@ -109,10 +111,10 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 			milli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
 		tenant, headroom := in.q.Headroom(pods[0].Namespace)
-		if asked[tenant]+milli > headroom || (x.task != 0 || !x.group.large) && !in.q.Lacks(x.task) {
+		if requestedMilli[tenant]+milli > headroom || (x.task != 0 || !x.group.large) && !in.q.Lacks(x.task) {
 			continue
 		}
-		asked[tenant] += milli
+		requestedMilli[tenant] += milli
 		left -= milli
 		for _, p := range pods {
 			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)

@@ -20,12 +20,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// limited is a line whose first tasks are at the limit of their tenant.
-type limited struct{ site.Queue }
+// quotaQueue is a queue whose first six tasks are blocked by their tenant's quota limit.
+type quotaQueue struct{ site.Queue }
 
-func (limited) Lacks(id work.TaskID) bool { return id > 6 }
+func (quotaQueue) Lacks(id work.TaskID) bool { return id > 6 }
 
-func (limited) Headroom(string) (string, int) { return "a", 3000 }
+func (quotaQueue) Headroom(string) (string, int) { return "a", 3000 }
 
 // TestPlaceholders checks that tasks at their limit are skipped, that the others together stay within it, that an
 // earlier release's placeholder is replaced, and that a rejected one does not hold up the rest.
@@ -51,7 +51,7 @@ func TestPlaceholders(t *testing.T) {
 			}
 			did = append(did, "create "+p.Name)
 		}
-	}), limited{})
+	}), quotaQueue{})
 	in.NewGPUs, in.groups["a"] = 100, &group{}
 	for i := range 10 {
 		uid := types.UID(fmt.Sprint(i))

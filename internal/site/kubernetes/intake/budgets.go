@@ -13,8 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// followBudgets tells the engine which tasks their PodDisruptionBudgets protect: of each budget's pods, all but the
-// newest that it allows to go. A job that can be suspended needs no eviction, and so is not protected.
+// followBudgets reports the tasks that PodDisruptionBudgets protect from preemption. A budget's allowed
+// disruptions go to its newest pods, and the rest are protected. A job that can be suspended needs no eviction,
+// and so is not protected.
 func (in *Intake) followBudgets(ctx context.Context) {
 	var list struct {
 		Items []struct {
@@ -27,7 +28,8 @@ func (in *Intake) followBudgets(ctx context.Context) {
 		return
 	}
 	read := in.list(ctx, "/apis/policy/v1/poddisruptionbudgets?resourceVersion=0", &list)
-	if in.budgetsRead = time.Now(); !read {
+	in.budgetsRead = time.Now()
+	if !read {
 		return
 	}
 	running, protected := in.Pods.Started(), map[work.TaskID]bool{}

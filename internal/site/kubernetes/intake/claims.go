@@ -39,7 +39,8 @@ func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, 
 // readClaim reads a claim or a template, once for all pods that name it. A named claim may be shared
 // by pods. Each of them is charged in full, because any may be the last to hold it.
 func (in *Intake) readClaim(ctx context.Context, namespace string, k corev1.PodResourceClaim) (out podinfo.ClaimedGPUs) {
-	kind, name := "ResourceClaim", *cmp.Or(k.ResourceClaimName, k.ResourceClaimTemplateName, new(""))
+	kind := "ResourceClaim"
+	name := *cmp.Or(k.ResourceClaimName, k.ResourceClaimTemplateName, new(""))
 	if k.ResourceClaimName == nil {
 		kind = "ResourceClaimTemplate"
 	}

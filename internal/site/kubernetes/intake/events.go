@@ -46,7 +46,8 @@ func (in *Intake) explain(tasks []*podTask) {
 	}
 	ids := make([]work.TaskID, len(tasks))
 	for i, k := range tasks {
-		ids[i], k.explainedAt = k.Task, time.Now()
+		ids[i] = k.Task
+		k.explainedAt = time.Now()
 	}
 	why := in.q.Why(ids)
 	for _, k := range tasks {

@@ -8,8 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// After a pod is ungated, the intake keeps the engine true to what happens to it: where it is bound,
-// whether it is in trouble, and whether its node is gone.
+// After a pod is ungated, the intake reports its binding, its errors and the loss of its node to the engine.
 
 // followBindings moves the leases of misplaced members to where their pods are.
 func (in *Intake) followBindings(ctx context.Context) {
@@ -38,7 +37,7 @@ func (in *Intake) trimGang(ctx context.Context, k *podTask) {
 func (in *Intake) reportStatus(ctx context.Context) {
 	troubled := in.Pods.Troubles()
 	var all []site.Status
-	for task, s := range in.troubled { // order: each by itself
+	for task, s := range in.troubled { // order: the iterations are independent
 		if _, still := troubled[task]; !still {
 			all = append(all, site.Status{Task: task, Epoch: s.Epoch})
 		}

@@ -20,8 +20,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// group is interchangeable pods: those of one gang of a workload that ask for the same GPUs on the same terms. Its
-// name is stored with its tasks, as "UID TERMS PATH".
+// group is a set of interchangeable pods: they belong to one gang of a workload, and have the same GPU request and
+// scheduling policy. Its name is stored with its tasks, as "UID TERMS PATH".
 type group struct {
 	workload.Workload
 	sample *corev1.Pod   // any of its pods, by which its owners are read again; nil after a restart
@@ -29,7 +29,7 @@ type group struct {
 	large  bool          // no existing node could ever hold one
 	tasks  []*podTask
 
-	arrived time.Time // when its latest pod did
+	arrived time.Time // when its latest pod was added
 	refused time.Time // when the engine last rejected its submission
 	singly  bool      // its free pods are queued one by one, because they cannot be placed together
 	shrunk  bool      // its free pods are all that its owner will create, though fewer than its gang
@@ -57,7 +57,8 @@ func (in *Intake) group(name string) *group {
 // scope names the pods that workload.Gang.Wanted counts. During a rollout, they are in several groups.
 func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Unit, "/", w.Gang.Name) }
 
-// groupName tells a pod's group from others. A replacement with other terms is thus queued anew.
+// groupName identifies a pod's group. A replacement pod with another request or policy gets a new group, and so
+// queues again.
 func groupName(w workload.Workload, p *corev1.Pod) string {
 	g, terms := w.Gang, podinfo.RequestKey(p)
 	if g.Uneven() {
@@ -162,8 +163,12 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		name = groupName(w, p)
 	}
 	g := in.group(name)
-	g.Workload, g.sample, g.arrived, g.free = w, p, time.Now(), append(g.free, p)
-	in.groupOf[p.UID], in.scopeOf[p.UID] = name, scope(w)
+	g.Workload = w
+	g.sample = p
+	g.arrived = time.Now()
+	g.free = append(g.free, p)
+	in.groupOf[p.UID] = name
+	in.scopeOf[p.UID] = scope(w)
 	return name
 }
 
@@ -204,14 +209,16 @@ func (in *Intake) placesIn(g *group) (n int) {
 
 // submitGroups gives the free pods of groups to their incomplete tasks, and submits tasks for the rest.
 func (in *Intake) submitGroups(ctx context.Context, names []string) {
-	var made []*podTask
+	var created []*podTask
 	var specs []work.Spec
 	for _, name := range names {
 		g := in.groups[name]
-		if delete(in.settling, name); g == nil {
+		delete(in.settling, name)
+		if g == nil {
 			continue
 		}
-		if in.fillVacancies(ctx, g); in.Visits.IsAway(g.UID) || time.Since(g.refused) < in.retryPause {
+		in.fillVacancies(ctx, g)
+		if in.Visits.IsAway(g.UID) || time.Since(g.refused) < in.retryPause {
 			continue
 		}
 		for {
@@ -219,31 +226,34 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 			if k == nil {
 				break
 			}
-			made, specs, g.tasks = append(made, k), append(specs, s), append(g.tasks, k)
+			created = append(created, k)
+			specs = append(specs, s)
+			g.tasks = append(g.tasks, k)
 		}
-		if g.singly, g.shrunk = false, false; g.Gang.Cohort && len(g.free) > 0 {
+		g.singly, g.shrunk = false, false
+		if g.Gang.Cohort && len(g.free) > 0 {
 			in.settling[name] = true
 		}
 	}
-	if len(made) == 0 {
+	if len(created) == 0 {
 		return
 	}
 	if err := in.defineNodeSets(ctx); err != nil { // then Submit fails too
 		in.Log.Warn("cannot record which nodes some pods select", "err", err)
 	}
 	for i, x := range in.q.Submit(ctx, specs) {
-		made[i].Task = x.Task
-		in.recordSubmission(made[i], x.Err)
+		created[i].Task = x.Task
+		in.recordSubmission(created[i], x.Err)
 	}
 	for _, name := range names {
 		if g := in.groups[name]; g != nil {
 			g.tasks = slices.DeleteFunc(g.tasks, func(k *podTask) bool { return k.Task == 0 })
 		}
 	}
-	made = slices.DeleteFunc(made, func(k *podTask) bool { return k.Task == 0 })
-	made = made[max(0, len(made)-explainAtOnce+in.explainedNew):]
-	in.explainedNew += len(made)
-	in.explain(made)
+	created = slices.DeleteFunc(created, func(k *podTask) bool { return k.Task == 0 })
+	created = created[max(0, len(created)-explainAtOnce+in.explainedNew):]
+	in.explainedNew += len(created)
+	in.explain(created)
 }
 
 // nextTask takes the pods of a group's next task from its free ones. It returns nil if there is none.
@@ -287,9 +297,12 @@ func (in *Intake) recordSubmission(k *podTask, err error) {
 			in.Pods.ArriveAgain(p)
 		}
 	case tooLarge && g.Gang.Loose(): // that they belong together was only a guess
-		g.free, g.singly, in.settling[k.Name] = append(g.free, pods...), true, true
+		g.free = append(g.free, pods...)
+		g.singly = true
+		in.settling[k.Name] = true
 	default:
-		g.free, g.refused = append(g.free, pods...), time.Now()
+		g.free = append(g.free, pods...)
+		g.refused = time.Now()
 		in.retryPause += time.Duration(len(pods)) * refusedPause
 		in.refuse(pods, err)
 	}
@@ -327,7 +340,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 		return
 	}
 	for _, k := range whole {
-		in.refit(ctx, g.Gang, k)
+		in.refreshRequest(ctx, g.Gang, k)
 		if in.q.Hold(ctx, k.Task, false) == nil || !k.Waits {
 			k.incompleteSince, k.held = time.Time{}, false
 		}

@@ -29,7 +29,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// podTask is what the intake keeps of a task.
+// podTask is the intake's state for one task.
 type podTask struct {
 	*members.TaskPods
 	incompleteSince time.Time // since when a pod is missing; zero: none is
@@ -43,7 +43,7 @@ type podTask struct {
 	dispatchPause time.Duration // between two such tries
 }
 
-// Parts is what the intake works with.
+// Parts are the intake's dependencies and options.
 type Parts struct {
 	API       *kubeapi.Client
 	Nodes     *inventory.Inventory
@@ -85,7 +85,7 @@ type Intake struct {
 	templates   map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
 	nodeSets    map[string][]string            // those that the latest requests name; see defineNodeSets
 	budgetsRead time.Time
-	left        map[string]bool             // namespaces that were managed, and whether they have lost their label
+	unlabelled  map[string]bool             // namespaces that were managed, and whether they have lost their label
 	troubled    map[work.TaskID]site.Status // as last reported
 }
 
@@ -93,7 +93,7 @@ type Intake struct {
 func New(parts Parts, q site.Queue) *Intake {
 	return &Intake{
 		Parts: parts, q: q, groups: map[string]*group{}, groupOf: map[types.UID]string{}, lastEvent: map[types.UID]string{},
-		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{}, left: map[string]bool{},
+		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{}, unlabelled: map[string]bool{},
 		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, templates: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
 	}
 }
@@ -119,10 +119,11 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 	known := map[string]bool{}
 	for _, pods := range in.Pods.Open(in.q) {
 		g, k := in.group(pods.Name), &podTask{TaskPods: pods}
-		if k.Waits && !k.Stopped { // and may have been held
+		if k.Waits && !k.Stopped { // The previous server may have put it on hold.
 			k.incompleteSince = time.Now()
 		}
-		g.tasks, known[g.Path] = append(g.tasks, k), true
+		g.tasks = append(g.tasks, k)
+		known[g.Path] = true
 	}
 	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
 		if _, err := in.Evictor.ResumeAll(ctx, path, known); err != nil {
@@ -172,7 +173,8 @@ func (in *Intake) admitArrivals(ctx context.Context, fresh []*corev1.Pod) {
 	seen := map[string]bool{"": true}
 	for _, p := range fresh {
 		if name := in.assignGroup(ctx, p); !seen[name] {
-			groups, seen[name] = append(groups, name), true
+			groups = append(groups, name)
+			seen[name] = true
 		}
 	}
 	if len(groups) > 0 {

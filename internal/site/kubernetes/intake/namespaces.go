@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// followNamespaces keeps tasks true to their namespaces' labels and tenants. It never stops a pod for that: a running
+// followNamespaces reacts to changes of a namespace's label or tenant. It never stops a pod for that: a running
 // pod leaves its task, and gets a new one if its namespace is still managed.
 func (in *Intake) followNamespaces(ctx context.Context) {
 	gated := in.Pods.AllGated() // A later pod may be of a namespace that was labelled after the list.
@@ -19,26 +19,27 @@ func (in *Intake) followNamespaces(ctx context.Context) {
 		return
 	}
 	managed, tenants := map[string]bool{}, map[string]string{}
-	for name := range in.left { // order: a set
-		in.left[name] = true
+	for name := range in.unlabelled { // order: a set
+		in.unlabelled[name] = true
 	}
 	for _, n := range list.Items {
-		managed[n.Name], in.left[n.Name] = true, false
+		managed[n.Name] = true
+		in.unlabelled[n.Name] = false
 		tenants[n.Name] = in.q.TenantOf(n.Name)
 	}
 	in.Pods.SetManaged(managed)
 	for _, p := range gated {
-		if in.left[p.Namespace] {
+		if in.unlabelled[p.Namespace] {
 			in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because its namespace has lost the label "+podinfo.LabelManaged)
 		}
 	}
 	running := in.Pods.Started()
-	for _, g := range in.groups { // order: each by itself
+	for _, g := range in.groups { // order: the iterations are independent
 		for _, k := range g.tasks {
 			if g.sample == nil || k.Tenant == "" {
 				continue
 			}
-			if name := g.sample.Namespace; in.left[name] || managed[name] && tenants[name] != k.Tenant {
+			if name := g.sample.Namespace; in.unlabelled[name] || managed[name] && tenants[name] != k.Tenant {
 				in.dissolve(ctx, k, running)
 			}
 		}

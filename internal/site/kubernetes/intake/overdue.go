@@ -7,14 +7,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// A task that holds GPUs without running in full is requeued, as with Kueue's waitForPodsReady. A slow start, such as
-// a large image, gets twice as long at each attempt and is left alone while no task is queued, so it ends in the end.
+// A task that holds GPUs without running in full is requeued, as with Kueue's waitForPodsReady. A slow start, such
+// as the pull of a large image, eventually succeeds: the timeout doubles at each attempt, and does not apply while
+// the queue is empty.
 
 // requeueOverdue reports the tasks whose start has timed out. Those whose pods nothing would recreate are left alone.
 func (in *Intake) requeueOverdue(ctx context.Context) {
 	var all []site.Overdue
 	unplaced := in.unplacedParts()
-	for _, g := range in.groups { // order: each by itself
+	for _, g := range in.groups { // order: the iterations are independent
 		for _, k := range g.tasks {
 			if k.Waits || !g.RecreatesPods() {
 				continue

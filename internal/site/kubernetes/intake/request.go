@@ -46,7 +46,8 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 	if w.IsNotebook() && s.Class == "" {
 		s.Class = work.Interactive
 	}
-	s.OnIdle, s.Image = work.IdleAction(annotation(podinfo.AnnotationOnIdle)), p.Spec.Containers[0].Image
+	s.OnIdle = work.IdleAction(annotation(podinfo.AnnotationOnIdle))
+	s.Image = p.Spec.Containers[0].Image
 	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // it may hold no GPUs that could be measured
 		s.OnIdle = ""
 	}
@@ -67,7 +68,8 @@ func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (wo
 		return podinfo.GPUsOf(b)[podinfo.ResourceGPU] - podinfo.GPUsOf(a)[podinfo.ResourceGPU]
 	})
 	r, err := in.requestFor(pods)
-	if r.Members = size; err != nil || len(pods) == size || r.QuotaMilli > 0 {
+	r.Members = size
+	if err != nil || len(pods) == size || r.QuotaMilli > 0 {
 		return r, err
 	}
 	for _, role := range g.Roles {
@@ -84,7 +86,9 @@ func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (wo
 // requestFor is the request of some pods, of which the first asks for the most GPUs. A node set that it
 // names is noted for defineNodeSets.
 func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
-	nodes, opaque, claimed := inventory.Eligibility{All: true}, false, false
+	nodes := inventory.Eligibility{All: true}
+	opaque := false
+	claimed := false
 	for _, p := range pods {
 		_, x := in.Pods.GatedPod(p.UID)
 		opaque, claimed = opaque || x.Opaque, claimed || len(x.GPUs) > 0
@@ -123,14 +127,14 @@ func (in *Intake) defineNodeSets(ctx context.Context) error {
 	return in.q.SetNodeSets(ctx, sets)
 }
 
-// refitsAtOnce is about how many tasks learn of changed nodes in one resync.
-const refitsAtOnce = 500
+// refreshesPerResync is about how many tasks learn of changed nodes in one resync.
+const refreshesPerResync = 500
 
-// refit keeps the request of a queued task true: it may have other pods, their volumes may have
-// been bound, and nodes may have joined or left. The task keeps its queue position.
-func (in *Intake) refit(ctx context.Context, g workload.Gang, k *podTask) {
+// refreshRequest updates the request of a queued task after its pods were replaced, their volumes were bound, or nodes
+// joined or left. The task keeps its queue position.
+func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, k *podTask) {
 	pods, ready := in.Pods.GatedPodsOf(k.TaskPods)
-	due := (in.round+int(k.Task))%(1+in.Pods.CountGated()/refitsAtOnce) == 0
+	due := (in.round+int(k.Task))%(1+in.Pods.CountGated()/refreshesPerResync) == 0
 	if !ready {
 		return
 	}

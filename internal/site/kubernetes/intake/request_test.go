@@ -21,9 +21,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// TestTemplates: a template is read once for all its pods, also one that is missing, and each pod says so. Only who claims GPUs
-// needs nodes that publish them.
-func TestTemplates(t *testing.T) {
+// A missing template is cached too, and a claim for other devices needs no DRA node.
+func TestClaimTemplateIsReadOnce(t *testing.T) {
 	asked := 0
 	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -52,7 +51,7 @@ func TestTemplates(t *testing.T) {
 			t.Errorf("a pod with GPUs and a network card asks for %s: %v", r, err)
 		}
 		if in.assignGroup(t.Context(), pod("not "+uid, "missing")); !strings.Contains(in.lastEvent[types.UID("not "+uid)], "missing cannot be read") {
-			t.Errorf("of a pod without its template it is said: %q", in.lastEvent[types.UID("not "+uid)])
+			t.Errorf("event for a missing template: %q", in.lastEvent[types.UID("not "+uid)])
 		}
 	}
 	if asked != 2 {
@@ -60,26 +59,25 @@ func TestTemplates(t *testing.T) {
 	}
 }
 
-// amended is a line that notes the hosts which a task was given.
-type amended struct {
+// amendRecorder is a queue that records the hosts of amended requests.
+type amendRecorder struct {
 	site.Queue
 	hosts []string
 	sets  map[string][]string
 }
 
-func (q *amended) Amend(_ context.Context, _ work.TaskID, r work.Request) error {
+func (q *amendRecorder) Amend(_ context.Context, _ work.TaskID, r work.Request) error {
 	q.hosts = append(q.hosts, strings.Join(r.Hosts, " "))
 	return nil
 }
 
-func (q *amended) SetNodeSets(_ context.Context, sets map[string][]string) error {
+func (q *amendRecorder) SetNodeSets(_ context.Context, sets map[string][]string) error {
 	q.sets = sets
 	return nil
 }
 
-// TestZone follows a cloud's disk from its claim to a new node in its zone.
-func TestZone(t *testing.T) {
-	p, q := kubetest.Pod("p", 1, 0), &amended{}
+func TestRequestFollowsZonalVolume(t *testing.T) {
+	p, q := kubetest.Pod("p", 1, 0), &amendRecorder{}
 	p.Spec.Volumes = make([]corev1.Volume, 1)
 	p.Spec.Volumes[0].PersistentVolumeClaim = &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "data"}
 	in := newTestIntake(nil, q)
@@ -111,7 +109,7 @@ func TestZone(t *testing.T) {
 	hindered("bound", false)
 
 	if in.Nodes.CheckFit(p, "a") == nil || in.Nodes.CheckFit(p, "b") != nil {
-		t.Error("it is not let go to its zone alone")
+		t.Error("the pod must fit only in its volume's zone")
 	}
 	if where := in.Nodes.PlaceholderFor(p, "").Spec.Affinity.String(); !strings.Contains(where, "west") {
 		t.Errorf("an autoscaler may add a node in another zone: %s", where)
@@ -119,7 +117,7 @@ func TestZone(t *testing.T) {
 	k := in.queued(site.Adopted{}, p)
 	for _, n := range []*corev1.Node{kubetest.Node("c", "east"), kubetest.Node("d", "east"), kubetest.Node("e", "west")} {
 		in.Nodes.UpdateNode(n, false)
-		in.refit(t.Context(), workload.Gang{}, k)
+		in.refreshRequest(t.Context(), workload.Gang{}, k)
 	}
 	if want := []string{"b", "b e"}; !slices.Equal(q.hosts, want) {
 		t.Errorf("its task was given the hosts %q, wanted %q", q.hosts, want)
@@ -129,7 +127,7 @@ func TestZone(t *testing.T) {
 // TestNodeSet: a pod that selects hundreds of nodes names them as one set. When a node joins, the set
 // changes and the request does not.
 func TestNodeSet(t *testing.T) {
-	p, q := kubetest.Pod("p", 1, 0), &amended{}
+	p, q := kubetest.Pod("p", 1, 0), &amendRecorder{}
 	p.Spec.NodeSelector = map[string]string{"zone": "west"}
 	in := newTestIntake(nil, q)
 	in.Nodes.UpdateNode(kubetest.Node("odd", "east"), false)
@@ -137,9 +135,9 @@ func TestNodeSet(t *testing.T) {
 		in.Nodes.UpdateNode(kubetest.Node(fmt.Sprint(i), "west"), false)
 	}
 	k := in.queued(site.Adopted{}, p)
-	in.refit(t.Context(), workload.Gang{}, k)
+	in.refreshRequest(t.Context(), workload.Gang{}, k)
 	in.Nodes.UpdateNode(kubetest.Node("new", "west"), false)
-	in.refit(t.Context(), workload.Gang{}, k)
+	in.refreshRequest(t.Context(), workload.Gang{}, k)
 	if set := q.sets[k.Request.NodeSet]; len(set) != 251 || slices.Contains(set, "odd") || len(q.hosts) != 1 {
 		t.Errorf("after %d amendments its set is %v", len(q.hosts), set)
 	}
@@ -178,8 +176,8 @@ func TestSharedNames(t *testing.T) {
 	}
 }
 
-// TestUnlikeGang: a gang gets the nodes that suit all its pods. Without any it is admitted by quota.
-func TestUnlikeGang(t *testing.T) {
+// If no node suits all its pods, a gang is admitted by quota alone.
+func TestGangIntersectsNodeSelectors(t *testing.T) {
 	in := newTestIntake(nil, nil)
 	in.Nodes.UpdateNode(kubetest.Node("a", "east"), false)
 	in.Nodes.UpdateNode(kubetest.Node("b", "west"), false)
@@ -193,8 +191,7 @@ func TestUnlikeGang(t *testing.T) {
 	}
 }
 
-// TestRequests: what a pod asks the pool for, by its limits, its annotation and its choice of a product.
-func TestRequests(t *testing.T) {
+func TestRequestOfPod(t *testing.T) {
 	const h100, small, large = "NVIDIA-H100-80GB-HBM3", corev1.ResourceName("nvidia.com/mig-1g.10gb"), corev1.ResourceName("nvidia.com/mig-3g.40gb")
 	in := newTestIntake(nil, nil)
 	for name, x := range map[string]struct {

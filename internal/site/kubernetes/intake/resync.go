@@ -73,7 +73,8 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 	}
 	for _, name := range groups {
 		g := in.groups[name]
-		if g.outlook = nil; in.Visits.IsAway(g.UID) {
+		g.outlook = nil
+		if in.Visits.IsAway(g.UID) {
 			continue
 		}
 		if len(g.free) > 0 || g.Gang.Loose() {
@@ -87,7 +88,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			}
 			in.Pods.Update(k.TaskPods, a)
 			if a.Waits {
-				in.refit(ctx, g.Gang, k)
+				in.refreshRequest(ctx, g.Gang, k)
 				in.holdIfIncomplete(ctx, g, k)
 			} else {
 				in.reconcileMembers(ctx, g, k)

@@ -28,27 +28,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// started is a line whose only task has just been told to start.
-type started struct {
+// startingQueue is a queue whose only task has just been placed.
+type startingQueue struct {
 	site.Queue
 	cancelled chan work.TaskID
 }
 
-func (started) Adopted() []site.Adopted {
+func (startingQueue) Adopted() []site.Adopted {
 	return []site.Adopted{{Task: 1, Name: "u 1 ", Members: 1, Epoch: 1}}
 }
 
-func (s started) Cancel(_ context.Context, id work.TaskID) error {
+func (s startingQueue) Cancel(_ context.Context, id work.TaskID) error {
 	s.cancelled <- id
 	return nil
 }
 
-// TestDeletedAtStart: a pod is deleted between its turn in line and its start. Nobody makes another, so its task ends, and
-// keeps no GPU until the start has failed.
-func TestDeletedAtStart(t *testing.T) {
+// Its task must end at once, instead of holding GPUs until the start times out.
+func TestBarePodDeletedAfterPlacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := runner.ID{Task: 1, Epoch: 1}
-		q := started{cancelled: make(chan work.TaskID, 1)}
+		q := startingQueue{cancelled: make(chan work.TaskID, 1)}
 		in, p := newTestIntake(nil, q), kubetest.Pod("gone", 1, 0)
 		k := in.queued(site.Adopted{Task: 1, Name: "u 1 ", Waits: true}, p)
 		in.Pods.Add(k.TaskPods)
@@ -64,16 +63,14 @@ func TestDeletedAtStart(t *testing.T) {
 		in.reconcileGroups(t.Context(), []string{k.Name})
 		synctest.Wait()
 		if len(q.cancelled) != 1 || len(begins) != 1 || <-begins == nil {
-			t.Error("a task waits for a pod that nobody makes")
+			t.Error("the task waits for a pod that will not be created")
 		}
 	})
 }
 
-// TestGoneUnseen: a pod is made or let go, and deleted, all while the watch is broken. The watch
-// never tells of it, and still its GPUs come back.
-func TestGoneUnseen(t *testing.T) {
+func TestPodDeletedWhileWatchIsBroken(t *testing.T) {
 	s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "u 1 "}
-	in := newTestIntake(kubetest.Answering(t, http.NotFound), started{})
+	in := newTestIntake(kubetest.Answering(t, http.NotFound), startingQueue{})
 	in.Pods.Begin(s)
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a", Name: "b", UID: "c", Annotations: map[string]string{podinfo.AnnotationProgram: "/1.1.0"}}}
 	in.Pods.NoteStarted(s.ID, p)
@@ -85,22 +82,22 @@ func TestGoneUnseen(t *testing.T) {
 	}
 }
 
-// ended is a line whose thousand tasks run, and which takes nobody else.
-type ended struct {
+// fullQueue is a queue with 1,000 running tasks, which rejects all submissions.
+type fullQueue struct {
 	site.Queue
 	submitted int
 }
 
 const tasksOfOne = 1000
 
-func (*ended) Adopted() (all []site.Adopted) {
+func (*fullQueue) Adopted() (all []site.Adopted) {
 	for i := range tasksOfOne {
 		all = append(all, site.Adopted{Task: work.TaskID(i + 1), Name: "u 1 /apis/apps/v1/deployments/a", Members: 1, Epoch: 1})
 	}
 	return all
 }
 
-func (e *ended) Submit(_ context.Context, all []work.Spec) []site.Submitted {
+func (e *fullQueue) Submit(_ context.Context, all []work.Spec) []site.Submitted {
 	e.submitted += len(all)
 	out := make([]site.Submitted, len(all))
 	for i := range out {
@@ -109,12 +106,11 @@ func (e *ended) Submit(_ context.Context, all []work.Spec) []site.Submitted {
 	return out
 }
 
-func (*ended) Why([]work.TaskID) map[work.TaskID]string { return nil }
+func (*fullQueue) Why([]work.TaskID) map[work.TaskID]string { return nil }
 
-// TestManyOfOne: however many pods an owner had, it is asked once whether it makes more; and however many the pool refuses,
-// they do not keep it busy.
-func TestManyOfOne(t *testing.T) {
-	asked, q := 0, &ended{}
+// The owner is read once for all its pods, and rejected pods are retried with a backoff.
+func TestResyncIsCheapForLargeOwners(t *testing.T) {
+	asked, q := 0, &fullQueue{}
 	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/deployments/a") {
 			asked++
@@ -136,7 +132,7 @@ func TestManyOfOne(t *testing.T) {
 	}
 	for _, m := range in.Pods.List() {
 		if m.Exit == nil {
-			t.Fatal("a task keeps its GPU, and nobody makes its pod")
+			t.Fatal("a task keeps its GPU although its owner is gone")
 		}
 	}
 
@@ -181,14 +177,13 @@ func (in *Intake) queued(a site.Adopted, pods ...*corev1.Pod) *podTask {
 	return &podTask{TaskPods: members.NewTaskPods(a, pods)}
 }
 
-// TestNoteAgain: the gate must learn what to claim, also if the apiserver failed once.
-func TestNoteAgain(t *testing.T) {
+func TestAnnotationIsRetriedAfterTransientError(t *testing.T) {
 	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 	}), nil)
 	for range 2 {
 		if in.annotate(t.Context(), annotationUnmeasured, "nvidia.com/gpu") == nil {
-			t.Error("it is taken to be written")
+			t.Error("the failed write was cached as successful")
 		}
 	}
 }

@@ -26,10 +26,10 @@ const rolloutWait = 10 * time.Second
 // will free. Its pods then start as they would without gpupool.
 const looseWait = 20 * time.Second
 
-// outlook says whether a group's owner will create more pods.
+// outlook predicts whether a group's owner will create more pods.
 type outlook struct {
 	state   workload.State
-	counted bool // the owner says how many pods it wants
+	counted bool // the owner has a desired number of pods
 	surplus int  // the pods that exist, less that number
 }
 
@@ -42,7 +42,8 @@ func (in *Intake) outlookOf(ctx context.Context, g *group) *outlook {
 		return g.outlook
 	}
 	o, began := &outlook{}, time.Now()
-	if g.outlook = o; g.Path == "" {
+	g.outlook = o
+	if g.Path == "" {
 		o.state = workload.Failed
 		return o
 	}
@@ -50,7 +51,8 @@ func (in *Intake) outlookOf(ctx context.Context, g *group) *outlook {
 	if err != nil {
 		return o
 	}
-	if o.state = top.State(); o.state != workload.Active {
+	o.state = top.State()
+	if o.state != workload.Active {
 		return o
 	}
 	if field := top.ResumeField(); field != nil {
@@ -64,7 +66,8 @@ func (in *Intake) outlookOf(ctx context.Context, g *group) *outlook {
 	}
 	if w, err := in.workloadOf(ctx, g.sample, began); err == nil && w.UID == g.UID {
 		g.Workload = w
-		o.counted, o.surplus = w.Gang.Wanted != workload.Unknown, in.countPods(ctx, g)-w.Gang.Wanted
+		o.counted = w.Gang.Wanted != workload.Unknown
+		o.surplus = in.countPods(ctx, g) - w.Gang.Wanted
 	}
 	if !o.counted || o.surplus != 0 {
 		g.settled = time.Time{}
@@ -124,8 +127,10 @@ func (in *Intake) submitShrunk(ctx context.Context) {
 		if n := len(g.free); n == 0 || n >= g.Gang.Size || g.Gang.Elastic && in.placesIn(g) >= g.Gang.Size || podinfo.IsStaggered(name) {
 			continue
 		}
-		if in.readsLeft--; g.Gang.Guessed && time.Since(g.arrived) > looseWait || in.readsLeft >= 0 && in.outlookOf(ctx, g).hasAllPods() {
-			g.shrunk, names = true, append(names, name)
+		in.readsLeft--
+		if g.Gang.Guessed && time.Since(g.arrived) > looseWait || in.readsLeft >= 0 && in.outlookOf(ctx, g).hasAllPods() {
+			g.shrunk = true
+			names = append(names, name)
 		} else if g.refused.IsZero() {
 			for _, p := range g.free {
 				in.recordEvent(p, fmt.Sprintf("is waiting for its gang: %d of %d pods exist", len(g.free), g.Gang.Size))
@@ -180,15 +185,16 @@ func (in *Intake) breakUp(ctx context.Context, g *group, k *podTask, singly bool
 	}
 }
 
-// reconcileMembers looks after a placed task. A member without a pod keeps its GPUs until there is a replacement,
-// or until its controller will create none.
+// reconcileMembers handles the vacancies of a placed task. A member without a pod keeps its GPUs until there is a
+// replacement, or until its controller will create none.
 func (in *Intake) reconcileMembers(ctx context.Context, g *group, k *podTask) {
 	vacant, occupied, sample := in.Pods.VacanciesOf(ctx, k.TaskPods)
 	g.sample = cmp.Or(g.sample, sample)
-	for id, v := range vacant { // order: each by itself
+	for id, v := range vacant { // order: the iterations are independent
 		switch {
 		case v.Awaited && occupied:
-			if in.outlookOf(ctx, g); !g.settled.IsZero() && time.Since(g.settled) >= resyncEvery {
+			in.outlookOf(ctx, g)
+			if !g.settled.IsZero() && time.Since(g.settled) >= resyncEvery {
 				in.Pods.Release(id, &runner.Exit{})
 			}
 		case v.Crashed && g.BacksOff() && (k.Loose || !occupied) && (in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Assignment is what the engine has assigned to one member.
+// Assignment is the node and the devices of one member.
 type Assignment struct {
 	Host   string
 	GPUs   []string      // none while it holds quota only
@@ -27,7 +27,7 @@ func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 	if n == nil {
 		return nil, &driver.Error{Code: driver.ErrNoDevice, Msg: "there is no node " + p.Host}
 	}
-	mine := Assignment{Host: p.Host}
+	assignment := Assignment{Host: p.Host}
 	for _, s := range p.Slices {
 		i := slices.IndexFunc(n.host.GPUs, func(g gpu.GPUInfo) bool { return g.ID == s.GPUID })
 		switch {
@@ -36,43 +36,43 @@ func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 		case !sliceExists(n.models[n.host.GPUs[i].Model], s.Slice):
 			return nil, driver.Errorf(driver.ErrIllegal, "%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)
 		}
-		mine.GPUs = append(mine.GPUs, deviceOf(s))
+		assignment.GPUs = append(assignment.GPUs, deviceOf(s))
 	}
-	for _, id := range mine.GPUs {
+	for _, id := range assignment.GPUs {
 		if o := inv.holder[id]; inv.isAssigned(id) && o != p.Owner {
 			return nil, driver.Errorf(driver.ErrOverlap, "%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)
 		}
 	}
-	inv.assignLocked(p.Owner, mine)
-	return mine.GPUs, nil
+	inv.assignLocked(p.Owner, assignment)
+	return assignment.GPUs, nil
 }
 
-// Assign records a member's host and devices, in place of those that it had.
+// Assign replaces a member's assignment.
 func (inv *Inventory) Assign(o work.Owner, p Assignment) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	inv.assignLocked(o, p)
 }
 
-// AssignIfUnknown records what an earlier server assigned.
+// AssignIfUnknown recovers an assignment from a running pod after a restart.
 func (inv *Inventory) AssignIfUnknown(o work.Owner, p Assignment) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if _, known := inv.parts[o]; !known {
+	if _, known := inv.assignments[o]; !known {
 		inv.assignLocked(o, p)
 	}
 }
 
 func (inv *Inventory) assignLocked(o work.Owner, p Assignment) {
-	p.budget = inv.parts[o].budget
+	p.budget = inv.assignments[o].budget
 	inv.unassignLocked(o)
-	inv.parts[o] = p
+	inv.assignments[o] = p
 	for _, id := range p.GPUs {
 		inv.holder[id] = o
 	}
 }
 
-// Unassign forgets what a member was assigned.
+// Unassign removes a member's assignment.
 func (inv *Inventory) Unassign(o work.Owner) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -80,28 +80,29 @@ func (inv *Inventory) Unassign(o work.Owner) {
 }
 
 func (inv *Inventory) unassignLocked(o work.Owner) {
-	for _, id := range inv.parts[o].GPUs {
+	for _, id := range inv.assignments[o].GPUs {
 		if inv.holder[id] == o {
 			delete(inv.holder, id)
 		}
 	}
-	delete(inv.parts, o)
+	delete(inv.assignments, o)
 }
 
 // SetBudget records the CPU and memory that the engine has given to an adopted member.
 func (inv *Inventory) SetBudget(o work.Owner, s runner.Spec) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	p := inv.parts[o]
-	p.Host, p.budget = s.Host, &podinfo.Load{CPUMilli: s.CPUMilli, Bytes: s.MemoryMiB * podinfo.MiB}
-	inv.parts[o] = p
+	p := inv.assignments[o]
+	p.Host = s.Host
+	p.budget = &podinfo.Load{CPUMilli: s.CPUMilli, Bytes: s.MemoryMiB * podinfo.MiB}
+	inv.assignments[o] = p
 }
 
-// Assignments returns a copy of what all members are assigned.
+// Assignments returns a copy of all assignments.
 func (inv *Inventory) Assignments() map[work.Owner]Assignment {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	return maps.Clone(inv.parts)
+	return maps.Clone(inv.assignments)
 }
 
 // isAssigned reports whether a device is assigned. The caller holds the lock.
@@ -112,7 +113,7 @@ func (inv *Inventory) isAssigned(id string) bool {
 
 // holdsDevices reports whether the engine accounts for a member's GPUs on a node. The caller holds the lock.
 func (inv *Inventory) holdsDevices(o work.Owner, node string) bool {
-	p := inv.parts[o]
+	p := inv.assignments[o]
 	return p.Host == node && len(p.GPUs) > 0
 }
 

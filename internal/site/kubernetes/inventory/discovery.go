@@ -15,9 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A node's GPUs are what NVIDIA's GPU feature discovery (GFD) and DRA driver say they are. The
-// built-in table only adds the placements of MIG instances, and a board that it lacks gets a
-// geometry that fits what the node has.
+// A node's GPUs are read from NVIDIA's GPU feature discovery (GFD) and DRA driver. The built-in table only adds
+// the placements of MIG instances. A board that it lacks gets a generic geometry.
 
 // GFD labels each resource with its name and a suffix (internal/lm/resource.go of NVIDIA/k8s-device-plugin).
 const (
@@ -25,7 +24,7 @@ const (
 	labelCount  = "nvidia.com/gpu.count" // of its GPUs, whole or partitioned
 )
 
-// advertised is what GFD says of one resource of a node.
+// advertised holds GFD's labels for one resource of a node.
 type advertised struct {
 	board    string
 	profile  string // "" for a whole GPU
@@ -38,7 +37,8 @@ func advertisedBy(n *corev1.Node, r corev1.ResourceName) advertised {
 	label := func(suffix string) string { return n.Labels[string(r)+"."+suffix] }
 	product, shared := strings.CutSuffix(label("product"), "-SHARED")
 	a := advertised{memMiB: max(podinfo.ParseCount(label("memory")), 0), replicas: int(podinfo.ParseCount(label("replicas"))), mps: label("sharing-strategy") == "mps"}
-	if a.board, a.profile, _ = strings.Cut(product, productMIG); a.profile != "" {
+	a.board, a.profile, _ = strings.Cut(product, productMIG)
+	if a.profile != "" {
 		a.profile = podinfo.ProfileOf(podinfo.ResourceMIG + corev1.ResourceName(a.profile))
 	}
 	if shared {
@@ -50,9 +50,9 @@ func advertisedBy(n *corev1.Node, r corev1.ResourceName) advertised {
 	return a
 }
 
-// gpusIn are the models of a node's GPUs: of those that are whole, and of those that are partitioned. Of the latter a node
-// says only how many instances there are. Each replica counts as a GPU or an instance of its own.
-func gpusIn(n *corev1.Node) (whole, cut []gpu.Model) {
+// gpusIn returns the models of a node's whole and MIG-partitioned GPUs. Nodes report only instance counts, so the
+// layouts are inferred. Each replica counts as a separate GPU or instance.
+func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	a := advertisedBy(n, podinfo.ResourceGPU)
 	units := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
 	if a.profile != "" { // the strategy "single"
@@ -60,41 +60,46 @@ func gpusIn(n *corev1.Node) (whole, cut []gpu.Model) {
 		return nil, partitioned(board, map[string]int{a.profile: units}, 0, a.replicas > 1)
 	}
 	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
-	memory, instances, replicated := map[string]int64{}, map[string]int{}, map[string]int{}
-	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // order: each is set alone
+	memory := map[string]int64{}
+	instances := map[string]int{}
+	replicated := map[string]int{}
+	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // order: the iterations are independent
 		profile := podinfo.ProfileOf(r)
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // those are admitted by quota alone
 			continue
 		}
 		x := advertisedBy(n, r)
-		if memory[profile] = x.memMiB; x.replicas > 1 {
+		memory[profile] = x.memMiB
+		if x.replicas > 1 {
 			replicated[profile] = k
 		} else {
 			instances[profile] = k
 		}
 	}
 	if len(memory) > 0 {
-		board, boards := withProfiles(m, memory), int(podinfo.ParseCount(n.Labels[labelCount]))-units/max(a.replicas, 1)
-		cut = append(partitioned(board, instances, min(boards, maxBoards), false), partitioned(board, replicated, 0, true)...)
+		board := withProfiles(m, memory)
+		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - units/max(a.replicas, 1)
+		mig = append(partitioned(board, instances, min(boards, maxBoards), false), partitioned(board, replicated, 0, true)...)
 	}
 	if a.mps && a.replicas > 1 {
 		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, a.replicas), Arch: m.Arch, MemoryMiB: a.memMiB}
 	}
-	return slices.Repeat([]gpu.Model{m}, units), cut
+	return slices.Repeat([]gpu.Model{m}, units), mig
 }
 
-// maxBoards bounds a label that no machine has.
+// maxBoards caps an implausible nvidia.com/gpu.count label.
 const maxBoards = 64
 
 // partitioned distributes instances over approximately that number of boards.
 func partitioned(board gpu.Model, instances map[string]int, boards int, replicas bool) []gpu.Model {
-	cut, _ := board.CutAs(instances, boards) // none, if a name is no profile's
-	for i := range cut {
-		if cut[i].Replica = replicas; replicas {
-			cut[i].Key += "-SHARED"
+	layouts, _ := board.CutAs(instances, boards) // An unknown profile yields no boards.
+	for i := range layouts {
+		layouts[i].Replica = replicas
+		if replicas {
+			layouts[i].Key += "-SHARED"
 		}
 	}
-	return cut
+	return layouts
 }
 
 // boardOfInstance is the model of a GPU whose own memory is not advertised.
@@ -114,8 +119,8 @@ func withProfiles(m gpu.Model, memory map[string]int64) gpu.Model {
 	m.Profiles = slices.Clone(m.Profiles)
 	for i, p := range m.Profiles {
 		// The engine accepts a changed model only while no task runs on it, so rounding is left alone.
-		if said := memory[p.Name]; said > 0 && math.Abs(float64(said-p.MemoryMiB)) > 0.01*float64(said) {
-			m.Profiles[i].MemoryMiB = said
+		if reportedMiB := memory[p.Name]; reportedMiB > 0 && math.Abs(float64(reportedMiB-p.MemoryMiB)) > 0.01*float64(reportedMiB) {
+			m.Profiles[i].MemoryMiB = reportedMiB
 		}
 	}
 	return m
@@ -128,7 +133,9 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	if strings.HasPrefix(m.Key, "A30-") || strings.HasPrefix(m.Key, "RTX") {
 		slicesOfBoard = 4
 	}
-	m.Key, m.Slices, m.Profiles = strings.TrimSuffix(m.Key, "-0GB"), cmp.Or(m.Slices, slicesOfBoard), nil
+	m.Key = strings.TrimSuffix(m.Key, "-0GB")
+	m.Slices = cmp.Or(m.Slices, slicesOfBoard)
+	m.Profiles = nil
 	m.Units = m.Slices
 	for i, name := range names {
 		p := gpu.Profile{Name: name, ID: i}
@@ -153,8 +160,8 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	return m
 }
 
-// withPlaces gives a board of generic geometry the places at which its DRA driver creates instances on demand.
-func withPlaces(m gpu.Model, all []device) gpu.Model {
+// withPlacements gives a board of generic geometry the places at which its DRA driver creates instances on demand.
+func withPlacements(m gpu.Model, all []device) gpu.Model {
 	if len(m.Profiles) == 0 || m.Profiles[0].Confidence != (gpu.Confidence{}) || all[len(all)-1].start < 0 {
 		return m
 	}
@@ -171,12 +178,14 @@ func withPlaces(m gpu.Model, all []device) gpu.Model {
 		p.Max = min(p.Max, len(p.Starts))
 	}
 	if m.Validate() != nil {
-		m.Units, m.Slices, m.Profiles = 0, 0, nil
+		m.Units = 0
+		m.Slices = 0
+		m.Profiles = nil
 	}
 	return m
 }
 
-// podCapabilities is what no GPU of a cluster can do for gpupool.
+// podCapabilities disables parking and repartitioning, which no GPU in a cluster supports.
 func podCapabilities() gpu.Capabilities {
 	return gpu.Capabilities{NoCheckpoint: "pods cannot be parked", NoMIGChange: "the cluster manages its MIG layout"}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// With NVIDIA's DRA driver in place of the device plugin, a node's GPUs are in ResourceSlices. Pods still ask for
+// With NVIDIA's DRA driver in place of the device plugin, a node's GPUs are in ResourceSlices. Pods still request
 // nvidia.com/gpu, or claim devices by a template. gpupool chooses MIG instances itself, and whole GPUs with
 // kubernetes.exact_devices. Otherwise kube-scheduler chooses them, and gpupool only counts.
 
@@ -33,14 +33,14 @@ func (inv *Inventory) UpdateResourceClaim(k *resourcev1.ResourceClaim, gone bool
 	defer inv.mu.Unlock()
 	name := k.Namespace + "/" + k.Name
 	inv.claimsSeen.Store(max(inv.claimsSeen.Load(), podinfo.ParseCount(k.ResourceVersion)))
-	for _, of := range inv.allocated { // order: each is looked at alone
+	for _, of := range inv.allocated { // order: the iterations are independent
 		delete(of, name)
 	}
 	if gone || k.Status.Allocation == nil {
 		return
 	}
 	for _, d := range k.Status.Allocation.Devices.Results {
-		if d.Driver != podinfo.ClassGPU || d.AdminAccess != nil && *d.AdminAccess { // a monitor takes nothing
+		if d.Driver != podinfo.ClassGPU || d.AdminAccess != nil && *d.AdminAccess { // Admin access does not consume a device.
 			continue
 		}
 		if inv.allocated[d.Pool] == nil { // The pool is named after its node.
@@ -86,7 +86,7 @@ func (inv *Inventory) GPUsOfClaim(of resourcev1.DeviceClaim) podinfo.ClaimedGPUs
 			continue
 		}
 		choices, most := r.FirstAvailable, 0
-		if x := r.Exactly; x != nil && (x.AdminAccess == nil || !*x.AdminAccess) { // a monitor takes nothing
+		if x := r.Exactly; x != nil && (x.AdminAccess == nil || !*x.AdminAccess) { // Admin access does not consume a device.
 			choices = []resourcev1.DeviceSubRequest{{DeviceClassName: x.DeviceClassName, AllocationMode: x.AllocationMode, Count: x.Count}}
 		}
 		for _, x := range choices {
@@ -212,7 +212,7 @@ type PodClaim struct {
 func (inv *Inventory) ClaimsOfSinglePods() (all []PodClaim) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for _, of := range inv.allocated { // order: of no matter
+	for _, of := range inv.allocated { // order: the result is unordered
 		for name, a := range of { // order: as above
 			if len(a.pods) == 1 {
 				all = append(all, PodClaim{a.namespace, path.Base(name), a.pods[0].UID})

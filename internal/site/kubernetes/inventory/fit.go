@@ -20,7 +20,8 @@ import (
 // before the pod is queued, while it waits, and once more before it is ungated. The other filters
 // are left to kube-scheduler, which may then choose another node (see intake/follow.go).
 
-// WhyBlocked says what keeps a pod off every node, or "". Such a pod would hold GPUs in vain.
+// WhyBlocked returns the reason that a pod cannot be scheduled on any node yet, or "". Such a pod is not queued,
+// since it would waste its GPUs.
 func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 	for _, g := range p.Spec.SchedulingGates {
 		if g.Name != podinfo.Gate {
@@ -33,7 +34,8 @@ func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 	return lacks
 }
 
-// Eligibility is the nodes that a pod's selectors, tolerations, volumes and other resources allow, of those with its kind of GPU.
+// Eligibility is the set of nodes that have a pod's kind of GPU and match its selectors, tolerations, volumes and
+// other resources.
 type Eligibility struct {
 	All   bool     // every such node; Names is then nil
 	Names []string // sorted, and shared between pods
@@ -49,20 +51,21 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	tied, _ := inv.volumes.constraints(p)
-	asked, _ := podinfo.GPUsOf(p).Only()
+	requested, _ := podinfo.GPUsOf(p).Only()
 	required, other := podinfo.RequiredNodeAffinity(p), podinfo.OtherRequests(p)
 	avoided := inv.avoidedDomains(p)
-	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, tied, asked, claimed, other, p.Spec.Tolerations, avoided}) //nolint:errchkjson // strings and plain structs
+	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, tied, requested, claimed, other, p.Spec.Tolerations, avoided}) // strings and plain structs
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}
-	e, selector := Eligibility{All: true, Key: string(key)}, nodeaffinity.GetRequiredNodeAffinity(p)
+	e := Eligibility{All: true, Key: string(key)}
+	selector := nodeaffinity.GetRequiredNodeAffinity(p)
 	for name, n := range inv.byName { // order: sorted below
-		if podinfo.Amount(n.Status.Capacity, asked) == 0 && !n.awaitsPlugin(asked) {
+		if podinfo.Amount(n.Status.Capacity, requested) == 0 && !n.awaitsPlugin(requested) {
 			continue
 		}
-		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
-		serves := claimed == (n.original != nil) || !claimed && asked == podinfo.ResourceGPU
+		// Claims need a DRA node. On such a node, a resource limit can request only whole GPUs.
+		serves := claimed == (n.original != nil) || !claimed && requested == podinfo.ResourceGPU
 		serves = serves && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
 		if fits, err := selector.Match(n.Node); err == nil && fits && serves && shortResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(tied, n.Node) {
 			e.Names = append(e.Names, name)
@@ -105,8 +108,8 @@ func (e Eligibility) allows(node string) bool {
 	return e.All || found
 }
 
-// CheckFit says why kube-scheduler would not bind a pod to a node now. The engine's picture of the
-// nodes is some seconds old.
+// CheckFit returns an error if kube-scheduler would not bind a pod to a node now. The engine's view of the nodes
+// can be several seconds old.
 func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

@@ -15,9 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TestWrongNode: no pod is ungated for a node that is cordoned or has no healthy GPU left, and a GPU
-// that fails under a pod is cordoned before that pod ends.
-func TestWrongNode(t *testing.T) {
+// A GPU that fails under a pod must be cordoned before that pod ends.
+func TestCordonedNodesAndUnhealthyGPUsDoNotFit(t *testing.T) {
 	c := New("", nil, false)
 	n, p := kubetest.Node("n", ""), kubetest.Pod("p", 1, 0)
 	c.UpdateNode(n, false)
@@ -42,7 +41,7 @@ func TestWrongNode(t *testing.T) {
 	}
 }
 
-func TestSpare(t *testing.T) {
+func TestFreeCPU(t *testing.T) {
 	c := New("", nil, false)
 	owner := work.Owner{Task: 1, Epoch: 1}
 	c.SetBudget(owner, runner.Spec{Host: "n", CPUMilli: 8000})

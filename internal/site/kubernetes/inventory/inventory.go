@@ -1,5 +1,5 @@
-// Package inventory keeps what is known of a cluster's nodes: their GPUs, MIG instances, DRA devices and volumes,
-// what pods use of them, and which devices the engine has assigned. It says where a pod fits, and calls no API server.
+// Package inventory caches a cluster's nodes with their GPUs, MIG instances, DRA devices and volumes, the pods'
+// usage of them, and the engine's assignments. It decides where a pod fits, and calls no API server.
 package inventory
 
 import (
@@ -21,8 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// Inventory is what is known of the nodes: their GPUs, DRA devices and volumes, what the pods on
-// them use, and which devices the engine has assigned. It calls no other component.
+// Inventory is the cache. It is safe for concurrent use, and calls no other component.
 type Inventory struct {
 	namespace    string   // gpupool's own
 	tolerate     []string // see New
@@ -30,19 +29,19 @@ type Inventory struct {
 
 	claimsSeen atomic.Int64 // the newest resource version that the watch of claims has delivered
 
-	mu        sync.Mutex
-	byName    map[string]*node
-	migNodes  int                    // nodes with MIG instances
-	changes   int                    // counts the changes that can make other nodes eligible for a pod
-	eligible  map[string]Eligibility // a cache, cleared by each such change
-	volumes   volumes
-	published map[string]*published             // GPUs in ResourceSlices, by node
-	allocated map[string]map[string]*allocation // what claims have of them, by node and claim
-	residents map[string]map[types.UID]resident // pods that use resources, by node
-	managed   map[types.UID]work.Owner          // gpupool's pods; the zero Owner while one is gated, or has ended
-	tolerant  map[types.UID][]corev1.Toleration // of those that have tolerations of their own
-	parts     map[work.Owner]Assignment         // what the engine has assigned
-	holder    map[string]work.Owner             // by device
+	mu          sync.Mutex
+	byName      map[string]*node
+	migNodes    int                    // nodes with MIG instances
+	changes     int                    // counts the changes that can make other nodes eligible for a pod
+	eligible    map[string]Eligibility // a cache, cleared by each such change
+	volumes     volumes
+	published   map[string]*published             // GPUs in ResourceSlices, by node
+	allocated   map[string]map[string]*allocation // allocated ResourceClaims, by node and claim
+	residents   map[string]map[types.UID]resident // pods that use resources, by node
+	managed     map[types.UID]work.Owner          // gpupool's pods; the zero Owner while one is gated, or has ended
+	tolerant    map[types.UID][]corev1.Toleration // of managed pods with non-default tolerations
+	assignments map[work.Owner]Assignment         // the engine's assignments
+	holder      map[string]work.Owner             // by device
 
 	lowestPriority int32 // no pod of gpupool's has had a lower one, and it is at most 0
 }
@@ -54,7 +53,7 @@ func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
 		namespace: namespace, tolerate: tolerate, exactDevices: exactDevices,
 		byName: map[string]*node{}, published: map[string]*published{}, allocated: map[string]map[string]*allocation{},
 		residents: map[string]map[types.UID]resident{}, managed: map[types.UID]work.Owner{},
-		parts: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, tolerant: map[types.UID][]corev1.Toleration{},
+		assignments: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, tolerant: map[types.UID][]corev1.Toleration{},
 	}
 }
 
@@ -77,7 +76,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 	defer inv.mu.Unlock()
 	var out driver.Inventory
 	ours := map[string]bool{}
-	for _, p := range inv.parts { // order: a set
+	for _, p := range inv.assignments { // order: a set
 		ours[p.Host] = ours[p.Host] || len(p.GPUs) > 0
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
@@ -105,7 +104,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 		}
 		out.Verdicts = append(out.Verdicts, inv.verdicts(n)...)
 	}
-	for o, p := range inv.parts { // order: of no matter
+	for o, p := range inv.assignments { // order: the result is unordered
 		out.Parts = append(out.Parts, driver.Seen{Host: p.Host, Owner: o})
 	}
 	return out
@@ -125,23 +124,25 @@ func (inv *Inventory) UpdateNode(n *corev1.Node, gone bool) {
 }
 
 func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
-	was, is := cmp.Or(inv.byName[n.Name], &node{Node: &corev1.Node{}}), &node{Node: &corev1.Node{}}
+	old := cmp.Or(inv.byName[n.Name], &node{Node: &corev1.Node{}})
+	updated := &node{Node: &corev1.Node{}}
 	delete(inv.byName, n.Name)
 	if !gone {
-		is = nodeOf(n)
-		if p := inv.published[n.Name]; p != nil && len(is.host.GPUs) == 0 {
-			p.addTo(is)
+		updated = nodeOf(n)
+		if p := inv.published[n.Name]; p != nil && len(updated.host.GPUs) == 0 {
+			p.addTo(updated)
 		}
-		inv.byName[n.Name] = is
+		inv.byName[n.Name] = updated
 	}
-	if was.hasMIG {
+	if old.hasMIG {
 		inv.migNodes--
 	}
-	if is.hasMIG {
+	if updated.hasMIG {
 		inv.migNodes++
 	}
-	had, has := podinfo.GPUsIn(was.Status.Capacity), podinfo.GPUsIn(is.Status.Capacity)
-	if !maps.Equal(had, has) || (was.original == nil) != (is.original == nil) || has != nil && !(maps.Equal(was.Labels, is.Labels) && reflect.DeepEqual(was.Spec, is.Spec)) {
+	had := podinfo.GPUsIn(old.Status.Capacity)
+	has := podinfo.GPUsIn(updated.Status.Capacity)
+	if !maps.Equal(had, has) || (old.original == nil) != (updated.original == nil) || has != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
 		inv.changes++
 		clear(inv.eligible)
 	}
@@ -158,20 +159,22 @@ func nodeOf(n *corev1.Node) *node {
 			h.Labels[as] = v
 		}
 	}
-	whole, cut := gpusIn(n)
-	can := podCapabilities()
+	whole, mig := gpusIn(n)
+	capabilities := podCapabilities()
 	if advertisedBy(n, podinfo.ResourceGPU).replicas > 1 {
-		h.Sharing, can.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
+		h.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
 	}
-	if slices.ContainsFunc(cut, func(m gpu.Model) bool { return m.Replica }) {
+	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.Replica }) {
 		h.Sharing = gpu.SharingReplicas
 	}
-	x := &node{Node: n, models: map[string]gpu.Model{}, hasMIG: len(cut) > 0}
+	x := &node{Node: n, models: map[string]gpu.Model{}, hasMIG: len(mig) > 0}
 	for i, m := range whole {
-		h.GPUs, x.models[m.Key] = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, strconv.Itoa(i)), Model: m.Key, Capabilities: can}), m
+		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, strconv.Itoa(i)), Model: m.Key, Capabilities: capabilities})
+		x.models[m.Key] = m
 	}
-	for i, m := range cut {
-		h.GPUs, x.models[m.Key] = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, "mig-"+strconv.Itoa(i)), Model: m.Key, Capabilities: podCapabilities()}), m
+	for i, m := range mig {
+		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, "mig-"+strconv.Itoa(i)), Model: m.Key, Capabilities: podCapabilities()})
+		x.models[m.Key] = m
 	}
 	x.host = h
 	return x
@@ -216,28 +219,28 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 	return names
 }
 
-// verdicts cordon the GPUs that the engine cannot have: all of a node that accepts no pods, and
-// otherwise as many as other pods use or the device plugin has withdrawn. Kubernetes does not say which
-// devices those are, so idle ones stand for them first.
+// verdicts cordons the GPUs that the engine cannot use: all GPUs of an unschedulable node, and otherwise as many
+// as other pods use or the device plugin has withdrawn. Kubernetes reports only their number, so idle GPUs are
+// cordoned first.
 func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
-	closed, cards := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
-	lacks, why := inv.unavailable(n)
+	nodeReason, deviceReasons := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
+	missing, why := inv.unavailable(n)
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
-		own, exact := cards[g.ID]
-		own = cmp.Or(closed, own)
-		if own != "" {
-			out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: own})
+		reason, exact := deviceReasons[g.ID]
+		reason = cmp.Or(nodeReason, reason)
+		if reason != "" {
+			out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: reason})
 		}
-		if own != "" || exact {
+		if reason != "" || exact {
 			continue
 		}
 		if inv.isAssigned(g.ID) {
 			busy = append(busy, g.ID)
 		}
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
-			if free := inv.countIdle(g.ID, n.models[g.Model], r); lacks[r] > 0 && free > 0 {
-				lacks[r] -= free
+			if free := inv.countIdle(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
+				missing[r] -= free
 				out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: why})
 				break
 			}
@@ -245,18 +248,19 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 	}
 	// A device that fails under a pod must not go to the next task when that pod ends.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)
-	for _, id := range busy[:max(0, min(unhealthy, lacks[podinfo.ResourceGPU], len(busy)))] {
+	for _, id := range busy[:max(0, min(unhealthy, missing[podinfo.ResourceGPU], len(busy)))] {
 		out = append(out, driver.Verdict{GPUID: id, Do: gpu.VerdictCordon, Why: why})
 	}
 	return out
 }
 
 // unavailable returns how much of each of a node's GPU resources the engine cannot use, and why.
-func (inv *Inventory) unavailable(n *node) (lacks podinfo.GPUCounts, why string) {
-	lacks = podinfo.GPUCounts{}
+func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, why string) {
+	missing = podinfo.GPUCounts{}
 	for _, r := range slices.Sorted(maps.Keys(podinfo.GPUsIn(n.Status.Capacity))) {
-		has, now := podinfo.Amount(n.Status.Capacity, r), podinfo.Amount(n.Status.Allocatable, r)
-		lacks[r] = has - now
+		has := podinfo.Amount(n.Status.Capacity, r)
+		now := podinfo.Amount(n.Status.Allocatable, r)
+		missing[r] = has - now
 		if has > now {
 			why = fmt.Sprintf("the node offers %d of %d %s", now, has, r)
 		}
@@ -267,7 +271,7 @@ func (inv *Inventory) unavailable(n *node) (lacks podinfo.GPUCounts, why string)
 			continue
 		}
 		for r, k := range x.gpus { // order: sums
-			lacks[r] += k
+			missing[r] += k
 		}
 		if x.owner == (work.Owner{}) {
 			foreign = append(foreign, "pod "+x.name+" uses it, and is not managed by gpupool")
@@ -285,12 +289,12 @@ func (inv *Inventory) unavailable(n *node) (lacks podinfo.GPUCounts, why string)
 		}
 		for _, d := range a.devices {
 			if at, known := p.footprints[d]; known && (!at.exact || n.original == nil) {
-				lacks[podinfo.ResourceGPU]++
+				missing[podinfo.ResourceGPU]++
 				why = cmp.Or(why, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}
 		}
 	}
-	return lacks, why
+	return missing, why
 }
 
 // NodeAddress returns a node's internal IP address, else its external one, else its name.

@@ -36,14 +36,14 @@ func shortResource(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]
 type resident struct {
 	podinfo.Load
 	gpus     podinfo.GPUCounts
-	other    podinfo.Amounts // what else it takes of the node
+	other    podinfo.Amounts // its other requests
 	priority int32
 	pod      *corev1.Pod // only a summary, unless it has GPUs
 	name     string      // with its namespace
 	owner    work.Owner  // zero: it is not gpupool's
 }
 
-// UpdatePod records what a pod uses of its node. o is its member, if it has one.
+// UpdatePod records a pod's resource usage on its node. o is its member, if it has one.
 func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -87,32 +87,32 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.residents[node][p.UID] = r
 }
 
-// freeLoad returns what is free on a node, and the engine's capacity there: that plus what its
-// tasks use. The caller holds the lock.
-func (inv *Inventory) freeLoad(n *node) (free, pools podinfo.Load) {
+// freeLoad returns a node's free CPU and memory, and the capacity to report to the engine, which also includes the
+// usage of the engine's own tasks. The caller holds the lock.
+func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
-	var given podinfo.Load
+	var leased podinfo.Load
 	for _, r := range inv.residents[n.Name] { // order: sums
 		free = podinfo.Load{CPUMilli: free.CPUMilli - r.CPUMilli, Bytes: free.Bytes - r.Bytes}
-		p, assigned := inv.parts[r.owner]
+		p, assigned := inv.assignments[r.owner]
 		if !assigned || p.Host != n.Name {
 			continue
 		}
 		if p.budget != nil {
 			r.Load = podinfo.Load{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), Bytes: min(r.Bytes, p.budget.Bytes)}
 		}
-		given = podinfo.Load{CPUMilli: given.CPUMilli + r.CPUMilli, Bytes: given.Bytes + r.Bytes}
+		leased = podinfo.Load{CPUMilli: leased.CPUMilli + r.CPUMilli, Bytes: leased.Bytes + r.Bytes}
 	}
 	return podinfo.Load{CPUMilli: max(0, free.CPUMilli), Bytes: max(0, free.Bytes)},
-		podinfo.Load{CPUMilli: max(0, free.CPUMilli+given.CPUMilli), Bytes: max(0, free.Bytes+given.Bytes)}
+		podinfo.Load{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), Bytes: max(0, free.Bytes+leased.Bytes)}
 }
 
 // workerMemoryPercent of its GPUs' share of the node's memory goes to a worker. The rest is left for DaemonSets.
 const workerMemoryPercent = 75
 
-// ReserveMemory gives a worker host memory for its sleeping models. Its limit is what they can use, up to all of the node's.
-// It requests only its GPUs' share, or what other pods have left, so that the node's other GPUs stay usable. The model
-// scheduler stops sleepers when their pods need the rest.
+// ReserveMemory sizes a worker's host memory for its sleeping models. The limit is the most that they can use,
+// capped by the node's memory. The request is only its GPUs' share, capped by the free memory, so that the node's
+// other GPUs stay usable. The model scheduler stops sleeping engines when other pods need the rest.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
 	milli := int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
 	inv.mu.Lock()

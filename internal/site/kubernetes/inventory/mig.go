@@ -105,7 +105,7 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 
 // modelsOffering reports whether some nodes offer whole GPUs as a resource, and returns the partitioned
 // models that they offer as it, the smallest first.
-func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole bool, cut []gpu.Model) {
+func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole bool, mig []gpu.Model) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	if r == podinfo.ResourceGPU && inv.migNodes == 0 { // as in most clusters
@@ -120,15 +120,15 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 			case !slices.Contains(resourcesOf(n, m), r):
 			case m.Cut == "" && r == podinfo.ResourceGPU:
 				whole = true
-			case !slices.ContainsFunc(cut, func(o gpu.Model) bool { return o.Key == m.Key }):
-				cut = append(cut, m)
+			case !slices.ContainsFunc(mig, func(o gpu.Model) bool { return o.Key == m.Key }):
+				mig = append(mig, m)
 			}
 		}
 	}
-	slices.SortFunc(cut, func(a, b gpu.Model) int {
+	slices.SortFunc(mig, func(a, b gpu.Model) int {
 		return cmp.Or(cmp.Compare(a.Profiles[0].MemoryMiB, b.Profiles[0].MemoryMiB), cmp.Compare(a.Key, b.Key))
 	})
-	return whole, cut
+	return whole, mig
 }
 
 // FreeResources is the value of webhook.AnnotationFree. Without MIG it is empty, since there is nothing to choose.

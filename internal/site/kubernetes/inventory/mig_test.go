@@ -16,8 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// TestNodesWithMIG: what a node's labels and resources say of its GPUs is understood, or left alone.
-func TestNodesWithMIG(t *testing.T) {
+func TestMIGStrategies(t *testing.T) {
 	const h100, a100 = "NVIDIA-H100-80GB-HBM3", "NVIDIA-A100-SXM4-40GB"
 	for name, x := range map[string]struct {
 		product, memory, count string
@@ -44,8 +43,7 @@ func TestNodesWithMIG(t *testing.T) {
 	}
 }
 
-// TestTakenInstances: as many GPUs are left alone as hold the instances that others have, or that ail.
-func TestTakenInstances(t *testing.T) {
+func TestUnavailableInstancesCordonTheirGPUs(t *testing.T) {
 	const kind = "nvidia.com/mig-1g.10gb"
 	all := kubetest.Resources(map[corev1.ResourceName]int64{kind: 14})
 	n := nodeOf(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n", Labels: map[string]string{podinfo.LabelProduct: "NVIDIA-H100-80GB-HBM3", labelMemory: "81559", labelCount: "2"}},
@@ -75,6 +73,6 @@ func TestTakenInstances(t *testing.T) {
 	n.Status.Allocatable = maps.Clone(all)
 	n.Status.Allocatable[kind] = resource.MustParse("13")
 	if v := c.verdicts(n); len(v) != 1 || !strings.Contains(v[0].Why, "offers 13 of 14") {
-		t.Errorf("with a sick one: %+v", v)
+		t.Errorf("with an unhealthy instance: %+v", v)
 	}
 }

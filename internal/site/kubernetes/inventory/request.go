@@ -31,11 +31,11 @@ func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
 func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Request, placeable bool, err error) {
 	resource, n := podinfo.GPUsOf(p).Only()
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
-	whole, cut := inv.modelsOffering(resource, nodes)
+	whole, mig := inv.modelsOffering(resource, nodes)
 	switch profile := podinfo.ProfileOf(resource); {
-	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(cut) == 0), !whole && len(cut) > 0 && n > 1:
+	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(mig) == 0), !whole && len(mig) > 0 && n > 1:
 		return r, false, nil
-	case n > 1 && inv.hasOnlyReplicas(nodes): // whether a pod may have several is the device plugin's to say
+	case n > 1 && inv.hasOnlyReplicas(nodes): // The device plugin decides whether a pod may have several.
 		return r, false, nil
 	case profile != "":
 		r.Profile = profile
@@ -46,11 +46,11 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		if err != nil {
 			return r, false, fmt.Errorf("the annotation %s must be a fraction of one GPU, such as 1/7 or 20GiB: %w", podinfo.AnnotationGPUs, err)
 		}
-	case !whole && len(cut) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
-		r.Profile = cut[0].Profiles[0].Name
+	case !whole && len(mig) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
+		r.Profile = mig[0].Profiles[0].Name
 	}
 	r.Models = nil
-	for _, m := range cut {
+	for _, m := range mig {
 		if len(r.FitPart(m)) > 0 {
 			r.Models = append(r.Models, m.Key)
 		}
@@ -87,13 +87,13 @@ func (inv *Inventory) QuotaFor(a podinfo.GPUCounts) (milli int) {
 	return milli
 }
 
-// Basis is what a task's request was made from.
+// Basis identifies the inputs from which a task's request was computed.
 type Basis struct {
-	Pods  string // and the volumes that tie them to nodes
+	Pods  string // their UIDs, and the volumes that tie them to nodes
 	nodes int    // Inventory.changes
 }
 
-// BasisOf returns what a request for some pods would be made from now. The request is stale once that changes.
+// BasisOf returns the current basis for some pods. Their request is stale once it changes.
 func (inv *Inventory) BasisOf(pods []*corev1.Pod) Basis {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -107,12 +107,12 @@ func (inv *Inventory) BasisOf(pods []*corev1.Pod) Basis {
 
 // AnyAwaitsPlugin reports whether a node that suits a pod lacks its GPUs only until the device plugin is back.
 func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
-	asked, _ := podinfo.GPUsOf(p).Only()
+	requested, _ := podinfo.GPUsOf(p).Only()
 	nodes := inv.EligibleNodes(p, false)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // order: any one is enough
-		if n.awaitsPlugin(asked) && nodes.allows(name) {
+		if n.awaitsPlugin(requested) && nodes.allows(name) {
 			return true
 		}
 	}

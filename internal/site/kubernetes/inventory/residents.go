@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// This file judges where a queued pod could go by the pods that are on the nodes now.
+// This file has the placement checks that depend on the pods already bound to nodes.
 
 // domains are topology domains, as the values of each node label.
 type domains map[string]map[string]bool
@@ -51,8 +51,8 @@ func (inv *Inventory) AvoidsForOthers(p *corev1.Pod, node string) bool {
 	return podinfo.DependsOnOtherPods(p) && !eligible.allows(node) && len(eligible.Names) > 0
 }
 
-// openTo visits, with the lock held, the nodes that could take a pod if they had room.
-func (inv *Inventory) openTo(p *corev1.Pod, visit func(*node)) {
+// forEachCandidateNode visits, with the lock held, the nodes that could take a pod if they had room.
+func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
 	eligible := inv.EligibleNodes(p, false)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -71,11 +71,12 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 	return free
 }
 
-// FitsOnlyFewer reports whether some, but not all, of so many pods would fit once every GPU pod that can end has ended.
+// FitsOnlyFewer reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
+// run to completion have ended.
 func (inv *Inventory) FitsOnlyFewer(p *corev1.Pod, pods int) bool {
 	resource, each := podinfo.GPUsOf(p).Only()
 	needs, places := podinfo.LoadOf(p), 0
-	inv.openTo(p, func(n *node) {
+	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeLoad(n)
 		for _, r := range inv.residents[n.Name] { // order: sums
@@ -98,7 +99,7 @@ func (inv *Inventory) NodeToClear(p *corev1.Pod) (name string) {
 	}
 	resource, gpus := podinfo.GPUsOf(p).Only()
 	needs, fits := podinfo.LoadOf(p), false
-	inv.openTo(p, func(n *node) {
+	inv.forEachCandidateNode(p, func(n *node) {
 		if inv.freeGPUs(n, resource) < gpus {
 			return
 		}

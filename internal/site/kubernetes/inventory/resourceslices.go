@@ -18,7 +18,7 @@ import (
 // NVIDIA's DRA driver publishes a device for each whole GPU and each MIG instance. If it creates
 // instances on demand, it publishes one for each profile at each placement, and those overlap.
 
-// device is what is cached of a published device. A node has hundreds, of several kilobytes each.
+// device is the cached part of a published device. A node publishes hundreds, of several kilobytes each.
 type device struct {
 	name    string // gpu-3, or gpu-3-mig-1g10gb-19-4
 	gpu     string // UUID of the GPU that it is, or is a part of
@@ -51,7 +51,8 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 		for _, uses := range d.ConsumesCounters {
 			for counter := range uses.Counters { // order: the least counts
 				if n, err := strconv.Atoi(strings.TrimPrefix(counter, "memory-slice-")); err == nil {
-					if x.units++; x.start < 0 || n < x.start {
+					x.units++
+					if x.start < 0 || n < x.start {
 						x.start = n
 					}
 				}
@@ -89,7 +90,7 @@ type draGPU struct {
 	taint string // as of a device
 }
 
-// footprint is what a device occupies of its GPU.
+// footprint is the part of a GPU that a device occupies.
 type footprint struct {
 	*draGPU
 	mask     gpu.Mask
@@ -99,7 +100,7 @@ type footprint struct {
 
 const wholeMask = ^gpu.Mask(0)
 
-// UpdateResourceSlice records what a DRA driver publishes of a node.
+// UpdateResourceSlice records the latest state of a ResourceSlice.
 func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -112,7 +113,8 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 		p = &published{slices: map[string]resourceSlice{}}
 		inv.published[name] = p
 	}
-	if p.slices[s.Name] = (resourceSlice{s.Spec.Pool, devicesIn(s)}); gone {
+	p.slices[s.Name] = (resourceSlice{s.Spec.Pool, devicesIn(s)})
+	if gone {
 		delete(p.slices, s.Name)
 	}
 	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
@@ -132,10 +134,13 @@ func (p *published) rebuild(node string, exact bool) {
 	var read int64
 	for _, s := range p.slices { // order: sums
 		if read == 0 || s.pool.Generation > last.Generation {
-			last, devices, read = s.pool, nil, 0
+			last = s.pool
+			devices = nil
+			read = 0
 		}
 		if s.pool.Generation == last.Generation {
-			devices, read = append(devices, s.devices...), read+1
+			devices = append(devices, s.devices...)
+			read = read + 1
 		}
 	}
 	switch {
@@ -148,19 +153,21 @@ func (p *published) rebuild(node string, exact bool) {
 		return
 	}
 	slices.SortFunc(devices, func(a, b device) int { return cmp.Compare(a.name, b.name) })
-	of := map[string][]device{}
+	byGPU := map[string][]device{}
 	for _, d := range devices {
-		of[d.gpu] = append(of[d.gpu], d)
+		byGPU[d.gpu] = append(byGPU[d.gpu], d)
 	}
-	p.gpus, p.footprints, p.names = nil, map[string]footprint{}, map[string]string{}
+	p.gpus = nil
+	p.footprints = map[string]footprint{}
+	p.names = map[string]string{}
 	counted := 0
 	for _, d := range devices {
-		if d != of[d.gpu][0] {
+		if d != byGPU[d.gpu][0] {
 			continue
 		}
 		if d.shares > 1 { // as with the device plugin's time-slicing, each share counts as a GPU
 			for range d.shares {
-				p.add(&draGPU{id: DeviceID(node, "share-"+strconv.Itoa(len(p.gpus))), share: true}, of[d.gpu][:1])
+				p.add(&draGPU{id: DeviceID(node, "share-"+strconv.Itoa(len(p.gpus))), share: true}, byGPU[d.gpu][:1])
 			}
 			continue
 		}
@@ -170,18 +177,19 @@ func (p *published) rebuild(node string, exact bool) {
 		} else if !exact {
 			number, counted = strconv.Itoa(counted), counted+1
 		}
-		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, of[d.gpu])
+		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, byGPU[d.gpu])
 	}
 }
 
 // add records a GPU with its devices, of which the whole GPU, if offered, is the first. A GPU whose
 // instances are not understood is left to kube-scheduler.
 func (p *published) add(k *draGPU, all []device) {
-	if k.model = modelOf(all, k.exact); k.model.Key == "" {
+	k.model = modelOf(all, k.exact)
+	if k.model.Key == "" {
 		return
 	}
 	p.gpus = append(p.gpus, k)
-	met := map[string]int{}
+	seen := map[string]int{}
 	for _, d := range all {
 		at := footprint{draGPU: k, mask: wholeMask, whole: d.profile == ""}
 		switch profile, known := k.model.Profile(d.profile); {
@@ -189,14 +197,16 @@ func (p *published) add(k *draGPU, all []device) {
 			at.deviceID = k.id
 		case known && k.model.CutByOthers():
 			if !k.model.OnDemand { // Static instances never overlap, so any placement will do.
-				d.start = profile.Starts[met[d.profile]]
-				met[d.profile]++
+				d.start = profile.Starts[seen[d.profile]]
+				seen[d.profile]++
 			}
 			if slices.Contains(profile.Starts, d.start) {
-				at.mask, at.deviceID = profile.Mask(d.start), fmt.Sprintf("%s/%s/%d", k.id, d.profile, d.start)
+				at.mask = profile.Mask(d.start)
+				at.deviceID = fmt.Sprintf("%s/%s/%d", k.id, d.profile, d.start)
 			}
 		}
-		if p.footprints[d.name] = at; at.deviceID != "" {
+		p.footprints[d.name] = at
+		if at.deviceID != "" {
 			p.names[at.deviceID] = d.name
 		}
 		k.taint = cmp.Or(k.taint, d.taint)
@@ -217,7 +227,7 @@ func modelOf(all []device, exact bool) gpu.Model {
 		m = boardOfInstance(first.product, first.profile)
 	}
 	if len(memory) > 0 {
-		m = withPlaces(withProfiles(m, memory), all)
+		m = withPlacements(withProfiles(m, memory), all)
 	}
 	made, can := m.CutOnDemand(whole, func(profile string, start int) bool {
 		return slices.ContainsFunc(all, func(d device) bool { return d.profile == profile && d.start == start })
@@ -248,14 +258,17 @@ func (p *published) addTo(n *node) {
 		if k.share {
 			n.host.Sharing, can.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
 		}
-		n.host.GPUs, n.models[k.model.Key] = append(n.host.GPUs, gpu.GPUInfo{ID: k.id, Model: k.model.Key, Capabilities: can}), k.model
+		n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: k.id, Model: k.model.Key, Capabilities: can})
+		n.models[k.model.Key] = k.model
 		for _, r := range resourcesOf(n, k.model) {
-			if has[r]++; k.exact || k.taint == "" { // see exactGPUs
+			has[r]++
+			if k.exact || k.taint == "" { // see exactGPUs
 				offers[r]++
 			}
 		}
 	}
-	with.Status.Capacity, with.Status.Allocatable = has.AddedTo(with.Status.Capacity), offers.AddedTo(with.Status.Allocatable)
+	with.Status.Capacity = has.AddedTo(with.Status.Capacity)
+	with.Status.Allocatable = offers.AddedTo(with.Status.Allocatable)
 }
 
 // exactGPUs maps each GPU of a node whose devices gpupool chooses to the reason that it is

@@ -18,8 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// TestPublished: which GPUs a node has in ResourceSlices, while they are written anew, ail, or are gone with their driver.
-func TestPublished(t *testing.T) {
+func TestResourceSliceUpdates(t *testing.T) {
 	c := New("", nil, false)
 	c.UpdateNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}}, false)
 	slice := func(name string, generation, of int64, devices ...string) *resourcev1.ResourceSlice {
@@ -122,8 +121,8 @@ func TestModelOf(t *testing.T) {
 		{"the scheduler may take it whole", all, false, "H100-80GB"},
 		{"not every place is offered", all[:5], true, "H100-80GB"},
 		{"it cannot leave MIG mode", all[1:], true, "H100-80GB-MIG-only"},
-		{"instances that overlap are not taken to stand", all[1:3], false, ""},
-		{"two that stand", []device{stands, stands}, false, "H100-80GB-MIG-2x3g.40gb"},
+		{"overlapping instances are not static", all[1:3], false, ""},
+		{"two static instances", []device{stands, stands}, false, "H100-80GB-MIG-2x3g.40gb"},
 		{"more than a GPU holds", []device{stands, stands, stands}, true, ""},
 		{"an unknown product", []device{{product: "X", profile: "1g.1gb", start: -1}}, true, "X-MIG-1x1g.1gb"},
 	} {
@@ -133,8 +132,8 @@ func TestModelOf(t *testing.T) {
 	}
 }
 
-// TestVacant: nobody but the pool keeps a device that it allocates from being given twice.
-func TestVacant(t *testing.T) {
+// Kubernetes does not check the allocations that gpupool writes.
+func TestOverlappingDevicesAreNotAllocated(t *testing.T) {
 	p := &published{slices: map[string]resourceSlice{"a": {devices: slices.Concat(onDemand("gpu-0"), onDemand("gpu-1"))}}}
 	p.rebuild("n", true)
 	for _, x := range []struct {

@@ -12,7 +12,7 @@ import (
 // A tainted node is cordoned for the engine unless one of the managed pods tolerates its taints. The other pods'
 // requests leave it out. A node that is cordoned or reports a condition stays cordoned, and pods keep waiting for it.
 
-// whyUnschedulable says why the engine may place nothing on a node, or "".
+// whyUnschedulable returns the reason that no managed pod can be placed on a node, or "".
 func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
 	why := inv.whyRepelled(n, nil)
 	if why == "" || n.Spec.Unschedulable {
@@ -26,7 +26,7 @@ func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
 	return why
 }
 
-// whyRepelled says why gpupool places no pod with these tolerations on a node, or "".
+// whyRepelled returns the cordon or taint that keeps a pod with these tolerations off a node, or "".
 func (inv *Inventory) whyRepelled(n *corev1.Node, tolerations []corev1.Toleration) string {
 	if n.Spec.Unschedulable {
 		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
@@ -58,7 +58,7 @@ func (inv *Inventory) tolerates(tolerations []corev1.Toleration, t corev1.Taint)
 	})
 }
 
-// isOwnToleration reports whether a toleration is none of those that every managed pod has.
+// isOwnToleration reports whether a toleration goes beyond the defaults of managed pods.
 func (inv *Inventory) isOwnToleration(x corev1.Toleration) bool {
 	return !isCondition(x.Key) && !inv.tolerates(nil, corev1.Taint{Key: x.Key})
 }

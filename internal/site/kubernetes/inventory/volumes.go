@@ -48,7 +48,8 @@ func (inv *Inventory) UpdateVolumeClaim(k *corev1.PersistentVolumeClaim, gone bo
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	name := k.Namespace + "/" + k.Name
-	if delete(inv.volumes.claims, name); !gone && k.DeletionTimestamp == nil {
+	delete(inv.volumes.claims, name)
+	if !gone && k.DeletionTimestamp == nil {
 		class := cmp.Or(k.Annotations[corev1.BetaStorageClassAnnotation], *cmp.Or(k.Spec.StorageClassName, new("")))
 		inv.volumes.claims[name] = volumeClaim{k.Spec.VolumeName, class}
 	}

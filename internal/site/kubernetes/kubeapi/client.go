@@ -38,7 +38,7 @@ type Client struct {
 // server protects itself with priority and fairness.
 const (
 	callsPerSecond = 1000
-	callsAtOnce    = 2000
+	callBurst      = 2000
 )
 
 // Connect finds the cluster as kubectl does: by the file given, else $KUBECONFIG or ~/.kube/config; inside a pod by its
@@ -60,9 +60,12 @@ func Connect(kubeconfig string) (*Client, string, error) {
 		return nil, "", err
 	}
 	c = rest.CopyConfig(c)
-	c.QPS, c.Burst, c.UserAgent = callsPerSecond, callsAtOnce, "gpupool"
+	c.QPS = callsPerSecond
+	c.Burst = callBurst
+	c.UserAgent = "gpupool"
 	c.APIPath, c.GroupVersion = "/api", &corev1.SchemeGroupVersion
-	c.ContentType, c.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON
+	c.ContentType = runtime.ContentTypeProtobuf
+	c.AcceptContentTypes = runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
 	c.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	client, err := rest.RESTClientFor(c)
 	if err != nil {

@@ -9,9 +9,9 @@ import (
 
 // Retry repeats a call after transient errors, with exponential backoff, until ctx ends. The call
 // must be idempotent, since one without a response may have succeeded.
-func Retry(ctx context.Context, ask func() error) error {
+func Retry(ctx context.Context, call func() error) error {
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
-		err := ask()
+		err := call()
 		if err == nil || ctx.Err() != nil || !IsTransient(err) {
 			return err
 		}

@@ -9,8 +9,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 )
 
-// TestPersist: what an apiserver refuses that has just begun is asked again, and what is refused for good is not.
-func TestPersist(t *testing.T) {
+func TestOnlyTransientErrorsAreRetried(t *testing.T) {
 	pods := corev1.Resource("pods")
 	rights := apierrors.NewForbidden(pods, "a", errors.New(`User "gpupool" cannot patch resource "pods": RBAC: clusterrole "gpupool" not found`))
 	quota := apierrors.NewForbidden(pods, "a", errors.New("exceeded quota"))

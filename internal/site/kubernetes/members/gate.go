@@ -11,20 +11,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// updateGate records a pod's latest state, and reports whether it is still gated. member says that
-// it carries the annotations of one.
+// updateGate records a pod's latest state, and reports whether it is still gated. member is true if the pod is
+// annotated as a member of one of this installation's tasks.
 func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
-	waited := t.gated[p.UID] != nil
+	wasGated := t.gated[p.UID] != nil
 	delete(t.foreign, p.UID)
 	if !gone && podinfo.IsForeign(p) {
 		t.foreign[p.UID] = p
 	}
 	if !gone && podinfo.IsGated(p) || t.foreign[p.UID] != nil && t.managed[p.Namespace] {
-		if t.live[p.UID] && !waited { // this is older than the answer to the patch that ungated it
+		if t.live[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
 			return true
 		}
-		t.live[p.UID], t.gated[p.UID] = true, podinfo.WithGPUs(p, t.claimed[p.UID].GPUs)
-		if !waited {
+		t.live[p.UID] = true
+		t.gated[p.UID] = podinfo.WithGPUs(p, t.claimed[p.UID].GPUs)
+		if !wasGated {
 			t.noteArrived(t.gated[p.UID])
 		}
 		return true
@@ -34,7 +35,7 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	} else if member {
 		t.live[p.UID] = true
 	}
-	if waited && (gone || p.DeletionTimestamp != nil) {
+	if wasGated && (gone || p.DeletionTimestamp != nil) {
 		t.noteDeparted(p)
 	}
 	delete(t.gated, p.UID)
@@ -42,8 +43,8 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	return false
 }
 
-// SetManaged replaces the set of managed namespaces. Their pods that run without a task, as those older than the
-// namespace's label do, count as gated, and so get one.
+// SetManaged replaces the set of managed namespaces. A pod that runs there without a task, such as one that
+// predates the namespace's label, is treated as gated, so that the intake creates a task for it.
 func (t *Table) SetManaged(namespaces map[string]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -53,17 +54,18 @@ func (t *Table) SetManaged(namespaces map[string]bool) {
 	}
 }
 
-// IsManaged reports whether a namespace was in that set.
+// IsManaged reports whether gpupool manages a namespace.
 func (t *Table) IsManaged(namespace string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.managed[namespace]
 }
 
-// updatePresence keeps the list of pods from which it is judged whether a controller will create more.
+// updatePresence tracks the live pods of controllers. The intake compares their number with the desired replicas.
 func (t *Table) updatePresence(p *corev1.Pod, gone bool) {
 	if gone || p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodFailed || len(p.OwnerReferences) == 0 {
-		if delete(t.present[p.Namespace], p.UID); len(t.present[p.Namespace]) == 0 {
+		delete(t.present[p.Namespace], p.UID)
+		if len(t.present[p.Namespace]) == 0 {
 			delete(t.present, p.Namespace)
 		}
 		return
@@ -94,10 +96,10 @@ func (t *Table) notify() {
 	t.changed = make(chan struct{})
 }
 
-// Changes is what has happened to pods since the last TakeChanges.
+// Changes holds the pod events since the last TakeChanges.
 type Changes struct {
-	Arrived   []*corev1.Pod   // at the gate
-	Departed  []*corev1.Pod   // from their tasks
+	Arrived   []*corev1.Pod   // newly gated
+	Departed  []*corev1.Pod   // deleted or failed, so their tasks need reconciling
 	Misplaced bool            // a pod was bound to another node than its member's
 	Next      <-chan struct{} // closed at the next change
 }
@@ -119,7 +121,7 @@ func (t *Table) TakeChanges() Changes {
 	return x
 }
 
-// ArriveAgain makes the intake assign a gated pod to a group anew.
+// ArriveAgain reports a gated pod as new, so that the intake assigns it to a group again.
 func (t *Table) ArriveAgain(p *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -133,40 +135,42 @@ func (t *Table) Reconsider(p *corev1.Pod) {
 	t.noteDeparted(p)
 }
 
-// GatedPod returns a pod and what its claims amount to, or nil if it is not at the gate.
+// GatedPod returns a gated pod and the GPUs of its ResourceClaims. The pod is nil if it is not gated.
 func (t *Table) GatedPod(uid types.UID) (p *corev1.Pod, claimed podinfo.ClaimedGPUs) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.gated[uid], t.claimed[uid]
 }
 
-// IsGated reports whether a pod is at the gate.
+// IsGated reports whether a pod is gated.
 func (t *Table) IsGated(uid types.UID) bool {
 	p, _ := t.GatedPod(uid)
 	return p != nil
 }
 
-// AllGated returns the pods at the gate, in no order.
+// AllGated returns the gated pods, unordered.
 func (t *Table) AllGated() []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Collect(maps.Values(t.gated))
 }
 
-// CountGated returns the number of pods at the gate.
+// CountGated returns the number of gated pods.
 func (t *Table) CountGated() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.gated)
 }
 
-// SetClaimed records what a gated pod's claims amount to, and returns a copy that asks for those GPUs as limits.
+// SetClaimed records the GPUs of a gated pod's ResourceClaims, and returns a copy of the pod that has them as
+// limits.
 func (t *Table) SetClaimed(p *corev1.Pod, claimed podinfo.ClaimedGPUs) *corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p = podinfo.WithGPUs(p, claimed.GPUs)
 	if t.gated[p.UID] != nil {
-		t.claimed[p.UID], t.gated[p.UID] = claimed, p
+		t.claimed[p.UID] = claimed
+		t.gated[p.UID] = p
 	}
 	return p
 }
@@ -178,7 +182,7 @@ func (t *Table) PresentIn(namespace string) []*corev1.Pod {
 	return slices.Collect(maps.Values(t.present[namespace]))
 }
 
-// AllPresent is the set of those pods in all namespaces.
+// AllPresent is PresentIn for all namespaces, as a set of UIDs.
 func (t *Table) AllPresent() map[types.UID]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

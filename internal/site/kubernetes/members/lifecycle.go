@@ -13,7 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Begin adds a member before its pod exists, which may end at once. If it is known already, it returns its pod, if any.
+// Begin registers a member before its pod is created, so that an immediate exit is not missed. For a member that
+// is already registered it returns the pod, if any.
 func (t *Table) Begin(s runner.Spec) (pod *corev1.Pod, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -24,8 +25,8 @@ func (t *Table) Begin(s runner.Spec) (pod *corev1.Pod, known bool) {
 	return nil, false
 }
 
-// change calls f with the lock held, if the member is known.
-func (t *Table) change(id runner.ID, f func(*member)) {
+// withMember calls f with the lock held, if the member is known.
+func (t *Table) withMember(id runner.ID, f func(*member)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.members[id]; m != nil {
@@ -35,7 +36,7 @@ func (t *Table) change(id runner.ID, f func(*member)) {
 
 // Refuse ends a member for which no pod can be made.
 func (t *Table) Refuse(id runner.ID, why error) {
-	t.change(id, func(m *member) {
+	t.withMember(id, func(m *member) {
 		m.refused, m.exit = why.Error(), &runner.Exit{Code: 126, Ended: time.Now()}
 		m.notify()
 	})
@@ -43,12 +44,12 @@ func (t *Table) Refuse(id runner.ID, why error) {
 
 // Drop forgets a member whose start has returned an error.
 func (t *Table) Drop(id runner.ID) {
-	t.change(id, func(*member) { delete(t.members, id) })
+	t.withMember(id, func(*member) { delete(t.members, id) })
 }
 
 // FailStart ends a member whose start has failed in the background.
 func (t *Table) FailStart(id runner.ID, err error) {
-	t.change(id, func(m *member) {
+	t.withMember(id, func(m *member) {
 		if m.exit == nil {
 			t.end(id, m, &runner.Exit{Down: true, Lost: err.Error(), Ended: time.Now()})
 		}
@@ -58,7 +59,7 @@ func (t *Table) FailStart(id runner.ID, err error) {
 // NoteStarted records a pod that has just been created or ungated, unless the informer has
 // delivered it already.
 func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
-	t.change(id, func(m *member) {
+	t.withMember(id, func(m *member) {
 		if m.pod == nil || m.pod.UID != pod.UID {
 			t.update(pod, false)
 			m.unseen = 1
@@ -66,16 +67,17 @@ func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 	})
 }
 
-// GiveUp notes that a member's unbound pod is about to be removed, and says what it waited for.
+// GiveUp marks a member as stopped before its unbound pod is removed, and returns the reason that the pod was
+// pending.
 func (t *Table) GiveUp(id runner.ID) (why string) {
-	t.change(id, func(m *member) {
+	t.withMember(id, func(m *member) {
 		why = m.waitReason()
 		t.markStopped(id, m)
 	})
 	return cmp.Or(why, "it has not responded yet")
 }
 
-// markStopped notes that a member is told to end. The caller holds the lock.
+// markStopped records a stop request, and frees the pod's slot in its task. The caller holds the lock.
 func (t *Table) markStopped(id runner.ID, m *member) {
 	m.stopped = true
 	if m.pod != nil {
@@ -83,8 +85,8 @@ func (t *Table) markStopped(id runner.ID, m *member) {
 	}
 }
 
-// Stop notes that a member is told to end, and returns the pod that must go for that. It returns nil if the member
-// has ended. alone says that the member is its task's only one.
+// Stop records a stop request, and returns the pod to delete or evict, or nil if the member has already ended.
+// alone is true if the task has no other member.
 func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,8 +109,8 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 	return m.pod, m.spec.Members == 1, nil
 }
 
-// WhyStopping asks the engine why a task is being stopped. While the server starts, only what
-// Restore was given is known.
+// WhyStopping returns the engine's reason for stopping a task. Until the intake runs, it falls back to the state
+// that was passed to Restore.
 func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
 	t.mu.Lock()
 	q, k := t.queue, t.tasks[task]
@@ -125,8 +127,8 @@ func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
 // maxEndedPods is how many pods that have ended are kept for their output.
 const maxEndedPods = 1000
 
-// Forget drops a member that has ended, and returns its pod, if any. began says that its container was created.
-// oldest is the NAMESPACE/NAME of an ended pod that must make room for it, or "".
+// Forget drops a member that has ended, and returns its pod, if any. began is true if its container was created.
+// oldest is the NAMESPACE/NAME of a pod to delete because maxEndedPods has been reached, or "".
 func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, began bool, oldest string, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -144,7 +146,8 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, began bool, oldest string
 		oldest = t.ended[0]
 	}
 	began = m.exit.Code != exitCannotStart
-	if delete(t.members, id); !began { // The reason stands in for its output.
+	delete(t.members, id)
+	if !began { // The reason stands in for its output.
 		t.members[id] = &member{refused: m.waitReason(), exit: m.exit, updated: make(chan struct{})}
 	}
 	return m.pod, began, oldest, nil

@@ -22,11 +22,11 @@ type member struct {
 	pod     *corev1.Pod   // nil while it is being created, or if there never was one
 	exit    *runner.Exit  // nil while it may still run
 	stopped bool          // Stop was called
-	unseen  int           // resyncs, from 1, since which the informer has not delivered its pod; 0 once it has
+	unseen  int           // 1 + the resyncs since its pod was started; 0 once the informer has delivered the pod
 	refused string        // why there never was a pod
 	updated chan struct{} // closed and replaced at each change
 
-	spec        runner.Spec  // of an adopted one, so that another pod can take its place
+	spec        runner.Spec  // kept for starting a replacement pod
 	vacantSince time.Time    // zero while it has a pod
 	lastExit    *runner.Exit // of the pod that left, if known
 
@@ -96,7 +96,7 @@ func awaitsSecret(p *corev1.Pod, w *corev1.ContainerStateWaiting) bool {
 // docker.
 const exitCannotStart = 125
 
-// waitReason says what a member's pod waits for, in Kubernetes' words.
+// waitReason returns Kubernetes' message about why a member's pod is not running, or "".
 func (m *member) waitReason() string {
 	if m.pod == nil {
 		return m.refused
@@ -145,7 +145,7 @@ func (m *member) adoptedExit(x *runner.Exit, gone bool) *runner.Exit {
 		return nil
 	case x != nil && x.Code == 0 && x.Lost == "" && !gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && !(m.stopped && podinfo.DeletedBefore(m.pod, x.Ended)):
 		return x
-	case m.stopped: // code 0 after SIGTERM says only that it left in good order
+	case m.stopped: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
 		return &runner.Exit{Code: 143, Signal: "SIGTERM", Down: m.pod.Spec.NodeName == "", Ended: time.Now()}
 	case owner == nil:
 		if x != nil && podinfo.NodeFault(m.pod) != "" { // there will be no other pod to requeue it for
@@ -158,7 +158,7 @@ func (m *member) adoptedExit(x *runner.Exit, gone bool) *runner.Exit {
 	return nil
 }
 
-// isMisplaced reports whether the engine must be told where an adopted member's pod is.
+// isMisplaced reports whether an adopted pod's binding differs from its lease, which must then be moved.
 func (m *member) isMisplaced() bool {
 	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.vacantSince.IsZero() || podinfo.IsPinned(m.pod) {
 		return false

@@ -15,7 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Unseen returns some of the pods that the watch has not delivered in the two calls since they were created or ungated.
+// Unseen returns up to most pods that were created or ungated at least two resyncs ago, and that the informer has
+// not delivered since. Each resync calls it once.
 func (t *Table) Unseen(most int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -23,14 +24,15 @@ func (t *Table) Unseen(most int) (pods []*corev1.Pod) {
 		if m.unseen == 0 || m.pod == nil || m.exit != nil {
 			continue
 		}
-		if m.unseen++; m.unseen > 2 && len(pods) < most {
+		m.unseen++
+		if m.unseen > 2 && len(pods) < most {
 			pods = append(pods, m.pod)
 		}
 	}
 	return pods
 }
 
-// Misplaced returns where the pods are that did not get their members' nodes, and releases those members' devices.
+// Misplaced returns the actual bindings of pods that did not get their assigned nodes, and releases their devices.
 func (t *Table) Misplaced() (all []site.Binding, pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -42,26 +44,30 @@ func (t *Table) Misplaced() (all []site.Binding, pods []*corev1.Pod) {
 		if k := t.tasks[b.Owner.Task]; k != nil && k.Request.QuotaMilli > 0 && b.Host != "" {
 			b.Request = t.nodes.RequestOnNode(m.pod, k.Members)
 		}
-		all, pods = append(all, b), append(pods, m.pod)
+		all = append(all, b)
+		pods = append(pods, m.pod)
 		t.nodes.Assign(b.Owner, inventory.Assignment{Host: m.spec.Host}) // the engine may give its devices away before it answers
 	}
 	return all, pods
 }
 
-// Rebind notes what members hold after the engine has moved their leases.
+// Rebind records the members' new resources after the engine has moved their leases.
 func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for o, p := range parts { // order: each by itself
+	for o, p := range parts { // order: the iterations are independent
 		if m := t.members[programOfOwner(o)]; m != nil && m.exit == nil {
-			m.spec.Host, m.spec.Devices, m.spec.CPUMilli, m.spec.MemoryMiB = p.Host, inventory.DevicesOf(p.Slices), p.Request.CPUMilli, p.Request.MemMiB
+			m.spec.Host = p.Host
+			m.spec.Devices = inventory.DevicesOf(p.Slices)
+			m.spec.CPUMilli = p.Request.CPUMilli
+			m.spec.MemoryMiB = p.Request.MemMiB
 			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: m.spec.Devices})
 			t.nodes.SetBudget(o, m.spec)
 		}
 	}
 }
 
-// Trim releases the GPUs that the members of a gang do not need, and returns how many each of those keeps.
+// Trim releases the surplus GPUs of a gang's members, and returns how many each trimmed member keeps.
 func (t *Table) Trim(k *TaskPods) []site.Binding {
 	var all []site.Binding
 	t.mu.Lock()
@@ -81,7 +87,7 @@ func (t *Table) Trim(k *TaskPods) []site.Binding {
 	return all
 }
 
-// Troubles says of each task why one of its members does no work, if so.
+// Troubles returns a status message for each task that has a stalled member.
 func (t *Table) Troubles() map[work.TaskID]site.Status {
 	troubled, first := map[work.TaskID]site.Status{}, map[work.TaskID]int{}
 	t.mu.Lock()
@@ -92,13 +98,14 @@ func (t *Table) Troubles() map[work.TaskID]site.Status {
 			continue
 		}
 		if text := t.troubleOf(m); text != "" {
-			troubled[task], first[task] = site.Status{Task: task, Epoch: id.Epoch, Text: "pod " + m.pod.Name + ": " + text}, id.Member
+			troubled[task] = site.Status{Task: task, Epoch: id.Epoch, Text: "pod " + m.pod.Name + ": " + text}
+			first[task] = id.Member
 		}
 	}
 	return troubled
 }
 
-// troubleOf says why a member does no work although it may hold GPUs, or "".
+// troubleOf explains why a member that may hold GPUs is not running, or returns "".
 func (t *Table) troubleOf(m *member) string {
 	p := m.pod
 	switch {
@@ -123,7 +130,7 @@ func (t *Table) Stranded() []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, m := range t.members { // order: each by itself
+	for _, m := range t.members { // order: the iterations are independent
 		if p := m.pod; p != nil && m.exit == nil && m.vacantSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
@@ -136,7 +143,7 @@ func (t *Table) Exceeding(held map[types.UID]int) []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, m := range t.members { // order: each by itself
+	for id, m := range t.members { // order: the iterations are independent
 		k, p := t.tasks[work.TaskID(id.Task)], m.pod
 		if k == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
@@ -155,13 +162,13 @@ const (
 	maxDoublings = 4
 )
 
-// Overdue says why a placed task is to be requeued, if so. incomplete says that another gang which it needs is still
-// queued.
+// Overdue checks a placed task against its start timeout. The result has a reason if the task must be requeued.
+// incomplete is true if the task depends on another gang that is still queued.
 func (t *Table) Overdue(k *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	x, holds := site.Overdue{Task: k.Task, Epoch: k.Epoch}, false
-	slow := timeout << min(max(k.Epoch, 1)-1, maxDoublings)
+	x, holdsGPUs := site.Overdue{Task: k.Task, Epoch: k.Epoch}, false
+	backedOffTimeout := timeout << min(max(k.Epoch, 1)-1, maxDoublings)
 	for i := range k.pods {
 		m := t.members[k.program(i)]
 		if m == nil || m.exit != nil || m.stopped {
@@ -173,22 +180,24 @@ func (t *Table) Overdue(k *TaskPods, timeout time.Duration, incomplete bool) sit
 		if k.Members == 1 && k.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.AvoidsForOthers(m.pod, m.spec.Host) {
 			return site.Overdue{Task: k.Task, Epoch: k.Epoch, Always: true, Why: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
 		}
-		holds = holds || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
-		pending, waited := m.vacantSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending, time.Since(m.since)
+		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
+		pending := m.vacantSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
+		waited := time.Since(m.since)
 		switch limit := timeout / stuckDivisor; {
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
 			x.Why = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
 			x.Always = k.Members > 1
 		case x.Why != "":
-		case pending && waited > slow:
-			x.Why = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(slow))
-		case m.awaited && waited > slow:
-			x.Why = "not all pods of its gang exist after " + work.FormatDuration(slow)
+		case pending && waited > backedOffTimeout:
+			x.Why = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(backedOffTimeout))
+		case m.awaited && waited > backedOffTimeout:
+			x.Why = "not all pods of its gang exist after " + work.FormatDuration(backedOffTimeout)
 		case incomplete && !m.since.IsZero() && waited > timeout:
-			x.Why, x.Always = "its other pods are still queued after "+work.FormatDuration(timeout), true
+			x.Why = "its other pods are still queued after " + work.FormatDuration(timeout)
+			x.Always = true
 		}
 	}
-	if !holds {
+	if !holdsGPUs {
 		x.Why = ""
 	}
 	return x

@@ -11,26 +11,26 @@ import (
 )
 
 // await waits until a member satisfies a condition. It returns nil for an unknown member.
-func (t *Table) await(ctx context.Context, id runner.ID, is func(*member) bool) (*member, error) {
+func (t *Table) await(ctx context.Context, id runner.ID, satisfied func(*member) bool) (*member, error) {
 	for {
 		t.mu.Lock()
 		m := t.members[id]
-		if m == nil || is(m) {
+		if m == nil || satisfied(m) {
 			t.mu.Unlock()
 			return m, nil
 		}
-		news := m.updated
+		updated := m.updated
 		t.mu.Unlock()
 		select {
-		case <-news:
+		case <-updated:
 		case <-ctx.Done():
 			return m, ctx.Err()
 		}
 	}
 }
 
-// AwaitBound waits until a member's pod is bound, or gone. If ctx ends first, rejected says that kube-scheduler has
-// refused the pod's node for too long.
+// AwaitBound waits until a member's pod is bound or gone. If ctx ends first, rejected reports whether the pod has
+// been unschedulable for too long.
 func (t *Table) AwaitBound(ctx context.Context, id runner.ID) (pod *corev1.Pod, rejected bool, err error) {
 	_, err = t.await(ctx, id, func(m *member) bool {
 		pod, rejected = m.pod, m.isRejected()
@@ -105,12 +105,12 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 // AwaitLate is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
 // no error if the member has ended meanwhile.
 func (t *Table) AwaitLate(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
-	t.change(id, func(m *member) { m.awaited = true })
+	t.withMember(id, func(m *member) { m.awaited = true })
 	pod, err := t.AwaitGated(ctx, id)
 	ended := true
-	t.change(id, func(m *member) { m.awaited, ended = false, m.exit != nil })
+	t.withMember(id, func(m *member) { m.awaited, ended = false, m.exit != nil })
 	if ended {
-		return nil, nil //nolint:nilnil // as documented
+		return nil, nil
 	}
 	return pod, err
 }
@@ -127,7 +127,7 @@ func (t *Table) List() []runner.Status {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := make([]runner.Status, 0, len(t.members))
-	for id, m := range t.members { // order: of no matter
+	for id, m := range t.members { // order: the result is unordered
 		out = append(out, statusOf(id, m))
 	}
 	return out
@@ -159,7 +159,7 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := map[work.Owner]*corev1.Pod{}
-	for id, m := range t.members { // order: a map again
+	for id, m := range t.members { // order: the result is a map
 		if m.exit == nil && m.pod != nil && m.vacantSince.IsZero() && m.pod.Status.StartTime != nil {
 			out[OwnerOfProgram(id)] = m.pod
 		}

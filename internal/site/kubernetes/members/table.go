@@ -21,9 +21,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Table knows which pods wait at the gate, which task each belongs to, and the pod of each member: a program that the
-// engine has started. A pod passes from the gate to a member in one step, so one lock guards both. The watch, the
-// runner and the intake use its methods, and never that lock. It calls the inventory while it holds it.
+// Table tracks gated pods, their tasks, and the pod of each member that the engine has started. One lock guards
+// all three, because ungating moves a pod to a member atomically. The informer, the runner and the intake share
+// it.
+// Lock order: Table, then Inventory.
 type Table struct {
 	installation, namespace string
 	nodes                   *inventory.Inventory
@@ -31,8 +32,8 @@ type Table struct {
 
 	mu      sync.Mutex
 	listed  bool                                 // the first list of pods is complete
-	gated   map[types.UID]*corev1.Pod            // at the gate
-	claimed map[types.UID]podinfo.ClaimedGPUs    // of those: what they get through ResourceClaims
+	gated   map[types.UID]*corev1.Pod            // waiting to be placed
+	claimed map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
 	live    map[types.UID]bool                   // pods that are gated or members, and not deleted
 	present map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
 	foreign map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
@@ -46,7 +47,7 @@ type Table struct {
 	changed chan struct{} // closed and replaced when a gated pod or a task changes
 }
 
-// Reactions are what the table asks of its owner. They are called with its lock held, and must not wait.
+// Reactions are the table's callbacks. They are called with its lock held, and must not block.
 type Reactions struct {
 	TaskEnded   func(work.TaskID)                  // none of the task's members runs any more
 	NodeFault   func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
@@ -123,7 +124,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	if adopted {
 		x = t.updateAdoptedMember(id, m, x, gone)
 	}
-	if m.exit = x; x == nil && gone && (!adopted || m.vacantSince.IsZero()) {
+	m.exit = x
+	if x == nil && gone && (!adopted || m.vacantSince.IsZero()) {
 		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
 		if m.stopped {
 			m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
@@ -138,8 +140,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	m.notify()
 }
 
-// updateAdoptedMember returns the exit of an adopted member, if its pod's is final, and tells the
-// intake what it must do about the pod.
+// updateAdoptedMember returns the exit of an adopted member, or nil while its pod runs or will be replaced. It
+// notifies the intake of vacancies and misplaced pods.
 func (t *Table) updateAdoptedMember(id runner.ID, m *member, x *runner.Exit, gone bool) *runner.Exit {
 	p, present := m.pod, m.vacantSince.IsZero()
 	if !podinfo.CannotBind(p) {
@@ -172,7 +174,7 @@ func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	return id, n >= 3
 }
 
-// endVacant gives up the place of a member whose pod is gone. The caller holds the lock.
+// endVacant ends a member that is waiting for a replacement pod. The caller holds the lock.
 func (t *Table) endVacant(id runner.ID, m *member) {
 	if m.exit == nil && !m.vacantSince.IsZero() {
 		t.end(id, m, cmp.Or(m.lastExit, &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}))
@@ -181,7 +183,7 @@ func (t *Table) endVacant(id runner.ID, m *member) {
 
 // end sets the exit of a member that has no pod. The caller holds the lock.
 func (t *Table) end(id runner.ID, m *member, x *runner.Exit) {
-	if !m.stopped && t.runsOnWithout(id) { // Any other exit would end or requeue the whole task.
+	if !m.stopped && t.gangContinuesWithout(id) { // Any other exit would end or requeue the whole task.
 		x = &runner.Exit{Ended: time.Now()}
 	}
 	m.exit = x
@@ -189,8 +191,8 @@ func (t *Table) end(id runner.ID, m *member, x *runner.Exit) {
 	t.memberEnded(id, m)
 }
 
-// runsOnWithout reports whether a member's gang is loose, and has another pod that has been started.
-func (t *Table) runsOnWithout(id runner.ID) bool {
+// gangContinuesWithout reports whether a member's gang is loose, and has another pod that has been started.
+func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	k := t.tasks[work.TaskID(id.Task)]
 	if k == nil || !k.Loose {
 		return false
@@ -204,7 +206,8 @@ func (t *Table) runsOnWithout(id runner.ID) bool {
 	return false
 }
 
-// memberEnded follows the exit of a member. The caller holds the lock.
+// memberEnded retires a member that has succeeded, and calls TaskEnded after the last one. The caller holds the
+// lock.
 func (t *Table) memberEnded(id runner.ID, m *member) {
 	if x := m.exit; x.Code == 0 && x.Lost == "" && !x.Down {
 		t.retire(id)

@@ -15,8 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TestSaysItIsOver: a pod of others that is labelled as one that has ended runs on, and so keeps its GPUs.
-func TestSaysItIsOver(t *testing.T) {
+func TestEndedLabelIsIgnoredInOtherNamespaces(t *testing.T) {
 	id := runner.ID{Task: 1, Epoch: 1}
 	c := newTable("x")
 	c.members[id] = &member{updated: make(chan struct{})}
@@ -24,12 +23,11 @@ func TestSaysItIsOver(t *testing.T) {
 		Name: "a", Namespace: "research", Labels: map[string]string{podinfo.LabelEnded: "true"}, Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0", podinfo.AnnotationAdopted: "a"},
 	}}, false)
 	if c.members[id] == nil {
-		t.Error("it is forgotten")
+		t.Error("the running member was dropped")
 	}
 }
 
-// TestNodeCloses: no pod takes the place of another on a node that was cordoned meanwhile. Its task finds a new place.
-func TestNodeCloses(t *testing.T) {
+func TestNoReplacementOnCordonedNode(t *testing.T) {
 	n := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}, Spec: corev1.NodeSpec{Unschedulable: true}}
 	m := &member{spec: runner.Spec{Host: "n", Devices: []string{"n/0"}}, vacantSince: time.Now(), lastExit: &runner.Exit{Code: 1}, updated: make(chan struct{})}
 	c := newTable("")
@@ -41,8 +39,8 @@ func TestNodeCloses(t *testing.T) {
 	}
 }
 
-// TestLeadsAgain: a server that leads for the second time still keeps the place of a pod that went before the first.
-func TestLeadsAgain(t *testing.T) {
+// A server restores its tasks each time that it becomes the leader.
+func TestRestoreTwiceKeepsVacancy(t *testing.T) {
 	c := newTable("")
 	for range 2 {
 		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Runs: true}}}})
@@ -98,12 +96,11 @@ func TestNodeFault(t *testing.T) {
 	}
 }
 
-// TestOldNews: the watch may tell of a pod's claim when its gate has been lifted already.
-func TestOldNews(t *testing.T) {
+func TestStaleEventDoesNotGateAgain(t *testing.T) {
 	c := newTable("")
 	c.live["a"] = true
 	c.update(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: "a"}, Spec: corev1.PodSpec{SchedulingGates: []corev1.PodSchedulingGate{{Name: podinfo.Gate}}}}, false)
 	if len(c.gated) > 0 {
-		t.Error("a pod that was let go waits again")
+		t.Error("an ungated pod is gated again")
 	}
 }

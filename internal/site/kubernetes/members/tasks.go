@@ -25,7 +25,7 @@ type TaskPods struct {
 	abandoned bool           // its controller creates no more pods
 }
 
-// NewTaskPods returns a task whose first members are some pods. The table knows it once it is added.
+// NewTaskPods assigns pods to the first members of a task. Call Table.Add to register the result.
 func NewTaskPods(a site.Adopted, pods []*corev1.Pod) *TaskPods {
 	k := &TaskPods{Adopted: a, pods: make([]types.UID, a.Members)}
 	for i, p := range pods {
@@ -47,14 +47,17 @@ func (t *Table) Restore(all []site.Adopted) {
 		t.tasks[a.Task] = k
 		for i, p := range a.Parts {
 			s := runner.Spec{ID: k.program(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
-			s.CPUMilli, s.MemoryMiB, s.Members = a.Request.CPUMilli, a.Request.MemMiB, a.Members
+			s.CPUMilli = a.Request.CPUMilli
+			s.MemoryMiB = a.Request.MemMiB
+			s.Members = a.Members
 			if p.Done {
 				t.retire(s.ID)
 			}
 			t.nodes.Assign(OwnerOfProgram(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
 			t.nodes.SetBudget(OwnerOfProgram(s.ID), s)
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
-				k.pods[i], m.spec = m.pod.UID, s
+				k.pods[i] = m.pod.UID
+				m.spec = s
 			} else if m == nil && p.Runs { // Its pod disappeared while the server was down.
 				t.members[s.ID] = &member{spec: s, vacantSince: time.Now(), updated: make(chan struct{})}
 			}
@@ -67,7 +70,7 @@ func (t *Table) Add(k *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.tasks[k.Task] = k
-	t.notify() // it may have been told to start already
+	t.notify() // A start may already be waiting in AwaitGated.
 }
 
 // Update records a task's latest state in the engine.
@@ -95,7 +98,7 @@ func (t *Table) Abandon(k *TaskPods) {
 	t.notify()
 }
 
-// GatedPodsOf returns the pods of a task that are at the gate, and whether it can be placed with those.
+// GatedPodsOf returns the gated pods of a task, and whether they are enough for it to be placed.
 func (t *Table) GatedPodsOf(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -118,7 +121,7 @@ func (t *Table) Places(k *TaskPods) (n int, vacant bool) {
 	return k.Members - len(k.retired), slices.Contains(k.pods, "")
 }
 
-// VacateUngated frees the places of a queued task whose pods are no longer at the gate.
+// VacateUngated frees the slots of a queued task whose pods are no longer gated.
 func (t *Table) VacateUngated(k *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -164,14 +167,14 @@ func (t *Table) Fill(ctx context.Context, k *TaskPods, free []*corev1.Pod) []*co
 
 // podForVacancy returns the index of the pod that takes a member's place, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(k *TaskPods, i int, free []*corev1.Pod) int {
-	if _, retired := k.retired[i]; retired || len(free) == 0 || t.live[k.pods[i]] { // which "" never is; a controller may have deleted the one before, too
+	if _, retired := k.retired[i]; retired || len(free) == 0 || t.live[k.pods[i]] { // An empty slot is never live, nor is a deleted pod's.
 		return -1
 	}
 	m := t.members[k.program(i)]
 	if m == nil || m.exit != nil || m.stopped || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
 		return 0
 	}
-	return slices.IndexFunc(free, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // the member may have been trimmed to that
+	return slices.IndexFunc(free, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // The lease may have been trimmed to the old pod's request.
 }
 
 // replace has a new pod started in the place of a member's failed one. If the node caused the failure, the task is
@@ -191,7 +194,7 @@ func (t *Table) replace(ctx context.Context, k *TaskPods, i int) {
 	t.on.Replacement(ctx, m.spec)
 }
 
-// whyNotInPlace says why a member's replacement pod needs a new placement, or "".
+// whyNotInPlace returns the reason that a replacement pod cannot reuse its member's lease, or "".
 func (t *Table) whyNotInPlace(k *TaskPods, m *member) string {
 	switch {
 	case m.pod != nil && podinfo.NodeFault(m.pod) != "":
@@ -250,14 +253,16 @@ func (t *Table) VacanciesOf(ctx context.Context, k *TaskPods) (vacant map[runner
 			continue
 		}
 		v := Vacancy{Since: m.vacantSince, Unstarted: m.vacantSince.IsZero(), Awaited: m.awaited}
-		if v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended); v.Unstarted {
+		v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended)
+		if v.Unstarted {
 			v.Since = m.since
 		}
 		v.Crashed = v.Failed && !m.lastExit.Down
 		if vacant == nil {
 			vacant = map[runner.ID]Vacancy{}
 		}
-		k.pods[i], vacant[id] = "", v
+		k.pods[i] = ""
+		vacant[id] = v
 	}
 	return vacant, occupied, sample
 }

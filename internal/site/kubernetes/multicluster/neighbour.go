@@ -148,19 +148,19 @@ func (n *neighbour) reconcile(ctx context.Context) {
 // needs to run.
 func (n *neighbour) activeVisits(ctx context.Context) map[types.UID]*visit {
 	out := n.home.sentTo(n.Name)
-	mine, err := n.home.api.ListJobs(ctx, "", LabelNeighbour+"="+n.Name)
+	localJobs, err := n.home.api.ListJobs(ctx, "", LabelNeighbour+"="+n.Name)
 	if err != nil { // Their state is unknown, so they continue.
 		return out
 	}
-	for _, j := range mine {
+	for _, j := range localJobs {
 		if !n.home.IsAway(j.UID) { // The Job returned before its label was set.
 			clearNeighbourLabel(ctx, n.home.api, j) //nolint:errcheck // it is tried again
 		}
 	}
 	for uid, v := range out { // order: they are independent
-		i := slices.IndexFunc(mine, func(j *batchv1.Job) bool { return j.UID == uid })
+		i := slices.IndexFunc(localJobs, func(j *batchv1.Job) bool { return j.UID == uid })
 		if i >= 0 {
-			v.job = mine[i]
+			v.job = localJobs[i]
 		}
 		if i < 0 || v.job.DeletionTimestamp != nil || suspended(v.job) || finalCondition(v.job) != nil {
 			v.endReason = "it is no longer needed"
@@ -244,12 +244,12 @@ func (n *neighbour) checkAdmission(ctx context.Context, v *visit) error {
 	if err != nil {
 		return err
 	}
-	has, begins := 0, true
+	bound, started := 0, true
 	for _, p := range pods {
 		if p.Spec.NodeName != "" {
-			has++
+			bound++
 		}
-		begins = begins && p.Status.Phase != corev1.PodPending
+		started = started && p.Status.Phase != corev1.PodPending
 		for _, s := range p.Status.ContainerStatuses { // such as an image that only this cluster has
 			if w := s.State.Waiting; w != nil && podinfo.IsStartError(w.Reason) {
 				v.endReason = "it cannot start there: " + w.Reason
@@ -262,8 +262,8 @@ func (n *neighbour) checkAdmission(ctx context.Context, v *visit) error {
 		wants = min(wants, int(*all))
 	}
 	switch {
-	case has >= wants && !begins: // Its images are being pulled.
-	case has >= wants:
+	case bound >= wants && !started: // Its images are being pulled.
+	case bound >= wants:
 		v.admitted.Store(true)
 		n.home.setStatus(ctx, v.job, "RunsIn-"+n.Name, "runs in the cluster "+n.Name+", as job "+visitorName(v.job)+" of its namespace "+n.namespace)
 	case n.listedAt.Sub(v.since) > admissionTimeout:
@@ -279,17 +279,17 @@ func (n *neighbour) copyResults(ctx context.Context, v *visit, t *batchv1.Job) e
 	if v.reported {
 		return nil
 	}
-	ran, err := n.remote.PodsOfJob(ctx, n.namespace, t.Name)
+	remotePods, err := n.remote.PodsOfJob(ctx, n.namespace, t.Name)
 	if err != nil {
 		return err
 	}
-	mine, err := n.home.api.PodsOfJob(ctx, v.job.Namespace, v.job.Name)
+	localPods, err := n.home.api.PodsOfJob(ctx, v.job.Namespace, v.job.Name)
 	if err != nil {
 		return err
 	}
 	succeeded := finalCondition(t).Type == batchv1.JobComplete
-	for _, p := range mine {
-		i := slices.IndexFunc(ran, func(r corev1.Pod) bool {
+	for _, p := range localPods {
+		i := slices.IndexFunc(remotePods, func(r corev1.Pod) bool {
 			return endedOnItsOwn(&r, succeeded) && completionIndex(&r) == completionIndex(&p)
 		})
 		if p.Status.Phase != corev1.PodPending || i < 0 && !succeeded {
@@ -297,8 +297,8 @@ func (n *neighbour) copyResults(ctx context.Context, v *visit, t *batchv1.Job) e
 		}
 		end := corev1.PodStatus{Phase: corev1.PodSucceeded}
 		if i >= 0 {
-			end = ran[i].Status
-			ran = slices.Delete(ran, i, i+1)
+			end = remotePods[i].Status
+			remotePods = slices.Delete(remotePods, i, i+1)
 		}
 		if err := setFinalStatus(ctx, n.home.api, &p, end); err != nil {
 			return err

@@ -12,8 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// TestNeedsHome: a job stays that would lack something in another cluster, and says what.
-func TestNeedsHome(t *testing.T) {
+func TestLocalDependency(t *testing.T) {
 	for needs, change := range map[string]func(*corev1.PodTemplateSpec){
 		"": func(p *corev1.PodTemplateSpec) {
 			p.Spec.Volumes = []corev1.Volume{{Name: "tmp", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}}
@@ -40,25 +39,24 @@ func TestNeedsHome(t *testing.T) {
 	}
 }
 
-// TestLost: a job that a silent neighbour has begins at home no sooner than it has ended there, and never if it is not known
-// whether it has begun.
-func TestLost(t *testing.T) {
+// A Job may return from an unreachable neighbour only once its copy cannot be running.
+func TestLeaseExpired(t *testing.T) {
 	heard, grace := time.Now(), int64(60)
 	j := &batchv1.Job{ObjectMeta: metav1.ObjectMeta{Name: "a"}}
 	j.Spec.Template.Spec.TerminationGracePeriodSeconds = &grace
 	v := &visit{job: j}
 	if !v.leaseExpired(heard) {
-		t.Error("one that was never told to begin stays away")
+		t.Error("a copy that was never resumed keeps the Job away")
 	}
 	v.resumed = true
 	if v.leaseExpired(heard.Add(24 * time.Hour)) {
-		t.Error("one that may hear late that it is to begin comes home")
+		t.Error("the Job returned although a delayed patch could resume its copy")
 	}
 	v.started, v.leaseEnd = true, heard.Add(time.Minute)
 	if v.leaseExpired(heard.Add(2 * time.Minute)) {
-		t.Error("it comes home while it may have its grace")
+		t.Error("the Job returned during its copy's grace period")
 	}
 	if !v.leaseExpired(heard.Add(2*time.Minute + leaseMargin + time.Second)) {
-		t.Error("it never comes home")
+		t.Error("the Job did not return after the lease")
 	}
 }

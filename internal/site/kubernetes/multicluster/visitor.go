@@ -74,7 +74,10 @@ func visitorName(j *batchv1.Job) string {
 // visitor builds the copy of a Job. It is created suspended, so that a delayed create request does
 // no harm.
 func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
-	yes, no, none, lease := true, false, int32(0), int64(n.Lease/time.Second)
+	yes := true
+	no := false
+	none := int32(0)
+	lease := int64(n.Lease / time.Second)
 	t := *j.Spec.Template.DeepCopy()
 	for _, label := range []string{"controller-uid", "job-name", batchv1.ControllerUidLabel, batchv1.JobNameLabel} {
 		delete(t.Labels, label) // it gets its own
@@ -85,7 +88,9 @@ func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 	delete(t.Annotations, podinfo.AnnotationPool)
 	delete(t.Annotations, podinfo.AnnotationYields)
 	t.Annotations[podinfo.AnnotationPriority] = "low"
-	t.Spec.RestartPolicy, t.Spec.PriorityClassName, t.Spec.AutomountServiceAccountToken = corev1.RestartPolicyNever, "", &no
+	t.Spec.RestartPolicy = corev1.RestartPolicyNever
+	t.Spec.PriorityClassName = ""
+	t.Spec.AutomountServiceAccountToken = &no
 	for _, all := range [][]corev1.Container{t.Spec.InitContainers, t.Spec.Containers} {
 		for i := range all { // The end of its log then returns in the pod's status.
 			all[i].TerminationMessagePolicy = corev1.TerminationMessageFallbackToLogsOnError

@@ -46,12 +46,14 @@ func New(a *kubeapi.Client, pods *members.Table, installation string, log *slog.
 func (vs *Visits) AddNeighbour(x Neighbour) error {
 	n, err := newNeighbour(x)
 	if err == nil {
-		n.home, vs.neighbours = vs, append(vs.neighbours, n)
+		n.home = vs
+		vs.neighbours = append(vs.neighbours, n)
 	}
 	return err
 }
 
-// Start finds the jobs that are away, and looks after them until ctx ends. event records an event on a pod.
+// Start recovers the Jobs that run in neighbours, and reconciles them until ctx ends. event records an event on a
+// pod.
 func (vs *Visits) Start(ctx context.Context, running *sync.WaitGroup, event func(*corev1.Pod, string)) error {
 	if len(vs.neighbours) == 0 {
 		return nil

@@ -74,7 +74,9 @@ type Cluster struct {
 // Start starts a cluster and waits until all its GPUs are allocatable. It skips the test where the machine cannot run one.
 func Start(t testing.TB, o Options) *Cluster {
 	t.Helper()
-	o.Version, o.Nodes, o.GPUs = cmp.Or(o.Version, controlplane.DefaultVersion()), cmp.Or(o.Nodes, 2), cmp.Or(o.GPUs, 4)
+	o.Version = cmp.Or(o.Version, controlplane.DefaultVersion())
+	o.Nodes = cmp.Or(o.Nodes, 2)
+	o.GPUs = cmp.Or(o.GPUs, 4)
 	links := requireHost(t, o.Version)
 	dir, err := os.MkdirTemp("", "gpupool-nodes-") //nolint:usetesting // network.sh removes it, even if the test is killed
 	c := &Cluster{t: t, options: o, dir: dir, Home: filepath.Join(dir, "home"), Scratch: filepath.Join(dir, "scratch")}

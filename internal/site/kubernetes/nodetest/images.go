@@ -68,7 +68,8 @@ func writeImages(file, busybox string) error {
 		var layers, digests []string
 		for _, layer := range image.layers {
 			name := add(layer)
-			layers, digests = append(layers, name), append(digests, "sha256:"+name)
+			layers = append(layers, name)
+			digests = append(digests, "sha256:"+name)
 		}
 		config := object{"architecture": runtime.GOARCH, "os": "linux", "config": image.config, "rootfs": object{"type": "layers", "diff_ids": digests}}
 		manifest = append(manifest, object{"Config": add(marshal(config)), "RepoTags": image.tags, "Layers": layers})

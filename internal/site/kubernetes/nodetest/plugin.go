@@ -159,6 +159,7 @@ func fields(message []byte) (values []string) {
 		if size < 0 {
 			return values
 		}
-		values, message = append(values, value), message[tagSize+size:]
+		values = append(values, value)
+		message = message[tagSize+size:]
 	}
 }

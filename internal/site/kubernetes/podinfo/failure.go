@@ -37,7 +37,7 @@ func NodeFault(p *corev1.Pod) string {
 	return ""
 }
 
-// FailedInit returns the exit code of a pod's failed init container and says which it was, or 0.
+// FailedInit returns the exit code of a pod's failed init container and a message that names it, or 0.
 func FailedInit(p *corev1.Pod) (code int, what string) {
 	for i, s := range p.Status.InitContainerStatuses {
 		sidecar := i < len(p.Spec.InitContainers) && p.Spec.InitContainers[i].RestartPolicy != nil

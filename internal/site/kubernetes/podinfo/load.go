@@ -35,7 +35,7 @@ func OtherRequests(p *corev1.Pod) (out Amounts) {
 		}
 		out[r] = n
 	}
-	for r, q := range resource.PodRequests(p, resource.PodResourcesOptions{}) { // order: each is set alone
+	for r, q := range resource.PodRequests(p, resource.PodResourcesOptions{}) { // order: the iterations are independent
 		if r != corev1.ResourceCPU && r != corev1.ResourceMemory && !IsGPU(r) && !q.IsZero() {
 			add(r, q.Value())
 		}
@@ -50,7 +50,8 @@ func OtherRequests(p *corev1.Pod) (out Amounts) {
 	return out
 }
 
-// MaxRequests is what each member of a gang needs, since any of its pods may become any member.
+// MaxRequests returns the largest requests among a gang's pods. Each member needs that much, since any pod may
+// become any member.
 func MaxRequests(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
 	for _, p := range pods {
 		l := LoadOf(p)
@@ -59,11 +60,16 @@ func MaxRequests(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
 	return cpuMilli, memMiB
 }
 
-// Summary is what is cached of a pod without GPUs: its node, and the sum of its requests.
+// Summary trims a pod without GPUs for the informer's cache. It keeps the node and the total requests.
 func Summary(p *corev1.Pod) *corev1.Pod {
 	out := &corev1.Pod{}
-	out.Namespace, out.Name, out.UID, out.ResourceVersion = p.Namespace, p.Name, p.UID, p.ResourceVersion
-	out.Spec.NodeName, out.Spec.Priority, out.Status.Phase = p.Spec.NodeName, p.Spec.Priority, p.Status.Phase
+	out.Namespace = p.Namespace
+	out.Name = p.Name
+	out.UID = p.UID
+	out.ResourceVersion = p.ResourceVersion
+	out.Spec.NodeName = p.Spec.NodeName
+	out.Spec.Priority = p.Spec.Priority
+	out.Status.Phase = p.Status.Phase
 	out.Spec.Overhead = resource.PodRequests(p, resource.PodResourcesOptions{})
 	return out
 }

@@ -1,12 +1,12 @@
-// Package podinfo reads pods: what they ask for, what state they are in, and the labels and annotations that
-// gpupool and its users put on them. Its functions keep no state and call no API server.
+// Package podinfo has helpers for a pod's requests and status, and defines the labels and annotations of gpupool
+// and its users. Its functions keep no state and call no API server.
 package podinfo
 
 import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// What users write on pods that ask for GPUs.
+// Annotations that users set on GPU pods.
 const (
 	AnnotationGPUs     = "gpupool.dev/gpus" // less than a whole GPU, such as "1/7" or "20GiB"
 	AnnotationPool     = "gpupool.dev/pool"
@@ -16,7 +16,7 @@ const (
 	AnnotationYields   = "gpupool.dev/yields"   // "false": it is never preempted, and so never borrows
 )
 
-// What gpupool writes on pods.
+// Labels and annotations that gpupool sets.
 const (
 	LabelManaged      = "gpupool.dev/managed" // also the key of the taint that reserves nodes for gpupool
 	LabelEnded        = "gpupool.dev/over"    // its end is in the journal, and it is kept for its output
@@ -50,14 +50,14 @@ const ResourceGPU corev1.ResourceName = "nvidia.com/gpu"
 // ResourceMIG is the prefix of MIG resources, as in nvidia.com/mig-1g.10gb.
 const ResourceMIG = "nvidia.com/mig-"
 
-// ResourceSharedGPU is a time-sliced replica where the device plugin has renameByDefault. Such pods are
-// admitted by quota alone, as are those that ask for MIG instances with the same suffix.
+// ResourceSharedGPU is a time-sliced replica where the device plugin has renameByDefault. Pods that request it, or
+// a MIG resource with the same suffix, are admitted by quota alone.
 const ResourceSharedGPU = ResourceGPU + ".shared"
 
 // ContainerName names the container of a task's command in gpupool's own pods.
 const ContainerName = "task"
 
-// What marks the placeholder pods that ask a cluster autoscaler for nodes.
+// Placeholder pods make a cluster autoscaler add nodes.
 const (
 	LabelPlaceholder     = "gpupool.dev/room" // its value is the installation
 	PlaceholderPrefix    = "gpupool-room-"    // followed by the UID of the queued pod

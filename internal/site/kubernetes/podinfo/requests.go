@@ -20,9 +20,9 @@ func HasClaimTemplate(p *corev1.Pod) bool {
 	return slices.ContainsFunc(p.Spec.ResourceClaims, func(k corev1.PodResourceClaim) bool { return k.ResourceClaimTemplateName != nil })
 }
 
-// ClaimedGPUs is what a pod gets through ResourceClaims.
+// ClaimedGPUs counts the GPUs of a pod's ResourceClaims.
 type ClaimedGPUs struct {
-	GPUs   GPUCounts // the most that they can amount to
+	GPUs   GPUCounts // an upper bound
 	Opaque bool      // only kube-scheduler can choose the devices
 	Err    error     // why a claim or a template cannot be read
 }
@@ -60,8 +60,7 @@ func MayPreempt(p *corev1.Pod) bool {
 	return p.Spec.PreemptionPolicy == nil || *p.Spec.PreemptionPolicy != corev1.PreemptNever
 }
 
-// IsPlain reports whether inventory.CheckFit covers all that kube-scheduler will ask of a pod's
-// node.
+// IsPlain reports whether inventory.CheckFit covers all of kube-scheduler's filters that apply to a pod.
 func IsPlain(p *corev1.Pod) bool {
 	return !DependsOnOtherPods(p) && OtherRequests(p) == nil && len(p.Spec.Volumes)+len(p.Spec.ResourceClaims) == 0 && usesKubeScheduler(p)
 }
@@ -91,7 +90,7 @@ func IsGPU(r corev1.ResourceName) bool {
 
 // GPUsIn returns the GPU resources of a list. Most pods have none, and get nil.
 func GPUsIn(of corev1.ResourceList) (out GPUCounts) {
-	for r := range of { // order: each is set alone
+	for r := range of { // order: the iterations are independent
 		if n := Amount(of, r); n > 0 && IsGPU(r) {
 			if out == nil {
 				out = GPUCounts{}
@@ -143,7 +142,7 @@ func ProfileOf(r corev1.ResourceName) string {
 
 // ParseCount reads a number from a label, or returns 0.
 func ParseCount(label string) int64 {
-	n, _ := strconv.ParseInt(label, 10, 64) // 0 is not known
+	n, _ := strconv.ParseInt(label, 10, 64) // 0 means unknown.
 	return n
 }
 
@@ -177,7 +176,7 @@ func AffinityTo(name string) *corev1.Affinity {
 func (a GPUCounts) AddedTo(others corev1.ResourceList) corev1.ResourceList {
 	out := corev1.ResourceList{}
 	maps.Copy(out, others)
-	for r, n := range a { // order: each is set alone
+	for r, n := range a { // order: the iterations are independent
 		out[r] = *resource.NewQuantity(int64(n+Amount(others, r)), resource.DecimalSI)
 	}
 	return out

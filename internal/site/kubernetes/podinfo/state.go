@@ -93,7 +93,7 @@ func IsForeign(p *corev1.Pod) bool {
 // RunsIndefinitely reports whether a pod ends only when it is deleted.
 func RunsIndefinitely(p *corev1.Pod) bool { return p.Spec.RestartPolicy == corev1.RestartPolicyAlways }
 
-// HasPreferences reports whether a pod has wishes about its node that only kube-scheduler weighs.
+// HasPreferences reports whether a pod has affinities or spread constraints that only kube-scheduler can score.
 func HasPreferences(p *corev1.Pod) bool {
 	a := p.Spec.Affinity
 	return len(p.Spec.TopologySpreadConstraints) > 0 ||

@@ -22,7 +22,7 @@ import (
 // log. That has no offsets, and only its current file can be read. So the place to go on from is found
 // by comparing its lines with the recorded ones.
 
-// Notes that tell the user what the log cannot make up for.
+// Notes for the user about output that the kubelet's log cannot restore.
 const (
 	interrupted  = "the connection to the pod was interrupted"
 	noteDegraded = interrupted + ". Nothing is lost, but from here on output comes in whole lines, with stderr on stdout and CRLF as LF, and input is closed"
@@ -259,7 +259,8 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lines, skip int, begun [
 			return err // an unfinished line comes again in the next pass
 		}
 		recorded := count < skip
-		if seen.add(line, false); len(seen.hashes) > 0 {
+		seen.add(line, false)
+		if len(seen.hashes) > 0 {
 			if count < len(expected.hashes) && seen.hashes[0] != expected.hashes[count] {
 				return errRotated
 			}

@@ -103,17 +103,21 @@ func logError(p *corev1.Pod, err error) error {
 // no limit.
 func tailOffset(in io.Reader, lines int, last int64) (int64, error) {
 	var begins []int64 // of the last lines, the oldest first
-	buf, size, fresh := make([]byte, 64<<10), int64(0), true
+	buf := make([]byte, 64<<10)
+	size := int64(0)
+	fresh := true
 	for {
 		n, err := in.Read(buf)
 		for rest := buf[:n]; len(rest) > 0; {
 			if fresh && lines > 0 {
-				if begins = append(begins, size); len(begins) > lines {
+				begins = append(begins, size)
+				if len(begins) > lines {
 					begins = begins[1:]
 				}
 			}
 			k := bytes.IndexByte(rest, '\n') + 1
-			if fresh = k > 0; !fresh {
+			fresh = k > 0
+			if !fresh {
 				k = len(rest)
 			}
 			size, rest = size+int64(k), rest[k:]

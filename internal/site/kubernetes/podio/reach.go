@@ -92,8 +92,10 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 			return nil
 		}
 	} else {
-		said, fromErr := io.Pipe()
-		s.Err, o.Stderr, pipes = said, fromErr, append(pipes, fromErr)
+		stderr, fromErr := io.Pipe()
+		s.Err = stderr
+		o.Stderr = fromErr
+		pipes = append(pipes, fromErr)
 	}
 	ended := make(chan error, 1)
 	go func() {
@@ -165,7 +167,7 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 		return nil, err
 	}
 	url := a.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("portforward").URL()
-	line, _, err := spdy.NewDialer(upgrader, &http.Client{Transport: transport}, http.MethodPost, url).Dial(protocolForward)
+	conn, _, err := spdy.NewDialer(upgrader, &http.Client{Transport: transport}, http.MethodPost, url).Dial(protocolForward)
 	if err != nil {
 		return nil, withKubectl(err, pod, fmt.Sprintf("port-forward %s %d", pod.Name, port))
 	}
@@ -173,16 +175,16 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 	h.Set(corev1.PortHeader, strconv.Itoa(port))
 	h.Set(corev1.PortForwardRequestIDHeader, "0")
 	h.Set(corev1.StreamType, corev1.StreamTypeError)
-	fault, err := line.CreateStream(h)
+	errorStream, err := conn.CreateStream(h)
 	if err == nil {
-		fault.Close() //nolint:errcheck // the error stream is only read
+		errorStream.Close() //nolint:errcheck // the error stream is only read
 		h.Set(corev1.StreamType, corev1.StreamTypeData)
 		var data io.ReadWriteCloser
-		if data, err = line.CreateStream(h); err == nil {
-			return &forwarded{ReadWriteCloser: data, conn: line}, nil
+		if data, err = conn.CreateStream(h); err == nil {
+			return &forwarded{ReadWriteCloser: data, conn: conn}, nil
 		}
 	}
-	return nil, errors.Join(err, line.Close())
+	return nil, errors.Join(err, conn.Close())
 }
 
 // forwarded is a connection to a port of a pod.

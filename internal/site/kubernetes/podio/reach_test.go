@@ -13,8 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 )
 
-// TestNoWebSockets: a program of a cluster that refuses WebSockets is asked for by SPDY.
-func TestNoWebSockets(t *testing.T) {
+func TestStreamFallsBackToSPDY(t *testing.T) {
 	asked := make(chan string, 2)
 	a := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
 		asked <- r.Header.Get("Upgrade")

@@ -29,7 +29,7 @@ const AnnotationPort = "gpupool.dev/port"
 type Recorders struct {
 	api     *kubeapi.Client
 	archive *tasklog.Archive // nil: output is read from the kubelet only
-	life    context.Context  //nolint:containedctx // of the cluster
+	life    context.Context  // of the cluster
 	wait    *sync.WaitGroup
 
 	mu        sync.Mutex

@@ -85,7 +85,9 @@ func IsExporter(p *corev1.Pod) bool {
 // Slim is what is cached of an exporter's pod.
 func Slim(p *corev1.Pod) *corev1.Pod {
 	out := podinfo.Summary(p)
-	out.OwnerReferences, out.Spec.Volumes, out.Status.PodIP = p.OwnerReferences, p.Spec.Volumes, p.Status.PodIP
+	out.OwnerReferences = p.OwnerReferences
+	out.Spec.Volumes = p.Spec.Volumes
+	out.Status.PodIP = p.Status.PodIP
 	for _, k := range p.Spec.Containers {
 		out.Spec.Containers = append(out.Spec.Containers, corev1.Container{Image: k.Image, Ports: k.Ports})
 	}
@@ -165,7 +167,8 @@ func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time)
 			out = slices.Clone(uses)
 		}
 		for i, u := range uses {
-			if out[i].MemMiB = u.MemMiB; u.Compute < 0 || out[i].Compute < 0 {
+			out[i].MemMiB = u.MemMiB
+			if u.Compute < 0 || out[i].Compute < 0 {
 				out[i].Compute = -1
 			} else {
 				out[i].Compute = max(out[i].Compute, u.Compute)
@@ -206,7 +209,9 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	if len(e.byPod) == 0 {
 		return nil
 	}
-	on, pods, now := e.byNode(), e.pods.Started(), time.Now()
+	on := e.byNode()
+	pods := e.pods.Started()
+	now := time.Now()
 	for o, p := range e.nodes.Assignments() { // order: the server sorts them
 		var uses []dcgm.Use
 		if x, pod := on[p.Host], pods[o]; x != nil && pod != nil {
@@ -229,35 +234,35 @@ func (e *Exporters) Unmeasured() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	on, used := e.byNode(), e.busyNodes()
-	var lack, fail, mute []string
+	var missing, unreachable, unlabelled []string
 	for _, name := range e.nodes.ReadyGPUNodes() {
 		switch x := on[name]; {
 		case x == nil:
-			lack = append(lack, name)
+			missing = append(missing, name)
 		case x.err != nil:
-			fail = append(fail, name)
+			unreachable = append(unreachable, name)
 		case x.lacksPodLabels() && used[name]:
-			mute = append(mute, name)
+			unlabelled = append(unlabelled, name)
 		}
 	}
 	switch {
-	case len(lack) > 0:
-		return "no dcgm-exporter runs on " + summarizeNodes(lack) +
+	case len(missing) > 0:
+		return "no dcgm-exporter runs on " + summarizeNodes(missing) +
 			"\nhelm upgrade -i dcgm-exporter dcgm-exporter --repo https://nvidia.github.io/dcgm-exporter/helm-charts --namespace nvidia --create-namespace --set serviceMonitor.enabled=false"
-	case len(fail) > 0:
-		x := on[fail[0]]
-		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", summarizeNodes(fail), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
-	case len(mute) > 0:
-		p := on[mute[0]].pod
+	case len(unreachable) > 0:
+		x := on[unreachable[0]]
+		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", summarizeNodes(unreachable), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
+	case len(unlabelled) > 0:
+		p := on[unlabelled[0]].pod
 		kind := "pod/" + p.Name
 		if o := metav1.GetControllerOf(p); o != nil {
 			kind = strings.ToLower(o.Kind) + "/" + o.Name
 		}
 		variables := "DCGM_EXPORTER_KUBERNETES=true"
-		if e.nodes.UsesDRA(mute[0]) {
+		if e.nodes.UsesDRA(unlabelled[0]) {
 			variables += " KUBERNETES_ENABLE_DRA=true"
 		}
-		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s", summarizeNodes(mute), p.Namespace, kind, variables)
+		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s", summarizeNodes(unlabelled), p.Namespace, kind, variables)
 	}
 	return ""
 }

@@ -18,9 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-// TestUseIsKnownLate: a GPU idles once an exporter has said so for a minute. Until then, and where anything is
-// missing, that is not known.
-func TestUseIsKnownLate(t *testing.T) {
+func TestUtilisationNeedsAFullWindow(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	const pod = "research/notebook-0"
 	use := func(compute ...float64) (out []dcgm.Use) {
@@ -37,12 +35,12 @@ func TestUseIsKnownLate(t *testing.T) {
 		later time.Duration
 		want  string
 	}{
-		{"too few looks", [][]dcgm.Use{idle, idle, idle}, 0, 0, "[]"},
+		{"too few scrapes", [][]dcgm.Use{idle, idle, idle}, 0, 0, "[]"},
 		{"it idles", [][]dcgm.Use{idle, idle, idle, idle}, 0, 0, "[0]"},
-		{"busy in one look", [][]dcgm.Use{idle, use(0.9), idle, idle}, 0, 0, "[0.9]"},
+		{"busy in one scrape", [][]dcgm.Use{idle, use(0.9), idle, idle}, 0, 0, "[0.9]"},
 		{"busy before that", [][]dcgm.Use{use(0.9), idle, idle, idle, idle}, 0, 0, "[0]"},
-		{"one look lacks it", [][]dcgm.Use{idle, idle, {}, idle}, 0, 0, "[]"},
-		{"one look does not know", [][]dcgm.Use{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
+		{"one scrape lacks it", [][]dcgm.Use{idle, idle, {}, idle}, 0, 0, "[]"},
+		{"one scrape does not know", [][]dcgm.Use{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
 		{"one answer is missing", [][]dcgm.Use{idle, idle, idle, nil, idle}, 0, 0, "[0]"},
 		{"it does not answer any more", [][]dcgm.Use{idle, idle, idle, idle, nil, nil, nil}, 0, time.Second, "[]"},
 		{"it has more GPUs than it should", [][]dcgm.Use{use(0, 0), use(0, 0), use(0, 0), use(0, 0)}, 0, 0, "[]"},

@@ -87,7 +87,7 @@ func inputs() []input {
 type cluster struct {
 	*controlplane.Plane
 	t     *testing.T
-	ctx   context.Context //nolint:containedctx // It bounds the one test.
+	ctx   context.Context // It bounds the one test.
 	admin *kubernetes.Asker
 }
 

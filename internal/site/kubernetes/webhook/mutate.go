@@ -152,14 +152,16 @@ func (p *patch) requestClaims(pod *corev1.Pod, claimed []string) {
 	podClaims := len(pod.Spec.ResourceClaims)
 	for i := range pod.Spec.Containers {
 		container := &pod.Spec.Containers[i]
-		path, containerClaims := fmt.Sprintf("/spec/containers/%d/resources/", i), len(container.Resources.Claims)
+		path := fmt.Sprintf("/spec/containers/%d/resources/", i)
+		containerClaims := len(container.Resources.Claims)
 		for j, name := range claimed {
 			if !requests(container, name) {
 				continue
 			}
 			count := container.Resources.Limits[corev1.ResourceName(name)]
 			_, device, _ := strings.Cut(name, "/")
-			claim, template := fmt.Sprintf("gpupool-%d-%d", i, j), "held-by-gpupool."+count.String()+"."+device
+			claim := fmt.Sprintf("gpupool-%d-%d", i, j)
+			template := "held-by-gpupool." + count.String() + "." + device
 			p.remove(path + "limits/" + escape(name))
 			p.remove(path + "requests/" + escape(name))
 			p.appendTo(path+"claims", containerClaims, corev1.ResourceClaim{Name: claim})

@@ -103,7 +103,8 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 // listen opens the webhook's port, and sets s.host and s.endpoint.
 func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	if s.o.PodPort != "" {
-		s.host, s.endpoint.Service = name+"."+namespace+".svc", &serviceRef{namespace, name, path, 443}
+		s.host = name + "." + namespace + ".svc"
+		s.endpoint.Service = &serviceRef{namespace, name, path, 443}
 		return new(net.ListenConfig).Listen(ctx, "tcp", ":"+s.o.PodPort)
 	}
 	address := s.o.Address
@@ -114,8 +115,8 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.host, _, _ = net.SplitHostPort(address)   // Listen has parsed it.
-	port := listener.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // It is a TCP listener.
+	s.host, _, _ = net.SplitHostPort(address) // Listen has parsed it.
+	port := listener.Addr().(*net.TCPAddr).Port
 	s.endpoint.URL = "https://" + net.JoinHostPort(s.host, strconv.Itoa(port)) + path
 	return listener, nil
 }
@@ -128,7 +129,7 @@ func localAddress(ctx context.Context, host string) string {
 		return "127.0.0.1"
 	}
 	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).IP.String() //nolint:forcetypeassert // It is a UDP socket.
+	return conn.LocalAddr().(*net.UDPAddr).IP.String()
 }
 
 // Lead points the API server at this replica. Replicas outside the cluster have no Service in

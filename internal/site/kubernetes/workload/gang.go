@@ -13,16 +13,16 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// Unknown is the value of Gang.Wanted for an owner that does not say how many pods it wants.
+// Unknown is the value of Gang.Wanted for an owner without a replica count.
 const Unknown = -1
 
-// AnnotationGang on a pod says how many pods start together, in place of what its owner says.
+// AnnotationGang on a pod overrides the gang size that is derived from its owner.
 const AnnotationGang = "gpupool.dev/gang"
 
 // Gang is the GPU pods of a workload that start together.
 type Gang struct {
 	Unit   string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
-	Name   string // tells the gangs of one unit apart; neither has a space
+	Name   string // unique within the unit; neither contains a space
 	Size   int    // pods that start together; 0 for a Cohort
 	Wanted int    // pods that the owner wants now under this Name, or Unknown
 
@@ -30,7 +30,7 @@ type Gang struct {
 	Elastic   bool // Size is a minimum, and further pods are scheduled one by one
 	Declared  bool // Size is from AnnotationGang, and further pods form further gangs
 	Staggered bool // some of its pods are created only once others run
-	Cohort    bool // nothing says what its size is, so it is the pods that appear together
+	Cohort    bool // its size is unknown, so pods that are created together form the gang
 	Guessed   bool // it is a plain Job, whose pods may just as well be independent
 	RunsOnce  bool // a pod that has succeeded still counts as one of Wanted
 	Partial   bool // its unit needs another gang at the same time
@@ -49,7 +49,8 @@ type Role struct {
 
 func alone() Gang { return Gang{Size: 1, Wanted: Unknown} }
 
-// Pod is what a pod of the role requests. The API server defaults requests to limits in pods, but not in templates.
+// Pod returns a pod of the role with its requests filled in. The API server defaults requests to limits in pods,
+// but not in templates.
 func (r Role) Pod() *corev1.Pod {
 	p := &corev1.Pod{ObjectMeta: r.Template.ObjectMeta, Spec: *r.Template.Spec.DeepCopy()}
 	for _, all := range [][]corev1.Container{p.Spec.InitContainers, p.Spec.Containers} {
@@ -151,7 +152,11 @@ func (g Gang) Split() Gang {
 func (g Gang) declared(p *corev1.Pod) Gang {
 	n, err := strconv.Atoi(p.Annotations[AnnotationGang])
 	if err == nil && n > 0 && n != g.Size {
-		g.Size, g.Declared, g.Whole, g.Elastic, g.Cohort = n, true, false, false, false
+		g.Size = n
+		g.Declared = true
+		g.Whole = false
+		g.Elastic = false
+		g.Cohort = false
 	}
 	g.Guessed = g.Guessed && n <= 0
 	g.Staggered = g.Staggered && (g.Size > 1 || g.Partial)

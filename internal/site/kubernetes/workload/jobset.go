@@ -58,7 +58,7 @@ func (x *jobSet) Gang(p *corev1.Pod, below Gang) Gang {
 			r.Min = completions * valueOr(j.Replicas, 1)
 			r.Wanted = r.Min
 			roles = append(roles, r)
-		} else if j.Name == mine { // its pods take turns, and each Job counts its own
+		} else if j.Name == mine { // Its pods do not all run at once, so each Job is its own unit.
 			below.Unit = p.Labels["batch.kubernetes.io/job-name"]
 			return below
 		}

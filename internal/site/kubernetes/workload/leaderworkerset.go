@@ -35,7 +35,9 @@ func (x *leaderWorkerSet) Gang(p *corev1.Pod, below Gang) Gang {
 		{Name: "leader", Min: 1, Wanted: 1, Template: cmp.Or(t.LeaderTemplate, &t.WorkerTemplate)},
 		{Name: "worker", Min: workers, Wanted: workers, Template: &t.WorkerTemplate},
 	}, mine)
-	g.Unit, g.Whole, g.Staggered = "group"+p.Labels[labelGroupIndex], false, true
+	g.Unit = "group" + p.Labels[labelGroupIndex]
+	g.Whole = false
+	g.Staggered = true
 	// below is the StatefulSet of the leaders, which has more replicas than the spec during a surge.
 	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), below.Wanted) {
 		g.Wanted = 0

@@ -85,7 +85,8 @@ func Decode(text []byte) (*Object, error) {
 	}
 	x.Metadata.ManagedFields = nil
 	x.kind = newKind(x.TypeMeta)
-	if x.known = x.kind != nil && json.Unmarshal(text, x.kind) == nil; !x.known {
+	x.known = x.kind != nil && json.Unmarshal(text, x.kind) == nil
+	if !x.known {
 		x.kind = &unknown{}
 		json.Unmarshal(text, x.kind) //nolint:errcheck // fields of another type are left out
 	}
@@ -115,7 +116,7 @@ func (x *Object) ResumeField() []string {
 	return x.kind.SuspendField()
 }
 
-// Of follows a pod's controllers upwards. It reads again those that were last read before since.
+// Of follows a pod's controllers upwards. Cache entries older than since are refreshed.
 func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
 	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: alone()}
 	var top, definer *Object
@@ -130,8 +131,12 @@ func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Worklo
 		if x.known || depth == 0 && !x.forbidden && !x.gone {
 			w.Gang, definer = x.kind.Gang(p, w.Gang), x
 		}
-		if w.Name = ref.Kind + "/" + ref.Name; ref.Kind != "CronJob" { // each of its Jobs ends by itself
-			w.Path, w.UID, w.State, top = x.path, ref.UID, x.State(), x
+		w.Name = ref.Kind + "/" + ref.Name
+		if ref.Kind != "CronJob" { // each of its Jobs ends by itself
+			w.Path = x.path
+			w.UID = ref.UID
+			w.State = x.State()
+			top = x
 			w.Ref = corev1.ObjectReference{APIVersion: ref.APIVersion, Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name, UID: ref.UID}
 		}
 		ref = metav1.GetControllerOfNoCopy(&x.Metadata)
@@ -140,7 +145,8 @@ func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Worklo
 		w.Gang.Unit = definer.Metadata.Name + w.Gang.Unit
 		w.Gang.Guessed = false
 	}
-	if w.Gang = w.Gang.declared(p); w.Gang.Whole && top != nil {
+	w.Gang = w.Gang.declared(p)
+	if w.Gang.Whole && top != nil {
 		w.SuspendField = top.kind.SuspendField()
 	}
 	return w, nil
@@ -194,7 +200,8 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 	return x, nil
 }
 
-// read keeps what was known of an object that is gone, so that its pods can still be traced to the owners above it.
+// read fetches and caches an owner. A deleted one keeps its cached fields, so that its pods can still be traced to
+// the owners above it.
 func (c *Owners) read(ctx context.Context, namespace, at string, uid types.UID) (*Object, error) {
 	began := time.Now()
 	text, err := c.get(ctx, at)
@@ -234,7 +241,7 @@ func groupPath(version string) string {
 	return "/api/" + version
 }
 
-// resource is what a kind is called in paths.
+// resource returns the plural name of a kind in API paths.
 func (c *Owners) resource(ctx context.Context, version, kind string) (string, error) {
 	c.mu.Lock()
 	name := c.resources[version+"/"+kind]

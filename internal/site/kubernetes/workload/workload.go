@@ -1,10 +1,9 @@
-// Package workload says what a pod's controllers want: which pods form a gang, how many there will be, how to
-// suspend them, and whether they have ended. It reads owners as JSON and imports no operator's code.
+// Package workload interprets a pod's controllers: which pods form a gang, how many there will be, how to suspend
+// them, and whether they have ended. It reads owners as JSON and imports no operator's code.
 //
-// To support another operator, implement Kind, add a row to the table in kinds.go, and grant access
-// in deploy/kubernetes/rights.yaml, which the Helm chart includes. Admission gates pods, whoever
-// owns them, and needs no change. Each owner is read once for all pods that it creates within a few
-// seconds.
+// To support another operator, implement Kind, add a row to the table in kinds.go, and grant access in
+// deploy/kubernetes/rights.yaml, which the Helm chart includes. Admission gates pods regardless of their owner,
+// and needs no change. Each owner is read once for all pods that it creates within a few seconds.
 package workload
 
 import (
@@ -18,7 +17,7 @@ import (
 
 // Kind is a controller's object, decoded from its JSON.
 type Kind interface {
-	// Gang returns the gang of one of its pods. below is what the owners between the two have found.
+	// Gang returns the gang of one of its pods. below is the result of the next lower owner in the chain.
 	Gang(p *corev1.Pod, below Gang) Gang
 	// SuspendField is the path of the boolean that suspends it, or nil if it cannot be suspended.
 	SuspendField() []string
@@ -26,7 +25,7 @@ type Kind interface {
 	State() State
 }
 
-// State is what has become of a workload.
+// State is the lifecycle phase of a workload.
 type State int
 
 // The states of a workload. Only an active one creates pods.
@@ -90,7 +89,7 @@ func SuspendPatch(field []string, on, resumes bool) []byte {
 		value = map[string]any{name: value}
 	}
 	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{AnnotationSuspended: note}}, field[0]: value}
-	text, _ := json.Marshal(patch) //nolint:errchkjson // maps of strings and booleans
+	text, _ := json.Marshal(patch) // maps of strings and booleans
 	return text
 }
 

@@ -16,13 +16,14 @@ func (s *Scheduler) Memory(name string) (memory cost.Model, failing bool) {
 	return m.memory(), m.failures > 0
 }
 
-// recall adopts what an earlier scheduler learned about the model. It also books an engine by its
+// restoreLearned adopts what an earlier scheduler learned about the model. It also books an engine by its
 // estimate if that started before the model's files were there, and nothing has measured it since.
-func (m *model) recall() {
+func (m *model) restoreLearned() {
 	m.measuredMiB = cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB)
 	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytes)
 	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.BusyTokens)
-	m.minKVMiB, m.maxKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB), cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
+	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)
+	m.maxKVMiB = cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
 	for _, e := range m.engines {
 		if base := m.memory().BaseMiB(); e.ready && e.awakeMiB == 0 && e.kvMiB > 0 && base > 0 && !e.retired {
 			e.awakeMiB = min(base+e.kvMiB, e.worker.GPUMiB)
