@@ -143,7 +143,7 @@ func (e *Endpoint) provision(class string) {
 	next := m.Class
 	next.Secrets = e.workerSecrets(next)
 	for _, guest := range e.models { // order: a maximum
-		if guest.Base == "" && guest.CanJoin(m) {
+		if guest.CanJoin(m) {
 			next.HostMiB = max(next.HostMiB, guest.Memory.HostMiBPerGPU())
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Command is how an engine is started.
@@ -91,7 +91,7 @@ func (c *Command) offer(spelling string, values ...string) bool {
 
 // setDefault sets a variable, unless the user did.
 func (c *Command) setDefault(name, value string) {
-	c.Env = append(c.Env, name+"="+cmp.Or(hub.Getenv(c.Env, name), value))
+	c.Env = append(c.Env, name+"="+cmp.Or(program.Getenv(c.Env, name), value))
 }
 
 // formatShare writes part/whole as a fraction that the engines accept, rounded down.

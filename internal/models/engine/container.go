@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Container describes a command that starts its engine through docker, podman or nerdctl. The engine's
@@ -70,7 +70,7 @@ func (c *Container) Prepare(command *Command, label, key string) bool {
 		return false
 	}
 	options := []string{"--label", label}
-	if devices := hub.Getenv(command.Env, "GPUPOOL_GPU_UUIDS"); devices != "" {
+	if devices := program.Getenv(command.Env, "GPUPOOL_GPU_UUIDS"); devices != "" {
 		options = append(options, "-e", "CUDA_VISIBLE_DEVICES="+devices)
 	}
 	for _, name := range []string{"API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"} { // By name, so that ps does not show the key.

@@ -62,7 +62,7 @@ type Kind struct {
 	// Sleep frees the engine's GPU memory, and Wake takes it back. Running requests survive only if it Pauses.
 	Sleep, Wake func(ctx context.Context, c *Client, can Abilities) error
 
-	// Requests counts the requests that are running or queued.
+	// Requests counts the requests that are running or queued. Only kinds that sleep need it.
 	Requests func(ctx context.Context, c *Client) (int, error)
 
 	// Usage reads the engine's load from one scrape of its metrics. It fails if they lack the KV cache's gauge.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 var (
@@ -40,7 +41,7 @@ func (c *Command) programPath() string {
 
 // extendPath lets an engine find the programs beside its own, such as the ninja with which it compiles kernels.
 func (c *Command) extendPath() {
-	dir, path := filepath.Dir(c.programPath()), hub.Getenv(c.Env, "PATH")
+	dir, path := filepath.Dir(c.programPath()), program.Getenv(c.Env, "PATH")
 	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
 		c.Env = append(c.Env, "PATH="+dir+":"+path)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 func TestShellEnvHasTheToolchainAndNoSecret(t *testing.T) {
@@ -26,10 +26,10 @@ func TestEngineFindsTheProgramsOfItsVirtualenv(t *testing.T) {
 	if err := errors.Join(os.WriteFile(venv+"/vllm", nil, 0o700), os.Symlink(venv+"/vllm", links+"/vllm"), os.Symlink("/bin/sh", venv+"/python")); err != nil {
 		t.Fatal(err)
 	}
-	for _, program := range []string{"vllm", venv + "/vllm", venv + "/python"} {
-		c, err := vLLM().Prepare(Command{Args: []string{program}, Env: []string{"PATH=" + links}}, Setup{})
-		if got := hub.Getenv(c.Env, "PATH"); err != nil || got != venv+":"+links {
-			t.Errorf("%s: got %s, %v", program, got, err)
+	for _, name := range []string{"vllm", venv + "/vllm", venv + "/python"} {
+		c, err := vLLM().Prepare(Command{Args: []string{name}, Env: []string{"PATH=" + links}}, Setup{})
+		if got := program.Getenv(c.Env, "PATH"); err != nil || got != venv+":"+links {
+			t.Errorf("%s: got %s, %v", name, got, err)
 		}
 	}
 }

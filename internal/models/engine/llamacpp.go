@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // llamaCPP is llama.cpp's llama-server. Its key covers everything but its health and its list of models.
@@ -43,9 +43,6 @@ func llamaCPP() Kind {
 			}
 			c.getJSON(ctx, "/props", &props) //nolint:errcheck // the version is only shown
 			return Abilities{Version: props.Build}
-		},
-		Requests: func(ctx context.Context, c *Client) (int, error) {
-			return c.sumMetrics(ctx, "llamacpp:requests_processing", "llamacpp:requests_deferred")
 		},
 		LoadAdapter:  findLlamaAdapter,
 		adapterPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
@@ -82,7 +79,7 @@ func composeLlamaCPP(c *Command, r Recipe) {
 func prepareLlamaCPP(c *Command, s Setup) error {
 	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
 	if !c.user.has("--port") { // With both, it logs a warning.
-		c.setDefault("LLAMA_ARG_PORT", hub.Getenv(c.Env, "PORT"))
+		c.setDefault("LLAMA_ARG_PORT", program.Getenv(c.Env, "PORT"))
 	}
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
@@ -133,7 +130,7 @@ func withLlamaEnv(f flags, env []string) flags {
 		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
 		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"}, {"KV_UNIFIED", "-kvu"},
 	} {
-		if value := hub.Getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
+		if value := program.Getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
 			options = append(options, flag{v[1], []string{value}})
 		}
 	}

@@ -11,8 +11,8 @@ import (
 
 // Usage is the load of an engine, over all its data-parallel replicas.
 type Usage struct {
-	KV               float64 // share of the KV cache that running requests hold, from 0 to 1; cached prefixes count as free
-	Running, Waiting int
+	KV      float64 // share of the KV cache that running requests hold, from 0 to 1; cached prefixes count as free
+	Waiting int
 
 	// Prompt tokens since the engine started, and those that it found in its cache, on the GPU or in host memory.
 	PrefixQueries, PrefixHits int64
@@ -84,7 +84,6 @@ func vllmUsage(ctx context.Context, c *Client) (Usage, error) {
 	m, err := c.scrape(ctx, gauges...)
 	return Usage{
 		KV:            m.share(gauges...),
-		Running:       int(m.sum("vllm:num_requests_running")),
 		Waiting:       int(m.sum("vllm:num_requests_waiting")),
 		PrefixQueries: int64(cmp.Or(m.sum("vllm:prefix_cache_queries_total"), m.sum("vllm:gpu_prefix_cache_queries_total"))),
 		PrefixHits: int64(cmp.Or(m.sum("vllm:prefix_cache_hits_total", "vllm:external_prefix_cache_hits_total"),
@@ -97,7 +96,6 @@ func sglangUsage(ctx context.Context, c *Client) (Usage, error) {
 	m, err := c.scrape(ctx, "sglang:token_usage")
 	return Usage{
 		KV:            m.share("sglang:token_usage"),
-		Running:       int(m.sum("sglang:num_running_reqs")),
 		Waiting:       int(m.sum("sglang:num_queue_reqs")),
 		PrefixQueries: int64(m.sum("sglang:prompt_tokens_total")),
 		PrefixHits:    int64(m.sum("sglang:cached_tokens_total")),

@@ -22,22 +22,22 @@ vllm:num_requests_waiting_by_reason{reason="capacity"} 4
 vllm:prefix_cache_queries_total 1e+03
 vllm:prefix_cache_hits_total 100
 vllm:external_prefix_cache_queries_total 900
-vllm:external_prefix_cache_hits_total 600`, Usage{0.5, 3, 4, 1000, 700}},
+vllm:external_prefix_cache_hits_total 600`, Usage{0.5, 4, 1000, 700}},
 		{"old names", "vllm", `vllm:gpu_cache_usage_perc 0.5
 vllm:gpu_prefix_cache_queries_total 10
-vllm:gpu_prefix_cache_hits_total 5`, Usage{0.5, 0, 0, 10, 5}},
+vllm:gpu_prefix_cache_hits_total 5`, Usage{0.5, 0, 10, 5}},
 		{"both names", "vllm", `vllm:gpu_cache_usage_perc 0.5
 vllm:kv_cache_usage_perc 0.5
 vllm:gpu_prefix_cache_queries_total 10
 vllm:prefix_cache_queries_total 10
 vllm:gpu_prefix_cache_hits_total 5
-vllm:prefix_cache_hits_total 5`, Usage{0.5, 0, 0, 10, 5}},
+vllm:prefix_cache_hits_total 5`, Usage{0.5, 0, 10, 5}},
 		{"SGLang", "sglang", `sglang:token_usage{tp_rank="0"} 0.5
 sglang:num_running_reqs 1
 sglang:num_queue_reqs 2
 sglang:prompt_tokens_total 10
 sglang:cached_tokens_total{cache_source="device"} 3
-sglang:cached_tokens_total{cache_source="host"} 4`, Usage{0.5, 1, 2, 10, 7}},
+sglang:cached_tokens_total{cache_source="host"} 4`, Usage{0.5, 2, 10, 7}},
 		{"no gauge", "vllm", "vllm:num_requests_running 0", Usage{}},
 		{"not a number", "vllm", "vllm:kv_cache_usage_perc NaN", Usage{}},
 	} {

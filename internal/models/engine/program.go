@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // LookPath finds a program as a shell in the directory dir would. It searches the PATH of env, and then
@@ -21,7 +21,7 @@ func LookPath(name, dir string, env []string) (string, error) {
 		return name, checkExecutable(name)
 	}
 	var searched []string
-	for _, entry := range slices.Concat(filepath.SplitList(hub.Getenv(env, "PATH")), filepath.SplitList(os.Getenv("PATH"))) {
+	for _, entry := range slices.Concat(filepath.SplitList(program.Getenv(env, "PATH")), filepath.SplitList(os.Getenv("PATH"))) {
 		if !filepath.IsAbs(entry) || slices.Contains(searched, entry) {
 			continue
 		}

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Recipe is what decides the command for a model whose owner gives none.
@@ -53,7 +53,7 @@ func (c *Command) guess(option, value string) {
 
 // dropGuesses removes the guesses that an earlier start rejected, and marks the others as optional.
 func (c *Command) dropGuesses() {
-	guesses := " " + hub.Getenv(c.Env, guessesVariable) + " "
+	guesses := " " + program.Getenv(c.Env, guessesVariable) + " "
 	for i := len(c.Args) - 2; i > 0; i-- {
 		switch option := c.Args[i]; {
 		case !isOption(option) || i+1 == len(c.Args) || !strings.Contains(guesses, " "+option+" "+c.Args[i+1]+" "):

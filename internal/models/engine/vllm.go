@@ -3,15 +3,15 @@ package engine
 import (
 	"cmp"
 	"context"
-	_ "embed" // guard.py
+	_ "embed"
 	"errors"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 //go:embed guard.py
@@ -90,7 +90,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	}
 	c.Files = map[string]string{"gpupool_guard.py": guard}
 	path := c.Dir
-	if inherited := hub.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
+	if inherited := program.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
 		path += string(os.PathListSeparator) + inherited
 	}
 	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
@@ -124,10 +124,10 @@ func prepareVLLMSleep(c *Command) {
 	c.offer("--mm-processor-cache-gb", "0")
 
 	name := "PYTORCH_CUDA_ALLOC_CONF" // It overrides the newer name.
-	if hub.Getenv(c.Env, name) == "" && hub.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
+	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := hub.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.Without, ExactPinning) {
+	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.Without, ExactPinning) {
 		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+ExactPinning+":1", ","))
 		c.Optional = append(c.Optional, ExactPinning)
 	}

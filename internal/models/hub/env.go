@@ -7,25 +7,17 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-)
 
-// Getenv finds a variable in a list of KEY=VALUE.
-func Getenv(env []string, name string) string {
-	for _, entry := range slices.Backward(env) { // the last entry wins, as in os/exec
-		if value, ok := strings.CutPrefix(entry, name+"="); ok {
-			return value
-		}
-	}
-	return ""
-}
+	"github.com/gpupool/gpupool/internal/site/program"
+)
 
 // resolveDir resolves the first candidate whose variable is set. A candidate is VARIABLE or VARIABLE/SUBPATH.
 func resolveDir(env []string, candidates ...string) string {
 	for _, candidate := range candidates {
 		variable, below, _ := strings.Cut(candidate, "/")
-		dir := os.Expand(Getenv(env, variable), func(name string) string { return Getenv(env, name) })
+		dir := os.Expand(program.Getenv(env, variable), func(name string) string { return program.Getenv(env, name) })
 		if rest, ok := strings.CutPrefix(dir, "~/"); ok {
-			dir = filepath.Join(Getenv(env, "HOME"), rest)
+			dir = filepath.Join(program.Getenv(env, "HOME"), rest)
 		}
 		if dir != "" {
 			return filepath.Join(dir, below)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // ErrUnreachable means that the hub was not asked or did not answer, so a cached copy is the best there is.
@@ -74,10 +75,10 @@ func (b watchedBody) Read(p []byte) (int, error) {
 }
 
 func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to int64) (_ http.Header, copied int64, _ error) {
-	if slices.Contains([]string{"1", "true", "yes", "on"}, strings.ToLower(Getenv(r.env, "HF_HUB_OFFLINE"))) {
+	if slices.Contains([]string{"1", "true", "yes", "on"}, strings.ToLower(program.Getenv(r.env, "HF_HUB_OFFLINE"))) {
 		return nil, 0, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)
 	}
-	idle, _ := time.ParseDuration(Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // Anything else means the default.
+	idle, _ := time.ParseDuration(program.Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // Anything else means the default.
 	idle = cmp.Or(max(idle, 0), 10*time.Second)
 	if to == anyLength { // The API may think for longer than a file server.
 		idle = max(idle, 20*time.Second)
@@ -92,7 +93,7 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 		return nil, 0, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
 	}
 	saved, _ := os.ReadFile(resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
-	if token := strings.TrimSpace(cmp.Or(Getenv(r.env, "HF_TOKEN"), Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
+	if token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	if from > 0 {

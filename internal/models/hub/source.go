@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Source names a model on the hub.
@@ -39,5 +40,5 @@ func ParseSource(text string, env []string) (s Source, ok bool) {
 }
 
 func site(env []string) string {
-	return strings.TrimSuffix(cmp.Or(Getenv(env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
+	return strings.TrimSuffix(cmp.Or(program.Getenv(env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
 }

@@ -57,21 +57,18 @@ func (p *process) startRelay() error {
 	return nil
 }
 
+// forward ends both directions when either ends.
 func forward(client net.Conn, address string) {
 	defer client.Close()
 	upstream, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(context.Background(), "tcp", address)
 	if err != nil {
 		return
 	}
-	defer upstream.Close()
-	done := make(chan struct{}, 2)
-	pipe := func(to, from net.Conn) {
-		io.Copy(to, from) //nolint:errcheck // either side may leave at any time
-		done <- struct{}{}
-	}
-	go pipe(upstream, client)
-	go pipe(client, upstream)
-	<-done
+	go func() {
+		defer upstream.Close()
+		io.Copy(upstream, client) //nolint:errcheck // Either side may leave at any time.
+	}()
+	io.Copy(client, upstream) //nolint:errcheck // as above
 }
 
 // runStopCommand runs the model's own way of stopping its engine.

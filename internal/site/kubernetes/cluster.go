@@ -251,9 +251,12 @@ func newInformer[T runtime.Object](from *rest.RESTClient, resource string, kind 
 
 // trimObject drops the fields that gpupool never reads, before the informer caches an object.
 func trimObject(x any) (any, error) {
+	if object, ok := x.(metav1.Object); ok {
+		object.SetManagedFields(nil)
+	}
 	switch x := x.(type) {
 	case *corev1.Node:
-		x.ManagedFields, x.Status.Images = nil, nil
+		x.Status.Images = nil
 	case *corev1.Pod:
 		if utilisation.IsExporter(x) && podinfo.GPUsOf(x) == nil {
 			return utilisation.Slim(x), nil
@@ -267,25 +270,23 @@ func trimObject(x any) (any, error) {
 				kept = append(kept, v)
 			}
 		}
-		x.ManagedFields, x.Spec.Volumes = nil, kept
+		x.Spec.Volumes = kept
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
 				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, StdinOnce: k.StdinOnce, TTY: k.TTY, Ports: k.Ports}
 			}
 		}
 	case *corev1.PersistentVolume:
-		x.ManagedFields = nil
 		x.Annotations = nil
 		x.Spec = corev1.PersistentVolumeSpec{NodeAffinity: x.Spec.NodeAffinity}
 	case *corev1.PersistentVolumeClaim:
-		x.ManagedFields, x.Status = nil, corev1.PersistentVolumeClaimStatus{}
+		x.Status = corev1.PersistentVolumeClaimStatus{}
 	case *resourcev1.ResourceSlice:
-		x.ManagedFields = nil
 		if x.Spec.Driver != podinfo.ClassGPU {
 			x.Spec.Devices = nil
 		}
 	case *resourcev1.ResourceClaim:
-		x.ManagedFields, x.Spec = nil, resourcev1.ResourceClaimSpec{}
+		x.Spec = resourcev1.ResourceClaimSpec{}
 	}
 	return x, nil
 }

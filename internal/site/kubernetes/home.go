@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"context"
+	"net/http"
 	"slices"
 	"strconv"
 
@@ -49,7 +50,6 @@ func (c *Cluster) usesHostFS(s runner.Spec) bool {
 
 // applyHostFS changes a pod to run in its node's file system.
 func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
-	root, follow, mode := int64(0), corev1.MountPropagationHostToContainer, int32(0o400) // homes may be mounted later
 	p.Annotations[podinfo.AnnotationHome] = "true"
 	p.Spec.HostPID = true
 	p.Spec.HostNetwork = true
@@ -57,7 +57,7 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	p.Spec.Volumes = []corev1.Volume{
 		{Name: "node", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}},
 		{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}, // so that a killed Slurm job leaves no files
-		{Name: homePacked, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: &mode}}},
+		{Name: homePacked, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: new(int32(0o400))}}},
 	}
 	k := &p.Spec.Containers[0]
 	k.Image = cmp.Or(c.o.Image, homeImage)
@@ -67,14 +67,17 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	for _, word := range c.o.Home.enter(homeBegin) {
 		k.Command = append(k.Command, podinfo.EscapeVariables(word))
 	}
-	k.VolumeMounts = []corev1.VolumeMount{{Name: "node", MountPath: "/node", MountPropagation: &follow}, {Name: homePacked, MountPath: "/gpupool", ReadOnly: true}}
-	k.VolumeMounts = append(k.VolumeMounts, corev1.VolumeMount{Name: "scratch", MountPath: "/node" + program.PodScratch})
+	k.VolumeMounts = []corev1.VolumeMount{
+		{Name: "node", MountPath: "/node", MountPropagation: new(corev1.MountPropagationHostToContainer)}, // Homes may be mounted later.
+		{Name: homePacked, MountPath: "/gpupool", ReadOnly: true},
+		{Name: "scratch", MountPath: "/node" + program.PodScratch},
+	}
 	if s.Gang.Port != 0 {
 		p.Annotations[podio.AnnotationPort] = strconv.Itoa(s.Gang.Port)
 	}
 	// The profiles would only forbid what the user may do on the node anyway.
 	k.SecurityContext.SeccompProfile.Type, k.SecurityContext.AppArmorProfile = corev1.SeccompProfileTypeUnconfined, &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
-	k.SecurityContext.RunAsUser = &root
+	k.SecurityContext.RunAsUser = new(int64(0))
 	k.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
 }
 
@@ -85,10 +88,7 @@ func (c *Cluster) createSecret(ctx context.Context, p *corev1.Pod, packed map[st
 	}}
 	return kubeapi.Retry(ctx, func() error {
 		err := c.api.Post().Namespace(x.Namespace).Resource("secrets").Body(&x).Do(ctx).Error()
-		if apierrors.IsAlreadyExists(err) {
-			return nil
-		}
-		return err
+		return kubeapi.IgnoreStatus(err, http.StatusConflict)
 	})
 }
 

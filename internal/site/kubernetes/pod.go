@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -26,10 +25,7 @@ func (c *Cluster) podName(id runner.ID) string {
 // podFor builds the pod of a task's member. It is pinned by node affinity, so kube-scheduler still
 // checks that it fits.
 func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
-	limits := podinfo.Quantities(s.CPUMilli, s.MemoryMiB)
-	for r, n := range c.nodes.LimitsFor(s.Host, s.Devices) { // order: the iterations are independent
-		limits[r] = *resource.NewQuantity(int64(n), resource.DecimalSI)
-	}
+	limits := c.nodes.LimitsFor(s.Host, s.Devices).AddedTo(podinfo.Quantities(s.CPUMilli, s.MemoryMiB))
 	no, streams := false, podio.StreamsOf(s)
 	k := corev1.Container{
 		Name: podinfo.ContainerName, Image: cmp.Or(s.Image, c.o.Image), WorkingDir: s.Dir, Resources: corev1.ResourceRequirements{Limits: limits},

@@ -184,9 +184,7 @@ func (in *Intake) nextSize(name string, g *group) int {
 		return 0
 	case g.Gang.Cohort:
 		return free
-	case g.Gang.Elastic:
-		size = max(1, size-in.placesIn(g))
-	case !g.Gang.Declared && size > 1 && len(g.tasks) > 0: // the gang has grown, or a pod is back that was thought done
+	case g.Gang.Elastic, !g.Gang.Declared && size > 1 && len(g.tasks) > 0: // Pods that the existing tasks cover do not count again.
 		size = max(1, size-in.placesIn(g))
 	}
 	switch {

@@ -93,7 +93,8 @@ func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
 	var leased podinfo.Load
 	for _, r := range inv.residents[n.Name] { // order: sums
-		free = podinfo.Load{CPUMilli: free.CPUMilli - r.CPUMilli, Bytes: free.Bytes - r.Bytes}
+		free.CPUMilli -= r.CPUMilli
+		free.Bytes -= r.Bytes
 		p, assigned := inv.assignments[r.owner]
 		if !assigned || p.Host != n.Name {
 			continue
@@ -101,7 +102,8 @@ func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 		if p.budget != nil {
 			r.Load = podinfo.Load{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), Bytes: min(r.Bytes, p.budget.Bytes)}
 		}
-		leased = podinfo.Load{CPUMilli: leased.CPUMilli + r.CPUMilli, Bytes: leased.Bytes + r.Bytes}
+		leased.CPUMilli += r.CPUMilli
+		leased.Bytes += r.Bytes
 	}
 	return podinfo.Load{CPUMilli: max(0, free.CPUMilli), Bytes: max(0, free.Bytes)},
 		podinfo.Load{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), Bytes: max(0, free.Bytes+leased.Bytes)}

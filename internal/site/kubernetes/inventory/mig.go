@@ -136,15 +136,12 @@ func (inv *Inventory) FreeResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	var all []string
-	for name, n := range inv.byName { // order: sorted below
+	for _, n := range inv.byName { // order: sorted below
 		if inv.migNodes == 0 || !isReady(n.Node) || inv.whyUnschedulable(n.Node) != "" {
 			continue
 		}
-		for r, free := range podinfo.GPUsIn(n.Status.Allocatable) { // order: as above
-			for _, x := range inv.residents[name] { // order: a sum
-				free -= x.gpus[r]
-			}
-			if free > 0 {
+		for r := range podinfo.GPUsIn(n.Status.Allocatable) { // order: as above
+			if inv.freeGPUs(n, r) > 0 {
 				all = append(all, string(r))
 			}
 		}

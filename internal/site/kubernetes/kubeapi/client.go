@@ -126,10 +126,7 @@ func (a *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) er
 		o.Preconditions = &metav1.Preconditions{UID: &p.UID}
 	}
 	err := a.Delete().Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(&o).Do(ctx).Error()
-	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
-		return nil
-	}
-	return err
+	return IgnoreStatus(err, http.StatusNotFound, http.StatusConflict)
 }
 
 // GetPod reads a pod.
@@ -182,7 +179,7 @@ const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 // than "not found" leaves that unknown, and pods stay gated.
 func (a *Client) GateRemoved(ctx context.Context) bool {
 	for _, path := range []string{webhook.ConfigurationPath, PolicyBinding} {
-		err := a.Get().AbsPath(path).SetHeader("Accept", "application/json").Do(ctx).Error()
+		_, err := a.GetJSON(ctx, path)
 		if StatusCode(err) != http.StatusNotFound {
 			return false
 		}

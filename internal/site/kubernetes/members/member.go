@@ -6,15 +6,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
-
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/inventory"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 )
 
 // member is a started member of a task: its pod, and how it ended.
@@ -109,10 +108,8 @@ func (m *member) waitReason() string {
 			return w.Reason + ": " + w.Message
 		}
 	}
-	for _, x := range m.pod.Status.Conditions {
-		if x.Type == corev1.PodScheduled && x.Status == corev1.ConditionFalse && x.Reason != corev1.PodReasonSchedulingGated {
-			return x.Message
-		}
+	if text := podinfo.SchedulingFailure(m.pod).Message; text != "" {
+		return text
 	}
 	for i, s := range m.pod.Status.InitContainerStatuses {
 		if s.State.Running != nil && i < len(m.pod.Spec.InitContainers) && m.pod.Spec.InitContainers[i].RestartPolicy == nil {

@@ -74,9 +74,6 @@ func visitorName(j *batchv1.Job) string {
 // visitor builds the copy of a Job. It is created suspended, so that a delayed create request does
 // no harm.
 func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
-	yes := true
-	no := false
-	none := int32(0)
 	lease := int64(n.Lease / time.Second)
 	t := *j.Spec.Template.DeepCopy()
 	for _, label := range []string{"controller-uid", "job-name", batchv1.ControllerUidLabel, batchv1.JobNameLabel} {
@@ -90,18 +87,17 @@ func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 	t.Annotations[podinfo.AnnotationPriority] = "low"
 	t.Spec.RestartPolicy = corev1.RestartPolicyNever
 	t.Spec.PriorityClassName = ""
-	t.Spec.AutomountServiceAccountToken = &no
+	t.Spec.AutomountServiceAccountToken = new(false)
 	for _, all := range [][]corev1.Container{t.Spec.InitContainers, t.Spec.Containers} {
 		for i := range all { // The end of its log then returns in the pod's status.
 			all[i].TerminationMessagePolicy = corev1.TerminationMessageFallbackToLogsOnError
 		}
 	}
-	once := batchv1.Failed
 	return &batchv1.Job{
 		TypeMeta:   metav1.TypeMeta{APIVersion: "batch/v1", Kind: "Job"},
 		ObjectMeta: metav1.ObjectMeta{Name: visitorName(j), Namespace: n.namespace, Labels: map[string]string{labelVisitor: n.home.installation}},
 		Spec: batchv1.JobSpec{
-			Suspend: &yes, ActiveDeadlineSeconds: &lease, BackoffLimit: &none, PodReplacementPolicy: &once, Template: t,
+			Suspend: new(true), ActiveDeadlineSeconds: &lease, BackoffLimit: new(int32(0)), PodReplacementPolicy: new(batchv1.Failed), Template: t,
 			Parallelism: j.Spec.Parallelism, Completions: j.Spec.Completions, CompletionMode: j.Spec.CompletionMode,
 			// A preempted copy must fail and return, and not restart in the neighbour.
 			PodFailurePolicy: &batchv1.PodFailurePolicy{Rules: []batchv1.PodFailurePolicyRule{{
@@ -117,13 +113,12 @@ func suspended(j *batchv1.Job) bool { return j.Spec.Suspend != nil && *j.Spec.Su
 // finalCondition returns the condition that has ended a Job, or nil. With one, none of its pods
 // runs.
 func finalCondition(j *batchv1.Job) *batchv1.JobCondition {
-	i := slices.IndexFunc(j.Status.Conditions, func(c batchv1.JobCondition) bool {
-		return c.Status == corev1.ConditionTrue && (c.Type == batchv1.JobComplete || c.Type == batchv1.JobFailed)
-	})
-	if i < 0 {
-		return nil
+	for _, c := range j.Status.Conditions {
+		if c.Status == corev1.ConditionTrue && (c.Type == batchv1.JobComplete || c.Type == batchv1.JobFailed) {
+			return &c
+		}
 	}
-	return &j.Status.Conditions[i]
+	return nil
 }
 
 // endedOnItsOwn reports whether a pod has succeeded, or else failed, without being deleted or

@@ -17,18 +17,24 @@ func usesKubeScheduler(p *corev1.Pod) bool {
 	return p.Spec.SchedulerName == "" || p.Spec.SchedulerName == corev1.DefaultSchedulerName
 }
 
+// SchedulingFailure returns the condition with which a scheduler has rejected a pod, or the zero value.
+func SchedulingFailure(p *corev1.Pod) corev1.PodCondition {
+	for _, c := range p.Status.Conditions {
+		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse && c.Reason != corev1.PodReasonSchedulingGated {
+			return c
+		}
+	}
+	return corev1.PodCondition{}
+}
+
 // CannotBind reports whether an ungated pod has no node although it has been tried, or may never be tried.
 func CannotBind(p *corev1.Pod) bool {
-	return p.Spec.NodeName == "" && (!usesKubeScheduler(p) || slices.ContainsFunc(p.Status.Conditions, func(x corev1.PodCondition) bool {
-		return x.Type == corev1.PodScheduled && x.Status == corev1.ConditionFalse && x.Reason != corev1.PodReasonSchedulingGated
-	}))
+	return p.Spec.NodeName == "" && (!usesKubeScheduler(p) || SchedulingFailure(p).Type != "")
 }
 
 // IsUnschedulable reports whether kube-scheduler has tried a pod and found no node for it.
 func IsUnschedulable(p *corev1.Pod) bool {
-	return slices.ContainsFunc(p.Status.Conditions, func(x corev1.PodCondition) bool {
-		return x.Type == corev1.PodScheduled && x.Status == corev1.ConditionFalse && x.Reason == corev1.PodReasonUnschedulable
-	})
+	return SchedulingFailure(p).Reason == corev1.PodReasonUnschedulable
 }
 
 // IsGated reports whether a live pod waits at gpupool's scheduling gate.

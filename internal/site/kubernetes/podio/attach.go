@@ -97,7 +97,9 @@ func (rs *Recorders) Resize(id runner.ID, size work.Terminal) error {
 }
 
 func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
-	r := rs.recorderOf(id)
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	r := rs.active[id]
 	switch {
 	case r == nil || r.ended.fired():
 		return nil, runner.ErrNotRunning

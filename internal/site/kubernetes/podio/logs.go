@@ -1,7 +1,8 @@
 package podio
 
 import (
-	"bytes"
+	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,13 +12,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	corev1 "k8s.io/api/core/v1"
 )
 
 // Logs returns a member's output: that of gpupool's own pods from their recordings, and that of adopted pods from the
@@ -102,40 +103,27 @@ func logError(p *corev1.Pod, err error) error {
 // tailOffset returns the offset of the last lines, or the last bytes, of a text. A count of 0 means
 // no limit.
 func tailOffset(in io.Reader, lines int, last int64) (int64, error) {
-	var begins []int64 // of the last lines, the oldest first
-	buf := make([]byte, 64<<10)
-	size := int64(0)
-	fresh := true
-	for {
-		n, err := in.Read(buf)
-		for rest := buf[:n]; len(rest) > 0; {
-			if fresh && lines > 0 {
-				begins = append(begins, size)
-				if len(begins) > lines {
-					begins = begins[1:]
-				}
-			}
-			k := bytes.IndexByte(rest, '\n') + 1
-			fresh = k > 0
-			if !fresh {
-				k = len(rest)
-			}
-			size, rest = size+int64(k), rest[k:]
+	var starts []int64 // of the last lines, the oldest first
+	var size int64
+	reader := bufio.NewReader(in)
+	for previous := byte('\n'); ; size++ {
+		b, err := reader.ReadByte()
+		if errors.Is(err, io.EOF) {
+			break
 		}
 		if err != nil {
-			begin := int64(0)
-			if len(begins) > 0 {
-				begin = begins[0]
-			}
-			if last > 0 {
-				begin = max(begin, size-last)
-			}
-			if errors.Is(err, io.EOF) {
-				err = nil
-			}
-			return begin, err
+			return 0, err
 		}
+		if previous == '\n' && lines > 0 {
+			starts = append(starts[max(len(starts)+1-lines, 0):], size)
+		}
+		previous = b
 	}
+	offset := size - cmp.Or(max(last, 0), size)
+	if len(starts) > 0 {
+		offset = max(offset, starts[0])
+	}
+	return max(offset, 0), nil
 }
 
 // log is a runner.Log that reads from the kubelet.

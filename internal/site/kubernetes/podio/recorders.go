@@ -132,12 +132,6 @@ func (rs *Recorders) lookup(id runner.ID) (pod *corev1.Pod, recorded bool, curre
 	return pod, recorded, nil
 }
 
-func (rs *Recorders) recorderOf(id runner.ID) *recorder {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	return rs.active[id]
-}
-
 // Wraps reports whether new pods of an image get the wrapper.
 func (rs *Recorders) Wraps(image string) bool {
 	rs.mu.Lock()

@@ -8,6 +8,7 @@ package workload
 
 import (
 	"encoding/json"
+	"path"
 	"slices"
 	"strings"
 
@@ -71,12 +72,7 @@ func (w Workload) IsNotebook() bool {
 	return strings.HasPrefix(w.Path, "/apis/kubeflow.org/") && w.resource() == "notebooks"
 }
 
-func (w Workload) resource() string {
-	if at := strings.Split(w.Path, "/"); len(at) > 2 {
-		return at[len(at)-2]
-	}
-	return ""
-}
+func (w Workload) resource() string { return path.Base(path.Dir(w.Path)) }
 
 // SuspendPatch is the merge patch that suspends or resumes an object, and notes whether gpupool will resume it.
 func SuspendPatch(field []string, on, resumes bool) []byte {
