@@ -165,17 +165,6 @@ func TestTrimObjectKeepsOnlyClaimsOfGPUPods(t *testing.T) {
 	}
 }
 
-func TestLeaveRefuses(t *testing.T) {
-	for jobs, want := range map[string]string{`{"items": [{}]}`: "1 jobs run in other clusters", "{}": "cannot remove the scheduling gate"} {
-		_, _, err := Leave(t.Context(), kubetest.Kubeconfig(t, func(w http.ResponseWriter, r *http.Request) {
-			if r.Method == http.MethodDelete {
-				w.WriteHeader(http.StatusForbidden)
-			}
-			fmt.Fprint(w, jobs)
-		}))
-		unittest.Contains(t, jobs, err, want)
-	}
-}
 
 func TestJSONCallSendsAndDecodesBodies(t *testing.T) {
 	var echo []int

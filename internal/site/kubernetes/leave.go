@@ -34,6 +34,10 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+	return leave(ctx, a)
+}
+
+func leave(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err error) {
 	if away, err := a.ListJobs(ctx, "", multicluster.LabelNeighbour); err != nil || len(away) > 0 {
 		return 0, 0, errors.Join(err, fmt.Errorf("%d jobs run in other clusters and would start here too: wait for them, or delete them (kubectl get jobs -A -l %s)", len(away), multicluster.LabelNeighbour))
 	}
@@ -43,8 +47,9 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 		}
 	}
 	c := newCluster(a, Options{})
-	for last := time.Now(); time.Since(last) < leaveQuietPeriod; {
-		n, err := c.binder.RemoveAllGates(ctx)
+	for last := time.Now(); err != nil || time.Since(last) < leaveQuietPeriod; {
+		var n int
+		n, err = c.binder.RemoveAllGates(ctx)
 		if err != nil && (ctx.Err() != nil || time.Since(last) > initialSyncTimeout) {
 			return pods, 0, fmt.Errorf("could not ungate all pods: %w; try again", err)
 		}

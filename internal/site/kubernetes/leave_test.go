@@ -1,0 +1,33 @@
+package kubernetes
+
+import (
+	"net/http"
+	"testing"
+	"testing/synctest"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestLeaveReportsEveryFailure(t *testing.T) {
+	for _, c := range []struct {
+		call  string
+		reply any
+		want  string
+	}{
+		{"DELETE gpupool", http.StatusNotFound, ""},
+		{"GET jobs", `{"items": [{}]}`, "1 jobs run in other clusters"},
+		{"DELETE gpupool", http.StatusForbidden, "cannot remove the scheduling gate"},
+		{"GET pods", http.StatusServiceUnavailable, "could not ungate all pods"},
+		{"GET rayjobs", http.StatusForbidden, "could not resume all suspended jobs"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			api := kubetest.NewStub(t)
+			api.Reply("GET jobs", "{}")
+			api.Reply("GET pods", "{}")
+			api.Reply(c.call, c.reply)
+			_, _, err := leave(t.Context(), api.Client)
+			unittest.Contains(t, c.call, err, c.want)
+		})
+	}
+}
