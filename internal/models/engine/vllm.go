@@ -3,7 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
-	_ "embed"
+	_ "embed" // guard.py
 	"errors"
 	"os"
 	"slices"

@@ -67,6 +67,7 @@ func TestPodsAreHandedBack(t *testing.T) {
 		}
 		f.start("running")
 		f.create("queued")
+		f.resyncAfter(0)
 		f.api.Reply("GET namespaces", http.StatusForbidden)
 		f.followNamespaces(f.t.Context())
 		f.expect("submit 1 pods")

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/util/strategicpatch"
 	"k8s.io/client-go/rest"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
@@ -102,12 +101,23 @@ func (s *Stub) RoundTrip(r *http.Request) (*http.Response, error) {
 	case string:
 		body = []byte(reply)
 	default:
-		patch := body
-		body, err = json.Marshal(reply)
-		if err == nil && r.Method == http.MethodPatch {
-			body, err = strategicpatch.StrategicMergePatch(body, patch, corev1.Pod{})
+		if pod, ok := reply.(*corev1.Pod); ok && r.Method == http.MethodPatch {
+			if reply, err = patched(pod, body); err != nil {
+				return nil, err
+			}
 		}
+		body, err = json.Marshal(reply)
 	}
 	header := http.Header{"Content-Type": {"application/json"}}
 	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(bytes.NewReader(body)), Request: r}, err
+}
+
+// patched approximates a strategic merge patch. It assumes that a delete directive is for the pod's only scheduling gate.
+func patched(pod *corev1.Pod, patch []byte) (*corev1.Pod, error) {
+	pod = pod.DeepCopy()
+	err := json.Unmarshal(patch, pod)
+	if bytes.Contains(patch, []byte(`"$patch":"delete"`)) {
+		pod.Spec.SchedulingGates = nil
+	}
+	return pod, err
 }
