@@ -237,7 +237,8 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")
 		f.Load(f.Catalogue().Find("m", ""))
 		synctest.Wait()
-		unittest.Equal(t, "submissions after Load skipped the backoff", f.pool.submissions, 3)
+		workers, _ := f.pool.Tasks()
+		unittest.Equal(t, "workers after Load skipped the backoff", len(workers), 2)
 		time.Sleep(time.Hour)
 		unittest.Contains(t, "reason", f.status("m").Reason, "no image")
 	})
@@ -303,4 +304,29 @@ func TestNearNames(t *testing.T) {
 	private.Tenants = []string{"other"}
 	c := newCatalogue([]Model{testModel("qwan"), testModel("Qwen3-8B-Instruct"), testModel("mistral"), private})
 	unittest.Equal(t, "suggestions", c.Near("qwen", "team"), []string{"qwan", "Qwen3-8B-Instruct"})
+}
+
+func TestPreemptedWorkerIsReleasedWhenIdle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.serveOne().Over()
+		f.read(func() {
+			r := f.workers[1].report
+			r.Leave = time.Now().Add(time.Minute)
+			f.workers[1].applyReport(r)
+		})
+		unittest.Equal(t, "ends", f.desired().End, true)
+	})
+}
+
+func TestNextModelIsPrefetched(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"), testModel("next"))
+		f.serveOne()
+		f.pool.onSubmit = func(*Task) error { return nil } // Further workers stay queued.
+		f.request("next")
+		time.Sleep(10 * time.Second)
+		next := f.desired().Engines[1]
+		unittest.Equal(t, "desired state", next.Model+" "+string(next.State), "next cold")
+	})
 }

@@ -3,7 +3,9 @@ package podio
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"path"
 	"testing"
@@ -84,10 +86,15 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 		unittest.Contains(t, "start line", <-startLine, "MASTER_ADDR-192.0.2.1")
 		unittest.Contains(t, "exec", rs.WithPeers(id, pod().Pod, nil), "MASTER_ADDR-192.0.2.1")
 		fmt.Fprintln(in, "hello")
+		output, err := rs.Logs(t.Context(), id, "", runner.LogOptions{Follow: true})
+		kubetest.Must(t, err)
+		const want = "ready\nhello\n"
+		got, err := io.ReadAll(io.LimitReader(output, int64(len(want))))
+		kubetest.Must(t, errors.Join(err, output.Close()))
+		unittest.Equal(t, "output", string(got), want)
 		rs.Observe(id, pod().Exited(0).Pod, false)
 		kubetest.Must(t, in.End(t.Context()))
 		rs.wait.Wait()
-		unittest.Equal(t, "output", readLog(t, rs, "", runner.LogOptions{}), "ready\nhello\n")
 	}
 }
 
