@@ -132,6 +132,7 @@ type Error struct {
 	Code   Code   // machine-readable, and stable across releases
 	Title  string // short summary, usually the HTTP status text
 	Detail string // human-readable explanation
+	Field  string // the part of the request that is at fault, such as "dependencies"; often empty
 	// RetryAfter is how long to wait before a retry can succeed. It is 0 if waiting does not help.
 	RetryAfter time.Duration
 	cause      error
@@ -318,6 +319,7 @@ func (c *Client) decodeError(resp *http.Response) *Error {
 	e.Code = Code(p.Code)
 	e.Title = p.Title
 	e.Detail = p.Detail
+	e.Field = p.Field
 	e.RetryAfter = time.Duration(p.Retry) * time.Second
 	return e
 }

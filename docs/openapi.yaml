@@ -2469,6 +2469,11 @@ components:
           items:
             $ref: "#/components/schemas/Fault"
           type: array
+        field:
+          description: The part of the request that is at fault, if known
+          examples:
+            - dependencies
+          type: string
         retry_after_s:
           description: Seconds after which a retry may succeed, as in Retry-After; absent if retrying does not help
           format: int64
@@ -2527,6 +2532,9 @@ components:
     Reason:
       additionalProperties: false
       properties:
+        by:
+          description: For a cancelled task, the name of the user or token that cancelled it
+          type: string
         code:
           description: Machine-readable reason code
           examples:

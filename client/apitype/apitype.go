@@ -111,6 +111,7 @@ type LeaseSpec struct {
 type Reason struct {
 	Code    string `json:"code" doc:"Machine-readable reason code" example:"waiting_for_gpus"`
 	Message string `json:"message" doc:"Human-readable explanation, with the arithmetic"`
+	By      string `json:"by,omitempty" doc:"For a cancelled task, the name of the user or token that cancelled it"`
 }
 
 // Exit is the exit status of a member.

@@ -2,6 +2,7 @@ package work
 
 import (
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -74,6 +75,16 @@ type Reason struct {
 	Code Code   `json:"code"`
 	Msg  string `json:"message"`
 	By   string `json:"by,omitempty"` // for Cancelled, the name of the user or token, if known
+}
+
+// Canceller returns By. Releases before 0.5.0 stored the name only in the message, as "cancelled by ROLE (NAME)",
+// so it is recovered from that stored form.
+func (r Reason) Canceller() string {
+	if r.Code != Cancelled || r.By != "" {
+		return r.By
+	}
+	_, name, _ := strings.Cut(r.Msg, " (")
+	return strings.TrimSuffix(name, ")")
 }
 
 // Reasonf returns a Reason with a formatted message.

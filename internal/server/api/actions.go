@@ -90,34 +90,38 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 	Array bool `query:"array" doc:"Cancel all unfinished tasks of its array"`
 }) (*response[apitype.Task], error) {
 	id := work.TaskID(in.ID)
-	by := callerFrom(ctx).String()
 	if !in.Array {
-		return s.applyToTask(ctx, id, engine.Cancel{Task: id, By: by})
+		return s.applyToTask(ctx, id, cancelEvent(ctx, id))
 	}
-	if err := s.cancelArray(ctx, id, by); err != nil {
+	if err := s.cancelArray(ctx, id); err != nil {
 		return nil, err
 	}
 	return s.showTask(ctx, id)
 }
 
+func cancelEvent(ctx context.Context, id work.TaskID) engine.Cancel {
+	by := callerFrom(ctx)
+	return engine.Cancel{Task: id, By: by.String(), Caller: by.Name}
+}
+
 // cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
 // that a cancelled one frees.
-func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
+func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID) error {
 	waiting, others, err := s.loop.UnfinishedOfArray(scopeOf(ctx), id)
 	if err != nil {
 		return err
 	}
-	if err := s.cancelAll(ctx, waiting, by); err != nil {
+	if err := s.cancelAll(ctx, waiting); err != nil {
 		return err
 	}
-	return s.cancelAll(ctx, others, by)
+	return s.cancelAll(ctx, others)
 }
 
 // cancelAll cancels tasks in as few commits as possible. It ignores those that have ended meanwhile.
-func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) error {
+func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID) error {
 	var cancels []engine.Event
 	for _, id := range ids {
-		cancels = append(cancels, engine.Cancel{Task: id, By: by})
+		cancels = append(cancels, cancelEvent(ctx, id))
 	}
 	for _, reply := range s.loop.ApplyAll(ctx, cancels...) {
 		if reply.Err != nil && !hasCode(reply.Err, work.CodeConflict, work.CodeNotFound) {

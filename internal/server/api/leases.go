@@ -133,7 +133,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	case in.Epoch > 0 && t.Leased:
 		ev = engine.Release{Task: id, Epoch: in.Epoch}
 	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
-		ev = engine.Cancel{Task: id, By: callerFrom(ctx).String()}
+		ev = cancelEvent(ctx, id)
 	default:
 		return nil, work.Errorf(work.CodeInvalid, "lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}

@@ -98,6 +98,7 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 // is not reported as 429.
 func toProblem(e *work.Error) *apitype.Problem {
 	p := problem(e.Code, e.Msg)
+	p.Field = e.Field
 	p.Retry = seconds(e.Retry)
 	if e.Code == work.CodeBusy && e.Retry <= 0 {
 		p.Status = http.StatusUnprocessableEntity

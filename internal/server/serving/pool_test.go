@@ -99,9 +99,9 @@ func TestRunningWorker(t *testing.T) {
 
 		worker, _ := s.pool.wanted([]work.TaskID{1})
 		unittest.Equal(t, "released with an empty queue", worker, 0)
-		_, err := s.Host.Do(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
+		_, err := s.Host.Apply(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
 		must(t, err)
-		queued, err := s.Host.Do(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
+		queued, err := s.Host.Apply(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
 		must(t, err)
 		worker, task := s.pool.wanted([]work.TaskID{99, 1})
 		unittest.Equal(t, "worker and task", []work.TaskID{worker, task}, []work.TaskID{1, queued})

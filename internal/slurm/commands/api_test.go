@@ -41,7 +41,7 @@ func testTasks() []apitype.Task {
 		{ID: 12, Array: 10, Index: new(2), State: "queued", Command: batch, ArraySpec: "0-2%1", Reason: because("waiting_for_limit")},
 		{ID: 20, State: "succeeded", Name: "a-very-long-name", Pool: "old", Command: batch, Consumed: &apitype.Consumed{UserCPUSeconds: 2, MaxRSSKiB: 2048}},
 		{ID: 21, State: "failed", Name: "slow", Command: batch, Reason: because("max_runtime"), Exit: &apitype.Exit{Signal: "SIGTERM"}},
-		{ID: 22, State: "cancelled", Reason: apitype.Reason{Code: "cancelled", Message: "cancelled by an admin (user root)"}, Consumed: &apitype.Consumed{}},
+		{ID: 22, State: "cancelled", Reason: apitype.Reason{Code: "cancelled", By: "user root"}, Consumed: &apitype.Consumed{}},
 		{ID: 30, Array: 30, Index: new(0), Name: "sweep", State: "succeeded"},
 		{ID: 31, Array: 30, Index: new(1), Name: "sweep", State: "failed", Exit: &apitype.Exit{Code: 3}},
 	}
@@ -149,9 +149,9 @@ func (a *cannedAPI) respond(r *http.Request) (any, error) {
 func submitResponse(spec apitype.TaskSpec) any {
 	switch {
 	case slices.Contains(spec.After, 21):
-		return apitype.Problem{Status: http.StatusConflict, Code: "conflict", Detail: "dependency task 21 has failed"}
+		return apitype.Problem{Status: http.StatusConflict, Code: "conflict", Field: "dependencies", Detail: "dependency task 21 has failed"}
 	case slices.Contains(spec.After, 99):
-		return apitype.Problem{Status: http.StatusNotFound, Code: "not_found", Detail: "dependency task 99 not found"}
+		return apitype.Problem{Status: http.StatusNotFound, Code: "not_found", Field: "dependencies", Detail: "dependency task 99 not found"}
 	case spec.GPUs == "9":
 		return apitype.Problem{Status: http.StatusUnprocessableEntity, Code: "impossible", Detail: "no host has 9 GPUs"}
 	case spec.Name == "revoked":

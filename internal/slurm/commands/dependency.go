@@ -2,6 +2,7 @@ package commands
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,14 +10,14 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const dependencyProblem = "Job dependency problem: "
 
 func isDependencyRefusal(err error) bool {
-	return (console.HasCode(err, work.CodeConflict) || console.HasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && refused.Field == work.FieldDependencies
 }
 
 // setDependencies translates --dependency. Only singleton, after and array elements need API calls.

@@ -15,7 +15,6 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -136,10 +135,8 @@ func (j record) accountingStateText() string {
 	if j.batchStep && state.code == "TO" {
 		return "CANCELLED"
 	}
-	// The server's sentence ends with the caller's name in parentheses.
-	_, name, named := strings.Cut(j.Reason.Message, " (")
-	if j.Reason.Code == string(work.Cancelled) && named && !j.batchStep && state.code == "CA" {
-		if u, err := user.Lookup(strings.TrimPrefix(strings.TrimSuffix(name, ")"), "user ")); err == nil {
+	if j.Reason.By != "" && !j.batchStep && state.code == "CA" {
+		if u, err := user.Lookup(strings.TrimPrefix(j.Reason.By, "user ")); err == nil {
 			return "CANCELLED by " + u.Uid
 		}
 	}

@@ -104,7 +104,7 @@ func (st *State) slice(o work.Owner, s work.Slice, device string) apitype.Slice 
 }
 
 func reason(r work.Reason) apitype.Reason {
-	return apitype.Reason{Code: string(r.Code), Message: r.Msg}
+	return apitype.Reason{Code: string(r.Code), Message: r.Msg, By: r.Canceller()}
 }
 
 func exit(e *work.Exit) *apitype.Exit {

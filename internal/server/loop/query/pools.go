@@ -183,7 +183,7 @@ func (r Reader) PoolOrFirst(name string) string {
 
 // OnKubernetes reports whether the pools belong to a Kubernetes cluster.
 func (r Reader) OnKubernetes() bool {
-	return slices.ContainsFunc(r.PoolConfigs(), func(p work.Pool) bool { return p.AsCut })
+	return slices.ContainsFunc(r.PoolConfigs(), func(p work.Pool) bool { return p.RunsPods() })
 }
 
 // DailyUsage returns each pool's usage over a range of day numbers, and the time up to which it is counted.
