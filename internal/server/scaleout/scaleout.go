@@ -18,6 +18,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 const (
@@ -58,7 +60,7 @@ func (h Hook) run(ctx context.Context, pool string, waiting int, gpus float64) e
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	c.WaitDelay = drainTimeout
-	var out tail
+	var out proc.Tail
 	c.Stdout = &out
 	c.Stderr = &out
 	err := c.Run()
@@ -68,21 +70,10 @@ func (h Hook) run(ctx context.Context, pool string, waiting int, gpus float64) e
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
 	}
-	if output := strings.TrimSpace(strings.ToValidUTF8(string(out), "?")); output != "" {
+	if output := out.String(); output != "" {
 		return fmt.Errorf("command %s: %w; output: %s", h.Command[0], err, output)
 	}
 	return fmt.Errorf("command %s: %w", h.Command[0], err)
-}
-
-// tail keeps the last maxOutput bytes written to it.
-type tail []byte
-
-func (t *tail) Write(b []byte) (int, error) {
-	*t = append(*t, b...)
-	if over := len(*t) - maxOutput; over > 0 {
-		*t = append((*t)[:0], (*t)[over:]...)
-	}
-	return len(b), nil
 }
 
 // post calls the webhook. Errors name only its host, because the URL may contain a secret.

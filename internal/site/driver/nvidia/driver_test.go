@@ -234,7 +234,7 @@ func TestHelperExitIsReported(t *testing.T) {
 	o.Timeout = waitTimeout
 	o.Helper = []string{"sh", "-c", `head -c1 >/dev/null; printf '%0600d crashed' 0; exit 3`}
 	_, err := New(t.Context(), o)
-	if want := "it exited with exit status 3: " + strings.Repeat("0", tailBytes-8) + " crashed"; !strings.HasSuffix(fmt.Sprint(err), want) {
+	if want := "it exited with exit status 3: " + strings.Repeat("0", 4096-8) + " crashed"; !strings.HasSuffix(fmt.Sprint(err), want) {
 		t.Errorf("got %v, want its exit status and the end of its output", err)
 	}
 }

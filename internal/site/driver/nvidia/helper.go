@@ -7,13 +7,13 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // nvmlClient is the driver's access to NVML. helper implements it, and tests substitute a simulation.
@@ -175,7 +175,7 @@ func (h *helper) close() {
 type session struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
-	output *tailBuffer
+	output *proc.Tail
 	done   chan struct{} // closed when no more responses will arrive
 	exited chan struct{} // closed when the process has been reaped
 
@@ -195,7 +195,7 @@ func startSession(o Options) (*session, error) {
 		return nil, fmt.Errorf("cannot start the NVML helper: %w", err)
 	}
 	defer out.Close()
-	s := &session{done: make(chan struct{}), exited: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, output: &tailBuffer{}}
+	s := &session{done: make(chan struct{}), exited: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, output: &proc.Tail{}}
 	s.cmd = exec.Command(o.Helper[0], o.Helper[1:]...) //nolint:noctx // It outlives the call that starts it.
 	s.cmd.Env = append(os.Environ(), o.Env...)
 	s.cmd.ExtraFiles = []*os.File{out}
@@ -318,28 +318,4 @@ func (s *session) call(ctx context.Context, r protocol.Request, timeout time.Dur
 	case <-ctx.Done():
 		return protocol.Response{}, ctx.Err()
 	}
-}
-
-// tailBuffer keeps the end of a process's output, for error messages.
-type tailBuffer struct {
-	mu   sync.Mutex
-	data []byte
-}
-
-const tailBytes = 512
-
-func (t *tailBuffer) Write(p []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.data = append(t.data, p...)
-	if n := len(t.data) - tailBytes; n > 0 {
-		t.data = append(t.data[:0], t.data[n:]...)
-	}
-	return len(p), nil
-}
-
-func (t *tailBuffer) String() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return strings.ToValidUTF8(strings.TrimSpace(string(t.data)), "?")
 }
