@@ -28,7 +28,7 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 		if err == nil {
 			return "nvidia", gpus, "the NVIDIA GPUs of this machine", nil
 		}
-		if !errors.Is(err, nvidia.ErrNone) {
+		if !errors.Is(err, nvidia.ErrNoGPU) {
 			return "", nil, "", fmt.Errorf("%w (run gpupool doctor for details, or use --fake 8xH100-80GB)", err)
 		}
 	}
@@ -38,7 +38,7 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 
 func nvidiaDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (driver.Driver, error) {
 	if !nvidia.Built && !kernelModuleLoaded(nvidiaRoot()) && !hasDriverState(nvidiaDir(cfg)) {
-		return nil, nvidia.ErrNone
+		return nil, nvidia.ErrNoGPU
 	}
 	o, err := nvidiaOptions(ctx, cfg, log)
 	if err != nil {
@@ -120,7 +120,7 @@ func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, er
 		return nil, "", err
 	}
 	faults := func(err error) { log.Warn("invalid line in the fake-faults file", "err", err) }
-	return fake.Faulty(d, filepath.Join(data, "fake-faults"), faults), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", shape, why), nil
+	return fake.WithFaultFile(d, filepath.Join(data, "fake-faults"), faults), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", shape, why), nil
 }
 
 // probeWait bounds the probe of the driver library.

@@ -44,7 +44,7 @@ func configureReplica(c *config.Config) error {
 	_, port, _ := net.SplitHostPort(c.Server.Listen) // server.Listen reports an invalid address.
 	if ip := os.Getenv("POD_IP"); ip != "" && c.Journal.Advertise == "" {
 		scheme := "http://"
-		if c.Server.TLS.On() {
+		if c.Server.TLS.Enabled() {
 			scheme = "https://"
 		}
 		c.Journal.Advertise = scheme + net.JoinHostPort(ip, port)

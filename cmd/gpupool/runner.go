@@ -51,7 +51,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	}
 	p := c.Podman
 	return podman.New(processes, root, podman.Options{
-		Command: p.Command, Image: p.Image, Only: c.Server.Runner == "podman", Images: p.Images, Pull: p.Pull, Volumes: p.Volumes,
+		Command: p.Command, Image: p.Image, RequireImage: c.Server.Runner == "podman", Images: p.Images, Pull: p.Pull, Volumes: p.Volumes,
 		Network: p.Network, Networks: p.Networks, Pids: p.Pids, ShmMiB: int64(p.Shm), Root: nvidiaRoot(), User: func(tenant string) string {
 			if u := o.UserOf(tenant); u != nil {
 				return u.String()
@@ -93,11 +93,11 @@ func sharedHome(c config.Config) (*kubernetes.Home, error) {
 }
 
 // resolveUsers resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.
-func resolveUsers(c config.Process) (named map[string]people.Person, fallback *people.Person, err error) {
+func resolveUsers(c config.Process) (named map[string]people.Account, fallback *people.Account, err error) {
 	if os.Geteuid() != 0 && (len(c.Users) > 0 || c.DefaultUser != "") {
 		return nil, nil, errors.New("process.users and process.default_user need a server that is root: run it as root, or leave them out")
 	}
-	named = map[string]people.Person{}
+	named = map[string]people.Account{}
 	for tenant, text := range c.Users {
 		if named[tenant], err = people.Parse(text); err != nil {
 			return nil, nil, fmt.Errorf("process.users.%s: %w", tenant, err)
@@ -129,14 +129,14 @@ type processOnly struct{ *process.Runner }
 
 // Start implements runner.Runner.
 func (r processOnly) Start(ctx context.Context, s runner.Spec) error {
-	if err := r.Refuses(s.Container); err != nil {
+	if err := r.ValidateContainer(s.Container); err != nil {
 		return r.StartIn(ctx, s, protocol.Container{Refused: err.Error()})
 	}
 	return r.Runner.Start(ctx, s)
 }
 
-// Refuses implements local.Runner.
-func (processOnly) Refuses(c work.Container) error {
+// ValidateContainer implements local.Runner.
+func (processOnly) ValidateContainer(c work.Container) error {
 	if c.Image != "" || len(c.Volumes) > 0 || c.Network != "" {
 		return errors.New("this server runs tasks as processes (server.runner: process): leave the image, volumes and network out")
 	}

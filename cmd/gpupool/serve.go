@@ -89,7 +89,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	} else {
 		programs = s.WithWorkers(programs)
 	}
-	site.Site = local.New(s.InstrumentDriver(site.Name, gpus), programs, local.Options{Every: time.Duration(o.Config.Elastic.Scan), Log: log})
+	site.Site = local.New(s.InstrumentDriver(site.Name, gpus), programs, local.Options{PollInterval: time.Duration(o.Config.Elastic.Scan), Log: log})
 	return s.Serve(ctx, j, site)
 }
 
@@ -103,7 +103,7 @@ func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog
 		site.Name = "kubernetes"
 		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Where()
 		site.Adopter = cluster
-		site.Recover = func() error { return cluster.Look(ctx) }
+		site.Recover = func() error { return cluster.StartInformers(ctx) }
 		site.LeaderOnly = true
 		return cluster, cluster, nil
 	}
@@ -111,7 +111,7 @@ func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog
 		return nil, nil, err
 	}
 	if d, is := gpus.(*nvidia.Driver); is && c.Journal.Shared() {
-		site.Recover = d.Again
+		site.Recover = d.Reload
 	}
 	if programs, err = openRunner(ctx, c, log); err != nil {
 		return nil, nil, errors.Join(err, gpus.Close())

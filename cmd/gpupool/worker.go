@@ -43,7 +43,7 @@ func workerMain(args []string) int {
 			self = strings.Split(words, "\x00")
 		}
 	}
-	holders := nvidia.NewHolders(slices.Concat(self, []string{nvmlCommand}))
+	holders := nvidia.NewMemoryMonitor(slices.Concat(self, []string{nvmlCommand}))
 	return worker.Main(args, worker.Tools{
 		Checkpoint: slices.Concat(self, []string{checkpointCommand}),
 		Devices: func(ctx context.Context, ids []string) (devices []worker.Device, err error) {

@@ -201,9 +201,9 @@ func (t *Table) checkWidth() error {
 		return nil
 	}
 	if len(cells) > len(t.header) && t.layout.separator == ',' {
-		return t.Bad("expected %d fields as in the header, got %d: put a value that has a comma in quotes", len(t.header), len(cells))
+		return t.RowError("expected %d fields as in the header, got %d: put a value that has a comma in quotes", len(t.header), len(cells))
 	}
-	return t.Bad("expected %d fields as in the header, got %d", len(t.header), len(cells))
+	return t.RowError("expected %d fields as in the header, got %d", len(t.header), len(cells))
 }
 
 // endsWithHeader reports whether a row is the header again, perhaps appended to a line that was cut off.
@@ -274,8 +274,8 @@ func (t *Table) Notes() (notes []string) {
 	return notes
 }
 
-// Bad returns an error about the current row.
-func (t *Table) Bad(format string, args ...any) error {
+// RowError returns an error about the current row.
+func (t *Table) RowError(format string, args ...any) error {
 	return errorAt(t.path, t.row.line, format, args...)
 }
 

@@ -23,8 +23,8 @@ func (t *Table) Alias(column string, others ...string) {
 	}
 }
 
-// Need returns an error if one of the columns is missing.
-func (t *Table) Need(columns ...string) error {
+// Require returns an error if one of the columns is missing.
+func (t *Table) Require(columns ...string) error {
 	for _, c := range columns {
 		if !t.Has(c) {
 			return t.HeaderError("column %q is missing: expected a header with %s, got %s", c, strings.Join(columns, ","), quote(t.headerText))
@@ -100,14 +100,14 @@ func (t *Table) Quantity(column string, limit float64, units Units) (f float64, 
 	// Spreadsheets write semicolons where the decimal mark is a comma, so 1.234 proves nothing there.
 	f, err = parseNumber(number, t.layout.marks, t.layout.separator != ';')
 	if _, ambiguous := errors.AsType[*ambiguousError](err); ambiguous {
-		return 0, false, t.Bad("%s: %s", column, err)
+		return 0, false, t.RowError("%s: %s", column, err)
 	}
 	size, known := units(t.Unit(column))
 	if known {
 		f *= size
 	}
 	if err != nil || ownUnit != "" && !known || f < 0 || f > limit {
-		return 0, false, t.Bad("%s: expected a number from 0 to %g, got %s", column, limit, quote(s))
+		return 0, false, t.RowError("%s: expected a number from 0 to %g, got %s", column, limit, quote(s))
 	}
 	return f, true, nil
 }
@@ -116,7 +116,7 @@ func (t *Table) Quantity(column string, limit float64, units Units) (f float64, 
 func (t *Table) Count(column string, limit float64) (int64, error) {
 	f, _, err := t.Number(column, limit)
 	if err == nil && f != math.Trunc(f) {
-		err = t.Bad("%s: expected a whole number, got %s", column, quote(t.cell(column)))
+		err = t.RowError("%s: expected a whole number, got %s", column, quote(t.cell(column)))
 	}
 	return int64(f), err
 }
@@ -130,7 +130,7 @@ func (t *Table) Time(columns ...string) (time.Time, error) {
 	}
 	at, err := parseTime(strings.Join(fields, " "), time.UTC, t.layout.orders)
 	if err != nil {
-		return at, t.Bad("%s: %s", strings.Join(columns, " and "), err)
+		return at, t.RowError("%s: %s", strings.Join(columns, " and "), err)
 	}
 	return at, nil
 }

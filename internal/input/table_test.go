@@ -28,7 +28,7 @@ func readSamples(r io.Reader, log bool) (samples []sample, notes []string, err e
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := t.Need("time", "name", "memory_used"); err != nil {
+	if err := t.Require("time", "name", "memory_used"); err != nil {
 		return nil, nil, err
 	}
 	err = t.Each(func() (err error) {

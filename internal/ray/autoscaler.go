@@ -195,7 +195,7 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	spec.Members = shape.members
 	spec.Labels = map[string]string{Label: a.ID}
 	spec.Command = []string{
-		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(a.Least), "--idle", a.Idle.String(), "--grace", a.Grace.String(),
+		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(a.MinGPUs), "--idle", a.Idle.String(), "--grace", a.Grace.String(),
 	}
 	if shape.slice != "" {
 		spec.Command = append(spec.Command, "--slice", shape.slice)
@@ -219,7 +219,7 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	}
 	a.workers[t.ID] = &worker{workerShape: shape, task: t.ID, queued: true}
 	if t.State == "queued" {
-		a.logOnce("worker %d waits: %s", t.ID, a.Here(t.Reason.Message))
+		a.logOnce("worker %d waits: %s", t.ID, a.LocalTimes(t.Reason.Message))
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (a *autoscaler) report(ctx context.Context, tasks []apitype.Task, p plan) e
 		if t.State != "queued" {
 			continue
 		}
-		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), a.Here(t.Reason.Message)})
+		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), a.LocalTimes(t.Reason.Message)})
 	}
 	if p.atLimit {
 		pending = append(pending, pendingWorker{"more GPUs", "gpupool", fmt.Sprintf("the cluster is at its limit of %d (--max)", a.limits.maxGPUs)})

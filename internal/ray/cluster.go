@@ -32,22 +32,22 @@ type Cluster struct {
 	ID  string // the value of Label on all the cluster's tasks
 	Options
 
-	Address string              // address of an existing head; "" = start one
-	Command []string            // the user's script; empty = run until signalled
-	Here    func(string) string // converts the times in a server message to the local time zone
-	In      io.Reader
-	Out     io.Writer
-	Err     io.Writer
+	Address    string              // address of an existing head; "" = start one
+	Command    []string            // the user's script; empty = run until signalled
+	LocalTimes func(string) string // converts the times in a server message to the local time zone
+	In         io.Reader
+	Out        io.Writer
+	Err        io.Writer
 }
 
 // Options are the user's settings for a cluster.
 type Options struct {
-	Name        string
-	Least, Most int    // minimum and maximum GPUs; Most 0 = the pool's size
-	Slice       string // the default slice behind one Ray GPU; "" = a whole GPU
-	Idle        time.Duration
-	Grace       time.Duration
-	Worker      apitype.TaskSpec // tenant, pool, priority and class of its tasks
+	Name             string
+	MinGPUs, MaxGPUs int    // minimum and maximum GPUs; MaxGPUs 0 = the pool's size
+	Slice            string // the default slice behind one Ray GPU; "" = a whole GPU
+	Idle             time.Duration
+	Grace            time.Duration
+	Worker           apitype.TaskSpec // tenant, pool, priority and class of its tasks
 }
 
 // Run starts the cluster, runs the script and tears the cluster down. It returns the script's exit code.
@@ -165,7 +165,7 @@ func (c Cluster) runScript(signals <-chan os.Signal, h head) (int, error) {
 
 // limits returns the user's scaling limits, with defaults derived from the pool.
 func (c Cluster) limits(ctx context.Context) (limits, error) {
-	l := limits{minGPUs: c.Least, maxGPUs: c.Most, slice: c.Slice, cpus: 1, rejectedUntil: map[workerShape]time.Time{}}
+	l := limits{minGPUs: c.MinGPUs, maxGPUs: c.MaxGPUs, slice: c.Slice, cpus: 1, rejectedUntil: map[workerShape]time.Time{}}
 	if l.maxGPUs == 0 {
 		pools, err := c.API.Pools(ctx)
 		if err != nil {
@@ -173,7 +173,7 @@ func (c Cluster) limits(ctx context.Context) (limits, error) {
 		}
 		name := cmp.Or(os.Getenv("GPUPOOL_POOL"), c.Worker.Pool)
 		if i := slices.IndexFunc(pools, func(p apitype.Pool) bool { return name == "" || p.Name == name }); i >= 0 {
-			l.maxGPUs = max(pools[i].GPUs, c.Least)
+			l.maxGPUs = max(pools[i].GPUs, c.MinGPUs)
 		}
 	}
 	for h, err := range c.API.Hosts(ctx) { // A worker gets its GPUs' proportional share of the host's CPUs.

@@ -26,7 +26,7 @@ type Worker struct {
 	Cluster uint64 // the cluster's task ID
 	Slice   string // the slice that the worker runs on; "" = a whole one
 	CPUs    int    // logical CPUs to advertise to Ray
-	Least   int    // GPUs that the cluster keeps even when idle
+	MinGPUs int    // GPUs that the cluster keeps even when idle
 	Idle    time.Duration
 	Grace   time.Duration // between SIGTERM and SIGKILL
 	Log     io.Writer
@@ -145,7 +145,7 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 				ns.joined = true
 				ns.dir.releaseStartLock()
 			}
-			spare := is && n.status == idling && !s.neededForMinimum(n, ns.Least)
+			spare := is && n.status == idling && !s.neededForMinimum(n, ns.MinGPUs)
 			switch {
 			case is && n.status == dead:
 				return ns.exit("it is drained")

@@ -100,10 +100,10 @@ func TestMirroredUploadsAreBounded(t *testing.T) {
 	s, mirror := newStore(t, map[string]string{".uploads/small": "tar"}), mapMirror{}
 	s.Mirror = mirror
 	for i := range maxMirroredUploads / maxMirroredUpload {
-		must(t, s.KeepUpload(fmt.Sprint(i), 0, nil))
+		must(t, s.WriteUpload(fmt.Sprint(i), 0, nil))
 		must(t, os.Truncate(filepath.Join(s.Dir, uploadsDir, fmt.Sprint(i)), maxMirroredUpload))
 	}
-	if _, err := s.KeepShell("a", "1", Shell{Upload: "small"}); err != nil || len(mirror) != 1 {
+	if _, err := s.SaveShell("a", "1", Shell{Upload: "small"}); err != nil || len(mirror) != 1 {
 		t.Errorf("got %q, %v; want only the shell", mirror, err)
 	}
 }
@@ -111,12 +111,12 @@ func TestMirroredUploadsAreBounded(t *testing.T) {
 func TestDeletionsAreMirrored(t *testing.T) {
 	s, mirror := newStore(t, map[string]string{".uploads/1.a": "tar"}), mapMirror{}
 	s.Mirror = mirror
-	name, err := s.KeepShell("a", "1", Shell{Upload: "1.a"})
+	name, err := s.SaveShell("a", "1", Shell{Upload: "1.a"})
 	must(t, errors.Join(err, s.Set("a", "KEY", "x"), s.Set("b", "KEY", "x")))
 	if len(mirror) != 4 {
 		t.Fatalf("got %q, want four files", mirror)
 	}
-	must(t, errors.Join(s.DropShell("a", name), s.Remove("a", "KEY"), s.RemoveAll("b")))
+	must(t, errors.Join(s.DeleteShell("a", name), s.Remove("a", "KEY"), s.RemoveAll("b")))
 	if want := (mapMirror{"secrets/a/KEY": "", "secrets/b/KEY": ""}); !maps.Equal(mirror, want) {
 		t.Errorf("got %q, want %q", mirror, want)
 	}

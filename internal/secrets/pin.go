@@ -22,7 +22,7 @@ var ErrPinned = errors.New("a backup is copying the stored environments")
 // PinValues blocks changes to named secrets until unpin is called.
 func (s Store) PinValues() (unpin func(), err error) { return s.lock(valuesLock, syscall.LOCK_EX) }
 
-// PinShells makes DropShell return ErrPinned until unpin is called.
+// PinShells makes DeleteShell return ErrPinned until unpin is called.
 func (s Store) PinShells() (unpin func(), err error) { return s.lock(shellsLock, syscall.LOCK_EX) }
 
 // lock locks a file next to Store.Dir. When run as root, it makes the data directory's owner the file's owner, so

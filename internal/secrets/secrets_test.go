@@ -97,7 +97,7 @@ func TestShell(t *testing.T) {
 	one := Shell{Dir: "/here", Environ: []byte("KEY=\xff")}
 	keep := func(tenant, submission string) string {
 		t.Helper()
-		name, err := s.KeepShell(tenant, submission, one)
+		name, err := s.SaveShell(tenant, submission, one)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func TestShell(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(s.Dir, "alice", a)); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("it has mode %v, %v", info, err)
 	}
-	if err := s.DropShells(func(_, name string) bool { return name == b }); err != nil {
+	if err := s.PruneShells(func(_, name string) bool { return name == b }); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Shell("alice", a); err == nil {
@@ -141,7 +141,7 @@ func TestShell(t *testing.T) {
 func TestUploads(t *testing.T) {
 	s := Store{Dir: t.TempDir()}
 	for _, name := range []string{"left", "wanted"} {
-		if err := s.KeepUpload(name, 0, []byte("x")); err != nil {
+		if err := s.WriteUpload(name, 0, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 		old := time.Now().Add(-2 * unclaimedUploadTTL)
@@ -151,11 +151,11 @@ func TestUploads(t *testing.T) {
 		if name == "left" {
 			continue
 		}
-		if _, err := s.KeepShell("a", "1", Shell{Dir: "/", Upload: name}); err != nil {
+		if _, err := s.SaveShell("a", "1", Shell{Dir: "/", Upload: name}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(s.KeepUpload("new", 0, []byte("x")), s.DropUploads(nil)); err != nil {
+	if err := errors.Join(s.WriteUpload("new", 0, []byte("x")), s.PruneUploads(nil)); err != nil {
 		t.Fatal(err)
 	}
 	for name, there := range map[string]bool{"left": false, "wanted": true, "new": true} {
@@ -189,12 +189,12 @@ func TestErrors(t *testing.T) {
 		{errorOf(s.List("file")), "cannot be listed"},
 		{s.Set("file", "KEY", "x"), "cannot be listed"},
 		{s.Remove("b", "../a/HUGE"), "has no secret"},
-		{errorOf(s.KeepShell("a b", "1", Shell{})), "cannot store an environment"},
-		{errorOf(s.KeepShell("a", "1", Shell{Environ: make([]byte, maxShellBytes)})), "no program can be given"},
+		{errorOf(s.SaveShell("a b", "1", Shell{})), "cannot store an environment"},
+		{errorOf(s.SaveShell("a", "1", Shell{Environ: make([]byte, maxShellBytes)})), "no program can be given"},
 		{errorOf(s.Shell("a", ".shell-gone")), "not on this machine"},
 		{errorOf(s.Shell("a", ".shell-bad")), "cannot read"},
-		{s.KeepUpload("../x", 0, nil), "invalid upload ID"},
-		{s.KeepUpload("1.a", 5, nil), "this chunk begins at 5"},
+		{s.WriteUpload("../x", 0, nil), "invalid upload ID"},
+		{s.WriteUpload("1.a", 5, nil), "this chunk begins at 5"},
 		{errorOf(s.Upload("../file")), "invalid upload ID"},
 		{errorOf(s.Upload("gone")), "no longer on this machine"},
 	} {
@@ -206,7 +206,7 @@ func TestErrors(t *testing.T) {
 
 func TestInvalidNamesAreIgnored(t *testing.T) {
 	s := newStore(t, map[string]string{"a/KEY": "x", "a/.shell-1": `{"upload":"../a/KEY"}`})
-	must(t, errors.Join(s.RemoveAll(""), s.DropShell("a", "KEY"), s.DropShell("a", ".shell-1"), errorOf(s.Shell("a", ""))))
+	must(t, errors.Join(s.RemoveAll(""), s.DeleteShell("a", "KEY"), s.DeleteShell("a", ".shell-1"), errorOf(s.Shell("a", ""))))
 	if !s.Has("a", "KEY") {
 		t.Error("the secret was deleted")
 	}
@@ -221,8 +221,8 @@ func TestInvalidNamesAreIgnored(t *testing.T) {
 
 func TestUnclaimedBytes(t *testing.T) {
 	s := newStore(t, map[string]string{".uploads/1.a": "x", ".uploads/2.a": "xx", ".uploads/3.b": "xxxx"})
-	must(t, errorOf(s.KeepShell("a", "1", Shell{Upload: "1.a"})))
-	if got := s.Waiting("a"); got != 2 {
+	must(t, errorOf(s.SaveShell("a", "1", Shell{Upload: "1.a"})))
+	if got := s.UnclaimedBytes("a"); got != 2 {
 		t.Errorf("got %d bytes, want 2", got)
 	}
 }
@@ -231,9 +231,9 @@ func TestPinnedShellIsKept(t *testing.T) {
 	s := newStore(t, map[string]string{"a/.shell-1": "{}"})
 	unpin, err := s.PinShells()
 	must(t, err)
-	if err := s.DropShell("a", ".shell-1"); !errors.Is(err, ErrPinned) {
+	if err := s.DeleteShell("a", ".shell-1"); !errors.Is(err, ErrPinned) {
 		t.Errorf("got %v, want ErrPinned", err)
 	}
 	unpin()
-	must(t, s.DropShell("a", ".shell-1"))
+	must(t, s.DeleteShell("a", ".shell-1"))
 }

@@ -25,9 +25,9 @@ const shellPrefix = ".shell-"
 // maxShellBytes exceeds the largest environment that a program can be started with.
 const maxShellBytes = 4 << 20
 
-// KeepShell stores a shell and returns its name. The name is a hash of the submission ID and the content, so a
+// SaveShell stores a shell and returns its name. The name is a hash of the submission ID and the content, so a
 // retried submission is identical to the original.
-func (s Store) KeepShell(tenant, submission string, shell Shell) (name string, err error) {
+func (s Store) SaveShell(tenant, submission string, shell Shell) (name string, err error) {
 	if s.Dir == "" || !work.SecretName(tenant) {
 		return "", work.Errorf(work.CodeConflict, "this server cannot store an environment for tenant %s: omit the shell", tenant)
 	}
@@ -67,8 +67,8 @@ func (s Store) Shell(tenant, name string) (shell Shell, err error) {
 	return shell, nil
 }
 
-// DropShell deletes a shell and its upload. A missing shell is not an error.
-func (s Store) DropShell(tenant, name string) error {
+// DeleteShell deletes a shell and its upload. A missing shell is not an error.
+func (s Store) DeleteShell(tenant, name string) error {
 	if !isShell(tenant, name) || s.Dir == "" {
 		return nil
 	}
@@ -86,8 +86,8 @@ func (s Store) DropShell(tenant, name string) error {
 	return ignoreMissing(os.Remove(filepath.Join(s.tenantDir(tenant), name)))
 }
 
-// DropShells deletes the shells that are not in use, and expired uploads that no shell refers to.
-func (s Store) DropShells(inUse func(tenant, name string) bool) error {
+// PruneShells deletes the shells that are not in use, and expired uploads that no shell refers to.
+func (s Store) PruneShells(inUse func(tenant, name string) bool) error {
 	if s.Dir == "" {
 		return nil
 	}
@@ -97,12 +97,12 @@ func (s Store) DropShells(inUse func(tenant, name string) bool) error {
 		tenant := filepath.Base(filepath.Dir(file))
 		name := filepath.Base(file)
 		if !inUse(tenant, name) {
-			err = errors.Join(err, s.DropShell(tenant, name))
+			err = errors.Join(err, s.DeleteShell(tenant, name))
 		} else if shell, e := s.Shell(tenant, name); e == nil {
 			usedUploads[shell.Upload] = true
 		}
 	}
-	return errors.Join(err, s.DropUploads(usedUploads))
+	return errors.Join(err, s.PruneUploads(usedUploads))
 }
 
 func isShell(tenant, name string) bool {

@@ -22,8 +22,8 @@ const uploadsDir = ".uploads"
 // unclaimedUploadTTL is how long an upload is kept if no task claims it.
 const unclaimedUploadTTL = time.Hour
 
-// KeepUpload writes a chunk of an upload at offset. Chunks may be repeated, but must not leave a gap.
-func (s Store) KeepUpload(name string, offset int64, chunk []byte) error {
+// WriteUpload writes a chunk of an upload at offset. Chunks may be repeated, but must not leave a gap.
+func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
 	if s.Dir == "" || !work.SecretName(name) {
 		return work.Errorf(work.CodeInvalid, "invalid upload ID %q: expected random letters and digits", name)
 	}
@@ -83,8 +83,8 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// Waiting returns the total size of a tenant's unclaimed uploads.
-func (s Store) Waiting(tenant string) (bytes int64) {
+// UnclaimedBytes returns the total size of a tenant's unclaimed uploads.
+func (s Store) UnclaimedBytes(tenant string) (bytes int64) {
 	entries, _ := os.ReadDir(filepath.Join(s.Dir, uploadsDir)) // The directory may not exist.
 	for _, entry := range entries {
 		if _, owner, _ := strings.Cut(entry.Name(), "."); owner != tenant {
@@ -97,9 +97,9 @@ func (s Store) Waiting(tenant string) (bytes int64) {
 	return bytes
 }
 
-// DropUploads deletes the uploads that are older than unclaimedUploadTTL and not in inUse. If inUse is nil, every
+// PruneUploads deletes the uploads that are older than unclaimedUploadTTL and not in inUse. If inUse is nil, every
 // claimed upload is kept.
-func (s Store) DropUploads(inUse map[string]bool) (err error) {
+func (s Store) PruneUploads(inUse map[string]bool) (err error) {
 	entries, _ := os.ReadDir(filepath.Join(s.Dir, uploadsDir)) // The directory may not exist.
 	for _, entry := range entries {
 		info, statErr := entry.Info()

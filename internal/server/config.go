@@ -20,7 +20,7 @@ func EngineConfig(c config.Config) engine.Config {
 		Topology:     c.Allocation.Topology,
 		Grace:        time.Duration(c.Allocation.Grace),
 		MaxGrace:     time.Duration(c.Allocation.MaxGrace),
-		KeepEnded:    c.Server.Keep,
+		KeepEnded:    c.Server.KeepEnded,
 	}
 	for _, m := range gpu.Builtin() {
 		cfg.Models = append(cfg.Models, gpu.NewGeometry(m))
@@ -30,7 +30,7 @@ func EngineConfig(c config.Config) engine.Config {
 
 // scaleOut returns the configured scale-out hook, or nil.
 func scaleOut(c config.ScaleOut) loop.ScaleOut {
-	if !c.Any() {
+	if !c.Enabled() {
 		return nil
 	}
 	return scaleout.Hook{Command: c.Command, Webhook: c.Webhook}

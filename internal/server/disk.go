@@ -36,8 +36,8 @@ func diskPressureCheck(data string, uploads secrets.Store, files *retention.File
 	return func() error {
 		free := freeBytes(data)
 		if free < retention.MinFree { // Try to reclaim space first.
-			uploads.DropUploads(nil) //nolint:errcheck // The next request retries.
-			_ = files.Relieve()      // sweepFiles logs the same error.
+			uploads.PruneUploads(nil) //nolint:errcheck // The next request retries.
+			_ = files.FreeDiskSpace() // sweepFiles logs the same error.
 			free = freeBytes(data)
 		}
 		low := free < retention.MinFree
@@ -93,7 +93,7 @@ func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
 		if s.forgotten.Swap(false) {
 			err = files.RemoveForgotten()
 		}
-		if err := errors.Join(err, files.Relieve()); err != nil {
+		if err := errors.Join(err, files.FreeDiskSpace()); err != nil {
 			s.opts.Log.Warn("cannot delete the files of ended tasks", "err", err)
 		}
 		select {

@@ -83,7 +83,7 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 
 // modelsOf returns the model gateway of a loop, creating it on first use. Only the leader runs it.
 func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
-	if models := s.serving.Load(); models != nil && models.Host == l {
+	if models := s.serving.Load(); models != nil && models.Loop == l {
 		return models
 	}
 	c := s.opts.Config
@@ -95,12 +95,12 @@ func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
 		Remote:    s.site.Adopter != nil,
 		HostMiB:   hostMiB,
 		NoPrewarm: !c.PrewarmModels,
-		Host:      l,
+		Loop:      l,
 		Programs:  s.site,
 		Worker:    s.opts.Worker,
 		Pool:      c.WorkPools()[0].Name,
 		Fixed:     c.Models,
-		Limits:    &openai.Limits{AtOnce: c.Limits.Asks, Tokens: c.Limits.Tokens, Bytes: 512 << 20},
+		Limits:    &openai.Limits{AtOnce: c.Limits.ModelRequests, Tokens: c.Limits.Tokens, Bytes: 512 << 20},
 		Used:      s.metrics,
 		Log:       s.opts.Log,
 		Usage:     filepath.Join(c.Server.Data, datadir.ModelUsage),
@@ -113,7 +113,7 @@ func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
 
 // publishAddress writes this server's address to the data directory, where local clients find it.
 func (s *Server) publishAddress() {
-	file, err := datadir.Tell(s.opts.Config.Server.Data, s.address())
+	file, err := datadir.Advertise(s.opts.Config.Server.Data, s.address())
 	if err != nil {
 		s.opts.Log.Warn("cannot publish the server's address; local clients need --server", "err", err)
 	}

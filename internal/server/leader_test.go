@@ -57,7 +57,7 @@ func withLeader(t *testing.T, test func(*testing.T, leader)) {
 	c.Server.Data = t.TempDir()
 	c.Server.Listen = "127.0.0.1:0"
 	c.Server.Socket = ""
-	c.Server.Keep = 1
+	c.Server.KeepEnded = 1
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
 		server, err := Listen(t.Context(), Options{Config: c, Log: log, Worker: []string{"worker"}})

@@ -26,7 +26,7 @@ func (s *Server) Reload(ctx context.Context, c config.Config) error {
 		return err
 	}
 	oldTenants := s.tenants.Swap(new(c.WorkTenants()))
-	if err := s.configureTenants(ctx, models.Host); err != nil && !models.Host.Follows() {
+	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.Follows() {
 		s.tenants.Store(oldTenants)
 		_, _, undo := models.Reload(ctx, oldModels)
 		return errors.Join(err, undo)

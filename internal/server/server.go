@@ -99,7 +99,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.access, err = access.Open(c, s.opts.Log); err != nil {
 		return err
 	}
-	if err := s.access.MayServe(s.listener.Addr()); err != nil {
+	if err := s.access.CheckListenAddr(s.listener.Addr()); err != nil {
 		return err
 	}
 	if s.metricsToken, err = datadir.Token(filepath.Join(c.Server.Data, datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
@@ -168,7 +168,7 @@ func (s *Server) listenUnix(ctx context.Context) {
 	var err error
 	s.socket = first
 	for n := 2; ; n++ {
-		if s.unixListener, err = access.ListenHere(ctx, s.socket); !errors.Is(err, access.ErrTaken) || !s.opts.Config.Journal.Shared() {
+		if s.unixListener, err = access.ListenUnix(ctx, s.socket); !errors.Is(err, access.ErrSocketInUse) || !s.opts.Config.Journal.Shared() {
 			break
 		}
 		s.socket = fmt.Sprintf("%s.%d", first, n)
@@ -239,7 +239,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := s.access.Share(j); err != nil {
+	if err := s.access.EnableMirror(j); err != nil {
 		return err
 	}
 	go s.watchers.Run(ctx)
@@ -259,10 +259,10 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		Reconcile:     s.reconcile,
 		StartServices: s.lead,
 		Handler:       s.handler,
-		ReportRole:    s.metrics.Role,
+		ReportRole:    s.metrics.SetRole,
 		LeaderOnly:    served.LeaderOnly,
 	})
-	return s.serveHTTP(ctx, s.access.ByToken(m), m.URL, m.Alive, m.Run)
+	return s.serveHTTP(ctx, s.access.InjectAdminToken(m), m.URL, m.Alive, m.Run)
 }
 
 // runStandalone runs the event loop and the API without high availability, until ctx ends or either fails.
@@ -302,8 +302,8 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	srv := newHTTPServer(ctx, withLiveness(h, alive), s.opts.Log)
-	srv.ConnContext = s.access.Know
-	srv.ConnState = s.access.Left
+	srv.ConnContext = s.access.ConnContext
+	srv.ConnState = s.access.ConnState
 	if s.unixListener != nil {
 		go srv.Serve(s.unixListener) //nolint:errcheck // It always returns an error at shutdown.
 	}
@@ -316,7 +316,7 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 			s.opts.Log.Error("the API stopped", "err", err)
 		}
 	}()
-	if x, _ := datadir.Find(s.opts.Config.Server.Data); !x.Runs { // A follower publishes its address if no other server of this directory runs.
+	if x, _ := datadir.Find(s.opts.Config.Server.Data); !x.Running { // A follower publishes its address if no other server of this directory runs.
 		s.publishAddress()
 	}
 	s.opts.Ready(url)
@@ -337,7 +337,7 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 
 // address returns the connection details for local clients.
 func (s *Server) address() datadir.Server {
-	info := s.access.Where(s.listener.Addr())
+	info := s.access.ServerInfo(s.listener.Addr())
 	info.Socket = s.socket
 	return info
 }
@@ -345,11 +345,11 @@ func (s *Server) address() datadir.Server {
 // handler returns the API and web UI for a loop.
 func (s *Server) handler(l *loop.Loop) http.Handler {
 	c := s.opts.Config
-	handler := web.New(api.New(s.access.Into(api.Config{
+	handler := web.New(api.New(s.access.ConfigureAPI(api.Config{
 		Loop:           l,
 		Logs:           s.site,
 		Reach:          s.site,
-		CheckContainer: s.site.Refuses,
+		CheckContainer: s.site.ValidateContainer,
 		DefaultPool:    c.WorkPools()[0].Name,
 		Version:        s.opts.Version,
 		URL:            s.address().URL,
@@ -363,7 +363,7 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 		CheckDisk:      diskPressureCheck(c.Server.Data, access.Secrets(c), s.taskFiles(l), s.opts.Log),
 		ReleaseShell: func(tenant, shell string) {
 			s.watchers.Drain()
-			s.access.Shells.Refused(tenant, shell)
+			s.access.Shells.ReleaseUnused(tenant, shell)
 		},
 		Metrics:      s.metricsHandler(),
 		Scrapes:      api.Scrapes(c.Metrics.Open),

@@ -94,12 +94,12 @@ type Adopted struct {
 	Name    string // see work.Spec.Adopted
 	Members int
 	Request work.Request
-	Waits   bool // queued or held
+	Queued  bool // queued or held
 	Held    bool
 	Stopped bool // held because its predecessor was stopped permanently
 	Loose   bool // see work.Spec.Loose
 	Tenant  string
-	Idles   bool   // its GPUs are idle, or are being reclaimed as idle
+	Idle    bool   // its GPUs are idle, or are being reclaimed as idle
 	Epoch   uint32 // the current attempt
 	Parts   []Part // one for each member; empty while it is queued
 }
@@ -109,6 +109,6 @@ type Part struct {
 	Host    string
 	Slices  []driver.Slice // none while it holds quota only
 	Request work.Request
-	Runs    bool // its scheduling gate was removed
+	Ungated bool // its scheduling gate was removed
 	Done    bool // it has succeeded while the rest of its gang is still running
 }

@@ -34,18 +34,18 @@ type Programs interface {
 	runner.LogReader
 	runner.Reacher
 
-	// Refuses returns an error if the site does not allow the image, volumes or network.
-	Refuses(c work.Container) error
+	// ValidateContainer returns an error if the site does not allow the image, volumes or network.
+	ValidateContainer(c work.Container) error
 }
 
 // Reports receives a site's observations. Its methods must be safe for concurrent use.
 type Reports interface {
-	// Saw reports the site's inventory. Anything missing from it is gone, unless it is marked as partial.
-	Saw(inv driver.Inventory)
-	// Used reports the utilization of each slice. since is the time since the previous report.
-	Used(samples []driver.Sample, since time.Duration)
-	// Runs reports the owners of all known programs, so that the engine can stop orphans.
-	Runs(owners []work.Owner)
+	// ReportInventory reports the site's inventory. Anything missing from it is gone, unless it is marked as partial.
+	ReportInventory(inv driver.Inventory)
+	// ReportUsage reports the utilization of each slice. since is the time since the previous report.
+	ReportUsage(samples []driver.Sample, since time.Duration)
+	// ReportPrograms reports the owners of all known programs, so that the engine can stop orphans.
+	ReportPrograms(owners []work.Owner)
 
 	// Done reports that a request succeeded. For new slices, devices has their device IDs, in order. For a
 	// suspended program it has the devices that it must resume on, and is empty if any will do.

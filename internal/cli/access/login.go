@@ -81,7 +81,7 @@ func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
 	if err != nil {
 		return err
 	}
-	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Runs || local.Socket == datadir.Everyone) {
+	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Running || local.Socket == datadir.SystemSocket) {
 		fmt.Fprintf(a.Err, "gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
 	}
 	return a.Print(me, func(w io.Writer, _ bool) {

@@ -62,7 +62,7 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 		return ServeOptions{}, err
 	}
 	if cfg.Server.Socket == "" {
-		cfg.Server.Socket = datadir.SocketOf(cfg.Server.Data, explicitDataDir)
+		cfg.Server.Socket = datadir.SocketPath(cfg.Server.Data, explicitDataDir)
 	}
 	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
 	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) {
@@ -106,10 +106,10 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 			o.Ready = func(url, data, hardware string) {
 				data, _ = filepath.Abs(data)
 				dataFlag := "" // The suggested command is typed in another shell, which may lack this --data.
-				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && o.Config.Server.Socket != datadir.Everyone {
+				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && o.Config.Server.Socket != datadir.SystemSocket {
 					dataFlag = "--data " + data + " "
 				}
-				if _, err := os.Stat(datadir.Everyone); err == nil && o.Config.Server.Socket != datadir.Everyone {
+				if _, err := os.Stat(datadir.SystemSocket); err == nil && o.Config.Server.Socket != datadir.SystemSocket {
 					fmt.Fprintln(a.Err, "gpupool: this machine has a server for everyone already. Your commands go to this new one, until you stop it")
 				}
 				exampleFlags := "--gpus 1/7"

@@ -120,14 +120,14 @@ func (env *Env) FindServer() (datadir.Server, error) {
 		return datadir.Server{Socket: path}, nil
 	}
 	switch {
-	case given != "" && (err != nil || given != own.URL || !own.Runs):
+	case given != "" && (err != nil || given != own.URL || !own.Running):
 		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
 	case err != nil && !notFound:
 		return own, err
-	case own.Runs || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
+	case own.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
 	default:
-		if _, err := os.Stat(datadir.Everyone); err == nil || errors.Is(err, fs.ErrPermission) {
-			return datadir.Server{URL: DefaultServer, Socket: datadir.Everyone}, nil
+		if _, err := os.Stat(datadir.SystemSocket); err == nil || errors.Is(err, fs.ErrPermission) {
+			return datadir.Server{URL: DefaultServer, Socket: datadir.SystemSocket}, nil
 		}
 	}
 	own.URL = cmp.Or(own.URL, DefaultServer)
@@ -171,7 +171,7 @@ func (env *Env) GivenToken() (string, error) {
 // if there is no login, or if the command addresses a server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := env.NamedServer() != ""
-	local := server.Runs || server.Socket == datadir.Everyone || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if named && server.Socket != "" || !named && local {
 		return nil, nil // No login applies.
 	}

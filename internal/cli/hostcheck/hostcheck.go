@@ -31,7 +31,7 @@ import (
 func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, probeGPUs func(context.Context) (doctor.Hardware, error)) (doctor.Report, error) {
 	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // It exists only in a pod.
 	if inside := string(namespace) == "gpupool"; inside || o.Config.Kubernetes.Serve {
-		api, err := kubernetes.Reach(o.Config.Kubernetes.Kubeconfig)
+		api, err := kubernetes.NewJSONClient(o.Config.Kubernetes.Kubeconfig)
 		if err != nil {
 			return doctor.Report{}, err
 		}
@@ -86,8 +86,8 @@ func serverCheck(url, data string, trust client.TLS) func(context.Context) (stri
 	}
 	if url == "" {
 		info, err := datadir.Find(data)
-		if _, statErr := os.Stat(datadir.Everyone); err != nil && statErr == nil { // This machine has a system-wide server.
-			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}
+		if _, statErr := os.Stat(datadir.SystemSocket); err != nil && statErr == nil { // This machine has a system-wide server.
+			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.SystemSocket}
 			err = nil
 		}
 		if err != nil {
@@ -141,7 +141,7 @@ func redisCheck(c config.Journal) func(context.Context) (string, []string, error
 	return func(ctx context.Context) (where string, risks []string, err error) {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		where = redis.Shown(c.URL)
+		where = redis.Redact(c.URL)
 		j, err := redis.Open(ctx, storage.RedisOptions(c))
 		if err != nil {
 			return where, nil, err

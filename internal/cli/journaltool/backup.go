@@ -133,7 +133,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		work := storage.WorkDirs(o.Config.Process.Work, o.Data)
 		return errors.Join(staged.SetAside(work, work+"."+filepath.Base(kept)), replaceJournal(kept))
 	})
-	if err == nil && o.Config.Audit.Keep {
+	if err == nil && o.Config.Audit.Enabled {
 		err = staged.Audit(o.File, audit.Options{MaxMiB: int(o.Config.Audit.Size), Files: o.Config.Audit.Files})
 	}
 	return r, err
@@ -158,7 +158,7 @@ func exportCurrent(ctx context.Context, o admin.JournalOptions) ([]byte, error) 
 // excludeServers refuses a data directory that a server uses, and keeps one from opening its journal.
 func excludeServers(o admin.JournalOptions) (release func(), err error) {
 	running := fmt.Errorf("a server is running on %s, and nothing was restored: stop it first (sudo systemctl stop gpupool)", o.Data)
-	if s, _ := datadir.Find(o.Data); s.Runs {
+	if s, _ := datadir.Find(o.Data); s.Running {
 		return nil, running
 	}
 	f, err := os.Open(filepath.Join(o.Data, storage.JournalFile))

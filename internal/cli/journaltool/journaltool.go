@@ -36,10 +36,10 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 		return restoreBackup(ctx, o, r)
 	}
 	writes := o.Do == admin.JournalImport || o.Do == admin.JournalCompact
-	if o.Do == admin.JournalCompact && !redis.Is(o.Address) && (!storage.Exists(o.Address) || portable.Is(o.Address)) {
+	if o.Do == admin.JournalCompact && !redis.IsURL(o.Address) && (!storage.Exists(o.Address) || portable.IsExport(o.Address)) {
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
-	if o.Do == admin.JournalImport && !redis.Is(o.Address) && !storage.Exists(o.Address) {
+	if o.Do == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
 		target := o.Address
 		o.Address, err = createImportFile(target)
 		defer func() {
@@ -142,17 +142,17 @@ func createImportFile(address string) (string, error) {
 
 // redactAddress removes the password from an address.
 func redactAddress(address string) string {
-	if !redis.Is(address) {
+	if !redis.IsURL(address) {
 		return address
 	}
-	return redis.Shown(address)
+	return redis.Redact(address)
 }
 
 // openAddress opens the journal at o.Address. A file is opened read-only unless writes is set.
 func openAddress(ctx context.Context, o admin.JournalOptions, writes bool) (journal.Journal, error) {
 	c := o.Config.Journal
 	switch {
-	case redis.Is(o.Address):
+	case redis.IsURL(o.Address):
 		ro := storage.RedisOptions(c)
 		ro.URL = o.Address
 		if o.Do == admin.JournalAdopt {
@@ -166,7 +166,7 @@ func openAddress(ctx context.Context, o admin.JournalOptions, writes bool) (jour
 			ro.Site = site
 		}
 		return redis.Open(ctx, ro)
-	case portable.Is(o.Address):
+	case portable.IsExport(o.Address):
 		return portable.Open(o.Address)
 	}
 	return bolt.Open(o.Address, bolt.Options{ReadOnly: !writes})

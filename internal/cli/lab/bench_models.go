@@ -67,7 +67,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f.BoolVar(&live, "live", false, "run real engines on this machine")
 	f.StringVar(&l.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")
 	f.StringVar(&l.Model, "gguf", "bin/llamacpp/small.gguf", "the model that it loads, for --live")
-	f.DurationVar(&l.Long, "for", 2*time.Minute, "duration at each rate, for --live")
+	f.DurationVar(&l.Duration, "for", 2*time.Minute, "duration at each rate, for --live")
 	f.Float64SliceVar(&rates, "rates", []float64{0.5, 0.9, 1.3}, "requests per second, for --live")
 	_ = c.MarkFlagFilename("trace")
 	c.MarkFlagsMutuallyExclusive("live", "trace")
@@ -82,8 +82,8 @@ func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, p
 			return nil, cmdenv.Usagef("--rates: expected requests per second above 0 and at most %d, got %g", maxRate, rate)
 		}
 	}
-	if l.Long <= 0 {
-		return nil, cmdenv.Usagef("--for: expected a positive duration such as 1m, got %s", l.Long)
+	if l.Duration <= 0 {
+		return nil, cmdenv.Usagef("--for: expected a positive duration such as 1m, got %s", l.Duration)
 	}
 	server, err := exec.LookPath(l.Server)
 	if err != nil {

@@ -51,8 +51,8 @@ type rayFlags struct {
 func (r *rayFlags) register(c *cobra.Command) {
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
 	f.StringVar(&r.Name, "name", "ray", "name of the cluster")
-	f.IntVar(&r.Most, "max", 0, "maximum number of GPUs (default: all of the pool)")
-	f.IntVar(&r.Least, "min", 0, "minimum number of GPUs, kept even when idle")
+	f.IntVar(&r.MaxGPUs, "max", 0, "maximum number of GPUs (default: all of the pool)")
+	f.IntVar(&r.MinGPUs, "min", 0, "minimum number of GPUs, kept even when idle")
 	f.DurationVar(&r.Idle, "idle", time.Minute, "idle time after which a worker releases its GPU")
 	f.StringVar(&r.Slice, "slice", "", "slice that num_gpus=1 gets: 3g.40gb, 1/7, 20GiB (default: a whole GPU)")
 	f.DurationVar(&r.Grace, "grace", 30*time.Second, "time for Ray to drain a worker that is preempted")
@@ -83,8 +83,8 @@ func (r *rayFlags) check() error {
 		return cmdenv.Usage(err)
 	case r.Name == "":
 		return cmdenv.Usagef("a cluster needs a name")
-	case r.Least < 0 || r.Most < 0 || r.Most > 0 && r.Least > r.Most:
-		return cmdenv.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.Least, r.Most)
+	case r.MinGPUs < 0 || r.MaxGPUs < 0 || r.MaxGPUs > 0 && r.MinGPUs > r.MaxGPUs:
+		return cmdenv.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.MinGPUs, r.MaxGPUs)
 	case r.Idle < time.Second || r.Grace < time.Second:
 		return cmdenv.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.Idle, r.Grace)
 	}
@@ -159,7 +159,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 		if r.detach {
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
-		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 		return cmdenv.ExitWith(x.Run(ctx))
 	}
 	var headArgs []string
@@ -322,7 +322,7 @@ func (a *app) rayDown() *cobra.Command {
 // rayHead is the hidden command that a cluster's head task runs.
 func (a *app) rayHead() *cobra.Command {
 	var r rayFlags
-	x := ray.Cluster{Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+	x := ray.Cluster{LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 	c := &cobra.Command{
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
@@ -352,7 +352,7 @@ func (a *app) rayWorker() *cobra.Command {
 	f.StringVar(&x.Slice, "slice", "", "the slice that the worker runs on")
 	f.Uint64Var(&x.Cluster, "cluster", 0, "task of its cluster")
 	f.IntVar(&x.CPUs, "cpus", 1, "CPU cores to advertise to Ray")
-	f.IntVar(&x.Least, "min", 0, "GPUs that the cluster keeps")
+	f.IntVar(&x.MinGPUs, "min", 0, "GPUs that the cluster keeps")
 	f.DurationVar(&x.Idle, "idle", time.Minute, "idle time after which the worker releases its GPU")
 	f.DurationVar(&x.Grace, "grace", 30*time.Second, "between SIGTERM and SIGKILL")
 	return c

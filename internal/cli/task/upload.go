@@ -146,7 +146,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 		return err
 	}
 	bar := a.ByteProgress("fetching", -1)
-	n, size, err := parcel.Unpacking{Keep: func(name string) bool {
+	n, size, err := parcel.UnpackOptions{Keep: func(name string) bool {
 		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
 		return true
 	}}.Unpack(io.TeeReader(r, bar), dir)

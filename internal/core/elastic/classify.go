@@ -31,14 +31,14 @@ type Use struct {
 // Loaded reports whether an idle task still has GPU memory allocated.
 func (u Use) Loaded() bool { return u.Kind == Idle && u.MemMiB > 0 }
 
-// Marks are the utilisation thresholds between the classes; see work.PoolElastic.
-type Marks struct {
+// Thresholds are the utilisation thresholds between the classes; see work.PoolElastic.
+type Thresholds struct {
 	Low, High, Spare, Idle float64
 }
 
-// MarksOf returns a pool's thresholds, with defaults for the unset ones.
-func MarksOf(p work.PoolElastic) Marks {
-	return Marks{Low: cmp.Or(p.Low, 0.6), High: cmp.Or(p.High, 0.9), Spare: cmp.Or(p.Spare, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
+// ThresholdsOf returns a pool's thresholds, with defaults for the unset ones.
+func ThresholdsOf(p work.PoolElastic) Thresholds {
+	return Thresholds{Low: cmp.Or(p.Low, 0.6), High: cmp.Or(p.High, 0.9), Spare: cmp.Or(p.Spare, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
 }
 
 // These minimum durations keep a single sample from changing a task's class.
@@ -49,7 +49,7 @@ const (
 
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses the Spare threshold.
-func (m Marks) Classify(w *Window, now work.Time, previous Use) Use {
+func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
 	if w.At() == 0 || w.unknown || w.At() < now-work.Time(time.Minute) {
 		return Use{Kind: Unknown, Since: now}
 	}

@@ -61,7 +61,7 @@ func TestWindowForgets(t *testing.T) {
 }
 
 func TestClassify(t *testing.T) {
-	m := MarksOf(work.PoolElastic{})
+	m := ThresholdsOf(work.PoolElastic{})
 	minutes := func(n int, c float64) []float64 { return slices.Repeat([]float64{c}, 12*n) }
 	for _, x := range []struct {
 		what string

@@ -23,7 +23,7 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 	switch {
 	case t.canCompute():
 		if ip.useDefersParking(t) {
-			ip.reclassify(t, func(elastic.Marks) { t.usageWindow().Touch(ip.now) })
+			ip.reclassify(t, func(elastic.Thresholds) { t.usageWindow().Touch(ip.now) })
 		}
 	case t.Awake || t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending:
 	case ev.Waiting != "":
@@ -40,7 +40,7 @@ func (ip *idlePolicy) useDefersParking(t *Task) bool {
 	if limit > 0 && since != 0 && ip.now.Sub(since) >= limit {
 		return false
 	}
-	return t.onIdle() == work.IdlePark || t.Left != 0 && t.onIdle() != work.IdleStop
+	return t.onIdle() == work.IdlePark || t.DetachedAt != 0 && t.onIdle() != work.IdleStop
 }
 
 // MayParkIdle reports whether a task's GPUs are idle or not measured yet, and a policy could park it for that, or
@@ -51,7 +51,7 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 		return false
 	}
 	policy := t.onIdle() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
-	return t.Left != 0 || policy && (t.Suspended() || e.idle.parkable(t))
+	return t.DetachedAt != 0 || policy && (t.Suspended() || e.idle.parkable(t))
 }
 
 // Suspended reports whether the task is parked, or on its way there or back.

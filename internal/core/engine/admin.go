@@ -35,7 +35,7 @@ func validatePools(pools []work.Pool) error {
 		case !slices.Contains(work.Modes(), p.Mode):
 			return work.Errorf(work.CodeInvalid, "pool %s: unknown mode %q: use static, shadow or dynamic", p.Name, p.Mode)
 		}
-		if w := (&pool{Pool: p}).priorityWeight(); !(w >= 0 && w <= 1 && p.BackPressure >= 0 && p.BackPressure <= 1 && p.Capacity >= 0 && p.AskAt >= 0 && p.ReserveGPUs >= 0) {
+		if w := (&pool{Pool: p}).priorityWeight(); !(w >= 0 && w <= 1 && p.BackPressure >= 0 && p.BackPressure <= 1 && p.Capacity >= 0 && p.BacklogThreshold >= 0 && p.ReserveGPUs >= 0) {
 			return work.Errorf(work.CodeInvalid, "pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
 		}
 		for _, pattern := range p.Hosts {
@@ -62,8 +62,8 @@ func (am *admin) setPools(pools []work.Pool) error {
 			gone := p.Pool
 			gone.Place = work.PoolGone
 			for _, h := range am.cluster.Hosts {
-				if name := poolFor(pools, h.Info.Name); !h.Gone() && h.Pool == p.Name && name != "" && !slices.Contains(gone.Into, name) {
-					gone.Into = append(slices.Clone(gone.Into), name)
+				if name := poolFor(pools, h.Info.Name); !h.Gone() && h.Pool == p.Name && name != "" && !slices.Contains(gone.Successors, name) {
+					gone.Successors = append(slices.Clone(gone.Successors), name)
 				}
 			}
 			all = append(all, gone)

@@ -88,7 +88,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 	for _, m := range ad.cluster.Candidates(p.Name, r) {
 		only := r
 		only.Models = []string{ad.cluster.ModelAt(m).Key}
-		if r.IsPart() || ad.cluster.Possible(p.Name, only, false) { // The slices of a gang can be on several models.
+		if r.IsFractional() || ad.cluster.Possible(p.Name, only, false) { // The slices of a gang can be on several models.
 			models = append(models, only.Models[0])
 		}
 	}
@@ -151,7 +151,7 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 	kept.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	f := Submitted{Task: first, Spec: kept, Said: ad.predictor.forecast.Predict(forecastJob(kept, forecast.HashCommand(kept.Command)))}
+	f := Submitted{Task: first, Spec: kept, Prediction: ad.predictor.forecast.Predict(forecastJob(kept, forecast.HashCommand(kept.Command)))}
 	for i := range n {
 		if s.Array != nil {
 			f.Task = first + work.TaskID(i)
@@ -195,8 +195,8 @@ func (ad *admission) admit(p *pool, s *work.Spec, n int) error {
 	mine, tenants := p.shares.Waiting(s.Tenant), others+1
 	myThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
 	mine, waiting := mine-myThrottled, p.waiting-allThrottled
-	if s.Priority == work.Low && s.TTL >= 0 && p.AskAt > 0 && mine >= p.AskAt { // A task without a TTL is meant to wait.
-		return ad.busy(p, mine-p.AskAt+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.AskAt, s.Tenant, mine)
+	if s.Priority == work.Low && s.TTL >= 0 && p.BacklogThreshold > 0 && mine >= p.BacklogThreshold { // A task without a TTL is meant to wait.
+		return ad.busy(p, mine-p.BacklogThreshold+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.BacklogThreshold, s.Tenant, mine)
 	}
 	capacity := p.Capacity
 	if p.BackPressure > 0 && s.Priority != work.High {

@@ -168,7 +168,7 @@ func (sr *siteReports) allocateBound(host int) {
 // cordoned: they stand for the devices that the pod has, whichever those are.
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
-	if r.IsPart() {
+	if r.IsFractional() {
 		r.Members = 0
 		r.Hosts = nil
 		r.NodeSet = ""

@@ -179,30 +179,30 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	case bp.now < b.From: // the notice period
 		bp.replaceFailedGPUs(b)
 		bp.warnIntruders(b)
-		f.Look = b.From
+		f.ReviewAt = b.From
 	case bp.now >= b.To:
 		bp.end(b, "it reached its end time")
 		return
 	case len(used.GPUs) == len(b.GPUs):
-		f.Look = bp.now.Add(wait)
+		f.ReviewAt = bp.now.Add(wait)
 		f.Empty = 0
 	case b.Empty == 0:
-		f.Look = bp.now.Add(wait)
+		f.ReviewAt = bp.now.Add(wait)
 		f.Empty = bp.now
 	case bp.now < empty.Add(wait):
-		f.Look = empty.Add(wait)
+		f.ReviewAt = empty.Add(wait)
 	case len(used.GPUs) == 0:
 		bp.end(b, "unused for "+work.FormatDuration(wait))
 		return
 	default:
 		bp.release(b, Booked{Booking: used})
-		f.Look = bp.now.Add(wait)
+		f.ReviewAt = bp.now.Add(wait)
 		f.Empty = 0
 	}
 	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.intruders(b), (*Lease).waking) {
-		f.Look = min(f.Look, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
+		f.ReviewAt = min(f.ReviewAt, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
 	}
-	f.Look = min(f.Look, b.To)
+	f.ReviewAt = min(f.ReviewAt, b.To)
 	bp.emit(f)
 	if bp.now >= b.From {
 		bp.evictIntruders(b)

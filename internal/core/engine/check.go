@@ -80,15 +80,15 @@ func (ls *leaseStore) checkParked() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			switch {
-			case p.Phase == PhaseParked && (len(p.Was) == 0 || len(p.Slices) > 0 || l.Closing):
-				return fmt.Errorf("%s: member %d is parked, holds %d slices and left %d", l, i, len(p.Slices), len(p.Was))
-			case p.Phase != PhaseParked && len(p.Was) > 0:
+			case p.Phase == PhaseParked && (len(p.ParkedSlices) == 0 || len(p.Slices) > 0 || l.Closing):
+				return fmt.Errorf("%s: member %d is parked, holds %d slices and left %d", l, i, len(p.Slices), len(p.ParkedSlices))
+			case p.Phase != PhaseParked && len(p.ParkedSlices) > 0:
 				return fmt.Errorf("%s: member %d is %s and has a right to GPUs that it left", l, i, p.Phase)
 			}
 			if l.task.PinnedToHome { // another task may have come while it tried other GPUs
 				continue
 			}
-			for _, s := range p.Was {
+			for _, s := range p.ParkedSlices {
 				for _, h := range ls.cluster.GPUs[s.GPU].Held {
 					if m := ls.leaseAt(h.Owner.Task, h.Owner.Epoch); m.Runs == 0 && m.task.nonPreemptible() && !m.Guaranteed { // a woken task had a claim of its own
 						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", m.Task, s.GPU)
@@ -144,7 +144,7 @@ func (ls *leaseStore) checkTrust() error {
 				if p == nil || q == nil || l.task.Spec.Tenant == m.task.Spec.Tenant || l.Since < m.Since {
 					continue
 				}
-				if !p.Turns && (l.Since > m.Since || !q.Turns) {
+				if !p.TimeSliced && (l.Since > m.Since || !q.TimeSliced) {
 					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other", g.Number, g.Mode, m.task.Spec.Tenant, l.task.Spec.Tenant)
 				}
 			}
@@ -176,8 +176,8 @@ func (e *Engine) checkHealth() error {
 			return fmt.Errorf("%s is recalled, and none of its GPUs is being drained or booked, and it has no preemptor", l)
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
-			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].Was) {
-				return fmt.Errorf("task %d is suspended where %d GPUs are left for it to wake on, and needs %d", l.Task, left, len(l.Parts[0].Was))
+			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].ParkedSlices) {
+				return fmt.Errorf("task %d is suspended where %d GPUs are left for it to wake on, and needs %d", l.Task, left, len(l.Parts[0].ParkedSlices))
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func (dl *deadlines) watchLease(l *Lease) {
 func (dl *deadlines) watchRun(t *Task) {
 	switch at, o := t.runsUntil(), t.owner(); {
 	case at == 0:
-	case t.hasPoolLimit() && at != t.Told.Run:
+	case t.hasPoolLimit() && at != t.Warnings.Run:
 		dl.timers.Add(at.Add(-warningLead(t.maxRun())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
@@ -165,7 +165,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		return e.inventory.Health(t.Owner.Member).Until == t.At
 	case timer.Booking:
 		b := e.bookings.Get(uint64(t.Owner.Task))
-		return b != nil && b.Look == t.At
+		return b != nil && b.ReviewAt == t.At
 	case timer.Settled:
 		return t.At == e.settledAt
 	case timer.TTLClocks:
@@ -186,9 +186,9 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		_, p := e.part(t.Owner)
 		return p != nil && p.Phase != PhaseFreed && p.Retry == t.At
 	case timer.RunLimit:
-		return x.Epoch == t.Owner.Epoch && (!x.hasPoolLimit() || x.Told.Run == t.At) && x.runsUntil() == t.At && !x.lease.Closing
+		return x.Epoch == t.Owner.Epoch && (!x.hasPoolLimit() || x.Warnings.Run == t.At) && x.runsUntil() == t.At && !x.lease.Closing
 	case timer.Warn:
-		return x.runsUntil() != 0 && x.Epoch == t.Owner.Epoch && x.hasPoolLimit() && x.Told.Run != x.runsUntil() && x.runsUntil().Add(-warningLead(x.maxRun())) == t.At && !x.lease.Closing
+		return x.runsUntil() != 0 && x.Epoch == t.Owner.Epoch && x.hasPoolLimit() && x.Warnings.Run != x.runsUntil() && x.runsUntil().Add(-warningLead(x.maxRun())) == t.At && !x.lease.Closing
 	case timer.Review:
 		r := x.reservation()
 		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)

@@ -104,7 +104,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.Out() {
 		return
 	}
-	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.MarksOf(t.pool.Elastic).High))
+	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.ThresholdsOf(t.pool.Elastic).High))
 	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode = gpu.ModeWhole
 		s.Share = nil

@@ -245,7 +245,7 @@ func (e *Engine) apply(fact Fact) {
 		e.taskStore.applyFaulted(f)
 	case Booked, BookingSeen, BookingOver:
 		e.bookings.Apply(e.now, fact)
-	case PoolSet, ModeSet, Reserved, Judged, AskedForMore:
+	case PoolSet, ModeSet, Reserved, UseClassified, ScaleOutRequested:
 		e.pools.apply(fact)
 	case Submitted, Became, Held, Checkpointed, Changed, Sized, Planned, Shadowed, Warned, Attended, Forgotten, BeginReached, Notified, StatusNoted:
 		e.taskStore.apply(fact)

@@ -189,7 +189,7 @@ func (en *env) gpuMemory(t *Task) int64 {
 	}
 	mem := int64(0)
 	for _, p := range t.lease.Parts {
-		for _, s := range slices.Concat(p.Slices, p.Was) {
+		for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
 			mem += en.cluster.Geometry(s.GPU).Model.MemoryMiB
 		}
 	}

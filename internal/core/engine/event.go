@@ -175,8 +175,8 @@ type (
 		Reason string
 		Log    []string // what led to it
 	}
-	// JudgeGPU cordons or drains a GPU for an operator. gpu.VerdictNone uncordons it.
-	JudgeGPU struct {
+	// SetGPUVerdict cordons or drains a GPU for an operator. gpu.VerdictNone uncordons it.
+	SetGPUVerdict struct {
 		GPU int // its number
 		Do  gpu.Verdict
 		Why string
@@ -203,10 +203,10 @@ type UsageSample struct {
 
 // Verdict is the action that a driver requests for an unhealthy GPU; see driver.Verdict.
 type Verdict struct {
-	ID   string
-	Do   gpu.Verdict
-	Why  string
-	Mend string
+	ID     string
+	Do     gpu.Verdict
+	Why    string
+	Remedy string
 }
 
 // Fault is a fault of a program on a GPU, as driver.Fault.
@@ -262,7 +262,7 @@ func (ev ResizeDone) happen(e *Engine)     { e.sites.resizeDone(ev) }
 func (ev ResizeFailed) happen(e *Engine)   { e.sites.resizeFailed(ev) }
 func (ev Resize) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
 func (ev SetMode) happen(e *Engine)        { e.out.Err = e.admin.setMode(ev) }
-func (ev JudgeGPU) happen(e *Engine)       { e.out.Err = e.hardware.setOperatorVerdict(ev) }
+func (ev SetGPUVerdict) happen(e *Engine)  { e.out.Err = e.hardware.setOperatorVerdict(ev) }
 func (ev RemoveHost) happen(e *Engine)     { e.out.Err = e.hardware.removeHost(ev) }
 func (ev Attend) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.idle.setAttended) }
 func (ev Change) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }

@@ -195,7 +195,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 	case t.Awake && ex.placer.whyNotWoken(t).Code != "":
 		why = ex.placer.whyNotWoken(t)
 	case t.Awake:
-		where := fmt.Sprintf("%d GPU(s) on %s, where it is parked", len(p.Was)+len(p.Slices), host)
+		where := fmt.Sprintf("%d GPU(s) on %s, where it is parked", len(p.ParkedSlices)+len(p.Slices), host)
 		if t.PinnedToHome {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}

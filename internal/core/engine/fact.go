@@ -41,7 +41,7 @@ type (
 	FaultSeen      = inventory.FaultSeen
 	GPUFaults      = inventory.GPUFaults
 	GPUHealth      = inventory.GPUHealth
-	Said           = inventory.Said
+	VerdictRecord  = inventory.VerdictRecord
 )
 
 type (
@@ -59,11 +59,11 @@ type (
 	}
 	// Submitted states that a task was accepted.
 	Submitted struct {
-		Task  work.TaskID       `json:"task"`
-		Spec  *work.Spec        `json:"spec"` // read only: the task keeps it
-		Said  forecast.Forecast `json:"said"`
-		Array work.TaskID       `json:"array,omitempty"` // the first task of its array
-		Index int               `json:"index,omitempty"`
+		Task       work.TaskID       `json:"task"`
+		Spec       *work.Spec        `json:"spec"` // read only: the task keeps it
+		Prediction forecast.Forecast `json:"said"`
+		Array      work.TaskID       `json:"array,omitempty"` // the first task of its array
+		Index      int               `json:"index,omitempty"`
 
 		RerunOf work.TaskID `json:"rerun_of,omitempty"`  // the ended task that it replaces
 		OnEndOf work.TaskID `json:"on_end_of,omitempty"` // the ended task whose on-end command it runs
@@ -90,16 +90,16 @@ type (
 	}
 	// Reserved reserves GPUs for a queued task until it is placed. Without parts it cancels the reservation.
 	Reserved struct {
-		Task    work.TaskID   `json:"task"`
-		At      work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
-		Parts   []work.Part   `json:"parts,omitempty"`
-		Victims []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
-		Givers  []work.TaskID `json:"givers,omitempty"`  // all others that leave for it
-		Guess   bool          `json:"guess,omitempty"`   // see Reservation
-		Due     work.Time     `json:"due,omitempty"`     // only in formats up to 3
+		Task         work.TaskID   `json:"task"`
+		At           work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
+		Parts        []work.Part   `json:"parts,omitempty"`
+		Victims      []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
+		OtherVictims []work.TaskID `json:"givers,omitempty"`  // all others that leave for it
+		Guess        bool          `json:"guess,omitempty"`   // see Reservation
+		Due          work.Time     `json:"due,omitempty"`     // only in formats up to 3
 	}
-	// AskedForMore states that a pool's scale-out hook is called.
-	AskedForMore struct {
+	// ScaleOutRequested states that a pool's scale-out hook is called.
+	ScaleOutRequested struct {
 		Pool    string  `json:"pool"`
 		Waiting int     `json:"waiting"`
 		GPUs    float64 `json:"gpus"`
@@ -167,8 +167,8 @@ type (
 		Epoch   uint32      `json:"epoch"`
 		Expires work.Time   `json:"expires"`
 	}
-	// Judged classifies how busy a task's GPUs are.
-	Judged struct {
+	// UseClassified classifies how busy a task's GPUs are.
+	UseClassified struct {
 		Task work.TaskID `json:"task"`
 		Use  elastic.Use `json:"use"`
 	}
@@ -277,41 +277,41 @@ type (
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (PoolSet) Kind() string      { return "pool.set" }
-func (Recalled) Kind() string     { return "lease.recalled" }  // see PoolSet.Kind
-func (Submitted) Kind() string    { return "task.submitted" }  // see PoolSet.Kind
-func (Held) Kind() string         { return "task.held" }       // see PoolSet.Kind
-func (BeginReached) Kind() string { return "task.begin" }      // see PoolSet.Kind
-func (Notified) Kind() string     { return "task.notified" }   // see PoolSet.Kind
-func (Checkpointed) Kind() string { return "task.checkpoint" } // see PoolSet.Kind
-func (Reserved) Kind() string     { return "task.reserved" }   // see PoolSet.Kind
-func (AskedForMore) Kind() string { return "pool.asked" }      // see PoolSet.Kind
-func (Placed) Kind() string       { return "task.placed" }     // see PoolSet.Kind
-func (Carved) Kind() string       { return "part.carved" }     // see PoolSet.Kind
-func (Started) Kind() string      { return "member.started" }  // see PoolSet.Kind
-func (Exited) Kind() string       { return "member.exited" }   // see PoolSet.Kind
-func (Became) Kind() string       { return "task.state" }      // see PoolSet.Kind
-func (Closing) Kind() string      { return "lease.closing" }   // see PoolSet.Kind
-func (FreeRetry) Kind() string    { return "part.freeretry" }  // see PoolSet.Kind
-func (Unclear) Kind() string      { return "member.unclear" }  // see PoolSet.Kind
-func (Progressed) Kind() string   { return "lease.progress" }  // see PoolSet.Kind
-func (Freed) Kind() string        { return "part.freed" }      // see PoolSet.Kind
-func (Renewed) Kind() string      { return "lease.renewed" }   // see PoolSet.Kind
-func (Judged) Kind() string       { return "task.use" }        // see PoolSet.Kind
-func (Suspending) Kind() string   { return "task.suspending" } // see PoolSet.Kind
-func (Suspended) Kind() string    { return "task.suspended" }  // see PoolSet.Kind
-func (Woken) Kind() string        { return "task.woken" }      // see PoolSet.Kind
-func (Resuming) Kind() string     { return "task.resuming" }   // see PoolSet.Kind
-func (Resumed) Kind() string      { return "task.resumed" }    // see PoolSet.Kind
-func (MoveFailed) Kind() string   { return "task.movefailed" } // see PoolSet.Kind
-func (Sized) Kind() string        { return "task.sized" }      // see PoolSet.Kind
-func (Changed) Kind() string      { return "task.changed" }    // see PoolSet.Kind
-func (Attended) Kind() string     { return "task.attended" }   // see PoolSet.Kind
-func (Warned) Kind() string       { return "task.warned" }     // see PoolSet.Kind
-func (Planned) Kind() string      { return "task.planned" }    // see PoolSet.Kind
-func (Dropped) Kind() string      { return "task.dropped" }    // see PoolSet.Kind
-func (Resizing) Kind() string     { return "part.resizing" }   // see PoolSet.Kind
-func (Resized) Kind() string      { return "part.resized" }    // see PoolSet.Kind
-func (ModeSet) Kind() string      { return "pool.mode" }       // see PoolSet.Kind
-func (Shadowed) Kind() string     { return "task.shadow" }     // see PoolSet.Kind
-func (Forgotten) Kind() string    { return "task.forgotten" }  // see PoolSet.Kind
+func (PoolSet) Kind() string           { return "pool.set" }
+func (Recalled) Kind() string          { return "lease.recalled" }  // see PoolSet.Kind
+func (Submitted) Kind() string         { return "task.submitted" }  // see PoolSet.Kind
+func (Held) Kind() string              { return "task.held" }       // see PoolSet.Kind
+func (BeginReached) Kind() string      { return "task.begin" }      // see PoolSet.Kind
+func (Notified) Kind() string          { return "task.notified" }   // see PoolSet.Kind
+func (Checkpointed) Kind() string      { return "task.checkpoint" } // see PoolSet.Kind
+func (Reserved) Kind() string          { return "task.reserved" }   // see PoolSet.Kind
+func (ScaleOutRequested) Kind() string { return "pool.asked" }      // see PoolSet.Kind
+func (Placed) Kind() string            { return "task.placed" }     // see PoolSet.Kind
+func (Carved) Kind() string            { return "part.carved" }     // see PoolSet.Kind
+func (Started) Kind() string           { return "member.started" }  // see PoolSet.Kind
+func (Exited) Kind() string            { return "member.exited" }   // see PoolSet.Kind
+func (Became) Kind() string            { return "task.state" }      // see PoolSet.Kind
+func (Closing) Kind() string           { return "lease.closing" }   // see PoolSet.Kind
+func (FreeRetry) Kind() string         { return "part.freeretry" }  // see PoolSet.Kind
+func (Unclear) Kind() string           { return "member.unclear" }  // see PoolSet.Kind
+func (Progressed) Kind() string        { return "lease.progress" }  // see PoolSet.Kind
+func (Freed) Kind() string             { return "part.freed" }      // see PoolSet.Kind
+func (Renewed) Kind() string           { return "lease.renewed" }   // see PoolSet.Kind
+func (UseClassified) Kind() string     { return "task.use" }        // see PoolSet.Kind
+func (Suspending) Kind() string        { return "task.suspending" } // see PoolSet.Kind
+func (Suspended) Kind() string         { return "task.suspended" }  // see PoolSet.Kind
+func (Woken) Kind() string             { return "task.woken" }      // see PoolSet.Kind
+func (Resuming) Kind() string          { return "task.resuming" }   // see PoolSet.Kind
+func (Resumed) Kind() string           { return "task.resumed" }    // see PoolSet.Kind
+func (MoveFailed) Kind() string        { return "task.movefailed" } // see PoolSet.Kind
+func (Sized) Kind() string             { return "task.sized" }      // see PoolSet.Kind
+func (Changed) Kind() string           { return "task.changed" }    // see PoolSet.Kind
+func (Attended) Kind() string          { return "task.attended" }   // see PoolSet.Kind
+func (Warned) Kind() string            { return "task.warned" }     // see PoolSet.Kind
+func (Planned) Kind() string           { return "task.planned" }    // see PoolSet.Kind
+func (Dropped) Kind() string           { return "task.dropped" }    // see PoolSet.Kind
+func (Resizing) Kind() string          { return "part.resizing" }   // see PoolSet.Kind
+func (Resized) Kind() string           { return "part.resized" }    // see PoolSet.Kind
+func (ModeSet) Kind() string           { return "pool.mode" }       // see PoolSet.Kind
+func (Shadowed) Kind() string          { return "task.shadow" }     // see PoolSet.Kind
+func (Forgotten) Kind() string         { return "task.forgotten" }  // see PoolSet.Kind

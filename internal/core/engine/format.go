@@ -71,8 +71,8 @@ func decodeStrictly(raw json.RawMessage, into any) error {
 var factTypes, taskFields = indexFacts(
 	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{},
 	HostJoined{}, HostSet{}, HostChanged{}, HostMoved{}, GPUChanged{}, HostShares{}, Faulted{}, Recalled{},
-	Submitted{}, Held{}, Checkpointed{}, Reserved{}, AskedForMore{}, Placed{}, Carved{}, Started{}, Exited{},
-	Became{}, Closing{}, FreeRetry{}, Unclear{}, Progressed{}, Freed{}, Renewed{}, Judged{}, Suspending{},
+	Submitted{}, Held{}, Checkpointed{}, Reserved{}, ScaleOutRequested{}, Placed{}, Carved{}, Started{}, Exited{},
+	Became{}, Closing{}, FreeRetry{}, Unclear{}, Progressed{}, Freed{}, Renewed{}, UseClassified{}, Suspending{},
 	Suspended{}, Woken{}, Resuming{}, Resumed{}, MoveFailed{}, Sized{}, Planned{}, Dropped{}, Resizing{},
 	Resized{}, ModeSet{}, Shadowed{}, Changed{}, Warned{}, Attended{}, Forgotten{}, Booked{}, BookingSeen{},
 	BookingOver{}, ServedSet{}, BeginReached{}, Notified{}, Rebound{}, StatusNoted{}, NodeSetChanged{},
@@ -147,7 +147,7 @@ func decodeFormat1(r record, refusal error) (Fact, error) {
 	}
 	err := decodeStrictly(r.Fact, &f)
 	if f.Moving {
-		f.Victims, f.Givers = nil, f.Victims
+		f.Victims, f.OtherVictims = nil, f.Victims
 	}
 	return f.Reserved, err
 }
@@ -178,7 +178,7 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 	for i, l := range old.Lines[:min(len(old.Lines), len(s.PoolStates))] {
 		for k, r := range s.PoolStates[i].Reservations {
 			if r != nil && k < len(l.Kept) && l.Kept[k].Moving {
-				r.Victims, r.Givers = nil, r.Victims
+				r.Victims, r.OtherVictims = nil, r.Victims
 			}
 		}
 	}

@@ -25,7 +25,7 @@ func sampleFacts() []Fact {
 		MaxRuntime: time.Hour, Estimate: time.Minute, Checkpoint: time.Second, Deadline: 7, After: []work.TaskID{1}, AfterAny: []work.TaskID{2}, Hold: true,
 		Array: &work.Array{First: 1, Last: 9, Step: 2, Limit: 3}}
 	weight := 0.5
-	pool := work.Pool{Name: "p", Hosts: []string{"h*"}, Mode: work.Dynamic, TTL: time.Hour, Weight: &weight, Capacity: 100, BackPressure: 0.8, AskAt: 10,
+	pool := work.Pool{Name: "p", Hosts: []string{"h*"}, Mode: work.Dynamic, TTL: time.Hour, Weight: &weight, Capacity: 100, BackPressure: 0.8, BacklogThreshold: 10,
 		BorrowFrom: []string{"q"}, ScaleOutEvery: time.Minute, ReserveGPUs: 1.5, MinRuntime: time.Minute, PreemptPerHour: 3}
 	why := work.Reasonf(work.CarveFailed, "because")
 	return []Fact{
@@ -41,8 +41,8 @@ func sampleFacts() []Fact {
 		HostChanged{Host: 1, Up: true, Reason: why},
 		HostMoved{Host: 1, Pool: "q"},
 		GPUChanged{GPU: 1, Health: gpu.HealthSuspect, Strikes: 3, Until: 9, Why: "why"},
-		GPUChanged{GPU: 1, Health: gpu.HealthDraining, Why: "why", QuarantineReason: "no", Until: 9, Since: 4, Operator: &Said{Do: gpu.VerdictDrain, Why: "why", By: "ann", At: 4},
-			Driver: &Said{Do: gpu.VerdictCordon, Why: "XID 63", By: "nvidia", Mend: "nvidia-smi", At: 3}},
+		GPUChanged{GPU: 1, Health: gpu.HealthDraining, Why: "why", QuarantineReason: "no", Until: 9, Since: 4, Operator: &VerdictRecord{Do: gpu.VerdictDrain, Why: "why", By: "ann", At: 4},
+			Driver: &VerdictRecord{Do: gpu.VerdictCordon, Why: "XID 63", By: "nvidia", Remedy: "nvidia-smi", At: 3}},
 		HostShares{Host: 1, Sharing: gpu.SharingMPS},
 		Faulted{GPU: 1, At: 5, Code: "XID 31", What: "page fault", Owner: work.Owner{Task: 2, Epoch: 1}, Reason: &work.Reason{Code: work.ExitCode, Msg: "why"}},
 		Recalled{Task: 2, Epoch: 1, Off: true, Reason: work.Reason{Code: work.Running, Msg: "why"}},
@@ -51,7 +51,7 @@ func sampleFacts() []Fact {
 		Held{1, true, "ann"},
 		Checkpointed{1, true},
 		Reserved{1, 8, []work.Part{part}, []work.TaskID{2}, []work.TaskID{3}, true, 9},
-		AskedForMore{"p", 11, 4.5},
+		ScaleOutRequested{"p", 11, 4.5},
 		Placed{1, 2, []work.Part{part}, 3, Backfill{4, 5}},
 		Carved{o, []string{"MIG-1"}},
 		Started{o},
@@ -65,7 +65,7 @@ func sampleFacts() []Fact {
 		Rebound{o, work.Part{Host: 1, QuotaMilli: 2000, Bound: true}}, StatusNoted{7, "CrashLoopBackOff"}, NodeSetChanged{Name: "a", Hosts: []string{"h"}},
 		Renewed{1, 2, 3},
 		Forgotten{[]work.TaskID{1, 2}},
-		Judged{1, elastic.Use{Kind: elastic.Idle, Since: 7, Compute: 0.5, MemMiB: 8}},
+		UseClassified{1, elastic.Use{Kind: elastic.Idle, Since: 7, Compute: 0.5, MemMiB: 8}},
 		Suspending{o, why, 7, "ann"},
 		Suspended{o, 9, true, 2000},
 		Woken{1, "ann"},
@@ -75,7 +75,7 @@ func sampleFacts() []Fact {
 		Sized{3, &work.Request{GPUs: 2}, "ann"}, Planned{3, Plan{Move: work.MoveRestart, At: 9, To: &work.Request{GPUs: 2}, For: 4, Price: elastic.ParkPrice(1000), Reason: work.Reasonf(work.Resized, "why")}},
 		Changed{3, work.Low, time.Hour, time.Minute, "ann", true, true, "p", &work.Request{GPUs: 1}, new(work.Time(9))}, Attended{3, true}, Warned{3, 9, work.Reasonf(work.RunLimit, "why")},
 		Booked{Booking: work.Booking{ID: 1, Tenant: "a", Pool: "p", GPUs: []int{0, 2}, From: 3, To: 4, By: "ann"}},
-		BookingSeen{ID: 1, Look: 2, Empty: 3}, BookingOver{ID: 1, Why: "why"}, ServedSet{Name: "m", Model: json.RawMessage(`{"a":1}`)},
+		BookingSeen{ID: 1, ReviewAt: 2, Empty: 3}, BookingOver{ID: 1, Why: "why"}, ServedSet{Name: "m", Model: json.RawMessage(`{"a":1}`)},
 		Dropped{3, "why"}, Resizing{work.Owner{Task: 3, Epoch: 2}, []work.Slice{{GPU: 1, Mode: gpu.ModeShared, Share: &work.Share{Milli: 500, MemMiB: 100}, Milli: 500}}, work.Reasonf(work.Resized, "why")},
 		Resized{work.Owner{Task: 3, Epoch: 2}},
 		ModeSet{"p", work.Static, "ann", "why", []string{"log"}, "a"}, Shadowed{1, work.MovePark, why},

@@ -69,7 +69,7 @@ func (gu *guarantees) pins() *quota.Pins {
 		for _, p := range l.Parts {
 			if p.Phase != PhaseFreed && gu.cluster.Hosts[p.Host].Up {
 				part := p.Part
-				part.Slices = slices.Concat(p.Slices, p.Was)
+				part.Slices = slices.Concat(p.Slices, p.ParkedSlices)
 				pins.Add(l.task.Spec.Tenant, part)
 			}
 		}

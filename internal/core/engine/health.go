@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func (hw *hardware) setOperatorVerdict(ev JudgeGPU) error {
+func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.cluster.GPUs[ev.GPU].Gone() {
 		return work.Errorf(work.CodeNotFound, "GPU %d not found: gpupool gpus lists them", ev.GPU)
 	}
@@ -21,7 +21,7 @@ func (hw *hardware) setOperatorVerdict(ev JudgeGPU) error {
 		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Do)
 	case ev.Do == gpu.VerdictNone && x.Operator == nil && x.Driver != nil:
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: it returns to service once the cause is fixed%s",
-			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, x.Driver.Why, strings.TrimSuffix(": "+x.Driver.Mend, ": "))
+			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, x.Driver.Why, strings.TrimSuffix(": "+x.Driver.Remedy, ": "))
 	case ev.Do == gpu.VerdictNone && x.Operator == nil, x.Operator != nil && x.Operator.Do == ev.Do && x.Operator.Why == ev.Why:
 		return nil
 
@@ -29,7 +29,7 @@ func (hw *hardware) setOperatorVerdict(ev JudgeGPU) error {
 	hw.quarantine.updateHealth(ev.GPU, func(x *GPUChanged) {
 		x.Operator = nil
 		if ev.Do != gpu.VerdictNone {
-			x.Operator = &Said{Do: ev.Do, Why: ev.Why, By: ev.By, At: hw.now}
+			x.Operator = &VerdictRecord{Do: ev.Do, Why: ev.Why, By: ev.By, At: hw.now}
 		}
 	})
 	return nil
@@ -56,17 +56,17 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 }
 
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
-	var was Said
+	var was VerdictRecord
 	if d := hw.inventory.Health(n).Driver; d != nil {
 		was = *d
 	}
-	if was.Do == v.Do && was.Why == v.Why && was.Mend == v.Mend {
+	if was.Do == v.Do && was.Why == v.Why && was.Remedy == v.Remedy {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUChanged) {
 		x.Driver = nil
 		if v.Do != gpu.VerdictNone {
-			x.Driver = &Said{Do: v.Do, Why: v.Why, By: driver, Mend: v.Mend, At: hw.now}
+			x.Driver = &VerdictRecord{Do: v.Do, Why: v.Why, By: driver, Remedy: v.Remedy, At: hw.now}
 			if v.Do == was.Do {
 				x.Driver.At = was.At
 			}
@@ -151,7 +151,7 @@ func (hw *hardware) requeueIfStranded(t *Task, n int) {
 	}
 	p := t.lease.Parts[0]
 	left := hw.leases.wakeableGPUs(t.lease)
-	if left >= len(p.Was) {
+	if left >= len(p.ParkedSlices) {
 		return
 	}
 	hw.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Drained, "it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",

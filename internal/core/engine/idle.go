@@ -83,7 +83,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		t.sampled.GPUBusy += time.Duration(min(compute, 1) * float64(took))
 		t.sampled.GPUMemMiB = max(t.sampled.GPUMemMiB, mem)
 	}
-	ip.reclassify(t, func(m elastic.Marks) {
+	ip.reclassify(t, func(m elastic.Thresholds) {
 		if most >= m.Idle {
 			m.Idle = min(m.Idle, compute)
 		}
@@ -94,7 +94,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 // addReportedLoad takes the load that a task reports itself.
 func (ip *idlePolicy) addReportedLoad(t *Task, load float64) {
 	if t.canCompute() {
-		ip.reclassify(t, func(m elastic.Marks) { t.usageWindow().ReportLoad(ip.now, load, m.Idle) })
+		ip.reclassify(t, func(m elastic.Thresholds) { t.usageWindow().ReportLoad(ip.now, load, m.Idle) })
 	}
 }
 
@@ -111,8 +111,8 @@ func (t *Task) canCompute() bool {
 	return t.State == work.StateRunning && t.lease != nil && !t.lease.Parts[0].Phase.Halted() && t.lease.Parts[0].Phase != PhaseResuming
 }
 
-func (ip *idlePolicy) reclassify(t *Task, learn func(elastic.Marks)) {
-	m := elastic.MarksOf(t.pool.Elastic)
+func (ip *idlePolicy) reclassify(t *Task, learn func(elastic.Thresholds)) {
+	m := elastic.ThresholdsOf(t.pool.Elastic)
 	learn(m)
 	if u := m.Classify(t.usageWindow(), ip.now, t.Use); u.Changed(t.Use) {
 		ip.setUse(t, u)
@@ -123,7 +123,7 @@ func (ip *idlePolicy) setUse(t *Task, u elastic.Use) {
 	if u.Kind != elastic.Idle {
 		ip.shadowWake(t)
 	}
-	ip.emit(Judged{t.ID, u})
+	ip.emit(UseClassified{t.ID, u})
 	if u.Kind == elastic.Idle {
 		ip.handleIdle(t)
 	}
@@ -164,11 +164,11 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	switch {
 	case at == 0 || t.lease.Closing:
 		return false
-	case at != t.Told.Idle && ip.now >= at.Add(-warningLead(most)):
+	case at != t.Warnings.Idle && ip.now >= at.Add(-warningLead(most)):
 		at = max(at, ip.now.Add(warningLead(most)))
 		ip.emit(Warned{t.ID, at, work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s", work.FormatDuration(most), t.pool.Name)})
 		return false
-	case at != t.Told.Idle || ip.now < at:
+	case at != t.Warnings.Idle || ip.now < at:
 		return false
 	}
 	why := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s", inSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
@@ -182,13 +182,13 @@ func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
 	if at == 0 || ip.now < at || t.lease.Closing {
 		return false
 	}
-	why := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s", inSeconds(ip.now.Sub(max(t.Left, t.Use.Since))))
+	why := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s", inSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
 	ip.lifecycle.parkOrEnd(t, why, "; resume it with gpupool attach")
 	return true
 }
 
 func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
-	if here := t.Left == 0; t.Spec.Terminal != (work.Terminal{}) && here != ev.On {
+	if here := t.DetachedAt == 0; t.Spec.Terminal != (work.Terminal{}) && here != ev.On {
 		ip.emit(Attended(ev))
 	}
 	return nil
@@ -197,7 +197,7 @@ func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
 // detachTerminals marks all terminals as detached after a restart, until their users reconnect.
 func (ip *idlePolicy) detachTerminals() {
 	for _, l := range ip.leases.sorted() {
-		if l.task.Left == 0 && l.task.Spec.Terminal != (work.Terminal{}) {
+		if l.task.DetachedAt == 0 && l.task.Spec.Terminal != (work.Terminal{}) {
 			ip.emit(Attended{l.Task, false})
 		}
 	}
@@ -205,13 +205,13 @@ func (ip *idlePolicy) detachTerminals() {
 
 // shadowPark reports, in shadow mode, that a dynamic pool would park the task now.
 func (ip *idlePolicy) shadowPark(t *Task) {
-	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shade.WouldPark && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
+	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shadow.WouldPark && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
 		ip.emit(Shadowed{t.ID, work.MovePark, work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now", inSeconds(idle), loadedNote(t.Use))})
 	}
 }
 
 func (ip *idlePolicy) shadowWake(t *Task) {
-	if t.Shade.WouldPark {
+	if t.Shadow.WouldPark {
 		ip.emit(Shadowed{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", inSeconds(ip.parkCost(t).Resume))})
 	}
 }

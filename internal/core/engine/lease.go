@@ -52,11 +52,11 @@ type Part struct {
 
 	To           []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
 	ResizeFrom   []work.Slice `json:"back,omitempty"`      // the slices before it
-	Was          []work.Slice `json:"was,omitempty"`       // the slices before it was parked
+	ParkedSlices []work.Slice `json:"was,omitempty"`       // the slices before it was parked
 	ParkedMemMiB int64        `json:"extra_mib,omitempty"` // host memory that holds its GPU memory while parked
 
-	Sharing string `json:"sharing,omitempty"` // how its shares are isolated; see gpu.HostInfo.Sharing
-	Turns   bool   `json:"turns,omitempty"`   // its shares are time-sliced between tenants that trust each other
+	Sharing    string `json:"sharing,omitempty"` // how its shares are isolated; see gpu.HostInfo.Sharing
+	TimeSliced bool   `json:"turns,omitempty"`   // its shares are time-sliced between tenants that trust each other
 }
 
 // Lease is a task's allocation at one epoch. Every placement starts a new epoch.
@@ -230,7 +230,7 @@ func (l *Lease) finished() (work.Reason, bool) {
 }
 
 func (p *Part) heldBeforeParking(g int) bool {
-	return slices.ContainsFunc(p.Was, func(s work.Slice) bool { return s.GPU == g })
+	return slices.ContainsFunc(p.ParkedSlices, func(s work.Slice) bool { return s.GPU == g })
 }
 
 func (p *Part) clearRetries() {

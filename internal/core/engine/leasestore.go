@@ -97,7 +97,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		t.Backfill = f.Backfill
 	} else {
 		if t.Home == nil { // set already if an earlier wake failed
-			t.Home = t.lease.Parts[0].Was
+			t.Home = t.lease.Parts[0].ParkedSlices
 		}
 		if slices.Equal(t.Home, f.Parts[0].Slices) {
 			t.Home = nil
@@ -109,7 +109,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		p := l.Parts[i]
 		p.Part = part
 		p.Phase = PhaseCarving
-		p.Turns = ls.pools.trustsTenants(part.Host)
+		p.TimeSliced = ls.pools.trustsTenants(part.Host)
 		if len(part.Slices) == 0 {
 			p.Phase = PhaseReady
 		}
@@ -232,7 +232,7 @@ func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
 		return
 	}
 	ls.quota.Charge(l.task.Spec.Tenant, p.Part, sign)
-	if len(p.Was) > 0 {
+	if len(p.ParkedSlices) > 0 {
 		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.home())[0], sign)
 	}
 	ls.pools.charge(l.task, p.Part, sign)
@@ -257,7 +257,7 @@ func (ls *leaseStore) recordSharing(p *Part) {
 		case ls.cluster.Hosts[p.Host].Info.Sharing == gpu.SharingReplicas:
 			p.Sharing = gpu.SharingReplicas
 		case s.Mode != gpu.ModeShared:
-		case p.Turns || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
+		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
 			for _, h := range ls.cluster.GPUs[s.GPU].Held {
 				if _, q := ls.part(h.Owner); q != nil {
 					q.Sharing = ""

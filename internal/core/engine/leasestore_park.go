@@ -81,13 +81,13 @@ func (*leaseStore) forgetFailedMoves(t *Task) { t.FailedMoves = 0 }
 func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 	t := l.task
 	ls.deallocate(l, 0)
-	p.Was = p.Slices
+	p.ParkedSlices = p.Slices
 	p.Slices = nil
 	p.Devices = nil
 	p.Phase = PhaseParked
 	if t.PinnedToHome && t.Home != nil {
-		ls.inventory.MarkDirtyIfOut(p.Was)
-		p.Was = t.Home
+		ls.inventory.MarkDirtyIfOut(p.ParkedSlices)
+		p.ParkedSlices = t.Home
 	}
 	p.clearRetries()
 	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 {
@@ -95,14 +95,14 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 	}
 	ls.allocate(l, 0)
 	ls.addReturnRights(t, p)
-	ls.inventory.MarkDirtyIfOut(p.Was)
+	ls.inventory.MarkDirtyIfOut(p.ParkedSlices)
 	if t.Awake {
 		ls.pools.enqueueWoken(t)
 	}
 }
 
 func (ls *leaseStore) addReturnRights(t *Task, p *Part) {
-	for _, s := range p.Was {
+	for _, s := range p.ParkedSlices {
 		ls.returnRights[s.GPU] = append(ls.returnRights[s.GPU], t)
 	}
 	ls.pools.countParked(t, 1)
@@ -111,18 +111,18 @@ func (ls *leaseStore) addReturnRights(t *Task, p *Part) {
 // dropReturnRights dequeues a parked task that wakes or ends, and drops its claim on its old GPUs.
 func (ls *leaseStore) dropReturnRights(l *Lease) {
 	t, p := l.task, l.Parts[0]
-	if len(p.Was) == 0 {
+	if len(p.ParkedSlices) == 0 {
 		t.Awake = false
 		return
 	}
-	for _, s := range p.Was {
+	for _, s := range p.ParkedSlices {
 		ls.returnRights[s.GPU] = without(ls.returnRights[s.GPU], t)
 		if len(ls.returnRights[s.GPU]) == 0 {
 			delete(ls.returnRights, s.GPU)
 		}
 	}
 	ls.quota.Suppose(t.Spec.Tenant, gpusOnly(p.home()), -1)
-	p.Was = nil
+	p.ParkedSlices = nil
 	ls.pools.countParked(t, -1)
 	if t.inQueue {
 		ls.pools.withdraw(t)
@@ -166,7 +166,7 @@ func (ls *leaseStore) wakeableGPUs(l *Lease) (left int) {
 	for _, x := range ls.cluster.Hosts[p.Host].GPUs {
 		g := ls.cluster.GPUs[x]
 		switch {
-		case g.Model != ls.cluster.GPUs[p.Was[0].GPU].Model:
+		case g.Model != ls.cluster.GPUs[p.ParkedSlices[0].GPU].Model:
 		case l.task.PinnedToHome && !p.heldBeforeParking(x):
 		case g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained || g.Health == gpu.HealthBroken:
 		default:
@@ -216,4 +216,6 @@ func (ls *leaseStore) reallocate(l *Lease, member int, s []work.Slice) {
 }
 
 // home is a copy of what a parked part had.
-func (p *Part) home() []work.Part { return []work.Part{{Host: p.Host, Slices: slices.Clone(p.Was)}} }
+func (p *Part) home() []work.Part {
+	return []work.Part{{Host: p.Host, Slices: slices.Clone(p.ParkedSlices)}}
+}

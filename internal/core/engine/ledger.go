@@ -215,11 +215,11 @@ func (l *Ledger) checkExpiry(f Became) error {
 // checkPreemptor verifies that a task preempts once at a time, and by quota only within its guarantee.
 func (l *Ledger) checkPreemptor(f Reserved) error {
 	e, t := l.shadow, l.shadow.tasks[f.Task]
-	if len(f.Victims)+len(f.Givers) == 0 {
+	if len(f.Victims)+len(f.OtherVictims) == 0 {
 		return nil
 	}
 	if r := t.reservation(); r != nil && r.preempts() {
-		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.Victims, f.Givers)
+		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.Victims, f.OtherVictims)
 	}
 	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) {
 		return fmt.Errorf("task %d preempts by quota, but its tenant already has its guaranteed quota", t.ID)

@@ -155,7 +155,7 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 	case work.Carve, work.Resize:
 		w.Tenant = l.task.Spec.Tenant
 		w.User = l.task.Spec.User
-		w.Turns = p.Turns
+		w.Turns = p.TimeSliced
 		w.Slices = p.Slices
 		w.GPUIDs = lc.gpuIDs(p.Slices)
 		if do == work.Resize {

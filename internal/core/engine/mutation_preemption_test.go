@@ -14,7 +14,7 @@ import (
 var preemptionMutations = []mutation{
 	{"what others leave is for the one who asked", "it is not kept", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if r, ok := f.(Reserved); ok && len(r.Victims)+len(r.Givers) > 0 {
+			if r, ok := f.(Reserved); ok && len(r.Victims)+len(r.OtherVictims) > 0 {
 				r.Parts = []work.Part{{Host: r.Parts[0].Host}}
 				return r
 			}
@@ -24,7 +24,7 @@ var preemptionMutations = []mutation{
 	{"nobody is asked twice for one need", "it is forgotten that some were asked", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(Reserved); ok {
-				r.Victims, r.Givers = nil, nil
+				r.Victims, r.OtherVictims = nil, nil
 				return r
 			}
 			return f

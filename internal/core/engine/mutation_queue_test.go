@@ -64,7 +64,7 @@ var queueMutations = []mutation{
 	}), "was left by", false},
 	{"a parked task has a right to its GPUs", "it is forgotten that it left them", after(func(e *Engine, f Freed) {
 		if _, p := e.part(f.Owner); p != nil && p.Phase == PhaseParked {
-			delete(e.leases.returnRights, p.Was[0].GPU)
+			delete(e.leases.returnRights, p.ParkedSlices[0].GPU)
 		}
 	}), "was left by", false},
 	{"borrowers can be asked to leave", "one that cannot is given a GPU that a parked task left", func(e *Engine) func(Fact) Fact {

@@ -217,7 +217,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 // noteReservation returns the promise that holds after a fact. Only earlier holders can void one: by overstaying, or by
 // waking from parking.
 func (n *neighbourhood) noteReservation(given *promise, f Reserved) *promise {
-	if n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.Victims)+len(f.Givers) > 0 {
+	if n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.Victims)+len(f.OtherVictims) > 0 {
 		return given
 	}
 	if given != nil && given.task == f.Task && (len(given.holders) == 0 || n.now < given.at && !n.parking) {

@@ -54,7 +54,7 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 func (ip *idlePolicy) requestedMiB(t *Task, n int) int64 {
 	r, all := t.pool.requestOf(t), ip.cluster.Geometry(n).Model.MemoryMiB
 	switch {
-	case !r.IsPart():
+	case !r.IsFractional():
 		return all
 	case r.GPUMemMiB > 0:
 		return r.GPUMemMiB

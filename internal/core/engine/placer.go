@@ -201,7 +201,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
 	return placement.Query{Pool: pl.cluster.Hosts[p.Host].Pool, Tenant: t.Spec.Tenant, Host: 1 + p.Host,
-		Request: work.Request{GPUs: len(p.Was), Models: []string{pl.cluster.GPUs[p.Was[0].GPU].Model}}}
+		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}}}
 }
 
 // hideForbidden hides the GPUs that bookings, lenders and its tenant's limits forbid a task.
@@ -265,8 +265,8 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 		return b.From
 	}
 	length := cmp.Or(t.maxRun(), assumedRunTime)
-	if t.Spec.MaxRuntime == 0 && t.Said.Evident() {
-		length = min(t.Said.P50, cmp.Or(t.maxRun(), t.Said.P50))
+	if t.Spec.MaxRuntime == 0 && t.Prediction.Evident() {
+		length = min(t.Prediction.P50, cmp.Or(t.maxRun(), t.Prediction.P50))
 	}
 	return b.From.Add(-(length - min(t.Saved, length)))
 }

@@ -79,7 +79,7 @@ func (p *pool) priorityWeight() float64 {
 }
 
 // backlogged reports whether the queue is long enough for the pool to borrow and to scale out.
-func (p *pool) backlogged() bool { return p.AskAt > 0 && p.queue.Len() > p.AskAt }
+func (p *pool) backlogged() bool { return p.BacklogThreshold > 0 && p.queue.Len() > p.BacklogThreshold }
 
 // backfillReservation is the pool's one reservation that preempted nothing, or nil. Other tasks may backfill it.
 func (p *pool) backfillReservation() *Reservation {
@@ -95,7 +95,7 @@ func (p *pool) backfillReservation() *Reservation {
 // limit by choosing the class of another. An entry that sets neither exempts its tasks from the later ones.
 func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
 	for _, b := range p.TimeLimits {
-		if !b.For(s) {
+		if !b.AppliesTo(s) {
 			continue
 		}
 		if b.MaxRun == 0 && b.MaxIdle == 0 {
@@ -135,7 +135,7 @@ func (p *pool) grants(s *work.Spec, r work.Request) work.Request {
 	switch {
 	case p.partitions(s.Tenant):
 		return dynamicRequest(s, r)
-	case r.IsPart() && r.Isolation != work.IsolationShared:
+	case r.IsFractional() && r.Isolation != work.IsolationShared:
 		switch as := p.onPrepartitioned(r); {
 		case len(as.Models) > 0:
 			return as
@@ -157,8 +157,8 @@ func (p *pool) onPrepartitioned(r work.Request) work.Request {
 	}
 	replicas := false
 	for _, m := range p.prepartitioned {
-		named := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.Cut)
-		if named && len(as.FitPart(m)) > 0 {
+		named := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.BaseKey)
+		if named && len(as.FractionalFits(m)) > 0 {
 			as.Models = append(as.Models, m.Key)
 			replicas = replicas || m.Replica
 		}
@@ -171,7 +171,7 @@ func (p *pool) onPrepartitioned(r work.Request) work.Request {
 
 // dynamicRequest adapts a request to a dynamic pool.
 func dynamicRequest(s *work.Spec, r work.Request) work.Request {
-	if s.NoShare && r.IsPart() {
+	if s.NoShare && r.IsFractional() {
 		r.Isolation = work.IsolationMIG
 	}
 	return r
@@ -220,19 +220,19 @@ func (d *departures) interval(now work.Time) time.Duration {
 // Reservation is GPUs set aside for a queued task: by backfill scheduling, or because other tasks are being preempted
 // for it.
 type Reservation struct {
-	Task    work.TaskID   `json:"task"`
-	Made    work.Time     `json:"made"`
-	At      work.Time     `json:"at"` // when the GPUs are expected to be free
-	Parts   []work.Part   `json:"parts"`
-	Victims []work.TaskID `json:"victims,omitempty"`
-	Givers  []work.TaskID `json:"givers,omitempty"`
-	Guess   bool          `json:"guess,omitempty"` // there is no evidence for At, so users are not told it
-	inForce bool          // the parts are withheld from placement
+	Task         work.TaskID   `json:"task"`
+	Made         work.Time     `json:"made"`
+	At           work.Time     `json:"at"` // when the GPUs are expected to be free
+	Parts        []work.Part   `json:"parts"`
+	Victims      []work.TaskID `json:"victims,omitempty"`
+	OtherVictims []work.TaskID `json:"givers,omitempty"`
+	Guess        bool          `json:"guess,omitempty"` // there is no evidence for At, so users are not told it
+	inForce      bool          // the parts are withheld from placement
 }
 
 // preempts reports whether tasks are preempted for the reservation. Its GPUs then go to no other task, not even one
 // that ranks higher.
-func (r *Reservation) preempts() bool { return len(r.Victims)+len(r.Givers) > 0 }
+func (r *Reservation) preempts() bool { return len(r.Victims)+len(r.OtherVictims) > 0 }
 
 // ExpectedAt is when the reserved task is expected to start, or 0 if that is unknown or its holders are overdue.
 func (r *Reservation) ExpectedAt(now work.Time) work.Time {

@@ -14,7 +14,7 @@ import (
 func TestTimeSlicedInstances(t *testing.T) {
 	boards := gpu.Builtin()
 	h100 := boards[slices.IndexFunc(boards, func(m gpu.Model) bool { return m.Key == "H100-80GB" })]
-	cut, ok := h100.CutAs(map[string]int{"1g.10gb": 7}, 1)
+	cut, ok := h100.StaticLayouts(map[string]int{"1g.10gb": 7}, 1)
 	if !ok {
 		t.Fatal("no layout")
 	}
@@ -22,7 +22,7 @@ func TestTimeSlicedInstances(t *testing.T) {
 	p := &pool{prepartitioned: cut}
 	for isolation, want := range map[work.Isolation]bool{work.IsolationDefault: true, work.IsolationAny: true, work.IsolationMIG: false} {
 		r := p.onPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})
-		if served := len(r.Models) == 1 && len(r.FitPart(cut[0])) == 1; served != want {
+		if served := len(r.Models) == 1 && len(r.FractionalFits(cut[0])) == 1; served != want {
 			t.Errorf("isolation %q is granted as %+v", isolation, r)
 		}
 	}

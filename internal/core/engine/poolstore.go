@@ -39,9 +39,9 @@ func (ps *poolStore) apply(f Fact) {
 		ps.applyMode(f)
 	case Reserved:
 		ps.applyReserved(f)
-	case Judged:
+	case UseClassified:
 		ps.setUse(f)
-	case AskedForMore:
+	case ScaleOutRequested:
 		ps.byName[f.Pool].ScaleOutAt = ps.now
 	}
 }
@@ -199,7 +199,7 @@ func (ps *poolStore) applyReserved(f Reserved) {
 	if f.At == 0 {
 		f.At = never
 	}
-	r := &Reservation{Task: f.Task, Made: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, Givers: f.Givers, Guess: f.Guess}
+	r := &Reservation{Task: f.Task, Made: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, OtherVictims: f.OtherVictims, Guess: f.Guess}
 	for _, p := range ps.all { // a pass has suspended these already, but a replay has not
 		for _, o := range p.Reservations {
 			if o.overlaps(r.Parts) {
@@ -228,7 +228,7 @@ func (ps *poolStore) unreserve(t *Task) {
 	if r == nil {
 		return
 	}
-	ps.reprieved.add(r.Givers...)
+	ps.reprieved.add(r.OtherVictims...)
 	ps.reprieved.add(r.Victims...)
 	if r.preempts() { // The tenant may now claim that quota elsewhere.
 		ps.wakeTenant(t.Spec.Tenant)
@@ -256,7 +256,7 @@ func (ps *poolStore) unreserveHost(f HostMoved) {
 func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
-			if slices.Contains(r.Givers, v) || slices.Contains(r.Victims, v) {
+			if slices.Contains(r.OtherVictims, v) || slices.Contains(r.Victims, v) {
 				return ps.tasks[r.Task]
 			}
 		}
@@ -264,7 +264,7 @@ func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	return nil
 }
 
-func (ps *poolStore) setUse(f Judged) {
+func (ps *poolStore) setUse(f UseClassified) {
 	t := ps.tasks[f.Task]
 	ps.clearUse(t)
 	t.Use = f.Use
@@ -346,7 +346,7 @@ func (ps *poolStore) restoreStates(s snapshot) {
 func (ps *poolStore) restore(s snapshot) {
 	for _, t := range s.Tasks {
 		if t.Use.Kind == elastic.Idle {
-			ps.setUse(Judged{t.ID, t.Use})
+			ps.setUse(UseClassified{t.ID, t.Use})
 		}
 	}
 	for _, a := range s.Accounts {

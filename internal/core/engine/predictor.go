@@ -12,7 +12,7 @@ type predictor struct {
 	forecast *forecast.Forecaster
 }
 
-func (t *Task) forecastJob() forecast.Job { return forecastJob(t.Spec, t.Said.Command) }
+func (t *Task) forecastJob() forecast.Job { return forecastJob(t.Spec, t.Prediction.Command) }
 
 func forecastJob(s *work.Spec, command uint32) forecast.Job {
 	j := forecast.Job{Tenant: s.Tenant, Name: s.Name, Command: command, Request: s.Request, Estimate: s.Estimate, Max: s.MaxRuntime}
@@ -25,7 +25,7 @@ func forecastJob(s *work.Spec, command uint32) forecast.Job {
 // queuedRunTime predicts how long a queued task will run, less its checkpointed work.
 func (pr *predictor) queuedRunTime(t *Task) forecast.Forecast {
 	if t.Saved == 0 {
-		return t.Said
+		return t.Prediction
 	}
 	return pr.forecast.Remaining(t.forecastJob(), t.Saved)
 }

@@ -75,7 +75,7 @@ func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 		case x.reclaims(r):
 			f.Victims = append(f.Victims, v.ID)
 		default:
-			f.Givers = append(f.Givers, v.ID)
+			f.OtherVictims = append(f.OtherVictims, v.ID)
 		}
 		f.At = max(f.At, pe.now.Add(pe.timeToVacate(v, r.Action)))
 		reasons[i] = x.reasonFor(r)

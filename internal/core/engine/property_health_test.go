@@ -18,9 +18,9 @@ func (w *world) healthEvent() Event {
 	switch n := w.health.IntN(10); {
 	case n < 4:
 		do := []gpu.Verdict{gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain, gpu.VerdictBroken}[w.health.IntN(6)]
-		return JudgeGPU{g.Number, do, []string{"", "a fan", "a cable"}[w.health.IntN(3)], "ann"}
+		return SetGPUVerdict{g.Number, do, []string{"", "a fan", "a cable"}[w.health.IntN(3)], "ann"}
 	case n < 7:
-		v := Verdict{ID: g.ID, Do: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Why: "XID 48", Mend: "a reset"}
+		v := Verdict{ID: g.ID, Do: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Why: "XID 48", Remedy: "a reset"}
 		if _, ails := w.driverVerdicts[g.ID]; ails {
 			delete(w.driverVerdicts, g.ID)
 		} else {
@@ -71,7 +71,7 @@ func (w *world) refit(h *gpu.HostInfo) {
 }
 
 // verdictPair is the operator's and the driver's verdicts on a GPU.
-type verdictPair struct{ operator, driver Said }
+type verdictPair struct{ operator, driver VerdictRecord }
 
 func (w *world) said() map[string]verdictPair {
 	out := map[string]verdictPair{}
@@ -93,7 +93,7 @@ func (w *world) wordOn(n int) (x verdictPair) {
 
 // checkVerdictsKept checks that operators and drivers never change each other's verdicts.
 func (w *world) checkVerdictsKept(was map[string]verdictPair, ev Event) error {
-	_, operator := ev.(JudgeGPU)
+	_, operator := ev.(SetGPUVerdict)
 	_, driver := ev.(Inventory)
 	for _, g := range w.e.GPUs() {
 		if g.Gone() {

@@ -163,7 +163,7 @@ func (w *world) checkNoMissedPlacement() error {
 			continue
 		}
 		q := e.placer.query(t)
-		if t.State == work.Parked || q.Request.IsPart() && (e.quota.Limited(t.Spec.Tenant) || t.nonPreemptible() && e.quota.AnyGuarantee()) {
+		if t.State == work.Parked || q.Request.IsFractional() && (e.quota.Limited(t.Spec.Tenant) || t.nonPreemptible() && e.quota.AnyGuarantee()) {
 			continue
 		}
 		if parts, _ := e.placer.choose(t, q); parts != nil {
@@ -282,7 +282,7 @@ func (w *world) somePools() []work.Pool {
 			p.Capacity, p.BackPressure = 3+w.rng.IntN(10), pick(w, 0.5, 0.8, 1)
 		}
 		if w.chance(50) {
-			p.AskAt = 1 + w.rng.IntN(3)
+			p.BacklogThreshold = 1 + w.rng.IntN(3)
 			p.BorrowFrom = []string{"nowhere", pools[1-i].Name}
 			p.ScaleOutEvery = pick(w, 0, time.Minute)
 		}
@@ -625,7 +625,7 @@ func (w *world) drain() error {
 	clear(w.broken)
 	clear(w.driverVerdicts)
 	for _, g := range w.e.GPUs() {
-		if err := w.step(JudgeGPU{GPU: g.Number, By: "ann"}); err != nil {
+		if err := w.step(SetGPUVerdict{GPU: g.Number, By: "ann"}); err != nil {
 			return err
 		}
 	}

@@ -232,7 +232,7 @@ func (x *preemptor) allowedWithout(victims []recall.Victim, parts []work.Part) b
 
 // awaitsOwnQuota reports whether victims of the preemptor's own tenant still hold what they are to release for it.
 func (pe *preemption) awaitsOwnQuota(r *Reservation) bool {
-	return slices.ContainsFunc(r.Givers, func(id work.TaskID) bool {
+	return slices.ContainsFunc(r.OtherVictims, func(id work.TaskID) bool {
 		v := pe.tasks[id]
 		if v == nil || v.newestLease == nil || v.Spec.Tenant != pe.tasks[r.Task].Spec.Tenant {
 			return false

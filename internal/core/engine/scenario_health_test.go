@@ -33,7 +33,7 @@ func (s *scenario) verdict(w []string) {
 			delete(s.wants, g.ID)
 			if v := (Verdict{ID: g.ID, Do: gpu.Verdict(w[1]), Why: strings.Join(w[2:], " ")}); w[1] != "none" {
 				if v.Do == gpu.VerdictDrain {
-					v.Mend = "nvidia-smi --gpu-reset -i " + g.ID
+					v.Remedy = "nvidia-smi --gpu-reset -i " + g.ID
 				}
 				s.wants[g.ID] = v
 			}
@@ -119,8 +119,8 @@ func (s *scenario) health() string {
 		if h.By != "" {
 			fmt.Fprintf(&b, " by %s: %s", h.By, h.Why)
 		}
-		if h.Mend != "" {
-			fmt.Fprintf(&b, "; mend: %s", h.Mend)
+		if h.Remedy != "" {
+			fmt.Fprintf(&b, "; mend: %s", h.Remedy)
 		}
 		if faults.Count > 0 {
 			fmt.Fprintf(&b, "; %d faults, the last %s", faults.Count, faults.Last)

@@ -167,7 +167,7 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 		return ev
 	case "cordon", "drain", "uncordon": // GPU [WORD…]
 		do := map[string]gpu.Verdict{"cordon": gpu.VerdictCordon, "drain": gpu.VerdictDrain}[d.Cmd]
-		return JudgeGPU{number(t, d, 0), do, strings.Join(words(d)[1:], " "), "ann"}
+		return SetGPUVerdict{number(t, d, 0), do, strings.Join(words(d)[1:], " "), "ann"}
 	case "remove-host": // NAME
 		return RemoveHost{d.CmdArgs[0].Key, "ann"}
 	case "hosts", "refit", "host-lost", "host-away", "part-of-it", "host-back", "gpu-broken", "gpu-repaired", "verdict", "fault", "sharing", "observe":
@@ -408,7 +408,7 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 	case "back-pressure":
 		p.BackPressure, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "ask-at":
-		p.AskAt, err = strconv.Atoi(a.Vals[0])
+		p.BacklogThreshold, err = strconv.Atoi(a.Vals[0])
 	case "borrow-from":
 		p.BorrowFrom = strings.Split(a.Vals[0], ",")
 	case "scale-out-every":
@@ -591,7 +591,7 @@ func cutAs(e *Engine, name string) (gpu.Model, bool) {
 		count, profile, _ := strings.Cut(text, "x")
 		instances[profile], _ = strconv.Atoi(count) // On an error, the scenario reports an unknown model.
 	}
-	ms, ok := of.Model.CutAs(instances, 1)
+	ms, ok := of.Model.StaticLayouts(instances, 1)
 	return ms[0], ok
 }
 

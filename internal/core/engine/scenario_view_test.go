@@ -62,8 +62,8 @@ func (s *scenario) fact(f Fact) string {
 		if f.OnEndOf > 0 {
 			line += fmt.Sprintf(", on end of %d: %v with %v", f.OnEndOf, f.Spec.Command, f.Spec.Env)
 		}
-		if f.Said.P90 > 0 {
-			line += fmt.Sprintf(", median %s, p90 %s (%s)", f.Said.P50.Round(time.Second), f.Said.P90.Round(time.Second), f.Said.Basis)
+		if f.Prediction.P90 > 0 {
+			line += fmt.Sprintf(", median %s, p90 %s (%s)", f.Prediction.P50.Round(time.Second), f.Prediction.P90.Round(time.Second), f.Prediction.Basis)
 		}
 		return line
 	case BeginReached:
@@ -79,7 +79,7 @@ func (s *scenario) fact(f Fact) string {
 		return fmt.Sprintf("task %d has checkpointed", f.Task)
 	case Reserved:
 		return s.reserved(f)
-	case AskedForMore:
+	case ScaleOutRequested:
 		return fmt.Sprintf("pool %s requests scale-out: %d tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
 	case Placed:
 		var parts []string
@@ -93,7 +93,7 @@ func (s *scenario) fact(f Fact) string {
 			parts = append(parts, fmt.Sprintf("backfilled before task %d for %s", b.For, b.Until.Sub(s.now).Round(time.Second)))
 		}
 		return fmt.Sprintf("task %d holds, epoch %d: %s", f.Task, f.Epoch, strings.Join(parts, "; "))
-	case Judged:
+	case UseClassified:
 		return fmt.Sprintf("task %d uses its GPUs: %s since %s, p95 %.2f", f.Task, cmp.Or(string(f.Use.Kind), "unknown"), f.Use.Since.Std().Format("15:04:05"), f.Use.Compute)
 	case Suspending:
 		return fmt.Sprintf("suspending %s [%s]: %s", f.Owner, f.Reason.Code, f.Reason.Msg)
@@ -116,7 +116,7 @@ func (s *scenario) fact(f Fact) string {
 		b := f.Booking
 		return fmt.Sprintf("booking %d: %s for %s in %s for %s", b.ID, work.GPUList(b.GPUs), b.Tenant, b.From.Sub(s.now), b.To.Sub(b.From))
 	case BookingSeen:
-		return fmt.Sprintf("booking %d is reviewed in %s, used: %v", f.ID, f.Look.Sub(s.now), f.Empty == 0)
+		return fmt.Sprintf("booking %d is reviewed in %s, used: %v", f.ID, f.ReviewAt.Sub(s.now), f.Empty == 0)
 	case BookingOver:
 		return fmt.Sprintf("booking %d is over: %s", f.ID, f.Why)
 	case Changed:
@@ -198,8 +198,8 @@ func (s *scenario) reserved(f Reserved) string {
 	if f.Guess {
 		line += " at a guess"
 	}
-	if len(f.Givers) > 0 {
-		line += fmt.Sprintf(", waiting for %v to leave", f.Givers)
+	if len(f.OtherVictims) > 0 {
+		line += fmt.Sprintf(", waiting for %v to leave", f.OtherVictims)
 	}
 	if len(f.Victims) > 0 {
 		line += fmt.Sprintf(", preempting %v", f.Victims)
@@ -322,7 +322,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 	case "kept":
 		for _, p := range s.e.pools.all {
 			for _, r := range p.Reservations {
-				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, Givers: r.Givers, Guess: r.Guess}))
+				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, OtherVictims: r.OtherVictims, Guess: r.Guess}))
 			}
 		}
 	case "tenants":

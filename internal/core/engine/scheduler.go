@@ -79,7 +79,7 @@ func (sc *scheduler) mayLendNow(name string) bool {
 // tryArrivals is the fast path when only a new task arrived: the tasks before it still do not fit. It reports whether a
 // full pass is needed after all, to order several arrivals, to borrow, to preempt by quota, or to change a reservation.
 func (sc *scheduler) tryArrivals(p *pool) bool {
-	if len(p.arrivals) > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.AskAt+1 {
+	if len(p.arrivals) > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.BacklogThreshold+1 {
 		return true
 	}
 	t := sc.tasks[p.arrivals[0]]
@@ -293,7 +293,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	if parts == nil {
 		return noCapacity
 	}
-	was := t.lease.Parts[0].Was
+	was := t.lease.Parts[0].ParkedSlices
 	if !slices.ContainsFunc(was, func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }) {
 		parts[0].Slices = was // prefer its own GPUs: other parked tasks have claims on the rest
 	}
@@ -307,7 +307,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 // rehomeQueue moves the queued tasks of a removed pool to the first pool that can hold them, preferring those that
 // took over its hosts.
 func (sc *scheduler) rehomeQueue(gone *pool) {
-	heirs := slices.DeleteFunc(sc.pools.configured(), func(p work.Pool) bool { return !slices.Contains(gone.Into, p.Name) })
+	heirs := slices.DeleteFunc(sc.pools.configured(), func(p work.Pool) bool { return !slices.Contains(gone.Successors, p.Name) })
 	pools := slices.Concat(heirs, sc.pools.configured())
 	for _, t := range sc.pools.queuedTasks(gone) {
 		i := slices.IndexFunc(pools, func(p work.Pool) bool {
@@ -335,7 +335,7 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 			milli += runnable * sc.minMilli(t)
 		}
 	}
-	if n > p.AskAt {
-		sc.emit(AskedForMore{Pool: p.Name, Waiting: n, GPUs: gpus(milli)})
+	if n > p.BacklogThreshold {
+		sc.emit(ScaleOutRequested{Pool: p.Name, Waiting: n, GPUs: gpus(milli)})
 	}
 }

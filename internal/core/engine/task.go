@@ -25,7 +25,7 @@ type Task struct {
 	Ended          work.Time         `json:"ended,omitempty"`
 	Failures       int               `json:"failures,omitempty"` // allocations that failed
 	Preempted      int               `json:"preempted,omitempty"`
-	Said           forecast.Forecast `json:"said"`              // the run time predicted at submission
+	Prediction     forecast.Forecast `json:"said"`              // the run time predicted at submission
 	Ran            time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
 	Saved          time.Duration     `json:"saved,omitempty"`   // the part of Ran that checkpoints preserved
 	CheckpointedAt work.Time         `json:"checked,omitempty"` // its last reported checkpoint
@@ -47,13 +47,13 @@ type Task struct {
 	Notified  bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
 	NotifyErr string        `json:"notify_err,omitempty"` // why it was given up
 
-	Carried time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
-	Size    *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
-	SizedBy string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
-	Plan    *Plan         `json:"plan,omitempty"`     // an announced restart
-	Told    Warnings      `json:"told,omitzero"`
-	Left    work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
-	Shade   ShadowState   `json:"shade,omitzero"`
+	Carried    time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
+	Size       *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
+	SizedBy    string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
+	Plan       *Plan         `json:"plan,omitempty"`     // an announced restart
+	Warnings   Warnings      `json:"told,omitzero"`
+	DetachedAt work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
+	Shadow     ShadowState   `json:"shade,omitzero"`
 
 	Retried int        `json:"retried,omitempty"` // retries after its own failures
 	Faults  int        `json:"faults,omitempty"`  // reported on its slices
@@ -250,7 +250,7 @@ func (t *Task) resizable() bool {
 	case t.Use.Kind == elastic.Unknown || t.Use.Kind == elastic.Steady:
 		return false
 	}
-	return t.Spec.Request.IsPart() || t.onIdle() == work.IdleShare
+	return t.Spec.Request.IsFractional() || t.onIdle() == work.IdleShare
 }
 
 // mayRestart reports whether the task agreed to restarts, and both it and its pool are within their hourly limits.

@@ -56,7 +56,7 @@ func (ts *taskStore) apply(f Fact) {
 	case Forgotten:
 		ts.applyForgotten(f.Tasks)
 	case Shadowed:
-		ts.tasks[f.Task].Shade.WouldPark = f.Move == work.MovePark
+		ts.tasks[f.Task].Shadow.WouldPark = f.Move == work.MovePark
 	case Sized:
 		t := ts.tasks[f.Task]
 		in := t.inQueue
@@ -97,10 +97,10 @@ func (ts *taskStore) applyReason(fact Fact) {
 
 func (ts *taskStore) applySubmitted(f Submitted) {
 	p := ts.pools.byName[f.Spec.Pool]
-	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, Since: ts.now, Said: f.Said,
+	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, Since: ts.now, Prediction: f.Prediction,
 		Array: f.Array, Index: f.Index, RerunOf: f.RerunOf, OnEndOf: f.OnEndOf, Held: f.Spec.Hold, pool: p, queueState: queueState{Queued: ts.now}}
 	if f.Spec.Terminal != (work.Terminal{}) {
-		t.Left = ts.now // until a user attaches
+		t.DetachedAt = ts.now // until a user attaches
 	}
 	if f.RerunOf != 0 {
 		ts.tasks[f.RerunOf].RerunAs = t.ID
@@ -156,7 +156,7 @@ func (ts *taskStore) applyBecame(f Became) {
 	}
 	if f.State != work.StateRunning {
 		t.Plan = nil
-		t.Shade = ShadowState{}
+		t.Shadow = ShadowState{}
 	}
 	ts.pools.updateResizable(t, f.State == work.StateRunning)
 	t.State = f.State
@@ -224,7 +224,7 @@ func (ts *taskStore) requeue(t *Task, was work.State, why work.Code) {
 func (ts *taskStore) finishRun(t *Task, f Became) {
 	ran := t.endOfRun(ts.now).Sub(t.Started)
 	if (f.State == work.Succeeded || f.State == work.Failed) && !t.Spec.External() && t.OnEndOf == 0 {
-		ts.predictor.forecast.Learn(t.forecastJob(), t.Said, t.Saved+t.Carried+ran)
+		ts.predictor.forecast.Learn(t.forecastJob(), t.Prediction, t.Saved+t.Carried+ran)
 	}
 	t.Ran += ran
 }
@@ -232,19 +232,19 @@ func (ts *taskStore) finishRun(t *Task, f Became) {
 func (ts *taskStore) applyWarned(f Warned) {
 	t := ts.tasks[f.Task]
 	if f.Reason.Code == work.Idle {
-		t.Told.Idle = f.At
+		t.Warnings.Idle = f.At
 		ts.timers.Add(f.At, timer.Idle, t.owner())
 		return
 	}
-	t.Told.Run = f.At
+	t.Warnings.Run = f.At
 	ts.timers.Add(f.At, timer.RunLimit, t.owner())
 }
 
 func (ts *taskStore) applyAttended(f Attended) {
 	t := ts.tasks[f.Task]
-	t.Left = ts.now
+	t.DetachedAt = ts.now
 	if f.On {
-		t.Left = 0
+		t.DetachedAt = 0
 	}
 	if t.Use.Kind == elastic.Idle {
 		ts.deadlines.watchIdle(t)

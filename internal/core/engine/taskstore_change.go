@@ -71,7 +71,7 @@ func (ts *taskStore) changePool(t *Task, to *pool, waits bool) {
 				if p.Phase != PhaseFreed {
 					ts.leases.charge(l, p, sign)
 				}
-				if len(p.Was) > 0 {
+				if len(p.ParkedSlices) > 0 {
 					ts.pools.countParked(t, sign)
 				}
 			}
@@ -80,5 +80,5 @@ func (ts *taskStore) changePool(t *Task, to *pool, waits bool) {
 	count(-1)
 	t.pool = to
 	count(1)
-	ts.pools.setUse(Judged{t.ID, use})
+	ts.pools.setUse(UseClassified{t.ID, use})
 }

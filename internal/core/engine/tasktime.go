@@ -96,7 +96,7 @@ func (t *Task) runsUntil() work.Time {
 	case t.maxRun() == 0:
 		return 0
 	case t.hasPoolLimit():
-		return max(since.Add(t.limitLeft()), t.Told.Run)
+		return max(since.Add(t.limitLeft()), t.Warnings.Run)
 	}
 	return since.Add(t.limitLeft())
 }
@@ -115,16 +115,16 @@ func (t *Task) idlesUntil() work.Time {
 	if m == 0 || t.Use.Kind != elastic.Idle {
 		return 0
 	}
-	return max(t.Use.Since.Add(m), t.Told.Idle)
+	return max(t.Use.Since.Add(m), t.Warnings.Idle)
 }
 
 // unattendedUntil is when an idle task with a detached terminal loses its GPUs, or 0.
 func (t *Task) unattendedUntil() work.Time {
 	after := t.pool.Elastic.After[classOf(t)]
-	if t.Left == 0 || after == 0 || t.Use.Kind != elastic.Idle || t.Spec.OnIdle == work.IdleKeep || t.State != work.StateRunning {
+	if t.DetachedAt == 0 || after == 0 || t.Use.Kind != elastic.Idle || t.Spec.OnIdle == work.IdleKeep || t.State != work.StateRunning {
 		return 0
 	}
-	return max(t.Left, t.Use.Since).Add(after)
+	return max(t.DetachedAt, t.Use.Since).Add(after)
 }
 
 // warningLead is how long before a limit of d is reached the task is warned.

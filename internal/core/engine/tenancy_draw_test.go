@@ -13,7 +13,7 @@ import (
 
 // drawPool draws the server's default pool, the examples of docs/scheduling.md on top of it, or random keys.
 func drawPool(r *rand.Rand) work.Pool {
-	p := work.Pool{TTL: time.Hour, MinRuntime: testMinRuntime, PreemptPerHour: 60, HostShare: 0.75, Capacity: 1000, BackPressure: 0.8, AskAt: 10,
+	p := work.Pool{TTL: time.Hour, MinRuntime: testMinRuntime, PreemptPerHour: 60, HostShare: 0.75, Capacity: 1000, BackPressure: 0.8, BacklogThreshold: 10,
 		Booking: work.BookingRules{Longest: 24 * time.Hour, Ahead: 14 * 24 * time.Hour, Open: 3, Wait: 15 * time.Minute}}
 	switch r.IntN(6) {
 	case 0:

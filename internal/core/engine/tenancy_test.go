@@ -162,7 +162,7 @@ func (n *tenancy) checkLimit(t *Task) {
 				continue
 			}
 			cpu += p.CPUMilli
-			for _, s := range slices.Concat(p.Slices, p.Was) {
+			for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
 				closed[s.GPU] += s.Milli
 				if s.Mode == gpu.ModeShared && !n.pool.Trust {
 					closed[s.GPU] = 1000

@@ -352,7 +352,7 @@ func (pe *preemption) turnEnds(l *Lease) work.Time {
 func (pe *preemption) parkingTasksOn(host int) (n int) {
 	for _, g := range pe.cluster.Hosts[host].GPUs {
 		for _, t := range pe.leases.returnRights[g] {
-			if t.lease.Parts[0].Was[0].GPU == g {
+			if t.lease.Parts[0].ParkedSlices[0].GPU == g {
 				n++
 			}
 		}

@@ -18,8 +18,8 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Offer) bool {
 	pe, r := x.pe, x.task.pool.requestOf(x.task)
 	s, ok := v.onlySlice()
 	light := v.Use.Kind == elastic.Light || v.Use.Kind == elastic.Idle
-	if !x.mayResize || !ok || !light || v.Plan != nil || v.Use.MemMiB <= 0 || v.Spec.Tenant != x.task.Spec.Tenant || v.Spec.NoShare || !r.IsPart() || !pe.movable(v) ||
-		!slices.ContainsFunc(r.FitPart(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Profile < 0 }) { // it must fit without MIG
+	if !x.mayResize || !ok || !light || v.Plan != nil || v.Use.MemMiB <= 0 || v.Spec.Tenant != x.task.Spec.Tenant || v.Spec.NoShare || !r.IsFractional() || !pe.movable(v) ||
+		!slices.ContainsFunc(r.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Profile < 0 }) { // it must fit without MIG
 		return false
 	}
 	least := cmp.Or(v.Spec.MinMilli, 1000/max(pe.cfg.Sharers, 1))
@@ -81,7 +81,7 @@ func (pe *preemption) smallerRequest(v *Task, r work.Request) *work.Request {
 	needs := max(pe.neededMilli(v, s), v.Spec.MinMilli, cmp.Or(x.Smallest, 142))
 	to = work.Request{Milli: needs, GPUMemMiB: v.Use.MemMiB * 5 / 4, Models: to.Models, CPUMilli: to.CPUMilli, MemMiB: to.MemMiB}
 	if needs > cmp.Or(x.Largest, 500) ||
-		!slices.ContainsFunc(to.FitPart(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Milli < s.Milli }) {
+		!slices.ContainsFunc(to.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Milli < s.Milli }) {
 		return nil
 	}
 	return &to
@@ -93,5 +93,5 @@ func (pe *preemption) neededMilli(v *Task, s work.Slice) int {
 	if v.Use.Kind != elastic.Idle {
 		used = v.Use.Compute
 	}
-	return int(math.Ceil(used * float64(s.Milli) / elastic.MarksOf(v.pool.Elastic).Spare))
+	return int(math.Ceil(used * float64(s.Milli) / elastic.ThresholdsOf(v.pool.Elastic).Spare))
 }

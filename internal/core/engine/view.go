@@ -218,8 +218,8 @@ func (e *Engine) MaxRun(t *Task) time.Duration { return t.maxRun() }
 // RunsUntil is when a running task reaches its time limit, or 0.
 func (e *Engine) RunsUntil(t *Task) work.Time { return t.runsUntil() }
 
-// Asked reports whether a lease is being preempted, by when it must be released, and why.
-func (e *Engine) Asked(l *Lease) (by work.Time, why work.Reason, asked bool) {
+// PreemptionNotice reports whether a lease is being preempted, by when it must be released, and why.
+func (e *Engine) PreemptionNotice(l *Lease) (by work.Time, why work.Reason, asked bool) {
 	switch t := l.task; {
 	case l.Closing:
 		return l.signalledAt.Add(e.grace(t)), l.Reason, true

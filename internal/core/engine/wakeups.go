@@ -25,8 +25,8 @@ func (wk *wakeups) observe(f Fact) {
 	switch f := f.(type) {
 	case Submitted, Woken, BeginReached, // tryArrivals handles new tasks
 		Carved, Started, Exited, Unclear, Progressed, Suspending, Suspended, Resuming, Resumed, Resizing,
-		Renewed, Recalled, Warned, Checkpointed, Judged, Planned, Dropped, Shadowed,
-		StatusNoted, Faulted, HostShares, AskedForMore, TokenSet, TokenRemoved, ServedSet, Forgotten, Notified:
+		Renewed, Recalled, Warned, Checkpointed, UseClassified, Planned, Dropped, Shadowed,
+		StatusNoted, Faulted, HostShares, ScaleOutRequested, TokenSet, TokenRemoved, ServedSet, Forgotten, Notified:
 	case Became:
 		wk.wakeForState(f)
 	case Held, Reserved, Sized: // its queue position or reservation changes
@@ -64,7 +64,7 @@ func (wk *wakeups) bumpGenerations(f Fact) {
 	switch f := f.(type) {
 	case Submitted, Woken, Placed, Carved, Started, Exited, Unclear, Progressed, Suspended, Renewed, Warned, Checkpointed, Shadowed, Faulted, Reserved, BeginReached, Notified:
 		return
-	case Judged:
+	case UseClassified:
 		if f.Use.Kind != elastic.Idle {
 			return
 		}

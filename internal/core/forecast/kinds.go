@@ -30,7 +30,7 @@ func shapeOf(r *work.Request) shape {
 	if r.Count() > 1 {
 		s.Members = r.Count()
 	}
-	if r.GPUs == 0 && !r.IsPart() {
+	if r.GPUs == 0 && !r.IsFractional() {
 		s.CPU = r.CPUMilli
 	}
 	return s

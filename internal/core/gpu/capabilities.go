@@ -112,7 +112,7 @@ func (m Model) Limited(l Limits) Model {
 	if l.MIG != MIGOn {
 		return m
 	}
-	m.Cut = m.Key
+	m.BaseKey = m.Key
 	if l.Layout != "" {
 		m.Profiles = m.profilesIn(l.Layout)
 	}
@@ -153,7 +153,7 @@ func (m Model) ServesWhole(n int, memMiB int64) bool {
 	case m.Limits.MIG == MIGOn:
 		return len(m.Profiles) > 0
 	}
-	return m.Cut == ""
+	return m.BaseKey == ""
 }
 
 // Label names the model in messages, with the MIG mode that it is limited to.

@@ -94,10 +94,10 @@ type Model struct {
 	MinDriver string    `json:"min_driver,omitempty"`
 	SlowMode  bool      `json:"slow_mode,omitempty"` // a change of MIG mode needs a GPU reset (Ampere)
 	Profiles  []Profile `json:"profiles,omitempty"`
-	// Cut is the key of the base model if this one is a GPU with a fixed MIG layout (see CutAs). Such a GPU is
+	// BaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts). Such a GPU is
 	// never allocated whole or shared.
-	Cut string `json:"cut,omitempty"`
-	// OnDemand is set if an external driver creates MIG instances on demand (see CutOnDemand).
+	BaseKey string `json:"cut,omitempty"`
+	// OnDemand is set if an external driver creates MIG instances on demand (see PartitionedOnDemand).
 	OnDemand bool `json:"on_demand,omitempty"`
 	// Replica is set if each MIG instance is time-sliced, and so not isolated.
 	Replica bool `json:"replica,omitempty"`
@@ -105,8 +105,10 @@ type Model struct {
 	Limits Limits `json:"-"`
 }
 
-// CutByOthers reports whether the model has MIG instances that gpupool does not create.
-func (m Model) CutByOthers() bool { return m.Cut != "" && m.Limits.MIG == "" || m.OnDemand }
+// ExternallyPartitioned reports whether the model has MIG instances that gpupool does not create.
+func (m Model) ExternallyPartitioned() bool {
+	return m.BaseKey != "" && m.Limits.MIG == "" || m.OnDemand
+}
 
 // HasMIG reports whether the model can be partitioned in hardware.
 func (m Model) HasMIG() bool { return m.Units > 0 && m.Limits.MIG != MIGOff }

@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// CutAs returns a model for each GPU of a node with a static MIG layout. The node reports only its number of
+// StaticLayouts returns a model for each GPU of a node with a static MIG layout. The node reports only its number of
 // instances of each profile and roughly its number of GPUs, so the instances are distributed round-robin. The
 // profiles of each resulting model can start only where such an instance is. It reports false for an unknown
 // profile.
-func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
+func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool) {
 	var all []Profile
 	for _, name := range slices.Sorted(maps.Keys(instances)) {
 		p, known := m.Profile(name)
@@ -45,9 +45,9 @@ func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
 	return out, true
 }
 
-// CutOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It reports
+// PartitionedOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It reports
 // false unless every plain profile is offered at every position. whole is set if the whole GPU is offered too.
-func (m Model) CutOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
+func (m Model) PartitionedOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
 	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Attr != "" })
 	for _, p := range m.Profiles {
 		if slices.ContainsFunc(p.Starts, func(start int) bool { return !offers(p.Name, start) }) {
@@ -58,7 +58,7 @@ func (m Model) CutOnDemand(whole bool, offers func(profile string, start int) bo
 	if whole {
 		m.Key += "-MIG"
 	} else {
-		m.Cut = m.Key
+		m.BaseKey = m.Key
 		m.Key += "-MIG-only"
 	}
 	return m, m.HasMIG()
@@ -138,7 +138,7 @@ func (b *layoutBuilder) model(base Model) Model {
 	}
 	m := base
 	m.Key = base.Key + "-MIG-" + strings.Join(names, "-")
-	m.Cut = base.Key
+	m.BaseKey = base.Key
 	m.Profiles = b.profiles
 	return m
 }

@@ -21,14 +21,14 @@ func TestCutAs(t *testing.T) {
 		{map[string]int{}, 3, nil},
 	} {
 		m := builtin(t, "H100-80GB")
-		out, ok := m.CutAs(x.has, x.gpus)
+		out, ok := m.StaticLayouts(x.has, x.gpus)
 		if !ok || len(out) != len(x.want) {
 			t.Errorf("%v on %d GPUs: got %+v", x.has, x.gpus, out)
 			continue
 		}
 		left := maps.Clone(x.has)
 		for i, c := range out {
-			if c.Key != "H100-80GB-MIG-"+x.want[i] || c.Cut != m.Key || c.Validate() != nil {
+			if c.Key != "H100-80GB-MIG-"+x.want[i] || c.BaseKey != m.Key || c.Validate() != nil {
 				t.Errorf("%v: GPU %d is %+v, wanted %s", x.has, i, c, x.want[i])
 			}
 			var all []Placed
@@ -48,7 +48,7 @@ func TestCutAs(t *testing.T) {
 			}
 		}
 	}
-	if out, ok := builtin(t, "H100-80GB").CutAs(map[string]int{"1g.5gb": 7}, 1); ok {
+	if out, ok := builtin(t, "H100-80GB").StaticLayouts(map[string]int{"1g.5gb": 7}, 1); ok {
 		t.Errorf("a profile of another model: got %+v", out)
 	}
 }

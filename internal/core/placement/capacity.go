@@ -94,7 +94,7 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 		return gpus / r.GPUs
 	}
 	m := c.models[model].Model
-	f := r.FitPart(m)[0]
+	f := r.FractionalFits(m)[0]
 	if f.Profile >= 0 {
 		return gpus * m.Profiles[f.Profile].Max
 	}
@@ -123,12 +123,12 @@ func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 
 // MinMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
 func (c *Cluster) MinMilli(pool string, r work.Request) int {
-	if !r.IsPart() {
+	if !r.IsFractional() {
 		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
 	}
 	least := 0
 	for i, m := range c.Candidates(pool, r) {
-		if milli := r.FitPart(c.models[m].Model)[0].Milli; i == 0 || milli < least { // The preferred form is the smallest.
+		if milli := r.FractionalFits(c.models[m].Model)[0].Milli; i == 0 || milli < least { // The preferred form is the smallest.
 			least = milli
 		}
 	}
@@ -139,7 +139,7 @@ func (c *Cluster) MinMilli(pool string, r work.Request) int {
 func (c *Cluster) MinClosed(pool string, r work.Request) int {
 	perGPU := 0
 	for _, m := range c.Candidates(pool, r) {
-		if !r.IsPart() || c.Trusted(pool) || r.FitPart(c.models[m].Model)[0].Profile >= 0 {
+		if !r.IsFractional() || c.Trusted(pool) || r.FractionalFits(c.models[m].Model)[0].Profile >= 0 {
 			return 0
 		}
 		perGPU = max(perGPU, c.membersPerGroup(m, 1, r))

@@ -217,7 +217,7 @@ func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 func (c *Cluster) ExternallyPartitioned(pool string) (out []gpu.Model) {
 	p := c.lookupPool(pool)
 	for _, m := range p.bySize {
-		if p.byModel[m].hostCount > 0 && c.models[m].Model.CutByOthers() {
+		if p.byModel[m].hostCount > 0 && c.models[m].Model.ExternallyPartitioned() {
 			out = append(out, c.models[m].Model)
 		}
 	}

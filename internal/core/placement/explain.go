@@ -65,7 +65,7 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 		}
 		var what, beside string
 		counts := fmt.Sprintf("%d free, %d partitioned", mi.free, mi.partitioned)
-		if fit := r.FitPart(mi.geo.Model)[0]; fit.Profile >= 0 {
+		if fit := r.FractionalFits(mi.geo.Model)[0]; fit.Profile >= 0 {
 			what = mi.geo.Model.Profiles[fit.Profile].Name
 		} else {
 			what = fmt.Sprintf("%d%% and %s", fit.Milli/10, work.FormatMiB(fit.Share.MemMiB))

@@ -60,8 +60,8 @@ func serves(m gpu.Model, r work.Request) bool {
 	if len(r.Models) > 0 && !slices.Contains(r.Models, m.Key) {
 		return false
 	}
-	if r.IsPart() {
-		return len(r.FitPart(m)) > 0
+	if r.IsFractional() {
+		return len(r.FractionalFits(m)) > 0
 	}
 	return m.ServesWhole(r.GPUs, r.GPUMemMiB)
 }
@@ -93,7 +93,7 @@ func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
 	switch {
 	case q.Request.HostOnly():
 		s.findHostOnly()
-	case q.Request.IsPart():
+	case q.Request.IsFractional():
 		s.findFraction()
 	default:
 		s.findWhole(true)

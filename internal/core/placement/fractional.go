@@ -13,7 +13,7 @@ func (s *search) findFraction() {
 		if s.q.Blocked[m] || len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
 			continue
 		}
-		for i, fit := range s.q.Request.FitPart(mi.geo.Model) {
+		for i, fit := range s.q.Request.FractionalFits(mi.geo.Model) {
 			if fit.Profile >= 0 {
 				s.scanPartitioned(mi, fit)
 			} else {

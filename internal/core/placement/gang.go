@@ -113,7 +113,7 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 			}
 			continue
 		}
-		for k, fit := range q.Request.FitPart(mi.geo.Model) {
+		for k, fit := range q.Request.FractionalFits(mi.geo.Model) {
 			for _, n := range dg.gpus {
 				if o, ok := s.optionOnGPU(mi, c.GPUs[n], fit, k == 0, dg); ok {
 					s.consider(&o, n, true)
@@ -146,7 +146,7 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 // spreadGang moves members that share a host to unused hosts with room, if the request asks for that.
 // It starts at the first member's host, because the hosts after it are likely in the same rack.
 func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Part {
-	if !q.Request.Spread || parts == nil || q.Request.IsPart() {
+	if !q.Request.Spread || parts == nil || q.Request.IsFractional() {
 		return parts
 	}
 	used := map[int]bool{}

@@ -120,8 +120,8 @@ func (c *Cluster) room(h *Host, q Query) (whole map[int][]int, parts map[int][]w
 		if r.GPUs > 0 && len(c.GPUs[n].Held) == 0 && c.GPUs[n].Health == gpu.HealthOK && !c.GPUs[n].Reserved && r.GPUMemMiB <= model.MemoryMiB {
 			whole[m] = append(whole[m], n)
 		}
-		if r.IsPart() {
-			for _, fit := range r.FitPart(model) {
+		if r.IsFractional() {
+			for _, fit := range r.FractionalFits(model) {
 				if _, ok := c.fits(n, q.Tenant, fit); ok {
 					parts[n] = append(parts[n], fit)
 				}
@@ -423,9 +423,9 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 			free, most = free+here, max(most, here)
 		}
 		sentence := fmt.Sprintf("%d of %d GPUs free, at most %d on one host", free, usable, most)
-		if q.Request.IsPart() {
+		if q.Request.IsFractional() {
 			sentence = fmt.Sprintf("%d GPUs (%d free", usable, free)
-			if q.Request.FitPart(c.models[m].Model)[0].Profile >= 0 {
+			if q.Request.FractionalFits(c.models[m].Model)[0].Profile >= 0 {
 				sentence += fmt.Sprintf(", %d partitioned", cut)
 			}
 		}

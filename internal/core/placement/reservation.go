@@ -40,7 +40,7 @@ func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 // free. That holds for a fraction above the smallest, and for whole GPUs while some GPUs of a suitable
 // model are partitioned or shared.
 func (c *Cluster) CanStarve(pool string, r work.Request) bool {
-	if r.IsPart() {
+	if r.IsFractional() {
 		return c.MinMilli(pool, r)/r.Count() > smallestMilli
 	}
 	for _, m := range c.Candidates(pool, r) {
@@ -187,7 +187,7 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 		return best
 	}
 	m := rs.c.models[model].Model
-	for _, fit := range rs.q.Request.FitPart(m) {
+	for _, fit := range rs.q.Request.FractionalFits(m) {
 		switch {
 		case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
 			p := &m.Profiles[fit.Profile]

@@ -133,7 +133,7 @@ func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
 	if f.gpus > 0 {
 		return f
 	}
-	fits := r.FitPart(m)
+	fits := r.FractionalFits(m)
 	for i, x := range fits {
 		if x.Profile < 0 {
 			f.share = max(x.Milli, 1)

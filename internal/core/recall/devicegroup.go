@@ -15,7 +15,7 @@ func (x *search) cheapestInGroup(b placement.DeviceGroup, q placement.Query) (be
 			best, ok = x.gpuByGPU(b, q.Request.GPUs)
 		}
 	} else {
-		for _, fit := range q.Request.FitPart(b.Model.Model) {
+		for _, fit := range q.Request.FractionalFits(b.Model.Model) {
 			for _, n := range b.GPUs {
 				for _, from := range x.victimSetsOnGPU(b, x.cluster.GPUs[n], fit, q.Tenant) {
 					if c, can := x.cost(from); can && (!ok || c.compare(best) < 0) {

@@ -46,7 +46,7 @@ func TestFitPart(t *testing.T) {
 		if err := r.Validate(); err != nil {
 			t.Fatal(err)
 		}
-		fits := r.FitPart(m)
+		fits := r.FractionalFits(m)
 		mig, shared := false, false
 		for i, f := range fits {
 			if i > 0 && f.Milli < fits[i-1].Milli {

@@ -27,17 +27,17 @@ type Pool struct {
 	AsCut bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
 	TTL   time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
 
-	Weight         *float64      `json:"weight,omitempty"`           // weight of priority against fair share, from 0 to 1; nil selects the default
-	Capacity       int           `json:"capacity,omitempty"`         // maximum queue length; 0 means unlimited
-	BackPressure   float64       `json:"back_pressure,omitempty"`    // fraction of Capacity above which only high priority is admitted
-	AskAt          int           `json:"ask_at,omitempty"`           // queue length above which it borrows and scales out, and a tenant's at which low priority is rejected; 0 disables both
-	BorrowFrom     []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds AskAt
-	LendGPUs       float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
-	ScaleOutEvery  time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
-	ReserveGPUs    float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
-	MinRuntime     time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
-	Trust          bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
-	PreemptPerHour int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
+	Weight           *float64      `json:"weight,omitempty"`           // weight of priority against fair share, from 0 to 1; nil selects the default
+	Capacity         int           `json:"capacity,omitempty"`         // maximum queue length; 0 means unlimited
+	BackPressure     float64       `json:"back_pressure,omitempty"`    // fraction of Capacity above which only high priority is admitted
+	BacklogThreshold int           `json:"ask_at,omitempty"`           // queue length above which it borrows and scales out, and a tenant's at which low priority is rejected; 0 disables both
+	BorrowFrom       []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds BacklogThreshold
+	LendGPUs         float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
+	ScaleOutEvery    time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
+	ReserveGPUs      float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
+	MinRuntime       time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
+	Trust            bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
+	PreemptPerHour   int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
 
 	PreemptLower bool    `json:"preempt_lower,omitempty"` // a task may preempt its own tenant's work of lower priority
 	HostShare    float64 `json:"host_share,omitempty"`    // the fraction of a host's CPU and memory that is kept for its GPUs
@@ -48,8 +48,8 @@ type Pool struct {
 	Elastic    PoolElastic  `json:"elastic,omitzero"`
 	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // each limit comes from the first matching entry that sets it
 
-	Place int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolGone
-	Into  []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
+	Place      int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolGone
+	Successors []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
 }
 
 // CanPartition reports whether gpupool creates the pool's MIG instances and shares, and enforces their sizes.
@@ -75,7 +75,7 @@ type TimeLimit struct {
 	MaxIdle time.Duration `json:"max_idle,omitempty"` // 0 means unlimited
 }
 
-// For reports whether the limit applies to a task.
-func (b TimeLimit) For(s *Spec) bool {
+// AppliesTo reports whether the limit applies to a task.
+func (b TimeLimit) AppliesTo(s *Spec) bool {
 	return (len(b.Tenants) == 0 || slices.Contains(b.Tenants, s.Tenant)) && (b.Class == "" || b.Class == cmp.Or(s.Class, Training))
 }

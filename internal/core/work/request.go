@@ -56,8 +56,8 @@ const (
 // Count is the number of members, at least 1.
 func (r Request) Count() int { return max(r.Members, 1) }
 
-// IsPart reports whether the request is for a fractional GPU.
-func (r Request) IsPart() bool {
+// IsFractional reports whether the request is for a fractional GPU.
+func (r Request) IsFractional() bool {
 	return r.Profile != "" || r.Milli > 0 || r.GPUs == 0 && r.GPUMemMiB > 0
 }
 
@@ -66,11 +66,11 @@ func (r Request) IsPart() bool {
 func (r Request) CapsCompute() bool { return r.Milli > 0 }
 
 // HostOnly reports whether the request is for CPU and memory alone.
-func (r Request) HostOnly() bool { return r.GPUs == 0 && !r.IsPart() }
+func (r Request) HostOnly() bool { return r.GPUs == 0 && !r.IsFractional() }
 
 // WholeGPUs rounds a fractional request up to a whole GPU, as a static pool does. The memory requirement stays.
 func (r Request) WholeGPUs() Request {
-	if r.IsPart() {
+	if r.IsFractional() {
 		r.GPUs = 1
 		r.Profile = ""
 		r.Milli = 0
@@ -108,7 +108,7 @@ func (r Request) Validate() error {
 	switch r.Isolation {
 	case IsolationDefault, IsolationAny:
 	case IsolationMIG, IsolationShared:
-		if !r.IsPart() {
+		if !r.IsFractional() {
 			return Errorf(CodeInvalid, "isolation %s is for a part of a GPU; this asks for %s", r.Isolation, r)
 		}
 		if r.Isolation == IsolationShared && r.Profile != "" {
@@ -191,10 +191,10 @@ type Fit struct {
 	Milli   int   // thousandths of the GPU that it takes
 }
 
-// FitPart lists the ways in which a model can serve a fractional request, best first.
-func (r Request) FitPart(m gpu.Model) []Fit { return r.appendFits(make([]Fit, 0, 2), &m) }
+// FractionalFits lists the ways in which a model can serve a fractional request, best first.
+func (r Request) FractionalFits(m gpu.Model) []Fit { return r.appendFits(make([]Fit, 0, 2), &m) }
 
-// appendFits is separate so that FitPart is inlined, and its result can stay on the caller's stack.
+// appendFits is separate so that FractionalFits is inlined, and its result can stay on the caller's stack.
 func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 	if m.HasMIG() && r.Isolation != IsolationShared && (!m.Replica || r.Isolation != IsolationMIG) {
 		i := -1
@@ -212,7 +212,7 @@ func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 		}
 	}
 	allowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
-	if allowed && m.Cut == "" && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
+	if allowed && m.BaseKey == "" && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
 		fits = append(fits, r.share(m))
 		if len(fits) == 2 && fits[1].Milli < fits[0].Milli {
 			fits[0], fits[1] = fits[1], fits[0]

@@ -21,7 +21,7 @@ import (
 type Options struct {
 	LockTimeout time.Duration // how long to wait for the file lock; default 2 s
 	ReadOnly    bool          // the file must exist and is never modified
-	Room        int64         // bytes to preallocate beyond the data; default 0
+	Preallocate int64         // bytes to preallocate beyond the data; default 0
 }
 
 // Open opens or creates the journal at path, whose directory must exist. An existing file is validated, and its
@@ -46,7 +46,7 @@ func Open(path string, o Options) (j *Journal, err error) {
 	if err != nil {
 		return nil, translate(path, "open", err)
 	}
-	j = &Journal{path: path, db: db, prealloc: preallocator{headroom: o.Room}}
+	j = &Journal{path: path, db: db, prealloc: preallocator{headroom: o.Preallocate}}
 	if err := j.prepare(o.ReadOnly); err != nil {
 		_ = db.Close()
 		return nil, translate(path, "open", err)

@@ -131,7 +131,7 @@ func fillWithOtherFile(t *testing.T, dir string) {
 		t.Skip("no mounts here:", err)
 	}
 	path := filepath.Join(dir, "journal.db")
-	j, err := bolt.Open(path, bolt.Options{Room: 1 << 20})
+	j, err := bolt.Open(path, bolt.Options{Preallocate: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +170,7 @@ func TestOpenPreallocates(t *testing.T) {
 		t.Skip("this file system cannot preallocate:", err)
 	}
 	path := f.Name() + ".db"
-	j, err := bolt.Open(path, bolt.Options{Room: headroom})
+	j, err := bolt.Open(path, bolt.Options{Preallocate: headroom})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -101,8 +101,8 @@ type File struct {
 	f    *os.File
 }
 
-// Is reports whether the file at path starts with an export's header.
-func Is(path string) bool {
+// IsExport reports whether the file at path starts with an export's header.
+func IsExport(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {
 		return false

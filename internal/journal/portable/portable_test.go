@@ -153,7 +153,7 @@ func TestReadOnly(t *testing.T) {
 			t.Fatalf("got %v, want %s", err, journal.ErrReadOnly)
 		}
 	}
-	if !portable.Is(path) || portable.Is(path+".no") {
+	if !portable.IsExport(path) || portable.IsExport(path+".no") {
 		t.Fatal("want only the export to be recognized")
 	}
 }

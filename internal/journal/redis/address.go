@@ -69,7 +69,7 @@ func parseAddress(o Options) (a address, err error) {
 	if err := setTopology(c, u, kind); err != nil {
 		return a, err
 	}
-	a = address{client: c, journal: cmp.Or(q.Get("name"), "gpupool"), redacted: Shown(o.URL)}
+	a = address{client: c, journal: cmp.Or(q.Get("name"), "gpupool"), redacted: Redact(o.URL)}
 	if strings.ContainsAny(a.journal, "{}\n ") {
 		return a, fmt.Errorf("the name %q of the journal has a space or a brace", a.journal)
 	}
@@ -184,8 +184,8 @@ func tlsConfig(q url.Values) (*tls.Config, error) {
 	return t, nil
 }
 
-// Shown returns the URL without credentials, for messages.
-func Shown(address string) string {
+// Redact returns the URL without credentials, for messages.
+func Redact(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
 		return "(not a URL)"

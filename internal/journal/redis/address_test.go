@@ -43,7 +43,7 @@ var invalidURLs = map[string]string{
 func TestParseURL(t *testing.T) {
 	for raw, want := range validURLs {
 		a, err := parse(Options{URL: raw})
-		if err != nil || !Is(raw) {
+		if err != nil || !IsURL(raw) {
 			t.Errorf("%s is not accepted: %v", raw, err)
 			continue
 		}
@@ -70,7 +70,7 @@ func TestParseURL(t *testing.T) {
 }
 
 func TestRedactedURL(t *testing.T) {
-	if got := Shown("rediss://u:hunter2@a:1/2?name=lab&key=k.pem"); got != "rediss://a:1/2?name=lab" {
+	if got := Redact("rediss://u:hunter2@a:1/2?name=lab&key=k.pem"); got != "rediss://a:1/2?name=lab" {
 		t.Errorf("got %s", got)
 	}
 }

@@ -160,11 +160,11 @@ func TestFollowReturnsCallbackErrors(t *testing.T) {
 func TestOpenUnavailable(t *testing.T) {
 	s, o := startRedis(t)
 	s.Do("CONFIG", "SET", "requirepass", "secret")
-	o.Patient = true
+	o.AllowUnreachable = true
 	_, err := redis.Open(ctx, o)
 	expectError(t, err, journal.ErrFailed, "password file")
 
-	s.End(syscall.SIGKILL)
+	s.Stop(syscall.SIGKILL)
 	_, err = open(t, o).Status(ctx)
 	expectError(t, err, journal.ErrFailed, "Is it running")
 }

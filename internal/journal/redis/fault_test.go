@@ -271,7 +271,7 @@ func appendAndBackUp(t *testing.T, s *redistest.Server, j journal.Journal, recor
 			t.Fatal(err)
 		}
 	}
-	s.End(syscall.SIGKILL)
+	s.Stop(syscall.SIGKILL)
 	backup = t.TempDir()
 	if err := os.CopyFS(backup, os.DirFS(filepath.Join(s.Dir, "appendonlydir"))); err != nil {
 		t.Fatal(err)
@@ -282,7 +282,7 @@ func appendAndBackUp(t *testing.T, s *redistest.Server, j journal.Journal, recor
 
 func restore(t *testing.T, s *redistest.Server, backup string) {
 	t.Helper()
-	s.End(syscall.SIGKILL)
+	s.Stop(syscall.SIGKILL)
 	dir := filepath.Join(s.Dir, "appendonlydir")
 	if err := errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(backup))); err != nil {
 		t.Fatal(err)
@@ -297,7 +297,7 @@ func TestRollback(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	seen := filepath.Join(t.TempDir(), "seen")
-	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second, Seen: seen}
+	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second, WatermarkFile: seen}
 	j := lead(t, o)
 	older := appendAndBackUp(t, s, j, "one", "two")
 	becomeLeader(t, j)
@@ -526,7 +526,7 @@ func TestRisks(t *testing.T) {
 		if err != nil || x.want == "" && text != "" || !strings.Contains(text, x.want) {
 			t.Errorf("%v with %d replicas: got %q, %v; want %q", x.settings, x.min, text, err, x.want)
 		}
-		s.End(syscall.SIGKILL)
+		s.Stop(syscall.SIGKILL)
 	}
 }
 

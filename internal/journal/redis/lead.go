@@ -230,7 +230,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 		"journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
 			"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
 			"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)",
-		j.name, watermark.seq, detail, cmp.Or(j.opts.Seen, "the cached state, by a restart,"))
+		j.name, watermark.seq, detail, cmp.Or(j.opts.WatermarkFile, "the cached state, by a restart,"))
 }
 
 // renewLoop renews the lease until the term ends.

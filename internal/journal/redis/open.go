@@ -29,16 +29,16 @@ type Options struct {
 	Fsync                bool          // also wait for fsync on the primary and replicas; needs Redis 7.2 or Valkey
 	Lease                time.Duration // duration of the leader's lease; default DefaultLease
 	Site                 string        // where this server runs tasks; if set, it must match the journal's to become leader
-	Seen                 string        // persists the watermark, to detect a rollback of Redis across restarts; optional
-	Patient              bool          // lets Open succeed while Redis is unreachable
+	WatermarkFile        string        // persists the watermark, to detect a rollback of Redis across restarts; optional
+	AllowUnreachable     bool          // lets Open succeed while Redis is unreachable
 	Log                  *slog.Logger
 }
 
 // DefaultLease is how long leadership lasts without a renewal.
 const DefaultLease = 3 * time.Second
 
-// Is reports whether address is a Redis URL rather than a file path.
-func Is(address string) bool {
+// IsURL reports whether address is a Redis URL rather than a file path.
+func IsURL(address string) bool {
 	scheme, _, ok := strings.Cut(address, "://")
 	return ok && (scheme == "unix" || strings.HasPrefix(scheme, "redis"))
 }
@@ -94,7 +94,7 @@ func (j *Journal) connect(ctx context.Context) error {
 			j.mu.Unlock()
 			return j.checkFsyncSupport(callCtx)
 		}
-		if isTransient(err) && j.opts.Patient {
+		if isTransient(err) && j.opts.AllowUnreachable {
 			j.opts.Log.Warn("waiting for the journal", "err", j.translate("open", err))
 			return nil
 		}

@@ -180,7 +180,7 @@ func TestSentinelFailover(t *testing.T) {
 		write(fmt.Sprint("before ", n))
 	}
 	killed := time.Now()
-	servers[0].End(syscall.SIGKILL)
+	servers[0].Stop(syscall.SIGKILL)
 	for n := range 50 {
 		write(fmt.Sprint("after ", n))
 		if n == 0 {

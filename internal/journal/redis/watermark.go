@@ -20,10 +20,10 @@ type watermarkFile struct {
 
 // loadWatermark reads the watermark file, if there is one.
 func (j *Journal) loadWatermark() error {
-	if j.opts.Seen == "" {
+	if j.opts.WatermarkFile == "" {
 		return nil
 	}
-	b, err := os.ReadFile(j.opts.Seen)
+	b, err := os.ReadFile(j.opts.WatermarkFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -34,7 +34,7 @@ func (j *Journal) loadWatermark() error {
 	c, hexErr := hex.DecodeString(f.Chain)
 	if err = errors.Join(err, hexErr); err != nil {
 		return journal.Wrapf(err, journal.ErrFailed, "cannot read the journal's last acknowledged position from %s (%s): "+
-			"remove the file if you are sure that Redis was not restored to older data", j.opts.Seen, err)
+			"remove the file if you are sure that Redis was not restored to older data", j.opts.WatermarkFile, err)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -52,11 +52,11 @@ func (j *Journal) saveWatermark() {
 		j.saved = acked
 	}
 	j.mu.Unlock()
-	if j.opts.Seen == "" || acked.seq <= saved.seq {
+	if j.opts.WatermarkFile == "" || acked.seq <= saved.seq {
 		return
 	}
 	b, _ := json.Marshal(watermarkFile{acked.seq, hex.EncodeToString([]byte(acked.chain))}) // A number and a string always encode.
-	if err := fsutil.WriteFile(j.opts.Seen, append(b, '\n'), 0o600); err != nil {
+	if err := fsutil.WriteFile(j.opts.WatermarkFile, append(b, '\n'), 0o600); err != nil {
 		j.opts.Log.Warn("cannot save the journal's position: after a restart, a rollback of Redis would go undetected", "err", err)
 	}
 }

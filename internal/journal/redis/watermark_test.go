@@ -24,7 +24,7 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 	}
 	// acquire makes a single attempt, because Lead would retry for several lease periods.
 	acquire := func(name, watermark string) (*Journal, error) {
-		j, err := Open(t.Context(), Options{URL: s.URL() + "?name=" + name, Lease: time.Hour, Seen: watermark})
+		j, err := Open(t.Context(), Options{URL: s.URL() + "?name=" + name, Lease: time.Hour, WatermarkFile: watermark})
 		must(err)
 		_, err = j.tryAcquire(t.Context(), "http://a", make(chan struct{}))
 		return j, err
@@ -63,7 +63,7 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 	}
 
 	must(os.WriteFile(file, []byte("{"), 0o600))
-	if _, err := Open(t.Context(), Options{URL: s.URL(), Seen: file}); !strings.Contains(fmt.Sprint(err), file) {
+	if _, err := Open(t.Context(), Options{URL: s.URL(), WatermarkFile: file}); !strings.Contains(fmt.Sprint(err), file) {
 		t.Errorf("a corrupt file: got %v", err)
 	}
 }

@@ -29,7 +29,7 @@ type Options struct {
 func Defaults() Options {
 	return Options{
 		Step:      time.Minute,
-		IdleBelow: elastic.MarksOf(work.PoolElastic{}).Idle,
+		IdleBelow: elastic.ThresholdsOf(work.PoolElastic{}).Idle,
 		IdleAfter: 30 * time.Minute,
 		Currency:  "USD",
 	}

@@ -75,7 +75,7 @@ func (r *csvReader) findColumns() error {
 	for _, names := range columnNames {
 		r.Alias(names[0], names[1:]...)
 	}
-	err := r.Need("time", "gpu", "utilisation")
+	err := r.Require("time", "gpu", "utilisation")
 	switch {
 	case err == nil:
 		return nil
@@ -91,7 +91,7 @@ func (r *csvReader) parseRow() (x csvRow, err error) {
 	}
 	x.gpu = r.Text("gpu")
 	if x.gpu == "" {
-		return x, r.Bad("gpu: expected a name for the GPU, such as its UUID, got nothing")
+		return x, r.RowError("gpu: expected a name for the GPU, such as its UUID, got nothing")
 	}
 	x.utilisation = -1
 	if !r.Missing("utilisation") {
@@ -125,7 +125,7 @@ func (r *csvReader) time() (time.Time, error) {
 	}
 	at, err := r.Time(r.timeColumns...)
 	if err == nil && (at.Year() < 1970 || at.Year() >= 3000) {
-		err = r.Bad("time: expected one from 1970 to 2999, got %q", r.Text("time"))
+		err = r.RowError("time: expected one from 1970 to 2999, got %q", r.Text("time"))
 	}
 	return at, err
 }

@@ -95,7 +95,7 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		}
 		g := open[dev]
 		if step < g.step {
-			return t.Bad("time: %s of GPU %s comes after a later one: sort the rows by time", formatTime(x.time), x.gpu)
+			return t.RowError("time: %s of GPU %s comes after a later one: sort the rows by time", formatTime(x.time), x.gpu)
 		}
 		if step > g.step {
 			r.closeStep(dev, g)

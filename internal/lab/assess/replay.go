@@ -234,4 +234,4 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 }
 
 // targetUtilisation returns the highest utilisation that a pod may have on its slice.
-func targetUtilisation() float64 { return elastic.MarksOf(work.PoolElastic{}).Spare }
+func targetUtilisation() float64 { return elastic.ThresholdsOf(work.PoolElastic{}).Spare }

@@ -37,7 +37,7 @@ func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error)
 	var serial error
 	notes, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		if s.first.IsZero() {
-			serial = t.Bad("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
+			serial = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
 		}
 		s.add(x)
 		return nil

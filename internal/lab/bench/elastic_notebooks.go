@@ -215,7 +215,7 @@ func (w *mixedWorkload) run(ctx context.Context, notebookGPUs, trainingGPUs int)
 		hosts = append(hosts, own...)
 		mode = work.Static
 	} else {
-		borrower.AskAt = 1
+		borrower.BacklogThreshold = 1
 		borrower.BorrowFrom = []string{notebookPool}
 	}
 	return sim.Run(ctx, sim.Setup{

@@ -184,7 +184,7 @@ func (w *siloWorkload) run(ctx context.Context, sizes []int, lend bool) (*sim.Ou
 		}
 		hosts = append(hosts, own...)
 		if lend {
-			p.AskAt = 1
+			p.BacklogThreshold = 1
 			p.BorrowFrom = slices.Concat(w.names[i+1:], w.names[:i])
 		}
 		pools = append(pools, p)

@@ -21,7 +21,7 @@ func LiveModels(ctx context.Context, l serving.Live, rates []float64, progress f
 		Notes: []string{
 			"engines and responses are real: both systems run the same llama-server binary and flags, one thread an engine, and start cold. Every name is the same small model",
 			fmt.Sprintf("%s is llama-server in router mode with --models-max %d; gpupool's models declare --gpus 1, so both keep one model awake on each device", oneAtATime, l.GPUs),
-			fmt.Sprintf("both get the same requests: Poisson arrivals for %s at each rate, Zipf popularity, 60 output tokens on average", l.Long),
+			fmt.Sprintf("both get the same requests: Poisson arrivals for %s at each rate, Zipf popularity, 60 output tokens on average", l.Duration),
 			"attainment is measured against a TTFT of 10 s and an inter-token latency of 100 ms. A failed request attains nothing; if it got no token, it is not in the TTFT percentiles",
 			"swaps on fake GPUs are free: gpupool stops one process and continues another, and no weights move. On a real GPU a swap takes seconds",
 		},

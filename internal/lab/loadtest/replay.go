@@ -165,7 +165,7 @@ func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mode
 	}
 	for i := range t.Requests {
 		r := &t.Requests[i]
-		r.Prompt, r.Answer = fitContext(models[r.Model], r.Prompt, r.Answer)
+		r.Prompt, r.Output = fitContext(models[r.Model], r.Prompt, r.Output)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 			return ctx.Err()
 		}
 		all.Go(func() {
-			s, err := sendChat(ctx, api, models[request.Model], request.Prompt, request.Answer, due)
+			s, err := sendChat(ctx, api, models[request.Model], request.Prompt, request.Output, due)
 			mu.Lock()
 			defer mu.Unlock()
 			if i >= warmUp || err != nil {

@@ -52,7 +52,7 @@ func models(n int, settings ...string) string {
 func poisson(models int, rate float64, length time.Duration) string {
 	var text strings.Builder
 	for _, r := range serving.Poisson(1, models, rate, length).Requests {
-		fmt.Fprintf(&text, "%s,m%d,%d,%d\n", time.Unix(1796040000, 0).UTC().Add(r.At).Format("2006-01-02 15:04:05.000"), r.Model, r.Prompt, r.Answer)
+		fmt.Fprintf(&text, "%s,m%d,%d,%d\n", time.Unix(1796040000, 0).UTC().Add(r.At).Format("2006-01-02 15:04:05.000"), r.Model, r.Prompt, r.Output)
 	}
 	return header + text.String()
 }

@@ -68,9 +68,9 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	for i := range log.Requests {
 		r := &log.Requests[i]
 		r.Model = findModel(specs, log.Names[r.Model])
-		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Answer > limit+1 {
-			r.Answer = min(r.Answer, limit/2)
-			r.Prompt = min(r.Prompt, limit-r.Answer)
+		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Output > limit+1 {
+			r.Output = min(r.Output, limit/2)
+			r.Prompt = min(r.Prompt, limit-r.Output)
 			cut++
 		}
 	}
@@ -107,7 +107,7 @@ const warmUp = time.Hour
 func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMRequest) {
 	const maxRepeated = 20_000
 	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {
-		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Answer: 1})
+		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Output: 1})
 	}
 	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
 	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {

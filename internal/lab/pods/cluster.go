@@ -76,7 +76,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 		}})
 	}
 	for _, x := range objects {
-		if err := c.Make(ctx, x); err != nil {
+		if err := c.Create(ctx, x); err != nil {
 			return nil, err
 		}
 	}
@@ -87,7 +87,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 				return err
 			}
 		}
-		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": capacity, "allocatable": capacity}, "metadata": object{
+		return c.Create(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": capacity, "allocatable": capacity}, "metadata": object{
 			"name": name, "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}})
 	}); err != nil {
@@ -181,7 +181,7 @@ func podSpec(gpus int) object {
 func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) error {
 	return inParallel(n, func(int) error {
 		// Names are not reused, because kwok may write the end of a deleted pod to a new one of its name.
-		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": podSpec(gpus), "metadata": object{
+		return c.Create(ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": podSpec(gpus), "metadata": object{
 			"namespace": namespace, "generateName": "pod-", "labels": kueueLabels(),
 		}})
 	})
@@ -199,7 +199,7 @@ func (c *cluster) makeJobs(ctx context.Context, namespace string, n, gpus int) e
 		if strings.HasPrefix(namespace, "by-kueue") {
 			metadata["labels"] = kueueLabels()
 		}
-		return c.Make(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": object{
+		return c.Create(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": object{
 			"suspend":     namespace == "by-kueue"+jobsSuffix, // as Kueue's webhook would set it
 			"parallelism": min(podsPerJob, n-i*podsPerJob), "completions": 2 * podsPerJob, "template": object{"spec": spec},
 		}})
@@ -272,7 +272,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	}
 	defer c.stopServer()
 	nodes := c.o.Nodes - min(1, c.o.Waiting) // One backlog pod occupies a node.
-	if err := c.Make(ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "full", "namespace": "full"}, "spec": object{
+	if err := c.Create(ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "full", "namespace": "full"}, "spec": object{
 		"replicas": nodes, "selector": object{"matchLabels": object{"app": "full"}}, "template": object{"metadata": object{"labels": object{"app": "full"}}, "spec": podSpec(8)},
 	}}); err != nil {
 		return 0, 0, err
@@ -283,7 +283,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	job := func(name string, pods int) error {
 		spec := podSpec(8)
 		spec["restartPolicy"] = "Never"
-		return c.Make(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "first"},
+		return c.Create(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "first"},
 			"spec": object{"parallelism": pods, "completions": pods, "template": object{"spec": spec}}})
 	}
 	began := time.Now()

@@ -27,7 +27,7 @@ func (c *cluster) startKueue(ctx context.Context) error {
 		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue" + jobsSuffix}, "spec": object{"clusterQueue": "all"}},
 	} {
 		x["apiVersion"] = "kueue.x-k8s.io/v1beta2"
-		if err := c.Make(ctx, x); err != nil {
+		if err := c.Create(ctx, x); err != nil {
 			return err
 		}
 	}

@@ -132,7 +132,7 @@ func (p *aegaeon) onPrefillDone(gpu int) {
 	req.generated = 1
 	req.client.receive(p.now.Sub(req.arrival), 0, 1)
 	req.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
-	if req.Answer == 1 {
+	if req.Output == 1 {
 		p.finish(req, true)
 	} else {
 		p.assignDecode(req)

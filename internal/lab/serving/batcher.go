@@ -126,9 +126,9 @@ func (b *batcher) next() work.Time {
 
 // minRemainingTokens returns the steps until the first request finishes.
 func (b *batcher) minRemainingTokens() int {
-	least := b.running[0].Answer - b.running[0].generated
+	least := b.running[0].Output - b.running[0].generated
 	for _, req := range b.running {
-		least = min(least, req.Answer-req.generated)
+		least = min(least, req.Output-req.generated)
 	}
 	return least
 }
@@ -183,7 +183,7 @@ func (b *batcher) emit(req *request, at work.Time, interval time.Duration, n int
 // removeFinished completes the requests that have all their tokens.
 func (b *batcher) removeFinished() {
 	b.running = slices.DeleteFunc(b.running, func(req *request) bool {
-		if req.generated < req.Answer {
+		if req.generated < req.Output {
 			return false
 		}
 		b.cache.release(req)

@@ -17,7 +17,7 @@ func MinGPUs(t *Traffic, o Objectives) int {
 	for _, r := range t.Requests {
 		m := &t.Models[r.Model]
 		// The span ends at the last token's deadline. Each token needs at least one uncontended step.
-		x := span{r.At, r.At + o.TTFT + time.Duration(r.Answer)*o.ITL, m.Prefill.duration(r.Prompt, 1) + time.Duration(r.Answer-1)*m.Decode.duration(0, 1)}
+		x := span{r.At, r.At + o.TTFT + time.Duration(r.Output)*o.ITL, m.Prefill.duration(r.Prompt, 1) + time.Duration(r.Output-1)*m.Decode.duration(0, 1)}
 		all[t.base(r.Model)] = append(all[t.base(r.Model)], x)
 		end = max(end, x.to)
 		takes = append(takes, x.takes)

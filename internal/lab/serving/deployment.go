@@ -140,10 +140,10 @@ func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, er
 }
 
 func (m *Model) truncate(r *workload.LLMRequest) {
-	r.Answer = min(r.Answer, m.Memory.ContextTokens/2)
+	r.Output = min(r.Output, m.Memory.ContextTokens/2)
 	if m.Memory.NoKV {
-		r.Answer = 1
+		r.Output = 1
 	}
-	r.Prompt = min(r.Prompt, m.Memory.ContextTokens-r.Answer)
+	r.Prompt = min(r.Prompt, m.Memory.ContextTokens-r.Output)
 	r.Shared = min(r.Shared, m.Memory.ContextTokens/2)
 }

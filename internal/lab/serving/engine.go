@@ -302,7 +302,7 @@ func (p *cluster) admit(e *simEngine) {
 	if before := p.lastTurn[req.Session]; req.Session != 0 && req.generated == 0 {
 		p.lastTurn[req.Session] = req
 		if before != nil && before.finished {
-			history := min(before.Prompt+before.Answer, req.Prompt-1)
+			history := min(before.Prompt+before.Output, req.Prompt-1)
 			p.reusable += history
 			p.reread += max(history-req.cached, 0)
 		}

@@ -17,14 +17,14 @@ import (
 // Live is a benchmark with real engines on this machine. Its GPUs are fake: each stands for one awake
 // engine with one thread.
 type Live struct {
-	Program string // the gpupool binary
-	Server  string // llama.cpp's llama-server
-	Model   string // a GGUF file, which is served under every model name
-	Models  int
-	GPUs    int
-	Rate    float64       // requests a second, to all models together
-	Long    time.Duration // for how long requests arrive
-	Seed    uint64
+	Program  string // the gpupool binary
+	Server   string // llama.cpp's llama-server
+	Model    string // a GGUF file, which is served under every model name
+	Models   int
+	GPUs     int
+	Rate     float64       // requests a second, to all models together
+	Duration time.Duration // for how long requests arrive
+	Seed     uint64
 	Objectives
 	Log io.Writer // receives a line for each failed request
 }
@@ -48,7 +48,7 @@ const (
 func (l *Live) requests() (all []liveRequest) {
 	rng := rand.New(rand.NewPCG(l.Seed, 0x11fe))
 	shares := workload.Zipf(l.Models, 1)
-	for at := rng.ExpFloat64() / l.Rate; at < l.Long.Seconds(); at += rng.ExpFloat64() / l.Rate {
+	for at := rng.ExpFloat64() / l.Rate; at < l.Duration.Seconds(); at += rng.ExpFloat64() / l.Rate {
 		q := liveRequest{at: seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), maxTokens)}
 		q.model = stats.Bucket(shares, rng.Float64())
 		all = append(all, q)

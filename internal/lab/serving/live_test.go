@@ -16,7 +16,7 @@ import (
 
 func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 	const token = `data: {"choices": [{"delta": {"content": "a"}}]}` + "\n\n"
-	l := &Live{Models: 3, Rate: 1000, Long: 10 * time.Millisecond, Objectives: Objectives{TTFT: time.Hour, ITL: time.Hour}, Log: io.Discard}
+	l := &Live{Models: 3, Rate: 1000, Duration: 10 * time.Millisecond, Objectives: Objectives{TTFT: time.Hour, ITL: time.Hour}, Log: io.Discard}
 	requests := len(l.requests())
 	for _, c := range []struct {
 		body       string

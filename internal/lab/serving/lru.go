@@ -85,7 +85,7 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 	for _, r := range t.Requests {
 		m, load := &t.Models[r.Model], agentLoad
 		if r.Next == nil {
-			load = (m.Prefill.duration(r.Prompt, 1).Seconds() + float64(r.Answer)*m.Decode.base) / length.Seconds()
+			load = (m.Prefill.duration(r.Prompt, 1).Seconds() + float64(r.Output)*m.Decode.base) / length.Seconds()
 		}
 		loads[t.base(r.Model)] += load
 	}

@@ -51,7 +51,7 @@ func Evening(seed uint64, models int, rate float64) *Traffic {
 				At:     seconds(at),
 				Model:  rng.IntN(models),
 				Prompt: prompt,
-				Answer: answer,
+				Output: answer,
 			})
 		}
 	}

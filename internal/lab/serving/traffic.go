@@ -143,8 +143,8 @@ func (t *Traffic) Conversations() *Traffic {
 		r := &t.Requests[i]
 		r.Session = uint64(i + 1)
 		before := t.Requests[last[r.Model]]
-		prompt := before.Prompt + before.Answer + r.Prompt
-		if turns[r.Model]%maxTurns > 0 && prompt+r.Answer <= t.Models[r.Model].Memory.ContextTokens {
+		prompt := before.Prompt + before.Output + r.Prompt
+		if turns[r.Model]%maxTurns > 0 && prompt+r.Output <= t.Models[r.Model].Memory.ContextTokens {
 			r.Prompt = prompt
 			r.Session = before.Session
 		}
@@ -194,7 +194,7 @@ func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traff
 	for i := range models {
 		for at := rng.ExpFloat64() / rate; at < length.Seconds(); at += rng.ExpFloat64() / rate {
 			prompt, answer := workload.Tokens(rng)
-			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
+			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Output: answer})
 		}
 	}
 	workload.SortByTime(log.Requests)
@@ -205,7 +205,7 @@ func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traff
 func Steady(seed uint64, models int, length time.Duration) *Traffic {
 	log := &workload.RequestLog{Models: models}
 	for i := range models {
-		log.Requests = append(log.Requests, workload.LLMRequest{Model: i, Prompt: 512, Answer: math.MaxInt32})
+		log.Requests = append(log.Requests, workload.LLMRequest{Model: i, Prompt: 512, Output: math.MaxInt32})
 	}
 	t := FromLog(log, seed)
 	t.Until = leadIn + length

@@ -62,7 +62,7 @@ func (b *specBuilder) spec(i int, s *work.Spec) {
 
 func (b *specBuilder) request(x *workload.Task) work.Request {
 	r := work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB, CPUMilli: x.CPUMilli, MemMiB: x.MemoryMiB}
-	if r.IsPart() {
+	if r.IsFractional() {
 		r.Isolation = work.IsolationAny
 	}
 	for _, m := range x.Models {

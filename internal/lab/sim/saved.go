@@ -10,7 +10,7 @@ import (
 
 // Saved is the savings that `gpupool report` would show for a run. Its static figures assume that tasks ran at the
 // same times as in this run, unlike Comparison.Static, which has its own schedule. It covers at most the last
-// accounting.Keep days.
+// accounting.RetentionDays days.
 type Saved struct {
 	StaticHours float64  `json:"static_gpu_hours"`
 	HeldHours   float64  `json:"held_gpu_hours"`
@@ -25,10 +25,10 @@ type Saved struct {
 }
 
 // savedOf summarises the usage accounting of a run of the given length.
-func savedOf(b *accounting.Books, took time.Duration) Saved {
+func savedOf(b *accounting.Ledger, took time.Duration) Saved {
 	var pools [][]accounting.Day
 	for _, p := range b.Days(0, math.MaxInt) {
-		pools = append(pools, p.Whole)
+		pools = append(pools, p.Total)
 	}
 	d := accounting.Sum(pools...)
 	hours := func(n int64) float64 { return float64(n) / float64(time.Hour/time.Microsecond) }

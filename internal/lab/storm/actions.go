@@ -137,14 +137,14 @@ func (w *world) toggleHost(name string) {
 	switch {
 	case w.away[name] && w.chance(50):
 		w.recordFault("host_away") // The host is up but unresponsive.
-		w.driver.MuteHost(name, true)
+		w.driver.SetUnreachable(name, true)
 		return
 	case w.away[name]:
 		w.recordFault("host_lost")
 		w.driver.LoseHost(name, true)
 		return
 	}
-	w.driver.MuteHost(name, false)
+	w.driver.SetUnreachable(name, false)
 	w.driver.LoseHost(name, false)
 	w.recordFault("host_back")
 	w.reportExits()
@@ -202,14 +202,14 @@ func (w *world) gpuFault() {
 		w.toggleGPU(h.Name, id)
 	case w.chance(70):
 		w.recordFault("gpu_verdict")
-		w.driver.Judge(driver.Verdict{
-			GPUID: id,
-			Do:    pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
-			Why:   "XID 48",
+		w.driver.SetVerdict(driver.Verdict{
+			GPUID:  id,
+			Action: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
+			Why:    "XID 48",
 		})
 	default:
 		w.recordFault("program_fault")
-		f := driver.Fault{GPUID: id, At: w.clock().Std(), Code: "XID 31", What: "memory page fault"}
+		f := driver.Fault{GPUID: id, At: w.clock().Std(), Code: "XID 31", Description: "memory page fault"}
 		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.host == h.Name }); len(ms) > 0 && w.chance(70) {
 			f.Owner = pick(w, ms...).owner()
 		}
@@ -354,7 +354,7 @@ func (w *world) execute(s *server, c work.Want) engine.Event {
 	}
 	devices, err := s.executor.Do(context.Background(), c)
 	switch {
-	case errors.Is(err, freeze.ErrElsewhere):
+	case errors.Is(err, freeze.ErrCannotMove):
 		w.recordFault("resume_refused")
 		return engine.ResumeRefused{Owner: c.Owner, Err: err.Error()}
 	case err != nil:

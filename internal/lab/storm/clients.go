@@ -200,7 +200,7 @@ func (w *world) reconfigure() {
 	if w.chance(20) { // An operator cordons, drains or uncordons a GPU.
 		es := w.engine()
 		if n := len(es.GPUs()); n > 0 {
-			w.send(engine.JudgeGPU{
+			w.send(engine.SetGPUVerdict{
 				GPU: w.rng.IntN(n),
 				Do:  pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
 				Why: "looks odd",

@@ -35,7 +35,7 @@ func (w *world) drain() {
 		w.send(engine.SetTenant{Tenant: t})
 	}
 	for _, g := range w.engine().GPUs() { // The engine rejects this for GPUs without an operator's verdict.
-		w.send(engine.JudgeGPU{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
+		w.send(engine.SetGPUVerdict{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
 		w.healed = round > 2 // In-flight messages have arrived by then.
@@ -73,7 +73,7 @@ func (w *world) heal() {
 			if w.broken[g.ID] {
 				w.toggleGPU(h.Name, g.ID)
 			}
-			w.driver.Judge(driver.Verdict{GPUID: g.ID, Do: gpu.VerdictNone})
+			w.driver.SetVerdict(driver.Verdict{GPUID: g.ID, Action: gpu.VerdictNone})
 		}
 	}
 }

@@ -149,7 +149,7 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 		p.BackPressure = pick(w, 0.5, 0.8, 1)
 	}
 	if w.chance(50) {
-		p.AskAt = 1 + w.rng.IntN(3)
+		p.BacklogThreshold = 1 + w.rng.IntN(3)
 		p.BorrowFrom = []string{"nowhere", other}
 		p.ScaleOutEvery = pick(w, 0, time.Minute)
 	}

@@ -50,7 +50,7 @@ func (b mutation) inject(w *world) {
 	correct := w.newExecutor
 	switch {
 	case b.startsAgain:
-		w.newExecutor = func() executor { return &local.Hands{GPUs: w.driver, Programs: restartingRunner{w.runner}} }
+		w.newExecutor = func() executor { return &local.Executor{GPUs: w.driver, Programs: restartingRunner{w.runner}} }
 	case b.unfenced:
 		w.newExecutor = func() executor { return unfencedExecutor{correct(), correct} }
 	}

@@ -82,12 +82,12 @@ func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
 // attach marks an owner's slices as in use, so that freeing them fails.
 func (r *fakeRunner) attach(m *member, o work.Owner) {
 	m.holds = append(m.holds, o)
-	r.driver.Stick(o, 1)
+	r.driver.SetProcesses(o, 1)
 }
 
 func (r *fakeRunner) detach(m *member) {
 	for _, o := range m.holds {
-		r.driver.Stick(o, 0)
+		r.driver.SetProcesses(o, 0)
 	}
 }
 
@@ -181,7 +181,7 @@ func (r *fakeRunner) Resume(_ context.Context, id runner.ID, was, _ []string) er
 		return err
 	}
 	if was != nil && id.Task%2 == 0 {
-		return freeze.ErrElsewhere
+		return freeze.ErrCannotMove
 	}
 	m.suspended = false
 	return nil

@@ -30,10 +30,10 @@ type server struct {
 
 // executor is the subset of the local site's command executor that the storm uses.
 type executor interface {
-	Anew()
+	Reset()
 	Accept(work.Want) error
 	Do(context.Context, work.Want) (devices []string, err error)
-	Ended(runner.ID)
+	MarkExited(runner.ID)
 	ExitOf(runner.ID, runner.Status) work.Exit
 	Forget(context.Context, runner.ID) error
 }
@@ -70,7 +70,7 @@ func (w *world) restart() {
 	if w.executor == nil || w.steps%2 == 0 {
 		w.executor = w.newExecutor()
 	}
-	w.executor.Anew()
+	w.executor.Reset()
 	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, executor: w.executor}
 	check("replay", w.ledger.Add(writer.Engine, nil)) // This sets the ledger's clock.
 	w.checkReplay()
@@ -143,7 +143,7 @@ func (w *world) reportExits() {
 			panic(err)
 		}
 		delete(w.srv.watching, o)
-		w.srv.executor.Ended(id)
+		w.srv.executor.MarkExited(id)
 		w.post("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.executor.ExitOf(id, st)})
 	}
 }
@@ -172,7 +172,7 @@ func (w *world) apply(calls ...call) {
 	} else {
 		w.checkAcknowledged(s.writer.Engine)
 	}
-	if b.Unsaved != nil {
+	if b.SnapshotErr != nil {
 		w.recordFault(diskFaultNames[snapshotFailed])
 	}
 	for i, c := range calls {

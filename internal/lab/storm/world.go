@@ -127,7 +127,7 @@ func (w *world) setUp() {
 	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: none})
 	check("broken", err)
 	w.runner = &fakeRunner{driver: w.driver, members: map[runner.ID]*member{}}
-	w.newExecutor = func() executor { return &local.Hands{GPUs: w.driver, Programs: w.runner} }
+	w.newExecutor = func() executor { return &local.Executor{GPUs: w.driver, Programs: w.runner} }
 	w.disk = &disk{Journal: memory.New()}
 	w.journal = w.disk
 	w.ledger = engine.NewLedger(w.cfg)

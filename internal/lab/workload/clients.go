@@ -36,18 +36,18 @@ func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all [
 		switch c {
 		case Chat:
 			r.Prompt = withTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212)
-			r.Answer = withTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)
+			r.Output = withTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)
 		case Code:
 			r.Prompt = withTail(rng, 3, 147, 385, 770, 1075, 1469, 1909, 2433, 3193, 5194, 7315, 7436, 7437)
-			r.Answer = withTail(rng, 6, 7, 8, 9, 11, 13, 16, 20, 29, 55, 90, 252, 831)
+			r.Output = withTail(rng, 6, 7, 8, 9, 11, 13, 16, 20, 29, 55, 90, 252, 831)
 		case Reasoning:
 			r.Prompt = atQuantile(rng, []float64{4, 13, 18, 26, 29, 41, 57, 76, 113, 172, 208, 222, 266, 349, 406, 482, 748, 1165, 2092, 6714, 23423})
-			r.Answer = atQuantile(rng, []float64{9, 225, 287, 341, 387, 427, 470, 519, 582, 668, 792, 944, 1104, 1244, 1367, 1499, 1680, 2196, 3432, 5701, 12607})
+			r.Output = atQuantile(rng, []float64{9, 225, 287, 341, 387, 427, 470, 519, 582, 668, 792, 944, 1104, 1244, 1367, 1499, 1680, 2196, 3432, 5701, 12607})
 		case Documents:
 			all = append(all, conversation(rng, at, length)...)
 			continue
 		default:
-			r.Prompt, r.Answer = Tokens(rng)
+			r.Prompt, r.Output = Tokens(rng)
 		}
 		all = append(all, r)
 	}
@@ -74,13 +74,13 @@ func conversation(rng *rand.Rand, at, end time.Duration) (turns []LLMRequest) {
 		Prompt:  withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471),
 	}
 	for nextTurnChance := 0.306; r.At < end; nextTurnChance = 0.515 {
-		r.Answer = withTail(rng, 1, 24, 100, 213, 291, 350, 399, 447, 504, 597, 698, 1120, 2000)
+		r.Output = withTail(rng, 1, 24, 100, 213, 291, 350, 399, 447, 504, 597, 698, 1120, 2000)
 		turns = append(turns, r)
 		if rng.Float64() > nextTurnChance {
 			break
 		}
 		r.At += time.Duration(withTail(rng, 0, 42, 60, 75, 96, 123, 162, 222, 318, 480, 615, 1482, 2667)) * time.Second
-		r.Prompt += r.Answer + withTail(rng, 0, 0, 4, 9, 14, 24, 52, 213, 1009, 4287, 7062, 17091, 41611)
+		r.Prompt += r.Output + withTail(rng, 0, 0, 4, 9, 14, 24, 52, 213, 1009, 4287, 7062, 17091, 41611)
 	}
 	return turns
 }
@@ -95,12 +95,12 @@ func agent(rng *rand.Rand, length time.Duration) LLMRequest {
 	}
 	for r := first; ; r = r.Next {
 		r.Shared = 10_000
-		r.Answer = 20 + int(rng.ExpFloat64()*380)
+		r.Output = 20 + int(rng.ExpFloat64()*380)
 		length -= r.At
 		if length < 0 {
 			return *first
 		}
-		r.Next = &LLMRequest{At: exponential(rng, 5), Prompt: r.Prompt + r.Answer + int(rng.ExpFloat64()*5000), Session: r.Session}
+		r.Next = &LLMRequest{At: exponential(rng, 5), Prompt: r.Prompt + r.Output + int(rng.ExpFloat64()*5000), Session: r.Session}
 		if rng.IntN(10) == 0 {
 			r.Next.At = exponential(rng, 120)
 		}

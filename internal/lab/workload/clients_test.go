@@ -16,7 +16,7 @@ func TestClientsMatchTheirTraces(t *testing.T) {
 		n := float64(len(all))
 		for _, r := range all {
 			prompt += float64(r.Prompt) / n
-			answer += float64(r.Answer) / n
+			answer += float64(r.Output) / n
 		}
 		if max(math.Abs(n/requests-1), math.Abs(prompt/want[0]-1), math.Abs(answer/want[1]-1)) > 0.08 {
 			t.Errorf("%s: %.0f requests of %.0f and %.0f tokens, want about %d of %v", kind, n, prompt, answer, requests, want)

@@ -50,7 +50,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		out.Provenance += "; tokens as in Aegaeon's workloads"
 		out.Notes = []string{"The log has no token counts, so they are drawn from Aegaeon's workloads."}
 	} else {
-		t.keep(t.Need("time", "prompt_tokens", "completion_tokens"))
+		t.keep(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
 	index, skipped := map[string]int{}, 0
 	err := t.eachRow(func() {
@@ -59,9 +59,9 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 			skipped++
 			return
 		}
-		r := LLMRequest{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Answer: t.tokens("completion_tokens")}
+		r := LLMRequest{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Output: t.tokens("completion_tokens")}
 		if drawn {
-			r.Prompt, r.Answer = Tokens(rng)
+			r.Prompt, r.Output = Tokens(rng)
 		}
 		if len(out.Requests) == maxRequests {
 			t.reject("expected at most %d requests: use a shorter period", maxRequests)
@@ -102,7 +102,7 @@ func (a *RequestLog) Notef(count int, format string) {
 // has failed, but was demand all the same.
 func (a *RequestLog) normalize() error {
 	slices.SortFunc(a.Requests, func(x, y LLMRequest) int {
-		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Answer-y.Answer)
+		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
 	})
 	first, previous := a.Requests[0].At, make([]LLMRequest, a.Models)
 	switch length := a.Requests[len(a.Requests)-1].At - first; {
@@ -117,13 +117,13 @@ func (a *RequestLog) normalize() error {
 		if at%time.Minute != 0 {
 			coarse = 0
 		}
-		if r.Prompt+r.Answer == 0 {
+		if r.Prompt+r.Output == 0 {
 			r.Prompt = previous[r.Model].Prompt
-			r.Answer = previous[r.Model].Answer
+			r.Output = previous[r.Model].Output
 			empty++
 		}
 		previous[r.Model] = r
-		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Answer: max(r.Answer, 1)}
+		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
 	}
 	a.Notef(empty, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
 	a.Notef(coarse, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")

@@ -13,7 +13,7 @@ func describeLog(text string) string {
 	}
 	var parts []string
 	for _, r := range log.Requests {
-		parts = append(parts, fmt.Sprint(r.At, " ", log.Names[r.Model], " ", r.Prompt, r.Answer))
+		parts = append(parts, fmt.Sprint(r.At, " ", log.Names[r.Model], " ", r.Prompt, r.Output))
 	}
 	return strings.Join(parts, ", ") + "; " + strings.Join(log.Notes, " ")
 }

@@ -17,7 +17,7 @@ type LLMRequest struct {
 	At     time.Duration
 	Model  int
 	Prompt int // tokens
-	Answer int // output tokens
+	Output int // output tokens
 
 	Session uint64      // its prompt continues the last request of this conversation; 0 means none
 	Shared  int         // leading tokens that all requests of its model have in common
@@ -94,7 +94,7 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 		c := s.clients[min(i*len(s.clients)/o.Models, len(s.clients)-1)].randomDay(rng, o.Length)
 		for _, at := range c.arrivals(rng, int(total*share+rng.Float64()), o.Length) {
 			prompt, answer := Tokens(rng)
-			out.Requests = append(out.Requests, LLMRequest{At: at, Model: i, Prompt: prompt, Answer: answer})
+			out.Requests = append(out.Requests, LLMRequest{At: at, Model: i, Prompt: prompt, Output: answer})
 		}
 	}
 	SortByTime(out.Requests)

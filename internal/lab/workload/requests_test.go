@@ -18,11 +18,11 @@ func TestReadRequestLog(t *testing.T) {
 		err        string
 	}{
 		{"aegaeon", "Request Time,Model Name,Input Length,Output Length\n00:00:01.500,b,3,4\n00:00:01.000,a,1,2\n",
-			[]LLMRequest{{Model: 1, Prompt: 1, Answer: 2}, {At: 500 * time.Millisecond, Prompt: 3, Answer: 4}}, 2, ""},
+			[]LLMRequest{{Model: 1, Prompt: 1, Output: 2}, {At: 500 * time.Millisecond, Prompt: 3, Output: 4}}, 2, ""},
 		{"azure", "TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 23:59:59.5000000,5,6\n2023-11-17 00:00:00.5000000,7,0\n",
-			[]LLMRequest{{At: 0, Model: 0, Prompt: 5, Answer: 6}, {At: time.Second, Model: 0, Prompt: 7, Answer: 1}}, 1, ""},
+			[]LLMRequest{{At: 0, Model: 0, Prompt: 5, Output: 6}, {At: time.Second, Model: 0, Prompt: 7, Output: 1}}, 1, ""},
 		{"genai", "gmt_create,predict_type,checkpoint_model_version_id\n2024-11-15 16:57:50,X,M1\n2024-11-15 16:57:51,X,\n2024-11-15 16:57:52,X,M2\n",
-			[]LLMRequest{{At: 0, Model: 0, Prompt: 0, Answer: 0}, {At: 2 * time.Second, Model: 1, Prompt: 0, Answer: 0}}, 2, ""},
+			[]LLMRequest{{At: 0, Model: 0, Prompt: 0, Output: 0}, {At: 2 * time.Second, Model: 1, Prompt: 0, Output: 0}}, 2, ""},
 		{"columns", "a,b\n1,2\n", nil, 0, `column "time" is missing`},
 		{"time", "gmt_create,checkpoint_model_version_id\nnoon,M1\n", nil, 0, `got "noon"`},
 		{"tokens", "timestamp,contexttokens,generatedtokens\n18:00:00,-1,2\n", nil, 0, "expected a number"},
@@ -44,9 +44,9 @@ func TestReadRequestLog(t *testing.T) {
 				t.Fatal(err)
 			}
 			for i := range got.Requests {
-				if r := &got.Requests[i]; x.want[i].Prompt == 0 && r.Prompt > 0 && r.Answer > 0 {
+				if r := &got.Requests[i]; x.want[i].Prompt == 0 && r.Prompt > 0 && r.Output > 0 {
 					r.Prompt = 0
-					r.Answer = 0
+					r.Output = 0
 				}
 			}
 			if !slices.Equal(got.Requests, x.want) || got.Models != x.models {
@@ -107,7 +107,7 @@ func FuzzRequestLog(f *testing.F) {
 			return
 		}
 		for i, r := range got.Requests {
-			if r.At < 0 || i > 0 && r.At < got.Requests[i-1].At || r.Model < 0 || r.Model >= got.Models || r.Prompt < 1 || r.Answer < 1 {
+			if r.At < 0 || i > 0 && r.At < got.Requests[i-1].At || r.Model < 0 || r.Model >= got.Models || r.Prompt < 1 || r.Output < 1 {
 				t.Fatalf("%+v was let through", r)
 			}
 		}

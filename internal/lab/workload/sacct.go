@@ -17,7 +17,7 @@ func (t *Trace) addSacct(tab *table) error {
 	tab.Alias("alloctres", "alloc_tres")
 	tab.Alias("elapsed", "elapsedraw")
 	tab.Alias("user", "account")
-	if tab.Need("submit", "elapsed", "alloctres") != nil {
+	if tab.Require("submit", "elapsed", "alloctres") != nil {
 		return tab.HeaderError("this output of sacct lacks Submit, Elapsed or AllocTRES: make it with %s", SacctCommand)
 	}
 	t.Source = tab.path

@@ -44,7 +44,7 @@ func parseFile[T any](path string, parse func(path string, r io.Reader) (T, erro
 func newTable(path string, r io.Reader, o input.TableOptions, required ...string) *table {
 	t := &table{path: path}
 	if t.Table, t.err = input.NewTable(path, r, o); t.err == nil {
-		t.err = t.Need(required...)
+		t.err = t.Require(required...)
 	}
 	return t
 }
@@ -57,7 +57,7 @@ func (t *table) keep(err error) {
 }
 
 // reject records an error about the current row.
-func (t *table) reject(format string, args ...any) { t.keep(t.Bad(format, args...)) }
+func (t *table) reject(format string, args ...any) { t.keep(t.RowError(format, args...)) }
 
 // eachRow calls read for every row until the table has an error, and returns that error.
 func (t *table) eachRow(read func()) error {
@@ -76,7 +76,7 @@ func (t *table) need(required []string, optional ...string) {
 	if t.err != nil {
 		return
 	}
-	t.keep(t.Need(required...))
+	t.keep(t.Require(required...))
 	all := slices.Concat(required, optional)
 	absent, others := slices.DeleteFunc(slices.Clone(optional), t.Has), t.Others(all...)
 	for _, name := range others {
@@ -124,7 +124,7 @@ func (t *table) parseSeconds(column string) (time.Duration, error) {
 			return d, nil
 		}
 	} else if !present {
-		err = t.Bad("%s: expected seconds, got nothing", column)
+		err = t.RowError("%s: expected seconds, got nothing", column)
 	}
 	return time.Duration(math.Round(f * float64(time.Second))), err
 }

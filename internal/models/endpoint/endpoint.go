@@ -51,7 +51,7 @@ type Task struct {
 	// Dedicated says that an earlier release submitted it, for the engines with these secrets and this user.
 	Dedicated bool
 	Secrets   []string
-	RunAs     *people.Person
+	RunAs     *people.Account
 }
 
 // Options configure an Endpoint.

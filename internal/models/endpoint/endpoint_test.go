@@ -116,7 +116,7 @@ func (f *fixture) status(model string) apitype.Model {
 func TestColdStartAndUnload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, lessons, reports := testModel("m"), 0, 0
-		m.Learn = func(Lesson) { lessons++ }
+		m.Learn = func(LearnedMemory) { lessons++ }
 		m.ReadSecrets = func([]string) ([]string, error) { return []string{"TOKEN=x"}, nil }
 		f := newFixture(t, m, testModel("other"))
 		f.Reported = func(Task, []protocol.Status) { reports++ }

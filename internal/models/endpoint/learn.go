@@ -2,8 +2,8 @@ package endpoint
 
 import "github.com/gpupool/gpupool/internal/models/schedule"
 
-// Lesson holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
-type Lesson struct {
+// LearnedMemory holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
+type LearnedMemory struct {
 	MeasuredMiB int64 `json:"measured_mib,omitempty"`  // see cost.Model
 	MinKVMiB    int64 `json:"min_kv_mib,omitempty"`    // as above
 	MaxKVMiB    int64 `json:"max_kv_mib,omitempty"`    // as above
@@ -18,7 +18,7 @@ func (l *link) reportLesson(ev schedule.Engine) {
 		return
 	}
 	memory, failing := l.e.Scheduler.Memory(m.Name)
-	lesson := Lesson{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
+	lesson := LearnedMemory{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
 	if ev.OutOfMemory && failing {
 		lesson.TooSmallMiB = l.SliceMiB
 	}

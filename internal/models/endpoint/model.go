@@ -35,7 +35,7 @@ type Model struct {
 	Key  string // the API key of its engines
 	LoRA engine.LoRA
 
-	RunAs       *people.Person                         // see protocol.Engine
+	RunAs       *people.Account                        // see protocol.Engine
 	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil
 
 	Memory  cost.Model
@@ -43,7 +43,7 @@ type Model struct {
 	Weights string // the directory that another engine of its family reloads
 
 	// Learn is called with what its engines show about its memory. It must not block, and may be nil.
-	Learn func(Lesson)
+	Learn func(LearnedMemory)
 
 	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
 	Demand int64 // requests in earlier runs of the server, which order prewarming

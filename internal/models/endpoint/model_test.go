@@ -35,7 +35,7 @@ func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
 	narrow, secret, user := own, own, own
 	narrow.Class.Request.GPUs = 1
 	secret.Secrets = []string{"S"}
-	user.RunAs = &people.Person{}
+	user.RunAs = &people.Account{}
 	l := &link{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
 	l.e.guestOf = map[string][]string{narrow.Class.String(): {l.Class}}
 	for _, version := range []int{1, 2} {

@@ -45,7 +45,7 @@ func TestWorkerUsesOnlyTheRightsOfAnEnginesUser(t *testing.T) {
 	if err := os.WriteFile(weights, make([]byte, 1<<20), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	user := &people.Person{User: work.User{UID: 54321, GID: 54322, Groups: []uint32{54323}}, Home: filepath.Join(private, "home")}
+	user := &people.Account{User: work.User{UID: 54321, GID: 54322, Groups: []uint32{54323}}, Home: filepath.Join(private, "home")}
 	const identify = `touch file && echo $(id -u) $(id -G) $(grep NoNewPrivs /proc/self/status) $HOME >&2; exit 1`
 	identity := "54321 54322 54323 NoNewPrivs: 1 " + user.Home
 	e, hidden := shellEngine("m", identify), shellEngine("hidden", "")

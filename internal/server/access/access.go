@@ -34,7 +34,7 @@ type Access struct {
 	tls        *auth.TLS  // nil if disabled
 	audit      *audit.Log // nil if disabled
 	conns      *connLimiter
-	localUsers auth.People
+	localUsers auth.LocalUsers
 	secrets    secrets.Store
 }
 
@@ -44,7 +44,7 @@ const tlsCheckInterval = time.Second
 // Open loads the admin token and the certificates, and opens the audit log.
 func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	a := &Access{config: c, log: log, conns: newConnLimiter(), secrets: Secrets(c)}
-	a.localUsers = auth.People{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", Own: uint32(os.Geteuid())}
+	a.localUsers = auth.LocalUsers{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", ServerUID: uint32(os.Geteuid())}
 	a.Shells = newShells(a.secrets, log)
 	var err error
 	if a.admin, err = openAdminFile(filepath.Join(c.Server.Data, datadir.AdminToken)); err != nil {
@@ -65,7 +65,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 			return nil, err
 		}
 	}
-	if t := c.Server.TLS; t.On() {
+	if t := c.Server.TLS; t.Enabled() {
 		minVersion := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.Min]
 		a.tls, err = auth.NewTLS(auth.TLSOptions{
 			Cert:          t.Cert,
@@ -79,7 +79,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 			return nil, err
 		}
 	}
-	if c.Audit.Keep {
+	if c.Audit.Enabled {
 		a.audit, err = audit.Open(filepath.Join(c.Server.Data, "audit"), audit.Options{
 			MaxMiB: int(c.Audit.Size),
 			Files:  c.Audit.Files,
@@ -94,19 +94,19 @@ func Secrets(c config.Config) secrets.Store {
 	return secrets.Store{Dir: filepath.Join(c.Server.Data, "secrets"), Credentials: os.Getenv("CREDENTIALS_DIRECTORY")}
 }
 
-// Into returns c with its authentication, limits and task restrictions filled in.
-func (a *Access) Into(c api.Config) api.Config {
+// ConfigureAPI returns c with its authentication, limits and task restrictions filled in.
+func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	cfg := a.config
 	c.Admin = a.admin
 	c.Audit = a.audit
 	c.Secrets = a.secrets
-	c.Limits = api.Limits{Calls: cfg.Limits.Calls, Burst: cfg.Limits.Burst, AtOnce: cfg.Limits.AtOnce, Failed: cfg.Limits.Failed}
+	c.Limits = api.Limits{PerSecond: cfg.Limits.Calls, Burst: cfg.Limits.Burst, Concurrent: cfg.Limits.Concurrent, FailuresPerMinute: cfg.Limits.Failed}
 	c.Dirs = cfg.Tasks.Dirs
 	c.UploadMiB = int64(cfg.Tasks.Upload)
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
 	c.PrivateQueue = cfg.Queue.Private
-	c.AsUsers = a.localUsers.Own == 0
-	c.NewTenants = cfg.Auth.Users.LimitGPUs
+	c.AsUsers = a.localUsers.ServerUID == 0
+	c.UserTenantLimit = cfg.Auth.Users.LimitGPUs
 	c.DefaultImage = cfg.Kubernetes.Serve && !cfg.Kubernetes.SharedHome || !cfg.Kubernetes.Serve && cfg.Podman.Image != ""
 	if a.oidc != nil {
 		c.OIDC = a.oidc
@@ -134,8 +134,8 @@ func (a *Access) Close() {
 	}
 }
 
-// MayServe rejects a non-loopback address without TLS, unless server.insecure is set.
-func (a *Access) MayServe(addr net.Addr) error {
+// CheckListenAddr rejects a non-loopback address without TLS, unless server.insecure is set.
+func (a *Access) CheckListenAddr(addr net.Addr) error {
 	tcp, ok := addr.(*net.TCPAddr)
 	switch {
 	case !ok || tcp.IP.IsLoopback() || a.tls != nil:
@@ -150,8 +150,8 @@ func (a *Access) MayServe(addr net.Addr) error {
 	return nil
 }
 
-// Where returns the connection details that local clients read from the data directory.
-func (a *Access) Where(addr net.Addr) datadir.Server {
+// ServerInfo returns the connection details that local clients read from the data directory.
+func (a *Access) ServerInfo(addr net.Addr) datadir.Server {
 	info := datadir.Server{URL: localURL(addr), PID: os.Getpid()}
 	if a.tls != nil {
 		info.URL = "https://" + strings.TrimPrefix(info.URL, "http://")

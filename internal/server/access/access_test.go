@@ -65,7 +65,7 @@ func TestOptionalFeatures(t *testing.T) {
 		"audit: {keep: false}": false,
 		tlsYAML(t) + `auth: {oidc: {issuer: "https://login.example.org"}}`: true,
 	} {
-		c := openAccess(t, yaml).Into(api.Config{})
+		c := openAccess(t, yaml).ConfigureAPI(api.Config{})
 		if (c.Audit != nil) != want || (c.OIDC != nil) != want || (c.Certificate != nil) != want {
 			t.Errorf("%s: audit %t, OIDC %t, certificates %t", yaml, c.Audit != nil, c.OIDC != nil, c.Certificate != nil)
 		}
@@ -84,7 +84,7 @@ func TestListenAddress(t *testing.T) {
 		{tlsYAML(t), "0.0.0.0", true, "https://127.0.0.1:8470", "example.com"},
 	} {
 		a, addr := openAccess(t, c.yaml), &net.TCPAddr{IP: net.ParseIP(c.ip), Port: 8470}
-		if err, info := a.MayServe(addr), a.Where(addr); (err == nil) != c.allowed || info.URL != c.url || info.Name != c.name {
+		if err, info := a.CheckListenAddr(addr), a.ServerInfo(addr); (err == nil) != c.allowed || info.URL != c.url || info.Name != c.name {
 			t.Errorf("%+v: got %+v, %v", c, info, err)
 		}
 	}
@@ -105,8 +105,8 @@ func TestOnlyLocalAdminsGetTheToken(t *testing.T) {
 		ctx := auth.WithPeer(t.Context(), func() (auth.Identity, error) { return auth.Identity{Role: c.role}, nil })
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
 		r.Header.Set("Authorization", c.sent)
-		a.ByToken(http.HandlerFunc(func(_ http.ResponseWriter, forwarded *http.Request) { r = forwarded })).ServeHTTP(nil, r)
-		if _, hasPeer, _ := auth.ByPeer(r.Context()); hasPeer || r.Header.Get("Authorization") != c.want {
+		a.InjectAdminToken(http.HandlerFunc(func(_ http.ResponseWriter, forwarded *http.Request) { r = forwarded })).ServeHTTP(nil, r)
+		if _, hasPeer, _ := auth.PeerIdentity(r.Context()); hasPeer || r.Header.Get("Authorization") != c.want {
 			t.Errorf("%+v: forwarded %v, with a peer: %t", c, r.Header, hasPeer)
 		}
 	}

@@ -41,9 +41,9 @@ func (l *connLimiter) add(c net.Conn, uid int64) {
 	}
 }
 
-// Left is the http.Server.ConnState hook. It stops counting closed and hijacked connections; api.Limits bounds the
+// ConnState is the http.Server.ConnState hook. It stops counting closed and hijacked connections; api.Limits bounds the
 // hijacked ones.
-func (a *Access) Left(c net.Conn, state http.ConnState) {
+func (a *Access) ConnState(c net.Conn, state http.ConnState) {
 	l := a.conns
 	l.mu.Lock()
 	defer l.mu.Unlock()

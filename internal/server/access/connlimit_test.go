@@ -11,10 +11,10 @@ import (
 func TestConnectionLimit(t *testing.T) {
 	a := &Access{conns: newConnLimiter()}
 	a.conns.limit = 2
-	srv := &http.Server{Handler: http.NotFoundHandler(), ConnContext: a.Know, ConnState: a.Left, ReadHeaderTimeout: time.Minute}
+	srv := &http.Server{Handler: http.NotFoundHandler(), ConnContext: a.ConnContext, ConnState: a.ConnState, ReadHeaderTimeout: time.Minute}
 	defer srv.Close()
 	t.Chdir(t.TempDir()) // A relative path stays within the length limit for sockets.
-	socket, err := ListenHere(t.Context(), "s")
+	socket, err := ListenUnix(t.Context(), "s")
 	if err != nil {
 		t.Fatal(err)
 	}

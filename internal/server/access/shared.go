@@ -76,8 +76,8 @@ func (s sealedFiles) File(ctx context.Context, name string) ([]byte, error) {
 	return nil, errors.New("it is encrypted with a key that this server lacks: give all servers the same journal.encryption_key_file")
 }
 
-// Share replicates secrets, environments and sessions to the journal, if it is shared.
-func (a *Access) Share(j journal.Journal) (err error) {
+// EnableMirror replicates secrets, environments and sessions to the journal, if it is shared.
+func (a *Access) EnableMirror(j journal.Journal) (err error) {
 	if a.secrets, err = SharedSecrets(a.config, j); a.secrets.Mirror == nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (s *Shells) Seed(e *engine.Engine) {
 		}
 	}
 	slices.SortFunc(s.ended, func(a, b endedTask) int { return cmp.Compare(a.at, b.at) })
-	s.warn(s.store.DropShells(func(tenant, name string) bool { return s.tasks[shell{tenant, name}] > 0 }))
+	s.warn(s.store.PruneShells(func(tenant, name string) bool { return s.tasks[shell{tenant, name}] > 0 }))
 }
 
 func (s *Shells) add(id work.TaskID, spec *work.Spec) {
@@ -115,8 +115,8 @@ func (s *Shells) release(id work.TaskID) {
 // Published implements loop.Watcher.
 func (s *Shells) Published(*loop.View) {}
 
-// Refused deletes the shell of a rejected submission, unless a task needs it.
-func (s *Shells) Refused(tenant, name string) {
+// ReleaseUnused deletes the shell of a rejected submission, unless a task needs it.
+func (s *Shells) ReleaseUnused(tenant, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.tasks[shell{tenant, name}] == 0 {
@@ -126,12 +126,12 @@ func (s *Shells) Refused(tenant, name string) {
 
 // drop deletes a shell, or tries again later if a backup has pinned it. s.mu is held.
 func (s *Shells) drop(x shell) {
-	err := s.store.DropShell(x.tenant, x.name)
+	err := s.store.DeleteShell(x.tenant, x.name)
 	if !errors.Is(err, secrets.ErrPinned) {
 		s.warn(err)
 		return
 	}
-	time.AfterFunc(time.Second, func() { s.Refused(x.tenant, x.name) })
+	time.AfterFunc(time.Second, func() { s.ReleaseUnused(x.tenant, x.name) })
 }
 
 func (s *Shells) warn(err error) {

@@ -28,7 +28,7 @@ func TestShellKeptForRerun(t *testing.T) {
 		"failed and rerun":     {facts: []engine.Fact{failed, engine.Submitted{Task: 2, Spec: &work.Spec{}, RerunOf: 1}}},
 	} {
 		store := secrets.Store{Dir: t.TempDir()}
-		stored, err := store.KeepShell("a", "", secrets.Shell{Dir: "/work"})
+		stored, err := store.SaveShell("a", "", secrets.Shell{Dir: "/work"})
 		if err != nil {
 			t.Fatal(err)
 		}

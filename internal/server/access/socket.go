@@ -16,25 +16,25 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// ErrTaken means that another server is listening on the socket.
-var ErrTaken = errors.New("another server is listening")
+// ErrSocketInUse means that another server is listening on the socket.
+var ErrSocketInUse = errors.New("another server is listening")
 
-// ListenHere listens on a Unix socket for local users. The socket is world-writable: its directory controls
+// ListenUnix listens on a Unix socket for local users. The socket is world-writable: its directory controls
 // access, and peer credentials identify the caller.
-func ListenHere(ctx context.Context, path string) (net.Listener, error) {
+func ListenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // Other users must reach the socket. An existing data directory keeps its mode.
 		return nil, fmt.Errorf("cannot create the socket's directory: %w", err)
 	}
 	if c, err := client.BySocket(path)(ctx, "unix", ""); err == nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("%w at %s", ErrTaken, path)
+		return nil, fmt.Errorf("%w at %s", ErrSocketInUse, path)
 	}
 	return datadir.Listen(ctx, path, 0o666)
 }
 
-// Know is the http.Server.ConnContext hook. It counts the connection and, for a Unix socket, attaches the peer's
+// ConnContext is the http.Server.ConnContext hook. It counts the connection and, for a Unix socket, attaches the peer's
 // identity, which is resolved at the first request without a token.
-func (a *Access) Know(ctx context.Context, c net.Conn) context.Context {
+func (a *Access) ConnContext(ctx context.Context, c net.Conn) context.Context {
 	unix, ok := c.(*net.UnixConn)
 	if !ok {
 		a.conns.add(c, remoteUID)
@@ -50,11 +50,11 @@ func (a *Access) Know(ctx context.Context, c net.Conn) context.Context {
 	}))
 }
 
-// ByToken adds the admin token to requests from local admins, and removes the peer identity from all requests. It
+// InjectAdminToken adds the admin token to requests from local admins, and removes the peer identity from all requests. It
 // is for servers that forward requests to another machine, where local UIDs have no meaning.
-func (a *Access) ByToken(next http.Handler) http.Handler {
+func (a *Access) InjectAdminToken(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, ok, err := auth.ByPeer(r.Context())
+		id, ok, err := auth.PeerIdentity(r.Context())
 		if ok && err == nil && id.Role == work.RoleAdmin && r.Header.Get("Authorization") == "" {
 			if token, err := a.admin.token(); err == nil {
 				r.Header.Set("Authorization", "Bearer "+token)

@@ -115,8 +115,8 @@ func Sum(accounts ...[]Day) (out Day) {
 	return out
 }
 
-// Keep is the number of days that an account retains.
-const Keep = 400
+// RetentionDays is the number of days that an account retains.
+const RetentionDays = 400
 
 // DayLength is the length of a day. The engine's clock has no leap seconds.
 const DayLength = 24 * time.Hour
@@ -152,7 +152,7 @@ func (a *Account) advance(now work.Time) {
 	if a.Static == (Amounts{}) && a.Held == (Amounts{}) && a.InUse == 0 {
 		return
 	}
-	for from = max(from, to-Keep*dayMs); from < to; {
+	for from = max(from, to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		d := a.ensureDay(int(from / dayMs))
 		for k := range d.Static {
@@ -170,7 +170,7 @@ func (a *Account) advance(now work.Time) {
 func (a *Account) ensureDay(day int) *Day {
 	if n := len(a.Days); n == 0 || a.Days[n-1].Day < day {
 		a.Days = append(a.Days, Day{Day: day})
-		a.prune(day - Keep)
+		a.prune(day - RetentionDays)
 	}
 	return &a.Days[len(a.Days)-1]
 }
@@ -201,7 +201,7 @@ func (a *Account) reclassify(h allocation, oldKind, newKind Kind, since, now wor
 	a.adjust(oldKind, allocation{-h.Static, -h.Held}, now)
 	a.adjust(newKind, h, now)
 	to := ms(now)
-	for from := max(ms(since), to-Keep*dayMs); from < to; {
+	for from := max(ms(since), to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		if i, found := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); found {
 			d := &a.Days[i]

@@ -15,14 +15,14 @@ const day = work.Time(DayLength)
 func TestRetention(t *testing.T) {
 	var a Account
 	a.adjust(Busy, allocation{Static: 1000, Held: 500}, 0)
-	for d := range work.Time(3 * Keep) {
+	for d := range work.Time(3 * RetentionDays) {
 		a.advance(d * day)
 	}
-	if len(a.Days) != Keep || a.Days[Keep-1].Day != 3*Keep-2 || a.Days[0].Held[Busy] != 500*dayMs {
-		t.Errorf("%d days from %+v to %+v, want %d", len(a.Days), a.Days[0], a.Days[len(a.Days)-1], Keep)
+	if len(a.Days) != RetentionDays || a.Days[RetentionDays-1].Day != 3*RetentionDays-2 || a.Days[0].Held[Busy] != 500*dayMs {
+		t.Errorf("%d days from %+v to %+v, want %d", len(a.Days), a.Days[0], a.Days[len(a.Days)-1], RetentionDays)
 	}
 	a.advance(math.MaxInt64)
-	if len(a.Days) > Keep+1 {
+	if len(a.Days) > RetentionDays+1 {
 		t.Errorf("%d days after a jump", len(a.Days))
 	}
 }

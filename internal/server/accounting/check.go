@@ -11,7 +11,7 @@ import (
 // Check verifies the ledger's invariants, for tests and gpupool journal verify. Current allocations and loans must
 // match a recount from the engine. A pool's days must be the sum of its tenants' days, and consistent with their
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
-func (b *Books) Check() error {
+func (b *Ledger) Check() error {
 	fresh := scanEngine(b.e)
 	for name, p := range b.pools { // order: any violation may be reported
 		q := fresh.pools[name]
@@ -45,7 +45,7 @@ func (b *Books) Check() error {
 }
 
 // checkShadow verifies that the shadow totals are the sum over the pool's tasks.
-func (b *Books) checkShadow(name string, p *pool) error {
+func (b *Ledger) checkShadow(name string, p *pool) error {
 	type sums struct{ held, busy, need int }
 	var want sums
 	for id, x := range b.tasks { // order: sums
@@ -72,7 +72,7 @@ func (b *Books) checkShadow(name string, p *pool) error {
 
 // checkDays checks a pool's days against its tenants', and each day by itself.
 func (p *pool) checkDays(now work.Time) error {
-	first := DayOf(now) - Keep + 1 // Inactive accounts may still hold expired days.
+	first := DayOf(now) - RetentionDays + 1 // Inactive accounts may still hold expired days.
 	sums := map[int]Day{}
 	for _, a := range p.Tenants { // order: sums
 		for _, d := range a.daysAsOf(now) {

@@ -13,15 +13,15 @@ import (
 // waiting. That takes the lender's minimum run time, the borrower's grace period and the freeing of the slices;
 // the preemption budget does not apply.
 type Debt struct {
-	Lender   string        `json:"lender"`
-	Borrower string        `json:"borrower"`
-	Milli    int           `json:"milli,omitempty"`  // milli-GPUs on loan now
-	GPUMs    int64         `json:"gpu_ms,omitempty"` // GPU milliseconds up to At
-	At       work.Time     `json:"at"`
-	Loans    int           `json:"loans,omitempty"`  // placements on the lender's GPUs
-	Called   int           `json:"called,omitempty"` // loans that the lender reclaimed
-	Longest  time.Duration `json:"longest,omitempty"`
-	Took     time.Duration `json:"took,omitempty"` // total time from reclaim to free
+	Lender         string        `json:"lender"`
+	Borrower       string        `json:"borrower"`
+	Milli          int           `json:"milli,omitempty"`  // milli-GPUs on loan now
+	GPUMs          int64         `json:"gpu_ms,omitempty"` // GPU milliseconds up to At
+	At             work.Time     `json:"at"`
+	Loans          int           `json:"loans,omitempty"`  // placements on the lender's GPUs
+	Reclaims       int           `json:"called,omitempty"` // loans that the lender reclaimed
+	MaxReclaimTime time.Duration `json:"longest,omitempty"`
+	ReclaimTime    time.Duration `json:"took,omitempty"` // total time from reclaim to free
 }
 
 // asOf returns the debt with GPU time accrued up to now.
@@ -32,7 +32,7 @@ func (d Debt) asOf(now work.Time) Debt {
 }
 
 // debt returns the up-to-date record for a pair of pools, and creates it if necessary.
-func (b *Books) debt(lender, borrower string) *Debt {
+func (b *Ledger) debt(lender, borrower string) *Debt {
 	p := b.pools[lender]
 	d := p.debts[borrower]
 	if d == nil {
@@ -44,7 +44,7 @@ func (b *Books) debt(lender, borrower string) *Debt {
 }
 
 // updateDebts updates the debts, given the milli-GPUs that a task now borrows from each pool.
-func (b *Books) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
+func (b *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
 	closing, _ := f.(engine.Closing)
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
@@ -59,21 +59,21 @@ func (b *Books) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int,
 		d.Milli += after - before
 		switch {
 		case reclaimed:
-			d.Called++
+			d.Reclaims++
 			ent.reclaimedAt = b.e.Now()
 		case placed && before == 0:
 			d.Loans++
 		case freed && after == 0 && ent.reclaimedAt != 0:
 			took := b.e.Now().Sub(ent.reclaimedAt)
-			d.Took = d.Took + took
-			d.Longest = max(d.Longest, took)
+			d.ReclaimTime = d.ReclaimTime + took
+			d.MaxReclaimTime = max(d.MaxReclaimTime, took)
 		}
 	}
 	ent.borrowed = borrowed
 }
 
 // Debts returns all loans as of now, sorted by lender and borrower.
-func (b *Books) Debts() []Debt {
+func (b *Ledger) Debts() []Debt {
 	var out []Debt
 	for _, p := range b.pools { // order: sorted below
 		for _, d := range p.debts { // order: sorted below

@@ -30,7 +30,7 @@ func testConfig() engine.Config {
 type fixture struct {
 	t   testing.TB
 	e   *engine.Engine
-	b   *Books
+	b   *Ledger
 	now work.Time
 	err error // the first error from Check, if t is nil
 
@@ -42,7 +42,7 @@ const noon = work.Time(20_000*24*time.Hour + 12*time.Hour)
 
 func newFixture(t testing.TB, pools ...work.Pool) *fixture {
 	d := &fixture{t: t, e: engine.New(testConfig()), now: noon}
-	d.b = Follow(d.e)
+	d.b = NewLedger(d.e)
 	if pools == nil {
 		pools = []work.Pool{{Name: "main", Mode: work.Dynamic, TTL: -1}}
 	}
@@ -74,7 +74,7 @@ func (d *fixture) do(ev engine.Event) work.TaskID {
 		d.t.Fatalf("%T: %v", ev, out.Err)
 	}
 	due := append([]work.Want(nil), out.Commands...)
-	for _, fall := range d.b.Falls() {
+	for _, fall := range d.b.Fallbacks() {
 		d.do(fall)
 	}
 	for _, c := range due {
@@ -133,7 +133,7 @@ func (d *fixture) restore(snapshot []byte) {
 func (d *fixture) want(days ...Day) {
 	d.t.Helper()
 	d.do(engine.Tick{})
-	if diff := cmp.Diff(days, d.b.Days(0, 1<<30)[0].Whole, cmpopts.EquateEmpty()); diff != "" {
+	if diff := cmp.Diff(days, d.b.Days(0, 1<<30)[0].Total, cmpopts.EquateEmpty()); diff != "" {
 		d.t.Errorf("usage (-want +got):\n%s", diff)
 	}
 }
@@ -177,19 +177,19 @@ func (d *fixture) randomEvent(r *rand.Rand) {
 		d.fails = []work.Do{"", "", work.Carve, work.Free, work.Suspend}[r.IntN(5)]
 	case 17:
 		d.do(engine.SetPools{Pools: []work.Pool{{Name: []string{"main", "lab"}[r.IntN(2)], Hosts: []string{"h0", "h1"}, Mode: work.Dynamic},
-			{Name: "rest", Mode: work.Shadow, AskAt: 1, BorrowFrom: []string{"main"}}}})
+			{Name: "rest", Mode: work.Shadow, BacklogThreshold: 1, BorrowFrom: []string{"main"}}}})
 	}
 }
 
 // checkHistory runs a random history across midnight. mutate, if not nil, is called after each fact.
-func checkHistory(seed uint64, mutate func(*Books, engine.Fact)) error {
+func checkHistory(seed uint64, mutate func(*Ledger, engine.Fact)) error {
 	_, err := runHistory(seed, mutate)
 	return err
 }
 
-func runHistory(seed uint64, mutate func(*Books, engine.Fact)) (*fixture, error) {
+func runHistory(seed uint64, mutate func(*Ledger, engine.Fact)) (*fixture, error) {
 	r := rand.New(rand.NewPCG(seed, 1))
-	d := newFixture(nil, work.Pool{Name: "main", Hosts: []string{"h0", "h1"}, Mode: work.Dynamic}, work.Pool{Name: "rest", Mode: work.Shadow, AskAt: 1, BorrowFrom: []string{"main"}})
+	d := newFixture(nil, work.Pool{Name: "main", Hosts: []string{"h0", "h1"}, Mode: work.Dynamic}, work.Pool{Name: "rest", Mode: work.Shadow, BacklogThreshold: 1, BorrowFrom: []string{"main"}})
 	d.now = noon.Add(12*time.Hour - 20*time.Minute)
 	reference := newRecount(d.e)
 	d.e.Follow(func(f engine.Fact) {

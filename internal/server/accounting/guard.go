@@ -77,7 +77,7 @@ func (ent *entry) isUserMove(t *engine.Task, f engine.Fact) bool {
 }
 
 // observeMove records f if it starts, completes or fails a move.
-func (b *Books) observeMove(t *engine.Task, f engine.Fact) {
+func (b *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	if ent := b.tasks[t.ID]; ent != nil && ent.isUserMove(t, f) {
 		return
 	}
@@ -117,7 +117,7 @@ func (b *Books) observeMove(t *engine.Task, f engine.Fact) {
 	}
 }
 
-func (b *Books) recordMove(t *engine.Task, c bucket, what, why string) {
+func (b *Ledger) recordMove(t *engine.Task, c bucket, what, why string) {
 	p := b.pools[t.Spec.Pool]
 	g := &p.guard
 	b.movedSinceCheck = true
@@ -131,9 +131,9 @@ func (b *Books) recordMove(t *engine.Task, c bucket, what, why string) {
 	g.Log = append(g.Log, moveRecord{b.e.Now(), t.ID, what, why})
 }
 
-// Falls returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
+// Fallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
 // task has moved since the last call.
-func (b *Books) Falls() (out []engine.Event) {
+func (b *Ledger) Fallbacks() (out []engine.Event) {
 	if !b.movedSinceCheck {
 		return nil
 	}

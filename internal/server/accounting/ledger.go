@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Books records GPU usage by pool, tenant and day, next to a static baseline. In the baseline, each member of a
+// Ledger records GPU usage by pool, tenant and day, next to a static baseline. In the baseline, each member of a
 // task holds whole GPUs until its part is freed, even while it is parked.
 //
 // A task is charged to the pool that it was submitted to, wherever it runs, and moves to another pool only if its
@@ -20,7 +20,7 @@ import (
 //
 // The ledger observes the engine's facts; the engine does not depend on it. Each fact costs a walk over its task's
 // leases.
-type Books struct {
+type Ledger struct {
 	e           *engine.Engine
 	pools       map[string]*pool
 	tasks       map[work.TaskID]*entry // tasks that hold resources
@@ -44,15 +44,15 @@ type entry struct {
 	requested     bool // a user parked it, and it has not run since
 }
 
-// Follow starts a ledger that observes e. Existing allocations are counted from now.
-func Follow(e *engine.Engine) *Books {
+// NewLedger starts a ledger that observes e. Existing allocations are counted from now.
+func NewLedger(e *engine.Engine) *Ledger {
 	b := scanEngine(e)
 	e.Follow(b.observe)
 	return b
 }
 
-func scanEngine(e *engine.Engine) *Books {
-	b := &Books{e: e, pools: map[string]*pool{}, tasks: map[work.TaskID]*entry{}}
+func scanEngine(e *engine.Engine) *Ledger {
+	b := &Ledger{e: e, pools: map[string]*pool{}, tasks: map[work.TaskID]*entry{}}
 	b.syncPools()
 	for _, t := range e.Tasks() {
 		b.syncTask(t, nil)
@@ -61,7 +61,7 @@ func scanEngine(e *engine.Engine) *Books {
 }
 
 // observe updates the ledger after the engine has applied f.
-func (b *Books) observe(f engine.Fact) {
+func (b *Ledger) observe(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.Submitted, engine.Carved, engine.Started, engine.Exited, engine.Reserved, engine.Renewed, engine.Checkpointed:
 		return // These facts are frequent and change no allocation.
@@ -80,7 +80,7 @@ func (b *Books) observe(f engine.Fact) {
 }
 
 // syncPools picks up new pools and changed policies. A change resets the pool's shadow estimate and its guard.
-func (b *Books) syncPools() {
+func (b *Ledger) syncPools() {
 	for _, v := range b.e.Pools() {
 		p := b.pools[v.Name]
 		if p == nil {
@@ -106,7 +106,7 @@ func (b *Books) syncPools() {
 }
 
 // syncHost updates every task that has a part on the host.
-func (b *Books) syncHost(host int, f engine.Fact) {
+func (b *Ledger) syncHost(host int, f engine.Fact) {
 	for _, l := range b.e.Leases() {
 		if slices.ContainsFunc(l.Parts, func(p *engine.Part) bool { return p.Host == host }) {
 			b.syncTask(b.e.Task(l.Task), f)
@@ -115,7 +115,7 @@ func (b *Books) syncHost(host int, f engine.Fact) {
 }
 
 // syncTask updates a task's entry from the engine's state.
-func (b *Books) syncTask(t *engine.Task, f engine.Fact) {
+func (b *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 	p := b.pools[t.Spec.Pool]
 	ent := b.tasks[t.ID]
 	if ent != nil && ent.pool != t.Spec.Pool {
@@ -139,7 +139,7 @@ func (b *Books) syncTask(t *engine.Task, f engine.Fact) {
 }
 
 // removeFromPool removes a task's allocation from the pool that it was charged to.
-func (b *Books) removeFromPool(t *engine.Task, ent *entry) {
+func (b *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := b.pools[ent.pool], b.e.Now()
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, allocation{-ent.Static, -ent.Held}, now) })
 	p.updateOccupancy(ent.gpus, nil)
@@ -156,7 +156,7 @@ func (b *Books) removeFromPool(t *engine.Task, ent *entry) {
 }
 
 // updateAllocation recomputes a task's allocation and applies the difference to the accounts.
-func (b *Books) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+func (b *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
 	var h allocation
 	var borrowed map[string]int
 	b.scratchGPUs = b.scratchGPUs[:0]
@@ -217,13 +217,13 @@ func kindOf(t *engine.Task) Kind {
 
 // updateKind applies a change of kind. Idleness is backdated to its start, but not past the last change of allocation.
 // Other changes apply from now, so the time before a first busy verdict stays unknown.
-func (b *Books) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+func (b *Ledger) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
 	kind, now := kindOf(t), b.e.Now()
 	if ent.isZero() || kind == ent.kind {
 		return
 	}
 	since := now
-	if j, judged := f.(engine.Judged); judged && kind == Idle {
+	if j, judged := f.(engine.UseClassified); judged && kind == Idle {
 		since = min(max(j.Use.Since, ent.since), now)
 	}
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.kind, kind, since, now) })
@@ -232,7 +232,7 @@ func (b *Books) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
 }
 
 // countEvent updates the day's event counters.
-func (b *Books) countEvent(t *engine.Task, f engine.Fact) {
+func (b *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	var c Counts
 	now := b.e.Now()
 	switch f := f.(type) {
@@ -293,7 +293,7 @@ type entryState struct {
 }
 
 // State returns a deep copy of the persistent state.
-func (b *Books) State() State {
+func (b *Ledger) State() State {
 	var s State
 	for _, v := range b.e.Pools() {
 		s.Pools = append(s.Pools, b.pools[v.Name].state())
@@ -318,7 +318,7 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 
 // Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
 // the ledger starts empty.
-func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
+func Restore(e *engine.Engine, snapshot []byte) (b *Ledger, err error) {
 	var s format1
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
@@ -330,7 +330,7 @@ func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
 		}
 	}()
 	s.migrate(e)
-	b = Follow(e)
+	b = NewLedger(e)
 	b.movedSinceCheck = true
 	for i, v := range e.Pools()[:len(s.Books.Pools)] {
 		b.pools[v.Name].restore(s.Books.Pools[i])
@@ -350,35 +350,35 @@ func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
 	return b, nil
 }
 
-// PoolBooks is the usage history of a pool.
-type PoolBooks struct {
+// PoolUsage is the usage history of a pool.
+type PoolUsage struct {
 	Pool    string
 	Began   work.Time // when accounting started
-	Whole   []Day     // all tenants together, oldest first
-	Tenants []TenantBooks
+	Total   []Day     // all tenants together, oldest first
+	Tenants []TenantUsage
 }
 
-// TenantBooks is the usage history of one tenant in a pool.
-type TenantBooks struct {
+// TenantUsage is the usage history of one tenant in a pool.
+type TenantUsage struct {
 	Tenant string
 	Days   []Day
 }
 
 // Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
 // the engine's order, and tenants are sorted by name.
-func (b *Books) Days(from, to int) []PoolBooks {
+func (b *Ledger) Days(from, to int) []PoolUsage {
 	now := b.e.Now()
-	first := max(from, DayOf(now)-Keep+1) // Inactive accounts may still hold expired days.
+	first := max(from, DayOf(now)-RetentionDays+1) // Inactive accounts may still hold expired days.
 	within := func(a *Account) []Day {
 		return slices.DeleteFunc(a.daysAsOf(now), func(d Day) bool { return d.Day < first || d.Day > to })
 	}
-	var out []PoolBooks
+	var out []PoolUsage
 	for _, v := range b.e.Pools() {
 		p := b.pools[v.Name]
-		usage := PoolBooks{Pool: v.Name, Began: p.Began, Whole: within(&p.Total)}
+		usage := PoolUsage{Pool: v.Name, Began: p.Began, Total: within(&p.Total)}
 		for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 			if days := within(p.Tenants[name]); len(days) > 0 {
-				usage.Tenants = append(usage.Tenants, TenantBooks{name, days})
+				usage.Tenants = append(usage.Tenants, TenantUsage{name, days})
 			}
 		}
 		out = append(out, usage)

@@ -74,10 +74,10 @@ func TestUsageAcrossMidnight(t *testing.T) {
 	last.WaitedMs = (60*time.Hour + 5*time.Minute).Milliseconds()
 	d.want(first, unknown(20_001, 24*60), unknown(20_002, 24*60), last)
 	d.do(engine.Cancel{Task: queued, By: "ann"})
-	if got := d.b.Days(20_001, 20_002)[0].Whole; len(got) != 2 {
+	if got := d.b.Days(20_001, 20_002)[0].Total; len(got) != 2 {
 		t.Errorf("two days were asked for, got %+v", got)
 	}
-	d.after(Keep * 24 * time.Hour)
+	d.after(RetentionDays * 24 * time.Hour)
 	d.want()
 	if len(d.b.Days(0, 1<<30)[0].Tenants) != 0 {
 		t.Error("expired days were kept")
@@ -157,7 +157,7 @@ func TestOlderSnapshots(t *testing.T) {
 			d := &fixture{t: t}
 			d.restore(line)
 			for _, p := range d.b.Days(0, 1<<30) {
-				held += Sum(p.Whole).Held.Sum()
+				held += Sum(p.Total).Held.Sum()
 			}
 		}
 	}
@@ -188,7 +188,7 @@ func TestShadow(t *testing.T) {
 		t.Helper()
 		x, err := d.b.Shadow("main")
 		if got := fmt.Sprintf("for %s: holds %.2f GPUs, would hold %.2f, at most %g, needs %d; %d parks, %d wakes; idle %.0f %%, would be %.0f %%",
-			x.For, x.Static, x.Mean, x.Most, x.GPUs, x.Parks, x.Wakes, 100*x.Idle, 100*x.IdleIf); err != nil || got != want {
+			x.For, x.Static, x.Mean, x.Peak, x.GPUs, x.Parks, x.Wakes, 100*x.Idle, 100*x.IdleIfDynamic); err != nil || got != want {
 			t.Errorf("%v\ngot  %s\nwant %s", err, got, want)
 		}
 	}
@@ -226,7 +226,7 @@ func TestRenamedPool(t *testing.T) {
 		t.Errorf("unexpected debts: %+v", debts)
 	}
 	for _, p := range d.b.Days(0, 1<<30) {
-		if got := p.Whole[0].Held.Sum(); got != minutes(1000, 1) {
+		if got := p.Total[0].Held.Sum(); got != minutes(1000, 1) {
 			t.Errorf("pool %s held %d, expected a minute of a GPU", p.Pool, got)
 		}
 	}
@@ -234,7 +234,7 @@ func TestRenamedPool(t *testing.T) {
 
 // A pool lends a GPU, and reclaims it for its own task.
 func TestDebts(t *testing.T) {
-	d := newFixture(t, work.Pool{Name: "main", Hosts: []string{"h0"}, Mode: work.Dynamic, AskAt: 1, BorrowFrom: []string{"rest"}},
+	d := newFixture(t, work.Pool{Name: "main", Hosts: []string{"h0"}, Mode: work.Dynamic, BacklogThreshold: 1, BorrowFrom: []string{"rest"}},
 		work.Pool{Name: "rest", Hosts: []string{"h1"}, Mode: work.Dynamic, MinRuntime: time.Minute}).hosts(host("h0", "GPU-0"), host("h1", "GPU-1"))
 	for range 3 {
 		d.submit("a", work.Request{GPUs: 1})
@@ -255,13 +255,13 @@ func TestDebts(t *testing.T) {
 	d.restart()
 	d.after(time.Minute).do(engine.Tick{})
 	d.after(time.Minute)
-	want(Debt{GPUMs: 90_000, Loans: 1, Called: 1})
+	want(Debt{GPUMs: 90_000, Loans: 1, Reclaims: 1})
 }
 
 func TestInactiveTenantIsPruned(t *testing.T) {
 	d := newFixture(t).hosts(host("h0", "GPU-0"))
 	d.do(engine.Cancel{Task: d.submit("a", work.Request{GPUs: 1}), By: "ann"})
-	d.after(Keep*DayLength).submit("b", work.Request{GPUs: 1})
+	d.after(RetentionDays*DayLength).submit("b", work.Request{GPUs: 1})
 	if got := d.b.pools["main"].Tenants; len(got) != 1 || got["b"] == nil {
 		t.Errorf("got accounts %v, want only b", got)
 	}

@@ -44,9 +44,9 @@ func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account
 	sameDay := last >= 0 && p.Total.Days[last].Day == DayOf(now)
 	p.Total.advance(now)
 	if !sameDay {
-		p.Total.prune(DayOf(now) - Keep)
+		p.Total.prune(DayOf(now) - RetentionDays)
 		for name, a := range p.Tenants { // order: the accounts are independent
-			a.prune(DayOf(now) - Keep)
+			a.prune(DayOf(now) - RetentionDays)
 			if a.isEmpty() {
 				delete(p.Tenants, name)
 			}

@@ -43,7 +43,7 @@ func (r *recount) add(f engine.Fact) {
 		if known && was.static == x.static && was.held == x.held && was.kind == x.kind && was.pool == x.pool {
 			x.from = was.from
 		}
-		if j, is := f.(engine.Judged); is && j.Task == id && x.kind == Idle && was.kind != Idle {
+		if j, is := f.(engine.UseClassified); is && j.Task == id && x.kind == Idle && was.kind != Idle {
 			x.from = max(j.Use.Since, was.from)
 			r.backdateIdle(id, x.from)
 		}
@@ -142,7 +142,7 @@ func plainKind(t *engine.Task) Kind {
 }
 
 // compare returns an error if the ledger differs from the recount.
-func (r *recount) compare(b *Books) error {
+func (r *recount) compare(b *Ledger) error {
 	now := b.e.Now()
 	r.advance(now)
 	want := map[string]Day{} // by pool, tenant and day

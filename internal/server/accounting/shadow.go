@@ -40,7 +40,7 @@ func (a pendingPark) compare(b pendingPark) int {
 }
 
 // updateShadow updates a task's contribution to its pool's shadow estimate.
-func (b *Books) updateShadow(t *engine.Task, p *pool, ent *entry) {
+func (b *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	counted := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
 	if !counted && ent.shadow.Milli == 0 {
 		return
@@ -160,13 +160,13 @@ func (s *shadow) cancelPark(id work.TaskID, u *shadowUsage) {
 // Shadow estimates a pool's needs in dynamic mode, since its mode or policy last changed.
 type Shadow struct {
 	Estimate
-	Pool  string
-	Mode  work.PoolMode // the effective mode
-	Found float64       // fraction of wakes that would find a free GPU in a pool of Estimate.GPUs
+	Pool        string
+	Mode        work.PoolMode // the effective mode
+	WakeHitRate float64       // fraction of wakes that would find a free GPU in a pool of Estimate.GPUs
 }
 
 // Shadow returns the estimate for a pool. It fails if the pool is dynamic.
-func (b *Books) Shadow(name string) (Shadow, error) {
+func (b *Ledger) Shadow(name string) (Shadow, error) {
 	p := b.pools[name]
 	switch {
 	case p == nil:
@@ -181,7 +181,7 @@ func (b *Books) Shadow(name string) (Shadow, error) {
 }
 
 // typicalHostSize returns the host size, in GPUs, that accounts for the most GPUs of a pool.
-func (b *Books) typicalHostSize(pool string) int {
+func (b *Ledger) typicalHostSize(pool string) int {
 	gpusBySize := map[int]int{}
 	best := 0
 	for _, h := range b.e.Hosts() {

@@ -86,15 +86,15 @@ const targetWakeHitRate = 0.9
 
 // Estimate compares a pool's actual allocation with dynamic mode.
 type Estimate struct {
-	For    time.Duration // the period covered
-	Static float64       // mean GPUs actually held
-	Mean   float64       // mean GPUs in dynamic mode
-	Most   float64       // peak GPUs in dynamic mode
-	GPUs   int           // pool size that meets targetWakeHitRate, or the peak if there were no wakes
-	Parks  int
-	Wakes  int
-	Idle   float64 // idle fraction of the GPU time actually held
-	IdleIf float64 // the same in dynamic mode
+	For           time.Duration // the period covered
+	Static        float64       // mean GPUs actually held
+	Mean          float64       // mean GPUs in dynamic mode
+	Peak          float64       // peak GPUs in dynamic mode
+	GPUs          int           // pool size that meets targetWakeHitRate, or the peak if there were no wakes
+	Parks         int
+	Wakes         int
+	Idle          float64 // idle fraction of the GPU time actually held
+	IdleIfDynamic float64 // the same in dynamic mode
 }
 
 // Estimate summarizes the tally as of now, without modifying it. hostSize, in GPUs, matters because a parked task
@@ -104,16 +104,16 @@ func (t *Tally) Estimate(now work.Time, hostSize int) Estimate {
 	x.Wakes = slices.Clone(t.Wakes)
 	x.accrue(now)
 	x.mergePrevious()
-	e := Estimate{For: now.Sub(x.Since), Most: x.Peak, Parks: x.Parks}
+	e := Estimate{For: now.Sub(x.Since), Peak: x.Peak, Parks: x.Parks}
 	if s := e.For.Seconds(); s > 0 {
 		e.Static = x.Held / s
 		e.Mean = x.Need / s
 	}
 	e.Idle = 1 - x.Busy/max(x.Held, 1e-9)
-	e.IdleIf = 1 - x.Busy/max(x.Need, 1e-9)
+	e.IdleIfDynamic = 1 - x.Busy/max(x.Need, 1e-9)
 	if x.Held == 0 {
 		e.Idle = 0
-		e.IdleIf = 0
+		e.IdleIfDynamic = 0
 	}
 	for _, n := range x.Wakes {
 		e.Wakes += n

@@ -70,7 +70,7 @@ func TestEstimate(t *testing.T) {
 		}
 	}
 	e := tally.Estimate(now, 8)
-	if e.Static != 10 || e.Mean != 3 || math.Abs(e.Idle-0.8) > 1e-9 || math.Abs(e.IdleIf-1.0/3) > 1e-9 || e.GPUs != 3 || e.Most != 3 {
+	if e.Static != 10 || e.Mean != 3 || math.Abs(e.Idle-0.8) > 1e-9 || math.Abs(e.IdleIfDynamic-1.0/3) > 1e-9 || e.GPUs != 3 || e.Peak != 3 {
 		t.Errorf("got %+v", e)
 	}
 	if weeks := e.For.Hours() / 24 / 7; weeks < 1 || weeks > 2.1 || e.Wakes < 7*24 || e.Wakes > 15*24 {

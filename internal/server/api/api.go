@@ -64,12 +64,12 @@ type Config struct {
 	DefaultImage bool                   // tasks that name no image run in a container too
 	CheckWebhook func(url string) error // rejects webhook URLs that are not allowed
 
-	Models       *serving.Serving           // the model gateway
-	CheckDisk    func() error               // fails while the data directory's disk is nearly full
-	ReleaseShell func(tenant, shell string) // releases the stored environment of a rejected submission
-	AsUsers      bool                       // tasks can run as users of this machine
-	PerGPU       work.Request               // default CPU and memory per GPU
-	NewTenants   float64                    // GPU limit of tenants created for local users; 0 is unlimited
+	Models          *serving.Serving           // the model gateway
+	CheckDisk       func() error               // fails while the data directory's disk is nearly full
+	ReleaseShell    func(tenant, shell string) // releases the stored environment of a rejected submission
+	AsUsers         bool                       // tasks can run as users of this machine
+	PerGPU          work.Request               // default CPU and memory per GPU
+	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
 }
 
 // Verifier checks tokens from an external issuer.

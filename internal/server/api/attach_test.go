@@ -267,7 +267,7 @@ func TestTerminalAttachedUntilLastClientLeaves(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{Terminal: "80x24"})
 	left := func() (left bool) {
-		w.host.Inspect(func(e *engine.Engine) { left = e.Task(work.TaskID(x.ID)).Left != 0 })
+		w.host.Inspect(func(e *engine.Engine) { left = e.Task(work.TaskID(x.ID)).DetachedAt != 0 })
 		return left
 	}
 	if !left() {

@@ -125,7 +125,7 @@ func TestRequestID(t *testing.T) {
 // A rate-limited caller gets Retry-After and does not affect others. Failed authentications are limited by
 // address, without affecting valid tokens.
 func TestRateLimit(t *testing.T) {
-	w := start(t, options{change: func(c *api.Config) { c.Limits = api.Limits{Calls: 0.01, Burst: 3, Failed: 2} }})
+	w := start(t, options{change: func(c *api.Config) { c.Limits = api.Limits{PerSecond: 0.01, Burst: 3, FailuresPerMinute: 2} }})
 	var last response
 	for range 4 {
 		last = w.whoami(w.aliceToken)
@@ -234,7 +234,7 @@ func TestRefusedContainers(t *testing.T) {
 // log.
 func TestFloodIsNotAudited(t *testing.T) {
 	away := verifier(func(string) (auth.Identity, error) { return auth.Identity{}, unavailable() })
-	w := start(t, options{change: func(c *api.Config) { c.Limits, c.OIDC = api.Limits{Failed: 5}, away }})
+	w := start(t, options{change: func(c *api.Config) { c.Limits, c.OIDC = api.Limits{FailuresPerMinute: 5}, away }})
 	before := len(w.audited(client.AuditQuery{}))
 	for i := range 100 {
 		w.whoami([]string{"gpt_alice_guess", "a.b.c", ""}[i%3])

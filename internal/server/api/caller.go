@@ -140,7 +140,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	if key := modelAPIKey(r); key != "" {
 		header = "Bearer " + key
 	}
-	if id, is, err := auth.ByPeer(r.Context()); is && header == "" {
+	if id, is, err := auth.PeerIdentity(r.Context()); is && header == "" {
 		if err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
 		}

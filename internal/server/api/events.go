@@ -159,7 +159,7 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 	}
 	switch f := f.(type) {
 	case engine.Reserved:
-		f.Victims, f.Givers = nil, nil
+		f.Victims, f.OtherVictims = nil, nil
 		return f
 	case engine.Suspending:
 		f.For = 0

@@ -37,7 +37,7 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 	by := callerFrom(ctx)
 	return s.upgrade(func(c socket) error {
 		x, err := c.readExec()
-		x.Typed = by.isLocalShell()
+		x.LocalUser = by.isLocalShell()
 		if err == nil {
 			err = s.awaitAwake(c.ctx, id, "gpupool exec")
 		}

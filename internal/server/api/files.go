@@ -43,16 +43,16 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)", work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
 	if in.At == 0 { // Abandoned uploads would fill the disk.
-		s.cfg.Secrets.DropUploads(nil) //nolint:errcheck // The next request retries.
+		s.cfg.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.
 	}
 	c := callerFrom(ctx)
-	if c.Tenant != "" && s.cfg.Secrets.Waiting(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
+	if c.Tenant != "" && s.cfg.Secrets.UnclaimedBytes(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
 		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour", c.Tenant, work.FormatMiB(maxPendingUploads*s.cfg.UploadMiB))
 	}
 	if err := s.cfg.CheckDisk(); err != nil {
 		return nil, err
 	}
-	return nil, s.cfg.Secrets.KeepUpload(uploadOf(c, in.Upload), in.At, in.RawBody)
+	return nil, s.cfg.Secrets.WriteUpload(uploadOf(c, in.Upload), in.At, in.RawBody)
 }
 
 func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
@@ -63,7 +63,7 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.cfg.Logs.Wrote(ctx, runner.ID{Task: in.ID, Epoch: t.Attempt, Member: in.Member})
+	r, err := s.cfg.Logs.OutputFiles(ctx, runner.ID{Task: in.ID, Epoch: t.Attempt, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a working directory do; others write to their user's directory", in.ID)
 	}

@@ -23,7 +23,7 @@ func (s *poolAPI) healthRoutes(tag string) {
 				GPUPath
 				Body *apitype.GPUReason
 			}) (*response[apitype.GPU], error) {
-				ev := engine.JudgeGPU{Do: x.do, By: callerFrom(ctx).String()}
+				ev := engine.SetGPUVerdict{Do: x.do, By: callerFrom(ctx).String()}
 				if in.Body != nil {
 					ev.Why = in.Body.Reason
 				}
@@ -37,7 +37,7 @@ type GPUPath struct {
 	GPU string `path:"gpu" maxLength:"128" doc:"Number or UUID of the GPU" example:"3"`
 }
 
-func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.JudgeGPU) (*response[apitype.GPU], error) {
+func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.SetGPUVerdict) (*response[apitype.GPU], error) {
 	g, err := s.loop.GPU(scopeOf(ctx), name)
 	if err != nil {
 		return nil, err

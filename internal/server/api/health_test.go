@@ -58,7 +58,7 @@ func TestDriverVerdict(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
 	id := w.gpus(ctx)[0].ID
-	w.drv.Judge(driver.Verdict{GPUID: id, Do: gpu.VerdictDrain, Why: "XID 48", Mend: "nvidia-smi --gpu-reset -i 0"})
+	w.drv.SetVerdict(driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Why: "XID 48", Remedy: "nvidia-smi --gpu-reset -i 0"})
 	w.health(ctx, "drained")
 	g := w.gpus(ctx)[0]
 	if g.HealthBy != "driver fake" || g.Mend != "nvidia-smi --gpu-reset -i 0" || g.Driver == nil || g.Driver.Do != "drain" {
@@ -68,7 +68,7 @@ func TestDriverVerdict(t *testing.T) {
 	if says := refused(t, err, work.CodeConflict); !strings.Contains(says, "nvidia-smi --gpu-reset -i 0") {
 		t.Errorf("an operator is told %s", says)
 	}
-	w.drv.Judge(driver.Verdict{GPUID: id})
+	w.drv.SetVerdict(driver.Verdict{GPUID: id})
 	w.health(ctx, "ok")
 }
 
@@ -161,7 +161,7 @@ func TestFaults(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
 	x := w.running(w.alice, apitype.TaskSpec{GPUs: "1"})
-	w.drv.Fault(driver.Fault{GPUID: w.gpus(ctx)[0].ID, At: time.Now(), Owner: work.Owner{Task: work.TaskID(x.ID), Epoch: 1}, Code: "XID 31", What: "GPU memory page fault"})
+	w.drv.Fault(driver.Fault{GPUID: w.gpus(ctx)[0].ID, At: time.Now(), Owner: work.Owner{Task: work.TaskID(x.ID), Epoch: 1}, Code: "XID 31", Description: "GPU memory page fault"})
 	w.poll("the fault is counted", func() bool { return w.gpus(ctx)[0].Faults > 0 })
 	g, err := w.bob.GPU(ctx, "0")
 	ok(t, err)
@@ -192,7 +192,7 @@ func TestEnforcement(t *testing.T) {
 	ctx := t.Context()
 	share := apitype.TaskSpec{GPUs: "0.3", Isolation: "shared"}
 	soft := w.running(w.alice, share)
-	w.drv.Share(gpu.SharingMPS)
+	w.drv.SetSharing(gpu.SharingMPS)
 	x := share
 	x.Name = "capped"
 	var capped apitype.Task

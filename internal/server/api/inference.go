@@ -34,7 +34,7 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 // gatewayCaller is a caller with its tenant's weight and its key's limits.
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 	known := s.loop.Auth()
-	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.Pays, FirstTenant), All: c.seesAll(), Key: c.ID, KeyName: c.Name}
+	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.DefaultTenant, FirstTenant), All: c.seesAll(), Key: c.ID, KeyName: c.Name}
 	from.Weight = known.Tenants[from.Tenant].Weight
 	if c.Role == work.RoleInference {
 		t, valid := known.Tokens[c.ID]

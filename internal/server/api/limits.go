@@ -15,10 +15,10 @@ import (
 // Limits are the API's rate limits. Zero disables a limit. Operators and admins are exempt, so that they can act
 // during an overload.
 type Limits struct {
-	Calls  float64 // requests per second for each caller
-	Burst  int     // burst size; defaults to one second's requests
-	AtOnce int     // concurrent requests for each caller, including long polls and streams
-	Failed float64 // failed authentications per minute for each address
+	PerSecond         float64 // requests per second for each caller
+	Burst             int     // burst size; defaults to one second's requests
+	Concurrent        int     // concurrent requests for each caller, including long polls and streams
+	FailuresPerMinute float64 // failed authentications per minute for each address
 }
 
 // limiter enforces Limits with token buckets.
@@ -43,7 +43,7 @@ const maxBuckets = 10_000
 
 func newLimiter(l Limits) *limiter {
 	if l.Burst <= 0 {
-		l.Burst = max(1, int(l.Calls))
+		l.Burst = max(1, int(l.PerSecond))
 	}
 	return &limiter{Limits: l, calls: map[string]*bucket{}, authFailures: map[string]*bucket{}, audited: map[string]*bucket{}}
 }
@@ -73,17 +73,17 @@ func (l *limiter) shouldAudit(c caller, now time.Time) (omitted int, written boo
 
 // admit admits or rejects a request. Call done when an admitted request ends.
 func (l *limiter) admit(c caller, now time.Time) (done func(), err error) {
-	if c.Role.AtLeast(asOperator) || l.Calls <= 0 && l.AtOnce <= 0 {
+	if c.Role.AtLeast(asOperator) || l.PerSecond <= 0 && l.Concurrent <= 0 {
 		return func() {}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := bucketFor(l.calls, c.key(), l.Calls, l.Burst, now)
-	if l.AtOnce > 0 && b.inFlight >= l.AtOnce {
+	b := bucketFor(l.calls, c.key(), l.PerSecond, l.Burst, now)
+	if l.Concurrent > 0 && b.inFlight >= l.Concurrent {
 		return nil, rateLimited(time.Second, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.inFlight)
 	}
 	if wait, ok := b.take(now); !ok {
-		return nil, rateLimited(wait, "rate limit of %g requests per second exceeded: slow down, and stream events instead of polling", l.Calls)
+		return nil, rateLimited(wait, "rate limit of %g requests per second exceeded: slow down, and stream events instead of polling", l.PerSecond)
 	}
 	b.inFlight++
 	return func() {
@@ -95,12 +95,12 @@ func (l *limiter) admit(c caller, now time.Time) (done func(), err error) {
 
 // countAuthFailure counts a failed authentication, and returns an error if the address is over its limit.
 func (l *limiter) countAuthFailure(addr string, now time.Time) error {
-	if l.Failed <= 0 {
+	if l.FailuresPerMinute <= 0 {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	wait, ok := bucketFor(l.authFailures, addressKey(addr), l.Failed/60, int(l.Failed), now).take(now)
+	wait, ok := bucketFor(l.authFailures, addressKey(addr), l.FailuresPerMinute/60, int(l.FailuresPerMinute), now).take(now)
 	if ok {
 		return nil
 	}

@@ -16,7 +16,7 @@ func limited(role work.Role, id string) caller {
 // Each token has its own limit, operators are exempt, and a retry after Retry-After succeeds.
 func TestLimits(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	l := newLimiter(Limits{Calls: 10, Burst: 20})
+	l := newLimiter(Limits{PerSecond: 10, Burst: 20})
 	enter := func(c caller) (int, time.Duration) {
 		for n := 0; ; n++ {
 			done, err := l.admit(c, now)
@@ -61,7 +61,7 @@ func TestLimits(t *testing.T) {
 }
 
 func TestLimitsAtOnce(t *testing.T) {
-	l := newLimiter(Limits{AtOnce: 2})
+	l := newLimiter(Limits{Concurrent: 2})
 	c, now := limited(work.RoleTenant, "1"), time.Unix(1e9, 0)
 	var open []func()
 	for range 2 {
@@ -86,7 +86,7 @@ func TestLimitsAtOnce(t *testing.T) {
 // Failed authentications are limited by address, or by /64 for IPv6. Memory stays bounded under a flood of
 // addresses.
 func TestLimitsUnknown(t *testing.T) {
-	l, now := newLimiter(Limits{Failed: 60}), time.Unix(1e9, 0)
+	l, now := newLimiter(Limits{FailuresPerMinute: 60}), time.Unix(1e9, 0)
 	failed := func(addr string) (n int) {
 		for ; n < 1000; n++ {
 			if l.countAuthFailure(addr, now) != nil {

@@ -44,7 +44,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	}
 	all, now := s.loop.DailyUsage(from, to)
 	today := accounting.DayOf(now)
-	r := reportBuilder{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !callerFrom(ctx).seesAll()}
+	r := reportBuilder{from: max(from, today-accounting.RetentionDays+1), to: min(to, today), now: now, partial: !callerFrom(ctx).seesAll()}
 	for _, p := range all {
 		if p, seen := visible(p, callerFrom(ctx)); seen {
 			r.pools = append(r.pools, p)
@@ -58,16 +58,16 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 }
 
 // visible filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
-func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
+func visible(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool) {
 	if c.seesAll() {
 		return p, true
 	}
-	p.Whole = nil
-	p.Tenants = slices.DeleteFunc(p.Tenants, func(t accounting.TenantBooks) bool { return !c.owns(t.Tenant) })
+	p.Total = nil
+	p.Tenants = slices.DeleteFunc(p.Tenants, func(t accounting.TenantUsage) bool { return !c.owns(t.Tenant) })
 	if len(p.Tenants) == 0 {
 		return p, false
 	}
-	p.Whole = p.Tenants[0].Days
+	p.Total = p.Tenants[0].Days
 	return p, true
 }
 
@@ -75,14 +75,14 @@ func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
 type reportBuilder struct {
 	from, to int // day numbers, inclusive
 	now      work.Time
-	pools    []accounting.PoolBooks
+	pools    []accounting.PoolUsage
 	partial  bool // pools holds only one tenant's usage
 }
 
 func dayStart(day int) work.Time { return work.Time(day) * work.Time(accounting.DayLength) }
 
 // span returns the part of a range of days for which the pools have records.
-func (r reportBuilder) span(from, to int, pools ...accounting.PoolBooks) (since, until work.Time) {
+func (r reportBuilder) span(from, to int, pools ...accounting.PoolUsage) (since, until work.Time) {
 	if len(pools) == 0 {
 		return r.now, r.now
 	}
@@ -107,14 +107,14 @@ func (r reportBuilder) report(by string) apitype.Report {
 	}
 	var all [][]accounting.Day
 	for _, p := range r.pools {
-		all = append(all, p.Whole)
+		all = append(all, p.Total)
 	}
 	out.Total = row(accounting.Sum(all...), until.Sub(since), !r.partial)
 	switch by {
 	case "pool":
 		for _, p := range r.pools {
 			from, to := r.span(r.from, r.to, p)
-			x := row(accounting.Sum(p.Whole), to.Sub(from), !r.partial)
+			x := row(accounting.Sum(p.Total), to.Sub(from), !r.partial)
 			x.Pool = p.Pool
 			out.Rows = append(out.Rows, x)
 		}
@@ -130,7 +130,7 @@ func (r reportBuilder) report(by string) apitype.Report {
 
 func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
 	of := map[string][][]accounting.Day{}
-	in := map[string][]accounting.PoolBooks{}
+	in := map[string][]accounting.PoolUsage{}
 	for _, p := range r.pools {
 		for _, t := range p.Tenants {
 			of[t.Tenant] = append(of[t.Tenant], t.Days)
@@ -151,8 +151,8 @@ func (r reportBuilder) byDay(rows []apitype.ReportRow, first, last int) []apityp
 	for day := first; day <= last; day++ {
 		var of [][]accounting.Day
 		for _, p := range r.pools {
-			if i, has := slices.BinarySearchFunc(p.Whole, day, func(d accounting.Day, n int) int { return d.Day - n }); has {
-				of = append(of, p.Whole[i:i+1])
+			if i, has := slices.BinarySearchFunc(p.Total, day, func(d accounting.Day, n int) int { return d.Day - n }); has {
+				of = append(of, p.Total[i:i+1])
 			}
 		}
 		from, to := r.span(day, day, r.pools...)

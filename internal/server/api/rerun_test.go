@@ -29,7 +29,7 @@ func TestRerunShell(t *testing.T) {
 		t.Errorf("the rerun is %+v, want it alice's with the original environment", second)
 	}
 
-	ok(t, w.secrets.DropShell("alice", original))
+	ok(t, w.secrets.DeleteShell("alice", original))
 	_, err = w.admin.Rerun(t.Context(), first.ID, false, rerunIn)
 	if why := refused(t, err, work.CodeConflict); !strings.Contains(why, "no longer stored") {
 		t.Errorf("an admin is told %q", why)

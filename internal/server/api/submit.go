@@ -104,7 +104,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	switch spec.Tenant = s.defaultTenant(c); {
-	case c.Pays != "":
+	case c.DefaultTenant != "":
 		return s.ensureUserTenant(ctx, c.Identity)
 	case spec.Tenant != "":
 		return nil
@@ -163,7 +163,7 @@ func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, requested *
 			return work.Errorf(work.CodeConflict, "%s", err)
 		}
 	}
-	spec.Shell, err = s.cfg.Secrets.KeepShell(spec.Tenant, spec.Key, shell)
+	spec.Shell, err = s.cfg.Secrets.SaveShell(spec.Tenant, spec.Key, shell)
 	return err
 }
 

@@ -19,7 +19,7 @@ import (
 // listAsLocalUser lists tasks as carol, a user of the server's machine who has no tasks.
 func (w *world) listAsLocalUser(query string) (tasks []apitype.Task, body string) {
 	w.t.Helper()
-	carol := auth.Identity{Kind: auth.KindUser, ID: "uid 1003", Name: "carol", Role: work.RoleTenant, Tenant: "carol", Pays: "carol", Owner: "uid 1003",
+	carol := auth.Identity{Kind: auth.KindUser, ID: "uid 1003", Name: "carol", Role: work.RoleTenant, Tenant: "carol", DefaultTenant: "carol", Owner: "uid 1003",
 		User: &work.User{Name: "carol", UID: 1003}}
 	ctx := auth.WithPeer(w.t.Context(), func() (auth.Identity, error) { return carol, nil })
 	rec := httptest.NewRecorder()

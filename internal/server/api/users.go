@@ -13,16 +13,16 @@ import (
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.loop.Auth().Tenants[id.Pays].Owner == id.Owner {
+	if s.loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, exists := s.loop.Auth().Tenants[id.Pays]
+	t, exists := s.loop.Auth().Tenants[id.DefaultTenant]
 	if !exists {
-		t = work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
-	} else if t.Source == work.FromDefaults && s.cfg.NewTenants > 0 { // It was removed from the configuration before its user's first request.
-		t.LimitGPUs = max(s.cfg.NewTenants, t.GuaranteeGPUs)
+		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.cfg.UserTenantLimit}
+	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // It was removed from the configuration before its user's first request.
+		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
 	}
 	switch t.Owner {
 	case id.Owner: // A concurrent request has created it.
@@ -66,8 +66,8 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 
 // defaultTenant is the tenant of a caller's submissions that name none, or "" if it has none.
 func (s *server) defaultTenant(c caller) string {
-	if c.Pays == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(FirstTenant) {
+	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(FirstTenant) {
 		return FirstTenant
 	}
-	return c.Pays
+	return c.DefaultTenant
 }

@@ -130,7 +130,7 @@ func newAdminToken(t testing.TB) string {
 func (w *world) run() {
 	log := slog.New(slog.DiscardHandler)
 	h, err := loop.Open(context.Background(), loop.Config{Engine: engine.Config{Models: geometries()}, Journal: w.journal, Log: log,
-		Sites: map[string]site.Site{"fake": local.New(w.drv, w.runs, local.Options{Every: 20 * time.Millisecond, Log: log})}})
+		Sites: map[string]site.Site{"fake": local.New(w.drv, w.runs, local.Options{PollInterval: 20 * time.Millisecond, Log: log})}})
 	ok(w.t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	_, ended := h.Start(ctx)
@@ -150,7 +150,7 @@ func (w *world) run() {
 		w.t.Fatal(err)
 	}
 	w.t.Cleanup(func() { _ = requests.Close() })
-	cfg.Models = serving.New(serving.Options{Requests: requests, Host: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
+	cfg.Models = serving.New(serving.Options{Requests: requests, Loop: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
 	go cfg.Models.Run(ctx)
 	if w.change != nil {
 		w.change(&cfg)
@@ -445,7 +445,7 @@ func (r *members) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 	return &logReader{ctx: ctx, r: r, id: id, at: from, follow: o.Follow}, nil
 }
 
-func (r *members) Wrote(context.Context, runner.ID) (io.ReadCloser, error) {
+func (r *members) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error) {
 	return nil, fs.ErrNotExist
 }
 
@@ -484,5 +484,5 @@ func (r *members) Status(id runner.ID) (runner.Status, error) {
 	return runner.Status{ID: id, State: runner.Running}, nil
 }
 
-// Refuses accepts every image.
-func (*members) Refuses(work.Container) error { return nil }
+// ValidateContainer accepts every image.
+func (*members) ValidateContainer(work.Container) error { return nil }

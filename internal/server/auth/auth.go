@@ -32,10 +32,10 @@ type Identity struct {
 	Expires time.Time // zero if it does not expire
 
 	// The remaining fields are set only for local users, whose tenants are created on first use.
-	Peer  Peer
-	User  *work.User // the user that their tasks run as; nil for the server's default
-	Pays  string     // the tenant that their tasks are charged to, even for an admin; may be empty
-	Owner string     // the UID or GID that owns that tenant, which guards against a reused name
+	Peer          Peer
+	User          *work.User // the user that their tasks run as; nil for the server's default
+	DefaultTenant string     // the tenant that their tasks are charged to, even for an admin; may be empty
+	Owner         string     // the UID or GID that owns that tenant, which guards against a reused name
 }
 
 // Groups maps external groups to roles. The precedence is admin, operator, tenant, viewer: a caller with a tenant

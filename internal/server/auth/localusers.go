@@ -27,8 +27,8 @@ func WithPeer(ctx context.Context, identify func() (Identity, error)) context.Co
 	return context.WithValue(ctx, peerKey{}, identify)
 }
 
-// ByPeer returns the identity of a caller on the Unix socket. ok is false for other connections.
-func ByPeer(ctx context.Context) (id Identity, ok bool, err error) {
+// PeerIdentity returns the identity of a caller on the Unix socket. ok is false for other connections.
+func PeerIdentity(ctx context.Context) (id Identity, ok bool, err error) {
 	identify, ok := ctx.Value(peerKey{}).(func() (Identity, error))
 	if !ok || identify == nil {
 		return id, false, nil
@@ -37,11 +37,11 @@ func ByPeer(ctx context.Context) (id Identity, ok bool, err error) {
 	return id, true, err
 }
 
-// People maps local Unix users to roles and tenants.
-type People struct {
-	Admins  string // the group whose members are admins; optional
-	ByGroup bool   // one tenant per primary group, instead of one per user
-	Own     uint32 // the server's UID
+// LocalUsers maps local Unix users to roles and tenants.
+type LocalUsers struct {
+	Admins    string // the group whose members are admins; optional
+	ByGroup   bool   // one tenant per primary group, instead of one per user
+	ServerUID uint32 // the server's UID
 }
 
 // overflowUID is the UID that the kernel reports for users with no mapping in the server's user namespace.
@@ -54,45 +54,45 @@ const OwnerFormat = "uid %d"
 func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
 
 // Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
-func (p People) Identify(peer Peer) (Identity, error) {
+func (p LocalUsers) Identify(peer Peer) (Identity, error) {
 	if peer.UID == overflowUID {
 		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: connect from outside the container, or use a token")
 	}
 	user, err := people.ByID(peer.UID)
-	if err != nil && peer.UID != p.Own {
+	if err != nil && peer.UID != p.ServerUID {
 		return Identity{}, fmt.Errorf("%w: connect as a user that exists there, or use a token", err)
 	}
 	id := Identity{Kind: KindUser, ID: OwnerOf(peer.UID), Name: user.Name, Role: work.RoleTenant, Peer: peer}
 	switch {
-	case peer.UID == 0 || peer.UID == p.Own || p.isAdmin(peer):
+	case peer.UID == 0 || peer.UID == p.ServerUID || p.isAdmin(peer):
 		id.Role = work.RoleAdmin
-	case p.Own != 0:
-		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", p.Own)
+	case p.ServerUID != 0:
+		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", p.ServerUID)
 	}
-	if p.Own != 0 { // All tasks run as the server's user.
+	if p.ServerUID != 0 { // All tasks run as the server's user.
 		return id, nil
 	}
 	id.User = &work.User{Name: user.Name, UID: peer.UID, GID: peer.GID, Groups: peer.Groups}
 	if peer.UID == 0 { // root has no tenant of its own.
 		return id, nil
 	}
-	id.Pays = tenantName(user.Name, peer.UID)
+	id.DefaultTenant = tenantName(user.Name, peer.UID)
 	id.Owner = id.ID
 	if p.ByGroup {
 		group, err := people.GroupName(user.GID)
 		if err != nil {
 			return Identity{}, fmt.Errorf("the tenant of %s is their primary group, and %w", user.Name, err)
 		}
-		id.Pays = tenantName(group, user.GID)
+		id.DefaultTenant = tenantName(group, user.GID)
 		id.Owner = "gid " + strconv.FormatUint(uint64(user.GID), 10)
 	}
 	if id.Role == work.RoleTenant {
-		id.Tenant = id.Pays
+		id.Tenant = id.DefaultTenant
 	}
 	return id, nil
 }
 
-func (p People) isAdmin(peer Peer) bool {
+func (p LocalUsers) isAdmin(peer Peer) bool {
 	if p.Admins == "" || peer.Confined { // Otherwise a stolen tenant token could gain admin rights through a task.
 		return false
 	}

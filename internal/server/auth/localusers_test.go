@@ -21,7 +21,7 @@ func TestIdentify(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	uid, staff := uint32(n), auth.People{Admins: "sys"}
+	uid, staff := uint32(n), auth.LocalUsers{Admins: "sys"}
 	group, err := user.LookupGroup("sys")
 	if err != nil {
 		t.Skip(err)
@@ -33,21 +33,21 @@ func TestIdentify(t *testing.T) {
 	sys := uint32(g)
 	for _, x := range []struct {
 		what         string
-		people       auth.People
+		people       auth.LocalUsers
 		peer         auth.Peer
 		role         work.Role
 		tenant, pays string
 		refused      string
 	}{
 		{what: "a user", peer: auth.Peer{UID: uid, GID: 7, Groups: []uint32{8}}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
-		{what: "tenants by group", people: auth.People{ByGroup: true}, peer: auth.Peer{UID: uid, GID: 7}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
+		{what: "tenants by group", people: auth.LocalUsers{ByGroup: true}, peer: auth.Peer{UID: uid, GID: 7}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
 		{what: "root", peer: auth.Peer{}, role: work.RoleAdmin},
-		{what: "root on an unprivileged server", people: auth.People{Own: uid}, role: work.RoleAdmin},
-		{what: "the server's user", people: auth.People{Own: uid}, peer: auth.Peer{UID: uid}, role: work.RoleAdmin},
+		{what: "root on an unprivileged server", people: auth.LocalUsers{ServerUID: uid}, role: work.RoleAdmin},
+		{what: "the server's user", people: auth.LocalUsers{ServerUID: uid}, peer: auth.Peer{UID: uid}, role: work.RoleAdmin},
 		{what: "an admin by their groups", people: staff, peer: auth.Peer{UID: uid, Groups: []uint32{sys}}, role: work.RoleAdmin, pays: "daemon"},
 		{what: "an admin by their primary group", people: staff, peer: auth.Peer{UID: uid, GID: sys}, role: work.RoleAdmin, pays: "daemon"},
 		{what: "an admin's task that came by a token", people: staff, peer: auth.Peer{UID: uid, GID: sys, Confined: true}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
-		{what: "someone else, where the server is not root", people: auth.People{Own: 4242}, peer: auth.Peer{UID: uid}, refused: "cannot run tasks as other users"},
+		{what: "someone else, where the server is not root", people: auth.LocalUsers{ServerUID: 4242}, peer: auth.Peer{UID: uid}, refused: "cannot run tasks as other users"},
 		{what: "a number without a user", peer: auth.Peer{UID: 3123456}, refused: "no user with the number 3123456"},
 		{what: "a user of another container", peer: auth.Peer{UID: 65534}, refused: "cannot identify your user"},
 	} {
@@ -58,13 +58,13 @@ func TestIdentify(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || id.Role != x.role || id.Tenant != x.tenant || id.Pays != x.pays || id.Kind != auth.KindUser {
+		if err != nil || id.Role != x.role || id.Tenant != x.tenant || id.DefaultTenant != x.pays || id.Kind != auth.KindUser {
 			t.Errorf("%s: got %+v, %v", x.what, id, err)
 		}
 		if x.people.ByGroup != strings.HasPrefix(id.Owner, "gid ") {
 			t.Errorf("%s: the tenant's owner is %q", x.what, id.Owner)
 		}
-		if (x.people.Own != 0) != (id.User == nil) || id.User != nil && id.User.UID != x.peer.UID {
+		if (x.people.ServerUID != 0) != (id.User == nil) || id.User != nil && id.User.UID != x.peer.UID {
 			t.Errorf("%s: their tasks run as %+v", x.what, id.User)
 		}
 	}
@@ -72,7 +72,7 @@ func TestIdentify(t *testing.T) {
 
 func TestNoPeer(t *testing.T) {
 	for _, ctx := range []context.Context{t.Context(), auth.WithPeer(t.Context(), nil)} {
-		if id, ok, err := auth.ByPeer(ctx); ok || err != nil {
+		if id, ok, err := auth.PeerIdentity(ctx); ok || err != nil {
 			t.Errorf("got %+v, %t, %v", id, ok, err)
 		}
 	}

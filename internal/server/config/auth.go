@@ -17,8 +17,8 @@ type TLS struct {
 	Min      string `yaml:"min" default:"1.2" enum:"1.2,1.3" doc:"Minimum TLS version."`
 }
 
-// On reports whether TLS is configured.
-func (t TLS) On() bool { return t.Cert != "" || t.Key != "" }
+// Enabled reports whether TLS is configured.
+func (t TLS) Enabled() bool { return t.Cert != "" || t.Key != "" }
 
 // Auth configures the authentication methods other than gpupool's own tokens.
 type Auth struct {
@@ -59,19 +59,19 @@ type Certificates struct {
 
 // Limits are the API's rate and concurrency limits. 0 disables a limit.
 type Limits struct {
-	Calls  float64 `yaml:"calls_per_second" default:"500" range:"0..1000000" doc:"Rate limit per tenant or viewer token, so that a runaway script cannot starve others. Operators and admins are exempt. 0: no limit."`
-	Burst  int     `yaml:"burst" default:"1000" range:"1..1000000" doc:"Burst size of that rate limit."`
-	AtOnce int     `yaml:"open_calls" default:"256" range:"0..1000000" doc:"Concurrent requests per such token, including long polls and streams. 0: no limit."`
-	Asks   int     `yaml:"model_requests" default:"1000" range:"0..1000000" doc:"Concurrent model requests per tenant. 0: no limit."`
-	Tokens float64 `yaml:"model_tokens" default:"0" range:"0..1000000000" doc:"Prompt and completion tokens per tenant per minute. 0: no limit."`
-	Failed float64 `yaml:"unknown_per_minute" default:"120" range:"0..1000000" doc:"Rate limit for failed authentications per client address. Authenticated requests are never affected. 0: no limit."`
+	Calls         float64 `yaml:"calls_per_second" default:"500" range:"0..1000000" doc:"Rate limit per tenant or viewer token, so that a runaway script cannot starve others. Operators and admins are exempt. 0: no limit."`
+	Burst         int     `yaml:"burst" default:"1000" range:"1..1000000" doc:"Burst size of that rate limit."`
+	Concurrent    int     `yaml:"open_calls" default:"256" range:"0..1000000" doc:"Concurrent requests per such token, including long polls and streams. 0: no limit."`
+	ModelRequests int     `yaml:"model_requests" default:"1000" range:"0..1000000" doc:"Concurrent model requests per tenant. 0: no limit."`
+	Tokens        float64 `yaml:"model_tokens" default:"0" range:"0..1000000000" doc:"Prompt and completion tokens per tenant per minute. 0: no limit."`
+	Failed        float64 `yaml:"unknown_per_minute" default:"120" range:"0..1000000" doc:"Rate limit for failed authentications per client address. Authenticated requests are never affected. 0: no limit."`
 }
 
 // Audit configures the audit log.
 type Audit struct {
-	Keep  bool `yaml:"keep" default:"true" doc:"Write an audit log, under audit/ in the data directory."`
-	Size  Size `yaml:"file_size" default:"64MiB" range:"1MiB..1000GiB" doc:"File size at which the log is rotated."`
-	Files int  `yaml:"files" default:"30" range:"1..1000000" doc:"Rotated files to keep."`
+	Enabled bool `yaml:"keep" default:"true" doc:"Write an audit log, under audit/ in the data directory."`
+	Size    Size `yaml:"file_size" default:"64MiB" range:"1MiB..1000GiB" doc:"File size at which the log is rotated."`
+	Files   int  `yaml:"files" default:"30" range:"1..1000000" doc:"Rotated files to keep."`
 }
 
 // Tasks restricts tasks' directories, uploads and webhooks.
@@ -102,7 +102,7 @@ func (t TLS) check() error {
 	switch {
 	case (t.Cert == "") != (t.Key == ""):
 		return keyErrorf("server.tls", "expected cert and key, or neither")
-	case t.ClientCA != "" && !t.On():
+	case t.ClientCA != "" && !t.Enabled():
 		return keyErrorf("server.tls.client_ca", "client certificates need TLS: give cert and key too")
 	}
 	return nil

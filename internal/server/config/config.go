@@ -43,12 +43,12 @@ type Config struct {
 
 // Server configures the listeners and the data directory.
 type Server struct {
-	Listen string `yaml:"listen" default:"127.0.0.1:8470" doc:"Address of the API. The default is local only; other addresses need TLS, or insecure."`
-	Socket string `yaml:"socket" default:"" doc:"Unix socket for local users. Empty: /run/gpupool/gpupool.sock for the service and for root without --data; otherwise gpupool.sock in the data directory, which only the server's user can access."`
-	Data   string `yaml:"data" default:"" doc:"Data directory for the journal, tokens and logs. Empty: $GPUPOOL_DATA, else ~/.local/share/gpupool."`
-	Fake   string `yaml:"fake" default:"" doc:"Fake GPUs to serve, such as 8xH100-80GB or 2x8xA100-80GB. Empty: this machine's NVIDIA GPUs, or eight fake H100s if it has none."`
-	Runner string `yaml:"runner" default:"auto" enum:"auto,process,podman" doc:"auto: tasks with an image run in containers, others as processes. process: tasks with an image are rejected. podman: tasks without an image are rejected, unless podman.image is set."`
-	Keep   int    `yaml:"keep_ended" default:"10000" range:"1..10000000" doc:"Number of ended tasks to retain. The oldest are deleted first."`
+	Listen    string `yaml:"listen" default:"127.0.0.1:8470" doc:"Address of the API. The default is local only; other addresses need TLS, or insecure."`
+	Socket    string `yaml:"socket" default:"" doc:"Unix socket for local users. Empty: /run/gpupool/gpupool.sock for the service and for root without --data; otherwise gpupool.sock in the data directory, which only the server's user can access."`
+	Data      string `yaml:"data" default:"" doc:"Data directory for the journal, tokens and logs. Empty: $GPUPOOL_DATA, else ~/.local/share/gpupool."`
+	Fake      string `yaml:"fake" default:"" doc:"Fake GPUs to serve, such as 8xH100-80GB or 2x8xA100-80GB. Empty: this machine's NVIDIA GPUs, or eight fake H100s if it has none."`
+	Runner    string `yaml:"runner" default:"auto" enum:"auto,process,podman" doc:"auto: tasks with an image run in containers, others as processes. process: tasks with an image are rejected. podman: tasks without an image are rejected, unless podman.image is set."`
+	KeepEnded int    `yaml:"keep_ended" default:"10000" range:"1..10000000" doc:"Number of ended tasks to retain. The oldest are deleted first."`
 
 	TLS      TLS  `yaml:"tls" doc:"TLS for the API."`
 	Insecure bool `yaml:"insecure" default:"false" doc:"Allow remote clients without TLS. Tokens are then sent in clear text, unless a proxy terminates TLS."`
@@ -122,8 +122,8 @@ type ScaleOut struct {
 	Cooldown Duration `yaml:"cooldown" default:"10m" range:"10s..24h" doc:"Minimum interval between calls for one pool, to give machines time to start."`
 }
 
-// Any reports whether a hook is configured.
-func (s ScaleOut) Any() bool { return len(s.Command) > 0 || s.Webhook != "" }
+// Enabled reports whether a hook is configured.
+func (s ScaleOut) Enabled() bool { return len(s.Command) > 0 || s.Webhook != "" }
 
 // Allocation configures how tasks are given resources, started and stopped.
 type Allocation struct {

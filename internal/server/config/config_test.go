@@ -76,7 +76,7 @@ func TestDefaults(t *testing.T) {
 		{"allocation timeout", c.Allocation.Timeout, Duration(30 * time.Second)}, {"queue TTL", c.Queue.TTL, Duration(time.Hour)},
 		{"ask for more", c.Queue.AskForMore, 10}, {"back-pressure", c.Queue.BackPressure, Percent(0.8)},
 		{"queue capacity", c.Queue.Capacity, 1000}, {"shortest run", c.Queue.MinRuntime, Duration(10 * time.Minute)},
-		{"preemptions", c.Queue.Preemptions, 60}, {"scale-out cooldown", c.Queue.ScaleOut.Cooldown, Duration(10 * time.Minute)}, {"no hook", c.Queue.ScaleOut.Any(), false},
+		{"preemptions", c.Queue.Preemptions, 60}, {"scale-out cooldown", c.Queue.ScaleOut.Cooldown, Duration(10 * time.Minute)}, {"no hook", c.Queue.ScaleOut.Enabled(), false},
 		{"sharers", c.Sharing.Tasks, 4}, {"scan", c.Elastic.Scan, Duration(5 * time.Second)},
 		{"alert utilisation", c.Alerts.Utilisation, Percent(0.5)}, {"alert waiting", c.Alerts.Waiting, 5},
 		{"priority weight", c.Queue.PriorityWeight, 0.7}, {"agent CPU", c.Agent.CPU, Percent(0.05)}, {"agent memory", c.Agent.Memory, Size(100)},
@@ -190,7 +190,7 @@ pools:
 	book := work.BookingRules{Longest: 24 * time.Hour, Ahead: 14 * 24 * time.Hour, Open: 3, Wait: 15 * time.Minute}
 	want := []work.Pool{
 		{Name: "a", Mode: work.Dynamic, TTL: time.Hour, Weight: &none, BorrowFrom: []string{"b"}, ReserveGPUs: 1.5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
-		{Name: "b", Mode: work.Dynamic, TTL: time.Hour, Weight: &half, Capacity: 50, BackPressure: 0.6, AskAt: 5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
+		{Name: "b", Mode: work.Dynamic, TTL: time.Hour, Weight: &half, Capacity: 50, BackPressure: 0.6, BacklogThreshold: 5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
 	}
 	if got := c.WorkPools(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

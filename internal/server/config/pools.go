@@ -23,20 +23,20 @@ func (c Config) workPool(p Pool) work.Pool {
 	q := c.Queue
 	weight := valueOr(p.PriorityWeight, q.PriorityWeight)
 	out := work.Pool{
-		Name:           p.Name,
-		Hosts:          p.Hosts,
-		Mode:           work.PoolMode(p.Mode),
-		TTL:            time.Duration(q.TTL),
-		Weight:         &weight,
-		Capacity:       valueOr(p.Capacity, q.Capacity),
-		BackPressure:   float64(valueOr(p.BackPressure, q.BackPressure)),
-		AskAt:          valueOr(p.AskForMore, q.AskForMore),
-		BorrowFrom:     p.BorrowFrom,
-		Trust:          p.Trust,
-		ReserveGPUs:    p.ReserveGPUs,
-		LendGPUs:       p.LendGPUs,
-		MinRuntime:     time.Duration(q.MinRuntime),
-		PreemptPerHour: q.Preemptions,
+		Name:             p.Name,
+		Hosts:            p.Hosts,
+		Mode:             work.PoolMode(p.Mode),
+		TTL:              time.Duration(q.TTL),
+		Weight:           &weight,
+		Capacity:         valueOr(p.Capacity, q.Capacity),
+		BackPressure:     float64(valueOr(p.BackPressure, q.BackPressure)),
+		BacklogThreshold: valueOr(p.AskForMore, q.AskForMore),
+		BorrowFrom:       p.BorrowFrom,
+		Trust:            p.Trust,
+		ReserveGPUs:      p.ReserveGPUs,
+		LendGPUs:         p.LendGPUs,
+		MinRuntime:       time.Duration(q.MinRuntime),
+		PreemptPerHour:   q.Preemptions,
 	}
 	out.PreemptLower = valueOr(p.PreemptLower, q.PreemptLower)
 	out.HostShare = float64(c.Allocation.HostShare)
@@ -61,7 +61,7 @@ func (c Config) workPool(p Pool) work.Pool {
 	if c.Kubernetes.Serve { // The cluster partitions its GPUs, and rejecting a pod would not remove it.
 		out.AsCut = true
 		out.Capacity = 0
-		out.AskAt = 0
+		out.BacklogThreshold = 0
 	}
 	if p.TTL != 0 {
 		out.TTL = time.Duration(max(p.TTL, 0))
@@ -69,7 +69,7 @@ func (c Config) workPool(p Pool) work.Pool {
 	out.Elastic = c.Elastic.workElastic()
 	out.Elastic.Smallest = milliGPUs(c.Allocation.Smallest)
 	out.Elastic.Largest = milliGPUs(c.Allocation.Largest)
-	if q.ScaleOut.Any() {
+	if q.ScaleOut.Enabled() {
 		out.ScaleOutEvery = time.Duration(q.ScaleOut.Cooldown)
 	}
 	return out

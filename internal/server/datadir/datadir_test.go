@@ -66,19 +66,19 @@ func TestFind(t *testing.T) {
 		t.Errorf("a directory that was never used: %v", err)
 	}
 	want := Server{URL: "https://127.0.0.1:1", PID: 7, Socket: "/data/gpupool.sock"}
-	lock, err := Tell(data, want)
+	lock, err := Advertise(data, want)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want.Host, err = os.Hostname(); err != nil {
 		t.Fatal(err)
 	}
-	want.Runs = true
+	want.Running = true
 	if got, err := Find(data); got != want {
 		t.Errorf("found %+v, %v", got, err)
 	}
 	_ = lock.Close()
-	want.Runs = false
+	want.Running = false
 	if got, err := Find(data); got != want {
 		t.Errorf("found %+v, %v, after its end", got, err)
 	}
@@ -93,7 +93,7 @@ func TestFind(t *testing.T) {
 func TestSocketPath(t *testing.T) {
 	for runtimeDir, want := range map[string]string{"/run/x": "/run/x/gpupool.sock", "relative": "/data/gpupool.sock"} {
 		t.Setenv("RUNTIME_DIRECTORY", runtimeDir)
-		if got := SocketOf("/data", true); got != want {
+		if got := SocketPath("/data", true); got != want {
 			t.Errorf("RUNTIME_DIRECTORY=%s: got %s, want %s", runtimeDir, got, want)
 		}
 	}

@@ -19,12 +19,12 @@ type Server struct {
 	CA     string `json:"ca,omitempty"`     // path of the certificate that is served at URL
 	Name   string `json:"name,omitempty"`   // server name in that certificate
 
-	Runs bool `json:"-"` // the server is running on this machine
+	Running bool `json:"-"` // the server is running on this machine
 }
 
-// Tell writes server.json, and holds its lock until the returned file is closed. It does not use fsutil, because
+// Advertise writes server.json, and holds its lock until the returned file is closed. It does not use fsutil, because
 // the file must be locked before it is renamed into place.
-func Tell(data string, s Server) (*os.File, error) {
+func Advertise(data string, s Server) (*os.File, error) {
 	f, err := os.CreateTemp(data, "."+ServerFile+"-*") // mode 0600
 	if err != nil {
 		return nil, err
@@ -57,6 +57,6 @@ func Find(data string) (s Server, err error) {
 		return s, fmt.Errorf("%s does not contain the server's address: restart the server, or give --server", f.Name())
 	}
 	host, _ := os.Hostname() // On error, the server counts as not running.
-	s.Runs = s.Host == host && errors.Is(syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
+	s.Running = s.Host == host && errors.Is(syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
 	return s, nil
 }

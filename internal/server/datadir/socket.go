@@ -15,18 +15,18 @@ import (
 
 // The file name of the server's Unix socket, and its system-wide path, which only root can create.
 const (
-	Socket   = "gpupool.sock"
-	Everyone = "/run/gpupool/" + Socket
+	Socket       = "gpupool.sock"
+	SystemSocket = "/run/gpupool/" + Socket
 )
 
-// SocketOf returns the default socket path. That is in systemd's runtime directory if there is one, the
+// SocketPath returns the default socket path. That is in systemd's runtime directory if there is one, the
 // system-wide path for root without an explicit data directory, and otherwise in the private data directory.
-func SocketOf(data string, explicitData bool) string {
+func SocketPath(data string, explicitData bool) string {
 	if run := os.Getenv("RUNTIME_DIRECTORY"); run != "" && filepath.IsAbs(run) {
 		return filepath.Join(run, Socket)
 	}
 	if os.Geteuid() == 0 && !explicitData && runtime.GOOS == "linux" {
-		return Everyone
+		return SystemSocket
 	}
 	return filepath.Join(cmp.Or(data, "."), Socket)
 }

@@ -104,7 +104,7 @@ func describeReservation(f engine.Reserved) string {
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Guess {
 		text += ", free about " + formatMinute(f.At)
 	}
-	if from := append(append([]work.TaskID{}, f.Victims...), f.Givers...); len(from) > 0 {
+	if from := append(append([]work.TaskID{}, f.Victims...), f.OtherVictims...); len(from) > 0 {
 		ids := strings.Trim(fmt.Sprint(from), "[]")
 		text += "; preempting task " + strings.ReplaceAll(ids, " ", ", ")
 	}
@@ -168,7 +168,7 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("booking %d is not in use", f.ID)
 	case engine.BookingOver:
 		return fmt.Sprintf("booking %d has ended: %s", f.ID, f.Why)
-	case engine.AskedForMore:
+	case engine.ScaleOutRequested:
 		return fmt.Sprintf("pool %s requested more GPUs: %d queued tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
 	case engine.ModeSet:
 		return describeMode(f)
@@ -262,8 +262,8 @@ func describeHealth(f engine.GPUChanged) string {
 	}
 	if s := f.Driver; s != nil {
 		text += fmt.Sprintf(" (%s, by driver %s)", s.Do, s.By)
-		if s.Mend != "" {
-			text += "; to fix it: " + s.Mend
+		if s.Remedy != "" {
+			text += "; to fix it: " + s.Remedy
 		}
 	}
 	return text

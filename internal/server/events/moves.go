@@ -13,7 +13,7 @@ import (
 // describeMove describes a fact about parking, resizing or changing a task, or returns "".
 func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
-	case engine.Judged:
+	case engine.UseClassified:
 		return Use(f.Use)
 	case engine.Suspending:
 		return withReason("is being suspended", f.Reason)

@@ -221,12 +221,12 @@ func (l *Loop) dispatch(ctx context.Context, out Batch) {
 	for _, w := range out.Commands {
 		l.sendCommand(ctx, w)
 	}
-	if out.Unsaved != nil {
-		l.cfg.Log.Warn("cannot store a snapshot; the journal grows until a retry succeeds", "err", out.Unsaved)
+	if out.SnapshotErr != nil {
+		l.cfg.Log.Warn("cannot store a snapshot; the journal grows until a retry succeeds", "err", out.SnapshotErr)
 	}
 	for _, f := range out.Facts {
 		switch x := f.(type) {
-		case engine.AskedForMore:
+		case engine.ScaleOutRequested:
 			l.scaleOut(ctx, x)
 		case engine.ModeSet:
 			if x.By == engine.ByGuard {

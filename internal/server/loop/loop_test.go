@@ -346,8 +346,8 @@ func TestDriverFaults(t *testing.T) {
 		{"a carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
 		{"a carve stops half way", func(w *world) { w.driver.HalfCarves(1) }, nil, 1},
 		{"a free stops half way", func(w *world) { w.driver.HalfFrees(2) }, nil, 0},
-		{"the driver hangs", func(w *world) { w.driver.Slow(-1) }, func(w *world) { w.driver.Slow(0) }, 1},
-		{"the driver is slow", func(w *world) { w.driver.Slow(3 * time.Second) }, nil, 0},
+		{"the driver hangs", func(w *world) { w.driver.SetDelay(-1) }, func(w *world) { w.driver.SetDelay(0) }, 1},
+		{"the driver is slow", func(w *world) { w.driver.SetDelay(3 * time.Second) }, nil, 0},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -552,7 +552,7 @@ func TestSiteReportsDoNotPileUp(t *testing.T) {
 		defer close(h.done)
 		go func() {
 			for range 100 {
-				siteReporter{h, ctx, "fake"}.Saw(driver.Inventory{})
+				siteReporter{h, ctx, "fake"}.ReportInventory(driver.Inventory{})
 			}
 		}()
 		synctest.Wait()

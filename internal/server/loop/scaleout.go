@@ -9,11 +9,11 @@ import (
 // ScaleOut requests more GPUs from an external autoscaler, given the number of queued tasks and the GPUs that they
 // need. New GPUs join through the site's inventory. Errors are only logged.
 type ScaleOut interface {
-	Ask(ctx context.Context, pool string, waiting int, gpus float64) error
+	Request(ctx context.Context, pool string, waiting int, gpus float64) error
 }
 
 // scaleOut calls the hook in the background. Each pool has at most one call in flight.
-func (l *Loop) scaleOut(ctx context.Context, f engine.AskedForMore) {
+func (l *Loop) scaleOut(ctx context.Context, f engine.ScaleOutRequested) {
 	log := l.cfg.Log.With("pool", f.Pool, "waiting", f.Waiting, "gpus", f.GPUs)
 	if l.cfg.ScaleOut == nil {
 		return
@@ -23,7 +23,7 @@ func (l *Loop) scaleOut(ctx context.Context, f engine.AskedForMore) {
 		return
 	}
 	l.background.Go(func() {
-		err := l.cfg.ScaleOut.Ask(ctx, f.Pool, f.Waiting, f.GPUs)
+		err := l.cfg.ScaleOut.Request(ctx, f.Pool, f.Waiting, f.GPUs)
 		l.scaling.Delete(f.Pool)
 		if err != nil {
 			log.Error("the scale-out hook failed", "err", err)

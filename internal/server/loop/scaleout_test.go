@@ -17,7 +17,7 @@ type hook struct {
 	gate  chan struct{}
 }
 
-func (h *hook) Ask(ctx context.Context, pool string, _ int, gpus float64) error {
+func (h *hook) Request(ctx context.Context, pool string, _ int, gpus float64) error {
 	if gpus <= 0 {
 		return errors.New("asked for nothing")
 	}
@@ -38,7 +38,7 @@ func TestScaleOut(t *testing.T) {
 		w.cfg.ScaleOut = h
 		l := w.start()
 		l.setUp()
-		pool := work.Pool{Name: "p", Mode: work.Dynamic, AskAt: 1, ScaleOutEvery: time.Minute}
+		pool := work.Pool{Name: "p", Mode: work.Dynamic, BacklogThreshold: 1, ScaleOutEvery: time.Minute}
 		if _, err := l.Apply(t.Context(), engine.SetPools{Pools: []work.Pool{pool}}); err != nil {
 			t.Fatal(err)
 		}

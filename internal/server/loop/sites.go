@@ -77,11 +77,11 @@ var (
 	_ site.ActivityReports = siteReporter{}
 )
 
-// Saw implements site.Reports.
-func (r siteReporter) Saw(inv driver.Inventory) { r.applyReport(Inventory(r.site, inv)) }
+// ReportInventory implements site.Reports.
+func (r siteReporter) ReportInventory(inv driver.Inventory) { r.applyReport(Inventory(r.site, inv)) }
 
-// Used implements site.Reports.
-func (r siteReporter) Used(samples []driver.Sample, since time.Duration) {
+// ReportUsage implements site.Reports.
+func (r siteReporter) ReportUsage(samples []driver.Sample, since time.Duration) {
 	r.loop.samples.Store(r.site, samples)
 	r.loop.state.SetSamples(r.loop.latestSamples())
 	r.loop.viewStale.Store(true)
@@ -99,8 +99,8 @@ func (r siteReporter) Active(o work.Owner, waiting string) {
 	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, Waiting: waiting})
 }
 
-// Runs implements site.Reports.
-func (r siteReporter) Runs(owners []work.Owner) {
+// ReportPrograms implements site.Reports.
+func (r siteReporter) ReportPrograms(owners []work.Owner) {
 	r.loop.post(r.ctx, engine.ProcessesSeen{Site: r.site, Owners: owners})
 }
 
@@ -122,7 +122,7 @@ func (r siteReporter) Failed(w work.Want, err error) {
 		return
 	}
 	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", w.Do, "owner", w.Owner.String(), "err", err)
-	if errors.Is(err, freeze.ErrElsewhere) {
+	if errors.Is(err, freeze.ErrCannotMove) {
 		r.loop.post(r.ctx, engine.ResumeRefused{Owner: w.Owner, Err: validUTF8(err.Error())})
 		return
 	}
@@ -160,9 +160,9 @@ func usageEvent(samples []driver.Sample, took time.Duration) engine.Usage {
 
 // Inventory converts a site's inventory to an event.
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
-	ev := engine.Inventory{Driver: site, Part: inv.Part, Away: inv.Away, Models: inv.Models, Hosts: inv.Hosts}
+	ev := engine.Inventory{Driver: site, Part: inv.Partial, Away: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts {
-		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Do, Why: validUTF8(v.Why), Mend: validUTF8(v.Mend)})
+		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Action, Why: validUTF8(v.Why), Remedy: validUTF8(v.Remedy)})
 	}
 	for _, f := range inv.Faults {
 		ev.Faults = append(ev.Faults, engine.Fault{
@@ -170,7 +170,7 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 			At:    work.TimeOf(f.At),
 			Owner: f.Owner,
 			Code:  validUTF8(f.Code),
-			What:  validUTF8(f.What),
+			What:  validUTF8(f.Description),
 		})
 	}
 	for _, p := range inv.Parts {

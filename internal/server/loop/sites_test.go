@@ -58,7 +58,7 @@ func TestFailureReports(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	reporter := siteReporter{l, ctx, "a"}
-	reporter.Failed(command, freeze.ErrElsewhere)
+	reporter.Failed(command, freeze.ErrCannotMove)
 	if _, ok := (<-l.inbox).ev.(engine.ResumeRefused); !ok {
 		t.Error("a refused resume was reported as an ordinary failure")
 	}

@@ -81,13 +81,13 @@ func (a *AsyncWatcher) Drain() {
 
 // Commit is the durable result of a batch of events.
 type Commit struct {
-	At      work.Time
-	Events  []Event // the facts, in order
-	Refused []Refusal
-	Asked   int           // the number of events in the batch
-	Stepped time.Duration // time spent in the engine
-	Stored  time.Duration // time spent in the journal; 0 if there were no facts
-	Unsaved error         // the error of a failed snapshot
+	At          work.Time
+	Events      []Event // the facts, in order
+	Refused     []Refusal
+	Requests    int           // the number of events in the batch
+	StepTime    time.Duration // time spent in the engine
+	StoreTime   time.Duration // time spent in the journal; 0 if there were no facts
+	SnapshotErr error         // the error of a failed snapshot
 }
 
 // Refusal is an event that the engine rejected.
@@ -104,7 +104,7 @@ func (l *Loop) notifyWatcher(at work.Time, batch []request, out Batch, events []
 	if l.cfg.Watch == nil {
 		return
 	}
-	c := Commit{At: at, Events: events, Asked: len(batch), Stepped: out.Stepped, Stored: out.Stored, Unsaved: out.Unsaved}
+	c := Commit{At: at, Events: events, Requests: len(batch), StepTime: out.StepTime, StoreTime: out.StoreTime, SnapshotErr: out.SnapshotErr}
 	for i, r := range out.Replies {
 		if r.Err != nil {
 			c.Refused = append(c.Refused, Refusal{batch[i].ev, r.Err})

@@ -35,7 +35,7 @@ func (l *recordingWatcher) Commit(c Commit) {
 		l.gap = l.gap || l.last != 0 && e.Seq != l.last+1
 		l.last = e.Seq
 	}
-	if c.Unsaved != nil {
+	if c.SnapshotErr != nil {
 		l.unsaved++
 	}
 	for _, r := range c.Refused {
@@ -62,7 +62,7 @@ func (l *recordingWatcher) count() int {
 func TestWatcher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, heard := newWorld(t, "2xH100-80GB"), &recordingWatcher{}
-		w.cfg.Watch, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{Every: time.Hour})
+		w.cfg.Watch, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{PollInterval: time.Hour})
 		l := w.start()
 		for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a", LimitGPUs: 3}}} {
 			if _, err := l.Apply(t.Context(), ev); err != nil {

@@ -16,7 +16,7 @@ import (
 // use. Loop drives it in real time, and the simulators in virtual time.
 type Writer struct {
 	Engine        *engine.Engine
-	Books         *accounting.Books  // usage accounting; included in snapshots
+	Books         *accounting.Ledger // usage accounting; included in snapshots
 	Rollouts      rollout.Controller // included in snapshots
 	journal       journal.Journal    // nil stores nothing
 	snapshotEvery int
@@ -42,16 +42,16 @@ type Batch struct {
 	Commands []work.Want
 	Replies  []Reply // one for each event, in order
 
-	Stepped, Stored time.Duration // time spent in the engine and in the journal
+	StepTime, StoreTime time.Duration // time spent in the engine and in the journal
 
-	// Unsaved is the error of a failed snapshot. No facts are lost, and the snapshot is retried.
-	Unsaved error
+	// SnapshotErr is the error of a failed snapshot. No facts are lost, and the snapshot is retried.
+	SnapshotErr error
 }
 
 // NewWriter returns a writer with an empty engine and no journal.
 func NewWriter(cfg engine.Config) *Writer {
 	e := engine.New(cfg)
-	return &Writer{Engine: e, Books: accounting.Follow(e)}
+	return &Writer{Engine: e, Books: accounting.NewLedger(e)}
 }
 
 // Recover returns a writer with the state stored in a journal. It writes a snapshot every snapshotEvery facts, or
@@ -120,15 +120,15 @@ func (w *Writer) NextDeadline() (work.Time, bool) {
 func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) (Batch, error) {
 	start := w.clock()
 	b := w.Decide(now, evs...)
-	b.Unsaved = w.snapshotResult(false)
+	b.SnapshotErr = w.snapshotResult(false)
 	decided := w.clock()
 	if err := w.store(ctx, b.Facts); err != nil {
 		return Batch{}, err
 	}
-	b.Stepped = decided.Sub(start)
-	b.Stored = w.clock().Sub(decided)
+	b.StepTime = decided.Sub(start)
+	b.StoreTime = w.clock().Sub(decided)
 	if len(b.Facts) == 0 {
-		b.Stored = 0
+		b.StoreTime = 0
 	}
 	return *b, nil
 }
@@ -142,7 +142,7 @@ func (w *Writer) Decide(now work.Time, evs ...engine.Event) *Batch {
 	b.Replies = b.Replies[:0]
 	for _, ev := range evs {
 		b.Replies = append(b.Replies, w.handle(now, ev))
-		for _, fall := range w.Books.Falls() {
+		for _, fall := range w.Books.Fallbacks() {
 			w.handle(now, fall)
 		}
 	}
@@ -224,7 +224,7 @@ func (w *Writer) store(ctx context.Context, facts []engine.Fact) error {
 			return err
 		}
 		if !w.realTime {
-			w.batch.Unsaved = w.snapshotResult(true)
+			w.batch.SnapshotErr = w.snapshotResult(true)
 		}
 	}
 	return nil

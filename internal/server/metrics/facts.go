@@ -19,14 +19,14 @@ func (m *Metrics) Commit(c loop.Commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.committed = max(m.committed, c.At)
-	if c.Asked > 0 {
-		m.vecs.step.WithLabelValues().Observe(c.Stepped.Seconds() / float64(c.Asked))
+	if c.Requests > 0 {
+		m.vecs.step.WithLabelValues().Observe(c.StepTime.Seconds() / float64(c.Requests))
 	}
-	if c.Stored > 0 {
-		m.vecs.journal.WithLabelValues().Observe(c.Stored.Seconds())
+	if c.StoreTime > 0 {
+		m.vecs.journal.WithLabelValues().Observe(c.StoreTime.Seconds())
 	}
-	if c.Unsaved != nil {
-		m.vecs.unsaved.Inc()
+	if c.SnapshotErr != nil {
+		m.vecs.snapshotFailures.Inc()
 	}
 	for _, r := range c.Refused {
 		if submit, is := r.Event.(engine.Submit); is {
@@ -84,8 +84,8 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		}
 	case engine.Faulted:
 		v.faults.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU), f.Code).Inc()
-	case engine.AskedForMore:
-		v.asked.WithLabelValues(f.Pool).Inc()
+	case engine.ScaleOutRequested:
+		v.scaleOuts.WithLabelValues(f.Pool).Inc()
 	case engine.ModeSet:
 		v.modeChanges.WithLabelValues(f.Pool, string(f.Mode)).Inc()
 		if f.By == engine.ByGuard {
@@ -99,7 +99,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 func (m *Metrics) initPool(pool string) {
 	m.vecs.fallbacks.WithLabelValues(pool)
 	m.vecs.freeRetries.WithLabelValues(pool)
-	m.vecs.asked.WithLabelValues(pool)
+	m.vecs.scaleOuts.WithLabelValues(pool)
 	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResize, work.MoveRestart, work.MoveAway} {
 		m.vecs.moveFailed.WithLabelValues(pool, string(move))
 		m.vecs.moveDropped.WithLabelValues(pool, string(move))
@@ -134,7 +134,7 @@ func (m *Metrics) poolOfGPU(n int) string {
 func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	v, t := &m.vecs, c.Task
 	pool := t.Spec.Pool
-	tenant := m.tenants.name(t.Spec.Tenant)
+	tenant := m.tenants.value(t.Spec.Tenant)
 	if t.Lease != c.Was.Lease || t.Spec != c.Was.Spec {
 		m.addStatic(&c.Was, -1, c.At)
 		m.addStatic(t, 1, c.At)

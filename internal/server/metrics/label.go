@@ -7,18 +7,18 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// bounded caps a label's cardinality: the first values are kept, and all later ones become "other". Values are
+// labelLimiter caps a label's cardinality: the first values are kept, and all later ones become "other". Values are
 // never evicted, so a counter never moves to another series.
-type bounded struct {
-	most  int
+type labelLimiter struct {
+	limit int
 	known map[string]bool
 }
 
-func (b *bounded) name(s string) string {
+func (b *labelLimiter) value(s string) string {
 	switch {
 	case b.known[s]:
 		return s
-	case len(b.known) >= b.most:
+	case len(b.known) >= b.limit:
 		return other
 	case b.known == nil:
 		b.known = map[string]bool{}

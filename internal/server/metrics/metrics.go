@@ -47,15 +47,15 @@ type Metrics struct {
 	defs     []Def
 	vecs     vecs
 	state    stateDescs
-	role     role
-	models   *models
+	role     roleMetrics
+	models   *modelMetrics
 
 	dropped atomic.Pointer[func() uint64] // counts dropped spans; nil without tracing
 
 	tasks *lifecycle.Tracker // its lock comes before mu
 
 	mu      sync.Mutex // guards the fields below
-	tenants bounded
+	tenants labelLimiter
 	view    *loop.View
 	gpuTime integrals
 	gpus    gpuCache
@@ -73,7 +73,7 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	o.GPUs = cmp.Or(o.GPUs, DefaultGPUs)
 	m := &Metrics{
 		opts: o, registry: prometheus.NewRegistry(), own: prometheus.NewRegistry(), tasks: tasks,
-		tenants: bounded{most: o.Tenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
+		tenants: labelLimiter{limit: o.Tenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
 	}
 	tasks.Observe(m.countFact)
 	m.vecs = m.newVecs()
@@ -112,7 +112,7 @@ func (m *Metrics) Seed(v *loop.View) {
 		clear(m.pools)
 		clear(m.suspectUntil)
 		for _, t := range v.Tenants {
-			m.tenants.name(t.Name)
+			m.tenants.value(t.Name)
 		}
 		for _, p := range v.Pools {
 			m.initPool(p.Name)

@@ -73,13 +73,13 @@ func TestFollower(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	w.submit(spec(0, "8"))
 	w.show(0)
-	w.m.Role(false, 3, time.Second)
+	w.m.SetRole(false, 3, time.Second)
 	w.has("gpupool_leader 0", "gpupool_journal_behind_records 3")
 	got := w.read().scrape(t, "")
 	if shared := regexp.MustCompile(`(?m)^gpupool_.*(pool|tenant|kind|host)=.*`).FindString(got); shared != "" || !strings.Contains(got, "process_cpu_seconds_total") {
 		t.Errorf("a server that follows shows %q in\n%s", shared, got)
 	}
-	w.m.Role(true, 0, 0)
+	w.m.SetRole(true, 0, 0)
 	w.has("gpupool_leader 1", `gpupool_queue_tasks{pool="p0",priority="normal"} 0`)
 }
 
@@ -101,7 +101,7 @@ func TestUnsaved(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	w.show(0)
 	w.has(`gpupool_journal_snapshot_failures_total 0`)
-	w.f.Commit(loop.Commit{At: w.now, Unsaved: errors.New("no room")})
+	w.f.Commit(loop.Commit{At: w.now, SnapshotErr: errors.New("no room")})
 	w.has(`gpupool_journal_snapshot_failures_total 1`)
 }
 
@@ -151,8 +151,8 @@ func TestCarveFails(t *testing.T) {
 	id := w.submit(spec(0, "1"))
 	w.tell(engine.CarveFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "no"})
 	w.show(0)
-	w.tell(engine.JudgeGPU{GPU: 0, Do: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
-	w.tell(engine.JudgeGPU{GPU: 0, By: "ann"})
+	w.tell(engine.SetGPUVerdict{GPU: 0, Do: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
+	w.tell(engine.SetGPUVerdict{GPU: 0, By: "ann"})
 	w.has(`gpupool_carves_failed_total{model="H100-80GB",pool="p0"} 1`, `gpupool_tasks_requeued_total{pool="p0",reason="carve_failed"} 1`, `gpupool_gpus{model="H100-80GB",pool="p0",state="suspect"} 1`)
 }
 
@@ -168,7 +168,7 @@ func TestHealth(t *testing.T) {
 	}
 	see()
 	see() // the same fault
-	w.tell(engine.JudgeGPU{GPU: 1, Do: gpu.VerdictCordon, By: "ann"})
+	w.tell(engine.SetGPUVerdict{GPU: 1, Do: gpu.VerdictCordon, By: "ann"})
 	see(engine.Verdict{ID: w.e.GPUs()[2].ID, Do: gpu.VerdictDrain, Why: "XID 48"}, engine.Verdict{ID: w.e.GPUs()[1].ID, Do: gpu.VerdictCordon, Why: "XID 63"})
 	w.show(0)
 	of := func(by, verdict string) string {
@@ -199,7 +199,7 @@ func TestModes(t *testing.T) {
 // Tenants and GPUs beyond the label limits are aggregated, and totals are preserved.
 func TestBounds(t *testing.T) {
 	w := newWorld(t, 16, 16, 5)
-	w.m.opts.GPUs, w.m.tenants.most = 3, 2
+	w.m.opts.GPUs, w.m.tenants.limit = 3, 2
 	for i := range 5 {
 		w.submit(spec(i, "1"))
 	}

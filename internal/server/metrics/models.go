@@ -7,21 +7,21 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// models holds the metrics of the model gateway.
-type models struct {
+// modelMetrics holds the metrics of the model gateway.
+type modelMetrics struct {
 	requests, good, tokens, seconds *prometheus.CounterVec
 	ttft, interToken                *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus *prometheus.GaugeVec
 	waiting, switches               prometheus.Gauge
 
-	names bounded // limits the model label; guarded by Metrics.mu
+	names labelLimiter // limits the model label; guarded by Metrics.mu
 }
 
-func (m *Metrics) newModels() *models {
+func (m *Metrics) newModels() *modelMetrics {
 	wait := []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}
 	gap := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
-	return &models{
-		names:      bounded{most: m.opts.Tenants},
+	return &modelMetrics{
+		names:      labelLimiter{limit: m.opts.Tenants},
 		requests:   m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
 		good:       m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
 		tokens:     m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
@@ -41,8 +41,8 @@ func (m *Metrics) newModels() *models {
 func (m *Metrics) Answered(u openai.Usage) {
 	x := m.models
 	m.mu.Lock()
-	tenant := m.tenants.name(u.Tenant)
-	model := x.names.name(u.Model)
+	tenant := m.tenants.value(u.Tenant)
+	model := x.names.value(u.Model)
 	m.mu.Unlock()
 	result := "ok"
 	switch {
@@ -80,7 +80,7 @@ func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
 	for name, x := range all { // order: sums, and a series for each
 		states[x.State]++
 		waiting += x.Waiting
-		if x.Cache != nil && m.models.names.name(name) == name {
+		if x.Cache != nil && m.models.names.value(name) == name {
 			m.models.kvUse.WithLabelValues(name).Set(x.Cache.KVUse)
 			m.models.prefixHits.WithLabelValues(name).Set(x.Cache.PrefixHits)
 		}

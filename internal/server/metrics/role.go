@@ -6,13 +6,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// role holds the high-availability gauges.
-type role struct {
+// roleMetrics holds the high-availability gauges.
+type roleMetrics struct {
 	leader, records, seconds prometheus.Gauge
 }
 
-func (m *Metrics) newRole() role {
-	r := role{
+func (m *Metrics) newRole() roleMetrics {
+	r := roleMetrics{
 		leader:  m.gauge("gpupool_leader", "1 if this server is the leader, 0 if it is a follower. A single server is always the leader.").WithLabelValues(),
 		records: m.gauge("gpupool_journal_behind_records", "Replication lag of this server, in journal records; 0 on the leader.").WithLabelValues(),
 		seconds: m.gauge("gpupool_journal_behind_seconds", "Time since this server was last known to be caught up; 0 on the leader.").WithLabelValues(),
@@ -21,8 +21,8 @@ func (m *Metrics) newRole() role {
 	return r
 }
 
-// Role records whether this server is the leader and, for a follower, its replication lag.
-func (m *Metrics) Role(isLeader bool, lagRecords uint64, lag time.Duration) {
+// SetRole records whether this server is the leader and, for a follower, its replication lag.
+func (m *Metrics) SetRole(isLeader bool, lagRecords uint64, lag time.Duration) {
 	m.follows.Store(!isLeader)
 	m.role.leader.Set(map[bool]float64{true: 1}[isLeader])
 	m.role.records.Set(float64(lagRecords))

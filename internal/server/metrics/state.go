@@ -119,9 +119,9 @@ func (m *Metrics) collectPools(s sink) {
 		s.gauge(m.state.lent, float64(d.Milli)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.lentSeconds, float64(d.GPUMs)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.loans, float64(d.Loans), d.Lender, d.Borrower)
-		s.counter(m.state.called, float64(d.Called), d.Lender, d.Borrower)
-		s.counter(m.state.returned, d.Took.Seconds(), d.Lender, d.Borrower)
-		s.gauge(m.state.longest, d.Longest.Seconds(), d.Lender, d.Borrower)
+		s.counter(m.state.called, float64(d.Reclaims), d.Lender, d.Borrower)
+		s.counter(m.state.returned, d.ReclaimTime.Seconds(), d.Lender, d.Borrower)
+		s.gauge(m.state.longest, d.MaxReclaimTime.Seconds(), d.Lender, d.Borrower)
 	}
 }
 
@@ -150,7 +150,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 		case t.Waiting():
 			length[l]++
 			oldest[l] = max(oldest[l], now.Sub(t.EligibleSince()))
-			byTenant[m.tenants.name(t.Spec.Tenant)]++
+			byTenant[m.tenants.value(t.Spec.Tenant)]++
 		}
 	}
 	for _, x := range m.view.Expiring {
@@ -174,7 +174,7 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 	type sums struct{ held, limit, guarantee float64 }
 	all := map[string]*sums{}
 	for _, t := range m.view.Tenants {
-		name := m.tenants.name(t.Name)
+		name := m.tenants.value(t.Name)
 		x := all[name]
 		if x == nil {
 			x = &sums{}
@@ -237,7 +237,7 @@ type integrals struct {
 }
 
 // upTo adds a view's allocations for the time since the last call.
-func (g *integrals) upTo(v *loop.View, now work.Time, names *bounded) {
+func (g *integrals) upTo(v *loop.View, now work.Time, names *labelLimiter) {
 	if g.at == 0 { // The time before the server's start is not counted.
 		g.byPool = map[string]float64{}
 		g.byTenant = map[string]float64{}
@@ -249,7 +249,7 @@ func (g *integrals) upTo(v *loop.View, now work.Time, names *bounded) {
 		g.byPool[v.Hosts[x.Host].Pool] += d * float64(x.Milli) / 1000
 	}
 	for _, t := range v.Tenants {
-		g.byTenant[names.name(t.Name)] += d * float64(t.HeldMilli) / 1000
+		g.byTenant[names.value(t.Name)] += d * float64(t.HeldMilli) / 1000
 	}
 	g.at = max(g.at, now)
 }

@@ -10,12 +10,12 @@ type vecs struct {
 	wait, start, run, carve, move                *prometheus.HistogramVec
 	carveFailed, faults, moveFailed, freeRetries *prometheus.CounterVec
 	moveDropped                                  *prometheus.CounterVec
-	modeChanges, fallbacks, asked                *prometheus.CounterVec
+	modeChanges, fallbacks, scaleOuts            *prometheus.CounterVec
 	facts                                        *prometheus.CounterVec
 	step, journal                                *prometheus.HistogramVec
 	driverCalls                                  *prometheus.HistogramVec
 	driverErrors                                 *prometheus.CounterVec
-	unsaved                                      prometheus.Counter
+	snapshotFailures                             prometheus.Counter
 }
 
 func (m *Metrics) newVecs() vecs {
@@ -48,13 +48,13 @@ func (m *Metrics) newVecs() vecs {
 
 		modeChanges: m.counter("gpupool_pool_mode_changes_total", "Runtime changes of a pool's mode, by the new mode.", "pool", "mode"),
 		fallbacks:   m.counter("gpupool_pool_fallbacks_total", "Automatic fallbacks to static mode since the server started.", "pool"),
-		asked:       m.counter("gpupool_pool_scaleouts_total", "Scale-out requests for more GPUs.", "pool"),
+		scaleOuts:   m.counter("gpupool_pool_scaleouts_total", "Scale-out requests for more GPUs.", "pool"),
 
 		facts:   m.counter("gpupool_facts_total", "Committed journal records, by kind.", "kind"),
 		step:    m.histogram(quick, "gpupool_engine_step_seconds", "Scheduler time per event, averaged over each commit."),
 		journal: m.histogram(quick, "gpupool_journal_commit_seconds", "Journal commit latency."),
 
-		unsaved: m.counter("gpupool_journal_snapshot_failures_total", "Snapshots that could not be stored. The journal grows, and start-up slows, until one succeeds.").WithLabelValues(),
+		snapshotFailures: m.counter("gpupool_journal_snapshot_failures_total", "Snapshots that could not be stored. The journal grows, and start-up slows, until one succeeds.").WithLabelValues(),
 
 		driverCalls:  m.histogram(short, "gpupool_driver_call_seconds", "Duration of successful driver calls.", "driver", "op"),
 		driverErrors: m.counter("gpupool_driver_errors_total", "Failed driver calls, by error code.", "driver", "op", "code"),

@@ -24,7 +24,7 @@ import (
 type world struct {
 	t     testing.TB
 	m     *Metrics
-	books *accounting.Books
+	books *accounting.Ledger
 	f     *loop.AsyncWatcher // delivers to m
 	cfg   engine.Config
 	e     *engine.Engine
@@ -44,7 +44,7 @@ func newWorld(t testing.TB, gpus, perPool, tenants int) *world {
 		}
 	}
 	w := &world{t: t, m: New(Options{Version: "test"}, lifecycle.NewTracker()), cfg: cfg, e: engine.New(cfg), now: work.TimeOf(time.Now().Add(-time.Hour))}
-	w.f, w.books = loop.NewAsyncWatcher(w.m, w.m.tasks), accounting.Follow(w.e)
+	w.f, w.books = loop.NewAsyncWatcher(w.m, w.m.tasks), accounting.NewLedger(w.e)
 	var pools []work.Pool
 	inv := engine.Inventory{Driver: "fake"}
 	for h := range gpus / 8 {
@@ -76,7 +76,7 @@ func (w *world) read() *Metrics {
 func (w *world) do(ev engine.Event) (work.TaskID, error) {
 	w.t.Helper()
 	out := w.e.Step(w.now, ev)
-	c := loop.Commit{At: w.e.Now(), Asked: 1, Stepped: time.Microsecond, Stored: time.Millisecond}
+	c := loop.Commit{At: w.e.Now(), Requests: 1, StepTime: time.Microsecond, StoreTime: time.Millisecond}
 	for _, f := range out.Facts {
 		w.seq++
 		c.Events = append(c.Events, loop.Event{Seq: w.seq, At: c.At, Fact: f, Task: engine.TaskOf(f)})

@@ -46,7 +46,7 @@ type ledger struct {
 // record.
 func (b *ledger) day(now time.Time) *apitype.ModelSavings {
 	if today := now.UTC().Format(time.DateOnly); len(b.Days) == 0 || b.Days[len(b.Days)-1].Day < today {
-		b.Days = appendBounded(b.Days, apitype.ModelSavings{Day: today}, accounting.Keep)
+		b.Days = appendBounded(b.Days, apitype.ModelSavings{Day: today}, accounting.RetentionDays)
 	}
 	b.changed = true
 	return &b.Days[len(b.Days)-1]

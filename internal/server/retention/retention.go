@@ -64,9 +64,9 @@ type tenantLogs struct {
 	bytes int64
 }
 
-// Relieve deletes the logs of ended tasks while the disk is nearly full. It always picks the oldest log of the
+// FreeDiskSpace deletes the logs of ended tasks while the disk is nearly full. It always picks the oldest log of the
 // tenant with the most log data.
-func (f *Files) Relieve() (err error) {
+func (f *Files) FreeDiskSpace() (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	began := time.Now()

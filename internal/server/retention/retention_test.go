@@ -47,7 +47,7 @@ func TestRelieve(t *testing.T) {
 	for shortMiB, want := range map[int]string{0: "12345", 1: "1245", 11: "125", 64: "2"} {
 		f := stored(t, small, Task{Tenant: "large"}, large, large, large)
 		f.Free = func() int64 { return MinFree + int64(50-10*len(holders(f.Run, "log-0"))-shortMiB)<<20 }
-		if err := f.Relieve(); err != nil || holders(f.Run, "log-0") != want || holders(f.Work, "checkpoint") != "12345" {
+		if err := f.FreeDiskSpace(); err != nil || holders(f.Run, "log-0") != want || holders(f.Work, "checkpoint") != "12345" {
 			t.Errorf("%d MiB short: tasks %s have logs, %v; want %s, and all checkpoints", shortMiB, holders(f.Run, "log-0"), err, want)
 		}
 	}

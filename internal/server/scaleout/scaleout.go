@@ -37,8 +37,8 @@ type Hook struct {
 	Timeout time.Duration // for both together; default 30 s
 }
 
-// Ask runs the command and then calls the webhook. It returns the errors of both.
-func (h Hook) Ask(ctx context.Context, pool string, waiting int, gpus float64) error {
+// Request runs the command and then calls the webhook. It returns the errors of both.
+func (h Hook) Request(ctx context.Context, pool string, waiting int, gpus float64) error {
 	timeout := cmp.Or(h.Timeout, defaultTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("it took longer than %s", timeout))
 	defer cancel()

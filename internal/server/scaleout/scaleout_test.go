@@ -17,7 +17,7 @@ import (
 func TestCommand(t *testing.T) {
 	out := filepath.Join(t.TempDir(), "out")
 	h := Hook{Command: []string{"sh", "-c", `echo "$GPUPOOL_POOL $GPUPOOL_WAITING $GPUPOOL_GPUS" > "$1"`, "sh", out}}
-	if err := h.Ask(t.Context(), "main", 12, 3.5); err != nil {
+	if err := h.Request(t.Context(), "main", 12, 3.5); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(out); err != nil || string(got) != "main 12 3.5\n" {
@@ -34,7 +34,7 @@ func TestCommandFails(t *testing.T) {
 		{[]string{"/no/such/program"}, "no such file"},
 		{[]string{"sh", "-c", "kill -9 $$"}, "killed"},
 	} {
-		err := Hook{Command: x.command}.Ask(t.Context(), "main", 1, 1)
+		err := Hook{Command: x.command}.Request(t.Context(), "main", 1, 1)
 		if err == nil || !strings.Contains(err.Error(), x.want) {
 			t.Errorf("%q: got %v, want %q", x.command, err, x.want)
 		}
@@ -47,7 +47,7 @@ func TestCommandTimeout(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "alive")
 	h := Hook{Command: []string{"sh", "-c", `mkfifo "$1"; sleep 600 > "$1" & exec sleep 600 > "$1"`, "sh", fifo}, Timeout: 15 * time.Second}
 	ended := make(chan error, 1)
-	go func() { ended <- h.Ask(t.Context(), "main", 1, 1) }()
+	go func() { ended <- h.Request(t.Context(), "main", 1, 1) }()
 	var alive *os.File
 	for alive == nil {
 		select {
@@ -79,13 +79,13 @@ func TestWebhook(t *testing.T) {
 		}
 	}))
 	defer srv.Close()
-	if err := (Hook{Webhook: srv.URL + "/ok"}).Ask(t.Context(), "main", 12, 3.5); err != nil {
+	if err := (Hook{Webhook: srv.URL + "/ok"}).Request(t.Context(), "main", 12, 3.5); err != nil {
 		t.Fatal(err)
 	}
 	if method != "POST" || kind != "application/json" || body != `{"gpus":3.5,"pool":"main","waiting":12}` {
 		t.Errorf("the webhook got %s %s %s", method, kind, body)
 	}
-	err := Hook{Webhook: srv.URL + "/full?key=secret"}.Ask(t.Context(), "main", 1, 1)
+	err := Hook{Webhook: srv.URL + "/full?key=secret"}.Request(t.Context(), "main", 1, 1)
 	if err == nil || !strings.Contains(err.Error(), "409") || !strings.Contains(err.Error(), "no quota") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v, want the status and the body, without the address", err)
 	}
@@ -97,7 +97,7 @@ func TestWebhookTimeout(t *testing.T) {
 		<-r.Context().Done()
 	}))
 	defer hang.Close()
-	err := Hook{Webhook: hang.URL + "?key=secret", Timeout: 50 * time.Millisecond}.Ask(t.Context(), "main", 1, 1)
+	err := Hook{Webhook: hang.URL + "?key=secret", Timeout: 50 * time.Millisecond}.Request(t.Context(), "main", 1, 1)
 	if err == nil || !strings.Contains(err.Error(), "longer than 50ms") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v, want that it took too long, without the address", err)
 	}
@@ -107,7 +107,7 @@ func TestWebhookTimeout(t *testing.T) {
 func TestWebhookErrorOmitsURL(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
 	defer srv.Close()
-	err := Hook{Webhook: srv.URL + "/secret?key=secret"}.Ask(t.Context(), "main", 1, 1)
+	err := Hook{Webhook: srv.URL + "/secret?key=secret"}.Request(t.Context(), "main", 1, 1)
 	if got := fmt.Sprint(err); !strings.Contains(got, srv.Listener.Addr().String()) || strings.Contains(got, "secret") {
 		t.Errorf("got %s, want an error with only the host", got)
 	}
@@ -115,7 +115,7 @@ func TestWebhookErrorOmitsURL(t *testing.T) {
 
 func TestCommandOutputIsTruncated(t *testing.T) {
 	end := strings.Repeat("x", maxOutput)
-	err := Hook{Command: []string{"sh", "-c", "printf start" + end + "; exit 1"}}.Ask(t.Context(), "main", 1, 1)
+	err := Hook{Command: []string{"sh", "-c", "printf start" + end + "; exit 1"}}.Request(t.Context(), "main", 1, 1)
 	if got := fmt.Sprint(err); got != "command sh: exit status 1; output: "+end {
 		t.Errorf("got %.60s (%d bytes)", got, len(got))
 	}

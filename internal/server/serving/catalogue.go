@@ -43,7 +43,7 @@ func (s *Serving) all() []stored {
 	c := &s.catalogue
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	served := s.Host.Served()
+	served := s.Loop.Served()
 	same := len(served) == len(c.stored)
 	for i := 0; same && i < len(served); i++ {
 		same = bytes.Equal(served[i].Model, c.stored[i].raw)
@@ -70,7 +70,7 @@ func (s *Serving) all() []stored {
 // describeAll describes the usable models, and returns an error for each of the others. It does not wait for
 // files.
 func (s *Serving) describeAll(all []stored) (models []*described, unusable map[string]error) {
-	c, fleet := &s.catalogue, s.Host.Fleet()
+	c, fleet := &s.catalogue, s.Loop.Fleet()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pass++

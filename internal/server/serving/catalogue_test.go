@@ -47,16 +47,16 @@ func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
 	remote.Command[2] = "example/not-downloaded"
 	for what, c := range map[string]struct {
 		spec   apitype.ModelSpec
-		lesson endpoint.Lesson
+		lesson endpoint.LearnedMemory
 		want   []string // nil is any
 	}{
-		"a small model":           {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.Lesson{}, nil},
-		"28 GiB of weights":       {vllmModel(t, "m", modelfiletest.Qwen14B()), endpoint.Lesson{}, []string{"L40S", "H100"}},
-		"a long context":          {vllmModel(t, "m", modelfiletest.Qwen14B(), "--max-model-len", "128K"), endpoint.Lesson{}, []string{"H100"}},
-		"a KV cache it asked for": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.Lesson{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
-		"an unknown size":         {remote, endpoint.Lesson{}, []string{"H100"}},
-		"any command":             {opaque, endpoint.Lesson{}, nil},
-		"one that ran out":        {opaque, endpoint.Lesson{TooSmallMiB: 23034}, []string{"L40S", "H100"}},
+		"a small model":           {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{}, nil},
+		"28 GiB of weights":       {vllmModel(t, "m", modelfiletest.Qwen14B()), endpoint.LearnedMemory{}, []string{"L40S", "H100"}},
+		"a long context":          {vllmModel(t, "m", modelfiletest.Qwen14B(), "--max-model-len", "128K"), endpoint.LearnedMemory{}, []string{"H100"}},
+		"a KV cache it asked for": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
+		"an unknown size":         {remote, endpoint.LearnedMemory{}, []string{"H100"}},
+		"any command":             {opaque, endpoint.LearnedMemory{}, nil},
+		"one that ran out":        {opaque, endpoint.LearnedMemory{TooSmallMiB: 23034}, []string{"L40S", "H100"}},
 	} {
 		must(t, s.Put(t.Context(), c.spec, nil))
 		d := *s.described("m")
@@ -71,7 +71,7 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	o := host(t)
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
-	s.described("m").Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
+	s.described("m").Learn(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
 	s.storeLesson(t.Context(), <-s.lessons)
 
 	s = New(o)
@@ -79,15 +79,15 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	if d.Memory.MinKVMiB != 20<<10 || d.Memory.BusyTokens != 200_000 || !strings.Contains(lessonText(d.lesson), "a KV cache of 20.0 GiB") {
 		t.Errorf("after a restart: got %+v", d.Memory)
 	}
-	if d.Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.lessons) > 0 {
+	if d.Learn(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.lessons) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
 	}
-	if d.Learn(endpoint.Lesson{BusyTokens: 50_000}); len(s.lessons) == 0 {
+	if d.Learn(endpoint.LearnedMemory{BusyTokens: 50_000}); len(s.lessons) == 0 {
 		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
 	must(t, s.Put(t.Context(), spec, nil))
-	if got := s.described("m").lesson; got != (endpoint.Lesson{}) {
+	if got := s.described("m").lesson; got != (endpoint.LearnedMemory{}) {
 		t.Errorf("with another command: got %+v", got)
 	}
 }
@@ -100,7 +100,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 		return dir
 	}
 	o.Machine.DataDir = dataDir("shared")
-	_, err := o.Host.Apply(t.Context(), engine.SetServed{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
+	_, err := o.Loop.Apply(t.Context(), engine.SetServed{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
 	must(t, err)
 	s := New(o)
 	must(t, s.applyConfigured(t.Context()))
@@ -135,7 +135,7 @@ func TestAddingAModelDescribesNoOther(t *testing.T) {
 func TestFilesThatHangDelayOnlyTheirModel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reader, thaw := newFileReader(func() {}), make(chan struct{})
-		var hung *reading
+		var hung *fileRead
 		for i := range 20 {
 			hung = reader.get(fmt.Sprint(i), func() files { <-thaw; return files{} })
 		}

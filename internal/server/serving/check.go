@@ -110,8 +110,8 @@ func (s *Serving) checkDefinition(p proposal, name string, adapters bool) error 
 		}
 	}
 	spec := s.pool.spec(m.Class)
-	spec.Pool = s.Host.PoolOrFirst(spec.Pool)
-	return s.Host.CheckFeasible(&spec)
+	spec.Pool = s.Loop.PoolOrFirst(spec.Pool)
+	return s.Loop.CheckFeasible(&spec)
 }
 
 // checkAdapters refuses a model that no longer suits its adapters, or that has an alias which would be

@@ -23,7 +23,7 @@ func (s *Serving) Warnings() (warnings []string) {
 
 // coldStarts explains why a pool's models cannot all keep their engines, even with all its GPUs.
 func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) {
-	milli, _, haveMiB := s.Host.Capacity(pool)
+	milli, _, haveMiB := s.Loop.Capacity(pool)
 	gpus := int64(milli / 1000)
 	var hostMiB, engines, leastFreeMiB int64
 	var awakeGPUs float64

@@ -29,12 +29,12 @@ type described struct {
 	user    *work.User // of its engines, or of its base's; nil is the default
 	kind    engine.Kind
 	options engine.Options
-	lesson  endpoint.Lesson
+	lesson  endpoint.LearnedMemory
 	largest device // the largest GPU or slice that its workers can get
 
 	files    files
 	filesKey string
-	reading  *reading // nil if the files cannot be read here
+	reading  *fileRead // nil if the files cannot be read here
 }
 
 func digest(parts ...any) string {

@@ -28,8 +28,8 @@ func (f files) fault() error {
 	return f.err
 }
 
-// reading is a background read of a model's files.
-type reading struct {
+// fileRead is a background read of a model's files.
+type fileRead struct {
 	read func() files
 
 	began time.Time
@@ -38,7 +38,7 @@ type reading struct {
 }
 
 // result returns the files without waiting.
-func (r *reading) result() files {
+func (r *fileRead) result() files {
 	select {
 	case <-r.done:
 		return r.files
@@ -48,7 +48,7 @@ func (r *reading) result() files {
 }
 
 // wait reports whether the reading ended before ctx.
-func (r *reading) wait(ctx context.Context) bool {
+func (r *fileRead) wait(ctx context.Context) bool {
 	select {
 	case <-r.done:
 		return true
@@ -64,16 +64,16 @@ type fileReader struct {
 	slots chan struct{}
 
 	mu  sync.Mutex
-	all map[string]*reading // by name and revision
+	all map[string]*fileRead // by name and revision
 }
 
 // newFileReader reads only a few models at a time, because damaged headers can take 200 MiB.
 func newFileReader(ended func()) *fileReader {
-	return &fileReader{ended: ended, all: map[string]*reading{}, slots: make(chan struct{}, 4)}
+	return &fileReader{ended: ended, all: map[string]*fileRead{}, slots: make(chan struct{}, 4)}
 }
 
 // get returns the reading of a key, and starts it if there is none.
-func (c *fileReader) get(key string, read func() files) *reading {
+func (c *fileReader) get(key string, read func() files) *fileRead {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.all[key] == nil {
@@ -82,8 +82,8 @@ func (c *fileReader) get(key string, read func() files) *reading {
 	return c.all[key]
 }
 
-func (c *fileReader) start(key string, read func() files) *reading {
-	r := &reading{read: read, began: time.Now(), done: make(chan struct{})}
+func (c *fileReader) start(key string, read func() files) *fileRead {
+	r := &fileRead{read: read, began: time.Now(), done: make(chan struct{})}
 	go func() {
 		c.slots <- struct{}{}
 		free := sync.OnceFunc(func() { <-c.slots })
@@ -101,8 +101,8 @@ func (c *fileReader) start(key string, read func() files) *reading {
 	return r
 }
 
-// again refreshes a cache entry, and blocks until that is done. The old entry is served meanwhile.
-func (c *fileReader) again(key string, old *reading) {
+// refresh refreshes a cache entry, and blocks until that is done. The old entry is served meanwhile.
+func (c *fileReader) refresh(key string, old *fileRead) {
 	r := c.start(key, old.read)
 	<-r.done
 	c.mu.Lock()
@@ -112,7 +112,7 @@ func (c *fileReader) again(key string, old *reading) {
 	}
 }
 
-func (c *fileReader) current(key string) *reading {
+func (c *fileReader) current(key string) *fileRead {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.all[key]
@@ -123,7 +123,7 @@ func (c *fileReader) keepOnly(inUse func(name, key string) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	recent := time.Now().Add(-2 * filesTimeout)
-	maps.DeleteFunc(c.all, func(key string, r *reading) bool {
+	maps.DeleteFunc(c.all, func(key string, r *fileRead) bool {
 		name, _, _ := strings.Cut(key, "\x00")
 		return r.began.Before(recent) && !inUse(name, key)
 	})

@@ -22,7 +22,7 @@ type device struct {
 
 // devices lists the kinds that a class's workers can get, smallest first.
 func (s *Serving) devices(c endpoint.Class) (all []device) {
-	for _, m := range s.Host.CandidateModels(c.Pool, c.Request) {
+	for _, m := range s.Loop.CandidateModels(c.Pool, c.Request) {
 		all = append(all, device{m.Key, m.MemoryMiB, sliceOf(m, c.Request)})
 	}
 	slices.SortFunc(all, func(a, b device) int { return cmp.Or(cmp.Compare(a.sliceMiB, b.sliceMiB), cmp.Compare(a.name, b.name)) })
@@ -58,10 +58,10 @@ func (d *described) chooseGPUs(all []device) {
 
 // sliceOf is the memory that a request gets of one GPU of a model.
 func sliceOf(m gpu.Model, r work.Request) int64 {
-	if !r.IsPart() {
+	if !r.IsFractional() {
 		return m.MemoryMiB
 	}
-	switch fits := r.FitPart(m); {
+	switch fits := r.FractionalFits(m); {
 	case len(fits) == 0:
 		return 0
 	case fits[0].Profile < 0:

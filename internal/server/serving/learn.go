@@ -10,12 +10,12 @@ import (
 
 // learned is the stored form of the memory figures that a model's engines have reported.
 type learned struct {
-	endpoint.Lesson
+	endpoint.LearnedMemory
 	For string `json:"for"` // a digest of the command and the other settings for which they are valid
 }
 
-// lessonOf is a pending update of one model's figures.
-type lessonOf struct {
+// memoryUpdate is a pending update of one model's figures.
+type memoryUpdate struct {
 	model string
 	learned
 }
@@ -49,11 +49,11 @@ func (s *Serving) applyLearned(d *described) {
 	if l := d.stored.Learned; l != nil && l.For == known.For {
 		known = *l
 	}
-	d.lesson = known.Lesson
-	d.Learn = func(l endpoint.Lesson) {
+	d.lesson = known.LearnedMemory
+	d.Learn = func(l endpoint.LearnedMemory) {
 		if next := (learned{l, known.For}); known.with(next) != known {
 			select {
-			case s.lessons <- lessonOf{d.Name, next}:
+			case s.lessons <- memoryUpdate{d.Name, next}:
 			default: // The engine's next report repeats it.
 			}
 		}
@@ -61,7 +61,7 @@ func (s *Serving) applyLearned(d *described) {
 }
 
 // storeLesson writes a lesson into its model's record.
-func (s *Serving) storeLesson(ctx context.Context, l lessonOf) {
+func (s *Serving) storeLesson(ctx context.Context, l memoryUpdate) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	old := named(s.all(), l.model)
@@ -81,7 +81,7 @@ func (s *Serving) storeLesson(ctx context.Context, l lessonOf) {
 }
 
 // lessonText formats the learned figures for users, or returns "" if there are none.
-func lessonText(l endpoint.Lesson) string {
+func lessonText(l endpoint.LearnedMemory) string {
 	var parts []string
 	for _, part := range []struct {
 		mib    int64

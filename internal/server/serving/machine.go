@@ -19,8 +19,8 @@ import (
 
 // Machine is the configuration of the host on which engines run.
 type Machine struct {
-	DefaultUser   *people.Person // of the tenant's tasks; nil is the server's own user
-	DefaultImage  string         // for tasks without an image
+	DefaultUser   *people.Account // of the tenant's tasks; nil is the server's own user
+	DefaultImage  string          // for tasks without an image
 	Secrets       secrets.Store
 	SwitchesUsers bool // a worker outside a container may be root, and run each engine as its own user
 
@@ -64,7 +64,7 @@ func (m Machine) managedHome(u *work.User) string {
 
 // share generalises a class that names an engine's Unix user, so that as many models as possible share its
 // workers. It also returns the user as which those workers must start the engine; nil is the worker's own.
-func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Person) {
+func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Account) {
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
 	}
@@ -72,9 +72,9 @@ func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Perso
 		return c, nil
 	}
 	if u := o.Machine.userOf(c.User); u != nil {
-		runAs = &people.Person{User: *u, Home: o.Machine.managedHome(u)}
+		runAs = &people.Account{User: *u, Home: o.Machine.managedHome(u)}
 	}
-	if !c.Request.IsPart() { // MPS serves one user at a time, so the driver must know whose a fraction is.
+	if !c.Request.IsFractional() { // MPS serves one user at a time, so the driver must know whose a fraction is.
 		c.User, c.AnyUser = nil, true
 	}
 	return c, runAs
@@ -146,7 +146,7 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 func (s *Serving) checkStart(ctx context.Context, d *described) error {
 	_, err := d.SecretEnv()
 	if err == nil && d.Base == "" {
-		err = cmp.Or(checkCommand(d), s.Programs.Refuses(containerOf(d.Class)), s.checkPaths(ctx, d))
+		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
 	}
 	if err != nil {
 		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)

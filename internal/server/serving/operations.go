@@ -142,7 +142,7 @@ func (p *pool) recentWorkers() (ids []runner.ID) {
 		}
 	}
 	limit := len(ids) + endedWorkers
-	for _, t := range p.o.Host.RecentTasks(Tenant, tasksScanned) {
+	for _, t := range p.o.Loop.RecentTasks(Tenant, tasksScanned) {
 		if len(ids) < limit && isWorker(t.Spec) && t.State.Terminal() {
 			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Attempt})
 		}

@@ -41,10 +41,10 @@ func newPool(o Options) *pool { return &pool{o: o, changed: make(chan struct{})}
 // follow watches facts until ctx ends. It calls models when the model definitions or the available GPU models may
 // have changed.
 func (p *pool) follow(ctx context.Context, models func()) {
-	_ = p.o.Host.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only on shutdown.
+	_ = p.o.Loop.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only on shutdown.
 		switch f := ev.Fact.(type) {
 		case nil:
-			p.find()
+			p.resync()
 			models()
 		case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
 			models()
@@ -54,26 +54,26 @@ func (p *pool) follow(ctx context.Context, models func()) {
 			}
 		default:
 			if ev.Tenant == Tenant {
-				p.note(func() {})
+				p.update(func() {})
 			}
 		}
 		return false, nil
 	})
 }
 
-// find rebuilds the list of workers from the state.
-func (p *pool) find() {
+// resync rebuilds the list of workers from the state.
+func (p *pool) resync() {
 	var ids []work.TaskID
-	for _, t := range slices.Backward(p.o.Host.RecentTasks(Tenant, math.MaxInt)) {
+	for _, t := range slices.Backward(p.o.Loop.RecentTasks(Tenant, math.MaxInt)) {
 		if isWorker(t.Spec) && !t.State.Terminal() {
 			ids = append(ids, t.ID)
 		}
 	}
-	p.note(func() { p.ids = ids })
+	p.update(func() { p.ids = ids })
 }
 
-// note calls f under the lock, and wakes the goroutines that wait for a change.
-func (p *pool) note(f func()) {
+// update calls f under the lock, and wakes the goroutines that wait for a change.
+func (p *pool) update(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f()
@@ -83,7 +83,7 @@ func (p *pool) note(f func()) {
 
 // add tracks a worker, unless it is tracked already.
 func (p *pool) add(id work.TaskID) {
-	p.note(func() {
+	p.update(func() {
 		if !slices.Contains(p.ids, id) {
 			p.ids = append(p.ids, id)
 		}
@@ -95,7 +95,7 @@ func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := work.TimeOf(time.Now())
-	workers := p.o.Host.Workers(p.ids)
+	workers := p.o.Loop.Workers(p.ids)
 	p.ids = nil
 	for _, w := range workers {
 		if w.State.Terminal() && (w.State != work.Failed || now.Sub(w.Ended) > time.Hour) {
@@ -178,7 +178,7 @@ func containerOf(c endpoint.Class) work.Container {
 
 // Submit implements endpoint.Pool.
 func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
-	id, err := p.o.Host.Apply(ctx, engine.Submit{Spec: p.spec(c)})
+	id, err := p.o.Loop.Apply(ctx, engine.Submit{Spec: p.spec(c)})
 	if err == nil {
 		p.add(id)
 	}
@@ -187,19 +187,19 @@ func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
 
 // Cancel implements endpoint.Pool.
 func (p *pool) Cancel(ctx context.Context, id work.TaskID) error {
-	_, err := p.o.Host.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
+	_, err := p.o.Loop.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
 	return err
 }
 
 // Starts implements endpoint.Pool.
 func (p *pool) Starts(id work.TaskID) work.Time {
-	if spec := p.o.Host.Status(id).Spec; spec != nil {
-		return p.o.Host.Starts(spec.Pool)[id].Likely
+	if spec := p.o.Loop.Status(id).Spec; spec != nil {
+		return p.o.Loop.Starts(spec.Pool)[id].Likely
 	}
 	return 0
 }
 
 // wanted is endpoint.Options.Wanted.
 func (p *pool) wanted(idle []work.TaskID) (worker, task work.TaskID) {
-	return p.o.Host.WorkerToRelease(Tenant, idle)
+	return p.o.Loop.WorkerToRelease(Tenant, idle)
 }

@@ -39,7 +39,7 @@ func TestWhichUsersShareWorkers(t *testing.T) {
 }
 
 func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
-	p := newPool(Options{Machine: Machine{SwitchesUsers: true, DefaultUser: &people.Person{User: work.User{UID: 54321}}}})
+	p := newPool(Options{Machine: Machine{SwitchesUsers: true, DefaultUser: &people.Account{User: work.User{UID: 54321}}}})
 	class, _ := p.o.share(endpoint.Class{Pool: "p", Request: work.Request{GPUs: 1}})
 	var task endpoint.Task
 	for old, uid := range map[string]uint32{
@@ -99,9 +99,9 @@ func TestRunningWorker(t *testing.T) {
 
 		worker, _ := s.pool.wanted([]work.TaskID{1})
 		unittest.Equal(t, "released with an empty queue", worker, 0)
-		_, err := s.Host.Apply(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
+		_, err := s.Loop.Apply(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
 		must(t, err)
-		queued, err := s.Host.Apply(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
+		queued, err := s.Loop.Apply(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
 		must(t, err)
 		worker, task := s.pool.wanted([]work.TaskID{99, 1})
 		unittest.Equal(t, "worker and task", []work.TaskID{worker, task}, []work.TaskID{1, queued})

@@ -31,7 +31,7 @@ const owner = "the endpoint for models"
 
 // Options configure a Serving.
 type Options struct {
-	Host      *loop.Loop
+	Loop      *loop.Loop
 	Programs  site.Programs
 	Worker    []string            // command of a worker
 	Pool      string              // the default pool of models
@@ -64,7 +64,7 @@ type Serving struct {
 	files     *fileReader
 	reread    sync.Map      // models whose files were read again after their download
 	reload    chan struct{} // triggers load
-	lessons   chan lessonOf
+	lessons   chan memoryUpdate
 
 	loading sync.Mutex
 	loaded  []*described     // as the endpoint has them; nil until it has any set
@@ -74,7 +74,7 @@ type Serving struct {
 // New returns a model endpoint. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
 	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.Usage, o.Log), seal: openSeal(o.Machine.DataDir, o.Log),
-		ownUser: ownUser(), reload: make(chan struct{}, 1), lessons: make(chan lessonOf, 256)}
+		ownUser: ownUser(), reload: make(chan struct{}, 1), lessons: make(chan memoryUpdate, 256)}
 	s.catalogue.described = map[string]*cached{}
 	s.files = newFileReader(s.loadSoon)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
@@ -148,7 +148,7 @@ func (s *Serving) awaitFiles(ctx context.Context) {
 // Close saves the usage totals and the GPU hours. Call it after the last request has ended.
 func (s *Serving) Close() {
 	s.History.Save(s.Log)
-	s.usage.keep()
+	s.usage.flush()
 	s.usage.close()
 }
 
@@ -157,7 +157,7 @@ func (s *Serving) load() {
 	s.loading.Lock()
 	defer s.loading.Unlock()
 	all, unusable := s.describeAll(s.all())
-	if s.Host.Err() != nil { // The state was discarded. Serving no models would stop their engines.
+	if s.Loop.Err() != nil { // The state was discarded. Serving no models would stop their engines.
 		return
 	}
 	for name, err := range unusable {
@@ -197,7 +197,7 @@ func (s *Serving) downloaded(name string) {
 	}
 	go func() {
 		if d := s.propose(nil, s.all()).models[name]; d != nil && d.reading != nil {
-			s.files.again(d.filesKey, d.reading)
+			s.files.refresh(d.filesKey, d.reading)
 			s.loadSoon()
 		}
 	}()

@@ -50,7 +50,7 @@ func host(t testing.TB) Options {
 		h.Inspect(func(e *engine.Engine) { joined = len(e.Cluster().Candidates("main", work.Request{GPUs: 1})) > 0 })
 		return joined, nil
 	}))
-	return Options{Host: h, Programs: runs, Log: log}
+	return Options{Loop: h, Programs: runs, Log: log}
 }
 
 // Configured models can be renamed, and can swap aliases.

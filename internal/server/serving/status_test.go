@@ -97,7 +97,7 @@ func TestFineTunesFormAFamily(t *testing.T) {
 
 func TestWhereEnginesRun(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	s.Machine.DefaultUser = &people.Person{User: work.User{Name: "engines", UID: 54321}}
+	s.Machine.DefaultUser = &people.Account{User: work.User{Name: "engines", UID: 54321}}
 	unittest.Equal(t, "UID", s.Where("", nil).UID, 54321)
 	unittest.Equal(t, "user", s.Models("", true)[0].RunsAs, "engines")
 	s.Remote = true

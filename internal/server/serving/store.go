@@ -175,13 +175,13 @@ func (s *Serving) save(ctx context.Context, k stored) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.Host.Apply(ctx, engine.SetServed{Name: k.Name, Model: b})
+	_, err = s.Loop.Apply(ctx, engine.SetServed{Name: k.Name, Model: b})
 	return err
 }
 
 // EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
 func (s *Serving) EnsureTenant(ctx context.Context) error {
-	t, exists := s.Host.Auth().Tenants[Tenant]
+	t, exists := s.Loop.Auth().Tenants[Tenant]
 	if !exists {
 		t = work.Tenant{Name: Tenant, Source: work.FromServer}
 	}
@@ -193,7 +193,7 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): remove that tenant, or assign tenants by group (auth.users.tenant)", Tenant, t.Owner)
 	}
 	t.Owner = owner
-	_, err := s.Host.Apply(ctx, engine.SetTenant{Tenant: t})
+	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
@@ -214,7 +214,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 }
 
 func (s *Serving) forget(ctx context.Context, name string) error {
-	_, err := s.Host.Apply(ctx, engine.SetServed{Name: name})
+	_, err := s.Loop.Apply(ctx, engine.SetServed{Name: name})
 	if err == nil {
 		s.usage.forget(name)
 	}

@@ -130,9 +130,9 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	for _, l := range []endpoint.Lesson{{MeasuredMiB: 500}, {MaxKVMiB: 10, TooSmallMiB: 900}} {
-		s.storeLesson(t.Context(), lessonOf{"removed", learned{Lesson: l}})
-		s.storeLesson(t.Context(), lessonOf{"m", learned{Lesson: l}})
+	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, TooSmallMiB: 900}} {
+		s.storeLesson(t.Context(), memoryUpdate{"removed", learned{LearnedMemory: l}})
+		s.storeLesson(t.Context(), memoryUpdate{"m", learned{LearnedMemory: l}})
 	}
-	unittest.Equal(t, "stored", s.all()[0].Learned.Lesson, endpoint.Lesson{MeasuredMiB: 500, TooSmallMiB: 900})
+	unittest.Equal(t, "stored", s.all()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, TooSmallMiB: 900})
 }

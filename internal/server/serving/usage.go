@@ -96,12 +96,12 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 func (u *usage) scheduleFlush() {
 	if !u.dirty {
 		u.dirty = true
-		time.AfterFunc(flushDelay, u.keep)
+		time.AfterFunc(flushDelay, u.flush)
 	}
 }
 
-// keep writes unsaved changes to the file, and retries later if that fails.
-func (u *usage) keep() {
+// flush writes unsaved changes to the file, and retries later if that fails.
+func (u *usage) flush() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if !u.dirty || u.file == "" {
@@ -170,7 +170,7 @@ func (s *Serving) FoldUsage(gone func(key string) bool) {
 }
 
 // FlushUsage writes the usage totals to their file now, for a backup.
-func (s *Serving) FlushUsage() { s.usage.keep() }
+func (s *Serving) FlushUsage() { s.usage.flush() }
 
 // UsageByKey lists the use of each model by each key, sorted by tenant, key and model.
 func (s *Serving) UsageByKey() []apitype.KeyUsage {

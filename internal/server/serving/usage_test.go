@@ -20,7 +20,7 @@ func TestUsageSurvivesRestart(t *testing.T) {
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 3, Tokens: 4})
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Error: "unavailable"})
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "bob"})
-	u.keep()
+	u.flush()
 	u = readUsage(file, log)
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 1, Tokens: 1})
 	if got := u.of("m", "ann"); len(got) != 1 || got[0].Requests != 3 || got[0].Failed != 1 || got[0].Prompt != 4 || got[0].Answer != 5 {
@@ -35,7 +35,7 @@ func TestUsageSurvivesRestart(t *testing.T) {
 		}
 		u = readUsage(file, log)
 		u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann"})
-		u.keep()
+		u.flush()
 		if b, err := os.ReadFile(file); err != nil || string(b) != broken || len(u.of("m", "")) != 1 {
 			t.Errorf("%q became %q (%v)", broken, b, err)
 		}
@@ -52,7 +52,7 @@ func TestUsageByKeyOutlivesReleasesAndModels(t *testing.T) {
 		u.add(openai.Caller{Key: "k1", KeyName: "wiki"}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 3})
 	}
 	u.forget("m")
-	u.keep()
+	u.flush()
 	s := &Serving{usage: readUsage(file, log)}
 	got := s.UsageByKey()
 	if len(got) != 2 || got[0].Key != "" || got[0].Prompt != 50 || got[1].KeyName != "wiki" || got[1].Prompt != 6 || got[1].Model != "m (removed)" || s.usage.of("m", "") != nil {

@@ -44,7 +44,7 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 		if Exists(seen) && !Exists(file) {
 			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", seen)
 		}
-		return bolt.Open(file, bolt.Options{Room: preallocBytes})
+		return bolt.Open(file, bolt.Options{Preallocate: preallocBytes})
 	}
 	if Exists(file) {
 		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
@@ -55,9 +55,9 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	}
 	ro := RedisOptions(c)
 	ro.Site = site
-	ro.Seen = seen
+	ro.WatermarkFile = seen
 	ro.Log = log
-	ro.Patient = true
+	ro.AllowUnreachable = true
 	j, err := redis.Open(ctx, ro)
 	if err != nil {
 		return nil, err

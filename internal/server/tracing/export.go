@@ -30,7 +30,7 @@ const maxBatchSize = 512
 // export sends batches until the tracer is closed and the queue is empty.
 func (t *Tracer) export() {
 	defer close(t.done)
-	client := &http.Client{Timeout: t.o.timeout}
+	client := &http.Client{Timeout: t.opts.timeout}
 	defer client.CloseIdleConnections()
 	for {
 		batch, more := t.nextBatch()
@@ -58,7 +58,7 @@ func (t *Tracer) nextBatch() (batch []*tracepb.Span, more bool) {
 		batch = append(batch, s)
 	case <-t.closing:
 	}
-	wait := time.NewTimer(t.o.batch)
+	wait := time.NewTimer(t.opts.batch)
 	defer wait.Stop()
 	for len(batch) < maxBatchSize {
 		select {
@@ -86,15 +86,15 @@ func (t *Tracer) send(client *http.Client, batch []*tracepb.Span) error {
 		return err
 	}
 	try := func() (struct{}, error) { return struct{}{}, t.post(client, body) }
-	_, err = backoff.Retry(t.exportCtx, try, backoff.WithMaxElapsedTime(t.o.retry))
+	_, err = backoff.Retry(t.exportCtx, try, backoff.WithMaxElapsedTime(t.opts.retry))
 	return err
 }
 
 // encode returns a gzipped ExportTraceServiceRequest. TracesData has the same wire format.
 func (t *Tracer) encode(batch []*tracepb.Span) ([]byte, error) {
 	var resource []*commonpb.KeyValue
-	for _, k := range slices.Sorted(maps.Keys(t.o.Resource)) {
-		resource = append(resource, stringAttr(k, t.o.Resource[k]))
+	for _, k := range slices.Sorted(maps.Keys(t.opts.Resource)) {
+		resource = append(resource, stringAttr(k, t.opts.Resource[k]))
 	}
 	raw, err := proto.Marshal(&tracepb.TracesData{
 		ResourceSpans: []*tracepb.ResourceSpans{{
@@ -114,14 +114,14 @@ func (t *Tracer) encode(batch []*tracepb.Span) ([]byte, error) {
 }
 
 func (t *Tracer) post(client *http.Client, body []byte) error {
-	req, err := http.NewRequestWithContext(t.exportCtx, http.MethodPost, t.o.Endpoint, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(t.exportCtx, http.MethodPost, t.opts.Endpoint, bytes.NewReader(body))
 	if err != nil {
 		return backoff.Permanent(err)
 	}
 	req.Header.Set("Content-Type", "application/x-protobuf")
 	req.Header.Set("Content-Encoding", "gzip")
 	req.Header.Set("User-Agent", "gpupool")
-	for k, v := range t.o.Headers {
+	for k, v := range t.opts.Headers {
 		req.Header.Set(k, v)
 	}
 	resp, err := client.Do(req)

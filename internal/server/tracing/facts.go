@@ -222,7 +222,7 @@ func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 		tt.addEvent(at, "checkpoint")
 	case engine.Reserved:
 		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.Victims))))
-	case engine.Judged:
+	case engine.UseClassified:
 		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Use.Kind)))
 	case engine.Sized:
 		size := tt.spec.Request.String()

@@ -10,16 +10,16 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// ids derives trace and span IDs by hashing. They survive a restart, and a task's traceparent can be computed
+// idGenerator derives trace and span IDs by hashing. They survive a restart, and a task's traceparent can be computed
 // without any state.
-type ids struct {
+type idGenerator struct {
 	installation string
 	sample       float64
 }
 
-// trace identifies a task's trace and its sampling decision.
-type trace struct {
-	trace   [16]byte
+// traceContext identifies a task's trace and its sampling decision.
+type traceContext struct {
+	traceID [16]byte
 	parent  []byte // the client's span; nil without one
 	sampled bool
 }
@@ -27,20 +27,20 @@ type trace struct {
 // traceparent matches the W3C Trace Context header. Future versions may append fields.
 var traceparent = lazyregexp.New(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?$`)
 
-// parse parses a traceparent header, and reports whether it is valid.
-func parse(s string) (trace, bool) {
+// parseTraceparent parses a traceparent header, and reports whether it is valid.
+func parseTraceparent(s string) (traceContext, bool) {
 	m := traceparent().FindStringSubmatch(s)
 	if len(m) == 0 || m[1] == "ff" || m[1] == "00" && m[5] != "" {
-		return trace{}, false
+		return traceContext{}, false
 	}
-	var t trace
+	var t traceContext
 	b, _ := hex.DecodeString(m[2])
 	parent, _ := hex.DecodeString(m[3])
 	flags, _ := hex.DecodeString(m[4])
-	copy(t.trace[:], b)
+	copy(t.traceID[:], b)
 	t.parent = parent
 	t.sampled = flags[0]&1 == 1
-	return t, t.trace != [16]byte{} && string(parent) != string(make([]byte, 8))
+	return t, t.traceID != [16]byte{} && string(parent) != string(make([]byte, 8))
 }
 
 func formatTraceparent(trace [16]byte, span []byte, sampled bool) string {
@@ -51,24 +51,24 @@ func formatTraceparent(trace [16]byte, span []byte, sampled bool) string {
 	return fmt.Sprintf("00-%x-%x-%02x", trace, span, flags)
 }
 
-// of returns the client's trace if parent is valid, and otherwise a trace derived from the task ID.
-func (x ids) of(task work.TaskID, parent string) trace {
-	if t, ok := parse(parent); ok {
+// traceFor returns the client's trace if parent is valid, and otherwise a trace derived from the task ID.
+func (x idGenerator) traceFor(task work.TaskID, parent string) traceContext {
+	if t, ok := parseTraceparent(parent); ok {
 		return t
 	}
-	var t trace
-	copy(t.trace[:], x.hash("trace", task, 0, "", 0))
+	var t traceContext
+	copy(t.traceID[:], x.hash("trace", task, 0, "", 0))
 	// Sampling depends only on the trace ID, so all servers agree.
-	t.sampled = float64(binary.BigEndian.Uint64(t.trace[8:])>>11) < x.sample*(1<<53)
+	t.sampled = float64(binary.BigEndian.Uint64(t.traceID[8:])>>11) < x.sample*(1<<53)
 	return t
 }
 
 // span returns a span ID. at distinguishes spans with the same name and epoch.
-func (x ids) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
+func (x idGenerator) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
 	return x.hash("span", task, epoch, name, at)[:8]
 }
 
-func (x ids) hash(kind string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
+func (x idGenerator) hash(kind string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
 	sum := sha256.Sum256(fmt.Appendf(nil, "gpupool\x00%s\x00%s\x00%d\x00%d\x00%s\x00%d", kind, x.installation, task, epoch, name, at))
 	return sum[:]
 }

@@ -39,7 +39,7 @@ type taskTrace struct {
 	tracer *Tracer
 	task   *lifecycle.Task
 	spec   *work.Spec // as of the start of the trace, so that all spans have the same attributes
-	trace
+	traceContext
 
 	root    phase
 	current *phase            // nil once the task has ended
@@ -52,12 +52,12 @@ type taskTrace struct {
 func (t *Tracer) newTaskTrace(task *lifecycle.Task) *taskTrace {
 	spec := task.Spec
 	tt := &taskTrace{
-		tracer:  t,
-		task:    task,
-		spec:    spec,
-		trace:   t.ids.of(task.ID, spec.Trace),
-		ran:     map[uint32]bool{},
-		freeing: map[uint32]*phase{},
+		tracer:       t,
+		task:         task,
+		spec:         spec,
+		traceContext: t.ids.traceFor(task.ID, spec.Trace),
+		ran:          map[uint32]bool{},
+		freeing:      map[uint32]*phase{},
 	}
 	if !tt.sampled {
 		return nil
@@ -146,7 +146,7 @@ func (tt *taskTrace) send(p *phase, at work.Time) {
 		intAttr("gpupool.epoch", int64(p.epoch)),
 	}
 	s := &tracepb.Span{
-		TraceId:            tt.trace.trace[:],
+		TraceId:            tt.traceContext.traceID[:],
 		SpanId:             p.id,
 		ParentSpanId:       tt.root.id,
 		Name:               p.name,

@@ -19,7 +19,7 @@ import (
 // newOfflineTrace returns a trace whose spans are queued and never sent.
 func newOfflineTrace(task *lifecycle.Task) *taskTrace {
 	task.Spec = &work.Spec{Command: []string{"true"}}
-	tr := &Tracer{ids: ids{sample: 1}, spans: make(chan *tracepb.Span, 10)}
+	tr := &Tracer{ids: idGenerator{sample: 1}, spans: make(chan *tracepb.Span, 10)}
 	return tr.newTaskTrace(task)
 }
 

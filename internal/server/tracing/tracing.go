@@ -35,8 +35,8 @@ type Options struct {
 
 // Tracer builds and exports spans.
 type Tracer struct {
-	o       Options
-	ids     ids
+	opts    Options
+	ids     idGenerator
 	spans   chan *tracepb.Span
 	dropped atomic.Uint64
 	failing atomic.Bool // spans are being dropped, and a warning has been logged
@@ -57,9 +57,9 @@ func New(o Options, tasks *lifecycle.Tracker) *Tracer {
 	o.timeout = cmp.Or(o.timeout, 10*time.Second)
 	o.retry = cmp.Or(o.retry, 30*time.Second)
 	t := &Tracer{
-		o:       o,
+		opts:    o,
 		tasks:   tasks,
-		ids:     ids{o.Installation, o.Sample},
+		ids:     idGenerator{o.Installation, o.Sample},
 		spans:   make(chan *tracepb.Span, o.queue),
 		closing: make(chan struct{}),
 		done:    make(chan struct{}),
@@ -76,8 +76,8 @@ func (t *Tracer) Dropped() uint64 { return t.dropped.Load() }
 // Traceparent returns the traceparent for a task's process, whose spans then become children of the run span.
 // parent is the client's traceparent, if any.
 func (t *Tracer) Traceparent(task work.TaskID, epoch uint32, parent string) string {
-	x := t.ids.of(task, parent)
-	return formatTraceparent(x.trace, t.ids.span(task, epoch, "run", 0), x.sampled)
+	x := t.ids.traceFor(task, parent)
+	return formatTraceparent(x.traceID, t.ids.span(task, epoch, "run", 0), x.sampled)
 }
 
 // Close flushes the queue, or gives up when ctx is done. No facts may arrive afterwards.
@@ -104,13 +104,13 @@ func (t *Tracer) enqueue(s *tracepb.Span) {
 func (t *Tracer) drop(n int, why string) {
 	t.dropped.Add(uint64(n))
 	if !t.failing.Swap(true) {
-		t.o.Log.Warn("traces are incomplete: dropping spans until the collector recovers", "endpoint", t.o.Endpoint, "why", why)
+		t.opts.Log.Warn("traces are incomplete: dropping spans until the collector recovers", "endpoint", t.opts.Endpoint, "why", why)
 	}
 }
 
 // recovered logs the end of an outage.
 func (t *Tracer) recovered() {
 	if t.failing.Swap(false) {
-		t.o.Log.Info("the trace collector has recovered", "endpoint", t.o.Endpoint, "dropped", t.Dropped())
+		t.opts.Log.Info("the trace collector has recovered", "endpoint", t.opts.Endpoint, "dropped", t.Dropped())
 	}
 }

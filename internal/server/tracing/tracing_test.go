@@ -303,17 +303,17 @@ func TestTraceparent(t *testing.T) {
 		"00-" + id + "-" + span + "-01-more": false, "ff-" + id + "-" + span + "-01": false, "00-" + strings.Repeat("0", 32) + "-" + span + "-01": false,
 		"00-" + id + "-" + strings.Repeat("0", 16) + "-01": false, "00-" + strings.ToUpper(id) + "-" + span + "-01": false, "00-" + id + "-" + span: false,
 	} {
-		if x, ok := parse(s); ok != want || ok && (x.sampled != strings.Contains(s, "-01") || fmt.Sprintf("%x", x.trace) != id) {
+		if x, ok := parseTraceparent(s); ok != want || ok && (x.sampled != strings.Contains(s, "-01") || fmt.Sprintf("%x", x.traceID) != id) {
 			t.Errorf("%q: got %+v %v", s, x, ok)
 		}
 	}
-	one, two := ids{"a", 1}, ids{"b", 1}
-	if one.of(1, "").trace == two.of(1, "").trace || one.of(1, "").trace == one.of(2, "").trace || one.of(1, "").trace != one.of(1, "x").trace {
+	one, two := idGenerator{"a", 1}, idGenerator{"b", 1}
+	if one.traceFor(1, "").traceID == two.traceFor(1, "").traceID || one.traceFor(1, "").traceID == one.traceFor(2, "").traceID || one.traceFor(1, "").traceID != one.traceFor(1, "x").traceID {
 		t.Error("the trace of a task is not its own, or not always the same")
 	}
 	n := 0
 	for id := range work.TaskID(10_000) {
-		if (ids{"a", 0.25}).of(id, "").sampled {
+		if (idGenerator{"a", 0.25}).traceFor(id, "").sampled {
 			n++
 		}
 	}
@@ -384,7 +384,7 @@ func TestRefused(t *testing.T) {
 		c := collect(t)
 		c.answers = []int{status}
 		tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
-		tr.o.batch = time.Second // both in one request
+		tr.opts.batch = time.Second // both in one request
 		f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
 		tr.Close(t.Context())
 		if c.asked != want.asked || len(c.spans) != want.spans || int(tr.Dropped()) != 2-want.spans {
@@ -411,8 +411,8 @@ func TestSubmit(t *testing.T) {
 		h.ServeHTTP(httptest.NewRecorder(), r)
 	}
 	tr.Close(t.Context())
-	trace := tr.ids.of(17, "")
-	if len(c.spans) != 1 || c.spans[0].GetName() != "submit" || !bytes.Equal(c.spans[0].GetTraceId(), trace.trace[:]) || !bytes.Equal(c.spans[0].GetParentSpanId(), tr.ids.span(17, 0, "task", 0)) {
+	trace := tr.ids.traceFor(17, "")
+	if len(c.spans) != 1 || c.spans[0].GetName() != "submit" || !bytes.Equal(c.spans[0].GetTraceId(), trace.traceID[:]) || !bytes.Equal(c.spans[0].GetParentSpanId(), tr.ids.span(17, 0, "task", 0)) {
 		t.Errorf("got %v", c.spans)
 	}
 }

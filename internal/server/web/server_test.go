@@ -60,7 +60,7 @@ type pool struct {
 // processes run on this machine, without containers.
 type processes struct{ *process.Runner }
 
-func (processes) Refuses(work.Container) error { return nil }
+func (processes) ValidateContainer(work.Container) error { return nil }
 
 const settings = `
 pools:
@@ -97,7 +97,7 @@ func serve(t testing.TB, shape, settings string) *pool {
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		err := s.Serve(ctx, memory.New(), server.Site{Name: "fake", Hardware: "fake GPUs", Site: local.New(gpus, processes{runs}, local.Options{Every: time.Second, Log: log})})
+		err := s.Serve(ctx, memory.New(), server.Site{Name: "fake", Hardware: "fake GPUs", Site: local.New(gpus, processes{runs}, local.Options{PollInterval: time.Second, Log: log})})
 		s.Close()
 		ended <- err
 	}()

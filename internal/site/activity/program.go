@@ -197,7 +197,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 // freeze stops the thawed processes of a parked program. If that fails, the program must be woken.
 func (p *program) freeze(ctx context.Context) {
 	all := freeze.Processes{List: func() []int { return proc.Descendants(p.root) }}
-	if err := all.Stop(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, freeze.ErrNone) {
+	if err := all.Stop(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, freeze.ErrNoProcesses) {
 		p.wakeReason = "a process that cannot be suspended"
 	}
 	p.scan()

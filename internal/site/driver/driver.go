@@ -85,12 +85,12 @@ type Device struct {
 
 // Part is the allocation of one member of a task on one host.
 type Part struct {
-	Owner  work.Owner
-	Tenant string
-	Host   string
-	Slices []Slice
-	Turns  bool       // use time-slicing instead of MPS, because other tenants may share the GPU
-	User   *work.User // the Unix user that may open the GPUs; nil for the tenant's default
+	Owner      work.Owner
+	Tenant     string
+	Host       string
+	Slices     []Slice
+	TimeSliced bool       // use time-slicing instead of MPS, because other tenants may share the GPU
+	User       *work.User // the Unix user that may open the GPUs; nil for the tenant's default
 }
 
 // Slice is a slice on the GPU with the given UUID.
@@ -101,21 +101,21 @@ type Slice struct {
 
 // Inventory is a snapshot of a driver's hosts.
 type Inventory struct {
-	Models   []gpu.Model    // GPU models, with the MIG geometry that the driver reports
-	Hosts    []gpu.HostInfo // reachable hosts
-	Away     []string       // unreachable hosts, which keep their allocations and tasks
-	Part     bool           // the snapshot is partial, so a missing host may still exist
-	Verdicts []Verdict      // one for each unhealthy GPU; all others are healthy
-	Faults   []Fault        // recent faults, oldest first for each GPU
-	Parts    []Seen         // existing allocations
+	Models      []gpu.Model    // GPU models, with the MIG geometry that the driver reports
+	Hosts       []gpu.HostInfo // reachable hosts
+	Unreachable []string       // unreachable hosts, which keep their allocations and tasks
+	Partial     bool           // the snapshot is partial, so a missing host may still exist
+	Verdicts    []Verdict      // one for each unhealthy GPU; all others are healthy
+	Faults      []Fault        // recent faults, oldest first for each GPU
+	Parts       []ObservedPart // existing allocations
 }
 
 // Verdict reports an unhealthy GPU and the action to take. An unhealthy host has a verdict for each GPU.
 type Verdict struct {
-	GPUID string
-	Do    gpu.Verdict // cordon, drain or broken
-	Why   string      // the cause, such as "XID 48 (double-bit ECC error)"
-	Mend  string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
+	GPUID  string
+	Action gpu.Verdict // cordon, drain or broken
+	Why    string      // the cause, such as "XID 48 (double-bit ECC error)"
+	Remedy string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
 }
 
 // Fault is an application error reported by the hardware, such as an illegal memory access. It does not imply that
@@ -125,11 +125,11 @@ type Verdict struct {
 // restarts. At strictly increases for each GPU. A driver reports a fault for at least ten minutes, but need only
 // keep the last 64 for each GPU.
 type Fault struct {
-	GPUID string
-	At    time.Time
-	Owner work.Owner // owner of the affected slice; zero if unknown or if the whole GPU is affected
-	Code  string     // such as "XID 31"
-	What  string     // description, such as "GPU memory page fault"
+	GPUID       string
+	At          time.Time
+	Owner       work.Owner // owner of the affected slice; zero if unknown or if the whole GPU is affected
+	Code        string     // such as "XID 31"
+	Description string     // description, such as "GPU memory page fault"
 }
 
 // AppendFault appends to a GPU's faults, maintaining the order and the limit that Fault describes.
@@ -142,8 +142,8 @@ func AppendFault(faults []Fault, f Fault) []Fault {
 	return faults[max(0, len(faults)-kept):]
 }
 
-// Seen identifies a part that exists on a host.
-type Seen struct {
+// ObservedPart identifies a part that exists on a host.
+type ObservedPart struct {
 	Host  string
 	Owner work.Owner
 }

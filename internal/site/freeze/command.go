@@ -14,10 +14,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
-// ErrEnding is the cause with which to cancel a Freeze or Thaw whose processes are about to be ended.
+// ErrStopping is the cause with which to cancel a Freeze or Thaw whose processes are about to be ended.
 // It kills a running checkpoint command at once. Any other cancellation lets the command finish, because
 // an interrupted copy can leave a process unusable.
-var ErrEnding = errors.New("the task is being stopped")
+var ErrStopping = errors.New("the task is being stopped")
 
 // Deadlines of the checkpoint command. Driver calls are known to hang (NVIDIA/cuda-checkpoint issues 30
 // and 45).
@@ -96,8 +96,8 @@ func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited b
 		case <-cancelled:
 			cancelled = nil
 			shutdown = time.After(shutdownWait)
-			if errors.Is(context.Cause(ctx), ErrEnding) {
-				err = ErrEnding
+			if errors.Is(context.Cause(ctx), ErrStopping) {
+				err = ErrStopping
 			}
 		}
 	}
@@ -110,8 +110,8 @@ func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited b
 func rollbackContext(ctx context.Context) (context.Context, func()) {
 	rollback, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		if errors.Is(context.Cause(ctx), ErrEnding) {
-			time.AfterFunc(endingWait, func() { cancel(ErrEnding) })
+		if errors.Is(context.Cause(ctx), ErrStopping) {
+			time.AfterFunc(endingWait, func() { cancel(ErrStopping) })
 		}
 	})
 	return rollback, func() {

@@ -21,11 +21,11 @@ func TestHungDriver(t *testing.T) {
 	go func() {
 		for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 			if _, err := os.Stat(started); err == nil {
-				cancel(ErrEnding)
+				cancel(ErrStopping)
 			}
 		}
 	}()
-	if err := p.Freeze(ctx); !errors.Is(err, ErrEnding) {
+	if err := p.Freeze(ctx); !errors.Is(err, ErrStopping) {
 		t.Errorf("stopped: got %v", err)
 	}
 

@@ -24,11 +24,11 @@ type Processes struct {
 	Deadline   time.Duration // replaces the deadlines of the checkpoint command; for tests
 }
 
-// ErrNone means that there was no process to freeze.
-var ErrNone = errors.New("found no process to suspend: all have exited, or this system has no /proc")
+// ErrNoProcesses means that there was no process to freeze.
+var ErrNoProcesses = errors.New("found no process to suspend: all have exited, or this system has no /proc")
 
-// ErrElsewhere means that the processes cannot resume on different GPUs. They remain frozen.
-var ErrElsewhere = errors.New("the task can only resume on the GPUs that it was parked on")
+// ErrCannotMove means that the processes cannot resume on different GPUs. They remain frozen.
+var ErrCannotMove = errors.New("the task can only resume on the GPUs that it was parked on")
 
 // Freeze moves the GPU memory of the processes to host memory, and stops them with SIGSTOP. The kernel and the
 // driver keep that state, so it survives a restart of the caller. On an error it rolls back.
@@ -37,7 +37,7 @@ func (p Processes) Freeze(ctx context.Context) error {
 		return err
 	}
 	err := p.Stop(ctx)
-	if err == nil || errors.Is(err, ErrNone) {
+	if err == nil || errors.Is(err, ErrNoProcesses) {
 		return err
 	}
 	return errors.Join(err, p.Undo(ctx))
@@ -55,7 +55,7 @@ func (p Processes) Stop(ctx context.Context) error {
 		}
 		if quietScans == 2 {
 			if len(p.List()) == 0 {
-				return ErrNone
+				return ErrNoProcesses
 			}
 			return nil
 		}

@@ -86,7 +86,7 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 			if e := p.runAction(ctx, pid, protocol.Restore, moves...); e != nil {
 				if now, _ := p.stateOf(ctx, pid); first && moves != nil && now == protocol.Checkpointed {
 					p.sendStop()
-					return fmt.Errorf("%w: %w", ErrElsewhere, e)
+					return fmt.Errorf("%w: %w", ErrCannotMove, e)
 				}
 				err = errors.Join(err, fmt.Errorf("process %d stays locked and may be unusable: %w", pid, e))
 				continue

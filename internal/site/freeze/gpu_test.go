@@ -65,7 +65,7 @@ func TestFreezeActions(t *testing.T) {
 		"NCCL":                     {states: "running running", gpus: 2, err: "2 CUDA processes on 2 GPUs"},
 		"failed process":           {states: "failed", err: "as failed"},
 		"driver refuses":           {states: "refused", err: "exit status 69"},
-		"no processes":             {err: ErrNone.Error()},
+		"no processes":             {err: ErrNoProcesses.Error()},
 		"rolls back": {
 			states: "running running", failing: "checkpoint 1", err: "injected failure",
 			calls: "lock 0, lock 1, checkpoint 0, checkpoint 1, restore 0, unlock 0, unlock 1",
@@ -84,7 +84,7 @@ func TestThawActions(t *testing.T) {
 	for name, c := range map[string]struct{ states, failing, device, calls, err string }{
 		"same GPU":       {"checkpointed none running locked", "", "A", "restore 0, unlock 0, unlock 3", ""},
 		"other GPU":      {"checkpointed", "", "B", "restore 0 A=B, unlock 0", ""},
-		"refused move":   {"checkpointed checkpointed", "restore 0", "B", "restore 0 A=B", ErrElsewhere.Error()},
+		"refused move":   {"checkpointed checkpointed", "restore 0", "B", "restore 0 A=B", ErrCannotMove.Error()},
 		"partial move":   {"checkpointed checkpointed", "restore 1", "B", "restore 0 A=B, unlock 0, restore 1 A=B", "stays locked"},
 		"failed restore": {"checkpointed locked", "restore 0", "A", "restore 0, unlock 1", "stays locked"},
 		"failed process": {"failed locked", "", "A", "unlock 1", "as failed"},
@@ -106,7 +106,7 @@ func TestMovable(t *testing.T) {
 }
 
 func TestRollbackEndsOnlyForAStoppedTask(t *testing.T) {
-	for cause, want := range map[error]error{context.Canceled: nil, ErrEnding: ErrEnding} {
+	for cause, want := range map[error]error{context.Canceled: nil, ErrStopping: ErrStopping} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(t.Context())
 			rollback, done := rollbackContext(ctx)

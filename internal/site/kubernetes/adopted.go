@@ -92,7 +92,7 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 	how := podctl.AnyNode
 	if fits && len(s.Devices) > 0 {
 		how = c.steeringFor(ctx, gatedPod, s)
-	} else if node := c.nodes.NodeToClear(gatedPod); node != "" && c.nodes.OutranksOthers(gatedPod) { // Elsewhere it could evict another tenant's pod.
+	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.OutranksOthers(gatedPod) { // Elsewhere it could evict another tenant's pod.
 		how, s.Host = podctl.PinNode, node
 	}
 	pod, err := c.binder.Ungate(ctx, gatedPod, s, how)

@@ -10,22 +10,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// Asker calls an API server in JSON, as kubectl does. It is for commands that inspect a cluster
+// JSONClient calls an API server in JSON, as kubectl does. It is for commands that inspect a cluster
 // from outside, such as doctor.
-type Asker struct{ api *kubeapi.Client }
+type JSONClient struct{ api *kubeapi.Client }
 
-// Reach loads a cluster's configuration as Open does, and does not connect yet.
-func Reach(kubeconfig string) (*Asker, error) {
+// NewJSONClient loads a cluster's configuration as Open does, and does not connect yet.
+func NewJSONClient(kubeconfig string) (*JSONClient, error) {
 	a, _, err := kubeapi.Connect(kubeconfig)
-	return &Asker{a}, err
+	return &JSONClient{a}, err
 }
 
 // Where is the address of the cluster.
-func (a *Asker) Where() string { return a.api.Config.Host }
+func (a *JSONClient) Where() string { return a.api.Config.Host }
 
 // Ask makes one call and returns its HTTP status, or 0 if there was no response. body and answer
 // may be nil.
-func (a *Asker) Ask(ctx context.Context, method, path string, body, answer any) (int, error) {
+func (a *JSONClient) Ask(ctx context.Context, method, path string, body, answer any) (int, error) {
 	r := a.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
 	if body != nil {
 		text, err := json.Marshal(body)

@@ -77,7 +77,7 @@ type Cluster struct {
 	recorders  *podio.Recorders
 	exporters  *utilisation.Exporters
 	visits     *multicluster.Visits
-	withoutDRA bool // the cluster does not serve resource.k8s.io/v1; set by Look
+	withoutDRA bool // the cluster does not serve resource.k8s.io/v1; set by StartInformers
 }
 
 func newCluster(a *kubeapi.Client, o Options) *Cluster {
@@ -87,7 +87,7 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	o.StartTimeout = cmp.Or(o.StartTimeout, 5*time.Minute)
 	c := &Cluster{o: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
-	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Reactions{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.replace})
+	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.replace})
 	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
 	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
 	c.exporters = utilisation.New(c.nodes, c.pods)
@@ -98,7 +98,7 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 // initialSyncTimeout bounds the first list of all nodes and pods.
 const initialSyncTimeout = 2 * time.Minute
 
-// Open connects to a cluster. It knows no nodes or pods until Look is called.
+// Open connects to a cluster. It knows no nodes or pods until StartInformers is called.
 func Open(ctx context.Context, o Options) (*Cluster, error) {
 	a, namespace, err := kubeapi.Connect(o.Kubeconfig)
 	if err != nil {
@@ -129,9 +129,9 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 	return c, c.recorders.StoreIn(c.life, &c.wait, o.Output)
 }
 
-// Look starts the informers and waits until they have synced. Only the leader calls it, once: a
+// StartInformers starts the informers and waits until they have synced. Only the leader calls it, once: a
 // standby would never learn which pods to forget.
-func (c *Cluster) Look(ctx context.Context) error {
+func (c *Cluster) StartInformers(ctx context.Context) error {
 	a := c.api
 	first, done := context.WithTimeout(ctx, initialSyncTimeout)
 	defer done()

@@ -165,10 +165,9 @@ func TestTrimObjectKeepsOnlyClaimsOfGPUPods(t *testing.T) {
 	}
 }
 
-
 func TestJSONCallSendsAndDecodesBodies(t *testing.T) {
 	var echo []int
-	_, err := (&Asker{kubetest.NewStub(t).Client}).Ask(t.Context(), http.MethodPost, "/echo", []int{7}, &echo)
+	_, err := (&JSONClient{kubetest.NewStub(t).Client}).Ask(t.Context(), http.MethodPost, "/echo", []int{7}, &echo)
 	kubetest.Must(t, err)
 	unittest.Equal(t, "response", echo, []int{7})
 }

@@ -46,7 +46,7 @@ func open(t *testing.T, p *controlplane.Plane) *Cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() }) //nolint:errcheck // never fails
-	if err := c.Look(t.Context()); err != nil {
+	if err := c.StartInformers(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -95,7 +95,7 @@ func TestConforms(t *testing.T) {
 	p := plane(t)
 	first := open(t, p)
 	addNodes(t, first, "1", "one", "two")
-	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Place {
+	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Fixture {
 		kubetest.Must(t, first.api.Delete().Namespace("default").Resource("pods").Param("gracePeriodSeconds", "0").Do(t.Context()).Error())
 		// Kubernetes taints a node that an earlier rule muted, and removes the taint only seconds after it is back.
 		until(t, "no node has a taint", func() bool {
@@ -106,8 +106,8 @@ func TestConforms(t *testing.T) {
 		c := open(t, p)
 		until(t, "all pods are gone", func() bool { return len(c.pods.List()) == 0 })
 		f := &failingCluster{Cluster: c}
-		return sitetest.Place{
-			Site: local.New(c, f, local.Options{Every: 20 * time.Millisecond}), Whole: true, Runs: []string{"sleep", "1000"}, Fails: []string{"exit", "3"}, Break: f.broken.Store,
+		return sitetest.Fixture{
+			Site: local.New(c, f, local.Options{PollInterval: 20 * time.Millisecond}), Whole: true, RunCommand: []string{"sleep", "1000"}, FailCommand: []string{"exit", "3"}, Break: f.broken.Store,
 			Mute: func(host string, on bool) { mute(t, c, host, on) },
 			Lose: func(o work.Owner) {
 				id := local.IDOf(work.Want{Owner: o})
@@ -131,6 +131,6 @@ func mute(t *testing.T, c *Cluster, node string, on bool) {
 		Body([]byte(`{"status":{"conditions":[{"type":"Ready","status":"`+status+`"}]}}`)).Do(t.Context()).Error())
 	until(t, "it is seen", func() bool {
 		inv, err := c.Observe(t.Context())
-		return err == nil && (len(inv.Away) > 0) == on
+		return err == nil && (len(inv.Unreachable) > 0) == on
 	})
 }

@@ -37,7 +37,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 		k.Command = append(k.Command, podinfo.EscapeVariables(word))
 	}
 	env := map[string]string{}
-	for _, kv := range s.WithGang(slices.Concat([]string{"PYTHONUNBUFFERED=1"}, s.Env, s.About())) { // the last one wins
+	for _, kv := range s.WithGang(slices.Concat([]string{"PYTHONUNBUFFERED=1"}, s.Env, s.TaskEnv())) { // the last one wins
 		name, value, _ := strings.Cut(kv, "=")
 		env[name] = value
 	}

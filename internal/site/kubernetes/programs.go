@@ -21,8 +21,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Refuses implements local.Runner.
-func (c *Cluster) Refuses(x work.Container) error {
+// ValidateContainer implements local.Runner.
+func (c *Cluster) ValidateContainer(x work.Container) error {
 	switch {
 	case x.Image == "" && c.o.Image == "" && c.o.Home == nil:
 		return errors.New("tasks run in pods here: give an --image")
@@ -122,7 +122,7 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 	if s.Adopted != "" {
 		return nil, nil
 	}
-	if err := c.Refuses(s.Container); err != nil {
+	if err := c.ValidateContainer(s.Container); err != nil {
 		return nil, err
 	}
 	if c.usesHostFS(s) {

@@ -108,7 +108,7 @@ func TestOwnPodLifecycle(t *testing.T) {
 	scenario(t, "no secret store", func(f *fixture) {
 		f.spec.Secrets = []string{"TOKEN"}
 		kubetest.Must(f.t, f.start())
-		unittest.Equal(f.t, "reason", f.pods.Status(f.spec.ID).Waits, "this server has no secrets")
+		unittest.Equal(f.t, "reason", f.pods.Status(f.spec.ID).WaitReason, "this server has no secrets")
 		f.expectWrites()
 	})
 	scenario(t, "rejected by the kubelet", func(f *fixture) {

@@ -25,8 +25,8 @@ func (c *Cluster) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 	return c.recorders.Logs(ctx, id, why, o)
 }
 
-// Wrote implements runner.LogReader. A pod's files are deleted with it.
-func (c *Cluster) Wrote(context.Context, runner.ID) (io.ReadCloser, error) {
+// OutputFiles implements runner.LogReader. A pod's files are deleted with it.
+func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error) {
 	return nil, fs.ErrNotExist
 }
 

@@ -25,9 +25,9 @@ type Runner interface {
 	Status(id runner.ID) (runner.Status, error)
 }
 
-// Hands executes requests against a GPU driver and a runner. The caller must serialize the requests of each owner.
+// Executor executes requests against a GPU driver and a runner. The caller must serialize the requests of each owner.
 // It starts no goroutines, so the fault simulation (package storm) can drive it in virtual time.
-type Hands struct {
+type Executor struct {
 	GPUs     driver.Driver
 	Programs Runner
 
@@ -39,7 +39,7 @@ type Hands struct {
 }
 
 // Accept records a request before it is executed. It returns an error if the request is stale.
-func (h *Hands) Accept(w work.Want) error {
+func (h *Executor) Accept(w work.Want) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err := h.revisions.accept(w); err != nil {
@@ -52,11 +52,11 @@ func (h *Hands) Accept(w work.Want) error {
 }
 
 // Do executes an accepted request. See site.Reports.Done for the meaning of devices.
-func (h *Hands) Do(ctx context.Context, w work.Want) (devices []string, err error) {
+func (h *Executor) Do(ctx context.Context, w work.Want) (devices []string, err error) {
 	id := IDOf(w)
 	switch w.Do {
 	case work.Carve, work.Resize:
-		p := driver.Part{Owner: w.Owner, Tenant: w.Tenant, Host: w.Host, User: w.User, Turns: w.Turns, Slices: make([]driver.Slice, len(w.Slices))}
+		p := driver.Part{Owner: w.Owner, Tenant: w.Tenant, Host: w.Host, User: w.User, TimeSliced: w.Turns, Slices: make([]driver.Slice, len(w.Slices))}
 		for i, s := range w.Slices {
 			p.Slices[i] = driver.Slice{GPUID: w.GPUIDs[i], Slice: s}
 		}
@@ -72,14 +72,14 @@ func (h *Hands) Do(ctx context.Context, w work.Want) (devices []string, err erro
 		}
 		err = h.start(ctx, w)
 		if err != nil && ctx.Err() == nil {
-			h.Ended(id) // A failed start guarantees that the program never runs.
+			h.MarkExited(id) // A failed start guarantees that the program never runs.
 		}
 	case work.Watch:
 	case work.Suspend:
 		return h.suspend(ctx, w)
 	case work.Resume:
 		err = h.resume(ctx, w)
-		if errors.Is(err, freeze.ErrElsewhere) {
+		if errors.Is(err, freeze.ErrCannotMove) {
 			h.unbindSlices(id) // The program remains suspended.
 		}
 	case work.Stop:
@@ -90,7 +90,7 @@ func (h *Hands) Do(ctx context.Context, w work.Want) (devices []string, err erro
 }
 
 // noteSignal records that a program is about to get its stop signal, unless it has already exited.
-func (h *Hands) noteSignal(id runner.ID) {
+func (h *Executor) noteSignal(id runner.ID) {
 	if st, err := h.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.Lost == "" {
 		return
 	}
@@ -102,9 +102,9 @@ func (h *Hands) noteSignal(id runner.ID) {
 	h.signalled[id] = true
 }
 
-// Anew forgets which slices are in use, because programs may have exited under another leader. The engine sends a
+// Reset forgets which slices are in use, because programs may have exited under another leader. The engine sends a
 // new request for each program that is still running.
-func (h *Hands) Anew() {
+func (h *Executor) Reset() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.slicesOf = nil
@@ -112,14 +112,14 @@ func (h *Hands) Anew() {
 
 // hasExited reports whether a request's program has exited. A duplicate request can stay queued until the runner
 // has already forgotten the program.
-func (h *Hands) hasExited(w work.Want) bool {
+func (h *Executor) hasExited(w work.Want) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.revisions.latest[target{w.Owner, w.Program}].exited
 }
 
-// Ended records that a program has exited. Later requests cannot mark its slices as in use again.
-func (h *Hands) Ended(id runner.ID) {
+// MarkExited records that a program has exited. Later requests cannot mark its slices as in use again.
+func (h *Executor) MarkExited(id runner.ID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	key := target{OwnerOf(id), id.Program}
@@ -130,7 +130,7 @@ func (h *Hands) Ended(id runner.ID) {
 }
 
 // Forget discards the state of a program whose exit has been stored.
-func (h *Hands) Forget(ctx context.Context, id runner.ID) error {
+func (h *Executor) Forget(ctx context.Context, id runner.ID) error {
 	h.mu.Lock()
 	h.revisions.finalize(target{OwnerOf(id), id.Program})
 	delete(h.signalled, id)
@@ -139,7 +139,7 @@ func (h *Hands) Forget(ctx context.Context, id runner.ID) error {
 }
 
 // bindSlices records that a program uses an owner's slices. The caller must hold h.mu.
-func (h *Hands) bindSlices(id runner.ID, o work.Owner) {
+func (h *Executor) bindSlices(id runner.ID, o work.Owner) {
 	if h.slicesOf == nil {
 		h.slicesOf = map[runner.ID]work.Owner{}
 	}
@@ -147,7 +147,7 @@ func (h *Hands) bindSlices(id runner.ID, o work.Owner) {
 }
 
 // unbindSlices records that a suspended program no longer uses any slices.
-func (h *Hands) unbindSlices(id runner.ID) {
+func (h *Executor) unbindSlices(id runner.ID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.slicesOf, id)
@@ -155,7 +155,7 @@ func (h *Hands) unbindSlices(id runner.ID) {
 
 // adoptAuxiliary tracks an auxiliary program that an earlier server started, so that it is stopped when its
 // owner's slices are freed.
-func (h *Hands) adoptAuxiliary(id runner.ID) {
+func (h *Executor) adoptAuxiliary(id runner.ID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.bindSlices(id, OwnerOf(id))
@@ -163,7 +163,7 @@ func (h *Hands) adoptAuxiliary(id runner.ID) {
 
 // stopAuxiliaries kills the auxiliary programs on an owner's slices, and waits for them. It fails unless the main
 // program has exited or is suspended.
-func (h *Hands) stopAuxiliaries(ctx context.Context, o work.Owner) error {
+func (h *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 	h.mu.Lock()
 	var running []runner.ID
 	for id, on := range h.slicesOf {
@@ -184,13 +184,13 @@ func (h *Hands) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 		if _, err := h.Programs.Wait(ctx, id); err != nil {
 			return err
 		}
-		h.Ended(id)
+		h.MarkExited(id)
 	}
 	return nil
 }
 
 // start starts a program with the device nodes, mounts and variables that its slices require.
-func (h *Hands) start(ctx context.Context, w work.Want) error {
+func (h *Executor) start(ctx context.Context, w work.Want) error {
 	s := specOf(w)
 	if len(w.Slices) > 0 {
 		a, err := h.GPUs.Access(ctx, w.Host, w.On)
@@ -211,7 +211,7 @@ func (h *Hands) start(ctx context.Context, w work.Want) error {
 
 // errUnlessStarted returns cause, or nil if the program was already started. The engine repeats a start whose
 // result was not stored, and reporting a failure then would run the task twice.
-func (h *Hands) errUnlessStarted(ctx context.Context, id runner.ID, cause error) error {
+func (h *Executor) errUnlessStarted(ctx context.Context, id runner.ID, cause error) error {
 	known, err := h.Programs.List(ctx)
 	if slices.ContainsFunc(known, func(x runner.Status) bool { return x.ID == id && x.State != runner.Starting }) {
 		return nil
@@ -252,7 +252,7 @@ func specOf(w work.Want) runner.Spec {
 	var names []string
 	for _, x := range w.Slices {
 		names = append(names, x.String())
-		s.Parts = s.Parts || x.Mode != gpu.ModeWhole
+		s.Fractional = s.Fractional || x.Mode != gpu.ModeWhole
 	}
 	s.Slices = strings.Join(names, ",")
 	return s
@@ -269,7 +269,7 @@ func OwnerOf(id runner.ID) work.Owner {
 }
 
 // ExitOf converts a runner's status into the engine's exit record.
-func (h *Hands) ExitOf(id runner.ID, st runner.Status) work.Exit {
+func (h *Executor) ExitOf(id runner.ID, st runner.Status) work.Exit {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if x := st.Exit; x != nil {

@@ -24,7 +24,7 @@ func TestStaleRequests(t *testing.T) {
 		"watch after stop": {work.Want{Do: work.Stop}, work.Want{Do: work.Watch}, false},
 		"free after stop":  {work.Want{Do: work.Stop, Revision: 2}, work.Want{Do: work.Free, Revision: 1}, false},
 	} {
-		var h Hands
+		var h Executor
 		if err := errors.Join(h.Accept(c.first), h.Accept(c.second)); (err != nil) != c.stale {
 			t.Errorf("%s: got %v", name, err)
 		}
@@ -49,7 +49,7 @@ func TestWantBeforeWatch(t *testing.T) {
 
 func TestFailedStartReleasesSlices(t *testing.T) {
 	d, host := fakeHost(t)
-	h := Hands{GPUs: accessDriver{d, errInjected}, Programs: emptyRunner{}}
+	h := Executor{GPUs: accessDriver{d, errInjected}, Programs: emptyRunner{}}
 	o := work.Owner{Task: 1, Epoch: 1}
 	start := work.Want{Do: work.Start, Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if err := h.Accept(start); err != nil {
@@ -79,7 +79,7 @@ func (fixedRunner) Forget(context.Context, runner.ID) error { return nil }
 func TestStopAfterExitIsNotASignal(t *testing.T) {
 	exited := runner.Status{Exit: &runner.Exit{}}
 	for unsignalled, atStop := range map[bool]runner.Status{true: exited, false: {State: runner.Running}} {
-		h := Hands{Programs: fixedRunner{status: atStop}}
+		h := Executor{Programs: fixedRunner{status: atStop}}
 		_, err := h.Do(t.Context(), work.Want{Do: work.Stop})
 		if got := h.ExitOf(runner.ID{}, exited); err != nil || got.Unsignalled != unsignalled {
 			t.Errorf("stopped in state %+v: got %+v, %v", atStop, got, err)
@@ -94,7 +94,7 @@ type recoveryRecorder struct {
 	exit   work.Exit
 }
 
-func (r *recoveryRecorder) Runs(owners []work.Owner) { r.owners = owners }
+func (r *recoveryRecorder) ReportPrograms(owners []work.Owner) { r.owners = owners }
 
 func (r *recoveryRecorder) Ended(_ work.Owner, _ int, exit work.Exit) error {
 	r.exit = exit
@@ -119,7 +119,7 @@ func TestExitWhileNoServerRan(t *testing.T) {
 }
 
 func TestWarningsFollowAWokenProgram(t *testing.T) {
-	var h Hands
+	var h Executor
 	resume := work.Want{Do: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, On: work.Owner{Task: 1, Epoch: 2}}
 	if err := h.Accept(resume); err != nil || h.programOn(resume.On) != IDOf(resume) {
 		t.Errorf("got %s, %v; want %s", h.programOn(resume.On), err, IDOf(resume))

@@ -22,14 +22,14 @@ import (
 
 // Options of a Site. Zero values mean the defaults.
 type Options struct {
-	Every time.Duration // interval at which the GPUs are polled; default 5 s
-	Log   *slog.Logger
+	PollInterval time.Duration // interval at which the GPUs are polled; default 5 s
+	Log          *slog.Logger
 }
 
 // Site implements site.Site.
 type Site struct {
 	site.Programs
-	executor Hands
+	executor Executor
 	opts     Options
 
 	current atomic.Pointer[watch] // nil before the first Watch
@@ -37,9 +37,9 @@ type Site struct {
 
 // New returns a site. Call Watch before Want.
 func New(d driver.Driver, r Runner, o Options) *Site {
-	o.Every = cmp.Or(o.Every, 5*time.Second)
+	o.PollInterval = cmp.Or(o.PollInterval, 5*time.Second)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	return &Site{Programs: r, executor: Hands{GPUs: d, Programs: r}, opts: o}
+	return &Site{Programs: r, executor: Executor{GPUs: d, Programs: r}, opts: o}
 }
 
 // watch is the state of one call of Watch. Requests that are in flight when it ends get no result, and the next
@@ -63,7 +63,7 @@ type watch struct {
 func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 	w := &watch{Site: s, ctx: ctx, reports: to, queues: map[work.Owner][]work.Want{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
-	s.executor.Anew()
+	s.executor.Reset()
 	s.current.Store(w)
 	w.wg.Go(w.pollGPUs)
 	w.wg.Go(w.pollPrograms)
@@ -148,7 +148,7 @@ func (w *watch) awaitStart(x work.Want) {
 			break
 		}
 		if time.Since(reportedAt) >= progressInterval {
-			w.reports.Progress(x, cmp.Or(st.Waits, "creating its container; the image may have to be pulled first"))
+			w.reports.Progress(x, cmp.Or(st.WaitReason, "creating its container; the image may have to be pulled first"))
 			reportedAt = time.Now()
 		}
 		select {
@@ -185,7 +185,7 @@ func (w *watch) awaitExit(x work.Want) {
 			return
 		}
 		w.activity.Forget(id)
-		w.executor.Ended(id)
+		w.executor.MarkExited(id)
 		exit := w.executor.ExitOf(id, st)
 		if e := st.Exit; e != nil && !e.Ended.IsZero() && time.Since(e.Ended) > time.Minute { // It exited while no server was running.
 			exit.Ago = time.Since(e.Ended)
@@ -201,9 +201,9 @@ func (w *watch) awaitExit(x work.Want) {
 
 // pollGPUs periodically reports the inventory and the utilization.
 func (w *watch) pollGPUs() {
-	tick := time.NewTicker(w.opts.Every)
+	tick := time.NewTicker(w.opts.PollInterval)
 	defer tick.Stop()
-	sampled := time.Now().Add(-w.opts.Every)
+	sampled := time.Now().Add(-w.opts.PollInterval)
 	warned := map[warning]*warningState{}
 	for {
 		inv, err := w.executor.GPUs.Observe(w.ctx)
@@ -213,14 +213,14 @@ func (w *watch) pollGPUs() {
 		if err != nil {
 			w.opts.Log.Warn("cannot query the GPUs", "err", err)
 		} else {
-			w.reports.Saw(inv)
+			w.reports.ReportInventory(inv)
 		}
 		samples, err := w.executor.GPUs.Usage(w.ctx)
 		if err != nil && w.ctx.Err() == nil {
 			w.opts.Log.Warn("cannot measure GPU utilization", "err", err)
 		}
 		now := time.Now() // Report even without samples, so that stale idle verdicts expire.
-		w.reports.Used(w.warn(samples, warned), min(now.Sub(sampled), 2*w.opts.Every))
+		w.reports.ReportUsage(w.warn(samples, warned), min(now.Sub(sampled), 2*w.opts.PollInterval))
 		sampled = now
 		select {
 		case <-w.ctx.Done():
@@ -249,7 +249,7 @@ func (w *watch) pollPrograms() {
 			}
 		}
 		if w.ctx.Err() == nil {
-			w.reports.Runs(owners)
+			w.reports.ReportPrograms(owners)
 		}
 		select {
 		case <-w.ctx.Done():

@@ -20,11 +20,11 @@ import (
 // recorder sends a site's results to a channel.
 type recorder struct{ results chan string }
 
-func (h recorder) Saw(driver.Inventory)                {}
-func (h recorder) Used([]driver.Sample, time.Duration) {}
-func (h recorder) Runs([]work.Owner)                   {}
-func (h recorder) Done(w work.Want, _ []string)        { h.results <- string(w.Do) }
-func (h recorder) Progress(work.Want, string)          {}
+func (h recorder) ReportInventory(driver.Inventory)           {}
+func (h recorder) ReportUsage([]driver.Sample, time.Duration) {}
+func (h recorder) ReportPrograms([]work.Owner)                {}
+func (h recorder) Done(w work.Want, _ []string)               { h.results <- string(w.Do) }
+func (h recorder) Progress(work.Want, string)                 {}
 func (h recorder) Failed(w work.Want, err error) {
 	h.results <- string(w.Do) + " failed: " + err.Error()
 }
@@ -78,7 +78,7 @@ func fakeHost(t *testing.T) (*fake.Driver, gpu.HostInfo) {
 // A program gets the access that its driver requires, and does not start if that is unknown.
 func TestAccess(t *testing.T) {
 	seen := &specRecorder{}
-	h := Hands{GPUs: accessDriver{}, Programs: seen}
+	h := Executor{GPUs: accessDriver{}, Programs: seen}
 	o := work.Owner{Task: 1, Epoch: 2}
 	w := work.Want{Do: work.Start, Host: "one", Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if _, err := h.Do(t.Context(), w); err != nil || len(seen.seen) != 1 {
@@ -106,7 +106,7 @@ func TestInOrder(t *testing.T) {
 		to := recorder{make(chan string, 10)}
 		ctx, stop := context.WithCancel(t.Context())
 		wait := s.Watch(ctx, to)
-		d.Slow(time.Second)
+		d.SetDelay(time.Second)
 		share := func(do work.Do, milli int) work.Want {
 			return work.Want{Do: do, Owner: work.Owner{Task: 1, Epoch: 1}, Tenant: "a", Host: host.Name, GPUIDs: []string{host.GPUs[0].ID},
 				Slices: []work.Slice{{Mode: gpu.ModeShared, Share: &work.Share{Milli: milli, MemMiB: 1000}, Milli: milli}}}
@@ -120,7 +120,7 @@ func TestInOrder(t *testing.T) {
 		if got := []string{<-to.results, <-to.results, <-to.results}; strings.Join(got, " ") != "carve resize free" {
 			t.Errorf("answers came in the order %q", got)
 		}
-		d.Slow(-1) // it hangs from now on
+		d.SetDelay(-1) // it hangs from now on
 		next := share(work.Carve, 500)
 		next.Owner.Epoch++
 		if err := s.Want(next); err != nil {
@@ -148,7 +148,7 @@ func (*failingDriver) Observe(context.Context) (driver.Inventory, error) {
 func (*failingDriver) Usage(context.Context) ([]driver.Sample, error) {
 	return nil, errors.New("injected failure")
 }
-func (b *failingDriver) Used([]driver.Sample, time.Duration) { b.used++ }
+func (b *failingDriver) ReportUsage([]driver.Sample, time.Duration) { b.used++ }
 
 // Empty utilization reports continue while the driver fails. Otherwise a stale idle verdict would cost a task its
 // GPUs.
@@ -156,7 +156,7 @@ func TestUsageIsReportedWhileDriverFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &failingDriver{}
 		ctx, stop := context.WithCancel(t.Context())
-		wait := New(b, emptyRunner{}, Options{Every: time.Second}).Watch(ctx, b)
+		wait := New(b, emptyRunner{}, Options{PollInterval: time.Second}).Watch(ctx, b)
 		time.Sleep(time.Minute)
 		stop()
 		wait()
@@ -190,7 +190,7 @@ func TestExitUnderAnotherLeader(t *testing.T) {
 type immovableRunner struct{ emptyRunner }
 
 func (immovableRunner) Resume(context.Context, runner.ID, []string, []string) error {
-	return freeze.ErrElsewhere
+	return freeze.ErrCannotMove
 }
 func (immovableRunner) Wait(ctx context.Context, _ runner.ID) (runner.Status, error) {
 	<-ctx.Done()
@@ -210,7 +210,7 @@ func TestWakeRefused(t *testing.T) {
 		if err := s.Want(w); err != nil {
 			t.Fatal(err)
 		}
-		if got := <-to.results; got != "free" && got != "resume failed: "+freeze.ErrElsewhere.Error() {
+		if got := <-to.results; got != "free" && got != "resume failed: "+freeze.ErrCannotMove.Error() {
 			t.Error(got)
 		}
 	}
@@ -257,7 +257,7 @@ func TestArrayEnvironment(t *testing.T) {
 // A duplicate start can stay queued until the program has exited and is forgotten. It must not run again.
 func TestLateStart(t *testing.T) {
 	seen := &specRecorder{}
-	h := Hands{GPUs: accessDriver{}, Programs: seen}
+	h := Executor{GPUs: accessDriver{}, Programs: seen}
 	w := work.Want{Do: work.Start, Owner: work.Owner{Task: 1, Epoch: 2}, Revision: 3, Spec: &work.Spec{}}
 	for range 2 {
 		if err := h.Accept(w); err != nil {
@@ -267,7 +267,7 @@ func TestLateStart(t *testing.T) {
 	if _, err := h.Do(t.Context(), w); err != nil {
 		t.Fatal(err)
 	}
-	h.Ended(IDOf(w))
+	h.MarkExited(IDOf(w))
 	seen.seen = nil
 	if _, err := h.Do(t.Context(), w); err == nil || len(seen.seen) > 0 {
 		t.Errorf("%d programs were started: %v", len(seen.seen), err)

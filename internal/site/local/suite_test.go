@@ -60,7 +60,7 @@ func (r *breakableRunner) lose(t *testing.T, o work.Owner) {
 }
 
 // newFixture returns a site with two fake hosts.
-func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Place {
+func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Fixture {
 	t.Helper()
 	hosts, err := fake.ParseHosts("2x1xH100-80GB")
 	if err != nil {
@@ -71,14 +71,14 @@ func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Place {
 		t.Fatal(err)
 	}
 	f := &breakableRunner{Runner: r}
-	return sitetest.Place{Site: New(d, f, Options{Every: every}), Break: f.broken.Store, Mute: d.MuteHost, Part: d.ShowPart, Lose: func(o work.Owner) { f.lose(t, o) }}
+	return sitetest.Fixture{Site: New(d, f, Options{PollInterval: every}), Break: f.broken.Store, Mute: d.SetUnreachable, PartialInventory: d.SetPartial, Lose: func(o work.Owner) { f.lose(t, o) }}
 }
 
 // simulatedFixture returns a site whose programs are timers.
-func simulatedFixture(t *testing.T) sitetest.Place {
+func simulatedFixture(t *testing.T) sitetest.Fixture {
 	r := programs.New()
 	p := newFixture(t, r, time.Second)
-	p.Runs, p.Fails, p.Slow = []string{"10h"}, []string{"0s", "badly"}, r.Slow
+	p.RunCommand, p.FailCommand, p.Slow = []string{"10h"}, []string{"0s", "badly"}, r.Slow
 	return p
 }
 
@@ -89,7 +89,7 @@ func TestFakeConforms(t *testing.T) { sitetest.Run(t, bubble, simulatedFixture) 
 // plain runs processes, and refuses nothing.
 type plain struct{ *process.Runner }
 
-func (plain) Refuses(work.Container) error { return nil }
+func (plain) ValidateContainer(work.Container) error { return nil }
 
 func processes(t *testing.T, dir string) *process.Runner {
 	t.Helper()
@@ -106,9 +106,9 @@ func inParallel(t *testing.T, f func(*testing.T)) {
 }
 
 func TestProcessesConform(t *testing.T) {
-	sitetest.Run(t, inParallel, func(t *testing.T) sitetest.Place {
+	sitetest.Run(t, inParallel, func(t *testing.T) sitetest.Fixture {
 		p := newFixture(t, plain{processes(t, t.TempDir())}, 50*time.Millisecond)
-		p.Runs, p.Fails = []string{"sleep", "1000"}, []string{"sh", "-c", "exit 3"}
+		p.RunCommand, p.FailCommand = []string{"sleep", "1000"}, []string{"sh", "-c", "exit 3"}
 		return p
 	})
 }
@@ -116,10 +116,10 @@ func TestProcessesConform(t *testing.T) {
 func TestContainersConform(t *testing.T) {
 	hosttest.Long(t)
 	pod := podmantest.New(t)
-	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Place {
+	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Fixture {
 		dir := t.TempDir()
 		p := newFixture(t, podman.New(processes(t, dir), dir, podman.Options{Command: pod.Command, Image: podmantest.Image, Pull: "never"}), 50*time.Millisecond)
-		p.Runs, p.Fails = []string{"sleep", "1000"}, []string{"sh", "-c", "exit 3"}
+		p.RunCommand, p.FailCommand = []string{"sleep", "1000"}, []string{"sh", "-c", "exit 3"}
 		return p
 	})
 }
@@ -152,11 +152,11 @@ type mutantReports struct {
 	ended    func(*work.Owner, *int, *work.Exit)
 }
 
-func (l mutantReports) Saw(inv driver.Inventory) {
+func (l mutantReports) ReportInventory(inv driver.Inventory) {
 	if l.saw != nil {
 		l.saw(&inv)
 	}
-	l.Reports.Saw(inv)
+	l.Reports.ReportInventory(inv)
 }
 
 func (l mutantReports) Failed(w work.Want, err error) {
@@ -214,8 +214,8 @@ func TestSuiteCatches(t *testing.T) {
 			return w.Do == work.Stop && to.Ended(w.Owner, 0, work.Exit{Lost: "it does not answer"}) == nil
 		}}},
 		"slices are held until they are freed":                {reports: mutantReports{failed: freed}},
-		"an unreachable host keeps its programs":              {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Away = nil }}},
-		"a partial inventory is marked":                       {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Part = false }}},
+		"an unreachable host keeps its programs":              {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Unreachable = nil }}},
+		"a partial inventory is marked":                       {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Partial = false }}},
 		"a missing program is reported as lost":               {reports: mutantReports{ended: func(_ *work.Owner, _ *int, x *work.Exit) { x.Lost = "" }}},
 		"a program keeps its identity when its slices change": {reports: mutantReports{ended: func(o *work.Owner, _ *int, _ *work.Exit) { o.Epoch++ }}},
 		"auxiliary programs share a lease":                    {reports: mutantReports{ended: func(_ *work.Owner, n *int, _ *work.Exit) { *n = 0 }}},

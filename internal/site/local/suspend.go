@@ -14,7 +14,7 @@ import (
 )
 
 // suspend suspends a program, and returns the devices that it must resume on.
-func (h *Hands) suspend(ctx context.Context, w work.Want) (pinned []string, err error) {
+func (h *Executor) suspend(ctx context.Context, w work.Want) (pinned []string, err error) {
 	id := IDOf(w)
 	if err := h.Programs.Suspend(ctx, id); err != nil {
 		return nil, err
@@ -34,7 +34,7 @@ const (
 
 // checkReleased fails if processes are still on the GPUs of a suspended program, because the checkpoint command
 // missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
-func (h *Hands) checkReleased(ctx context.Context, w work.Want) error {
+func (h *Executor) checkReleased(ctx context.Context, w work.Want) error {
 	h.mu.Lock()
 	owner, holds := h.slicesOf[IDOf(w)]
 	h.mu.Unlock()
@@ -59,15 +59,15 @@ func (h *Hands) checkReleased(ctx context.Context, w work.Want) error {
 
 // resume refuses other GPUs for a pinned program. The engine does not offer them, unless the task was
 // parked by a release that did not report pins.
-func (h *Hands) resume(ctx context.Context, w work.Want) error {
+func (h *Executor) resume(ctx context.Context, w work.Want) error {
 	id := IDOf(w)
 	if len(w.Was) > 0 && !slices.Equal(w.Was, w.Devices) && h.pinned(id) != nil {
-		return freeze.ErrElsewhere
+		return freeze.ErrCannotMove
 	}
 	return h.Programs.Resume(ctx, id, w.Was, w.Devices)
 }
 
-func (h *Hands) pinned(id runner.ID) []string {
+func (h *Executor) pinned(id runner.ID) []string {
 	if s := h.supervisor(id); s != nil {
 		return s.Pinned(id)
 	}
@@ -75,7 +75,7 @@ func (h *Hands) pinned(id runner.ID) []string {
 }
 
 // supervisor returns nil unless a program is a process of this machine.
-func (h *Hands) supervisor(id runner.ID) runner.Supervisor {
+func (h *Executor) supervisor(id runner.ID) runner.Supervisor {
 	st, _ := h.Programs.Status(id) // Supervisor is set even if the program's state is unknown.
 	return st.Supervisor
 }
@@ -109,6 +109,6 @@ func (w *watch) beginTransition(x work.Want) (context.Context, func()) {
 func (w *watch) interruptTransition(o work.Owner) {
 	m, moving := w.transitions[o]
 	if moving && slices.ContainsFunc(w.queues[o], func(x work.Want) bool { return x.Do == work.Stop && x.Program == m.program }) {
-		m.cancel(freeze.ErrEnding)
+		m.cancel(freeze.ErrStopping)
 	}
 }

@@ -48,7 +48,7 @@ func TestStopInterruptsMoves(t *testing.T) {
 		if len(to.results) != 3 {
 			t.Fatalf("%d of 3 are done", len(to.results))
 		}
-		for _, want := range []string{"suspend failed: " + freeze.ErrEnding.Error(), "resume failed: " + freeze.ErrEnding.Error(), "stop"} {
+		for _, want := range []string{"suspend failed: " + freeze.ErrStopping.Error(), "resume failed: " + freeze.ErrStopping.Error(), "stop"} {
 			if got := <-to.results; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
@@ -69,12 +69,12 @@ func (pinning) Resume(context.Context, runner.ID, []string, []string) error { re
 func (pinning) Pinned(runner.ID) []string                                   { return []string{"GPU-0"} }
 
 func TestPinned(t *testing.T) {
-	h := Hands{Programs: pinning{}}
+	h := Executor{Programs: pinning{}}
 	own := []string{"GPU-0"}
 	if got, err := h.Do(t.Context(), work.Want{Do: work.Suspend}); err != nil || !slices.Equal(got, own) {
 		t.Errorf("the suspend reports %v, %v", got, err)
 	}
-	if _, err := h.Do(t.Context(), work.Want{Do: work.Resume, Was: own, Devices: []string{"GPU-1"}}); !errors.Is(err, freeze.ErrElsewhere) {
+	if _, err := h.Do(t.Context(), work.Want{Do: work.Resume, Was: own, Devices: []string{"GPU-1"}}); !errors.Is(err, freeze.ErrCannotMove) {
 		t.Errorf("on another GPU: got %v", err)
 	}
 	if _, err := h.Do(t.Context(), work.Want{Do: work.Resume, Devices: own}); err != nil {
@@ -87,7 +87,7 @@ func TestSuspendThatKeepsTheGPU(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := work.Owner{Task: 1, Epoch: 1}
 		for procs, refused := range map[int]bool{1: true, 0: false, -1: false} {
-			h := Hands{GPUs: sampled{accessDriver{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
+			h := Executor{GPUs: sampled{accessDriver{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
 			if err := h.Accept(work.Want{Do: work.Watch, Owner: o, On: o}); err != nil {
 				t.Fatal(err)
 			}
@@ -112,7 +112,7 @@ func TestOnlyFractionsCapCompute(t *testing.T) {
 			t.Fatal(err)
 		}
 		started := &specRecorder{}
-		h := Hands{GPUs: capping{}, Programs: started}
+		h := Executor{GPUs: capping{}, Programs: started}
 		share := work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: 80, MemMiB: 4096}}
 		if _, err := h.Do(t.Context(), work.Want{Do: work.Start, Spec: &work.Spec{Request: request}, Slices: []work.Slice{share}}); err != nil {
 			t.Fatal(err)

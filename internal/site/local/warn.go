@@ -82,7 +82,7 @@ func (w *watch) deliver(x warning) error {
 }
 
 // programOn returns the task's own program on an owner's slices. After a wake it has an earlier epoch.
-func (h *Hands) programOn(o work.Owner) runner.ID {
+func (h *Executor) programOn(o work.Owner) runner.ID {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, on := range h.slicesOf {

@@ -75,14 +75,14 @@ func packFile(out *tar.Writer, root *os.Root, name string) error {
 	return err
 }
 
-// Unpacking holds the options for extracting an archive. The zero value overwrites existing files.
-type Unpacking struct {
+// UnpackOptions holds the options for extracting an archive. The zero value overwrites existing files.
+type UnpackOptions struct {
 	Latest time.Time              // if set, modification times are capped at this
 	Keep   func(name string) bool // if set, decides whether to keep a file that is newer than the archive's
 }
 
 // Unpack extracts an archive into dir, and returns the number of its files and their total size.
-func (u Unpacking) Unpack(r io.Reader, dir string) (files int, size int64, err error) {
+func (u UnpackOptions) Unpack(r io.Reader, dir string) (files int, size int64, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return 0, 0, err
@@ -109,7 +109,7 @@ func (u Unpacking) Unpack(r io.Reader, dir string) (files int, size int64, err e
 	}
 }
 
-func (u Unpacking) extract(root *os.Root, in io.Reader, h *tar.Header) error {
+func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error {
 	name := filepath.FromSlash(h.Name)
 	if h.Typeflag == tar.TypeDir {
 		return root.MkdirAll(name, h.FileInfo().Mode().Perm()|0o700)
@@ -147,8 +147,8 @@ func (u Unpacking) extract(root *os.Root, in io.Reader, h *tar.Header) error {
 	return root.Chtimes(name, at, at)
 }
 
-// Those walks dir, and returns the relative paths of the files and symbolic links for which wanted is true.
-func Those(dir string, wanted func(path string, info fs.FileInfo) bool) (names []string, err error) {
+// ListFiles walks dir, and returns the relative paths of the files and symbolic links for which wanted is true.
+func ListFiles(dir string, wanted func(path string, info fs.FileInfo) bool) (names []string, err error) {
 	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil

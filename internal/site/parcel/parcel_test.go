@@ -45,14 +45,14 @@ func TestRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	if n, size, err := (parcel.Unpacking{Latest: then}).Unpack(&b, there); n != 3 || size != 11 || err != nil {
+	if n, size, err := (parcel.UnpackOptions{Latest: then}).Unpack(&b, there); n != 3 || size != 11 || err != nil {
 		t.Fatalf("%d files of %d bytes: %v", n, size, err)
 	}
 	if info, err := os.Stat(filepath.Join(there, "link")); err != nil || info.Mode().Perm() != 0o755 || read(t, there, names[1]) != "data" {
 		t.Errorf("what arrived: %v, %v", info, err)
 	}
 	write(t, there, filepath.Join("out", "model.txt"), "weights", began.Add(time.Second))
-	wrote, err := parcel.Those(there, func(_ string, is fs.FileInfo) bool { return is.ModTime().After(began) })
+	wrote, err := parcel.ListFiles(there, func(_ string, is fs.FileInfo) bool { return is.ModTime().After(began) })
 	if err != nil || !slices.Equal(slices.DeleteFunc(wrote, func(s string) bool { return s == "link" }), []string{filepath.Join("out", "model.txt")}) {
 		t.Errorf("what is new: %q, %v", wrote, err)
 	}
@@ -68,7 +68,7 @@ func TestKeepsNewerFiles(t *testing.T) {
 	if err := parcel.Pack(&b, from, []string{"a", "b", "gone"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := (parcel.Unpacking{Keep: func(string) bool { return true }}).Unpack(&b, to); err != nil {
+	if _, _, err := (parcel.UnpackOptions{Keep: func(string) bool { return true }}).Unpack(&b, to); err != nil {
 		t.Fatal(err)
 	}
 	if a, b := read(t, to, "a"), read(t, to, "b"); a != "mine" || b != "theirs" {
@@ -95,7 +95,7 @@ func TestPathTraversal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := (parcel.Unpacking{}).Unpack(&b, dir); err == nil {
+		if _, _, err := (parcel.UnpackOptions{}).Unpack(&b, dir); err == nil {
 			t.Errorf("%+v was unpacked", files)
 		}
 		if _, err := os.Lstat(filepath.Join(parent, "x")); err == nil {
@@ -110,14 +110,14 @@ func TestEmptyDirectory(t *testing.T) {
 	if err := errors.Join(os.Mkdir(from+"/empty", 0o700), parcel.Pack(&archive, from, []string{"empty"})); err != nil {
 		t.Fatal(err)
 	}
-	if files, _, err := (parcel.Unpacking{}).Unpack(&archive, to); files != 0 || err != nil {
+	if files, _, err := (parcel.UnpackOptions{}).Unpack(&archive, to); files != 0 || err != nil {
 		t.Fatalf("got %d files, %v", files, err)
 	}
 	if _, err := os.ReadDir(to + "/empty"); err != nil {
 		t.Error(err)
 	}
 	for _, dir := range []string{to, to + "/missing"} {
-		if names, err := parcel.Those(dir, func(string, fs.FileInfo) bool { return true }); names != nil || err != nil {
+		if names, err := parcel.ListFiles(dir, func(string, fs.FileInfo) bool { return true }); names != nil || err != nil {
 			t.Errorf("%s: got %q, %v; want no files", dir, names, err)
 		}
 	}

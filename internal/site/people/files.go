@@ -17,7 +17,7 @@ func CanRead(u work.User, path string) bool {
 }
 
 // OwnsHome reports whether the user's home directory exists and is theirs. That of a system account often is not.
-func (p Person) OwnsHome() bool {
+func (p Account) OwnsHome() bool {
 	_, err := runAs(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
 	return err == nil
 }

@@ -70,8 +70,8 @@ func breaksGoRuntime(resource int) bool {
 // root can raise a hard limit.
 func SetLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, false) }
 
-// LastLimits applies the limits that SetLimits skips. Call it immediately before exec.
-func LastLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, true) }
+// SetLateLimits applies the limits that SetLimits skips. Call it immediately before exec.
+func SetLateLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, true) }
 
 // applyLimits sets the limits for which breaksGoRuntime equals late. A limit that this process may not raise is
 // capped at the current hard limit.

@@ -50,8 +50,8 @@ func TestLimitsAreSetInTwoPhases(t *testing.T) {
 		}
 	}
 	expect(people.SetLimits(lower), lower, before)
-	expect(people.LastLimits(lower), lower, lower)
-	expect(people.LastLimits(before), lower, before)
+	expect(people.SetLateLimits(lower), lower, lower)
+	expect(people.SetLateLimits(before), lower, before)
 	expect(people.SetLimits(before), before, before)
 }
 

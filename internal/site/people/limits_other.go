@@ -12,5 +12,5 @@ func LimitsOf(int, uint32) (map[int]secrets.Limit, error) { return nil, nil }
 // SetLimits does nothing on this system.
 func SetLimits(map[int]secrets.Limit) error { return nil }
 
-// LastLimits does nothing on this system.
-func LastLimits(map[int]secrets.Limit) error { return nil }
+// SetLateLimits does nothing on this system.
+func SetLateLimits(map[int]secrets.Limit) error { return nil }

@@ -17,51 +17,51 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Person is a Unix user with a home directory.
-type Person struct {
+// Account is a Unix user with a home directory.
+type Account struct {
 	work.User
 	Home string `json:"home,omitempty"` // as the user database has it; it may be missing, or on a mount that hangs
 }
 
 // String formats the user as UID:GID.
-func (p Person) String() string { return fmt.Sprintf("%d:%d", p.UID, p.GID) }
+func (p Account) String() string { return fmt.Sprintf("%d:%d", p.UID, p.GID) }
 
 // Parse resolves a user name. It also accepts a numeric UID:GID, which need not be in the user database.
-func Parse(text string) (Person, error) {
+func Parse(text string) (Account, error) {
 	uid, gid, both := strings.Cut(text, ":")
 	if both {
 		u, err1 := parseID(uid)
 		g, err2 := parseID(gid)
 		if err1 != nil || err2 != nil {
-			return Person{}, fmt.Errorf("user %q: expected the name of a user of this system, or UID:GID in numbers, such as 2001:2001", text)
+			return Account{}, fmt.Errorf("user %q: expected the name of a user of this system, or UID:GID in numbers, such as 2001:2001", text)
 		}
-		return Person{User: work.User{UID: u, GID: g}}, nil
+		return Account{User: work.User{UID: u, GID: g}}, nil
 	}
 	known, err := user.Lookup(text)
 	if err != nil {
 		known, err = getentUser(text)
 	}
 	if err != nil || known.Username != text {
-		return Person{}, fmt.Errorf("user %q is not known to this system; add it, or give UID:GID in numbers", text)
+		return Account{}, fmt.Errorf("user %q is not known to this system; add it, or give UID:GID in numbers", text)
 	}
 	return fromOSUser(known)
 }
 
 // ByID returns the user with a UID.
-func ByID(uid uint32) (Person, error) {
+func ByID(uid uint32) (Account, error) {
 	id := strconv.FormatUint(uint64(uid), 10)
 	known, err := user.LookupId(id)
 	if err != nil {
 		known, err = getentUser(id)
 	}
 	if err != nil || known.Uid != id {
-		return Person{}, fmt.Errorf("this system has no user with UID %d", uid)
+		return Account{}, fmt.Errorf("this system has no user with UID %d", uid)
 	}
 	return fromOSUser(known)
 }
 
-func fromOSUser(known *user.User) (Person, error) {
-	p := Person{User: work.User{Name: known.Username}, Home: known.HomeDir}
+func fromOSUser(known *user.User) (Account, error) {
+	p := Account{User: work.User{Name: known.Username}, Home: known.HomeDir}
 	groups, err := known.GroupIds()
 	if err != nil {
 		output, e := runAs(nil, "id", "-G", "--", known.Username)
@@ -80,7 +80,7 @@ func fromOSUser(known *user.User) (Person, error) {
 		p.Groups = append(p.Groups, n)
 	}
 	if err != nil {
-		return Person{}, fmt.Errorf("user %q: %w", known.Username, err)
+		return Account{}, fmt.Errorf("user %q: %w", known.Username, err)
 	}
 	return p, nil
 }
@@ -150,7 +150,7 @@ func parseID(s string) (uint32, error) {
 }
 
 // Resolve finds a task's submitter on this machine. It fails if the UID has a different name here.
-func Resolve(submitter work.User) (Person, error) {
+func Resolve(submitter work.User) (Account, error) {
 	local, err := ByID(submitter.UID)
 	if err != nil || local.Name != submitter.Name {
 		return local, fmt.Errorf("user %s, who submitted the task with UID %d, is not on this machine", submitter.Name, submitter.UID)

@@ -54,23 +54,23 @@ func IDsIn(dir string) (ids []ID, err error) {
 // Spec describes a program and its devices. The runner adds the task's GPUPOOL_ variables and the ones from
 // program.DeviceEnv, which hide every GPU if Devices is empty.
 type Spec struct {
-	ID      ID         `json:"id"`
-	Tenant  string     `json:"tenant"`
-	Name    string     `json:"name,omitempty"`
-	Pool    string     `json:"pool"`
-	Host    string     `json:"host"`
-	Command []string   `json:"command"`
-	Dir     string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
-	Env     []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
-	Secrets []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
-	User    *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
-	Adopted string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
-	Shell   string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
-	Devices []string   `json:"devices,omitempty"`
-	Nodes   []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
-	Shared  []string   `json:"shared,omitempty"` // host paths to mount at the same location
-	Slices  string     `json:"slices,omitempty"` // human-readable description of its slices
-	Parts   bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
+	ID         ID         `json:"id"`
+	Tenant     string     `json:"tenant"`
+	Name       string     `json:"name,omitempty"`
+	Pool       string     `json:"pool"`
+	Host       string     `json:"host"`
+	Command    []string   `json:"command"`
+	Dir        string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
+	Env        []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
+	Secrets    []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
+	User       *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
+	Adopted    string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
+	Shell      string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
+	Devices    []string   `json:"devices,omitempty"`
+	Nodes      []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
+	Shared     []string   `json:"shared,omitempty"` // host paths to mount at the same location
+	Slices     string     `json:"slices,omitempty"` // human-readable description of its slices
+	Fractional bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
 
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
@@ -95,8 +95,8 @@ type Spec struct {
 	Signal string        `json:"signal,omitempty"` // "" = TERM
 }
 
-// About returns the GPUPOOL_ variables that describe the member and its allocation, as KEY=VALUE.
-func (s Spec) About() []string {
+// TaskEnv returns the GPUPOOL_ variables that describe the member and its allocation, as KEY=VALUE.
+func (s Spec) TaskEnv() []string {
 	return []string{
 		"GPUPOOL_TASK=" + strconv.FormatUint(s.ID.Task, 10),
 		"GPUPOOL_EPOCH=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
@@ -134,12 +134,12 @@ type Exit struct {
 
 // Status is the current state of a member.
 type Status struct {
-	ID      ID
-	State   State
-	PID     int // of the program, while it runs; 0 = not known
-	Started time.Time
-	Exit    *Exit  // when State is Exited
-	Waits   string // why it is still Starting, if known
+	ID         ID
+	State      State
+	PID        int // of the program, while it runs; 0 = not known
+	Started    time.Time
+	Exit       *Exit  // when State is Exited
+	WaitReason string // why it is still Starting, if known
 
 	Supervisor Supervisor // nil unless it runs on this machine; Wait and List leave it out
 	Root       int        // with a Supervisor, once it runs: the process that all of its processes descend from
@@ -184,7 +184,7 @@ type Suspender interface {
 
 	// Resume continues a suspended member, and is idempotent. If its devices have changed, oldDevices lists the
 	// previous ones in the same order. A member that cannot move stays suspended, and the error is
-	// freeze.ErrElsewhere.
+	// freeze.ErrCannotMove.
 	Resume(ctx context.Context, id ID, oldDevices, devices []string) error
 }
 
@@ -212,9 +212,9 @@ type LogReader interface {
 	// Logs returns a member's interleaved standard output and standard error, or fs.ErrNotExist. Closing the
 	// reader or cancelling ctx ends a Follow.
 	Logs(ctx context.Context, id ID, o LogOptions) (Log, error)
-	// Wrote returns a tar archive of the files that a member wrote to its default working directory. The error is
+	// OutputFiles returns a tar archive of the files that a member wrote to its default working directory. The error is
 	// fs.ErrNotExist if there is no such directory, or it was left empty.
-	Wrote(ctx context.Context, id ID) (io.ReadCloser, error)
+	OutputFiles(ctx context.Context, id ID) (io.ReadCloser, error)
 }
 
 // UnknownOffset is the lowest starting offset of a Log whose earlier output has an unknown length. It is beyond
@@ -265,10 +265,10 @@ type Input interface {
 
 // Exec is a command to run inside a member.
 type Exec struct {
-	Command  []string      `json:"command"`
-	Env      []string      `json:"env,omitempty"` // added to the member's environment
-	Terminal work.Terminal `json:"terminal,omitzero"`
-	Typed    bool          `json:"typed,omitempty"` // the caller is the task's local Unix user, not only a token holder
+	Command   []string      `json:"command"`
+	Env       []string      `json:"env,omitempty"` // added to the member's environment
+	Terminal  work.Terminal `json:"terminal,omitzero"`
+	LocalUser bool          `json:"typed,omitempty"` // the caller is the task's local Unix user, not only a token holder
 }
 
 // Session is a program that Exec started.

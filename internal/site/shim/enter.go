@@ -97,7 +97,7 @@ func (e entry) enter(underShim bool) error {
 		if err := dropPrivileges(*e.User); err != nil {
 			return err
 		}
-		if !e.Typed {
+		if !e.LocalUser {
 			noNewPrivileges()
 		}
 		if underShim {
@@ -110,7 +110,7 @@ func (e entry) enter(underShim bool) error {
 	if err := e.changeDir(); err != nil {
 		return err
 	}
-	if e.User != nil && !e.Typed && program.Getenv(e.Env, "HOME") == e.User.Home && isMissing(e.User.Home) {
+	if e.User != nil && !e.LocalUser && program.Getenv(e.Env, "HOME") == e.User.Home && isMissing(e.User.Home) {
 		e.Env = protocol.DedupEnv(append(e.Env, "HOME="+e.Dir)) // A system account often has no home.
 	}
 	if err := batchSetup(e.Batch).apply(); err != nil {
@@ -120,7 +120,7 @@ func (e entry) enter(underShim bool) error {
 	if err != nil {
 		return &runner.NotExecuted{Code: code, Why: err.Error()}
 	}
-	if err := people.LastLimits(e.Limits); err != nil {
+	if err := people.SetLateLimits(e.Limits); err != nil {
 		return err
 	}
 	return fmt.Errorf("%s cannot be executed: %w", e.Command[0], program.Exec(path, e.Command, e.Env))
@@ -156,7 +156,7 @@ func (e entry) enterFence() error {
 }
 
 // dropPrivileges makes this process the user's, for good.
-func dropPrivileges(u people.Person) error {
+func dropPrivileges(u people.Account) error {
 	groups := make([]int, len(u.Groups))
 	for i, g := range u.Groups {
 		groups[i] = int(g)

@@ -100,7 +100,7 @@ func (s *shim) startExec(p *execProcess) (pid int, err error) {
 		e := s.entry
 		e.Command = p.Command
 		e.Env = protocol.DedupEnv(env)
-		e.Typed = e.Typed && p.Typed
+		e.LocalUser = e.LocalUser && p.LocalUser
 		return e.launchViaEnter(p.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 	}
 	if err := p.writeEnvFile(string(s.dir), env); err != nil {

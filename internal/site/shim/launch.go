@@ -53,7 +53,7 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	}
 	e := entry{
 		Command: spec.Command, Dir: cmp.Or(spec.Dir, shell.Dir), Dirs: l.Dirs, User: l.User,
-		Umask: shell.Umask, Limits: shell.Limits, Typed: shell.Limits != nil, Cores: l.Cores, OOMScoreAdj: l.OOMScoreAdj,
+		Umask: shell.Umask, Limits: shell.Limits, LocalUser: shell.Limits != nil, Cores: l.Cores, OOMScoreAdj: l.OOMScoreAdj,
 	}
 	if e.Dir == "" {
 		e.Dirs = nil

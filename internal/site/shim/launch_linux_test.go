@@ -159,7 +159,7 @@ func (m *member) upload(name, text string) {
 	writeFile(m.t, filepath.Join(dir, name), text)
 	var archive bytes.Buffer
 	zip := gzip.NewWriter(&archive)
-	must(m.t, parcel.Pack(zip, dir, []string{name}), zip.Close(), m.Secrets.KeepUpload("upload1", 0, archive.Bytes()))
+	must(m.t, parcel.Pack(zip, dir, []string{name}), zip.Close(), m.Secrets.WriteUpload("upload1", 0, archive.Bytes()))
 	m.setShell(secrets.Shell{Upload: "upload1"})
 }
 
@@ -186,7 +186,7 @@ func TestRunsAsUser(t *testing.T) {
 			m := newMember(t, `echo $(id -u; id -G; stat -c %u . *; grep NoNewPrivs /proc/self/status) $HOME >/dev/stderr`)
 			shared := t.TempDir()
 			must(t, os.Chmod(shared, 0o755), os.Chmod(filepath.Dir(shared), 0o755))
-			m.User = &people.Person{User: work.User{UID: 2001, GID: 3001, Groups: []uint32{4001}}, Home: shared + "/none"}
+			m.User = &people.Account{User: work.User{UID: 2001, GID: 3001, Groups: []uint32{4001}}, Home: shared + "/none"}
 			m.Spec.Terminal = terminal
 			m.Spec.ID.Epoch = 2
 			m.Work = shared + "/7.2.0"
@@ -215,7 +215,7 @@ func TestHomeCommand(t *testing.T) {
 			r, w, err := os.Pipe()
 			must(t, err)
 			defer r.Close()
-			e := protocol.Entry{Command: []string{"false"}, Dir: "/", Env: []string{"PATH=/usr/bin:/bin"}, User: &people.Person{User: c.user}}
+			e := protocol.Entry{Command: []string{"false"}, Dir: "/", Env: []string{"PATH=/usr/bin:/bin"}, User: &people.Account{User: c.user}}
 			must(t, json.NewEncoder(w).Encode(e), w.Close())
 			cmd := shimCommand(HomeCommand, "sh", "-c", "echo $(id -u) $CUDA_VISIBLE_DEVICES")
 			cmd.Env = append(cmd.Env, "NVIDIA_VISIBLE_DEVICES=GPU-a")

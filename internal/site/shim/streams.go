@@ -27,7 +27,7 @@ type streams struct {
 
 // newStreams creates pipes, or a terminal if size is not zero. They belong to u, unless that is nil,
 // because a program may reopen them, as /dev/stderr or by the terminal's name.
-func newStreams(stdin, split bool, size work.Terminal, u *people.Person) (x *streams, err error) {
+func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *streams, err error) {
 	x = &streams{}
 	if size != (work.Terminal{}) {
 		err = x.openTerminal(size, u)
@@ -41,7 +41,7 @@ func newStreams(stdin, split bool, size work.Terminal, u *people.Person) (x *str
 	return x, err
 }
 
-func (x *streams) openPipes(stdin, split bool, u *people.Person) (err error) {
+func (x *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
 	if stdin {
 		x.program[0], x.in, err = os.Pipe()
 	}
@@ -59,7 +59,7 @@ func (x *streams) openPipes(stdin, split bool, u *people.Person) (err error) {
 	}
 	return err
 }
-func (x *streams) openTerminal(size work.Terminal, u *people.Person) error {
+func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
 	master, tty, err := pty.Open()
 	if err != nil {
 		return fmt.Errorf("cannot allocate a terminal: %w", err)

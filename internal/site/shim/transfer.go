@@ -30,11 +30,11 @@ func runTransfer(subcommand, argument string) error {
 	if subcommand == protocol.UnpackCommand {
 		archive, err := gzip.NewReader(os.Stdin)
 		if err == nil {
-			_, _, err = parcel.Unpacking{Latest: t.Time}.Unpack(archive, t.Dir)
+			_, _, err = parcel.UnpackOptions{Latest: t.Time}.Unpack(archive, t.Dir)
 		}
 		return err
 	}
-	written, err := parcel.Those(t.Dir, func(path string, info fs.FileInfo) bool {
+	written, err := parcel.ListFiles(t.Dir, func(path string, info fs.FileInfo) bool {
 		// A file that the task copied may have kept an older mtime, so its ctime counts too.
 		var st unix.Stat_t
 		return info.ModTime().After(t.Time) || !t.Made.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(t.Made)

@@ -11,7 +11,7 @@ import (
 func checkIdempotence(h *harness) {
 	o := h.newOwner()
 	carve := h.sliceRequest(work.Carve, o, 500)
-	start := h.programRequest(work.Start, o, h.Runs)
+	start := h.programRequest(work.Start, o, h.RunCommand)
 	h.expectDone(carve, carve, start, start, start)
 	h.stop(o)
 }
@@ -24,7 +24,7 @@ func checkStaleRequests(h *harness) {
 	}
 	o, other := h.newOwner(), h.newOwner()
 	carve := h.sliceRequest(work.Carve, o, 500)
-	start := h.programRequest(work.Start, o, h.Runs)
+	start := h.programRequest(work.Start, o, h.RunCommand)
 	large, small := h.sliceRequest(work.Resize, o, 600), h.sliceRequest(work.Resize, o, 200)
 	pause := h.programRequest(work.Suspend, o, nil)
 	resume := h.programRequest(work.Resume, o, nil)
@@ -41,7 +41,7 @@ func checkStaleRequests(h *harness) {
 func checkStaleRequestsWholeGPUs(h *harness) {
 	o := h.newOwner()
 	carve := h.sliceRequest(work.Carve, o, 0)
-	start := h.programRequest(work.Start, o, h.Runs)
+	start := h.programRequest(work.Start, o, h.RunCommand)
 	pause := h.programRequest(work.Suspend, o, nil)
 	h.expectDone(carve, start)
 	h.expectFailed("it cannot be suspended", pause)
@@ -54,7 +54,7 @@ func checkStaleRequestsWholeGPUs(h *harness) {
 // checkStopBeforeStart delivers a stop before the start that it supersedes.
 func checkStopBeforeStart(h *harness) {
 	o := h.newOwner()
-	start := h.programRequest(work.Start, o, h.Runs)
+	start := h.programRequest(work.Start, o, h.RunCommand)
 	h.expectDone(h.sliceRequest(work.Carve, o, 500), h.programRequest(work.Stop, o, nil))
 	x := h.awaitExit(o, 0)
 	h.require(x.Lost != "", "a program that never started ended with %+v; want it lost", x)
@@ -63,7 +63,7 @@ func checkStopBeforeStart(h *harness) {
 }
 
 func checkErrorsFreeNothing(h *harness) {
-	o := h.launch(700, h.Runs)
+	o := h.launch(700, h.RunCommand)
 	h.Break(true)
 	h.expectFailed("the runner is broken", h.programRequest(work.Stop, o, nil))
 	h.expectFailed("its program may run", h.sliceRequest(work.Free, o, 0))
@@ -75,7 +75,7 @@ func checkErrorsFreeNothing(h *harness) {
 
 // checkSlicesHeldUntilFreed resumes a suspended program before its slices are freed.
 func checkSlicesHeldUntilFreed(h *harness) {
-	o := h.launch(700, h.Runs)
+	o := h.launch(700, h.RunCommand)
 	h.expectDone(h.programRequest(work.Suspend, o, nil))
 	h.expectFailed("the slices are not freed yet", h.sliceRequest(work.Carve, h.newOwner(), 700))
 	h.expectDone(h.programRequest(work.Resume, o, nil))
@@ -86,13 +86,13 @@ func checkSlicesHeldUntilFreed(h *harness) {
 }
 
 func checkUnreachableHost(h *harness) {
-	o := h.launch(500, h.Runs)
+	o := h.launch(500, h.RunCommand)
 	host := h.hosts[0].Name
 	h.Mute(host, true)
 	h.nextInventory() // This inventory may have been taken before the host fell silent.
 	inv := h.nextInventory()
 	answers := slices.ContainsFunc(inv.Hosts, func(info gpu.HostInfo) bool { return info.Name == host })
-	h.require(!answers && slices.Contains(inv.Away, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, answers, inv.Away)
+	h.require(!answers && slices.Contains(inv.Unreachable, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, answers, inv.Unreachable)
 	h.Mute(host, false)
 	h.expectSlices(o, true, "when their host answers again")
 	h.expectNoExit("and only its host did not answer")
@@ -100,15 +100,15 @@ func checkUnreachableHost(h *harness) {
 }
 
 func checkPartialInventory(h *harness) {
-	h.Part(true)
-	defer h.Part(false)
+	h.PartialInventory(true)
+	defer h.PartialInventory(false)
 	inv := h.nextInventory()
-	h.require(inv.Part || len(inv.Hosts)+len(inv.Away) >= len(h.hosts), "of %d hosts only %d are reported, and the inventory is not marked as partial", len(h.hosts), len(inv.Hosts))
+	h.require(inv.Partial || len(inv.Hosts)+len(inv.Unreachable) >= len(h.hosts), "of %d hosts only %d are reported, and the inventory is not marked as partial", len(h.hosts), len(inv.Hosts))
 }
 
 // checkLostProgram removes a program between two watches, as during a server restart.
 func checkLostProgram(h *harness) {
-	o := h.launch(500, h.Runs)
+	o := h.launch(500, h.RunCommand)
 	h.unwatch()
 	h.Lose(o)
 	h.watch()
@@ -122,11 +122,11 @@ func checkLostProgram(h *harness) {
 // start failed, the task would run twice.
 func checkUnstoredExit(h *harness) {
 	h.recorder.rejectExits.Store(true)
-	o := h.launch(500, h.Fails)
+	o := h.launch(500, h.FailCommand)
 	h.awaitExit(o, 0)
 	h.unwatch()
 	h.watch()
-	h.expectDone(h.programRequest(work.Start, o, h.Runs))
+	h.expectDone(h.programRequest(work.Start, o, h.RunCommand))
 	x := h.awaitExit(o, 0)
 	h.require(x.Code == 3, "it ended with %+v; want code 3, of its one run", x)
 	h.free(o)
@@ -134,7 +134,7 @@ func checkUnstoredExit(h *harness) {
 
 // checkResumeOnNewSlices suspends a program, and resumes it on the slices of a later epoch.
 func checkResumeOnNewSlices(h *harness) {
-	o := h.launch(500, h.Runs)
+	o := h.launch(500, h.RunCommand)
 	later := o
 	later.Epoch++
 	h.expectDone(h.programRequest(work.Suspend, o, nil), h.sliceRequest(work.Free, o, 0), h.sliceRequest(work.Carve, later, 300))
@@ -153,8 +153,8 @@ func checkResumeOnNewSlices(h *harness) {
 // checkAuxiliaryPrograms runs two programs on one lease. Freeing its slices must stop them.
 func checkAuxiliaryPrograms(h *harness) {
 	o := h.newOwner()
-	one := h.programRequest(work.Start, o, h.Fails)
-	two := h.programRequest(work.Start, o, h.Runs)
+	one := h.programRequest(work.Start, o, h.FailCommand)
+	two := h.programRequest(work.Start, o, h.RunCommand)
 	one.Program = 1
 	two.Program = 2
 	h.expectDone(h.sliceRequest(work.Carve, o, 500))
@@ -180,7 +180,7 @@ func checkSlowStart(h *harness) {
 	h.Slow(40 * time.Second)
 	defer h.Slow(0)
 	o := h.newOwner()
-	start := h.programRequest(work.Start, o, h.Runs)
+	start := h.programRequest(work.Start, o, h.RunCommand)
 	h.expectDone(h.sliceRequest(work.Carve, o, 500))
 	last := time.Now()
 	h.expectDone(start)

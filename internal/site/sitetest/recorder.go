@@ -70,14 +70,14 @@ func (h *harness) awaitReport(from int, what string, match func(report) bool) re
 	}
 }
 
-// Saw implements site.Reports.
-func (r *recorder) Saw(inv driver.Inventory) { r.add(report{kind: "inventory", inv: inv}) }
+// ReportInventory implements site.Reports.
+func (r *recorder) ReportInventory(inv driver.Inventory) { r.add(report{kind: "inventory", inv: inv}) }
 
-// Used implements site.Reports.
-func (r *recorder) Used([]driver.Sample, time.Duration) {}
+// ReportUsage implements site.Reports.
+func (r *recorder) ReportUsage([]driver.Sample, time.Duration) {}
 
-// Runs implements site.Reports.
-func (r *recorder) Runs([]work.Owner) {}
+// ReportPrograms implements site.Reports.
+func (r *recorder) ReportPrograms([]work.Owner) {}
 
 // Done implements site.Reports.
 func (r *recorder) Done(w work.Want, _ []string) { r.add(report{kind: "done", want: w}) }

@@ -17,57 +17,57 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Place is a site under test, with hooks for fault injection. It must have two hosts, each with an unpartitioned
+// Fixture is a site under test, with hooks for fault injection. It must have two hosts, each with an unpartitioned
 // GPU. Checks that need a nil hook are skipped.
-type Place struct {
-	Site  site.Site
-	Runs  []string // a command that runs until it is stopped
-	Fails []string // a command that exits immediately with code 3
-	Whole bool     // the site supports only whole GPUs, and cannot suspend
+type Fixture struct {
+	Site        site.Site
+	RunCommand  []string // a command that runs until it is stopped
+	FailCommand []string // a command that exits immediately with code 3
+	Whole       bool     // the site supports only whole GPUs, and cannot suspend
 
-	Break func(on bool)              // makes querying and stopping programs fail
-	Lose  func(o work.Owner)         // removes a program and all its state
-	Mute  func(host string, on bool) // makes a host unreachable
-	Part  func(on bool)              // makes the inventory partial
-	Slow  func(t time.Duration)      // delays starts
+	Break            func(on bool)              // makes querying and stopping programs fail
+	Lose             func(o work.Owner)         // removes a program and all its state
+	Mute             func(host string, on bool) // makes a host unreachable
+	PartialInventory func(on bool)              // makes the inventory partial
+	Slow             func(t time.Duration)      // delays starts
 }
 
 // Check is one conformance test. It returns an error instead of failing a test, so that mutation tests can show
 // that it catches a faulty site.
 type Check struct {
-	Name string
-	Can  func(Place) bool // reports whether the site supports this check
-	Run  func(ctx context.Context, p Place) error
+	Name      string
+	Supported func(Fixture) bool // reports whether the site supports this check
+	Run       func(ctx context.Context, p Fixture) error
 }
 
 // Checks returns all conformance tests.
 func Checks() []Check {
-	always := func(Place) bool { return true }
-	suspends := func(p Place) bool { return !p.Whole }
+	always := func(Fixture) bool { return true }
+	suspends := func(p Fixture) bool { return !p.Whole }
 	return []Check{
 		{"repeated requests are idempotent", always, withHarness(checkIdempotence)},
 		{"stale requests are rejected", always, withHarness(checkStaleRequests)},
 		{"a stopped program never starts", always, withHarness(checkStopBeforeStart)},
-		{"a failed stop frees no slices", func(p Place) bool { return p.Break != nil }, withHarness(checkErrorsFreeNothing)},
+		{"a failed stop frees no slices", func(p Fixture) bool { return p.Break != nil }, withHarness(checkErrorsFreeNothing)},
 		{"slices are held until they are freed", suspends, withHarness(checkSlicesHeldUntilFreed)},
-		{"an unreachable host keeps its programs", func(p Place) bool { return p.Mute != nil }, withHarness(checkUnreachableHost)},
-		{"a partial inventory is marked", func(p Place) bool { return p.Part != nil }, withHarness(checkPartialInventory)},
-		{"a missing program is reported as lost", func(p Place) bool { return p.Lose != nil }, withHarness(checkLostProgram)},
+		{"an unreachable host keeps its programs", func(p Fixture) bool { return p.Mute != nil }, withHarness(checkUnreachableHost)},
+		{"a partial inventory is marked", func(p Fixture) bool { return p.PartialInventory != nil }, withHarness(checkPartialInventory)},
+		{"a missing program is reported as lost", func(p Fixture) bool { return p.Lose != nil }, withHarness(checkLostProgram)},
 		{"an unstored exit is reported again", always, withHarness(checkUnstoredExit)},
 		{"a program keeps its identity when its slices change", suspends, withHarness(checkResumeOnNewSlices)},
 		{"auxiliary programs share a lease", always, withHarness(checkAuxiliaryPrograms)},
-		{"a slow start reports progress", func(p Place) bool { return p.Slow != nil }, withHarness(checkSlowStart)},
+		{"a slow start reports progress", func(p Fixture) bool { return p.Slow != nil }, withHarness(checkSlowStart)},
 	}
 }
 
 // Run runs the conformance suite. wrap runs each check, for example in a synctest bubble, and open returns a new,
 // empty site.
-func Run(t *testing.T, wrap func(*testing.T, func(*testing.T)), open func(*testing.T) Place) {
+func Run(t *testing.T, wrap func(*testing.T, func(*testing.T)), open func(*testing.T) Fixture) {
 	for _, c := range Checks() {
 		t.Run(c.Name, func(t *testing.T) {
 			wrap(t, func(t *testing.T) {
 				p := open(t)
-				if !c.Can(p) {
+				if !c.Supported(p) {
 					t.Skip("the site does not support this check")
 				}
 				if err := c.Run(t.Context(), p); err != nil {
@@ -83,7 +83,7 @@ const reportTimeout = time.Minute
 
 // harness drives a site during one check. Its methods abort the check at the first violation, like t.Fatal.
 type harness struct {
-	Place
+	Fixture
 	ctx      context.Context
 	unwatch  func()
 	recorder *recorder
@@ -96,9 +96,9 @@ type harness struct {
 type violation struct{ error }
 
 // withHarness turns a check into a function that returns its violation.
-func withHarness(check func(*harness)) func(context.Context, Place) error {
-	return func(ctx context.Context, p Place) (err error) {
-		h := &harness{Place: p, ctx: ctx}
+func withHarness(check func(*harness)) func(context.Context, Fixture) error {
+	return func(ctx context.Context, p Fixture) (err error) {
+		h := &harness{Fixture: p, ctx: ctx}
 		h.watch()
 		defer func() {
 			r := recover()
@@ -220,7 +220,7 @@ func (h *harness) nextInventory() driver.Inventory {
 // expectSlices checks whether the next inventory has an owner's slices.
 func (h *harness) expectSlices(o work.Owner, want bool, when string) {
 	h.nextInventory() // This one may have been taken before the last change.
-	found := slices.ContainsFunc(h.nextInventory().Parts, func(s driver.Seen) bool { return s.Owner == o })
+	found := slices.ContainsFunc(h.nextInventory().Parts, func(s driver.ObservedPart) bool { return s.Owner == o })
 	h.require(found == want, "%s, the slices of %s exist: %t", when, o, found)
 }
 

@@ -39,7 +39,7 @@ func listItems[T any](c *realCluster, path string) []T {
 func (c *realCluster) declaredGang(name string, pods int) {
 	spec := template(8, "sleep", "infinity")
 	spec["restartPolicy"] = "Never"
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
 		"parallelism": pods, "completions": pods,
 		"template": object{"metadata": object{"annotations": object{"gpupool.dev/gang": fmt.Sprint(pods)}}, "spec": spec},
 	}}))

@@ -180,7 +180,7 @@ func (u *jobGenerator) train(pods, gpus int, command ...string) {
 	}
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
-	harness.Must(u.T, u.Make(u.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": fmt.Sprintf("job-%d", u.made), "namespace": "research"}, "spec": object{
+	harness.Must(u.T, u.Create(u.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": fmt.Sprintf("job-%d", u.made), "namespace": "research"}, "spec": object{
 		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"metadata": about, "spec": spec},
 		"podFailurePolicy": object{"rules": []object{{"action": "Ignore", "onPodConditions": []object{{"type": "DisruptionTarget"}}}}},
 	}}))

@@ -51,7 +51,7 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 	harness.Must(t, p.Apply(ctx, install.Objects, "rights.yaml", "gate.yaml"))
 	for i := range nodes {
 		has := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
-		harness.Must(t, p.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+		harness.Must(t, p.Create(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
 			"name": fmt.Sprintf("node-%d", i), "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}}))
 	}
@@ -68,7 +68,7 @@ type object = map[string]any
 
 // manageNamespace creates a managed namespace, and waits until the API server gates its pods.
 func (c *realCluster) manageNamespace(name string) {
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
 	c.until("pods are held", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+name+"/pods?dryRun=All", object{"metadata": object{"name": "try"}, "spec": template(1, "train")})
 		return err == nil && strings.Contains(string(text), "gpupool.dev/placement")
@@ -88,7 +88,7 @@ func template(gpus int, command ...string) object {
 func (c *realCluster) job(namespace, name string, pods, gpus int, command ...string) {
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": namespace}, "spec": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": namespace}, "spec": object{
 		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"spec": spec},
 	}}))
 }
@@ -210,7 +210,7 @@ func TestKubernetesJobs(t *testing.T) {
 func (c *realCluster) createSuspendedJob(name string) {
 	spec := template(0, "exit", "0")
 	spec["restartPolicy"] = "Never"
-	harness.Must(c.T, c.Make(c.ctx, object{
+	harness.Must(c.T, c.Create(c.ctx, object{
 		"apiVersion": "batch/v1", "kind": "Job", "spec": object{"suspend": true, "template": object{"spec": spec}},
 		"metadata": object{"name": name, "namespace": "research", "annotations": object{"gpupool.dev/suspended": "true"}},
 	}))
@@ -243,7 +243,7 @@ func TestKubernetesStrict(t *testing.T) {
 	c.Ready(c.ctx)
 	spec := template(1, "sleep", "infinity")
 	spec["restartPolicy"] = "Never"
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
 		"parallelism": 2, "completions": 2, "template": object{"spec": spec},
 	}}))
 	c.until("a job runs that is none of the pool's", func() bool { run, _ := c.countPods("default"); return run == 2 })
@@ -252,10 +252,10 @@ func TestKubernetesStrict(t *testing.T) {
 	harness.Must(t, err)
 	_, err = c.Call(c.ctx, http.MethodDelete, "/api/v1/namespaces/default/pods/"+c.pods("default")[0].Metadata.Name, nil)
 	harness.Must(t, err)
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "strict", "labels": object{
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "strict", "labels": object{
 		"gpupool.dev/managed": "true", "pod-security.kubernetes.io/enforce": "restricted",
 	}}}))
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "ResourceQuota", "metadata": object{"name": "gpus", "namespace": "strict"}, "spec": object{
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "ResourceQuota", "metadata": object{"name": "gpus", "namespace": "strict"}, "spec": object{
 		"hard": object{"requests.nvidia.com/gpu": "4"},
 	}}))
 	c.until("the quota counts", func() bool {
@@ -267,7 +267,7 @@ func TestKubernetesStrict(t *testing.T) {
 		spec := template(gpus, command...)
 		spec["restartPolicy"], spec["securityContext"] = "Never", object{"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": object{"type": "RuntimeDefault"}}
 		spec["containers"].([]object)[0]["securityContext"] = object{"allowPrivilegeEscalation": false, "capabilities": object{"drop": []string{"ALL"}}} //nolint:forcetypeassert // as template made it
-		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "strict"}, "spec": object{
+		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "strict"}, "spec": object{
 			"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"spec": spec},
 		}}))
 	}
@@ -288,11 +288,11 @@ func TestKubernetesStrict(t *testing.T) {
 		{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": object{"name": "bob", "namespace": "research"},
 			"roleRef": object{"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "admin"}, "subjects": []object{{"kind": "ServiceAccount", "name": "bob", "namespace": "research"}}},
 	} {
-		harness.Must(t, c.Make(c.ctx, x))
+		harness.Must(t, c.Create(c.ctx, x))
 	}
 	account, err := c.As(c.ctx, "research", "bob")
 	harness.Must(t, err)
-	bob, err := kubernetes.Reach(account)
+	bob, err := kubernetes.NewJSONClient(account)
 	harness.Must(t, err)
 	try := func(metadata, spec object) (code int, held bool) {
 		metadata["name"] = "try"
@@ -348,7 +348,7 @@ func (c *realCluster) checkDoctor() {
 	account, err := c.As(c.ctx, "gpupool", "gpupool")
 	harness.Must(c.T, err)
 	for kubeconfig, inside := range map[string]bool{c.Kubeconfig: false, account: true} {
-		api, err := kubernetes.Reach(kubeconfig)
+		api, err := kubernetes.NewJSONClient(kubeconfig)
 		harness.Must(c.T, err)
 		if r := doctor.ExamineCluster(c.ctx, api, inside); r.Failed != 0 || r.Warned != 2 {
 			c.T.Errorf("inside %t it finds %+v", inside, r)

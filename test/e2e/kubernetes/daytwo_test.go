@@ -35,7 +35,7 @@ func TestKubernetesDayTwo(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			x := dayTwo{&realCluster{c.Plane, &harness.Server{T: t}, c.ctx}, c.Server, pool, name}
-			harness.Must(t, x.Make(x.ctx, drawnNode{GPUs: 2}.object(name, 0)))
+			harness.Must(t, x.Create(x.ctx, drawnNode{GPUs: 2}.object(name, 0)))
 			x.until("its node is known", func() bool {
 				gpus, _ := client.All(pool.GPUs(x.ctx, client.GPUQuery{}))
 				return slices.ContainsFunc(gpus, func(g apitype.GPU) bool { return g.Host == name+"-0" && g.Health == "ok" })
@@ -56,7 +56,7 @@ type dayTwo struct {
 func (x dayTwo) add(namespace, kind string, budget bool) {
 	for _, o := range (drawnWorkload{Name: kind, Kind: kind, Pods: 1, GPUs: 1, Budget: budget}).objects(x.name) {
 		o["metadata"] = object{"name": kind, "namespace": namespace}
-		harness.Must(x.T, x.Make(x.ctx, o))
+		harness.Must(x.T, x.Create(x.ctx, o))
 	}
 }
 
@@ -94,7 +94,7 @@ func (x dayTwo) followsNamespace() {
 		_, err := x.Call(x.ctx, http.MethodPatch, "/api/v1/namespaces/moved", object{"metadata": object{"labels": object{"gpupool.dev/managed": value}}})
 		harness.Must(x.T, err)
 	}
-	harness.Must(x.T, x.Make(x.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": x.name}}))
+	harness.Must(x.T, x.Create(x.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": x.name}}))
 	x.add(x.name, "deployment", false)
 	x.awaitPods(x.name, 1, 0)
 	first := x.pods(x.name)[0].Metadata.UID
@@ -134,7 +134,7 @@ func (x dayTwo) backOffHoldsNothing() {
 	x.manageNamespace(x.name)
 	pod := template(2, "exit", "1")
 	pod["restartPolicy"], pod["nodeSelector"] = "Never", object{labelSide: x.name}
-	harness.Must(x.T, x.Make(x.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "crash", "namespace": x.name},
+	harness.Must(x.T, x.Create(x.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "crash", "namespace": x.name},
 		"spec": object{"backoffLimit": 100, "template": object{"spec": pod}}}))
 	x.until("it has failed once", func() bool { return x.has("/api/v1/namespaces/failing/pods", `"phase":"Failed"`) })
 	x.add(x.name, "statefulset", false)

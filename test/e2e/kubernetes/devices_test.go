@@ -50,7 +50,7 @@ func TestKubernetesOnDemand(t *testing.T) {
 	_, err = c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", json.RawMessage(gated)) // a gated pod does not need the webhook
 	harness.Must(t, err)
 	uid := c.pods("research")[0].Metadata.UID // as if the server had died just after it made the claim
-	harness.Must(t, c.Make(c.ctx, object{
+	harness.Must(t, c.Create(c.ctx, object{
 		"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": instance("gpu", `device.attributes["gpu.nvidia.com"].profile == "4g.40gb"`),
 		"metadata": object{"name": "gpupool-" + uid + "-0", "namespace": "research", "ownerReferences": []object{{"apiVersion": "v1", "kind": "Pod", "name": "large", "uid": uid, "controller": true}}},
 	}))
@@ -110,7 +110,7 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	c.Start()
 	c.Ready(c.ctx)
 	// It has a template too, whose claim the cluster names only once the pool has named its own.
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": "other", "namespace": "research"}, "spec": object{"spec": object{}}}))
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": "other", "namespace": "research"}, "spec": object{"spec": object{}}}))
 	large := podRequesting("large", "nvidia.com/gpu", "30GiB")
 	large["spec"].(object)["resourceClaims"] = []object{{"name": "other", "resourceClaimTemplateName": "other"}} //nolint:forcetypeassert // as made
 	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", large)
@@ -202,7 +202,7 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 	const version, product = "resource.k8s.io/v1", "NVIDIA H100 80GB HBM3"
 	for kind, spec := range map[string]object{"gpu": {"extendedResourceName": "nvidia.com/gpu"}, "mig": {}} {
 		spec["selectors"] = []object{{"cel": object{"expression": fmt.Sprintf("device.attributes['gpu.nvidia.com'].type == %q", kind)}}}
-		c.Make(c.ctx, object{"apiVersion": version, "kind": "DeviceClass", "metadata": object{"name": kind + ".nvidia.com"}, "spec": spec}) //nolint:errcheck // there with the first node
+		c.Create(c.ctx, object{"apiVersion": version, "kind": "DeviceClass", "metadata": object{"name": kind + ".nvidia.com"}, "spec": spec}) //nolint:errcheck // there with the first node
 	}
 	text := func(s string) object { return object{"string": s} }
 	units := func(start, n int) object {
@@ -245,10 +245,10 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 	}
 	for i, spec := range specs {
 		spec["driver"], spec["nodeName"], spec["pool"] = "gpu.nvidia.com", name, object{"name": name, "generation": 1, "resourceSliceCount": len(specs)}
-		harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": version, "kind": "ResourceSlice", "metadata": object{"name": fmt.Sprint(name, "-", i)}, "spec": spec}))
+		harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": version, "kind": "ResourceSlice", "metadata": object{"name": fmt.Sprint(name, "-", i)}, "spec": spec}))
 	}
 	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
 }
 
 func podRequesting(name, resource, part string) object {
@@ -275,8 +275,8 @@ func (c *realCluster) byLimit(namespace, name, resource, part string) {
 func (c *realCluster) byTemplate(namespace, name, profile string) {
 	about := object{"name": name, "namespace": namespace}
 	spec := instance("main", "device.attributes['gpu.nvidia.com'].profile == '"+profile+"'")
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": about, "spec": object{"spec": spec}}))
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": claiming("resourceClaimTemplateName", name)}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": about, "spec": object{"spec": spec}}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": claiming("resourceClaimTemplateName", name)}))
 }
 
 // instance returns the claim spec for a MIG instance.

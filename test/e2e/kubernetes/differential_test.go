@@ -156,7 +156,7 @@ func (r *faultRun) startWorkloads(pool *client.Client) {
 	})
 	for _, namespace := range []string{unmanagedNamespace, managedNamespace} {
 		for _, kind := range workloadKinds {
-			harness.Must(r.T, r.Make(r.ctx, r.workload(namespace, kind)))
+			harness.Must(r.T, r.Create(r.ctx, r.workload(namespace, kind)))
 		}
 	}
 	r.until("all workloads run", func() bool {

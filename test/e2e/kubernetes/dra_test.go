@@ -21,16 +21,16 @@ func TestKubernetesDRA(t *testing.T) {
 	c.manageNamespace("research")
 	for class, spec := range map[string]object{"gpu.nvidia.com": {"extendedResourceName": "nvidia.com/gpu"}, "net": {}} {
 		spec["selectors"] = []object{{"cel": object{"expression": fmt.Sprintf("device.driver == %q", class)}}}
-		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": class}, "spec": spec}))
+		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": class}, "spec": spec}))
 	}
 	for _, name := range []string{"one", "two"} {
 		has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
-		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
+		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
 		harness.Must(t, c.Publish(c.ctx, name, 8))
 	}
 
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
 	c.until("a pod that is none of the pool's has two GPUs", func() bool { run, _ := c.countPods("default"); return run == 1 })
 
 	c.until("the pool knows that", func() bool {
@@ -50,14 +50,14 @@ func TestKubernetesDRA(t *testing.T) {
 		class string
 		n     int
 	}{"four": {"gpu.nvidia.com", 4}, "wire": {"net", 1}} {
-		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": name, "namespace": "research"}, "spec": object{"spec": devices(x.class, x.n)}}))
+		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": name, "namespace": "research"}, "spec": object{"spec": devices(x.class, x.n)}}))
 	}
 	for _, name := range []string{"a", "b"} {
-		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
+		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
 		c.until("it is in line", func() bool { return strings.HasPrefix(c.task(pool, "Pod/"+name).Request, "4 whole GPUs") })
 	}
 	c.until("six GPUs are enough for one of two", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 1 })
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
 	c.until("who claims no GPUs is left to the scheduler", func() bool {
 		_, wait := c.countPods("research")
 		return len(c.pods("research")) == 4 && wait == 1

@@ -117,7 +117,7 @@ func (r *drawnRun) try(method, path string, body any) bool {
 }
 
 func (r *drawnRun) create() {
-	add := func(x object) { harness.Must(r.T, r.Make(r.ctx, x)) }
+	add := func(x object) { harness.Must(r.T, r.Create(r.ctx, x)) }
 	add(object{"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": object{"name": drawnPriority}, "value": 100})
 	for _, pair := range r.pairs {
 		add(object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": pair[0].name}})
@@ -138,7 +138,7 @@ func (r *drawnRun) create() {
 				return
 			}
 			for _, x := range s.Workloads[i].objects(s.name) {
-				if err := r.Make(r.ctx, x); x["kind"] != "Pod" { // A ResourceQuota may refuse a bare pod.
+				if err := r.Create(r.ctx, x); x["kind"] != "Pod" { // A ResourceQuota may refuse a bare pod.
 					harness.Must(r.T, err)
 				}
 			}

@@ -140,7 +140,7 @@ func (c *realCluster) create(version, kind, name string, x object) {
 	if namespace, name, is := strings.Cut(name, "/"); is {
 		x["metadata"] = object{"namespace": namespace, "name": name}
 	}
-	harness.Must(c.T, c.Make(c.ctx, x))
+	harness.Must(c.T, c.Create(c.ctx, x))
 }
 
 func (c *realCluster) change(path string, to object) {

@@ -26,7 +26,7 @@ func TestKubernetesIdle(t *testing.T) {
 	notebook := object{"apiVersion": "kubeflow.org/v1", "kind": "Notebook", "metadata": object{
 		"name": "lab", "namespace": "research", "annotations": object{"gpupool.dev/on-idle": "yield"},
 	}, "spec": object{"template": object{"spec": spec}}}
-	c.until("there are notebooks", func() bool { return c.Make(c.ctx, notebook) == nil })
+	c.until("there are notebooks", func() bool { return c.Create(c.ctx, notebook) == nil })
 	go c.notebooks("research")
 	c.until("the notebook runs", func() bool { run, _ := c.countPods("research"); return run == 1 })
 
@@ -51,7 +51,7 @@ func (c *realCluster) exporter(pod string) {
 	}))
 	c.T.Cleanup(server.Close)
 	k := object{"name": "exporter", "image": "nvcr.io/nvidia/k8s/dcgm-exporter:4.5.3-4.8.2-distroless", "ports": []object{{"containerPort": server.Listener.Addr().(*net.TCPAddr).Port}}} //nolint:forcetypeassert // of that network
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "dcgm-exporter", "namespace": "default"}, "spec": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "dcgm-exporter", "namespace": "default"}, "spec": object{
 		"nodeName": "node-0", "hostNetwork": true, "containers": []object{k}, "volumes": []object{{"name": "pods", "hostPath": object{"path": "/var/lib/kubelet/pod-resources"}}},
 	}}))
 }
@@ -78,7 +78,7 @@ func (c *realCluster) notebooks(namespace string) {
 			return false, nil
 		}
 		labels := object{"notebook-name": m.Name}
-		return false, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": object{
+		return false, c.Create(c.ctx, object{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": object{
 			"name": m.Name, "namespace": namespace,
 			"ownerReferences": []object{{"apiVersion": "kubeflow.org/v1", "kind": "Notebook", "name": m.Name, "uid": m.UID, "controller": true}},
 		}, "spec": object{

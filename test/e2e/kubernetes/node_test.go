@@ -109,7 +109,7 @@ func (c *nodeCluster) checkGracePeriod(pool *client.Client) {
 	file := filepath.Join(c.real.Home, "did")
 	spec := withHome(template(2, "sh", "-c", "trap 'sleep 1; echo saved >>/home/did; exit' TERM; echo began >>/home/did; sleep 9999 & wait"))
 	spec["terminationGracePeriodSeconds"] = 120
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "model", "namespace": "research"}, "spec": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "model", "namespace": "research"}, "spec": object{
 		"selector": object{"matchLabels": object{"app": "model"}}, "template": object{"metadata": object{"labels": object{"app": "model"}}, "spec": spec},
 	}}))
 	did := func() string { b, _ := os.ReadFile(file); return string(b) } // without one, nothing

@@ -87,7 +87,7 @@ func (c *nodeCluster) connect() *client.Client {
 	token := c.kubectl("-n", "gpupool", "exec", "gpupool-0", "--", "sh", "-c", "cat /etc/gpupool/admin.token 2>/dev/null || cat /var/lib/gpupool/admin.token")
 	harness.Must(c.T, os.WriteFile(filepath.Join(c.Data, datadir.AdminToken), []byte(token), 0o600))
 	c.Addr = c.real.Forward(func() string { return c.serverAddress(c.ctx) })
-	file, err := datadir.Tell(c.Data, datadir.Server{URL: "http://" + c.Addr, Socket: c.adminSocket()})
+	file, err := datadir.Advertise(c.Data, datadir.Server{URL: "http://" + c.Addr, Socket: c.adminSocket()})
 	harness.Must(c.T, err)
 	c.T.Cleanup(func() { harness.Must(c.T, file.Close()) })
 	return c.Client("http://" + c.Addr)

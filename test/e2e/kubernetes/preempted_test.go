@@ -138,7 +138,7 @@ func preemptOnKubernetes(t *testing.T, trainer []string, mounts ...string) {
 	spec := template(1, slices.Concat(trainer, []string{p.dir})...)
 	spec["containers"].([]object)[0]["image"] = nodetest.Python
 	spec["restartPolicy"], spec["terminationGracePeriodSeconds"] = "Never", 120
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "train", "namespace": "research"}, "spec": object{"template": object{"spec": spec}}}))
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "train", "namespace": "research"}, "spec": object{"template": object{"spec": spec}}}))
 	c.until("the Job is a task", func() bool { return c.task(pool, "Job/train").ID != 0 })
 	p.twice(c.task(pool, "Job/train").ID)
 	c.until("the Job is complete", func() bool { return c.jobHas("research", "train", "Complete") })

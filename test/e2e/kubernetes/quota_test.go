@@ -280,7 +280,7 @@ func (c *realCluster) labelledNode(name string, gpus int, labels object) {
 	has := object{"nvidia.com/gpu": fmt.Sprint(gpus), "cpu": "64", "memory": "512Gi", "pods": "110"}
 	all := object{corev1.LabelHostname: name, "nvidia.com/gpu.product": productSXM, "nvidia.com/gpu.memory": "81920"}
 	maps.Copy(all, labels)
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{"name": name, "labels": all}}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{"name": name, "labels": all}}))
 }
 
 // labelsFor lets pods repel only those with the same anti-affinity. kube-scheduler 1.34 takes five minutes to
@@ -296,7 +296,7 @@ func labelsFor(spec object) object {
 }
 
 func (c *realCluster) labelledPod(namespace, name string, spec object) {
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": object{"namespace": namespace, "name": name, "labels": labelsFor(spec)}}))
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": object{"namespace": namespace, "name": name, "labels": labelsFor(spec)}}))
 }
 
 func podSpec(gpus int, more ...object) object {

@@ -18,7 +18,7 @@ import (
 func (c *realCluster) migNode(name, product string, gpus int, resources object) {
 	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
 	maps.Copy(has, resources)
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
 		"name": name, "labels": object{"nvidia.com/gpu.product": product, "nvidia.com/gpu.memory": "81559", "nvidia.com/gpu.count": fmt.Sprint(gpus)},
 	}}))
 }
@@ -28,7 +28,7 @@ func (c *realCluster) jobRequesting(name, resource, less string, command ...stri
 	spec := template(0, command...)
 	spec["restartPolicy"] = "Never"
 	spec["containers"].([]object)[0]["resources"] = object{"limits": object{resource: "1"}} //nolint:forcetypeassert // made above
-	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
+	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
 		"template": object{"metadata": object{"annotations": object{"gpupool.dev/gpus": less}}, "spec": spec},
 	}}))
 }
@@ -134,7 +134,7 @@ func TestKubernetesFractionsTakeWhatIsFree(t *testing.T) {
 	})
 	c.jobRequesting("huge", "nvidia.com/gpu", "200GiB", "sleep", "infinity")
 	labels := object{"app": "small"}
-	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "small", "namespace": "research"}, "spec": object{
+	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "small", "namespace": "research"}, "spec": object{
 		"replicas": 3, "selector": object{"matchLabels": labels},
 		"template": object{"metadata": object{"labels": labels, "annotations": object{"gpupool.dev/gpus": "1/7"}}, "spec": template(1, "sleep", "infinity")},
 	}}))

@@ -35,7 +35,7 @@ func (s *modelServer) playHeadline() (stop func()) {
 		for _, r := range traffic.Requests {
 			select {
 			case <-time.After(r.At - traffic.From - time.Since(began)):
-				send(r.Model, r.Answer)
+				send(r.Model, r.Output)
 			case <-ctx.Done():
 				return
 			}

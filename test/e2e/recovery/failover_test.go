@@ -101,7 +101,7 @@ func TestServerWaitsForRedis(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	r := redistest.Start(t, "rename-command", "CLIENT HIDDEN")
-	r.End(syscall.SIGTERM)
+	r.Stop(syscall.SIGTERM)
 	in := newConfigured(t, "url: "+r.URL())
 	in.Start()
 	in.api = in.Ready(t.Context())
@@ -178,6 +178,6 @@ func TestRedisClusterFailover(t *testing.T) {
 	})
 	accepts("planned failover")
 	harness.Until(t.Context(), t, "the old primary follows", func() bool { return strings.Contains(primary.Do("INFO", "replication"), "link_status:up") })
-	replica.End(syscall.SIGKILL)
+	replica.Stop(syscall.SIGKILL)
 	accepts("killed primary, with a cluster-node-timeout of 3 s")
 }

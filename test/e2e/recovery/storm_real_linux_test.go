@@ -543,7 +543,7 @@ func (s *storm) replay(ctx context.Context, tasks int) {
 	}
 	defer f.Close()
 	c := config.Default()
-	c.Server.Keep = 1_000_000
+	c.Server.KeepEnded = 1_000_000
 	w, err := loop.Recover(ctx, server.EngineConfig(c), f, 0)
 	if err != nil {
 		s.t.Fatal(err)

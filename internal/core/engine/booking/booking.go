@@ -20,9 +20,9 @@ type (
 
 	// BookingSeen records a review of a booking. Its fields are those of Entry.
 	BookingSeen struct {
-		ID    uint64    `json:"id"`
-		Look  work.Time `json:"look"`
-		Empty work.Time `json:"empty,omitempty"`
+		ID       uint64    `json:"id"`
+		ReviewAt work.Time `json:"look"`
+		Empty    work.Time `json:"empty,omitempty"`
 	}
 
 	// BookingOver states that a booking has ended, and why.
@@ -43,8 +43,8 @@ const Notice = time.Hour
 // Entry is a booking that has not ended.
 type Entry struct {
 	work.Booking
-	Look  work.Time `json:"look"`            // when it is next reviewed
-	Empty work.Time `json:"empty,omitempty"` // since when its tenant has not used all of it, or 0
+	ReviewAt work.Time `json:"look"`            // when it is next reviewed
+	Empty    work.Time `json:"empty,omitempty"` // since when its tenant has not used all of it, or 0
 }
 
 // Entries is the calendar's part of a snapshot.
@@ -71,14 +71,14 @@ func (c *Calendar) Apply(now work.Time, f any) {
 	case Booked:
 		b := c.Get(f.Booking.ID)
 		if b == nil {
-			b = &Entry{Look: max(now, f.Booking.From.Add(-Notice)), Empty: f.Booking.From}
+			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), Empty: f.Booking.From}
 			c.state = Entries{append(c.state.Bookings, b), f.Booking.ID}
 		}
 		b.Booking = f.Booking
 		c.setTimer(b)
 	case BookingSeen:
 		b := c.Get(f.ID)
-		b.Look = f.Look
+		b.ReviewAt = f.ReviewAt
 		b.Empty = f.Empty
 		c.setTimer(b)
 	case BookingOver:
@@ -87,7 +87,7 @@ func (c *Calendar) Apply(now work.Time, f any) {
 }
 
 func (c *Calendar) setTimer(b *Entry) {
-	c.timers.Add(b.Look, timer.Booking, work.Owner{Task: work.TaskID(b.ID)})
+	c.timers.Add(b.ReviewAt, timer.Booking, work.Owner{Task: work.TaskID(b.ID)})
 }
 
 // All lists the bookings by ID. The caller must not modify them.

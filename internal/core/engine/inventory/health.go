@@ -13,18 +13,18 @@ import (
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own
 // quarantine. None can lift another's verdict, and the most severe wins (docs/adr/013-health.md).
 
-// Said is the verdict of an operator or a driver on a GPU.
-type Said struct {
-	Do   gpu.Verdict `json:"do"`
-	Why  string      `json:"why,omitempty"`
-	By   string      `json:"by"`             // the operator, or the driver
-	Mend string      `json:"mend,omitempty"` // the command that fixes the GPU once it is empty
-	At   work.Time   `json:"at"`
+// VerdictRecord is the verdict of an operator or a driver on a GPU.
+type VerdictRecord struct {
+	Do     gpu.Verdict `json:"do"`
+	Why    string      `json:"why,omitempty"`
+	By     string      `json:"by"`             // the operator, or the driver
+	Remedy string      `json:"mend,omitempty"` // the command that fixes the GPU once it is empty
+	At     work.Time   `json:"at"`
 }
 
 // Verdict is the more severe of the operator's and the driver's verdicts, or nil.
-func (x GPUChanged) Verdict() *Said {
-	severity := func(s *Said) int {
+func (x GPUChanged) Verdict() *VerdictRecord {
+	severity := func(s *VerdictRecord) int {
 		if s == nil {
 			return 0
 		}
@@ -123,11 +123,11 @@ func (inv *Inventory) TakeDirty() []int {
 type GPUHealth struct {
 	Health   gpu.Health
 	Why      string
-	By       string    // the operator or "driver NAME"; empty if healthy or quarantined
-	Mend     string    // the command that fixes the GPU once it is empty
-	Since    work.Time // 0 if unknown
-	Operator *Said     // nil if there is no such verdict
-	Driver   *Said
+	By       string         // the operator or "driver NAME"; empty if healthy or quarantined
+	Remedy   string         // the command that fixes the GPU once it is empty
+	Since    work.Time      // 0 if unknown
+	Operator *VerdictRecord // nil if there is no such verdict
+	Driver   *VerdictRecord
 }
 
 // Report describes the health of a GPU for users.
@@ -136,7 +136,7 @@ func (inv *Inventory) Report(n int) GPUHealth {
 	h := GPUHealth{Health: g.Health, Why: g.Why, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
 	if x.Driver != nil {
 		h.By = "driver " + x.Driver.By
-		h.Mend = x.Driver.Mend
+		h.Remedy = x.Driver.Remedy
 	}
 	if v := x.Verdict(); v != x.Driver {
 		h.By = v.By

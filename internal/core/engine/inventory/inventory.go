@@ -186,10 +186,10 @@ type (
 		Until   work.Time  `json:"until,omitempty"`   // the end of its quarantine
 		Why     string     `json:"why,omitempty"`     // of its health
 
-		QuarantineReason string    `json:"doubt,omitempty"` // the reason for the quarantine
-		Operator         *Said     `json:"operator,omitempty"`
-		Driver           *Said     `json:"driver,omitempty"`
-		Since            work.Time `json:"since,omitempty"` // of its health; 0 = not known
+		QuarantineReason string         `json:"doubt,omitempty"` // the reason for the quarantine
+		Operator         *VerdictRecord `json:"operator,omitempty"`
+		Driver           *VerdictRecord `json:"driver,omitempty"`
+		Since            work.Time      `json:"since,omitempty"` // of its health; 0 = not known
 	}
 
 	// HostShares states how a host shares GPUs; see gpu.HostInfo.Sharing.

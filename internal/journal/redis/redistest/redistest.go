@@ -46,7 +46,7 @@ func Start(t testing.TB, settings ...string) *Server {
 		"logfile", filepath.Join(dir, "log"), "repl-diskless-sync-delay", "0", "enable-debug-command", "yes",
 	}, settings...)
 	t.Cleanup(func() {
-		s.End(syscall.SIGKILL)
+		s.Stop(syscall.SIGKILL)
 		_ = os.RemoveAll(dir)
 	})
 	s.Up()
@@ -121,8 +121,8 @@ func (s *Server) Up() {
 	s.t.Fatalf("redis-server did not come up:\n%s", log)
 }
 
-// End sends sig to the server and waits for it to exit.
-func (s *Server) End(sig syscall.Signal) {
+// Stop sends sig to the server and waits for it to exit.
+func (s *Server) Stop(sig syscall.Signal) {
 	if s.cmd == nil {
 		return
 	}

@@ -106,7 +106,7 @@ type Engine struct {
 	Sealed  []byte   `json:"sealed,omitempty"`
 
 	// RunAs is its Unix user; nil is the worker's. Its Home is created and used only if the user has none.
-	RunAs *people.Person `json:"run_as,omitempty"`
+	RunAs *people.Account `json:"run_as,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.

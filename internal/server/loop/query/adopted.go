@@ -26,9 +26,9 @@ func (r Reader) Adopted() (out []site.Adopted) {
 			Task:    t.ID,
 			Name:    t.Spec.Adopted,
 			Members: t.Spec.Request.Count(),
-			Waits:   t.State == work.Queued,
+			Queued:  t.State == work.Queued,
 			Held:    t.Held,
-			Idles:   t.Use.Kind == elastic.Idle,
+			Idle:    t.Use.Kind == elastic.Idle,
 			Epoch:   t.Epoch,
 		}
 		a.Request = t.Spec.Request
@@ -36,7 +36,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 		a.Loose = t.Spec.Loose
 		a.Stopped = t.Held && t.Spec.Hold
 		if x := t.Lease(); x != nil {
-			a.Idles = a.Idles || x.Reason.Code == work.Idle
+			a.Idle = a.Idle || x.Reason.Code == work.Idle
 			for _, p := range x.Parts {
 				a.Parts = append(a.Parts, st.sitePart(t, p))
 			}
@@ -47,7 +47,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 }
 
 func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
-	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Runs: p.Phase == engine.PhaseRunning}
+	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Ungated: p.Phase == engine.PhaseRunning}
 	out.Done = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
 	for _, s := range p.Slices {
 		out.Slices = append(out.Slices, driver.Slice{GPUID: st.GPUs()[s.GPU].ID, Slice: s})

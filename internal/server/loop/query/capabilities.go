@@ -21,7 +21,7 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	case !c.Board(n).Model.HasMIG():
 		out.MIGMode = "none"
 		caps.NoMIGChange = "this model has no MIG"
-	case c.Board(n).Model.Cut != "":
+	case c.Board(n).Model.BaseKey != "":
 		out.MIGMode = "on"
 		caps.NoMIGChange = "the cluster manages its MIG layout"
 		caps.NoWhole = "the cluster has partitioned it"

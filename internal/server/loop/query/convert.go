@@ -240,7 +240,7 @@ func formatDuration(d time.Duration) string {
 
 // forecastOf is the run time that was predicted at a task's submission, or nil if there was no evidence for it.
 func forecastOf(t *engine.Task) *apitype.Forecast {
-	f := t.Said
+	f := t.Prediction
 	if !f.Evident() {
 		return nil
 	}

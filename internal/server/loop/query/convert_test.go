@@ -77,8 +77,8 @@ func TestAdmissionLimits(t *testing.T) {
 		pool        work.Pool
 		normal, low int // -1: any number
 	}{
-		{work.Pool{}, -1, -1}, {work.Pool{AskAt: 10}, -1, 10}, {work.Pool{Capacity: 1000, BackPressure: 0.8, AskAt: 10}, 800, 10},
-		{work.Pool{Capacity: 10, BackPressure: 0.8, AskAt: 10}, 8, 8}, {work.Pool{Capacity: 5, BackPressure: 0}, 0, 0},
+		{work.Pool{}, -1, -1}, {work.Pool{BacklogThreshold: 10}, -1, 10}, {work.Pool{Capacity: 1000, BackPressure: 0.8, BacklogThreshold: 10}, 800, 10},
+		{work.Pool{Capacity: 10, BackPressure: 0.8, BacklogThreshold: 10}, 8, 8}, {work.Pool{Capacity: 5, BackPressure: 0}, 0, 0},
 	} {
 		normal, low := admissionLimits(x.pool)
 		number := func(n *int) int {

@@ -73,7 +73,7 @@ func (st *State) addQueueDetails(out *apitype.Explanation, x engine.Explanation)
 	setExpectedStart(&out.Task, x.Start)
 	out.Sooner = slices.Clone(x.Sooner)
 	if r := st.Reservation(x.Task); r != nil {
-		out.Reservation = &apitype.Reservation{At: knownTime(r.ExpectedAt(st.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.Givers)}
+		out.Reservation = &apitype.Reservation{At: knownTime(r.ExpectedAt(st.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.OtherVictims)}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {
 				out.Reservation.GPUs = append(out.Reservation.GPUs, s.GPU)

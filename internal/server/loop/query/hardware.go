@@ -167,7 +167,7 @@ func (st *State) holding(o work.Owner, s work.Slice, scope Scope) apitype.Holdin
 // addHealth adds the operator's and the driver's verdicts on a GPU, and its reported faults.
 func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	h := st.HealthOf(n)
-	out.HealthBy, out.Mend = h.By, h.Mend
+	out.HealthBy, out.Mend = h.By, h.Remedy
 	if !scope.All && h.Operator != nil && h.By == h.Operator.By {
 		out.HealthBy = someOperator
 	}
@@ -188,7 +188,7 @@ func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 // someOperator replaces an operator's name in responses to tenants.
 const someOperator = "an operator"
 
-func verdict(s *engine.Said) *apitype.Verdict {
+func verdict(s *engine.VerdictRecord) *apitype.Verdict {
 	if s == nil {
 		return nil
 	}

@@ -40,7 +40,7 @@ func TestGPUVisibility(t *testing.T) {
 		Driver: "fake", Hosts: []gpu.HostInfo{host}, Parts: []engine.SeenPart{{Host: "a", Owner: owner}},
 		Faults: []engine.Fault{{ID: "a0", At: f.now, Owner: owner, Code: "xid-13"}},
 	})
-	f.apply(engine.JudgeGPU{Do: gpu.VerdictCordon, By: "root"})
+	f.apply(engine.SetGPUVerdict{Do: gpu.VerdictCordon, By: "root"})
 	for scope, want := range map[Scope]string{
 		admin:    `"running","ann",1,"root","root",["ann"],true`,
 		ann:      `"running","ann",1,"an operator","an operator",["ann"],true`,
@@ -69,9 +69,9 @@ func TestPools(t *testing.T) {
 	f := newFixture(t, newHost("a", 3))
 	f.setPools(
 		work.Pool{Name: "p", Mode: work.Dynamic, TTL: time.Hour, LendGPUs: 1},
-		work.Pool{Name: "q", Mode: work.Dynamic, Hosts: []string{"none"}, AskAt: 1, BorrowFrom: []string{"p"}},
+		work.Pool{Name: "q", Mode: work.Dynamic, Hosts: []string{"none"}, BacklogThreshold: 1, BorrowFrom: []string{"p"}},
 	)
-	f.apply(engine.JudgeGPU{GPU: 2, Do: gpu.VerdictCordon, By: "root"})
+	f.apply(engine.SetGPUVerdict{GPU: 2, Do: gpu.VerdictCordon, By: "root"})
 	for range 2 { // A pool borrows only when it has a backlog.
 		f.submit("1", work.Spec{Pool: "q"})
 	}
@@ -84,7 +84,7 @@ func TestPools(t *testing.T) {
 	f.expect(`"root","","static"`, f.Pools(admin)[0].ModeBy, f.Pools(ann)[0].ModeBy, must(f.Shadow("p")).Mode)
 
 	addModes(&p, engine.PoolView{TenantModes: map[string]work.PoolMode{"ann": work.Static, "bob": work.Static}}, ann)
-	f.expect(`{"ann":"static"},2`, p.TenantModes, loan(accounting.Debt{Called: 2, Took: 4 * time.Second}).MeanS)
+	f.expect(`{"ann":"static"},2`, p.TenantModes, loan(accounting.Debt{Reclaims: 2, ReclaimTime: 4 * time.Second}).MeanS)
 }
 
 func TestTenantsAndBookings(t *testing.T) {

@@ -88,7 +88,9 @@ func (st *State) workerFor(t *engine.Task, workers []idleWorker) work.TaskID {
 		}
 	}
 	// A fraction may fit where only some of a GPU's slices are idle.
-	freed := func(n int) bool { return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsPart() && idleSlices[n] > 0 }
+	freed := func(n int) bool {
+		return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsFractional() && idleSlices[n] > 0
+	}
 	onHost, members := map[int]int{}, 0
 	for n, g := range st.GPUs() {
 		if !g.Gone() && freed(n) && suits(n) {

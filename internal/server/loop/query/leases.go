@@ -104,7 +104,7 @@ func (st *State) term(scope Scope, h apitype.Held, rejection error) apitype.Term
 	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
 		out.Expires = OptionalTime(l.Until())
-		if by, why, recalled := st.Asked(l); recalled {
+		if by, why, recalled := st.PreemptionNotice(l); recalled {
 			out.Expires = OptionalTime(by)
 			out.Recalled = true
 			out.Reason = new(reason(why))

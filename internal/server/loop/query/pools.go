@@ -86,8 +86,8 @@ func admissionLimits(p work.Pool) (normal, low *int) {
 		n := int(float64(p.Capacity) * p.BackPressure)
 		normal, low = &n, &n
 	}
-	if p.AskAt > 0 && (low == nil || p.AskAt < *low) {
-		low = &p.AskAt
+	if p.BacklogThreshold > 0 && (low == nil || p.BacklogThreshold < *low) {
+		low = &p.BacklogThreshold
 	}
 	return normal, low
 }
@@ -98,11 +98,11 @@ func loan(d accounting.Debt) apitype.Loan {
 		GPUs:     float64(d.Milli) / 1000,
 		GPUHours: float64(d.GPUMs) / 3.6e6,
 		Loans:    d.Loans,
-		Called:   d.Called,
-		LongestS: d.Longest.Seconds(),
+		Called:   d.Reclaims,
+		LongestS: d.MaxReclaimTime.Seconds(),
 	}
-	if d.Called > 0 {
-		x.MeanS = d.Took.Seconds() / float64(d.Called)
+	if d.Reclaims > 0 {
+		x.MeanS = d.ReclaimTime.Seconds() / float64(d.Reclaims)
 	}
 	return x
 }
@@ -147,17 +147,17 @@ func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 		GPUs:       x.Static,
 		Needed:     x.GPUs,
 		Mean:       x.Mean,
-		Most:       x.Most,
+		Most:       x.Peak,
 		Parks:      x.Parks,
 		Wakes:      x.Wakes,
 		Idle:       x.Idle,
-		IdleIf:     x.IdleIf,
+		IdleIf:     x.IdleIfDynamic,
 	}
 	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", x.Mode, x.Static, x.GPUs)
 	if x.Wakes > 0 {
-		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*x.Found, x.Wakes)
+		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*x.WakeHitRate, x.Wakes)
 	}
-	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", x.Mean, x.Parks+x.Wakes, 100*x.Idle, 100*x.IdleIf)
+	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", x.Mean, x.Parks+x.Wakes, 100*x.Idle, 100*x.IdleIfDynamic)
 	return &out, nil
 }
 
@@ -187,7 +187,7 @@ func (r Reader) OnKubernetes() bool {
 }
 
 // DailyUsage returns each pool's usage over a range of day numbers, and the time up to which it is counted.
-func (r Reader) DailyUsage(from, to int) ([]accounting.PoolBooks, work.Time) {
+func (r Reader) DailyUsage(from, to int) ([]accounting.PoolUsage, work.Time) {
 	st := r.lock()
 	defer st.Unlock()
 	return st.Books.Days(from, to), st.Now()

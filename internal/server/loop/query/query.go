@@ -23,7 +23,7 @@ type State struct {
 	// exclusive access too, because some of them try out placements.
 	sync.Mutex
 	*engine.Engine
-	Books    *accounting.Books
+	Books    *accounting.Ledger
 	Rollouts *rollout.Controller
 
 	samples atomic.Pointer[map[sliceKey]apitype.Use]

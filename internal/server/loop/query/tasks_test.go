@@ -144,7 +144,7 @@ func TestLeases(t *testing.T) {
 	renew := []apitype.Held{{ID: 1, Epoch: 1}}
 	f.expect(`1,0`, len(f.PlanRenewal(ann, renew).Leases), len(f.PlanRenewal(bob, renew).Leases))
 	f.expect(`"2026-01-01T00:01:00Z","not_found"`, f.Terms(ann, renew, nil).Leases[0].Expires, f.Terms(bob, renew, nil).Leases[0].Reason.Code)
-	f.apply(engine.JudgeGPU{Do: gpu.VerdictDrain, By: "root"})
+	f.apply(engine.SetGPUVerdict{Do: gpu.VerdictDrain, By: "root"})
 	f.expect(`true`, f.Terms(ann, renew, nil).Leases[0].Recalled)
 	f.apply(engine.Release{Task: 1, Epoch: 1})
 	f.expect(`true`, *f.Terms(ann, renew, nil).Leases[0].Reason == must(f.Lease(ann, 1)).Reason)

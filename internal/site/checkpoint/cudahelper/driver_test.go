@@ -306,7 +306,7 @@ func TestRefusedMove(t *testing.T) {
 	for _, version := range []string{"12080", "13000"} { // Driver 570 does not support moves at all.
 		m.write("version", version)
 		m.injectFailures("restore 1")
-		if err := m.r.Resume(t.Context(), m.id, []string{gpuA}, []string{gpuB}); !errors.Is(err, freeze.ErrElsewhere) || strings.Contains(err.Error(), "ended") {
+		if err := m.r.Resume(t.Context(), m.id, []string{gpuA}, []string{gpuB}); !errors.Is(err, freeze.ErrCannotMove) || strings.Contains(err.Error(), "ended") {
 			t.Errorf("on another GPU, CUDA %s: got %v", version, err)
 		}
 		m.expectStates(true, "checkpointed", "checkpointed")
@@ -419,8 +419,8 @@ func TestUnsupportedMembers(t *testing.T) {
 		lib     string
 		printed string
 	}{
-		"MIG":       {spec: runner.Spec{Devices: []string{"MIG-1"}, Slices: "1g.10gb at 0 of GPU 0", Parts: true}, printed: "it has the MIG instance MIG-1, and"},
-		"a share":   {spec: runner.Spec{Devices: []string{gpuA}, Slices: "50% and 20 GiB of GPU 0", Parts: true}, printed: "it has 50% and 20 GiB of GPU 0, and"},
+		"MIG":       {spec: runner.Spec{Devices: []string{"MIG-1"}, Slices: "1g.10gb at 0 of GPU 0", Fractional: true}, printed: "it has the MIG instance MIG-1, and"},
+		"a share":   {spec: runner.Spec{Devices: []string{gpuA}, Slices: "50% and 20 GiB of GPU 0", Fractional: true}, printed: "it has 50% and 20 GiB of GPU 0, and"},
 		"NCCL":      {spec: runner.Spec{Devices: []string{gpuA, gpuB}}, printed: "2 CUDA processes on 2 GPUs"},
 		"no driver": {spec: runner.Spec{Devices: []string{gpuA}}, lib: t.TempDir(), printed: "cannot be loaded"},
 	} {

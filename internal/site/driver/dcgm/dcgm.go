@@ -21,8 +21,8 @@ import (
 // Whole is the instance number of a whole GPU.
 const Whole = -1
 
-// Use is the utilization of a GPU or MIG instance. A shared device has one entry for each pod.
-type Use struct {
+// Usage is the utilization of a GPU or MIG instance. A shared device has one entry for each pod.
+type Usage struct {
 	GPU      string  // UUID
 	Instance int     // or Whole
 	Pod      string  // NAMESPACE/NAME; empty if unallocated or not reported
@@ -33,7 +33,7 @@ type Use struct {
 const maxResponseBytes = 16 << 20
 
 // Read scrapes the exporter at url. The result is sorted by GPU, instance and pod.
-func Read(ctx context.Context, client *http.Client, url string) ([]Use, error) {
+func Read(ctx context.Context, client *http.Client, url string) ([]Usage, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ var fields = map[string]field{
 
 // Parse parses an exporter's metrics. If two metrics measure the same quantity, the higher value wins, so a busy
 // GPU is never reported idle.
-func Parse(r io.Reader) ([]Use, error) {
+func Parse(r io.Reader) ([]Usage, error) {
 	text, err := filterMetrics(r)
 	if err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func Parse(r io.Reader) ([]Use, error) {
 	if err != nil {
 		return nil, err
 	}
-	var out []Use
+	var out []Usage
 	for name, f := range fields {
 		for _, m := range families[name].GetMetric() {
 			u := parseLabels(m)
@@ -99,7 +99,7 @@ func Parse(r io.Reader) ([]Use, error) {
 	return out, nil
 }
 
-func compare(a, b Use) int {
+func compare(a, b Usage) int {
 	return cmp.Or(cmp.Compare(a.GPU, b.GPU), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Pod, b.Pod))
 }
 
@@ -118,8 +118,8 @@ func filterMetrics(r io.Reader) (io.Reader, error) {
 	return &out, lines.Err()
 }
 
-func parseLabels(m *dto.Metric) Use {
-	u := Use{Instance: Whole, Compute: -1, MemMiB: -1}
+func parseLabels(m *dto.Metric) Usage {
+	u := Usage{Instance: Whole, Compute: -1, MemMiB: -1}
 	namespace, pod := "", ""
 	for _, l := range m.GetLabel() {
 		switch v := l.GetValue(); l.GetName() {

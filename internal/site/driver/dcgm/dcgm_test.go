@@ -18,7 +18,7 @@ func read(t testing.TB, name string) string {
 
 // TestParse parses the output of several exporter versions.
 func TestParse(t *testing.T) {
-	for name, want := range map[string][]Use{
+	for name, want := range map[string][]Usage{
 		"pods.txt": { // An unallocated GPU, an idle one, and one that only one of two metrics shows busy.
 			{"GPU-5b4e07f6-3a86-4340-039d-25f2a83cdc43", Whole, "", 0, 4},
 			{"GPU-a8394b51-c086-568a-9f1a-c1e1c934c44c", Whole, "research/notebook-0", 0.004656, 15233},

@@ -73,9 +73,9 @@ func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.
 		}
 	}
 	for _, v := range inv.Verdicts {
-		fx.require(here[v.GPUID] && verdicts[v.GPUID] == gpu.VerdictNone && v.Why != "" && v.Do != gpu.VerdictNone && slices.Contains(gpu.Verdicts(), v.Do),
+		fx.require(here[v.GPUID] && verdicts[v.GPUID] == gpu.VerdictNone && v.Why != "" && v.Action != gpu.VerdictNone && slices.Contains(gpu.Verdicts(), v.Action),
 			"verdict %+v: want at most one for each listed GPU, with a valid action and a reason", v)
-		verdicts[v.GPUID] = v.Do
+		verdicts[v.GPUID] = v.Action
 	}
 	for _, f := range inv.Faults {
 		fx.require(here[f.GPUID] && f.Code != "" && f.At.After(last[f.GPUID]),

@@ -227,10 +227,10 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Part: d.faults.partial}
+	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Partial: d.faults.partial}
 	for i, h := range d.hw.hosts {
 		if d.faults.unreachable[h.Name] {
-			inv.Away = append(inv.Away, h.Name)
+			inv.Unreachable = append(inv.Unreachable, h.Name)
 		}
 		if !d.reachable(h.Name) || d.faults.partial && i > 0 {
 			continue
@@ -243,7 +243,7 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	}
 	for _, o := range d.owners() {
 		if p := d.hw.parts[o]; d.reachable(p.carved.Host) {
-			inv.Parts = append(inv.Parts, driver.Seen{Host: p.carved.Host, Owner: o})
+			inv.Parts = append(inv.Parts, driver.ObservedPart{Host: p.carved.Host, Owner: o})
 		}
 	}
 	return inv, nil

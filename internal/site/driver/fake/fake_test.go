@@ -271,7 +271,7 @@ func TestTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := open(t, "1xH100-80GB", fake.Times{})
 		p := part(owner(1), d, wholeSlice)
-		d.Slow(-1)
+		d.SetDelay(-1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		if got := took(func() {
@@ -281,7 +281,7 @@ func TestTimes(t *testing.T) {
 		}); got != time.Hour {
 			t.Errorf("a hanging call took %s, want until its context ended", got)
 		}
-		d.Slow(time.Minute)
+		d.SetDelay(time.Minute)
 		if got := took(func() { d.Observe(t.Context()) }); got != time.Minute { //nolint:errcheck // its time counts
 			t.Errorf("a slow call took %s", got)
 		}
@@ -306,11 +306,11 @@ func TestFaults(t *testing.T) {
 	if _, err := d.Carve(ctx, p); err != nil {
 		t.Errorf("told to fail once, it failed again: %v", err)
 	}
-	d.Stick(p.Owner, 1)
+	d.SetProcesses(p.Owner, 1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrInUse) {
 		t.Errorf("with a process on it, a free returned %v", err)
 	}
-	d.Stick(p.Owner, 0)
+	d.SetProcesses(p.Owner, 0)
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil || standing() != 0 {
 		t.Errorf("without, it returned %v with %d parts", err, standing())
 	}
@@ -339,7 +339,7 @@ func TestFaults(t *testing.T) {
 	}
 	lost := inv.Hosts[0].GPUs[0].ID
 	d.LoseGPU(lost, "XID 79")
-	if inv, err = d.Observe(ctx); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0] != (driver.Verdict{GPUID: lost, Do: gpu.VerdictBroken, Why: "XID 79"}) {
+	if inv, err = d.Observe(ctx); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0] != (driver.Verdict{GPUID: lost, Action: gpu.VerdictBroken, Why: "XID 79"}) {
 		t.Errorf("a lost GPU is shown as %+v, %v", inv.Verdicts, err)
 	}
 	if use, err := d.Usage(ctx); err != nil || use[0].Compute >= 0 {

@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Faulty wraps a driver so that a text file injects faults, for demos and tests. Each line applies for as
+// WithFaultFile wraps a driver so that a text file injects faults, for demos and tests. Each line applies for as
 // long as it is in the file:
 //
 //	carve               Carve fails
@@ -30,7 +30,7 @@ import (
 //	mps                 GPUs are shared by MPS instead of time-slicing
 //
 // The file is optional, and is read before each call. onError is not called twice in a row for the same error.
-func Faulty(d *Driver, path string, onError func(error)) driver.Driver {
+func WithFaultFile(d *Driver, path string, onError func(error)) driver.Driver {
 	return &faultFileDriver{Driver: d, path: path, onError: onError}
 }
 
@@ -97,10 +97,10 @@ func (f *faultFileDriver) reload() faultConfig {
 // applyHealth applies the file's verdicts, new XIDs and sharing mode.
 func (f *faultFileDriver) applyHealth(config faultConfig, changed time.Time) {
 	for _, v := range f.verdicts {
-		f.Judge(driver.Verdict{GPUID: v.GPUID})
+		f.SetVerdict(driver.Verdict{GPUID: v.GPUID})
 	}
 	for _, v := range config.verdicts {
-		f.Judge(v)
+		f.SetVerdict(v)
 	}
 	f.verdicts = config.verdicts
 	known := slices.Clone(f.xids)
@@ -109,13 +109,13 @@ func (f *faultFileDriver) applyHealth(config faultConfig, changed time.Time) {
 			known = slices.Delete(known, i, i+1)
 			continue
 		}
-		f.Fault(driver.Fault{GPUID: x.id, At: changed, Code: fmt.Sprint("XID ", x.code), What: describeXID(x.code), Owner: f.soleOwner(x.id)})
+		f.Fault(driver.Fault{GPUID: x.id, At: changed, Code: fmt.Sprint("XID ", x.code), Description: describeXID(x.code), Owner: f.soleOwner(x.id)})
 	}
 	f.xids = config.xids
 	if config.mps {
-		f.Share(gpu.SharingMPS)
+		f.SetSharing(gpu.SharingMPS)
 	} else {
-		f.Share("")
+		f.SetSharing("")
 	}
 }
 
@@ -171,12 +171,12 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 
 // parseVerdict parses the words of a cordon or drain line.
 func (f *faultFileDriver) parseVerdict(w []string) driver.Verdict {
-	v := driver.Verdict{GPUID: w[1], Do: gpu.Verdict(w[0]), Why: strings.Join(w[2:], " ")}
+	v := driver.Verdict{GPUID: w[1], Action: gpu.Verdict(w[0]), Why: strings.Join(w[2:], " ")}
 	if v.Why == "" {
 		v.Why = "as the file " + f.path + " says"
 	}
-	if v.Do == gpu.VerdictDrain {
-		v.Mend = "nvidia-smi --gpu-reset -i " + v.GPUID
+	if v.Action == gpu.VerdictDrain {
+		v.Remedy = "nvidia-smi --gpu-reset -i " + v.GPUID
 	}
 	return v
 }

@@ -23,7 +23,7 @@ func TestFaultFile(t *testing.T) {
 	}
 	path := filepath.Join(t.TempDir(), "fake-faults")
 	var said []error
-	d := Faulty(inner, path, func(err error) { said = append(said, err) })
+	d := WithFaultFile(inner, path, func(err error) { said = append(said, err) })
 	say := func(lines string) {
 		t.Helper()
 		if err := os.WriteFile(path, []byte(lines), 0o600); err != nil {
@@ -83,7 +83,7 @@ func testHealthDirectives(t *testing.T, d driver.Driver, say func(string), id st
 	}
 	say("drain " + id + " XID 48\nxid " + id + " 31\nmps\n")
 	first := see()
-	if want := (driver.Verdict{GPUID: id, Do: gpu.VerdictDrain, Why: "XID 48", Mend: "nvidia-smi --gpu-reset -i " + id}); len(first.Verdicts) != 1 || first.Verdicts[0] != want {
+	if want := (driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Why: "XID 48", Remedy: "nvidia-smi --gpu-reset -i " + id}); len(first.Verdicts) != 1 || first.Verdicts[0] != want {
 		t.Errorf("verdicts %+v, want %+v", first.Verdicts, want)
 	}
 	if first.Hosts[0].Sharing != gpu.SharingMPS {
@@ -97,7 +97,7 @@ func testHealthDirectives(t *testing.T, d driver.Driver, say func(string), id st
 	}
 	say("cordon " + id + "\nxid " + id + " 31\nxid " + id + " 31\n")
 	now := see()
-	if len(now.Verdicts) != 1 || now.Verdicts[0].Do != gpu.VerdictCordon || now.Verdicts[0].Why == "" || now.Verdicts[0].Mend != "" {
+	if len(now.Verdicts) != 1 || now.Verdicts[0].Action != gpu.VerdictCordon || now.Verdicts[0].Why == "" || now.Verdicts[0].Remedy != "" {
 		t.Errorf("verdicts %+v", now.Verdicts)
 	}
 	if len(now.Faults) != 2 || !now.Faults[1].At.After(now.Faults[0].At) {

@@ -55,15 +55,15 @@ func (d *Driver) forgetParts(gone func(*part) bool) {
 	}
 }
 
-// MuteHost sets whether a host is unreachable. Observe still reports that it exists.
-func (d *Driver) MuteHost(name string, mute bool) {
+// SetUnreachable sets whether a host is unreachable. Observe still reports that it exists.
+func (d *Driver) SetUnreachable(name string, mute bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.unreachable[name] = mute
 }
 
-// ShowPart sets whether Observe returns a partial inventory.
-func (d *Driver) ShowPart(on bool) {
+// SetPartial sets whether Observe returns a partial inventory.
+func (d *Driver) SetPartial(on bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.partial = on
@@ -88,15 +88,15 @@ func (d *Driver) Reboot(name string) {
 	d.forgetParts(func(p *part) bool { return p.carved.Host == name })
 }
 
-// Slow adds a delay to every call. If it is negative, calls hang until their context ends.
-func (d *Driver) Slow(t time.Duration) {
+// SetDelay adds a delay to every call. If it is negative, calls hang until their context ends.
+func (d *Driver) SetDelay(t time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.delay = t
 }
 
-// Stick sets the number of processes on an owner's slices. Free fails until it is set back to 0.
-func (d *Driver) Stick(o work.Owner, procs int) {
+// SetProcesses sets the number of processes on an owner's slices. Free fails until it is set back to 0.
+func (d *Driver) SetProcesses(o work.Owner, procs int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if p := d.hw.parts[o]; p != nil {

@@ -5,9 +5,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Judge replaces a GPU's health verdict; gpu.VerdictNone clears it. Unlike LoseGPU, it does not affect
+// SetVerdict replaces a GPU's health verdict; gpu.VerdictNone clears it. Unlike LoseGPU, it does not affect
 // allocations.
-func (d *Driver) Judge(v driver.Verdict) {
+func (d *Driver) SetVerdict(v driver.Verdict) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.verdicts[v.GPUID] = v
@@ -20,8 +20,8 @@ func (d *Driver) Fault(f driver.Fault) {
 	d.faults.reported[f.GPUID] = driver.AppendFault(d.faults.reported[f.GPUID], f)
 }
 
-// Share sets the sharing mode of all hosts: gpu.SharingMPS, or "" for time-slicing.
-func (d *Driver) Share(how string) {
+// SetSharing sets the sharing mode of all hosts: gpu.SharingMPS, or "" for time-slicing.
+func (d *Driver) SetSharing(how string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.sharing = how
@@ -30,8 +30,8 @@ func (d *Driver) Share(how string) {
 // appendHealth adds a GPU's verdict and faults to an inventory.
 func (d *Driver) appendHealth(inv *driver.Inventory, id string) {
 	if why := d.hw.boards[id].lost; why != "" {
-		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Do: gpu.VerdictBroken, Why: why})
-	} else if v := d.faults.verdicts[id]; v.Do != gpu.VerdictNone {
+		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Action: gpu.VerdictBroken, Why: why})
+	} else if v := d.faults.verdicts[id]; v.Action != gpu.VerdictNone {
 		inv.Verdicts = append(inv.Verdicts, v)
 	}
 	inv.Faults = append(inv.Faults, d.faults.reported[id]...)

@@ -21,13 +21,13 @@ func healthCheck(t *testing.T, name string, tamper func(*driver.Inventory)) erro
 				d.LoseGPU(id, "for a test")
 				return
 			}
-			d.Judge(driver.Verdict{GPUID: id, Do: do, Why: "for a test"})
+			d.SetVerdict(driver.Verdict{GPUID: id, Action: do, Why: "for a test"})
 			if do == gpu.VerdictNone {
 				d.LoseGPU(id, "")
 			}
 		},
 		Fault: func(id string, o work.Owner) {
-			d.Fault(driver.Fault{GPUID: id, At: time.Unix(1, 0), Owner: o, Code: "XID 31", What: "GPU memory page fault"})
+			d.Fault(driver.Fault{GPUID: id, At: time.Unix(1, 0), Owner: o, Code: "XID 31", Description: "GPU memory page fault"})
 		},
 	})
 	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), tamperedDriver{d, tamper})

@@ -119,7 +119,7 @@ func TestBoardInUse(t *testing.T) {
 	if _, err := d.Carve(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
-	d.Stick(p.Owner, 2)
+	d.SetProcesses(p.Owner, 2)
 	for range 2 {
 		if err := d.Free(t.Context(), p.Host, p.Owner); !is(err, driver.ErrInUse) {
 			t.Errorf("destroying a compute instance in use: got %v", err)
@@ -162,7 +162,7 @@ func TestLostGPUOfSeveral(t *testing.T) {
 	if _, err := d.Carve(ctx, p); err != nil {
 		t.Fatal(err)
 	}
-	d.Stick(p.Owner, 1)
+	d.SetProcesses(p.Owner, 1)
 	d.LoseGPU(p.Slices[0].GPUID, "XID 79")
 	d.LoseGPU(p.Slices[0].GPUID, "")
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil {
@@ -273,7 +273,7 @@ func TestResizeKeepsProcesses(t *testing.T) {
 	if _, err := d.Carve(ctx, p); err != nil {
 		t.Fatal(err)
 	}
-	d.Stick(p.Owner, 3)
+	d.SetProcesses(p.Owner, 3)
 	p.Slices[0].Slice = work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: 300, MemMiB: 1000}, Milli: 300}
 	if _, err := d.Carve(ctx, p); err != nil {
 		t.Fatal(err)

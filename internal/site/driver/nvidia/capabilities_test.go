@@ -243,7 +243,7 @@ func TestReportRoundTrip(t *testing.T) {
 			if i > 1 {
 				hosttest.Long(t)
 			}
-			probeOf := func(config ...string) Probed {
+			probeOf := func(config ...string) ProbeResult {
 				p, err := Probe(t.Context(), newMock(t, config...).options("secret-host"))
 				if err != nil {
 					t.Fatal(err)
@@ -252,7 +252,7 @@ func TestReportRoundTrip(t *testing.T) {
 			}
 			first := probeOf(lines...)
 			second := probeOf(first.Report)
-			if d := cmp.Diff(first, second, cmpopts.IgnoreFields(ProbedGPU{}, "UUID"), cmpopts.IgnoreFields(Probed{}, "Report")); d != "" {
+			if d := cmp.Diff(first, second, cmpopts.IgnoreFields(ProbedGPU{}, "UUID"), cmpopts.IgnoreFields(ProbeResult{}, "Report")); d != "" {
 				t.Errorf("(-reported +loaded):\n%s\nthe report:\n%s", d, first.Report)
 			}
 			if strings.Contains(first.Report, first.GPUs[0].UUID[4:12]) || strings.Contains(first.Report, "secret-host") || !strings.Contains(first.Report, "nvmlDeviceGetName() = SUCCESS") {

@@ -17,7 +17,7 @@ import (
 func (d *Driver) discover(ctx context.Context) error {
 	hello, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpHello})
 	if isNVMLError(err, protocol.LibraryNotFound, protocol.DriverNotLoaded) && len(d.host.GPUs) == 0 {
-		return fmt.Errorf("%w: %w", ErrNone, err)
+		return fmt.Errorf("%w: %w", ErrNoGPU, err)
 	}
 	if err != nil {
 		return driverError("cannot initialize NVML", err)
@@ -29,7 +29,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	d.version = *hello.Versions
 	d.gpuCount = resp.Count
 	if d.gpuCount == 0 && len(d.host.GPUs) == 0 {
-		return ErrNone
+		return ErrNoGPU
 	}
 	d.opts.Log.Info("NVML is initialized", "driver", d.version.Driver, "nvml", d.version.NVML, "gpus", d.gpuCount)
 	for _, k := range d.host.GPUs {

@@ -114,7 +114,7 @@ type card struct {
 	slowdownSince  time.Time // start of the current hardware slowdown
 }
 
-// New discovers the machine's GPUs and recovers existing allocations. It returns ErrNone if there is no GPU.
+// New discovers the machine's GPUs and recovers existing allocations. It returns ErrNoGPU if there is no GPU.
 func New(ctx context.Context, o Options) (*Driver, error) {
 	lib, err := o.newHelper()
 	if err != nil {
@@ -206,8 +206,8 @@ func (d *Driver) loadState() (err error) {
 	return d.measureHost()
 }
 
-// Again reloads the state directory after a failover, because the previous leader may have changed it.
-func (d *Driver) Again() error {
+// Reload reloads the state directory after a failover, because the previous leader may have changed it.
+func (d *Driver) Reload() error {
 	stored := &Driver{opts: d.opts}
 	if err := stored.loadState(); err != nil {
 		return err

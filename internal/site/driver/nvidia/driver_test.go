@@ -40,12 +40,12 @@ func withNewDir(t *testing.T, o Options) Options {
 func TestOpenErrors(t *testing.T) {
 	base := options(t, "one")
 	for want, change := range map[string]func(*sim, *Options){
-		ErrNone.Error():                func(s *sim, _ *Options) { s.gpus = nil },
-		ErrNone.Error() + ": nvmlInit": func(s *sim, _ *Options) { s.initErr = nvmlError("nvmlInit", protocol.DriverNotLoaded) },
-		"cannot identify any":          func(s *sim, _ *Options) { s.gpus[0].lost = true },
-		`there is no GPU "3"`:          func(_ *sim, o *Options) { o.Exclude = []string{"3"} },
-		"machine.json":                 func(_ *sim, o *Options) { _ = writeJSON(filepath.Join(o.Dir, "machine.json"), "damaged") },
-		"health.json":                  func(_ *sim, o *Options) { _ = writeJSON(filepath.Join(o.Dir, "health.json"), "damaged") },
+		ErrNoGPU.Error():                func(s *sim, _ *Options) { s.gpus = nil },
+		ErrNoGPU.Error() + ": nvmlInit": func(s *sim, _ *Options) { s.initErr = nvmlError("nvmlInit", protocol.DriverNotLoaded) },
+		"cannot identify any":           func(s *sim, _ *Options) { s.gpus[0].lost = true },
+		`there is no GPU "3"`:           func(_ *sim, o *Options) { o.Exclude = []string{"3"} },
+		"machine.json":                  func(_ *sim, o *Options) { _ = writeJSON(filepath.Join(o.Dir, "machine.json"), "damaged") },
+		"health.json":                   func(_ *sim, o *Options) { _ = writeJSON(filepath.Join(o.Dir, "health.json"), "damaged") },
 	} {
 		s, o := newSim("H100-80GB", 1), withNewDir(t, base)
 		change(s, &o)
@@ -91,7 +91,7 @@ func TestGPUMissingAfterRestart(t *testing.T) {
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
 	s.gpus[0].lost = true
 	d = openSim(t, s, d.opts)
-	if v := verdicts(t, d)[d.gpuID(0)]; v.Do != gpu.VerdictBroken || v.Why != "NVML no longer lists it" {
+	if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictBroken || v.Why != "NVML no longer lists it" {
 		t.Errorf("got %+v", v)
 	}
 	if got := d.card(d.gpuID(0)).Model.Key; got != "H100-80GB" {
@@ -204,7 +204,7 @@ func TestStandbyReloadsState(t *testing.T) {
 	standby := openSim(t, s, leader.opts)
 	p := partOf(leader, 1, leader.mig(0, "1g.10gb", 0))
 	want := mustCarve(t, leader, p)
-	if err := standby.Again(); err != nil || !standby.card(standby.gpuID(0)).GeometryFromNVML {
+	if err := standby.Reload(); err != nil || !standby.card(standby.gpuID(0)).GeometryFromNVML {
 		t.Errorf("the learned geometry was not reloaded: %v", err)
 	}
 	if got := mustCarve(t, standby, p); !slices.Equal(got, want) {
@@ -232,7 +232,7 @@ func TestReportLines(t *testing.T) {
 func TestHelperExitIsReported(t *testing.T) {
 	o := options(t, "one")
 	o.Timeout = waitTimeout
-	o.Helper = []string{"sh", "-c", `head -c1 >/dev/null; printf '%0600d crashed' 0; exit 3`}
+	o.Helper = []string{"sh", "-c", `head -c1 >/dev/null; printf '%05000d crashed' 0; exit 3`}
 	_, err := New(t.Context(), o)
 	if want := "it exited with exit status 3: " + strings.Repeat("0", 4096-8) + " crashed"; !strings.HasSuffix(fmt.Sprint(err), want) {
 		t.Errorf("got %v, want its exit status and the end of its output", err)

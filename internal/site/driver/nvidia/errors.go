@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// ErrNone means that this machine has no NVIDIA GPU, or no driver for it.
-var ErrNone = errors.New("no NVIDIA driver or GPU was found")
+// ErrNoGPU means that this machine has no NVIDIA GPU, or no driver for it.
+var ErrNoGPU = errors.New("no NVIDIA driver or GPU was found")
 
 // driverError converts a failed helper call to a *driver.Error whose message starts with prefix.
 func driverError(prefix string, err error) error {

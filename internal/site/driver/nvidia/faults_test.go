@@ -93,7 +93,7 @@ func TestDestroyInUse(t *testing.T) {
 		if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
 			t.Fatalf("half freed, the part must still be shown: %+v, %v", inv.Parts, err)
 		}
-		if v := verdicts(t, d)[d.gpuID(0)]; v.Do != gpu.VerdictCordon || !strings.Contains(v.Why, "MIG instance") {
+		if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictCordon || !strings.Contains(v.Why, "MIG instance") {
 			t.Errorf("the GPU's health does not show the cause: %+v", v)
 		}
 		_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
@@ -256,9 +256,9 @@ func TestXIDs(t *testing.T) {
 		t.Errorf("a program's fault is %+v", faults[0])
 	}
 	m.inject(fmt.Sprintf("xid 94 0 %d 0", hit))
-	waitFor(t, "XID 94", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
+	waitFor(t, "XID 94", func() bool { return verdicts(t, d)[d.gpuID(0)].Action == gpu.VerdictCordon })
 	m.inject("xid 79 1", "lost 1")
-	waitFor(t, "XID 79", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictBroken })
+	waitFor(t, "XID 79", func() bool { return verdicts(t, d)[d.gpuID(1)].Action == gpu.VerdictBroken })
 	inv, err := d.Observe(t.Context())
 	if err != nil || len(inv.Hosts[0].GPUs) != 2 || len(inv.Faults) != 2 {
 		t.Errorf("a lost GPU stays listed, and each fault once: %+v, %v", inv, err)
@@ -267,7 +267,7 @@ func TestXIDs(t *testing.T) {
 	o := d.opts
 	mustClose(t, d)
 	d = m.open(o)
-	if v := verdicts(t, d); v[d.gpuID(0)].Do != gpu.VerdictCordon || v[d.gpuID(1)].Do != gpu.VerdictBroken {
+	if v := verdicts(t, d); v[d.gpuID(0)].Action != gpu.VerdictCordon || v[d.gpuID(1)].Action != gpu.VerdictBroken {
 		t.Errorf("after a restart the verdicts are %+v", v)
 	}
 }
@@ -282,11 +282,11 @@ func TestHealthReadings(t *testing.T) {
 		d := m.open(m.options("one"))
 		m.inject(line)
 		v := verdicts(t, d)[d.gpuID(0)]
-		if v.Do != want {
+		if v.Action != want {
 			t.Errorf("%s: the verdict is %+v, want %q", line, v, want)
 		}
 		m.clearFaults()
-		if v := verdicts(t, d)[d.gpuID(0)]; v.Do != gpu.VerdictNone {
+		if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictNone {
 			t.Errorf("after %s: the verdict is still %+v", line, v)
 		}
 	}
@@ -327,8 +327,8 @@ func TestHangs(t *testing.T) {
 	}
 	m.clearFaults()
 	m.inject("hang nvmlDeviceGetMigMode 60 0 0")
-	waitFor(t, "a GPU that hangs is cordoned", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
-	if v := verdicts(t, d); v[d.gpuID(1)].Do != gpu.VerdictNone {
+	waitFor(t, "a GPU that hangs is cordoned", func() bool { return verdicts(t, d)[d.gpuID(0)].Action == gpu.VerdictCordon })
+	if v := verdicts(t, d); v[d.gpuID(1)].Action != gpu.VerdictNone {
 		t.Errorf("the other GPU is reported unhealthy: %+v", v)
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
@@ -348,7 +348,7 @@ func TestForeignInstances(t *testing.T) {
 	wantCode(t, err, driver.ErrIllegal)
 	mustCarve(t, d, partOf(d, 2, d.mig(1, "1g.10gb", 0)))
 	m.inject("instance 1 9 4") // A foreign instance appears next to ours.
-	waitFor(t, "the other's instance is seen", func() bool { return verdicts(t, d)[d.gpuID(1)].Do == gpu.VerdictCordon })
+	waitFor(t, "the other's instance is seen", func() bool { return verdicts(t, d)[d.gpuID(1)].Action == gpu.VerdictCordon })
 	_, err = d.Carve(t.Context(), partOf(d, 3, d.mig(1, "3g.40gb", 4)))
 	wantCode(t, err, driver.ErrOverlap)
 	if err := d.Free(t.Context(), "one", ownerOf(2)); err != nil {
@@ -369,7 +369,7 @@ func TestForeignInstances(t *testing.T) {
 
 	o.Adopt, o.Exclude = nil, []string{"1"}
 	d = m.open(o)
-	if v := verdicts(t, d); v[d.gpuID(1)].Do != gpu.VerdictCordon || !strings.Contains(v[d.gpuID(1)].Why, "exclude") {
+	if v := verdicts(t, d); v[d.gpuID(1)].Action != gpu.VerdictCordon || !strings.Contains(v[d.gpuID(1)].Why, "exclude") {
 		t.Errorf("an excluded GPU has the verdict %+v", v)
 	}
 }
@@ -511,7 +511,7 @@ func TestXIDWithoutRecoveryAction(t *testing.T) {
 		if err := d.health.load(file, boot); err != nil {
 			t.Fatal(err)
 		}
-		if a, over := d.health.diagnose(c, now); over || a.Mend != mend {
+		if a, over := d.health.diagnose(c, now); over || a.Remedy != mend {
 			t.Errorf("boot %s: %+v, over: %v", boot, a, over)
 		}
 	}
@@ -527,10 +527,10 @@ func TestFailedQueriesOnlyCordon(t *testing.T) {
 	d := m.open(o)
 	id := d.gpuID(0)
 	m.inject("fail * UNKNOWN 0 0")
-	waitFor(t, "the GPU is out of service", func() bool { return verdicts(t, d)[id].Do != gpu.VerdictNone })
+	waitFor(t, "the GPU is out of service", func() bool { return verdicts(t, d)[id].Action != gpu.VerdictNone })
 	running := verdicts(t, d)[id]
 	mustClose(t, d)
-	if restarted := verdicts(t, m.open(o))[id]; running.Do != gpu.VerdictCordon || restarted.Do != gpu.VerdictCordon {
+	if restarted := verdicts(t, m.open(o))[id]; running.Action != gpu.VerdictCordon || restarted.Action != gpu.VerdictCordon {
 		t.Errorf("the verdict is %+v, and after a restart %+v", running, restarted)
 	}
 }

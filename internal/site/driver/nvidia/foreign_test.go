@@ -40,7 +40,7 @@ func TestForeignProcessCordonsGPU(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, v := range inv.Verdicts {
-			if v.GPUID == d.gpuID(i) && v.Do == gpu.VerdictCordon {
+			if v.GPUID == d.gpuID(i) && v.Action == gpu.VerdictCordon {
 				return v.Why
 			}
 		}

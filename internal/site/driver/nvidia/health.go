@@ -75,7 +75,7 @@ func (d *Driver) recordXIDs(events []protocol.Event) error {
 		d.mu.Lock()
 		d.health.Counts[e.XID]++
 		if policy.appFault {
-			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), What: policy.description}
+			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), Description: policy.description}
 			d.health.faults[e.GPU] = driver.AppendFault(d.health.faults[e.GPU], f)
 		}
 		if old, active := d.health.Active[e.GPU]; policy.verdict != gpu.VerdictNone && (!active || severity(policy.verdict) >= severity(xids[old.XID].verdict)) {
@@ -104,10 +104,10 @@ type diagnosis struct {
 }
 
 func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
-	if severity(verdict) > severity(a.Do) {
-		a.Do = verdict
+	if severity(verdict) > severity(a.Action) {
+		a.Action = verdict
 		a.Why = reason
-		a.Mend = repair
+		a.Remedy = repair
 	}
 }
 

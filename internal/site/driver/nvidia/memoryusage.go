@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Holders reports GPU memory usage by process. It is read-only, for use by processes other than the server.
-type Holders struct {
+// MemoryMonitor reports GPU memory usage by process. It is read-only, for use by processes other than the server.
+type MemoryMonitor struct {
 	lib nvmlClient
 
 	mu   sync.Mutex
@@ -26,14 +26,14 @@ type DeviceMemory struct {
 	ByPID    map[int]int64
 }
 
-// NewHolders takes the command line of the NVML helper.
-func NewHolders(command []string) *Holders {
-	return &Holders{lib: &helper{opts: Options{Helper: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
+// NewMemoryMonitor takes the command line of the NVML helper.
+func NewMemoryMonitor(command []string) *MemoryMonitor {
+	return &MemoryMonitor{lib: &helper{opts: Options{Helper: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
 }
 
 // Memory measures devices, named by UUID as in CUDA_VISIBLE_DEVICES, or all that NVML shows if ids is empty. It leaves
 // out devices that NVML does not know.
-func (h *Holders) Memory(ctx context.Context, ids []string) (devices []DeviceMemory, err error) {
+func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []DeviceMemory, err error) {
 	gpus, err := h.list(ctx)
 	if err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ func deviceMemory(id string, totalMiB, usedMiB int64, procs []protocol.Process) 
 	return d
 }
 
-func (h *Holders) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPUInstance) (int64, error) {
+func (h *MemoryMonitor) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPUInstance) (int64, error) {
 	if gi.Profile == protocol.UnknownProfile {
 		return gi.MemoryMiB, nil
 	}
@@ -93,7 +93,7 @@ func (h *Holders) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPU
 	return 0, err
 }
 
-func (h *Holders) list(ctx context.Context) ([]protocol.GPUInfo, error) {
+func (h *MemoryMonitor) list(ctx context.Context) ([]protocol.GPUInfo, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.gpus != nil {

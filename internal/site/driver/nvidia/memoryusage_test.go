@@ -13,7 +13,7 @@ func TestMemory(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB", "process 70 0 - - 5000 10", "process 71 0 - - 300 10",
 		"mig 1 on", "instance 1 19 0", "process 73 1 7 0 4000 10")
 	t.Setenv("MOCK_NVML_STATE", filepath.Join(m.dir, "state"))
-	h := NewHolders(m.options("").Helper)
+	h := NewMemoryMonitor(m.options("").Helper)
 	defer h.lib.close()
 	all, err := h.Memory(t.Context(), nil)
 	if err != nil || len(all) != 2 {

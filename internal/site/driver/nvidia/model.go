@@ -131,8 +131,8 @@ func ModelNamed(name string, memMiB int64) gpu.Model {
 	return gpu.Model{Key: modelKey(g), MemoryMiB: memMiB}
 }
 
-// ModelWith returns the built-in model that matches a product name and has a given MIG profile.
-func ModelWith(name, profile string) (best gpu.Model, known bool) {
+// ModelWithProfile returns the built-in model that matches a product name and has a given MIG profile.
+func ModelWithProfile(name, profile string) (best gpu.Model, known bool) {
 	for _, m := range gpu.Builtin() {
 		if _, has := m.Profile(profile); !has || ModelNamed(name, m.MemoryMiB).Key != m.Key {
 			continue

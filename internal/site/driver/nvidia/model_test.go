@@ -16,7 +16,7 @@ func TestModelFromNodeLabels(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{"NVIDIA-A100-SXM4-40GB": "A100-40GB", "NVIDIA-A100-SXM4-80GB": "A100-80GB", "Tesla-T4": ""} {
-		if got, ok := ModelWith(name, "1g.10gb"); got.Key != want || ok != (want != "") {
+		if got, ok := ModelWithProfile(name, "1g.10gb"); got.Key != want || ok != (want != "") {
 			t.Errorf("ModelWith(%s) = %q, %t; want %q", name, got.Key, ok, want)
 		}
 	}

@@ -201,7 +201,7 @@ func TestTimeSlicingAlongsideMPS(t *testing.T) {
 	d := openSim(t, newSim("H100-80GB", 1), o)
 	id := d.host.GPUs[0].UUID
 	mine, theirs := simPart(d, 1, simShare(d, 0, 300, 20000)), simPart(d, 2, simShare(d, 0, 300, 20000))
-	theirs.Turns = true
+	theirs.TimeSliced = true
 	carve := func(p driver.Part) {
 		t.Helper()
 		if _, err := d.Carve(t.Context(), p); err != nil {

@@ -183,7 +183,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
 		}
 		d.logVerdict(d.cards[k.UUID], diag.Verdict)
-		if diag.Do != gpu.VerdictNone {
+		if diag.Action != gpu.VerdictNone {
 			inv.Verdicts = append(inv.Verdicts, diag.Verdict)
 		}
 		for _, f := range d.health.faults[k.UUID] {
@@ -194,7 +194,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	}
 	inv.Hosts = []gpu.HostInfo{h}
 	for _, r := range parts {
-		inv.Parts = append(inv.Parts, driver.Seen{Host: r.Host, Owner: r.Owner})
+		inv.Parts = append(inv.Parts, driver.ObservedPart{Host: r.Host, Owner: r.Owner})
 	}
 	d.mu.Unlock()
 	if healthChanged {
@@ -233,12 +233,12 @@ func (d *Driver) modelByKey(key string) (m gpu.Model) {
 
 // logVerdict logs a change of a GPU's health. d.mu is held.
 func (d *Driver) logVerdict(c *card, v driver.Verdict) {
-	switch v.Do {
+	switch v.Action {
 	case c.loggedVerdict:
 	case gpu.VerdictNone:
 		d.opts.Log.Info("a GPU is healthy again", "gpu", c.UUID)
 	default:
-		d.opts.Log.Warn("a GPU is unhealthy", "gpu", c.UUID, "action", v.Do, "why", v.Why)
+		d.opts.Log.Warn("a GPU is unhealthy", "gpu", c.UUID, "action", v.Action, "why", v.Why)
 	}
-	c.loggedVerdict = v.Do
+	c.loggedVerdict = v.Action
 }

@@ -184,7 +184,7 @@ func (plan *gpuPlan) checkIdle() error {
 
 // plan checks that all slices of a part fit, and returns the record to create them from.
 func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, error) {
-	r := &partRecord{Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating, TimeSliced: p.Turns, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{}}
+	r := &partRecord{Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating, TimeSliced: p.TimeSliced, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{}}
 	for _, s := range p.Slices {
 		plan := plans[s.GPUID]
 		slice := d.resolveSlice(s, plan)

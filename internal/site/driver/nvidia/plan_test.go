@@ -319,7 +319,7 @@ func TestOnlySustainedSlowdownCordons(t *testing.T) {
 	if err != nil || len(inv.Verdicts) != 0 {
 		t.Errorf("hot for a moment: %+v, %v", inv.Verdicts, err)
 	}
-	if inv, err = d.inventory(time.Now().Add(time.Minute)); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].Do != gpu.VerdictCordon {
+	if inv, err = d.inventory(time.Now().Add(time.Minute)); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].Action != gpu.VerdictCordon {
 		t.Errorf("hot for a minute: %+v, %v", inv.Verdicts, err)
 	}
 }
@@ -330,7 +330,7 @@ func TestXIDClearsAfterReset(t *testing.T) {
 	d := openSim(t, s, options(t, "one"))
 	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 48, GI: protocol.WholeGPU, At: time.Now()}, {GPU: s.gpus[0].UUID, XID: 13, GI: protocol.WholeGPU, At: time.Now()}}
 	inv, err := d.Observe(t.Context())
-	if err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].Do != gpu.VerdictDrain || inv.Verdicts[0].Mend == "" || len(inv.Faults) != 1 {
+	if err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].Action != gpu.VerdictDrain || inv.Verdicts[0].Remedy == "" || len(inv.Faults) != 1 {
 		t.Fatalf("XID 48: %+v, %v", inv, err)
 	}
 	if inv, err = d.inventory(time.Now().Add(2 * time.Minute)); err != nil || len(inv.Verdicts) != 0 {
@@ -341,7 +341,7 @@ func TestXIDClearsAfterReset(t *testing.T) {
 		t.Errorf("heard a day late, as by a server that leads from now on: %+v, %v", inv.Verdicts, err)
 	}
 	s.events = []protocol.Event{{GPU: s.gpus[1].UUID, XID: 79, GI: protocol.WholeGPU, At: time.Now()}}
-	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Do != gpu.VerdictCordon || inv.Verdicts[1].Do != gpu.VerdictBroken {
+	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Action != gpu.VerdictCordon || inv.Verdicts[1].Action != gpu.VerdictBroken {
 		t.Errorf("XID 79 is the whole machine's: %+v, %v", inv.Verdicts, err)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Probed describes this machine's GPUs as a server would find them, for gpupool doctor.
-type Probed struct {
+// ProbeResult describes this machine's GPUs as a server would find them, for gpupool doctor.
+type ProbeResult struct {
 	Driver string // version
 	GPUs   []ProbedGPU
 	// Report describes the machine without user data, in the configuration format of the NVML mock.
@@ -36,30 +36,30 @@ var recoveryActionNames = []string{"none", "reset", "reboot", "drain_p2p", "drai
 
 // Probe finds the GPUs and their capabilities as New does, and changes nothing. It may run beside a
 // server with the same options.
-func Probe(ctx context.Context, o Options) (Probed, error) {
+func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 	lib, err := o.newHelper()
 	if err != nil {
-		return Probed{}, err
+		return ProbeResult{}, err
 	}
 	defer lib.close()
 	return probe(ctx, o, lib)
 }
 
-func probe(ctx context.Context, o Options, lib nvmlClient) (Probed, error) {
+func probe(ctx context.Context, o Options, lib nvmlClient) (ProbeResult, error) {
 	d := newDriver(o, lib)
 	d.parts.records, _ = readRecords(o.Dir) // Best effort: without them, a running server's instances appear static.
 	var err error
 	d.mps, err = openMPS(d.opts.MPS, o.Dir, o.Log)
 	if err != nil {
-		return Probed{}, err
+		return ProbeResult{}, err
 	}
 	if err := d.measureHost(); err != nil {
-		return Probed{}, err
+		return ProbeResult{}, err
 	}
 	if err := d.discover(ctx); err != nil {
-		return Probed{}, err
+		return ProbeResult{}, err
 	}
-	p := Probed{Driver: d.version.Driver}
+	p := ProbeResult{Driver: d.version.Driver}
 	for i := range d.gpuCount {
 		p.GPUs = append(p.GPUs, ProbedGPU{Index: i, Minor: -1, Problem: "NVML cannot identify it"})
 	}

@@ -52,7 +52,7 @@ func TestRealLibraryWithoutGPU(t *testing.T) {
 	for _, branch := range []string{"535", "550"} {
 		o := options(t, "one")
 		o.Helper = []string{os.Args[0], "__nvml", filepath.Join(realNVIDIA(t, branch), "lib", "libnvidia-ml.so.1")}
-		if _, err := New(t.Context(), o); !errors.Is(err, ErrNone) || !isNVMLError(err, protocol.DriverNotLoaded) {
+		if _, err := New(t.Context(), o); !errors.Is(err, ErrNoGPU) || !isNVMLError(err, protocol.DriverNotLoaded) {
 			t.Errorf("NVML %s: got %v, want ErrNone because the driver is not loaded", branch, err)
 		}
 	}

@@ -97,7 +97,7 @@ func (p *Plane) Apply(ctx context.Context, in fs.FS, files ...string) error {
 			if err = d.Decode(&x); err != nil {
 				break
 			}
-			if err = p.Make(ctx, x); err != nil {
+			if err = p.Create(ctx, x); err != nil {
 				return fmt.Errorf("%s: %w", file, err)
 			}
 		}
@@ -146,8 +146,8 @@ func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMe
 	}
 }
 
-// Make creates an object.
-func (p *Plane) Make(ctx context.Context, x map[string]any) error {
+// Create creates an object.
+func (p *Plane) Create(ctx context.Context, x map[string]any) error {
 	version, kind := fmt.Sprint(x["apiVersion"]), fmt.Sprint(x["kind"])
 	path := "/apis/" + version
 	if !strings.Contains(version, "/") {
@@ -199,7 +199,7 @@ func (p *Plane) Publish(ctx context.Context, node string, gpus int) error {
 			"attributes": object{"type": text("gpu"), "uuid": text(fmt.Sprintf("GPU-%s-%d", node, i)), "productName": text("NVIDIA H100 80GB HBM3")},
 		}
 	}
-	return p.Make(ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": object{"name": node + "-gpus"}, "spec": object{
+	return p.Create(ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": object{"name": node + "-gpus"}, "spec": object{
 		"driver": "gpu.nvidia.com", "nodeName": node, "pool": object{"name": node, "generation": 1, "resourceSliceCount": 1}, "devices": devices,
 	}})
 }

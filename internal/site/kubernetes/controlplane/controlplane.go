@@ -266,7 +266,7 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 	}
 	type object = map[string]any
 	hook := func(kind, path string, on ...string) error {
-		return p.Make(ctx, object{"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": object{"name": "kueue"}, "webhooks": []object{{
+		return p.Create(ctx, object{"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": object{"name": "kueue"}, "webhooks": []object{{
 			"name": "pod.kb.io", "admissionReviewVersions": []string{"v1"}, "sideEffects": "None", "failurePolicy": "Fail",
 			"clientConfig":      object{"url": fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[kueueHook], path), "caBundle": ca},
 			"namespaceSelector": object{"matchLabels": object{"kubernetes.io/metadata.name": namespace}},

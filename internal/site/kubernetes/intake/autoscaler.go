@@ -75,7 +75,7 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 	for _, name := range slices.Sorted(maps.Keys(in.groups)) {
 		g := in.groups[name]
 		for _, k := range g.tasks {
-			if pods, _ := in.Pods.GatedPodsOf(k.TaskPods); k.Waits && k.incompleteSince.IsZero() && len(pods) > 0 {
+			if pods, _ := in.Pods.GatedPodsOf(k.TaskPods); k.Queued && k.incompleteSince.IsZero() && len(pods) > 0 {
 				all = append(all, queuedGang{g, k.Task, pods})
 			}
 		}

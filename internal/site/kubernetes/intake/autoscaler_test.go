@@ -58,7 +58,7 @@ func TestPlaceholders(t *testing.T) {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: uid}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Resources: corev1.ResourceRequirements{
 			Limits: corev1.ResourceList{podinfo.ResourceGPU: resource.MustParse("1")}, Claims: []corev1.ResourceClaim{{Name: "wire"}},
 		}}}}}
-		in.groups["a"].tasks = append(in.groups["a"].tasks, in.queued(site.Adopted{Task: work.TaskID(i + 1), Waits: true}, p))
+		in.groups["a"].tasks = append(in.groups["a"].tasks, in.queued(site.Adopted{Task: work.TaskID(i + 1), Queued: true}, p))
 	}
 	in.syncPlaceholders(t.Context(), in.queuedGangs())
 	slices.Sort(did[1:])

@@ -26,7 +26,7 @@ func (in *Intake) dueForExplanation() (due []*podTask) {
 	stale := time.Now().Add(-explainEvery)
 	for _, g := range in.groups { // order: they are sorted
 		for _, k := range g.tasks {
-			if !k.Waits || !k.incompleteSince.IsZero() || k.explainedAt.After(stale) {
+			if !k.Queued || !k.incompleteSince.IsZero() || k.explainedAt.After(stale) {
 				continue
 			}
 			at, _ := slices.BinarySearchFunc(due, k, func(a, b *podTask) int {

@@ -49,7 +49,7 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 		q.specs = append(q.specs, s)
 		id := work.TaskID(len(q.specs))
 		q.tasks = append(q.tasks, site.Adopted{
-			Task: id, Name: s.Adopted, Members: s.Request.Members, Request: s.Request, Waits: true, Loose: s.Loose, Tenant: s.Tenant,
+			Task: id, Name: s.Adopted, Members: s.Request.Members, Request: s.Request, Queued: true, Loose: s.Loose, Tenant: s.Tenant,
 		})
 		out = append(out, site.Submitted{Task: id})
 	}
@@ -57,7 +57,7 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 }
 
 func (q *recordingQueue) Hold(_ context.Context, id work.TaskID, on bool) error {
-	if !slices.ContainsFunc(q.tasks, func(a site.Adopted) bool { return a.Task == id && a.Waits }) {
+	if !slices.ContainsFunc(q.tasks, func(a site.Adopted) bool { return a.Task == id && a.Queued }) {
 		return errors.New("not queued")
 	}
 	q.record("hold %t", on)
@@ -198,7 +198,7 @@ func (f *fixture) remove(b kubetest.PodBuilder) {
 func (f *fixture) start(names ...string) {
 	f.create(names...)
 	task := &f.queue.tasks[0]
-	task.Waits, task.Epoch = false, 1
+	task.Queued, task.Epoch = false, 1
 	for i, name := range names {
 		f.Pods.Begin(runner.Spec{ID: runner.ID{Task: 1, Epoch: 1, Member: i}, Adopted: task.Name, Host: "n", Devices: []string{"n/0"}})
 		f.observe(f.member(name, i).RunningOn("n"))

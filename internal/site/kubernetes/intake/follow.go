@@ -35,7 +35,7 @@ func (in *Intake) trimGang(ctx context.Context, k *podTask) {
 
 // reportStatus tells the engine which running tasks are in trouble, and which no longer are.
 func (in *Intake) reportStatus(ctx context.Context) {
-	troubled := in.Pods.Troubles()
+	troubled := in.Pods.StallReasons()
 	var all []site.Status
 	for task, s := range in.troubled { // order: the iterations are independent
 		if _, still := troubled[task]; !still {

@@ -107,7 +107,7 @@ func (in *Intake) recoveredName(w workload.Workload, p *corev1.Pod) string {
 		return ""
 	}
 	for _, k := range g.tasks {
-		if _, vacant := in.Pods.Places(k.TaskPods); vacant && k.submitted.IsZero() && k.Waits && k.Members == w.Gang.Size {
+		if _, vacant := in.Pods.Places(k.TaskPods); vacant && k.submitted.IsZero() && k.Queued && k.Members == w.Gang.Size {
 			places += k.Members
 		}
 	}
@@ -269,7 +269,7 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 		return nil, s
 	}
 	s.Hold = in.Evictor.TakeStopped(g.UID)
-	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Waits: true, Loose: s.Loose}, pods), basis: b, submitted: time.Now()}
+	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.Loose}, pods), basis: b, submitted: time.Now()}
 	g.free = g.free[len(pods):]
 	return k, s
 }
@@ -292,7 +292,7 @@ func (in *Intake) recordSubmission(k *podTask, err error) {
 		in.split[scope(g.Workload)] = true
 		for _, p := range pods {
 			delete(in.groupOf, p.UID)
-			in.Pods.ArriveAgain(p)
+			in.Pods.Regroup(p)
 		}
 	case tooLarge && g.Gang.Loose(): // that they belong together was only a guess
 		g.free = append(g.free, pods...)
@@ -339,7 +339,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 	for _, k := range whole {
 		in.refreshRequest(ctx, g.Gang, k)
-		if in.q.Hold(ctx, k.Task, false) == nil || !k.Waits {
+		if in.q.Hold(ctx, k.Task, false) == nil || !k.Queued {
 			k.incompleteSince, k.held = time.Time{}, false
 		}
 	}

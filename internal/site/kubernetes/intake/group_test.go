@@ -16,7 +16,7 @@ import (
 func TestGangFormation(t *testing.T) {
 	scenario(t, "a gang waits for all its pods", job(2), func(f *fixture) {
 		f.create("a")
-		f.Pods.ArriveAgain(f.pod("a").Gated().Pod)
+		f.Pods.Regroup(f.pod("a").Gated().Pod)
 		f.resyncAfter(0)
 		f.expect()
 		f.expectEvent("1 of 2 pods exist")

@@ -119,7 +119,7 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 	known := map[string]bool{}
 	for _, pods := range in.Pods.Open(in.q) {
 		g, k := in.group(pods.Name), &podTask{TaskPods: pods}
-		if k.Waits && !k.Stopped { // The previous server may have put it on hold.
+		if k.Queued && !k.Stopped { // The previous server may have put it on hold.
 			k.incompleteSince = time.Now()
 		}
 		g.tasks = append(g.tasks, k)

@@ -37,7 +37,7 @@ func TestRun(t *testing.T) {
 	})
 	scenario(t, "a recovered task keeps its queue position", job(1), func(f *fixture) {
 		const name = "owner 1 /apis/batch/v1/namespaces/team/jobs/owner" // Earlier releases left the priority out.
-		f.queue.tasks = []site.Adopted{{Task: 1, Name: name, Members: 1, Waits: true, Request: work.Request{GPUs: 1, Members: 1}}}
+		f.queue.tasks = []site.Adopted{{Task: 1, Name: name, Members: 1, Queued: true, Request: work.Request{GPUs: 1, Members: 1}}}
 		f.Pods.Restore(f.queue.tasks)
 		f.Pods.Observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "low").Pod, false)
 		f.NewGPUs = 1

@@ -26,7 +26,7 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 				continue
 			}
 			for _, k := range g.tasks {
-				if k.Waits && !k.Held && k.incompleteSince.IsZero() && time.Now().After(k.nextDispatch) && (next == nil || k.Task < next.Task) {
+				if k.Queued && !k.Held && k.incompleteSince.IsZero() && time.Now().After(k.nextDispatch) && (next == nil || k.Task < next.Task) {
 					next = k
 				}
 			}

@@ -54,7 +54,7 @@ func (in *Intake) dissolve(ctx context.Context, k *podTask, running map[work.Own
 				return
 			}
 		}
-		if _, occupied, _ := in.Pods.VacanciesOf(ctx, k.TaskPods); occupied || k.Waits {
+		if _, occupied, _ := in.Pods.VacanciesOf(ctx, k.TaskPods); occupied || k.Queued {
 			return
 		}
 	}

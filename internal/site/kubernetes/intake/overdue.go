@@ -17,7 +17,7 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 	unplaced := in.unplacedParts()
 	for _, g := range in.groups { // order: the iterations are independent
 		for _, k := range g.tasks {
-			if k.Waits || !g.RecreatesPods() {
+			if k.Queued || !g.RecreatesPods() {
 				continue
 			}
 			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, g.Gang.Partial && unplaced[g.unit()]); x.Why != "" {
@@ -36,7 +36,7 @@ func (g *group) unit() string { return string(g.UID) + "/" + g.Gang.Unit }
 func (in *Intake) unplacedParts() map[string]bool {
 	units := map[string]bool{}
 	for _, g := range in.groups { // order: a set
-		if g.Gang.Partial && !slices.ContainsFunc(g.tasks, func(k *podTask) bool { return !k.Waits }) {
+		if g.Gang.Partial && !slices.ContainsFunc(g.tasks, func(k *podTask) bool { return !k.Queued }) {
 			units[g.unit()] = true
 		}
 	}

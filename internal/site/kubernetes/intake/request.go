@@ -99,8 +99,8 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 		return r, err
 	}
 	asked, _ := podinfo.GPUsOf(pods[0]).Only()
-	mustPin := claimed && (r.IsPart() || in.Nodes.ChoosesDevices()) || r.IsPart() && asked == podinfo.ResourceGPU // see podctl.Binder.MustPin
-	opaque = opaque || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeToClear(pods[0]) != ""
+	mustPin := claimed && (r.IsFractional() || in.Nodes.ChoosesDevices()) || r.IsFractional() && asked == podinfo.ResourceGPU // see podctl.Binder.MustPin
+	opaque = opaque || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != ""
 	if !placeable || opaque || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}

@@ -41,7 +41,7 @@ func (in *Intake) resync(ctx context.Context) {
 	in.submitShrunk(ctx)
 	for _, p := range in.Pods.AllGated() {
 		if in.groupOf[p.UID] == "" { // its owner could not be read, or it could not be ungated
-			in.Pods.ArriveAgain(p)
+			in.Pods.Regroup(p)
 		}
 	}
 	left := func(uid types.UID, _ string) bool { return !in.Pods.IsGated(uid) }
@@ -87,7 +87,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 				return true
 			}
 			in.Pods.Update(k.TaskPods, a)
-			if a.Waits {
+			if a.Queued {
 				in.refreshRequest(ctx, g.Gang, k)
 				in.holdIfIncomplete(ctx, g, k)
 			} else {
@@ -116,7 +116,7 @@ func (in *Intake) ungateIfUninstalled(ctx context.Context) bool {
 		in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because gpupool's scheduling gate was removed")
 	}
 	for _, a := range in.q.Adopted() {
-		if a.Waits {
+		if a.Queued {
 			in.q.Cancel(ctx, a.Task) //nolint:errcheck // it has just begun, or ended
 		}
 	}

@@ -49,7 +49,7 @@ func TestBarePodDeletedAfterPlacement(t *testing.T) {
 		id := runner.ID{Task: 1, Epoch: 1}
 		q := startingQueue{cancelled: make(chan work.TaskID, 1)}
 		in, p := newTestIntake(nil, q), kubetest.Pod("gone", 1, 0)
-		k := in.queued(site.Adopted{Task: 1, Name: "u 1 ", Waits: true}, p)
+		k := in.queued(site.Adopted{Task: 1, Name: "u 1 ", Queued: true}, p)
 		in.Pods.Add(k.TaskPods)
 		in.Pods.Observe(p, true)
 		in.Pods.Begin(runner.Spec{ID: id})
@@ -119,7 +119,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 	}), q)
 	running := q.Adopted()
 	for i := range running {
-		running[i].Parts = []site.Part{{Runs: true}}
+		running[i].Parts = []site.Part{{Ungated: true}}
 	}
 	in.Pods.Restore(running)
 	for _, k := range in.Pods.Open(q) {
@@ -160,7 +160,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 // newTestIntake returns an intake on an empty cluster. api may be nil if the test calls no API server.
 func newTestIntake(a *kubeapi.Client, q site.Queue) *Intake {
 	log, nodes, owners := slog.New(slog.DiscardHandler), inventory.New("gpupool", nil, false), workload.NewOwners(a.GetJSON)
-	pods := members.NewTable("", "gpupool", nodes, members.Reactions{TaskEnded: func(work.TaskID) {}})
+	pods := members.NewTable("", "gpupool", nodes, members.Callbacks{TaskEnded: func(work.TaskID) {}})
 	return New(Parts{
 		API: a, Nodes: nodes, Pods: pods, Binder: podctl.NewBinder(a, nodes, "", log), Evictor: podctl.NewEvictor(a, owners, log), Owners: owners,
 		Visits: multicluster.New(a, pods, "", log), UpdatePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,

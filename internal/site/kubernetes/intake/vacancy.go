@@ -145,7 +145,7 @@ func (in *Intake) submitShrunk(ctx context.Context) {
 func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, k *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(k.TaskPods)
 	if enough {
-		if k.Loose && !k.Held && time.Since(g.arrived) > looseWait && in.Nodes.FitsOnlyFewer(pods[0], k.Members) {
+		if k.Loose && !k.Held && time.Since(g.arrived) > looseWait && in.Nodes.FitsPartially(pods[0], k.Members) {
 			in.breakUp(ctx, g, k, true)
 		} else {
 			in.unblockRollout(ctx, g, k, len(pods))

@@ -92,7 +92,7 @@ const maxBoards = 64
 
 // partitioned distributes instances over approximately that number of boards.
 func partitioned(board gpu.Model, instances map[string]int, boards int, replicas bool) []gpu.Model {
-	layouts, _ := board.CutAs(instances, boards) // An unknown profile yields no boards.
+	layouts, _ := board.StaticLayouts(instances, boards) // An unknown profile yields no boards.
 	for i := range layouts {
 		layouts[i].Replica = replicas
 		if replicas {
@@ -104,7 +104,7 @@ func partitioned(board gpu.Model, instances map[string]int, boards int, replicas
 
 // boardOfInstance is the model of a GPU whose own memory is not advertised.
 func boardOfInstance(product, profile string) gpu.Model {
-	if m, known := nvidia.ModelWith(product, profile); known {
+	if m, known := nvidia.ModelWithProfile(product, profile); known {
 		return m
 	}
 	return nvidia.ModelNamed(product, 0)

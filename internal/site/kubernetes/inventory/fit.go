@@ -158,7 +158,7 @@ func (inv *Inventory) OutranksOthers(p *corev1.Pod) bool {
 // CheckNoEviction returns an error if kube-scheduler might make room for a pod at another namespace's cost: on its
 // node, or on any if it holds quota only. kube-scheduler does not preempt for DRA devices.
 func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) {
-	if !inv.OutranksOthers(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeToClear(p) != "") {
+	if !inv.OutranksOthers(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
 		return nil
 	}
 	nodes := []string{s.Host}

@@ -87,7 +87,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 		case len(n.host.GPUs) == 0 && !ours[name] && !hadGPUs(n.Node):
 			continue
 		case !isReady(n.Node), len(n.host.GPUs) == 0: // A restarted kubelet reports no GPUs while its pods keep running.
-			out.Away = append(out.Away, name)
+			out.Unreachable = append(out.Unreachable, name)
 			continue
 		}
 		h := n.host
@@ -98,14 +98,14 @@ func (inv *Inventory) Observe() driver.Inventory {
 			m := n.models[key]
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
-			} else if m.Cut != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB { // drivers differ, and the least is safe
+			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB { // drivers differ, and the least is safe
 				out.Models[i] = m
 			}
 		}
 		out.Verdicts = append(out.Verdicts, inv.verdicts(n)...)
 	}
 	for o, p := range inv.assignments { // order: the result is unordered
-		out.Parts = append(out.Parts, driver.Seen{Host: p.Host, Owner: o})
+		out.Parts = append(out.Parts, driver.ObservedPart{Host: p.Host, Owner: o})
 	}
 	return out
 }
@@ -230,7 +230,7 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 		reason, exact := deviceReasons[g.ID]
 		reason = cmp.Or(nodeReason, reason)
 		if reason != "" {
-			out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: reason})
+			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: reason})
 		}
 		if reason != "" || exact {
 			continue
@@ -241,7 +241,7 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
 			if free := inv.countIdle(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
 				missing[r] -= free
-				out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: why})
+				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: why})
 				break
 			}
 		}
@@ -249,7 +249,7 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 	// A device that fails under a pod must not go to the next task when that pod ends.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)
 	for _, id := range busy[:max(0, min(unhealthy, missing[podinfo.ResourceGPU], len(busy)))] {
-		out = append(out, driver.Verdict{GPUID: id, Do: gpu.VerdictCordon, Why: why})
+		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Why: why})
 	}
 	return out
 }

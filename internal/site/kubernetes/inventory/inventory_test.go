@@ -85,7 +85,7 @@ func TestObserve(t *testing.T) {
 	seen := inv.Observe()
 	unittest.Equal(t, "labels", seen.Hosts[0].Labels, map[string]string{"zone": "z"})
 	unittest.Equal(t, "models", len(seen.Models), 1)
-	unittest.Equal(t, "away", seen.Away, []string{"unready"})
+	unittest.Equal(t, "away", seen.Unreachable, []string{"unready"})
 	unittest.Equal(t, "ready", inv.ReadyGPUNodes(), []string{"n"})
 	unittest.Equal(t, "addresses", inv.NodeAddress("n")+" "+inv.NodeAddress("x"), "192.0.2.2 x")
 

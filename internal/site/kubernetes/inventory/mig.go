@@ -19,10 +19,10 @@ const productMIG = "-MIG-"
 
 // resourcesOf lists the resources as which a node offers one of its GPUs.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
-	if !m.CutByOthers() || n.original == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
+	if !m.ExternallyPartitioned() || n.original == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}
-	if m.Cut == "" {
+	if m.BaseKey == "" {
 		out = append(out, podinfo.ResourceGPU)
 	}
 	for _, p := range m.Profiles {
@@ -34,10 +34,10 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 // sliceExists reports whether a GPU of a model offers a slice.
 func sliceExists(m gpu.Model, s work.Slice) bool {
 	if s.Mode == gpu.ModeWhole {
-		return m.Cut == ""
+		return m.BaseKey == ""
 	}
 	p, known := m.Profile(s.Profile)
-	return s.Mode == gpu.ModeMIG && m.CutByOthers() && known && slices.Contains(p.Starts, s.Start)
+	return s.Mode == gpu.ModeMIG && m.ExternallyPartitioned() && known && slices.Contains(p.Starts, s.Start)
 }
 
 // deviceOf names a slice: a whole GPU by its ID, and a MIG instance as ID/PROFILE/START.
@@ -50,7 +50,7 @@ func deviceOf(s driver.Slice) string {
 
 // countIdle counts the unassigned devices of a resource on one GPU.
 func (inv *Inventory) countIdle(id string, m gpu.Model, r corev1.ResourceName) (n int) {
-	if m.Cut == "" {
+	if m.BaseKey == "" {
 		if inv.isAssigned(id) {
 			return 0
 		}
@@ -95,7 +95,7 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 	seen := map[string]bool{}
 	for _, n := range inv.byName { // order: a set
 		for key, m := range n.models { // order: as above
-			if m.CutByOthers() && !seen[key] && len(r.FitPart(m)) > 0 {
+			if m.ExternallyPartitioned() && !seen[key] && len(r.FractionalFits(m)) > 0 {
 				seen[key] = true
 			}
 		}
@@ -118,7 +118,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 		for _, m := range n.models {
 			switch {
 			case !slices.Contains(resourcesOf(n, m), r):
-			case m.Cut == "" && r == podinfo.ResourceGPU:
+			case m.BaseKey == "" && r == podinfo.ResourceGPU:
 				whole = true
 			case !slices.ContainsFunc(mig, func(o gpu.Model) bool { return o.Key == m.Key }):
 				mig = append(mig, m)

@@ -40,7 +40,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	case profile != "":
 		r.Profile = profile
 	case fraction != "":
-		if r, err = work.ParseGPUs(fraction); err == nil && r.GPUs != n && (n > 1 || !r.IsPart()) {
+		if r, err = work.ParseGPUs(fraction); err == nil && r.GPUs != n && (n > 1 || !r.IsFractional()) {
 			err = fmt.Errorf("%q conflicts with a limit of %d %s", fraction, n, podinfo.ResourceGPU)
 		}
 		if err != nil {
@@ -51,11 +51,11 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	}
 	r.Models = nil
 	for _, m := range mig {
-		if len(r.FitPart(m)) > 0 {
+		if len(r.FractionalFits(m)) > 0 {
 			r.Models = append(r.Models, m.Key)
 		}
 	}
-	if !r.IsPart() || len(r.Models) == 0 {
+	if !r.IsFractional() || len(r.Models) == 0 {
 		return work.Request{GPUs: n, GPUMemMiB: r.GPUMemMiB}, true, nil
 	}
 	if inv.countMIGModels(r) == len(r.Models) { // No model is excluded.

@@ -71,9 +71,9 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 	return free
 }
 
-// FitsOnlyFewer reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
+// FitsPartially reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
 // run to completion have ended.
-func (inv *Inventory) FitsOnlyFewer(p *corev1.Pod, pods int) bool {
+func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 	resource, each := podinfo.GPUsOf(p).Only()
 	needs, places := podinfo.LoadOf(p), 0
 	inv.forEachCandidateNode(p, func(n *node) {
@@ -88,12 +88,12 @@ func (inv *Inventory) FitsOnlyFewer(p *corev1.Pod, pods int) bool {
 		}
 		places += min(gpus/max(each, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.Bytes/max(needs.Bytes, 1)))
 	})
-	return places < pods && (places > 0 || inv.NodeToClear(p) != "")
+	return places < pods && (places > 0 || inv.NodeForPreemption(p) != "")
 }
 
-// NodeToClear names a node with free GPUs where kube-scheduler could place a pod by preempting pods without GPUs, and
+// NodeForPreemption names a node with free GPUs where kube-scheduler could place a pod by preempting pods without GPUs, and
 // where it outranks no other namespace's GPU pod. It is "" if there is none, or if the pod fits somewhere as it is.
-func (inv *Inventory) NodeToClear(p *corev1.Pod) (name string) {
+func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 	if podinfo.PriorityOf(p) <= 0 || !podinfo.MayPreempt(p) || p.Spec.NodeName != "" {
 		return ""
 	}

@@ -73,7 +73,7 @@ func TestFitsOnlyFewer(t *testing.T) {
 		inv, holder := twoNodes(nil), kubetest.Pod("holder", 1, 0)
 		holder.Spec.RestartPolicy = policy
 		bind(inv, holder, "a")
-		if got := inv.FitsOnlyFewer(kubetest.Pod("p", 8, 0), 2); got != want {
+		if got := inv.FitsPartially(kubetest.Pod("p", 8, 0), 2); got != want {
 			t.Errorf("beside a pod with the restart policy %s: got %t", policy, got)
 		}
 	}
@@ -94,7 +94,7 @@ func TestNodeToClear(t *testing.T) {
 		other := kubetest.Pod(types.UID(step.name), step.gpus, step.cpus)
 		other.Namespace = "other"
 		bind(inv, other, step.node)
-		if got := inv.NodeToClear(p); got != step.want {
+		if got := inv.NodeForPreemption(p); got != step.want {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.want)
 		}
 	}

@@ -195,7 +195,7 @@ func (p *published) add(k *draGPU, all []device) {
 		switch profile, known := k.model.Profile(d.profile); {
 		case d.profile == "" && k.exact:
 			at.deviceID = k.id
-		case known && k.model.CutByOthers():
+		case known && k.model.ExternallyPartitioned():
 			if !k.model.OnDemand { // Static instances never overlap, so any placement will do.
 				d.start = profile.Starts[seen[d.profile]]
 				seen[d.profile]++
@@ -229,7 +229,7 @@ func modelOf(all []device, exact bool) gpu.Model {
 	if len(memory) > 0 {
 		m = withPlacements(withProfiles(m, memory), all)
 	}
-	made, can := m.CutOnDemand(whole, func(profile string, start int) bool {
+	made, can := m.PartitionedOnDemand(whole, func(profile string, start int) bool {
 		return slices.ContainsFunc(all, func(d device) bool { return d.profile == profile && d.start == start })
 	})
 	switch {
@@ -242,7 +242,7 @@ func modelOf(all []device, exact bool) gpu.Model {
 	for _, d := range all {
 		instances[d.profile]++
 	}
-	if cut, _ := m.CutAs(instances, 1); len(cut) == 1 && first.start < 0 {
+	if cut, _ := m.StaticLayouts(instances, 1); len(cut) == 1 && first.start < 0 {
 		return cut[0]
 	}
 	return gpu.Model{}

@@ -121,8 +121,8 @@ func (t *Table) TakeChanges() Changes {
 	return x
 }
 
-// ArriveAgain reports a gated pod as new, so that the intake assigns it to a group again.
-func (t *Table) ArriveAgain(p *corev1.Pod) {
+// Regroup reports a gated pod as new, so that the intake assigns it to a group again.
+func (t *Table) Regroup(p *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.noteArrived(p)

@@ -118,7 +118,7 @@ func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
 	switch {
 	case q != nil:
 		return q.WhyStopping(task)
-	case k != nil && k.Idles:
+	case k != nil && k.Idle:
 		return work.Reason{Code: work.Idle}, false
 	}
 	return work.Reason{}, false

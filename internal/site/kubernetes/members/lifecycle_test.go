@@ -31,7 +31,7 @@ func memberID(i int) runner.ID { return runner.ID{Task: 1, Epoch: 1, Member: i} 
 
 func newFixture(size int) *fixture {
 	f := &fixture{task: NewTaskPods(site.Adopted{Task: 1, Epoch: 1, Members: size}, nil)}
-	f.Table = NewTable("", "team", inventory.New("team", nil, false), Reactions{
+	f.Table = NewTable("", "team", inventory.New("team", nil, false), Callbacks{
 		TaskEnded:   func(work.TaskID) { f.reactions = append(f.reactions, "task ended") },
 		NodeFault:   func(*corev1.Pod, string) { f.reactions = append(f.reactions, "node fault") },
 		Replacement: func(context.Context, runner.Spec) { f.reactions = append(f.reactions, "replacement") },

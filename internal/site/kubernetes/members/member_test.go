@@ -49,5 +49,5 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 }
 
 func newTable(installation string) *Table {
-	return NewTable(installation, "gpupool", inventory.New("gpupool", nil, false), Reactions{TaskEnded: func(work.TaskID) {}})
+	return NewTable(installation, "gpupool", inventory.New("gpupool", nil, false), Callbacks{TaskEnded: func(work.TaskID) {}})
 }

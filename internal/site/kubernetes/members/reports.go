@@ -87,8 +87,8 @@ func (t *Table) Trim(k *TaskPods) []site.Binding {
 	return all
 }
 
-// Troubles returns a status message for each task that has a stalled member.
-func (t *Table) Troubles() map[work.TaskID]site.Status {
+// StallReasons returns a status message for each task that has a stalled member.
+func (t *Table) StallReasons() map[work.TaskID]site.Status {
 	troubled, first := map[work.TaskID]site.Status{}, map[work.TaskID]int{}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -60,10 +60,10 @@ func TestTroubles(t *testing.T) {
 		"ErrImagePull: denied":            jobPod(0).Waiting("ErrImagePull", "denied"),
 		"init container fetch is running": jobPod(0).With(initializing),
 	} {
-		unittest.Contains(t, "status", newFixture(2).see(pod).Troubles()[1].Text, want)
+		unittest.Contains(t, "status", newFixture(2).see(pod).StallReasons()[1].Text, want)
 	}
 	f := newFixture(1).see(jobPod(0).Waiting("CrashLoopBackOff", ""))
-	unittest.Contains(t, "wait reason", f.Status(memberID(0)).Waits, "CrashLoopBackOff after 0 restarts")
+	unittest.Contains(t, "wait reason", f.Status(memberID(0)).WaitReason, "CrashLoopBackOff after 0 restarts")
 }
 
 func TestStranded(t *testing.T) {

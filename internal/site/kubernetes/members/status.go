@@ -137,7 +137,7 @@ func statusOf(id runner.ID, m *member) runner.Status {
 	if m == nil {
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "its pod does not exist"}}
 	}
-	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, Waits: m.waitReason()}
+	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, WaitReason: m.waitReason()}
 	if m.pod != nil && m.pod.Status.StartTime != nil {
 		st.Started = m.pod.Status.StartTime.Time
 	}

@@ -28,7 +28,7 @@ import (
 type Table struct {
 	installation, namespace string
 	nodes                   *inventory.Inventory
-	on                      Reactions
+	on                      Callbacks
 
 	mu      sync.Mutex
 	listed  bool                                 // the first list of pods is complete
@@ -47,15 +47,15 @@ type Table struct {
 	changed chan struct{} // closed and replaced when a gated pod or a task changes
 }
 
-// Reactions are the table's callbacks. They are called with its lock held, and must not block.
-type Reactions struct {
+// Callbacks are the table's callbacks. They are called with its lock held, and must not block.
+type Callbacks struct {
 	TaskEnded   func(work.TaskID)                  // none of the task's members runs any more
 	NodeFault   func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
 	Replacement func(context.Context, runner.Spec) // a gated pod is to start in the place of a member's failed one
 }
 
 // NewTable returns an empty table for an installation whose own pods are in a namespace.
-func NewTable(installation, namespace string, nodes *inventory.Inventory, on Reactions) *Table {
+func NewTable(installation, namespace string, nodes *inventory.Inventory, on Callbacks) *Table {
 	return &Table{
 		installation: installation, namespace: namespace, nodes: nodes, on: on, changed: make(chan struct{}),
 		foreign: map[types.UID]*corev1.Pod{}, gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},

@@ -43,7 +43,7 @@ func TestNoReplacementOnCordonedNode(t *testing.T) {
 func TestRestoreTwiceKeepsVacancy(t *testing.T) {
 	c := newTable("")
 	for range 2 {
-		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Runs: true}}}})
+		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Ungated: true}}}})
 	}
 	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.vacantSince.IsZero() {
 		t.Errorf("its place is %+v", m)

@@ -58,7 +58,7 @@ func (t *Table) Restore(all []site.Adopted) {
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
 				k.pods[i] = m.pod.UID
 				m.spec = s
-			} else if m == nil && p.Runs { // Its pod disappeared while the server was down.
+			} else if m == nil && p.Ungated { // Its pod disappeared while the server was down.
 				t.members[s.ID] = &member{spec: s, vacantSince: time.Now(), updated: make(chan struct{})}
 			}
 		}
@@ -78,7 +78,7 @@ func (t *Table) Update(k *TaskPods, a site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	k.Adopted = a
-	maps.DeleteFunc(k.retired, func(_ int, epoch uint32) bool { return a.Waits || a.Epoch > epoch })
+	maps.DeleteFunc(k.retired, func(_ int, epoch uint32) bool { return a.Queued || a.Epoch > epoch })
 }
 
 // Remove drops a task that has ended, and returns its pods that are still gated.

@@ -89,7 +89,7 @@ func TestQueuedTaskLosesDeletedPod(t *testing.T) {
 
 func TestRestoreFindsRunningPods(t *testing.T) {
 	f := newFixture(0).see(jobPod(0).RunningOn("n"))
-	f.Restore([]site.Adopted{{Task: 1, Epoch: 1, Members: 2, Parts: []site.Part{{Host: "n", Runs: true}, {Done: true}}}})
+	f.Restore([]site.Adopted{{Task: 1, Epoch: 1, Members: 2, Parts: []site.Part{{Host: "n", Ungated: true}, {Done: true}}}})
 	task := f.Open(nil)[0]
 	places, _ := f.Places(task)
 	unittest.Equal(t, "places", places, 1)

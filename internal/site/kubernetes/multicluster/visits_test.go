@@ -43,7 +43,7 @@ func scenario(t *testing.T, name string, test func(*fixture)) {
 			f.job.Spec.Parallelism, f.job.Spec.Completions = new(int32(2)), new(int32(1))
 			p := kubetest.MakePod("p").OfJob().Gated().Pod
 			p.OwnerReferences[0].UID = f.job.UID
-			f.Visits = New(f.local.Client, members.NewTable("", "", nil, members.Reactions{}), "", slog.New(slog.DiscardHandler))
+			f.Visits = New(f.local.Client, members.NewTable("", "", nil, members.Callbacks{}), "", slog.New(slog.DiscardHandler))
 			f.pods.Observe(p, false)
 			f.event = func(_ *corev1.Pod, text string) { f.lastEvent = text }
 			f.neighbours = []*neighbour{{Neighbour: Neighbour{Name: "east", Lease: time.Minute}, home: f.Visits, remote: f.remote.Client, namespace: "guests"}}

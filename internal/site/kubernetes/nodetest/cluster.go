@@ -197,7 +197,7 @@ func (c *Cluster) AddVolume(n *Node) {
 	dir, err := os.MkdirTemp(filepath.Join(n.dir, "lib"), "volume-")
 	c.must(err)
 	onNode := object{"key": "kubernetes.io/hostname", "operator": "In", "values": []string{n.Name}}
-	c.must(c.Make(c.t.Context(), object{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": object{"name": filepath.Base(dir)}, "spec": object{
+	c.must(c.Create(c.t.Context(), object{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": object{"name": filepath.Base(dir)}, "spec": object{
 		"capacity": object{"storage": "10Gi"}, "accessModes": []string{"ReadWriteOnce"}, "local": object{"path": "/var/lib/" + filepath.Base(dir)},
 		"nodeAffinity": object{"required": object{"nodeSelectorTerms": []object{{"matchExpressions": []object{onNode}}}}},
 	}}))

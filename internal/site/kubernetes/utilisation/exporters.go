@@ -65,7 +65,7 @@ type exporter struct {
 // scrape is what an exporter reported at one time, by pod.
 type scrape struct {
 	at   time.Time
-	pods map[string][]dcgm.Use
+	pods map[string][]dcgm.Usage
 }
 
 // IsExporter reports whether a pod is a dcgm-exporter. It goes by the image's name, since the
@@ -140,11 +140,11 @@ func (e *Exporters) poll(ctx context.Context, x *exporter) {
 }
 
 // record adds a scrape, or notes its error.
-func (x *exporter) record(at time.Time, uses []dcgm.Use, err error) {
+func (x *exporter) record(at time.Time, uses []dcgm.Usage, err error) {
 	if x.err = err; err != nil {
 		return
 	}
-	l := scrape{at: at, pods: map[string][]dcgm.Use{}}
+	l := scrape{at: at, pods: map[string][]dcgm.Usage{}}
 	for _, u := range uses {
 		l.pods[u.Pod] = append(l.pods[u.Pod], u)
 	}
@@ -153,11 +153,11 @@ func (x *exporter) record(at time.Time, uses []dcgm.Use, err error) {
 
 // usageOf returns the recent utilisation of each of a pod's GPUs, or nil unless every scrape has
 // all of them and is from after the pod began.
-func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time) []dcgm.Use {
+func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time) []dcgm.Usage {
 	if len(x.scrapes) < scrapeWindow || now.Sub(x.scrapes[scrapeWindow-1].at) > maxScrapeAge || x.scrapes[0].at.Before(began) {
 		return nil
 	}
-	var out []dcgm.Use
+	var out []dcgm.Usage
 	for _, l := range x.scrapes {
 		uses := l.pods[pod]
 		if len(uses) != gpus {
@@ -213,7 +213,7 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	pods := e.pods.Started()
 	now := time.Now()
 	for o, p := range e.nodes.Assignments() { // order: the server sorts them
-		var uses []dcgm.Use
+		var uses []dcgm.Usage
 		if x, pod := on[p.Host], pods[o]; x != nil && pod != nil {
 			uses = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
 		}

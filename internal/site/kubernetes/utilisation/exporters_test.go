@@ -21,30 +21,30 @@ import (
 func TestUtilisationNeedsAFullWindow(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	const pod = "research/notebook-0"
-	use := func(compute ...float64) (out []dcgm.Use) {
+	use := func(compute ...float64) (out []dcgm.Usage) {
 		for i, c := range compute {
-			out = append(out, dcgm.Use{GPU: fmt.Sprint("GPU-", i), Instance: dcgm.Whole, Pod: pod, Compute: c, MemMiB: 100})
+			out = append(out, dcgm.Usage{GPU: fmt.Sprint("GPU-", i), Instance: dcgm.Whole, Pod: pod, Compute: c, MemMiB: 100})
 		}
 		return out
 	}
 	idle := use(0)
 	for _, x := range []struct {
 		what  string
-		looks [][]dcgm.Use // nil: it did not answer
+		looks [][]dcgm.Usage // nil: it did not answer
 		began time.Duration
 		later time.Duration
 		want  string
 	}{
-		{"too few scrapes", [][]dcgm.Use{idle, idle, idle}, 0, 0, "[]"},
-		{"it idles", [][]dcgm.Use{idle, idle, idle, idle}, 0, 0, "[0]"},
-		{"busy in one scrape", [][]dcgm.Use{idle, use(0.9), idle, idle}, 0, 0, "[0.9]"},
-		{"busy before that", [][]dcgm.Use{use(0.9), idle, idle, idle, idle}, 0, 0, "[0]"},
-		{"one scrape lacks it", [][]dcgm.Use{idle, idle, {}, idle}, 0, 0, "[]"},
-		{"one scrape does not know", [][]dcgm.Use{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
-		{"one answer is missing", [][]dcgm.Use{idle, idle, idle, nil, idle}, 0, 0, "[0]"},
-		{"it does not answer any more", [][]dcgm.Use{idle, idle, idle, idle, nil, nil, nil}, 0, time.Second, "[]"},
-		{"it has more GPUs than it should", [][]dcgm.Use{use(0, 0), use(0, 0), use(0, 0), use(0, 0)}, 0, 0, "[]"},
-		{"another pod had the name before", [][]dcgm.Use{idle, idle, idle, idle}, 30 * time.Second, 0, "[]"},
+		{"too few scrapes", [][]dcgm.Usage{idle, idle, idle}, 0, 0, "[]"},
+		{"it idles", [][]dcgm.Usage{idle, idle, idle, idle}, 0, 0, "[0]"},
+		{"busy in one scrape", [][]dcgm.Usage{idle, use(0.9), idle, idle}, 0, 0, "[0.9]"},
+		{"busy before that", [][]dcgm.Usage{use(0.9), idle, idle, idle, idle}, 0, 0, "[0]"},
+		{"one scrape lacks it", [][]dcgm.Usage{idle, idle, {}, idle}, 0, 0, "[]"},
+		{"one scrape does not know", [][]dcgm.Usage{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
+		{"one answer is missing", [][]dcgm.Usage{idle, idle, idle, nil, idle}, 0, 0, "[0]"},
+		{"it does not answer any more", [][]dcgm.Usage{idle, idle, idle, idle, nil, nil, nil}, 0, time.Second, "[]"},
+		{"it has more GPUs than it should", [][]dcgm.Usage{use(0, 0), use(0, 0), use(0, 0), use(0, 0)}, 0, 0, "[]"},
+		{"another pod had the name before", [][]dcgm.Usage{idle, idle, idle, idle}, 30 * time.Second, 0, "[]"},
 	} {
 		var e exporter
 		now := start
@@ -72,7 +72,7 @@ func TestNewestExporterOfNodeIsUsed(t *testing.T) {
 		n, slice := kubetest.DRANode("n")
 		nodes.UpdateResourceSlice(slice, false)
 		nodes.UpdateNode(n, false)
-		e := New(nodes, members.NewTable("", "", nodes, members.Reactions{}))
+		e := New(nodes, members.NewTable("", "", nodes, members.Callbacks{}))
 		e.pods.Observe(kubetest.MakePod("p").Member(0).Annotation(podinfo.AnnotationNumbers, "0").RunningOn("n").Pod, false)
 		unittest.Equal(t, "without exporters", e.Usage(), nil)
 
@@ -81,12 +81,12 @@ func TestNewestExporterOfNodeIsUsed(t *testing.T) {
 		e.byPod = map[types.UID]*exporter{"old": {pod: pod}, "current": current}
 		for range scrapeWindow + 1 {
 			time.Sleep(scrapeInterval)
-			current.record(time.Now(), []dcgm.Use{{Pod: "team/p", Compute: 0.5}}, nil)
+			current.record(time.Now(), []dcgm.Usage{{Pod: "team/p", Compute: 0.5}}, nil)
 		}
 		unittest.Equal(t, "utilisation", e.Usage()[0].Compute, 0.5)
 		unittest.Equal(t, "advice", e.Unmeasured(), "")
 
-		current.record(time.Now(), []dcgm.Use{{}}, nil)
+		current.record(time.Now(), []dcgm.Usage{{}}, nil)
 		unittest.Equal(t, "without pod labels", e.Unmeasured(), "dcgm-exporter on n does not report pod labels\n"+
 			"kubectl -n team set env daemonset/owner DCGM_EXPORTER_KUBERNETES=true KUBERNETES_ENABLE_DRA=true")
 		current.record(time.Now(), nil, &net.OpError{Op: "dial", Err: errors.New("refused")})

@@ -88,7 +88,7 @@ type cluster struct {
 	*controlplane.Plane
 	t     *testing.T
 	ctx   context.Context // It bounds the one test.
-	admin *kubernetes.Asker
+	admin *kubernetes.JSONClient
 }
 
 func (c *cluster) must(err error) {
@@ -201,10 +201,10 @@ func startCluster(t *testing.T) (c *cluster, policy string) {
 	}
 	c.must(err)
 	t.Cleanup(c.Stop)
-	c.admin, err = kubernetes.Reach(c.Kubeconfig)
+	c.admin, err = kubernetes.NewJSONClient(c.Kubeconfig)
 	c.must(err)
 	c.must(c.Apply(ctx, os.DirFS(manifests), "rights.yaml", "gate.yaml"))
-	c.must(c.Make(ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "research", "labels": object{"gpupool.dev/managed": "true"}}}))
+	c.must(c.Create(ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "research", "labels": object{"gpupool.dev/managed": "true"}}}))
 	return c, policy
 }
 

@@ -230,8 +230,10 @@ func (r *Runner) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log
 	return nil, fs.ErrNotExist
 }
 
-// Wrote implements runner.LogReader. Simulated programs have no working directory.
-func (r *Runner) Wrote(context.Context, runner.ID) (io.ReadCloser, error) { return nil, fs.ErrNotExist }
+// OutputFiles implements runner.LogReader. Simulated programs have no working directory.
+func (r *Runner) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error) {
+	return nil, fs.ErrNotExist
+}
 
-// Refuses implements site.Programs, and allows everything.
-func (r *Runner) Refuses(work.Container) error { return nil }
+// ValidateContainer implements site.Programs, and allows everything.
+func (r *Runner) ValidateContainer(work.Container) error { return nil }

@@ -87,7 +87,7 @@ func TestForbiddenOptions(t *testing.T) {
 		"does not exist on this host":  volume("/usr/no-such", "/v"),
 		"a comma":                      volume("/usr", "/a,b"),
 	} {
-		if err := r.Refuses(c); err == nil || !strings.Contains(err.Error(), want) {
+		if err := r.ValidateContainer(c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", c, err, want)
 		}
 	}

@@ -29,19 +29,19 @@ import (
 
 // Options of a Runner. Zero values mean the defaults.
 type Options struct {
-	Command  []string // the podman binary and its global flags; default podman
-	Image    string   // default image; if empty, tasks without an image run as processes
-	Only     bool     // reject tasks without an image
-	Images   []string // allowed image patterns, with * as the wildcard; empty allows all
-	Pull     string   // always, missing, never or newer; default missing
-	Volumes  []string // host directories below which volumes are allowed; empty allows none
-	Network  string   // default network; default none
-	Networks []string // allowed networks; default none and bridge
-	Pids     int      // limit on a container's processes and threads; default 4096
-	ShmMiB   int64    // size of /dev/shm; default 1024
-	Devices  string   // directory for CDI specs; default /var/run/cdi
-	Toolkit  string   // CDI spec of the NVIDIA Container Toolkit; detected by default
-	Root     string   // prefixed to the host paths of device nodes, for tests
+	Command      []string // the podman binary and its global flags; default podman
+	Image        string   // default image; if empty, tasks without an image run as processes
+	RequireImage bool     // reject tasks without an image
+	Images       []string // allowed image patterns, with * as the wildcard; empty allows all
+	Pull         string   // always, missing, never or newer; default missing
+	Volumes      []string // host directories below which volumes are allowed; empty allows none
+	Network      string   // default network; default none
+	Networks     []string // allowed networks; default none and bridge
+	Pids         int      // limit on a container's processes and threads; default 4096
+	ShmMiB       int64    // size of /dev/shm; default 1024
+	CDIDir       string   // directory for CDI specs; default /var/run/cdi
+	Toolkit      string   // CDI spec of the NVIDIA Container Toolkit; detected by default
+	Root         string   // prefixed to the host paths of device nodes, for tests
 
 	User func(tenant string) string // returns a tenant's UID:GID; nil or "" selects the image's user
 }
@@ -71,7 +71,7 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 	}
 	o.Pids = cmp.Or(o.Pids, 4096)
 	o.ShmMiB = cmp.Or(o.ShmMiB, 1024)
-	o.Devices = cmp.Or(o.Devices, "/var/run/cdi")
+	o.CDIDir = cmp.Or(o.CDIDir, "/var/run/cdi")
 	return &Runner{Runner: processes, opts: o, instance: process.Instance(root), podRecords: filepath.Join(root, "pods")}
 }
 
@@ -79,7 +79,7 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 // its log, because a retry would not help.
 func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	s.Image = cmp.Or(s.Image, r.opts.Image)
-	err := r.Refuses(s.Container)
+	err := r.ValidateContainer(s.Container)
 	if err == nil && s.Image == "" {
 		return r.Runner.Start(ctx, s)
 	}
@@ -94,12 +94,12 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	return r.startContainer(ctx, s, c)
 }
 
-// Refuses returns an error if the image, volumes or network are not allowed. It is called at submission, and again
+// ValidateContainer returns an error if the image, volumes or network are not allowed. It is called at submission, and again
 // by Start.
-func (r *Runner) Refuses(c work.Container) error {
+func (r *Runner) ValidateContainer(c work.Container) error {
 	image := cmp.Or(c.Image, r.opts.Image)
 	switch {
-	case image == "" && r.opts.Only:
+	case image == "" && r.opts.RequireImage:
 		return fmt.Errorf("tasks run in containers here: give an --image")
 	case image == "" && (len(c.Volumes) > 0 || c.Network != ""):
 		return fmt.Errorf("volumes and a network are for containers, and this task runs as a process: give an --image, or leave them out")
@@ -122,7 +122,7 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	c := protocol.Container{PIDFile: r.PIDFile(s.ID), Home: "/tmp", Name: name, Exec: r.podman("exec", "--interactive", "--detach-keys", ""),
 		Remove: r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
 		Killed: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
-		CDI:    filepath.Join(r.opts.Devices, name+".json")}
+		CDI:    filepath.Join(r.opts.CDIDir, name+".json")}
 	var err error
 	c.Devices, err = r.cdiSpec(id, s)
 	if err != nil {

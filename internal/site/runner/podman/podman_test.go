@@ -111,12 +111,12 @@ func TestArchives(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, image := range []string{"docker-archive:/home/eve/evil.tar", "dir:evil", "oci:evil", "containers-storage:[vfs@/home/eve]evil", "docker-daemon:evil:1"} {
-		if err := r.Refuses(work.Container{Image: image}); err == nil || !strings.Contains(err.Error(), "may not be run here") {
+		if err := r.ValidateContainer(work.Container{Image: image}); err == nil || !strings.Contains(err.Error(), "may not be run here") {
 			t.Errorf("image %s: %v, want it refused", image, err)
 		}
 	}
 	for _, image := range []string{"", "oci-archive:/srv/default.tar", "docker:latest", "registry:5000/dir", "dir/oci:1", "oci"} {
-		if err := r.Refuses(work.Container{Image: image}); err != nil {
+		if err := r.ValidateContainer(work.Container{Image: image}); err != nil {
 			t.Errorf("image %q: %v", image, err)
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Wrote implements runner.LogReader.
-func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error) {
+// OutputFiles implements runner.LogReader.
+func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, error) {
 	dir := r.workDirOf(id)
 	info, err := os.Lstat(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -26,7 +26,7 @@ func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error)
 	}
 	c := protocol.Transfer{Dir: dir}
 	if st, is := info.Sys().(*syscall.Stat_t); is && int(st.Uid) != os.Geteuid() {
-		c.User = &people.Person{}
+		c.User = &people.Account{}
 		c.User.UID, c.User.GID = st.Uid, st.Gid
 	}
 	for first := id; first.Epoch > 0 && first.Epoch <= id.Epoch; first.Epoch-- { // Each attempt inherits the directory.

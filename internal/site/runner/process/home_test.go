@@ -31,7 +31,7 @@ func TestHome(t *testing.T) {
 	nobody.Groups = []uint32{nobody.GID, 4001} // the groups on the submitting machine
 	o := process.Options{Secrets: secrets.Store{Dir: t.TempDir()}}
 	mask := 0o027
-	shell, err := o.Secrets.KeepShell("a", "", secrets.Shell{Dir: "/usr", Environ: []byte("PATH=/usr/bin:/bin\x00MINE=ä\xff\x00CUDA_VISIBLE_DEVICES=7"), Umask: &mask})
+	shell, err := o.Secrets.SaveShell("a", "", secrets.Shell{Dir: "/usr", Environ: []byte("PATH=/usr/bin:/bin\x00MINE=ä\xff\x00CUDA_VISIBLE_DEVICES=7"), Umask: &mask})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -94,7 +94,7 @@ func TestInteractiveTaskIsPinned(t *testing.T) {
 }
 
 func TestPack(t *testing.T) {
-	o := Options{DefaultUser: &people.Person{User: work.User{UID: 2001}}, Secrets: secrets.Store{Dir: t.TempDir()}}
+	o := Options{DefaultUser: &people.Account{User: work.User{UID: 2001}}, Secrets: secrets.Store{Dir: t.TempDir()}}
 	s := runner.Spec{Tenant: "a", Env: []string{"CUDA_VISIBLE_DEVICES=3"}}
 	packed, err := o.Pack(s)
 	check(t, err)
@@ -104,8 +104,8 @@ func TestPack(t *testing.T) {
 		t.Errorf("a task without GPUs got %q", e.Env)
 	}
 
-	check(t, o.Secrets.KeepUpload("upload1", 0, nil))
-	s.Shell, err = o.Secrets.KeepShell("a", "", secrets.Shell{Upload: "upload1"})
+	check(t, o.Secrets.WriteUpload("upload1", 0, nil))
+	s.Shell, err = o.Secrets.SaveShell("a", "", secrets.Shell{Upload: "upload1"})
 	check(t, err)
 	if _, err := o.Pack(s); err == nil || !strings.Contains(err.Error(), "leave --upload out") {
 		t.Errorf("with an upload: got %v", err)

@@ -139,7 +139,7 @@ func TestOutputFiles(t *testing.T) {
 	if st, err := r.Wait(ctx, id); err != nil || st.Exit.Code != 0 {
 		t.Fatalf("%+v, %v", st, err)
 	}
-	files, err := r.Wrote(ctx, id)
+	files, err := r.OutputFiles(ctx, id)
 	if err != nil {
 		t.Fatal(err)
 	}

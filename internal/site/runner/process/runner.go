@@ -36,20 +36,20 @@ import (
 type Options struct {
 	ShimCommand []string // calls shim.Main with the arguments that are appended to it; required
 	Log         *slog.Logger
-	LogMaxMiB   int                      // size at which a log is rotated; default 16
-	LogFiles    int                      // rotated logs kept beside the current one; default 3
-	Checkpoint  []string                 // command that moves GPU memory to host memory and back; see Suspend
-	Secrets     secrets.Store            // holds the tasks' secrets, shells and uploads
-	Dirs        []string                 // working directories must be in one of these, unless there are none
-	Users       map[string]people.Person // the user of each tenant's processes; the server must be root
-	DefaultUser *people.Person           // the user for other tenants; nil = the server's own
-	Work        string                   // holds the working directories of other users; default /var/lib/gpupool-work
-	Boot        string                   // replaces proc.BootID, for tests
-	Cgroup      string                   // the parent of the members' cgroups (v2); default cgroup.DefaultParent
-	Fence       *Fence                   // nil = processes can open every GPU
-	UUIDs       bool                     // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
-	Grace       time.Duration            // at shutdown, of members that name none; default 10 s
-	NoSuspend   string                   // why no member can be suspended; "" = they can
+	LogMaxMiB   int                       // size at which a log is rotated; default 16
+	LogFiles    int                       // rotated logs kept beside the current one; default 3
+	Checkpoint  []string                  // command that moves GPU memory to host memory and back; see Suspend
+	Secrets     secrets.Store             // holds the tasks' secrets, shells and uploads
+	Dirs        []string                  // working directories must be in one of these, unless there are none
+	Users       map[string]people.Account // the user of each tenant's processes; the server must be root
+	DefaultUser *people.Account           // the user for other tenants; nil = the server's own
+	Work        string                    // holds the working directories of other users; default /var/lib/gpupool-work
+	Boot        string                    // replaces proc.BootID, for tests
+	Cgroup      string                    // the parent of the members' cgroups (v2); default cgroup.DefaultParent
+	Fence       *Fence                    // nil = processes can open every GPU
+	UUIDs       bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
+	Grace       time.Duration             // at shutdown, of members that name none; default 10 s
+	NoSuspend   string                    // why no member can be suspended; "" = they can
 }
 
 // Runner implements runner.Runner and all of its optional interfaces. Its state is in a directory.

@@ -22,7 +22,7 @@ import (
 // fractional GPUs, because the driver checkpoints only whole ones.
 func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 	err := r.suspend(ctx, id)
-	for deadline := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNone) && ctx.Err() == nil && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNoProcesses) && ctx.Err() == nil && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond) // A container exists for a moment before its program does.
 		err = r.suspend(ctx, id)
 	}
@@ -122,7 +122,7 @@ func (r *Runner) suspendable(s runner.Spec) error {
 		return nil
 	case mig >= 0:
 		return fmt.Errorf("it has the MIG instance %s, and the driver checkpoints only whole GPUs", s.Devices[mig])
-	case s.Parts:
+	case s.Fractional:
 		return fmt.Errorf("it has %s, and the driver checkpoints only whole GPUs", s.Slices)
 	}
 	return nil

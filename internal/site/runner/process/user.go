@@ -13,7 +13,7 @@ import (
 )
 
 // UserOf returns the user who runs a tenant's processes, or nil for the server's own.
-func (o Options) UserOf(tenant string) *people.Person {
+func (o Options) UserOf(tenant string) *people.Account {
 	if u, named := o.Users[tenant]; named {
 		return &u
 	}
@@ -21,12 +21,12 @@ func (o Options) UserOf(tenant string) *people.Person {
 }
 
 // userFor returns the user who runs a member: its submitter, if that is known, or else its tenant's.
-func (o Options) userFor(s runner.Spec) (*people.Person, error) {
+func (o Options) userFor(s runner.Spec) (*people.Account, error) {
 	if s.User == nil {
 		return o.UserOf(s.Tenant), nil
 	}
 	local, err := people.Resolve(*s.User)
-	return &people.Person{User: *s.User, Home: local.Home}, err
+	return &people.Account{User: *s.User, Home: local.Home}, err
 }
 
 // defaultWork holds the working directories of members that run as other users. It is outside the

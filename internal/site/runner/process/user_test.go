@@ -35,7 +35,7 @@ func TestUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, err := process.New(dir, process.Options{ShimCommand: []string{exe, "__shim"}, Work: filepath.Join(open, "work"),
-		Users: map[string]people.Person{"a": {User: work.User{UID: 2001, GID: 3001}}, "b": {User: work.User{UID: 2002, GID: 3002}}}, DefaultUser: &nobody})
+		Users: map[string]people.Account{"a": {User: work.User{UID: 2001, GID: 3001}}, "b": {User: work.User{UID: 2002, GID: 3002}}}, DefaultUser: &nobody})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 	next := uint64(0)
 	start := func(dir string, command ...string) runner.ID {
 		t.Helper()
-		shell, err := kept.KeepShell("t", "", secrets.Shell{Dir: dir, Environ: []byte("PATH=/usr/bin:/bin\x00HOME=/mine\x00KEY=a\nb"), Umask: new(0o027), Limits: map[int]secrets.Limit{7: {Soft: 99, Hard: 111}}})
+		shell, err := kept.SaveShell("t", "", secrets.Shell{Dir: dir, Environ: []byte("PATH=/usr/bin:/bin\x00HOME=/mine\x00KEY=a\nb"), Umask: new(0o027), Limits: map[int]secrets.Limit{7: {Soft: 99, Hard: 111}}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -178,7 +178,7 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 	}
 	long := start(mine, "sleep", "1000")
 	for typed, want := range map[bool]string{true: "NoNewPrivs:\t0\n", false: "NoNewPrivs:\t1\n"} { // A token alone must not allow sudo.
-		p, err := r.Exec(ctx, long, runner.Exec{Command: []string{"grep", "NoNewPrivs", "/proc/self/status"}, Typed: typed})
+		p, err := r.Exec(ctx, long, runner.Exec{Command: []string{"grep", "NoNewPrivs", "/proc/self/status"}, LocalUser: typed})
 		if err != nil {
 			t.Fatal(err)
 		}

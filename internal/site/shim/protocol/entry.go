@@ -26,14 +26,14 @@ import (
 // 3. They drop privileges before resolving any path: root could reveal files that are hidden from the user, and
 // NFS with root squashing may deny root the user's own files.
 type Entry struct {
-	Command []string              `json:"command"`
-	Dir     string                `json:"dir"`
-	Dirs    []string              `json:"dirs,omitempty"` // Dir must be in one of these, unless there are none
-	Env     Environ               `json:"env"`
-	Typed   bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
-	User    *people.Person        `json:"user,omitempty"`  // nil = the shim's own
-	Umask   *int                  `json:"umask,omitempty"`
-	Limits  map[int]secrets.Limit `json:"limits,omitempty"`
+	Command   []string              `json:"command"`
+	Dir       string                `json:"dir"`
+	Dirs      []string              `json:"dirs,omitempty"` // Dir must be in one of these, unless there are none
+	Env       Environ               `json:"env"`
+	LocalUser bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
+	User      *people.Account       `json:"user,omitempty"`  // nil = the shim's own
+	Umask     *int                  `json:"umask,omitempty"`
+	Limits    map[int]secrets.Limit `json:"limits,omitempty"`
 
 	Batch BatchSetup `json:"batch,omitzero"` // only for the member's own program
 
@@ -113,10 +113,10 @@ const (
 // Transfer describes the unpacking of an upload into a task's working directory, or the packing of the task's
 // output files.
 type Transfer struct {
-	Dir  string         `json:"dir"`
-	User *people.Person `json:"user,omitempty"` // nil = the caller
-	Time time.Time      `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
-	Made time.Time      `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
+	Dir  string          `json:"dir"`
+	User *people.Account `json:"user,omitempty"` // nil = the caller
+	Time time.Time       `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
+	Made time.Time       `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
 }
 
 // Run runs PackCommand or UnpackCommand of the shim, which writes the archive to out or reads it from in.

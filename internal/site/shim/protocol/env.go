@@ -22,7 +22,7 @@ const DirVariable = "GPUPOOL_DIR"
 
 // InheritedEnv returns the environment of the shell from which a task was submitted. Without one it returns
 // some of the server's variables, and those that describe the user.
-func InheritedEnv(shell secrets.Shell, u *people.Person, dir string) []string {
+func InheritedEnv(shell secrets.Shell, u *people.Account, dir string) []string {
 	env := program.WithoutGang(shell.Env())
 	if len(env) > 0 {
 		return append(env, "PWD="+dir)
@@ -44,10 +44,10 @@ func InheritedEnv(shell secrets.Shell, u *people.Person, dir string) []string {
 func ProgramEnv(s runner.Spec, inherited, given []string, last ...string) []string {
 	// Without a terminal Python buffers its output, and a training run looks as if it hung.
 	defaults := []string{"PYTHONUNBUFFERED=1"}
-	if s.Parts && len(s.GPUs) > 0 && !s.GPUs[0].MIG { // JAX and TensorFlow would reserve most of the GPU, whatever their share.
+	if s.Fractional && len(s.GPUs) > 0 && !s.GPUs[0].MIG { // JAX and TensorFlow would reserve most of the GPU, whatever their share.
 		defaults = append(defaults, "XLA_PYTHON_CLIENT_PREALLOCATE=false", "TF_FORCE_GPU_ALLOW_GROWTH=true")
 	}
-	return DedupEnv(s.WithGang(slices.Concat(defaults, inherited, s.Env, given, s.About(), last)))
+	return DedupEnv(s.WithGang(slices.Concat(defaults, inherited, s.Env, given, s.TaskEnv(), last)))
 }
 
 // DedupEnv keeps only the last entry for each variable.

@@ -19,7 +19,7 @@ func TestSharesDoNotPreallocate(t *testing.T) {
 		shell         []string
 		want          string
 	}{{}, {fraction: true, mig: true}, {fraction: true, want: "false"}, {fraction: true, shell: []string{name + "=true"}, want: "true"}} {
-		env := ProgramEnv(runner.Spec{Parts: c.fraction, GPUs: []driver.Device{{MIG: c.mig}}}, c.shell, nil)
+		env := ProgramEnv(runner.Spec{Fractional: c.fraction, GPUs: []driver.Device{{MIG: c.mig}}}, c.shell, nil)
 		if got := program.Getenv(env, name); got != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
@@ -32,7 +32,7 @@ func TestInheritedEnv(t *testing.T) {
 	t.Setenv("TOKEN", "secret")
 	for want, env := range map[string][]string{
 		"/server,server,,": InheritedEnv(secrets.Shell{}, nil, "/work"),
-		"/work,5,,":        InheritedEnv(secrets.Shell{}, &people.Person{User: work.User{UID: 5}}, "/work"),
+		"/work,5,,":        InheritedEnv(secrets.Shell{}, &people.Account{User: work.User{UID: 5}}, "/work"),
 		"/shell,,/work,":   InheritedEnv(secrets.Shell{Environ: []byte("HOME=/shell")}, nil, "/work"),
 	} {
 		if got := os.Expand("$HOME,$USER,$PWD,$TOKEN", func(name string) string { return program.Getenv(env, name) }); got != want {

@@ -31,14 +31,14 @@ type Launch struct {
 
 	Confinement
 
-	Container *Container     `json:"container,omitempty"` // nil = it runs as a process
-	User      *people.Person `json:"user,omitempty"`      // nil = the server's own
-	Work      string         `json:"work,omitempty"`      // the default working directory, if User is set
-	Secrets   secrets.Store  `json:"secrets"`             // the store's paths, and never a value
-	Dirs      []string       `json:"dirs,omitempty"`      // see Entry
-	Boot      string         `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
-	Fence     *DeviceFence   `json:"fence,omitempty"`     // nil = it can open every GPU
-	UUIDs     bool           `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
+	Container *Container      `json:"container,omitempty"` // nil = it runs as a process
+	User      *people.Account `json:"user,omitempty"`      // nil = the server's own
+	Work      string          `json:"work,omitempty"`      // the default working directory, if User is set
+	Secrets   secrets.Store   `json:"secrets"`             // the store's paths, and never a value
+	Dirs      []string        `json:"dirs,omitempty"`      // see Entry
+	Boot      string          `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
+	Fence     *DeviceFence    `json:"fence,omitempty"`     // nil = it can open every GPU
+	UUIDs     bool            `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
 }
 
 // Confinement is what limits a member to its share of the host.

@@ -24,13 +24,13 @@ import (
 // forms, so a case may gain a key but must never lose or change one.
 func TestEncoding(t *testing.T) {
 	at := time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)
-	user := &people.Person{User: work.User{Name: "ann", UID: 1, GID: 2, Groups: []uint32{3}}, Home: "/h"}
+	user := &people.Account{User: work.User{Name: "ann", UID: 1, GID: 2, Groups: []uint32{3}}, Home: "/h"}
 	size := work.Terminal{Cols: 80, Rows: 24}
 	const userJSON = `{"name":"ann","uid":1,"gid":2,"groups":[3],"home":"/h"}`
 	spec := runner.Spec{
 		ID: runner.ID{Task: 7, Epoch: 2, Member: 1, Program: 3}, Tenant: "a", Name: "n", Pool: "p", Host: "h", Command: []string{"true"},
 		Dir: "/d", Env: []string{"A=1"}, Secrets: []string{"K=k"}, User: &user.User, Shell: ".shell-1", Devices: []string{"GPU-1"},
-		Nodes: []string{"/dev/nvidia1"}, Shared: []string{"/s"}, Slices: "1g", Parts: true, Leader: true, Members: 2, CPUMilli: 500, MemoryMiB: 64,
+		Nodes: []string{"/dev/nvidia1"}, Shared: []string{"/s"}, Slices: "1g", Fractional: true, Leader: true, Members: 2, CPUMilli: 500, MemoryMiB: 64,
 		GPUs: []driver.Device{{UUID: "GPU-1", Index: 1, Minor: 1, MIG: true}}, MPS: &driver.MPS{Control: "c", Pipe: "p", Shm: "s"},
 		Gang:    runner.Gang{Hosts: []string{"h"}, Peers: []string{"::1"}, Port: 9},
 		Streams: work.Streams{Stdin: true, Split: true, Terminal: size}, Container: work.Container{Image: "i", Network: "none"},
@@ -60,12 +60,12 @@ func TestEncoding(t *testing.T) {
 		{StopRequest{Kill: at, Signal: "USR1"}, `{"kill":"2026-12-01T08:00:00Z","signal":"USR1"}`},
 		{runner.Exit{Code: 137, Signal: "SIGKILL", OOM: true, Lost: "l", Down: true, Ended: at, Used: &work.Usage{UserCPU: 1, SystemCPU: 2, MaxRSSKiB: 3}},
 			`{"code":137,"signal":"SIGKILL","oom":true,"lost":"l","down":true,"ended":"2026-12-01T08:00:00Z","used":{"user_cpu":1,"system_cpu":2,"max_rss_kib":3}}`},
-		{Request{Op: OpExec, Signal: "INT", Terminal: size, Port: 80, Text: "t", Exec: runner.Exec{Command: []string{"sh"}, Env: []string{"A=1"}, Terminal: size, Typed: true}},
+		{Request{Op: OpExec, Signal: "INT", Terminal: size, Port: 80, Text: "t", Exec: runner.Exec{Command: []string{"sh"}, Env: []string{"A=1"}, Terminal: size, LocalUser: true}},
 			`{"do":"exec","signal":"INT","terminal":{"cols":80,"rows":24},
 			"exec":{"command":["sh"],"env":["A=1"],"terminal":{"cols":80,"rows":24},"typed":true},"port":80,"text":"t"}`},
 		{Response{Refused: "no", Taken: 4, Closed: true, Exit: &runner.Exit{Code: 1, Ended: at}},
 			`{"refused":"no","taken":4,"closed":true,"exit":{"code":1,"ended":"2026-12-01T08:00:00Z"}}`},
-		{Entry{Command: []string{"sh"}, Dir: "/d", Dirs: []string{"/"}, Env: Environ{"A=\xff", "B=2"}, Typed: true, User: user, Umask: new(0o22),
+		{Entry{Command: []string{"sh"}, Dir: "/d", Dirs: []string{"/"}, Env: Environ{"A=\xff", "B=2"}, LocalUser: true, User: user, Umask: new(0o22),
 			Limits: map[int]secrets.Limit{7: {Soft: 1, Hard: 2}}, Batch: BatchSetup{Output: "o", Error: "e", Append: true, Gang: true, InArray: true},
 			Cores: Cores{1}, OOMScoreAdj: 9, Fence: &fence.Group{Dir: "/f"}, NoSysAdmin: true},
 			`{"command":["sh"],"dir":"/d","dirs":["/"],"env":"QT3/AEI9Mg==","typed":true,"user":` + userJSON + `,"umask":18,
