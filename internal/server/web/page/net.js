@@ -12,6 +12,19 @@ export class Refused extends Error {
   }
 }
 
+// here puts the times in the server's sentences, such as 2026-12-22 09:30Z, into the reader's zone.
+// Times of their own have a T, and stay as they are.
+const here = (sentence) => sentence.replace(/\b(\d{4}-\d\d-\d\d) (\d\d:\d\d(?::\d\d)?)Z/g, (all, day, time) => {
+  const t = new Date(`${day}T${time}Z`);
+  const clock = { hour: '2-digit', minute: '2-digit', second: time[5] && '2-digit', hour12: false };
+  return t.toDateString() === new Date().toDateString() ? t.toLocaleTimeString('en-GB', clock)
+    : t.toLocaleString('en-GB', { weekday: 'short', day: 'numeric', month: 'short', ...clock }).replace(',', '');
+});
+// Only these keys hold the server's sentences. Users' text, such as a command, must stay as it is.
+const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text']);
+const localise = (value) => (typeof value === 'string' ? here(value) : Array.isArray(value) ? value.map(localise) : value);
+const parse = (json) => JSON.parse(json, (key, value) => (sentenceKeys.has(key) ? localise(value) : value));
+
 export async function open(path, { method = 'GET', body, headers = {}, signal, token } = {}) {
   const all = { Authorization: 'Bearer ' + (token || current()), ...headers };
   if (body !== undefined) all['Content-Type'] = 'application/json';
@@ -24,14 +37,14 @@ export async function open(path, { method = 'GET', body, headers = {}, signal, t
   }
   if (r.ok) return r;
   let problem = {};
-  try { problem = await r.json(); } catch { /* not in our shape: the status says it all */ }
+  try { problem = parse(await r.text()); } catch { /* not in our shape: the status says it all */ }
   if (r.status === 401) dispatchEvent(new CustomEvent('gpupool:signedout', { detail: problem.detail }));
   throw new Refused(r.status, problem);
 }
 
 export async function call(path, options) {
   const r = await open(path, options);
-  return r.status === 204 ? null : await r.json();
+  return r.status === 204 ? null : parse(await r.text());
 }
 
 export async function text(path, options) { return (await open(path, options)).text(); }
@@ -112,7 +125,7 @@ async function read(response, onEvent, onId, abort) {
       if (line.startsWith('data: ')) data += line.slice(6);
       else if (line.startsWith('id: ')) id = line.slice(4);
       else if (line === '') {
-        if (data) onEvent(JSON.parse(data));
+        if (data) onEvent(parse(data));
         else onId(id);
         data = '';
       }
