@@ -187,7 +187,8 @@ func tlsConfig(q url.Values) (*tls.Config, error) {
 // Redact returns the URL without credentials, for messages.
 func Redact(address string) string {
 	u, err := url.Parse(address)
-	if err != nil {
+	// An unescaped slash in a password ends the authority early, and leaves the rest of it in the path.
+	if err != nil || u.Host != "" && strings.Contains(u.Path, "@") {
 		return "(not a URL)"
 	}
 	redacted := u.Scheme + "://" + u.Host + u.Path

@@ -104,3 +104,9 @@ func FuzzParseURL(f *testing.F) {
 		}
 	})
 }
+
+func TestRedactHidesPasswordWithSlash(t *testing.T) {
+	if got := Redact("redis://:12/secret@host:6379"); got != "(not a URL)" {
+		t.Errorf("got %q", got)
+	}
+}
