@@ -32,13 +32,13 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 		return 0, "", fmt.Errorf("the cgroup of process %d cannot be read: %w", pid, err)
 	}
 	for line := range strings.Lines(string(b)) {
-		group, v2 := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		for v2 && group != "/" && group != "." && group != "" {
+		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
+		for ; more; group = path.Dir(group) {
 			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
 				mib = left
 				why = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
 			}
-			group = path.Dir(group)
+			more = group != path.Dir(group) // in a container the root has a limit too
 		}
 	}
 	return mib, why, nil

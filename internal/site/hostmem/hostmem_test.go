@@ -32,6 +32,8 @@ func TestAvailable(t *testing.T) {
 		"less than the reserve": {root: files("proc/meminfo", "MemTotal: 4096000 kB\nMemAvailable: 1024000 kB\n", "proc/7/cgroup", ""), mib: -1048},
 		"a limit of its own": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "10737418240\n", group+"memory.current", "5368709120\n",
 			group+"memory.stat", "anon 1\ninactive_file 1073741824\n"), mib: 6144, why: "Its cgroup /gpupool/7 has 6144 MiB left of its limit of 10240 MiB"},
+		"a container's limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/\n",
+			"sys/fs/cgroup/memory.max", "2147483648\n", "sys/fs/cgroup/memory.current", "1073741824\n"), mib: 1024},
 		"a limit above it": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "max\n", group+"memory.current", "1\n",
 			"sys/fs/cgroup/gpupool/memory.max", "2147483648\n", "sys/fs/cgroup/gpupool/memory.current", "1073741824\n"), mib: 1024, why: "/gpupool has 1024 MiB left"},
 		"a limit that is wider than the machine": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "1073741824000\n", group+"memory.current", "0\n"), mib: 45000},
