@@ -227,10 +227,28 @@ func (hw *hardware) loseHost(n int, why work.Reason) {
 		hw.markDown(n, why)
 	}
 	for _, l := range hw.leases.leasesOnHost(n) {
-		runsOn := func(p *Part) bool { return l.task.Spec.Loose && p.Phase.live() && hw.cluster.Hosts[p.Host].Up }
-		if !l.Closing && !slices.ContainsFunc(l.Parts, runsOn) {
+		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.cluster.Hosts[p.Host].Up })
+		switch {
+		case l.Closing:
+		case l.task.Spec.Loose && survivor >= 0:
+			hw.retireMembers(l, n, l.Parts[survivor].Host)
+		default:
 			hw.lifecycle.closeLost(l, why)
 		}
+	}
+}
+
+// retireMembers ends a loose gang's members on a lost host without failing the task; their replacements become new
+// tasks. An open lease has no freed parts, so these stay as empty ones on another host.
+func (hw *hardware) retireMembers(l *Lease, lost, placeholder int) {
+	for i, p := range l.Parts {
+		if p.Host != lost {
+			continue
+		}
+		if p.Phase.live() {
+			hw.emit(Exited{Owner: l.owner(i)})
+		}
+		hw.emit(Rebound{l.owner(i), work.Part{Host: placeholder}})
 	}
 }
 

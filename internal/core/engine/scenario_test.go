@@ -676,7 +676,7 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 }
 
 // batchOption reads [begin=FROM-NOW] [after-failure=TASK,…] [after-each=TASK,…] [timeout-requeues=]
-// [limit-per-attempt] [on-end=COMMAND] [webhook] [adopted=NAME] [command=] [rank=] [preempts=].
+// [limit-per-attempt] [on-end=COMMAND] [webhook] [adopted=NAME] [loose=] [command=] [rank=] [preempts=].
 func batchOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	switch key {
 	case "begin":
@@ -703,6 +703,8 @@ func batchOption(s *work.Spec, key, v string, now work.Time) (err error) {
 		s.Preempts = work.Preemption(v)
 	case "adopted":
 		s.Adopted = v
+	case "loose":
+		s.Loose, err = strconv.ParseBool(v)
 	default:
 		err = fmt.Errorf("argument %q is not known", key)
 	}

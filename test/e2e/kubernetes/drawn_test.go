@@ -88,7 +88,8 @@ func (r *drawnRun) run(breaksWatches bool) {
 	r.observe(0)
 	r.each(r.strike)
 	r.Signal(syscall.SIGCONT)
-	r.observe(30 * time.Second)
+	// The pod garbage collector takes up to a minute, and the healthy pods must still be running when it is done.
+	r.observe(75 * time.Second)
 	r.compare()
 	if r.T.Failed() {
 		return

@@ -54,6 +54,9 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, x Eviction) error 
 	o, err := e.owners.Of(ctx, p, time.Now().Add(-time.Second))
 	did, first := "", true
 	dispensable := x.Alone && (o.Gang.Elastic || o.Gang.Guessed && o.IgnoresDisruptions)
+	if o.Gang.Loose() && (x.Why.Code == "" || x.Why.Code == work.HostLost) { // Only this pod is affected.
+		dispensable = true
+	}
 	if o.Gang.Guessed && p.DeletionTimestamp != nil && !x.Final { // A suspension would only hit its Job's healthy pods.
 		return nil
 	}

@@ -11,6 +11,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
@@ -39,12 +40,15 @@ func TestResumeAllContinuesAfterErrors(t *testing.T) {
 func TestWritesToPlainJob(t *testing.T) {
 	for _, c := range []struct {
 		name               string
+		why                work.Code
 		terminating, final bool
 		want               []string
 	}{
-		{"preempted and resumed", false, false, []string{"train", "status", "train"}},
-		{"stopped for good", false, true, []string{"train", "status"}},
-		{"already evicted by a drain", true, false, nil},
+		{"preempted and resumed", work.Preempted, false, false, []string{"train", "status", "train"}},
+		{"stopped for good", work.RunLimit, false, true, []string{"train", "status"}},
+		{"already evicted by a drain", work.Preempted, true, false, nil},
+		{"on a lost node", work.HostLost, false, false, []string{"eviction"}},
+		{"no longer part of a running task", "", false, false, []string{"eviction"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			writes := make(chan string, 10)
@@ -66,7 +70,7 @@ func TestWritesToPlainJob(t *testing.T) {
 				p.DeletionTimestamp = new(metav1.Now())
 			}
 			e := NewEvictor(api, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
-			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Final: c.final}))
+			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Why: work.Reason{Code: c.why}, Final: c.final}))
 			if job, ok := e.TakeSuspended(1); ok {
 				kubetest.Must(t, e.Suspend(t.Context(), job.Path, job.SuspendField, false))
 			}
