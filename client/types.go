@@ -13,7 +13,7 @@ const (
 	CodeConflict     Code = work.CodeConflict    // the object's state does not allow the call
 	CodeStaleEpoch   Code = work.CodeStale       // the lease has been granted again since that epoch
 	CodeOverLimit    Code = work.CodeLimit       // it exceeds a quota limit of the tenant
-	CodeQueueFull    Code = work.CodeBusy        // back-pressure; see Error.RetryAfter
+	CodeQueueFull    Code = work.CodeQueueFull   // back-pressure; see Error.RetryAfter
 	CodeRateLimited  Code = work.CodeRate        // too many calls; see Error.RetryAfter
 	CodeUnavailable  Code = work.CodeUnavailable // the server cannot accept work at the moment
 	CodeForbidden    Code = work.CodeForbidden   // the token lacks the permission

@@ -39,8 +39,8 @@ func (s TaskSpec) Work() (work.Spec, error) {
 		return out, err
 	}
 	out.Stdin, out.Split = s.Stdin, s.Split
-	out.Leader = s.SignalTo == "leader"
-	if !out.Leader && s.SignalTo != "" && s.SignalTo != "all" {
+	out.SignalLeaderOnly = s.SignalTo == "leader"
+	if !out.SignalLeaderOnly && s.SignalTo != "" && s.SignalTo != "all" {
 		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
 	}
 	if out.Terminal, err = work.ParseTerminal(s.Terminal); err != nil {
@@ -101,7 +101,7 @@ func taskIDs(numbers []uint64) (out []work.TaskID) {
 // field. The server makes further checks, such as those of quotas.
 func (s LeaseSpec) Work() (work.Spec, error) {
 	out := work.Spec{Name: s.Name, Tenant: s.Tenant, Pool: s.Pool, Class: work.Class(s.Class), LeaseTTL: defaultLeaseTTL,
-		Elastic: work.Elastic{GivesBack: s.GivesBack, NoShare: s.NoShare, Labels: maps.Clone(s.Labels)}}
+		Elastic: work.Elastic{Revocable: s.GivesBack, NoShare: s.NoShare, Labels: maps.Clone(s.Labels)}}
 	var err error
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	fullRate    = 1.0 // requests a second
+	maxRate     = 1.0 // requests a second
 	loadSeconds = 25
 	minRequests = 8
 	ttftSLO     = 10 * time.Second
@@ -44,9 +44,9 @@ func runLoad(ctx context.Context, url, token string, out io.Writer) error {
 	}
 	fmt.Fprintf(out, "%s, asked %q: %q\n", models[1].ID, prompt, probe.text)
 	rate, requests := planLoad(probe.total, runtime.GOMAXPROCS(0))
-	if rate < fullRate {
+	if rate < maxRate {
 		fmt.Fprintf(out, "That took %.1f s: this machine is slow or busy, so the request rate is lowered from %g to %.2f a second.\n",
-			probe.total.Seconds(), fullRate, rate)
+			probe.total.Seconds(), maxRate, rate)
 	}
 	fmt.Fprintf(out, "Sending %d requests over %.0f s.\n", requests, float64(requests-1)/rate)
 	ttfts, failures := sendLoad(ctx, api, models, rate, requests)
@@ -60,7 +60,7 @@ func runLoad(ctx context.Context, url, token string, out io.Writer) error {
 // planLoad chooses a rate that keeps the cores half busy, given the time of one request with a cold start.
 func planLoad(requestTime time.Duration, cores int) (rate float64, requests int) {
 	const engines = 3 // awake at a time, with one thread each
-	rate = min(fullRate, 0.5*float64(min(cores, engines))/requestTime.Seconds())
+	rate = min(maxRate, 0.5*float64(min(cores, engines))/requestTime.Seconds())
 	return rate, max(minRequests, int(rate*loadSeconds))
 }
 
@@ -110,7 +110,7 @@ func summary(models []apitype.Model, requests int, ttfts []time.Duration) string
 		return text + ".\n"
 	}
 	slices.Sort(ttfts)
-	inTime, _ := slices.BinarySearch(ttfts, ttftSLO+1)
+	withinSLO, _ := slices.BinarySearch(ttfts, ttftSLO+1)
 	return text + fmt.Sprintf(",\n%d within the TTFT SLO of %s (median %.1f s, maximum %.1f s).\n",
-		inTime, ttftSLO, ttfts[(len(ttfts)-1)/2].Seconds(), ttfts[len(ttfts)-1].Seconds())
+		withinSLO, ttftSLO, ttfts[(len(ttfts)-1)/2].Seconds(), ttfts[len(ttfts)-1].Seconds())
 }

@@ -20,7 +20,7 @@ func TestRateFollowsTheMachine(t *testing.T) {
 		rate        float64
 		requests    int
 	}{
-		{300 * time.Millisecond, 8, fullRate, 25},
+		{300 * time.Millisecond, 8, maxRate, 25},
 		{2 * time.Second, 2, 0.5, 12},
 		{2 * time.Second, 64, 0.75, 18},
 		{10 * time.Second, 1, 0.05, minRequests},

@@ -16,7 +16,7 @@ import (
 // TestProbeCheckpoint: which command moves GPU memory when a task is parked, with the real binary and the fake driver
 // library (testdata/cuda).
 func TestProbeCheckpoint(t *testing.T) {
-	exe, lib := harness.Binary(t), hosttest.Mock(t, "cuda")
+	exe, lib := harness.Binary(t), hosttest.BuildMock(t, "cuda")
 	t.Setenv("FAKE_CUDA", t.TempDir())
 	own := []string{exe, checkpointCommand}
 	for name, c := range map[string]struct {

@@ -12,13 +12,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 )
 
-// examine implements gpupool doctor with the NVIDIA driver.
-func examine(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) {
-	return hostcheck.Examine(ctx, o, nvidiaRoot(), hardwareOf(o.Config))
+// runDoctor implements gpupool doctor with the NVIDIA driver.
+func runDoctor(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) {
+	return hostcheck.Examine(ctx, o, nvidiaRoot(), hardwareProbe(o.Config))
 }
 
-// hardwareOf returns a function that probes the GPUs as a server with that configuration would.
-func hardwareOf(cfg config.Config) func(context.Context) (doctor.Hardware, error) {
+// hardwareProbe returns a function that probes the GPUs as a server with that configuration would.
+func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, error) {
 	return func(ctx context.Context) (h doctor.Hardware, err error) {
 		if !nvidia.Built {
 			return h, doctor.ErrNoNVML
@@ -44,19 +44,19 @@ func hardwareOf(cfg config.Config) func(context.Context) (doctor.Hardware, error
 	}
 }
 
-func migState(has, on bool) string {
+func migState(supported, enabled bool) string {
 	switch {
-	case !has:
+	case !supported:
 		return "none"
-	case on:
+	case enabled:
 		return "on"
 	}
 	return "off"
 }
 
-// emptyMIG lists the GPUs in MIG mode that have no instance, or none if NVML does not respond.
-func emptyMIG(ctx context.Context) (gpus []string) {
-	h, _ := hardwareOf(config.Default())(ctx)
+// gpusWithoutMIGInstances lists the GPUs in MIG mode that have no instance, or none if NVML does not respond.
+func gpusWithoutMIGInstances(ctx context.Context) (gpus []string) {
+	h, _ := hardwareProbe(config.Default())(ctx)
 	for _, g := range h.GPUs {
 		if g.MIG == "on" && g.Instances == 0 {
 			gpus = append(gpus, strconv.Itoa(g.Index))

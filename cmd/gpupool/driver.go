@@ -20,8 +20,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 )
 
-// openDriver opens this machine's NVIDIA GPUs, or fake ones if these are configured or there are no others. It
-// also returns the driver's name and a description of the GPUs.
+// openDriver opens this machine's NVIDIA GPUs. It opens fake (emulated) GPUs instead if server.fake is set or the
+// machine has no NVIDIA GPU. It also returns the driver's name and a description of the GPUs.
 func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name string, d driver.Driver, hardware string, err error) {
 	if cfg.Server.Fake == "" {
 		gpus, err := nvidiaDriver(ctx, cfg, log)
@@ -60,11 +60,11 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 		return nvidia.Options{}, fmt.Errorf("cannot find gpupool's own executable, which it needs to start the NVML helper: %w", err)
 	}
 	c := cfg.NVIDIA
-	_, noCheckpoint := probeCheckpoint(ctx, exe, cfg)
+	_, noCheckpointReason := probeCheckpoint(ctx, exe, cfg)
 	return nvidia.Options{
 		Dir: nvidiaDir(cfg), Helper: []string{exe, nvmlCommand, c.Library}, Timeout: time.Duration(c.Timeout), Root: nvidiaRoot(), Log: log,
 		Adopt: c.Adopt, Exclude: c.Exclude, Ignore: c.Ignore, DCGM: c.DCGM, Lock: c.Lock,
-		NoCheckpoint: noCheckpoint, OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
+		NoCheckpoint: noCheckpointReason, OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
 		MPS: nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
 	}, nil
 }
@@ -86,7 +86,7 @@ func hasDriverState(dir string) bool {
 
 // mpsDir returns the directory for the MPS pipes. A root server uses /run, because tasks that run as other users
 // cannot enter the data directory.
-func mpsDir(data string) string {
+func mpsDir(dataDir string) string {
 	if os.Geteuid() != 0 {
 		return "" // Use the driver's default.
 	}
@@ -94,7 +94,7 @@ func mpsDir(data string) string {
 		return ""
 	}
 	h := fnv.New32a()
-	h.Write([]byte(data))
+	h.Write([]byte(dataDir))
 	return fmt.Sprintf("/run/gpupool-mps/%08x", h.Sum32())
 }
 
@@ -103,33 +103,33 @@ const defaultFake = "8xH100-80GB"
 
 // fakeDriver returns simulated GPUs and their description. The files fake-load and fake-faults in the data
 // directory control their utilisation and inject faults.
-func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, error) {
-	why := "as asked by --fake"
-	if shape == "" {
-		shape = defaultFake
-		why = "as this machine has no NVIDIA GPU"
+func fakeDriver(hostSpec, dataDir string, log *slog.Logger) (driver.Driver, string, error) {
+	reason := "as asked by --fake"
+	if hostSpec == "" {
+		hostSpec = defaultFake
+		reason = "as this machine has no NVIDIA GPU"
 	}
-	hosts, err := fake.ParseHosts(shape)
+	hosts, err := fake.ParseHosts(hostSpec)
 	if err != nil {
 		return nil, "", err
 	}
 	times := fake.DefaultTimes()
 	times.Whole = -1 // Allocating a whole GPU takes no time.
-	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(data, "fake-load"), func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) })})
+	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(dataDir, "fake-load"), func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) })})
 	if err != nil {
 		return nil, "", err
 	}
-	faults := func(err error) { log.Warn("invalid line in the fake-faults file", "err", err) }
-	return fake.WithFaultFile(d, filepath.Join(data, "fake-faults"), faults), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", shape, why), nil
+	warnInvalidFault := func(err error) { log.Warn("invalid line in the fake-faults file", "err", err) }
+	return fake.WithFaultFile(d, filepath.Join(dataDir, "fake-faults"), warnInvalidFault), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", hostSpec, reason), nil
 }
 
-// probeWait bounds the probe of the driver library.
-const probeWait = 20 * time.Second
+// probeTimeout bounds the probe of the driver library.
+const probeTimeout = 20 * time.Second
 
-// probeCheckpoint returns the command that moves a parked task's GPU memory to host memory, or why tasks
-// on real GPUs cannot be parked: a process that is merely stopped would keep its GPU. The driver library
-// is loaded in another process, as everywhere.
-func probeCheckpoint(ctx context.Context, exe string, c config.Config) (command []string, whyNot string) {
+// probeCheckpoint returns the command that moves the GPU memory of a parked (suspended) task to host memory. If that is
+// not possible, it returns the reason, and tasks on real GPUs cannot be parked: a process that is merely stopped would
+// keep its GPU memory. The probe runs in a helper process, because the server never loads the driver library itself.
+func probeCheckpoint(ctx context.Context, exe string, c config.Config) (command []string, unavailableReason string) {
 	if configured := c.Elastic.Checkpoint; len(configured) > 0 {
 		if _, err := exec.LookPath(configured[0]); err != nil {
 			return nil, "elastic.gpu_checkpoint cannot be run: " + err.Error()
@@ -139,7 +139,7 @@ func probeCheckpoint(ctx context.Context, exe string, c config.Config) (command 
 	if c.Server.Fake != "" {
 		return nil, ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeWait)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	probe := exec.CommandContext(ctx, exe, checkpointCommand, "--probe")
 	probe.WaitDelay = time.Second

@@ -31,8 +31,8 @@ import (
 // version is set by the linker (see Makefile).
 var version = ""
 
-// The first argument chooses a helper process. Running tasks and installed units have these words
-// in their command lines, so they never change.
+// These first arguments select a helper process. Do not change them: they appear in the command lines of running tasks
+// and installed systemd units.
 const (
 	shimCommand       = "__shim"
 	nvmlCommand       = "__nvml"
@@ -63,20 +63,20 @@ func run() int {
 			return inspect.Main()
 		}
 	}
-	return commandLine(env)
+	return runCLI(env)
 }
 
-// commandLine runs one of gpupool's commands. The server is one of them: gpupool serve.
-func commandLine(env *cmdenv.Env) int {
+// runCLI runs one of gpupool's commands. The server is one of them: gpupool serve.
+func runCLI(env *cmdenv.Env) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	host := admin.Host{
-		Serve:        serve,
-		Journal:      journaltool.Run,
-		Doctor:       examine,
-		Unlock:       releaseMachine,
-		EmptyMIG:     emptyMIG,
-		LeaveCluster: kubernetes.Leave,
+		Serve:                   serve,
+		Journal:                 journaltool.Run,
+		Doctor:                  runDoctor,
+		Unlock:                  releaseMachine,
+		GPUsWithoutMIGInstances: gpusWithoutMIGInstances,
+		LeaveCluster:            kubernetes.ReleaseCluster,
 	}
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }

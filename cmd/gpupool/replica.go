@@ -16,10 +16,10 @@ import (
 // journal, an installation name and an admin token (docs/kubernetes.md).
 
 var (
-	// laterReplica matches the pods of the StatefulSet, except the first.
-	laterReplica = lazyregexp.New(`^gpupool-[1-9][0-9]*$`)
-	// plainName matches names that can be part of a pod's name.
-	plainName = lazyregexp.New(`^[A-Za-z0-9]*$`)
+	// additionalReplicaName matches the pods of the StatefulSet, except the first.
+	additionalReplicaName = lazyregexp.New(`^gpupool-[1-9][0-9]*$`)
+	// alphanumericName matches names that can be part of a pod's name.
+	alphanumericName = lazyregexp.New(`^[A-Za-z0-9]*$`)
 )
 
 // configureReplica rejects a replica that would schedule the cluster's GPUs independently of the others. In a pod, it
@@ -28,7 +28,7 @@ func configureReplica(c *config.Config) error {
 	if !c.Kubernetes.Serve {
 		return nil
 	}
-	if name := datadir.Credential(datadir.InstallationFile); !plainName().MatchString(name) {
+	if name := datadir.Credential(datadir.InstallationFile); !alphanumericName().MatchString(name) {
 		return fmt.Errorf("expected letters and digits in the file installation, got %q: "+
 			"make it with openssl rand -hex 4", name)
 	}
@@ -36,10 +36,10 @@ func configureReplica(c *config.Config) error {
 		return fmt.Errorf("the file admin.token must begin with %[1]s, or authentication with it fails: create it with echo %[1]s$(openssl rand -hex 32)", api.AdminPrefix)
 	}
 	pod := os.Getenv("HOSTNAME")
-	lacks := missingForHA(*c)
-	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && laterReplica().MatchString(pod) && lacks != "" {
+	missing := missingForHA(*c)
+	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && additionalReplicaName().MatchString(pod) && missing != "" {
 		return fmt.Errorf("%s would be a second pool over the same GPUs, as the Secret settings lacks %s: "+
-			"see docs/kubernetes.md, or kubectl -n gpupool scale statefulset gpupool --replicas=1", pod, lacks)
+			"see docs/kubernetes.md, or kubectl -n gpupool scale statefulset gpupool --replicas=1", pod, missing)
 	}
 	_, port, _ := net.SplitHostPort(c.Server.Listen) // server.Listen reports an invalid address.
 	if ip := os.Getenv("POD_IP"); ip != "" && c.Journal.Advertise == "" {

@@ -33,7 +33,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	o := process.Options{
 		ShimCommand: []string{exe, shimCommand},
 		Log:         log,
-		Work:        c.Process.Work,
+		Work:        c.Process.WorkDir,
 		Secrets:     access.Secrets(c),
 		Dirs:        c.Tasks.Dirs,
 	}
@@ -61,7 +61,8 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	}), nil
 }
 
-// configureGPUs sets how tasks see their GPUs, and how they are fenced and parked. The driver must be open.
+// configureGPUs sets how tasks see their GPUs, whether they are fenced (denied access to other GPUs), and how they are
+// parked (suspended, with their GPU memory moved to host memory). The driver must be open.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
 	if c.Server.Fake != "" || !hasDriverState(nvidiaDir(c)) {
@@ -79,7 +80,7 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 }
 
 // sharedHome configures pods to run as local users, in their shared home directories.
-func sharedHome(c config.Config) (*kubernetes.Home, error) {
+func sharedHome(c config.Config) (*kubernetes.SharedHome, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("kubernetes.shared_home needs a server that is root, which alone can identify local callers: run it as root, or remove the setting")
 	}
@@ -89,17 +90,17 @@ func sharedHome(c config.Config) (*kubernetes.Home, error) {
 	}
 	o := process.Options{Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
 	o.Users, o.DefaultUser, err = resolveUsers(c.Process)
-	return &kubernetes.Home{Program: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
+	return &kubernetes.SharedHome{Launcher: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
 }
 
 // resolveUsers resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.
-func resolveUsers(c config.Process) (named map[string]people.Account, fallback *people.Account, err error) {
+func resolveUsers(c config.Process) (byTenant map[string]people.Account, fallback *people.Account, err error) {
 	if os.Geteuid() != 0 && (len(c.Users) > 0 || c.DefaultUser != "") {
 		return nil, nil, errors.New("process.users and process.default_user need a server that is root: run it as root, or leave them out")
 	}
-	named = map[string]people.Account{}
+	byTenant = map[string]people.Account{}
 	for tenant, text := range c.Users {
-		if named[tenant], err = people.Parse(text); err != nil {
+		if byTenant[tenant], err = people.Parse(text); err != nil {
 			return nil, nil, fmt.Errorf("process.users.%s: %w", tenant, err)
 		}
 	}
@@ -110,14 +111,14 @@ func resolveUsers(c config.Process) (named map[string]people.Account, fallback *
 		}
 		fallback = &u
 	}
-	return named, fallback, nil
+	return byTenant, fallback, nil
 }
 
 // tenantUsers returns a function that gives a tenant's default Unix user, or nil for the server's own.
 func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
-	named, other, err := resolveUsers(c)
+	byTenant, fallback, err := resolveUsers(c)
 	return func(tenant string) *work.User {
-		if u := (process.Options{Users: named, DefaultUser: other}).UserOf(tenant); u != nil {
+		if u := (process.Options{Users: byTenant, DefaultUser: fallback}).UserOf(tenant); u != nil {
 			return &u.User
 		}
 		return nil

@@ -31,8 +31,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/local"
 )
 
-// serve runs the pool until ctx ends. The order matters: the journal's lock makes
-// this the only server in the data directory before anything else is touched.
+// serve runs the server until ctx ends. It opens the journal first, because the journal's lock ensures that no other
+// server is using the data directory.
 func serve(ctx context.Context, o admin.ServeOptions) error {
 	level := slog.LevelInfo
 	if o.Verbose {
@@ -45,8 +45,8 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err := configureReplica(&o.Config); err != nil {
 		return err
 	}
-	data := o.Config.Server.Data
-	if err := datadir.Make(data); err != nil {
+	dataDir := o.Config.Server.Data
+	if err := datadir.Make(dataDir); err != nil {
 		return err
 	}
 	j, err := storage.OpenJournal(ctx, o.Config, log)
@@ -58,10 +58,11 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err != nil {
 		return fmt.Errorf("cannot find gpupool's own executable, which it runs as shim and worker: %w", err)
 	}
-	site := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.Work, data)}
+	// The site is the backend that runs tasks: this machine or a Kubernetes cluster. openSite fills it in.
+	site := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.WorkDir, dataDir)}
 	var s *server.Server
 	ready := func(url string) {
-		o.Ready(url, data, site.Hardware)
+		o.Ready(url, dataDir, site.Hardware)
 		go reloadOnSignal(ctx, hangups, o, s, log)
 	}
 	s, err = server.Listen(ctx, server.Options{
@@ -75,11 +76,11 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		return err
 	}
 	defer s.Close()
-	gpus, programs, err := openSite(ctx, o.Config, &site, log)
+	gpuDriver, taskRunner, err := openSite(ctx, o.Config, &site, log)
 	if err != nil {
 		return err
 	}
-	defer gpus.Close()
+	defer gpuDriver.Close()
 	if o.Config.Kubernetes.Serve {
 		hook, err := startWebhook(ctx, o.Config.Kubernetes, &site, log)
 		if err != nil {
@@ -87,36 +88,37 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		}
 		defer hook.Close()
 	} else {
-		programs = s.WithWorkers(programs)
+		taskRunner = s.WithWorkers(taskRunner)
 	}
-	site.Site = local.New(s.InstrumentDriver(site.Name, gpus), programs, local.Options{PollInterval: time.Duration(o.Config.Elastic.Scan), Log: log})
+	site.Site = local.New(s.InstrumentDriver(site.Name, gpuDriver), taskRunner, local.Options{PollInterval: time.Duration(o.Config.Elastic.ScanInterval), Log: log})
 	return s.Serve(ctx, j, site)
 }
 
-// openSite opens the driver and runner of a Kubernetes cluster or of this machine.
-func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog.Logger) (gpus driver.Driver, programs local.Runner, err error) {
+// openSite opens the GPU driver and task runner of a Kubernetes cluster or of this machine, and describes that backend
+// in site.
+func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog.Logger) (gpuDriver driver.Driver, taskRunner local.Runner, err error) {
 	if c.Kubernetes.Serve {
 		cluster, err := openCluster(ctx, c, log)
 		if err != nil {
 			return nil, nil, err
 		}
 		site.Name = "kubernetes"
-		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Where()
+		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Address()
 		site.Adopter = cluster
 		site.Recover = func() error { return cluster.StartInformers(ctx) }
 		site.LeaderOnly = true
 		return cluster, cluster, nil
 	}
-	if site.Name, gpus, site.Hardware, err = openDriver(ctx, c, log); err != nil {
+	if site.Name, gpuDriver, site.Hardware, err = openDriver(ctx, c, log); err != nil {
 		return nil, nil, err
 	}
-	if d, is := gpus.(*nvidia.Driver); is && c.Journal.Shared() {
+	if d, ok := gpuDriver.(*nvidia.Driver); ok && c.Journal.Shared() {
 		site.Recover = d.Reload
 	}
-	if programs, err = openRunner(ctx, c, log); err != nil {
-		return nil, nil, errors.Join(err, gpus.Close())
+	if taskRunner, err = openRunner(ctx, c, log); err != nil {
+		return nil, nil, errors.Join(err, gpuDriver.Close())
 	}
-	return gpus, programs, nil
+	return gpuDriver, taskRunner, nil
 }
 
 // openCluster connects to a Kubernetes cluster. Its pods carry the name of this installation.
@@ -128,24 +130,24 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	}
 	k := c.Kubernetes
 	o := kubernetes.Options{
-		Kubeconfig:   k.Kubeconfig,
-		Namespace:    k.Namespace,
-		Image:        k.Image,
-		NewGPUs:      k.Autoscale,
-		ExactDevices: k.ExactDevices,
-		Tolerate:     k.Tolerate,
-		Installation: strings.ToLower(id[:min(len(id), 8)]),
-		Log:          log,
+		Kubeconfig:     k.Kubeconfig,
+		Namespace:      k.Namespace,
+		Image:          k.Image,
+		MaxScaleUpGPUs: k.MaxAutoscaleGPUs,
+		ExactDevices:   k.ExactDevices,
+		Tolerate:       k.Tolerate,
+		Installation:   strings.ToLower(id[:min(len(id), 8)]),
+		Log:            log,
 	}
-	o.Output = filepath.Join(c.Server.Data, datadir.Output)
+	o.OutputDir = filepath.Join(c.Server.Data, datadir.Output)
 	o.StartTimeout = time.Duration(k.StartTimeout)
 	o.Secrets = access.Secrets(c).Env
 	if o.Workers, err = podWorkers(k); err != nil {
 		return nil, err
 	}
-	o.Workers.Secret = sync.OnceValue(func() []byte { return modelserving.EngineSecret(c.Server.Data, log) }) // The admin token does not exist yet.
+	o.Workers.Secret = sync.OnceValue(func() []byte { return modelserving.EngineSecret(c.Server.Data, log) }) // Read lazily: the admin token does not exist yet.
 	if k.SharedHome {
-		if o.Home, err = sharedHome(c); err != nil {
+		if o.SharedHome, err = sharedHome(c); err != nil {
 			return nil, err
 		}
 	}
@@ -169,7 +171,7 @@ func startWebhook(ctx context.Context, k config.Kubernetes, site *server.Site, l
 	}
 	recoverSite := site.Recover
 	site.Recover = func() error {
-		hook.Lead(ctx)
+		hook.BecomeLeader(ctx)
 		return recoverSite()
 	}
 	return hook, nil
@@ -182,18 +184,18 @@ func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o admin.Serve
 	if o.Config.Kubernetes.Serve && o.ConfigFile != "" {
 		polls = time.Tick(10 * time.Second)
 	}
-	last, _ := os.ReadFile(o.ConfigFile)
+	lastContent, _ := os.ReadFile(o.ConfigFile)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-signals:
 		case <-polls:
-			now, err := os.ReadFile(o.ConfigFile)
-			if err != nil || bytes.Equal(now, last) {
+			content, err := os.ReadFile(o.ConfigFile)
+			if err != nil || bytes.Equal(content, lastContent) {
 				continue
 			}
-			last = now
+			lastContent = content
 		}
 		reload(ctx, o, s, log)
 	}

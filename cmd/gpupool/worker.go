@@ -19,6 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
 )
 
+// workerMain runs a model worker, the task that holds GPUs and runs inference engines on them. It returns the exit
+// code.
 func workerMain(args []string) int {
 	exe, err := os.Executable()
 	if err != nil {
@@ -36,18 +38,18 @@ func workerMain(args []string) int {
 		fmt.Fprintln(os.Stderr, "cannot listen for the server:", err)
 		return 1
 	}
-	self := []string{exe}
-	if exe == modelserving.ContainerLoader { // In a container, the host's loader runs this program.
+	selfCommand := []string{exe}
+	if exe == modelserving.ContainerLoader { // In a container, gpupool is started through the host's dynamic loader.
 		if cmdline, err := os.ReadFile("/proc/self/cmdline"); err == nil {
-			words, _, _ := strings.Cut(string(cmdline), "\x00"+workerCommand)
-			self = strings.Split(words, "\x00")
+			prefix, _, _ := strings.Cut(string(cmdline), "\x00"+workerCommand)
+			selfCommand = strings.Split(prefix, "\x00")
 		}
 	}
-	holders := nvidia.NewMemoryMonitor(slices.Concat(self, []string{nvmlCommand}))
+	monitor := nvidia.NewMemoryMonitor(slices.Concat(selfCommand, []string{nvmlCommand}))
 	return worker.Main(args, worker.Tools{
-		Checkpoint: slices.Concat(self, []string{checkpointCommand}),
+		Checkpoint: slices.Concat(selfCommand, []string{checkpointCommand}),
 		Devices: func(ctx context.Context, ids []string) (devices []worker.Device, err error) {
-			found, err := holders.Memory(ctx, ids)
+			found, err := monitor.Memory(ctx, ids)
 			for _, d := range found {
 				devices = append(devices, worker.Device(d))
 			}
@@ -56,11 +58,12 @@ func workerMain(args []string) int {
 	})
 }
 
-// installFlag makes the worker command the init container of a worker's pod.
+// installFlag makes the worker command copy gpupool into the pod and exit. The init container of a worker's pod uses
+// it.
 const installFlag = "--install"
 
 // podWorkers configures the pods of model workers.
-func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
+func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return w, err
@@ -79,7 +82,7 @@ func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
 	if err != nil {
 		return w, fmt.Errorf("cannot find the files that workers need to run gpupool: %w", err)
 	}
-	w.Dir, w.Install, w.Installed = filepath.Dir(modelserving.ContainerLoader), []string{exe, workerCommand, installFlag}, append(command, workerCommand) //nolint:gocritic // command is not used again.
+	w.BinaryDir, w.InstallCommand, w.RunCommand = filepath.Dir(modelserving.ContainerLoader), []string{exe, workerCommand, installFlag}, append(command, workerCommand) //nolint:gocritic // command is not used again.
 	w.ServerPod, err = os.Hostname()
 	return w, err
 }
@@ -110,9 +113,10 @@ func copyExecutable(source, target string) error {
 	return errors.Join(err, to.Close())
 }
 
-// prepareWorkerPod takes the worker's standard input from the relay, if its pod has one.
+// prepareWorkerPod starts the TCP relay through which the server reaches a worker in a pod, and replaces standard input
+// with the input that the relay receives. It does nothing if no relay is configured.
 func prepareWorkerPod() error {
-	hash := os.Getenv(relay.Variable)
+	hash := os.Getenv(relay.TokenHashEnv)
 	if hash == "" {
 		return nil
 	}

@@ -21,21 +21,21 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// A Subject builds the top-level commands of one package.
-type Subject func(*cmdenv.Env) []*cobra.Command
+// A CommandGroup builds the top-level commands of one package.
+type CommandGroup func(*cmdenv.Env) []*cobra.Command
 
-// subjects returns the client's own subjects and the others, the most used first.
-func subjects(others []Subject) []Subject {
-	return append([]Subject{task.Commands, pool.Commands, lease.Commands, models.Commands, access.Commands, ownCommands}, others...)
+// commandGroups returns the built-in client command groups, the most used first, followed by extra.
+func commandGroups(extra []CommandGroup) []CommandGroup {
+	return append([]CommandGroup{task.Commands, pool.Commands, lease.Commands, models.Commands, access.Commands, utilityCommands}, extra...)
 }
 
-func ownCommands(env *cmdenv.Env) []*cobra.Command {
+func utilityCommands(env *cmdenv.Env) []*cobra.Command {
 	return []*cobra.Command{completionCmd(env), versionCmd(env)}
 }
 
 // Main runs a command line and returns the exit code.
-func Main(ctx context.Context, env *cmdenv.Env, args []string, others ...Subject) int {
-	root := buildTree(env, others, args)
+func Main(ctx context.Context, env *cmdenv.Env, args []string, extra ...CommandGroup) int {
+	root := buildTree(env, extra, args)
 	// Registering completions visits every flag of every command, a quarter of the start-up time.
 	if slices.Contains(args, cobra.ShellCompRequestCmd) || slices.Contains(args, cobra.ShellCompNoDescRequestCmd) {
 		env.RegisterCompletions(root)
@@ -47,15 +47,15 @@ func Main(ctx context.Context, env *cmdenv.Env, args []string, others ...Subject
 	}
 	err = suggestCommand(root, err)
 	code := cmdenv.ExitFailure
-	var coded *cmdenv.ExitError
-	var cfg *config.Error
+	var exitErr *cmdenv.ExitError
+	var configErr *config.Error
 	switch {
-	case errors.As(err, &coded):
-		code = coded.Code
-		if coded.Err == nil {
+	case errors.As(err, &exitErr):
+		code = exitErr.Code
+		if exitErr.Err == nil {
 			return code
 		}
-	case errors.As(err, &cfg):
+	case errors.As(err, &configErr):
 		code = cmdenv.ExitUsage
 	}
 	if errors.Is(err, context.Canceled) {
@@ -67,13 +67,13 @@ func Main(ctx context.Context, env *cmdenv.Env, args []string, others ...Subject
 }
 
 // Root builds the whole tree of commands.
-func Root(env *cmdenv.Env, others ...Subject) *cobra.Command { return buildTree(env, others, nil) }
+func Root(env *cmdenv.Env, extra ...CommandGroup) *cobra.Command { return buildTree(env, extra, nil) }
 
-// buildTree adds subjects to the root until it has the command that args begin with, or else all of
-// them. Building the rest would only delay the command.
-func buildTree(env *cmdenv.Env, others []Subject, args []string) *cobra.Command {
+// buildTree adds command groups to the root, and stops once the command named by args[0] exists, to save start-up time.
+// If args names no command, it adds all groups.
+func buildTree(env *cmdenv.Env, extra []CommandGroup, args []string) *cobra.Command {
 	root := rootCmd(env)
-	for _, commands := range subjects(others) {
+	for _, commands := range commandGroups(extra) {
 		root.AddCommand(commands(env)...)
 		if len(args) > 0 && cmdenv.Child(root, args[0]) != nil {
 			break
@@ -81,7 +81,7 @@ func buildTree(env *cmdenv.Env, others []Subject, args []string) *cobra.Command 
 	}
 	addSynonyms(root)
 	cmdenv.NormalizeFlags(root)
-	usageArgs(root)
+	wrapArgErrors(root)
 	return root
 }
 
@@ -110,7 +110,7 @@ func rootCmd(env *cmdenv.Env) *cobra.Command {
 	f.StringVar(&env.Flags.Data, "data", "", "data directory of the local server (default: $GPUPOOL_DATA, else ~/.local/share/gpupool)")
 	f.StringVarP(&env.Flags.Output, "output", "o", "table", "output format: table, wide, json or yaml")
 	f.BoolFunc("json", "same as -o json", func(string) error { env.Flags.Output = "json"; return nil })
-	cmdenv.Choices(root, "output", cmdenv.Outputs...)
+	cmdenv.CompleteFlagValues(root, "output", cmdenv.Outputs...)
 	root.PersistentPreRunE = func(*cobra.Command, []string) error { return env.CheckOutput() }
 
 	f.StringVar(&env.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")
@@ -127,8 +127,8 @@ func rootCmd(env *cmdenv.Env) *cobra.Command {
 	return root
 }
 
-// usageArgs turns cobra's errors about arguments into usage errors that point to the help.
-func usageArgs(c *cobra.Command) {
+// wrapArgErrors turns cobra's errors about arguments into usage errors that point to the help.
+func wrapArgErrors(c *cobra.Command) {
 	if check := c.Args; check != nil {
 		c.Args = func(c *cobra.Command, args []string) error {
 			if err := check(c, args); err != nil {
@@ -141,7 +141,7 @@ func usageArgs(c *cobra.Command) {
 		}
 	}
 	for _, sub := range c.Commands() {
-		usageArgs(sub)
+		wrapArgErrors(sub)
 	}
 }
 
@@ -149,7 +149,7 @@ func versionCmd(env *cmdenv.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return env.Say(map[string]string{"version": env.Version}, "gpupool %s", env.Version)
+			return env.PrintResult(map[string]string{"version": env.Version}, "gpupool %s", env.Version)
 		},
 	}
 }

@@ -116,17 +116,17 @@ func foreignFlags() map[string]string {
 	}
 }
 
-// nearFlag returns the shortest flag name that has word as a prefix, or is a prefix of word.
-func nearFlag(c *cobra.Command, word string) (near string) {
+// similarFlag returns the shortest flag name that has word as a prefix, or is a prefix of word.
+func similarFlag(c *cobra.Command, word string) (best string) {
 	if len(word) < 3 {
 		return ""
 	}
 	c.Flags().VisitAll(func(f *pflag.Flag) {
-		if !f.Hidden && (strings.HasPrefix(f.Name, word) || strings.HasPrefix(word, f.Name)) && (near == "" || len(f.Name) < len(near)) {
-			near = f.Name
+		if !f.Hidden && (strings.HasPrefix(f.Name, word) || strings.HasPrefix(word, f.Name)) && (best == "" || len(f.Name) < len(best)) {
+			best = f.Name
 		}
 	})
-	return near
+	return best
 }
 
 // flagError turns an error about a flag into a usage error, and suggests our flag for one of Docker's or Slurm's.
@@ -145,7 +145,7 @@ func flagError(c *cobra.Command, err error) error {
 		return cmdenv.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
 	}
 	if unknown != nil {
-		if near := nearFlag(c, unknown.GetSpecifiedName()); near != "" {
+		if near := similarFlag(c, unknown.GetSpecifiedName()); near != "" {
 			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", unknown.GetSpecifiedName(), near, c.CommandPath())
 		}
 	}

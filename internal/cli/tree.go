@@ -57,7 +57,7 @@ func suggestCommand(root *cobra.Command, err error) error {
 }
 
 func completionCmd(env *cmdenv.Env) *cobra.Command {
-	var bare bool
+	var noDescriptions bool
 	c := &cobra.Command{
 		Use: "completion SHELL", Short: "Print a shell completion script for bash, fish or zsh",
 		Example: `  gpupool completion bash | sudo tee /etc/bash_completion.d/gpupool >/dev/null
@@ -71,25 +71,27 @@ func completionCmd(env *cmdenv.Env) *cobra.Command {
 	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
 		c.AddCommand(&cobra.Command{
 			Use: shell, Short: "Print the completion script for " + shell, Args: cobra.NoArgs, Hidden: shell == "powershell",
-			RunE: func(c *cobra.Command, _ []string) error { return writeCompletion(env.Out, c.Root(), shell, !bare) },
+			RunE: func(c *cobra.Command, _ []string) error {
+				return writeCompletion(env.Out, c.Root(), shell, !noDescriptions)
+			},
 		})
 	}
-	c.PersistentFlags().BoolVar(&bare, "no-descriptions", false, "complete names only")
+	c.PersistentFlags().BoolVar(&noDescriptions, "no-descriptions", false, "complete names only")
 	cmdenv.HideFlags(c.PersistentFlags(), "no-descriptions")
 	return c
 }
 
-func writeCompletion(w io.Writer, root *cobra.Command, shell string, described bool) error {
+func writeCompletion(w io.Writer, root *cobra.Command, shell string, withDescriptions bool) error {
 	switch {
 	case shell == "bash":
-		return root.GenBashCompletionV2(w, described)
+		return root.GenBashCompletionV2(w, withDescriptions)
 	case shell == "fish":
-		return root.GenFishCompletion(w, described)
-	case shell == "zsh" && described:
+		return root.GenFishCompletion(w, withDescriptions)
+	case shell == "zsh" && withDescriptions:
 		return root.GenZshCompletion(w)
 	case shell == "zsh":
 		return root.GenZshCompletionNoDesc(w)
-	case described:
+	case withDescriptions:
 		return root.GenPowerShellCompletionWithDesc(w)
 	}
 	return root.GenPowerShellCompletion(w)
@@ -114,9 +116,9 @@ func addSynonyms(root *cobra.Command) {
 		{"task wake", "resume", ""},
 		{"task set", "", "time=max-runtime"},
 	} {
-		if c := cmdenv.Child(root, x.path); c != nil { // It is missing if its subject was not built.
+		if c := cmdenv.Child(root, x.path); c != nil { // nil if buildTree skipped the command's group
 			c.Aliases = append(c.Aliases, strings.Fields(x.names)...)
-			cmdenv.AcceptFlags(c, x.flags)
+			cmdenv.AddFlagAliases(c, x.flags)
 		}
 	}
 }

@@ -63,7 +63,7 @@ func TestTree(t *testing.T) {
 }
 
 // others are the subjects that main adds.
-var others = []Subject{top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands}
+var others = []CommandGroup{top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands}
 
 func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	var o, e bytes.Buffer

@@ -1,5 +1,5 @@
-// Package fsutil locks files and replaces them atomically: a reader, or the server after a crash, finds
-// the old content or the new one, and never a part. A replacement costs one rename and two fsyncs.
+// Package fsutil locks files and replaces them atomically: a reader, or the server after a crash, finds either the old
+// or the new content, never a partial write. A replacement costs one rename and two fsyncs.
 package fsutil
 
 import (
@@ -18,9 +18,9 @@ func WriteFile(path string, data []byte, mode fs.FileMode) error {
 	})
 }
 
-// Replace atomically and durably replaces the file at path with what write produces. The umask does
-// not apply to mode. Until then the content is in ".NAME-*" beside it, which only its owner can read
-// and which is removed if anything fails.
+// Replace atomically and durably replaces the file at path with the output of write. The umask does not apply to mode.
+// The content is first written to a temporary file ".NAME-*" in the same directory, which is created with mode 0600 and
+// removed if anything fails.
 func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*")
@@ -40,7 +40,7 @@ func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 	return SyncDir(dir)
 }
 
-// SyncDir makes the names in a directory durable.
+// SyncDir fsyncs a directory, which makes file creations and renames in it durable.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

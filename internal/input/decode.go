@@ -18,12 +18,12 @@ import (
 // string gets 3.10, 007 or null exactly as written. A struct field keeps its value if its key is
 // absent or null. An unknown key is an error.
 //
-// A field's key is its yaml tag, or else its json tag; letter case and - for _ do not matter. Words
-// of an enum tag match in any case. A none tag gives the value that "none" stands for. A list of
-// strings called command may be one line, and one called env may be a mapping.
+// A field's key is its yaml tag, or else its json tag. Keys are case-insensitive, and "-" equals "_". The values listed
+// in a field's `enum` tag match case-insensitively. A `none` tag gives the value to use when the file says "none". Two
+// []string keys accept another form: "command" may be a single command line, and "env" may be a mapping.
 func (n *Node) Decode(v any) error { return n.DecodeKey("", v) }
 
-// DecodeKey is Decode for the value of a key, which errors name.
+// DecodeKey is like Decode, but prefixes error messages with key.
 func (n *Node) DecodeKey(key string, v any) error {
 	to := reflect.ValueOf(v).Elem()
 	if n.Null {
@@ -32,15 +32,15 @@ func (n *Node) DecodeKey(key string, v any) error {
 	return decoder{root: to.Type()}.decode(n, key, to)
 }
 
-// NormalKey returns a key as the tags of structs spell it.
-func NormalKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "-", "_")) }
+// NormalizeKey converts a key to the form used in struct tags: lower case, with "_" for "-".
+func NormalizeKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "-", "_")) }
 
-// Find returns the value at a path such as pools[0].ttl, or the nearest one above it.
+// Find returns the node at a path such as pools[0].ttl, or its nearest existing ancestor.
 func (n *Node) Find(path string) *Node {
 	for _, step := range strings.FieldsFunc(path, func(c rune) bool { return strings.ContainsRune(".[]", c) }) {
 		if i, err := strconv.Atoi(step); err == nil && i >= 0 && i < len(n.Items) {
 			n = n.Items[i]
-		} else if i := slices.IndexFunc(n.Entries, func(e Entry) bool { return NormalKey(e.Key.Text) == step }); i >= 0 {
+		} else if i := slices.IndexFunc(n.Entries, func(e Entry) bool { return NormalizeKey(e.Key.Text) == step }); i >= 0 {
 			n = n.Entries[i].Value
 		} else {
 			break
@@ -61,8 +61,8 @@ func (n *Node) keyError(key string, err error) error {
 	return n.Errorf("%s: %s", key, err)
 }
 
-func (n *Node) expected(key, what string) error {
-	return n.keyError(key, fmt.Errorf("expected %s, got %s", what, n.describe()))
+func (n *Node) typeError(key, expected string) error {
+	return n.keyError(key, fmt.Errorf("expected %s, got %s", expected, n.describe()))
 }
 
 func (d decoder) decode(n *Node, key string, to reflect.Value) error {
@@ -89,10 +89,10 @@ func (d decoder) decode(n *Node, key string, to reflect.Value) error {
 		return nil
 	}
 	if n.Kind == Mapping {
-		return n.expected(key, `one value (put text with ": " or braces in quotes)`)
+		return n.typeError(key, `one value (put text with ": " or braces in quotes)`)
 	}
 	if n.Kind == List {
-		return n.expected(key, "one value")
+		return n.typeError(key, "one value")
 	}
 	if err := SetText(to, n.Text); err != nil {
 		return n.keyError(key, err)
@@ -117,7 +117,7 @@ func (n *Node) untyped() any {
 		return object
 	case n.Null:
 		return nil
-	case !n.plain:
+	case !n.numberOrBool:
 		return n.Text
 	}
 	if number, err := strconv.ParseFloat(n.Text, 64); err == nil {
@@ -131,11 +131,11 @@ func (n *Node) untyped() any {
 
 func (d decoder) decodeStruct(n *Node, key string, to reflect.Value) error {
 	if n.Kind != Mapping {
-		return n.expected(key, "keys with values (key: value)")
+		return n.typeError(key, "keys with values (key: value)")
 	}
 	fields, seen := fieldsOf(to.Type()), map[string]bool{}
 	for _, e := range n.Entries {
-		name := NormalKey(e.Key.Text)
+		name := NormalizeKey(e.Key.Text)
 		f, known := fields[name]
 		switch {
 		case !known:
@@ -168,16 +168,16 @@ func fieldsOf(t reflect.Type) map[string]reflect.StructField {
 
 // applyTags applies the enum and none tags of a field to a scalar.
 func applyTags(f reflect.StructField, n *Node) *Node {
-	spelled := *n
+	normalized := *n
 	if none, ok := f.Tag.Lookup("none"); ok && MeansNone(n.Text) {
-		spelled.Text = none
+		normalized.Text = none
 	}
 	for word := range strings.SplitSeq(f.Tag.Get("enum"), ",") {
 		if strings.EqualFold(word, n.Text) {
-			spelled.Text = word
+			normalized.Text = word
 		}
 	}
-	return &spelled
+	return &normalized
 }
 
 // MeansNone reports whether a word stands for "no limit".
@@ -188,8 +188,8 @@ func MeansNone(word string) bool {
 // hint suggests a fix for an unknown key of the struct at parent.
 func (d decoder) hint(name, parent string, fields map[string]reflect.StructField) string {
 	keys := slices.Sorted(maps.Keys(fields))
-	if places := pathsWithKey(d.root, name, ""); len(places) > 0 {
-		return fmt.Sprintf("%s belongs under %s: check the indentation", name, strings.Join(places, " or "))
+	if paths := pathsWithKey(d.root, name, ""); len(paths) > 0 {
+		return fmt.Sprintf("%s belongs under %s: check the indentation", name, strings.Join(paths, " or "))
 	}
 	if closest := Closest(name, keys); closest != "" {
 		return fmt.Sprintf("did you mean %s?", closest)
@@ -197,8 +197,8 @@ func (d decoder) hint(name, parent string, fields map[string]reflect.StructField
 	return fmt.Sprintf("%s takes %s", cmp.Or(parent, "the file"), strings.Join(keys, ", "))
 }
 
-// pathsWithKey returns the paths of the structs in t that have a key, sections before list items.
-func pathsWithKey(t reflect.Type, key, path string) (places []string) {
+// pathsWithKey returns the paths of the structs nested in t that have the given key. Paths through lists come last.
+func pathsWithKey(t reflect.Type, key, path string) (paths []string) {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
@@ -207,7 +207,7 @@ func pathsWithKey(t reflect.Type, key, path string) (places []string) {
 	}
 	fields := fieldsOf(t)
 	if _, ok := fields[key]; ok {
-		places = append(places, cmp.Or(path, "the top level"))
+		paths = append(paths, cmp.Or(path, "the top level"))
 	}
 	var inLists []string
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
@@ -215,15 +215,15 @@ func pathsWithKey(t reflect.Type, key, path string) (places []string) {
 		if fields[name].Type.Kind() == reflect.Slice {
 			inLists = append(inLists, below...)
 		} else {
-			places = append(places, below...)
+			paths = append(paths, below...)
 		}
 	}
-	return append(places, inLists...)
+	return append(paths, inLists...)
 }
 
 func (d decoder) decodeMap(n *Node, key string, to reflect.Value) error {
 	if n.Kind != Mapping {
-		return n.expected(key, "keys with values, such as {name: value}")
+		return n.typeError(key, "keys with values, such as {name: value}")
 	}
 	to.Set(reflect.MakeMap(to.Type()))
 	for _, e := range n.Entries {
@@ -247,7 +247,7 @@ func (d decoder) decodeList(n *Node, key string, to reflect.Value) error {
 		case name == "env" && n.Kind == Mapping:
 			for _, e := range n.Entries {
 				if e.Value.Kind != Scalar {
-					return e.Value.expected(key+"."+e.Key.Text, "one value")
+					return e.Value.typeError(key+"."+e.Key.Text, "one value")
 				}
 				*words = append(*words, e.Key.Text+"="+e.Value.Text)
 			}
@@ -255,7 +255,7 @@ func (d decoder) decodeList(n *Node, key string, to reflect.Value) error {
 		}
 	}
 	if n.Kind != List {
-		return n.expected(key, "a list, such as [a, b] or lines that begin with -")
+		return n.typeError(key, "a list, such as [a, b] or lines that begin with -")
 	}
 	to.Set(reflect.MakeSlice(to.Type(), len(n.Items), len(n.Items)))
 	for i, item := range n.Items {
@@ -302,13 +302,13 @@ func setInteger(to reflect.Value, text string) error {
 	if thousandsOrDecimals().MatchString(text) {
 		return fmt.Errorf("%s is ambiguous: write a whole number without a point or comma", quote(text))
 	}
-	base := 10 // also with leading zeros
+	base := 10 // a leading zero does not mean octal
 	if withBase().MatchString(text) {
 		base = 0
 	}
 	digits := strings.ReplaceAll(strings.TrimSpace(text), "_", "")
 	n, err := strconv.ParseInt(digits, base, 64)
-	if f, notNumber := strconv.ParseFloat(digits, 64); err != nil && notNumber == nil && f == math.Trunc(f) && math.Abs(f) <= 1<<53 {
+	if f, floatErr := strconv.ParseFloat(digits, 64); err != nil && floatErr == nil && f == math.Trunc(f) && math.Abs(f) <= 1<<53 {
 		n, err = int64(f), nil
 	}
 	switch {

@@ -17,14 +17,14 @@ var (
 	trailingComment = lazyregexp.New(`[ \t]#([ \t].*)?$`)
 )
 
-// Env reads an environment file and returns KEY=VALUE entries. It takes "export", quotes around
-// a value, and comments. It expands no variables. Messages never show a value.
+// Env parses an environment file and returns KEY=VALUE entries. It accepts an "export" prefix, quoted values and
+// comments, and does not expand variables. Errors and warnings never include a value, which may be secret.
 func Env(path string, b []byte) (env []string, warnings []error, err error) {
 	rest, err := documentText(path, b)
 	if err != nil {
 		return nil, nil, err
 	}
-	for number := 1; rest != ""; number++ {
+	for lineNumber := 1; rest != ""; lineNumber++ {
 		line, next, _ := strings.Cut(rest, "\n")
 		if trimmed := strings.TrimSpace(line); trimmed == "" || trimmed[0] == '#' {
 			rest = next
@@ -36,21 +36,21 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 			name = words[1]
 		}
 		if !found || name == "" || strings.ContainsFunc(name, unicode.IsSpace) {
-			return nil, nil, errorAt(path, number, "expected KEY=VALUE, with no space in KEY")
+			return nil, nil, errorAt(path, lineNumber, "expected KEY=VALUE, with no space in KEY")
 		}
-		start := number
+		startLine := lineNumber
 		fromValue := strings.TrimLeft(rest[len(before)+1:], " \t")
 		if m := matchQuoted(fromValue); m != nil {
 			value, next = escaped().ReplaceAllString(m[1], "$1")+m[2], fromValue[len(m[0]):]
-			number += strings.Count(value, "\n")
+			lineNumber += strings.Count(value, "\n")
 		} else {
 			value = strings.Trim(trailingComment().ReplaceAllString(value, ""), " \t")
 			if suspect := suspiciousContent(value); suspect != "" {
-				warnings = append(warnings, errorAt(path, number, "the value of %s has %s, which is kept: remove it, or put the value in quotes", name, suspect))
+				warnings = append(warnings, errorAt(path, lineNumber, "the value of %s has %s, which is kept: remove it, or put the value in quotes", name, suspect))
 			}
 		}
 		if !utf8.ValidString(name + "=" + value) {
-			return nil, nil, errorAt(path, start, notUTF8)
+			return nil, nil, errorAt(path, startLine, notUTF8)
 		}
 		env = append(env, name+"="+value)
 		rest = next

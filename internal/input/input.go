@@ -2,8 +2,8 @@
 // secrets. It is the one place that knows about encodings, line ends, separators, and the
 // spellings of numbers and times.
 //
-// An ordinary file gives the same result as a clean one. An ambiguous or oversized file gives an
-// Error that names the line and the cause. docs/inputs.md lists what is accepted, and the limits.
+// Common variations, such as a byte-order mark or CRLF line ends, do not affect the result. An ambiguous or oversized
+// file gives an Error that names the line and the cause. docs/inputs.md lists what is accepted, and the limits.
 //
 // Tables are streamed, so memory does not grow with their rows. Other files are read whole, up
 // to a limit. Nothing here grows with the cluster.
@@ -19,12 +19,12 @@ const (
 	MaxFileBytes = 4 << 20 // of a YAML or environment file
 	MaxRowBytes  = 1 << 20 // of one row of a table
 
-	maxYAMLDepth  = 64      // nested lists and mappings
-	maxYAMLValues = 100_000 // with aliases expanded
-	maxYAMLKeys   = 5_000   // of one mapping
-	maxYAMLPath   = 1024    // bytes of a key's full path
-	maxYAMLBlanks = 1_000   // empty values
-	maxYAMLMarks  = 200_000 // line ends and punctuation
+	maxYAMLDepth       = 64      // nested lists and mappings
+	maxYAMLValues      = 100_000 // with aliases expanded
+	maxYAMLKeys        = 5_000   // of one mapping
+	maxYAMLPath        = 1024    // bytes of a key's full path
+	maxYAMLEmptyValues = 1_000   // empty values
+	maxYAMLDelimiters  = 200_000 // line ends and punctuation
 )
 
 // Error is a fault in a file, with its position.

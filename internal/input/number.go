@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Patterns of an unsigned number by its decimal mark. Thousands are separated by the other mark, a
-// space or an apostrophe.
+// Patterns of an unsigned number with a decimal point (1,234.5) and with a decimal comma (1.234,5). Thousands may also
+// be separated by a space or an apostrophe.
 var (
 	pointNumber = lazyregexp.New(`^(\d*|[1-9]\d{0,2}([, '’\x{a0}\x{202f}\x{2009}]\d{3})+)(\.\d*)?([eE][+-]?\d+)?$`)
 	commaNumber = lazyregexp.New(`^(\d*|[1-9]\d{0,2}([. '’\x{a0}\x{202f}\x{2009}]\d{3})+)(,\d+)?([eE][+-]?\d+)?$`)
@@ -21,8 +21,8 @@ var (
 // decimalMarks is the set of decimal marks that a file is known to use.
 type decimalMarks struct{ point, comma bool }
 
-// marksOf returns the decimal marks that s can be read with.
-func marksOf(s string) decimalMarks {
+// possibleDecimalMarks returns the decimal marks that s can be read with.
+func possibleDecimalMarks(s string) decimalMarks {
 	s = strings.TrimLeft(s, "+-")
 	return decimalMarks{point: pointNumber().MatchString(s), comma: commaNumber().MatchString(s)}
 }
@@ -33,22 +33,22 @@ func ParseNumber(s string) (float64, error) { return parseNumber(s, decimalMarks
 
 // parseNumber parses a number in a file that uses the given marks. If they leave 1.234 ambiguous, assumePoint
 // reads it as a decimal.
-func parseNumber(text string, file decimalMarks, assumePoint bool) (float64, error) {
+func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64, error) {
 	s := strings.TrimSpace(text)
-	pointWins := file.point || assumePoint && !file.comma
-	if f, err := strconv.ParseFloat(s, 64); err == nil && !math.IsNaN(f) && !math.IsInf(f, 0) && (pointWins || !strings.Contains(s, ".")) {
+	pointIsDecimal := fileMarks.point || assumePoint && !fileMarks.comma
+	if f, err := strconv.ParseFloat(s, 64); err == nil && !math.IsNaN(f) && !math.IsInf(f, 0) && (pointIsDecimal || !strings.Contains(s, ".")) {
 		return f, nil
 	}
 	s = width.Fold.String(s)
-	possible := marksOf(s)
+	possible := possibleDecimalMarks(s)
 	if possible.point && possible.comma && strings.ContainsAny(s, ".,") {
 		switch {
-		case strings.Contains(s, ".") && pointWins:
+		case strings.Contains(s, ".") && pointIsDecimal:
 			possible.comma = false
-		case file.point == file.comma:
+		case fileMarks.point == fileMarks.comma:
 			return 0, &ambiguousError{fmt.Sprintf("%s is ambiguous: its mark may separate decimals or thousands; write it without thousands separators, or with more or fewer than three decimals", quote(text))}
 		default:
-			possible = file
+			possible = fileMarks
 		}
 	}
 	mark := ','
@@ -84,7 +84,7 @@ func splitUnit(s string) (number, unit string) {
 	return strings.TrimSpace(s[:end]), strings.ToLower(s[end:])
 }
 
-// Units maps the units that a column may have, in lower case, to their size in the column's own unit.
+// Units returns the factor that converts a lower-case unit to a column's base unit, and whether the unit is known.
 type Units func(unit string) (size float64, known bool)
 
 // Percent is the Units of a column in per cent.
@@ -93,7 +93,7 @@ func Percent(unit string) (float64, bool) { return 1, unit == "%" || unit == "pe
 // Fraction is the Units of a column from 0 to 1.
 func Fraction(unit string) (float64, bool) { return 0.01, unit == "%" || unit == "percent" }
 
-// MiB is the Units of a column of GPU memory. MB counts as MiB, as NVIDIA's tools mean it.
+// MiB is the Units of a column of GPU memory. It treats MB as MiB, as NVIDIA's tools do.
 func MiB(unit string) (float64, bool) {
 	switch unit {
 	case "b", "bytes":
@@ -125,7 +125,7 @@ func Seconds(unit string) (float64, bool) {
 	return 0, false
 }
 
-// isUnit reports whether any Units knows a unit.
+// isUnit reports whether unit is a known unit of percentage, memory or time.
 func isUnit(unit string) bool {
 	for _, units := range []Units{Percent, MiB, Seconds} {
 		if _, known := units(unit); known {

@@ -7,10 +7,10 @@ import (
 	"unicode/utf8"
 )
 
-// Secret returns the value that a file of a password, token or key holds: without a byte-order
-// mark and without line breaks at either end. Errors never show the value.
+// Secret returns the password, token or key in a file's content b. It strips a byte-order mark and leading and trailing
+// line breaks. Errors never include the value.
 func Secret(path string, b []byte) (string, error) {
-	b, err := io.ReadAll(decode(bytes.NewReader(b)))
+	b, err := io.ReadAll(decodeToUTF8(bytes.NewReader(b)))
 	if err != nil || !utf8.Valid(b) {
 		return "", errorAt(path, 0, notUTF8)
 	}

@@ -19,9 +19,9 @@ type TableOptions struct {
 	Known []string
 	// Columns names the columns of a file that has no header.
 	Columns []string
-	// Log tolerates a logger that was killed mid-line. A truncated line at the end, or before a repeated header,
+	// AllowTruncated tolerates a logger that was killed mid-line. A truncated line at the end, or before a repeated header,
 	// is skipped with a note.
-	Log bool
+	AllowTruncated bool
 	// JSON also accepts JSON records, of which only the Known keys are read.
 	JSON bool
 }
@@ -36,7 +36,7 @@ type Table struct {
 	csv     *csv.Reader
 
 	headerText string         // as written, for messages
-	header     []string       // as ColumnName spells it; "" for a column without a name
+	header     []string       // normalised by ColumnName; "" for a column without a name
 	units      []string       // by column, from the header or a row of units
 	columns    map[string]int // by name and alias
 	row        record
@@ -56,7 +56,7 @@ type skippedLines struct{ first, count int }
 func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 	raw := bufio.NewReader(r)
 	r = raw
-	if magic, _ := raw.Peek(2); string(magic) == "\x1f\x8b" { // an error comes again with the next read
+	if magic, _ := raw.Peek(2); string(magic) == "\x1f\x8b" { // the next read reports any error
 		z, err := gzip.NewReader(raw)
 		if err != nil {
 			return nil, errorAt(path, 0, "it cannot be decompressed: %s", err)
@@ -115,8 +115,8 @@ func newCSVReader(r io.Reader, separator rune) *csv.Reader {
 // rowLimiter fails once a row takes more than MaxRowBytes, as after a quote that is never closed.
 type rowLimiter struct {
 	from io.Reader
-	read int  // bytes since the row began, give or take a buffer
-	last byte // of the file so far
+	read int  // bytes read since the row began; approximate, because the CSV reader buffers
+	last byte // the last byte read so far
 }
 
 var errRowTooLong = errors.New("row too long")
@@ -138,19 +138,19 @@ func (t *Table) next() record {
 	t.source.read = 0
 	for {
 		cells, err := t.csv.Read()
-		parse, malformed := errors.AsType[*csv.ParseError](err)
+		parseErr, malformed := errors.AsType[*csv.ParseError](err)
 		switch {
 		case errors.Is(err, io.EOF):
 			return record{err: io.EOF}
 		case errors.Is(err, errRowTooLong):
 			return record{err: errorAt(t.path, t.row.line+1, "a row is longer than the limit of %d bytes: look for a quote that is not closed", MaxRowBytes)}
 		case malformed:
-			return record{err: errorAt(t.path, t.layout.lines+parse.StartLine, "not a row of CSV: %s", parse.Err)}
+			return record{err: errorAt(t.path, t.layout.lines+parseErr.StartLine, "not a row of CSV: %s", parseErr.Err)}
 		case err != nil:
 			return record{err: errorAt(t.path, 0, "it cannot be read: %s", err)}
 		}
 		cells = t.layout.clean(cells)
-		if slices.ContainsFunc(cells, func(c string) bool { return c != "" }) && !isRule(cells) {
+		if slices.ContainsFunc(cells, func(c string) bool { return c != "" }) && !isDecorationRow(cells) {
 			line, _ := t.csv.FieldPos(0)
 			return record{cells: cells, line: t.layout.lines + line}
 		}
@@ -171,7 +171,7 @@ func (t *Table) Each(f func() error) error {
 		switch {
 		case t.endsWithHeader(t.row):
 			t.skip("the header is repeated")
-		case rows == 0 && t.takeUnits(), t.isComment():
+		case rows == 0 && t.parseUnitsRow(), t.isComment():
 		case last && rows > 0 && t.isTotal():
 			t.skip("it is a row of totals")
 		default:
@@ -180,7 +180,7 @@ func (t *Table) Each(f func() error) error {
 				err = f()
 			}
 			interrupted := last && t.source.last != '\n' || t.endsWithHeader(following) && len(t.row.cells) < len(t.header)
-			if err != nil && (!t.options.Log || rows == 0 || !interrupted) {
+			if err != nil && (!t.options.AllowTruncated || rows == 0 || !interrupted) {
 				return err
 			}
 			rows++
@@ -224,8 +224,9 @@ func (t *Table) endsWithHeader(r record) bool {
 	return true
 }
 
-// takeUnits takes the row as the units of the columns, if it has units and no number.
-func (t *Table) takeUnits() bool {
+// parseUnitsRow records the current row as the columns' units if it has units and no numbers, and reports whether it
+// did.
+func (t *Table) parseUnitsRow() bool {
 	units := make([]string, len(t.row.cells))
 	for i, cell := range t.row.cells {
 		units[i] = strings.ToLower(strings.Trim(cell, "[]() "))

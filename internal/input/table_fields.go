@@ -33,8 +33,8 @@ func (t *Table) Require(columns ...string) error {
 	return nil
 }
 
-// Others returns the table's columns except the given ones, which may be aliases.
-func (t *Table) Others(columns ...string) (others []string) {
+// ColumnsExcept returns the table's columns except the given ones, which may be aliases.
+func (t *Table) ColumnsExcept(columns ...string) (others []string) {
 	for i, name := range t.header {
 		if name != "" && !slices.ContainsFunc(columns, func(c string) bool { return t.Has(c) && t.columns[c] == i }) {
 			others = append(others, name)
@@ -58,8 +58,8 @@ func (t *Table) cell(column string) string {
 	return ""
 }
 
-// Text returns a field of the current row, or "" if the table has no such column. Keeping the
-// result does not keep the row in memory.
+// Text returns a field of the current row, or "" if the table has no such column. The result is a copy, so it does not
+// keep the whole row in memory.
 func (t *Table) Text(column string) string { return strings.Clone(t.cell(column)) }
 
 // Missing reports whether a field is empty or a placeholder, such as N/A, NaN, null, nvidia-smi's [Not Supported]
@@ -85,26 +85,26 @@ func (t *Table) Unit(column string) string {
 	return ""
 }
 
-// Number reads a number from 0 to limit. An empty field is absent.
+// Number parses a field as a number from 0 to limit. present is false if the field is empty.
 func (t *Table) Number(column string, limit float64) (f float64, present bool, err error) {
 	return t.Quantity(column, limit, func(string) (float64, bool) { return 0, false })
 }
 
-// Quantity is Number for a field that may have a unit, of its own or in the header.
+// Quantity is like Number, but converts from the unit given in the field or in the column's header.
 func (t *Table) Quantity(column string, limit float64, units Units) (f float64, present bool, err error) {
 	s := t.cell(column)
 	if s == "" {
 		return 0, false, nil
 	}
 	number, ownUnit := splitUnit(s)
-	// Spreadsheets write semicolons where the decimal mark is a comma, so 1.234 proves nothing there.
+	// Spreadsheets use semicolons in locales with a decimal comma, so in such a file 1.234 may mean 1234.
 	f, err = parseNumber(number, t.layout.marks, t.layout.separator != ';')
 	if _, ambiguous := errors.AsType[*ambiguousError](err); ambiguous {
 		return 0, false, t.RowError("%s: %s", column, err)
 	}
-	size, known := units(t.Unit(column))
+	factor, known := units(t.Unit(column))
 	if known {
-		f *= size
+		f *= factor
 	}
 	if err != nil || ownUnit != "" && !known || f < 0 || f > limit {
 		return 0, false, t.RowError("%s: expected a number from 0 to %g, got %s", column, limit, quote(s))

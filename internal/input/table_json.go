@@ -14,7 +14,8 @@ import (
 // jsonStart matches the start of JSON Lines, a JSON array or a paginated API response.
 var jsonStart = lazyregexp.New(`^\s*(\{\s*"data"\s*:\s*\[|\[)?\s*\{\s*"`)
 
-// newJSONTable reads records as a table. Its columns are the known keys of the first record.
+// newJSONTable reads JSON records as a table by converting them to CSV in memory. The columns are the keys of the first
+// record that o.Known lists.
 func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Table, error) {
 	in := json.NewDecoder(r)
 	in.UseNumber()
@@ -31,12 +32,12 @@ func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Tabl
 			return nil, errorAt(path, 0, "record %d: expected a JSON object: %s", n, err)
 		}
 		if n == 1 {
-			for key := range record { // order: columns go by name
+			for key := range record { // order: irrelevant, because columns are looked up by name
 				if slices.Contains(o.Known, ColumnName(key)) {
 					keys = append(keys, key)
 				}
 			}
-			_ = out.Write(append(keys, "record"))
+			_ = out.Write(append(keys, "record")) // The extra, empty column ensures that the header has several fields.
 		}
 		row := make([]string, len(keys)+1)
 		for i, key := range keys {
@@ -47,12 +48,12 @@ func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Tabl
 		_ = out.Write(row)
 	}
 	out.Flush()
-	if _, err := io.Copy(io.Discard, r); err != nil { // More does not report errors.
+	if _, err := io.Copy(io.Discard, r); err != nil { // Decoder.More hides read errors, so check for one here.
 		return nil, errorAt(path, 0, "it cannot be read: %s", err)
 	}
 	t, err := NewTable(path, &text, o)
 	if err == nil {
-		t.layout.lines-- // Errors then give the number of the record.
+		t.layout.lines-- // Discount the generated header, so that line numbers in errors are record numbers.
 	}
 	return t, err
 }

@@ -12,13 +12,13 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// How much of a table's beginning decides its layout.
+// Limits on how much of the start of a file is examined to detect its layout.
 const (
 	sampleBytes   = 64 << 10
 	preambleLines = 50 // above the header
 )
 
-// layout is how a table is written.
+// layout describes the format of a table file: its separator, header position, and number and date conventions.
 type layout struct {
 	separator     rune
 	offset, lines int // bytes and lines above the header
@@ -49,34 +49,35 @@ func detectLayout(path, sample string, o TableOptions) (layout, error) {
 	for cells, err := rows.Read(); err == nil; cells, err = rows.Read() {
 		for i, cell := range l.clean(cells) {
 			if i < len(header) && (o.Known == nil || slices.Contains(o.Known, header[i])) {
-				l.learn(cell)
+				l.inferFormats(cell)
 			}
 		}
 	}
 	return l, nil
 }
 
-func (l *layout) learn(cell string) {
+// inferFormats records the decimal mark or the day and month order of a cell, if the cell is unambiguous.
+func (l *layout) inferFormats(cell string) {
 	if number, unit := splitUnit(cell); strings.ContainsAny(number, ".,") && (unit == "" || isUnit(unit)) {
-		if possible := marksOf(number); possible.point != possible.comma {
+		if possible := possibleDecimalMarks(number); possible.point != possible.comma {
 			l.marks = decimalMarks{l.marks.point || possible.point, l.marks.comma || possible.comma}
 		}
 	}
-	if possible := ordersOf(cell); possible.dayFirst != possible.monthFirst {
+	if possible := possibleDateOrders(cell); possible.dayFirst != possible.monthFirst {
 		l.orders = dateOrders{l.orders.dayFirst || possible.dayFirst, l.orders.monthFirst || possible.monthFirst}
 	}
 }
 
-// findHeader returns the line and separator that give the most known column names. With fewer than
-// two of those, it is the first line with several fields, or else the first that is not blank.
+// findHeader returns the line and separator that give the most known column names. If no line has at least two known
+// names, it picks the first line with several fields, or else the first line that is not blank.
 func findHeader(sample string, known []string) (best layout, header []string) {
-	bestScore, offset, number := 0, 0, 0
+	bestScore, offset, lineNumber := 0, 0, 0
 	for line := range strings.Lines(sample) {
 		for _, separator := range ",;\t| " {
 			if separator != ',' && !strings.ContainsRune(line, separator) || strings.TrimSpace(line) == "" {
 				continue
 			}
-			l := layout{separator: separator, offset: offset, lines: number}
+			l := layout{separator: separator, offset: offset, lines: lineNumber}
 			cells, err := newCSVReader(strings.NewReader(line), separator).Read()
 			if err != nil {
 				continue
@@ -92,14 +93,15 @@ func findHeader(sample string, known []string) (best layout, header []string) {
 			}
 		}
 		offset += len(line)
-		number++
-		if number > preambleLines && header != nil {
+		lineNumber++
+		if lineNumber > preambleLines && header != nil {
 			break
 		}
 	}
 	return best, header
 }
 
+// headerScore rates how likely a line with these cell names is to be the header. Higher is more likely.
 func headerScore(names, known []string, separator rune) int {
 	named, matches := 0, map[string]bool{}
 	for _, name := range names {
@@ -121,12 +123,12 @@ func headerScore(names, known []string, separator rune) int {
 	return min(named, 1)
 }
 
-// clean returns the cells of a row trimmed and in composed UTF-8. Bytes that are not UTF-8 are taken
-// for Windows-1252, as spreadsheets write it.
+// clean trims the cells of a row and normalises them to Unicode NFC. Invalid UTF-8 is decoded as Windows-1252, which
+// spreadsheets often write.
 func (l *layout) clean(cells []string) []string {
 	for i, cell := range cells {
 		if !utf8.ValidString(cell) {
-			cell, _ = charmap.Windows1252.NewDecoder().String(cell) // every byte has a meaning there
+			cell, _ = charmap.Windows1252.NewDecoder().String(cell) // cannot fail: every byte decodes
 		}
 		cells[i] = strings.TrimFunc(norm.NFC.String(cell), func(c rune) bool { return unicode.IsSpace(c) || c == 0 || c == '\uFEFF' })
 	}
@@ -139,8 +141,8 @@ func (l *layout) clean(cells []string) []string {
 	return cells
 }
 
-// isRule reports whether a row is only decoration: a Markdown fence or a line of dashes.
-func isRule(cells []string) bool {
+// isDecorationRow reports whether a row is only decoration: a Markdown fence or a line of dashes.
+func isDecorationRow(cells []string) bool {
 	return len(cells) == 1 && strings.HasPrefix(cells[0], "```") ||
 		!slices.ContainsFunc(cells, func(c string) bool { return c != "" && (len(c) < 3 || strings.Trim(c, "-=:+") != "") })
 }

@@ -24,7 +24,7 @@ type sample struct {
 }
 
 func readSamples(r io.Reader, log bool) (samples []sample, notes []string, err error) {
-	t, err := NewTable("f.csv", r, TableOptions{Known: []string{"time", "name", "memory_used"}, Log: log})
+	t, err := NewTable("f.csv", r, TableOptions{Known: []string{"time", "name", "memory_used"}, AllowTruncated: log})
 	if err != nil {
 		return nil, nil, err
 	}

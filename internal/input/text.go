@@ -17,12 +17,12 @@ import (
 
 const byteOrderMark = "\uFEFF"
 
-// decode returns r as UTF-8 without a byte-order mark. It recognises UTF-32 by its mark, and UTF-16
-// by its mark or by two leading ASCII characters. Other bytes pass through, valid or not.
-func decode(r io.Reader) io.Reader {
+// decodeToUTF8 returns r as UTF-8 without a byte-order mark (BOM). It recognises UTF-32 by its BOM, and UTF-16 by its
+// BOM or by two leading ASCII characters. Other bytes pass through, valid or not.
+func decodeToUTF8(r io.Reader) io.Reader {
 	b := bufio.NewReader(r)
 	head, err := b.Peek(4)
-	if err != nil { // Peek has consumed the error
+	if err != nil { // Peek has consumed the error, so replay it after the bytes
 		r = io.MultiReader(bytes.NewReader(head), failingReader{err})
 	} else {
 		r = b
@@ -49,14 +49,14 @@ type failingReader struct{ err error }
 
 func (f failingReader) Read([]byte) (int, error) { return 0, f.err }
 
-// lineEnds is a transformer that turns CRLF and CR into LF.
-type lineEnds struct{ afterCR bool }
+// newlineNormalizer is a transformer that turns CRLF and CR into LF.
+type newlineNormalizer struct{ afterCR bool }
 
 // Reset implements transform.Transformer.
-func (l *lineEnds) Reset() { l.afterCR = false }
+func (l *newlineNormalizer) Reset() { l.afterCR = false }
 
 // Transform implements transform.Transformer.
-func (l *lineEnds) Transform(dst, src []byte, _ bool) (written, read int, err error) {
+func (l *newlineNormalizer) Transform(dst, src []byte, _ bool) (written, read int, err error) {
 	for ; read < len(src); read++ {
 		if written == len(dst) {
 			return written, read, transform.ErrShortDst
@@ -76,7 +76,9 @@ func (l *lineEnds) Transform(dst, src []byte, _ bool) (written, read int, err er
 }
 
 // newTextReader returns r as UTF-8 with LF line ends.
-func newTextReader(r io.Reader) io.Reader { return transform.NewReader(decode(r), &lineEnds{}) }
+func newTextReader(r io.Reader) io.Reader {
+	return transform.NewReader(decodeToUTF8(r), &newlineNormalizer{})
+}
 
 // ReadAll reads all of r. It refuses input of more than limit bytes and never truncates.
 func ReadAll(path string, r io.Reader, limit int) ([]byte, error) {

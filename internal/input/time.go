@@ -20,8 +20,9 @@ var (
 // dateOrders is the set of day and month orders that a file is known to use in dates that end with the year.
 type dateOrders struct{ dayFirst, monthFirst bool }
 
-// ordersOf returns the orders that s can be read in. Dates with points are day first.
-func ordersOf(s string) dateOrders {
+// possibleDateOrders returns the day and month orders in which s is a valid date. Dot-separated dates are always day
+// first.
+func possibleDateOrders(s string) dateOrders {
 	m := numericDate().FindStringSubmatch(s)
 	if len(m) == 0 || len(m[1]) > 2 {
 		return dateOrders{}
@@ -36,7 +37,7 @@ func ParseTime(s string, loc *time.Location) (time.Time, error) {
 	return parseTime(s, loc, dateOrders{})
 }
 
-func parseTime(text string, loc *time.Location, file dateOrders) (time.Time, error) {
+func parseTime(text string, loc *time.Location, fileOrders dateOrders) (time.Time, error) {
 	s := strings.ToUpper(strings.Join(strings.Fields(text), " "))
 	if at, err := time.Parse(time.RFC3339, s); err == nil {
 		return at, nil
@@ -51,10 +52,10 @@ func parseTime(text string, loc *time.Location, file dateOrders) (time.Time, err
 		at, ok = dateTime(m[1], m[2], m[3], clock, loc)
 	} else if m := numericDate().FindStringSubmatch(s); m != nil {
 		year, month, day := m[1], m[3], m[4]
-		if possible := ordersOf(s); len(year) <= 2 {
+		if possible := possibleDateOrders(s); len(year) <= 2 {
 			if possible.dayFirst && possible.monthFirst && atoi(m[1]) != atoi(m[3]) {
-				possible = file
-				if file.dayFirst == file.monthFirst {
+				possible = fileOrders
+				if fileOrders.dayFirst == fileOrders.monthFirst {
 					return at, &ambiguousError{fmt.Sprintf("%s is ambiguous: the day or the month may come first; write dates as 2026-11-30", quote(text))}
 				}
 			}
@@ -81,6 +82,8 @@ func atoi(digits string) int {
 	return n
 }
 
+// dateTime builds a time from a date and an optional time of day. The groups of timeOfDay are: 1-3 hour, minute and
+// second, 4 fraction, 5 AM or PM, 6 UTC marker, 7-9 the sign, hours and minutes of the zone offset.
 func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bool) {
 	if clock == "" {
 		clock = "0:00"

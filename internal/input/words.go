@@ -10,7 +10,7 @@ import (
 // several commands.
 func splitCommand(line string) (words []string, ok bool) {
 	var word strings.Builder
-	var open rune // the quote that is open
+	var openQuote rune // the quote that is open
 	inWord, afterBackslash := false, false
 	for _, c := range strings.TrimSpace(line) {
 		switch {
@@ -19,23 +19,23 @@ func splitCommand(line string) (words []string, ok bool) {
 			if c == '\n' {
 				continue
 			}
-			if open == '"' && !strings.ContainsRune("\"\\$`", c) {
+			if openQuote == '"' && !strings.ContainsRune("\"\\$`", c) {
 				word.WriteByte('\\')
 			}
 			word.WriteRune(c)
-		case c == open:
-			open = 0
-		case open == '\'':
+		case c == openQuote:
+			openQuote = 0
+		case openQuote == '\'':
 			word.WriteRune(c)
 		case c == '\\':
 			afterBackslash = true
 			continue
 		case c == '$', c == '`':
 			return nil, false
-		case open == '"':
+		case openQuote == '"':
 			word.WriteRune(c)
 		case c == '"', c == '\'':
-			open = c
+			openQuote = c
 		case strings.ContainsRune("|&;<>()*?[{\n", c), !inWord && (c == '~' || c == '#'), c == '=' && len(words) == 0:
 			return nil, false
 		case unicode.IsSpace(c):
@@ -53,5 +53,5 @@ func splitCommand(line string) (words []string, ok bool) {
 	if inWord {
 		words = append(words, word.String())
 	}
-	return words, open == 0 && !afterBackslash
+	return words, openQuote == 0 && !afterBackslash
 }

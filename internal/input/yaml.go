@@ -34,11 +34,11 @@ type Node struct {
 	Items   []*Node // of a list
 	Entries []Entry // of a mapping, in order
 
-	plain        bool   // the scalar is a number or a boolean to YAML
+	numberOrBool bool   // YAML types the scalar as a number or a boolean
 	path         string // of the file
 	line, column int
-	values       int // in and below it, with aliases expanded
-	bytes        int // of their text
+	values       int // number of nodes in this subtree, with aliases expanded
+	bytes        int // total length of the text in this subtree
 	depth        int
 }
 
@@ -50,8 +50,8 @@ func (n *Node) Errorf(format string, args ...any) error {
 	return &Error{Path: n.path, Line: n.line, Column: n.column, Msg: fmt.Sprintf(format, args...)}
 }
 
-// spaceAfterKey matches a no-break space after the first key of a line, as web pages have it.
-var spaceAfterKey = lazyregexp.New(`(?m)^[ \x{a0}]*(- )?[\w-]+:\x{a0}|^ *\x{a0}`)
+// strayNoBreakSpace matches a no-break space after a key or in the indentation, as in text copied from a web page.
+var strayNoBreakSpace = lazyregexp.New(`(?m)^[ \x{a0}]*(- )?[\w-]+:\x{a0}|^ *\x{a0}`)
 
 // ParseYAML parses one YAML or JSON document. An empty file gives a null scalar.
 func ParseYAML(path string, b []byte) (root *Node, err error) {
@@ -66,7 +66,7 @@ func ParseYAML(path string, b []byte) (root *Node, err error) {
 	}()
 	root, err = parseText(path, text)
 	if err != nil || root.Kind == Scalar && !root.Null {
-		if at := spaceAfterKey().FindStringIndex(text); at != nil {
+		if at := strayNoBreakSpace().FindStringIndex(text); at != nil {
 			return nil, errorAt(path, 1+strings.Count(text[:at[0]], "\n"), "this line has a no-break space (U+00A0), as text copied from a web page does: replace it with a space")
 		}
 	}
@@ -167,7 +167,7 @@ func (r *resolver) resolve(from ast.Node) (*Node, error) {
 		value, err := r.resolve(from.Value)
 		if err == nil && at.Value == "!!str" {
 			value.Null = false
-			value.plain = false
+			value.numberOrBool = false
 		}
 		return value, err
 	case *ast.MappingKeyNode:
@@ -187,7 +187,7 @@ func (r *resolver) resolve(from ast.Node) (*Node, error) {
 		}
 	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode:
 		n.Text = at.Value
-		n.plain = true
+		n.numberOrBool = true
 	default:
 		n.Text = at.Value
 	}

@@ -13,17 +13,17 @@ import (
 
 const tooDeep = "lists and mappings are nested deeper than the limit of %d levels"
 
-// tokenize scans up to the first invalid token, which the parser reports. The scanner needs some
-// hundred bytes for a token, so the characters that can begin or end one are counted first.
+// tokenize scans up to the first invalid token, which the parser reports. The scanner allocates hundreds of bytes per
+// token, so to bound its memory tokenize first counts the characters that can delimit a token.
 func tokenize(path, text string) (tokens token.Tokens, err error) {
-	marks := 0
+	delimiters := 0
 	for i := range len(text) {
 		if strings.IndexByte("[]{},:-?&*!|>\"'#%\n", text[i]) >= 0 {
-			marks++
+			delimiters++
 		}
 	}
-	if marks > maxYAMLMarks {
-		return nil, errorAt(path, 0, "it has %d lines and punctuation marks, over the limit of %d: put long data into a file of its own", marks, maxYAMLMarks)
+	if delimiters > maxYAMLDelimiters {
+		return nil, errorAt(path, 0, "it has %d lines and punctuation marks, over the limit of %d: put long data into a file of its own", delimiters, maxYAMLDelimiters)
 	}
 	var s scanner.Scanner
 	s.Init(text)
@@ -39,8 +39,8 @@ func tokenize(path, text string) (tokens token.Tokens, err error) {
 	}
 }
 
-// checkTokenLimits bounds the parser before it runs. Its cost is quadratic in the nesting depth, in
-// the keys of one mapping and in the number of empty values, and it copies the path of every value.
+// checkTokenLimits rejects a document that would be too expensive to parse. The parser's cost is quadratic in the
+// nesting depth, in the keys of one mapping and in the number of empty values, and it copies the path of every value.
 func checkTokenLimits(path string, tokens token.Tokens) error {
 	o := outline{open: []collection{{}}}
 	for i, t := range tokens {
@@ -52,27 +52,27 @@ func checkTokenLimits(path string, tokens token.Tokens) error {
 	return nil
 }
 
-// outline follows the structure of a document through its tokens, closely enough to measure it.
+// outline tracks the approximate structure of a document from its tokens, in order to check the size limits.
 type outline struct {
-	open           []collection // outermost first; the first stands for the document
-	properties     int          // anchors and tags in a row
-	values, blanks int
+	open                []collection // outermost first; the first stands for the document
+	properties          int          // consecutive anchors and tags
+	values, emptyValues int
 }
 
 // collection is an open list or mapping.
 type collection struct {
-	bracket   token.Type // that opened it in flow style; 0 in block style
+	bracket   token.Type // the opening bracket in flow style; 0 in block style
 	column    int        // of its entries in block style
 	keys      int
-	hasKey    bool // the current entry has had its colon
-	pathBytes int  // of the keys down to its current entry
+	hasKey    bool // the current entry's colon has been seen
+	pathBytes int  // total length of the keys from the root to the current entry
 }
 
 func (o *outline) innermost() *collection { return &o.open[len(o.open)-1] }
 
 func (o *outline) add(t *token.Token, before token.Tokens) {
-	if o.endsBlank(t, before) {
-		o.blanks++
+	if o.followsEmptyValue(t, before) {
+		o.emptyValues++
 	}
 	switch t.Type {
 	case token.SequenceStartType, token.MappingStartType:
@@ -128,8 +128,8 @@ func (o *outline) enterBlock(column int) {
 	}
 }
 
-// endsBlank reports whether a value is missing before a token, as in "key:" or "{a, b}".
-func (o *outline) endsBlank(t *token.Token, before token.Tokens) bool {
+// followsEmptyValue reports whether a value is missing before a token, as in "key:" or "{a, b}".
+func (o *outline) followsEmptyValue(t *token.Token, before token.Tokens) bool {
 	if len(before) == 0 {
 		return false
 	}
@@ -161,8 +161,8 @@ func (o *outline) check() error {
 		return fmt.Errorf("this key and those above it are longer than the limit of %d bytes", maxYAMLPath)
 	case o.values > maxYAMLValues:
 		return fmt.Errorf("there are more values than the limit of %d", maxYAMLValues)
-	case o.blanks > maxYAMLBlanks:
-		return fmt.Errorf("there are more empty values than the limit of %d: leave their keys out", maxYAMLBlanks)
+	case o.emptyValues > maxYAMLEmptyValues:
+		return fmt.Errorf("there are more empty values than the limit of %d: leave their keys out", maxYAMLEmptyValues)
 	}
 	return nil
 }

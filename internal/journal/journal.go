@@ -91,7 +91,7 @@ type Status struct {
 	Self   bool   // this server is the leader
 	Last   uint64 // sequence number of the last record
 
-	Elsewhere bool // the journal's tasks run at another site, so this server must not become leader
+	SiteMismatch bool // the journal's tasks run on another host or cluster, so this server must not become leader
 }
 
 // Code classifies a journal error.
@@ -109,7 +109,7 @@ const (
 	ErrFailed   Code = "journal_failed"   // any other failure of the store
 	ErrDeposed  Code = "journal_deposed"  // this server is not the leader
 	ErrBehind   Code = "journal_behind"   // the store has lost records that were acknowledged
-	ErrSite     Code = "journal_site"     // the journal's tasks run at another site
+	ErrSite     Code = "journal_site"     // the journal's tasks run on another host or cluster (site) than this server manages
 )
 
 // Error is the error type of all journals. A write that failed while committing, or with ErrDeposed, may still

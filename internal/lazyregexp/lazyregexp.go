@@ -1,5 +1,6 @@
-// Package lazyregexp compiles package-level regular expressions on first use. Every command and two processes for
-// each task run all initialisers of the binary, and most of them need none of its expressions.
+// Package lazyregexp compiles package-level regular expressions on first use, to keep start-up fast. The binary is
+// started for every CLI command and twice for each task. Each start runs all package initialisers, and most starts use
+// none of the expressions.
 package lazyregexp
 
 import (
@@ -7,7 +8,7 @@ import (
 	"sync"
 )
 
-// New returns a function that compiles a pattern when it is first called, and panics if that is invalid.
+// New returns a function that compiles pattern on its first call. That function panics if the pattern is invalid.
 func New(pattern string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }

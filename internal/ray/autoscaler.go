@@ -120,8 +120,8 @@ func (n node) task() uint64 {
 	return id
 }
 
-// syncWorkers updates f.workers from Ray's nodes and the server's tasks, and returns the active workers. It backs
-// off if a worker failed without ever joining.
+// syncWorkers updates a.workers from Ray's nodes and the server's tasks, and returns the active workers. It backs off
+// if a worker failed without ever joining.
 func (a *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
 	joined := map[uint64]int{}
 	for _, n := range s.nodes {
@@ -168,11 +168,11 @@ const (
 )
 
 // backOff suspends submissions, because the next worker would probably fail in the same way.
-func (a *autoscaler) backOff(why string) {
+func (a *autoscaler) backOff(reason string) {
 	pause := min(maxBackoff, minBackoff<<min(a.startFailures, 10))
 	a.startFailures++
 	a.retryAt = time.Now().Add(pause)
-	a.logOnce("%s; retrying in %s", why, pause)
+	a.logOnce("%s; retrying in %s", reason, pause)
 }
 
 // logOnce prints a message for the user unless the same text was printed before.

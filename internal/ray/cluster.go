@@ -147,8 +147,8 @@ func (c Cluster) runScript(signals <-chan os.Signal, h head) (int, error) {
 	for {
 		select {
 		case <-ended: //nolint:errcheck // ProcessState has the details
-			if by, ok := script.ProcessState.Sys().(syscall.WaitStatus); ok && by.Signaled() {
-				return 128 + int(by.Signal()), nil
+			if status, ok := script.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+				return 128 + int(status.Signal()), nil
 			}
 			return script.ProcessState.ExitCode(), nil
 		case sig := <-signals:

@@ -41,8 +41,8 @@ func (g *gcs) call(ctx context.Context, method string, in []byte) (message, erro
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(in))) // gRPC framing: compression flag, length
-	to := "http://" + g.address + "/ray.rpc." + method
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, bytes.NewReader(append(frame, in...)))
+	target := "http://" + g.address + "/ray.rpc." + method
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, bytes.NewReader(append(frame, in...)))
 	if err != nil {
 		return nil, err
 	}
@@ -81,9 +81,9 @@ func grpcError(resp *http.Response, method string) error {
 	if metadata.Get("Grpc-Status") == "" {
 		metadata = resp.Header
 	}
-	why, err := url.PathUnescape(metadata.Get("Grpc-Message"))
+	detail, err := url.PathUnescape(metadata.Get("Grpc-Message"))
 	if err != nil {
-		why = metadata.Get("Grpc-Message")
+		detail = metadata.Get("Grpc-Message")
 	}
 	switch status := metadata.Get("Grpc-Status"); status {
 	case "0":
@@ -91,7 +91,7 @@ func grpcError(resp *http.Response, method string) error {
 	case unauthenticated:
 		return errors.New("the Ray cluster requires authentication: set $RAY_AUTH_TOKEN")
 	default:
-		return fmt.Errorf("the Ray head rejected %s: gRPC status %q, HTTP %s: %s", method, status, resp.Status, why)
+		return fmt.Errorf("the Ray head rejected %s: gRPC status %q, HTTP %s: %s", method, status, resp.Status, detail)
 	}
 }
 
@@ -125,16 +125,16 @@ func (g *gcs) markPreempted(ctx context.Context, node string) error {
 
 // drain requests that Ray move a node's work elsewhere by a deadline; the zero time means no deadline. If Ray
 // rejects the request, drain returns its reason.
-func (g *gcs) drain(ctx context.Context, node string, r drainReason, why string, by time.Time) (refused string, err error) {
+func (g *gcs) drain(ctx context.Context, node string, r drainReason, detail string, deadline time.Time) (rejection string, err error) {
 	id, err := hex.DecodeString(node)
 	if err != nil {
 		return "", err
 	}
 	m := appendBytes(nil, 1, id)
 	m = appendNumber(m, 2, uint64(r))
-	m = appendBytes(m, 3, []byte(why))
-	if !by.IsZero() {
-		m = appendNumber(m, 4, uint64(by.UnixMilli()))
+	m = appendBytes(m, 3, []byte(detail))
+	if !deadline.IsZero() {
+		m = appendNumber(m, 4, uint64(deadline.UnixMilli()))
 	}
 	out, err := g.call(ctx, autoscalerService+"DrainNode", m)
 	if err != nil {
@@ -147,7 +147,7 @@ func (g *gcs) drain(ctx context.Context, node string, r drainReason, why string,
 }
 
 // pendingWorker describes a queued worker for `ray status`.
-type pendingWorker struct{ request, task, why string }
+type pendingWorker struct{ request, task, reason string }
 
 // report sends the autoscaling state that `ray status` and the dashboard show, in place of Ray's own monitor.
 func (g *gcs) report(ctx context.Context, now time.Time, pending []pendingWorker, infeasible [][]byte) error {
@@ -157,7 +157,7 @@ func (g *gcs) report(ctx context.Context, now time.Time, pending []pendingWorker
 	}
 	for _, w := range pending {
 		var m []byte
-		for i, text := range []string{w.request, w.request, w.task, "", w.why} {
+		for i, text := range []string{w.request, w.request, w.task, "", w.reason} {
 			m = appendBytes(m, protowire.Number(i+1), []byte(text))
 		}
 		state = appendBytes(state, 7, m)

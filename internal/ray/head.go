@@ -33,7 +33,7 @@ const (
 func Environment(id string) string {
 	path := filepath.Join(tempRoot(), id, environFile)
 	info, err := os.Lstat(tempRoot())
-	if err != nil || owner(info) != os.Getuid() || filepath.Dir(filepath.Dir(path)) != tempRoot() {
+	if err != nil || ownerUID(info) != os.Getuid() || filepath.Dir(filepath.Dir(path)) != tempRoot() {
 		return ""
 	}
 	if _, err := os.Stat(path); err != nil {
@@ -125,10 +125,10 @@ func (h head) ended() <-chan error {
 }
 
 // failure returns the error for a failed head, with the tail of its output.
-func (h head) failure(why error) error {
+func (h head) failure(cause error) error {
 	b, _ := os.ReadFile(filepath.Join(h.dir.path, logFile))
-	why = cmp.Or(why, errors.New("it ended"))
-	return fmt.Errorf("the Ray head failed: %w\n%s", why, strings.TrimSpace(string(b[max(0, len(b)-2000):])))
+	cause = cmp.Or(cause, errors.New("it ended"))
+	return fmt.Errorf("the Ray head failed: %w\n%s", cause, strings.TrimSpace(string(b[max(0, len(b)-2000):])))
 }
 
 // kill kills a head that this process started and removes its files.

@@ -81,9 +81,9 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 	// request_resources and minGPUs set a floor on total capacity, whether or not it is in use.
 	byTotal := l.pack(s, ws, func(n node) resources { return n.total })
 	byTotal.gpuCount = byFree.gpuCount
-	for _, shapes := range out.launch {
-		for range shapes.members {
-			byTotal.add(shapes)
+	for _, shape := range out.launch {
+		for range shape.members {
+			byTotal.add(shape)
 		}
 	}
 	for _, d := range s.requested {
@@ -102,11 +102,11 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 
 // mergeColocated merges the bundles that must share a node into one request.
 func mergeColocated(gang []demand) (out []demand) {
-	at := map[string]int{}
+	indexOf := map[string]int{}
 	for _, d := range gang {
-		i, is := at[d.affinity]
-		if d.affinity == "" || !is {
-			at[d.affinity] = len(out)
+		i, seen := indexOf[d.affinity]
+		if d.affinity == "" || !seen {
+			indexOf[d.affinity] = len(out)
 			d.needs = maps.Clone(d.needs)
 			out = append(out, d)
 			continue
@@ -128,10 +128,10 @@ type packing struct {
 
 // cloneBins returns a deep copy of the bins, for rolling back a gang.
 func (p *packing) cloneBins() (out []*bin) {
-	for _, r := range p.bins {
-		c := *r
-		c.free = maps.Clone(r.free)
-		c.antiAffinity = maps.Clone(r.antiAffinity)
+	for _, b := range p.bins {
+		c := *b
+		c.free = maps.Clone(b.free)
+		c.antiAffinity = maps.Clone(b.antiAffinity)
 		out = append(out, &c)
 	}
 	return out
@@ -173,7 +173,7 @@ func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packi
 // add adds a bin for a node that has not joined yet.
 func (p *packing) add(s workerShape) *bin {
 	s.members = 1
-	r := &bin{
+	b := &bin{
 		workerShape:  s,
 		free:         resources{gpus: float64(s.gpus), cpus: float64(s.cpus)},
 		labels:       map[string]string{},
@@ -181,10 +181,10 @@ func (p *packing) add(s workerShape) *bin {
 		pending:      true,
 	}
 	if s.slice != "" {
-		r.labels[SliceLabel] = s.slice
+		b.labels[SliceLabel] = s.slice
 	}
-	p.bins = append(p.bins, r)
-	return r
+	p.bins = append(p.bins, b)
+	return b
 }
 
 // place packs d.count copies of a request, and plans new nodes for any that do not fit. CPU-only requests never
@@ -204,16 +204,16 @@ func (p *packing) place(d demand) (infeasible []demand) {
 			cpus:  max(p.cpus*ceilCount(d.needs[gpus]), ceilCount(d.needs[cpus])),
 		}
 		for _, l := range d.labels {
-			if l.key == SliceLabel && !l.not && len(l.values) > 0 {
+			if l.key == SliceLabel && !l.negated && len(l.values) > 0 {
 				s.slice = l.values[0]
 			}
 		}
 		if s.gpus > 1 { // A worker has either one slice or whole GPUs.
 			s.slice = ""
 		}
-		r := p.add(s)
-		if r.fits(d) && p.markForLaunch(r) {
-			r.take(d)
+		b := p.add(s)
+		if b.fits(d) && p.markForLaunch(b) {
+			b.take(d)
 			continue
 		}
 		p.bins = p.bins[:len(p.bins)-1]
@@ -226,16 +226,16 @@ func (p *packing) place(d demand) (infeasible []demand) {
 }
 
 // markForLaunch plans a node. It returns false if the shape was rejected or the node would exceed maxGPUs.
-func (p *packing) markForLaunch(r *bin) bool {
-	if p.rejected(r.workerShape) {
+func (p *packing) markForLaunch(b *bin) bool {
+	if p.rejected(b.workerShape) {
 		return false
 	}
-	if p.gpuCount+r.gpus > p.maxGPUs {
+	if p.gpuCount+b.gpus > p.maxGPUs {
 		p.atLimit = true
 		return false
 	}
-	p.gpuCount += r.gpus
-	r.needsLaunch = true
+	p.gpuCount += b.gpus
+	b.needsLaunch = true
 	return true
 }
 
@@ -243,7 +243,7 @@ func (p *packing) markForLaunch(r *bin) bool {
 func ceilCount(x float64) int { return int(math.Ceil(min(x, maxCount))) }
 
 func (p *packing) take(d demand) bool {
-	i := slices.IndexFunc(p.bins, func(r *bin) bool { return r.fits(d) })
+	i := slices.IndexFunc(p.bins, func(b *bin) bool { return b.fits(d) })
 	if i >= 0 {
 		p.bins[i].take(d)
 	}
@@ -252,10 +252,10 @@ func (p *packing) take(d demand) bool {
 
 // ensureMinGPUs marks the bins that hold the first n GPUs as used, and plans nodes for any shortfall.
 func (p *packing) ensureMinGPUs(n int) {
-	for _, r := range p.bins {
-		if n > 0 && r.gpus > 0 {
-			r.used = true
-			n -= r.gpus
+	for _, b := range p.bins {
+		if n > 0 && b.gpus > 0 {
+			b.used = true
+			n -= b.gpus
 		}
 	}
 	for range n {
@@ -265,26 +265,26 @@ func (p *packing) ensureMinGPUs(n int) {
 
 // takeLaunches returns the nodes planned since the last call, as separate workers or as one gang.
 func (p *packing) takeLaunches(gang bool) (out []workerShape) {
-	for _, r := range p.bins {
+	for _, b := range p.bins {
 		switch {
-		case !r.needsLaunch:
+		case !b.needsLaunch:
 			continue
 		case gang && len(out) > 0: // Gang members are identical, so take the largest.
 			g := &out[0]
-			g.gpus = max(g.gpus, r.gpus)
-			g.cpus = max(g.cpus, r.cpus)
+			g.gpus = max(g.gpus, b.gpus)
+			g.cpus = max(g.cpus, b.cpus)
 			g.members++
-			g.slice = cmp.Or(g.slice, r.slice)
+			g.slice = cmp.Or(g.slice, b.slice)
 		default:
-			out = append(out, r.workerShape)
+			out = append(out, b.workerShape)
 		}
-		r.needsLaunch = false
+		b.needsLaunch = false
 	}
 	return out
 }
 
 func (p *packing) uses(task uint64) bool {
-	return slices.ContainsFunc(p.bins, func(r *bin) bool { return r.task == task && r.used })
+	return slices.ContainsFunc(p.bins, func(b *bin) bool { return b.task == task && b.used })
 }
 
 // epsilon is below Ray's resolution for fractional resources.
@@ -292,35 +292,35 @@ const epsilon = 1e-5
 
 // available returns the free amount of a resource. Every node has 1 of each implicit resource, and lists it only
 // while some is in use (Ray's autoscaler/v2/scheduler.py). Ray Serve requests one to limit its replicas per node.
-func (r *bin) available(resource string) float64 {
-	free, listed := r.free[resource]
+func (b *bin) available(resource string) float64 {
+	free, listed := b.free[resource]
 	if !listed && strings.HasPrefix(resource, "node:__internal_implicit_resource_") {
 		return 1
 	}
 	return free
 }
 
-func (r *bin) fits(d demand) bool {
+func (b *bin) fits(d demand) bool {
 	for k, v := range d.needs { // order: any shortage gives the same result
-		if r.pending && (k == "memory" || k == "object_store_memory") { // Memory is unknown until the node joins.
+		if b.pending && (k == "memory" || k == "object_store_memory") { // Memory is unknown until the node joins.
 			continue
 		}
-		if r.available(k)+epsilon < v {
+		if b.available(k)+epsilon < v {
 			return false
 		}
 	}
 	for _, l := range d.labels {
-		if slices.Contains(l.values, r.labels[l.key]) == l.not {
+		if slices.Contains(l.values, b.labels[l.key]) == l.negated {
 			return false
 		}
 	}
-	return d.antiAffinity == "" || !r.antiAffinity[d.antiAffinity]
+	return d.antiAffinity == "" || !b.antiAffinity[d.antiAffinity]
 }
 
-func (r *bin) take(d demand) {
+func (b *bin) take(d demand) {
 	for k, v := range d.needs { // order: resources are independent
-		r.free[k] = r.available(k) - v
+		b.free[k] = b.available(k) - v
 	}
-	r.antiAffinity[d.antiAffinity] = true
-	r.used = true
+	b.antiAffinity[d.antiAffinity] = true
+	b.used = true
 }

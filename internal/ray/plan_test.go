@@ -68,7 +68,7 @@ func TestPlan(t *testing.T) {
 		{"another slice is there", limits{}, State{nodes: []node{nodeWith(1, 1)}, pending: []demand{with(one, slice("3g.40gb"))}}, nil, "1x1:3g.40gb"},
 		{"a default slice", limits{slice: "1/7"}, State{pending: []demand{one, fraction(2)}}, nil, "1x1:1/7 1x2/2"},
 		{"two of one slice on a node", limits{}, State{pending: []demand{with(fraction(2), slice("1g.10gb"))}}, nil, "never"},
-		{"any slice but the default", limits{slice: "1g.10gb"}, State{pending: []demand{with(one, labelConstraint{key: SliceLabel, values: []string{"1g.10gb"}, not: true})}}, nil, "never"},
+		{"any slice but the default", limits{slice: "1g.10gb"}, State{pending: []demand{with(one, labelConstraint{key: SliceLabel, values: []string{"1g.10gb"}, negated: true})}}, nil, "never"},
 		{"an unknown resource", limits{}, State{pending: []demand{{needs: resources{gpus: 1, "TPU": 1}, count: 1}}}, nil, "never"},
 		{"a rejected shape", limits{rejectedUntil: refused(workerShape{gpus: 2, cpus: 2, members: 1}), maxGPUs: 2}, State{pending: []demand{fraction(2), one}}, nil, "1x1 never"},
 		{"a gang that the pool refuses", limits{rejectedUntil: refused(workerShape{gpus: 1, cpus: 1, members: 2}), maxGPUs: 2}, State{gangs: [][]demand{{one, one}, {one}}}, nil, "1x1"},

@@ -14,10 +14,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// configurePod makes a worker run plain `ray start`, so that its image needs no gpupool binary. Ray drains the
-// node on SIGTERM by itself. It does not release idle nodes, so the autoscaler does that.
+// configurePod makes a worker run plain `ray start`, so that its image needs no gpupool binary. Ray drains the node on
+// SIGTERM by itself, but never releases an idle node; see releaseIdlePods.
 func (a *autoscaler) configurePod(spec *apitype.TaskSpec, shape workerShape) {
-	// Ray's tasks inherit the environment, and must not take themselves for ranks of the workers' gang.
+	// Unset the gang's rank variables. Ray's tasks inherit the environment, and would mistake them for their own.
 	unset := `[ -z "$` + program.PeersVariable + `" ] || unset ` + strings.Join(program.GangVariables(), " ") + "; "
 	spec.Command = append([]string{"sh", "-c", unset + `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`, "ray"}, joinArgs(a.gcs.address, shape.gpus, shape.cpus)...)
 	timeoutEnv := drainTimeoutPrefix + strconv.Itoa(int(a.drainTimeout().Seconds()))
@@ -42,7 +42,7 @@ func (a *autoscaler) drainTimeout() time.Duration {
 // reportPreemptedPods marks draining pods as preempted shortly before their deadline. Ray stops such a node at
 // about the deadline, and if that happens slightly early, each of the node's tasks loses a retry.
 func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.Time) {
-	const early = 2 * time.Second // two poll intervals
+	const leadTime = 2 * time.Second // two poll intervals
 	if a.Worker.Image == "" {
 		return
 	}
@@ -52,7 +52,7 @@ func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.
 			continue
 		}
 		deadlines[n.id] = cmp.Or(a.deadlines[n.id], cmp.Or(a.lastPoll, now).Add(a.drainTimeout()))
-		if now.Add(early).After(deadlines[n.id]) {
+		if now.Add(leadTime).After(deadlines[n.id]) {
 			a.gcs.markPreempted(ctx, n.id) //nolint:errcheck // retried at the next poll
 		}
 	}

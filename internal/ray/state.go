@@ -45,20 +45,20 @@ func (d demand) String() string {
 		out = append(out, fmt.Sprintf("%g %s", d.needs[k], k))
 	}
 	for _, l := range d.labels {
-		is := "is"
-		if l.not {
-			is = "is not"
+		operator := "is"
+		if l.negated {
+			operator = "is not"
 		}
-		out = append(out, fmt.Sprintf("a node whose label %s %s %s", l.key, is, strings.Join(l.values, " or ")))
+		out = append(out, fmt.Sprintf("a node whose label %s %s %s", l.key, operator, strings.Join(l.values, " or ")))
 	}
 	return strings.Join(out, ", ")
 }
 
-// labelConstraint requires a node's label to be one of values, or none of them if not is set.
+// labelConstraint requires a node's label to be one of values or, if negated, none of them.
 type labelConstraint struct {
-	key    string
-	values []string
-	not    bool
+	key     string
+	values  []string
+	negated bool
 }
 
 type node struct {
@@ -102,7 +102,7 @@ func (s State) node(instance string) (found node, ok bool) {
 // for a field that is missing.
 type message []byte
 
-// field is one occurrence of a field: a number in value, or anything else in bytes.
+// field is one occurrence of a protobuf field. Numbers are in value; strings and nested messages are in bytes.
 type field struct {
 	value uint64
 	bytes message
@@ -230,8 +230,8 @@ func parseDemand(m message) demand {
 // parseLabel reads a LabelSelectorConstraint.
 func parseLabel(m message) labelConstraint {
 	return labelConstraint{
-		key:    m.text(1),
-		not:    m.number(2) == 2,
-		values: repeated(m, 3, func(value message) string { return string(value) }),
+		key:     m.text(1),
+		negated: m.number(2) == 2,
+		values:  repeated(m, 3, func(value message) string { return string(value) }),
 	}
 }

@@ -23,25 +23,25 @@ func tempRoot() string { return fmt.Sprintf("/tmp/gpupool-ray-%d", os.Getuid()) 
 
 // newTempDir creates a directory, with a random name if name is empty, and removes any that killed processes left
 // behind. Other callers block until releaseStartLock is called.
-func newTempDir(name string) (f *tempDir, err error) {
-	f = &tempDir{}
+func newTempDir(name string) (dir *tempDir, err error) {
+	dir = &tempDir{}
 	defer func() {
 		if err != nil {
-			f.releaseStartLock()
+			dir.releaseStartLock()
 		}
 	}()
 	if err := os.Mkdir(tempRoot(), 0o700); err != nil && !errors.Is(err, os.ErrExist) {
-		return f, fmt.Errorf("cannot create Ray's temporary directory: %w", err)
+		return dir, fmt.Errorf("cannot create Ray's temporary directory: %w", err)
 	}
-	if info, err := os.Lstat(tempRoot()); err != nil || !info.IsDir() || info.Mode().Perm() != 0o700 || owner(info) != os.Getuid() {
-		return f, fmt.Errorf("the temporary directory of Ray, %s, is not private to you: remove it", tempRoot())
+	if info, err := os.Lstat(tempRoot()); err != nil || !info.IsDir() || info.Mode().Perm() != 0o700 || ownerUID(info) != os.Getuid() {
+		return dir, fmt.Errorf("the temporary directory of Ray, %s, is not private to you: remove it", tempRoot())
 	}
-	if f.startLock, err = fsutil.Lock(tempRoot(), os.O_RDONLY, syscall.LOCK_EX); err != nil {
-		return f, err
+	if dir.startLock, err = fsutil.Lock(tempRoot(), os.O_RDONLY, syscall.LOCK_EX); err != nil {
+		return dir, err
 	}
 	entries, err := os.ReadDir(tempRoot())
 	if err != nil {
-		return f, err
+		return dir, err
 	}
 	for _, e := range entries {
 		path := filepath.Join(tempRoot(), e.Name())
@@ -50,19 +50,19 @@ func newTempDir(name string) (f *tempDir, err error) {
 			l.Close()          //nolint:errcheck // only the lock matters
 		}
 	}
-	f.path = filepath.Join(tempRoot(), name)
+	dir.path = filepath.Join(tempRoot(), name)
 	if name != "" {
-		err = os.Mkdir(f.path, 0o700)
+		err = os.Mkdir(dir.path, 0o700)
 	} else {
-		f.path, err = os.MkdirTemp(tempRoot(), "")
+		dir.path, err = os.MkdirTemp(tempRoot(), "")
 	}
 	if err == nil {
-		f.lock, err = fsutil.Lock(f.path, os.O_RDONLY, syscall.LOCK_EX)
+		dir.lock, err = fsutil.Lock(dir.path, os.O_RDONLY, syscall.LOCK_EX)
 	}
-	return f, err
+	return dir, err
 }
 
-func owner(info os.FileInfo) int {
+func ownerUID(info os.FileInfo) int {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
 		return int(st.Uid)
 	}

@@ -22,12 +22,12 @@ import (
 // its node is drained, and does not enforce a drain deadline.
 type Worker struct {
 	API     *client.Client
-	Address string // of the head
-	Cluster uint64 // the cluster's task ID
-	Slice   string // the slice that the worker runs on; "" = a whole one
-	CPUs    int    // logical CPUs to advertise to Ray
-	MinGPUs int    // GPUs that the cluster keeps even when idle
-	Idle    time.Duration
+	Address string        // of the head
+	Cluster uint64        // the cluster's task ID
+	Slice   string        // the MIG profile or GPU fraction; "" = whole GPUs
+	CPUs    int           // logical CPUs to advertise to Ray
+	MinGPUs int           // GPUs that the cluster keeps even when idle
+	Idle    time.Duration // idle time after which the node is drained
 	Grace   time.Duration // between SIGTERM and SIGKILL
 	Log     io.Writer
 }
@@ -40,7 +40,7 @@ const (
 	loadReportInterval = 20 * time.Second // The server trusts a load report for a minute.
 )
 
-// Exit codes of a worker. One that was preempted is requeued with either.
+// Exit codes of a worker. The server requeues a preempted worker whatever its exit code.
 const (
 	exitDone      = 0
 	exitPreempted = 3
@@ -126,8 +126,8 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 			}
 			return ns.exit("Ray exited")
 		case <-sigterm:
-			left := ns.remainingGrace(ctx)
-			ns.drainDeadline = time.Now().Add(max(left-stopTimeout-time.Second, left/2))
+			grace := ns.remainingGrace(ctx)
+			ns.drainDeadline = time.Now().Add(max(grace-stopTimeout-time.Second, grace/2))
 			tick.Reset(0)
 			if !ns.drainForPreemption(ctx) {
 				return ns.exit("it is idle")
@@ -140,23 +140,23 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 			case time.Since(ns.lastContact) > headTimeout || ns.clusterEnded(ctx):
 				return ns.exit("the head is unreachable: " + err.Error())
 			}
-			n, is := s.node(ns.instance)
-			if is && !ns.joined {
+			n, found := s.node(ns.instance)
+			if found && !ns.joined {
 				ns.joined = true
 				ns.dir.releaseStartLock()
 			}
-			spare := is && n.status == idling && !s.neededForMinimum(n, ns.MinGPUs)
+			releasable := found && n.status == idling && !s.neededForMinimum(n, ns.MinGPUs)
 			switch {
-			case is && n.status == dead:
+			case found && n.status == dead:
 				return ns.exit("it is drained")
 			case !ns.drainDeadline.IsZero() && time.Now().After(ns.drainDeadline):
 				return ns.exit("its grace period is over")
 			case !ns.joined && time.Since(ns.startedAt) > startTimeout:
 				return 0, fmt.Errorf("ray has not joined its cluster within %s", startTimeout)
-			case spare && n.idle > ns.Idle && ns.drainDeadline.IsZero():
+			case releasable && n.idle > ns.Idle && ns.drainDeadline.IsZero():
 				ns.drainIfIdle(ctx, n)
 			default: // A node that is starting or awaiting its first work reports itself busy.
-				ns.reportLoad(ctx, spare && n.idle > idleSettleTime)
+				ns.reportLoad(ctx, releasable && n.idle > idleSettleTime)
 			}
 			tick.Reset(time.Second + time.Duration(len(s.nodes))*20*time.Millisecond) // Every node fetches all nodes, so large clusters poll less.
 		}
@@ -173,9 +173,9 @@ func ownLease() (l apitype.Held) {
 
 // reportLoad reports whether Ray has work on this node. The server then preempts an idle worker as soon as its GPU
 // is needed, and keeps one that hosts an actor even if the GPU is idle.
-func (ns *nodeSupervisor) reportLoad(ctx context.Context, idles bool) {
+func (ns *nodeSupervisor) reportLoad(ctx context.Context, idle bool) {
 	load := 1.0
-	if idles {
+	if idle {
 		load = 0
 	}
 	if os.Getenv("GPUPOOL_MEMBERS") != "1" ||
@@ -192,11 +192,11 @@ func (ns *nodeSupervisor) remainingGrace(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	ns.lease.Load = nil
-	terms, err := ns.API.RenewLeases(ctx, []apitype.Held{ns.lease})
-	if err != nil || terms[0].Expires == nil { // The server is unreachable, or the task was cancelled.
+	renewals, err := ns.API.RenewLeases(ctx, []apitype.Held{ns.lease})
+	if err != nil || renewals[0].Expires == nil { // The server is unreachable, or the task was cancelled.
 		return ns.Grace
 	}
-	return min(ns.Grace, time.Until(*terms[0].Expires))
+	return min(ns.Grace, time.Until(*renewals[0].Expires))
 }
 
 func (ns *nodeSupervisor) clusterEnded(ctx context.Context) bool {
@@ -205,8 +205,8 @@ func (ns *nodeSupervisor) clusterEnded(ctx context.Context) bool {
 }
 
 // exit logs why the worker exits and returns its exit code, which is non-zero after SIGTERM.
-func (ns *nodeSupervisor) exit(why string) (int, error) {
-	fmt.Fprintf(ns.Log, "gpupool: this worker exits: %s\n", why)
+func (ns *nodeSupervisor) exit(reason string) (int, error) {
+	fmt.Fprintf(ns.Log, "gpupool: this worker exits: %s\n", reason)
 	if ns.drainDeadline.IsZero() {
 		return exitDone, nil
 	}
@@ -221,8 +221,8 @@ func (ns *nodeSupervisor) drainForPreemption(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	n, is := s.node(ns.instance)
-	if !is || n.status == dead {
+	n, found := s.node(ns.instance)
+	if !found || n.status == dead {
 		return false
 	}
 	refused, err := ns.gcs.drain(ctx, n.id, drainPreemption, preemptionMessage, ns.drainDeadline)
@@ -244,23 +244,23 @@ func (ns *nodeSupervisor) drainIfIdle(ctx context.Context, n node) {
 
 // neededForMinimum reports whether an idle node must stay to keep the cluster at its minimum size. Nodes are kept
 // in order of instance ID, so that all workers agree without coordination.
-func (s State) neededForMinimum(x node, minGPUs int) bool {
+func (s State) neededForMinimum(idleNode node, minGPUs int) bool {
 	requested := 0.0
 	for _, d := range s.requested {
 		requested += d.needs[gpus] * float64(d.count)
 	}
-	left := float64(max(minGPUs, ceilCount(requested)))
+	missingGPUs := float64(max(minGPUs, ceilCount(requested)))
 	nodes := slices.Clone(s.nodes)
 	slices.SortFunc(nodes, func(a, b node) int { return strings.Compare(a.instance, b.instance) })
 	for _, n := range nodes {
-		if n.id == x.id || left <= 0 {
+		if n.id == idleNode.id || missingGPUs <= 0 {
 			break
 		}
 		if n.usable() {
-			left -= n.total[gpus]
+			missingGPUs -= n.total[gpus]
 		}
 	}
-	return left > 0
+	return missingGPUs > 0
 }
 
 // process is a running `ray start --block`. It has its own process group, so terminal signals do not reach it.

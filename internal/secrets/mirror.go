@@ -44,7 +44,8 @@ func (s Store) mirror(dir, name string, b []byte) error {
 	return nil
 }
 
-// unmirror removes the copy of a secret. Its tombstone keeps a server with an older directory from bringing it back.
+// unmirror removes a secret from the mirror. It leaves a tombstone, so that a server with a stale local file does not
+// upload the secret again.
 func (s Store) unmirror(tenant, name string) error {
 	if s.Mirror == nil {
 		return nil
@@ -55,8 +56,8 @@ func (s Store) unmirror(tenant, name string) error {
 	return nil
 }
 
-// removeReplica removes the replica of a shell or an upload. Errors are ignored: a follower cannot write, and the next
-// leader removes any leftovers.
+// removeReplica removes a Shell (a task's saved environment) or an upload from the mirror, without a tombstone. Errors
+// are ignored: a follower cannot write, and the next leader removes any leftovers.
 func (s Store) removeReplica(dir, name string) {
 	if s.Mirror != nil {
 		_ = s.Mirror.RemoveFile(context.Background(), mirrorPrefix+dir+"/"+name, false)
@@ -101,14 +102,14 @@ func (s Store) Pull(ctx context.Context) error {
 			}
 			continue
 		}
-		if _, err := os.Stat(file); err == nil && !IsValue(rel) { // Shells and uploads never change.
+		if _, err := os.Stat(file); err == nil && !IsSecretPath(rel) { // Shells and uploads never change.
 			continue
 		}
 		b, err := s.Mirror.File(ctx, key)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		if have, _ := os.ReadFile(file); err == nil && !bytes.Equal(have, b) {
+		if local, _ := os.ReadFile(file); err == nil && !bytes.Equal(local, b) {
 			err = s.writeFile(path.Dir(rel), path.Base(rel), b)
 		}
 		if err != nil {
@@ -133,7 +134,7 @@ func (s Store) Push(ctx context.Context) error {
 		}
 		if dir == uploadsDir {
 			err = s.mirrorUpload(name)
-		} else if b, readErr := readLimited(s.Dir, rel, maxShellBytes); readErr == nil && (IsValue(rel) || isShell(dir, name)) {
+		} else if b, readErr := readLimited(s.Dir, rel, maxShellBytes); readErr == nil && (IsSecretPath(rel) || isShell(dir, name)) {
 			err = s.mirror(dir, name, b)
 		}
 		if err != nil {
@@ -143,7 +144,7 @@ func (s Store) Push(ctx context.Context) error {
 	return nil
 }
 
-// IsValue reports whether a path below Store.Dir is that of a named secret.
-func IsValue(rel string) bool {
-	return work.SecretName(path.Dir(rel)) && work.SecretName(path.Base(rel))
+// IsSecretPath reports whether a path below Store.Dir is that of a named secret.
+func IsSecretPath(rel string) bool {
+	return work.ValidSecretName(path.Dir(rel)) && work.ValidSecretName(path.Base(rel))
 }

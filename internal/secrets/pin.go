@@ -16,7 +16,7 @@ const (
 	shellsLock = ".shells.lock"
 )
 
-// ErrPinned means that a shell cannot be deleted until a backup has copied it.
+// ErrPinned means that a Shell (a task's saved environment) cannot be deleted until a backup has copied it.
 var ErrPinned = errors.New("a backup is copying the stored environments")
 
 // PinValues blocks changes to named secrets until unpin is called.
@@ -27,8 +27,8 @@ func (s Store) PinShells() (unpin func(), err error) { return s.lock(shellsLock,
 
 // lock locks a file next to Store.Dir. When run as root, it makes the data directory's owner the file's owner, so
 // that the server can still open it.
-func (s Store) lock(name string, how int) (unlock func(), err error) {
-	f, err := fsutil.Lock(filepath.Clean(s.Dir)+name, os.O_CREATE|os.O_RDONLY, how)
+func (s Store) lock(name string, flockMode int) (unlock func(), err error) {
+	f, err := fsutil.Lock(filepath.Clean(s.Dir)+name, os.O_CREATE|os.O_RDONLY, flockMode)
 	if err != nil {
 		return nil, err
 	}
@@ -42,8 +42,8 @@ func (s Store) lock(name string, how int) (unlock func(), err error) {
 
 // lockBestEffort takes a lock, or returns ErrPinned if that would block under LOCK_NB. If the lock file cannot be
 // created, as on a full disk, it succeeds without a lock.
-func (s Store) lockBestEffort(name string, how int) (unlock func(), err error) {
-	unlock, err = s.lock(name, how)
+func (s Store) lockBestEffort(name string, flockMode int) (unlock func(), err error) {
+	unlock, err = s.lock(name, flockMode)
 	switch {
 	case errors.Is(err, syscall.EWOULDBLOCK):
 		return nil, ErrPinned
@@ -54,7 +54,7 @@ func (s Store) lockBestEffort(name string, how int) (unlock func(), err error) {
 }
 
 // lockValues waits until no backup is reading the named secrets.
-func (s Store) lockValues() (done func()) {
-	done, _ = s.lockBestEffort(valuesLock, syscall.LOCK_SH)
-	return done
+func (s Store) lockValues() (unlock func()) {
+	unlock, _ = s.lockBestEffort(valuesLock, syscall.LOCK_SH)
+	return unlock
 }

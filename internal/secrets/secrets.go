@@ -36,7 +36,7 @@ const maxSecrets = 1000
 func (s Store) List(tenant string) ([]string, error) {
 	out := []string{}
 	for dir, suffix := range map[string]string{s.tenantDir(tenant): "", s.Credentials: "@" + tenant} { // order: sorted below
-		if dir == "" || !work.SecretName(tenant) {
+		if dir == "" || !work.ValidSecretName(tenant) {
 			continue
 		}
 		entries, err := os.ReadDir(dir)
@@ -44,7 +44,7 @@ func (s Store) List(tenant string) ([]string, error) {
 			return nil, fmt.Errorf("secrets cannot be listed: %w", err)
 		}
 		for _, e := range entries {
-			if name, ok := strings.CutSuffix(e.Name(), suffix); ok && e.Type().IsRegular() && work.SecretName(name) {
+			if name, ok := strings.CutSuffix(e.Name(), suffix); ok && e.Type().IsRegular() && work.ValidSecretName(name) {
 				out = append(out, name)
 			}
 		}
@@ -64,7 +64,7 @@ func (s Store) Set(tenant, name, value string) error {
 	switch {
 	case s.Dir == "":
 		return work.Errorf(work.CodeConflict, "this server keeps no secrets")
-	case !work.SecretName(tenant) || !work.SecretName(name):
+	case !work.ValidSecretName(tenant) || !work.ValidSecretName(name):
 		return work.Errorf(work.CodeInvalid,
 			"invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
 	case value == "" || len(value) > MaxValue || strings.ContainsRune(value, 0):
@@ -91,8 +91,8 @@ func (s Store) put(tenant, name string, value []byte) error {
 	return s.writeFile(tenant, name, value)
 }
 
-// writeFile atomically replaces a file of a tenant. Unlike fsutil.WriteFile it does not sync the
-// directory, because every submission stores a shell and would wait for a second fsync.
+// writeFile atomically replaces a file of a tenant. Unlike fsutil.WriteFile it does not sync the directory, because
+// every submission stores its environment here and would wait for a second fsync.
 func (s Store) writeFile(tenant, name string, value []byte) error {
 	dir := s.tenantDir(tenant)
 	err := os.MkdirAll(dir, 0o700)
@@ -107,7 +107,7 @@ func (s Store) writeFile(tenant, name string, value []byte) error {
 
 // Remove deletes a secret.
 func (s Store) Remove(tenant, name string) error {
-	if s.Dir == "" || !work.SecretName(tenant) || !work.SecretName(name) {
+	if s.Dir == "" || !work.ValidSecretName(tenant) || !work.ValidSecretName(name) {
 		return unknownSecret(tenant, name)
 	}
 	defer s.lockValues()()
@@ -131,7 +131,7 @@ func (s Store) Remove(tenant, name string) error {
 
 // RemoveAll deletes all of a tenant's files.
 func (s Store) RemoveAll(tenant string) error {
-	if s.Dir == "" || !work.SecretName(tenant) {
+	if s.Dir == "" || !work.ValidSecretName(tenant) {
 		return nil
 	}
 	defer s.lockValues()()
@@ -150,13 +150,13 @@ func (s Store) RemoveAll(tenant string) error {
 // Env resolves secret references (NAME=SECRET, or just NAME) to NAME=VALUE entries.
 func (s Store) Env(tenant string, refs []string) ([]string, error) {
 	var out []string
-	for _, x := range refs {
-		name, ref := work.SplitSecret(x)
-		value, err := s.value(tenant, ref)
+	for _, entry := range refs {
+		variable, secret := work.SplitSecret(entry)
+		value, err := s.value(tenant, secret)
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, name+"="+value)
+		out = append(out, variable+"="+value)
 	}
 	return out, nil
 }
@@ -171,7 +171,7 @@ func (s Store) tenantDir(tenant string) string {
 // value reads a secret. It cannot escape the store: valid names have no slash or leading dot, and symlinks that
 // point outside are rejected.
 func (s Store) value(tenant, name string) (string, error) {
-	if !work.SecretName(tenant) || !work.SecretName(name) {
+	if !work.ValidSecretName(tenant) || !work.ValidSecretName(name) {
 		return "", unknownSecret(tenant, name)
 	}
 	for _, source := range []struct{ dir, file string }{{s.Dir, filepath.Join(tenant, name)}, {s.Credentials, name + "@" + tenant}} {

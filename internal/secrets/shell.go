@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A task's Shell is stored like a secret, because environments often contain credentials. It stays in the tenant's
-// directory until the task ends.
+// A Shell is the environment that a task was submitted from. It is stored like a secret, because environments often
+// contain credentials, and stays in the tenant's directory until the task ends.
 
 // shellPrefix starts with a dot, so a shell's name is never a valid secret name.
 const shellPrefix = ".shell-"
@@ -28,7 +28,7 @@ const maxShellBytes = 4 << 20
 // SaveShell stores a shell and returns its name. The name is a hash of the submission ID and the content, so a
 // retried submission is identical to the original.
 func (s Store) SaveShell(tenant, submission string, shell Shell) (name string, err error) {
-	if s.Dir == "" || !work.SecretName(tenant) {
+	if s.Dir == "" || !work.ValidSecretName(tenant) {
 		return "", work.Errorf(work.CodeConflict, "this server cannot store an environment for tenant %s: omit the shell", tenant)
 	}
 	b, err := json.Marshal(shell)
@@ -106,7 +106,7 @@ func (s Store) PruneShells(inUse func(tenant, name string) bool) error {
 }
 
 func isShell(tenant, name string) bool {
-	return work.SecretName(tenant) && strings.HasPrefix(name, shellPrefix) && work.SecretName(name[1:])
+	return work.ValidSecretName(tenant) && strings.HasPrefix(name, shellPrefix) && work.ValidSecretName(name[1:])
 }
 
 // Shell is the state of the shell from which a task was submitted, so that it can run as if started there.
@@ -115,7 +115,7 @@ type Shell struct {
 	Environ []byte        `json:"environ,omitempty"` // KEY=VALUE entries, separated by zero bytes
 	Umask   *int          `json:"umask,omitempty"`
 	Limits  map[int]Limit `json:"limits,omitempty"` // by the kernel's resource number
-	Upload  string        `json:"upload,omitempty"` // an uploaded directory, in a copy of which the task runs
+	Upload  string        `json:"upload,omitempty"` // name of the uploaded archive of the working directory
 }
 
 // Limit is a resource limit of setrlimit(2).
@@ -124,7 +124,8 @@ type Limit struct {
 	Hard uint64 `json:"most"`
 }
 
-// Env returns the environment, without the variables that describe a task from inside which it was submitted.
+// Env returns the environment without the array, GPU slice and MPS variables. A task submitted from inside another task
+// must not inherit those.
 func (s Shell) Env() []string {
 	return slices.DeleteFunc(strings.Split(string(s.Environ), "\x00"), func(kv string) bool {
 		return kv == "" || strings.HasPrefix(kv, "GPUPOOL_ARRAY_") || strings.HasPrefix(kv, "GPUPOOL_PART=") ||

@@ -24,7 +24,7 @@ const unclaimedUploadTTL = time.Hour
 
 // WriteUpload writes a chunk of an upload at offset. Chunks may be repeated, but must not leave a gap.
 func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
-	if s.Dir == "" || !work.SecretName(name) {
+	if s.Dir == "" || !work.ValidSecretName(name) {
 		return work.Errorf(work.CodeInvalid, "invalid upload ID %q: expected random letters and digits", name)
 	}
 	dir := filepath.Join(s.Dir, uploadsDir)
@@ -52,7 +52,7 @@ func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
 
 // Upload opens an upload for reading.
 func (s Store) Upload(name string) (*os.File, error) {
-	if !work.SecretName(name) {
+	if !work.ValidSecretName(name) {
 		return nil, fmt.Errorf("invalid upload ID %q", name)
 	}
 	f, err := os.Open(filepath.Join(s.Dir, uploadsDir, name))
@@ -64,14 +64,14 @@ func (s Store) Upload(name string) (*os.File, error) {
 
 // dropUpload deletes an upload and its replica.
 func (s Store) dropUpload(name string) error {
-	if !work.SecretName(name) {
+	if !work.ValidSecretName(name) {
 		return nil
 	}
 	s.removeReplica(uploadsDir, name)
 	return ignoreMissing(os.Remove(filepath.Join(s.Dir, uploadsDir, name)))
 }
 
-// claimUpload marks an upload as belonging to a task.
+// claimUpload marks an upload as belonging to a task, by making its file read-only.
 func (s Store) claimUpload(name string) error {
 	return ignoreMissing(os.Chmod(filepath.Join(s.Dir, uploadsDir, name), 0o400))
 }
@@ -90,7 +90,7 @@ func (s Store) UnclaimedBytes(tenant string) (bytes int64) {
 		if _, owner, _ := strings.Cut(entry.Name(), "."); owner != tenant {
 			continue
 		}
-		if info, err := entry.Info(); err == nil && info.Mode()&0o200 != 0 {
+		if info, err := entry.Info(); err == nil && info.Mode()&0o200 != 0 { // Writable means unclaimed.
 			bytes += info.Size()
 		}
 	}
@@ -104,7 +104,7 @@ func (s Store) PruneUploads(inUse map[string]bool) (err error) {
 	for _, entry := range entries {
 		info, statErr := entry.Info()
 		switch {
-		case statErr != nil || inUse == nil && info.Mode()&0o200 == 0:
+		case statErr != nil || inUse == nil && info.Mode()&0o200 == 0: // Read-only means claimed.
 		case inUse[entry.Name()]:
 			err = errors.Join(err, s.claimUpload(entry.Name()))
 		case time.Since(info.ModTime()) > unclaimedUploadTTL:

@@ -16,7 +16,7 @@ func EngineConfig(c config.Config) engine.Config {
 	cfg := engine.Config{
 		AllocTimeout: time.Duration(c.Allocation.Timeout),
 		AllocRetries: c.Allocation.Retries,
-		Sharers:      c.Sharing.Tasks,
+		MaxSharers:   c.Sharing.TasksPerGPU,
 		Topology:     c.Allocation.Topology,
 		Grace:        time.Duration(c.Allocation.Grace),
 		MaxGrace:     time.Duration(c.Allocation.MaxGrace),
@@ -38,14 +38,14 @@ func scaleOut(c config.ScaleOut) loop.ScaleOut {
 
 // metricsOptions extracts the cardinality limits and alert thresholds.
 func metricsOptions(c config.Config, version string) metrics.Options {
-	return metrics.Options{Version: version, Tenants: c.Metrics.Tenants, GPUs: c.Metrics.GPUs, Bounds: map[string]float64{
+	return metrics.Options{Version: version, MaxTenants: c.Metrics.MaxTenants, MaxGPUs: c.Metrics.MaxGPUs, AlertThresholds: map[string]float64{
 		"utilisation_below":   float64(c.Alerts.Utilisation),
-		"waiting_above":       float64(c.Alerts.Waiting),
-		"journal_above":       time.Duration(c.Alerts.Journal).Seconds(),
+		"waiting_above":       float64(c.Alerts.QueuedTasks),
+		"journal_above":       time.Duration(c.Alerts.JournalLatency).Seconds(),
 		"cpu_below":           float64(c.Agent.CPU),
 		"memory_below":        float64(c.Agent.Memory) * (1 << 20),
-		"overdue_above":       time.Duration(c.Alerts.Overdue).Seconds(),
-		"waited_of_ttl_above": float64(c.Alerts.Waited),
-		"carves_failed_above": float64(c.Alerts.Carves),
+		"overdue_above":       time.Duration(c.Alerts.FreeOverdue).Seconds(),
+		"waited_of_ttl_above": float64(c.Alerts.TTLUsed),
+		"carves_failed_above": float64(c.Alerts.SliceFailures),
 	}}
 }

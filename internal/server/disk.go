@@ -18,8 +18,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/retention"
 )
 
-// diskRetry is the Retry-After of a submission that is rejected for disk pressure.
-const diskRetry = 30 * time.Second
+// diskPressureRetryAfter is the Retry-After of a submission that is rejected for disk pressure.
+const diskPressureRetryAfter = 30 * time.Second
 
 // freeBytes returns the free bytes on a directory's file system, or MaxInt64 if that is unknown.
 func freeBytes(dir string) int64 {
@@ -31,35 +31,35 @@ func freeBytes(dir string) int64 {
 }
 
 // diskPressureCheck returns an admission check that fails while the disk is nearly full.
-func diskPressureCheck(data string, uploads secrets.Store, files *retention.Files, log *slog.Logger) func() error {
+func diskPressureCheck(dataDir string, uploads secrets.Store, files *retention.Files, log *slog.Logger) func() error {
 	var full atomic.Bool
 	return func() error {
-		free := freeBytes(data)
+		free := freeBytes(dataDir)
 		if free < retention.MinFree { // Try to reclaim space first.
 			uploads.PruneUploads(nil) //nolint:errcheck // The next request retries.
 			_ = files.FreeDiskSpace() // sweepFiles logs the same error.
-			free = freeBytes(data)
+			free = freeBytes(dataDir)
 		}
 		low := free < retention.MinFree
 		if full.Swap(low) != low {
-			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", low, "folder", data)
+			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", low, "folder", dataDir)
 		}
 		if !low {
 			return nil
 		}
-		err := work.Errorf(work.CodeBusy, "the disk of the server's data directory is nearly full (%s free): new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s", work.FormatMiB(free>>20), data)
-		err.Retry = diskRetry
+		err := work.Errorf(work.CodeQueueFull, "the disk of the server's data directory is nearly full (%s free): new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s", work.FormatMiB(free>>20), dataDir)
+		err.Retry = diskPressureRetryAfter
 		return err
 	}
 }
 
-// taskFiles returns the retention manager for the files of tasks on this machine.
-func (s *Server) taskFiles(l *loop.Loop) *retention.Files {
+// taskFileRetention returns the retention manager for the files of tasks on this machine.
+func (s *Server) taskFileRetention(l *loop.Loop) *retention.Files {
 	run := filepath.Join(s.opts.Config.Server.Data, "run")
 	return &retention.Files{
-		Run: run, Work: s.site.WorkDirs,
-		Free: func() int64 { return freeBytes(run) },
-		Task: func(id work.TaskID) (task retention.Task) {
+		RunDir: run, WorkDir: s.site.WorkDirs,
+		FreeBytes: func() int64 { return freeBytes(run) },
+		LookupTask: func(id work.TaskID) (task retention.Task) {
 			t := l.Status(id)
 			task = retention.Task{Ended: t.Forgotten || t.State.Terminal(), Forgotten: t.Forgotten}
 			if t.Spec != nil {
@@ -70,13 +70,14 @@ func (s *Server) taskFiles(l *loop.Loop) *retention.Files {
 	}
 }
 
-// forgetWatcher notes that the engine has forgotten tasks.
+// forgetWatcher is a flag that is set when the engine drops ("forgets") the records of ended tasks. sweepFiles then
+// deletes their files.
 type forgetWatcher struct{ atomic.Bool }
 
 // Commit implements loop.Watcher.
 func (w *forgetWatcher) Commit(c loop.Commit) {
 	for _, ev := range c.Events {
-		if _, is := ev.Fact.(engine.Forgotten); is {
+		if _, ok := ev.Fact.(engine.TasksPurged); ok {
 			w.Store(true)
 		}
 	}
@@ -85,7 +86,7 @@ func (w *forgetWatcher) Commit(c loop.Commit) {
 // Published implements loop.Watcher.
 func (*forgetWatcher) Published(*loop.View) {}
 
-// sweepFiles applies the retention of tasks' files until ctx ends.
+// sweepFiles periodically deletes the files of forgotten tasks, and frees disk space if it is low, until ctx ends.
 func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
 	s.forgotten.Store(true) // The previous server may have stopped before its sweep.
 	for {

@@ -12,10 +12,10 @@ import (
 
 // These limits protect the server from unauthenticated connections. Package api sets the write deadlines.
 const (
-	headerTimeout = 10 * time.Second
-	bodyTimeout   = 30 * time.Second
-	idleTimeout   = 2 * time.Minute
-	maxHeaders    = 64 << 10 // bytes
+	headerTimeout  = 10 * time.Second
+	bodyTimeout    = 30 * time.Second
+	idleTimeout    = 2 * time.Minute
+	maxHeaderBytes = 64 << 10 // bytes
 )
 
 // newHTTPServer returns an HTTP server whose requests and streams are cancelled when ctx ends.
@@ -24,7 +24,7 @@ func newHTTPServer(ctx context.Context, h http.Handler, log *slog.Logger) *http.
 		Handler:           withBodyTimeout(h),
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaders,
+		MaxHeaderBytes:    maxHeaderBytes,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}

@@ -35,7 +35,8 @@ func (s *Server) openLoop(ctx context.Context) (*loop.Loop, error) {
 	return l, err
 }
 
-// reconcile reconciles the recovered state with the site, before this server's loop starts as the leader.
+// reconcile aligns the recovered state with the site (the machine or Kubernetes cluster that runs the tasks), before
+// this server's loop starts as the leader.
 func (s *Server) reconcile(l *loop.Loop) error {
 	if err := checkJournalCurrent(l, filepath.Join(s.opts.Config.Server.Data, "run")); err != nil {
 		return err
@@ -68,11 +69,11 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 		return err
 	}
 	awaitInventory(ctx, l)
-	if err := s.configureTenants(ctx, l); err != nil { // Running tasks need the server more than it needs new quotas.
+	if err := s.configureTenants(ctx, l); err != nil { // Not fatal: keep the old quotas.
 		s.opts.Log.Error("the tenants of the configuration file were not applied; send SIGHUP to try again", "err", err)
 	}
-	go s.modelsOf(l).Run(ctx)
-	go s.sweepFiles(ctx, s.taskFiles(l))
+	go s.modelGateway(l).Run(ctx)
+	go s.sweepFiles(ctx, s.taskFileRetention(l))
 	go endhook.Run(ctx, l, endhook.Policy(s.opts.Config.Tasks.Webhooks))
 	if s.site.Adopter != nil {
 		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config})
@@ -81,8 +82,8 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 	return nil
 }
 
-// modelsOf returns the model gateway of a loop, creating it on first use. Only the leader runs it.
-func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
+// modelGateway returns the model gateway of a loop, creating it on first use. Only the leader runs it.
+func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 	if models := s.serving.Load(); models != nil && models.Loop == l {
 		return models
 	}
@@ -92,20 +93,20 @@ func (s *Server) modelsOf(l *loop.Loop) *serving.Serving {
 		s.opts.Log.Warn("GPUPOOL_MODELS_HOST_MEMORY is ignored", "err", err)
 	}
 	models := s.newServing(serving.Options{
-		Remote:    s.site.Adopter != nil,
-		HostMiB:   hostMiB,
-		NoPrewarm: !c.PrewarmModels,
-		Loop:      l,
-		Programs:  s.site,
-		Worker:    s.opts.Worker,
-		Pool:      c.WorkPools()[0].Name,
-		Fixed:     c.Models,
-		Limits:    &openai.Limits{AtOnce: c.Limits.ModelRequests, Tokens: c.Limits.Tokens, Bytes: 512 << 20},
-		Used:      s.metrics,
-		Log:       s.opts.Log,
-		Usage:     filepath.Join(c.Server.Data, datadir.ModelUsage),
-		Savings:   filepath.Join(c.Server.Data, "model-savings.json"),
-		Requests:  s.requests,
+		Remote:        s.site.Adopter != nil,
+		HostMiB:       hostMiB,
+		NoPrewarm:     !c.PrewarmModels,
+		Loop:          l,
+		Programs:      s.site,
+		WorkerCommand: s.opts.Worker,
+		DefaultPool:   c.WorkPools()[0].Name,
+		ConfigModels:  c.Models,
+		Limits:        &openai.Limits{MaxInFlight: c.Limits.ModelRequests, TokensPerMinute: c.Limits.ModelTokensPerMinute, MaxBodyBytes: 512 << 20},
+		Metrics:       s.metrics,
+		Log:           s.opts.Log,
+		UsageFile:     filepath.Join(c.Server.Data, datadir.ModelUsage),
+		SavingsFile:   filepath.Join(c.Server.Data, "model-savings.json"),
+		Requests:      s.requests,
 	})
 	s.serving.Store(models)
 	return models
@@ -144,7 +145,8 @@ func awaitInventory(ctx context.Context, l *loop.Loop) {
 	})
 }
 
-// attempt is a directory of one member of a task, named TASK.EPOCH.MEMBER.
+// attempt is the directory of one run of one gang member. Its name is TASK.EPOCH.MEMBER, where the epoch counts the
+// task's allocations.
 type attempt struct {
 	path  string
 	task  work.TaskID
@@ -182,9 +184,9 @@ func discardUnknownOutput(l *loop.Loop, dir string) error {
 	return nil
 }
 
-// checkJournalCurrent fails if the journal is older than the attempts on this machine. It would reuse their task IDs and
-// epochs, and mistake old processes for new ones. Facts are durable before anything starts, so this happens only
-// if the journal was rolled back.
+// checkJournalCurrent fails if the journal is older than the attempts on this machine. The server would reuse their
+// task IDs and epochs, and mistake old processes for new ones. Journal records are durable before any process starts,
+// so this happens only if the journal was rolled back.
 func checkJournalCurrent(l *loop.Loop, runDir string) error {
 	unknown, err := unknownAttempts(l, runDir)
 	if err != nil {
@@ -204,7 +206,7 @@ func (s *Server) lead(ctx context.Context, l *loop.Loop) error {
 	if s.opts.Config.Journal.Shared() { // gpupool backup reads a shared journal directly.
 		j = nil
 	}
-	if err := backup.Serve(ctx, s.opts.Config.Server.Data, j, s.modelsOf(l).FlushUsage); err != nil {
+	if err := backup.Serve(ctx, s.opts.Config.Server.Data, j, s.modelGateway(l).FlushUsage); err != nil {
 		s.opts.Log.Warn("gpupool backup will need this server stopped", "err", err)
 	}
 	return s.startServices(ctx, l)

@@ -159,9 +159,9 @@ func TestFilesOfForgottenTasksAreDeleted(t *testing.T) {
 			must(t, s.adopter.queue.Cancel(t.Context(), s.adopt(t, "dev")))
 		}
 		time.Sleep(time.Hour)
-		files := s.taskFiles(s.loop)
-		if exists(forgotten) || files.Task(live).Tenant != "dev" {
-			t.Errorf("the forgotten task's files exist: %v; the live task is %+v", exists(forgotten), files.Task(live))
+		files := s.taskFileRetention(s.loop)
+		if exists(forgotten) || files.LookupTask(live).Tenant != "dev" {
+			t.Errorf("the forgotten task's files exist: %v; the live task is %+v", exists(forgotten), files.LookupTask(live))
 		}
 		// The empty state after a failed commit must not make live tasks appear forgotten.
 		s.journal.FailWith(func(string) error { return fs.ErrClosed })
@@ -193,7 +193,7 @@ func TestReloadTenants(t *testing.T) {
 
 func TestModelGatewayOptions(t *testing.T) {
 	withLeader(t, func(t *testing.T, s leader) {
-		if running := s.serving.Load(); s.modelsOf(s.loop) != running || running.Machine.Executable != "worker" {
+		if running := s.serving.Load(); s.modelGateway(s.loop) != running || running.Machine.Executable != "worker" {
 			t.Errorf("the gateway was replaced, or has the executable %q", running.Machine.Executable)
 		}
 	})

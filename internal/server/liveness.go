@@ -5,8 +5,8 @@ import (
 	"net/http"
 )
 
-// withLiveness makes /healthz?loop wait for a turn of the event loop, so that a probe times out if that is stuck.
-// Earlier releases ignore the query, so their images pass the same probe.
+// withLiveness makes /healthz?loop wait for an iteration of the event loop, so that the probe times out if the loop is
+// stuck. Earlier releases ignore the query, so their images pass the same probe.
 func withLiveness(next http.Handler, alive func(context.Context) error) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.RequestURI == "/healthz?loop" && alive(r.Context()) != nil {

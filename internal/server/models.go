@@ -12,23 +12,24 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// newServing completes the options of a model endpoint, and creates it.
+// newServing adds this machine's details to o and creates the model gateway.
 func (s *Server) newServing(o serving.Options) *serving.Serving {
 	o.Machine = s.machine()
 	o.Machine.URL = s.address().URL
-	if len(o.Worker) > 0 {
-		o.Machine.Executable = o.Worker[0]
+	if len(o.WorkerCommand) > 0 {
+		o.Machine.Executable = o.WorkerCommand[0]
 	}
-	if before := s.serving.Load(); before != nil { // The file may have been reloaded since the start.
-		o.Fixed = before.Configured()
+	if previous := s.serving.Load(); previous != nil { // Keep the models of the latest configuration reload.
+		o.ConfigModels = previous.Configured()
 	}
 	return serving.New(o)
 }
 
+// machine describes the local machine to the model gateway.
 func (s *Server) machine() serving.Machine {
 	c := s.opts.Config
-	m := serving.Machine{WorkDir: c.Process.Work, Secrets: access.Secrets(c)}
-	// A locked GPU opens only for the user of the task that holds it.
+	m := serving.Machine{WorkDir: c.Process.WorkDir, Secrets: access.Secrets(c)}
+	// With GPU locking, only the worker's own user can open its GPUs, so engines cannot run as other users.
 	m.SwitchesUsers = runtime.GOOS == "linux" && os.Geteuid() == 0 && !c.NVIDIA.Lock
 	m.DataDir, _ = filepath.Abs(c.Server.Data) // The server has opened it already.
 	if c.Server.Runner != "process" {
@@ -42,7 +43,7 @@ func (s *Server) machine() serving.Machine {
 	return m
 }
 
-// WithWorkers prepares the runner of this machine for the model endpoint's workers.
+// WithWorkers wraps the local task runner so that it can also start the model gateway's workers.
 func (s *Server) WithWorkers(r local.Runner) local.Runner {
 	return serving.Runner(r, s.machine(), s.opts.Worker)
 }

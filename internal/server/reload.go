@@ -12,30 +12,32 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Reload replaces the tenants and models of the configuration file. If it fails, both are unchanged. A follower keeps
-// them for when it becomes the leader.
+// Reload applies the tenants and models of a reloaded configuration file. If it fails, both are unchanged. A follower
+// stores them, and applies them when it becomes the leader.
 func (s *Server) Reload(ctx context.Context, c config.Config) error {
 	models := s.serving.Load()
 	if models == nil {
 		return errors.New("the server is still starting")
 	}
-	// The models go first, because only the server can check them. The tenants were checked with the file.
+	// Reload the models first, because they can still fail validation. The tenants were validated when the file was
+	// loaded.
 	oldModels := models.Configured()
 	changed, removed, err := models.Reload(ctx, c.Models)
 	if err != nil {
 		return err
 	}
 	oldTenants := s.tenants.Swap(new(c.WorkTenants()))
-	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.Follows() {
+	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
 		s.tenants.Store(oldTenants)
-		_, _, undo := models.Reload(ctx, oldModels)
-		return errors.Join(err, undo)
+		_, _, rollbackErr := models.Reload(ctx, oldModels)
+		return errors.Join(err, rollbackErr)
 	}
 	s.opts.Log.Info("reloaded the tenants and models of the configuration file; its other settings need a restart",
 		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
 	return nil
 }
 
+// configureTenants applies the tenants of the most recently loaded configuration file.
 func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 	tenants := s.opts.Config.WorkTenants()
 	if reloaded := s.tenants.Load(); reloaded != nil {

@@ -74,7 +74,7 @@ type Server struct {
 
 	site        Site
 	loopConfig  loop.Config
-	tenants     atomic.Pointer[[]work.Tenant]   // of the configuration file, once it has been reloaded
+	tenants     atomic.Pointer[[]work.Tenant]   // from the last configuration reload; nil before any
 	serving     atomic.Pointer[serving.Serving] // the model gateway of the current loop
 	addressFile *os.File                        // held open while local clients should use this server
 }
@@ -116,13 +116,13 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	if s.traces, err = tracing.Open(c.Tracing, s.tasks, id, s.opts.Version, s.opts.Log); err == nil && s.traces != nil {
-		s.metrics.Traces(s.traces.Dropped)
+		s.metrics.SetDroppedSpansFunc(s.traces.Dropped)
 	}
 	return err
 }
 
-// listen binds the API's address. Any user can take that port while the server is down. If the Unix socket is
-// available to all users, the server therefore falls back to a free port, and retries its own later.
+// listen binds the API's address. Any local user could occupy that port while the server is down. If the port is in use
+// and all users can reach the Unix socket, the server falls back to a free port; see rebindPort.
 func (s *Server) listen(ctx context.Context) (err error) {
 	addr := s.opts.Config.Server.Listen
 	s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
@@ -143,10 +143,10 @@ func (s *Server) listen(ctx context.Context) (err error) {
 }
 
 // rebindPort also serves on the configured port as soon as that is free.
-func (s *Server) rebindPort(ctx context.Context, srv *http.Server, every time.Duration) {
+func (s *Server) rebindPort(ctx context.Context, srv *http.Server, interval time.Duration) {
 	for {
 		select {
-		case <-time.After(every):
+		case <-time.After(interval):
 		case <-ctx.Done():
 			return
 		}
@@ -161,17 +161,17 @@ func (s *Server) rebindPort(ctx context.Context, srv *http.Server, every time.Du
 // listenUnix opens the Unix socket for local users, without which they need a token. Servers that share a data
 // directory get numbered sockets.
 func (s *Server) listenUnix(ctx context.Context) {
-	first := s.opts.Config.Server.Socket
-	if first == "" {
+	basePath := s.opts.Config.Server.Socket
+	if basePath == "" {
 		return
 	}
 	var err error
-	s.socket = first
+	s.socket = basePath
 	for n := 2; ; n++ {
 		if s.unixListener, err = access.ListenUnix(ctx, s.socket); !errors.Is(err, access.ErrSocketInUse) || !s.opts.Config.Journal.Shared() {
 			break
 		}
-		s.socket = fmt.Sprintf("%s.%d", first, n)
+		s.socket = fmt.Sprintf("%s.%d", basePath, n)
 	}
 	if err != nil {
 		s.socket = ""
@@ -179,8 +179,8 @@ func (s *Server) listenUnix(ctx context.Context) {
 	}
 }
 
-// traceFlush bounds the shutdown if the trace collector does not respond.
-const traceFlush = 2 * time.Second
+// traceFlushTimeout bounds the shutdown if the trace collector does not respond.
+const traceFlushTimeout = 2 * time.Second
 
 // metricsHandler returns a handler whose metrics include all commits up to the scrape.
 func (s *Server) metricsHandler() http.Handler {
@@ -188,8 +188,8 @@ func (s *Server) metricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.watchers.Drain()
 		if models := s.serving.Load(); models != nil {
-			s.metrics.Models(models.Statuses())
-			s.metrics.ModelGPUs(models.History.Sample())
+			s.metrics.SetModels(models.Statuses())
+			s.metrics.SetModelGPUs(models.History.Sample())
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -203,7 +203,7 @@ func (s *Server) InstrumentDriver(name string, d driver.Driver) driver.Driver {
 // Close flushes traces and logs, and closes the listeners.
 func (s *Server) Close() {
 	if s.traces != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), traceFlush)
+		ctx, cancel := context.WithTimeout(context.Background(), traceFlushTimeout)
 		defer cancel()
 		s.watchers.Drain()
 		s.traces.Close(ctx)
@@ -244,11 +244,11 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 	}
 	go s.watchers.Run(ctx)
 	go s.access.Run(ctx)
-	shared, is := j.(journal.Shared)
-	if !is {
+	shared, ok := j.(journal.Shared)
+	if !ok {
 		return s.runStandalone(ctx)
 	}
-	m := cluster.New(cluster.Config{
+	member := cluster.New(cluster.Config{
 		Journal:       shared,
 		URL:           cmp.Or(c.Journal.Advertise, s.address().URL),
 		CA:            c.Server.TLS.Cert,
@@ -262,7 +262,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		ReportRole:    s.metrics.SetRole,
 		LeaderOnly:    served.LeaderOnly,
 	})
-	return s.serveHTTP(ctx, s.access.InjectAdminToken(m), m.URL, m.Alive, m.Run)
+	return s.serveHTTP(ctx, s.access.InjectAdminToken(member), member.URL, member.Alive, member.Run)
 }
 
 // runStandalone runs the event loop and the API without high availability, until ctx ends or either fails.
@@ -316,17 +316,17 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 			s.opts.Log.Error("the API stopped", "err", err)
 		}
 	}()
-	if x, _ := datadir.Find(s.opts.Config.Server.Data); !x.Running { // A follower publishes its address if no other server of this directory runs.
+	if advertised, _ := datadir.Find(s.opts.Config.Server.Data); !advertised.Running { // A follower publishes its address if no other server of this directory runs.
 		s.publishAddress()
 	}
 	s.opts.Ready(url)
-	stopping := notify.Serving(ctx, alive, url, s.opts.Log)
+	notifyStopping := notify.Serving(ctx, alive, url, s.opts.Log)
 	err := run(ctx)
 	s.addressFile.Close() //nolint:errcheck // It has no buffered data.
-	stopping()
-	bound, done := context.WithTimeout(context.WithoutCancel(ctx), shutdownWait)
-	defer done()
-	if e := srv.Shutdown(bound); e != nil {
+	notifyStopping()
+	shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), shutdownWait)
+	defer cancelShutdown()
+	if e := srv.Shutdown(shutdownCtx); e != nil {
 		srv.Close() //nolint:errcheck // The server is exiting.
 	}
 	if models := s.serving.Load(); models != nil {
@@ -348,7 +348,7 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 	handler := web.New(api.New(s.access.ConfigureAPI(api.Config{
 		Loop:           l,
 		Logs:           s.site,
-		Reach:          s.site,
+		TaskIO:         s.site,
 		CheckContainer: s.site.ValidateContainer,
 		DefaultPool:    c.WorkPools()[0].Name,
 		Version:        s.opts.Version,
@@ -358,15 +358,15 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 		CORSOrigins:    c.Server.CORSOrigins,
 		SharedHome:     c.Kubernetes.Serve && c.Kubernetes.SharedHome,
 		Slurm:          c.Slurm.Site(),
-		PerGPU:         work.Request{CPUMilli: int64(c.Allocation.CPUs * 1000), MemMiB: int64(c.Allocation.Memory)},
-		Models:         s.modelsOf(l),
-		CheckDisk:      diskPressureCheck(c.Server.Data, access.Secrets(c), s.taskFiles(l), s.opts.Log),
+		PerGPU:         work.Request{CPUMilli: int64(c.Allocation.CPUsPerGPU * 1000), MemMiB: int64(c.Allocation.MemoryPerGPU)},
+		Models:         s.modelGateway(l),
+		CheckDisk:      diskPressureCheck(c.Server.Data, access.Secrets(c), s.taskFileRetention(l), s.opts.Log),
 		ReleaseShell: func(tenant, shell string) {
 			s.watchers.Drain()
 			s.access.Shells.ReleaseUnused(tenant, shell)
 		},
 		Metrics:      s.metricsHandler(),
-		Scrapes:      api.Scrapes(c.Metrics.Open),
+		ScrapePolicy: api.ScrapePolicy(c.Metrics.AnonymousAccess),
 		Proxied:      c.Server.Insecure,
 		MetricsToken: api.HashToken(s.metricsToken),
 	})))

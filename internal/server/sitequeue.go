@@ -13,7 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// siteQueue lets a site queue workloads that gpupool did not create, such as Kubernetes pods.
+// siteQueue adapts the event loop for a site (the backend that runs tasks). The site uses it to queue, or "adopt",
+// workloads that gpupool did not create, such as Kubernetes pods, and to report their state.
 type siteQueue struct {
 	*loop.Loop // provides the queries
 	cfg        config.Config
@@ -28,10 +29,10 @@ var (
 const siteActor = "the site"
 
 // Submit implements site.Queue.
-func (q siteQueue) Submit(ctx context.Context, all []work.Spec) []site.Submitted {
+func (q siteQueue) Submit(ctx context.Context, specs []work.Spec) []site.Submitted {
 	var evs []engine.Event
 	tenantOf := map[string]string{} // A spec's Tenant holds its namespace until it is mapped below.
-	for _, s := range all {
+	for _, s := range specs {
 		if tenantOf[s.Tenant] != "" {
 			continue
 		}
@@ -41,16 +42,16 @@ func (q siteQueue) Submit(ctx context.Context, all []work.Spec) []site.Submitted
 			evs = append(evs, engine.SetTenant{Tenant: work.Tenant{Name: name}})
 		}
 	}
-	tenants := len(evs)
-	for _, s := range all {
+	tenantEventCount := len(evs)
+	for _, s := range specs {
 		s.Tenant = tenantOf[s.Tenant]
 		s.Pool = cmp.Or(s.Pool, q.cfg.WorkPools()[0].Name)
 		s.Grace = min(s.Grace, max(time.Duration(q.cfg.Allocation.MaxGrace), time.Duration(q.cfg.Allocation.Grace)))
 		evs = append(evs, engine.Submit{Spec: s})
 	}
-	out := make([]site.Submitted, 0, len(all))
-	for _, x := range q.ApplyAll(ctx, evs...)[tenants:] {
-		out = append(out, site.Submitted{Task: x.Task, Err: x.Err})
+	out := make([]site.Submitted, 0, len(specs))
+	for _, result := range q.ApplyAll(ctx, evs...)[tenantEventCount:] {
+		out = append(out, site.Submitted{Task: result.Task, Err: result.Err})
 	}
 	return out
 }
@@ -80,21 +81,21 @@ func (q siteQueue) SetNodeSets(ctx context.Context, sets map[string][]string) er
 }
 
 // Rebind implements site.Follower.
-func (q siteQueue) Rebind(ctx context.Context, all []site.Binding) map[work.Owner]site.Part {
+func (q siteQueue) Rebind(ctx context.Context, bindings []site.Binding) map[work.Owner]site.Part {
 	var ev engine.Rebind
-	for _, b := range all {
+	for _, b := range bindings {
 		ev.Bindings = append(ev.Bindings, engine.Binding(b))
 	}
 	if _, err := q.Apply(ctx, ev); err != nil {
 		return nil // The site reports them again.
 	}
-	return q.BoundParts(all)
+	return q.BoundParts(bindings)
 }
 
 // NoteStatus implements site.Follower.
-func (q siteQueue) NoteStatus(ctx context.Context, all []site.Status) {
+func (q siteQueue) NoteStatus(ctx context.Context, statuses []site.Status) {
 	var evs []engine.Event
-	for _, s := range all {
+	for _, s := range statuses {
 		evs = append(evs, engine.NoteStatus{Task: s.Task, Epoch: s.Epoch, Status: strings.ToValidUTF8(s.Text, "?")})
 	}
 	q.ApplyAll(ctx, evs...)
@@ -106,7 +107,7 @@ func (q siteQueue) Protect(ctx context.Context, tasks map[work.TaskID]bool) {
 }
 
 // StartOverdue implements site.Follower.
-func (q siteQueue) StartOverdue(ctx context.Context, x site.Overdue) {
-	x.Why = strings.ToValidUTF8(x.Why, "?")
-	q.Apply(ctx, engine.StartOverdue(x)) //nolint:errcheck // the site reports it again
+func (q siteQueue) StartOverdue(ctx context.Context, overdue site.Overdue) {
+	overdue.Reason = strings.ToValidUTF8(overdue.Reason, "?")
+	q.Apply(ctx, engine.StartOverdue(overdue)) //nolint:errcheck // the site reports it again
 }

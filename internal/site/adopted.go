@@ -7,11 +7,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Adopter is a site whose workloads are created externally, such as pods behind a scheduling gate. It submits them
-// as tasks, and lets them run once they are placed.
+// Adopter is a site (a backend that runs tasks) whose workloads are created externally, such as pods behind a
+// scheduling gate. It submits them as tasks, and lets them run once they are placed.
 type Adopter interface {
-	// Recover passes in the tasks that were restored from the journal. It is called before the first Want.
-	Recover(all []Adopted)
+	// Recover passes in the tasks that were restored from the journal. It is called before the site gets its first
+	// command.
+	Recover(tasks []Adopted)
 	// Intake submits pending workloads as tasks until ctx is cancelled.
 	Intake(ctx context.Context, q Queue)
 }
@@ -21,7 +22,7 @@ type Queue interface {
 	// Submit queues tasks in the given order, and returns one result for each. A spec's tenant is its namespace,
 	// which the configuration may map to another tenant. Unknown tenants are created, and the pool defaults to the
 	// first one.
-	Submit(ctx context.Context, all []work.Spec) []Submitted
+	Submit(ctx context.Context, specs []work.Spec) []Submitted
 	// Hold holds a queued task while some of its pods are missing, or releases it.
 	Hold(ctx context.Context, id work.TaskID, on bool) error
 	// Amend replaces the resource request of a queued task, which keeps its queue position.
@@ -30,13 +31,13 @@ type Queue interface {
 	Cancel(ctx context.Context, id work.TaskID) error
 	// Adopted lists the unfinished tasks of external workloads.
 	Adopted() []Adopted
-	// Why explains, in one sentence for each task, why it is still queued.
-	Why(ids []work.TaskID) map[work.TaskID]string
-	// Lacks reports whether more GPUs would help a queued task. It is cheaper than a full explanation.
-	Lacks(id work.TaskID) bool
+	// PendingReasons explains, in one sentence for each task, why it is still queued.
+	PendingReasons(ids []work.TaskID) map[work.TaskID]string
+	// NeedsCapacity reports whether more GPUs would help a queued task. It is cheaper than a full explanation.
+	NeedsCapacity(id work.TaskID) bool
 	// Headroom returns the tenant of a namespace, and the thousandths of GPUs that its quota limit still allows.
 	Headroom(namespace string) (tenant string, milli int)
-	// SetNodeSets defines the hosts of the node sets that requests name, before those are submitted.
+	// SetNodeSets defines named sets of hosts. Call it before submitting requests that refer to them.
 	SetNodeSets(ctx context.Context, sets map[string][]string) error
 
 	Follower
@@ -45,33 +46,33 @@ type Queue interface {
 // Follower keeps the engine in sync with external workloads after they are placed.
 type Follower interface {
 	// Rebind reports members that are not on the host where they were placed, and returns their new allocations.
-	Rebind(ctx context.Context, all []Binding) map[work.Owner]Part
+	Rebind(ctx context.Context, bindings []Binding) map[work.Owner]Part
 	// Protect replaces the set of tasks whose pods cannot be evicted now.
 	Protect(ctx context.Context, tasks map[work.TaskID]bool)
 	// TenantOf returns the current tenant of a namespace.
 	TenantOf(namespace string) string
 	// NoteStatus sets the status messages of running tasks.
-	NoteStatus(ctx context.Context, all []Status)
-	// StartOverdue requeues a task whose programs have not all started in time.
+	NoteStatus(ctx context.Context, statuses []Status)
+	// StartOverdue reports that a task's members have not all started in time, so that it can be requeued.
 	StartOverdue(ctx context.Context, x Overdue)
-	// WhyStopping returns the reason for which a task is being stopped, if it is. final is true if a time limit or
+	// StopReason returns the reason for which a task is being stopped, if it is. final is true if a time limit or
 	// an idle policy ends the task permanently.
-	WhyStopping(id work.TaskID) (why work.Reason, final bool)
+	StopReason(id work.TaskID) (why work.Reason, final bool)
 }
 
-// Binding is the actual location of a member.
+// Binding is the host on which a gang member actually runs.
 type Binding struct {
-	Owner   work.Owner
-	Host    string        // empty while the member is unbound
-	Request *work.Request // replaces a quota-only request; nil means no change
-	Keep    *int          // if set, the member stays on its host and shrinks to this number of GPUs
+	Owner    work.Owner
+	Host     string        // empty while the member is unbound
+	Request  *work.Request // replaces a quota-only request; nil means no change
+	KeepGPUs *int          // if set, the member stays on its host and shrinks to this number of GPUs
 }
 
 // Overdue identifies a task whose members did not all start in time.
 type Overdue struct {
 	Task   work.TaskID
 	Epoch  uint32
-	Why    string
+	Reason string
 	Always bool // requeue it even if no other task is queued
 }
 
@@ -107,7 +108,7 @@ type Adopted struct {
 // Part is the allocation of one member.
 type Part struct {
 	Host    string
-	Slices  []driver.Slice // none while it holds quota only
+	Slices  []driver.Slice // none if it only counts against the quota and is not placed on GPUs
 	Request work.Request
 	Ungated bool // its scheduling gate was removed
 	Done    bool // it has succeeded while the rest of its gang is still running

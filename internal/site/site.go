@@ -1,5 +1,6 @@
-// Package site defines the interface between the scheduler and a backend that has GPUs and runs programs: the
-// local machine, a Kubernetes cluster or a simulation. Each host belongs to one site.
+// Package site defines the interface between the scheduler and a site: a backend that has GPUs and runs tasks, such as
+// the local machine, a Kubernetes cluster or a simulation. Each host belongs to one site. A program is the process tree
+// or pod of one gang member, and a slice is a whole GPU, a MIG instance or a share of a GPU.
 //
 // Sites are level-triggered. They receive the desired state, possibly more than once, and report the observed
 // state. A site makes no decisions and does not retry, because the engine retries with backoff. Its cost may grow
@@ -19,12 +20,12 @@ import (
 type Site interface {
 	// Watch starts reporting inventory and results, until ctx is cancelled. The returned function waits for the
 	// site's goroutines to exit. Slices and programs outlive the watch.
-	Watch(ctx context.Context, to Reports) (wait func())
+	Watch(ctx context.Context, reports Reports) (wait func())
 
 	// Want enqueues a change of the desired state. The result arrives through Reports. An error means that the
 	// request is stale and must not be retried: a newer revision was accepted for the same slices or program, or
 	// it would recreate freed slices or restart a stopped program.
-	Want(w work.Want) error
+	Want(w work.Command) error
 
 	Programs
 }
@@ -49,17 +50,17 @@ type Reports interface {
 
 	// Done reports that a request succeeded. For new slices, devices has their device IDs, in order. For a
 	// suspended program it has the devices that it must resume on, and is empty if any will do.
-	Done(w work.Want, devices []string)
+	Done(w work.Command, devices []string)
 	// Progress is the heartbeat of a slow request. The engine times a request out after 30 s of silence, so a site
 	// must call this at least every 10 s.
-	Progress(w work.Want, what string)
+	Progress(w work.Command, status string)
 	// Failed reports that a request failed. After a failed watch or stop, the program's state is unknown and it
 	// may still be running.
-	Failed(w work.Want, err error)
+	Failed(w work.Command, err error)
 	// Ended reports that all processes of a program have exited. An unknown program is reported as lost. A nil
 	// result means that the exit is stored and the site may forget it. After an error, the site must report the
 	// exit again on the next request for that program.
-	Ended(o work.Owner, program int, x work.Exit) error
+	Ended(o work.Owner, program int, exit work.Exit) error
 }
 
 // ActivityReports is an optional extension of Reports, for sites that can detect whether a program is in use.

@@ -43,11 +43,11 @@ func Next() string {
 	return words[len(words)-1]
 }
 
-// Current returns the version of this program. That is linked, if the linker set one, and otherwise
-// it is derived from what the Go toolchain recorded.
-func Current(linked string) string {
-	if linked != "" {
-		return linked
+// Current returns the version of this program: linkerVersion if it is set, and otherwise a version derived from the Go
+// build information.
+func Current(linkerVersion string) string {
+	if linkerVersion != "" {
+		return linkerVersion
 	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -56,8 +56,8 @@ func Current(linked string) string {
 	return fromBuildInfo(info)
 }
 
-// commitTime is the layout of the time in a development version, and in Go's pseudo-versions.
-const commitTime = "20060102150405"
+// commitTimeLayout is the layout of the time in a development version, and in Go's pseudo-versions.
+const commitTimeLayout = "20060102150405"
 
 func fromBuildInfo(info *debug.BuildInfo) string {
 	module := info.Main.Version
@@ -69,17 +69,17 @@ func fromBuildInfo(info *debug.BuildInfo) string {
 		vcs[s.Key] = s.Value
 	}
 	if at, err := time.Parse(time.RFC3339, vcs["vcs.time"]); err == nil {
-		return development(at.UTC().Format(commitTime), vcs["vcs.revision"], vcs["vcs.modified"] == "true")
+		return devVersion(at.UTC().Format(commitTimeLayout), vcs["vcs.revision"], vcs["vcs.modified"] == "true")
 	}
 	// "go install module@commit" records only a pseudo-version, which ends in TIME-HASH.
-	if parts := strings.Split(module, "-"); len(parts) == 3 && len(parts[1]) >= len(commitTime) {
-		return development(parts[1][len(parts[1])-len(commitTime):], parts[2], false)
+	if parts := strings.Split(module, "-"); len(parts) == 3 && len(parts[1]) >= len(commitTimeLayout) {
+		return devVersion(parts[1][len(parts[1])-len(commitTimeLayout):], parts[2], false)
 	}
 	return Next() + "-dev"
 }
 
-func development(at, commit string, dirty bool) string {
-	v := Next() + "-dev." + at + ".g" + commit[:min(len(commit), 8)]
+func devVersion(timestamp, commit string, dirty bool) string {
+	v := Next() + "-dev." + timestamp + ".g" + commit[:min(len(commit), 8)]
 	if dirty {
 		v += ".dirty"
 	}

@@ -18,7 +18,7 @@ func MockGPUs(t testing.TB, config ...string) (dir string, env []string) {
 	if !nvidia.Built {
 		hosttest.Skip(t, "gpupool was built without cgo, and so without NVIDIA GPUs")
 	}
-	lib, dir := hosttest.Mock(t, "nvml"), t.TempDir()
+	lib, dir := hosttest.BuildMock(t, "nvml"), t.TempDir()
 	Must(t, os.WriteFile(filepath.Join(dir, "config"), []byte(strings.Join(config, "\n")+"\n"), 0o600))
 	return dir, []string{"LD_LIBRARY_PATH=" + lib, "MOCK_NVML_STATE=" + filepath.Join(dir, "state"), "GPUPOOL_NVIDIA_ROOT=" + filepath.Join(lib, "root")}
 }

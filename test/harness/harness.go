@@ -69,7 +69,7 @@ func Binary(t testing.TB) string {
 	// the binary's sources. Listing them makes a change to any of them run the suite again.
 	sourcesListed.Do(func() {
 		for _, name := range []string{"client", "cmd", "deploy", "internal", "go.mod"} {
-			Must(t, filepath.WalkDir(filepath.Join(hosttest.Checkout(t), name), func(_ string, _ fs.DirEntry, err error) error { return err }))
+			Must(t, filepath.WalkDir(filepath.Join(hosttest.RepoRoot(t), name), func(_ string, _ fs.DirEntry, err error) error { return err }))
 		}
 	})
 	return os.Getenv(binaryVariable)
@@ -110,7 +110,7 @@ func Until(ctx context.Context, t testing.TB, what string, done func() bool) {
 // Recipe returns the fenced blocks under a heading of docs/recipes.md, without their final newline.
 func Recipe(t testing.TB, heading string) (blocks []string) {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join(hosttest.Checkout(t), "docs", "recipes.md"))
+	page, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "docs", "recipes.md"))
 	Must(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")

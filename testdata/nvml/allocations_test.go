@@ -35,7 +35,7 @@ func (m *machine) startProcesses(count int) (gpu nvml.Device, all []gpuProcess) 
 	m.want(ret, nvml.SUCCESS)
 	uuid, ret := gpu.GetUUID()
 	m.want(ret, nvml.SUCCESS)
-	program := filepath.Join(hosttest.Mock(m.T, "nvml"), "gpu-process")
+	program := filepath.Join(hosttest.BuildMock(m.T, "nvml"), "gpu-process")
 	for range count {
 		cmd := exec.Command(program, uuid)
 		in, err := cmd.StdinPipe()

@@ -60,7 +60,7 @@ func child(what string, lib nvml.Interface) int {
 func (m *machine) client(what, lib string) (string, error) {
 	m.Helper()
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), "MOCK_CHILD="+what, "MOCK_LIB="+filepath.Join(hosttest.Mock(m, "nvml"), lib, "libnvidia-ml.so.1"))
+	cmd.Env = append(os.Environ(), "MOCK_CHILD="+what, "MOCK_LIB="+filepath.Join(hosttest.BuildMock(m, "nvml"), lib, "libnvidia-ml.so.1"))
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

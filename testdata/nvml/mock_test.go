@@ -26,7 +26,7 @@ type machine struct {
 // on creates a machine from configuration lines and initializes NVML on it.
 func on(t *testing.T, config ...string) *machine {
 	t.Helper()
-	m := &machine{t, nvml.New(nvml.WithLibraryPath(filepath.Join(hosttest.Mock(t, "nvml"), "libnvidia-ml.so.1"))), t.TempDir()}
+	m := &machine{t, nvml.New(nvml.WithLibraryPath(filepath.Join(hosttest.BuildMock(t, "nvml"), "libnvidia-ml.so.1"))), t.TempDir()}
 	m.write("config", config...)
 	for _, v := range []string{"CONFIG", "FAULTS"} {
 		t.Setenv("MOCK_NVML_"+v, "")

@@ -15,11 +15,11 @@ import (
 func (a *app) revokeTokenAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke TOKEN", Short: "The same as gpupool tokens remove", Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeToken(ctx, args[0]); err != nil {
 				return err
 			}
-			return a.Say(map[string][]string{"removed": args}, "token %s revoked", args[0])
+			return a.PrintResult(map[string][]string{"removed": args}, "token %s revoked", args[0])
 		}),
 	}
 }
@@ -39,11 +39,11 @@ func (a *app) tenantTokenAlias() *cobra.Command {
 func (a *app) tenantRevokeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke TENANT", Short: "Revoke all tokens of a tenant", Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeTenantTokens(ctx, args[0]); err != nil {
 				return err
 			}
-			return a.Say(map[string]string{"tenant": args[0]}, "tenant %s has no token any more: gpupool tenants token %[1]s makes one", args[0])
+			return a.PrintResult(map[string]string{"tenant": args[0]}, "tenant %s has no token any more: gpupool tenants token %[1]s makes one", args[0])
 		}),
 	}
 }

@@ -21,7 +21,7 @@ func (a *app) auditCmd() *cobra.Command {
 		Use: "audit", Short: "Show the audit log", Args: cobra.NoArgs,
 		Example: `  gpupool audit --since 24h
   gpupool audit --tenant ann -o json | jq -r '[.at, .name, .operation, .status] | @csv'`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			if err := expandDays(&q.Since, &q.Until); err != nil {
 				return err
 			}

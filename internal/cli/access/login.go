@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) loginCmd() *cobra.Command {
-	var paste bool
+	var tokenFromStdin bool
 	c := &cobra.Command{
 		Use: "login [URL]", Short: "Log in to a remote server, and remember it", Args: cobra.MaximumNArgs(1),
 		Long: `Logs in at the server's OIDC provider with a code that you confirm in any browser, or asks for a
@@ -27,15 +27,15 @@ token if it has none. The login is kept in ~/.config/gpupool, and refreshes itse
 Commands then go to this server, unless one runs on this machine or you name another.`,
 		Example: `  gpupool login https://gpus.example.org:8470
   gpupool login https://gpus.example.org:8470 --with-token <token.txt`,
-		RunE: func(c *cobra.Command, args []string) error { return a.logIn(c.Context(), args, paste) },
+		RunE: func(c *cobra.Command, args []string) error { return a.logIn(c.Context(), args, tokenFromStdin) },
 	}
-	c.Flags().BoolVar(&paste, "with-token", false, "read a token from standard input")
+	c.Flags().BoolVar(&tokenFromStdin, "with-token", false, "read a token from standard input")
 	return c
 }
 
 // loginServer returns the server's URL from the argument, --server, the environment or the last login.
-func (a *app) loginServer(args []string, all login.Logins) (string, error) {
-	server := cmp.Or(strings.Join(args, ""), a.NamedServer(), all.Current)
+func (a *app) loginServer(args []string, logins login.Logins) (string, error) {
+	server := cmp.Or(strings.Join(args, ""), a.ExplicitServer(), logins.Current)
 	if server == "" || strings.HasPrefix(server, client.SocketPrefix) {
 		return "", cmdenv.Usagef("name the server, such as https://gpus.example.org:8470; on its own machine no login is needed")
 	}
@@ -45,30 +45,30 @@ func (a *app) loginServer(args []string, all login.Logins) (string, error) {
 	return strings.TrimRight(server, "/"), nil
 }
 
-func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
+func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) error {
 	file := login.DefaultFile()
-	all, err := file.Read()
+	logins, err := file.Read()
 	if err != nil {
 		return err
 	}
-	server, err := a.loginServer(args, all)
+	server, err := a.loginServer(args, logins)
 	if err != nil {
 		return err
 	}
-	trust := a.FindTLS(datadir.Server{CA: all.Servers[server].CA})
-	config, err := trust.Config()
+	tlsFiles := a.FindTLS(datadir.Server{CA: logins.Servers[server].CA})
+	config, err := tlsFiles.Config()
 	if err != nil {
 		return cmdenv.Usage(err)
 	}
 	var l login.Login
-	if trust.CA != "" {
-		l.CA, _ = filepath.Abs(trust.CA) // It has just been read.
+	if tlsFiles.CA != "" {
+		l.CA, _ = filepath.Abs(tlsFiles.CA) // The path is valid: the file was just read.
 	}
 	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) { return l.Token, nil }))
 	if err != nil {
 		return cmdenv.Usage(err)
 	}
-	if err := a.obtainToken(ctx, api, &l, paste); err != nil {
+	if err := a.obtainToken(ctx, api, &l, tokenFromStdin); err != nil {
 		return err
 	}
 	me, err := api.Whoami(ctx)
@@ -89,20 +89,21 @@ func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
 	})
 }
 
-// obtainToken uses the token of a flag if there is one, then the OIDC device flow, and finally standard input.
-func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Login, paste bool) (err error) {
+// obtainToken sets l.Token from the first source available: --token or --token-file, the OIDC device flow, or standard
+// input.
+func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Login, tokenFromStdin bool) (err error) {
 	if a.Flags.Token != "" || a.Flags.TokenFile != "" {
-		l.Token, err = a.GivenToken()
+		l.Token, err = a.ExplicitToken()
 		return err
 	}
-	if !paste {
+	if !tokenFromStdin {
 		provider, err := api.LoginProvider(ctx)
 		if err != nil && !cmdenv.IsNotFound(err) { // An older server lacks the route.
 			return err
 		}
 		if provider.DeviceURL != "" {
 			l.Provider = provider
-			return l.ByDevice(ctx, func(address, code string) {
+			return l.RunDeviceFlow(ctx, func(address, code string) {
 				fmt.Fprintf(a.Err, "Open %s in a browser, and confirm the code %s\n", address, code)
 			})
 		}

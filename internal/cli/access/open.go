@@ -21,7 +21,7 @@ func (a *app) openCmd() *cobra.Command {
 		Use: "open", Short: "Open the web UI in your browser, signed in", Args: cobra.NoArgs,
 		Long: `Opens the web UI, signed in as you, with a single-use link that is valid for five minutes. Without a
 browser, prints the link.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			s, err := api.OpenSession(ctx)
 			if err != nil {
 				return err
@@ -30,14 +30,14 @@ browser, prints the link.`,
 				s.URL = api.Server()
 			}
 			link := s.URL + "/#in=" + s.Token
-			if cmdenv.IsTerminal(a.Out) && browse(link) == nil {
+			if cmdenv.IsTerminal(a.Out) && openBrowser(link) == nil {
 				fmt.Fprintf(a.Out, "opening %s in your browser\n", s.URL)
 				return nil
 			}
 			return a.Print(map[string]any{"url": link, "expires": s.Expires}, func(w io.Writer, _ bool) {
 				fmt.Fprintln(w, link)
 				if u, err := url.Parse(s.URL); err == nil && u.Hostname() == "127.0.0.1" {
-					host, _ := os.Hostname() // The hint has a placeholder otherwise.
+					host, _ := os.Hostname() // On error, the hint shows a placeholder.
 					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n", s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
 				}
 			})
@@ -45,9 +45,9 @@ browser, prints the link.`,
 	}
 }
 
-// browse opens a link in a browser. It passes the link in a private file, because other users can read a command
+// openBrowser opens a link in a browser. It passes the link in a private file, because other users can read a command
 // line and could use the link first.
-func browse(link string) error {
+func openBrowser(link string) error {
 	program := "xdg-open"
 	if runtime.GOOS == "darwin" {
 		program = "open"

@@ -41,15 +41,15 @@ func (a *app) quotaCmd() *cobra.Command {
 func (a *app) quotaSetCmd() *cobra.Command {
 	c := &cobra.Command{Use: "set TENANT", Short: "Set a tenant's quotas, creating the tenant if it does not exist", Args: cobra.ExactArgs(1)}
 	flags := newQuotaFlags(c)
-	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
 			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
 		}
 		current, err := api.Tenant(ctx, args[0])
-		done := "updated"
+		action := "updated"
 		switch {
 		case cmdenv.IsNotFound(err):
-			done = "created"
+			action = "created"
 		case err != nil:
 			return err
 		}
@@ -59,7 +59,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		}
 		printWarnings(a.Err, t.Warning)
 		limits := strings.TrimSuffix(quotaText(t.LimitGPUs)+", "+resourceLimits(t), ", ")
-		return a.Say(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, done, limits, quotaText(t.Guarantee))
+		return a.PrintResult(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, action, limits, quotaText(t.Guarantee))
 	})
 	return c
 }
@@ -124,9 +124,9 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 	f.Lookup("limit-model").DefValue = ""
 	for _, name := range []string{"limit", "guarantee", "limit-cpus", "max-waiting", "max-running"} {
 		flag := f.Lookup(name)
-		flag.Value = orNone{flag.Value}
+		flag.Value = limitOrNone{flag.Value}
 	}
-	cmdenv.AcceptFlags(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
+	cmdenv.AddFlagAliases(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
 	return q
 }
 
@@ -181,11 +181,11 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 	return nil
 }
 
-// orNone is a numeric limit that also accepts the word none.
-type orNone struct{ pflag.Value }
+// limitOrNone is a numeric limit that also accepts the word none.
+type limitOrNone struct{ pflag.Value }
 
 // Set implements pflag.Value.
-func (f orNone) Set(text string) error {
+func (f limitOrNone) Set(text string) error {
 	if cmdenv.IsUnlimited(text) {
 		text = "0"
 	}

@@ -28,7 +28,7 @@ lines or API responses.`,
 	var raw bool
 	set := &cobra.Command{
 		Use: "set NAME", Short: "Store a secret, read from standard input", Args: cobra.ExactArgs(1),
-		RunE: a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
+		RunE: a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			value, err := a.readSecret(raw)
 			if err != nil {
 				return err
@@ -36,11 +36,11 @@ lines or API responses.`,
 			if err := api.PutSecret(ctx, tenant, args[0], value); err != nil {
 				return err
 			}
-			return a.Say(map[string]string{"secret": args[0], "tenant": tenant}, "secret %s of tenant %s stored; to use it: gpupool run --secret %s …", args[0], tenant, args[0])
+			return a.PrintResult(map[string]string{"secret": args[0], "tenant": tenant}, "secret %s of tenant %s stored; to use it: gpupool run --secret %s …", args[0], tenant, args[0])
 		}),
 	}
 	set.Flags().BoolVar(&raw, "raw", false, "store the value unchanged, including a byte-order mark and surrounding line breaks")
-	c.RunE = a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, _ []string) error {
+	c.RunE = a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, _ []string) error {
 		names, err := api.Secrets(ctx, tenant)
 		if err != nil {
 			return err
@@ -52,19 +52,19 @@ lines or API responses.`,
 		})
 	})
 	c.AddCommand(set, cmdenv.RemoveCmd("NAME", "Delete a secret; running tasks keep its value", cobra.ExactArgs(1),
-		a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
+		a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			if err := api.DeleteSecret(ctx, tenant, args[0]); err != nil {
 				return err
 			}
-			return a.Say(map[string]string{"removed": args[0], "tenant": tenant}, "secret %s of tenant %s deleted", args[0], tenant)
+			return a.PrintResult(map[string]string{"removed": args[0], "tenant": tenant}, "secret %s of tenant %s deleted", args[0], tenant)
 		})))
 	return c
 }
 
-// onTenant passes f the tenant of --tenant, or else the only tenant that the caller can see.
-func (a *app) onTenant(named *string, f func(ctx context.Context, api *client.Client, tenant string, args []string) error) func(*cobra.Command, []string) error {
-	return a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-		tenant := *named
+// withTenant passes f the tenant of --tenant, or else the only tenant that the caller can see.
+func (a *app) withTenant(tenantFlag *string, f func(ctx context.Context, api *client.Client, tenant string, args []string) error) func(*cobra.Command, []string) error {
+	return a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+		tenant := *tenantFlag
 		if tenant == "" {
 			all, err := api.Tenants(ctx)
 			switch {

@@ -26,8 +26,8 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	tokens := a.tokensCmd()
 	tenants := a.tenantsCmd()
 	audit := a.auditCmd()
-	secrets.AddCommand(cmdenv.Hidden(cmdenv.SameAs(secrets, "list", cobra.NoArgs))...)
-	tokens.AddCommand(cmdenv.Hidden(cmdenv.SameAs(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
+	secrets.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(secrets, "list", cobra.NoArgs))...)
+	tokens.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
 	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
 	audit.AddCommand(cmdenv.Hidden(a.auditExportAlias())...)
 	return []*cobra.Command{tenants, a.quotaCmd(), tokens, secrets, audit, a.loginCmd(), a.logoutCmd(), a.openCmd()}
@@ -38,7 +38,7 @@ func (a *app) tenantsCmd() *cobra.Command {
 		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
-	c.AddCommand(a.tenantSet("create", "Create a tenant and its first token", true), a.tenantSet("set", "Change a tenant's quotas or fair-share weight", false),
+	c.AddCommand(a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true), a.tenantCreateOrSetCmd("set", "Change a tenant's quotas or fair-share weight", false),
 		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks", (*client.Client).DeleteTenant))
 	return c
 }
@@ -73,12 +73,12 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 	format.Table(w, head, rows)
 }
 
-func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
+func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Command {
 	var flags *quotaFlags
 	var expires string
 	c := &cobra.Command{
 		Use: name + " TENANT", Short: short, Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			current, err := api.Tenant(ctx, args[0])
 			exists := err == nil
 			switch {
@@ -93,13 +93,13 @@ func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if !create || len(flags.models) > 0 { // A tenant that is created with a token needs no user of its name.
+			if !create || len(flags.models) > 0 { // A new tenant gets a token, so skip the warning that no Unix user has its name.
 				printWarnings(a.Err, t.Warning)
 			}
 			if create {
 				return a.makeToken(ctx, api, apitype.TokenSpec{Role: "tenant", Tenant: args[0], ExpiresIn: expires})
 			}
-			return a.Say(t, "tenant %s updated", t.Name)
+			return a.PrintResult(t, "tenant %s updated", t.Name)
 		}),
 	}
 	flags = newQuotaFlags(c)

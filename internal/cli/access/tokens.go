@@ -30,13 +30,13 @@ func (a *app) tokensCmd() *cobra.Command {
 		}, a.tokenTable),
 	}
 	c.AddCommand(a.tokenCreate(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
-		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			for _, id := range args {
 				if err := api.RevokeToken(ctx, id); err != nil {
 					return err
 				}
 			}
-			return a.Say(map[string][]string{"removed": args}, "revoked: %s", strings.Join(args, ", "))
+			return a.PrintResult(map[string][]string{"removed": args}, "revoked: %s", strings.Join(args, ", "))
 		})))
 	return c
 }
@@ -59,7 +59,7 @@ func roleOf(t apitype.TokenInfo) string {
 	}
 	role, limits := t.Role, cmp.Or(t.Limits, &apitype.TokenLimits{})
 	if len(limits.Models) > 0 {
-		role += " for " + format.SomeNames(limits.Models)
+		role += " for " + format.AbbreviateNames(limits.Models)
 	}
 	if limits.RequestsPerMinute > 0 {
 		role += fmt.Sprintf(", %d requests/min", limits.RequestsPerMinute)
@@ -101,7 +101,7 @@ func (a *app) tokenCreate() *cobra.Command {
 		Use: "create", Short: "Create a token, which is shown only once", Args: cobra.NoArgs,
 	}
 	f := c.Flags()
-	c.RunE = a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if f.Changed("models") || f.Changed("requests-per-minute") || f.Changed("tokens-per-minute") {
 			spec.Limits = &limits
 			if !f.Changed("role") {
@@ -126,7 +126,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	f.StringVar(&spec.Name, "name", "", "name that says what the token is for")
 	f.BoolVar(&spec.ReadOnly, "read-only", false, "allow read requests only")
 	expiresFlag(c, &spec.ExpiresIn)
-	cmdenv.Choices(c, "role", "inference", "viewer", "tenant", "operator", "admin")
+	cmdenv.CompleteFlagValues(c, "role", "inference", "viewer", "tenant", "operator", "admin")
 	return c
 }
 
@@ -151,7 +151,7 @@ func (a *app) tokenRotate() *cobra.Command {
 		Use: "rotate TOKEN", Short: "Rotate a token; the old value stays valid for an overlap period", Args: cobra.ExactArgs(1),
 		Long: `Issues a new secret for a token and keeps its ID, role and name. The ID admin means the admin token
 in the server's data directory, whose file is rewritten.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := expandDays(&r.ExpiresIn, &r.Overlap); err != nil {
 				return err
 			}

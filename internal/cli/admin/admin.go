@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 )
 
-// Host holds the operations that main injects, so that this package links no driver, runner or journal.
+// Host holds the operations on the server's machine. main injects them, so that this package links no driver, runner or
+// journal.
 type Host struct {
 	// Serve runs the server until ctx ends.
 	Serve func(ctx context.Context, o ServeOptions) error
@@ -21,8 +22,8 @@ type Host struct {
 	Journal func(ctx context.Context, o JournalOptions) (JournalReport, error)
 	// Unlock reverts the server's changes outside its data directory, such as those of nvidia.lock.
 	Unlock func() error
-	// EmptyMIG lists the GPUs in MIG mode without an instance, which CUDA cannot use.
-	EmptyMIG func(ctx context.Context) []string
+	// GPUsWithoutMIGInstances lists the GPUs in MIG mode without an instance, which CUDA cannot use.
+	GPUsWithoutMIGInstances func(ctx context.Context) []string
 	// LeaveCluster ungates the pods and resumes the jobs that gpupool holds in a Kubernetes cluster.
 	LeaveCluster func(ctx context.Context, kubeconfig string) (pods, jobs int, err error)
 }
@@ -41,10 +42,10 @@ func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	journal := a.journalCmd()
 	service.AddCommand(cmdenv.Hidden(cmdenv.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
 	config.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.SameAs(config, "check FILE", cobra.ExactArgs(1)), cmdenv.SameAs(config, "example", cobra.NoArgs),
-		cmdenv.SameAs(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
+		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)), cmdenv.AliasOfParent(config, "example", cobra.NoArgs),
+		cmdenv.AliasOfParent(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
 	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.SameAs(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
-		cmdenv.SameAs(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
+		cmdenv.AliasOfParent(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
+		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
 	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
 }

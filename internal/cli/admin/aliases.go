@@ -36,9 +36,10 @@ func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 	return aliases
 }
 
-// rulesAlias accepts and validates a configuration file, from which an earlier release read alerts.for.
+// rulesAlias returns the legacy command "config rules [FILE]". FILE is still accepted and validated for compatibility,
+// but does not affect the output.
 func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
-	c := cmdenv.SameAs(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
+	c := cmdenv.AliasOfParent(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
 	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {
 		if len(args) > 0 {
 			_, err = a.loadConfig(args[0])
@@ -52,7 +53,7 @@ func (a *app) compactAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "compact [ADDRESS]", Short: "Store a snapshot now and drop the records before it", Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), JournalOptions{Do: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Operation: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
 			})
 		},
@@ -86,14 +87,14 @@ func serviceStatusText(w io.Writer, s systemd.Status) {
 	if s.Installed {
 		unit = systemd.UnitFile
 	}
-	if s.Installed && !s.Current {
+	if s.Installed && !s.UpToDate {
 		unit += ", not the one that gpupool service install would write with these flags"
 	}
 	if s.Systemd {
 		service = s.Active + ", " + s.Enabled
 	}
 	fmt.Fprintf(w, "unit     %s\nservice  %s\n", unit, service)
-	if s.Says != "" {
-		fmt.Fprintf(w, "says     %s\n", s.Says)
+	if s.StatusText != "" {
+		fmt.Fprintf(w, "says     %s\n", s.StatusText)
 	}
 }

@@ -36,7 +36,7 @@ func (a *app) configCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.Say(cfg.WorkPools(), "%s is valid: %d pool(s)", args[0], len(cfg.WorkPools()))
+			return a.PrintResult(cfg.WorkPools(), "%s is valid: %d pool(s)", args[0], len(cfg.WorkPools()))
 		},
 	}
 	c.Flags().BoolVar(&schema, "schema", false, "print the JSON Schema of the configuration, for editors")

@@ -32,7 +32,7 @@ func (a *app) paintLevel(l doctor.Level, text string) string {
 func (a *app) doctorCmd() *cobra.Command {
 	var s serveFlags
 	var reportFile string
-	var run bool
+	var runTests bool
 	c := &cobra.Command{
 		Use: "doctor", Short: "Check this machine's GPUs and setup, and suggest fixes", Args: cobra.NoArgs,
 		Long: `Check the driver, what each GPU can do (MIG, MPS, checkpointing, NVLink), containers, cgroups,
@@ -63,8 +63,8 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				return err
 			}
 			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, TLS: a.FindTLS(datadir.Server{})})
-			if err == nil && run {
-				err = a.addRun(c.Context(), &r)
+			if err == nil && runTests {
+				err = a.runGPUTests(c.Context(), &r)
 			}
 			if err != nil {
 				return err
@@ -78,22 +78,22 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				}
 				fmt.Fprintf(a.Err, "wrote the hardware report to %s\n", reportFile)
 			}
-			return cmdenv.Exit(r.Exit())
+			return cmdenv.Exit(r.ExitCode())
 		},
 	}
-	s.add(c, "show skipped checks, and the details of each check")
+	s.register(c, "show skipped checks, and the details of each check")
 	c.Flags().StringVar(&reportFile, "report", "", "write a hardware report without user data to this `file`")
-	c.Flags().BoolVar(&run, "run", false, "also test the free GPUs with real tasks, through the running server")
+	c.Flags().BoolVar(&runTests, "run", false, "also test the free GPUs with real tasks, through the running server")
 	return c
 }
 
-// addRun runs this binary's CUDA probe as tasks of the caller.
-func (a *app) addRun(ctx context.Context, r *doctor.Report) error {
+// runGPUTests submits this binary's CUDA probe as tasks of the caller, and adds the results to r.
+func (a *app) runGPUTests(ctx context.Context, r *doctor.Report) error {
 	self, err1 := os.Executable()
 	api, err2 := a.Connect()
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
 	fmt.Fprintln(a.Err, "running test tasks on the free GPUs; this can take a few minutes")
-	return r.AddRun(ctx, doctor.Run{API: api, Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)}})
+	return r.AddSmokeTest(ctx, doctor.SmokeTest{API: api, Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)}})
 }

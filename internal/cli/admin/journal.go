@@ -29,16 +29,16 @@ const (
 
 // JournalOptions describe one operation of journal, backup or restore.
 type JournalOptions struct {
-	Do      string // one of the constants above
-	Address string // a journal file, a data directory, or the URL of a shared journal
-	File    string // the export or backup to write or read, if any
-	Data    string // this server's data directory, for adopt
-	Config  config.Config
-	NoLogs  bool // for backup: leave out the output of tasks
+	Operation string // one of the constants above
+	Address   string // a journal file, a data directory, or the URL of a shared journal
+	File      string // the export or backup to write or read, if any
+	Data      string // this server's data directory, for adopt
+	Config    config.Config
+	NoLogs    bool // for backup: leave out the output of tasks
 
-	Progress func(done int)            // called with the number of further records processed; never nil
-	Show     func(apitype.Event) error // for inspect: prints a fact
-	Task     uint64                    // for inspect: only facts about it; 0 = all
+	Progress func(done int)            // called with the number of records since the last call; never nil
+	Show     func(apitype.Event) error // for inspect: prints a fact (a recorded state change)
+	Task     uint64                    // for inspect: only this task's facts; 0 = all
 	From, To uint64                    // for inspect: the range of records, inclusive; 0 = unbounded
 	Tail     int                       // for inspect: only this many of the newest; 0 = all
 	Follow   bool                      // for inspect: keep printing new records of a shared journal
@@ -51,7 +51,7 @@ type JournalReport struct {
 	Records  int    `json:"records"`  // after the snapshot
 	Last     uint64 `json:"last"`
 	Tasks    int    `json:"tasks"`           // after replay; 0 if the journal was not replayed
-	File     string `json:"file,omitempty"`  // that was written or read
+	File     string `json:"file,omitempty"`  // the file that was written or read
 	Site     string `json:"site,omitempty"`  // the previous owner of an adopted journal
 	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
 	Kept     string `json:"kept,omitempty"`  // the directory that holds the data replaced by a restore
@@ -59,7 +59,7 @@ type JournalReport struct {
 }
 
 func (a *app) journalCmd() *cobra.Command {
-	var file string
+	var configFile string
 	var facts bool
 	inspect := JournalOptions{Show: a.PrintEvent}
 	c := &cobra.Command{
@@ -78,29 +78,29 @@ stop the server first. Tasks keep running.`,
 				return cmdenv.Usagef("--tail %d is out of range: expected 0 or more", inspect.Tail)
 			}
 			if facts || inspect.Follow || inspect.From > 0 || inspect.To > 0 || inspect.Tail > 0 {
-				inspect.Do = JournalInspect
-				return a.runJournal(c.Context(), inspect, args, file, nil)
+				inspect.Operation = JournalInspect
+				return a.runJournal(c.Context(), inspect, args, configFile, nil)
 			}
-			return a.runJournal(c.Context(), JournalOptions{Do: JournalVerify}, args, file, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Operation: JournalVerify}, args, configFile, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n", r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
 			})
 		},
 	}
-	add := func(use, short string, o JournalOptions, args int, printReport func(w io.Writer, r JournalReport)) {
-		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(args, args+1), RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), o, args, file, printReport)
+	add := func(use, short string, o JournalOptions, minArgs int, printReport func(w io.Writer, r JournalReport)) {
+		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(minArgs, minArgs+1), RunE: func(c *cobra.Command, args []string) error {
+			return a.runJournal(c.Context(), o, args, configFile, printReport)
 		}})
 	}
-	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Do: JournalExport}, 1, func(w io.Writer, r JournalReport) {
+	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
 	})
-	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Do: JournalImport}, 1, func(w io.Writer, r JournalReport) {
+	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
 	})
-	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Do: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
+	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). Tasks that ran there will be reported as lost\n", r.Journal, r.Site)
 	})
-	c.PersistentFlags().StringVar(&file, "config", "", "server configuration file, for the journal's address and password")
+	c.PersistentFlags().StringVar(&configFile, "config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
 	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")
 	c.Flags().Uint64Var(&inspect.From, "from", 0, "print facts from this record on")
@@ -112,15 +112,15 @@ stop the server first. Tasks keep running.`,
 }
 
 // runJournal completes the options from the flags and the configuration, and runs the operation.
-func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, file string, printReport func(io.Writer, JournalReport)) (err error) {
+func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, configFile string, printReport func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	file = a.serviceConfigFile(a.installer(false).InstalledUnit(), file)
-	if file != "" {
-		if o.Config, err = a.loadConfig(file); err != nil {
+	configFile = a.serviceConfigFile(a.installer(false).InstalledUnit(), configFile)
+	if configFile != "" {
+		if o.Config, err = a.loadConfig(configFile); err != nil {
 			return err
 		}
 	}
-	if o.Do == JournalExport || o.Do == JournalImport || o.Do == JournalBackup || o.Do == JournalRestore {
+	if o.Operation == JournalExport || o.Operation == JournalImport || o.Operation == JournalBackup || o.Operation == JournalRestore {
 		o.File, args = args[0], args[1:]
 	}
 	if o.Data, err = cmdenv.DataDir(cmp.Or(a.Flags.Data, o.Config.Server.Data)); err != nil {
@@ -137,7 +137,7 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 	if info, err := os.Stat(o.Address); err == nil && info.IsDir() {
 		o.Address = filepath.Join(o.Address, "journal.db")
 	}
-	bar := a.Progress(o.Do)
+	bar := a.Progress(o.Operation)
 	o.Progress = func(n int) { bar.Add(n) } //nolint:errcheck // a bar is decoration
 	r, err := a.Journal(ctx, o)
 	bar.Finish() //nolint:errcheck // a bar is decoration
@@ -151,8 +151,8 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 }
 
 func (a *app) backupCmd() *cobra.Command {
-	var file string
-	o := JournalOptions{Do: JournalBackup}
+	var configFile string
+	o := JournalOptions{Operation: JournalBackup}
 	c := &cobra.Command{
 		Use: "backup FILE", Short: "Back up the server's data while it runs", Args: cobra.ExactArgs(1),
 		Long: `Writes one archive with the journal, tasks' environments, scripts and logs, secrets, tokens, model
@@ -163,23 +163,23 @@ Run it on the server's machine, as root or as the server's user.`,
   sudo gpupool backup --no-logs - | age -r "$RECIPIENT" >gpupool.tar.gz.age`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] != "-" {
-				return a.runJournal(c.Context(), o, args, file, func(w io.Writer, r JournalReport) {
+				return a.runJournal(c.Context(), o, args, configFile, func(w io.Writer, r JournalReport) {
 					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.Last)
 				})
 			}
 			if cmdenv.IsTerminal(a.Out) {
 				return cmdenv.Usagef("standard output is a terminal: redirect it, or name a file")
 			}
-			return a.runJournal(c.Context(), o, args, file, nil)
+			return a.runJournal(c.Context(), o, args, configFile, nil)
 		},
 	}
-	c.Flags().StringVar(&file, "config", "", "server configuration file (default: the installed service's)")
+	c.Flags().StringVar(&configFile, "config", "", "server configuration file (default: the installed service's)")
 	c.Flags().BoolVar(&o.NoLogs, "no-logs", false, "leave out the output of tasks")
 	return c
 }
 
 func (a *app) restoreCmd() *cobra.Command {
-	var file string
+	var configFile string
 	c := &cobra.Command{
 		Use: "restore FILE", Short: "Replace the server's data with a backup", Args: cobra.ExactArgs(1),
 		Long: `Checks an archive of gpupool backup, preempts the tasks that still run, and replaces the server's
@@ -187,11 +187,11 @@ data. What it replaces is kept in the data directory. Stop all servers first. A 
 standard input.`,
 		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), JournalOptions{Do: JournalRestore}, args, file, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Operation: JournalRestore}, args, configFile, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n", r.Tasks, r.File, r.Ended, r.Kept)
 			})
 		},
 	}
-	c.Flags().StringVar(&file, "config", "", "server configuration file (default: the installed service's)")
+	c.Flags().StringVar(&configFile, "config", "", "server configuration file (default: the installed service's)")
 	return c
 }

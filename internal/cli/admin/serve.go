@@ -26,7 +26,7 @@ type serveFlags struct {
 	verbose        bool
 }
 
-func (s *serveFlags) add(c *cobra.Command, verbose string) {
+func (s *serveFlags) register(c *cobra.Command, verboseUsage string) {
 	f := c.Flags()
 	f.StringVar(&s.file, "config", "", "configuration file (see gpupool config)")
 	f.StringVar(&s.Server.Listen, "listen", "", "address of the API (default 127.0.0.1:8470); port 0 picks a free one")
@@ -36,7 +36,7 @@ func (s *serveFlags) add(c *cobra.Command, verbose string) {
 	f.StringSliceVar(&s.adopt, "adopt", nil, "NVIDIA GPUs, by index or UUID, to manage even though they have idle processes or MIG instances")
 	f.StringSliceVar(&s.exclude, "exclude", nil, "NVIDIA GPUs, by index or UUID, to leave unmanaged")
 	f.BoolVar(&s.Server.Insecure, "insecure", false, "accept remote clients without TLS, as behind a proxy that terminates it")
-	f.BoolVarP(&s.verbose, "verbose", "v", false, verbose)
+	f.BoolVarP(&s.verbose, "verbose", "v", false, verboseUsage)
 }
 
 // options merges the flags, the configuration file and the defaults, in that order of precedence.
@@ -116,14 +116,14 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 				if o.Config.Kubernetes.Serve {
 					exampleFlags = "--gpus 1 --image busybox"
 				}
-				_ = a.Say(map[string]string{"url": url, "data": data, "hardware": hardware, "version": a.Version}, // The server runs even if this cannot be written.
+				_ = a.PrintResult(map[string]string{"url": url, "data": data, "hardware": hardware, "version": a.Version}, // The server runs even if this cannot be written.
 					"gpupool %s serves on %s\n  page      the same address, with the token in %s\n  data      %s\n  hardware  %s\n  try       gpupool run %s%s echo hello",
 					a.Version, url, adminTokenFile(data), data, hardware, dataFlag, exampleFlags)
 			}
 			return a.Serve(c.Context(), o)
 		},
 	}
-	s.add(c, "log every API request")
+	s.register(c, "log every API request")
 	return c
 }
 
@@ -149,17 +149,17 @@ type ServeOptions struct {
 	Reload     func() (config.Config, error)
 }
 
-// reapplyFlags calls put, which overwrites the variables of c's flags, and then sets the flags that were given
-// again, so that they take precedence. It skips list flags.
-func reapplyFlags(c *cobra.Command, put func()) {
+// reapplyFlags calls overwrite, which replaces the variables bound to c's flags. It then sets the flags given on the
+// command line again, so that they take precedence. It skips list flags.
+func reapplyFlags(c *cobra.Command, overwrite func()) {
 	given := map[*pflag.Flag]string{}
 	c.Flags().Visit(func(f *pflag.Flag) {
 		if _, list := f.Value.(pflag.SliceValue); !list {
 			given[f] = f.Value.String()
 		}
 	})
-	put()
-	for f, text := range given { // order: each has a variable of its own
+	overwrite()
+	for f, text := range given { // order: each flag sets a separate variable
 		_ = f.Value.Set(text) // It was parsed once already.
 	}
 }

@@ -54,11 +54,11 @@ func (s *serviceFlags) unit(a *app, installed systemd.Unit) (systemd.Unit, error
 	return u, cmdenv.Usage(u.Check())
 }
 
-// serviceConfigFile returns the configuration file to use. It chooses the installed service's file and data directory if
-// the caller names no others and may read them.
+// serviceConfigFile returns the configuration file to use. If the caller named no other file or data directory, and can
+// read the installed service's data directory, it returns the service's file and also sets --data to that directory.
 func (a *app) serviceConfigFile(installed systemd.Unit, file string) string {
-	other := file != "" && file != installed.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), installed.Data) != installed.Data
-	if _, err := os.ReadDir(installed.Data); err != nil || other {
+	overridden := file != "" && file != installed.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), installed.Data) != installed.Data
+	if _, err := os.ReadDir(installed.Data); err != nil || overridden {
 		return file
 	}
 	a.Flags.Data = installed.Data
@@ -85,7 +85,7 @@ func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 	}
 	var blockers []string
 	r.Results = slices.DeleteFunc(r.Results, func(x doctor.Result) bool {
-		if x.Level == doctor.Fail && x.Effect == doctor.Start {
+		if x.Level == doctor.Fail && x.Effect == doctor.BlocksStart {
 			blockers = append(blockers, x.Text)
 		}
 		return x.Level != doctor.Fail && x.Level != doctor.Warn
@@ -99,8 +99,8 @@ func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 
 func runsAsRoot(u systemd.Unit) bool { return u.User == "" || u.User == "root" }
 
-// initialConfig returns the default configuration, in which token tenants and inference engines run as two unprivileged
-// users if the service is root's.
+// initialConfig returns the configuration file for a new installation. If the service runs as root, tenants without a
+// Unix user run as nobody, and inference engines run as a separate unprivileged user.
 func initialConfig(u systemd.Unit) string {
 	if !runsAsRoot(u) {
 		return config.Example()
@@ -171,7 +171,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	}
 	if installer.Booted() || s.dryRun {
 		err = installer.AddGroup(ctx, config.Default().Auth.Users.Admins)
-		if _, missing := os.Stat(u.Config); err == nil && missing != nil && runsAsRoot(u) {
+		if _, statErr := os.Stat(u.Config); err == nil && statErr != nil && runsAsRoot(u) {
 			err = installer.AddModelsUser(ctx)
 		}
 		if err != nil {
@@ -211,7 +211,7 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 				return err
 			}
 		}
-		if gpus := strings.Join(a.EmptyMIG(c.Context()), ","); gpus != "" {
+		if gpus := strings.Join(a.GPUsWithoutMIGInstances(c.Context()), ","); gpus != "" {
 			fmt.Fprintf(a.Out, "GPU %s is still in MIG mode without instances, so CUDA cannot use it. To use it whole: sudo nvidia-smi -i %s -mig 0\n", gpus, gpus)
 		}
 		fmt.Fprintf(a.Out, "configuration, journal and tokens are kept. To delete them: sudo rm -r %s %s*\n", filepath.Dir(serviceConfig), serviceData)

@@ -33,7 +33,8 @@ func Child(c *cobra.Command, path string) *cobra.Command {
 	return c
 }
 
-// Renamed takes a command out of an unused copy of its group and gives it another name.
+// Renamed removes the subcommand name from group and returns it under the name alias. Pass a freshly built group that
+// is not otherwise used.
 func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
 	c := Child(group, name)
 	group.RemoveCommand(c)
@@ -41,12 +42,12 @@ func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
 	return c
 }
 
-// SameAs returns a subcommand that runs its parent, with some of the parent's switches turned on.
-func SameAs(parent *cobra.Command, use string, args cobra.PositionalArgs, switches ...string) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, switches...), " --"), Args: args}
+// AliasOfParent returns a subcommand that runs its parent with the named boolean flags set to true.
+func AliasOfParent(parent *cobra.Command, use string, args cobra.PositionalArgs, boolFlags ...string) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, boolFlags...), " --"), Args: args}
 	c.Flags().AddFlagSet(parent.LocalNonPersistentFlags())
 	c.RunE = func(c *cobra.Command, args []string) error {
-		for _, name := range switches {
+		for _, name := range boolFlags {
 			if err := c.Flags().Set(name, "true"); err != nil {
 				return err
 			}
@@ -56,20 +57,20 @@ func SameAs(parent *cobra.Command, use string, args cobra.PositionalArgs, switch
 	return c
 }
 
-// Choices lets the shell complete a flag with fixed values.
-func Choices(c *cobra.Command, flag string, values ...string) {
+// CompleteFlagValues lets the shell complete a flag with fixed values.
+func CompleteFlagValues(c *cobra.Command, flag string, values ...string) {
 	_ = c.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// SchedulingChoices completes --priority and --class, and --isolation if c has it.
-func SchedulingChoices(c *cobra.Command) {
+// CompleteSchedulingFlags completes --priority and --class, and --isolation if c has it.
+func CompleteSchedulingFlags(c *cobra.Command) {
 	var priorities []string
 	for p := range work.Priority(work.Priorities) {
 		priorities = append(priorities, p.String())
 	}
-	Choices(c, "priority", priorities...)
-	Choices(c, "class", "training", "inference", "interactive")
-	Choices(c, "isolation", "mig", "shared", "any")
+	CompleteFlagValues(c, "priority", priorities...)
+	CompleteFlagValues(c, "class", "training", "inference", "interactive")
+	CompleteFlagValues(c, "isolation", "mig", "shared", "any")
 }
 
 // RegisterLabels adds the repeatable flag --label.
@@ -98,8 +99,8 @@ const (
 	FlagGroups = "flag groups" // one line for each further group: "Container: network volume"
 )
 
-// AcceptFlags gives flags of c a second name. pairs is a list such as "time=max-runtime mem=memory".
-func AcceptFlags(c *cobra.Command, pairs string) {
+// AddFlagAliases gives flags of c a second name. pairs is a list such as "time=max-runtime mem=memory".
+func AddFlagAliases(c *cobra.Command, pairs string) {
 	names := map[string]string{}
 	for pair := range strings.FieldsSeq(pairs) {
 		synonym, name, _ := strings.Cut(pair, "=")
@@ -111,7 +112,7 @@ func AcceptFlags(c *cobra.Command, pairs string) {
 	})
 }
 
-// GroupCmd is a command that only holds others.
+// GroupCmd returns a command that only groups subcommands.
 func GroupCmd(use, short string, commands ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Args: cobra.NoArgs, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
 	c.AddCommand(commands...)
@@ -132,9 +133,9 @@ func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 	return aliases
 }
 
-// Query returns a command that fetches one value from the server and prints it. table renders the text formats.
+// Query returns a RunE function that fetches one value from the server and prints it. table renders the text formats.
 func Query[T any](env *Env, fetch func(ctx context.Context, api *client.Client, args []string) (T, error), table func(w io.Writer, v T, wide bool)) func(*cobra.Command, []string) error {
-	return env.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	return env.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		v, err := fetch(ctx, api, args)
 		if err != nil {
 			return err
@@ -145,10 +146,10 @@ func Query[T any](env *Env, fetch func(ctx context.Context, api *client.Client, 
 
 // RemoveNamed returns the remove command for a kind of object that has a name.
 func (env *Env) RemoveNamed(kind, use, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
-	return RemoveCmd(use, short, cobra.ExactArgs(1), env.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	return RemoveCmd(use, short, cobra.ExactArgs(1), env.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := remove(api, ctx, args[0]); err != nil {
 			return err
 		}
-		return env.Say(map[string]string{"removed": args[0]}, "%s %s removed", kind, args[0])
+		return env.PrintResult(map[string]string{"removed": args[0]}, "%s %s removed", kind, args[0])
 	}))
 }

@@ -79,12 +79,12 @@ func (env *Env) RegisterCompletions(c *cobra.Command) {
 	if c.ValidArgsFunction == nil && len(c.ValidArgs) == 0 && !takesFiles(words) {
 		c.ValidArgsFunction = cobra.NoFileCompletions
 		for _, w := range words {
-			name, more := strings.CutSuffix(strings.Trim(w, "[]"), "...")
+			name, variadic := strings.CutSuffix(strings.Trim(w, "[]"), "...")
 			if kinds[name] != nil {
 				if name == "TASK" && slices.Contains([]string{"show", "logs"}, c.Name()) {
 					name = "ENDED"
 				}
-				c.ValidArgsFunction = env.completer(kinds[name], more)
+				c.ValidArgsFunction = env.completer(kinds[name], variadic)
 				break
 			}
 		}
@@ -113,10 +113,10 @@ func takesFiles(words []string) bool {
 	})
 }
 
-// completer gets completions from the server. Unless more is set, it completes only the first argument.
-func (env *Env) completer(list candidateFunc, more bool) cobra.CompletionFunc {
+// completer gets completions from the server. Unless variadic is set, it completes only the first argument.
+func (env *Env) completer(list candidateFunc, variadic bool) cobra.CompletionFunc {
 	return func(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
-		if len(args) > 0 && !more {
+		if len(args) > 0 && !variadic {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		api, err := env.Connect()
@@ -124,7 +124,7 @@ func (env *Env) completer(list candidateFunc, more bool) cobra.CompletionFunc {
 			return nil, cobra.ShellCompDirectiveError
 		}
 		out, _ := list(c.Context(), api) // After an error, offer the partial list.
-		for i, line := range out {       // Descriptions hold other users' text, which must neither drive the terminal nor add a candidate.
+		for i, line := range out {       // Other users wrote the descriptions: escape control characters and newlines.
 			word, description, _ := strings.Cut(line, "\t")
 			out[i] = strings.TrimSpace(format.Printable(word) + "\t" + format.Printable(description))
 		}

@@ -51,7 +51,7 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(clientGCPercent)
 	}
-	token, err := env.GivenToken()
+	token, err := env.ExplicitToken()
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +79,7 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	case server.Socket != "" && !hasCert:
 		address = client.SocketPrefix + server.Socket
 	case token == "" && source == nil && !hasCert:
-		if given := env.NamedServer(); given != "" {
+		if given := env.ExplicitServer(); given != "" {
 			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
 		return nil, errors.New("no gpupool server is running on this machine. To start one for all users: sudo gpupool service install. To try it " +
@@ -92,8 +92,8 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	return c, nil
 }
 
-// Call runs a command that needs the server.
-func (env *Env) Call(f func(ctx context.Context, api *client.Client, args []string) error) func(*cobra.Command, []string) error {
+// WithClient returns a RunE function that connects to the server and calls f.
+func (env *Env) WithClient(f func(ctx context.Context, api *client.Client, args []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		api, err := env.Connect()
 		if err != nil {
@@ -103,35 +103,35 @@ func (env *Env) Call(f func(ctx context.Context, api *client.Client, args []stri
 	}
 }
 
-// NamedServer returns the address from --server or the environment, or "" if there is none.
-func (env *Env) NamedServer() string { return cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) }
+// ExplicitServer returns the address from --server or the environment, or "" if there is none.
+func (env *Env) ExplicitServer() string { return cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) }
 
-// FindServer returns the server that was named, or else the user's own, or else the machine's. Local servers have
-// a socket.
+// FindServer returns the server given by --server or $GPUPOOL_SERVER, or else the server of the user's data directory,
+// or else the system-wide server. For a local server, the result includes its Unix socket.
 func (env *Env) FindServer() (datadir.Server, error) {
 	data, err := DataDir(env.Flags.Data)
 	if err != nil {
 		return datadir.Server{}, err
 	}
-	given := strings.TrimRight(env.NamedServer(), "/")
-	own, err := datadir.Find(data)
+	given := strings.TrimRight(env.ExplicitServer(), "/")
+	userServer, err := datadir.Find(data)
 	_, notFound := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
 	if path, isSocket := strings.CutPrefix(given, client.SocketPrefix); isSocket {
 		return datadir.Server{Socket: path}, nil
 	}
 	switch {
-	case given != "" && (err != nil || given != own.URL || !own.Running):
+	case given != "" && (err != nil || given != userServer.URL || !userServer.Running):
 		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
 	case err != nil && !notFound:
-		return own, err
-	case own.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
+		return userServer, err
+	case userServer.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
 	default:
 		if _, err := os.Stat(datadir.SystemSocket); err == nil || errors.Is(err, fs.ErrPermission) {
 			return datadir.Server{URL: DefaultServer, Socket: datadir.SystemSocket}, nil
 		}
 	}
-	own.URL = cmp.Or(own.URL, DefaultServer)
-	return own, nil // A server that is down may be restarting.
+	userServer.URL = cmp.Or(userServer.URL, DefaultServer)
+	return userServer, nil // Return it even if it is down: it may be restarting.
 }
 
 // FindTLS returns the CA and the client certificate from the flags, the environment or the server's record.
@@ -144,8 +144,8 @@ func (env *Env) FindTLS(server datadir.Server) client.TLS {
 	return t
 }
 
-// GivenToken returns the token from the flags or the environment, or "" if there is none.
-func (env *Env) GivenToken() (string, error) {
+// ExplicitToken returns the token from the flags or the environment, or "" if there is none.
+func (env *Env) ExplicitToken() (string, error) {
 	if env.Flags.Token != "" {
 		return env.Flags.Token, nil
 	}
@@ -170,7 +170,7 @@ func (env *Env) GivenToken() (string, error) {
 // useLogin applies a saved login: it updates server and returns the option that supplies the token. It returns nil
 // if there is no login, or if the command addresses a server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
-	named := env.NamedServer() != ""
+	named := env.ExplicitServer() != ""
 	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if named && server.Socket != "" || !named && local {
 		return nil, nil // No login applies.
@@ -186,17 +186,17 @@ func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 		return nil, err
 	}
 	*server = datadir.Server{URL: address, CA: l.CA}
-	return client.WithTokenSource(file.Source(address, l)), nil
+	return client.WithTokenSource(file.TokenSource(address, l)), nil
 }
 
 // rereadToken returns an option that reads --token-file for each request, since another process may rotate it. It
 // returns nil for a pipe, which can be read only once.
-func (env *Env) rereadToken(first string) client.Option {
+func (env *Env) rereadToken(initial string) client.Option {
 	if info, err := os.Stat(env.Flags.TokenFile); err != nil || !info.Mode().IsRegular() || env.Flags.Token != "" {
 		return nil
 	}
 	return client.WithTokenSource(func(context.Context) (string, error) {
-		token, _ := env.GivenToken() // The file may be in the middle of being rewritten.
-		return cmp.Or(token, first), nil
+		token, _ := env.ExplicitToken() // The file may be in the middle of being rewritten.
+		return cmp.Or(token, initial), nil
 	})
 }

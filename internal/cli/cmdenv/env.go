@@ -13,13 +13,13 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// Exit codes. The command run passes on the exit code of its task instead.
+// Exit codes. "gpupool run" exits with its task's exit code instead.
 const (
 	ExitFailure = 1
 	ExitUsage   = 2
 )
 
-// Env is the environment of a command. It is a client's only link to the process.
+// Env is the environment of a command: the version, the standard streams and the global flags.
 type Env struct {
 	Version string
 	Out     io.Writer
@@ -66,7 +66,8 @@ func Usage(err error) error {
 	return &ExitError{ExitUsage, err}
 }
 
-// Message returns an error's text. For an error of the API that is the server's sentence, in local time.
+// Message returns an error's text. For an API error it returns the server's message, with timestamps converted to local
+// time.
 func Message(err error) string {
 	if api, ok := errors.AsType[*client.Error](err); ok {
 		return format.LocalTimes(api.Error())

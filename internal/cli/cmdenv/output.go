@@ -25,7 +25,7 @@ func (env *Env) CheckOutput() error {
 	switch {
 	case slices.Contains(Outputs, env.Flags.Output):
 		return nil
-	case strings.ContainsAny(env.Flags.Output, "./%"): // as for sbatch
+	case strings.ContainsAny(env.Flags.Output, "./%"): // looks like a file name, as in sbatch -o
 		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file", env.Flags.Output)
 	}
 	return Usagef("unknown output format %q: use table, wide, json or yaml", env.Flags.Output)
@@ -46,8 +46,8 @@ func (env *Env) Print(v any, table func(w io.Writer, wide bool)) error {
 	return nil
 }
 
-// Say reports a command's result: v as JSON or YAML, or otherwise the formatted line.
-func (env *Env) Say(v any, format string, args ...any) error {
+// PrintResult reports a command's result: v as JSON or YAML, or otherwise the formatted line.
+func (env *Env) PrintResult(v any, format string, args ...any) error {
 	return env.Print(v, func(w io.Writer, _ bool) { fmt.Fprintf(w, format+"\n", args...) })
 }
 
@@ -115,7 +115,7 @@ func (env *Env) PrintEvent(ev apitype.Event) error {
 	return err
 }
 
-// WriteReport replaces the file only once the report is complete.
+// WriteReport writes a report to path atomically, and prints the path to standard error.
 func (env *Env) WriteReport(path string, write func(io.Writer) error) error {
 	if err := fsutil.Replace(path, 0o644, write); err != nil {
 		return fmt.Errorf("cannot write the report: %w", err)

@@ -28,8 +28,7 @@ func writeYAML(w io.Writer, v any) error {
 // yamlSyntax matches printable strings that mean something else in YAML, and that the encoder misses.
 var yamlSyntax = lazyregexp.New(`(?i)^(\?|=$|\.\.\.|---|- |[-+]?\.(inf|nan)$)|<<$`)
 
-// stringQuoter puts strings in double quotes where the encoder left them plain and a reader would
-// not get them back.
+// stringQuoter double-quotes strings that the encoder left unquoted but that a YAML parser would misread.
 type stringQuoter struct{}
 
 // Visit implements ast.Visitor.

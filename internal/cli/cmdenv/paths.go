@@ -19,8 +19,8 @@ func ExpandHome(path string) (string, error) {
 	return filepath.Join(home, path[1:]), nil
 }
 
-// AbsolutePath resolves a path against the directory where the user typed. The server has a working
-// directory of its own, so it must never get a relative path.
+// AbsolutePath resolves a path against the client's working directory. The server has a different working directory, so
+// it must never get a relative path.
 func AbsolutePath(path string) (string, error) {
 	path, err := ExpandHome(path)
 	if err != nil || path == "" || filepath.IsAbs(path) {

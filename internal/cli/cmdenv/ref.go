@@ -55,7 +55,7 @@ func ParseRefs(args []string) ([]TaskRef, error) {
 	return out, nil
 }
 
-// Resolve returns the task's ID. That of an array task follows from the array's indices.
+// Resolve returns the task's ID. An array task's ID is the array's ID plus the position of its index.
 func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
 	if r.name != "" {
 		return findByName(ctx, api, r.name)
@@ -78,7 +78,8 @@ func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error
 	return t.Array + uint64(position), nil
 }
 
-// IsWholeArray reports whether r, which resolves to t, stands for all of t's array: it does as the array's ID or name.
+// IsWholeArray reports whether r, which resolves to t, refers to t's whole array. That is the case if r is the array's
+// ID or name, without an index.
 func (r TaskRef) IsWholeArray(t apitype.Task) bool {
 	return t.Array != 0 && !r.indexed && (t.ID == t.Array || r.name != "")
 }
@@ -92,7 +93,7 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 		return 0, err
 	}
 	var active []string
-	var last uint64
+	var matchID uint64
 	arrays := map[uint64]bool{} // 0 stands for tasks outside any array
 	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
 		if err != nil {
@@ -102,8 +103,8 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			active = append(active, format.TaskRef(t))
 			arrays[t.Array] = true
 		}
-		if last == 0 || !t.Terminal() && len(active) == 1 {
-			last = t.ID
+		if matchID == 0 || !t.Terminal() && len(active) == 1 {
+			matchID = t.ID
 		}
 		if len(active) > 5 && (len(arrays) > 1 || arrays[0]) {
 			active[5] = "…"
@@ -113,17 +114,17 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 	switch {
 	case len(active) > 1 && len(arrays) == 1 && !arrays[0]:
 		for array := range arrays {
-			last = array // The first task stands for the array.
+			matchID = array // The first task stands for the array.
 		}
-	case last == 0:
+	case matchID == 0:
 		return 0, fmt.Errorf("you have no task named %s: gpupool ps -a lists your tasks", name)
 	case len(active) > 1:
 		return 0, fmt.Errorf("several tasks are named %s: give one of the IDs %s", name, strings.Join(active, ", "))
 	}
-	return last, nil
+	return matchID, nil
 }
 
-// OnTask runs a command about the task that is its first argument.
+// OnTask returns a RunE function that connects to the server, resolves the first argument to a task ID, and calls f.
 func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		r, err := ParseRef(args[0]) // Report a malformed argument before connecting.

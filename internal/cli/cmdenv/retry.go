@@ -15,30 +15,30 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// RetrySubmission repeats a submission while the server answers with Retry-After, until retry has passed or ctx
+// RetrySubmission repeats a submission while the server answers with Retry-After, until retryFor has passed or ctx
 // ends. All attempts share one idempotency key, which is random if key is empty.
-func RetrySubmission[T any](ctx context.Context, env *Env, key string, retry time.Duration, submit func(key string) (T, error)) (T, error) {
+func RetrySubmission[T any](ctx context.Context, env *Env, key string, retryFor time.Duration, submit func(key string) (T, error)) (T, error) {
 	if key == "" {
 		key = rand.Text()
 	}
-	end := time.Now().Add(retry)
+	deadline := time.Now().Add(retryFor)
 	for {
 		t, err := submit(key)
-		refused, ok := errors.AsType[*client.Error](err)
-		if err == nil || !ok || refused.RetryAfter <= 0 {
+		apiErr, ok := errors.AsType[*client.Error](err)
+		if err == nil || !ok || apiErr.RetryAfter <= 0 {
 			return t, err
 		}
 		// Add jitter, because many clients may have got the same Retry-After.
-		wait := refused.RetryAfter + mathrand.N(refused.RetryAfter/4+time.Second)
-		left := time.Until(end)
+		wait := apiErr.RetryAfter + mathrand.N(apiErr.RetryAfter/4+time.Second)
+		left := time.Until(deadline)
 		switch {
-		case retry == 0:
-			return t, offerRetry(refused)
+		case retryFor == 0:
+			return t, offerRetry(apiErr)
 		case left <= 0:
-			return t, fmt.Errorf("%s; gave up after %s", refused.Detail, work.FormatDuration(retry))
+			return t, fmt.Errorf("%s; gave up after %s", apiErr.Detail, work.FormatDuration(retryFor))
 		}
 		wait = min(wait, left) // Make a last attempt at the deadline.
-		fmt.Fprintf(env.Err, "%s; retrying in %s, giving up in %s\n", refused.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
+		fmt.Fprintf(env.Err, "%s; retrying in %s, giving up in %s\n", apiErr.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
@@ -49,7 +49,7 @@ func RetrySubmission[T any](ctx context.Context, env *Env, key string, retry tim
 
 // offerRetry suggests --retry if the queue is full.
 func offerRetry(e *client.Error) error {
-	if e.Code != work.CodeBusy {
+	if e.Code != work.CodeQueueFull {
 		return e
 	}
 	return fmt.Errorf("%s, or retry automatically with --retry 10m", e.Detail)

@@ -49,7 +49,8 @@ func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	return time.Time{}, fmt.Errorf(`%q is not a valid time: expected a past time such as 2h (ago), 9:00, yesterday, 2026-12-03, "2026-12-03 08:00" or RFC 3339`, text)
 }
 
-// nextClockTime returns the next moment that has a time of day, on a named day if there is one.
+// nextClockTime parses a time of day with an optional day, such as "9:00" or "Thu 9:00", and returns its next
+// occurrence after now.
 func nextClockTime(text string, now time.Time) (time.Time, bool) {
 	words, day := strings.Fields(strings.ToLower(text)), ""
 	if len(words) > 1 && unicode.IsLetter(rune(words[0][0])) {

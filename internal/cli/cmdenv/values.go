@@ -25,7 +25,7 @@ func NormalizeFlags(c *cobra.Command) {
 		if normalize := normalizerOf(f); normalize != nil {
 			f.Value = normalizedFlag{f.Value, normalize}
 			if f.DefValue == "0s" {
-				f.DefValue = "0" // pflag hides a zero default by its type, which is wrapped now
+				f.DefValue = "0" // pflag hides a default of "0s" only for its own duration type
 			}
 		}
 	})
@@ -42,7 +42,8 @@ type normalizedFlag struct {
 // Set implements pflag.Value.
 func (f normalizedFlag) Set(text string) error { return f.Value.Set(f.normalize(text)) }
 
-// normalizerOf chooses by type and name, since a flag of one name means the same in every command.
+// normalizerOf returns the function that normalizes f's values, or nil. It selects by the flag's type and name, because
+// a flag name has the same meaning in every command.
 func normalizerOf(f *pflag.Flag) func(string) string {
 	switch f.Value.Type() {
 	case "duration":

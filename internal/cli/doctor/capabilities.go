@@ -66,7 +66,7 @@ func (e *hostChecker) checkAllocation() Result {
 	}
 	r := warn("%s", limits)
 	if !slices.ContainsFunc(e.gpus, GPU.usable) {
-		r = fail(MIG, "%s", limits)
+		r = fail(BlocksMIG, "%s", limits)
 	}
 	return r.withFix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
 }
@@ -78,13 +78,13 @@ func (e *hostChecker) checkQueries() Result {
 	}
 	missing := e.byGPU(func(g GPU) string {
 		var effects []string
-		for _, q := range []struct{ why, effect string }{
+		for _, q := range []struct{ reason, effect string }{
 			{g.Capabilities.NoMemoryQuery, fmt.Sprintf("no memory query, so %d MiB are assumed", g.MemoryMiB)},
 			{g.Capabilities.NoProcessQuery, "no process list, so use outside gpupool is not detected"},
 			{g.Capabilities.NoUtilization, "no utilization, so idle tasks are not detected"},
 		} {
-			if q.why != "" {
-				effects = append(effects, fmt.Sprintf("%s (%s)", q.effect, q.why))
+			if q.reason != "" {
+				effects = append(effects, fmt.Sprintf("%s (%s)", q.effect, q.reason))
 			}
 		}
 		return strings.Join(effects, ", and ")

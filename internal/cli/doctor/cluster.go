@@ -10,11 +10,12 @@ import (
 	core "k8s.io/api/core/v1"
 )
 
-// Apiserver is a JSON client of the Kubernetes API server.
-type Apiserver interface {
+// APIServer is a JSON client of the Kubernetes API server.
+type APIServer interface {
+	// Where returns the API server's address, for messages.
 	Where() string
-	// Ask sends one request and returns its HTTP status, or 0 if there was no response.
-	Ask(ctx context.Context, method, path string, body, response any) (int, error)
+	// Request sends one request and returns its HTTP status, or 0 if there was no response.
+	Request(ctx context.Context, method, path string, body, response any) (int, error)
 }
 
 // Names that the manifests in deploy/kubernetes and NVIDIA's device plugin use.
@@ -35,7 +36,7 @@ const oldestMinor = 32
 type clusterChecker struct {
 	context.Context
 
-	api               Apiserver
+	api               APIServer
 	inCluster         bool     // doctor runs in a pod, with the server's ServiceAccount
 	managedNamespaces []string // namespaces whose GPU pods are gated
 
@@ -43,8 +44,8 @@ type clusterChecker struct {
 }
 
 // ExamineCluster runs the cluster checks in order. It creates nothing: test pods are submitted as dry runs.
-func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
-	x := &clusterChecker{Context: ctx, api: api, inCluster: inside}
+func ExamineCluster(ctx context.Context, api APIServer, inCluster bool) Report {
+	x := &clusterChecker{Context: ctx, api: api, inCluster: inCluster}
 	var r Report
 	for _, c := range []struct {
 		name string
@@ -68,17 +69,17 @@ func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
 }
 
 func (x *clusterChecker) get(path string, response any) (int, error) {
-	return x.api.Ask(x, http.MethodGet, path, nil, response)
+	return x.api.Request(x, http.MethodGet, path, nil, response)
 }
 
 func (x *clusterChecker) checkAPIServer() Result {
 	var v struct{ GitVersion string }
 	if _, err := x.get("/version", &v); err != nil {
-		return fail(Start, "the cluster at %s does not answer: %s", x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
+		return fail(BlocksStart, "the cluster at %s does not answer: %s", x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
 	}
 	var minor int
 	if _, err := fmt.Sscanf(v.GitVersion, "v1.%d", &minor); err == nil && minor < oldestMinor {
-		return fail(Start, "Kubernetes %s at %s is too old: gpupool needs 1.%d or later", v.GitVersion, x.api.Where(), oldestMinor)
+		return fail(BlocksStart, "Kubernetes %s at %s is too old: gpupool needs 1.%d or later", v.GitVersion, x.api.Where(), oldestMinor)
 	}
 	return ok("Kubernetes %s at %s", v.GitVersion, x.api.Where())
 }
@@ -133,23 +134,23 @@ func (x *clusterChecker) checkRBAC() Result {
 			spec["groups"] = []string{"system:serviceaccounts", "system:serviceaccounts:" + serverName, "system:authenticated"}
 		}
 		var response struct{ Status struct{ Allowed bool } }
-		if code, err := x.api.Ask(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
+		if code, err := x.api.Request(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
 			return skip("only a cluster admin can review another account's permissions")
 		} else if err != nil {
-			return fail(Start, "cannot review the permissions of %s: %s", subject, firstLine(err.Error()))
+			return fail(BlocksStart, "cannot review the permissions of %s: %s", subject, firstLine(err.Error()))
 		}
 		if !response.Status.Allowed {
 			missing = append(missing, n.verb+" "+n.resource)
 		}
 	}
 	if len(missing) > 0 {
-		return fail(Start, "%s may not %s", subject, strings.Join(missing, ", ")).withFix(applyManifests)
+		return fail(BlocksStart, "%s may not %s", subject, strings.Join(missing, ", ")).withFix(applyManifests)
 	}
 	return ok("%s has the %d permissions that it needs", subject, len(requiredPermissions))
 }
 
 func countGPUs(resources core.ResourceList) (whole, instances int) {
-	for name, amount := range resources { // order: sums
+	for name, amount := range resources { // order: irrelevant to the sums
 		n := int(amount.Value())
 		if name == gpuResource {
 			whole += n
@@ -176,24 +177,24 @@ func nodeProblem(n *core.Node) string {
 func (x *clusterChecker) checkNodes() Result {
 	var l core.NodeList
 	if _, err := x.get("/api/v1/nodes", &l); err != nil {
-		return fail(GPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
+		return fail(BlocksGPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
 	}
 	published := x.draDevices()
 	var gpuNodes, unlabelled, problems, detail []string
 	whole, instances := 0, 0
 	for _, n := range l.Items {
-		w, p := countGPUs(n.Status.Capacity)
+		nodeGPUs, nodeInstances := countGPUs(n.Status.Capacity)
 		product := n.Labels["nvidia.com/gpu.product"]
-		if d, found := published[n.Name]; w+p == 0 && found {
-			w = d.whole
-			p = d.instances
+		if d, found := published[n.Name]; nodeGPUs+nodeInstances == 0 && found {
+			nodeGPUs = d.whole
+			nodeInstances = d.instances
 			product = d.product
 		}
-		if w+p == 0 && published[n.Name].product == "" {
+		if nodeGPUs+nodeInstances == 0 && published[n.Name].product == "" {
 			continue
 		}
-		whole += w
-		instances += p
+		whole += nodeGPUs
+		instances += nodeInstances
 		gpuNodes = append(gpuNodes, n.Name)
 		if slices.ContainsFunc(n.Spec.Taints, func(t core.Taint) bool { return t.Key == managedLabel }) {
 			x.taintedNodes++
@@ -204,11 +205,11 @@ func (x *clusterChecker) checkNodes() Result {
 		if product == "" {
 			unlabelled = append(unlabelled, n.Name)
 		}
-		detail = append(detail, fmt.Sprintf("%s: %d GPUs, %d MIG instances, %s", n.Name, w, p, product))
+		detail = append(detail, fmt.Sprintf("%s: %d GPUs, %d MIG instances, %s", n.Name, nodeGPUs, nodeInstances, product))
 	}
 	switch {
 	case len(gpuNodes) == 0:
-		return fail(GPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there", plural(len(l.Items), "node"), gpuResource).
+		return fail(BlocksGPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there", plural(len(l.Items), "node"), gpuResource).
 			withFix("kubectl get pods -A | grep -i nvidia", "kubectl describe nodes | grep -A12 Allocatable")
 	case len(problems) > 0:
 		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).withDetail(problems...).withFix("kubectl get nodes", "kubectl get pods -A | grep -i nvidia")
@@ -219,13 +220,13 @@ func (x *clusterChecker) checkNodes() Result {
 	return ok("%s with %s and %s", plural(len(gpuNodes), "node"), plural(whole, "GPU"), plural(instances, "MIG instance")).withDetail(detail...)
 }
 
-type devices struct {
+type nodeDevices struct {
 	whole, instances int
 	product          string
 }
 
 // draDevices counts, by node, the GPUs and existing MIG instances in the ResourceSlices of NVIDIA's DRA driver.
-func (x *clusterChecker) draDevices() map[string]devices {
+func (x *clusterChecker) draDevices() map[string]nodeDevices {
 	var l struct {
 		Items []struct {
 			Spec struct {
@@ -237,7 +238,7 @@ func (x *clusterChecker) draDevices() map[string]devices {
 		}
 	}
 	x.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // a cluster without DRA has no such devices
-	out := map[string]devices{}
+	out := map[string]nodeDevices{}
 	for _, s := range l.Items {
 		for _, d := range s.Spec.Devices {
 			if s.Spec.Driver != "gpu.nvidia.com" {
@@ -271,12 +272,12 @@ func (x *clusterChecker) checkIdleDetection() Result {
 		return skip("cannot read the server's ServiceAccount: %s", firstLine(err.Error()))
 	}
 	status, found := annotations["gpupool.dev/unmeasured"]
-	why, commands, _ := strings.Cut(status, "\n")
+	problem, commands, _ := strings.Cut(status, "\n")
 	switch {
 	case !found:
 		return skip("no server has reported yet whether it can measure GPU utilization")
-	case why != "":
-		return warn("the utilization of some GPUs is not measured: %s", why).withFix(strings.Split(commands, "\n")...)
+	case problem != "":
+		return warn("the utilization of some GPUs is not measured: %s", problem).withFix(strings.Split(commands, "\n")...)
 	}
 	return ok("the server measures GPU utilization")
 }
@@ -287,7 +288,7 @@ func (x *clusterChecker) checkNamespaces() Result {
 	case code == http.StatusForbidden:
 		return skip("this account may not list namespaces")
 	case err != nil:
-		return fail(Start, "the namespaces cannot be listed: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "the namespaces cannot be listed: %s", firstLine(err.Error()))
 	}
 	for _, n := range l.Items {
 		x.managedNamespaces = append(x.managedNamespaces, n.Name)
@@ -309,12 +310,12 @@ func (x *clusterChecker) checkGPUPod() Result {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
-		return fail(Start, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", firstLine(err.Error())).
+		return fail(BlocksStart, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", firstLine(err.Error())).
 			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
-		return fail(Start, "a pod with a GPU is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod with a GPU is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case !gated:
-		return fail(Start, "a pod with a GPU would not be gated in %s", x.managedNamespaces[0]).withFix(applyManifests)
+		return fail(BlocksStart, "a pod with a GPU would not be gated in %s", x.managedNamespaces[0]).withFix(applyManifests)
 	}
 	return ok("a pod with a GPU would be gated and queued")
 }
@@ -325,9 +326,9 @@ func (x *clusterChecker) checkCPUPod() Result {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil:
-		return fail(Start, "a pod without GPUs is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod without GPUs is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case gated:
-		return fail(Start, "a pod without GPUs would be gated in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod without GPUs would be gated in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
 	return ok("a pod without GPUs would not notice gpupool")
 }
@@ -343,6 +344,6 @@ func (x *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err er
 	}}
 	pod := map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": map[string]string{"generateName": "gpupool-doctor-"}, "spec": map[string]any{"containers": []any{container}}}
 	var admitted core.Pod
-	_, err = x.api.Ask(x, http.MethodPost, "/api/v1/namespaces/"+x.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
+	_, err = x.api.Request(x, http.MethodPost, "/api/v1/namespaces/"+x.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
 	return slices.ContainsFunc(admitted.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == schedulingGate }), err
 }

@@ -21,9 +21,9 @@ type drift struct {
 	missing, outdated []string
 }
 
-// compare looks up each admission object of a manifest. It skips those that the account may not
-// read: the server may read only the two that gate pods.
-func (x *clusterChecker) compare(file string) (drift, error) {
+// manifestDrift compares each admission object of a manifest with the live object. Inside the cluster it skips objects
+// that it may not read, because the server's ServiceAccount can read only the two that gate pods.
+func (x *clusterChecker) manifestDrift(file string) (drift, error) {
 	var d drift
 	text, err := deploy.Objects.ReadFile(file)
 	if err != nil {
@@ -72,7 +72,7 @@ func includes(live, want any) bool {
 func (d drift) result(healthy Result, fix string) Result {
 	switch {
 	case len(d.missing) > 0:
-		return fail(Start, "not installed: %s", strings.Join(d.missing, ", ")).withFix(fix)
+		return fail(BlocksStart, "not installed: %s", strings.Join(d.missing, ", ")).withFix(fix)
 	case len(d.outdated) > 0:
 		return warn("edited, or from another version of gpupool: %s", strings.Join(d.outdated, ", ")).withFix(fix)
 	}
@@ -80,26 +80,26 @@ func (d drift) result(healthy Result, fix string) Result {
 }
 
 func (x *clusterChecker) checkWebhook() Result {
-	d, err := x.compare("gate.yaml")
+	d, err := x.manifestDrift("gate.yaml")
 	if err != nil {
-		return fail(Start, "cannot read the admission configuration: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot read the admission configuration: %s", firstLine(err.Error()))
 	}
 	return d.result(ok("the admission webhook is installed"), applyManifests)
 }
 
-// checkPolicies checks the optional admission policies, which must be installed all or not at all.
+// checkPolicies checks the optional admission policies. Either all or none of them must be installed.
 func (x *clusterChecker) checkPolicies() Result {
 	var api struct{ Resources []struct{ Name string } }
 	if _, err := x.get(admissionAPI, &api); err != nil {
-		return fail(Start, "cannot list the admission APIs: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot list the admission APIs: %s", firstLine(err.Error()))
 	}
 	if !slices.Contains(api.Resources, struct{ Name string }{"mutatingadmissionpolicies"}) {
 		return skip("the webhook gates pods; admission policies need Kubernetes 1.36")
 	}
-	d, err := x.compare("policy.yaml")
+	d, err := x.manifestDrift("policy.yaml")
 	switch {
 	case err != nil:
-		return fail(Start, "cannot read the admission policies: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot read the admission policies: %s", firstLine(err.Error()))
 	case d.present == 0:
 		return skip("the webhook gates pods; to accept GPU pods while gpupool is down, run helm upgrade or %s", applyPolicy)
 	}
@@ -118,7 +118,7 @@ func podCondition(p *core.Pod, kind core.PodConditionType) core.PodCondition {
 func (x *clusterChecker) checkServerPods() Result {
 	var l core.PodList
 	if _, err := x.get("/api/v1/namespaces/"+serverName+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
-		return fail(Start, "cannot list the server's pods: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot list the server's pods: %s", firstLine(err.Error()))
 	}
 	if len(l.Items) == 0 {
 		return warn("no server runs in the namespace %s: GPU pods do not start until one does, here or elsewhere", serverName).withFix(applyManifests)
@@ -139,10 +139,10 @@ func (x *clusterChecker) checkServerPods() Result {
 	if len(ready) > 0 {
 		return warn("pod %s is not ready: %s", unready[0].Name, why).withFix(fix...)
 	}
-	return fail(Start, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).withFix(fix...)
+	return fail(BlocksStart, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).withFix(fix...)
 }
 
-func (x *clusterChecker) whyNotReady(p *core.Pod) (why string, fix []string) {
+func (x *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) {
 	kubectl, name := "kubectl -n "+serverName+" ", p.Name
 	var set struct {
 		Status struct{ UpdateRevision string }
@@ -152,20 +152,20 @@ func (x *clusterChecker) whyNotReady(p *core.Pod) (why string, fix []string) {
 		return "it has an outdated spec, and a StatefulSet does not replace a pod that is not ready", []string{kubectl + "delete pod " + name}
 	}
 	if p.Spec.NodeName == "" {
-		if why := x.whyNoVolume("data-" + name); why != "" {
-			return why, []string{"kubectl get storageclass", "kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true"}
+		if reason := x.whyNoVolume("data-" + name); reason != "" {
+			return reason, []string{"kubectl get storageclass", "kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true"}
 		}
 	}
-	why = "it is " + strings.ToLower(string(p.Status.Phase)) + " and has not passed its readiness probe"
+	reason = "it is " + strings.ToLower(string(p.Status.Phase)) + " and has not passed its readiness probe"
 	if c := podCondition(p, core.PodScheduled); c.Message != "" {
-		why = firstLine(c.Message)
+		reason = firstLine(c.Message)
 	}
 	for _, c := range p.Status.ContainerStatuses {
 		if waiting := c.State.Waiting; waiting != nil && waiting.Reason != "" {
-			why = strings.TrimSuffix(waiting.Reason+": "+firstLine(waiting.Message), ": ")
+			reason = strings.TrimSuffix(waiting.Reason+": "+firstLine(waiting.Message), ": ")
 		}
 	}
-	return why, []string{kubectl + "describe pod " + name, kubectl + "logs " + name}
+	return reason, []string{kubectl + "describe pod " + name, kubectl + "logs " + name}
 }
 
 // whyNoVolume explains a PersistentVolumeClaim that nothing will provision, or returns "".

@@ -22,7 +22,7 @@ type objects map[string]string
 
 func (objects) Where() string { return "test" }
 
-func (o objects) Ask(_ context.Context, _, path string, _, answer any) (int, error) {
+func (o objects) Request(_ context.Context, _, path string, _, answer any) (int, error) {
 	text, found := o[path]
 	switch {
 	case !found:

@@ -16,7 +16,7 @@ func (e *hostChecker) checkPodman() Result {
 	}
 	out, err := e.opts.System.Run(e.ctx, "podman", "info", "--format", "json")
 	if err != nil {
-		return fail(Containers, "podman is installed but fails: %s", firstLine(err.Error())).withFix("podman info")
+		return fail(BlocksContainers, "podman is installed but fails: %s", firstLine(err.Error())).withFix("podman info")
 	}
 	var info struct {
 		Host struct {
@@ -28,13 +28,13 @@ func (e *hostChecker) checkPodman() Result {
 		Version struct{ Version string }
 	}
 	if err := json.Unmarshal([]byte(out), &info); err != nil {
-		return fail(Containers, "podman info returned invalid JSON: %s", err).withFix("podman info --format json")
+		return fail(BlocksContainers, "podman info returned invalid JSON: %s", err).withFix("podman info --format json")
 	}
 	v := info.Version.Version
 	detail := fmt.Sprintf("runtime %s, storage %s, cgroups %s, rootless %t, seccomp %t", info.Host.OCIRuntime.Name, info.Store.GraphDriverName, info.Host.CgroupVersion, info.Host.Security.Rootless, info.Host.Security.SeccompEnabled)
 	switch {
 	case lessVersion(v, minPodmanVersion):
-		return fail(Containers, "podman %s is too old: CDI devices need %s or later", v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
+		return fail(BlocksContainers, "podman %s is too old: CDI devices need %s or later", v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
 	case !info.Host.Security.SeccompEnabled:
 		return warn("podman %s runs containers without seccomp", v).withFix("podman info --format '{{.Host.Security}}'").withDetail(detail)
 	}
@@ -46,17 +46,18 @@ func (e *hostChecker) checkOCIRuntime() Result {
 		return skip("podman is not installed")
 	}
 	if e.selinuxDeniesDevices() {
-		return fail(Containers, "SELinux denies containers access to the GPUs' device nodes").withFix("sudo setsebool -P container_use_devices on")
+		return fail(BlocksContainers, "SELinux denies containers access to the GPUs' device nodes").withFix("sudo setsebool -P container_use_devices on")
 	}
 	for _, name := range []string{"crun", "runc"} {
 		if binary := e.lookPath(name); binary != "" {
 			return ok("the OCI runtime is %s (%s)", name, binary)
 		}
 	}
-	return fail(Containers, "neither crun nor runc is installed: podman cannot start containers").withFix(e.installCommand("crun", "crun"))
+	return fail(BlocksContainers, "neither crun nor runc is installed: podman cannot start containers").withFix(e.installCommand("crun", "crun"))
 }
 
-// selinuxDeniesDevices follows --device in podman-run(1). A boolean's file begins with its current value.
+// selinuxDeniesDevices reports whether SELinux is enforcing and the boolean container_use_devices is off (see --device
+// in podman-run(1)). An SELinux boolean's file begins with its current value.
 func (e *hostChecker) selinuxDeniesDevices() bool {
 	return strings.HasPrefix(e.readFile("sys/fs/selinux/enforce"), "1") && !strings.HasPrefix(e.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
 }

@@ -31,11 +31,11 @@ type Effect string
 
 // The effects, most severe first.
 const (
-	Start      Effect = "start"      // gpupool does not start
-	GPUs       Effect = "gpus"       // no real GPU can be used
-	MIG        Effect = "mig"        // MIG cannot be used
-	Containers Effect = "containers" // tasks cannot run in containers
-	Limits     Effect = "limits"     // a feature is degraded
+	BlocksStart      Effect = "start"      // gpupool does not start
+	BlocksGPUs       Effect = "gpus"       // no real GPU can be used
+	BlocksMIG        Effect = "mig"        // MIG cannot be used
+	BlocksContainers Effect = "containers" // tasks cannot run in containers
+	Degraded         Effect = "limits"     // a feature is degraded
 )
 
 // Result is the outcome of one check.
@@ -60,7 +60,7 @@ type Report struct {
 	Verdict string   `json:"verdict"` // one sentence on whether gpupool would work here
 	GPUs    []GPU    `json:"gpus,omitempty"`
 
-	mockConfig string // Hardware.Report
+	mockConfig string // copy of Hardware.Report, for Export
 }
 
 // Hardware is the GPU inventory that the driver reports.
@@ -79,7 +79,7 @@ type GPU struct {
 	UUID        string `json:"uuid"`
 	MemoryMiB   int64  `json:"memory_mib"`       // 0: unknown
 	MIG         string `json:"mig"`              // "on", "off", or "none" where the board has no MIG
-	MIGPending  string `json:"mig_pending"`      // the mode after the next reset, as MIG
+	MIGPending  string `json:"mig_pending"`      // the mode after the next reset; same values as MIG
 	Instances   int    `json:"instances"`        // existing MIG GPU instances
 	Persistence string `json:"persistence"`      // "on", "off"
 	ECC         string `json:"ecc"`              // "on", "off", "none"
@@ -174,8 +174,8 @@ func (r *Report) add(group, check string, x Result) {
 	r.Results = append(r.Results, x)
 }
 
-// Exit returns the process exit code: 1 if any check failed.
-func (r Report) Exit() int {
+// ExitCode returns the process exit code: 1 if any check failed.
+func (r Report) ExitCode() int {
 	if r.Failed > 0 {
 		return 1
 	}
@@ -195,13 +195,13 @@ func verdict(rs []Result, e *hostChecker) string {
 		gpus = plural(n, "GPU")
 	}
 	switch {
-	case bad[Start]:
+	case bad[BlocksStart]:
 		return "gpupool would not start here"
-	case bad[GPUs]:
+	case bad[BlocksGPUs]:
 		return "gpupool would run here with fake GPUs only"
 	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, GPU.usable):
 		return "gpupool would start here, but no GPU could run a task"
-	case bad[Containers]:
+	case bad[BlocksContainers]:
 		return "gpupool would schedule the " + gpus + " here, without containers"
 	}
 	return "gpupool would schedule the " + gpus + " here"
@@ -216,7 +216,7 @@ func skip(format string, args ...any) Result {
 }
 
 func warn(format string, args ...any) Result {
-	return Result{Level: Warn, Effect: Limits, Text: fmt.Sprintf(format, args...)}
+	return Result{Level: Warn, Effect: Degraded, Text: fmt.Sprintf(format, args...)}
 }
 
 func fail(effect Effect, format string, args ...any) Result {

@@ -192,7 +192,7 @@ func TestMachines(t *testing.T) {
 			r := w.examine(t.Context())
 			var b strings.Builder
 			r.Write(&b, w.verbose, func(_ doctor.Level, s string) string { return s })
-			fmt.Fprintf(&b, "exit code %d\n", r.Exit())
+			fmt.Fprintf(&b, "exit code %d\n", r.ExitCode())
 			if *update {
 				rewrite(t, name, b.String())
 				return

@@ -8,9 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// Export returns the report for gpupool's maintainers. The NVML mock can load it as a machine, for which
-// all lines that begin with # are comments. Of most checks it has only the levels, because their texts
-// name paths, users and processes.
+// Export returns a hardware report to attach to a bug report. The text is also a valid configuration of the NVML mock,
+// which treats lines that begin with # as comments. For most checks it includes only the level, because their messages
+// contain paths, user names and processes.
 func (r Report) Export(version string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# Hardware report of gpupool %s on %s/%s.\n", format.Printable(version), runtime.GOOS, runtime.GOARCH)
@@ -25,17 +25,17 @@ func (r Report) Export(version string) string {
 	}
 	for _, g := range r.GPUs {
 		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)
-		can := g.Capabilities
-		for _, c := range []struct{ name, whyNot string }{
-			{"whole", can.NoWhole}, {"multi-gpu", can.NoMultiGPU}, {"mig-change", can.NoMIGChange}, {"mps", can.NoMPS}, {"checkpoint", can.NoCheckpoint},
-			{"memory", can.NoMemoryQuery}, {"processes", can.NoProcessQuery}, {"utilization", can.NoUtilization}, {"nvlink", can.NoNVLink},
+		caps := g.Capabilities
+		for _, c := range []struct{ name, unsupportedReason string }{
+			{"whole", caps.NoWhole}, {"multi-gpu", caps.NoMultiGPU}, {"mig-change", caps.NoMIGChange}, {"mps", caps.NoMPS}, {"checkpoint", caps.NoCheckpoint},
+			{"memory", caps.NoMemoryQuery}, {"processes", caps.NoProcessQuery}, {"utilization", caps.NoUtilization}, {"nvlink", caps.NoNVLink},
 		} {
 			switch {
 			case r.mockConfig == "" || g.Problem != "" || c.name == "mig-change" && g.MIG == "none":
-			case c.whyNot == "":
+			case c.unsupportedReason == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
 			default:
-				fmt.Fprintf(&b, "#   %s: no: %s\n", c.name, withoutPaths(format.Printable(c.whyNot)))
+				fmt.Fprintf(&b, "#   %s: no: %s\n", c.name, withoutPaths(format.Printable(c.unsupportedReason)))
 			}
 		}
 	}

@@ -22,15 +22,15 @@ func (e *hostChecker) checkKernelModule() Result {
 	case e.hasCapabilities():
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock", plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
-		return fail(GPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")
+		return fail(BlocksGPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")
 	case e.stat("sys/module/nouveau") != nil:
-		return fail(GPUs, "%s on the PCI bus, driven by nouveau instead of NVIDIA's driver", plural(len(e.pciAddresses), "NVIDIA GPU")).
+		return fail(BlocksGPUs, "%s on the PCI bus, driven by nouveau instead of NVIDIA's driver", plural(len(e.pciAddresses), "NVIDIA GPU")).
 			withFix(append([]string{"echo 'blacklist nouveau' | sudo tee /etc/modprobe.d/no-nouveau.conf"}, append(e.driverInstallCommands(), "sudo reboot")...)...).withDetail(e.pciAddresses...)
 	}
 	if _, err := e.opts.System.Run(e.ctx, "modinfo", "-F", "version", "nvidia"); err == nil {
-		return fail(GPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix("sudo modprobe nvidia").withDetail(e.pciAddresses...)
+		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix("sudo modprobe nvidia").withDetail(e.pciAddresses...)
 	}
-	return fail(GPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix(e.driverInstallCommands()...).withDetail(e.pciAddresses...)
+	return fail(BlocksGPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix(e.driverInstallCommands()...).withDetail(e.pciAddresses...)
 }
 
 func (e *hostChecker) driverInstallCommands() []string {
@@ -67,7 +67,8 @@ func (e *hostChecker) installCommand(deb, rpm string) string {
 // libraryDirs is where distributions and containers keep the driver's libraries.
 var libraryDirs = []string{"usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-gnu", "usr/lib64", "usr/lib", "usr/lib/x86_64-linux-gnu/nvidia/current", "usr/local/nvidia/lib64", "usr/lib/wsl/lib"}
 
-// libraryVersion returns the version in the file name of a driver library. A library can be found without one.
+// libraryVersion returns the version in the file name of a driver library. If the library exists but no file name has a
+// version, version is empty and found is true.
 func (e *hostChecker) libraryVersion(name string) (version string, found bool) {
 	for _, dir := range libraryDirs {
 		found = found || e.stat(path.Join(dir, name+".1")) != nil
@@ -91,13 +92,13 @@ func (e *hostChecker) checkNVML() Result {
 	case e.moduleVersion == "" && !e.isWSL():
 		return skip("the kernel module is not loaded")
 	case v != "" && v != e.moduleVersion:
-		return fail(GPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded", v, e.moduleVersion).withFix("sudo reboot")
+		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded", v, e.moduleVersion).withFix("sudo reboot")
 	case !found:
-		return fail(GPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").withFix(e.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
+		return fail(BlocksGPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").withFix(e.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
 	case errors.Is(e.nvmlErr, ErrNoNVML):
-		return fail(GPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
+		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
 	case e.nvmlErr != nil:
-		return fail(GPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
+		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
 	}
 	return warn("NVML was not queried; the following checks use %s", cmp.Or(e.hardware.Source, "/proc")).withDetail(gpuLines(e.gpus)...)
 }
@@ -176,7 +177,7 @@ func (e *hostChecker) checkDeviceNodes() Result {
 	case len(missing) > 0:
 		return warn("device nodes are missing, which containers need: %s", strings.Join(missing, ", ")).withFix(strings.Join(create, " ")).withDetail(lines...)
 	case len(denied) > 0:
-		return fail(GPUs, "this user may not open %s", strings.Join(denied, ", ")).withFix("sudo gpupool doctor", "ls -l /dev/nvidia*").withDetail(lines...)
+		return fail(BlocksGPUs, "this user may not open %s", strings.Join(denied, ", ")).withFix("sudo gpupool doctor", "ls -l /dev/nvidia*").withDetail(lines...)
 	}
 	return ok("%s exist and can be opened", plural(len(want), "device node")).withDetail(lines...)
 }
@@ -218,7 +219,7 @@ func (e *hostChecker) checkHealth() Result {
 	}
 	switch {
 	case len(unhealthy) > 0:
-		return fail(Limits, "%s", strings.Join(unhealthy, ", ")).withFix(slices.Compact(fixes)...).withDetail(lines...)
+		return fail(Degraded, "%s", strings.Join(unhealthy, ", ")).withFix(slices.Compact(fixes)...).withDetail(lines...)
 	case len(noECC) > 0:
 		return warn("ECC is off on GPU %s: memory errors go undetected", strings.Join(noECC, ", ")).
 			withFix("sudo nvidia-smi -i "+strings.Join(noECC, ",")+" -e 1", "sudo reboot").withDetail(lines...)
@@ -247,7 +248,7 @@ func resetFix(index int) string {
 
 // checkFabric checks for Fabric Manager, without which CUDA cannot initialize GPUs that are connected by NVSwitch.
 func (e *hostChecker) checkFabric() Result {
-	for _, g := range e.gpus { // the switches of a rack-scale system are not on the machine
+	for _, g := range e.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
 		if g.Fabric != "" {
 			return warn("GPU %d is cordoned, because %s", g.Index, g.Fabric).withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
 		}
@@ -263,7 +264,7 @@ func (e *hostChecker) checkFabric() Result {
 	if e.stat(".dockerenv") != nil || e.stat("run/.containerenv") != nil {
 		return skip("Fabric Manager runs on the host, which this container cannot see")
 	}
-	return fail(GPUs, "the GPUs are connected by NVSwitch, but Fabric Manager is not running: CUDA would fail to initialize").withFix("sudo systemctl enable --now nvidia-fabricmanager")
+	return fail(BlocksGPUs, "the GPUs are connected by NVSwitch, but Fabric Manager is not running: CUDA would fail to initialize").withFix("sudo systemctl enable --now nvidia-fabricmanager")
 }
 
 func (e *hostChecker) checkPersistenceMode() Result {

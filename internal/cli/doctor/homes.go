@@ -24,14 +24,15 @@ type SharedHome struct {
 	Listen    string // server.listen
 }
 
-// listSubjects prints the users and homes that must match on all nodes. It includes the owners of /home/*, because
-// a directory service may not enumerate its users.
-const listSubjects = `{ getent passwd | awk -F: '$3 >= 1000 && $3 < 60000 {print "user " $1; print "home " $6}'
+// listSubjectsScript prints the subjects to compare across nodes, one per line: "user NAME" or "home PATH". It includes
+// the owners of /home/*, because a directory service may not enumerate its users.
+const listSubjectsScript = `{ getent passwd | awk -F: '$3 >= 1000 && $3 < 60000 {print "user " $1; print "home " $6}'
   for d in /home/*/; do [ -d "$d" ] && stat -c 'user %U' "$d" && echo "home ${d%/}"; done; } | grep -vx 'user UNKNOWN' | sort -u | head -n 500`
 
-// survey prints a line for each subject in $1. A network file system shows a directory with the same
-// inode number on all its clients, and a copy has another.
-const survey = `PATH=/usr/sbin:/usr/bin:/sbin:/bin; echo "$1" | while read -r kind name; do
+// fingerprintScript prints a value to compare for each subject in $1: a user's UID, a home's owner and inode, a
+// binary's checksum, or whether a node's name resolves. The inode tells a shared directory from a copy, because a
+// network file system shows the same inode number on all its clients.
+const fingerprintScript = `PATH=/usr/sbin:/usr/bin:/sbin:/bin; echo "$1" | while read -r kind name; do
   case $kind in
   user) value=$(id -u "$name") ;;
   home) value=$(stat -L -c 'owner %u, inode %i' "$name") ;;
@@ -42,18 +43,18 @@ const survey = `PATH=/usr/sbin:/usr/bin:/sbin:/bin; echo "$1" | while read -r ki
 done`
 
 // ExamineHomes adds the checks of shared homes to a cluster's report. It runs a short pod on each node.
-func ExamineHomes(ctx context.Context, api Apiserver, o SharedHome, r Report) Report {
+func ExamineHomes(ctx context.Context, api APIServer, o SharedHome, r Report) Report {
 	x := &clusterChecker{Context: ctx, api: api}
-	homes := x.sharedHomes(o)
+	homes := x.checkSharedHomes(o)
 	r.add("Cluster", "homes", homes)
-	r.add("Cluster", "listen", sharedListen(o.Listen))
+	r.add("Cluster", "listen", checkListenAddress(o.Listen))
 	if homes.Level == Fail {
 		r.Verdict = "tasks without an image cannot run on every node yet"
 	}
 	return r
 }
 
-func sharedListen(listen string) Result {
+func checkListenAddress(listen string) Result {
 	host, _, _ := net.SplitHostPort(listen)
 	if listen == "" || host == "localhost" || net.ParseIP(host).IsLoopback() {
 		return warn("other nodes cannot reach the server at %s, which gpupool login and Slurm jobs of several nodes need: set server.listen and server.tls", listen)
@@ -61,17 +62,17 @@ func sharedListen(listen string) Result {
 	return ok("other nodes can be pointed to %s", listen)
 }
 
-func (x *clusterChecker) sharedHomes(o SharedHome) Result {
+func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	var list core.NodeList
 	_, err := x.get("/api/v1/nodes", &list)
-	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjects).Output() // A machine may have no users.
+	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjectsScript).Output() // A machine may have no users.
 	subjects := string(listed) + "binary " + o.Binary
 	var names []string
 	for _, n := range list.Items {
 		names = append(names, n.Name)
 		subjects = subjects + "\nnode " + n.Name
 	}
-	local, err2 := exec.CommandContext(x, "sh", "-c", survey, "sh", subjects).Output()
+	local, err2 := exec.CommandContext(x, "sh", "-c", fingerprintScript, "sh", subjects).Output()
 	if err := cmp.Or(err, err2); err != nil {
 		return warn("the nodes cannot be compared: %s", firstLine(err.Error()))
 	}
@@ -88,7 +89,7 @@ func (x *clusterChecker) sharedHomes(o SharedHome) Result {
 	}
 	probes.Wait()
 	if all := slices.Concat(differences...); len(all) > 0 {
-		return fail(Limits, "%s between this machine and the nodes: %s", plural(len(all), "difference"), all[0]).withDetail(all...)
+		return fail(Degraded, "%s between this machine and the nodes: %s", plural(len(all), "difference"), all[0]).withDetail(all...)
 	}
 	if slices.ContainsFunc(names, func(name string) bool { return strings.Contains(string(local), "\nnode "+name+": missing") }) {
 		return warn("the nodes match, but their names do not resolve, which torchrun needs: add them to /etc/hosts on each")
@@ -96,7 +97,7 @@ func (x *clusterChecker) sharedHomes(o SharedHome) Result {
 	return ok("%s have the same users, homes and %s as this machine", plural(len(names), "node"), o.Binary)
 }
 
-// describeDifferences pairs each differing line of a node's survey with this machine's value.
+// describeDifferences pairs each differing line of a node's fingerprintScript output with this machine's value.
 func describeDifferences(node, local, remote string) (out []string) {
 	for line := range strings.Lines(remote) {
 		subject, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
@@ -107,10 +108,11 @@ func describeDifferences(node, local, remote string) (out []string) {
 	return out
 }
 
-// probe returns the lines of a node's survey that differ. They come as the pod's termination message.
+// probe runs fingerprintScript in a pod on node, and returns the output lines that are not in local. The pod reports
+// them in its termination message.
 func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (string, error) {
 	type object = map[string]any
-	command := []string{"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`, survey + ` | grep -vxF -e "$2" | head -n 30`, subjects, strings.TrimSpace(local)}
+	command := []string{"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`, fingerprintScript + ` | grep -vxF -e "$2" | head -n 30`, subjects, strings.TrimSpace(local)}
 	for i := range command {
 		command[i] = strings.ReplaceAll(command[i], "$", "$$") // Kubernetes would expand $(NAME).
 	}
@@ -125,11 +127,11 @@ func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (stri
 	}
 	var pod core.Pod
 	path := "/api/v1/namespaces/" + cmp.Or(o.Namespace, serverName) + "/pods"
-	if _, err := x.api.Ask(x, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
+	if _, err := x.api.Request(x, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
 		return "", err
 	}
 	path += "/" + pod.Name
-	defer x.api.Ask(context.WithoutCancel(x), http.MethodDelete, path, nil, nil) //nolint:errcheck // a pod that is left has ended, and holds nothing
+	defer x.api.Request(context.WithoutCancel(x), http.MethodDelete, path, nil, nil) //nolint:errcheck // a pod that is left has ended, and holds nothing
 	for deadline := time.Now().Add(2 * time.Minute); !succeeded(&pod); time.Sleep(500 * time.Millisecond) {
 		if pod.Status.Phase == core.PodFailed || time.Now().After(deadline) {
 			return "", errors.New("its probe pod is " + string(pod.Status.Phase))

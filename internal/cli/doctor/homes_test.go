@@ -21,7 +21,7 @@ type probeRunner struct {
 
 func (*probeRunner) Where() string { return "here" }
 
-func (p *probeRunner) Ask(ctx context.Context, method, path string, body, answer any) (code int, err error) {
+func (p *probeRunner) Request(ctx context.Context, method, path string, body, answer any) (code int, err error) {
 	reply := fmt.Sprintf(`{"status": {"phase": "Succeeded", "containerStatuses": [{"state": {"terminated": {"message": %q}}}]}}`, p.message)
 	switch {
 	case path == "/api/v1/nodes":

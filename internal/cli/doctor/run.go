@@ -20,31 +20,33 @@ import (
 // stepTimeout bounds each step of a run. Changes of the MIG mode take the longest.
 const stepTimeout = 3 * time.Minute
 
-// errQueued skips a step, which must neither wait for other tasks nor preempt them.
+// errQueued means that a probe task could not start immediately. Its step is then reported as not tested, because
+// doctor must neither wait for other tasks nor preempt them.
 var errQueued = errors.New("its task cannot start now")
 
-// probeError is a failure that a probe detected. It names no user or host, so it may be exported.
+// probeError is a failure that a probe detected. Its text contains no user or host name, so Report.Export may include
+// it.
 type probeError struct{ error }
 
-// Run tests the free GPUs with ordinary tasks.
-type Run struct {
+// SmokeTest implements doctor --run: it tests the free GPUs by submitting ordinary tasks.
+type SmokeTest struct {
 	API  *apiclient.Client
-	Spec apitype.TaskSpec // the caller's shell, and the command of the checkpoint helper
+	Spec apitype.TaskSpec // template for probes: the caller's shell and the CUDA helper's command
 
-	free   []apitype.GPU
-	all    []apitype.GPU
-	probes []*probe // of the current step
+	freeGPUs []apitype.GPU
+	allGPUs  []apitype.GPU
+	probes   []*probe // of the current step
 }
 
-// probe is a task that runs protocol.KernelFlag.
+// probe is a test task that runs a CUDA kernel (see protocol.KernelFlag) and prints each result as a line of JSON.
 type probe struct {
 	apitype.Task
 	result protocol.KernelResult
 	lines  *bufio.Scanner
 }
 
-// AddRun adds the steps of doctor --run.
-func (r *Report) AddRun(ctx context.Context, x Run) error {
+// AddSmokeTest runs the steps of doctor --run and adds their results to the report.
+func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 	self, err := x.API.Whoami(ctx)
 	if err != nil {
 		return err
@@ -53,48 +55,48 @@ func (r *Report) AddRun(ctx context.Context, x Run) error {
 		r.add("run", "run", warn("the server has fake GPUs, so a run proves nothing"))
 		return nil
 	}
-	failed := r.Failed
-	r.add("run", "run-fractions", x.step(ctx, x.fractions)) // The whole GPUs of the next step switch MIG off again.
-	r.add("run", "run-kernel", x.step(ctx, x.kernels))
-	r.add("run", "run-fence", x.step(ctx, x.fence))
-	r.add("run", "run-park", x.step(ctx, x.park))
-	r.add("run", "run-model", x.model(ctx))
-	if r.Failed > failed {
+	failedBefore := r.Failed
+	r.add("run", "run-fractions", x.step(ctx, x.checkFractions)) // Runs first, so that the next step turns MIG off again.
+	r.add("run", "run-kernel", x.step(ctx, x.checkKernels))
+	r.add("run", "run-fence", x.step(ctx, x.checkFence))
+	r.add("run", "run-park", x.step(ctx, x.checkParking))
+	r.add("run", "run-model", x.checkModelSleep(ctx))
+	if r.Failed > failedBefore {
 		r.Verdict = "tasks do not work as they should here; attach the file of --report to a bug report"
 	}
 	return ctx.Err()
 }
 
 // step runs one check with a deadline, and ends its tasks.
-func (x *Run) step(ctx context.Context, check func(context.Context) (Result, error)) Result {
+func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Result, error)) Result {
 	defer x.cancelProbes(context.WithoutCancel(ctx))
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	result, err := warn("not tested: no GPU is free"), x.listGPUs(ctx)
-	if err == nil && len(x.free) > 0 {
+	if err == nil && len(x.freeGPUs) > 0 {
 		result, err = check(ctx)
 	}
-	switch found, public := errors.AsType[probeError](err); {
+	switch probeErr, isProbeErr := errors.AsType[probeError](err); {
 	case errors.Is(err, errQueued):
 		return warn("not tested: %s", err)
-	case public:
-		result = fail(Limits, "%s", found)
+	case isProbeErr:
+		result = fail(Degraded, "%s", probeErr)
 	case err != nil:
-		return fail(Limits, "%s", err)
+		return fail(Degraded, "%s", err)
 	}
 	result.Public = true
 	return result
 }
 
-func (x *Run) listGPUs(ctx context.Context) error {
-	x.all, x.free = nil, nil
+func (x *SmokeTest) listGPUs(ctx context.Context) error {
+	x.allGPUs, x.freeGPUs = nil, nil
 	for g, err := range x.API.GPUs(ctx, apiclient.GPUQuery{}) {
 		if err != nil {
 			return err
 		}
-		x.all = append(x.all, g)
+		x.allGPUs = append(x.allGPUs, g)
 		if g.Health == "ok" && g.Milli == 0 {
-			x.free = append(x.free, g)
+			x.freeGPUs = append(x.freeGPUs, g)
 		}
 	}
 	return nil
@@ -102,7 +104,7 @@ func (x *Run) listGPUs(ctx context.Context) error {
 
 // cancelProbes cancels the step's probes and waits until their GPUs are free. If that fails, their time limit ends
 // them.
-func (x *Run) cancelProbes(ctx context.Context) {
+func (x *SmokeTest) cancelProbes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for _, p := range x.probes {
@@ -114,15 +116,15 @@ func (x *Run) cancelProbes(ctx context.Context) {
 	x.probes = nil
 }
 
-func (x *Run) awaitFreed(ctx context.Context, p *probe) error {
+func (x *SmokeTest) awaitFreed(ctx context.Context, p *probe) error {
 	held := func(g apitype.GPU) bool {
 		return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return h.Task == p.ID })
 	}
-	return x.await(ctx, p, func() bool { return p.Terminal() && x.listGPUs(ctx) == nil && !slices.ContainsFunc(x.all, held) })
+	return x.await(ctx, p, func() bool { return p.Terminal() && x.listGPUs(ctx) == nil && !slices.ContainsFunc(x.allGPUs, held) })
 }
 
 // await polls a probe's task until a condition holds.
-func (x *Run) await(ctx context.Context, p *probe, done func() bool) error {
+func (x *SmokeTest) await(ctx context.Context, p *probe, done func() bool) error {
 	for ; ; time.Sleep(50 * time.Millisecond) {
 		t, err := x.API.Task(ctx, p.ID)
 		if err != nil {
@@ -135,8 +137,10 @@ func (x *Run) await(ctx context.Context, p *probe, done func() bool) error {
 	}
 }
 
-// start submits a probe for a GPU like g, and waits for its first kernel. wrapper goes before its command.
-func (x *Run) start(ctx context.Context, g apitype.GPU, gpus string, trialMiB int64, wrapper ...string) (*probe, error) {
+// startProbe submits a probe for a GPU of g's pool and model, and waits for the result of its first kernel. If trialMiB
+// is positive, the probe also tries to allocate that much GPU memory, to test its memory limit. wrapper is prepended to
+// the command.
+func (x *SmokeTest) startProbe(ctx context.Context, g apitype.GPU, gpus string, trialMiB int64, wrapper ...string) (*probe, error) {
 	spec := x.Spec
 	spec.Name, spec.Priority = "doctor", "low"
 	spec.OnIdle, spec.MaxRuntime = "keep", stepTimeout.String()
@@ -151,20 +155,20 @@ func (x *Run) start(ctx context.Context, g apitype.GPU, gpus string, trialMiB in
 	if t.State == "queued" {
 		return nil, fmt.Errorf("%w: %s", errQueued, t.Reason.Message)
 	}
-	output, err := x.API.Logs(ctx, t.ID, apiclient.LogQuery{Follow: true}) // The end of the step closes it.
+	output, err := x.API.Logs(ctx, t.ID, apiclient.LogQuery{Follow: true}) // Closed when the step's context ends.
 	if err != nil {
 		return nil, err
 	}
 	p.lines = bufio.NewScanner(output)
-	err = p.read()
+	err = p.readResult()
 	return p, err
 }
 
-// read waits for the result of a probe's next kernel.
-func (p *probe) read() error {
+// readResult waits for the result of a probe's next kernel.
+func (p *probe) readResult() error {
 	for p.lines.Scan() {
 		switch {
-		case json.Unmarshal(p.lines.Bytes(), &p.result) != nil: // It is a warning of gpupool or of the driver.
+		case json.Unmarshal(p.lines.Bytes(), &p.result) != nil: // Skip other output, such as driver warnings.
 		case p.result.Error != "":
 			return probeError{fmt.Errorf("task %d: %s", p.ID, p.result.Error)}
 		default:
@@ -174,51 +178,54 @@ func (p *probe) read() error {
 	return probeError{fmt.Errorf("task %d ended or timed out without a result: see gpupool show %[1]d and gpupool logs %[1]d", p.ID)}
 }
 
-// rerun has a probe run its kernel again, on the memory that it has kept.
-func (x *Run) rerun(ctx context.Context, p *probe) error {
+// rerun signals a probe to run its kernel again, which verifies that its GPU memory is intact.
+func (x *SmokeTest) rerun(ctx context.Context, p *probe) error {
 	if err := x.API.Signal(ctx, p.ID, "USR1"); err != nil {
 		return err
 	}
-	if err := p.read(); err != nil || p.result.Runs > 1 {
+	if err := p.readResult(); err != nil || p.result.Runs > 1 {
 		return err
 	}
 	return probeError{fmt.Errorf("task %d was restarted, and lost its GPU memory: see gpupool show %[1]d", p.ID)}
 }
 
-// kernels holds all free GPUs at once, so that each gets a probe.
-func (x *Run) kernels(ctx context.Context) (Result, error) {
-	var failed error
-	for _, g := range x.free {
-		_, err := x.start(ctx, g, "1", 0)
-		failed = cmp.Or(failed, err)
+// checkKernels runs a kernel on every free GPU. The probes all stay running, so each is placed on a different GPU.
+func (x *SmokeTest) checkKernels(ctx context.Context) (Result, error) {
+	var firstErr error
+	for _, g := range x.freeGPUs {
+		_, err := x.startProbe(ctx, g, "1", 0)
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID", len(x.free), len(x.all)), failed
+	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID", len(x.freeGPUs), len(x.allGPUs)), firstErr
 }
 
-func (x *Run) fence(ctx context.Context) (Result, error) {
-	if len(x.all) == 1 {
+// checkFence checks that a task cannot see other GPUs by unsetting CUDA_VISIBLE_DEVICES.
+func (x *SmokeTest) checkFence(ctx context.Context) (Result, error) {
+	if len(x.allGPUs) == 1 {
 		return skip("there is no other GPU to hide"), nil
 	}
-	_, err := x.start(ctx, x.free[0], "1", 0, "env", "-u", "CUDA_VISIBLE_DEVICES")
-	if found, is := errors.AsType[probeError](err); is {
-		return fail(Limits, "without CUDA_VISIBLE_DEVICES, %s; fencing needs process.fence and a server that runs as root", found), nil
+	_, err := x.startProbe(ctx, x.freeGPUs[0], "1", 0, "env", "-u", "CUDA_VISIBLE_DEVICES")
+	if probeErr, isProbeErr := errors.AsType[probeError](err); isProbeErr {
+		return fail(Degraded, "without CUDA_VISIBLE_DEVICES, %s; fencing needs process.fence and a server that runs as root", probeErr), nil
 	}
 	return ok("a task without CUDA_VISIBLE_DEVICES sees only its own GPU"), err
 }
 
-func (x *Run) fractions(ctx context.Context) (Result, error) {
-	if slices.ContainsFunc(x.all, func(g apitype.GPU) bool { return g.Milli > 0 && g.Milli < 1000 }) {
+// checkFractions checks that a fractional GPU has a memory limit, and that its task survives the cancellation of a
+// second fractional task.
+func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
+	if slices.ContainsFunc(x.allGPUs, func(g apitype.GPU) bool { return g.Milli > 0 && g.Milli < 1000 }) {
 		return warn("not tested: a fraction would be placed beside a running task"), nil
 	}
-	g := x.free[0]
-	p, err := x.start(ctx, g, "1/4", g.MemoryMiB*2/3)
+	g := x.freeGPUs[0]
+	p, err := x.startProbe(ctx, g, "1/4", g.MemoryMiB*2/3)
 	if err != nil {
 		return Result{}, err
 	}
-	if !p.result.Capped && p.Enforcement != "soft" && len(g.Capabilities.MIGInstances) == 0 { // A fixed instance may be larger.
-		return fail(Limits, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
+	if !p.result.Capped && p.Enforcement != "soft" && len(g.Capabilities.MIGInstances) == 0 { // A static MIG instance may exceed the request.
+		return fail(Degraded, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
 	}
-	neighbour, err := x.start(ctx, g, "1/4", 0)
+	neighbour, err := x.startProbe(ctx, g, "1/4", 0)
 	if err != nil {
 		return Result{}, err
 	}
@@ -227,29 +234,30 @@ func (x *Run) fractions(ctx context.Context) (Result, error) {
 		cmp.Or(err, x.awaitFreed(ctx, neighbour), x.rerun(ctx, p))
 }
 
-func (x *Run) park(ctx context.Context) (Result, error) {
-	if can := x.free[0].Capabilities.Checkpoint; !can.Available {
-		return skip("%s", can.Why), nil
+// checkParking checks that a task's GPU memory is intact after it is parked (suspended to host memory) and woken.
+func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
+	if checkpoint := x.freeGPUs[0].Capabilities.Checkpoint; !checkpoint.Available {
+		return skip("%s", checkpoint.Why), nil
 	}
-	p, err := x.start(ctx, x.free[0], "1", 0)
+	p, err := x.startProbe(ctx, x.freeGPUs[0], "1", 0)
 	if err != nil {
 		return Result{}, err
 	}
-	// Until the server has measured the task, it reserves host memory for a full GPU.
+	// Wait for a measurement of the task's GPU memory. Without one, parking reserves host memory for a full GPU.
 	if err := x.await(ctx, p, func() bool { return p.Usage != nil && p.Usage.MemoryMiB > 0 || p.RunSeconds > 30 || p.Terminal() }); err != nil {
 		return Result{}, err
 	}
-	parking, err := x.transition(ctx, p, "park", "parked")
+	parkSeconds, err := x.transition(ctx, p, "park", "parked")
 	if err != nil {
 		return Result{}, err
 	}
-	waking, err := x.transition(ctx, p, "wake", "running")
+	wakeSeconds, err := x.transition(ctx, p, "wake", "running")
 	return ok("%d MiB are intact after parking in %.1f s and waking in %.1f s (assumed: %.1f s each)",
-		protocol.KernelMiB, parking, waking, elastic.ParkPrice(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, x.rerun(ctx, p))
+		protocol.KernelMiB, parkSeconds, wakeSeconds, elastic.ParkCost(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, x.rerun(ctx, p))
 }
 
 // transition parks or wakes a probe, and returns the seconds that it took.
-func (x *Run) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
+func (x *SmokeTest) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
 	began := time.Now()
 	if _, err := x.API.Act(ctx, p.ID, action); err != nil {
 		return 0, err

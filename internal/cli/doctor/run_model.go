@@ -18,27 +18,28 @@ const modelTimeout = 10 * time.Minute
 // reportDelay is how long a worker may take to report that an engine has begun to change its state.
 const reportDelay = 15 * time.Second
 
-// model puts an idle model to sleep and wakes it. It displaces no other model, and unloads one that it had to start.
-func (x *Run) model(ctx context.Context) Result {
+// checkModelSleep puts an idle model to sleep (moves its weights to host memory) and wakes it. It never evicts another
+// model. If it had to load the model for the test, it unloads it afterwards.
+func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	ctx, cancel := context.WithTimeout(ctx, modelTimeout)
 	defer cancel()
 	list, err := x.API.ModelList(ctx)
 	if err := cmp.Or(err, x.listGPUs(ctx)); err != nil {
-		return fail(Limits, "%s", err)
+		return fail(Degraded, "%s", err)
 	}
-	mayStart := len(list.GPUs) == 0 && len(x.free) > 0
+	mayStart := len(list.GPUs) == 0 && len(x.freeGPUs) > 0
 	for _, m := range list.Data {
-		m, _ = x.API.Model(ctx, m.ID) // Only operators see Fit, and not in lists.
-		sleeps := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) && m.Base == "" && !m.Spec.Pinned
-		if !sleeps || m.Running+m.Waiting > 0 || m.State != "awake" && !mayStart {
+		m, _ = x.API.Model(ctx, m.ID) // Lists omit Fit, which only operators can see.
+		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) && m.Base == "" && !m.Spec.Pinned
+		if !canSleep || m.Running+m.Waiting > 0 || m.State != "awake" && !mayStart {
 			continue
 		}
 		result, err := x.sleepAndWake(ctx, m.ID)
 		if mayStart {
-			_, _ = x.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // Otherwise its worker is released when it idles.
+			_, _ = x.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
 		}
 		if err != nil {
-			return fail(Limits, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
+			return fail(Degraded, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
 		}
 		result.Public = true
 		return result
@@ -46,12 +47,12 @@ func (x *Run) model(ctx context.Context) Result {
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
 }
 
-func (x *Run) sleepAndWake(ctx context.Context, name string) (Result, error) {
+func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
 	if _, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
 	before := x.sampleCompletion(ctx, name)
-	list, _ := x.API.ModelList(ctx) // An error comes again below.
+	list, _ := x.API.ModelList(ctx) // On error, the next request fails too.
 	var expected apitype.ModelEngine
 	for _, g := range list.GPUs {
 		for _, e := range g.Engines {
@@ -72,17 +73,17 @@ func (x *Run) sleepAndWake(ctx context.Context, name string) (Result, error) {
 		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS), err
 }
 
-// transitionModel waits until an action has brought a model into a state, and returns the seconds that it took.
-func (x *Run) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
+// transitionModel calls act once, then polls until the model is in the given state. It returns the elapsed seconds.
+func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
 	began := time.Now()
-	first, err := x.API.Model(ctx, name)
+	initial, err := x.API.Model(ctx, name)
 	for ; err == nil; act = x.API.Model {
 		var m apitype.Model
 		m, err = act(ctx, name)
 		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
 		switch {
 		case err != nil:
-		case m.State == "cold" && first.State != "cold" || !changing && m.State != state && time.Since(began) > reportDelay:
+		case m.State == "cold" && initial.State != "cold" || !changing && m.State != state && time.Since(began) > reportDelay:
 			err = fmt.Errorf("it is %s instead of %s. %s", m.State, state, m.Reason)
 		case !changing && m.State == state:
 			return time.Since(began).Seconds(), nil
@@ -92,8 +93,9 @@ func (x *Run) transitionModel(ctx context.Context, name string, act func(context
 	return 0, err
 }
 
-// sampleCompletion returns a few greedy tokens, or the refusal of a model that does not chat.
-func (x *Run) sampleCompletion(ctx context.Context, name string) string {
+// sampleCompletion returns a short completion at temperature 0, for comparison. If the request fails, as it does for a
+// model without chat support, it returns the error's text.
+func (x *SmokeTest) sampleCompletion(ctx context.Context, name string) string {
 	body, err := x.API.ChatCompletion(ctx, map[string]any{
 		"model": name, "temperature": 0, "max_tokens": 8, "messages": json.RawMessage(`[{"role": "user", "content": "Count to ten."}]`),
 	})

@@ -8,7 +8,7 @@ type Server struct {
 	IssuerErr  error  // the error of OIDC discovery
 	DeviceFlow bool   // the issuer supports the device authorization flow
 
-	TaskUser   string // the Unix user of token tenants' tasks
+	TaskUser   string // the Unix user for tasks of tenants that have no user of their own
 	EngineUser string // the Unix user of inference engines; empty means TaskUser
 }
 

@@ -22,19 +22,19 @@ const (
 func (e *hostChecker) checkDataDir() Result {
 	dir := e.opts.Data
 	if dir == "" {
-		return fail(Start, "there is no data directory: $HOME is not set").withFix("export GPUPOOL_DATA=/var/lib/gpupool")
+		return fail(BlocksStart, "there is no data directory: $HOME is not set").withFix("export GPUPOOL_DATA=/var/lib/gpupool")
 	}
 	d, err := e.diskInfo, e.diskErr
 	switch {
 	case d.Denied:
-		return fail(Start, "the data directory %s is not writable", dir).withFix("sudo install -d -m 700 -o \"$(id -u)\" -g \"$(id -g)\" " + dir)
+		return fail(BlocksStart, "the data directory %s is not writable", dir).withFix("sudo install -d -m 700 -o \"$(id -u)\" -g \"$(id -g)\" " + dir)
 	case err != nil:
-		return fail(Start, "the data directory %s cannot be used: %s", dir, err).withFix("ls -ld " + dir)
+		return fail(BlocksStart, "the data directory %s cannot be used: %s", dir, err).withFix("ls -ld " + dir)
 	case d.Free > 0 && d.Free < failBelowFreeBytes:
-		return fail(Start, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
+		return fail(BlocksStart, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
 	case d.Free > 0 && d.Free < warnBelowFreeBytes:
 		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it", dir, formatBytes(d.Free)).withFix("df -h " + dir)
-	case d.Open:
+	case d.AccessibleToOthers:
 		return warn("other users can read the data directory %s, which holds tokens and logs", dir).withFix("chmod 700 " + dir)
 	case !d.Exists:
 		return ok("the data directory %s does not exist yet and can be created: %s free", dir, formatBytes(d.Free))
@@ -59,10 +59,10 @@ func (e *hostChecker) checkDisk() Result {
 		return warn("the data directory is on %s: the journal needs reliable locks and fsync", d.Kind).withFix("gpupool serve --data /var/lib/gpupool")
 	case d.Kind == "tmpfs":
 		return warn("the data directory is on tmpfs: all state is lost at a reboot").withFix("gpupool serve --data /var/lib/gpupool")
-	case d.Sync == 0:
+	case d.FsyncLatency == 0:
 		return skip("the data directory does not exist yet, so fsync latency was not measured")
-	case d.Sync > slowFsync:
-		return warn("fsync takes %s, and every write to the API waits for one", d.Sync.Round(100*time.Microsecond)).withFix("gpupool serve --data DIR    # on a local disk, preferably an SSD")
+	case d.FsyncLatency > slowFsync:
+		return warn("fsync takes %s, and every write to the API waits for one", d.FsyncLatency.Round(100*time.Microsecond)).withFix("gpupool serve --data DIR    # on a local disk, preferably an SSD")
 	}
 	return ok("fsync takes less than %s", slowFsync)
 }
@@ -77,7 +77,7 @@ func (e *hostChecker) checkServer() Result {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return skip("no server is running on the data directory")
 	default:
-		return fail(Limits, "the server at %s does not respond: %s", e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
+		return fail(Degraded, "the server at %s does not respond: %s", e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
 	}
 }
 
@@ -94,9 +94,9 @@ func (e *hostChecker) checkPort() Result {
 		return ok("%s is in use, and a gpupool server is running", e.opts.Listen)
 	case errors.Is(err, syscall.EADDRINUSE):
 		_, port, _ := net.SplitHostPort(e.opts.Listen)
-		return fail(Start, "%s is in use by another program", e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
+		return fail(BlocksStart, "%s is in use by another program", e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
 	}
-	return fail(Start, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
+	return fail(BlocksStart, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
 }
 
 // checkJournal checks the integrity of the journal file.
@@ -113,7 +113,7 @@ func (e *hostChecker) checkJournal() Result {
 	case errors.Is(err, fs.ErrNotExist):
 		return skip("there is no journal yet")
 	case err != nil:
-		return fail(Start, "%s", firstLine(err.Error())).withFix("cp -a " + e.opts.Data + " " + e.opts.Data + ".copy    # back it up first")
+		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("cp -a " + e.opts.Data + " " + e.opts.Data + ".copy    # back it up first")
 	}
 	return ok("the journal %s is intact", file)
 }
@@ -125,7 +125,7 @@ func (e *hostChecker) checkRedis() Result {
 	}
 	address, risks, err := e.opts.Redis(e.ctx)
 	if err != nil {
-		return fail(Start, "%s", firstLine(err.Error())).withFix("gpupool journal " + address)
+		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("gpupool journal " + address)
 	}
 	if len(risks) > 0 {
 		return warn("%s responds, but can lose acknowledged writes: %s", address, strings.Join(risks, ". "))

@@ -37,12 +37,12 @@ type Clock struct {
 
 // Disk describes a directory and its file system.
 type Disk struct {
-	Exists bool          `json:"exists"` // if false, the other fields describe the nearest existing parent
-	Denied bool          `json:"denied"` // this user cannot write there
-	Open   bool          `json:"open"`   // other users have access to the directory
-	Free   uint64        `json:"free"`   // bytes
-	Kind   string        `json:"kind"`   // such as ext4, nfs; empty: unknown
-	Sync   time.Duration `json:"sync"`   // median fsync latency; 0 if not measured
+	Exists             bool          `json:"exists"` // if false, the other fields describe the nearest existing parent
+	Denied             bool          `json:"denied"` // this user cannot write there
+	AccessibleToOthers bool          `json:"open"`   // other users have access to the directory
+	Free               uint64        `json:"free"`   // bytes
+	Kind               string        `json:"kind"`   // such as ext4, nfs; empty: unknown
+	FsyncLatency       time.Duration `json:"sync"`   // median fsync latency; 0 if not measured
 }
 
 // commandTimeout turns a command that hangs into a failed check.
@@ -118,7 +118,7 @@ func readDisk(dir string) (Disk, error) {
 		if !info.IsDir() {
 			return d, fmt.Errorf("%s is not a directory", existing)
 		}
-		d.Exists, d.Open = true, info.Mode().Perm()&0o077 != 0
+		d.Exists, d.AccessibleToOthers = true, info.Mode().Perm()&0o077 != 0
 	}
 	for {
 		if _, err := os.Stat(existing); err == nil || filepath.Dir(existing) == existing {
@@ -129,7 +129,7 @@ func readDisk(dir string) (Disk, error) {
 	d.Denied = syscall.Access(existing, 2) != nil // W_OK
 	d.Free, d.Kind = statFS(existing)
 	if d.Exists && !d.Denied {
-		d.Sync, err = syncTime(existing)
+		d.FsyncLatency, err = syncTime(existing)
 	}
 	return d, err
 }

@@ -121,7 +121,7 @@ func explainEndHooks(t apitype.Task) (out []string) {
 func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
-	ineligible := t.Held || x.Code == string(work.WaitAfter) || x.Code == string(work.WaitBegin) // it has no queue position
+	ineligible := t.Held || x.Code == string(work.WaitDependencies) || x.Code == string(work.WaitBegin) // it has no queue position
 	if ineligible {
 		addLine("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
 	} else {
@@ -185,7 +185,7 @@ func explainBasis(f apitype.Forecast) string {
 		"everyone_request": "all tasks with this request", "everyone": "all tasks",
 		"estimate": "its estimate", "as_long_again": "its run time so far, which exceeds all similar tasks",
 	}[f.Basis]
-	text = cmp.Or(text, f.Basis) // A newer server may have another.
+	text = cmp.Or(text, f.Basis) // A newer server may send a basis that is not listed here.
 	if f.Samples > 0 {
 		text += fmt.Sprintf(" (%d)", f.Samples)
 	}

@@ -9,8 +9,8 @@ import (
 	"text/tabwriter"
 )
 
-// SomeNames lists a few names, and counts the rest.
-func SomeNames(names []string) string {
+// AbbreviateNames lists a few names, and counts the rest.
+func AbbreviateNames(names []string) string {
 	const limit = 4
 	if len(names) > limit+1 {
 		return fmt.Sprintf("%s and %d others", strings.Join(names[:limit], ", "), len(names)-limit)
@@ -20,7 +20,7 @@ func SomeNames(names []string) string {
 
 // Table writes rows in columns. Cells must hold no tab.
 func Table(w io.Writer, head []string, rows [][]string) {
-	buffered := bufio.NewWriterSize(w, 64<<10) // tabwriter writes each cell and each padding by itself
+	buffered := bufio.NewWriterSize(w, 64<<10) // tabwriter makes many small writes
 	t := tabwriter.NewWriter(buffered, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, strings.Join(head, "\t"))
 	for _, r := range rows {
@@ -33,7 +33,7 @@ func Table(w io.Writer, head []string, rows [][]string) {
 		fmt.Fprintln(t, strings.Join(r, "\t"))
 	}
 	t.Flush()
-	_ = buffered.Flush() // A closed pipe is no error, as for all other output.
+	_ = buffered.Flush() // Write errors such as a closed pipe are ignored, as for all output.
 }
 
 // Printable replaces control characters, so that a tenant's text cannot inject terminal escape sequences.

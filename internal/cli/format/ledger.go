@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// ByGPU splits each model worker's memory ledger into one for each GPU. Ledgers from older servers, which lack
-// figures by GPU, are left whole.
+// ByGPU splits the memory accounting of each model worker, which may hold several GPUs, into one entry per GPU. Entries
+// from older servers, which have no per-GPU figures, are returned unchanged.
 func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 	for _, w := range workers {
 		if len(w.DeviceBookedMiB) != len(w.Devices) || len(w.Devices) == 0 {

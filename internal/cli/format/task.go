@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Event returns an event's text, or its fact as JSON if a server of another version sent no text.
+// Event returns an event's text. If a server of another version sent no text, it returns the event's fact (the
+// journaled state change) as JSON.
 func Event(ev apitype.Event) string {
 	if ev.Text != "" {
 		return LocalTimes(ev.Text)

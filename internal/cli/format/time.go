@@ -47,11 +47,11 @@ func Clock(t, now time.Time) string {
 var serverTime = lazyregexp.New(`\b\d{4}-\d\d-\d\d \d\d:\d\d(:\d\d)?Z`)
 
 // LocalTimes converts the timestamps in a server message to the local time zone.
-func LocalTimes(sentence string) string {
-	if !strings.Contains(sentence, "Z") { // most have no time, and the search is slow for long lists
-		return sentence
+func LocalTimes(message string) string {
+	if !strings.Contains(message, "Z") { // fast path: most messages have no timestamp
+		return message
 	}
-	return serverTime().ReplaceAllStringFunc(sentence, func(s string) string {
+	return serverTime().ReplaceAllStringFunc(message, func(s string) string {
 		t, err := time.Parse("2006-01-02 15:04:05Z", s)
 		if err != nil {
 			t, err = time.Parse("2006-01-02 15:04Z", s)

@@ -30,13 +30,13 @@ import (
 // driverRoot is the prefix of /proc and /dev in tests.
 func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, probeGPUs func(context.Context) (doctor.Hardware, error)) (doctor.Report, error) {
 	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // It exists only in a pod.
-	if inside := string(namespace) == "gpupool"; inside || o.Config.Kubernetes.Serve {
+	if inServerPod := string(namespace) == "gpupool"; inServerPod || o.Config.Kubernetes.Serve {
 		api, err := kubernetes.NewJSONClient(o.Config.Kubernetes.Kubeconfig)
 		if err != nil {
 			return doctor.Report{}, err
 		}
-		r := doctor.ExamineCluster(ctx, api, inside)
-		if k := o.Config.Kubernetes; k.SharedHome && !inside {
+		r := doctor.ExamineCluster(ctx, api, inServerPod)
+		if k := o.Config.Kubernetes; k.SharedHome && !inServerPod {
 			binary, _ := os.Executable() // Without a path, the check reports the binary as missing.
 			r = doctor.ExamineHomes(ctx, api, doctor.SharedHome{
 				Namespace: k.Namespace,
@@ -56,12 +56,12 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		System: system, Hardware: probeGPUs, Data: data, Listen: o.Config.Server.Listen,
 		Server: serverCheck(o.Server, data, o.TLS), Journal: readJournal, Redis: redisCheck(o.Config.Journal),
 	})
-	report.AddServer(serverFacts(ctx, o.Config))
+	report.AddServer(inspectServerConfig(ctx, o.Config))
 	return report, nil
 }
 
-// serverFacts probes the OIDC issuer, if any, and returns the Unix users of tasks and engines.
-func serverFacts(ctx context.Context, c config.Config) doctor.Server {
+// inspectServerConfig probes the OIDC issuer, if any, and returns the Unix users of tasks and engines.
+func inspectServerConfig(ctx context.Context, c config.Config) doctor.Server {
 	s := doctor.Server{Issuer: c.Auth.OIDC.Issuer, TaskUser: c.Process.DefaultUser, EngineUser: c.Process.Users["models"]}
 	if s.Issuer == "" {
 		return s
@@ -78,14 +78,14 @@ func serverFacts(ctx context.Context, c config.Config) doctor.Server {
 
 // serverCheck returns a health check for the server at url, or else for the last server of the data directory. It
 // returns nil if there is no server.
-func serverCheck(url, data string, trust client.TLS) func(context.Context) (string, error) {
+func serverCheck(url, dataDir string, tlsFiles client.TLS) func(context.Context) (string, error) {
 	url = cmp.Or(url, os.Getenv("GPUPOOL_SERVER"))
 	socket := ""
-	if path, is := strings.CutPrefix(url, client.SocketPrefix); is {
+	if path, ok := strings.CutPrefix(url, client.SocketPrefix); ok {
 		socket = path
 	}
 	if url == "" {
-		info, err := datadir.Find(data)
+		info, err := datadir.Find(dataDir)
 		if _, statErr := os.Stat(datadir.SystemSocket); err != nil && statErr == nil { // This machine has a system-wide server.
 			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.SystemSocket}
 			err = nil
@@ -94,12 +94,12 @@ func serverCheck(url, data string, trust client.TLS) func(context.Context) (stri
 			return nil
 		}
 		url, socket = info.URL, info.Socket
-		if trust.CA == "" {
-			trust.CA, trust.Name = info.CA, info.Name
+		if tlsFiles.CA == "" {
+			tlsFiles.CA, tlsFiles.Name = info.CA, info.Name
 		}
 	}
 	return func(ctx context.Context) (string, error) {
-		config, err := trust.Config()
+		config, err := tlsFiles.Config()
 		if err != nil {
 			return url, err
 		}
@@ -138,17 +138,17 @@ func redisCheck(c config.Journal) func(context.Context) (string, []string, error
 	if !c.Shared() {
 		return nil
 	}
-	return func(ctx context.Context) (where string, risks []string, err error) {
+	return func(ctx context.Context) (address string, risks []string, err error) {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		where = redis.Redact(c.URL)
+		address = redis.Redact(c.URL)
 		j, err := redis.Open(ctx, storage.RedisOptions(c))
 		if err != nil {
-			return where, nil, err
+			return address, nil, err
 		}
 		defer j.Close()
 		risks, err = j.Risks(ctx)
-		return where, risks, err
+		return address, risks, err
 	}
 }
 

@@ -27,7 +27,7 @@ import (
 
 // writeBackup implements gpupool backup.
 func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
-	source := backup.Source{Data: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
+	source := backup.Source{DataDir: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
 	var shared journal.Journal
 	if o.Config.Journal.Shared() {
 		j, err := redis.Open(ctx, storage.RedisOptions(o.Config.Journal))
@@ -43,6 +43,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 		return r, fmt.Errorf("there is no journal in %s: give the server's --data, or its --config if it uses Redis", o.Data)
 	}
 	source.Journal = func(ctx context.Context) ([]byte, error) {
+		// Needed for a shared journal too, because the request makes a running server flush its buffered data.
 		export, err := backup.RequestExport(ctx, o.Data)
 		switch {
 		case shared != nil:
@@ -78,8 +79,8 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 
 // restoreBackup implements gpupool restore. Nothing changes until the archive has been checked.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
-	// Read this first, because the lock that excludes servers would exclude this reader too. The journal may be
-	// missing or damaged, which CarryOver detects.
+	// Export the current journal first, because the lock that excludeServers takes would block this read too. The error
+	// is ignored: the journal may be missing or damaged, which CarryOver detects.
 	current, _ := exportCurrent(ctx, o)
 	release, err := excludeServers(o)
 	if err != nil {
@@ -122,16 +123,16 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	} else if err := importFile(ctx, export, filepath.Join(staged.Dir, storage.JournalFile)); err != nil {
 		return r, err
 	}
-	run := filepath.Join(o.Data, "run")
-	if r.Ended, err = shim.Shutdown(ctx, run); err != nil {
+	runDir := filepath.Join(o.Data, "run")
+	if r.Ended, err = shim.Shutdown(ctx, runDir); err != nil {
 		return r, err
 	}
-	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.SeenFile}, func(kept string) error {
-		if os.MkdirAll(run, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.
-			_ = os.Rename(filepath.Join(kept, "run", "pods"), filepath.Join(run, "pods"))
+	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.WatermarkFile}, func(oldDataDir string) error {
+		if os.MkdirAll(runDir, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.
+			_ = os.Rename(filepath.Join(oldDataDir, "run", "pods"), filepath.Join(runDir, "pods"))
 		}
-		work := storage.WorkDirs(o.Config.Process.Work, o.Data)
-		return errors.Join(staged.SetAside(work, work+"."+filepath.Base(kept)), replaceJournal(kept))
+		workDir := storage.WorkDirs(o.Config.Process.WorkDir, o.Data)
+		return errors.Join(staged.SetAside(workDir, workDir+"."+filepath.Base(oldDataDir)), replaceJournal(oldDataDir))
 	})
 	if err == nil && o.Config.Audit.Enabled {
 		err = staged.Audit(o.File, audit.Options{MaxMiB: int(o.Config.Audit.Size), Files: o.Config.Audit.Files})
@@ -155,18 +156,19 @@ func exportCurrent(ctx context.Context, o admin.JournalOptions) ([]byte, error) 
 	return exportOf(ctx, j)
 }
 
-// excludeServers refuses a data directory that a server uses, and keeps one from opening its journal.
+// excludeServers fails if a server is using the data directory. Otherwise it locks the journal file, so that no server
+// can open it until release is called.
 func excludeServers(o admin.JournalOptions) (release func(), err error) {
-	running := fmt.Errorf("a server is running on %s, and nothing was restored: stop it first (sudo systemctl stop gpupool)", o.Data)
+	errRunning := fmt.Errorf("a server is running on %s, and nothing was restored: stop it first (sudo systemctl stop gpupool)", o.Data)
 	if s, _ := datadir.Find(o.Data); s.Running {
-		return nil, running
+		return nil, errRunning
 	}
 	f, err := os.Open(filepath.Join(o.Data, storage.JournalFile))
 	if err != nil {
 		return func() {}, nil //nolint:nilerr // There is no journal to lock.
 	}
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
-		return nil, errors.Join(running, f.Close())
+		return nil, errors.Join(errRunning, f.Close())
 	}
 	return func() { _ = f.Close() }, nil
 }
@@ -182,7 +184,7 @@ func importFile(ctx context.Context, export *portable.File, path string) error {
 
 // prepareShared becomes the leader of a shared journal. It returns a function that saves the old records in a
 // directory and then replaces them.
-func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal, export *portable.File) (func(kept string) error, error) {
+func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal, export *portable.File) (func(oldDataDir string) error, error) {
 	store, err := access.SharedSecrets(o.Config, j)
 	if err != nil {
 		return nil, err
@@ -194,9 +196,9 @@ func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal
 	if err != nil {
 		return nil, fmt.Errorf("nothing was restored, because the journal to replace cannot be kept: save the Redis data, delete its keys gpupool:{*}:*, and try again (%w)", err)
 	}
-	return func(kept string) error {
-		store.Dir = filepath.Join(kept, filepath.Base(store.Dir))
-		err := errors.Join(datadir.Write(filepath.Join(kept, backup.JournalName), old), store.Pull(ctx))
+	return func(oldDataDir string) error {
+		store.Dir = filepath.Join(oldDataDir, filepath.Base(store.Dir))
+		err := errors.Join(datadir.Write(filepath.Join(oldDataDir, backup.JournalName), old), store.Pull(ctx))
 		if err == nil {
 			err = j.Clear(ctx)
 		}

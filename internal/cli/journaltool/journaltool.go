@@ -29,17 +29,17 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 	r.Journal = redactAddress(o.Address)
 	r.File = o.File
 	o.Config.Server.Data = o.Data
-	switch o.Do {
+	switch o.Operation {
 	case admin.JournalBackup:
 		return writeBackup(ctx, o, r)
 	case admin.JournalRestore:
 		return restoreBackup(ctx, o, r)
 	}
-	writes := o.Do == admin.JournalImport || o.Do == admin.JournalCompact
-	if o.Do == admin.JournalCompact && !redis.IsURL(o.Address) && (!storage.Exists(o.Address) || portable.IsExport(o.Address)) {
+	writes := o.Operation == admin.JournalImport || o.Operation == admin.JournalCompact
+	if o.Operation == admin.JournalCompact && !redis.IsURL(o.Address) && (!storage.Exists(o.Address) || portable.IsExport(o.Address)) {
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
-	if o.Do == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
+	if o.Operation == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
 		target := o.Address
 		o.Address, err = createImportFile(target)
 		defer func() {
@@ -57,7 +57,7 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 		return r, err
 	}
 	defer j.Close()
-	if shared, is := j.(*redis.Journal); is && writes {
+	if shared, ok := j.(*redis.Journal); ok && writes {
 		if err := acquireLeadership(ctx, shared); err != nil {
 			return r, err
 		}
@@ -67,7 +67,7 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 
 // journalAction runs a subcommand on an open journal, and completes the report.
 func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (_ admin.JournalReport, err error) {
-	switch o.Do {
+	switch o.Operation {
 	case admin.JournalExport:
 		err = retryRead(func() error {
 			return writePrivateFile(o.File, func(w io.Writer) (err error) {
@@ -111,14 +111,14 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 			Follow: o.Follow,
 		}, o.Show)
 	case admin.JournalAdopt:
-		shared, is := j.(*redis.Journal)
-		if !is {
+		shared, ok := j.(*redis.Journal)
+		if !ok {
 			return r, fmt.Errorf("%s is not a shared journal: only those can be adopted", r.Journal)
 		}
 		r.Site, err = shared.Adopt(ctx)
 		return r, err
 	}
-	return r, fmt.Errorf("%q is not known", o.Do)
+	return r, fmt.Errorf("%q is not known", o.Operation)
 }
 
 // createImportFile creates the temporary file for an import, so that no server can start from a partial journal.
@@ -133,7 +133,7 @@ func createImportFile(address string) (string, error) {
 	}
 	info, err := os.Stat(dir)
 	if err == nil && os.Geteuid() == 0 { // The server may run as the directory's owner.
-		if st, is := info.Sys().(*syscall.Stat_t); is {
+		if st, ok := info.Sys().(*syscall.Stat_t); ok {
 			err = f.Chown(int(st.Uid), int(st.Gid))
 		}
 	}
@@ -155,7 +155,7 @@ func openAddress(ctx context.Context, o admin.JournalOptions, writes bool) (jour
 	case redis.IsURL(o.Address):
 		ro := storage.RedisOptions(c)
 		ro.URL = o.Address
-		if o.Do == admin.JournalAdopt {
+		if o.Operation == admin.JournalAdopt {
 			if err := datadir.Make(o.Data); err != nil {
 				return nil, err
 			}
@@ -181,9 +181,9 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 	if s.Leader != "" {
 		return fmt.Errorf("the leader at %s is writing this journal (and compacts it automatically): stop all servers first", s.Leader)
 	}
-	bound, cancel := context.WithTimeout(ctx, 10*time.Second)
+	leadCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if _, err := j.Lead(bound, "gpupool-journal"); err != nil {
+	if _, err := j.Lead(leadCtx, "gpupool-journal"); err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
 			return errors.New("another server became leader of this journal in the meantime: stop all servers first")
 		}
@@ -196,7 +196,7 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 func retryRead(read func() error) (err error) {
 	for range 5 {
 		err = read()
-		if e, ours := errors.AsType[*journal.Error](err); !ours || e.Code != journal.ErrFailed {
+		if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrFailed {
 			break
 		}
 	}

@@ -33,7 +33,7 @@ func TestInterruptedImport(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		records := 0
-		_, err := Run(ctx, admin.JournalOptions{Do: admin.JournalImport, Address: address, File: from, Progress: func(int) {
+		_, err := Run(ctx, admin.JournalOptions{Operation: admin.JournalImport, Address: address, File: from, Progress: func(int) {
 			if records++; records == 1500 {
 				cancel()
 			}
@@ -51,7 +51,7 @@ func TestInterruptedImport(t *testing.T) {
 	if os.Geteuid() == 0 { // the service may run as another user
 		harness.Must(t, os.Chown(data, 1, 1))
 	}
-	_, err = Run(t.Context(), admin.JournalOptions{Do: admin.JournalImport, Address: file, File: from, Progress: func(int) {}})
+	_, err = Run(t.Context(), admin.JournalOptions{Operation: admin.JournalImport, Address: file, File: from, Progress: func(int) {}})
 	harness.Must(t, err)
 	owner := func(path string) uint32 {
 		info, err := os.Stat(path)

@@ -135,7 +135,7 @@ func (s *assessFlags) check(c *cobra.Command) error {
 
 // parseSince sets the start of the period from --since.
 func (s *assessFlags) parseSince() error {
-	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // 7 is not a Unix time
+	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // do not read a small number such as 7 as a Unix time
 		s.From = at
 		return nil
 	}

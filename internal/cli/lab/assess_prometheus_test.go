@@ -24,7 +24,7 @@ import (
 // startPrometheus loads a file of samples into a real Prometheus, and returns its address.
 func startPrometheus(t *testing.T, openMetrics string) string {
 	t.Helper()
-	hosttest.Programs(t, "prometheus", "promtool")
+	hosttest.RequirePrograms(t, "prometheus", "promtool")
 	dir := t.TempDir()
 	data, settings := filepath.Join(dir, "data"), filepath.Join(dir, "prometheus.yml")
 	if err := os.WriteFile(settings, []byte("global: {}\n"), 0o600); err != nil {
@@ -124,22 +124,22 @@ func compareSite(t *testing.T, want truth, r *assess.Result) {
 		{"no data", r.Hours.NoData, float64(want.missing) / 60},
 		{"unknown", r.Hours.Unknown, 0},
 		{"profiled GPUs", float64(r.Models[0].Profiled), 56},
-		{"held now", float64(r.Means[1].Soon.GPUs), float64(slices.Max(want.held))},
-		{"pods parked", float64(r.Means[2].Soon.Pods), 16 + 8},
-		{"pods on slices", float64(r.Means[3].Soon.Pods), 16},
+		{"held now", float64(r.Strategies[1].Optimistic.GPUs), float64(slices.Max(want.held))},
+		{"pods parked", float64(r.Strategies[2].Optimistic.Pods), 16 + 8},
+		{"pods on slices", float64(r.Strategies[3].Optimistic.Pods), 16},
 	} {
 		if math.Abs(x.got-x.want) > 1e-6 {
 			t.Errorf("%s: got %g, want %g", x.what, x.got, x.want)
 		}
 	}
 	// Pods wake on the host where they were parked, so more GPUs are needed than are busy at once.
-	if least, most := r.Needed(); least < p99(want.needed) || most < least || most >= r.Means[1].Soon.GPUs {
-		t.Errorf("needed: %d to %d, of %d held, %d of them at work in 99 %% of the time", least, most, r.Means[1].Soon.GPUs, p99(want.needed))
+	if least, most := r.RequiredGPUs(); least < p99(want.needed) || most < least || most >= r.Strategies[1].Optimistic.GPUs {
+		t.Errorf("needed: %d to %d, of %d held, %d of them at work in 99 %% of the time", least, most, r.Strategies[1].Optimistic.GPUs, p99(want.needed))
 	}
 	if n := r.Namespaces[0]; n.Name != "vision" {
 		t.Errorf("the namespace with most idle hours: %+v", n)
 	}
-	if h := r.Longest[0]; h.Namespace != "old" || h.For != "7d" || h.MemoryMiB != 1024 {
+	if h := r.LongestIdle[0]; h.Namespace != "old" || h.IdleFor != "7d" || h.MemoryMiB != 1024 {
 		t.Errorf("longest idle: %+v", h)
 	}
 	if got := fmt.Sprint(r.Metrics); !strings.HasPrefix(got, "[DCGM_FI_PROF_GR_ENGINE_ACTIVE DCGM_FI_DEV_GPU_UTIL") {

@@ -109,8 +109,8 @@ do besides placement.`,
 	f.IntVar(&o.Requests, "requests", 150_000, "measured requests per stream")
 	f.StringVar(&o.Mix, "mix", "balanced", "mix of slice sizes: "+strings.Join(migMixes(), ", "))
 	f.StringVar(&o.Model, "model", "H100-80GB", "GPU model with seven slices")
-	cmdenv.Choices(c, "mix", migMixes()...)
-	cmdenv.Choices(c, "model", sevenSliceModels()...)
+	cmdenv.CompleteFlagValues(c, "mix", migMixes()...)
+	cmdenv.CompleteFlagValues(c, "model", sevenSliceModels()...)
 	return c
 }
 
@@ -145,7 +145,7 @@ func sevenSliceModels() (out []string) {
 	return out
 }
 
-// requirePositive rejects values below 1. The experiments would take 0 for their default.
+// requirePositive rejects values below 1. Otherwise an experiment would silently replace 0 with its default.
 func requirePositive(flags map[string]int) error {
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
 		if flags[name] < 1 {
@@ -246,7 +246,7 @@ Not measured: real nodes, image pulls and container shutdown.`,
 			if err != nil {
 				return errors.Join(errors.New("cannot find the gpupool executable, which the benchmark runs as its server"), err)
 			}
-			o.Program, o.Objects = program, install.Objects
+			o.Program, o.Manifests = program, install.Objects
 			return nil
 		},
 	}
@@ -255,7 +255,7 @@ Not measured: real nodes, image pulls and container shutdown.`,
 	f.IntVar(&o.Nodes, "nodes", 1000, "simulated nodes of 8 GPUs")
 	f.IntVar(&o.Pods, "pods", 2000, "pods to schedule in each configuration")
 	f.IntVar(&o.Waiting, "waiting", 0, "pods kept queued in gpupool during the run")
-	f.BoolVar(&o.Exact, "exact-devices", false, "with DRA, measure gpupool only with kubernetes.exact_devices")
+	f.BoolVar(&o.ExactDevices, "exact-devices", false, "with DRA, measure gpupool only with kubernetes.exact_devices")
 	return c
 }
 

@@ -19,7 +19,7 @@ func (a *app) benchModelsCmd() *cobra.Command {
 	var o bench.ModelsOptions
 	var live bool
 	var rates []float64
-	l := serving.Live{GPUs: 2}
+	liveOptions := serving.Live{GPUs: 2}
 	c := &cobra.Command{
 		Use: "models", Short: "Measure how many GPUs a set of rarely used language models needs", Args: cobra.NoArgs,
 		Long: `Simulates many models on few GPUs with the production model scheduler, and finds the fewest GPUs for
@@ -53,7 +53,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 		o.NoOneServer = c.Flags().Changed("models") && o.Only == ""
 		return a.measure("models", *report, &o.Progress, func() (result, error) {
 			if live {
-				return a.liveModels(c.Context(), l, rates, o.Progress)
+				return a.liveModels(c.Context(), liveOptions, rates, o.Progress)
 			}
 			return bench.Models(c.Context(), o)
 		})
@@ -65,16 +65,16 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f.StringVar(&o.Only, "only", "", "run only scenarios that begin with this: one-server, one-server-even, team, active, switch, no-pause, market, night")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.BoolVar(&live, "live", false, "run real engines on this machine")
-	f.StringVar(&l.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")
-	f.StringVar(&l.Model, "gguf", "bin/llamacpp/small.gguf", "the model that it loads, for --live")
-	f.DurationVar(&l.Duration, "for", 2*time.Minute, "duration at each rate, for --live")
+	f.StringVar(&liveOptions.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")
+	f.StringVar(&liveOptions.Model, "gguf", "bin/llamacpp/small.gguf", "the model that it loads, for --live")
+	f.DurationVar(&liveOptions.Duration, "for", 2*time.Minute, "duration at each rate, for --live")
 	f.Float64SliceVar(&rates, "rates", []float64{0.5, 0.9, 1.3}, "requests per second, for --live")
 	_ = c.MarkFlagFilename("trace")
 	c.MarkFlagsMutuallyExclusive("live", "trace")
 	return c
 }
 
-// liveModels serves twelve real models by gpupool and by llama.cpp's router.
+// liveModels benchmarks twelve real models, served once by gpupool and once by llama.cpp's router.
 func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, progress func(done, total int)) (result, error) {
 	const maxRate = 1000
 	for _, rate := range rates {

@@ -64,8 +64,8 @@ func (a *app) measure(label, report string, progress *progressFunc, run func() (
 	}
 	r, err := run()
 	_ = bar.Exit()
-	if unusable, ok := errors.AsType[*bench.OptionError](err); ok {
-		return cmdenv.Usage(unusable)
+	if optionErr, ok := errors.AsType[*bench.OptionError](err); ok {
+		return cmdenv.Usage(optionErr)
 	}
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ func pageText(w io.Writer, p htmlreport.Page) {
 			head[i] = strings.ToUpper(x)
 		}
 		format.Table(w, head, s.Rows)
-		for _, x := range s.After {
+		for _, x := range s.Conclusions {
 			fmt.Fprintln(w, x)
 		}
 	}

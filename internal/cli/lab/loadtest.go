@@ -74,8 +74,8 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 	registerLoadFlags(f, &o)
 	f.IntVar(&soak, "soak", 0, "submit and cancel this many tasks, and show the server's memory")
 	f.StringVar(&report, "report", "", "write an HTML report to this file")
-	cmdenv.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
-	cmdenv.Choices(c, "shapes", "plain", "training", "inference", "mixed")
+	cmdenv.CompleteFlagValues(c, "scenario", "single-stream", "multi-stream", "server", "offline")
+	cmdenv.CompleteFlagValues(c, "shapes", "plain", "training", "inference", "mixed")
 	return c
 }
 
@@ -84,13 +84,13 @@ func registerLoadFlags(f *pflag.FlagSet, o *loadtest.Options) {
 	f.DurationVar(&o.Duration, "duration", time.Minute, "minimum duration of a run; MLPerf's rules ask for 10m")
 	f.IntVar(&o.Queries, "queries", 100, "minimum queries of a run; 662 for a model in server")
 	f.Float64Var(&o.QPS, "qps", 100, "arrival rate in server; searched for a model unless given")
-	f.DurationVar(&o.Bound, "bound", 100*time.Millisecond, "limit of the p99 submission latency, in server")
+	f.DurationVar(&o.LatencyLimit, "bound", 100*time.Millisecond, "limit of the p99 submission latency, in server")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for arrival times and shapes")
 	f.StringVar(&o.Shapes, "shapes", "plain", "task sizes: plain (one GPU), or MLPerf's training, inference or mixed")
 	f.StringVar(&o.Tenant, "tenant", "", "tenant to submit for; an admin must name one")
 	f.StringVar(&o.Pool, "pool", "", "pool to submit to (default the first)")
-	f.BoolVar(&o.Run, "run", false, "run the tasks instead of holding them")
-	f.BoolVar(&o.Keep, "keep", false, "leave the tasks in the queue")
+	f.BoolVar(&o.RunTasks, "run", false, "run the tasks instead of holding them")
+	f.BoolVar(&o.KeepTasks, "keep", false, "leave the tasks in the queue")
 }
 
 func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report string) error {
@@ -99,7 +99,7 @@ func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report 
 	if err != nil {
 		return err
 	}
-	if o.Site, err = siteOf(ctx, api, o.Pool); err != nil {
+	if o.PoolSize, err = poolCapacity(ctx, api, o.Pool); err != nil {
 		return err
 	}
 	return a.measure("loadtest", report, &o.Progress, func() (result, error) {
@@ -118,18 +118,18 @@ func checkLoad(o loadtest.Options, soak int) error {
 		return cmdenv.Usagef("unknown --shapes %s: use plain, training, inference or mixed", o.Shapes)
 	case o.Clients < 1 || o.Clients > maxLoadClients:
 		return cmdenv.Usagef("--clients %d is out of range: expected 1 to %d", o.Clients, maxLoadClients)
-	case o.Duration <= 0 || o.Bound <= 0 || !(o.QPS >= 1e-3 && o.QPS <= 1e6):
-		return cmdenv.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g", o.Duration, o.Bound, o.QPS)
+	case o.Duration <= 0 || o.LatencyLimit <= 0 || !(o.QPS >= 1e-3 && o.QPS <= 1e6):
+		return cmdenv.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g", o.Duration, o.LatencyLimit, o.QPS)
 	case soak < 0:
 		return cmdenv.Usagef("--soak %d is out of range: expected 1 or more", soak)
-	case soak > 0 && (o.Run || o.Keep):
+	case soak > 0 && (o.RunTasks || o.KeepTasks):
 		return cmdenv.Usagef("--soak cancels what it submits: leave out --run and --keep")
 	}
 	return requirePositive(map[string]int{"--queries": o.Queries})
 }
 
-// siteOf counts the GPUs and the largest hosts of a pool, or of all pools if none is named.
-func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Site, _ error) {
+// poolCapacity counts the GPUs and the largest hosts of a pool, or of all pools if none is named.
+func poolCapacity(ctx context.Context, api *client.Client, pool string) (s loadtest.PoolSize, _ error) {
 	hosts, err := client.All(api.Hosts(ctx))
 	for _, h := range hosts {
 		if pool != "" && h.Pool != pool {
@@ -157,10 +157,10 @@ func registerModelLoadFlags(f *pflag.FlagSet, o *loadtest.ModelOptions) {
 }
 
 // rejectFlags returns a usage error if one of the flags was given.
-func rejectFlags(f *pflag.FlagSet, why string, names ...string) error {
+func rejectFlags(f *pflag.FlagSet, reason string, names ...string) error {
 	for _, name := range names {
 		if f.Changed(name) {
-			return cmdenv.Usagef("--%s %s", name, why)
+			return cmdenv.Usagef("--%s %s", name, reason)
 		}
 	}
 	return nil
@@ -173,7 +173,7 @@ func completeModelLoad(f *pflag.FlagSet, o *loadtest.ModelOptions) error {
 		o.Scenario = loadtest.Server
 	}
 	if !f.Changed("queries") && o.Scenario == loadtest.Server {
-		o.Queries = 662 // the fewest in which early stopping accepts one late query
+		o.Queries = 662 // the minimum at which LoadGen's early stopping allows one query over the bound
 	}
 	switch {
 	case o.Model == "":

@@ -21,9 +21,9 @@ func TestLoadtestRefuses(t *testing.T) {
 
 func TestLoadPage(t *testing.T) {
 	var b strings.Builder
-	pageText(&b, (&loadtest.Result{Scenario: loadtest.Server, PerS: 1234.5, Acked: 10, Refused: 2, QPS: 100, BoundMS: 50, Late: 3, FirstError: "the queue is full", Scaled: 4,
-		Latency: loadtest.Latency{P50: 1, P99: 2.5}, Verdict: loadtest.Verdict{Why: []string{"too slow", "too short"}},
-		Soak: &loadtest.Soak{Tasks: 100, Points: []loadtest.Point{{Tasks: 50, S: 1, RSSMiB: 64}}, Growth: 0.02, Flat: true}}).Page(false))
+	pageText(&b, (&loadtest.Result{Scenario: loadtest.Server, AckedPerS: 1234.5, Acked: 10, Refused: 2, QPS: 100, BoundMS: 50, Late: 3, FirstError: "the queue is full", Scaled: 4,
+		Latency: loadtest.Latency{P50: 1, P99: 2.5}, Verdict: loadtest.Verdict{Reasons: []string{"too slow", "too short"}},
+		Soak: &loadtest.Soak{Tasks: 100, Points: []loadtest.Point{{Tasks: 50, ElapsedS: 1, RSSMiB: 64}}, Growth: 0.02, Flat: true}}).Page(false))
 	for _, want := range []string{"1234", "2.50 ms", "INVALID: too slow; too short", "over the bound of 50.00 ms", "the queue is full", "4 shapes were scaled down", "64 MiB", "memory is flat"} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("nothing of %q in\n%s", want, b.String())

@@ -158,6 +158,7 @@ saving. The lower bound holds for any scheduler that gives every task its full r
 // maxStormSeeds bounds --seeds and --steps, so that a typo does not run for ever.
 const maxStormSeeds = 10_000_000
 
+// stormCmd returns the command that runs storms, gpupool's deterministic fault simulations.
 func (a *app) stormCmd() *cobra.Command {
 	var o storm.Options
 	c := &cobra.Command{
@@ -199,7 +200,7 @@ Not simulated: real drivers, processes, disks and networks, and several servers 
 	f.IntVar(&o.Seeds, "seeds", 1000, "number of simulations")
 	f.Uint64Var(&o.Seed, "seed", 0, "first seed; the others follow in sequence")
 	f.IntVar(&o.Steps, "steps", storm.DefaultSteps, "steps per simulation")
-	f.StringVar(&o.Keep, "keep", "", "directory for a log of each failure")
+	f.StringVar(&o.LogDir, "keep", "", "directory for a log of each failure")
 	_ = c.MarkFlagDirname("keep")
 	return c
 }

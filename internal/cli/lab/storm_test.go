@@ -37,7 +37,7 @@ func TestStormRefuses(t *testing.T) {
 func TestStormText(t *testing.T) {
 	var b strings.Builder
 	r := storm.Result{Seeds: 10, Seed: 1, Violations: 2, Lost: 1, Digest: "00ff", Failures: []storm.Failure{
-		{Seed: 3, Kind: "lost", What: "task 1 was acknowledged, and is not known", Step: 80, Shrunk: 4, Log: "a.log", Again: "gpupool lab storm --seeds 1 --seed 3 --steps 150"}}}
+		{Seed: 3, Kind: "lost", Message: "task 1 was acknowledged, and is not known", Step: 80, Shrunk: 4, Log: "a.log", ReproCommand: "gpupool lab storm --seeds 1 --seed 3 --steps 150"}}}
 	pageText(&b, r.Page(false))
 	for _, want := range []string{"seed 3: lost: task 1", "shrunk to 4; again: gpupool lab storm", "log a.log", "and 1 more", "Histories 1 to 10"} {
 		if !strings.Contains(b.String(), want) {

@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// deviceNumbers returns the numbers that CUDA gives the GPUs of a lease on this machine. It returns nil
-// where a number could mean another GPU, or if GPUPOOL_VISIBLE_DEVICES is "uuids".
+// deviceNumbers returns the CUDA device indices of a lease's GPUs on this machine. It returns nil if an index might
+// select the wrong GPU, or if GPUPOOL_VISIBLE_DEVICES is "uuids".
 func deviceNumbers(ctx context.Context, api *client.Client, l apitype.Lease) (numbers []int) {
 	if os.Getenv("GPUPOOL_VISIBLE_DEVICES") == "uuids" || len(l.Members) != 1 {
 		return nil

@@ -26,20 +26,20 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	ttl = min(ttl, grace) // A renewal guarantees only the shorter of the two.
 	detached := context.WithoutCancel(ctx)
 	defer func() {
-		bound, cancel := context.WithTimeout(detached, max(ttl/4, time.Second))
+		releaseCtx, cancel := context.WithTimeout(detached, max(ttl/4, time.Second))
 		defer cancel()
-		if err := api.ReleaseLease(bound, l.ID, l.Epoch); err != nil {
+		if err := api.ReleaseLease(releaseCtx, l.ID, l.Epoch); err != nil {
 			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
 		}
 	}()
 	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
-	sent := time.Now()
-	first, cancel := context.WithTimeout(detached, ttl/4)
+	renewalSentAt := time.Now()
+	renewCtx, cancel := context.WithTimeout(detached, ttl/4)
 	defer cancel()
-	if err := renew(first); err != nil {
+	if err := renew(renewCtx); err != nil {
 		return err
 	}
-	devices := program.DeviceEnv(l.Devices, deviceNumbers(first, api, l))
+	devices := program.DeviceEnv(l.Devices, deviceNumbers(renewCtx, api, l))
 	pgid, err := startWatchdog()
 	if err != nil {
 		return err
@@ -61,7 +61,7 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	err = supervise(ctx, ttl, grace, sent, renew, ended, signalGroup)
+	err = supervise(ctx, ttl, grace, renewalSentAt, renew, ended, signalGroup)
 	switch {
 	case err == nil:
 		return nil
@@ -117,43 +117,46 @@ var errEnded = errors.New("revoked")
 // errPreempted is the server's answer that the lease is being preempted.
 var errPreempted = errors.New("preempted")
 
-// renewOnce renews a lease once. A lease that cannot be renewed but is still valid is used until it nearly expires,
-// unless it is preemptible.
+// renewOnce sends one renewal. If the server refuses it, the error is errEnded for a lease that has ended, and
+// errPreempted for a preemptible lease that is still valid. After any other error, keepLease retries until the lease
+// has nearly expired.
 func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
 	terms, err := api.RenewLeases(ctx, []apitype.Held{{ID: l.ID, Epoch: l.Epoch}})
 	if err != nil || terms[0].Reason == nil {
 		return err
 	}
-	why := errors.New(format.LocalTimes(terms[0].Reason.Message))
+	reason := errors.New(format.LocalTimes(terms[0].Reason.Message))
 	switch {
 	case terms[0].Expires == nil:
-		return fmt.Errorf("%w: %w", errEnded, why)
+		return fmt.Errorf("%w: %w", errEnded, reason)
 	case l.GivesBack:
-		return fmt.Errorf("%w: %w", errPreempted, why)
+		return fmt.Errorf("%w: %w", errPreempted, reason)
 	}
-	return why
+	return reason
 }
 
-// supervise renews a lease until its command has ended. If that fails, the command gets SIGTERM and then SIGKILL
-// before the server may reassign the GPUs. The server counts from when it received the last renewal; this counts
-// from when that was sent, and leaves an eighth as a margin for clock drift. A preempted lease lasts for grace
-// after its last renewal: the command gets SIGTERM at once, and has that time.
-func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error, ended <-chan error, sendSignal func(syscall.Signal)) error {
+// supervise renews a lease until its command has ended. If renewal fails, the command gets SIGTERM and then SIGKILL
+// before the server may reassign the GPUs.
+// The server measures the TTL from when it received the last renewal. The client measures it from when it sent that
+// renewal, and leaves an eighth of the TTL as a margin for clock drift.
+// A preempted lease stays valid for grace after its last renewal: the command gets SIGTERM at once, and SIGKILL shortly
+// before that period ends.
+func supervise(ctx context.Context, ttl, grace time.Duration, renewalSentAt time.Time, renew func(context.Context) error, ended <-chan error, sendSignal func(syscall.Signal)) error {
 	detached, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	lost := make(chan leaseLoss, 1)
-	go func() { lost <- keepLease(detached, ttl, grace, sent, renew) }()
+	go func() { lost <- keepLease(detached, ttl, grace, renewalSentAt, renew) }()
 	interrupted := ctx.Done()
 	var killTimer <-chan time.Time
-	var why error
+	var leaseErr error
 	for {
 		select {
 		case err := <-ended:
-			return cmp.Or(why, err)
+			return cmp.Or(leaseErr, err)
 		case l := <-lost:
-			why = l.why
-			if !errors.Is(why, errPreempted) {
-				why = fmt.Errorf("%w: %s", errLost, cmdenv.Message(l.why))
+			leaseErr = l.reason
+			if !errors.Is(leaseErr, errPreempted) {
+				leaseErr = fmt.Errorf("%w: %s", errLost, cmdenv.Message(l.reason))
 			}
 			sendSignal(syscall.SIGTERM)
 			killTimer = time.After(time.Until(l.deadline))
@@ -164,8 +167,8 @@ func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, re
 				killTimer = time.After(10 * time.Second)
 			}
 		case <-killTimer:
-			if errors.Is(why, errPreempted) {
-				why = fmt.Errorf("%w: %w", errLost, why)
+			if errors.Is(leaseErr, errPreempted) {
+				leaseErr = fmt.Errorf("%w: %w", errLost, leaseErr)
 			}
 			sendSignal(syscall.SIGKILL)
 		}
@@ -174,40 +177,40 @@ func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, re
 
 // leaseLoss holds the reason why a lease ends, and the time by which its command must have exited.
 type leaseLoss struct {
-	why      error
+	reason   error
 	deadline time.Time
 }
 
 // keepLease renews a lease until ctx ends. It gives up when only a quarter of the TTL is left, or at once if the
 // lease has ended or is being preempted.
-func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error) leaseLoss {
+func keepLease(ctx context.Context, ttl, grace time.Duration, renewalSentAt time.Time, renew func(context.Context) error) leaseLoss {
 	tick := time.NewTicker(ttl / 6)
 	defer tick.Stop()
-	why := context.DeadlineExceeded
+	lastErr := context.DeadlineExceeded
 	for {
-		end := sent.Add(ttl * 3 / 4)
+		giveUpAt := renewalSentAt.Add(ttl * 3 / 4)
 		select {
 		case <-ctx.Done():
-			return leaseLoss{why: ctx.Err()}
-		case <-time.After(time.Until(end)):
-			return leaseLoss{why, time.Now().Add(ttl / 8)}
+			return leaseLoss{reason: ctx.Err()}
+		case <-time.After(time.Until(giveUpAt)):
+			return leaseLoss{lastErr, time.Now().Add(ttl / 8)}
 		case <-tick.C:
 		}
 		began := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, min(ttl/4, end.Sub(began)))
+		attempt, cancel := context.WithTimeout(ctx, min(ttl/4, giveUpAt.Sub(began)))
 		err := renew(attempt)
 		cancel()
 		switch {
 		case err == nil:
-			sent = began
+			renewalSentAt = began
 		case errors.Is(err, errEnded):
 			return leaseLoss{err, time.Now().Add(ttl / 8)}
 		case errors.Is(err, errPreempted):
-			return leaseLoss{err, sent.Add(grace * 7 / 8)}
+			return leaseLoss{err, renewalSentAt.Add(grace * 7 / 8)}
 		case errors.Is(err, context.DeadlineExceeded):
-			why = errors.New("the server does not answer")
+			lastErr = errors.New("the server does not answer")
 		default:
-			why = err
+			lastErr = err
 		}
 	}
 }

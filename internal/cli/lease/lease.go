@@ -29,7 +29,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	lease, exec := a.leaseCmd(), cmdenv.Renamed(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
-	list := cmdenv.SameAs(lease, "list", cobra.NoArgs)
+	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}
 	lease.AddCommand(cmdenv.Hidden(list, exec)...)
 	return []*cobra.Command{lease}
@@ -55,10 +55,10 @@ renewed. Its epoch is a fencing token: it changes whenever the lease is granted 
 // cannot suspend, restart or resize a program that it did not start.
 type leaseFlags struct {
 	apitype.LeaseSpec
-	labels  []string
-	key     string
-	retry   time.Duration
-	checked work.Spec // set by validate
+	labels    []string
+	key       string
+	retry     time.Duration
+	validated work.Spec // set by validate
 }
 
 // validate checks the flags before any request is sent.
@@ -69,7 +69,7 @@ func (s *leaseFlags) validate() (err error) {
 	if s.retry < 0 {
 		return cmdenv.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
 	}
-	s.checked, err = s.Work()
+	s.validated, err = s.Work()
 	return cmdenv.Usage(err)
 }
 
@@ -97,7 +97,7 @@ func (s *leaseFlags) register(c *cobra.Command) {
 	f.StringVar(&s.key, "idempotency-key", "", "requests with the same key create only one lease")
 	cmdenv.NormalizeFlags(c)
 	c.Annotations = map[string]string{cmdenv.MainFlags: "gpus lease-ttl name pool priority"}
-	cmdenv.SchedulingChoices(c)
+	cmdenv.CompleteSchedulingFlags(c)
 }
 
 func (a *app) leaseAcquire() *cobra.Command {
@@ -106,15 +106,15 @@ func (a *app) leaseAcquire() *cobra.Command {
 	c := &cobra.Command{
 		Use: "acquire", Short: "Request GPUs and wait until they are allocated", Args: cobra.NoArgs,
 		PreRunE: func(*cobra.Command, []string) error { return s.validate() },
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			l, err := a.acquire(ctx, api, &s, !noWait)
 			if err != nil {
 				return err
 			}
 			return a.Print(l, func(w io.Writer, _ bool) {
 				leaseTable(w, []apitype.Lease{l}, false)
-				if more := s.Most - max(s.Members, 1); more > 0 {
-					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(more))
+				if extra := s.Most - max(s.Members, 1); extra > 0 {
+					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(extra))
 				}
 			})
 		}),
@@ -132,12 +132,12 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
 			reported = true
 		}
-		id, end := l.ID, api.Cancel
+		id, cancelLease := l.ID, api.Cancel
 		if s.Most > max(s.Members, 1) {
-			end = api.CancelArray
+			cancelLease = api.CancelArray
 		}
 		if l, err = cmdenv.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) }); err != nil && ctx.Err() != nil {
-			if _, e := end(context.WithoutCancel(ctx), id); e != nil {
+			if _, e := cancelLease(context.WithoutCancel(ctx), id); e != nil {
 				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, cmdenv.Message(e))
 			}
 		}
@@ -173,12 +173,12 @@ func (a *app) leaseRun() *cobra.Command {
 			}
 			return cmdenv.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			l, err := a.acquire(ctx, api, &s, true)
 			if err != nil {
 				return err
 			}
-			return a.runUnderLease(ctx, api, l, s.checked.LeaseTTL, cmp.Or(s.checked.Grace, s.checked.LeaseTTL), args)
+			return a.runUnderLease(ctx, api, l, s.validated.LeaseTTL, cmp.Or(s.validated.Grace, s.validated.LeaseTTL), args)
 		}),
 	}
 	s.register(c)
@@ -219,15 +219,15 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 			case terms[0].Reason != nil:
 				return fmt.Errorf("lease %d: %s", id, terms[0].Reason.Message)
 			case terms[0].Expires == nil:
-				return a.Say(terms[0], "task %d can keep running", id)
-			case a.Structured(): // The first release printed the whole lease, which has the id and expires of its term too.
+				return a.PrintResult(terms[0], "task %d can keep running", id)
+			case a.Structured(): // Print the whole lease, for compatibility with the first release.
 				lease, err := api.Lease(ctx, id)
 				if err != nil {
 					return err
 				}
 				return a.Print(lease, nil)
 			}
-			return a.Say(terms[0], "lease %d is valid for %s", id, format.Duration(time.Until(*terms[0].Expires)))
+			return a.PrintResult(terms[0], "lease %d is valid for %s", id, format.Duration(time.Until(*terms[0].Expires)))
 		})(c, args)
 	}
 	c.Flags().Uint32Var(&h.Epoch, "epoch", 1, "epoch of the lease that you hold")
@@ -243,7 +243,7 @@ func (a *app) leaseRelease() *cobra.Command {
 			if err := api.ReleaseLease(ctx, id, epoch); err != nil {
 				return err
 			}
-			return a.Say(map[string]uint64{"released": id}, "lease %d released", id)
+			return a.PrintResult(map[string]uint64{"released": id}, "lease %d released", id)
 		}),
 	}
 	c.Flags().Uint32Var(&epoch, "epoch", 1, "epoch of the lease that you hold")

@@ -29,11 +29,12 @@ var (
 // readCommand splits a command with llama-swap's rules and its lexer. No shell is involved.
 func (s section) readCommand(n *input.Node, key string) ([]string, error) {
 	var text string
-	// Comments go first, because they may mention macros, and again afterwards, because macros may have comments.
+	// Strip comments before expanding macros, because they may mention macros. They are stripped again below, because a
+	// macro's value may contain comments.
 	if err := s.decodeValue(withText(n, commentLine().ReplaceAllString(n.Text, "")), key, &text); err != nil || n.Null {
 		return nil, err
 	}
-	const maxBytes = 64 << 10 // A model's definition holds no more, and the lexer takes memory for each byte.
+	const maxBytes = 64 << 10 // the limit of a model definition; also bounds the lexer's memory
 	if len(text) > maxBytes {
 		return nil, n.Errorf("%s: expected a command of at most %d KiB, got %d KiB: move it into a script", key, maxBytes>>10, len(text)>>10)
 	}
@@ -74,7 +75,7 @@ func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 	case !slices.ContainsFunc(spec.Env, usesPort):
 		return errors.New("cmd does not set the engine's port: gpupool assigns it, so pass ${PORT} to the engine or to the script that starts it")
 	}
-	// The worker fills in the port only in the command.
+	// gpupool substitutes ${PORT} only in the command, so move the variables that use it into an env prefix.
 	if i := slices.IndexFunc(spec.Env, usesPort); i >= 0 {
 		moved := slices.DeleteFunc(slices.Clone(spec.Env), func(entry string) bool { return !usesPort(entry) })
 		spec.Command = slices.Concat([]string{"env"}, moved, spec.Command)
@@ -121,12 +122,12 @@ func replacePort(spec *apitype.ModelSpec, port string) bool {
 
 var selectsGPUs = lazyregexp.New(`(?:^|\s)(--gpus|--device|-dev|--device-draft|-devd|--main-gpu|-mg|(?:CUDA|NVIDIA)_VISIBLE_DEVICES)[\s=]`)
 
-// adaptGPUs replaces a choice of GPUs with their number, because the pool assigns them.
+// adaptGPUs replaces a selection of specific GPUs with a GPU count, because gpupool chooses the devices.
 func (s section) adaptGPUs(spec *apitype.ModelSpec) {
 	count := 0
 	dropDevices := func(entry string) bool {
 		list, found := strings.CutPrefix(entry, "CUDA_VISIBLE_DEVICES=")
-		if !found || strings.Trim(list, `"'`) == "" || list == "-1" { // These two keep an engine on the CPU.
+		if !found || strings.Trim(list, `"'`) == "" || list == "-1" { // "" and "-1" hide all GPUs; keep them.
 			return false
 		}
 		count = strings.Count(list, ",") + 1

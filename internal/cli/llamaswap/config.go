@@ -19,7 +19,7 @@ import (
 type Options struct {
 	LookupEnv func(string) (string, bool) // resolves ${env.NAME}
 	Dir       string                      // llama-swap's working directory, an absolute path
-	MaxGPUs   int                         // of one host in the pool; 0 means unknown
+	MaxGPUs   int                         // GPUs of the pool's largest host; 0 means unknown
 }
 
 // Config is a converted configuration.
@@ -190,8 +190,8 @@ func (b *boolean) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// swappedByMemory is the advice for llama-swap's settings that control which models run together.
-const swappedByMemory = "not needed: models run together whenever they fit in GPU memory; keep one loaded with models set --pinned"
+// colocationAdvice is the advice for llama-swap's settings that control which models run together.
+const colocationAdvice = "not needed: models run together whenever they fit in GPU memory; keep one loaded with models set --pinned"
 
 // advice names the replacement for a setting that is not imported.
 func advice(key string, known []string) string {
@@ -203,7 +203,7 @@ func advice(key string, known []string) string {
 	case "profiles":
 		return "not supported: point a name at another model with models set --alias"
 	case "matrix":
-		return swappedByMemory
+		return colocationAdvice
 	case "startPort":
 		return "not needed: each engine gets a free port"
 	case "includeAliasesInList":

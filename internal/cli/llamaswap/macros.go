@@ -16,7 +16,7 @@ const (
 
 var (
 	macroReference = lazyregexp.New(`\$\{(env\.[a-zA-Z_]\w*|[\w-]+)\}`)
-	typedText      = lazyregexp.New(`^(-?\d+(\.\d+)?|true|false)$`)
+	numberOrBool   = lazyregexp.New(`^(-?\d+(\.\d+)?|true|false)$`)
 )
 
 // macros are the substitutions in one scope. ${PORT} and ${PID} are left for the worker to fill in.
@@ -93,7 +93,7 @@ func (m macros) expandScalar(at *input.Node) (*input.Node, error) {
 		case last == nil:
 			return &n, nil
 		case macroReference().FindString(n.Text) == n.Text:
-			n = *last // A value that is one macro takes its type: temperature: ${temp} is a number.
+			n = *last // A lone macro keeps its value's type: temperature: ${temp} is a number.
 		default:
 			n.Text = text
 		}
@@ -108,7 +108,7 @@ func (m macros) lookup(at *input.Node, name string) (*input.Node, error) {
 		if !set {
 			return nil, at.Errorf("environment variable %s is not set: export it and import again", variable)
 		}
-		if typedText().MatchString(text) { // llama-swap substitutes variables before it parses the file.
+		if numberOrBool().MatchString(text) { // llama-swap substitutes variables before it parses the file.
 			return input.ParseYAML("$"+variable, []byte(text))
 		}
 		value = withText(at, text)
@@ -123,7 +123,7 @@ func (m macros) lookup(at *input.Node, name string) (*input.Node, error) {
 	return value, nil
 }
 
-// withText returns a scalar at the position of another, so that errors point to the file.
+// withText returns a copy of the scalar at with different text. The copy keeps the file position, for error messages.
 func withText(at *input.Node, text string) *input.Node {
 	n := *at
 	n.Text, n.Null = text, false

@@ -46,10 +46,10 @@ func (s section) readModel(n *input.Node, spec *apitype.ModelSpec) error {
 		"unlisted": (*boolean)(&spec.Unlisted), "useModelName": &spec.UpstreamName, "concurrencyLimit": &spec.Parallel,
 		"cmd": nil, "cmdStop": nil, "macros": nil, "filters": nil, "capabilities": nil,
 	})
-	var badCommand, badStop error
-	spec.Command, badCommand = s.readCommand(child(n, "cmd"), "cmd")
-	spec.StopCommand, badStop = s.readCommand(child(n, "cmdStop"), "cmdStop")
-	err = cmp.Or(err, badCommand, badStop, s.readFilters(child(n, "filters"), spec),
+	var commandErr, stopErr error
+	spec.Command, commandErr = s.readCommand(child(n, "cmd"), "cmd")
+	spec.StopCommand, stopErr = s.readCommand(child(n, "cmdStop"), "cmdStop")
+	err = cmp.Or(err, commandErr, stopErr, s.readFilters(child(n, "filters"), spec),
 		s.decode(child(n, "capabilities"), "capabilities.", map[string]any{"context": &spec.ContextLength}))
 	if ttl == -1 {
 		ttl = s.globalTTL
@@ -81,14 +81,14 @@ func (s section) readModel(n *input.Node, spec *apitype.ModelSpec) error {
 }
 
 func (s section) setTimeouts(spec *apitype.ModelSpec, ttl int) {
-	const leastStart, defaultWait = 15, 300 // seconds: llama-swap's minimum, and gpupool's default
+	const minStartTimeout, defaultWaitTimeout = 15, 300 // seconds: llama-swap's minimum, and gpupool's default
 	if ttl > 0 {
 		spec.TTL = fmt.Sprintf("%ds", ttl)
 	}
 	if s.startTimeout != 0 {
-		spec.StartTimeout = fmt.Sprintf("%ds", max(s.startTimeout, leastStart))
+		spec.StartTimeout = fmt.Sprintf("%ds", max(s.startTimeout, minStartTimeout))
 	}
-	if s.startTimeout > defaultWait { // llama-swap holds a request for as long as its engine may take to start.
+	if s.startTimeout > defaultWaitTimeout { // llama-swap holds a request for as long as its engine may take to start.
 		spec.WaitTimeout = spec.StartTimeout
 	}
 }
@@ -110,7 +110,7 @@ func healthPath(endpoint string) string {
 
 var secretName = lazyregexp.New(`(?i)(^|_)(TOKEN|KEY|SECRET|PASSWORD)$`)
 
-// checkEnv drops malformed entries, and points out credentials.
+// checkEnv drops malformed environment entries, and adds a note for each that looks like a credential.
 func (s section) checkEnv(spec *apitype.ModelSpec) {
 	var env []string
 	for _, entry := range spec.Env {

@@ -29,7 +29,7 @@ func (s section) convertRouting(root *input.Node) error {
 		}
 	}
 	if router == "matrix" {
-		s.note("routing.router", swappedByMemory)
+		s.note("routing.router", colocationAdvice)
 		return nil
 	}
 	return cmp.Or(s.convertGroups(child(root, "groups")), s.convertGroups(child(root, "routing", "router", "settings", "groups")))
@@ -63,7 +63,7 @@ func (s section) convertGroups(groups *input.Node) error {
 			case bool(persistent) && (!bool(swap) || len(members) == 1) && m.Spec.TTL == "":
 				m.Spec.Pinned = true
 			default:
-				section{converter: s.converter, model: m.Spec.Name}.note("groups", swappedByMemory)
+				section{converter: s.converter, model: m.Spec.Name}.note("groups", colocationAdvice)
 			}
 		}
 	}

@@ -60,7 +60,7 @@ func DefaultFile() File {
 	return File(filepath.Join(dir, "gpupool", "login.json"))
 }
 
-// Read returns the logins. A file that is missing, or in another user's home, has none.
+// Read returns the saved logins. A file that is missing, or that this user may not read, counts as empty.
 func (f File) Read() (all Logins, err error) {
 	b, err := os.ReadFile(string(f))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
@@ -111,8 +111,8 @@ func (f File) write(all *Logins) error {
 	return datadir.Write(string(f), append(b, '\n'))
 }
 
-// Source returns the current token of a login, and refreshes it when that is due.
-func (f File) Source(server string, l Login) func(context.Context) (string, error) {
+// TokenSource returns a function that gives a login's current token, and refreshes the token when that is due.
+func (f File) TokenSource(server string, l Login) func(context.Context) (string, error) {
 	var mu sync.Mutex
 	return func(ctx context.Context) (string, error) {
 		mu.Lock()
@@ -125,8 +125,9 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 			if !known {
 				return fmt.Errorf("you have logged out of %s: run gpupool login %[1]s", server)
 			}
-			if stored.refreshDue() { // Otherwise another command was first.
-				// Once the provider has rotated the refresh token, neither a full disk nor an interrupt may lose the new one.
+			if stored.refreshDue() { // Otherwise another command has already refreshed it.
+				// The provider may rotate the refresh token, and the new one must not be lost. So first check that the
+				// file can be written, and do not let an interrupt cancel the refresh.
 				if err := f.write(all); err != nil {
 					return fmt.Errorf("cannot refresh your login: %w", err)
 				}
@@ -137,6 +138,7 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 			l, all.Servers[server] = stored, stored
 			return nil
 		})
+		// A failed refresh does not matter while the current token is still valid.
 		if _, expires := validity(l.Token); time.Now().Before(expires) {
 			err = nil
 		}
@@ -191,13 +193,13 @@ func (l *Login) Revoke(ctx context.Context) error {
 	return nil
 }
 
-// ByDevice logs in with the device flow (RFC 8628). show displays the verification URL and the user code.
-func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) error {
+// RunDeviceFlow logs in with the device flow (RFC 8628). show displays the verification URL and the user code.
+func (l *Login) RunDeviceFlow(ctx context.Context, show func(address, code string)) error {
 	ctx, config, err := l.oauth(ctx)
 	if err != nil {
 		return err
 	}
-	verifier := oauth2.GenerateVerifier() // Keycloak requires PKCE here too, if its client does anywhere.
+	verifier := oauth2.GenerateVerifier() // Keycloak enforces a client's PKCE setting in the device flow too.
 	device, err := config.DeviceAuth(ctx, oauth2.S256ChallengeOption(verifier))
 	if err != nil {
 		return fmt.Errorf("%s refused the login: %w; its client %s must be public and allow the device flow", l.Provider.Issuer, err, config.ClientID)
@@ -210,19 +212,20 @@ func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) e
 	return l.storeToken(token)
 }
 
-// storeToken stores the ID token, whose audience is gpupool with every provider. An access token may be opaque.
+// storeToken stores the ID token rather than the access token: with every provider the ID token's audience is gpupool,
+// whereas an access token may be opaque.
 func (l *Login) storeToken(token *oauth2.Token) error {
 	id, _ := token.Extra("id_token").(string)
-	if id == "" && l.RefreshToken != "" { // A refresh need not return one (OIDC Core, section 12.2).
+	if id == "" && l.RefreshToken != "" { // A refresh may omit the ID token (OIDC Core, section 12.2).
 		id = token.AccessToken
-		if strings.Count(id, ".") != 2 { // The server verifies only JWTs, so the login ends with the last ID token.
+		if strings.Count(id, ".") != 2 { // Not a JWT, so the server would reject it: keep the old ID token.
 			id = l.Token
 		}
 	}
 	if id == "" {
 		return fmt.Errorf("%s returned no ID token: the server's auth.oidc.scopes must include openid", l.Provider.Issuer)
 	}
-	// Counting from now makes this independent of a clock that is off.
+	// Add the token's lifetime to the local time, so that clock skew against the provider does not matter.
 	issued, expires := validity(id)
 	l.Token = id
 	l.RefreshToken = token.RefreshToken
@@ -235,7 +238,7 @@ func validity(jwt string) (issued, expires time.Time) {
 	var claims struct{ Iat, Exp float64 }
 	if parts := strings.Split(jwt, "."); len(parts) == 3 {
 		payload, _ := base64.RawURLEncoding.DecodeString(parts[1])
-		_ = json.Unmarshal(payload, &claims) // An unreadable token has expired.
+		_ = json.Unmarshal(payload, &claims) // An unparsable token counts as expired.
 	}
 	return time.Unix(cmp.Or(int64(claims.Iat), time.Now().Unix()), 0), time.Unix(int64(claims.Exp), 0)
 }

@@ -40,7 +40,7 @@ func TestConcurrentRefresh(t *testing.T) {
 	var commands sync.WaitGroup
 	for range 8 {
 		commands.Go(func() {
-			if token, err := file.Source("s", stale)(t.Context()); token != fresh || err != nil {
+			if token, err := file.TokenSource("s", stale)(t.Context()); token != fresh || err != nil {
 				t.Errorf("got %q, %v", token, err)
 			}
 		})
@@ -50,7 +50,7 @@ func TestConcurrentRefresh(t *testing.T) {
 		t.Errorf("the file: %v, %v", info, err)
 	}
 	keep()
-	if _, err := file.Source("s", stale)(t.Context()); err == nil || !strings.Contains(err.Error(), "run gpupool login s") {
+	if _, err := file.TokenSource("s", stale)(t.Context()); err == nil || !strings.Contains(err.Error(), "run gpupool login s") {
 		t.Errorf("with a refresh token that was used: %v", err)
 	}
 }
@@ -69,7 +69,7 @@ func TestRefreshWithoutIDToken(t *testing.T) {
 		if err := file.Update(func(all *login.Logins) error { all.Servers["s"] = stale; return nil }); err != nil {
 			t.Fatal(err)
 		}
-		token, err := file.Source("s", stale)(t.Context())
+		token, err := file.TokenSource("s", stale)(t.Context())
 		if all, _ := file.Read(); err != nil || token != want || all.Servers["s"].RefreshToken != "second" {
 			t.Errorf("with the access token %s: got %s, %v, and stored %+v", access, token, err, all)
 		}

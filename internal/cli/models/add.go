@@ -47,14 +47,14 @@ of a command.`,
 			}
 			return finishModelSpec(&spec)
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			if err := a.resolveSource(ctx, api, &spec, cmp.Or(from, flags.hubAdapter())); err != nil {
 				return err
 			}
 			return a.addModel(ctx, api, spec, flags.wait)
 		}),
 	}
-	flags.add(c.Flags())
+	flags.register(c.Flags())
 	return c
 }
 
@@ -67,8 +67,8 @@ func finishModelSpec(s *apitype.ModelSpec) error {
 }
 
 func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelSpec, wait bool) error {
-	before, _ := api.Model(ctx, s.Name)   // Any error that matters is also one of the next call.
-	host, _ := api.ModelHost(ctx, s.Pool) // An older server counts as another machine.
+	before, _ := api.Model(ctx, s.Name)   // PutModel reports any error that matters.
+	host, _ := api.ModelHost(ctx, s.Pool) // An older server lacks this route, and is treated as remote.
 	a.passShellEnv(host, &s)
 	m, err := api.PutModel(ctx, s)
 	if err != nil {
@@ -88,13 +88,13 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 }
 
 // warnDropped names the settings that a replaced model has lost.
-func (a *app) warnDropped(before, now apitype.ModelSpec) {
-	kept := now.Diff(apitype.ModelSpec{})
+func (a *app) warnDropped(before, after apitype.ModelSpec) {
+	kept := after.Diff(apitype.ModelSpec{})
 	dropped := slices.DeleteFunc(before.Diff(apitype.ModelSpec{}), func(field string) bool { return slices.Contains(kept, field) })
 	if len(dropped) > 0 {
-		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; models set keeps what it is not given\n", now.Name, strings.Join(dropped, ", "))
+		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; models set keeps what it is not given\n", after.Name, strings.Join(dropped, ", "))
 	}
-	if len(before.Tenants) > 0 && len(now.Tenants) == 0 && now.Base == "" {
+	if len(before.Tenants) > 0 && len(after.Tenants) == 0 && after.Base == "" {
 		fmt.Fprintf(a.Err, "warning: it was for %s only, and is now open to all tenants\n", strings.Join(before.Tenants, ", "))
 	}
 }
@@ -137,18 +137,18 @@ A model that does not exist yet is added.`,
   gpupool models set chat --unset for,env
   gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
 	}
-	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		before, err := api.Model(ctx, args[0])
 		if before.Spec != nil && !c.Flags().Changed("image") && !slices.Contains(unset, "image") {
-			flags.spec.Image = before.Spec.Image // It decides whether relative paths are this machine's.
+			flags.spec.Image = before.Spec.Image // With an image, parse leaves the command's paths unresolved.
 		}
-		given, badFlag := flags.parse(args)
-		if badFlag == nil {
-			badFlag = a.resolveSource(ctx, api, &given, flags.hubAdapter())
+		given, flagErr := flags.parse(args)
+		if flagErr == nil {
+			flagErr = a.resolveSource(ctx, api, &given, flags.hubAdapter())
 		}
 		switch {
-		case badFlag != nil:
-			return badFlag
+		case flagErr != nil:
+			return flagErr
 		case cmdenv.IsNotFound(err) && (len(given.Command) > 0 || given.Base != ""):
 			if err := finishModelSpec(&given); err != nil {
 				return err
@@ -171,7 +171,7 @@ A model that does not exist yet is added.`,
 		}
 		return a.reportModel(ctx, api, m, flags.wait, headline)
 	})
-	flags.add(c.Flags())
+	flags.register(c.Flags())
 	c.Flags().StringSliceVar(&unset, "unset", nil, "flags to return to their defaults, such as for or ttl")
 	return c
 }
@@ -205,7 +205,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	if len(given.Command) > 0 {
 		u.Fields = append(u.Fields, "command")
 	}
-	if given.Dir != "" { // A script's relative paths set it without a flag.
+	if given.Dir != "" { // ResolvePaths may set Dir even without --dir.
 		u.Fields = append(u.Fields, "dir")
 	}
 	if len(given.Presets) > 0 && !slices.Contains(u.Fields, "aliases") {

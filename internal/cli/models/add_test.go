@@ -19,7 +19,7 @@ func parseModelLine(t *testing.T, line string) (*pflag.FlagSet, apitype.ModelSpe
 	t.Helper()
 	var flags modelFlags
 	set := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.add(set)
+	flags.register(set)
 	if err := set.Parse(strings.Fields(line)); err != nil {
 		t.Fatal(err)
 	}

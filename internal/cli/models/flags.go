@@ -24,7 +24,7 @@ type modelFlags struct {
 	wait            bool
 }
 
-func (m *modelFlags) add(f *pflag.FlagSet) {
+func (m *modelFlags) register(f *pflag.FlagSet) {
 	s := &m.spec
 	f.SetInterspersed(true)
 	f.BoolVar(&m.wait, "wait", false, "load the model now, and show its output until it is ready")
@@ -70,7 +70,7 @@ func modelField(flag string) string {
 	return cmp.Or(irregular[flag], strings.ReplaceAll(flag, "-", "_"))
 }
 
-// parse returns the spec that the flags and arguments describe. Its presets are not yet among its aliases.
+// parse returns the spec that the flags and arguments describe. The caller must still call aliasPresets.
 func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	s := m.spec
 	if m.stopCommand != "" {
@@ -101,7 +101,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	return s, argsErr
 }
 
-// hubAdapter is the adapter if it is on the hub, and otherwise zero.
+// hubAdapter returns the source of --adapter if it names a Hugging Face repository, and otherwise the zero value.
 func (m *modelFlags) hubAdapter() source {
 	from, _ := modelSource(m.spec.Adapter)
 	return source{Source: from.Source}
@@ -123,7 +123,7 @@ func merged[V any](old, update map[string]V) map[string]V {
 
 func mergedPresets(old, update map[string]map[string]any) map[string]map[string]any {
 	all := merged(old, nil)
-	for name, params := range update { // order: each is merged alone
+	for name, params := range update { // order: each preset is merged independently
 		all[name] = merged(all[name], params)
 	}
 	return all
@@ -168,7 +168,7 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 		source, _, _ := strings.Cut(volume, ":")
 		s.Volumes[i] = absolute(source) + volume[len(source):]
 	}
-	if s.Image != "" { // The other paths are the image's.
+	if s.Image != "" { // The remaining paths refer to the container's file system.
 		return
 	}
 	s.Dir = absolute(s.Dir)

@@ -92,12 +92,12 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	}
 	api, err := a.Connect()
 	if err == nil {
-		options.MaxGPUs, err = mostGPUsPerHost(ctx, api, flags.pool)
+		options.MaxGPUs, err = largestHostGPUs(ctx, api, flags.pool)
 	}
-	config, badFile := llamaswap.Parse(path, b, options)
+	config, parseErr := llamaswap.Parse(path, b, options)
 	switch {
-	case badFile != nil:
-		return nil, badFile
+	case parseErr != nil:
+		return nil, parseErr
 	case err != nil && !flags.dryRun:
 		return nil, err
 	case err != nil:
@@ -105,20 +105,21 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		api = nil
 	}
 	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}
-	var shell []string
+	var shellEnv []string
 	if api != nil {
-		if host, _ := api.ModelHost(ctx, flags.pool); isThisHost(host) { // An older server counts as another machine.
-			shell = engine.ShellEnv(os.Environ())
+		if host, _ := api.ModelHost(ctx, flags.pool); isThisHost(host) { // An older server lacks this route, and is treated as remote.
+			shellEnv = engine.ShellEnv(os.Environ())
 		}
 	}
 	for _, m := range config.Models {
 		m.Spec.Pool = flags.pool
 		m.Spec.User = flags.user
 		m.Spec.Tenants = flags.tenants
-		m.Spec.Env = slices.Concat(shell, m.Spec.Env)
+		m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)
 		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
 	}
-	// An alias that moves to an earlier model of the file is free only once the later model has been updated.
+	// Retry the failures once. If an alias moved to a model that comes earlier in the file, it became free only when
+	// its previous owner was updated.
 	for i, m := range config.Models {
 		if result.Models[i].Error != "" {
 			result.Models[i] = importModel(ctx, api, m, flags.dryRun)
@@ -242,7 +243,7 @@ func writeIndented(w io.Writer, title string, lines []string) {
 	}
 }
 
-// quoteWords shows where the words of a command begin and end.
+// quoteWords joins a command's arguments for display, quoting those that are empty or contain spaces or quotes.
 func quoteWords(words []string) string {
 	return format.List(words, " ", func(word string) string {
 		if word == "" || strings.ContainsAny(word, " \t\n\"'") {

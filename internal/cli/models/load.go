@@ -20,19 +20,19 @@ func (a *app) modelLoad() *cobra.Command {
 		Use: "load NAME", Short: "Start or wake a model, and wait until it is ready", Args: cobra.ExactArgs(1),
 		Long: `Starts or wakes a model as a request would, and shows its engine's output until it is ready. It
 also tries a failed model again at once. The model may sleep later; --pinned keeps it awake.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if detach {
 				m, err := api.LoadModel(ctx, args[0])
 				if err != nil {
 					return err
 				}
-				return a.Say(m, "model %s is loading", m.ID)
+				return a.PrintResult(m, "model %s is loading", m.ID)
 			}
 			m, err := a.loadModel(ctx, api, args[0])
 			if err != nil {
 				return err
 			}
-			return a.Say(m, "model %s is %s", m.ID, m.State)
+			return a.PrintResult(m, "model %s is %s", m.ID, m.State)
 		}),
 	}
 	c.Flags().BoolVarP(&detach, "detach", "d", false, "return without waiting")
@@ -63,7 +63,7 @@ func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (a
 	switch {
 	case err != nil:
 		return m, err
-	case m.State == "cold" && m.Reason != "": // One that is asleep was ready, and has been displaced already.
+	case m.State == "cold" && m.Reason != "": // "asleep" is success: the model loaded and was then swapped out.
 		return m, fmt.Errorf("model %s did not load: %s", m.ID, m.Reason)
 	}
 	fmt.Fprintf(progress, "gpupool: %s was ready after %s\n", m.ID, time.Since(began).Round(100*time.Millisecond))
@@ -104,7 +104,7 @@ func (a *app) modelUnload() *cobra.Command {
 		Use: "unload {NAME... | --all}", Short: "Stop a model's engines once their requests have finished",
 		Long: `Stops a model's engines and frees their GPU and host memory. Running requests finish first. The
 model stays defined, and its next request starts it again.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, names []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, names []string) error {
 			if all == (len(names) > 0) {
 				return cmdenv.Usagef("expected either the names of models or --all")
 			}
@@ -168,7 +168,7 @@ func (a *app) modelLogs() *cobra.Command {
 	c := &cobra.Command{
 		Use: "logs NAME", Short: "Print the output of a model's engines", Args: cobra.ExactArgs(1),
 		Long: `Prints what a model's engines wrote, including those that have failed or stopped recently.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			logs, err := api.ModelLogs(ctx, args[0], int(tail), follow)
 			if err != nil {
 				return err
@@ -176,7 +176,7 @@ func (a *app) modelLogs() *cobra.Command {
 			defer logs.Close()
 			n, err := io.Copy(a.Out, logs)
 			if ctx.Err() != nil {
-				return nil // Ctrl-C is how following ends.
+				return nil // Ctrl-C is the normal way to end --follow.
 			}
 			if n == 0 && err == nil {
 				fmt.Fprintf(a.Err, "gpupool: no engine of %s has written anything; gpupool models show has its state\n", args[0])

@@ -12,7 +12,7 @@ import (
 
 func formatGiB(mib int64) string { return fmt.Sprintf("%.1fGiB", float64(mib)/1024) }
 
-// memoryColumn is the GPU memory that a model's engines have booked.
+// memoryColumn formats the GPU memory that is reserved for a model's engines.
 func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	if m.Base != "" {
 		return "in " + m.Base
@@ -31,7 +31,7 @@ func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	return formatGiB(sum)
 }
 
-// cacheColumn is the use of a model's KV cache, and its share of prefix hits.
+// cacheColumn formats a model's KV cache usage and prefix cache hit rate.
 func cacheColumn(m apitype.Model) string {
 	if m.Cache == nil {
 		return "–"
@@ -39,7 +39,8 @@ func cacheColumn(m apitype.Model) string {
 	return fmt.Sprintf("%.0f%% used, %.0f%% hits", 100*m.Cache.KVUse, 100*m.Cache.PrefixHits)
 }
 
-// switchColumn describes the cheapest way to wake a model: its time, and the models that it displaces.
+// switchColumn describes the fastest way to wake a model (move its weights back to a GPU): the time it takes, and the
+// models that must be swapped out.
 func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	var best *apitype.ModelEngine
 	for _, g := range gpus {
@@ -55,11 +56,11 @@ func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	case len(best.Displaces) == 0:
 		return fmt.Sprintf("%.1fs", best.SwitchS)
 	}
-	return fmt.Sprintf("%.1fs, displaces %s", best.SwitchS, format.SomeNames(best.Displaces))
+	return fmt.Sprintf("%.1fs, displaces %s", best.SwitchS, format.AbbreviateNames(best.Displaces))
 }
 
-// showLedgers prints each GPU's memory by model and state.
-func showLedgers(w io.Writer, gpus []apitype.ModelGPU) {
+// showGPUMemory prints each GPU's memory by model and state.
+func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 	var rows [][]string
 	for _, g := range format.ByGPU(gpus) {
 		engines := map[string][]string{}
@@ -87,13 +88,13 @@ func fitLines(fit *apitype.ModelFit) []string {
 	}
 	lines := []string{fit.Summary}
 	if len(fit.Beside) > 0 {
-		lines = append(lines, "It can be awake beside "+format.SomeNames(fit.Beside)+".")
+		lines = append(lines, "It can be awake beside "+format.AbbreviateNames(fit.Beside)+".")
 	}
 	if len(fit.NotBeside) > 0 {
-		lines = append(lines, "It takes turns with, or needs another GPU than, "+format.SomeNames(fit.NotBeside)+".")
+		lines = append(lines, "It takes turns with, or needs another GPU than, "+format.AbbreviateNames(fit.NotBeside)+".")
 	}
 	if len(fit.Family) > 0 {
-		lines = append(lines, "It shares warm engines with "+format.SomeNames(fit.Family)+" by reloading weights.")
+		lines = append(lines, "It shares warm engines with "+format.AbbreviateNames(fit.Family)+" by reloading weights.")
 	}
 	return lines
 }

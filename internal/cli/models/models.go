@@ -32,7 +32,7 @@ are awake on a GPU as fit in its memory; the others sleep in host memory or are 
 
 The list is followed by each GPU's memory by model. In a pipe that part goes to standard error,
 unless -o wide is given.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			list, err := api.ModelList(ctx)
 			if err != nil {
 				return err
@@ -47,11 +47,11 @@ unless -o wide is given.`,
 					rows = append(rows, []string{m.ID, stateOf(m), workerTasks(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), totalTokens(m), memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
 				}
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
-				if !wide && !cmdenv.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
+				if !wide && !cmdenv.IsTerminal(a.Out) { // Keep piped standard output to one line per model.
 					w = a.Err
 				}
 				showWarmUp(w, list.Data)
-				showLedgers(w, list.GPUs)
+				showGPUMemory(w, list.GPUs)
 				for _, warning := range list.Warnings {
 					fmt.Fprintln(a.Err, "warning:", warning)
 				}
@@ -76,7 +76,7 @@ func stateOf(m apitype.Model) string {
 	return m.State
 }
 
-// reasonOf returns a model's reason, preceded by the progress of a cold start.
+// reasonOf returns the explanation of a model's state. During a cold start, it is preceded by the progress.
 func reasonOf(m apitype.Model) string {
 	for _, c := range m.Copies {
 		if m.State == "cold" && c.StartS > 0 {
@@ -155,19 +155,19 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		}
 		rows = append(rows, []string{"Replica", text})
 	}
-	var good, judged int64
+	var withinSLO, evaluated int64
 	for _, u := range m.Usage {
 		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
-		good, judged = good+u.Good, judged+u.Judged
+		withinSLO, evaluated = withinSLO+u.Good, evaluated+u.Judged
 	}
-	if judged > 0 {
-		rows = append(rows, []string{"Good requests", fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)", 100*float64(good)/float64(judged), judged)})
+	if evaluated > 0 {
+		rows = append(rows, []string{"Good requests", fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)", 100*float64(withinSLO)/float64(evaluated), evaluated)})
 	}
 	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
 	format.Table(w, nil, rows)
 }
 
-// specRows shows how a model was added and how it fits. Only operators see that.
+// specRows returns table rows for a model's definition and memory fit. The server sends these only to operators.
 func specRows(m apitype.Model) (rows [][]string) {
 	s, fit := m.Spec, cmp.Or(m.Fit, &apitype.ModelFit{})
 	switch {

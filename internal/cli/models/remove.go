@@ -18,7 +18,7 @@ import (
 
 func (a *app) modelRemove() *cobra.Command {
 	return a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", func(api *client.Client, ctx context.Context, name string) error {
-		m, _ := api.Model(ctx, name) // Any error that matters is also one of the next call.
+		m, _ := api.Model(ctx, name) // DeleteModel reports any error that matters.
 		err := api.DeleteModel(ctx, name)
 		if err == nil && m.Spec != nil {
 			fmt.Fprint(a.Err, remainingFiles(*m.Spec))
@@ -27,10 +27,10 @@ func (a *app) modelRemove() *cobra.Command {
 	})
 }
 
-// remainingFiles returns a note with the location of a model's files, and their size if this user can read them.
-// In the hub's cache, the size covers all revisions and quantisations.
+// remainingFiles returns a note with the location of a model's files, and their size if this user can read them. In the
+// Hugging Face cache, the size covers all revisions and quantisations.
 func remainingFiles(s apitype.ModelSpec) string {
-	kind, _ := engine.Find(cmp.Or(s.Engine, engine.Detect(s.Command))) // An unknown kind names no files.
+	kind, _ := engine.Find(cmp.Or(s.Engine, engine.Detect(s.Command))) // An unknown engine yields an empty source below.
 	source := cmp.Or(s.Adapter, kind.Options(s.Command, s.Env).Source)
 	if source == "" {
 		return ""
@@ -42,8 +42,8 @@ func remainingFiles(s apitype.ModelSpec) string {
 		path = hub.RepoDir(hub.Cache(append(os.Environ(), s.Env...)), id)
 	}
 	var size int64
-	for _, below := range []string{"", "/*", "/blobs/*"} {
-		files, _ := filepath.Glob(path + below) // A malformed pattern names no file.
+	for _, suffix := range []string{"", "/*", "/blobs/*"} {
+		files, _ := filepath.Glob(path + suffix) // A malformed pattern names no file.
 		for _, file := range files {
 			if info, err := os.Stat(file); err == nil && !info.IsDir() {
 				size += info.Size()

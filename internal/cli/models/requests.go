@@ -24,13 +24,13 @@ Times are in seconds. A request waits in the QUEUE, and for its engine to START 
 includes those. PAUSED is how long its engine was swapped out during the answer.`,
 		Example: `  gpupool models requests
   gpupool models requests -o csv >requests.csv`,
-		PersistentPreRunE: func(*cobra.Command, []string) error { // in place of the root's, which refuses csv
+		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
 			if a.Flags.Output == "csv" {
 				return nil
 			}
 			return a.CheckOutput()
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			if a.Flags.Output == "csv" {
 				return format.CSV(a.Out, api.ModelRequests(ctx, ""),
 					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s")

@@ -23,7 +23,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// source is a model on the hub or on this machine. The zero value is none.
+// source is the location of a model: a repository on the Hugging Face Hub, or a local path. The zero value means that
+// no source was given.
 type source struct {
 	hub.Source
 	path string
@@ -32,25 +33,26 @@ type source struct {
 // modelSource parses an argument as a hub ID or a model's path, and derives a default name. The name is "" if the
 // argument is neither; it may then be a program.
 func modelSource(word string) (_ source, name string) {
-	path, _ := cmdenv.ExpandHome(word) // A word that it cannot expand is no path.
+	path, _ := cmdenv.ExpandHome(word) // On error, word is not treated as a path.
 	info, err := os.Stat(path)
 	owner, _, _ := strings.Cut(word, "/")
-	_, noOwner := os.Stat(owner)
-	onHub, ok := hub.ParseSource(word, os.Environ())
-	_, unreadable := modelfile.Read(path, "", nil) // Ollama's files have no extension.
+	_, ownerDirErr := os.Stat(owner)
+	hubSource, isHubID := hub.ParseSource(word, os.Environ())
+	_, readErr := modelfile.Read(path, "", nil) // Ollama's files have no extension.
 	switch {
-	case ok && err != nil && (noOwner != nil || filepath.Ext(word) != ".gguf"):
-		return source{Source: onHub}, strings.TrimSuffix(strings.TrimSuffix(onHub.ID+":"+onHub.Variant, ".gguf"), ":")
+	case isHubID && err != nil && (ownerDirErr != nil || filepath.Ext(word) != ".gguf"):
+		return source{Source: hubSource}, strings.TrimSuffix(strings.TrimSuffix(hubSource.ID+":"+hubSource.Variant, ".gguf"), ":")
 	case strings.Contains(word, "://"):
-	case filepath.Ext(word) == ".gguf", unreadable == nil, err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
+	case filepath.Ext(word) == ".gguf", readErr == nil, err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
 		path, _ = filepath.Abs(path)
 		return source{path: path}, strings.TrimSuffix(filepath.Base(path), ".gguf")
 	}
 	return source{}, ""
 }
 
-// splitSource recognises [NAME] SOURCE [-- FLAGS], and returns the arguments with the name first. The source stands in
-// for the program until that is chosen.
+// splitSource recognises [NAME] SOURCE [-- FLAGS], and returns the source and the arguments with the name first. SOURCE
+// stays in the arguments as a placeholder for the engine's executable, which is chosen later. dash is the number of
+// arguments before --, or -1.
 func splitSource(args []string, dash int) (source, []string, error) {
 	if dash < 0 {
 		dash = len(args)
@@ -76,13 +78,13 @@ func splitSource(args []string, dash int) (source, []string, error) {
 // sharedCache is where root downloads models if the engine runs as another user and cannot read root's home.
 const sharedCache = "/var/cache/gpupool/huggingface"
 
-// sourceAdder chooses the command for a model that is given only by its source.
-type sourceAdder struct {
-	app     *app
-	api     *client.Client
-	spec    *apitype.ModelSpec
-	host    apitype.ModelHost
-	perHost int // GPUs
+// sourceResolver chooses the command for a model that is given only by its source.
+type sourceResolver struct {
+	app            *app
+	api            *client.Client
+	spec           *apitype.ModelSpec
+	host           apitype.ModelHost
+	maxGPUsPerHost int // GPUs of the pool's largest host
 }
 
 // resolveSource fills in a model's command or an adapter's path, after downloading it if it is on the hub.
@@ -97,12 +99,12 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if !isThisHost(host) || spec.Image != "" {
 		return fmt.Errorf("its engine would not see this machine's files: run this on the server's machine without an image, or give the command, as in gpupool models add NAME -- vllm serve %s --port '$PORT'", from.ID+from.path)
 	}
-	perHost, err := mostGPUsPerHost(ctx, api, spec.Pool)
+	perHost, err := largestHostGPUs(ctx, api, spec.Pool)
 	if err != nil {
 		return err
 	}
 	host.Programs = merged(host.Programs, engine.Installed())
-	s := sourceAdder{a, api, spec, host, perHost}
+	s := sourceResolver{a, api, spec, host, perHost}
 	if from.ID != "" {
 		if from.path, err = s.download(ctx, from.Source); err != nil {
 			return err
@@ -120,7 +122,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if err != nil {
 		return err
 	}
-	s.compose(kind, files)
+	s.setCommand(kind, files)
 	fmt.Fprintln(a.Err, "command:", strings.ReplaceAll(quoteWords(spec.Command), "$PORT", "'$PORT'"))
 	return nil
 }
@@ -130,29 +132,29 @@ func isThisHost(host apitype.ModelHost) bool {
 	return err == nil && name == host.Hostname
 }
 
-func (s sourceAdder) chooseEngine(gguf bool) (engine.Kind, error) {
-	suited := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
+func (s sourceResolver) chooseEngine(gguf bool) (engine.Kind, error) {
+	compatible := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
 	if wanted := s.spec.Engine; wanted != "" {
-		if !slices.Contains(suited, wanted) {
-			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(suited, " or "), wanted)
+		if !slices.Contains(compatible, wanted) {
+			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(compatible, " or "), wanted)
 		}
-		suited = []string{wanted}
+		compatible = []string{wanted}
 	}
-	for _, name := range suited {
+	for _, name := range compatible {
 		if s.host.Programs[name] != "" {
 			return engine.Find(name)
 		}
 	}
-	kind, _ := engine.Find(suited[0]) // It is one of the list.
+	kind, _ := engine.Find(compatible[0]) // Cannot fail: the name came from NamesWhere.
 	advice := "activate its environment, or install it: " + kind.Install
 	if user := os.Getenv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		advice += "\nsudo resets PATH. To add models without it: sudo usermod -aG gpupool " + user + ", then log in again"
 	}
-	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(suited, " or "), advice)
+	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(compatible, " or "), advice)
 }
 
 // download fetches a hub model and returns its path. All checks run before any weights are downloaded.
-func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, error) {
+func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, error) {
 	otherUser := s.host.UID != os.Geteuid() || s.spec.User != ""
 	if otherUser { // The engine's user must be able to read the files.
 		defer syscall.Umask(syscall.Umask(0o022))
@@ -165,7 +167,7 @@ func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, err
 	if err != nil || hub.Cache(env) == "" || os.MkdirAll(cache, 0o755) != nil { //nolint:gosec // as above
 		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY", hub.Cache(env))
 	}
-	kind, _ := s.chooseEngine(false) // Whether one is missing depends on the model's format.
+	kind, _ := s.chooseEngine(false) // check reports a missing engine, once the format is known.
 	if s.spec.Adapter != "" {
 		kind.Layout = modelfile.PEFT
 	}
@@ -185,7 +187,7 @@ func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, err
 		return "", err
 	}
 	files := slices.Collect(maps.Values(chosen.Files)) // order: they are fetched in parallel
-	missing := repo.Missing(files, cache)
+	missing := repo.MissingBytes(files, cache)
 	if missing > 0 {
 		fmt.Fprintf(s.app.Err, "downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)
 	}
@@ -196,7 +198,7 @@ func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, err
 }
 
 // check runs the validations that do not need the model's files.
-func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cache string) error {
+func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, cache string) error {
 	if s.spec.Adapter != "" {
 		_, err := s.api.Model(ctx, cmp.Or(s.spec.Base, s.spec.Name))
 		return err
@@ -209,8 +211,8 @@ func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cach
 		chosen.LoadedMiB /= 2
 	}
 	// llama.cpp offloads layers that do not fit to host memory, and flags may quantise or offload weights.
-	if have := s.host.GPUMiB * int64(s.perHost); have > 0 && chosen.LoadedMiB > have && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
-		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(have))
+	if capacityMiB := s.host.GPUMiB * int64(s.maxGPUsPerHost); capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
+		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
 	}
 	if s.host.URL == "" { // An older server has no dry run.
 		return nil
@@ -221,28 +223,28 @@ func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cach
 	return s.api.CheckModel(ctx, trial)
 }
 
-// compose sets the command for the model on the GPUs that it can get.
-func (s sourceAdder) compose(kind engine.Kind, files modelfile.Info) {
+// setCommand builds the engine's command line and stores it in the spec, sized for the GPUs that the model can get.
+func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
 	r := engine.Recipe{Program: s.host.Programs[kind.Name], Path: files.Path, Name: s.spec.Name, ChatTemplate: modelfile.ChatTemplate(files.Path), Files: files, GPUs: 1, Flags: s.spec.Command[1:]}
-	deviceMiB, most := s.host.GPUMiB, s.perHost
+	deviceMiB, maxGPUs := s.host.GPUMiB, s.maxGPUsPerHost
 	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{r.Program}}).Work(); err == nil && s.spec.GPUs != "" {
-		r.GPUs, most = task.Request.GPUs, 0
+		r.GPUs, maxGPUs = task.Request.GPUs, 0
 		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
 	}
 	in := sizing.Input{Kind: kind, Files: files}
 	if s.spec.FP8 {
 		in.Options.WeightBits = 8
 	}
-	r = in.Choose(r, deviceMiB, most)
+	r = in.Choose(r, deviceMiB, maxGPUs)
 	c := kind.Compose(r)
 	s.spec.Engine, s.spec.Command = kind.Name, c.Args
 	s.spec.Env = append(s.spec.Env, c.Env...)
-	if r.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // It uses whatever GPUs it gets.
+	if r.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // The command has no GPU count, so put it in the spec.
 		s.spec.GPUs = cmp.Or(s.spec.GPUs, strconv.Itoa(r.GPUs))
 	}
 }
 
-// passShellEnv gives an engine on this machine the shell's toolchain and its settings for the hub.
+// passShellEnv passes this shell's toolchain and Hugging Face variables to an engine that runs on this machine.
 func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	if s.Base != "" || s.Image != "" {
 		return
@@ -266,13 +268,13 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	}
 }
 
-// mostGPUsPerHost returns the size of the largest host of a pool, or of all pools if none is named.
-func mostGPUsPerHost(ctx context.Context, api *client.Client, pool string) (most int, _ error) {
+// largestHostGPUs returns the size of the largest host of a pool, or of all pools if none is named.
+func largestHostGPUs(ctx context.Context, api *client.Client, pool string) (gpus int, _ error) {
 	hosts, err := client.All(api.Hosts(ctx))
 	for _, h := range hosts {
 		if pool == "" || h.Pool == pool {
-			most = max(most, len(h.GPUs))
+			gpus = max(gpus, len(h.GPUs))
 		}
 	}
-	return most, err
+	return gpus, err
 }

@@ -25,7 +25,7 @@ func (a *app) modelUsage() *cobra.Command {
 The format may be csv too.`,
 		Example: `  gpupool models usage --by tenant
   gpupool models usage --by key,model -o csv`,
-		PersistentPreRunE: func(*cobra.Command, []string) error { // in place of the root's, which refuses csv
+		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
 			if i := slices.IndexFunc(by, func(s string) bool { return s != "key" && s != "tenant" && s != "model" }); i >= 0 {
 				return cmdenv.Usagef("--by: expected key, tenant or model, got %q", by[i])
 			}
@@ -34,7 +34,7 @@ The format may be csv too.`,
 			}
 			return a.CheckOutput()
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			all, err := api.ModelUsage(ctx)
 			if err != nil {
 				return err

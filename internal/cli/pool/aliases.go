@@ -16,7 +16,7 @@ import (
 func (a *app) setModeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "set-mode POOL MODE", Short: "The same as gpupool pools set POOL --mode MODE", Args: cobra.ExactArgs(2),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.setMode(ctx, api, args[0], args[1])
 		}),
 	}
@@ -25,7 +25,7 @@ func (a *app) setModeAlias() *cobra.Command {
 func (a *app) shadowAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "shadow [POOL...]", Short: "Show what pools would allocate in dynamic mode; see also gpupool pools",
-		RunE: a.Call(func(ctx context.Context, api *client.Client, names []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, names []string) error {
 			if len(names) == 0 {
 				pools, err := api.Pools(ctx)
 				if err != nil {
@@ -72,7 +72,7 @@ func (a *app) lendingAlias() *cobra.Command {
 	}
 	return &cobra.Command{
 		Use: "lending", Short: "List what pools have lent to each other; see also gpupool pools", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			pools, err := api.Pools(ctx)
 			if err != nil {
 				return err

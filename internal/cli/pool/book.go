@@ -34,7 +34,7 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 	f.StringVar(&spec.Tenant, "tenant", "", "tenant to book for (admins only)")
 	f.StringVar(&gpus, "gpus", "", "number of GPUs, in place of the argument")
 	cmdenv.NormalizeFlags(c)
-	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if gpus != "" {
 			args = append(args, gpus)
 		}
@@ -49,7 +49,7 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 		}
 		return a.book(ctx, api, args[0], spec)
 	})
-	c.AddCommand(cmdenv.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	c.AddCommand(cmdenv.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		for _, text := range args {
 			id, err := strconv.ParseUint(text, 10, 63)
 			if err != nil {
@@ -59,7 +59,7 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 				return err
 			}
 		}
-		return a.Say(map[string][]string{"removed": args}, "cancelled bookings: %s", strings.Join(args, ", "))
+		return a.PrintResult(map[string][]string{"removed": args}, "cancelled bookings: %s", strings.Join(args, ", "))
 	})))
 	return c
 }
@@ -82,7 +82,7 @@ func (a *app) book(ctx context.Context, api *client.Client, gpus string, spec ap
 	if err != nil {
 		return err
 	}
-	return a.Say(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, bookingPeriod(b), b.ID)
+	return a.PrintResult(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, bookingPeriod(b), b.ID)
 }
 
 func (a *app) listBookings(ctx context.Context, api *client.Client) error {

@@ -29,7 +29,7 @@ func migColumn(c apitype.GPUCapabilities) string {
 	return c.MIGMode
 }
 
-func canColumn(c apitype.GPUCapabilities) string {
+func capabilitiesColumn(c apitype.GPUCapabilities) string {
 	var names []string
 	for _, f := range features(c) {
 		if f.Available {

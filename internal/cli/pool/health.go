@@ -60,7 +60,7 @@ type gpuAction struct {
 // final state.
 func (a *app) applyAction(ctx context.Context, api *client.Client, names []string, x *gpuAction) error {
 	failed := false
-	done := []apitype.GPU{}
+	updated := []apitype.GPU{}
 	for _, name := range names {
 		g, err := api.JudgeGPU(ctx, name, x.verb, x.reason)
 		if ctx.Err() != nil {
@@ -71,17 +71,17 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
 			continue
 		}
-		done = append(done, g)
+		updated = append(updated, g)
 	}
-	for i := range done {
+	for i := range updated {
 		if x.wait {
-			if err := a.awaitDrained(ctx, api, &done[i]); err != nil {
+			if err := a.awaitDrained(ctx, api, &updated[i]); err != nil {
 				return err
 			}
 		}
 	}
-	err := a.Print(done, func(w io.Writer, _ bool) {
-		for _, g := range done {
+	err := a.Print(updated, func(w io.Writer, _ bool) {
+		for _, g := range updated {
 			fmt.Fprintln(w, format.Printable(actionResult(g)))
 		}
 	})
@@ -116,9 +116,9 @@ const drainPoll = time.Second
 func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.GPU) error {
 	lastPrinted := ""
 	for g.Health == string(gpu.HealthDraining) {
-		if now := remainingText(*g); now != lastPrinted {
-			lastPrinted = now
-			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(now))
+		if remaining := remainingText(*g); remaining != lastPrinted {
+			lastPrinted = remaining
+			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(remaining))
 		}
 		select {
 		case <-ctx.Done():
@@ -140,7 +140,7 @@ func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.G
 func (a *app) gpuActionCmd(short, long string, x *gpuAction) *cobra.Command {
 	return &cobra.Command{
 		Use: x.verb + " GPU...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.applyAction(ctx, api, args, x)
 		}),
 	}

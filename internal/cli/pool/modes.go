@@ -36,7 +36,7 @@ Running tasks keep their allocation, and parked tasks stay parked until they are
 
 A pool that moves tasks too often falls back to static until its mode is set again.`,
 		Example: "  gpupool pools set default --mode dynamic",
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if mode == "" {
 				return cmdenv.Usagef("nothing to set: give --mode %s", strings.Join(modes(), "|"))
 			}
@@ -44,7 +44,7 @@ A pool that moves tasks too often falls back to static until its mode is set aga
 		}),
 	}
 	c.Flags().StringVar(&mode, "mode", "", strings.Join(modes(), ", "))
-	cmdenv.Choices(c, "mode", modes()...)
+	cmdenv.CompleteFlagValues(c, "mode", modes()...)
 	return c
 }
 
@@ -53,7 +53,7 @@ func (a *app) setMode(ctx context.Context, api *client.Client, pool, mode string
 	if err != nil {
 		return err
 	}
-	return a.Say(p, "pool %s is %s", p.Name, p.Mode)
+	return a.PrintResult(p, "pool %s is %s", p.Name, p.Mode)
 }
 
 // poolNotes returns the notes on a pool that follow the table.

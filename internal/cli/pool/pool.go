@@ -43,7 +43,7 @@ the rest. See docs/nvidia.md for capabilities and health states.`,
 	c.Flags().StringVar(&q.Host, "host", "", "only GPUs of this host")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
 	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healthStates, ", "))
-	cmdenv.Choices(c, "health", healthStates...)
+	cmdenv.CompleteFlagValues(c, "health", healthStates...)
 	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
 	return c
 }
@@ -68,7 +68,7 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 			if g.HealthSince != nil {
 				since = format.Ago(*g.HealthSince) + " ago"
 			}
-			row = append(row, g.Mode, g.Pool, faultCount(g), since, migColumn(g.Capabilities), canColumn(g.Capabilities), g.ID)
+			row = append(row, g.Mode, g.Pool, faultCount(g), since, migColumn(g.Capabilities), capabilitiesColumn(g.Capabilities), g.ID)
 		}
 		rows = append(rows, row)
 	}

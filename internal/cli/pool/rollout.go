@@ -69,7 +69,7 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	f.StringVar(&spec.Step, "step", "1h", "length of each baseline and each trial")
 	f.Float64Var(&spec.MaxWaitRatio, "max-wait-ratio", 1.2, "allowed mean wait, as a multiple of the baseline's, plus 10 s")
 	f.Float64Var(&spec.MaxMoreFailures, "max-more-failures", 0.05, "allowed increase of the failure rate, from 0 to 1")
-	cmdenv.Choices(c, "to", "dynamic", "shadow")
+	cmdenv.CompleteFlagValues(c, "to", "dynamic", "shadow")
 	return c
 }
 

@@ -40,12 +40,12 @@ Ray must be installed in your script's environment: pip install ray.`
 	return c
 }
 
-// rayFlags are the flags of a cluster. They go to its head as they were given.
+// rayFlags holds the flags that configure a cluster. Those in forwarded are passed on to the command of its head task.
 type rayFlags struct {
 	ray.Options
-	set     *pflag.FlagSet
-	streams task.StreamFlags
-	detach  bool
+	forwarded *pflag.FlagSet
+	streams   task.StreamFlags
+	detach    bool
 }
 
 func (r *rayFlags) register(c *cobra.Command) {
@@ -60,14 +60,14 @@ func (r *rayFlags) register(c *cobra.Command) {
 	f.StringVar(&r.Worker.Pool, "pool", "", "pool to run in (default: the first)")
 	f.StringVar(&r.Worker.Priority, "priority", "", "high, normal or low (default normal)")
 	f.StringVar(&r.Worker.Class, "class", "", "training, inference or interactive")
-	r.set = f
+	r.forwarded = f
 	c.PreRunE = func(*cobra.Command, []string) error { return r.check() }
 	c.Flags().AddFlagSet(f)
 	c.Flags().SetInterspersed(false) // Flags after the command are the command's.
-	cmdenv.SchedulingChoices(c)
+	cmdenv.CompleteSchedulingFlags(c)
 }
 
-// registerStart adds the flags of run and attach, which do not go to the head.
+// registerStart adds the flags of run and attach that are not forwarded to the head task.
 func (r *rayFlags) registerStart(c *cobra.Command) {
 	c.Flags().BoolVarP(&r.detach, "detach", "d", false, "run in the background: print the task ID and return")
 	c.Flags().StringVar(&r.Worker.Image, "image", "", "on Kubernetes: worker image, with the same Ray and Python versions as here")
@@ -98,7 +98,7 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	if spec.Shell == nil {
 		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: log in there, or on Kubernetes pass the workers' --image", api.Server())
 	}
-	token, err := a.GivenToken()
+	token, err := a.ExplicitToken()
 	if err != nil {
 		return spec, err
 	}
@@ -107,9 +107,9 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	if err != nil {
 		return spec, err
 	}
-	id := rayID()
+	id := newClusterID()
 	spec.Command = []string{self, "ray", "head", "--id=" + id}
-	r.set.VisitAll(func(f *pflag.Flag) {
+	r.forwarded.VisitAll(func(f *pflag.Flag) {
 		if f.Changed {
 			spec.Command = append(spec.Command, "--"+f.Name+"="+f.Value.String())
 		}
@@ -122,8 +122,8 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	return spec, nil
 }
 
-// rayID is the label of a new cluster's tasks.
-func rayID() string { return strings.ToLower(rand.Text()[:8]) }
+// newClusterID returns a random ID, with which all tasks of a new cluster are labelled.
+func newClusterID() string { return strings.ToLower(rand.Text()[:8]) }
 
 func (a *app) rayRun() *cobra.Command {
 	var r rayFlags
@@ -150,7 +150,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 	if err != nil {
 		return err
 	}
-	if r.set.Changed("name") {
+	if r.forwarded.Changed("name") {
 		if err := checkNameFree(ctx, api, r); err != nil {
 			return err
 		}
@@ -159,7 +159,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 		if r.detach {
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
-		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+		x := ray.Cluster{API: api, ID: newClusterID(), Options: r.Options, Address: address, Command: command, LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 		return cmdenv.ExitWith(x.Run(ctx))
 	}
 	var headArgs []string
@@ -197,9 +197,9 @@ func (a *app) rayUp() *cobra.Command {
 	var r rayFlags
 	c := &cobra.Command{
 		Use: "up [flags] [NAME]", Short: "Start a long-lived Ray cluster and print how to connect", Args: cobra.MaximumNArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
-				_ = r.set.Set("name", args[0]) // A string flag takes any value.
+				_ = r.forwarded.Set("name", args[0]) // A string flag takes any value.
 			}
 			if err := checkNameFree(ctx, api, &r); err != nil {
 				return err
@@ -212,7 +212,7 @@ func (a *app) rayUp() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.rayReady(ctx, api, t)
+			return a.waitForCluster(ctx, api, t)
 		}),
 	}
 	r.register(c)
@@ -221,15 +221,16 @@ func (a *app) rayUp() *cobra.Command {
 
 // checkNameFree rejects the name of a running cluster, which would be ambiguous for ray down.
 func checkNameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
-	existing, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
+	existing, err := tenantHeads(ctx, api, r.Worker.Tenant, r.Name)
 	if err != nil || len(existing) > 0 {
 		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)) //nolint:staticcheck // Ray is a name.
 	}
 	return nil
 }
 
-// ownHeads returns a tenant's clusters with a name. The tenant defaults to the caller's.
-func ownHeads(ctx context.Context, api *client.Client, tenant, name string) ([]apitype.Task, error) {
+// tenantHeads returns the head tasks of a tenant's running clusters that have the given name. The tenant defaults to
+// the caller's.
+func tenantHeads(ctx context.Context, api *client.Client, tenant, name string) ([]apitype.Task, error) {
 	if tenant == "" {
 		me, err := api.Whoami(ctx)
 		if err != nil {
@@ -240,8 +241,8 @@ func ownHeads(ctx context.Context, api *client.Client, tenant, name string) ([]a
 	return rayHeads(ctx, api, tenant, name)
 }
 
-// rayReady waits until a cluster is up.
-func (a *app) rayReady(ctx context.Context, api *client.Client, t apitype.Task) (err error) {
+// waitForCluster waits until a cluster is up.
+func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.Task) (err error) {
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
 	}
@@ -273,7 +274,7 @@ func rayHeads(ctx context.Context, api *client.Client, tenant, name string) ([]a
 func (a *app) rayStatus() *cobra.Command {
 	return &cobra.Command{
 		Use: "status [NAME]", Short: "Show Ray clusters with their running and pending workers", Args: cobra.MaximumNArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := rayHeads(ctx, api, "", strings.Join(args, ""))
 			if err != nil {
 				return err
@@ -302,8 +303,8 @@ func (a *app) rayStatus() *cobra.Command {
 func (a *app) rayDown() *cobra.Command {
 	return &cobra.Command{
 		Use: "down NAME", Short: "Stop a Ray cluster and its workers", Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			heads, err := ownHeads(ctx, api, "", args[0])
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+			heads, err := tenantHeads(ctx, api, "", args[0])
 			if err != nil || len(heads) == 0 {
 				return cmp.Or(err, fmt.Errorf("you have no Ray cluster %s: gpupool ray status lists them", args[0]))
 			}
@@ -314,7 +315,7 @@ func (a *app) rayDown() *cobra.Command {
 			if _, err := api.Cancel(ctx, heads[0].ID); err != nil {
 				return err
 			}
-			return a.Say(map[string]string{"down": args[0]}, "stopping Ray cluster %s and releasing its GPUs", args[0])
+			return a.PrintResult(map[string]string{"down": args[0]}, "stopping Ray cluster %s and releasing its GPUs", args[0])
 		}),
 	}
 }
@@ -325,7 +326,7 @@ func (a *app) rayHead() *cobra.Command {
 	x := ray.Cluster{LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 	c := &cobra.Command{
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			x.API = api
 			x.Options = r.Options
 			x.Command = args
@@ -343,7 +344,7 @@ func (a *app) rayWorker() *cobra.Command {
 	x := ray.Worker{Address: os.Getenv("RAY_ADDRESS"), Log: a.Err}
 	c := &cobra.Command{
 		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			x.API = api
 			return cmdenv.ExitWith(x.Run(ctx))
 		}),

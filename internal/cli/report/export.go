@@ -18,17 +18,18 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// registerExportFlags adds the flags of report that only programs written for the first release use.
+// registerExportFlags adds the hidden flags of gpupool report that are kept for compatibility with the first release.
 func (r *reportFlags) registerExportFlags(f *pflag.FlagSet) {
 	f.IntVar(&r.days, "days", 30, "the same as --since Nd")
 	f.StringVar(&r.From, "from", "", "the same as --since DAY")
 	f.StringVar(&r.To, "to", "", "the same as --until")
-	f.Float64Var(&r.migration, "migration-cost", 0, "one-time cost of migrating to gpupool, to show the payback period")
+	f.Float64Var(&r.migrationCost, "migration-cost", 0, "one-time cost of migrating to gpupool, to show the payback period")
 	f.StringVar(&r.file, "file", "", "write to this file; .csv and .html choose the format")
 	cmdenv.HideFlags(f, "days", "from", "to", "migration-cost", "file")
 }
 
-// readExportFlags checks those flags and the output format, and translates the range into --since.
+// readExportFlags validates the compatibility flags and the output format, and translates --days or --from into
+// --since.
 func (r *reportFlags) readExportFlags(a *app, f *pflag.FlagSet) error {
 	if ext := filepath.Ext(r.file); (ext == ".csv" || ext == ".html") && !f.Changed("output") && !f.Changed("json") {
 		a.Flags.Output = ext[1:]
@@ -38,7 +39,7 @@ func (r *reportFlags) readExportFlags(a *app, f *pflag.FlagSet) error {
 		return cmdenv.Usagef("give either --days or --from and --to, not both")
 	case f.Changed("since") && (f.Changed("days") || f.Changed("from")):
 		return cmdenv.Usagef("give only one of --since, --days and --from")
-	case !(r.migration >= 0) || math.IsInf(r.migration, 0):
+	case !(r.migrationCost >= 0) || math.IsInf(r.migrationCost, 0):
 		return cmdenv.Usagef("--migration-cost must be an amount of money of 0 or more")
 	case f.Changed("migration-cost") && r.price == 0:
 		return cmdenv.Usagef("a migration cost is compared with money saved: give --price, the cost of a GPU hour")
@@ -65,12 +66,12 @@ func (a *app) writeSavings(ctx context.Context, w io.Writer, api *client.Client,
 		}
 		return savingsPage(s, daily.Rows).Write(w)
 	}
-	to := *a.Env
-	to.Out = w
-	return to.Print(s, func(w io.Writer, wide bool) { savingsTable(w, s, wide) })
+	env := *a.Env
+	env.Out = w
+	return env.Print(s, func(w io.Writer, wide bool) { savingsTable(w, s, wide) })
 }
 
-// savingsCSV has a line for each row and the total; its header names the units.
+// savingsCSV writes a line for each row and one for the total. The header names the units.
 func savingsCSV(w io.Writer, s *savings) error {
 	head := []string{s.By, "clock_hours", "static_gpu_hours", "static_idle_gpu_hours", "static_unknown_gpu_hours", "held_gpu_hours", "held_idle_gpu_hours", "held_unknown_gpu_hours",
 		"static_gpus_peak", "static_gpus_mean", "in_use_gpus_peak", "in_use_gpus_mean", "placed_tasks", "waited_seconds", "woken_tasks", "woken_waited_seconds",
@@ -102,9 +103,9 @@ func savingsCSV(w io.Writer, s *savings) error {
 	return csv.NewWriter(w).WriteAll(lines)
 }
 
-// savingsPage is the report's table, with plots of static against pooled by day.
+// savingsPage builds the HTML report: the table, and daily plots that compare static with pooled allocation.
 func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
-	page := htmlreport.Page{Title: "What pooling saved", Intro: append(s.modelSentences(), s.sentences()...)}
+	page := htmlreport.Page{Title: "What pooling saved", Intro: append(s.modelSummaryLines(), s.summaryLines()...)}
 	if s.empty() {
 		return page
 	}
@@ -146,7 +147,7 @@ func dailySection(title, unit string, days []apitype.ReportRow, values func(apit
 		}
 	}
 	if len(p.Curves) == 0 {
-		return htmlreport.Section{Title: title, Means: "Nothing was measured."}
+		return htmlreport.Section{Title: title, Definitions: "Nothing was measured."}
 	}
 	return htmlreport.Section{Title: title, Plot: p}
 }

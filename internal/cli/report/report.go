@@ -28,12 +28,12 @@ func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{
 
 type reportFlags struct {
 	client.ReportQuery
-	since     string
-	price     float64
-	currency  string
-	days      int // --days, the earlier form of --since
-	migration float64
-	file      string
+	since         string
+	price         float64
+	currency      string
+	days          int // --days, the earlier form of --since
+	migrationCost float64
+	file          string
 }
 
 // savings is the server's report with its monetary value.
@@ -44,16 +44,16 @@ type savings struct {
 
 // moneySaved is the value of the extra GPU hours that static allocation would have needed.
 type moneySaved struct {
-	Price     float64  `json:"price_per_gpu_hour"`
-	Currency  string   `json:"currency"`
-	Money     float64  `json:"money"`
-	EmptyGPUs *float64 `json:"money_empty_gpu"` // counting only completely empty GPUs; nil if unknown
-	PerMonth  float64  `json:"money_per_month"`
-	Migration float64  `json:"migration_cost,omitempty"`
-	Months    *float64 `json:"months_until_paid_back,omitempty"` // nil without a cost or without savings
+	Price         float64  `json:"price_per_gpu_hour"`
+	Currency      string   `json:"currency"`
+	Money         float64  `json:"money"`
+	EmptyGPUs     *float64 `json:"money_empty_gpu"` // counting only completely empty GPUs; nil if unknown
+	PerMonth      float64  `json:"money_per_month"`
+	Migration     float64  `json:"migration_cost,omitempty"`
+	PaybackMonths *float64 `json:"months_until_paid_back,omitempty"` // nil without a cost or without savings
 }
 
-var reportBy = []string{"pool", "tenant", "day"}
+var groupings = []string{"pool", "tenant", "day"}
 
 func (a *app) reportCmd() *cobra.Command {
 	var r reportFlags
@@ -70,18 +70,18 @@ not counted. The web UI plots them under Savings.`,
 		Example: `  gpupool report
   gpupool report --since 7d --by tenant
   gpupool report --since 2026-11-01 --until 2026-11-30 --price 2.50`,
-		PersistentPreRunE: func(c *cobra.Command, _ []string) error { // in place of the root's, which refuses csv and html
+		PersistentPreRunE: func(c *cobra.Command, _ []string) error { // overrides the root command's check, which rejects csv and html
 			if err := r.readExportFlags(a, c.Flags()); err != nil {
 				return err
 			}
 			return r.check()
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			got, err := api.Report(ctx, r.ReportQuery)
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+			response, err := api.Report(ctx, r.ReportQuery)
 			if err != nil {
 				return err
 			}
-			s := &savings{Report: got, Saved: r.priceSavings(got.Total)}
+			s := &savings{Report: response, Saved: r.priceSavings(response.Total)}
 			write := func(w io.Writer) error { return a.writeSavings(ctx, w, api, s) }
 			if r.file != "" {
 				return a.WriteReport(r.file, write)
@@ -96,15 +96,15 @@ not counted. The web UI plots them under Savings.`,
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
 	r.registerExportFlags(f)
-	cmdenv.Choices(c, "by", reportBy...)
+	cmdenv.CompleteFlagValues(c, "by", groupings...)
 	return c
 }
 
 // check validates the flags and converts --since to a date.
 func (r *reportFlags) check() error {
 	switch {
-	case !slices.Contains(reportBy, r.By):
-		return cmdenv.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(reportBy, ", "))
+	case !slices.Contains(groupings, r.By):
+		return cmdenv.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(groupings, ", "))
 	case !(r.price >= 0) || math.IsInf(r.price, 0):
 		return cmdenv.Usagef("--price must be 0 or more")
 	}
@@ -130,15 +130,15 @@ func (r *reportFlags) priceSavings(x apitype.ReportRow) *moneySaved {
 	if r.price == 0 {
 		return nil
 	}
-	m := &moneySaved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migration}
+	m := &moneySaved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migrationCost}
 	if x.InUseMean != nil {
 		m.EmptyGPUs = new((x.StaticHours - *x.InUseMean*x.Hours) * r.price)
 	}
 	if x.Hours > 0 {
 		m.PerMonth = m.Money / x.Hours * monthHours
 	}
-	if r.migration > 0 && m.PerMonth > 0 {
-		m.Months = new(r.migration / m.PerMonth)
+	if r.migrationCost > 0 && m.PerMonth > 0 {
+		m.PaybackMonths = new(r.migrationCost / m.PerMonth)
 	}
 	return m
 }
@@ -148,10 +148,10 @@ func (s *savings) empty() bool { return s.Total.StaticHours == 0 && s.Total.Held
 
 // savingsTable writes a row for each group, the total and a summary.
 func savingsTable(w io.Writer, s *savings, wide bool) {
-	for _, line := range s.modelSentences() {
+	for _, line := range s.modelSummaryLines() {
 		fmt.Fprintln(w, line)
 	}
-	fmt.Fprintln(w, s.sentences()[0])
+	fmt.Fprintln(w, s.summaryLines()[0])
 	if s.empty() {
 		return
 	}
@@ -162,7 +162,7 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	fmt.Fprintln(w)
 	format.Table(w, s.head(wide), rows)
 	fmt.Fprintln(w)
-	for _, line := range s.sentences()[1:] {
+	for _, line := range s.summaryLines()[1:] {
 		fmt.Fprintln(w, line)
 	}
 }
@@ -219,11 +219,11 @@ func gpuHours(h float64) string {
 	return strconv.FormatFloat(h, 'f', digits, 64)
 }
 
-func percent(x, of float64) string {
-	if of == 0 {
+func percent(x, total float64) string {
+	if total == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%.1f %%", 100*x/of)
+	return fmt.Sprintf("%.1f %%", 100*x/total)
 }
 
 // idleShare is the idle percentage of the measured time, or unknown if none was measured.
@@ -245,8 +245,8 @@ func meanWait(sum float64, n int) string {
 	return time.Duration(sum / float64(n) * float64(time.Second)).Round(time.Second).String()
 }
 
-// sentences summarises the report in at least one sentence.
-func (s *savings) sentences() []string {
+// summaryLines summarises the report in at least one sentence.
+func (s *savings) summaryLines() []string {
 	t := s.Total
 	when := fmt.Sprintf("%s to %s UTC", s.Since.UTC().Format("2006-01-02 15:04"), s.Until.UTC().Format("2006-01-02 15:04"))
 	if s.empty() {
@@ -261,8 +261,8 @@ func (s *savings) sentences() []string {
 	if m := s.Saved; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s per GPU hour, %.2f %s were saved.", m.Price, m.Currency, m.Money, m.Currency))
 		switch {
-		case m.Months != nil:
-			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.", m.Migration, m.Currency, *m.Months))
+		case m.PaybackMonths != nil:
+			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.", m.Migration, m.Currency, *m.PaybackMonths))
 		case m.Migration > 0:
 			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is not paid back at that rate: nothing was saved.", m.Migration, m.Currency))
 		}
@@ -270,13 +270,13 @@ func (s *savings) sentences() []string {
 	return out
 }
 
-// modelSentences summarises the models' part of the report, if it has one.
-func (s *savings) modelSentences() []string {
+// modelSummaryLines summarises the models' part of the report, if it has one.
+func (s *savings) modelSummaryLines() []string {
 	m := s.Models
 	if m == nil {
 		return nil
 	}
-	against := func(name string, hours float64) string {
+	compareWith := func(name string, hours float64) string {
 		saving := "nothing"
 		if hours > m.HeldHours {
 			saving = percent(hours-m.HeldHours, hours)
@@ -288,7 +288,7 @@ func (s *savings) modelSentences() []string {
 	}
 	return []string{
 		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.", gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
-		against("Dedicated GPUs", m.DedicatedHours), against("Static packing", m.StaticHours),
+		compareWith("Dedicated GPUs", m.DedicatedHours), compareWith("Static packing", m.StaticHours),
 		"", "Tasks, among which the models' workers count the same on both sides:",
 	}
 }

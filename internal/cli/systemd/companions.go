@@ -34,19 +34,20 @@ const logindText = `# Written by gpupool service install. By default, logind del
 RemoveIPC=no
 `
 
-// writeCompanions writes the tasks' unit and the drop-ins, and reports whether systemd needs a daemon-reload.
-func (i Installer) writeCompanions(ctx context.Context, u Unit) (changed bool, err error) {
+// writeAuxiliaryFiles writes gpupool-tasks.service, which preempts tasks at shutdown, and the drop-ins for system.slice
+// and logind. It reports whether systemd needs a daemon-reload.
+func (i Installer) writeAuxiliaryFiles(ctx context.Context, u Unit) (changed bool, err error) {
 	text, err := u.render(tasksUnitText)
 	if err != nil {
 		return false, err
 	}
-	tasks, err1 := i.write(tasksUnitFile, text)
-	slice, err2 := i.write(sliceFile, sliceText)
-	logind, err3 := i.write(logindFile, logindText)
-	if logind {
+	tasksChanged, err1 := i.write(tasksUnitFile, text)
+	sliceChanged, err2 := i.write(sliceFile, sliceText)
+	logindChanged, err3 := i.write(logindFile, logindText)
+	if logindChanged {
 		i.reloadLogind(ctx)
 	}
-	return tasks || slice, errors.Join(err1, err2, err3)
+	return tasksChanged || sliceChanged, errors.Join(err1, err2, err3)
 }
 
 // reloadLogind sends SIGHUP, because the logind of systemd 252 has no reload command.
@@ -83,7 +84,7 @@ func (i Installer) AddModelsUser(ctx context.Context) error {
 		return nil
 	}
 	lines := []string{fmt.Sprintf(`u %s - "gpupool inference engines" %s`, ModelsUser, home)}
-	for _, group := range []string{"video", "render"} { // Some distributions give the GPUs' device nodes to these.
+	for _, group := range []string{"video", "render"} { // On some distributions these groups own the GPU device nodes.
 		if _, err := user.LookupGroup(group); err == nil {
 			lines = append(lines, fmt.Sprintf("m %s %s", ModelsUser, group))
 		}

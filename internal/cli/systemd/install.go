@@ -102,12 +102,12 @@ func (i Installer) Install(ctx context.Context, u Unit, defaultConfig string) er
 	if err != nil {
 		return err
 	}
-	companions, err := i.writeCompanions(ctx, u)
+	auxiliaryChanged, err := i.writeAuxiliaryFiles(ctx, u)
 	if err != nil {
 		return err
 	}
 	previousState := i.state(ctx, "is-active")
-	changed = changed || companions || i.needsReload(ctx)
+	changed = changed || auxiliaryChanged || i.needsReload(ctx)
 	if changed {
 		if err := i.systemctl(ctx, "daemon-reload"); err != nil {
 			return err

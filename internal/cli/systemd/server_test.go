@@ -14,7 +14,7 @@ import (
 
 // TestServer takes a server through its life, from the last release's package to the removal of this one.
 func TestServer(t *testing.T) {
-	hosttest.Target(t, "test-server")
+	hosttest.RequireMakeTarget(t, "test-server")
 	for suite := range strings.FieldsSeq(cmp.Or(os.Getenv("GPUPOOL_VM_SUITES"), "bookworm trixie")) {
 		t.Run(suite, func(t *testing.T) {
 			t.Parallel()

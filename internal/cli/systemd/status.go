@@ -9,12 +9,12 @@ import (
 
 // Status is the state of the service.
 type Status struct {
-	Systemd   bool   `json:"systemd"`   // systemd runs this machine
-	Installed bool   `json:"installed"` // the unit file exists
-	Current   bool   `json:"current"`   // it is the one that Install would write
-	Enabled   string `json:"enabled"`   // as systemctl is-enabled prints it
-	Active    string `json:"active"`    // as systemctl is-active prints it
-	Says      string `json:"says"`      // the server's status text
+	Systemd    bool   `json:"systemd"`   // systemd runs this machine
+	Installed  bool   `json:"installed"` // the unit file exists
+	UpToDate   bool   `json:"current"`   // the unit file matches what Install would write
+	Enabled    string `json:"enabled"`   // as systemctl is-enabled prints it
+	Active     string `json:"active"`    // as systemctl is-active prints it
+	StatusText string `json:"says"`      // the server's status text
 }
 
 // Status compares the installed service with u. It changes nothing.
@@ -28,9 +28,9 @@ func (i Installer) Status(ctx context.Context, u Unit) (Status, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return s, err
 	}
-	s.Installed, s.Current = err == nil, string(installed) == want
+	s.Installed, s.UpToDate = err == nil, string(installed) == want
 	if s.Systemd && i.Systemctl != nil {
-		s.Says, _ = i.Systemctl(ctx, "show", "--property=StatusText", "--value", Name) // empty without the unit
+		s.StatusText, _ = i.Systemctl(ctx, "show", "--property=StatusText", "--value", Name) // empty without the unit
 	}
 	return s, nil
 }

@@ -91,7 +91,7 @@ func TestUnits(t *testing.T) {
 
 // TestVerify checks the units with systemd-analyze.
 func TestVerify(t *testing.T) {
-	hosttest.Programs(t, "systemd-analyze")
+	hosttest.RequirePrograms(t, "systemd-analyze")
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "gpupool")
 	if err := os.WriteFile(binary, []byte("#!/bin/sh\n"), 0o700); err != nil {

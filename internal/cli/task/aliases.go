@@ -29,7 +29,8 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 
 // The aliases below keep the output format of the release that introduced them.
 
-// submitAlias is run -d, but prints "task 17 queued" where that prints the number alone.
+// submitAlias returns the legacy command submit. It equals run -d, except that it prints "task 17 queued" instead of
+// only the task ID.
 func (a *app) submitAlias() *cobra.Command {
 	c := a.runCmd(&specFlags{asSubmit: true})
 	c.Use = "submit [flags] -- COMMAND [ARG...]"
@@ -41,7 +42,8 @@ func (a *app) submitAlias() *cobra.Command {
 	return c
 }
 
-// getAlias prints the task itself, which show has under the key task.
+// getAlias returns the legacy command get. Its structured output is the task object, which gpupool show nests under the
+// key "task".
 func (a *app) getAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "get TASK", Short: "Show a task's fields; see also gpupool show", Args: cobra.ExactArgs(1),
@@ -59,7 +61,7 @@ func taskFields(w io.Writer, t apitype.Task) {
 	line := fieldWriter(w)
 	line("task", fmt.Sprint(t.ID))
 	line("tenant", t.Tenant)
-	taskDetail(w, apitype.Explanation{Task: t})
+	writeTaskDetail(w, apitype.Explanation{Task: t})
 	line("why", format.LocalTimes(t.Reason.Message))
 	line("enforced", t.Enforcement)
 	if t.Deadline != nil {

@@ -43,7 +43,7 @@ detaches and leaves the task running.`,
 				if !cmdenv.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
 				}
-				f = followOptions{input: true, terminal: true, last: scrollback}
+				f = followOptions{input: true, terminal: true, replayBytes: scrollback}
 			}
 			detached, err := a.follow(ctx, api, id, f)
 			if detached || errors.Is(err, context.Canceled) {
@@ -97,7 +97,8 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 	return c
 }
 
-// noteParked explains the delay while a parked task wakes. Errors are left to the exec request that follows.
+// noteParked prints a notice if the task is parked (suspended), because waking it delays the command. Errors are left
+// to the exec request that follows.
 func (a *app) noteParked(ctx context.Context, api *client.Client, id uint64) {
 	if t, err := api.Task(ctx, id); err == nil && t.State == "parked" {
 		fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
@@ -175,11 +176,12 @@ func forward(ctx context.Context, api *client.Client, notices io.Writer, l net.L
 	}
 }
 
-// hasOwnPorts reports whether a task's ports are certainly not this machine's. Otherwise forwarding is needless, and
-// listening here could take a port away from the task.
-func hasOwnPorts(api *client.Client, spec apitype.TaskSpec) bool {
-	at, err := url.Parse(api.Server())
-	local := api.Here() || err != nil || at.Hostname() == "localhost" || net.ParseIP(at.Hostname()).IsLoopback()
+// needsPortForwarding reports whether a task is known to have a different localhost than this process: the server is
+// remote, or the task has a container network. Otherwise forwarding is unnecessary, and listening here could take the
+// port away from the task.
+func needsPortForwarding(api *client.Client, spec apitype.TaskSpec) bool {
+	serverURL, err := url.Parse(api.Server())
+	local := api.Here() || err != nil || serverURL.Hostname() == "localhost" || net.ParseIP(serverURL.Hostname()).IsLoopback()
 	return !local || spec.Image != "" && spec.Network != "host"
 }
 

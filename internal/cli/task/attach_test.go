@@ -50,7 +50,7 @@ func TestHasOwnPorts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := hasOwnPorts(api, apitype.TaskSpec{Image: x.image, Network: x.network}); got != x.want {
+		if got := needsPortForwarding(api, apitype.TaskSpec{Image: x.image, Network: x.network}); got != x.want {
 			t.Errorf("%+v: got %t", x, got)
 		}
 	}

@@ -29,9 +29,9 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
 	f.BoolVar(&s.spec.NoPreempt, "no-preempt", false, "make it non-preemptible; it then cannot borrow GPUs that are guaranteed to others")
 	cmdenv.RegisterLabels(c, &s.labels)
-	cmdenv.Choices(c, "on-idle", "keep", "share", "park", "yield", "stop")
-	cmdenv.Choices(c, "on-resize", "restart")
-	cmdenv.Choices(c, "resize-signal", work.Signals()...)
+	cmdenv.CompleteFlagValues(c, "on-idle", "keep", "share", "park", "yield", "stop")
+	cmdenv.CompleteFlagValues(c, "on-resize", "restart")
+	cmdenv.CompleteFlagValues(c, "resize-signal", work.Signals()...)
 }
 
 func (a *app) resizeCmd() *cobra.Command {
@@ -70,8 +70,8 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 	return c
 }
 
-// taskElastic shows a task's idle action, size range and labels.
-func taskElastic(line func(name, value string), t apitype.Task) {
+// writeElasticFields shows a task's idle action, size range and labels.
+func writeElasticFields(line func(name, value string), t apitype.Task) {
 	line("on idle", t.OnIdle)
 	if t.OnResize != "" {
 		line("on resize", fmt.Sprintf("%s, announced by SIG%s", t.OnResize, cmp.Or(t.Signal, "TERM")))
@@ -100,7 +100,7 @@ func currentSize(t apitype.Task) string {
 	for _, s := range t.Members[0].Slices {
 		milli += s.Milli
 	}
-	if milli == 0 { // it is parked
+	if milli == 0 { // a parked task holds no GPUs
 		return ""
 	}
 	return format.Count(float64(milli) / 1000)

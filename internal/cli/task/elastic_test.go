@@ -69,7 +69,7 @@ func TestElasticShown(t *testing.T) {
 	x := apitype.Task{ID: 7, State: "running", Request: "4 whole GPUs", OnIdle: "park", OnResize: "restart", MinGPUs: 2, MaxGPUs: 8, NoShare: true, NoPreempt: true,
 		Labels: map[string]string{"b": "2", "a": "1"}, Usage: &apitype.Judged{Kind: "idle", Since: since, MemoryMiB: 1 << 10, Text: "its GPUs idle"}, Resized: "3 whole GPUs", Plan: plan,
 		Members: []apitype.Member{{Slices: []apitype.Slice{{Milli: 1000}, {Milli: 1000}, {Milli: 1000}}}}}
-	taskDetail(&out, apitype.Explanation{Task: x})
+	writeTaskDetail(&out, apitype.Explanation{Task: x})
 	for _, want := range []string{"on idle    park", "on resize  restart, announced by SIGTERM", "min GPUs   2", "max GPUs   8", "sharing    never", "preempt    never", "labels     a=1, b=2"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("want %q in\n%s", want, out.String())

@@ -18,7 +18,7 @@ func (a *app) eventsCmd() *cobra.Command {
 		Example: `  gpupool events 17
   gpupool events | tail
   gpupool events -f        also stream new events`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
 				r, err := cmdenv.ParseRef(args[0])
 				if err == nil {

@@ -23,42 +23,43 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
-// runAttached submits a task and behaves like its command: it streams output, forwards signals and input, and passes on
-// the exit code. ctx ends at the first Ctrl-C, which belongs to the task once it is submitted.
+// runAttached submits a task and makes it behave like a local command: it streams output, forwards signals and input,
+// and passes on the exit code. The first Ctrl-C cancels ctx, but after submission that signal must go to the task, so
+// streaming uses a separate context.
 func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
-	following, stopWaiting := context.WithCancel(context.WithoutCancel(ctx))
+	streamCtx, stopWaiting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWaiting()
 	signals, stop := catchSignals()
 	defer stop()
-	t, err := a.submit(following, ctx, api, spec, s)
+	t, err := a.submit(streamCtx, ctx, api, spec, s)
 	if err != nil {
 		return err
 	}
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		a.warnMissingProgram(api, spec)
-		go a.warnBorrowedAtStart(following, api, t.ID)
+		go a.warnBorrowedAtStart(streamCtx, api, t.ID)
 	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
-	r := &signalRelay{a: a, api: api, id: t.ID, stopWaiting: stopWaiting, session: spec.Terminal != "", allocation: commands.IsAllocation(spec)}
-	go r.forwardSignals(following, signals)
-	detached, streamErr := a.follow(following, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(following)})
+	r := &signalRelay{a: a, api: api, id: t.ID, stopWaiting: stopWaiting, hasTerminal: spec.Terminal != "", isSalloc: commands.IsAllocation(spec)}
+	go r.forwardSignals(streamCtx, signals)
+	detached, streamErr := a.follow(streamCtx, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && needsPortForwarding(api, spec), brokenPipe: r.onBrokenPipe(streamCtx)})
 	switch {
 	case detached:
 		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
 		return nil
-	case following.Err() != nil:
+	case streamCtx.Err() != nil:
 		return r.exitEarly()
 	case errors.Is(streamErr, client.ErrInputGone): // The task would wait for its input for ever.
 		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, streamErr)
-		r.retryUnreachable(following, r.cancel)
+		r.retryUnreachable(streamCtx, r.cancel)
 	case streamErr != nil:
 		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(streamErr))
 	}
-	t, err = a.awaitEnd(following, api, t)
+	t, err = a.awaitEnd(streamCtx, api, t)
 	switch {
-	case following.Err() != nil:
+	case streamCtx.Err() != nil:
 		return r.exitEarly()
 	case err != nil:
 		fmt.Fprintf(a.Err, "task %d was not cancelled; to reattach: gpupool attach %[1]d\n", t.ID)
@@ -67,24 +68,25 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	if s.upload != "" {
 		fmt.Fprintf(a.Err, "to download its files: gpupool task fetch %d\n", t.ID)
 	}
-	a.showFailedMember(following, api, t)
+	a.showFailedMember(streamCtx, api, t)
 	if streamErr != nil && t.State == "succeeded" {
 		return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
 	}
-	return a.exitWith(t, r.last())
+	return a.exitWith(t, r.lastForwarded())
 }
 
-// failedLines is how much of the output of a gang's failed member is shown.
-const failedLines = 20
+// failedMemberLogLines is the number of log lines shown for the failed member of a gang.
+const failedMemberLogLines = 20
 
-// failedMember returns the member of a gang whose exit made it fail. The engine begins the reason with it.
+// failedMember returns the index of the gang member that made a task fail. It parses the reason message, which the
+// scheduler starts with "member N".
 func failedMember(t apitype.Task) (member int, failed bool) {
 	_, err := fmt.Sscanf(t.Reason.Message, "member %d ", &member)
 	return member, err == nil && t.State == "failed"
 }
 
-// showFailedMember prints the last output of the member that made a gang fail. That of member 0 has
-// been shown already.
+// showFailedMember prints the last output of the member that made a gang fail. It skips member 0, whose output has
+// already been streamed.
 func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apitype.Task) {
 	member, failed := failedMember(t)
 	if !failed || member == 0 {
@@ -92,7 +94,7 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 	}
 	const maxBytes = 8 << 10 // progress bars make very long lines
 	var text []byte
-	out, err := api.Logs(ctx, t.ID, client.LogQuery{Member: member, Tail: failedLines})
+	out, err := api.Logs(ctx, t.ID, client.LogQuery{Member: member, Tail: failedMemberLogLines})
 	if err == nil {
 		defer out.Close()
 		text, err = io.ReadAll(out)
@@ -109,11 +111,11 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 // awaitEnd waits until a task has ended, also across an outage of the server.
 func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) (apitype.Task, error) {
 	for !t.Terminal() {
-		now, err := cmdenv.RetryUnreachable(a.Err, t.ID, func() (apitype.Task, error) { return api.WaitTask(ctx, t.ID, 30*time.Second) })
+		latest, err := cmdenv.RetryUnreachable(a.Err, t.ID, func() (apitype.Task, error) { return api.WaitTask(ctx, t.ID, 30*time.Second) })
 		if err != nil {
 			return t, err
 		}
-		t = now
+		t = latest
 	}
 	return t, nil
 }
@@ -150,8 +152,8 @@ func catchSignals() (signals chan os.Signal, stop func()) {
 	return signals, func() { signal.Stop(signals) }
 }
 
-// duplicateWindow is the interval in which a repeated signal counts once. timeout and make send a signal both to a
-// program and to its process group.
+// duplicateWindow is the interval in which a repeated signal counts once. timeout(1) and make(1) send a signal both to
+// a program and to its process group.
 const duplicateWindow = 300 * time.Millisecond
 
 // signalRelay passes signals on to a task.
@@ -160,8 +162,8 @@ type signalRelay struct {
 	api         *client.Client
 	id          uint64
 	stopWaiting func()
-	session     bool // The task has a terminal, and survives a hangup.
-	allocation  bool // The task is a job of salloc, which a hangup ends, as in Slurm.
+	hasTerminal bool // SIGHUP detaches and leaves the task running.
+	isSalloc    bool // SIGHUP cancels the job, as in Slurm.
 
 	forwarded atomic.Int32 // the last terminating signal that was forwarded
 }
@@ -170,37 +172,37 @@ type signalRelay struct {
 // cancel the task, and one more exits without waiting.
 func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 	var last os.Signal
-	var at time.Time
+	var lastAt time.Time
 	for presses := (interrupts{}); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case sig := <-signals:
-			if sig == last && time.Since(at) < duplicateWindow {
+			if sig == last && time.Since(lastAt) < duplicateWindow {
 				continue
 			}
-			last, at = sig, time.Now()
+			last, lastAt = sig, time.Now()
 			if sig == syscall.SIGINT {
-				presses.add(at)
+				presses.add(lastAt)
 			}
 			switch n, _ := sig.(syscall.Signal); {
-			case r.allocation && sig == syscall.SIGHUP:
+			case r.isSalloc && sig == syscall.SIGHUP:
 				r.forwarded.Store(int32(n))
 				go r.retryUnreachable(ctx, r.cancel)
-			case presses.count > cancelAfter || r.session && sig == syscall.SIGHUP:
+			case presses.count > interruptsToCancel || r.hasTerminal && sig == syscall.SIGHUP:
 				r.stopWaiting()
-			case presses.count == cancelAfter:
+			case presses.count == interruptsToCancel:
 				r.forwarded.Store(int32(n))
 				fmt.Fprintf(r.a.Err, "cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
 				go r.retryUnreachable(ctx, r.cancel)
 			default:
-				ends := n != syscall.SIGUSR1 && n != syscall.SIGUSR2
-				if ends {
+				terminating := n != syscall.SIGUSR1 && n != syscall.SIGUSR2
+				if terminating {
 					r.forwarded.Store(int32(n))
 				}
 				go r.retryUnreachable(ctx, func(ctx context.Context) error {
 					err := r.api.Signal(ctx, r.id, strings.TrimPrefix(unix.SignalName(n), "SIG"))
-					if isConflict(err) && ends { // The task is not running, so cancel it instead.
+					if isConflict(err) && terminating { // The task is not running, so cancel it instead.
 						return r.cancel(ctx)
 					}
 					return err
@@ -221,7 +223,7 @@ func (r *signalRelay) onBrokenPipe(ctx context.Context) func() {
 
 func (r *signalRelay) cancel(ctx context.Context) error {
 	_, err := r.api.Cancel(ctx, r.id)
-	if isConflict(err) { // it has ended
+	if isConflict(err) { // the task has already ended
 		return nil
 	}
 	return err
@@ -247,7 +249,7 @@ func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Cont
 	}
 }
 
-func (r *signalRelay) last() syscall.Signal { return syscall.Signal(r.forwarded.Load()) }
+func (r *signalRelay) lastForwarded() syscall.Signal { return syscall.Signal(r.forwarded.Load()) }
 
 // exitEarly is the result of run if the user did not wait for the task to end.
 func (r *signalRelay) exitEarly() error {
@@ -255,12 +257,12 @@ func (r *signalRelay) exitEarly() error {
 	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }
 
-// quickSuccession is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger is
+// maxInterruptGap is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger is
 // interrupted many times in its life, and must not be cancelled for that.
-const quickSuccession = 1500 * time.Millisecond
+const maxInterruptGap = 1500 * time.Millisecond
 
-// cancelAfter is how many interrupts in quick succession cancel a task.
-const cancelAfter = 3
+// interruptsToCancel is how many interrupts in quick succession cancel a task.
+const interruptsToCancel = 3
 
 // interrupts counts the Ctrl-Cs of the current series.
 type interrupts struct {
@@ -268,9 +270,10 @@ type interrupts struct {
 	last  time.Time
 }
 
-// add counts one more. A series that has cancelled the task goes on, so that one more interrupt exits at any time.
+// add counts an interrupt. After a pause the count restarts, unless the task has already been cancelled: then the next
+// interrupt always exits.
 func (i *interrupts) add(now time.Time) {
-	if i.count < cancelAfter && now.Sub(i.last) >= quickSuccession {
+	if i.count < interruptsToCancel && now.Sub(i.last) >= maxInterruptGap {
 		i.count = 0
 	}
 	i.count, i.last = i.count+1, now

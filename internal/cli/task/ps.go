@@ -19,9 +19,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// byCluster orders tasks so that the workers of each Ray cluster follow its head, and marks
+// groupByRayCluster orders tasks so that the workers of each Ray cluster follow its head, and marks
 // those workers. It takes linear time.
-func byCluster(tasks []apitype.Task) (out []apitype.Task, isWorker map[uint64]bool) {
+func groupByRayCluster(tasks []apitype.Task) (out []apitype.Task, isWorker map[uint64]bool) {
 	heads := map[string]bool{}
 	for _, t := range tasks {
 		if cluster := t.Labels[RayLabel]; cluster != "" && IsRayHead(t) {
@@ -57,7 +57,7 @@ func (a *app) psCmd() *cobra.Command {
 	var since string
 	c := &cobra.Command{
 		Use: "ps", Short: "List queued and running tasks", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			for _, state := range states {
 				q.States = append(q.States, stateSynonym(state))
 			}
@@ -141,8 +141,8 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	}
 	head := []string{"TASK", "TENANT", "NAME", "REQUEST", "STATE", "AGE", "START", "WHERE"}
 	const runTimeColumn = 6
-	timed := all || slices.ContainsFunc(tasks, apitype.Task.Terminal)
-	if timed {
+	showRunTime := all || slices.ContainsFunc(tasks, apitype.Task.Terminal)
+	if showRunTime {
 		head = slices.Insert(head, runTimeColumn, "RUNTIME")
 	}
 	if wide {
@@ -150,14 +150,14 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	}
 	var rows [][]string
 	now := time.Now()
-	tasks, isWorker := byCluster(tasks)
+	tasks, isWorker := groupByRayCluster(tasks)
 	for _, t := range tasks {
 		name := displayName(t)
 		if isWorker[t.ID] {
 			name = "└ " + name
 		}
 		row := []string{format.TaskRef(t), owner(t), name, t.Request, t.State, format.Ago(t.Submitted), format.StartTime(t, now), format.Placement(t)}
-		if timed {
+		if showRunTime {
 			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
 		}
 		if wide {
@@ -221,7 +221,8 @@ func (a *app) followLogs(ctx context.Context, api *client.Client, id uint64, q c
 	if refused, ok := errors.AsType[*client.Error](err); !ok || refused.Code != work.CodeInvalid {
 		return err
 	}
-	// A proxy without WebSockets still passes plain HTTP, but may end a response as if it were complete.
+	// Fall back to plain HTTP, for proxies without WebSocket support. Such a proxy may cut the response off without an
+	// error, so check afterwards that the task has ended.
 	if err := a.copyLogs(ctx, api, id, q); err != nil {
 		return err
 	}

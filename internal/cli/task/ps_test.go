@@ -17,7 +17,7 @@ func TestByCluster(t *testing.T) {
 	worker := func(id uint64, cluster string) apitype.Task {
 		return apitype.Task{ID: id, Labels: map[string]string{ray.Label: cluster}, Command: []string{"gpupool", "ray", "worker"}}
 	}
-	tasks, below := byCluster([]apitype.Task{{ID: 1}, worker(2, "b"), head(3, "a"), head(4, "b"), {ID: 5}, worker(6, "a"), worker(7, "a"), worker(8, "gone")})
+	tasks, below := groupByRayCluster([]apitype.Task{{ID: 1}, worker(2, "b"), head(3, "a"), head(4, "b"), {ID: 5}, worker(6, "a"), worker(7, "a"), worker(8, "gone")})
 	var got []string
 	for _, x := range tasks {
 		mark := ""

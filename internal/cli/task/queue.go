@@ -29,7 +29,7 @@ only your own tasks, by expected start, unless you give --everyone.`,
 			q.Everyone = q.Everyone || !a.Structured() && !c.Flags().Changed("everyone")
 		},
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Task, error) {
-			q.Everyone = q.Everyone && api.Here() // a remote server shows no others, and an older one rejects the request
+			q.Everyone = q.Everyone && api.Here() // a remote server hides other users' tasks; an older one rejects the option
 			tasks, err := client.All(api.Tasks(ctx, q))
 			slices.SortStableFunc(tasks, byExpectedStart)
 			return tasks, err

@@ -128,7 +128,7 @@ func TestRetry(t *testing.T) {
 
 		keys, accepts = nil, 0
 		start := time.Now()
-		_, err = a.submit(t.Context(), t.Context(), api, apitype.TaskSpec{}, &specFlags{retry: time.Minute, key: "mine"})
+		_, err = a.submit(t.Context(), t.Context(), api, apitype.TaskSpec{}, &specFlags{retry: time.Minute, idempotencyKey: "mine"})
 		if err == nil || !strings.Contains(err.Error(), "gave up after 1m") || time.Since(start) != time.Minute || keys[0] != "mine" {
 			t.Errorf("got %v after %s, keys %q", err, time.Since(start), keys)
 		}
@@ -245,8 +245,8 @@ func TestSignalParked(t *testing.T) {
 		for _, sig := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTERM} {
 			signals <- sig
 			synctest.Wait()
-			if ends := sig == syscall.SIGTERM; cancelled != ends || (r.last() != 0) != ends || !strings.Contains(errs.String(), "is parked") {
-				t.Errorf("after %s: cancelled %t, by %d; it printed %s", sig, cancelled, r.last(), errs.String())
+			if ends := sig == syscall.SIGTERM; cancelled != ends || (r.lastForwarded() != 0) != ends || !strings.Contains(errs.String(), "is parked") {
+				t.Errorf("after %s: cancelled %t, by %d; it printed %s", sig, cancelled, r.lastForwarded(), errs.String())
 			}
 		}
 	})

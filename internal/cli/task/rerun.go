@@ -28,7 +28,7 @@ A rerun of a task with --after waits for the reruns of the tasks that it depends
 	}
 }
 
-// rerun submits a task again. The number or name of an array stands for all of it.
+// rerun submits a task again. An array's ID or name refers to the whole array.
 func (a *app) rerun(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (apitype.Rerun, error) {
 	t, err := api.Task(ctx, id)
 	if err != nil {

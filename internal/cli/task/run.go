@@ -19,15 +19,15 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// specFlags are the flags of run: the fields of a task file.
+// specFlags holds the flags of gpupool run, which are also the keys of a job file.
 type specFlags struct {
-	file     string
-	fromFile []*input.Node // the scalars of the job file that are in effect
-	key      string
-	upload   string
-	retry    time.Duration
-	spec     apitype.TaskSpec
-	asSubmit bool // use the output format of the legacy submit command
+	file           string
+	fromFile       []*input.Node // scalar values taken from the job file, for error positions
+	idempotencyKey string
+	upload         string
+	retry          time.Duration
+	spec           apitype.TaskSpec
+	asSubmit       bool // use the output format of the legacy submit command
 
 	after, afterAny         []string
 	afterFailure, afterEach []string
@@ -57,7 +57,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all (default), or leader for the first process only")
 	f.StringVar(&s.spec.TTL, "ttl", "", "queue TTL: expire after waiting this long behind other tenants, such as 1h, or none")
 	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00 (default: none)")
-	runTimeFlag(c, "")
+	wrapTimeLimitFlag(c, "")
 	f.IntVar(&s.spec.Retries, "retries", 0, "restart it up to this many times if it fails")
 	f.StringVar(&s.spec.Estimate, "estimate", "", "expected run time, such as 2h; helps it to be backfilled")
 	f.StringVar(&s.spec.Checkpoint, "checkpoint-every", "", "how often it checkpoints, such as 15m; used to choose preemption victims")
@@ -67,14 +67,14 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.BoolVar(&s.spec.Hold, "hold", false, "submit it held, until gpupool task release")
 	f.StringVar(&s.spec.Array, "array", "", "job array: 0-99, 1,3,5, or 0-99%10 for ten at a time; sets $GPUPOOL_ARRAY_INDEX")
 	f.DurationVar(&s.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
-	f.StringVar(&s.key, "idempotency-key", "", "submissions with the same key create only one task")
+	f.StringVar(&s.idempotencyKey, "idempotency-key", "", "submissions with the same key create only one task")
 	s.registerBatch(c)
 	s.registerElastic(c)
 	s.registerEnvironment(c)
 	cmdenv.NormalizeFlags(c)
-	cmdenv.SchedulingChoices(c)
-	cmdenv.Choices(c, "signal", "all", "leader")
-	cmdenv.Choices(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
+	cmdenv.CompleteSchedulingFlags(c)
+	cmdenv.CompleteFlagValues(c, "signal", "all", "leader")
+	cmdenv.CompleteFlagValues(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
 }
 
 // read builds the task's spec from the job file and the flags.
@@ -114,7 +114,7 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 	if slices.ContainsFunc(spec.Env, func(kv string) bool { return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") }) {
 		fmt.Fprintln(c.ErrOrStderr(), "gpupool: warning: CUDA_VISIBLE_DEVICES has no effect, because gpupool chooses the GPUs; --gpus says how many")
 	}
-	if spec.Image == "" { // else it is a path in the container
+	if spec.Image == "" { // with an image, Dir is a path in the container
 		if spec.Dir, err = cmdenv.AbsolutePath(spec.Dir); err != nil {
 			return spec, err
 		}
@@ -134,7 +134,7 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 // check rejects a task before anything is sent.
 func (s *specFlags) check(spec apitype.TaskSpec) error {
 	if _, err := spec.Work(); err != nil {
-		return cmdenv.Usage(s.locate(err))
+		return cmdenv.Usage(s.withFilePosition(err))
 	}
 	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
 		return cmdenv.Usagef("--upload sets the task's working directory: omit --dir and --image")
@@ -255,7 +255,7 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 		return cmdenv.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
 	}
 	streams.terminal = streams.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
-	if err := streams.read(a, &spec, detach, s.file == "-"); err != nil {
+	if err := streams.applyTo(a, &spec, detach, s.file == "-"); err != nil {
 		return err
 	}
 	api, err := a.Connect()
@@ -271,10 +271,10 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 		}
 	}
 	if api.Here() && spec.Image == "" && s.upload == "" {
-		spec.Scripts = scriptsOf(spec.Command, spec.Dir)
+		spec.Scripts = scriptDigests(spec.Command, spec.Dir)
 	}
 	if !api.Here() && spec.Image == "" && spec.Shell == nil {
-		spec.Shell = homeHostShell(c.Context(), api)
+		spec.Shell = sharedHomeShell(c.Context(), api)
 	}
 	if detach {
 		return a.runDetached(c.Context(), api, spec, s)

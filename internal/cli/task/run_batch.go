@@ -45,7 +45,7 @@ func (s *specFlags) readBatch(spec *apitype.TaskSpec) (err error) {
 	}
 	for _, pattern := range []*string{&spec.OutputFile, &spec.ErrorFile} {
 		if _, err := (work.OutputNames{}).Expand(*pattern); err != nil {
-			return cmdenv.Usage(s.locate(err))
+			return cmdenv.Usage(s.withFilePosition(err))
 		}
 		if *pattern, err = cmdenv.ExpandHome(*pattern); err != nil {
 			return err
@@ -73,12 +73,12 @@ func beginTime(text string, now time.Time) (string, error) {
 // maxScriptWords bounds how many words of a command are examined.
 const maxScriptWords = 64
 
-// scriptsOf digests the scripts that a command names, also inside the argument of sh -c, so that
-// the task can be warned if one is edited before it starts. dir is its working directory.
-func scriptsOf(command []string, dir string) (scripts []apitype.Script) {
+// scriptDigests returns the checksums of the scripts that a command names, including those inside the argument of sh
+// -c. They are used to warn if a script is edited before the task starts. dir is the task's working directory.
+func scriptDigests(command []string, dir string) (scripts []apitype.Script) {
 	var words []string
 	for i, arg := range command {
-		if i > 0 || strings.Contains(arg, "/") { // else it is found through PATH
+		if i > 0 || strings.Contains(arg, "/") { // a bare program name is looked up in PATH, so skip it
 			words = append(words, arg)
 		}
 		if i > 0 && strings.HasPrefix(command[i-1], "-") && strings.HasSuffix(command[i-1], "c") {
@@ -120,15 +120,15 @@ func digestScript(path string) (sum string, isScript bool) {
 	return hex.EncodeToString(digest[:]), true
 }
 
-// runTime is the flag value of a time limit. It also accepts Slurm's formats.
-type runTime struct {
+// timeLimitValue is the flag value of a time limit. It also accepts Slurm's formats.
+type timeLimitValue struct {
 	pflag.Value
 	none string // the value that means no limit
 }
 
-func runTimeFlag(c *cobra.Command, none string) {
+func wrapTimeLimitFlag(c *cobra.Command, none string) {
 	f := c.Flags().Lookup("max-runtime")
-	f.Value = runTime{f.Value, none}
+	f.Value = timeLimitValue{f.Value, none}
 }
 
 var (
@@ -137,7 +137,7 @@ var (
 )
 
 // Set implements pflag.Value.
-func (f runTime) Set(text string) error {
+func (f timeLimitValue) Set(text string) error {
 	if text == "" || cmdenv.IsUnlimited(text) {
 		return f.Value.Set(f.none)
 	}

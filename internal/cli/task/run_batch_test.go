@@ -24,7 +24,7 @@ func TestScriptsOf(t *testing.T) {
 		{[]string{"bash", "-lc", "python 'train.py'&&./job; python train.py"}, []string{"train.py", "./job"}},
 	} {
 		var got []string
-		for _, script := range scriptsOf(x.command, dir) {
+		for _, script := range scriptDigests(x.command, dir) {
 			got = append(got, script.Path)
 		}
 		if !slices.Equal(got, x.want) {

@@ -26,7 +26,7 @@ func (s *specFlags) registerEnvironment(c *cobra.Command) {
 	f.StringVar(&s.spec.Network, "network", "", "container network: none, bridge or host (default: set by the server)")
 	f.StringArrayVar(&s.envFiles, "env-file", nil, "read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
 	f.StringArrayVar(&s.secrets, "secret", nil, "set a variable from a secret (see gpupool secrets): VARIABLE=NAME, or NAME")
-	cmdenv.Choices(c, "network", work.Networks()...)
+	cmdenv.CompleteFlagValues(c, "network", work.Networks()...)
 }
 
 // readEnv puts the variables of files before those of --env, which override them.
@@ -88,8 +88,9 @@ func LocalShell(api *client.Client) *apitype.Shell {
 	return currentShell()
 }
 
-// homeHostShell is LocalShell for a host that shares the server's users and home directories.
-func homeHostShell(ctx context.Context, api *client.Client) *apitype.Shell {
+// sharedHomeShell is like LocalShell, for a cluster node that shares the server's users and home directories
+// (kubernetes.shared_home). It returns nil on any other machine.
+func sharedHomeShell(ctx context.Context, api *client.Client) *apitype.Shell {
 	if self, _ := api.Whoami(ctx); !self.SharedHome { // The submission reports an unreachable server.
 		return nil
 	}
@@ -105,9 +106,9 @@ func homeHostShell(ctx context.Context, api *client.Client) *apitype.Shell {
 func currentShell() *apitype.Shell {
 	dir, err := os.Getwd()
 	if err != nil {
-		dir = "" // It was removed, so the task gets a directory of its own.
+		dir = "" // The directory was deleted; the server creates one for the task.
 	}
 	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
-	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(job.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(job.WithoutJobVariables(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
 }

@@ -27,7 +27,7 @@ func (s *specFlags) readFile(c *cobra.Command, stdin io.Reader) error {
 	rest.Entries = nil
 	flags, seen := c.LocalNonPersistentFlags(), map[string]bool{}
 	for _, e := range root.Entries {
-		key := input.NormalKey(e.Key.Text)
+		key := input.NormalizeKey(e.Key.Text)
 		f := flagOfKey(flags, key)
 		if f == nil || e.Value.Kind == input.Mapping && (key == "env" || key == "labels") || e.Value.Kind == input.List && key == "on_end" {
 			rest.Entries = append(rest.Entries, e)
@@ -103,8 +103,8 @@ func (s *specFlags) setScalar(f *pflag.Flag, key string, value *input.Node) erro
 	return nil
 }
 
-// locate adds the position in the job file to an error that quotes one of its values.
-func (s *specFlags) locate(err error) error {
+// withFilePosition adds the position in the job file to an error that quotes one of its values.
+func (s *specFlags) withFilePosition(err error) error {
 	for _, value := range s.fromFile {
 		if value.Text != "" && strings.Contains(err.Error(), strconv.Quote(value.Text)) {
 			return value.Errorf("%s", err)
@@ -119,8 +119,8 @@ func decodeAsText[T any](key string, value *input.Node) (string, error) {
 	return fmt.Sprint(v), err
 }
 
-// setList puts the file's values before those of a repeatable flag. The tasks to wait for are
-// replaced by the command line, not added to.
+// setList applies a job file's values to a list flag. For a repeatable flag they go before the command line's values.
+// For a comma-separated flag, such as --after, the command line's values replace them.
 func (s *specFlags) setList(f *pflag.Flag, list pflag.SliceValue, key string, value *input.Node) error {
 	items := value.Items
 	if value.Kind != input.List {

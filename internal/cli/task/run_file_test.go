@@ -45,7 +45,7 @@ func submissionOf(job string, args ...string) (submission, error) {
 		return submission{}, err
 	}
 	spec, err := s.read(c, strings.NewReader(job), c.Flags().Args())
-	return submission{spec, s.after, s.afterAny, s.upload, s.key}, err
+	return submission{spec, s.after, s.afterAny, s.upload, s.idempotencyKey}, err
 }
 
 func TestJobFileTakesWhatFlagsTake(t *testing.T) {

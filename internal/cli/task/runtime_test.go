@@ -16,7 +16,7 @@ func TestRunTime(t *testing.T) {
 		var got string
 		c := &cobra.Command{}
 		c.Flags().StringVar(&got, "max-runtime", "", "")
-		runTimeFlag(c, "none")
+		wrapTimeLimitFlag(c, "none")
 		if c.Flags().Set("max-runtime", text) != nil {
 			got = "?"
 		}

@@ -40,7 +40,7 @@ func (a *app) showCmd() *cobra.Command {
 					fmt.Fprintf(w, "  %s\n", format.Printable(d))
 				}
 				fmt.Fprintln(w)
-				taskDetail(w, x)
+				writeTaskDetail(w, x)
 			})
 		}),
 	}
@@ -55,8 +55,8 @@ func fieldWriter(w io.Writer) func(name, value string) {
 	}
 }
 
-// taskDetail shows a task's fields, except those that format.Explanation covers.
-func taskDetail(w io.Writer, x apitype.Explanation) {
+// writeTaskDetail shows a task's fields, except those that format.Explanation covers.
+func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 	t := x.Task
 	line := fieldWriter(w)
 	if t.Index != nil {
@@ -73,9 +73,9 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 		line("cpus", format.Count(t.CPUs))
 	}
 	line("command", strings.Join(t.Command, " "))
-	taskContainer(line, t)
-	taskScheduling(line, t)
-	taskElastic(line, t)
+	writeContainerFields(line, t)
+	writeSchedulingFields(line, t)
+	writeElasticFields(line, t)
 	if t.Drained > 0 {
 		line("drained", format.Times(t.Drained))
 	}
@@ -104,8 +104,8 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 	}
 }
 
-// taskScheduling shows a task's dependencies, start time, output files and time limits.
-func taskScheduling(line func(name, value string), t apitype.Task) {
+// writeSchedulingFields shows a task's dependencies, start time, output files and time limits.
+func writeSchedulingFields(line func(name, value string), t apitype.Task) {
 	line("after", format.Numbers(t.After))
 	line("after any", format.Numbers(t.AfterAny))
 	line("after fail", format.Numbers(t.AfterFailure))
@@ -137,8 +137,8 @@ func timestamp(t *time.Time) string {
 	return fmt.Sprintf("%s (%s ago)", t.Local().Format("2006-01-02 15:04:05"), format.Ago(*t))
 }
 
-// taskContainer shows the container of a task.
-func taskContainer(line func(name, value string), t apitype.Task) {
+// writeContainerFields shows the container of a task.
+func writeContainerFields(line func(name, value string), t apitype.Task) {
 	line("image", t.Image)
 	for _, v := range t.Volumes {
 		line("volume", work.Volume(v).String())

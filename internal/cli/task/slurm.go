@@ -33,7 +33,7 @@ func Slurm(ctx context.Context, env *cmdenv.Env, args []string) int {
 }
 
 func hasLogin() bool {
-	saved, _ := login.DefaultFile().Read() // One that cannot be read is of no use to a job either.
+	saved, _ := login.DefaultFile().Read() // An unreadable file counts as no login.
 	return saved.Current != ""
 }
 
@@ -68,8 +68,8 @@ func (a *app) ownsTerminal() bool {
 
 // exitCodeOf separates a program's exit code from an error that has yet to be reported.
 func exitCodeOf(err error) (int, error) {
-	if coded, ok := errors.AsType[*cmdenv.ExitError](err); ok && coded.Err == nil {
-		return coded.Code, nil
+	if exitErr, ok := errors.AsType[*cmdenv.ExitError](err); ok && exitErr.Err == nil {
+		return exitErr.Code, nil
 	}
 	return 0, err
 }
@@ -91,7 +91,7 @@ func (a *app) slurmCmd() *cobra.Command {
 	return c
 }
 
-func (a *app) slurmLinksCmd(name, short, done string, change func(dir string) ([]string, error)) *cobra.Command {
+func (a *app) slurmLinksCmd(name, short, resultVerb string, change func(dir string) ([]string, error)) *cobra.Command {
 	return &cobra.Command{
 		Use: name + " [DIRECTORY]", Short: short, Long: short + ".\nThe directory defaults to /usr/local/bin.", Args: cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -101,7 +101,7 @@ func (a *app) slurmLinksCmd(name, short, done string, change func(dir string) ([
 			}
 			return a.Print(links, func(w io.Writer, _ bool) {
 				for _, link := range links {
-					fmt.Fprintln(w, done, link)
+					fmt.Fprintln(w, resultVerb, link)
 				}
 				if len(links) == 0 {
 					fmt.Fprintln(w, "there are no links to gpupool in that directory")

@@ -16,10 +16,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// Run submits a task that another command has put together, as run does.
+// Run submits a task spec that another command built, and then behaves like gpupool run.
 func Run(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
 	a := &app{env}
-	if err := streams.read(a, &spec, detach, false); err != nil {
+	if err := streams.applyTo(a, &spec, detach, false); err != nil {
 		return err
 	}
 	if detach {
@@ -28,20 +28,20 @@ func Run(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.
 	return a.runAttached(ctx, api, spec, &specFlags{})
 }
 
-// Submit is Run for a task that is neither followed nor printed.
+// Submit submits a task and returns it, without streaming its output or printing its ID.
 func Submit(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
 	return (&app{env}).submit(ctx, ctx, api, spec, &specFlags{})
 }
 
-// submit submits a task, and retries as --retry allows or until waiting ends.
-func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
+// submit submits a task, and retries as --retry allows. ctx bounds the requests, and retryCtx the waits between them.
+func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
 	if spec.Shell == nil {
 		spec.Shell = LocalShell(api)
 	}
-	t, err := cmdenv.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
+	t, err := cmdenv.RetrySubmission(retryCtx, a.Env, s.idempotencyKey, s.retry, func(key string) (apitype.Task, error) {
 		t, err := api.Submit(ctx, spec, key)
 		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
-			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
+			spec.Scripts = nil // an older server rejects this field
 			return api.Submit(ctx, spec, key)
 		}
 		return t, err
@@ -58,7 +58,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !cmdenv.IsTerminal(w) && !s.asSubmit { // a script wants the number alone
+		if !cmdenv.IsTerminal(w) && !s.asSubmit { // for scripts, print only the ID to standard output
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
@@ -97,8 +97,8 @@ func (a *app) warnBorrowed(t apitype.Task) {
 	}
 }
 
-// warnBorrowedAtStart is warnBorrowed for a task that was queued first. It polls the brief list, which costs the server
-// least and holds no connection.
+// warnBorrowedAtStart waits until a queued task leaves the queue, and then calls warnBorrowed. It polls with a Brief
+// query, which is the cheapest for the server and keeps no request open.
 func (a *app) warnBorrowedAtStart(ctx context.Context, api *client.Client, id uint64) {
 	for queued := true; queued; {
 		select {

@@ -40,7 +40,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 	if err != nil {
 		return err
 	}
-	failed, done := 0, []T{}
+	failed, results := 0, []T{}
 	for _, r := range refs {
 		id, err := r.Resolve(c.Context(), api)
 		var t T
@@ -54,13 +54,13 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 			failed++
 			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
 		case a.Structured():
-			done = append(done, t)
+			results = append(results, t)
 		default:
 			fmt.Fprintln(a.Out, describe(t))
 		}
 	}
 	if a.Structured() {
-		if err := a.Print(done, nil); err != nil {
+		if err := a.Print(results, nil); err != nil {
 			return err
 		}
 	}
@@ -116,24 +116,24 @@ func (a *app) taskCmd() *cobra.Command {
 }
 
 func (a *app) setTaskCmd() *cobra.Command {
-	var to apitype.TaskChange
+	var update apitype.TaskChange
 	change := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
-		return api.Change(ctx, id, to)
+		return api.Change(ctx, id, update)
 	}
 	c := &cobra.Command{Use: "set TASK...", Short: "Change a task's time limit, priority, queue TTL or start time", Args: cobra.MinimumNArgs(1)}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
-		if to.Begin, err = beginTime(to.Begin, time.Now()); err != nil {
+		if update.Begin, err = beginTime(update.Begin, time.Now()); err != nil {
 			return err
 		}
 		return forEachTask(a, c, args, change, describeChange)
 	}
 	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. Priority, TTL and start time can be changed while a task is queued."
 	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none"
-	c.Flags().StringVarP(&to.Priority, "priority", "p", "", "high, normal or low")
-	c.Flags().StringVar(&to.MaxRuntime, "max-runtime", "", "total time limit, such as 4h, or none")
-	runTimeFlag(c, "none")
-	c.Flags().StringVar(&to.TTL, "ttl", "", "queue TTL, such as 2h, or none")
-	c.Flags().StringVar(&to.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
+	c.Flags().StringVarP(&update.Priority, "priority", "p", "", "high, normal or low")
+	c.Flags().StringVar(&update.MaxRuntime, "max-runtime", "", "total time limit, such as 4h, or none")
+	wrapTimeLimitFlag(c, "none")
+	c.Flags().StringVar(&update.TTL, "ttl", "", "queue TTL, such as 2h, or none")
+	c.Flags().StringVar(&update.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
 	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin")
 	return c
 }

@@ -63,8 +63,8 @@ func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	return &size, nil
 }
 
-// read sets a task's terminal, input and output. stdinConsumed is true if the job file came from standard input.
-func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, stdinConsumed bool) error {
+// applyTo sets a task's terminal, input and output. stdinConsumed is true if the job file came from standard input.
+func (s *StreamFlags) applyTo(a *app, spec *apitype.TaskSpec, detach, stdinConsumed bool) error {
 	size, err := s.size(a)
 	switch {
 	case detach && s.terminal:
@@ -98,12 +98,12 @@ func terminalEnv() (env []string) {
 	return env
 }
 
-// sameFile reports whether two streams lead to the same file. Keeping the order of their lines then matters more
-// than separating them.
+// sameFile reports whether two streams write to the same file. If standard output and error do, they are sent as one
+// stream, which preserves the order of their lines.
 func sameFile(a, b io.Writer) bool {
-	x, is1 := a.(*os.File)
-	y, is2 := b.(*os.File)
-	if !is1 || !is2 {
+	x, ok1 := a.(*os.File)
+	y, ok2 := b.(*os.File)
+	if !ok1 || !ok2 {
 		return false
 	}
 	i, err1 := x.Stat()
@@ -194,12 +194,12 @@ func (r crlfWriter) Write(b []byte) (int, error) {
 
 // followOptions selects the streams that connect the user to a task.
 type followOptions struct {
-	input    bool
-	terminal bool  // forward the user's terminal
-	ports    bool  // forward the local ports that the task prints
-	last     int64 // replay only this many bytes of earlier output; 0 means all
+	input       bool
+	terminal    bool  // forward the user's terminal
+	ports       bool  // forward the local ports that the task prints
+	replayBytes int64 // replay only this many bytes of earlier output; 0 means all
 
-	foreground bool             // this process submitted the task, which waits for it
+	foreground bool             // this process submitted the task and runs it in the foreground
 	logs       *client.LogQuery // for logs -f, which prints both streams to standard output
 
 	brokenPipe func() // called when the output's reader has gone, as after | head; if nil, SIGPIPE ends this process
@@ -208,13 +208,13 @@ type followOptions struct {
 // watchedWriter reports writes that fail.
 type watchedWriter struct {
 	io.Writer
-	failed func(error)
+	onError func(error)
 }
 
 func (w watchedWriter) Write(b []byte) (int, error) {
 	n, err := w.Writer.Write(b)
 	if err != nil {
-		w.failed(err)
+		w.onError(err)
 	}
 	return n, err
 }
@@ -223,17 +223,17 @@ func (w watchedWriter) Write(b []byte) (int, error) {
 func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (detached bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var lost error
-	x := client.Attachment{Input: f.input, Last: f.last, Foreground: f.foreground}
+	var outputErr error
+	x := client.Attachment{Input: f.input, Last: f.replayBytes, Foreground: f.foreground}
 	x.Lost = func() {
-		lost = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
+		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
 	}
 	x.Out, x.Err = watchedWriter{a.Out, func(err error) {
 		if f.brokenPipe != nil && errors.Is(err, syscall.EPIPE) {
 			f.brokenPipe()
 			return
 		}
-		lost = fmt.Errorf("output of task %d was lost: %w; see gpupool logs %[1]d", id, err)
+		outputErr = fmt.Errorf("output of task %d was lost: %w; see gpupool logs %[1]d", id, err)
 	}}, a.Err
 	if f.logs != nil {
 		x.Member, x.Tail = f.logs.Member, f.logs.Tail
@@ -245,7 +245,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	}
 	var userDetached atomic.Bool
 	if f.terminal {
-		restore, err := a.forwardTerminal(&x.Streams, f.last > 0, func() {
+		restore, err := a.forwardTerminal(&x.Streams, f.replayBytes > 0, func() {
 			userDetached.Store(true)
 			cancel()
 		})
@@ -263,5 +263,5 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		x.Out = &autoForwarder{notices: notices, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
 	}
 	err = api.Attach(ctx, id, x)
-	return userDetached.Load(), cmp.Or(err, lost)
+	return userDetached.Load(), cmp.Or(err, outputErr)
 }

@@ -40,19 +40,19 @@ func listUpload(dir string) (c uploadSet, err error) {
 	if info, err := os.Stat(c.dir); err != nil || !info.IsDir() {
 		return c, cmdenv.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
 	}
-	top := c.dir // The repository's ignore files apply too.
+	repoRoot := c.dir // The repository's ignore files apply too.
 	for d := c.dir; d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Stat(filepath.Join(d, ".git")); err == nil {
-			top = d
+			repoRoot = d
 			break
 		}
 	}
-	start, err := filepath.Rel(top, c.dir)
+	start, err := filepath.Rel(repoRoot, c.dir)
 	if err != nil {
 		return c, err
 	}
 	c.sizeByEntry = map[string]int64{}
-	err = gitignore.WalkFrom(top, start, func(path string, d fs.DirEntry) error {
+	err = gitignore.WalkFrom(repoRoot, start, func(path string, d fs.DirEntry) error {
 		name, err := filepath.Rel(start, path)
 		if err != nil || name == "." {
 			return err
@@ -97,15 +97,15 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 		return err
 	}
 	bar := a.ByteProgress("uploading "+filepath.Base(c.dir), c.size)
-	from, to := io.Pipe()
+	reader, writer := io.Pipe()
 	go func() {
-		z := gzip.NewWriter(to)
+		z := gzip.NewWriter(writer)
 		err := parcel.Pack(io.MultiWriter(z, bar), c.dir, c.names)
-		to.CloseWithError(errors.Join(err, z.Close()))
+		writer.CloseWithError(errors.Join(err, z.Close()))
 	}()
-	name, err := api.Upload(ctx, from, c.size)
-	from.Close() //nolint:errcheck // This stops the writer.
-	bar.Finish() //nolint:errcheck // The bar is only decoration.
+	name, err := api.Upload(ctx, reader, c.size)
+	reader.Close() //nolint:errcheck // This stops the writer.
+	bar.Finish()   //nolint:errcheck // The bar is only decoration.
 	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeLimit {
 		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore", refused.Detail, c.largest())
 	}
@@ -146,7 +146,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 		return err
 	}
 	bar := a.ByteProgress("fetching", -1)
-	n, size, err := parcel.UnpackOptions{Keep: func(name string) bool {
+	n, size, err := parcel.UnpackOptions{KeepNewer: func(name string) bool {
 		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
 		return true
 	}}.Unpack(io.TeeReader(r, bar), dir)
@@ -156,7 +156,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 	}
 	fetched := map[string]any{"task": id, "files": n, "bytes": size, "folder": dir}
 	if n == 0 {
-		return a.Say(fetched, "task %d has written no files yet", id)
+		return a.PrintResult(fetched, "task %d has written no files yet", id)
 	}
-	return a.Say(fetched, "%d file(s), %s, in %s", n, work.FormatMiB(size>>20+1), dir)
+	return a.PrintResult(fetched, "%d file(s), %s, in %s", n, work.FormatMiB(size>>20+1), dir)
 }

@@ -41,7 +41,7 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
 			if timeout < 0 {
 				return cmdenv.Usagef("--timeout %s is negative: expected a duration such as 10m", timeout)
 			}
-			return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			return a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 				tasks, err := a.waitFor(ctx, api, refs, timeout)
 				if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 					fmt.Fprintf(a.Err, "gpupool: still unfinished after %s; the tasks are not affected\n", work.FormatDuration(timeout))
@@ -64,7 +64,7 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
 // waitFor returns the tasks that refs name, in that order, once all have ended.
 func (a *app) waitFor(ctx context.Context, api *client.Client, refs []cmdenv.TaskRef, timeout time.Duration) ([]apitype.Task, error) {
 	named := make([]apitype.Task, len(refs))
-	for i, r := range refs { // all first, so that a mistyped one is reported at once
+	for i, r := range refs { // resolve all references first, so that a typo is reported at once
 		id, err := r.Resolve(ctx, api)
 		if err == nil {
 			named[i], err = api.Task(ctx, id)
@@ -123,7 +123,7 @@ func printOutcomes(w io.Writer, tasks []apitype.Task) {
 	}
 }
 
-// exitStatusOf is the exit status of the first task that did not succeed, as run would have had it.
+// exitStatusOf returns the exit status of the first task that did not succeed, as gpupool run would report it.
 func exitStatusOf(tasks []apitype.Task) error {
 	i := slices.IndexFunc(tasks, func(t apitype.Task) bool { return t.State != "succeeded" })
 	if i < 0 {

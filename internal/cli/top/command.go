@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
-// onceRows are the rows of each table that top --once prints.
+// onceRows is the number of rows of each table that top --once prints.
 const onceRows = 40
 
 // Commands returns gpupool top.
@@ -25,7 +25,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 		Long: `A live view of pools, GPU allocations, tasks, tenants, events and the GPU memory of models. ? lists
 the keys and q quits. Tasks can be cancelled, parked, woken and held from the list. With --once, or
 without a terminal, it prints the first rows of each table and exits (-o json prints all rows).`,
-		RunE: env.Call(func(ctx context.Context, api *client.Client, _ []string) error { return watch(ctx, env, api, once) }),
+		RunE: env.WithClient(func(ctx context.Context, api *client.Client, _ []string) error { return watch(ctx, env, api, once) }),
 	}
 	c.Flags().BoolVar(&once, "once", false, "print one frame and exit")
 	return []*cobra.Command{c}

@@ -135,9 +135,10 @@ func (m *model) refilter() {
 	m.ledger = ledgerRows(m.snap, m.filter.text)
 }
 
-// matching copies the values that pass into an empty buffer.
-func matching[T any](buffer, values []T, passes func(T) bool) []T {
-	return slices.DeleteFunc(append(buffer, values...), func(v T) bool { return !passes(v) })
+// matching appends the values for which keep returns true to buffer, which must be empty and is reused to avoid
+// allocation.
+func matching[T any](buffer, values []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(append(buffer, values...), func(v T) bool { return !keep(v) })
 }
 
 // nextName cycles a filter through the names of a list. The empty name, which means all, follows the last.

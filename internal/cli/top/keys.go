@@ -172,8 +172,8 @@ func (m *model) promptAction(name string) tea.Cmd {
 	if action == Hold && t.Held {
 		action = Release
 	}
-	if why := rejectionReason(action, t); why != "" {
-		m.setNotice(why)
+	if reason := rejectionReason(action, t); reason != "" {
+		m.setNotice(reason)
 		return nil
 	}
 	m.confirm = &confirmation{action, t}

@@ -10,10 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// ledgerRow is a line of the Models view: a worker's totals, or one of its engines.
+// ledgerRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It holds
+// either the totals of a worker, the task that runs inference engines on a GPU, or one of its engines.
 type ledgerRow struct {
 	worker apitype.ModelGPU
-	label  string               // of the worker's GPUs
+	label  string               // names the worker's GPUs and host
 	engine *apitype.ModelEngine // nil for the totals
 }
 
@@ -77,13 +78,13 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 		row: func(i int) []string {
 			w, e := rows[i].worker, rows[i].engine
 			if e == nil {
-				return []string{rows[i].label, memoryBar(w), bookedGiB(w.BookedMiB, w.CapacityMiB), bookedGiB(w.HostBookedMiB, w.HostCapacityMiB), ""}
+				return []string{rows[i].label, memoryBar(w), formatReservedGiB(w.BookedMiB, w.CapacityMiB), formatReservedGiB(w.HostBookedMiB, w.HostCapacityMiB), ""}
 			}
 			state := e.State
 			if e.Changes != "" {
 				state += " → " + e.Changes
 			}
-			return []string{"  " + modelLabel(e.Model), state, bookedGiB(e.GPUMiB, 0), bookedGiB(e.HostMiB, 0), switchCost(*e)}
+			return []string{"  " + modelLabel(e.Model), state, formatReservedGiB(e.GPUMiB, 0), formatReservedGiB(e.HostMiB, 0), switchCost(*e)}
 		},
 	}
 }
@@ -107,7 +108,8 @@ func (m *model) ledgerHint() string {
 	return ""
 }
 
-// modelLabel stands in for the name that the server withholds from a caller who may not use the model.
+// modelLabel returns a model's name, or a placeholder if the server withheld it because the caller may not use the
+// model.
 func modelLabel(name string) string { return cmp.Or(name, "(another tenant's)") }
 
 func switchCost(e apitype.ModelEngine) string {
@@ -124,15 +126,15 @@ func switchCost(e apitype.ModelEngine) string {
 	return text
 }
 
-// bookedGiB leaves out a capacity of 0, which is unknown.
-func bookedGiB(bookedMiB, capacityMiB int64) string {
+// formatReservedGiB formats reserved memory and its capacity in GiB. A capacity of 0 is unknown and is omitted.
+func formatReservedGiB(reservedMiB, capacityMiB int64) string {
 	if capacityMiB <= 0 {
-		return fmt.Sprintf("%.1f", float64(bookedMiB)/1024)
+		return fmt.Sprintf("%.1f", float64(reservedMiB)/1024)
 	}
-	return fmt.Sprintf("%.1f of %.0f", float64(bookedMiB)/1024, float64(capacityMiB)/1024)
+	return fmt.Sprintf("%.1f of %.0f", float64(reservedMiB)/1024, float64(capacityMiB)/1024)
 }
 
-// memoryBar draws the GPU memory of awake engines, the residue of sleeping ones, and free memory.
+// memoryBar draws a GPU's memory in three parts: used by awake engines, still held by sleeping engines, and free.
 func memoryBar(w apitype.ModelGPU) string {
 	const width = 12
 	var asleepMiB int64

@@ -100,7 +100,7 @@ func (t table) widths(cells [][]string, width int) []int {
 	return out
 }
 
-// unpainted stands for the index of a line that has a style of its own.
+// unpainted is passed as the row index to skip cell colouring, for the heading and the cursor's row.
 const unpainted = -1
 
 // line renders one row within width. It starts with two spaces, which the cursor replaces.

@@ -20,7 +20,7 @@ import (
 // Query selects the expensive lists to include in a Snapshot.
 type Query struct {
 	GPUs   bool
-	Models bool // the memory ledgers of the model endpoint
+	Models bool // GPU memory by model
 	Ended  bool // the most recently ended tasks
 }
 

@@ -12,12 +12,11 @@ type Kind string
 
 // The classes of utilisation.
 const (
-	Unknown Kind = ""      // not measured, or not for long enough
-	Idle    Kind = "idle"  // no compute
-	Light   Kind = "light" // persistently below Marks.Low
-	// in between
-	Steady Kind = "steady" //
-	Hot    Kind = "hot"    // persistently above Marks.High
+	Unknown Kind = ""       // not measured, or not for long enough
+	Idle    Kind = "idle"   // no compute
+	Light   Kind = "light"  // persistently below Thresholds.Low
+	Steady  Kind = "steady" // between Light and Hot
+	Hot     Kind = "hot"    // persistently above Thresholds.High
 )
 
 // Use is a task's classified GPU utilisation.
@@ -28,17 +27,19 @@ type Use struct {
 	MemMiB  int64     `json:"memory_mib,omitempty"` // GPU memory in use; 0 if none or unknown
 }
 
-// Loaded reports whether an idle task still has GPU memory allocated.
-func (u Use) Loaded() bool { return u.Kind == Idle && u.MemMiB > 0 }
+// IdleWithMemory reports whether an idle task still has GPU memory allocated.
+func (u Use) IdleWithMemory() bool { return u.Kind == Idle && u.MemMiB > 0 }
 
-// Thresholds are the utilisation thresholds between the classes; see work.PoolElastic.
+// Thresholds are the utilisation thresholds between the classes, as fractions from 0 to 1. A task is idle below Idle,
+// light up to Low, and hot from High. Spare lies between Low and High, and is where a light or hot task becomes steady
+// again. See work.PoolElastic.
 type Thresholds struct {
 	Low, High, Spare, Idle float64
 }
 
 // ThresholdsOf returns a pool's thresholds, with defaults for the unset ones.
 func ThresholdsOf(p work.PoolElastic) Thresholds {
-	return Thresholds{Low: cmp.Or(p.Low, 0.6), High: cmp.Or(p.High, 0.9), Spare: cmp.Or(p.Spare, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
+	return Thresholds{Low: cmp.Or(p.LowUtilisation, 0.6), High: cmp.Or(p.HighUtilisation, 0.9), Spare: cmp.Or(p.ShareBelow, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
 }
 
 // These minimum durations keep a single sample from changing a task's class.
@@ -50,7 +51,7 @@ const (
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses the Spare threshold.
 func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
-	if w.At() == 0 || w.unknown || w.At() < now-work.Time(time.Minute) {
+	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) {
 		return Use{Kind: Unknown, Since: now}
 	}
 	if since := w.IdleSince(); since != 0 {
@@ -81,8 +82,9 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
 	return u
 }
 
-// Changed reports whether a classification differs enough from the previous one to affect a decision, and so must
-// be journaled. Memory counts once it outgrows the 25 % headroom of a shrunk share.
+// Changed reports whether a classification differs enough from the previous one to affect a decision, and so must be
+// journaled. Memory use counts as changed once it has grown by more than 25 %, the headroom that the scheduler leaves
+// when it shrinks a task's GPU share.
 func (u Use) Changed(previous Use) bool {
 	const step = 0.1
 	return u.Kind != previous.Kind || u.Kind == Idle && u.Since != previous.Since || u.MemMiB > previous.MemMiB*5/4 ||

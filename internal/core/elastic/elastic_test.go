@@ -90,14 +90,14 @@ func TestClassify(t *testing.T) {
 	}
 	var w Window
 	now := feed(&w, start, 0.5, 0, 0)
-	if got := m.Classify(&w, now, Use{}); got.Since != start.Add(5*time.Second) || !got.Loaded() {
-		t.Errorf("idle since %d and loaded: %v, want since the end of the busy sample, and loaded", got.Since, got.Loaded())
+	if got := m.Classify(&w, now, Use{}); got.Since != start.Add(5*time.Second) || !got.IdleWithMemory() {
+		t.Errorf("idle since %d and loaded: %v, want since the end of the busy sample, and loaded", got.Since, got.IdleWithMemory())
 	}
 }
 
 // TestSkiRental checks that WorthParking costs at most twice as much as the clairvoyant policy.
 func TestSkiRental(t *testing.T) {
-	p := ParkPrice(20_000)
+	p := ParkCost(20_000)
 	for idle := time.Duration(0); idle < 10*time.Minute; idle += 500 * time.Millisecond {
 		knew := min(idle, p.Total()) // leave it idle, or park it at once
 		waited := idle

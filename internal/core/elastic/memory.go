@@ -15,8 +15,8 @@ type MemoryShare struct {
 	UsedMiB      int64 // the latest measurement; 0 or less if there is none
 }
 
-// excessMiB is how far the task is above everything it is entitled to. A task that the scheduler
-// shrank is not at fault for growing back to what it requested.
+// excessMiB returns how far the task's memory use exceeds its entitlement. If the scheduler shrank its share, it is
+// still entitled to what it requested.
 func (s MemoryShare) excessMiB() int64 { return s.UsedMiB - max(s.PromisedMiB, s.RequestedMiB) }
 
 // Overrun is a task to preempt for exceeding its memory share.
@@ -36,12 +36,12 @@ func Overruns(capacityMiB int64, shares []MemoryShare) (victims []Overrun) {
 	if neededMiB <= capacityMiB {
 		return nil
 	}
-	left := slices.SortedFunc(slices.Values(shares), func(a, b MemoryShare) int {
+	remaining := slices.SortedFunc(slices.Values(shares), func(a, b MemoryShare) int {
 		return cmp.Or(cmp.Compare(b.excessMiB(), a.excessMiB()), cmp.Compare(b.Task, a.Task))
 	})
-	for len(left) > 1 && neededMiB > capacityMiB && left[0].excessMiB() > 0 {
-		s := left[0]
-		left = left[1:]
+	for len(remaining) > 1 && neededMiB > capacityMiB && remaining[0].excessMiB() > 0 {
+		s := remaining[0]
+		remaining = remaining[1:]
 		victims = append(victims, Overrun{s.Task, work.Reasonf(work.Preempted,
 			"it used %s of GPU memory with a share of %s, which left the other tasks on its GPU %s short of their shares; request more with --gpu-memory",
 			work.FormatMiB(s.UsedMiB), work.FormatMiB(s.PromisedMiB), work.FormatMiB(neededMiB-capacityMiB))})

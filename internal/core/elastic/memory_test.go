@@ -48,11 +48,11 @@ func TestCopyRate(t *testing.T) {
 		"nothing was copied":     {0, 40_000, 20 * time.Millisecond, 0},
 		"the server was stopped": {4000, 40_000, time.Hour, 4000},
 	} {
-		if got := c.was.Measured(c.memMiB, c.took); got != c.want {
+		if got := c.was.WithSample(c.memMiB, c.took); got != c.want {
 			t.Errorf("%s: got %d MiB/s, want %d", name, got, c.want)
 		}
 	}
-	if got := CopyRate(4000).ParkPrice(40_000).Resume; got != 11*time.Second {
+	if got := CopyRate(4000).ParkCost(40_000).Resume; got != 11*time.Second {
 		t.Errorf("waking at the measured rate takes %s, want 11s", got)
 	}
 }

@@ -28,15 +28,15 @@ type span struct {
 
 // Window holds a task's recent utilisation samples. The zero value is empty.
 type Window struct {
-	ring         [maxSpans]span
-	n            int       // the number of spans ever added
-	at           work.Time // the time of the last sample
-	memMiB       int64     // from the last sample; negative if unknown
-	idleSince    work.Time // 0 unless the GPUs are idle
-	unknown      bool      // the last sample had no utilisation
-	reportedLoad float64
-	reportedAt   work.Time
-	active       work.Time // when the task was last in use other than on its GPUs
+	ring           [maxSpans]span
+	n              int       // the number of spans ever added
+	lastSampleAt   work.Time // the time of the last sample
+	memMiB         int64     // from the last sample; negative if unknown
+	idleSince      work.Time // 0 unless the GPUs are idle
+	unknown        bool      // the last sample had no utilisation
+	reportedLoad   float64
+	reportedAt     work.Time
+	lastActivityAt work.Time // time of the last non-GPU activity; see Touch
 }
 
 // mergeTolerance is the difference in utilisation below which consecutive samples are merged.
@@ -51,8 +51,8 @@ func (w *Window) ReportLoad(now work.Time, load, idleBelow float64) {
 	w.reportedLoad = load
 	w.reportedAt = now
 	period := time.Duration(0)
-	if w.at != 0 {
-		period = min(now.Sub(w.at), reportedLoadTTL)
+	if w.lastSampleAt != 0 {
+		period = min(now.Sub(w.lastSampleAt), reportedLoadTTL)
 	}
 	w.Add(now, period, load, w.memMiB, idleBelow)
 }
@@ -63,8 +63,8 @@ func (w *Window) Add(now work.Time, period time.Duration, compute float64, memMi
 	if w.reportedAt != 0 && now < w.reportedAt.Add(reportedLoadTTL) {
 		compute = w.reportedLoad
 	}
-	period = min(max(period, 0), now.Sub(w.at))
-	w.at = now
+	period = min(max(period, 0), now.Sub(w.lastSampleAt))
+	w.lastSampleAt = now
 	w.memMiB = memMiB
 	w.unknown = compute < 0
 	switch {
@@ -85,21 +85,21 @@ func (w *Window) Add(now work.Time, period time.Duration, compute float64, memMi
 	w.n++
 }
 
-// At returns the time of the last sample, or 0.
-func (w *Window) At() work.Time { return w.at }
+// LastSampleAt returns the time of the last sample, or 0.
+func (w *Window) LastSampleAt() work.Time { return w.lastSampleAt }
 
-// Touch notes that the task is in use, whatever its GPUs do. Its idle time starts again.
-func (w *Window) Touch(now work.Time) { w.active = now }
+// Touch records non-GPU activity, such as CPU use or terminal input, which restarts the task's idle time.
+func (w *Window) Touch(now work.Time) { w.lastActivityAt = now }
 
 // IdleSince returns when the task and its GPUs both became idle, or 0 if the GPUs are busy or unmeasured.
 func (w *Window) IdleSince() work.Time {
 	if w.idleSince == 0 {
 		return 0
 	}
-	return max(w.idleSince, w.active)
+	return max(w.idleSince, w.lastActivityAt)
 }
 
-// GPUsIdleSince is IdleSince for the GPUs alone.
+// GPUsIdleSince is like IdleSince, but ignores non-GPU activity.
 func (w *Window) GPUsIdleSince() work.Time { return w.idleSince }
 
 // MemMiB is the GPU memory in use; negative = not known.
@@ -107,13 +107,13 @@ func (w *Window) MemMiB() int64 { return w.memMiB }
 
 // Quantile returns the time-weighted q-quantile of utilisation over a recent period, and how much of that period
 // has samples.
-func (w *Window) Quantile(q float64, over time.Duration) (float64, time.Duration) {
+func (w *Window) Quantile(q float64, period time.Duration) (float64, time.Duration) {
 	var buf [maxSpans]span
 	seen := buf[:0]
 	var sum time.Duration
-	for i := w.n - 1; i >= 0 && i > w.n-1-maxSpans && sum < over; i-- {
+	for i := w.n - 1; i >= 0 && i > w.n-1-maxSpans && sum < period; i-- {
 		s := w.ring[i%maxSpans]
-		s.duration = min(s.duration, over-sum)
+		s.duration = min(s.duration, period-sum)
 		sum += s.duration
 		seen = append(seen, s)
 	}

@@ -19,7 +19,7 @@ type notebookScenario struct {
 func newNotebookStory(t *testing.T, onIdle work.IdleAction, maxIdle time.Duration) notebookScenario {
 	s := notebookScenario{newStory(Config{Models: testModels}), t}
 	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, TimeLimits: []work.TimeLimit{{MaxIdle: maxIdle}}, Elastic: work.PoolElastic{
-		OnIdle: map[work.Class]work.IdleAction{work.Interactive: onIdle}, After: map[work.Class]time.Duration{work.Interactive: time.Minute}}}}})
+		OnIdle: map[work.Class]work.IdleAction{work.Interactive: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Interactive: time.Minute}}}}})
 	s.play("tenant a", "hosts\nh0 gpus=1xH100-80GB mem=512GiB", "submit a gpus=1 class=interactive", "obey")
 	return s
 }

@@ -48,47 +48,49 @@ func validatePools(pools []work.Pool) error {
 	return nil
 }
 
+// setPools applies the configured list of pools. A pool that is no longer listed is marked as removed, and its hosts,
+// running tasks and bookings move to the pools that now match those hosts.
 func (am *admin) setPools(pools []work.Pool) error {
 	if err := validatePools(pools); err != nil {
 		return err
 	}
-	all, seen := slices.Clone(pools), map[string]bool{}
-	for i := range all {
-		all[i].Place = i + 1
-		seen[all[i].Name] = true
+	updated, configured := slices.Clone(pools), map[string]bool{}
+	for i := range updated {
+		updated[i].Position = i + 1
+		configured[updated[i].Name] = true
 	}
 	for _, p := range am.pools.all {
-		if len(pools) > 0 && !seen[p.Name] {
-			gone := p.Pool
-			gone.Place = work.PoolGone
+		if len(pools) > 0 && !configured[p.Name] {
+			removed := p.Pool
+			removed.Position = work.PoolRemoved
 			for _, h := range am.cluster.Hosts {
-				if name := poolFor(pools, h.Info.Name); !h.Gone() && h.Pool == p.Name && name != "" && !slices.Contains(gone.Successors, name) {
-					gone.Successors = append(slices.Clone(gone.Successors), name)
+				if name := poolFor(pools, h.Info.Name); !h.Removed() && h.Pool == p.Name && name != "" && !slices.Contains(removed.Successors, name) {
+					removed.Successors = append(slices.Clone(removed.Successors), name)
 				}
 			}
-			all = append(all, gone)
+			updated = append(updated, removed)
 		}
 	}
-	for _, p := range all {
+	for _, p := range updated {
 		if old := am.pools.byName[p.Name]; old == nil || !reflect.DeepEqual(old.Pool, p) {
 			am.emit(PoolSet{p})
 		}
 	}
 	for _, h := range am.cluster.Hosts { // a host that no pool matches stays where it is
-		if h.Gone() {
+		if h.Removed() {
 			continue
 		}
-		if was, name := h.Pool, poolFor(pools, h.Info.Name); name != was && name != "" {
-			am.emit(HostMoved{Host: h.Number, Pool: name})
+		if oldPool, newPool := h.Pool, poolFor(pools, h.Info.Name); newPool != oldPool && newPool != "" {
+			am.emit(HostMoved{Host: h.Number, Pool: newPool})
 			for _, l := range am.leases.leasesOnHost(h.Number) {
-				if l.task.lease == l && l.task.pool.Name == was && !seen[was] { // tasks of a pool that remains become borrowers
-					am.emit(unchanged(l.task, name))
+				if l.task.lease == l && l.task.pool.Name == oldPool && !configured[oldPool] { // If the old pool still exists, its tasks stay in it and borrow this host.
+					am.emit(baseChange(l.task, newPool))
 				}
 			}
 		}
 	}
 	for _, b := range am.bookings.All() {
-		if g := b.GPUs[0]; am.pools.byName[b.Pool].Place == work.PoolGone && g < len(am.cluster.GPUs) {
+		if g := b.GPUs[0]; am.pools.byName[b.Pool].Position == work.PoolRemoved && g < len(am.cluster.GPUs) {
 			moved := b.Booking
 			moved.Pool = am.cluster.Hosts[am.cluster.GPUs[g].Host].Pool
 			if moved.Pool != b.Pool {
@@ -101,10 +103,10 @@ func (am *admin) setPools(pools []work.Pool) error {
 
 // poolFor is the first pool with a pattern that matches the host, or else the first without patterns.
 func poolFor(pools []work.Pool, host string) string {
-	rest := ""
+	catchAll := ""
 	for _, p := range pools {
-		if len(p.Hosts) == 0 && rest == "" {
-			rest = p.Name
+		if len(p.Hosts) == 0 && catchAll == "" {
+			catchAll = p.Name
 		}
 		for _, pattern := range p.Hosts {
 			if ok, err := path.Match(pattern, host); ok && err == nil {
@@ -112,7 +114,7 @@ func poolFor(pools []work.Pool, host string) string {
 			}
 		}
 	}
-	return rest
+	return catchAll
 }
 
 func (am *admin) setMode(ev SetMode) error {
@@ -133,7 +135,7 @@ func (am *admin) setMode(ev SetMode) error {
 // mode removes the override.
 type OverrideMode ModeSet
 
-func (ev OverrideMode) happen(e *Engine) { e.out.Err = e.admin.overrideMode(ev) }
+func (ev OverrideMode) apply(e *Engine) { e.out.Err = e.admin.overrideMode(ev) }
 
 func (am *admin) overrideMode(ev OverrideMode) error {
 	if am.pools.byName[ev.Pool] == nil {
@@ -160,7 +162,8 @@ func (am *admin) removeToken(id string) error {
 	return nil
 }
 
-func (am *admin) setServed(f ServedSet) error {
+// setServedModel creates, replaces or removes the definition of a model that the gateway serves.
+func (am *admin) setServedModel(f ServedSet) error {
 	changes, err := am.registry.ValidateServed(f)
 	if changes {
 		am.emit(f)

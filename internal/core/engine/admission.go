@@ -25,15 +25,15 @@ type admission struct {
 // maxArrayBytes bounds what one submission writes to the journal: each task in full.
 const maxArrayBytes = 64 << 20
 
-// submit takes a copy of the spec if it accepts the task. rerunOf is empty, or names the ended task
-// that each new one replaces.
+// submit validates a submission and creates its tasks from a copy of s. For a rerun, rerunOf lists the ended task that
+// each new task replaces; otherwise it is empty.
 func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if p := ad.pools.byName[s.Pool]; s.Adopted != "" && p != nil && p.checkPriority(s) != nil {
 		s.Priority = work.Normal // its pods exist already, and a rejection would leave them pending
 	}
 	if s.Key != "" {
 		if id, ok := ad.taskStore.keys[idempotencyKey(s)]; ok {
-			return ad.repeated(ad.tasks[id], s)
+			return ad.handleDuplicate(ad.tasks[id], s)
 		}
 	}
 	if err := s.Validate(); err != nil {
@@ -53,7 +53,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return work.Errorf(work.CodeLimit, "a grace period of %s would delay preemption for too long: request at most %s, or ask an admin to raise allocation.max_grace",
 			work.FormatDuration(s.Grace), work.FormatDuration(ad.cfg.MaxGrace))
 	}
-	if s.GivesBack && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
+	if s.Revocable && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
 		return work.Errorf(work.CodeLimit, "a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, which is too long: set a grace period of at most %s",
 			work.FormatDuration(s.LeaseTTL), work.FormatDuration(ad.cfg.MaxGrace))
 	}
@@ -66,12 +66,12 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	n := 1
 	if s.Array != nil {
 		n = s.Array.Size()
-		if one, err := json.Marshal(s); err == nil && n*len(one) > maxArrayBytes {
+		if encoded, err := json.Marshal(s); err == nil && n*len(encoded) > maxArrayBytes {
 			return work.Errorf(work.CodeInvalid, "an array of %d tasks with %d KiB of command and environment each is too large: move long values into a file, or submit fewer tasks",
-				n, len(one)>>10)
+				n, len(encoded)>>10)
 		}
 	}
-	if err := ad.admit(p, s, n); err != nil {
+	if err := ad.checkQueueCapacity(p, s, n); err != nil {
 		return err
 	}
 	ad.accept(p, s, n, rerunOf)
@@ -80,19 +80,19 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 
 // checkQuota rejects a task that its tenant's limits would never allow.
 func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
-	if !ad.quota.Limited(s.Tenant) {
+	if !ad.quota.HasLimits(s.Tenant) {
 		return nil
 	}
-	r := p.grants(s, s.Request)
+	r := p.effectiveRequest(s, s.Request)
 	var models []string
 	for _, m := range ad.cluster.Candidates(p.Name, r) {
-		only := r
-		only.Models = []string{ad.cluster.ModelAt(m).Key}
-		if r.IsFractional() || ad.cluster.Possible(p.Name, only, false) { // The slices of a gang can be on several models.
-			models = append(models, only.Models[0])
+		singleModel := r
+		singleModel.Models = []string{ad.cluster.ModelAt(m).Key}
+		if r.IsFractional() || ad.cluster.Feasible(p.Name, singleModel, false) { // The slices of a gang can be on several models.
+			models = append(models, singleModel.Models[0])
 		}
 	}
-	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(leastMilli(r), ad.cluster.MinMilli(p.Name, r))), ad.cluster.MinClosed(p.Name, r), models)
+	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(nominalMilli(r), ad.cluster.MinMilli(p.Name, r))), ad.cluster.MinSharedGPUs(p.Name, r), models)
 }
 
 // checkPriority rejects high priority where the pool restricts it. Callers exempt operators.
@@ -113,29 +113,30 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 		}
 		return work.Errorf(work.CodeNotFound, "pool %q not found; available pools: %s", s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
 	}
-	if r := p.grants(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Possible(p.Name, r, false) {
-		return ad.cluster.Impossible(p.Name, r)
+	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false) {
+		return ad.cluster.InfeasibleError(p.Name, r)
 	}
 	return cmp.Or(ad.checkHostShare(p, s), ad.checkLatencyReserve(p, s))
 }
 
-// repeated answers a submission whose idempotency key is known with the original task, if the specs match.
-func (ad *admission) repeated(t *Task, s *work.Spec) error {
-	was := *t.Spec
-	was.TTL, was.PoolTTL = s.TTL, s.PoolTTL // the pool's default is filled in
-	was.Trace = s.Trace                     // a retry may belong to another trace
-	was.Scripts = s.Scripts                 // they may have been edited since
-	if was.Begin != 0 && s.Begin != 0 {     // a client may compute it from the time of each try
-		was.Begin = s.Begin
+// handleDuplicate handles a submission whose idempotency key already belongs to t. It replies with t's ID if the specs
+// match, and returns a conflict otherwise.
+func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
+	original := *t.Spec
+	original.TTL, original.PoolTTL = s.TTL, s.PoolTTL // the pool's default is filled in
+	original.Trace = s.Trace                          // a retry may belong to another trace
+	original.Scripts = s.Scripts                      // they may have been edited since
+	if original.Begin != 0 && s.Begin != 0 {          // a client may compute it from the time of each try
+		original.Begin = s.Begin
 	}
 	if t.Amended { // these may differ from the submission
-		was.Priority = s.Priority
-		was.MaxRuntime = s.MaxRuntime
-		was.Granted = s.Granted
-		was.Pool = s.Pool
-		was.Begin = s.Begin
+		original.Priority = s.Priority
+		original.MaxRuntime = s.MaxRuntime
+		original.RuntimeLimitExempt = s.RuntimeLimitExempt
+		original.Pool = s.Pool
+		original.Begin = s.Begin
 	}
-	a, errA := json.Marshal(was) // as the journal keeps it: an empty list is no list
+	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
 	b, errB := json.Marshal(*s)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
 		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key", s.Key, t.ID)
@@ -146,23 +147,23 @@ func (ad *admission) repeated(t *Task, s *work.Spec) error {
 
 // accept creates the n tasks of a submission.
 func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
-	kept := new(*s)
-	kept.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
-	kept.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
+	stored := new(*s)
+	stored.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
+	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	f := Submitted{Task: first, Spec: kept, Prediction: ad.predictor.forecast.Predict(forecastJob(kept, forecast.HashCommand(kept.Command)))}
+	f := Submitted{Task: first, Spec: stored, Prediction: ad.predictor.forecast.Predict(forecastJob(stored, forecast.HashCommand(stored.Command)))}
 	for i := range n {
 		if s.Array != nil {
 			f.Task = first + work.TaskID(i)
 			f.Array = first
 			f.Index = s.Array.Index(i)
 		}
-		if i == 1 && s.External() { // the first lease is the minimum; each further one adds a member
-			more := *kept
-			more.Request.Members = 0
-			more.TTL = max(s.TTL, 0)
-			f.Spec = &more
+		if i == 1 && s.External() { // elastic client: the first lease is its minimum size, and later leases add one member each
+			singleMember := *stored
+			singleMember.Request.Members = 0
+			singleMember.TTL = max(s.TTL, 0)
+			f.Spec = &singleMember
 		}
 		if len(rerunOf) > 0 {
 			f.RerunOf = rerunOf[i]
@@ -178,10 +179,10 @@ const (
 	defaultRetry = 30 * time.Second // used until tasks have left the queue
 )
 
-// admit rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array takes
+// checkQueueCapacity rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array takes
 // queue capacity only for the tasks that it may start. A tenant below its equal share of the queue is admitted even
 // if the queue is full, so k tenants can grow it to 1 + 1/2 + … + 1/k of its capacity.
-func (ad *admission) admit(p *pool, s *work.Spec, n int) error {
+func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if retry, err := ad.quota.CheckQueued(s.Tenant, n); err != nil {
 		if retry {
 			err.Retry = defaultRetry
@@ -192,40 +193,40 @@ func (ad *admission) admit(p *pool, s *work.Spec, n int) error {
 		n = min(n, s.Array.Limit)
 	}
 	others, _ := p.shares.Others(s.Tenant)
-	mine, tenants := p.shares.Waiting(s.Tenant), others+1
-	myThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
-	mine, waiting := mine-myThrottled, p.waiting-allThrottled
-	if s.Priority == work.Low && s.TTL >= 0 && p.BacklogThreshold > 0 && mine >= p.BacklogThreshold { // A task without a TTL is meant to wait.
-		return ad.busy(p, mine-p.BacklogThreshold+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.BacklogThreshold, s.Tenant, mine)
+	tenantQueued, tenants := p.shares.Waiting(s.Tenant), others+1
+	tenantThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
+	tenantQueued, waiting := tenantQueued-tenantThrottled, p.waiting-allThrottled
+	if s.Priority == work.Low && s.TTL >= 0 && p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold { // A task without a TTL is meant to wait.
+		return ad.busyError(p, tenantQueued-p.BacklogThreshold+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
 	}
 	capacity := p.Capacity
 	if p.BackPressure > 0 && s.Priority != work.High {
 		capacity = int(float64(p.Capacity) * p.BackPressure)
 	}
-	free := max(capacity-waiting, capacity/tenants-mine)
+	free := max(capacity-waiting, capacity/tenants-tenantQueued)
 	if p.Capacity == 0 || n <= free {
 		return nil
 	}
-	full := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.Capacity)
+	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.Capacity)
 	if capacity < p.Capacity {
-		full = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",
+		message = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",
 			p.Name, capacity, p.BackPressure*100, p.Capacity, waiting)
 	}
 	if tenants > 1 {
-		full += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d", tenants, capacity/tenants, s.Tenant, mine)
+		message += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d", tenants, capacity/tenants, s.Tenant, tenantQueued)
 	}
 	if n > capacity {
-		return work.Errorf(work.CodeBusy, "%s; %d tasks can never be queued at once: submit fewer, or limit how many of the array run at once, as in 0-999%%10", full, n)
+		return work.Errorf(work.CodeQueueFull, "%s; %d tasks can never be queued at once: submit fewer, or limit how many of the array run at once, as in 0-999%%10", message, n)
 	}
-	return ad.busy(p, n-free, "%s", full)
+	return ad.busyError(p, n-free, "%s", message)
 }
 
-// busy is a rejection with a Retry-After: the time that the queue takes to drain by leave tasks.
-func (ad *admission) busy(p *pool, leave int, format string, args ...any) error {
-	err := work.Errorf(work.CodeBusy, format, args...)
+// busyError returns a rejection whose Retry-After is the estimated time until excess tasks have left the queue.
+func (ad *admission) busyError(p *pool, excess int, format string, args ...any) error {
+	err := work.Errorf(work.CodeQueueFull, format, args...)
 	err.Retry = defaultRetry
-	if each := p.departures.interval(ad.now); each > 0 {
-		err.Retry = time.Duration(leave) * each
+	if interval := p.departures.interval(ad.now); interval > 0 {
+		err.Retry = time.Duration(excess) * interval
 	}
 	err.Retry = min(max(err.Retry, minRetry), maxRetry).Round(time.Second)
 	err.Msg += "; try again in " + err.Retry.String()

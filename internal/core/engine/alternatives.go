@@ -22,16 +22,16 @@ func (es *estimator) alternatives(t *Task) []string {
 		return es.cluster.Find(q) != nil
 	}
 	var out []string
-	for _, less := range es.smallerRequests(p, t.Spec.Tenant, r) {
-		if fits(p.Name, less) {
-			out = append(out, less.String()+" would fit now")
+	for _, smaller := range es.smallerRequests(p, t.Spec.Tenant, r) {
+		if fits(p.Name, smaller) {
+			out = append(out, smaller.String()+" would fit now")
 			break
 		}
 	}
 	if len(r.Models) > 0 {
-		all := r
-		all.Models = nil
-		if fits(p.Name, all) {
+		anyModel := r
+		anyModel.Models = nil
+		if fits(p.Name, anyModel) {
 			out = append(out, "it would fit now without the GPU model constraint")
 		}
 	}
@@ -45,27 +45,27 @@ func (es *estimator) alternatives(t *Task) []string {
 
 // smallerRequests lists smaller requests of the same kind, largest first.
 func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (out []work.Request) {
-	several := r.Count() > 1 || r.GPUs > 1 // no slice can replace several GPUs
+	multiGPU := r.Count() > 1 || r.GPUs > 1 // no slice can replace several GPUs
 	for n := r.Count() / 2; n >= 1; n /= 2 {
-		less := r
-		less.Members = n
-		out = append(out, less)
+		reduced := r
+		reduced.Members = n
+		out = append(out, reduced)
 	}
 	r.Members = 0
 	for n := r.GPUs / 2; n >= 1; n /= 2 {
-		less := r
-		less.GPUs = n
-		out = append(out, less)
+		reduced := r
+		reduced.GPUs = n
+		out = append(out, reduced)
 	}
-	least := es.cluster.MinMilli(p.Name, r)
-	if several || !p.partitions(tenant) || r.HostOnly() {
+	requestedMilli := es.cluster.MinMilli(p.Name, r)
+	if multiGPU || !p.partitions(tenant) || r.HostOnly() {
 		return out
 	}
 	for _, m := range es.cluster.Candidates(p.Name, r) {
 		model := es.cluster.ModelAt(m)
 		var smaller []work.Request
 		for _, profile := range model.Profiles {
-			if model.Milli(profile) < min(least, 1000) && profile.Attr == "" {
+			if model.Milli(profile) < min(requestedMilli, 1000) && profile.Attr == "" {
 				smaller = append(smaller, work.Request{Profile: profile.Name, Models: r.Models, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
 			}
 		}

@@ -14,19 +14,20 @@ import (
 // reservation on the GPUs that will be free soonest. A pool has one such reservation: more leave
 // too many GPUs idle.
 //
-// A reservation is a promise. Only a stronger right takes it away (poolStore.overrides). Other tasks
-// may use its GPUs until it starts (predictor.lastBackfillStart), and are preempted if they overstay.
+// A reservation is not lost to tasks that merely move ahead in the queue, only to one that overrides it, for example by
+// guaranteed quota (poolStore.overrides). Other tasks may use the reserved GPUs until the reservation starts
+// (predictor.lastBackfillStart), and are preempted if they are still running then.
 type backfill struct {
 	*step
 	predictor *predictor
 	pools     *poolStore
 	placer    *placer
 
-	needsReservation func(*pool, *Task) bool // canStarve
+	needsReservation func(*pool, *Task) bool // canStarve, unless a benchmark baseline replaces it
 }
 
 const (
-	// reviewInterval is how long a reservation lasts at least before it is recomputed.
+	// reviewInterval is the minimum time before a reservation is recomputed.
 	reviewInterval = 5 * time.Minute
 	// reserveHorizon is how far ahead GPUs are reserved, since they may idle until then. For a task
 	// that has waited longer, the horizon is a quarter of its waiting time, up to starvingAfter.
@@ -38,66 +39,67 @@ const (
 	never = work.Time(math.MaxInt64)
 )
 
-// reserve makes or renews the reservation for a task that does not fit, if the pool has none that is stronger. The
-// caller has suspended the pool's reservation if it is the task's own or the task overrides it.
+// reserve makes or renews a reservation for t, which does not fit now. If another task has the pool's reservation, t
+// gets it only if takesOver allows. The caller must have suspended the existing reservation if t owns or overrides it.
 func (bf *backfill) reserve(p *pool, t *Task) {
-	held := p.backfillReservation()
-	if held != nil && held.Task != t.ID && !bf.takesOver(t, held) {
+	existing := p.backfillReservation()
+	if existing != nil && existing.Task != t.ID && !bf.takesOver(t, existing) {
 		return
 	}
 	defer bf.placer.hideForbidden(t)()
-	mine := held != nil && held.Task == t.ID
-	valid := mine && bf.stillValid(held)
+	isOwner := existing != nil && existing.Task == t.ID
+	valid := isOwner && bf.stillValid(existing)
 	waited := bf.now.Sub(t.Queued)
-	if valid && (waited < starvingAfter || bf.now < held.Made.Add(searchInterval)) {
-		bf.enforce(held)
+	if valid && (waited < starvingAfter || bf.now < existing.CreatedAt.Add(searchInterval)) {
+		bf.enforceReservation(existing)
 		return
 	}
-	if !mine && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.needsReservation(p, t) {
+	if !isOwner && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.needsReservation(p, t) {
 		return
 	}
-	release := bf.hide(bf.latencyGPUs(t))
+	unhide := bf.hide(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
-	release()
+	unhide()
 	if valid {
-		at = min(at, held.At)
+		at = min(at, existing.At)
 	}
 	horizon := max(reserveHorizon, waited/4)
 	if waited >= starvingAfter {
 		horizon = 2 * waited
 	}
-	if !ok || at > bf.now.Add(horizon) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
+	if !ok || at > bf.now.Add(horizon) || waited < reserveHorizon && bf.anyBlockingLease(t, parts, bf.openEnded) {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
-	if held != nil && !mine {
-		bf.emit(Reserved{Task: held.Task})
+	if existing != nil && !isOwner {
+		bf.emit(Reserved{Task: existing.Task})
 	}
-	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).Evident() }
-	bf.emit(Reserved{Task: t.ID, At: at, Parts: parts, Guess: bf.anyHolder(t, parts, guessed)})
+	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).HasEvidence() }
+	bf.emit(Reserved{Task: t.ID, At: at, Parts: parts, Uncertain: bf.anyBlockingLease(t, parts, guessed)})
 }
 
-// retryLater sets the timers for the next search, which must not depend on another event: new tasks start without a
-// pass. near is when the task's start comes within the horizon.
-func (bf *backfill) retryLater(t *Task, near work.Time) {
+// retryLater sets timers for the next reservation search. Timers are needed because new tasks can start without a full
+// scheduling pass, so no other event may trigger the search. withinHorizonAt is when t's expected start comes within
+// reserveHorizon.
+func (bf *backfill) retryLater(t *Task, withinHorizonAt work.Time) {
 	t.nextReserveAt = bf.now.Add(reviewInterval)
-	if near > bf.now {
-		t.nextReserveAt = min(t.nextReserveAt, near.Add(time.Second))
+	if withinHorizonAt > bf.now {
+		t.nextReserveAt = min(t.nextReserveAt, withinHorizonAt.Add(time.Second))
 	}
 	t.pool.nextReserveAt = min(t.nextReserveAt, bf.now.Add(searchInterval))
 	bf.timers.Add(t.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
 	bf.timers.Add(t.pool.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
 }
 
-// takesOver reports whether a task that does not fit gets the reservation of another.
+// takesOver reports whether t, which does not fit, may replace r, another task's reservation.
 func (bf *backfill) takesOver(t *Task, r *Reservation) bool {
 	owner := bf.tasks[r.Task]
 	return !r.inForce && bf.pools.ranksBefore(t, owner) && !bf.pools.overrides(owner, t)
 }
 
-// settle ends the suspension of a reservation after an attempt to start t. The reservation is cancelled if it is t's
-// own and was not renewed, or if t has taken some of it.
-func (bf *backfill) settle(r *Reservation, t *Task, started bool) {
+// restoreOrCancel puts the suspended reservation r back in force after an attempt to start t. It cancels r instead if r
+// is t's own and was not renewed, or if t has taken or reserved some of its resources.
+func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 	if r == nil || r.inForce || bf.tasks[r.Task].reservation() != r {
 		return
 	}
@@ -105,7 +107,7 @@ func (bf *backfill) settle(r *Reservation, t *Task, started bool) {
 		bf.emit(Reserved{Task: r.Task})
 		return
 	}
-	bf.enforce(r)
+	bf.enforceReservation(r)
 }
 
 // canStarve reports whether smaller tasks could keep taking the capacity that a task needs.
@@ -114,15 +116,16 @@ func (bf *backfill) canStarve(p *pool, t *Task) bool {
 	return r.GPUs*r.Count() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanStarve(p.Name, r)
 }
 
-// anyHolder reports whether t would wait on these GPUs for the natural end of a lease that matches.
-func (bf *backfill) anyHolder(t *Task, parts []work.Part, is func(*Lease) bool) bool {
-	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && is(l) }
+// anyBlockingLease reports whether predicate holds for any lease on the GPUs of parts that t must wait for. Leases that
+// are closing, or that t may preempt because they backfilled its reservation, are ignored.
+func (bf *backfill) anyBlockingLease(t *Task, parts []work.Part, predicate func(*Lease) bool) bool {
+	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && predicate(l) }
 	return anyGPU(parts, func(g int) bool { return slices.ContainsFunc(bf.leasesOnGPU(g), matches) })
 }
 
 // openEnded reports whether a task has no time limit and has outlived all predictions.
 func (bf *backfill) openEnded(l *Lease) bool {
-	return l.task.maxRun() == 0 && bf.predictor.timeLeft(l.task).Basis == forecast.AsLongAgain
+	return l.task.runTimeLimit() == 0 && bf.predictor.timeLeft(l.task).Basis == forecast.ElapsedTime
 }
 
 // stillValid reports whether a reservation is not due for review and its GPUs are still available to its task.

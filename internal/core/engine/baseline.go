@@ -16,32 +16,33 @@ import (
 
 // Rules describe a baseline scheduler. The zero value is gpupool's own.
 type Rules struct {
-	// Turn is a task's sort key, lower first, given its predicted run time and attained GPU time.
-	Turn func(t *Task, length, had time.Duration) work.Time
-	// HeadStart moves a tenant forward, given its usage and entitlement as fractions of the pool. It needs Turn.
-	HeadStart func(had, entitled float64) work.Time
-	// Yields reports whether a task with attained GPU time had is preempted for one with other.
-	Yields func(had, other time.Duration) bool
+	// SortKey returns a task's sort key, lower first, given its predicted run time and attained GPU time.
+	SortKey func(t *Task, runTime, attained time.Duration) work.Time
+	// HeadStart returns the amount to subtract from the sort keys of a tenant's tasks, given its usage and entitlement
+	// as fractions of the pool. It is ignored unless SortKey is set.
+	HeadStart func(used, entitled float64) work.Time
+	// ShouldPreempt reports whether a running task is preempted for a queued task, given the attained GPU time of each.
+	ShouldPreempt func(running, queued time.Duration) bool
 
-	Past Past
+	Backfill BackfillPolicy
 }
 
-// Past says which tasks may start ahead of a task that does not fit.
-type Past int
+// BackfillPolicy says which tasks may start ahead of a task that does not fit.
+type BackfillPolicy int
 
 // The backfill policies.
 const (
-	Reserve Past = iota // tasks that do not delay it (backfill.go)
-	Never               // none that could use the same GPU models
-	Anyone              // any task that fits
+	BackfillWithReservation BackfillPolicy = iota // tasks that do not delay the blocked task (backfill.go)
+	BackfillNone                                  // none that could use the same GPU models
+	BackfillAny                                   // any task that fits
 )
 
 func (r Rules) install(e *Engine) {
-	if r.Turn != nil {
-		e.pools.turnOf = func(t *Task) work.Time {
-			return r.Turn(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
+	if r.SortKey != nil {
+		e.pools.sortKeyOf = func(t *Task) work.Time {
+			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
 		}
-		e.pools.standingOf = func(float64) int { return queue.BelowShare }
+		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare }
 		e.pools.headStartOf = func(used, entitled, _ float64) work.Time {
 			if r.HeadStart == nil {
 				return 0
@@ -49,20 +50,20 @@ func (r Rules) install(e *Engine) {
 			return r.HeadStart(used, entitled)
 		}
 	}
-	if r.Past != Reserve {
+	if r.Backfill != BackfillWithReservation {
 		e.backfill.needsReservation = func(*pool, *Task) bool { return false }
 	}
-	if r.Past == Never {
+	if r.Backfill == BackfillNone {
 		e.scheduler.schedule = strictOrder{e.scheduler}.schedulePool
 	}
-	if r.Yields != nil {
-		e.scheduler.preemption = leastAttained{e.preemption, r.Yields}
+	if r.ShouldPreempt != nil {
+		e.scheduler.preemption = leastAttained{e.preemption, r.ShouldPreempt}
 	}
 }
 
 // attainedService is the GPU time that the task has received.
 func (t *Task) attainedService(now work.Time) time.Duration {
-	return time.Duration(float64(t.RunTime(now)) * gpus(leastMilli(t.pool.requestOf(t))))
+	return time.Duration(float64(t.RunTime(now)) * gpus(nominalMilli(t.pool.requestOf(t))))
 }
 
 // strictOrder has head-of-line blocking: a task that does not fit blocks its GPU models for all tasks behind it.
@@ -81,10 +82,10 @@ func (so strictOrder) schedulePool(p *pool) {
 		case placed:
 			w.Placed()
 		case preempting, backingOff:
-			w.Pass()
+			w.SkipTask()
 		default:
-			w.Drop()
-			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Possible(p.Name, r, true) {
+			w.SkipLine()
+			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
 					blocked[m] = true
 				}
@@ -110,11 +111,11 @@ func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.Model
 // leastAttained also preempts by attained GPU time, as Tiresias does.
 type leastAttained struct {
 	*preemption
-	yields func(had, other time.Duration) bool
+	shouldPreempt func(running, queued time.Duration) bool
 }
 
 func (la leastAttained) mayClaimQuota(t *Task) bool {
-	return la.yields(math.MaxInt64, t.attainedService(la.now))
+	return la.shouldPreempt(math.MaxInt64, t.attainedService(la.now))
 }
 
 func (la leastAttained) preemptFor(t *Task) bool {
@@ -123,21 +124,21 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		return preempted
 	}
 	x := &preemptor{pe: la.preemption, task: t, underQuota: true, retryAt: never}
-	offer := func(o work.Owner) (recall.Offer, bool) {
+	offer := func(o work.Owner) (recall.Candidate, bool) {
 		c, ok := x.candidate(o)
 		l := la.leaseAt(o.Task, o.Epoch)
-		if l == nil || !l.steady() || l.task.nonPreemptible() || ok && c.Action != work.MoveYield {
+		if l == nil || !l.steady() || l.task.nonPreemptible() || ok && c.Action != work.MovePreempt {
 			return c, ok
 		}
 		attained := l.task.attainedService(la.now)
-		c.Action = work.MoveYield
+		c.Action = work.MovePreempt
 		c.OutsideQuota = true
-		c.Price = int64(1<<40 - attained/time.Second) // The most attained service is the cheapest.
-		return c, la.yields(attained, t.attainedService(la.now))
+		c.Cost = int64(1<<40 - attained/time.Second) // Prefer victims with the most attained service.
+		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
-	plan, ok := recall.Find(la.cluster, recall.Need{Query: la.placer.query(t), Below: work.High, Offer: offer})
-	if ok && allLeaving(plan) { // It has no right to reserve what is being released anyway.
+	plan, ok := recall.Find(la.cluster, recall.SearchParams{Query: la.placer.query(t), MaxVictimPriority: work.High, CandidateFor: offer})
+	if ok && allLeaving(plan) { // This baseline does not reserve GPUs that are already being released.
 		return x.scheduleRetry(true)
 	}
-	return x.carryOut(plan, ok)
+	return x.executePlan(plan, ok)
 }

@@ -5,8 +5,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A task with a start time in the future is gated like a held one: it is not in the queue, and
-// neither its age nor its TTL counts.
+// This file implements deferred starts, like sbatch --begin. Until its start time a task is gated, as a held task is:
+// it is not in the queue, and neither its age nor its TTL counts.
 
 // deferStart gates a queued task if its start time has not come, and sets the timer for it.
 func (ts *taskStore) deferStart(t *Task) {

@@ -91,13 +91,13 @@ func (w *benchWorld) submit(r work.Request) (id work.TaskID, placed bool) {
 func (w *benchWorld) step(ev Event) { w.answer(w.e.Step(w.now, ev).Commands) }
 
 // answer answers commands until there are none.
-func (w *benchWorld) answer(commands []work.Want) {
-	due := append([]work.Want(nil), commands...)
+func (w *benchWorld) answer(commands []work.Command) {
+	due := append([]work.Command(nil), commands...)
 	for len(due) > 0 {
 		c := due[0]
 		due = due[1:]
 		ev := Done(c, c.GPUIDs)
-		switch c.Do {
+		switch c.Action {
 		case work.Start:
 			w.running = append(w.running, c.Owner)
 		case work.Stop:
@@ -184,7 +184,7 @@ func benchFinish(b *testing.B, w *benchWorld, waiting int) {
 		w.submit(w.single())
 	}
 	var owners []work.Owner
-	var due []work.Want
+	var due []work.Command
 	b.ReportAllocs()
 	for b.Loop() {
 		if len(owners) == 0 {

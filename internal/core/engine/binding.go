@@ -11,11 +11,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// On Kubernetes a placement can be only a proposal: kube-scheduler may bind the pod to another
-// node, or to none for now. This file makes the lease follow the pod. A member that is not where
-// it was placed releases its slices and is charged work.Part.QuotaMilli instead, so its tenant's
-// usage stays the same while the GPUs go to other tasks. Once the pod is bound, the member takes
-// GPUs of that host as soon as the engine has any free there.
+// On Kubernetes a placement may be only a proposal: kube-scheduler can bind the pod to another node, or leave it
+// unbound. This file updates the lease to match. A gang member whose pod is not on the proposed host releases its GPU
+// slices to other tasks and is charged work.Part.QuotaMilli instead, so its tenant's usage stays the same. Once the pod
+// is bound, the member is allocated GPUs on that host as soon as any are free.
 
 type (
 	// Rebind reports where the pods of started members are. It may be repeated.
@@ -24,33 +23,33 @@ type (
 	Binding struct {
 		Owner work.Owner
 		Host  string // "" = kube-scheduler has found none
-		// Request replaces one for quota only (work.Request.QuotaMilli), if the site can now say
-		// which GPUs the pods need.
+		// Request replaces a quota-only request (work.Request.QuotaMilli) once the Kubernetes integration knows which
+		// GPUs the pods need.
 		Request *work.Request
-		// Keep, if set, says nothing about the host: the member keeps only so many of its whole GPUs.
-		// It is 0 for a member that has ended, whose gang runs on.
-		Keep *int
+		// KeepGPUs, if set, shrinks the member to this many whole GPUs, and Host is ignored. It is 0 for a member that
+		// has ended while the rest of its gang still runs.
+		KeepGPUs *int
 	}
 	// StartOverdue reports that a task's pods have not all started in time. The task is requeued with
 	// back-off if a queued task lacks only GPUs, or if Always is set.
 	StartOverdue struct {
 		Task   work.TaskID
 		Epoch  uint32
-		Why    string
+		Reason string
 		Always bool
 	}
-	// Protect lists the tasks whose pods a PodDisruptionBudget keeps from being evicted now, so that preemption
-	// chooses others. It is not stored, because the site repeats it.
+	// Protect lists the tasks whose pods a PodDisruptionBudget currently protects from eviction, so that preemption
+	// chooses other victims. The list is not persisted, because the Kubernetes integration sends it repeatedly.
 	Protect struct{ Tasks map[work.TaskID]bool }
 
-	// NoteStatus reports a problem of a running task, such as a crash loop. "" means that it is over.
+	// NoteStatus reports a problem of a running task, such as a crash loop. An empty Status clears it.
 	NoteStatus struct {
 		Task   work.TaskID
 		Epoch  uint32
 		Status string
 	}
 
-	// Rebound states that a member holds another part, because of where its pod is.
+	// Rebound is the journal record (fact) that replaces a member's allocation to match where its pod is.
 	Rebound struct {
 		Owner work.Owner `json:"owner"`
 		Part  work.Part  `json:"part"`
@@ -66,24 +65,24 @@ type (
 func (Rebound) Kind() string     { return "member.rebound" }
 func (StatusNoted) Kind() string { return "task.status" } // see Rebound.Kind
 
-func (ev Rebind) happen(e *Engine)     { e.sites.rebind(ev.Bindings) }
-func (ev NoteStatus) happen(e *Engine) { e.sites.noteStatus(ev) }
-func (ev Protect) happen(e *Engine)    { e.protected = ev.Tasks }
+func (ev Rebind) apply(e *Engine)     { e.sites.rebind(ev.Bindings) }
+func (ev NoteStatus) apply(e *Engine) { e.sites.noteStatus(ev) }
+func (ev Protect) apply(e *Engine)    { e.protected = ev.Tasks }
 
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
 // that were bound to each other's hosts can swap.
-func (sr *siteReports) rebind(all []Binding) {
+func (sr *siteReports) rebind(bindings []Binding) {
 	var hosts []int
-	for _, b := range all {
+	for _, b := range bindings {
 		l, p := sr.part(b.Owner)
 		if l == nil || l.Closing || !l.task.pool.RunsPods() {
 			continue
 		}
-		if b.Keep != nil {
-			sr.trim(b.Owner, p, *b.Keep)
+		if b.KeepGPUs != nil {
+			sr.trim(b.Owner, p, *b.KeepGPUs)
 			hosts = append(hosts, p.Host)
 		}
-		if b.Keep != nil || p.Phase != PhaseStarting && p.Phase != PhaseRunning {
+		if b.KeepGPUs != nil || p.Phase != PhaseStarting && p.Phase != PhaseRunning {
 			continue
 		}
 		sr.replaceQuotaRequest(l.task, b.Request)
@@ -96,8 +95,8 @@ func (sr *siteReports) rebind(all []Binding) {
 			to.MemMiB = r.MemMiB
 			hosts = append(hosts, h.Number)
 		}
-		settled := p.Bound || len(p.Slices) > 0
-		if to.Host != p.Host || to.Bound != settled {
+		wasBound := p.Bound || len(p.Slices) > 0
+		if to.Host != p.Host || to.Bound != wasBound {
 			sr.emit(Rebound{b.Owner, to})
 		}
 	}
@@ -106,8 +105,8 @@ func (sr *siteReports) rebind(all []Binding) {
 	}
 }
 
-// trim releases what a member does not use: all members of a task are placed alike, but their pods may differ,
-// and may end long before each other.
+// trim releases the GPUs that a member does not use. All members of a task get equal allocations, but their pods may
+// need different amounts and may end at different times.
 func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 	switch {
 	case p.Phase == PhaseEnded && p.Milli() > 0:
@@ -119,7 +118,7 @@ func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 	}
 }
 
-func (ev StartOverdue) happen(e *Engine) {
+func (ev StartOverdue) apply(e *Engine) {
 	t := e.tasks[ev.Task]
 	if t == nil || t.Epoch != ev.Epoch || !t.hasOpenLease() {
 		return
@@ -128,7 +127,7 @@ func (ev StartOverdue) happen(e *Engine) {
 		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
 	}
 	if ev.Always || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
-		e.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Why))
+		e.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Reason))
 	}
 }
 
@@ -136,7 +135,7 @@ func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {
 	if r == nil || t.Spec.Request.QuotaMilli == 0 || r.QuotaMilli > 0 || r.Count() != t.Spec.Request.Count() || r.Validate() != nil {
 		return
 	}
-	f := unchanged(t, "")
+	f := baseChange(t, "")
 	f.Request = r
 	f.By = "the site"
 	sr.emit(f)
@@ -164,8 +163,8 @@ func (sr *siteReports) allocateBound(host int) {
 	}
 }
 
-// slicesOn finds the slices of one member on a host, or none. Whole GPUs may be reserved or
-// cordoned: they stand for the devices that the pod has, whichever those are.
+// slicesOn finds slices for one member of t on a host, or returns nil. It may pick whole GPUs that are reserved or
+// cordoned, because they are only accounting placeholders for the devices that the kubelet gave the pod.
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
 	if r.IsFractional() {
@@ -181,7 +180,7 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	}
 	for _, usable := range []bool{true, false} {
 		for _, n := range h.GPUs {
-			if len(out) < r.GPUs && sr.cluster.Usable(n) == usable && sr.mayStandFor(n, t) {
+			if len(out) < r.GPUs && sr.cluster.Usable(n) == usable && sr.usableAsPlaceholder(n, t) {
 				out = append(out, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 			}
 		}
@@ -192,7 +191,7 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	return out
 }
 
-func (sr *siteReports) mayStandFor(n int, t *Task) bool {
+func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 	g := sr.cluster.GPUs[n]
 	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *booking.Entry) bool {
 		return b.Tenant != t.Spec.Tenant && sr.now >= b.From && slices.Contains(b.GPUs, n)
@@ -201,8 +200,8 @@ func (sr *siteReports) mayStandFor(n int, t *Task) bool {
 	return len(g.Held) == 0 && healthy && !booked && sr.cluster.Geometry(n).Model.ServesWhole(1, 0)
 }
 
-// moveUnbound gives unbound members another placeholder than a host that goes down. Otherwise they
-// would stop counting against their quota, and would be stopped if the host is lost.
+// moveUnbound reassigns unbound members whose placeholder host is going down to another host. Otherwise they would stop
+// counting against their quota, and would be stopped if the host is lost.
 func (hw *hardware) moveUnbound(from int) {
 	for _, l := range hw.leases.leasesOnHost(from) {
 		for i, p := range l.Parts {
@@ -216,13 +215,13 @@ func (hw *hardware) moveUnbound(from int) {
 	}
 }
 
-// otherHost is a host that is up, in the same pool as the given one if possible, or -1.
-func (hw *hardware) otherHost(than int) int {
+// otherHost returns a host other than exclude that is up, preferably in the same pool, or -1.
+func (hw *hardware) otherHost(exclude int) int {
 	found := -1
 	for _, h := range hw.cluster.Hosts {
 		switch {
-		case !h.Up || h.Number == than:
-		case h.Pool == hw.cluster.Hosts[than].Pool:
+		case !h.Up || h.Number == exclude:
+		case h.Pool == hw.cluster.Hosts[exclude].Pool:
 			return h.Number
 		default:
 			found = h.Number
@@ -244,27 +243,27 @@ func (sr *siteReports) noteStatus(ev NoteStatus) {
 func (ls *leaseStore) applyRebound(f Rebound) {
 	l, p := ls.mustPart(f.Owner)
 	ls.deallocate(l, f.Owner.Member)
-	ls.inventory.MarkDirtyIfOut(p.Slices)
-	was := p.Host
+	ls.inventory.MarkDirtyIfOutOfService(p.Slices)
+	oldHost := p.Host
 	p.Part = f.Part
 	p.Devices = ls.gpuIDs(p.Slices)
-	if !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Host == was }) {
-		ls.onHost[was] = without(ls.onHost[was], l)
+	if !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Host == oldHost }) {
+		ls.onHost[oldHost] = without(ls.onHost[oldHost], l)
 	}
 	ls.allocate(l, f.Owner.Member)
 	ls.index(l)
 	ls.recordSharing(p)
 	if l == l.task.lease {
-		l.task.SoleGPU = 0 // early failures are not held against a GPU that it only stands for
+		l.task.SoleGPU = 0 // The GPU is only a placeholder, so do not blame it for early failures.
 	}
 }
 
-// checkChargeKept verifies that following a pod never raises its tenant's usage, nor drops the charge
-// of a member that may run.
-func (l *Ledger) checkChargeKept(f Rebound) error {
-	_, p := l.shadow.mustPart(f.Owner)
-	if was, is := p.Milli(), f.Part.Milli(); is > was || is == 0 && was > 0 && p.Phase != PhaseEnded {
-		return fmt.Errorf("member %s was charged %d thousandths of a GPU, and now %d", f.Owner, was, is)
+// checkChargeKept verifies that rebinding never raises a tenant's usage, and never drops the quota charge of a member
+// that may still run.
+func (l *HistoryChecker) checkChargeKept(f Rebound) error {
+	_, p := l.replica.mustPart(f.Owner)
+	if before, after := p.Milli(), f.Part.Milli(); after > before || after == 0 && before > 0 && p.Phase != PhaseEnded {
+		return fmt.Errorf("member %s was charged %d thousandths of a GPU, and now %d", f.Owner, before, after)
 	}
 	return nil
 }
@@ -272,16 +271,16 @@ func (l *Ledger) checkChargeKept(f Rebound) error {
 // maxAvoidedHosts bounds Task.AvoidHosts.
 const maxAvoidedHosts = 8
 
-// avoidFailedHosts notes the hosts on which the task's lease has just failed, so that the next
-// attempt prefers others. Only a cluster has failures that its inventory does not show, such as a
-// kubelet that rejects pods.
-func (*taskStore) avoidFailedHosts(t *Task, why work.Code) {
-	if !t.pool.RunsPods() || t.lease == nil || !isAllocFailure(why) && why != work.HostLost {
+// avoidFailedHosts records the hosts on which the task's lease has just failed, so that the next attempt prefers
+// others. It applies only to Kubernetes, where a host can look healthy and still fail, for example if its kubelet
+// rejects pods.
+func (*taskStore) avoidFailedHosts(t *Task, code work.Code) {
+	if !t.pool.RunsPods() || t.lease == nil || !isAllocFailure(code) && code != work.HostLost {
 		return
 	}
 	avoid := slices.Clone(t.AvoidHosts) // snapshots share the old slice
 	for _, p := range t.lease.Parts {
-		failed := why == work.AllocTimeout || p.Exit != nil && p.Exit.Lost != ""
+		failed := code == work.AllocTimeout || p.Exit != nil && p.Exit.Lost != ""
 		if failed && !slices.Contains(avoid, p.Host) {
 			avoid = append(avoid, p.Host)
 		}

@@ -9,13 +9,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Check verifies the invariants of each component, then those that span components, and returns the first
-// violation. It walks the whole state. Ledger checks what only a history can show.
+// Check verifies the invariants of each component, then those that span components, and returns the first violation. It
+// walks the whole state. HistoryChecker verifies the invariants that span several states.
 func (e *Engine) Check() error {
 	for _, check := range []func() error{
 		e.cluster.Check, e.inventory.Check, e.bookings.Check, e.pools.check,
 		e.leases.checkParked, e.leases.checkMoves, e.leases.checkOwners, e.leases.checkTrust, e.leases.checkGangs,
-		e.checkHealth, e.checkBookings, e.checkCounts, e.taskStore.check, e.checkSums,
+		e.checkHealth, e.checkBookings, e.checkCounts, e.taskStore.check, e.checkFreeGPUCount,
 	} {
 		if err := check(); err != nil {
 			return err
@@ -46,7 +46,8 @@ func (ls *leaseStore) checkOwners() error {
 	return nil
 }
 
-// checkGangs verifies that a gang is whole or absent, and that every lease is its task's current one or settled.
+// checkGangs verifies that the members of a gang are allocated and started together, and that every lease is either its
+// task's current lease or detached from the task.
 func (ls *leaseStore) checkGangs() error {
 	for _, l := range ls.sorted() {
 		t := ls.tasks[l.Task]
@@ -56,7 +57,7 @@ func (ls *leaseStore) checkGangs() error {
 		if want := t.Spec.Request.Count(); len(l.Parts) != want {
 			return fmt.Errorf("%s has %d parts for a gang of %d", l, len(l.Parts), want)
 		}
-		if t.lease != l && !l.Settled {
+		if t.lease != l && !l.Detached {
 			return fmt.Errorf("%s is neither its task's nor settled", l)
 		}
 		starting := 0
@@ -75,7 +76,8 @@ func (ls *leaseStore) checkGangs() error {
 	return nil
 }
 
-// checkParked verifies that a parked task holds no GPUs and that tasks on its old ones are preemptible.
+// checkParked verifies that a parked task holds no GPUs, and that the tasks that borrow its former GPUs are
+// preemptible.
 func (ls *leaseStore) checkParked() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
@@ -85,12 +87,12 @@ func (ls *leaseStore) checkParked() error {
 			case p.Phase != PhaseParked && len(p.ParkedSlices) > 0:
 				return fmt.Errorf("%s: member %d is %s and has a right to GPUs that it left", l, i, p.Phase)
 			}
-			if l.task.PinnedToHome { // another task may have come while it tried other GPUs
+			if l.task.PinnedToOriginalGPUs { // another task may have taken its GPUs while it tried to resume elsewhere
 				continue
 			}
 			for _, s := range p.ParkedSlices {
 				for _, h := range ls.cluster.GPUs[s.GPU].Held {
-					if m := ls.leaseAt(h.Owner.Task, h.Owner.Epoch); m.Runs == 0 && m.task.nonPreemptible() && !m.Guaranteed { // a woken task had a claim of its own
+					if m := ls.leaseAt(h.Owner.Task, h.Owner.Epoch); m.ResumedFromEpoch == 0 && m.task.nonPreemptible() && !m.Guaranteed { // woken tasks are exempt: they have their own claim
 						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", m.Task, s.GPU)
 					}
 				}
@@ -100,19 +102,20 @@ func (ls *leaseStore) checkParked() error {
 	return nil
 }
 
-// checkMoves verifies that only running tasks are resized, on their own GPUs, and restarted only if they agreed.
+// checkMoves verifies that only running tasks are resized, that they stay on the same GPUs, and that only tasks with
+// on-resize=restart are restarted.
 func (ls *leaseStore) checkMoves() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			switch {
-			case (p.To == nil) != (p.ResizeFrom == nil):
-				return fmt.Errorf("%s: member %d is resized to %v from %v", l, i, p.To, p.ResizeFrom)
-			case p.To != nil && (l.Closing || p.Phase != PhaseRunning):
+			case (p.ResizeTo == nil) != (p.ResizeFrom == nil):
+				return fmt.Errorf("%s: member %d is resized to %v from %v", l, i, p.ResizeTo, p.ResizeFrom)
+			case p.ResizeTo != nil && (l.Closing || p.Phase != PhaseRunning):
 				return fmt.Errorf("%s: member %d is resized and %s", l, i, p.Phase)
-			case p.To != nil && !slices.EqualFunc(p.To, p.ResizeFrom, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
-				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.ResizeFrom, p.To)
-			case p.To != nil && milli(p.Slices) < max(milli(p.To), milli(p.ResizeFrom)):
-				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.ResizeFrom, p.To)
+			case p.ResizeTo != nil && !slices.EqualFunc(p.ResizeTo, p.ResizeFrom, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
+				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.ResizeFrom, p.ResizeTo)
+			case p.ResizeTo != nil && milli(p.Slices) < max(milli(p.ResizeTo), milli(p.ResizeFrom)):
+				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.ResizeFrom, p.ResizeTo)
 			}
 		}
 		if s, ok := l.task.onlySlice(); ok && l.task.lease == l && l.task.Spec.NoShare && s.Mode == gpu.ModeShared && l.task.mode() == work.Dynamic {
@@ -130,8 +133,8 @@ func (ls *leaseStore) checkMoves() error {
 	return nil
 }
 
-// checkTrust verifies that two tenants share a GPU only through MIG, or in a pool that was trusted when the later one
-// arrived.
+// checkTrust verifies that two tenants share a GPU only through MIG, or in a pool that allowed sharing between tenants
+// when the later lease was placed.
 func (ls *leaseStore) checkTrust() error {
 	for _, g := range ls.cluster.GPUs {
 		if g.Mode == gpu.ModeMIG || ls.pools.trustsTenants(g.Host) {
@@ -153,11 +156,11 @@ func (ls *leaseStore) checkTrust() error {
 	return nil
 }
 
-// checkHealth verifies that draining GPUs are being vacated, that recalls have a reason, that parked tasks can wake,
-// and that retries are bounded.
+// checkHealth verifies that draining GPUs are being vacated, that every revocation (recall) of a lease is still needed,
+// that parked tasks can wake, and that retries are bounded.
 func (e *Engine) checkHealth() error {
 	for _, g := range e.cluster.GPUs {
-		if g.Gone() {
+		if g.Removed() {
 			continue
 		}
 		if x := e.inventory.Health(g.Number); x.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.leasesOnGPU(g.Number), func(l *Lease) bool { return l.Since >= x.Since }) {
@@ -217,8 +220,8 @@ func (e *Engine) checkBookings() error {
 	return nil
 }
 
-// checkSums verifies that the placement index counts as free exactly the GPUs that are neither leased nor unusable.
-func (e *Engine) checkSums() error {
+// checkFreeGPUCount verifies that the placement index counts as free exactly the GPUs that are neither leased nor unusable.
+func (e *Engine) checkFreeGPUCount() error {
 	free := 0
 	for _, g := range e.cluster.GPUs {
 		if g.Empty() && g.Health == gpu.HealthOK && e.cluster.Hosts[g.Host].Up {
@@ -257,7 +260,7 @@ func (e *Engine) checkCounts() error {
 
 func (e *Engine) counters() (out []string) {
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	numbers := func(all []*Task) (out []work.TaskID) {
+	taskIDs := func(all []*Task) (out []work.TaskID) {
 		for _, t := range all {
 			out = append(out, t.ID)
 		}
@@ -265,7 +268,7 @@ func (e *Engine) counters() (out []string) {
 	}
 	for _, p := range e.pools.all {
 		add("pool %s: %d wait, %d for a host alone;  %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
-			p.Name, p.waiting, p.hostOnly, p.training, p.borrowers, p.lent, p.parked, numbers(p.idle), numbers(p.resizable))
+			p.Name, p.waiting, p.hostOnly, p.trainingMilli, p.borrowers, p.lentMilli, p.parked, taskIDs(p.idle), taskIDs(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
 	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {
@@ -274,17 +277,17 @@ func (e *Engine) counters() (out []string) {
 	}
 	for _, t := range e.sortedTasks() {
 		if t.State == work.Queued {
-			add("task %d comes after %d", t.ID, t.Awaits)
+			add("task %d comes after %d", t.ID, t.PendingDependencies)
 		}
 	}
 	for _, h := range e.cluster.Hosts {
 		add("host %s has %d mCPU and %d MiB left", h.Info.Name, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range e.cluster.GPUs {
-		if by := e.leases.returnRights[g.Number]; g.Reserved || len(by) > 0 {
-			left := numbers(by)
-			slices.Sort(left)
-			add("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, left)
+		if lenders := e.leases.lendersByGPU[g.Number]; g.Reserved || len(lenders) > 0 {
+			lenderIDs := taskIDs(lenders)
+			slices.Sort(lenderIDs)
+			add("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, lenderIDs)
 		}
 	}
 	return out

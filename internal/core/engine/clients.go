@@ -17,8 +17,8 @@ type clients struct {
 	idle      *idlePolicy
 }
 
-// Refusal is a lease that could not be renewed, and why.
-type Refusal struct {
+// RenewalFailure is a lease that could not be renewed, and why.
+type RenewalFailure struct {
 	Task work.TaskID
 	Err  error
 }
@@ -31,14 +31,14 @@ func (cl *clients) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
 		return nil, err
 	case !t.hasOpenLease():
 		return nil, work.Errorf(work.CodeConflict, "lease %d holds no resources: it is %s", id, t.State)
-	case !t.lease.At(epoch):
+	case !t.lease.MatchesEpoch(epoch):
 		return nil, work.Errorf(work.CodeStale, "lease %d is at epoch %d, not %d: your allocation was revoked", id, t.Epoch, epoch)
 	}
 	return t, nil
 }
 
 func (cl *clients) renew(r Renew) error {
-	cl.notePoll(r)
+	cl.recordStopNotice(r)
 	t, err := cl.leaseHolder(r.Task, r.Epoch)
 	if err != nil {
 		return err
@@ -61,36 +61,37 @@ func (cl *clients) renew(r Renew) error {
 	return nil
 }
 
-func (cl *clients) renewAll(all []Renew) {
-	for _, r := range all {
+func (cl *clients) renewAll(renewals []Renew) {
+	for _, r := range renewals {
 		if err := cl.renew(r); err != nil {
-			cl.out.Refused = append(cl.out.Refused, Refusal{r.Task, err})
+			cl.out.Refused = append(cl.out.Refused, RenewalFailure{r.Task, err})
 		}
 	}
 }
 
-// notePoll records whether a renewal tells the program of a task that it must stop.
-func (cl *clients) notePoll(r Renew) {
-	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.At(r.Epoch) {
-		t.lease.notice.polled = t.lease.Closing || t.Plan != nil
+// recordStopNotice records whether the reply to this renewal tells the task's process to stop. If so, a later exit with
+// code 0 does not mean that its work is done.
+func (cl *clients) recordStopNotice(r Renew) {
+	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
+		t.lease.notice.toldByRenewal = t.lease.Closing || t.Plan != nil
 	}
 }
 
 // extend restarts a lease's TTL.
 func (cl *clients) extend(l *Lease) {
 	l.renewedAt = cl.now
-	cl.timers.Add(l.Until(), timer.Lease, l.owner(0))
+	cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 }
 
 // expire closes a lease whose timer has fired, unless it was renewed since.
 func (cl *clients) expire(l *Lease) {
 	cl.lifecycle.cancelRecall(l, "the preemption was cancelled")
 	switch t := l.task; {
-	case l.Until() > cl.now:
-		cl.timers.Add(l.Until(), timer.Lease, l.owner(0))
+	case l.ExpiresAt() > cl.now:
+		cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 	case l.Recalled:
-		why := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
-		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", why))
+		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
+		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
 	case l.renewedAt != 0: // otherwise the server has just started, and Resume renews it
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
 	}
@@ -104,6 +105,8 @@ func (cl *clients) release(r Release) error {
 	case !t.Spec.External():
 		return work.Errorf(work.CodeConflict, "task %d runs its own command: its lease ends when the command does", t.ID)
 	}
+	// An elastic client that releases an extra member while one of its leases is being revoked (recalled) wants that
+	// member back later, so requeue it.
 	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, func(id work.TaskID) bool { l := cl.tasks[id].lease; return l != nil && l.Recalled }) {
 		cl.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
 		return nil

@@ -13,14 +13,15 @@ type deadlines struct {
 	*env
 }
 
-// settlingTime is how long sites have after a restart to report on their programs.
-const settlingTime = time.Minute
+// recoveryGrace is how long the backends have after a server restart to report on their processes before deadlines are
+// enforced.
+const recoveryGrace = time.Minute
 
 // watchLease sets all timers of a task's current lease.
 func (dl *deadlines) watchLease(l *Lease) {
 	t := l.task
 	if t.Plan != nil {
-		dl.timers.Add(t.Plan.At, timer.Plan, t.owner())
+		dl.timers.Add(t.Plan.At, timer.PlannedRestart, t.owner())
 	}
 	dl.watchRun(t)
 	dl.watchAllocation(l)
@@ -28,10 +29,10 @@ func (dl *deadlines) watchLease(l *Lease) {
 
 // watchRun sets the timer for a running task's time limit, or for the warning before it.
 func (dl *deadlines) watchRun(t *Task) {
-	switch at, o := t.runsUntil(), t.owner(); {
+	switch at, o := t.runDeadline(), t.owner(); {
 	case at == 0:
 	case t.hasPoolLimit() && at != t.Warnings.Run:
-		dl.timers.Add(at.Add(-warningLead(t.maxRun())), timer.Warn, o)
+		dl.timers.Add(at.Add(-warningLead(t.runTimeLimit())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
 	}
@@ -50,20 +51,21 @@ func (dl *deadlines) watchPool(p *pool) {
 	}
 }
 
-// watchIdle sets a timer for each time at which an idle task may become worth acting on.
+// watchIdle sets a timer for each time at which an action on an idle task may become due: parking, a warning, an idle
+// limit, or the end of its cooldown.
 func (dl *deadlines) watchIdle(t *Task) {
 	o := t.owner()
-	at := []work.Time{t.Use.Since.Add(dl.parkCost(t).Total())}
-	if until := t.idlesUntil(); until > 0 {
-		at = append(at, until, until.Add(-warningLead(until.Sub(t.Use.Since))))
+	times := []work.Time{t.Use.Since.Add(dl.parkCost(t).Total())}
+	if until := t.idleDeadline(); until > 0 {
+		times = append(times, until, until.Add(-warningLead(until.Sub(t.Use.Since))))
 	}
-	if after := t.pool.Elastic.After[classOf(t)]; after > 0 {
-		at = append(at, t.Use.Since.Add(after), t.unattendedUntil())
+	if after := t.pool.Elastic.IdleTimeout[classOf(t)]; after > 0 {
+		times = append(times, t.Use.Since.Add(after), t.detachedDeadline())
 	}
-	if t.Moved != 0 {
-		at = append(at, t.Moved.Add(t.cooldown()))
+	if t.LastMovedAt != 0 {
+		times = append(times, t.LastMovedAt.Add(t.cooldown()))
 	}
-	for _, at := range at {
+	for _, at := range times {
 		if at > dl.now {
 			dl.timers.Add(at, timer.Idle, o)
 		}
@@ -74,7 +76,7 @@ func (dl *deadlines) watchIdle(t *Task) {
 const idleRecheck = time.Minute
 
 func (dl *deadlines) recheckIdle(t *Task) {
-	if a := t.onIdle(); a == work.IdlePark || a == work.IdleStop || a == work.IdleYield || t.idlesUntil() > 0 || t.unattendedUntil() > 0 {
+	if a := t.onIdle(); a == work.IdlePark || a == work.IdleStop || a == work.IdleYield || t.idleDeadline() > 0 || t.detachedDeadline() > 0 {
 		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, t.owner())
 	}
 }
@@ -91,9 +93,9 @@ func (dl *deadlines) watchResizable(p *pool) {
 
 // watchReservation sets the timers for a reservation's review and for its start, when backfilled tasks must leave.
 func (dl *deadlines) watchReservation(r *Reservation) {
-	dl.timers.Add(r.reviewAt(), timer.Review, work.Owner{Task: r.Task})
-	if !r.preempts() && r.At > r.Made && r.At < r.reviewAt() {
-		dl.timers.Add(r.At, timer.Review, work.Owner{Task: r.Task})
+	dl.timers.Add(r.reviewAt(), timer.ReservationReview, work.Owner{Task: r.Task})
+	if !r.preempts() && r.At > r.CreatedAt && r.At < r.reviewAt() {
+		dl.timers.Add(r.At, timer.ReservationReview, work.Owner{Task: r.Task})
 	}
 }
 
@@ -114,12 +116,12 @@ const resumeSlack = 10 * time.Minute
 
 // allocDeadline is when a starting lease times out unless it reports progress.
 func (dl *deadlines) allocDeadline(l *Lease) work.Time {
-	by := max(l.Since, l.Progress).Add(dl.cfg.AllocTimeout)
+	deadline := max(l.Since, l.LastProgressAt).Add(dl.cfg.AllocTimeout)
 	if l.waking() && l.Parts[0].Phase == PhaseResuming {
 		// The default copy rate is used, because the measured one may change after the timer is set.
-		by = by.Add(elastic.ParkPrice(dl.gpuMemory(l.task)).Resume + resumeSlack)
+		deadline = deadline.Add(elastic.ParkCost(dl.gpuMemory(l.task)).Resume + resumeSlack)
 	}
-	return by
+	return deadline
 }
 
 // NextDeadline is the latest time at which the engine needs a Tick, if it needs one.
@@ -133,86 +135,89 @@ func (e *Engine) NextDeadline() (work.Time, bool) {
 	return 0, false
 }
 
-// DeadlineBefore is NextDeadline if that is before t. It is cheaper when no timer is that near.
+// DeadlineBefore returns NextDeadline and whether it is before t. It is cheaper than NextDeadline when no timer is due
+// before t.
 func (e *Engine) DeadlineBefore(t work.Time) (work.Time, bool) {
 	if !e.timers.Due(t - 1) {
 		return 0, false
 	}
-	at, wants := e.NextDeadline()
-	return at, wants && at < t
+	at, ok := e.NextDeadline()
+	return at, ok && at < t
 }
 
 func (e *Engine) fireTimers() {
 	for e.timers.Due(e.now) {
 		t := e.timers.Pop()
-		if e.isCurrent(t) && (e.now >= e.settledAt || !enforcesDeadline(t.Kind)) {
+		if e.isCurrent(t) && (e.now >= e.recoveryGraceEnd || !enforcesDeadline(t.Kind)) {
 			e.fire(t)
 		}
 	}
 }
 
-// enforcesDeadline reports whether a timer takes something from a task because time has passed.
+// enforcesDeadline reports whether timers of this kind can stop, park or restart a task.
 func enforcesDeadline(k timer.Kind) bool {
-	return k == timer.Alloc || k == timer.RunLimit || k == timer.Plan || k == timer.Idle
+	return k == timer.Alloc || k == timer.RunLimit || k == timer.PlannedRestart || k == timer.Idle
 }
 
-// isCurrent reports whether a timer still matches the state that it was set for.
+// isCurrent reports whether a timer still matches the state that it was set for. Timers are never cancelled, so stale
+// ones must be skipped. Those that are not about a task reuse Owner.Member for a pool or GPU number, and Owner.Task for
+// a booking ID.
 func (e *Engine) isCurrent(t timer.Timer) bool {
 	switch t.Kind {
 	case timer.Resize:
 		return e.pools.all[t.Owner.Member].nextResizeAt == t.At
-	case timer.GPU:
-		return e.inventory.Health(t.Owner.Member).Until == t.At
+	case timer.QuarantineEnd:
+		return e.inventory.Health(t.Owner.Member).QuarantinedUntil == t.At
 	case timer.Booking:
 		b := e.bookings.Get(uint64(t.Owner.Task))
 		return b != nil && b.ReviewAt == t.At
-	case timer.Settled:
-		return t.At == e.settledAt
+	case timer.RecoveryGraceEnd:
+		return t.At == e.recoveryGraceEnd
 	case timer.TTLClocks:
-		return e.ttl.stale && t.At == e.ttl.next
+		return e.ttl.stale && t.At == e.ttl.nextUpdate
 	}
-	x, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
-	if x == nil {
+	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
+	if task == nil {
 		return false
 	}
 	switch t.Kind {
 	case timer.TTL:
-		return x.mayExpire() && x.ttl.due == t.At
+		return task.mayExpire() && task.ttl.due == t.At
 	case timer.Alloc:
-		return l != nil && !l.Closing && (x.State == work.Starting || l.waking()) && e.deadlines.allocDeadline(l) == t.At
+		return l != nil && !l.Closing && (task.State == work.Starting || l.waking()) && e.deadlines.allocDeadline(l) == t.At
 	case timer.Lease:
 		return l != nil && !l.Closing && l.Expires != 0
 	case timer.Retry:
 		_, p := e.part(t.Owner)
-		return p != nil && p.Phase != PhaseFreed && p.Retry == t.At
+		return p != nil && p.Phase != PhaseFreed && p.RetryAt == t.At
 	case timer.RunLimit:
-		return x.Epoch == t.Owner.Epoch && (!x.hasPoolLimit() || x.Warnings.Run == t.At) && x.runsUntil() == t.At && !x.lease.Closing
+		return task.Epoch == t.Owner.Epoch && (!task.hasPoolLimit() || task.Warnings.Run == t.At) && task.runDeadline() == t.At && !task.lease.Closing
 	case timer.Warn:
-		return x.runsUntil() != 0 && x.Epoch == t.Owner.Epoch && x.hasPoolLimit() && x.Warnings.Run != x.runsUntil() && x.runsUntil().Add(-warningLead(x.maxRun())) == t.At && !x.lease.Closing
-	case timer.Review:
-		r := x.reservation()
+		return task.runDeadline() != 0 && task.Epoch == t.Owner.Epoch && task.hasPoolLimit() && task.Warnings.Run != task.runDeadline() && task.runDeadline().Add(-warningLead(task.runTimeLimit())) == t.At && !task.lease.Closing
+	case timer.ReservationReview:
+		r := task.reservation()
 		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)
 	case timer.Preempt:
-		return x.inQueue && (x.nextPreemptAt == t.At || x.nextReserveAt == t.At || x.pool.nextReserveAt == t.At)
+		return task.inQueue && (task.nextPreemptAt == t.At || task.nextReserveAt == t.At || task.pool.nextReserveAt == t.At)
 	case timer.Idle:
-		return x.Use.Kind == elastic.Idle && x.State == work.StateRunning && x.Use.Since < t.At
-	case timer.Plan:
-		return x.Plan != nil && x.Epoch == t.Owner.Epoch && x.Plan.At == t.At
+		return task.Use.Kind == elastic.Idle && task.State == work.StateRunning && task.Use.Since < t.At
+	case timer.PlannedRestart:
+		return task.Plan != nil && task.Epoch == t.Owner.Epoch && task.Plan.At == t.At
 	case timer.Backoff:
-		return x.State == work.Queued && x.inQueue && e.backoffUntil(x) == t.At
+		return task.State == work.Queued && task.inQueue && e.backoffUntil(task) == t.At
 	case timer.Begin:
-		return x.State == work.Queued && x.Deferred && x.Spec.Begin == t.At
+		return task.State == work.Queued && task.Deferred && task.Spec.Begin == t.At
 	}
 	return false
 }
 
 // fire routes a timer to the component that handles it.
 func (e *Engine) fire(t timer.Timer) {
-	x, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
+	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
 	switch t.Kind {
 	case timer.TTL:
-		e.ttl.checkTTL(x)
-	case timer.TTLClocks: // at the end of this Step
+		e.ttl.checkTTL(task)
+	case timer.TTLClocks: // handled by updateTTLs at the end of this Step
 	case timer.Alloc:
 		e.sites.allocTimedOut(l)
 	case timer.Lease:
@@ -220,24 +225,24 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Retry:
 		e.sites.retry(t.Owner)
 	case timer.RunLimit:
-		e.taskControl.enforceTimeLimit(x)
+		e.taskControl.enforceTimeLimit(task)
 	case timer.Begin:
-		e.emit(BeginReached{x.ID})
+		e.emit(BeginReached{task.ID})
 	case timer.Warn:
-		e.taskControl.warnOfTimeLimit(x)
-	case timer.Review, timer.Backoff, timer.Preempt:
-		e.pools.wake(x.pool)
+		e.taskControl.warnOfTimeLimit(task)
+	case timer.ReservationReview, timer.Backoff, timer.Preempt:
+		e.pools.requestPass(task.pool)
 	case timer.Idle:
-		e.idle.handleIdle(x)
+		e.idle.handleIdle(task)
 	case timer.Resize:
 		e.elasticity.review(e.pools.all[t.Owner.Member])
-	case timer.Plan:
-		e.elasticity.executePlan(x)
-	case timer.GPU:
+	case timer.PlannedRestart:
+		e.elasticity.executePlan(task)
+	case timer.QuarantineEnd:
 		e.quarantine.release(t.Owner.Member)
 	case timer.Booking:
 		e.bookingPolicy.review(e.bookings.Get(uint64(t.Owner.Task)))
-	case timer.Settled:
+	case timer.RecoveryGraceEnd:
 		for _, t := range e.tasks { // order: the timer heap sorts them
 			if t.lease != nil {
 				e.deadlines.watchLease(t.lease)

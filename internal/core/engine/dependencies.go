@@ -9,9 +9,9 @@ import (
 
 // array is the bookkeeping of a job array.
 type array struct {
-	tasks   []work.TaskID // the retained ones, in order
+	tasks   []work.TaskID // the tasks that are still retained, in order
 	size    int
-	limit   int // on running tasks; 0 means none
+	limit   int // maximum running tasks; 0 means unlimited
 	running int // tasks with a lease
 	waiting int // queued tasks; counted only if there is a limit
 }
@@ -31,7 +31,8 @@ func (ts *taskStore) dependencies(t *Task) (out []work.TaskID) {
 	return slices.Compact(out)
 }
 
-// counterparts is the task of array id that has t's index. If there is none, it is all that id stands for.
+// counterparts returns the task of array id that has the same index as t, like Slurm's aftercorr. If there is none, it
+// returns all tasks of the array, or id itself if that is not an array.
 func (ts *taskStore) counterparts(t *Task, id work.TaskID) []work.TaskID {
 	if a := ts.arrays[id]; a != nil && t.Array != 0 {
 		if i, found := ts.tasks[a.tasks[0]].Spec.Array.Position(t.Index); found {
@@ -44,22 +45,22 @@ func (ts *taskStore) counterparts(t *Task, id work.TaskID) []work.TaskID {
 // unmetDependency explains a dependency of t that can no longer be met, if there is one.
 func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
 	if i := slices.IndexFunc(t.Spec.AfterFailure, ts.allSucceeded); i >= 0 {
-		return work.Reasonf(work.AfterFailed, "it was to run if task %d failed, and that succeeded", t.Spec.AfterFailure[i]), true
+		return work.Reasonf(work.DependencyFailed, "it was to run if task %d failed, and that succeeded", t.Spec.AfterFailure[i]), true
 	}
 	for _, id := range ts.dependencies(t) {
 		if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded && ts.mustSucceed(t, o) {
-			return work.Reasonf(work.AfterFailed, "its dependency, task %d, is %s: %s", id, o.State, o.Reason.Msg), true
+			return work.Reasonf(work.DependencyFailed, "its dependency, task %d, is %s: %s", id, o.State, o.Reason.Msg), true
 		}
 	}
 	return work.Reason{}, false
 }
 
-// allSucceeded reports whether a task, or every task of the array that it begins, is known to have succeeded.
+// allSucceeded reports whether task id is known to have succeeded. If id names an array, all of its tasks must have.
 func (ts *taskStore) allSucceeded(id work.TaskID) bool {
 	if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size {
 		return false
 	}
-	for _, member := range slices.Backward(ts.arrays.members(id)) { // the last ones end last
+	for _, member := range slices.Backward(ts.arrays.members(id)) { // later tasks are more likely to be unfinished
 		if o := ts.tasks[member]; o == nil || o.State != work.Succeeded {
 			return false
 		}
@@ -69,10 +70,10 @@ func (ts *taskStore) allSucceeded(id work.TaskID) bool {
 
 // registerDependencies counts the task's unfinished dependencies and subscribes it to them.
 func (ts *taskStore) registerDependencies(t *Task) {
-	t.Awaits = 0
+	t.PendingDependencies = 0
 	for _, id := range ts.dependencies(t) {
 		if o := ts.tasks[id]; o != nil && !o.State.Terminal() {
-			t.Awaits++
+			t.PendingDependencies++
 			ts.dependents[id] = append(ts.dependents[id], t.ID)
 		}
 	}
@@ -86,29 +87,30 @@ func (ts *taskStore) notifyDependents(t *Task) {
 		}
 		succeeded := t.State == work.Succeeded
 		if !succeeded && ts.mustSucceed(o, t) || succeeded && slices.ContainsFunc(o.Spec.AfterFailure, ts.allSucceeded) {
-			ts.orphans.add(id)
+			ts.unsatisfiable.add(id)
 		}
-		o.Awaits--
+		o.PendingDependencies--
 		ts.updateGate(o)
 	}
 	delete(ts.dependents, t.ID)
 }
 
-// mustSucceed reports whether o depends on t's success, not only on its end.
-func (ts *taskStore) mustSucceed(o, t *Task) bool {
-	names := func(id work.TaskID) bool { return id == t.ID || id == t.Array }
-	corresponds := func(id work.TaskID) bool { return names(id) && slices.Contains(ts.counterparts(o, id), t.ID) }
-	return slices.ContainsFunc(o.Spec.After, names) || slices.ContainsFunc(o.Spec.AfterEach, corresponds)
+// mustSucceed reports whether dependent requires t to succeed, not only to end.
+func (ts *taskStore) mustSucceed(dependent, t *Task) bool {
+	matches := func(id work.TaskID) bool { return id == t.ID || id == t.Array }
+	corresponds := func(id work.TaskID) bool { return matches(id) && slices.Contains(ts.counterparts(dependent, id), t.ID) }
+	return slices.ContainsFunc(dependent.Spec.After, matches) || slices.ContainsFunc(dependent.Spec.AfterEach, corresponds)
 }
 
-// updateGate withdraws a queued task that is gated, and enqueues one that no longer is. Its age then counts from now.
+// updateGate removes a task from the queue while it is gated (held, deferred or waiting for dependencies), and enqueues
+// it once it is not. Its age in the queue then counts from now.
 func (ts *taskStore) updateGate(t *Task) {
 	switch {
 	case t.gated():
 		ts.pools.withdraw(t)
 	case !t.inQueue:
-		t.Since = ts.now
-		ts.pools.arrive(t)
+		t.EligibleSince = ts.now
+		ts.pools.enqueueArrival(t)
 	}
 }
 

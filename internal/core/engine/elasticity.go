@@ -28,22 +28,22 @@ type elasticity struct {
 func (el *elasticity) review(p *pool) {
 	el.deadlines.watchResizable(p)
 	if p.queue.Len() > 0 {
-		el.pools.wake(p)
+		el.pools.requestPass(p)
 		return
 	}
-	grows := false
+	restartPending := false
 	for _, l := range el.leases.byKey { // order: the result is a boolean
 		t := l.task
-		grows = grows || t.pool == p && (t.Plan != nil || t.State == work.Yielding && t.Reason.Code == work.Resized)
+		restartPending = restartPending || t.pool == p && (t.Plan != nil || t.State == work.Yielding && t.Reason.Code == work.Resized)
 	}
 	for _, t := range slices.Clone(p.resizable) {
-		grows = el.grow(t, grows) || grows
+		restartPending = el.grow(t, restartPending) || restartPending
 	}
 }
 
 // grow enlarges a task if it can use more, and reports whether that takes a restart. Only one task restarts at a
 // time, because others may count on the same GPUs.
-func (el *elasticity) grow(t *Task, another bool) bool {
+func (el *elasticity) grow(t *Task, restartPending bool) bool {
 	if t.Plan != nil || !el.movable(t) {
 		return false
 	}
@@ -51,14 +51,14 @@ func (el *elasticity) grow(t *Task, another bool) bool {
 		el.growInPlace(t, s)
 		return false
 	}
-	if another || !t.mayRestart(el.now) || !el.canUseMore(t) || !el.fitsLarger(t) {
+	if restartPending || !t.mayRestart(el.now) || !el.canUseMore(t) || !el.fitsLarger(t) {
 		return false
 	}
-	price, _ := el.restartCost(t)
-	if more := el.maxMilli(t) - t.lease.Parts[0].Milli(); !elastic.Worth(el.timeLeft(t), more*len(t.lease.Parts), price) {
+	cost, _ := el.restartCost(t)
+	if extraMilli := el.maxMilli(t) - t.lease.Parts[0].Milli(); !elastic.OutweighsCost(el.timeLeft(t), extraMilli*len(t.lease.Parts), cost) {
 		return false
 	}
-	el.lifecycle.announceRestart(t, Plan{Move: work.MoveRestart, Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones")})
+	el.lifecycle.announceRestart(t, RestartPlan{Move: work.MoveRestart, Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones")})
 	return true
 }
 
@@ -70,7 +70,7 @@ func (el *elasticity) canUseMore(t *Task) bool {
 	return t.Size != nil && t.Use.Kind == elastic.Hot && held < el.maxMilli(t) // it was shrunk and is busy now
 }
 
-// maxMilli is the most that one member of a task can use.
+// maxMilli is the largest size that one member of a task can use, in thousandths of a GPU.
 func (el *elasticity) maxMilli(t *Task) int { return cmp.Or(t.Spec.MaxMilli, el.requestedMilli(t)) }
 
 // timeLeft is the predicted remaining run time, or else as long as the task has already run.
@@ -83,10 +83,10 @@ func (el *elasticity) timeLeft(t *Task) time.Duration {
 
 // fitsLarger reports whether the task could be placed at a larger size.
 func (el *elasticity) fitsLarger(t *Task) bool {
-	try := el.cluster.Try()
-	defer try.Undo()
+	trial := el.cluster.Try()
+	defer trial.Undo()
 	for i, p := range t.lease.Parts {
-		try.Free(t.lease.owner(i), p.Part)
+		trial.Free(t.lease.owner(i), p.Part)
 	}
 	r := t.Spec.Request
 	if r.GPUs > 0 { // at least one GPU more
@@ -95,33 +95,33 @@ func (el *elasticity) fitsLarger(t *Task) bool {
 	if !el.placer.mayGrow(t, len(t.lease.Parts)*(max(el.requestedMilli(t), 1000*r.GPUs)-t.lease.Parts[0].Milli())) {
 		return false
 	}
-	return el.cluster.Find(placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.grants(t.Spec, r)}) != nil
+	return el.cluster.Find(placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.effectiveRequest(t.Spec, r)}) != nil
 }
 
 // growInPlace gives a busy task more of its shared GPU, or all of it if it requested a whole GPU and is alone.
 func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	g := el.cluster.GPUs[s.GPU]
-	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.Out() {
+	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
 		return
 	}
-	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.ThresholdsOf(t.pool.Elastic).High))
+	reason := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.ThresholdsOf(t.pool.Elastic).High))
 	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode = gpu.ModeWhole
 		s.Share = nil
 		s.Milli = 1000
-		el.lifecycle.resizeInPlace(t, []work.Slice{s}, why)
+		el.lifecycle.resizeInPlace(t, []work.Slice{s}, reason)
 		return
 	}
 	size := min(el.maxMilli(t), 999, s.Milli+1000-g.Milli)
 	if to, ok := el.resizedShare(t, size); ok && size > s.Milli && el.placer.mayGrow(t, size-s.Milli) {
-		el.lifecycle.resizeInPlace(t, to, why)
+		el.lifecycle.resizeInPlace(t, to, reason)
 	}
 }
 
 // resizedShare returns the slices for resizing a task's share in place, if that is possible now.
 func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	s, ok := t.onlySlice()
-	if !ok || s.Mode != gpu.ModeShared || size > 999 || t.lease.Parts[0].Phase != PhaseRunning || t.lease.Parts[0].To != nil {
+	if !ok || s.Mode != gpu.ModeShared || size > 999 || t.lease.Parts[0].Phase != PhaseRunning || t.lease.Parts[0].ResizeTo != nil {
 		return nil, false
 	}
 	g := el.cluster.GPUs[s.GPU]
@@ -163,14 +163,14 @@ func (el *elasticity) executePlan(t *Task) {
 	plan := t.Plan
 	switch {
 	case !el.movable(t) || !t.mayRestart(el.now):
-		el.emit(Dropped{t.ID, "it cannot be moved now"})
+		el.emit(RestartCancelled{t.ID, "it cannot be moved now"})
 		el.lifecycle.abandonPreemption(t)
-	case plan.For != 0 && el.pools.preemptorOf(t.ID) == nil:
-		el.emit(Dropped{t.ID, "its preemptor was placed elsewhere or has left the queue"})
-	case plan.For == 0 && t.pool.queue.Len() > 0:
-		el.emit(Dropped{t.ID, "other tasks are now queued"})
-	case plan.For == 0 && !el.fitsLarger(t):
-		el.emit(Dropped{t.ID, "the larger size no longer fits"})
+	case plan.Preemptor != 0 && el.pools.preemptorOf(t.ID) == nil:
+		el.emit(RestartCancelled{t.ID, "its preemptor was placed elsewhere or has left the queue"})
+	case plan.Preemptor == 0 && t.pool.queue.Len() > 0:
+		el.emit(RestartCancelled{t.ID, "other tasks are now queued"})
+	case plan.Preemptor == 0 && !el.fitsLarger(t):
+		el.emit(RestartCancelled{t.ID, "the larger size no longer fits"})
 	default:
 		el.lifecycle.restart(t, plan.Move, plan.To, plan.Reason)
 	}
@@ -179,31 +179,31 @@ func (el *elasticity) executePlan(t *Task) {
 // resizeOnRequest pins a task to a size, in place if possible and otherwise by a restart. Size 0 unpins it.
 func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if ev.Milli == 0 {
-		el.emit(Sized{t.ID, t.Size, ""})
+		el.emit(SizeSet{t.ID, t.Size, ""})
 		return nil
 	}
 	to, err := t.Spec.Resized(ev.Milli)
 	if err != nil {
 		return err
 	}
-	why := work.Reasonf(work.Resized, "resized to %s by %s", to, ev.By)
+	reason := work.Reasonf(work.Resized, "resized to %s by %s", to, ev.By)
 	switch {
 	case t.State == work.Queued:
-		el.emit(Sized{t.ID, &to, ev.By})
+		el.emit(SizeSet{t.ID, &to, ev.By})
 	case t.State != work.StateRunning || !t.hasOpenLease():
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued or running task can be resized", t.ID, t.State)
 	default:
-		more := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))
-		if s, ok := el.resizedShare(t, ev.Milli); ok && el.placer.mayGrow(t, more) && (more == 0 || el.unavailableGPU(t) == nil) {
-			el.emit(Sized{t.ID, &to, ev.By})
-			el.lifecycle.resizeInPlace(t, s, why)
+		extraMilli := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))
+		if s, ok := el.resizedShare(t, ev.Milli); ok && el.placer.mayGrow(t, extraMilli) && (extraMilli == 0 || el.unavailableGPU(t) == nil) {
+			el.emit(SizeSet{t.ID, &to, ev.By})
+			el.lifecycle.resizeInPlace(t, s, reason)
 			return nil
 		}
 		if t.Spec.OnResize != work.ResizeRestart {
 			return work.Errorf(work.CodeConflict, "task %d cannot be resized to %s in place, and does not allow restarts: wait for capacity on its GPU, or submit it with --on-resize restart", t.ID, to)
 		}
-		el.emit(Sized{t.ID, &to, ev.By})
-		el.lifecycle.close(t.lease, work.Queued, why)
+		el.emit(SizeSet{t.ID, &to, ev.By})
+		el.lifecycle.close(t.lease, work.Queued, reason)
 	}
 	return nil
 }

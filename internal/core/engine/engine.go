@@ -1,7 +1,7 @@
-// Package engine is the deterministic core of the scheduler. Step takes the time and an event, and
-// returns facts to journal and commands for sites. It has no clock, goroutine, lock, I/O or
-// randomness, so the server and the simulator run the same code, and the same events always produce
-// the same facts.
+// Package engine is the deterministic core of the scheduler. Step takes the time and an event, and returns facts (state
+// changes, to be written to the journal) and commands for sites (the backends that allocate GPUs and run processes). It
+// has no clock, goroutine, lock, I/O or randomness, so the server and the simulator run the same code, and the same
+// events always produce the same facts.
 //
 // Only facts change durable state, so recovery is a snapshot plus the later facts, and no decision
 // is made twice. A Step costs a few map look-ups plus placement.Find for each task that it tries;
@@ -31,8 +31,8 @@ type Config struct {
 	Models       []*gpu.Geometry // GPU models that are known without a driver
 	AllocTimeout time.Duration   // from placement to running; default 30 s, negative for none
 	AllocRetries int             // failed allocations before a task backs off, and GPU failures before it fails; default 5
-	Sharers      int             // the most tasks on one shared GPU; default 4
-	Topology     []string        // host labels that name groups of near hosts, widest first; default rack
+	MaxSharers   int             // the most tasks on one shared GPU; default 4
+	Topology     []string        // host labels that name topology domains, widest first; default rack
 	Grace        time.Duration   // from SIGTERM to SIGKILL unless the task sets it; default 10 s
 	MaxGrace     time.Duration   // the longest grace period that a task may set; default 10 min, at least Grace
 	KeepEnded    int             // ended tasks that are retained; default 10,000
@@ -43,7 +43,7 @@ type Config struct {
 func (c Config) withDefaults() Config {
 	c.AllocTimeout = cmp.Or(c.AllocTimeout, 30*time.Second)
 	c.AllocRetries = cmp.Or(c.AllocRetries, 5)
-	c.Sharers = cmp.Or(c.Sharers, placement.DefaultMaxSharers)
+	c.MaxSharers = cmp.Or(c.MaxSharers, placement.DefaultMaxSharers)
 	c.KeepEnded = cmp.Or(c.KeepEnded, 10_000)
 	c.Grace = cmp.Or(c.Grace, 10*time.Second)
 	c.MaxGrace = max(cmp.Or(c.MaxGrace, 10*time.Minute), c.Grace)
@@ -93,16 +93,16 @@ type Engine struct {
 	taskControl   *taskControl
 	admin         *admin
 
-	follow func(Fact) // see Follow
+	onFact func(Fact) // see Follow
 }
 
 // Output is what a Step decided. The slices are valid until the next Step.
 type Output struct {
 	Facts    []Fact
-	Commands []work.Want // the desired state, for sites
-	Task     work.TaskID // the task that Submit accepted, or the booking that Book made
-	Err      error       // a *work.Error; the event then changed nothing
-	Refused  []Refusal   // of RenewAll
+	Commands []work.Command   // the desired state, for sites
+	Task     work.TaskID      // the task that Submit accepted, or the booking that Book made
+	Err      error            // a *work.Error; the event then changed nothing
+	Refused  []RenewalFailure // the renewals of a RenewAll that failed
 }
 
 // New returns an empty engine. Each component is given only components that were made before it.
@@ -110,7 +110,7 @@ func New(cfg Config) *Engine {
 	cfg = cfg.withDefaults()
 	e := &Engine{}
 	e.env = env{cfg: cfg, cluster: placement.NewCluster(cfg.Models), tasks: taskIndex{}, arrays: arrayIndex{}, copyRates: map[string]elastic.CopyRate{}}
-	e.cluster.MaxSharers = cfg.Sharers
+	e.cluster.MaxSharers = cfg.MaxSharers
 	e.cluster.Topology = cfg.Topology
 	e.step.record = e.record
 	env, st := &e.env, &e.step
@@ -123,7 +123,7 @@ func New(cfg Config) *Engine {
 	e.deadlines = &deadlines{env}
 	e.pools = &poolStore{env: env, quota: e.quota, predictor: e.predictor, deadlines: e.deadlines, byName: map[string]*pool{}, throttled: map[*array]*Task{}}
 	e.leases = &leaseStore{env: env, inventory: e.inventory, quota: e.quota, deadlines: e.deadlines, pools: e.pools,
-		byKey: map[work.Owner]*Lease{}, onHost: map[int][]*Lease{}, returnRights: map[int][]*Task{}}
+		byKey: map[work.Owner]*Lease{}, onHost: map[int][]*Lease{}, lendersByGPU: map[int][]*Task{}}
 	e.taskStore = &taskStore{env: env, predictor: e.predictor, deadlines: e.deadlines, pools: e.pools, leases: e.leases,
 		keys: map[string]work.TaskID{}, dependents: map[work.TaskID][]work.TaskID{}, webhooks: map[work.TaskID]bool{}}
 	e.wakeups = &wakeups{env: env, quota: e.quota, pools: e.pools, leases: e.leases, generations: map[int]uint64{}}
@@ -149,8 +149,8 @@ func New(cfg Config) *Engine {
 	e.ttl = &ttlPolicy{step: st, bookings: e.bookings, pools: e.pools, leases: e.leases, placer: e.placer, explainer: e.explainer,
 		lines: map[lineKey]*stopwatch{}}
 
-	e.pools.standingOf = queue.Standing
-	e.pools.turnOf = e.pools.turn
+	e.pools.fairShareClassOf = queue.FairShareClass
+	e.pools.sortKeyOf = e.pools.sortKey
 	e.pools.headStartOf = queue.HeadStart
 	e.backfill.needsReservation = e.backfill.canStarve
 	e.scheduler.schedule = e.scheduler.schedulePool
@@ -163,17 +163,18 @@ func New(cfg Config) *Engine {
 func (e *Engine) Step(now work.Time, ev Event) Output {
 	e.now = max(e.now, now)
 	e.out = Output{Facts: e.out.Facts[:0], Commands: e.out.Commands[:0]}
-	if e.settledAt == never {
-		e.settledAt = e.now.Add(settlingTime)
-		e.timers.Add(e.settledAt, timer.Settled, work.Owner{})
+	// This is the first Step after recovery.
+	if e.recoveryGraceEnd == never {
+		e.recoveryGraceEnd = e.now.Add(recoveryGrace)
+		e.timers.Add(e.recoveryGraceEnd, timer.RecoveryGraceEnd, work.Owner{})
 		e.ttl.restartTTLs()
 		e.taskStore.rearmBeginTimers()
 	}
 	e.fireTimers()
-	ev.happen(e)
+	ev.apply(e)
 	e.hardware.reconcileHealth()
 	for again := true; again; again = !e.taskStore.onEndDue.empty() { // a preemption can end a task
-		e.taskControl.cancelOrphans()
+		e.taskControl.cancelUnsatisfiable()
 		e.admission.submitOnEnd()
 		e.scheduler.run()
 	}
@@ -193,9 +194,9 @@ func (st *step) emit(f Fact) {
 func (e *Engine) record(f Fact) {
 	e.wakeups.observe(f)
 	e.apply(f)
-	e.applied++
-	if e.follow != nil {
-		e.follow(f)
+	e.factsApplied++
+	if e.onFact != nil {
+		e.onFact(f)
 	}
 }
 
@@ -203,12 +204,12 @@ func (e *Engine) record(f Fact) {
 func (e *Engine) apply(fact Fact) {
 	switch f := fact.(type) {
 	case TenantSet:
-		if !f.Kept {
-			e.registry.AdoptTokens(f.Tenant.Name, f.Tenant.Tokens)
+		if !f.KeepTokens {
+			e.registry.SetLegacyTokens(f.Tenant.Name, f.Tenant.Tokens)
 		}
 		e.quota.Apply(fact)
 	case TenantRemoved:
-		e.registry.AdoptTokens(f.Name, nil)
+		e.registry.SetLegacyTokens(f.Name, nil)
 		e.quota.Apply(fact)
 	case DefaultsSet:
 		e.quota.Apply(fact)
@@ -216,7 +217,7 @@ func (e *Engine) apply(fact Fact) {
 		e.registry.Apply(fact)
 	case Rebound:
 		e.leases.applyRebound(f)
-	case ModelLearned, HostShares, NodeSetChanged:
+	case ModelLearned, HostSharingChanged, NodeSetChanged:
 		e.inventory.Apply(e.now, fact)
 	case HostJoined, HostSet:
 		e.inventory.Apply(e.now, fact)
@@ -243,15 +244,15 @@ func (e *Engine) apply(fact Fact) {
 	case Faulted:
 		e.inventory.Apply(e.now, fact)
 		e.taskStore.applyFaulted(f)
-	case Booked, BookingSeen, BookingOver:
+	case Booked, BookingReviewed, BookingEnded:
 		e.bookings.Apply(e.now, fact)
 	case PoolSet, ModeSet, Reserved, UseClassified, ScaleOutRequested:
 		e.pools.apply(fact)
-	case Submitted, Became, Held, Checkpointed, Changed, Sized, Planned, Shadowed, Warned, Attended, Forgotten, BeginReached, Notified, StatusNoted:
+	case Submitted, StateChanged, Held, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision, Warned, TerminalAttached, TasksPurged, BeginReached, Notified, StatusNoted:
 		e.taskStore.apply(fact)
 	case Suspended, Woken, Resuming, Resizing, Resized, MoveFailed:
 		e.leases.applyMove(fact)
-	case Suspending, Resumed, Dropped:
+	case Suspending, Resumed, RestartCancelled:
 		e.leases.applyMove(fact)
 		e.taskStore.apply(fact)
 	case Closing, Progressed, Recalled:
@@ -273,7 +274,7 @@ func (e *Engine) resume() {
 		}
 	}
 	e.idle.detachTerminals()
-	e.taskControl.overdue = 0
+	e.taskControl.retainedForArrays = 0
 	for _, p := range e.pools.all {
 		for _, t := range p.idle {
 			e.deadlines.recheckIdle(t)
@@ -281,15 +282,15 @@ func (e *Engine) resume() {
 		e.deadlines.watchResizable(p)
 	}
 	for _, g := range e.cluster.GPUs {
-		if g.Health.Out() {
+		if g.Health.OutOfService() {
 			e.inventory.MarkDirty(g.Number)
 		}
 	}
-	e.pools.wakeAll()
+	e.pools.requestPassInAllPools()
 }
 
 // Follow registers a function that is called after each fact is applied. It may read the state but not modify it.
-func (e *Engine) Follow(note func(Fact)) { e.follow = note }
+func (e *Engine) Follow(onFact func(Fact)) { e.onFact = onFact }
 
 // Replay applies a fact from the journal. After an error the engine must not be used.
 func (e *Engine) Replay(at work.Time, f Fact) (err error) {
@@ -299,7 +300,7 @@ func (e *Engine) Replay(at work.Time, f Fact) (err error) {
 			err = fmt.Errorf("fact %s is inconsistent with the state (%v): the journal is damaged or out of order", f.Kind(), r)
 		}
 	}()
-	e.settledAt = never
+	e.recoveryGraceEnd = never
 	if at > e.now { // timers that were due have fired, and their results are in the journal
 		e.now = at
 		for e.timers.Due(at) {

@@ -19,21 +19,21 @@ import (
 // env is what every component may read: the configuration, the time of the Step, and the indexes of
 // hardware and tasks. Its methods are queries that several components share.
 type env struct {
-	cfg     Config
-	now     work.Time
-	cluster *placement.Cluster // inventory maintains its hardware, leaseStore its allocations
-	tasks   taskIndex          // maintained by taskStore
-	arrays  arrayIndex         // likewise
-	timers  timer.Heap
-	applied uint64 // counts the facts, so that what is derived from them can be cached
+	cfg          Config
+	now          work.Time
+	cluster      *placement.Cluster // inventory maintains its hardware, leaseStore its allocations
+	tasks        taskIndex          // maintained by taskStore
+	arrays       arrayIndex         // maintained by taskStore
+	timers       timer.Heap
+	factsApplied uint64 // number of state changes (facts) so far; used to invalidate caches
 
 	protected map[work.TaskID]bool // see Protect
 
 	copyRates map[string]elastic.CopyRate // by host, as measured while parking; maintained by leaseStore
 
-	// Until settledAt no deadline is enforced, since a program may have ended while no server ran. It
-	// is never between recovery and the first Step.
-	settledAt work.Time
+	// No deadline is enforced before recoveryGraceEnd, since a process may have exited while the server was down.
+	// Between recovery and the first Step it holds the sentinel value never.
+	recoveryGraceEnd work.Time
 }
 
 // step is env plus the ability to emit facts and commands. Stores and read-only policies do not have it.
@@ -48,7 +48,7 @@ type taskIndex map[work.TaskID]*Task
 // arrayIndex finds an array by its first task, for as long as any of its tasks is retained.
 type arrayIndex map[work.TaskID]*array
 
-// members expands the ID of an array to its tasks. Any other ID stands for itself.
+// members returns the tasks of array id, or just id if it is not an array.
 func (x arrayIndex) members(id work.TaskID) []work.TaskID {
 	if a := x[id]; a != nil {
 		return a.tasks
@@ -85,7 +85,7 @@ func (en *env) leaseAt(id work.TaskID, epoch uint32) *Lease {
 	return l
 }
 
-// part returns the lease and the part that own slices, or nil.
+// part returns the lease that o identifies and the allocation of o's member in it, or nil for both.
 func (en *env) part(o work.Owner) (*Lease, *Part) {
 	l := en.leaseAt(o.Task, o.Epoch)
 	if l == nil || o.Member < 0 || o.Member >= len(l.Parts) {
@@ -102,9 +102,9 @@ func (en *env) mustPart(o work.Owner) (*Lease, *Part) {
 	return l, p
 }
 
-// member returns the lease and the part of a process, or nil. A process that was parked and woken keeps its epoch,
-// while its lease has a later one.
-func (en *env) member(o work.Owner) (*Lease, *Part) {
+// partOfProcess is like part, but o identifies a process. The two differ after a task was parked and woken: the process
+// keeps its original epoch, while the task has a new lease with a later one.
+func (en *env) partOfProcess(o work.Owner) (*Lease, *Part) {
 	t := en.tasks[o.Task]
 	if t == nil {
 		return nil, nil
@@ -136,10 +136,10 @@ func (en *env) gpuIDs(all []work.Slice) (ids []string) {
 }
 
 // findGPU returns the first GPU of a lease that matches, or nil.
-func (en *env) findGPU(l *Lease, is func(*placement.GPU) bool) *placement.GPU {
+func (en *env) findGPU(l *Lease, matches func(*placement.GPU) bool) *placement.GPU {
 	for _, p := range l.Parts {
 		for _, s := range p.Slices {
-			if g := en.cluster.GPUs[s.GPU]; is(g) {
+			if g := en.cluster.GPUs[s.GPU]; matches(g) {
 				return g
 			}
 		}
@@ -154,15 +154,15 @@ func (en *env) onDrainingGPU(l *Lease) bool {
 
 // unavailableGPU returns a GPU of the task that is out of service, or nil.
 func (en *env) unavailableGPU(t *Task) *placement.GPU {
-	return en.findGPU(t.lease, func(g *placement.GPU) bool { return g.Health.Out() })
+	return en.findGPU(t.lease, func(g *placement.GPU) bool { return g.Health.OutOfService() })
 }
 
-// borrows reports whether a lease is on a host of another pool than its task's.
+// borrows reports whether a lease uses a host outside its task's pool.
 func (en *env) borrows(l *Lease) bool {
 	return slices.ContainsFunc(l.Parts, func(p *Part) bool { return en.cluster.Hosts[p.Host].Pool != l.task.pool.Name })
 }
 
-// minMilli is the least that a task's request takes in its pool, in thousandths of GPUs.
+// minMilli is the smallest allocation that satisfies a task's request in its pool, in thousandths of a GPU.
 func (en *env) minMilli(t *Task) int { return en.cluster.MinMilli(t.pool.Name, t.pool.requestOf(t)) }
 
 // grace is the time between a task's stop signal and SIGKILL.
@@ -173,13 +173,13 @@ func (en *env) grace(t *Task) time.Duration {
 	return en.cfg.Grace
 }
 
-// limitEnd is when a task's resources are free at the latest, if it runs from now on or is running already. It is never
-// if the task has no time limit.
+// limitEnd returns the latest time at which a task releases its resources, given its time limit and grace period. A
+// task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
 func (en *env) limitEnd(t *Task) work.Time {
-	if t.maxRun() == 0 || t.Spec.External() {
+	if t.runTimeLimit() == 0 || t.Spec.External() {
 		return never
 	}
-	return cmp.Or(t.runsUntil(), en.now.Add(t.limitLeft())).Add(en.grace(t))
+	return cmp.Or(t.runDeadline(), en.now.Add(t.limitLeft())).Add(en.grace(t))
 }
 
 // gpuMemory is the GPU memory that a task was measured to use, or else all that it holds, in MiB.
@@ -197,16 +197,17 @@ func (en *env) gpuMemory(t *Task) int64 {
 }
 
 // parkCost estimates how long it takes to suspend and resume a task.
-func (en *env) parkCost(t *Task) elastic.Price {
-	return en.copyRates[en.hostName(t.lease)].ParkPrice(en.gpuMemory(t))
+func (en *env) parkCost(t *Task) elastic.Cost {
+	return en.copyRates[en.hostName(t.lease)].ParkCost(en.gpuMemory(t))
 }
 
 // hostName is the host of a lease's first member.
 func (en *env) hostName(l *Lease) string { return en.cluster.Hosts[l.Parts[0].Host].Info.Name }
 
-// restartCost is the GPU time in milliseconds that restarting a task wastes, and its phases.
-func (en *env) restartCost(t *Task) (int64, elastic.Price) {
-	x := elastic.RestartPrice(en.gpuMemory(t))
+// restartCost returns the GPU time in milliseconds that restarting a task wastes, and the duration of each phase of the
+// restart.
+func (en *env) restartCost(t *Task) (int64, elastic.Cost) {
+	x := elastic.RestartCost(en.gpuMemory(t))
 	lost := en.now.Sub(t.Started) - t.savedWork(en.now)
 	return t.gpuTime(x.Total() + lost), x
 }
@@ -219,7 +220,7 @@ func (en *env) parkable(t *Task) bool {
 	}
 	p := t.lease.Parts[0]
 	fractional := func(s work.Slice) bool { return s.Mode != gpu.ModeWhole }
-	if p.Phase != PhaseRunning || len(p.Slices) == 0 || p.To != nil || slices.ContainsFunc(p.Slices, fractional) {
+	if p.Phase != PhaseRunning || len(p.Slices) == 0 || p.ResizeTo != nil || slices.ContainsFunc(p.Slices, fractional) {
 		return false
 	}
 	h := en.cluster.Hosts[p.Host]
@@ -227,40 +228,42 @@ func (en *env) parkable(t *Task) bool {
 }
 
 // whyNoCheckpoint is why the driver cannot checkpoint one of a task's GPUs, or "" if it can.
-func (en *env) whyNoCheckpoint(t *Task) (why string) {
+func (en *env) whyNoCheckpoint(t *Task) (reason string) {
 	if t.lease != nil {
 		en.findGPU(t.lease, func(g *placement.GPU) bool {
-			why = en.cluster.Info(g.Number).Capabilities.NoCheckpoint
-			return why != ""
+			reason = en.cluster.Info(g.Number).Capabilities.NoCheckpoint
+			return reason != ""
 		})
 	}
-	return why
+	return reason
 }
 
 // mayPark reports whether the pool's policy allows parking an idle task now.
 func (en *env) mayPark(t *Task) bool {
 	return t.mode() == work.Dynamic && t.onIdle() == work.IdlePark && !t.exempt() && en.parkable(t) &&
-		(t.Moved == 0 || en.now >= t.Moved.Add(t.cooldown()))
+		(t.LastMovedAt == 0 || en.now >= t.LastMovedAt.Add(t.cooldown()))
 }
 
 // movable reports whether a running task may be resized or moved now.
 func (en *env) movable(t *Task) bool {
 	if t.State != work.StateRunning || !t.pool.partitions(t.Spec.Tenant) || t.exempt() ||
-		!t.hasOpenLease() || t.SizedBy != "" || t.Moved != 0 && en.now < t.Moved.Add(t.cooldown()) {
+		!t.hasOpenLease() || t.SizedBy != "" || t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) {
 		return false
 	}
-	return !slices.ContainsFunc(t.lease.Parts, func(p *Part) bool { return p.Phase != PhaseRunning || p.To != nil || !en.cluster.Hosts[p.Host].Up })
+	return !slices.ContainsFunc(t.lease.Parts, func(p *Part) bool {
+		return p.Phase != PhaseRunning || p.ResizeTo != nil || !en.cluster.Hosts[p.Host].Up
+	})
 }
 
 // backoffUntil is when a task whose allocations keep failing may be placed again, or 0.
 func (en *env) backoffUntil(t *Task) work.Time {
-	if t.Spec.Adopted != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout { // Its pods have held GPUs for a whole start timeout.
-		return t.Queued.Add(backoff(2 + t.Failures))
+	if t.Spec.Adopted != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout { // Back off at once: its pods already held GPUs for a whole start timeout.
+		return t.Queued.Add(backoff(2 + t.AllocFailures))
 	}
-	if t.Failures < en.cfg.AllocRetries {
+	if t.AllocFailures < en.cfg.AllocRetries {
 		return 0
 	}
-	return t.Queued.Add(backoff(1 + t.Failures - en.cfg.AllocRetries))
+	return t.Queued.Add(backoff(1 + t.AllocFailures - en.cfg.AllocRetries))
 }
 
 // awaitsOwnGPUs reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
@@ -272,8 +275,8 @@ func (en *env) awaitsOwnGPUs(t *Task) bool {
 	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.Tries > 0 || !en.cluster.Hosts[p.Host].Up })
 }
 
-// hide makes GPUs unavailable to placement searches until release is called.
-func (en *env) hide(gpus []int) (release func()) {
+// hide makes GPUs unavailable to placement searches until unhide is called.
+func (en *env) hide(gpus []int) (unhide func()) {
 	if len(gpus) == 0 {
 		return func() {}
 	}
@@ -297,15 +300,17 @@ func (en *env) visibleTo(t *Task) func(work.TaskID) bool {
 }
 
 // nameFor names t in a message to another task, without revealing another tenant's task.
-func (en *env) nameFor(t, to *Task) string { return taskList([]work.TaskID{t.ID}, en.visibleTo(to)) }
+func (en *env) nameFor(t, recipient *Task) string {
+	return taskList([]work.TaskID{t.ID}, en.visibleTo(recipient))
+}
 
-// taskList names the tasks that may be named, and counts the others.
-func taskList(ids []work.TaskID, named func(work.TaskID) bool) string {
-	const most = 5
+// taskList formats tasks for a message: visible tasks by ID, and the rest as a count.
+func taskList(ids []work.TaskID, visible func(work.TaskID) bool) string {
+	const maxListed = 5
 	var names, out []string
 	others := 0
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(ids))) {
-		if named(id) {
+		if visible(id) {
 			names = append(names, fmt.Sprint(id))
 		} else {
 			others++
@@ -314,8 +319,8 @@ func taskList(ids []work.TaskID, named func(work.TaskID) bool) string {
 	switch {
 	case len(names) == 1:
 		out = append(out, "task "+names[0])
-	case len(names) > most:
-		out = append(out, fmt.Sprintf("tasks %s and %d more", strings.Join(names[:most], ", "), len(names)-most))
+	case len(names) > maxListed:
+		out = append(out, fmt.Sprintf("tasks %s and %d more", strings.Join(names[:maxListed], ", "), len(names)-maxListed))
 	case len(names) > 1:
 		out = append(out, "tasks "+strings.Join(names, ", "))
 	}
@@ -328,9 +333,9 @@ func taskList(ids []work.TaskID, named func(work.TaskID) bool) string {
 	return strings.Join(out, " and ")
 }
 
-func anyGPU(parts []work.Part, is func(gpu int) bool) bool {
+func anyGPU(parts []work.Part, matches func(gpu int) bool) bool {
 	return slices.ContainsFunc(parts, func(p work.Part) bool {
-		return slices.ContainsFunc(p.Slices, func(s work.Slice) bool { return is(s.GPU) })
+		return slices.ContainsFunc(p.Slices, func(s work.Slice) bool { return matches(s.GPU) })
 	})
 }
 
@@ -345,12 +350,12 @@ func gpusOf(parts []work.Part) (gpus []int) {
 
 func milli(s []work.Slice) int { return work.Part{Slices: s}.Milli() }
 
-// leastMilli is the least that a request takes in any pool, in thousandths of GPUs.
-func leastMilli(r work.Request) int { return r.Count() * (1000*r.GPUs + r.Milli + r.QuotaMilli) }
+// nominalMilli is the size that a request states, in thousandths of a GPU. A pool may round it up; see minMilli.
+func nominalMilli(r work.Request) int { return r.Count() * (1000*r.GPUs + r.Milli + r.QuotaMilli) }
 
 func gpus(milli int) float64 { return float64(milli) / 1000 }
 
-func inSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }
+func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }
 
 func percent(x float64) string { return strconv.FormatFloat(100*x, 'f', 0, 64) + "%" }
 

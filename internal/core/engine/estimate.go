@@ -23,8 +23,8 @@ type estimator struct {
 	placer    *placer
 }
 
-// Start is when a queued task is expected to start; 0 means unknown.
-type Start struct {
+// StartEstimate is when a queued task is expected to start; 0 means unknown.
+type StartEstimate struct {
 	Likely work.Time // with median run times
 	Late   work.Time // with p90 run times and no backfill
 }
@@ -32,17 +32,17 @@ type Start struct {
 // maxEstimates is how many tasks at the head of a queue get an estimate.
 const maxEstimates = 1000
 
-func (es *estimator) starts(name string) map[work.TaskID]Start {
-	p := es.pools.byName[name]
+func (es *estimator) estimateStarts(poolName string) map[work.TaskID]StartEstimate {
+	p := es.pools.byName[poolName]
 	if p == nil || p.queue.Len() == 0 {
 		return nil
 	}
 	likely, late := es.simulations(p)
 	likely.run(true)
 	late.run(false)
-	out := make(map[work.TaskID]Start, len(likely.queue))
+	out := make(map[work.TaskID]StartEstimate, len(likely.queue))
 	for i, x := range likely.queue {
-		s := Start{Likely: x.start, Late: late.queue[i].start}
+		s := StartEstimate{Likely: x.start, Late: late.queue[i].start}
 		if r := es.tasks[x.id].reservation(); r != nil {
 			s.Likely = max(s.Likely, r.ExpectedAt(es.now))
 		}
@@ -56,11 +56,11 @@ func (es *estimator) starts(name string) map[work.TaskID]Start {
 
 // simulation is the head of a queue and the GPUs that are or will be free.
 type simulation struct {
-	now     work.Time
-	groups  []gpuGroup   // the first is the GPUs that are neither booked nor reserved
-	ends    []gpuRelease // of running tasks, in time order
-	started []gpuRelease // of tasks that the simulation started
-	queue   []queuedTask // in rank order
+	now               work.Time
+	groups            []gpuGroup   // the first is the GPUs that are neither booked nor reserved
+	runningReleases   []gpuRelease // of running tasks, in time order
+	simulatedReleases []gpuRelease // of tasks that the simulation started
+	queue             []queuedTask // in rank order
 }
 
 // gpuGroup is the GPUs that have the same next booking and the same reservation.
@@ -84,16 +84,16 @@ func (a gpuRelease) compare(b gpuRelease) int {
 
 type queuedTask struct {
 	*lineRequest
-	id      work.TaskID
-	runTime work.Time   // 0 if unknown
-	start   work.Time   // 0 if unknown
-	latest  []work.Time // by group: its latest start before another tenant's booking
+	id          work.TaskID
+	runTime     work.Time   // 0 if unknown
+	start       work.Time   // 0 if unknown
+	latestStart []work.Time // by group: its latest start before another tenant's booking
 
 	notBefore  work.Time   // the start of its own reservation
 	backfillBy []work.Time // by group: its latest start on GPUs that are reserved for another task
 }
 
-// lineRequest is what the tasks of one line request.
+// lineRequest is the request shared by the tasks of one queue.Line, a sub-queue of equivalent tasks.
 type lineRequest struct {
 	models        []int
 	milli         int
@@ -113,13 +113,13 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	for i, x := range groups {
 		late.groups[i].free = maps.Clone(x.free)
 		if x.booking != nil { // a booking's start and end are decision points
-			likely.ends = append(likely.ends, gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
+			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
 		}
 		if r := x.reservation; r != nil && r.At < never {
-			likely.ends = append(likely.ends, gpuRelease{at: max(r.At, es.now), group: i})
+			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(r.At, es.now), group: i})
 		}
 	}
-	late.ends = slices.Clone(likely.ends)
+	late.runningReleases = slices.Clone(likely.runningReleases)
 	for _, l := range es.leases.byKey { // order: sorted below
 		median, p90 := es.timeToRelease(l)
 		for _, part := range l.Parts {
@@ -133,8 +133,8 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 			}
 		}
 	}
-	slices.SortFunc(likely.ends, gpuRelease.compare)
-	slices.SortFunc(late.ends, gpuRelease.compare)
+	slices.SortFunc(likely.runningReleases, gpuRelease.compare)
+	slices.SortFunc(late.runningReleases, gpuRelease.compare)
 	es.addQueue(p, likely, late)
 	return likely, late
 }
@@ -154,7 +154,7 @@ func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, groupOf map[int]int) {
 		all = append(all, gpuGroup{free: map[int]int{}, booking: b})
 	}
 	for _, r := range p.Reservations {
-		split := map[int]int{} // the reserved part of each group
+		split := map[int]int{} // maps a group to the new group for its reserved GPUs
 		for _, n := range slices.Compact(slices.Sorted(slices.Values(gpusOf(r.Parts)))) {
 			if split[groupOf[n]] == 0 {
 				split[groupOf[n]] = len(all)
@@ -174,7 +174,7 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	case l.task.Spec.External():
 		return 0, 0
 	}
-	median, p90 = es.evidentRunTime(l.task, es.predictor.timeLeft(l.task))
+	median, p90 = es.runTimeOrLimit(l.task, es.predictor.timeLeft(l.task))
 	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].reservation() != nil && !l.task.nonPreemptible() {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
 		median, p90 = min(cmp.Or(median, limit), limit), min(cmp.Or(p90, limit), limit)
@@ -182,10 +182,10 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	return median, p90
 }
 
-// evidentRunTime is the median and p90 of a forecast if there is evidence for it, and otherwise what the pool's time
-// limit leaves the task. Both are 0 if nothing is known.
-func (es *estimator) evidentRunTime(t *Task, f forecast.Forecast) (median, p90 time.Duration) {
-	if f.Evident() {
+// runTimeOrLimit returns the median and p90 of a forecast that is backed by evidence, and otherwise the time left until
+// the task's time limit. Both are 0 if neither is known.
+func (es *estimator) runTimeOrLimit(t *Task, f forecast.Forecast) (median, p90 time.Duration) {
+	if f.HasEvidence() {
 		return f.P50, f.P90
 	}
 	if end := es.limitEnd(t); end < never {
@@ -194,31 +194,31 @@ func (es *estimator) evidentRunTime(t *Task, f forecast.Forecast) (median, p90 t
 	return 0, 0
 }
 
-func (o *simulation) addRelease(in time.Duration, model, milli, group int) {
-	if in > 0 {
-		o.ends = append(o.ends, gpuRelease{o.now.Add(in), model, milli, group})
+func (sim *simulation) addRelease(after time.Duration, model, milli, group int) {
+	if after > 0 {
+		sim.runningReleases = append(sim.runningReleases, gpuRelease{sim.now.Add(after), model, milli, group})
 	}
 }
 
 // addQueue adds the head of the queue to both simulations, in rank order.
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 	requests := map[*queue.Line]*lineRequest{}
-	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.Pass() {
+	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.SkipTask() {
 		l, item, ok := w.Next()
 		if !ok {
 			return
 		}
 		t := es.tasks[item.ID]
-		a := requests[l]
-		if a == nil || es.awaitsOwnGPUs(t) {
+		request := requests[l]
+		if request == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
-			a = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
-			a.unschedulable = a.milli == 0 || es.lacksReserve(t) || es.placer.whyBlocked(t).Code != "" || !es.cluster.Possible(p.Name, r, true)
+			request = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
+			request.unschedulable = request.milli == 0 || es.blockedByLatencyReserve(t) || es.placer.whyBlocked(t).Code != "" || !es.cluster.Feasible(p.Name, r, true)
 		}
 		if !es.awaitsOwnGPUs(t) {
-			requests[l] = a
+			requests[l] = request
 		}
-		median, p90 := es.evidentRunTime(t, es.predictor.queuedRunTime(t))
+		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
 		var latest, backfillBy []work.Time
 		for _, x := range likely.groups {
 			backfillBy = append(backfillBy, es.latestBackfill(t, x.reservation))
@@ -229,7 +229,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
 			}
 		}
-		x := queuedTask{lineRequest: a, id: t.ID, runTime: work.Time(median), latest: latest, backfillBy: backfillBy}
+		x := queuedTask{lineRequest: request, id: t.ID, runTime: work.Time(median), latestStart: latest, backfillBy: backfillBy}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
 		}
@@ -251,25 +251,25 @@ func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
 	return es.predictor.lastBackfillStart(t, r)
 }
 
-// run ends and starts tasks in time order. With passing, tasks that fit start ahead of those that do not.
-func (o *simulation) run(passing bool) {
-	const maxSteps = 50_000 // steps; later tasks get no estimate
-	waiting := make([]*queuedTask, 0, len(o.queue))
-	for i := range o.queue {
-		if !o.queue[i].unschedulable {
-			waiting = append(waiting, &o.queue[i])
+// run ends and starts tasks in time order. With allowBackfill, tasks that fit start ahead of those that do not.
+func (sim *simulation) run(allowBackfill bool) {
+	const maxSteps = 50_000 // tasks not reached by then get no estimate
+	waiting := make([]*queuedTask, 0, len(sim.queue))
+	for i := range sim.queue {
+		if !sim.queue[i].unschedulable {
+			waiting = append(waiting, &sim.queue[i])
 		}
 	}
 	for steps := 0; len(waiting) > 0 && steps < maxSteps; {
-		at, ok := o.releaseNext()
+		at, ok := sim.releaseNext()
 		if !ok {
 			return
 		}
-		stopped := false
+		headBlocked := false
 		waiting = slices.DeleteFunc(waiting, func(x *queuedTask) bool {
 			steps++
-			if stopped && !o.fitsOwnBooking(x, at) || !o.tryStart(x, max(at, o.now)) {
-				stopped = !passing
+			if headBlocked && !sim.fitsOwnBooking(x, at) || !sim.tryStart(x, max(at, sim.now)) {
+				headBlocked = !allowBackfill
 				return false
 			}
 			return true
@@ -278,17 +278,17 @@ func (o *simulation) run(passing bool) {
 }
 
 // releaseNext frees the GPUs of the next release time, and returns that time if there is one.
-func (o *simulation) releaseNext() (at work.Time, ok bool) {
-	both := []*[]gpuRelease{&o.ends, &o.started}
-	for _, ends := range both {
+func (sim *simulation) releaseNext() (at work.Time, ok bool) {
+	releaseLists := []*[]gpuRelease{&sim.runningReleases, &sim.simulatedReleases}
+	for _, ends := range releaseLists {
 		if len(*ends) > 0 && (!ok || (*ends)[0].at < at) {
 			at, ok = (*ends)[0].at, true
 		}
 	}
-	for _, ends := range both {
+	for _, ends := range releaseLists {
 		for len(*ends) > 0 && (*ends)[0].at == at {
 			x := (*ends)[0]
-			o.groups[x.group].free[x.model] += x.milli
+			sim.groups[x.group].free[x.model] += x.milli
 			*ends = (*ends)[1:]
 		}
 	}
@@ -296,10 +296,10 @@ func (o *simulation) releaseNext() (at work.Time, ok bool) {
 }
 
 // fitsOwnBooking reports whether a task fits on its tenant's booking, where it waits for no other task.
-func (o *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
-	for i, l := range o.groups {
-		if l.booking != nil && x.latest[i] == never && at >= l.booking.From && at < l.booking.To &&
-			slices.ContainsFunc(x.models, func(m int) bool { return l.free[m] >= x.milli }) {
+func (sim *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
+	for i, group := range sim.groups {
+		if group.booking != nil && x.latestStart[i] == never && at >= group.booking.From && at < group.booking.To &&
+			slices.ContainsFunc(x.models, func(m int) bool { return group.free[m] >= x.milli }) {
 			return true
 		}
 	}
@@ -307,38 +307,38 @@ func (o *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
 }
 
 // tryStart starts a task if it fits. It takes reserved and booked GPUs first, which other tasks may be unable to use.
-func (o *simulation) tryStart(x *queuedTask, at work.Time) bool {
+func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 	if at < x.notBefore {
 		return false
 	}
-	may := func(i int) bool {
-		return (at <= x.latest[i] || at >= o.groups[i].booking.To) && (o.groups[i].reservation == nil || at <= x.backfillBy[i])
+	mayUseGroup := func(i int) bool {
+		return (at <= x.latestStart[i] || at >= sim.groups[i].booking.To) && (sim.groups[i].reservation == nil || at <= x.backfillBy[i])
 	}
 	for _, m := range x.models {
 		free := 0
-		for i, l := range o.groups {
-			if may(i) {
-				free += l.free[m]
+		for i, group := range sim.groups {
+			if mayUseGroup(i) {
+				free += group.free[m]
 			}
 		}
 		if free < x.milli {
 			continue
 		}
 		x.start = at
-		for i, left := len(o.groups)-1, x.milli; left > 0; i-- {
-			if take := min(left, o.groups[i].free[m]); take > 0 && may(i) {
-				o.groups[i].free[m] -= take
+		for i, left := len(sim.groups)-1, x.milli; left > 0; i-- {
+			if take := min(left, sim.groups[i].free[m]); take > 0 && mayUseGroup(i) {
+				sim.groups[i].free[m] -= take
 				left -= take
 				if x.runTime > 0 {
 					end := gpuRelease{at + x.runTime, m, take, i}
-					n, _ := slices.BinarySearchFunc(o.started, end, gpuRelease.compare)
-					o.started = slices.Insert(o.started, n, end)
+					n, _ := slices.BinarySearchFunc(sim.simulatedReleases, end, gpuRelease.compare)
+					sim.simulatedReleases = slices.Insert(sim.simulatedReleases, n, end)
 				}
 			}
 		}
-		for i, l := range o.groups {
-			if l.reservation != nil && l.reservation.Task == x.id {
-				o.groups[i].reservation = nil
+		for i, group := range sim.groups {
+			if group.reservation != nil && group.reservation.Task == x.id {
+				sim.groups[i].reservation = nil
 			}
 		}
 		return true

@@ -7,15 +7,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Event is something that happened outside: an API call, or a report from a site. Reports may repeat.
+// Event is an input to the engine: an API call, or a report from a site (a backend that allocates GPUs and runs
+// processes). Reports may be delivered more than once. A "part" below is the allocation of one gang member, which a
+// work.Owner identifies, and to "carve" is to create its GPU slices.
 //
 // The events of a task's usual life (Submit, CarveDone, StartDone, ProcessExited,
 // FreeDone) may also be given by pointer. Step keeps no pointer to an event, so the
 // simulator uses the same memory for the next ones.
-type Event interface{ happen(*Engine) }
+type Event interface{ apply(*Engine) }
 
 type (
-	// failure is the error of a command for an owner.
+	// failure reports that a command for one gang member failed.
 	failure struct {
 		Owner work.Owner
 		Err   string
@@ -71,17 +73,18 @@ type (
 	SetTenant struct{ Tenant work.Tenant }
 	// RemoveTenant removes a tenant without unfinished tasks.
 	RemoveTenant struct{ Name string }
-	// Inventory is a site's hardware. Unless Part is set, its hosts that are neither listed nor away are gone.
+	// Inventory reports a site's hardware. Unless Partial is set, a known host of the site that is in neither Hosts nor
+	// Unreachable is treated as lost.
 	Inventory struct {
-		Driver string // the site
-		Part   bool   // the report is partial
-		Away   []string
-		Models []gpu.Model
-		Hosts  []gpu.HostInfo
-		Parts  []SeenPart
+		Driver      string   // the site
+		Partial     bool     // hosts that are not listed stay as they are
+		Unreachable []string // host names
+		Models      []gpu.Model
+		Hosts       []gpu.HostInfo
+		Parts       []ObservedPart // the allocations that exist on the hosts
 
 		Verdicts []Verdict
-		Faults   []Fault // the oldest of a GPU first
+		Faults   []Fault // oldest first for each GPU
 	}
 	// CarveDone reports that the slices of a part were created.
 	CarveDone Carved
@@ -93,8 +96,8 @@ type (
 	FreeFailed failure
 	// Progress reports that a slow command is making progress.
 	Progress struct {
-		Owner work.Owner
-		What  string
+		Owner   work.Owner
+		Message string
 	}
 	// StartDone reports that a process runs.
 	StartDone struct{ Owner work.Owner }
@@ -142,7 +145,7 @@ type (
 		By    string
 	}
 	// Attend reports whether a task's terminal is attached.
-	Attend Attended
+	Attend TerminalAttached
 	// Change changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
 	Change struct {
 		Task       work.TaskID
@@ -159,7 +162,7 @@ type (
 		Tenant, Pool string
 		GPUs         int
 		From         work.Time
-		For          time.Duration
+		Duration     time.Duration
 		By           string
 	}
 	// Unbook cancels a booking.
@@ -173,30 +176,30 @@ type (
 		Mode   work.PoolMode
 		By     string
 		Reason string
-		Log    []string // what led to it
+		Log    []string // the events that led to the change
 	}
 	// SetGPUVerdict cordons or drains a GPU for an operator. gpu.VerdictNone uncordons it.
 	SetGPUVerdict struct {
-		GPU int // its number
-		Do  gpu.Verdict
-		Why string
-		By  string
+		GPU    int // its number
+		Action gpu.Verdict
+		Reason string
+		By     string
 	}
 	// RemoveHost removes an unreachable host at an operator's request.
 	RemoveHost struct {
 		Host string // its name
 		By   string
 	}
-	// Resume follows recovery: every command that may have been lost is given again.
+	// Resume is sent after recovery. The engine resends every command that may have been lost.
 	Resume struct{}
-	// Tick only lets time pass.
+	// Tick only advances the engine's clock.
 	Tick struct{}
 )
 
-// UsageSample is the mean use of one slice over a time that ends now.
+// UsageSample is the mean utilization of one slice over a period that ends now.
 type UsageSample struct {
 	Owner   work.Owner
-	For     time.Duration // the length of the period
+	Period  time.Duration // the length of the period
 	Compute float64       // share of the slice's compute in use, 0 to 1
 	MemMiB  int64         // GPU memory in use at its end
 }
@@ -209,7 +212,7 @@ type Verdict struct {
 	Remedy string
 }
 
-// Fault is a fault of a program on a GPU, as driver.Fault.
+// Fault is a GPU error caused by a task's process; see driver.Fault.
 type Fault struct {
 	ID    string
 	At    work.Time
@@ -218,58 +221,58 @@ type Fault struct {
 	What  string
 }
 
-// SeenPart is a set of slices that exists on a host.
-type SeenPart struct {
+// ObservedPart is a set of slices that exists on a host.
+type ObservedPart struct {
 	Host  string
 	Owner work.Owner
 }
 
-func (ev Submit) happen(e *Engine)         { e.out.Err = e.admission.submit(&ev.Spec, nil) }
-func (ev Cancel) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
-func (ev Hold) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
-func (ev Checkpoint) happen(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.checkpoint) }
-func (ev Finish) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished) }
-func (ev Preempt) happen(e *Engine)        { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
-func (ev Renew) happen(e *Engine)          { e.out.Err = e.clients.renew(ev) }
-func (ev RenewAll) happen(e *Engine)       { e.clients.renewAll(ev.Leases) }
-func (ev Release) happen(e *Engine)        { e.out.Err = e.clients.release(ev) }
-func (ev SetToken) happen(e *Engine)       { e.out.Err = e.admin.setToken(ev.Token) }
-func (ev RemoveToken) happen(e *Engine)    { e.out.Err = e.admin.removeToken(ev.ID) }
-func (ev SetServed) happen(e *Engine)      { e.out.Err = e.admin.setServed(ServedSet(ev)) }
-func (ev SetPools) happen(e *Engine)       { e.out.Err = e.admin.setPools(ev.Pools) }
-func (ev SetTenant) happen(e *Engine)      { e.out.Err = e.admin.setTenant(ev.Tenant) }
-func (ev RemoveTenant) happen(e *Engine)   { e.out.Err = e.admin.removeTenant(ev.Name) }
-func (ev Inventory) happen(e *Engine)      { e.out.Err = e.hardware.sync(ev) }
-func (ev CarveDone) happen(e *Engine)      { e.sites.carveDone(ev) }
-func (ev CarveFailed) happen(e *Engine)    { e.sites.carveFailed(ev) }
-func (ev FreeDone) happen(e *Engine)       { e.sites.freeDone(ev.Owner) }
-func (ev FreeFailed) happen(e *Engine)     { e.sites.freeFailed(ev) }
-func (ev Progress) happen(e *Engine)       { e.sites.progress(ev) }
-func (ev StartDone) happen(e *Engine)      { e.sites.startDone(ev.Owner) }
-func (ev StartFailed) happen(e *Engine)    { e.sites.startFailed(ev) }
-func (ev ProcessExited) happen(e *Engine)  { e.sites.processExited(ev) }
-func (ev ProcessUnclear) happen(e *Engine) { e.sites.processUnclear(ev) }
-func (ev ProcessesSeen) happen(e *Engine)  { e.sites.processesSeen(ev) }
-func (ev Usage) happen(e *Engine)          { e.idle.addSamples(ev.Samples) }
-func (ev Wake) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.wakeOnRequest) }
-func (ev Park) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.parkOnRequest) }
-func (ev SuspendDone) happen(e *Engine)    { e.sites.suspendDone(ev) }
-func (ev SuspendFailed) happen(e *Engine)  { e.sites.suspendFailed(ev) }
-func (ev ResumeDone) happen(e *Engine)     { e.sites.resumeDone(ev.Owner) }
-func (ev ResumeFailed) happen(e *Engine)   { e.sites.resumeFailed(ev) }
-func (ev ResumeRefused) happen(e *Engine)  { e.sites.resumeRefused(ev) }
-func (ev ResizeDone) happen(e *Engine)     { e.sites.resizeDone(ev) }
-func (ev ResizeFailed) happen(e *Engine)   { e.sites.resizeFailed(ev) }
-func (ev Resize) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
-func (ev SetMode) happen(e *Engine)        { e.out.Err = e.admin.setMode(ev) }
-func (ev SetGPUVerdict) happen(e *Engine)  { e.out.Err = e.hardware.setOperatorVerdict(ev) }
-func (ev RemoveHost) happen(e *Engine)     { e.out.Err = e.hardware.removeHost(ev) }
-func (ev Attend) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.idle.setAttended) }
-func (ev Change) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
-func (ev Book) happen(e *Engine)           { e.out.Err = e.bookingPolicy.book(ev) }
-func (ev Unbook) happen(e *Engine)         { e.out.Err = e.bookingPolicy.unbook(ev) }
-func (Resume) happen(e *Engine)            { e.sites.distrustEarlyExits(); e.resume() }
-func (Tick) happen(*Engine)                {}
+func (ev Submit) apply(e *Engine)         { e.out.Err = e.admission.submit(&ev.Spec, nil) }
+func (ev Cancel) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
+func (ev Hold) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
+func (ev Checkpoint) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.checkpoint) }
+func (ev Finish) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished) }
+func (ev Preempt) apply(e *Engine)        { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
+func (ev Renew) apply(e *Engine)          { e.out.Err = e.clients.renew(ev) }
+func (ev RenewAll) apply(e *Engine)       { e.clients.renewAll(ev.Leases) }
+func (ev Release) apply(e *Engine)        { e.out.Err = e.clients.release(ev) }
+func (ev SetToken) apply(e *Engine)       { e.out.Err = e.admin.setToken(ev.Token) }
+func (ev RemoveToken) apply(e *Engine)    { e.out.Err = e.admin.removeToken(ev.ID) }
+func (ev SetServed) apply(e *Engine)      { e.out.Err = e.admin.setServedModel(ServedSet(ev)) }
+func (ev SetPools) apply(e *Engine)       { e.out.Err = e.admin.setPools(ev.Pools) }
+func (ev SetTenant) apply(e *Engine)      { e.out.Err = e.admin.setTenant(ev.Tenant) }
+func (ev RemoveTenant) apply(e *Engine)   { e.out.Err = e.admin.removeTenant(ev.Name) }
+func (ev Inventory) apply(e *Engine)      { e.out.Err = e.hardware.sync(ev) }
+func (ev CarveDone) apply(e *Engine)      { e.sites.carveDone(ev) }
+func (ev CarveFailed) apply(e *Engine)    { e.sites.carveFailed(ev) }
+func (ev FreeDone) apply(e *Engine)       { e.sites.freeDone(ev.Owner) }
+func (ev FreeFailed) apply(e *Engine)     { e.sites.freeFailed(ev) }
+func (ev Progress) apply(e *Engine)       { e.sites.progress(ev) }
+func (ev StartDone) apply(e *Engine)      { e.sites.startDone(ev.Owner) }
+func (ev StartFailed) apply(e *Engine)    { e.sites.startFailed(ev) }
+func (ev ProcessExited) apply(e *Engine)  { e.sites.processExited(ev) }
+func (ev ProcessUnclear) apply(e *Engine) { e.sites.processStateUnknown(ev) }
+func (ev ProcessesSeen) apply(e *Engine)  { e.sites.processesSeen(ev) }
+func (ev Usage) apply(e *Engine)          { e.idle.addSamples(ev.Samples) }
+func (ev Wake) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.wakeOnRequest) }
+func (ev Park) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.parkOnRequest) }
+func (ev SuspendDone) apply(e *Engine)    { e.sites.suspendDone(ev) }
+func (ev SuspendFailed) apply(e *Engine)  { e.sites.suspendFailed(ev) }
+func (ev ResumeDone) apply(e *Engine)     { e.sites.resumeDone(ev.Owner) }
+func (ev ResumeFailed) apply(e *Engine)   { e.sites.resumeFailed(ev) }
+func (ev ResumeRefused) apply(e *Engine)  { e.sites.resumeRefused(ev) }
+func (ev ResizeDone) apply(e *Engine)     { e.sites.resizeDone(ev) }
+func (ev ResizeFailed) apply(e *Engine)   { e.sites.resizeFailed(ev) }
+func (ev Resize) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
+func (ev SetMode) apply(e *Engine)        { e.out.Err = e.admin.setMode(ev) }
+func (ev SetGPUVerdict) apply(e *Engine)  { e.out.Err = e.hardware.setOperatorVerdict(ev) }
+func (ev RemoveHost) apply(e *Engine)     { e.out.Err = e.hardware.removeHost(ev) }
+func (ev Attend) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.idle.setAttended) }
+func (ev Change) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
+func (ev Book) apply(e *Engine)           { e.out.Err = e.bookingPolicy.book(ev) }
+func (ev Unbook) apply(e *Engine)         { e.out.Err = e.bookingPolicy.unbook(ev) }
+func (Resume) apply(e *Engine)            { e.sites.assumeStopSignalsSent(); e.resume() }
+func (Tick) apply(*Engine)                {}
 
 // onActiveTask passes a request to its handler, unless its task is unknown or has ended.
 func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
@@ -280,9 +283,10 @@ func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E
 	e.out.Err = err
 }
 
-// Done is the event for a command that succeeded. It is nil for Watch and Stop, whose result is an exit.
-func Done(w work.Want, devices []string) Event {
-	switch w.Do {
+// Done returns the event that reports a command's success. It returns nil for Watch and Stop, which are answered by
+// ProcessExited.
+func Done(w work.Command, devices []string) Event {
+	switch w.Action {
 	case work.Carve:
 		return CarveDone{w.Owner, devices}
 	case work.Resize:
@@ -300,20 +304,20 @@ func Done(w work.Want, devices []string) Event {
 }
 
 // Failed is the event for a command that failed.
-func Failed(w work.Want, why string) Event {
-	switch w.Do {
+func Failed(w work.Command, reason string) Event {
+	switch w.Action {
 	case work.Carve:
-		return CarveFailed{w.Owner, why}
+		return CarveFailed{w.Owner, reason}
 	case work.Resize:
-		return ResizeFailed{w.Owner, why}
+		return ResizeFailed{w.Owner, reason}
 	case work.Free:
-		return FreeFailed{w.Owner, why}
+		return FreeFailed{w.Owner, reason}
 	case work.Start:
-		return StartFailed{w.Owner, why}
+		return StartFailed{w.Owner, reason}
 	case work.Suspend:
-		return SuspendFailed{w.Owner, why}
+		return SuspendFailed{w.Owner, reason}
 	case work.Resume:
-		return ResumeFailed{w.Owner, why}
+		return ResumeFailed{w.Owner, reason}
 	}
-	return ProcessUnclear{w.Owner, why}
+	return ProcessUnclear{w.Owner, reason}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// explainer says why a task is in its state. It emits nothing.
+// explainer describes why a task is in its current state. It changes no state.
 type explainer struct {
 	*env
 	inventory *inventory.Inventory
@@ -27,15 +27,15 @@ type explainer struct {
 	estimator *estimator
 }
 
-// Explanation says why a task is where it is.
+// Explanation describes why a task is in its current state.
 type Explanation struct {
-	Task   *Task
-	Reason work.Reason
-	Ahead  int      // tasks ahead of it in the queue; only while queued
-	Start  Start    // when it is expected to start; only while queued
-	Sooner []string // what would let it start sooner, in sentences; only while queued
-	Pool   string   // why its pool fell back to static, if it did
-	Faults string   // GPU faults reported for its program, if any
+	Task         *Task
+	Reason       work.Reason
+	Ahead        int           // tasks ahead of it in the queue; only while queued
+	Start        StartEstimate // when it is expected to start; only while queued
+	Suggestions  []string      // what would let it start sooner, in sentences; only while queued
+	PoolFallback string        // why its pool fell back to static, if it did
+	Faults       string        // GPU faults reported for its program, if any
 }
 
 func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
@@ -45,7 +45,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	}
 	x := Explanation{Task: t, Reason: t.Reason, Faults: t.describeFaults()}
 	if !t.State.Terminal() {
-		x.Pool = t.pool.whyStatic()
+		x.PoolFallback = t.pool.whyStatic()
 	}
 	switch {
 	case t.State == work.Queued:
@@ -54,8 +54,8 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 			x.Reason.Msg += ex.suggestPreemption(t)
 		}
 		if t.inQueue {
-			x.Start = ex.estimator.starts(t.Spec.Pool)[id]
-			x.Sooner = ex.estimator.alternatives(t)
+			x.Start = ex.estimator.estimateStarts(t.Spec.Pool)[id]
+			x.Suggestions = ex.estimator.alternatives(t)
 			x.Ahead = t.pool.queue.Ahead(t.pool.queue.Line(t.kind), t.item, ex.pools.rank(t.pool))
 		}
 		if t.Reason.Code != "" { // it has been placed before
@@ -67,35 +67,35 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
 	case t.State == work.StateRunning && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.Recalled:
 		g := ex.unavailableGPU(t)
-		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there", g.Number, g.Health, ex.inventory.WhyOut(g.Number))
+		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there", g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
 	case t.lease != nil && t.lease.Closing:
 		x.Reason = t.lease.Reason
-		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.lease.Then)
+		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.lease.NextState)
 	}
-	if at := t.idlesUntil(); at > 0 {
-		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + minute(at).Text() + " if they stay idle"
+	if at := t.idleDeadline(); at > 0 {
+		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + truncateToMinute(at).Text() + " if they stay idle"
 	}
 	if t.lease != nil {
-		x.Reason.Msg += ex.unclearNote(t.lease)
+		x.Reason.Msg += ex.unknownStateNote(t.lease)
 	}
 	return x, nil
 }
 
-// whyWaiting says why a queued task is not placed, with the arithmetic.
+// whyWaiting explains why a queued task has not been placed, including the relevant quantities.
 func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if t.gated() {
 		return ex.whyGated(t)
 	}
 	p := t.pool
-	if why := ex.placer.whyBlocked(t); why.Code != "" {
-		return why
+	if reason := ex.placer.whyBlocked(t); reason.Code != "" {
+		return reason
 	}
-	if ex.lacksReserve(t) {
+	if ex.blockedByLatencyReserve(t) {
 		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; other tasks use or have reserved %g, and this task needs %g more",
-			p.Name, p.ReserveGPUs, gpus(ex.trainingCapacity(p)+t.latencyReserve()), gpus(ex.trainingBefore(t)), gpus(ex.minMilli(t)))
+			p.Name, p.ReserveGPUs, gpus(ex.trainingCapacity(p)+t.latencyReserve()), gpus(ex.trainingCommitted(t)), gpus(ex.minMilli(t)))
 	}
-	if why := ex.whyBooked(t); why.Code != "" {
-		return why
+	if reason := ex.whyBooked(t); reason.Code != "" {
+		return reason
 	}
 	q := ex.placer.query(t)
 	r := q.Request
@@ -103,30 +103,31 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		if ex.placer.find(t, q) == nil {
 			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
 		}
-		_, why := ex.placer.choose(t, q)
-		return cmp.Or(why, work.Reasonf(work.WaitTurn, "it fits now and is next in the queue"))
+		_, reason := ex.placer.choose(t, q)
+		return cmp.Or(reason, work.Reasonf(work.WaitTurn, "it fits now and is next in the queue"))
 	}
-	if why := ex.whyWithheld(t, q); why.Code != "" {
-		return why
+	if reason := ex.whyWithheld(t, q); reason.Code != "" {
+		return reason
 	}
-	lifted := ex.suspendAll(p.Reservations)
-	defer ex.reinstate(p, lifted)
-	if i := slices.IndexFunc(lifted, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
-		x := lifted[i]
-		o := ex.tasks[x.Task]
+	suspended := ex.suspendAll(p.Reservations)
+	defer ex.reinstate(p, suspended)
+	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
+		reservation := suspended[i]
+		owner := ex.tasks[reservation.Task]
 		return work.Reasonf(work.WaitTurn, "it would fit now, but the free GPUs are reserved for %s (%s priority, start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
-			ex.nameFor(o, t), o.Spec.Priority, ex.describeETA(x))
+			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
 	}
-	why := ex.cluster.Why(p.Name, t.Spec.Tenant, r)
-	if mine := t.reservation(); mine != nil {
-		why.Code = work.WaitReserved
-		why.Msg += "; GPUs are reserved for it as they become free, start " + ex.describeETA(mine)
+	reason := ex.cluster.WhyNoFit(p.Name, t.Spec.Tenant, r)
+	if own := t.reservation(); own != nil {
+		reason.Code = work.WaitReserved
+		reason.Msg += "; GPUs are reserved for it as they become free, start " + ex.describeETA(own)
 	}
-	why.Msg += ex.inventory.UnavailableNote(p.Name)
-	return why
+	reason.Msg += ex.inventory.UnavailableNote(p.Name)
+	return reason
 }
 
-// whyWithheld explains a task that would fit but for what its query leaves out.
+// whyWithheld explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU and memory that
+// are set aside for GPU tasks. Otherwise it returns the zero Reason.
 func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
 	if q.KeepFree == nil && len(q.Blocked) == 0 || ex.cluster.Find(placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}) == nil {
 		return work.Reason{}
@@ -152,16 +153,16 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 	if t.Deferred {
 		return work.Reasonf(work.WaitBegin, "it is to start no earlier than %s", t.Spec.Begin.Text())
 	}
-	var left []work.TaskID
+	var unfinished []work.TaskID
 	for _, id := range ex.taskStore.dependencies(t) {
 		if o := ex.tasks[id]; o != nil && !o.State.Terminal() {
-			left = append(left, id)
+			unfinished = append(unfinished, id)
 		}
 	}
-	return work.Reasonf(work.WaitAfter, "it depends on %s", taskList(left, ex.visibleTo(t)))
+	return work.Reasonf(work.WaitDependencies, "it depends on %s", taskList(unfinished, ex.visibleTo(t)))
 }
 
-// whyBooked explains a task that would fit but for a booking.
+// whyBooked explains why a task waits if it is blocked only by a booking. Otherwise it returns the zero Reason.
 func (ex *explainer) whyBooked(t *Task) work.Reason {
 	first := slices.IndexFunc(ex.bookings.All(), func(b *booking.Entry) bool { return b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b) })
 	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
@@ -172,7 +173,7 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 		return work.Reason{}
 	}
 	b := ex.bookings.All()[first]
-	why := work.Reasonf(work.WaitBooked, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
+	reason := work.Reasonf(work.WaitBooked, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
 		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
 		if t.Spec.External() {
@@ -180,35 +181,35 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 		} else if t.Spec.NoPreempt {
 			remedy = "a --max-runtime that ends earlier,"
 		}
-		why.Msg += ", and this task might still be running then: with " + remedy + " it could start now"
+		reason.Msg += ", and this task might still be running then: with " + remedy + " it could start now"
 	}
-	return why
+	return reason
 }
 
 func (ex *explainer) whyParked(t *Task) work.Reason {
-	why := t.Reason
+	reason := t.Reason
 	p := t.lease.Parts[0]
 	host := ex.cluster.Hosts[p.Host].Info.Name
 	switch {
 	case p.Phase == PhaseCarving || p.Phase == PhaseResuming:
-		why = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
-	case t.Awake && ex.placer.whyNotWoken(t).Code != "":
-		why = ex.placer.whyNotWoken(t)
-	case t.Awake:
+		reason = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
+	case t.WakeRequested && ex.placer.whyWakeForbidden(t).Code != "":
+		reason = ex.placer.whyWakeForbidden(t)
+	case t.WakeRequested:
 		where := fmt.Sprintf("%d GPU(s) on %s, where it is parked", len(p.ParkedSlices)+len(p.Slices), host)
-		if t.PinnedToHome {
+		if t.PinnedToOriginalGPUs {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
-		why = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s", inSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
+		reason = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s", formatSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
-		why.Msg = "it is parked on " + host + ": " + why.Msg
+		reason.Msg = "it is parked on " + host + ": " + reason.Msg
 	}
-	return why
+	return reason
 }
 
 // wakeObstacle says what keeps a woken task off its own GPUs.
 func (ex *explainer) wakeObstacle(t *Task) string {
-	switch home := t.lease.Parts[0].home(); {
+	switch home := t.lease.Parts[0].originalParts(); {
 	case !t.inQueue:
 		return "its last slices are being freed"
 	case t.reservation() != nil:
@@ -221,11 +222,11 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 	return "they are reserved or unavailable"
 }
 
-// unclearNote mentions a member whose state is unknown.
-func (ex *explainer) unclearNote(l *Lease) string {
+// unknownStateNote mentions a member whose state is unknown.
+func (ex *explainer) unknownStateNote(l *Lease) string {
 	for _, p := range l.Parts {
-		if l.mayRun(p) && p.Phase != PhaseVacating && p.Retry > ex.now {
-			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s", p.Why, inSeconds(p.Retry.Sub(ex.now)))
+		if l.mayRun(p) && p.Phase != PhaseVacating && p.RetryAt > ex.now {
+			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s", p.LastError, formatSeconds(p.RetryAt.Sub(ex.now)))
 		}
 	}
 	return ""
@@ -239,60 +240,62 @@ func (ex *explainer) describeETA(r *Reservation) string {
 	if at <= ex.now {
 		return "expected at any moment"
 	}
-	return "expected at about " + minute(at).Text()
+	return "expected at about " + truncateToMinute(at).Text()
 }
 
-// minute rounds down, since an estimate to the second would be false precision.
-func minute(at work.Time) work.Time { return at - at%work.Time(time.Minute) }
+// truncateToMinute rounds down, since an estimate to the second would be false precision.
+func truncateToMinute(at work.Time) work.Time { return at - at%work.Time(time.Minute) }
 
 // suggestPreemption describes the moves, or else the preemptions of lower priorities, that would let a task start. It
 // is advice only, and empty if neither would help.
 func (ex *explainer) suggestPreemption(t *Task) string {
 	q := ex.placer.query(t)
-	moves := func(o work.Owner) (recall.Offer, bool) {
-		k, ok := ex.asVictim(o)
+	asMigration := func(o work.Owner) (recall.Candidate, bool) {
+		candidate, ok := ex.asVictim(o)
 		if v := ex.tasks[o.Task]; ok {
-			k.RestartAs = new(v.pool.requestOf(v))
+			candidate.RestartAs = new(v.pool.requestOf(v))
 		}
-		return k, ok
+		return candidate, ok
 	}
-	if m, ok := recall.Find(ex.cluster, recall.Need{Query: q, Below: work.High, Offer: moves}); ok && len(m.From) > 0 {
-		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.From), ex.visibleTo(t)))
+	if m, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration}); ok && len(m.Victims) > 0 {
+		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.Victims), ex.visibleTo(t)))
 	}
 	below := t.Spec.Priority + 1
 	if below >= work.Priorities {
 		return ""
 	}
-	if y, ok := recall.Find(ex.cluster, recall.Need{Query: q, Below: below, Offer: ex.asVictim}); ok && len(y.From) > 0 {
-		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work", taskList(tasksOf(y.From), ex.visibleTo(t)), float64(y.Price)/3.6e6)
+	if y, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim}); ok && len(y.Victims) > 0 {
+		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work", taskList(tasksOf(y.Victims), ex.visibleTo(t)), float64(y.Cost)/3.6e6)
 	}
 	return ""
 }
 
-// asVictim is what a running task would lose if it were preempted.
-func (ex *explainer) asVictim(o work.Owner) (recall.Offer, bool) {
+// asVictim describes a running task as a preemption candidate, whose cost is the work that it would lose.
+func (ex *explainer) asVictim(o work.Owner) (recall.Candidate, bool) {
 	l := ex.leaseAt(o.Task, o.Epoch)
 	if l == nil || l.task.Spec.External() || !l.steady() {
-		return recall.Offer{}, false
+		return recall.Candidate{}, false
 	}
-	return recall.Offer{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Price: l.task.gpuTime(l.task.unsavedWork(ex.now))}, true
+	return recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Cost: l.task.gpuTime(l.task.unsavedWork(ex.now))}, true
 }
 
-func tasksOf(from []recall.Victim) []work.TaskID {
-	out := make([]work.TaskID, len(from))
-	for i, o := range from {
+func tasksOf(victims []recall.Victim) []work.TaskID {
+	out := make([]work.TaskID, len(victims))
+	for i, o := range victims {
 		out[i] = o.Task
 	}
 	return out
 }
 
-func (ex *explainer) borrowed(t *Task) string {
+// describeBorrowing explains whose GPUs a task is borrowing and when it may be preempted. It returns "" if the task
+// borrows none.
+func (ex *explainer) describeBorrowing(t *Task) string {
 	l := t.lease
 	if l == nil || l.Closing || t.nonPreemptible() || l.milli() == 0 {
 		return ""
 	}
 	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.limitEnd(t) > t.Backfill.Until {
-		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s", ex.nameFor(o, t), minute(t.Backfill.Until).Text())
+		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s", ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
 	}
 	if ex.leases.onLentGPU(t) {
 		return "its GPU is borrowed from a parked task: it is preempted when that task wakes"

@@ -12,36 +12,37 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Fact is something that was decided. Facts are the only thing that changes the
-// engine's state, so that replaying them gives the same state.
+// Fact is a state change, as recorded in the journal. Only facts change the engine's durable state, so replaying them
+// reproduces it. The kinds and JSON keys are persisted; do not rename them. A "part" below is the allocation of one
+// gang member, which a work.Owner identifies.
 type Fact interface{ Kind() string }
 
 // These facts and their parts are defined by the components that apply them.
 //
 //nolint:revive // each is documented where it is defined
 type (
-	TenantSet      = quota.TenantSet
-	DefaultsSet    = quota.DefaultsSet
-	TenantRemoved  = quota.TenantRemoved
-	TokenSet       = registry.TokenSet
-	TokenRemoved   = registry.TokenRemoved
-	ServedSet      = registry.ServedSet
-	Booked         = booking.Booked
-	BookingSeen    = booking.BookingSeen
-	BookingOver    = booking.BookingOver
-	ModelLearned   = inventory.ModelLearned
-	HostJoined     = inventory.HostJoined
-	HostSet        = inventory.HostSet
-	HostChanged    = inventory.HostChanged
-	HostMoved      = inventory.HostMoved
-	HostShares     = inventory.HostShares
-	NodeSetChanged = inventory.NodeSetChanged
-	GPUChanged     = inventory.GPUChanged
-	Faulted        = inventory.Faulted
-	FaultSeen      = inventory.FaultSeen
-	GPUFaults      = inventory.GPUFaults
-	GPUHealth      = inventory.GPUHealth
-	VerdictRecord  = inventory.VerdictRecord
+	TenantSet          = quota.TenantSet
+	DefaultsSet        = quota.DefaultsSet
+	TenantRemoved      = quota.TenantRemoved
+	TokenSet           = registry.TokenSet
+	TokenRemoved       = registry.TokenRemoved
+	ServedSet          = registry.ServedSet
+	Booked             = booking.Booked
+	BookingReviewed    = booking.BookingReviewed
+	BookingEnded       = booking.BookingEnded
+	ModelLearned       = inventory.ModelLearned
+	HostJoined         = inventory.HostJoined
+	HostSet            = inventory.HostSet
+	HostChanged        = inventory.HostChanged
+	HostMoved          = inventory.HostMoved
+	HostSharingChanged = inventory.HostSharingChanged
+	NodeSetChanged     = inventory.NodeSetChanged
+	GPUChanged         = inventory.GPUChanged
+	Faulted            = inventory.Faulted
+	FaultRecord        = inventory.FaultRecord
+	GPUFaults          = inventory.GPUFaults
+	GPUHealth          = inventory.GPUHealth
+	VerdictRecord      = inventory.VerdictRecord
 )
 
 type (
@@ -49,13 +50,14 @@ type (
 	PoolSet struct {
 		Pool work.Pool `json:"pool"`
 	}
-	// Recalled states that an external client must return its lease, or with Off that it may keep it.
+	// Recalled states that an external client must return its lease. If Cancelled is set, the client may keep it after
+	// all.
 	Recalled struct {
-		Task   work.TaskID `json:"task"`
-		Epoch  uint32      `json:"epoch"`
-		Off    bool        `json:"off,omitempty"`
-		Reason work.Reason `json:"reason"`
-		For    work.TaskID `json:"for,omitempty"` // the preemptor
+		Task      work.TaskID `json:"task"`
+		Epoch     uint32      `json:"epoch"`
+		Cancelled bool        `json:"off,omitempty"`
+		Reason    work.Reason `json:"reason"`
+		Preemptor work.TaskID `json:"for,omitempty"` // 0 for a drain or a booking
 	}
 	// Submitted states that a task was accepted.
 	Submitted struct {
@@ -72,7 +74,7 @@ type (
 	BeginReached struct {
 		Task work.TaskID `json:"task"`
 	}
-	// Notified states that an ended task's webhook was delivered, or with Err that it was given up.
+	// Notified states that an ended task's webhook was delivered or, if Err is set, that delivery was abandoned.
 	Notified struct {
 		Task work.TaskID `json:"task"`
 		Err  string      `json:"error,omitempty"`
@@ -86,7 +88,7 @@ type (
 	// Checkpointed states that a running task has written a checkpoint.
 	Checkpointed struct {
 		Task     work.TaskID `json:"task"`
-		Finished bool        `json:"finished,omitempty"` // and no work is left
+		Finished bool        `json:"finished,omitempty"` // the task also declared all of its work done
 	}
 	// Reserved reserves GPUs for a queued task until it is placed. Without parts it cancels the reservation.
 	Reserved struct {
@@ -94,8 +96,8 @@ type (
 		At           work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
 		Parts        []work.Part   `json:"parts,omitempty"`
 		Victims      []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
-		OtherVictims []work.TaskID `json:"givers,omitempty"`  // all others that leave for it
-		Guess        bool          `json:"guess,omitempty"`   // see Reservation
+		OtherVictims []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
+		Uncertain    bool          `json:"guess,omitempty"`   // see Reservation
 		Due          work.Time     `json:"due,omitempty"`     // only in formats up to 3
 	}
 	// ScaleOutRequested states that a pool's scale-out hook is called.
@@ -104,16 +106,16 @@ type (
 		Waiting int     `json:"waiting"`
 		GPUs    float64 `json:"gpus"`
 	}
-	// Placed states that a task holds parts, at a new epoch.
+	// Placed states that a task was given a lease on Parts, with a new epoch.
 	Placed struct {
-		Task  work.TaskID `json:"task"`
-		Epoch uint32      `json:"epoch"`
-		Parts []work.Part `json:"parts"`
-		Runs  uint32      `json:"runs,omitempty"` // the epoch at which its processes were started, when they were suspended since
+		Task             work.TaskID `json:"task"`
+		Epoch            uint32      `json:"epoch"`
+		Parts            []work.Part `json:"parts"`
+		ResumedFromEpoch uint32      `json:"runs,omitempty"` // for a woken task, the epoch at which its processes started; otherwise 0
 
 		Backfill Backfill `json:"backfill,omitzero"`
 	}
-	// Carved states that the slices of a part exist.
+	// Carved states that the GPU slices of a part were created.
 	Carved struct {
 		Owner   work.Owner `json:"owner"`
 		Devices []string   `json:"devices"`
@@ -127,35 +129,35 @@ type (
 		Owner work.Owner `json:"owner"`
 		Exit  work.Exit  `json:"exit"`
 	}
-	// Became states that a task changed its state.
-	Became struct {
+	// StateChanged states that a task changed its state.
+	StateChanged struct {
 		Task   work.TaskID `json:"task"`
 		State  work.State  `json:"state"`
 		Reason work.Reason `json:"reason"`
 	}
-	// Closing states that a lease is being released, and the task's state once none of its members runs.
+	// Closing states that a lease is being released. The task enters NextState once all of its members have stopped.
 	Closing struct {
-		Task   work.TaskID `json:"task"`
-		Epoch  uint32      `json:"epoch"`
-		Then   work.State  `json:"then"`
-		Reason work.Reason `json:"reason"`
+		Task      work.TaskID `json:"task"`
+		Epoch     uint32      `json:"epoch"`
+		NextState work.State  `json:"then"`
+		Reason    work.Reason `json:"reason"`
 
 		Interrupted bool `json:"interrupted,omitempty"` // the task had run, and is requeued because it lost a host
 	}
 	// FreeRetry states that freeing a part failed and when it is tried again.
-	FreeRetry Unclear
-	// Unclear states that a runner could not report on a member or stop it, and when it is asked again.
-	Unclear struct {
-		Owner work.Owner `json:"owner"`
-		Tries int        `json:"tries"`
-		Until work.Time  `json:"until"`
-		Why   string     `json:"why"`
+	FreeRetry ProcessStateUnknown
+	// ProcessStateUnknown states that a runner could not report on a member or stop it, and when it is asked again.
+	ProcessStateUnknown struct {
+		Owner   work.Owner `json:"owner"`
+		Tries   int        `json:"tries"`
+		RetryAt work.Time  `json:"until"`
+		Err     string     `json:"why"`
 	}
 	// Progressed states that a slow start is making progress.
 	Progressed struct {
-		Task  work.TaskID `json:"task"`
-		Epoch uint32      `json:"epoch"`
-		What  string      `json:"what"`
+		Task    work.TaskID `json:"task"`
+		Epoch   uint32      `json:"epoch"`
+		Message string      `json:"what"`
 	}
 	// Freed states that an owner's slices no longer exist.
 	Freed struct {
@@ -174,17 +176,17 @@ type (
 	}
 	// Suspending states that a member is being suspended, and why.
 	Suspending struct {
-		Owner  work.Owner  `json:"owner"`
-		Reason work.Reason `json:"reason"`
-		For    work.TaskID `json:"for,omitempty"` // the preemptor
-		By     string      `json:"by,omitempty"`  // the user who requested it, if any
+		Owner     work.Owner  `json:"owner"`
+		Reason    work.Reason `json:"reason"`
+		Preemptor work.TaskID `json:"for,omitempty"` // 0 if it is not being preempted
+		By        string      `json:"by,omitempty"`  // the user who requested it, if any
 	}
 	// Suspended states that a member is suspended and its GPU memory is in host memory.
 	Suspended struct {
 		Owner    work.Owner       `json:"owner"`
 		MemMiB   int64            `json:"memory_mib,omitempty"`
 		Pinned   bool             `json:"pinned,omitempty"`         // it can resume only on the GPUs that it had
-		CopyRate elastic.CopyRate `json:"copy_mib_per_s,omitempty"` // its host's, if this suspend changed it
+		CopyRate elastic.CopyRate `json:"copy_mib_per_s,omitempty"` // the host's new measured rate; 0 if unchanged
 	}
 	// Woken states that a parked task should resume.
 	Woken struct {
@@ -199,33 +201,33 @@ type (
 	Resumed struct {
 		Owner work.Owner `json:"owner"`
 	}
-	// MoveFailed states that a move of a running task went wrong, and was undone.
+	// MoveFailed states that parking, waking or resizing a task failed and was rolled back.
 	MoveFailed struct {
 		Task work.TaskID   `json:"task"`
 		Move work.MoveKind `json:"move"`
-		Why  string        `json:"why"`
+		Err  string        `json:"why"`
 	}
-	// Sized replaces a task's request; nil restores the submitted one.
-	Sized struct {
+	// SizeSet replaces a task's request; nil restores the submitted one.
+	SizeSet struct {
 		Task    work.TaskID   `json:"task"`
 		Request *work.Request `json:"request,omitempty"`
 		By      string        `json:"by,omitempty"` // the user who pinned this size
 	}
-	// Changed states the priority and the limits of a task from now on.
-	Changed struct {
-		Task       work.TaskID   `json:"task"`
-		Priority   work.Priority `json:"priority"`
-		MaxRuntime time.Duration `json:"max_runtime,omitempty"`
-		TTL        time.Duration `json:"ttl,omitempty"`
-		By         string        `json:"by"`
-		Granted    bool          `json:"granted,omitempty"` // an operator lifted the pool's time limit
-		Kept       bool          `json:"kept,omitempty"`    // sets Task.Amended; absent in older journals
-		Pool       string        `json:"pool,omitempty"`    // its new pool, if its own was removed
-		Request    *work.Request `json:"request,omitempty"` // nil = as it was
-		Begin      *work.Time    `json:"begin,omitempty"`   // nil = as it was
+	// SpecChanged states the priority and the limits of a task from now on.
+	SpecChanged struct {
+		Task               work.TaskID   `json:"task"`
+		Priority           work.Priority `json:"priority"`
+		MaxRuntime         time.Duration `json:"max_runtime,omitempty"`
+		TTL                time.Duration `json:"ttl,omitempty"`
+		By                 string        `json:"by"`
+		RuntimeLimitExempt bool          `json:"granted,omitempty"` // an operator lifted the pool's time limit
+		Amended            bool          `json:"kept,omitempty"`    // sets Task.Amended; absent in older journals
+		Pool               string        `json:"pool,omitempty"`    // its new pool, if its own was removed
+		Request            *work.Request `json:"request,omitempty"` // nil = as it was
+		Begin              *work.Time    `json:"begin,omitempty"`   // nil = as it was
 	}
-	// Attended states whether a task's terminal is attached.
-	Attended struct {
+	// TerminalAttached states whether a task's terminal is attached.
+	TerminalAttached struct {
 		Task work.TaskID `json:"task"`
 		On   bool        `json:"on,omitempty"`
 	}
@@ -235,17 +237,17 @@ type (
 		At     work.Time   `json:"at"`
 		Reason work.Reason `json:"reason"`
 	}
-	// Planned announces a restart, which happens at Plan.At if it is still useful.
-	Planned struct {
+	// RestartPlanned announces a restart, which happens at Plan.At if it is still useful.
+	RestartPlanned struct {
 		Task work.TaskID `json:"task"`
-		Plan Plan        `json:"plan"`
+		Plan RestartPlan `json:"plan"`
 	}
-	// Dropped states that an announced move is not made.
-	Dropped struct {
-		Task work.TaskID `json:"task"`
-		Why  string      `json:"why"`
+	// RestartCancelled states that an announced restart will not take place.
+	RestartCancelled struct {
+		Task   work.TaskID `json:"task"`
+		Reason string      `json:"why"`
 	}
-	// Resizing states that a part is to have other slices of the same GPUs, and why.
+	// Resizing states that an in-place resize has begun: the part gets new slices on the same GPUs.
 	Resizing struct {
 		Owner  work.Owner   `json:"owner"`
 		Slices []work.Slice `json:"slices"`
@@ -261,57 +263,57 @@ type (
 		Mode   work.PoolMode `json:"mode"`
 		By     string        `json:"by"`
 		Reason string        `json:"reason,omitempty"`
-		Log    []string      `json:"log,omitempty"`    // what led to it
+		Log    []string      `json:"log,omitempty"`    // the events that led to the change
 		Tenant string        `json:"tenant,omitempty"` // for this tenant only; empty for the whole pool
 	}
-	// Shadowed states what would be done with a task of a pool in shadow mode.
-	Shadowed struct {
+	// ShadowDecision records an action that was not taken because the task's pool is in shadow (dry-run) mode.
+	ShadowDecision struct {
 		Task   work.TaskID   `json:"task"`
 		Move   work.MoveKind `json:"move"`
 		Reason work.Reason   `json:"reason"`
 	}
-	// Forgotten states that ended tasks are no longer retained.
-	Forgotten struct {
+	// TasksPurged states that ended tasks are no longer retained.
+	TasksPurged struct {
 		Tasks []work.TaskID `json:"tasks"`
 	}
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (PoolSet) Kind() string           { return "pool.set" }
-func (Recalled) Kind() string          { return "lease.recalled" }  // see PoolSet.Kind
-func (Submitted) Kind() string         { return "task.submitted" }  // see PoolSet.Kind
-func (Held) Kind() string              { return "task.held" }       // see PoolSet.Kind
-func (BeginReached) Kind() string      { return "task.begin" }      // see PoolSet.Kind
-func (Notified) Kind() string          { return "task.notified" }   // see PoolSet.Kind
-func (Checkpointed) Kind() string      { return "task.checkpoint" } // see PoolSet.Kind
-func (Reserved) Kind() string          { return "task.reserved" }   // see PoolSet.Kind
-func (ScaleOutRequested) Kind() string { return "pool.asked" }      // see PoolSet.Kind
-func (Placed) Kind() string            { return "task.placed" }     // see PoolSet.Kind
-func (Carved) Kind() string            { return "part.carved" }     // see PoolSet.Kind
-func (Started) Kind() string           { return "member.started" }  // see PoolSet.Kind
-func (Exited) Kind() string            { return "member.exited" }   // see PoolSet.Kind
-func (Became) Kind() string            { return "task.state" }      // see PoolSet.Kind
-func (Closing) Kind() string           { return "lease.closing" }   // see PoolSet.Kind
-func (FreeRetry) Kind() string         { return "part.freeretry" }  // see PoolSet.Kind
-func (Unclear) Kind() string           { return "member.unclear" }  // see PoolSet.Kind
-func (Progressed) Kind() string        { return "lease.progress" }  // see PoolSet.Kind
-func (Freed) Kind() string             { return "part.freed" }      // see PoolSet.Kind
-func (Renewed) Kind() string           { return "lease.renewed" }   // see PoolSet.Kind
-func (UseClassified) Kind() string     { return "task.use" }        // see PoolSet.Kind
-func (Suspending) Kind() string        { return "task.suspending" } // see PoolSet.Kind
-func (Suspended) Kind() string         { return "task.suspended" }  // see PoolSet.Kind
-func (Woken) Kind() string             { return "task.woken" }      // see PoolSet.Kind
-func (Resuming) Kind() string          { return "task.resuming" }   // see PoolSet.Kind
-func (Resumed) Kind() string           { return "task.resumed" }    // see PoolSet.Kind
-func (MoveFailed) Kind() string        { return "task.movefailed" } // see PoolSet.Kind
-func (Sized) Kind() string             { return "task.sized" }      // see PoolSet.Kind
-func (Changed) Kind() string           { return "task.changed" }    // see PoolSet.Kind
-func (Attended) Kind() string          { return "task.attended" }   // see PoolSet.Kind
-func (Warned) Kind() string            { return "task.warned" }     // see PoolSet.Kind
-func (Planned) Kind() string           { return "task.planned" }    // see PoolSet.Kind
-func (Dropped) Kind() string           { return "task.dropped" }    // see PoolSet.Kind
-func (Resizing) Kind() string          { return "part.resizing" }   // see PoolSet.Kind
-func (Resized) Kind() string           { return "part.resized" }    // see PoolSet.Kind
-func (ModeSet) Kind() string           { return "pool.mode" }       // see PoolSet.Kind
-func (Shadowed) Kind() string          { return "task.shadow" }     // see PoolSet.Kind
-func (Forgotten) Kind() string         { return "task.forgotten" }  // see PoolSet.Kind
+func (PoolSet) Kind() string             { return "pool.set" }
+func (Recalled) Kind() string            { return "lease.recalled" }  // see PoolSet.Kind
+func (Submitted) Kind() string           { return "task.submitted" }  // see PoolSet.Kind
+func (Held) Kind() string                { return "task.held" }       // see PoolSet.Kind
+func (BeginReached) Kind() string        { return "task.begin" }      // see PoolSet.Kind
+func (Notified) Kind() string            { return "task.notified" }   // see PoolSet.Kind
+func (Checkpointed) Kind() string        { return "task.checkpoint" } // see PoolSet.Kind
+func (Reserved) Kind() string            { return "task.reserved" }   // see PoolSet.Kind
+func (ScaleOutRequested) Kind() string   { return "pool.asked" }      // see PoolSet.Kind
+func (Placed) Kind() string              { return "task.placed" }     // see PoolSet.Kind
+func (Carved) Kind() string              { return "part.carved" }     // see PoolSet.Kind
+func (Started) Kind() string             { return "member.started" }  // see PoolSet.Kind
+func (Exited) Kind() string              { return "member.exited" }   // see PoolSet.Kind
+func (StateChanged) Kind() string        { return "task.state" }      // see PoolSet.Kind
+func (Closing) Kind() string             { return "lease.closing" }   // see PoolSet.Kind
+func (FreeRetry) Kind() string           { return "part.freeretry" }  // see PoolSet.Kind
+func (ProcessStateUnknown) Kind() string { return "member.unclear" }  // see PoolSet.Kind
+func (Progressed) Kind() string          { return "lease.progress" }  // see PoolSet.Kind
+func (Freed) Kind() string               { return "part.freed" }      // see PoolSet.Kind
+func (Renewed) Kind() string             { return "lease.renewed" }   // see PoolSet.Kind
+func (UseClassified) Kind() string       { return "task.use" }        // see PoolSet.Kind
+func (Suspending) Kind() string          { return "task.suspending" } // see PoolSet.Kind
+func (Suspended) Kind() string           { return "task.suspended" }  // see PoolSet.Kind
+func (Woken) Kind() string               { return "task.woken" }      // see PoolSet.Kind
+func (Resuming) Kind() string            { return "task.resuming" }   // see PoolSet.Kind
+func (Resumed) Kind() string             { return "task.resumed" }    // see PoolSet.Kind
+func (MoveFailed) Kind() string          { return "task.movefailed" } // see PoolSet.Kind
+func (SizeSet) Kind() string             { return "task.sized" }      // see PoolSet.Kind
+func (SpecChanged) Kind() string         { return "task.changed" }    // see PoolSet.Kind
+func (TerminalAttached) Kind() string    { return "task.attended" }   // see PoolSet.Kind
+func (Warned) Kind() string              { return "task.warned" }     // see PoolSet.Kind
+func (RestartPlanned) Kind() string      { return "task.planned" }    // see PoolSet.Kind
+func (RestartCancelled) Kind() string    { return "task.dropped" }    // see PoolSet.Kind
+func (Resizing) Kind() string            { return "part.resizing" }   // see PoolSet.Kind
+func (Resized) Kind() string             { return "part.resized" }    // see PoolSet.Kind
+func (ModeSet) Kind() string             { return "pool.mode" }       // see PoolSet.Kind
+func (ShadowDecision) Kind() string      { return "task.shadow" }     // see PoolSet.Kind
+func (TasksPurged) Kind() string         { return "task.forgotten" }  // see PoolSet.Kind

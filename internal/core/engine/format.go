@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// record is a fact as it is stored.
+// record is the journal's encoding of a fact (one state change).
 type record struct {
 	At     work.Time       `json:"at"`
 	Kind   string          `json:"k"`
@@ -53,7 +53,7 @@ func Decode(b []byte) (work.Time, Fact, error) {
 	if err != nil {
 		return 0, nil, fmt.Errorf("fact %s is not readable: %w", r.Kind, err)
 	}
-	if m, ok := f.(ModelLearned); ok { // the size of its tables follows from it
+	if m, ok := f.(ModelLearned); ok { // an invalid model could make its placement tables huge
 		if err := m.Model.Validate(); err != nil {
 			return 0, nil, fmt.Errorf("fact %s is not usable: %w", r.Kind, err)
 		}
@@ -70,12 +70,12 @@ func decodeStrictly(raw json.RawMessage, into any) error {
 // factTypes maps each kind of fact to its type. taskFields maps a type to the index of its Task or Owner.Task field.
 var factTypes, taskFields = indexFacts(
 	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{},
-	HostJoined{}, HostSet{}, HostChanged{}, HostMoved{}, GPUChanged{}, HostShares{}, Faulted{}, Recalled{},
+	HostJoined{}, HostSet{}, HostChanged{}, HostMoved{}, GPUChanged{}, HostSharingChanged{}, Faulted{}, Recalled{},
 	Submitted{}, Held{}, Checkpointed{}, Reserved{}, ScaleOutRequested{}, Placed{}, Carved{}, Started{}, Exited{},
-	Became{}, Closing{}, FreeRetry{}, Unclear{}, Progressed{}, Freed{}, Renewed{}, UseClassified{}, Suspending{},
-	Suspended{}, Woken{}, Resuming{}, Resumed{}, MoveFailed{}, Sized{}, Planned{}, Dropped{}, Resizing{},
-	Resized{}, ModeSet{}, Shadowed{}, Changed{}, Warned{}, Attended{}, Forgotten{}, Booked{}, BookingSeen{},
-	BookingOver{}, ServedSet{}, BeginReached{}, Notified{}, Rebound{}, StatusNoted{}, NodeSetChanged{},
+	StateChanged{}, Closing{}, FreeRetry{}, ProcessStateUnknown{}, Progressed{}, Freed{}, Renewed{}, UseClassified{}, Suspending{},
+	Suspended{}, Woken{}, Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{},
+	Resized{}, ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{}, BookingReviewed{},
+	BookingEnded{}, ServedSet{}, BeginReached{}, Notified{}, Rebound{}, StatusNoted{}, NodeSetChanged{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {
@@ -135,15 +135,15 @@ func isOpaque(kind string) bool {
 	return slices.Contains([]string{"rollout.began", "rollout.step", "rollout.ended", "pair.parted"}, kind)
 }
 
-// decodeFormat1 reads the one fact whose shape changed after format 1. For any other it returns
-// refusal, the error of the current decoder.
-func decodeFormat1(r record, refusal error) (Fact, error) {
+// decodeFormat1 decodes Reserved, the only fact whose encoding changed after format 1. For any other kind it returns
+// decodeErr, the error from the current decoder.
+func decodeFormat1(r record, decodeErr error) (Fact, error) {
 	var f struct {
 		Reserved
 		Moving bool `json:"moving"`
 	}
 	if r.Kind != f.Kind() {
-		return nil, refusal
+		return nil, decodeErr
 	}
 	err := decodeStrictly(r.Fact, &f)
 	if f.Moving {
@@ -161,8 +161,8 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 			h.GPUs = append(h.GPUs, next)
 			next++
 		}
-		if !h.Up && h.Info.Name != "" && h.Away == 0 { // or it would count as away for years, and be removed at once
-			h.Away = s.Now
+		if !h.Up && h.Info.Name != "" && h.DownSince == 0 { // a zero time would count as unreachable for years, and remove the host at once
+			h.DownSince = s.Now
 		}
 	}
 	var old struct {

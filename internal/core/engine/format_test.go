@@ -39,7 +39,7 @@ func TestFormat1HostAway(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if since, _ := e.inventory.AwaySince(0); since != e.Now() {
+	if since, _ := e.inventory.DownSince(0); since != e.Now() {
 		t.Errorf("the host is away since %v, want the time of the snapshot, %v", since, e.Now())
 	}
 }

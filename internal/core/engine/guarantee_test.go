@@ -23,8 +23,8 @@ func checkNoMissedPreemption(e *Engine) error {
 				continue
 			}
 			room, _ := x.chooseVictims()
-			if slices.ContainsFunc(room.From, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
-				return fmt.Errorf("task %d is within its tenant's guarantee, and nobody asked %v to yield", t.ID, room.From)
+			if slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
+				return fmt.Errorf("task %d is within its tenant's guarantee, and nobody asked %v to yield", t.ID, room.Victims)
 			}
 		}
 		e.reinstate(p, lifted)

@@ -9,9 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// guarantees keeps work that cannot be preempted off the capacity that is guaranteed to other tenants. It collects what
-// is pinned, and quota.Pins does the arithmetic. A booking counts from when it is made, because it keeps long tasks off
-// its GPUs from then on. Where guarantees are set, the first question after each fact costs a walk over the leases.
+// guarantees keeps non-preemptible work off the capacity that is guaranteed to other tenants. It collects the pinned
+// GPUs, those that preemption cannot reclaim, and quota.Pins checks them against the guaranteed quotas. A booking pins
+// its GPUs as soon as it is made, because it keeps long tasks off them from then on. The result is cached; the first
+// query after a state change walks all leases.
 type guarantees struct {
 	*env
 	quota    *quota.Ledger
@@ -19,17 +20,17 @@ type guarantees struct {
 	leases   *leaseStore
 
 	cached   *quota.Pins
-	cachedAt uint64 // env.applied
+	cachedAt uint64 // env.factsApplied when cached was computed
 }
 
-// whyNot says why a task may not hold these parts. Only a non-preemptible task can be refused, and a parked
-// one has kept its GPUs pinned.
-func (gu *guarantees) whyNot(t *Task, parts []work.Part) work.Reason {
+// whyForbidden explains why allocating parts to t would violate another tenant's guaranteed quota, or returns the zero
+// Reason. Only non-preemptible tasks are checked. Parked tasks are exempt, because their GPUs still count as pinned.
+func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
 		return work.Reason{}
 	}
-	why := gu.pins().WhyNot(t.Spec.Tenant, parts, t.latencyReserve())
-	if why == "" {
+	reason := gu.pins().WhyCannotPin(t.Spec.Tenant, parts, t.latencyReserve())
+	if reason == "" {
 		return work.Reason{}
 	}
 	remedy := "without --no-preempt it could borrow them"
@@ -40,20 +41,22 @@ func (gu *guarantees) whyNot(t *Task, parts []work.Part) work.Reason {
 		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
 	}
 	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and GPUs that are guaranteed to no one; %s; %s",
-		gpus(gu.quota.Guarantee(t.Spec.Tenant)), why, remedy)
+		gpus(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
 }
 
-// whyNotAnywhere is whyNot for a queued task before it has parts. It passes a task that may fit in its tenant's booking.
-func (gu *guarantees) whyNotAnywhere(t *Task) work.Reason {
+// whyForbiddenBySize is whyForbidden for a task that has no placement yet, using only its size. It skips the check if
+// the tenant has a booking, since the task may fit there.
+func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 	if !gu.quota.AnyGuarantee() || !t.nonPreemptible() ||
 		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Spec.Tenant }) {
 		return work.Reason{}
 	}
-	return gu.whyNot(t, []work.Part{{QuotaMilli: gu.minMilli(t)}})
+	return gu.whyForbidden(t, []work.Part{{QuotaMilli: gu.minMilli(t)}})
 }
 
+// pins returns the GPUs that bookings and non-preemptible leases pin.
 func (gu *guarantees) pins() *quota.Pins {
-	if gu.cached != nil && gu.cachedAt == gu.applied {
+	if gu.cached != nil && gu.cachedAt == gu.factsApplied {
 		return gu.cached
 	}
 	pins := gu.quota.NewPins()
@@ -62,7 +65,7 @@ func (gu *guarantees) pins() *quota.Pins {
 			pins.Add(b.Tenant, part)
 		}
 	}
-	for _, l := range gu.leases.byKey { // order: leases do not overlap, so each adds the same whenever it comes
+	for _, l := range gu.leases.byKey { // order: irrelevant, since leases do not overlap
 		if !l.task.nonPreemptible() {
 			continue
 		}
@@ -75,11 +78,11 @@ func (gu *guarantees) pins() *quota.Pins {
 		}
 	}
 	gu.cached = pins
-	gu.cachedAt = gu.applied
+	gu.cachedAt = gu.factsApplied
 	return pins
 }
 
-// wholeParts makes one part of each GPU.
+// wholeParts returns one whole-GPU allocation for each of gpus.
 func (gu *guarantees) wholeParts(gpus []int) (parts []work.Part) {
 	for _, n := range gpus {
 		parts = append(parts, work.Part{Host: gu.cluster.GPUs[n].Host, Slices: []work.Slice{{GPU: n, Mode: gpu.ModeWhole, Milli: 1000}}})

@@ -24,49 +24,49 @@ type hardware struct {
 	lifecycle  *lifecycle
 }
 
-// forgetAfter is how long a host may be down before it is removed.
-const forgetAfter = 24 * time.Hour
+// downHostRetention is how long a host may be down before it is removed.
+const downHostRetention = 24 * time.Hour
 
-// sync compares a driver's report with the inventory. A bad host does not stop the others; the first error is returned.
+// sync updates the inventory from a driver's report. It continues past invalid hosts and returns the first error.
 func (hw *hardware) sync(ev Inventory) error {
-	if n := hw.hostsUp(ev.Driver); len(ev.Hosts)+len(ev.Away) == 0 && n > 0 && !ev.Part {
+	if n := hw.hostsUp(ev.Driver); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
 		return work.Errorf(work.CodeUnavailable, "driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running", ev.Driver, n)
 	}
-	var first error
+	var firstErr error
 	for _, m := range ev.Models {
-		first = cmp.Or(first, hw.syncModel(m))
+		firstErr = cmp.Or(firstErr, hw.syncModel(m))
 	}
 	seen := map[string]bool{}
 	for _, info := range ev.Hosts {
 		info.Driver = ev.Driver
 		seen[info.Name] = true
-		if err := hw.syncHost(info); err != nil && first == nil {
-			first = work.Errorf(work.CodeInvalid, "driver %s: %s", ev.Driver, err.Error())
+		if err := hw.syncHost(info); err != nil && firstErr == nil {
+			firstErr = work.Errorf(work.CodeInvalid, "driver %s: %s", ev.Driver, err.Error())
 		}
 	}
 	for _, h := range hw.cluster.Hosts {
 		switch name := h.Info.Name; {
-		case h.Info.Driver != ev.Driver || seen[name] || h.Gone():
-		case slices.Contains(ev.Away, name):
+		case h.Info.Driver != ev.Driver || seen[name] || h.Removed():
+		case slices.Contains(ev.Unreachable, name):
 			if h.Up {
-				hw.markDown(h.Number, work.Reasonf(work.HostAway, "host %s is unreachable: its tasks keep running", name))
+				hw.markDown(h.Number, work.Reasonf(work.HostUnreachable, "host %s is unreachable: its tasks keep running", name))
 			}
-		case !ev.Part:
-			hw.loseHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Driver, name))
+		case !ev.Partial:
+			hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Driver, name))
 			if p := hw.pools.byName[h.Pool]; p != nil && p.HasEphemeralHosts() && !hw.hasOperatorVerdict(h) {
-				hw.forgetHost(h.Number, "its node was deleted")
+				hw.purgeHost(h.Number, "its node was deleted")
 			}
 		}
 	}
-	hw.forgetHosts()
+	hw.purgeDownHosts()
 	hw.syncVerdicts(ev)
 	hw.syncFaults(ev)
 	for _, p := range ev.Parts { // free slices that belong to no lease
 		if l, part := hw.part(p.Owner); l == nil || part.Phase == PhaseFreed || part.Phase == PhaseParked {
-			hw.out.Commands = append(hw.out.Commands, work.Want{Do: work.Free, Site: ev.Driver, Host: p.Host, Owner: p.Owner})
+			hw.out.Commands = append(hw.out.Commands, work.Command{Action: work.Free, Site: ev.Driver, Host: p.Host, Owner: p.Owner})
 		}
 	}
-	return first
+	return firstErr
 }
 
 func (hw *hardware) hostsUp(driver string) (n int) {
@@ -95,7 +95,7 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 }
 
 func (hw *hardware) syncHost(info gpu.HostInfo) error {
-	info, moved := hw.withoutMovedGPUs(info)
+	info, movedErr := hw.withoutMovedGPUs(info)
 	h := hw.cluster.HostByName(info.Name)
 	switch {
 	case h == nil:
@@ -110,7 +110,7 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		h = hw.cluster.HostByName(info.Name)
 	case h.Info.Driver != info.Driver:
 		err := work.Errorf(work.CodeConflict, "host %s is reported by both driver %s and driver %s: rename one of the hosts", info.Name, h.Info.Driver, info.Driver)
-		hw.loseHost(h.Number, work.Reasonf(work.HostLost, "%s", err.Error()))
+		hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "%s", err.Error()))
 		return err
 	default:
 		if err := hw.updateHost(h.Number, info); err != nil {
@@ -118,16 +118,17 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		}
 	}
 	if h.Info.Sharing != info.Sharing {
-		hw.emit(HostShares{Host: h.Number, Sharing: info.Sharing})
+		hw.emit(HostSharingChanged{Host: h.Number, Sharing: info.Sharing})
 	}
 	if !h.Up {
 		hw.emit(HostChanged{Host: h.Number, Up: true, Reason: work.Reasonf("host_up", "reported by driver %s", info.Driver)})
 		hw.resendHost(h.Number)
 	}
-	return moved
+	return movedErr
 }
 
-// withoutMovedGPUs omits the GPUs that another host still lists. They join once it no longer does.
+// withoutMovedGPUs omits from info the GPUs that are still registered on another host, and also returns an error if
+// there are any. They are added once the other host stops reporting them.
 func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err error) {
 	elsewhere := func(g gpu.GPUInfo) bool {
 		o := hw.cluster.GPUByID(g.ID)
@@ -146,7 +147,7 @@ func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err err
 // joinHost numbers a new host and its GPUs, reusing the numbers of removed ones.
 func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 	n := 0
-	for n < len(hw.cluster.Hosts) && !hw.cluster.Hosts[n].Gone() {
+	for n < len(hw.cluster.Hosts) && !hw.cluster.Hosts[n].Removed() {
 		n++
 	}
 	gpus := hw.cluster.UnusedGPUNumbers(len(info.GPUs), nil)
@@ -157,32 +158,32 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 	hw.emit(HostSet{Host: n, Info: info, Pool: pool, GPUs: gpus})
 }
 
-// updateHost updates a known host. GPUs are matched by UUID. A missing GPU counts as broken, and is removed once it
-// is empty and has no operator's verdict, which would be lost with it.
+// updateHost updates a known host. GPUs are matched by UUID. A missing GPU counts as broken and is removed once it is
+// empty, unless an operator has cordoned or drained it: removal would lose that setting.
 func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	h := hw.cluster.Hosts[n]
-	if updated := &h.Info; updated.CPUMilli == info.CPUMilli && updated.MemMiB == info.MemMiB && slices.Equal(updated.GPUs, info.GPUs) && maps.Equal(updated.Labels, info.Labels) {
+	if known := &h.Info; known.CPUMilli == info.CPUMilli && known.MemMiB == info.MemMiB && slices.Equal(known.GPUs, info.GPUs) && maps.Equal(known.Labels, info.Labels) {
 		return nil // the usual case
 	}
 	updated := info
 	updated.GPUs = nil
 	updated.Sharing = h.Info.Sharing
 	var gpus, removed []int
-	for i, was := range h.Info.GPUs {
+	for i, old := range h.Info.GPUs {
 		k := h.GPUs[i]
-		switch at := slices.IndexFunc(info.GPUs, was.Same); {
-		case at >= 0:
-			updated.GPUs = append(updated.GPUs, info.GPUs[at])
+		switch index := slices.IndexFunc(info.GPUs, old.Same); {
+		case index >= 0:
+			updated.GPUs = append(updated.GPUs, info.GPUs[index])
 			gpus = append(gpus, k)
-		case hw.cluster.GPUs[k].Empty() && len(hw.leases.returnRights[k]) == 0 && hw.inventory.Health(k).Operator == nil:
+		case hw.cluster.GPUs[k].Empty() && len(hw.leases.lendersByGPU[k]) == 0 && hw.inventory.Health(k).Operator == nil:
 			removed = append(removed, k)
 		default:
-			updated.GPUs = append(updated.GPUs, was)
+			updated.GPUs = append(updated.GPUs, old)
 			gpus = append(gpus, k)
 		}
 	}
 	for _, g := range info.GPUs {
-		if !slices.ContainsFunc(updated.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) { // one whose model changed joins after the old entry is gone
+		if !slices.ContainsFunc(updated.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) { // a GPU whose model changed is added after its old entry is removed
 			updated.GPUs = append(updated.GPUs, g)
 		}
 	}
@@ -211,9 +212,9 @@ func (hw *hardware) resendHost(host int) {
 }
 
 // markDown marks a host as unreachable. Its tasks keep running, and its closing leases stop waiting for it.
-func (hw *hardware) markDown(n int, why work.Reason) {
+func (hw *hardware) markDown(n int, reason work.Reason) {
 	hw.moveUnbound(n)
-	hw.emit(HostChanged{Host: n, Reason: why})
+	hw.emit(HostChanged{Host: n, Reason: reason})
 	for _, l := range hw.leases.leasesOnHost(n) {
 		if l.Closing {
 			hw.lifecycle.finishClose(l)
@@ -221,25 +222,26 @@ func (hw *hardware) markDown(n int, why work.Reason) {
 	}
 }
 
-// loseHost closes the leases on a host that is gone.
-func (hw *hardware) loseHost(n int, why work.Reason) {
+// handleLostHost closes the leases on a host that is gone.
+func (hw *hardware) handleLostHost(n int, reason work.Reason) {
 	if hw.cluster.Hosts[n].Up {
-		hw.markDown(n, why)
+		hw.markDown(n, reason)
 	}
 	for _, l := range hw.leases.leasesOnHost(n) {
 		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.cluster.Hosts[p.Host].Up })
 		switch {
 		case l.Closing:
-		case l.task.Spec.Loose && survivor >= 0:
+		case l.task.Spec.InferredGang && survivor >= 0:
 			hw.retireMembers(l, n, l.Parts[survivor].Host)
 		default:
-			hw.lifecycle.closeLost(l, why)
+			hw.lifecycle.closeLost(l, reason)
 		}
 	}
 }
 
-// retireMembers ends a loose gang's members on a lost host without failing the task; their replacements become new
-// tasks. An open lease has no freed parts, so these stay as empty ones on another host.
+// retireMembers ends the members on a lost host without failing the task, for gangs that tolerate that; their
+// replacements become new tasks. An open lease must not contain freed parts, so each member keeps an empty allocation
+// on the placeholder host.
 func (hw *hardware) retireMembers(l *Lease, lost, placeholder int) {
 	for i, p := range l.Parts {
 		if p.Host != lost {
@@ -252,11 +254,12 @@ func (hw *hardware) retireMembers(l *Lease, lost, placeholder int) {
 	}
 }
 
-// forgetHosts removes the hosts that have been down for long, except those with an operator's verdict.
-func (hw *hardware) forgetHosts() {
+// purgeDownHosts removes the hosts that have been down for downHostRetention, unless an operator has cordoned or
+// drained one of their GPUs.
+func (hw *hardware) purgeDownHosts() {
 	for _, h := range hw.cluster.Hosts {
-		if at, away := hw.inventory.AwaySince(h.Number); away && hw.now >= at.Add(forgetAfter) && !hw.hasOperatorVerdict(h) {
-			hw.forgetHost(h.Number, "it was unreachable for "+forgetAfter.String())
+		if since, down := hw.inventory.DownSince(h.Number); down && hw.now >= since.Add(downHostRetention) && !hw.hasOperatorVerdict(h) {
+			hw.purgeHost(h.Number, "it was unreachable for "+downHostRetention.String())
 		}
 	}
 }
@@ -265,22 +268,23 @@ func (hw *hardware) hasOperatorVerdict(h *placement.Host) bool {
 	return slices.ContainsFunc(h.GPUs, func(k int) bool { return hw.inventory.Health(k).Operator != nil })
 }
 
-// forgetHost removes a host and what was on it. If it returns it is a new host, and its leftovers are cleaned up.
-func (hw *hardware) forgetHost(n int, why string) {
-	hw.loseHost(n, work.Reasonf(work.HostLost, "its host is gone: %s", why))
+// purgeHost removes a host and frees its allocations. If the host returns, it joins as a new host, and its leftover
+// slices and processes are cleaned up.
+func (hw *hardware) purgeHost(n int, reason string) {
+	hw.handleLostHost(n, work.Reasonf(work.HostLost, "its host is gone: %s", reason))
 	for _, l := range hw.leases.leasesOnHost(n) {
 		for i, p := range l.Parts {
 			if p.Host != n || p.Phase == PhaseFreed {
 				continue
 			}
 			if p.Phase.live() {
-				hw.emit(Exited{l.owner(i), work.Exit{Lost: "its host is gone: " + why}})
+				hw.emit(Exited{l.owner(i), work.Exit{Lost: "its host is gone: " + reason}})
 			}
 			hw.emit(Freed{l.owner(i)})
 		}
 	}
 	if hw.cluster.HostEmpty(n) {
-		hw.emit(HostSet{Host: n, Why: why})
+		hw.emit(HostSet{Host: n, Reason: reason})
 	}
 }
 
@@ -292,6 +296,6 @@ func (hw *hardware) removeHost(ev RemoveHost) error {
 	case h.Up:
 		return work.Errorf(work.CodeConflict, "host %s is up and would rejoin at once: shut it down first, then remove it", ev.Host)
 	}
-	hw.forgetHost(h.Number, "removed by "+ev.By)
+	hw.purgeHost(h.Number, "removed by "+ev.By)
 	return nil
 }

@@ -11,25 +11,27 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// setOperatorVerdict cordons, drains or uncordons a GPU for an operator. A verdict is a request to take a GPU out of
+// service. Each GPU can have one from an operator and one from its driver.
 func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
-	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.cluster.GPUs[ev.GPU].Gone() {
+	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.cluster.GPUs[ev.GPU].Removed() {
 		return work.Errorf(work.CodeNotFound, "GPU %d not found: gpupool gpus lists them", ev.GPU)
 	}
-	x := hw.inventory.Health(ev.GPU)
+	health := hw.inventory.Health(ev.GPU)
 	switch {
-	case ev.Do != gpu.VerdictNone && ev.Do != gpu.VerdictCordon && ev.Do != gpu.VerdictDrain:
-		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Do)
-	case ev.Do == gpu.VerdictNone && x.Operator == nil && x.Driver != nil:
+	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
+		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
+	case ev.Action == gpu.VerdictNone && health.Operator == nil && health.Driver != nil:
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: it returns to service once the cause is fixed%s",
-			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, x.Driver.Why, strings.TrimSuffix(": "+x.Driver.Remedy, ": "))
-	case ev.Do == gpu.VerdictNone && x.Operator == nil, x.Operator != nil && x.Operator.Do == ev.Do && x.Operator.Why == ev.Why:
+			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.Driver.Reason, strings.TrimSuffix(": "+health.Driver.Remedy, ": "))
+	case ev.Action == gpu.VerdictNone && health.Operator == nil, health.Operator != nil && health.Operator.Action == ev.Action && health.Operator.Reason == ev.Reason:
 		return nil
 
 	}
 	hw.quarantine.updateHealth(ev.GPU, func(x *GPUChanged) {
 		x.Operator = nil
-		if ev.Do != gpu.VerdictNone {
-			x.Operator = &VerdictRecord{Do: ev.Do, Why: ev.Why, By: ev.By, At: hw.now}
+		if ev.Action != gpu.VerdictNone {
+			x.Operator = &VerdictRecord{Action: ev.Action, Reason: ev.Reason, By: ev.By, At: hw.now}
 		}
 	})
 	return nil
@@ -56,48 +58,48 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 }
 
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
-	var was VerdictRecord
+	var previous VerdictRecord
 	if d := hw.inventory.Health(n).Driver; d != nil {
-		was = *d
+		previous = *d
 	}
-	if was.Do == v.Do && was.Why == v.Why && was.Remedy == v.Remedy {
+	if previous.Action == v.Do && previous.Reason == v.Why && previous.Remedy == v.Remedy {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUChanged) {
 		x.Driver = nil
 		if v.Do != gpu.VerdictNone {
-			x.Driver = &VerdictRecord{Do: v.Do, Why: v.Why, By: driver, Remedy: v.Remedy, At: hw.now}
-			if v.Do == was.Do {
-				x.Driver.At = was.At
+			x.Driver = &VerdictRecord{Action: v.Do, Reason: v.Why, By: driver, Remedy: v.Remedy, At: hw.now}
+			if v.Do == previous.Action {
+				x.Driver.At = previous.At
 			}
 		}
 		if v.Do == gpu.VerdictBroken { // this supersedes a quarantine
-			x.Strikes = 0
+			x.AllocFailures = 0
 			x.Crashes = 0
-			x.Until = 0
+			x.QuarantinedUntil = 0
 			x.QuarantineReason = ""
 		}
 	})
 	if v.Do == gpu.VerdictBroken {
-		hw.loseGPU(n, v.Why)
+		hw.handleBrokenGPU(n, v.Why)
 	}
 }
 
-// loseGPU requeues the tasks on a broken GPU.
-func (hw *hardware) loseGPU(n int, why string) {
+// handleBrokenGPU requeues the tasks on a broken GPU.
+func (hw *hardware) handleBrokenGPU(n int, reason string) {
 	for _, l := range hw.leasesOnGPU(n) {
 		switch streak := l.task.gpuFailureStreak(hw.now); {
 		case l.Closing:
 		case streak >= hw.cfg.AllocRetries:
-			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, why, streak))
+			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, reason, streak))
 		default:
-			hw.lifecycle.closeLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, why))
+			hw.lifecycle.closeLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, reason))
 		}
 	}
 }
 
-// reconcileHealth evicts tasks from draining GPUs and withdraws recalls from recovered ones. It visits only the GPUs
-// that changed in this Step.
+// reconcileHealth evicts tasks from draining GPUs, and cancels pending lease revocations on GPUs that have recovered.
+// It visits only the GPUs that changed in this Step.
 func (hw *hardware) reconcileHealth() {
 	for dirty := hw.inventory.TakeDirty(); len(dirty) > 0; dirty = hw.inventory.TakeDirty() {
 		for _, n := range dirty {
@@ -114,34 +116,34 @@ func (hw *hardware) reconcileGPU(n int) {
 			hw.drainLease(l, n)
 		}
 		if len(g.Held) == 0 {
-			hw.quarantine.updateHealth(n, func(*GPUChanged) {})
+			hw.quarantine.updateHealth(n, func(*GPUChanged) {}) // recomputes the state: draining becomes drained
 		}
 	case gpu.HealthOK, gpu.HealthSuspect, gpu.HealthCordoned:
 		for _, l := range hw.leasesOnGPU(n) {
 			hw.lifecycle.cancelRecall(l, "GPU "+strconv.Itoa(n)+" is no longer being drained")
 		}
 	}
-	for _, t := range slices.Clone(hw.leases.returnRights[n]) {
+	for _, t := range slices.Clone(hw.leases.lendersByGPU[n]) {
 		hw.requeueIfStranded(t, n)
 	}
 }
 
-// drainLease evicts a lease from a draining GPU. A task under which GPUs keep failing may be the cause, so it fails
-// after Config.AllocRetries of them.
+// drainLease evicts a lease from a draining GPU. If Config.AllocRetries GPUs in a row have failed while running the
+// task, the task may be the cause, so it fails instead of being requeued.
 func (hw *hardware) drainLease(l *Lease, n int) {
 	if l.Closing || l.Parts[0].Phase == PhaseSuspending || l.Parts[0].Phase == PhaseVacating {
 		return
 	}
-	why := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.WhyOut(n))
+	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).Driver && !l.external() {
-		why.Code = work.GPUFailed
+		reason.Code = work.GPUFailed
 		if streak := l.task.gpuFailureStreak(hw.now); streak >= hw.cfg.AllocRetries {
-			why.Msg += fmt.Sprintf("; %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", streak)
-			hw.lifecycle.close(l, work.Failed, why)
+			reason.Msg += fmt.Sprintf("; %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", streak)
+			hw.lifecycle.close(l, work.Failed, reason)
 			return
 		}
 	}
-	hw.lifecycle.evict(l, work.MoveYield, why)
+	hw.lifecycle.evict(l, work.MovePreempt, reason)
 }
 
 // requeueIfStranded requeues a parked task whose host has too few usable GPUs left for it to wake.
@@ -150,16 +152,16 @@ func (hw *hardware) requeueIfStranded(t *Task, n int) {
 		return
 	}
 	p := t.lease.Parts[0]
-	left := hw.leases.wakeableGPUs(t.lease)
-	if left >= len(p.ParkedSlices) {
+	usable := hw.leases.wakeableGPUs(t.lease)
+	if usable >= len(p.ParkedSlices) {
 		return
 	}
 	hw.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Drained, "it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",
-		hw.cluster.Hosts[p.Host].Info.Name, n, hw.cluster.GPUs[n].Health, hw.inventory.WhyOut(n)))
+		hw.cluster.Hosts[p.Host].Info.Name, n, hw.cluster.GPUs[n].Health, hw.inventory.OutOfServiceReason(n)))
 }
 
-// A fault explains an exit that follows within faultBefore. Reports from drivers and runners can cross, so it may
-// also be dated up to faultAfter later.
+// A GPU fault is taken to explain an exit if it occurred at most faultBefore earlier. Faults and exits are reported
+// independently and can arrive out of order, so a fault up to faultAfter later also counts.
 const (
 	faultBefore = time.Minute
 	faultAfter  = 5 * time.Second
@@ -172,9 +174,9 @@ func (hw *hardware) syncFaults(ev Inventory) {
 		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Driver || f.At <= hw.inventory.Faults(g.Number).Last.At || f.At > hw.now.Add(faultAfter) {
 			continue
 		}
-		x := Faulted{GPU: g.Number, At: f.At, Code: f.Code, What: f.What, Owner: hw.faultOwner(g.Number, f.Owner)}
+		x := Faulted{GPU: g.Number, At: f.At, Code: f.Code, Description: f.What, Owner: hw.faultOwner(g.Number, f.Owner)}
 		if t := hw.tasks[x.Owner.Task]; t != nil && t.State == work.Failed && t.Epoch == x.Owner.Epoch && t.Exit != nil && !t.Exit.OK() && (t.Fault == nil || t.Fault.Epoch != t.Epoch) {
-			if note := faultNote(x.Seen(), t.Ended); note != "" {
+			if note := faultNote(x.Record(), t.Ended); note != "" {
 				x.Reason = &work.Reason{Code: t.Reason.Code, Msg: t.Reason.Msg + note}
 			}
 		}
@@ -193,7 +195,7 @@ func (hw *hardware) faultOwner(n int, o work.Owner) work.Owner {
 	return work.Owner{}
 }
 
-func faultNote(f FaultSeen, end work.Time) string {
+func faultNote(f FaultRecord, end work.Time) string {
 	before := end.Sub(f.At)
 	if before > faultBefore || before < -faultAfter {
 		return ""

@@ -9,8 +9,9 @@ import (
 // Tasks without GPUs get the rest. They do not borrow what running GPU tasks leave unused, because nothing could take
 // it back for the next GPU task.
 
-// keepsHostShare reports whether a task must stay out of the GPUs' share. kube-scheduler decides that for others' pods.
-func (p *pool) keepsHostShare(s *work.Spec) bool {
+// mustLeaveHostShare reports whether a task is barred from the CPU and memory set aside for GPUs. Adopted pods, which
+// gpupool did not create, are exempt: kube-scheduler decides for them.
+func (p *pool) mustLeaveHostShare(s *work.Spec) bool {
 	r := &s.Request
 	return p.HostShare > 0 && r.HostOnly() && r.QuotaMilli == 0 && (r.CPUMilli > 0 || r.MemMiB > 0) && s.Adopted == ""
 }
@@ -23,17 +24,17 @@ func (p *pool) gpuShareOf(h *placement.Host) (cpuMilli, memMiB int64) {
 	return min(int64(p.HostShare*float64(h.Info.CPUMilli)), max(h.Info.CPUMilli-1000, 0)), int64(p.HostShare * float64(h.Info.MemMiB))
 }
 
-// keptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the share of its free GPUs, and
-// what each task with GPUs does not hold of its own.
+// keptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the GPUs' share, minus what GPU
+// tasks already hold. Each GPU task counts only up to the share of its own GPUs.
 func (pl *placer) keptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 	shareCPU, shareMem := pl.pools.byName[h.Pool].gpuShareOf(h)
 	cpuMilli, memMiB = shareCPU, shareMem
-	all := int64(1000 * max(len(h.GPUs), 1))
+	totalMilli := int64(1000 * max(len(h.GPUs), 1))
 	for _, l := range pl.leases.onHost[h.Number] {
 		for _, p := range l.Parts {
 			if milli := int64(milli(p.Slices)); p.Host == h.Number && p.Phase != PhaseFreed {
-				cpuMilli -= min(p.CPUMilli, shareCPU*milli/all)
-				memMiB -= min(p.MemMiB, shareMem*milli/all)
+				cpuMilli -= min(p.CPUMilli, shareCPU*milli/totalMilli)
+				memMiB -= min(p.MemMiB, shareMem*milli/totalMilli)
 			}
 		}
 	}
@@ -42,30 +43,30 @@ func (pl *placer) keptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 
 // checkHostShare rejects a task without GPUs that would not fit beside the GPUs' share even on empty hosts.
 func (en *env) checkHostShare(p *pool, s *work.Spec) error {
-	if !p.keepsHostShare(s) || !en.cluster.HasHosts(p.Name) {
+	if !p.mustLeaveHostShare(s) || !en.cluster.HasHosts(p.Name) {
 		return nil
 	}
 	r, members := s.Request, int64(0)
-	var mostCPU, mostMem int64
+	var maxCPU, maxMem int64
 	for _, h := range en.cluster.Hosts {
-		if h.Gone() || h.Pool != p.Name || !en.cluster.AllowsHost(&r, h) {
+		if h.Removed() || h.Pool != p.Name || !en.cluster.AllowsHost(&r, h) {
 			continue
 		}
 		cpu, mem := p.gpuShareOf(h)
 		cpu, mem = h.Info.CPUMilli-cpu, h.Info.MemMiB-mem
-		mostCPU, mostMem = max(mostCPU, cpu), max(mostMem, mem)
-		members += min(timesFits(r.CPUMilli, cpu), timesFits(r.MemMiB, mem))
+		maxCPU, maxMem = max(maxCPU, cpu), max(maxMem, mem)
+		members += min(membersThatFit(r.CPUMilli, cpu), membersThatFit(r.MemMiB, mem))
 	}
 	if members >= int64(r.Count()) {
 		return nil
 	}
 	return work.Errorf(work.CodeImpossible, "tasks without GPUs can have at most %g CPUs and %s of memory on a host of pool %s, because %s of each host is kept for its GPUs: "+
-		"request less, or ask an admin to lower allocation.gpu_host_share", float64(mostCPU)/1000, work.FormatMiB(mostMem), p.Name, percent(p.HostShare))
+		"request less, or ask an admin to lower allocation.gpu_host_share", float64(maxCPU)/1000, work.FormatMiB(maxMem), p.Name, percent(p.HostShare))
 }
 
-func timesFits(need, has int64) int64 {
-	if need == 0 {
+func membersThatFit(perMember, available int64) int64 {
+	if perMember == 0 {
 		return work.MaxMembers
 	}
-	return has / need
+	return available / perMember
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// idlePolicy classifies tasks by their measured GPU use and parks or stops idle ones. Samples are
-// not journaled. The classification is a fact, and every action rests on it alone.
+// idlePolicy classifies tasks by their measured GPU use and parks or stops idle ones. Only the classification is
+// journaled, not the samples, so idle actions depend on the classification alone.
 type idlePolicy struct {
 	*step
 	deadlines *deadlines
@@ -33,7 +33,7 @@ func (ip *idlePolicy) addSamples(samples []UsageSample) {
 	}
 	for _, p := range ip.pools.all {
 		for _, t := range slices.Clone(p.idle) {
-			if ip.now > t.usageWindow().At().Add(staleUsage) {
+			if ip.now > t.usageWindow().LastSampleAt().Add(staleUsage) {
 				ip.setUse(t, elastic.Use{Kind: elastic.Unknown, Since: ip.now})
 			}
 		}
@@ -48,16 +48,16 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	}
 	n := 0
 	compute := 0.0
-	most := 0.0
+	peakCompute := 0.0
 	mem := int64(0)
-	var took time.Duration
+	var period time.Duration
 	for _, s := range samples {
 		if s.Owner.Epoch != t.lease.Epoch {
 			continue // a sample from an earlier lease
 		}
 		n++
-		took = max(took, s.For)
-		most = max(most, s.Compute)
+		period = max(period, s.Period)
+		peakCompute = max(peakCompute, s.Compute)
 		if s.Compute < 0 || compute < 0 {
 			compute = -1
 		} else {
@@ -75,19 +75,19 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	if compute > 0 {
 		compute /= float64(n)
 	}
-	if compute >= 0 && took > 0 {
+	if compute >= 0 && period > 0 {
 		if t.sampled == nil {
 			t.sampled = new(work.Usage)
 		}
-		t.sampled.GPUSampled += took
-		t.sampled.GPUBusy += time.Duration(min(compute, 1) * float64(took))
+		t.sampled.GPUSampled += period
+		t.sampled.GPUBusy += time.Duration(min(compute, 1) * float64(period))
 		t.sampled.GPUMemMiB = max(t.sampled.GPUMemMiB, mem)
 	}
 	ip.reclassify(t, func(m elastic.Thresholds) {
-		if most >= m.Idle {
+		if peakCompute >= m.Idle {
 			m.Idle = min(m.Idle, compute)
 		}
-		t.usageWindow().Add(ip.now, took, compute, mem, m.Idle)
+		t.usageWindow().Add(ip.now, period, compute, mem, m.Idle)
 	})
 }
 
@@ -111,9 +111,10 @@ func (t *Task) canCompute() bool {
 	return t.State == work.StateRunning && t.lease != nil && !t.lease.Parts[0].Phase.Halted() && t.lease.Parts[0].Phase != PhaseResuming
 }
 
-func (ip *idlePolicy) reclassify(t *Task, learn func(elastic.Thresholds)) {
+// reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
+func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
 	m := elastic.ThresholdsOf(t.pool.Elastic)
-	learn(m)
+	addSample(m)
 	if u := m.Classify(t.usageWindow(), ip.now, t.Use); u.Changed(t.Use) {
 		ip.setUse(t, u)
 	}
@@ -137,12 +138,12 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	p := t.pool
 	ip.deadlines.recheckIdle(t)
 	idle := ip.now.Sub(t.Use.Since)
-	after := p.Elastic.After[classOf(t)]
-	timedOut := after > 0 && idle >= after
+	idleTimeout := p.Elastic.IdleTimeout[classOf(t)]
+	timedOut := idleTimeout > 0 && idle >= idleTimeout
 	switch t.onIdle() {
 	case work.IdleStop:
 		if timedOut && t.mode() == work.Dynamic && !t.exempt() && !t.lease.Closing {
-			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle, "stopped because its GPUs were idle for %s (on-idle stop)", inSeconds(idle)))
+			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle, "stopped because its GPUs were idle for %s (on-idle stop)", formatSeconds(idle)))
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
@@ -153,43 +154,43 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		fallthrough
 	case work.IdleYield:
 		if p.queue.Len() > 0 { // A queued task may want its GPUs.
-			ip.pools.wake(p)
+			ip.pools.requestPass(p)
 		}
 	}
 }
 
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
-	at, most := t.idlesUntil(), t.pool.timeLimit(t.Spec).MaxIdle
+	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
 	switch {
-	case at == 0 || t.lease.Closing:
+	case deadline == 0 || t.lease.Closing:
 		return false
-	case at != t.Warnings.Idle && ip.now >= at.Add(-warningLead(most)):
-		at = max(at, ip.now.Add(warningLead(most)))
-		ip.emit(Warned{t.ID, at, work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s", work.FormatDuration(most), t.pool.Name)})
+	case deadline != t.Warnings.Idle && ip.now >= deadline.Add(-warningLead(maxIdle)):
+		deadline = max(deadline, ip.now.Add(warningLead(maxIdle)))
+		ip.emit(Warned{t.ID, deadline, work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s", work.FormatDuration(maxIdle), t.pool.Name)})
 		return false
-	case at != t.Warnings.Idle || ip.now < at:
+	case deadline != t.Warnings.Idle || ip.now < deadline:
 		return false
 	}
-	why := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s", inSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
-	ip.lifecycle.parkOrEnd(t, why, "")
+	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s", formatSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
+	ip.lifecycle.parkOrEnd(t, reason, "")
 	return true
 }
 
 // reclaimUnattended takes the GPUs of an idle task whose terminal stays detached, and reports whether it did.
 func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
-	at := t.unattendedUntil()
+	at := t.detachedDeadline()
 	if at == 0 || ip.now < at || t.lease.Closing {
 		return false
 	}
-	why := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s", inSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
-	ip.lifecycle.parkOrEnd(t, why, "; resume it with gpupool attach")
+	reason := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s", formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
+	ip.lifecycle.parkOrEnd(t, reason, "; resume it with gpupool attach")
 	return true
 }
 
 func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
-	if here := t.DetachedAt == 0; t.Spec.Terminal != (work.Terminal{}) && here != ev.On {
-		ip.emit(Attended(ev))
+	if attached := t.DetachedAt == 0; t.Spec.Terminal != (work.Terminal{}) && attached != ev.On {
+		ip.emit(TerminalAttached(ev))
 	}
 	return nil
 }
@@ -198,21 +199,21 @@ func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
 func (ip *idlePolicy) detachTerminals() {
 	for _, l := range ip.leases.sorted() {
 		if l.task.DetachedAt == 0 && l.task.Spec.Terminal != (work.Terminal{}) {
-			ip.emit(Attended{l.Task, false})
+			ip.emit(TerminalAttached{l.Task, false})
 		}
 	}
 }
 
-// shadowPark reports, in shadow mode, that a dynamic pool would park the task now.
+// shadowPark records, in shadow (dry-run) mode, that a dynamic pool would park the task now.
 func (ip *idlePolicy) shadowPark(t *Task) {
 	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shadow.WouldPark && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
-		ip.emit(Shadowed{t.ID, work.MovePark, work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now", inSeconds(idle), loadedNote(t.Use))})
+		ip.emit(ShadowDecision{t.ID, work.MovePark, work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now", formatSeconds(idle), memoryAllocatedNote(t.Use))})
 	}
 }
 
 func (ip *idlePolicy) shadowWake(t *Task) {
 	if t.Shadow.WouldPark {
-		ip.emit(Shadowed{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", inSeconds(ip.parkCost(t).Resume))})
+		ip.emit(ShadowDecision{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", formatSeconds(ip.parkCost(t).Resume))})
 	}
 }
 
@@ -233,9 +234,9 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 
 func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	switch {
-	case !t.hasOpenLease() || !t.Awake && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
+	case !t.hasOpenLease() || !t.WakeRequested && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
-	case t.Awake:
+	case t.WakeRequested:
 	case t.State == work.Parked || t.lease.Parts[0].Phase == PhaseSuspending:
 		ip.emit(Woken{t.ID, ev.By})
 	case t.Use.Kind == elastic.Idle:
@@ -244,8 +245,8 @@ func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	return nil
 }
 
-func loadedNote(u elastic.Use) string {
-	if u.Loaded() {
+func memoryAllocatedNote(u elastic.Use) string {
+	if u.IdleWithMemory() {
 		return " (GPU memory still allocated)"
 	}
 	return ""

@@ -10,13 +10,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Phase is the state of one part of a lease.
+// Phase is the state of a Part, the allocation of one gang member.
 type Phase string
 
-// The phases of a part, in order. A closing lease skips what is left of them.
+// The phases of a part, in order. A closing lease skips ahead to stopping or freeing. The driver manages GPU slices,
+// and the runner manages processes.
 const (
 	PhaseCarving  Phase = "carving"  // the driver creates the slices
-	PhaseReady    Phase = "ready"    // they exist; other members are not ready yet, or an external client uses them
+	PhaseReady    Phase = "ready"    // the slices exist; other members are not ready yet, or an external client uses them
 	PhaseStarting Phase = "starting" // the runner was asked to start the member
 	PhaseRunning  Phase = "running"
 	PhaseStopping Phase = "stopping" // the runner was asked to end the member
@@ -43,15 +44,15 @@ func (p Phase) Halted() bool {
 // Part is what one member of a gang holds, and its phase.
 type Part struct {
 	work.Part
-	Phase   Phase      `json:"phase"`
-	Devices []string   `json:"devices,omitempty"`
-	Exit    *work.Exit `json:"exit,omitempty"`
-	Tries   int        `json:"tries,omitempty"` // consecutive failed commands
-	Retry   work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
-	Why     string     `json:"why,omitempty"`   // the last error
+	Phase     Phase      `json:"phase"`
+	Devices   []string   `json:"devices,omitempty"`
+	Exit      *work.Exit `json:"exit,omitempty"`
+	Tries     int        `json:"tries,omitempty"` // consecutive failed commands
+	RetryAt   work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
+	LastError string     `json:"why,omitempty"`   // of the last failed command
 
-	To           []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
-	ResizeFrom   []work.Slice `json:"back,omitempty"`      // the slices before it
+	ResizeTo     []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
+	ResizeFrom   []work.Slice `json:"back,omitempty"`      // the slices before that resize
 	ParkedSlices []work.Slice `json:"was,omitempty"`       // the slices before it was parked
 	ParkedMemMiB int64        `json:"extra_mib,omitempty"` // host memory that holds its GPU memory while parked
 
@@ -59,44 +60,46 @@ type Part struct {
 	TimeSliced bool   `json:"turns,omitempty"`   // its shares are time-sliced between tenants that trust each other
 }
 
-// Lease is a task's allocation at one epoch. Every placement starts a new epoch.
+// Lease is a task's allocation at one epoch. Every placement starts a new epoch. The JSON keys of Lease and Part are
+// persisted; do not rename them.
 type Lease struct {
-	Task     work.TaskID `json:"task"`
-	Epoch    uint32      `json:"epoch"`
-	Since    work.Time   `json:"since"`
-	Progress work.Time   `json:"progress,omitempty"` // when its start last reported progress
-	Expires  work.Time   `json:"expires,omitempty"`  // external clients only
-	Parts    []*Part     `json:"parts"`
-	Closing  bool        `json:"closing,omitempty"`
-	Settled  bool        `json:"settled,omitempty"` // the task has moved on to Then
-	Then     work.State  `json:"then,omitempty"`    // the task's state after closing
-	Reason   work.Reason `json:"reason"`            // why it is closing
-	Exit     *work.Exit  `json:"exit,omitempty"`    // of the member that decides how the task ended
+	Task           work.TaskID `json:"task"`
+	Epoch          uint32      `json:"epoch"`
+	Since          work.Time   `json:"since"`
+	LastProgressAt work.Time   `json:"progress,omitempty"` // when its start last reported progress
+	Expires        work.Time   `json:"expires,omitempty"`  // external clients only
+	Parts          []*Part     `json:"parts"`
+	Closing        bool        `json:"closing,omitempty"`
+	Detached       bool        `json:"settled,omitempty"` // it is no longer its task's current lease
+	NextState      work.State  `json:"then,omitempty"`    // the task's state after closing
+	Reason         work.Reason `json:"reason"`            // why it is closing
+	Exit           *work.Exit  `json:"exit,omitempty"`    // of the member that decides how the task ended
 	// Recalled is set when an external client must return the lease, which then cannot be renewed.
 	Recalled bool `json:"recalled,omitempty"`
 
-	For         work.TaskID `json:"for,omitempty"`        // the preemptor for which it was last suspended or recalled
-	Runs        uint32      `json:"runs,omitempty"`       // the epoch at which its processes started, if they have been parked since
-	Guaranteed  bool        `json:"guaranteed,omitempty"` // it is non-preemptible, and took lent GPUs by its guaranteed quota
-	renewedAt   work.Time   // the last renewal by its external client; not stored
-	signalledAt work.Time   // when its program was told to stop; not stored
-	notice      stopNotice
-	task        *Task
-	older       *Lease // the task's previous lease, while that still holds resources
+	Preemptor        work.TaskID `json:"for,omitempty"`        // the task for which it was last suspended or recalled
+	ResumedFromEpoch uint32      `json:"runs,omitempty"`       // for a woken task, the epoch at which its processes started; otherwise 0
+	Guaranteed       bool        `json:"guaranteed,omitempty"` // it is non-preemptible, and its guaranteed quota let it take a parked task's GPUs
+	renewedAt        work.Time   // the last renewal by its external client; not stored
+	signalledAt      work.Time   // when its program was told to stop; not stored
+	notice           stopNotice
+	task             *Task
+	older            *Lease // the task's previous lease, while that still holds resources
 }
 
-// stopNotice is what this engine has seen of a lease's program being told to stop. It is not journaled. After a restart
-// nothing is known, and the task is requeued: running finished work again is safe, dropping unfinished work is not.
+// stopNotice tracks whether a lease's processes knew that they had to stop, which decides whether exit code 0 means
+// that the work is done. It is not journaled, so after a server restart the task is requeued: repeating finished work
+// is safer than dropping unfinished work.
 type stopNotice struct {
-	// unsignalled is when this engine closed the lease, as long as every member that has exited
-	// since did so before its signal. It is 0 otherwise.
-	unsignalled work.Time
-	// polled is set while the last renewal told the program that it must stop. It may then
+	// unsignalledSince is when this engine closed the lease. It is reset to 0 as soon as a member exits that may have
+	// received the stop signal.
+	unsignalledSince work.Time
+	// toldByRenewal is set while the last renewal told the program that it must stop. It may then
 	// exit with 0 without having received a signal.
-	polled bool
+	toldByRenewal bool
 }
 
-// newLease allocates a lease with empty parts. The usual single part shares its allocation.
+// newLease returns a lease with empty parts. The common case of a single part needs only one heap allocation.
 func newLease(parts int) *Lease {
 	if parts == 1 {
 		x := &struct {
@@ -121,11 +124,11 @@ func (l *Lease) compare(m *Lease) int {
 	return cmp.Or(cmp.Compare(l.Task, m.Task), cmp.Compare(l.Epoch, m.Epoch))
 }
 
-// At reports whether epoch is the lease's own or the one at which its processes were started.
-func (l *Lease) At(epoch uint32) bool { return epoch == l.Epoch || epoch == l.processEpoch() }
+// MatchesEpoch reports whether epoch is the lease's own or the one at which its processes were started.
+func (l *Lease) MatchesEpoch(epoch uint32) bool { return epoch == l.Epoch || epoch == l.processEpoch() }
 
 // processEpoch is the epoch by which runners know the lease's members.
-func (l *Lease) processEpoch() uint32 { return cmp.Or(l.Runs, l.Epoch) }
+func (l *Lease) processEpoch() uint32 { return cmp.Or(l.ResumedFromEpoch, l.Epoch) }
 
 func (l *Lease) processOwner(member int) work.Owner {
 	return work.Owner{Task: l.Task, Epoch: l.processEpoch(), Member: member}
@@ -163,11 +166,12 @@ func (l *Lease) heldParts() (out []work.Part) {
 
 // mayRun reports whether a part's process may exist, which includes a woken task that awaits slices.
 func (l *Lease) mayRun(p *Part) bool {
-	return p.Phase.live() || l.Runs != 0 && p.Phase == PhaseCarving
+	return p.Phase.live() || l.ResumedFromEpoch != 0 && p.Phase == PhaseCarving
 }
 
-// mayBeSuspended reports whether a running program had a failed park: a retry may have succeeded and its reply been
-// lost. No other program is resumed unasked, since its user may have stopped it.
+// mayBeSuspended reports whether a process that is recorded as running may in fact be suspended: parking it failed, but
+// a retry may have succeeded and its reply been lost. Only such processes are resumed as a precaution, since any other
+// may have been stopped deliberately by its user.
 func (l *Lease) mayBeSuspended(p *Part) bool {
 	return p.Phase == PhaseRunning && l.task.FailedMoves > 0 && len(p.Slices) > 0 && p.Slices[0].Mode == gpu.ModeWhole
 }
@@ -201,14 +205,14 @@ func (l *Lease) backfills(t *Task) bool {
 
 // waking reports whether a woken task has GPUs again but does not run yet.
 func (l *Lease) waking() bool {
-	return l.Runs != 0 && l.task.State == work.Parked && (l.Parts[0].Phase == PhaseCarving || l.Parts[0].Phase == PhaseResuming)
+	return l.ResumedFromEpoch != 0 && l.task.State == work.Parked && (l.Parts[0].Phase == PhaseCarving || l.Parts[0].Phase == PhaseResuming)
 }
 
 // external reports whether an external client uses the lease. It can be recalled but not signalled.
 func (l *Lease) external() bool { return l.task.Spec.External() && l.task.State == work.StateRunning }
 
-// Until is when an external client's lease expires unless it is renewed.
-func (l *Lease) Until() work.Time {
+// ExpiresAt is when an external client's lease expires unless it is renewed.
+func (l *Lease) ExpiresAt() work.Time {
 	if l.Recalled || l.renewedAt == 0 {
 		return l.Expires
 	}
@@ -217,13 +221,13 @@ func (l *Lease) Until() work.Time {
 
 // finished reports whether the task of a closing lease has done its work and need not be requeued.
 func (l *Lease) finished() (work.Reason, bool) {
-	unfinished := func(p *Part) bool { return p.Exit == nil || !p.Exit.OK() || p.Exit.Down }
+	unfinished := func(p *Part) bool { return p.Exit == nil || !p.Exit.OK() || p.Exit.KilledExternally }
 	switch {
-	case l.Then != work.Queued || l.Reason.Code == work.Retried:
+	case l.NextState != work.Queued || l.Reason.Code == work.Retried:
 		return work.Reason{}, false
 	case l.task.Finished:
 		return work.Reasonf(work.Finished, "it was told to stop, and had declared itself finished"), true
-	case l.notice.unsignalled != 0 && !l.notice.polled && !slices.ContainsFunc(l.Parts, unfinished):
+	case l.notice.unsignalledSince != 0 && !l.notice.toldByRenewal && !slices.ContainsFunc(l.Parts, unfinished):
 		return work.Reasonf(work.ExitZero, "exited with code 0 before it was told to stop"), true
 	}
 	return work.Reason{}, false
@@ -235,14 +239,14 @@ func (p *Part) heldBeforeParking(g int) bool {
 
 func (p *Part) clearRetries() {
 	p.Tries = 0
-	p.Retry = 0
-	p.Why = ""
+	p.RetryAt = 0
+	p.LastError = ""
 }
 
 // Enforcement is the weakest isolation among the part's slices.
 func (p *Part) Enforcement() (out work.Enforcement) {
 	for _, s := range p.Slices {
-		out = work.Weaker(out, enforced(s.Mode, p.Sharing))
+		out = work.Weaker(out, enforcementOf(s.Mode, p.Sharing))
 	}
 	return out
 }
@@ -255,7 +259,7 @@ func (l *Lease) Enforcement() (out work.Enforcement) {
 	return out
 }
 
-func enforced(m gpu.Mode, sharing string) work.Enforcement {
+func enforcementOf(m gpu.Mode, sharing string) work.Enforcement {
 	switch {
 	case m == gpu.ModeMIG && sharing != gpu.SharingReplicas:
 		return work.EnforcedHard

@@ -12,7 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// leaseStore owns the leases, the phases of their parts, and the allocations in the placement index.
+// leaseStore owns the leases, the phases of their parts (one allocation per gang member), and the allocations in the
+// placement index. It changes them by applying facts, the journaled state changes.
 type leaseStore struct {
 	*env
 	inventory *inventory.Inventory
@@ -22,7 +23,7 @@ type leaseStore struct {
 
 	byKey        map[work.Owner]*Lease
 	onHost       map[int][]*Lease // unordered
-	returnRights map[int][]*Task  // by GPU: the parked tasks that left it, from which its users borrow it
+	lendersByGPU map[int][]*Task  // the parked tasks that released each GPU and may reclaim it
 	zeroExit     work.Exit        // never modified; see internExit
 }
 
@@ -35,10 +36,10 @@ func (ls *leaseStore) apply(f Fact) {
 		p.Phase = PhaseReady
 		p.Devices = f.Devices
 		for _, s := range p.Slices {
-			ls.inventory.ClearStrikes(s.GPU)
+			ls.inventory.ClearAllocFailures(s.GPU)
 		}
 		ls.recordSharing(p)
-		if l.Runs != 0 {
+		if l.ResumedFromEpoch != 0 {
 			p.Phase = PhaseResuming
 			ls.deadlines.watchAllocation(l)
 		}
@@ -62,12 +63,12 @@ func (ls *leaseStore) apply(f Fact) {
 	case Closing:
 		ls.applyClosing(f)
 	case FreeRetry:
-		ls.scheduleRetry(Unclear(f))
-	case Unclear:
+		ls.scheduleRetry(ProcessStateUnknown(f))
+	case ProcessStateUnknown:
 		ls.scheduleRetry(f)
 	case Progressed:
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Progress = ls.now
+		l.LastProgressAt = ls.now
 		ls.deadlines.watchAllocation(l)
 	case Freed:
 		ls.applyFreed(f.Owner)
@@ -77,8 +78,8 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.timers.Add(f.Expires, timer.Lease, l.owner(0))
 	case Recalled:
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Recalled = !f.Off
-		l.For = f.For
+		l.Recalled = !f.Cancelled
+		l.Preemptor = f.Preemptor
 	default:
 		panic(fmt.Sprintf("fact %T has no apply", f))
 	}
@@ -90,21 +91,21 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	l.Task = t.ID
 	l.Epoch = f.Epoch
 	l.Since = ls.now
-	l.Runs = f.Runs
+	l.ResumedFromEpoch = f.ResumedFromEpoch
 	l.task = t
-	if f.Runs == 0 {
-		t.Home = nil
+	if f.ResumedFromEpoch == 0 {
+		t.OriginalSlices = nil
 		t.Backfill = f.Backfill
 	} else {
-		if t.Home == nil { // set already if an earlier wake failed
-			t.Home = t.lease.Parts[0].ParkedSlices
+		if t.OriginalSlices == nil { // set already if an earlier wake failed
+			t.OriginalSlices = t.lease.Parts[0].ParkedSlices
 		}
-		if slices.Equal(t.Home, f.Parts[0].Slices) {
-			t.Home = nil
+		if slices.Equal(t.OriginalSlices, f.Parts[0].Slices) {
+			t.OriginalSlices = nil
 		}
 		ls.retireParkedLease(t)
 	}
-	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, func(g int) bool { return len(ls.returnRights[g]) > 0 })
+	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, func(g int) bool { return len(ls.lendersByGPU[g]) > 0 })
 	for i, part := range f.Parts {
 		p := l.Parts[i]
 		p.Part = part
@@ -126,10 +127,10 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	t.newestLease = l
 	ls.pools.withdraw(t)
 	ls.pools.countWaiting(t, -1)
-	if f.Runs == 0 {
+	if f.ResumedFromEpoch == 0 {
 		ls.pools.countRunning(t, 1)
 	}
-	if t.Queued < ls.now { // a task that did not wait says nothing about the queue
+	if t.Queued < ls.now { // only tasks that waited count towards the queue's drain rate
 		t.pool.departures.add(ls.now)
 	}
 	l.startIfReady()
@@ -139,19 +140,19 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 func (ls *leaseStore) applyClosing(f Closing) {
 	l := ls.leaseAt(f.Task, f.Epoch)
 	l.Closing = true
-	l.Then = f.Then
+	l.NextState = f.NextState
 	l.Reason = f.Reason
 	if f.Interrupted {
 		l.task.Interrupted++
 	}
 	ls.countRestart(l)
 	ls.countGPUFailure(l)
-	ls.dropReturnRights(l)
+	ls.removeLender(l)
 	for _, p := range l.Parts {
 		switch p.Phase {
 		case PhaseCarving, PhaseReady, PhaseEnded:
 			p.Phase = PhaseFreeing
-			if l.Runs != 0 && p.Exit == nil { // its suspended process exists
+			if l.ResumedFromEpoch != 0 && p.Exit == nil { // its suspended process exists
 				p.Phase = PhaseStopping
 			}
 		case PhaseStarting, PhaseRunning, PhaseSuspending, PhaseVacating, PhaseParked, PhaseResuming:
@@ -165,14 +166,14 @@ func (ls *leaseStore) applyClosing(f Closing) {
 func (ls *leaseStore) countRestart(l *Lease) {
 	t := l.task
 	for _, p := range l.Parts {
-		p.To, p.ResizeFrom = nil, nil
+		p.ResizeTo, p.ResizeFrom = nil, nil
 	}
 	if l.Reason.Code != work.Resized && l.Reason.Code != work.Moved {
 		return
 	}
 	ls.pools.countRestart(t)
 	t.Restarts = appendLastHour(slices.Clone(t.Restarts), ls.now, 1) // Snapshots share the old slice.
-	t.Moved = ls.now
+	t.LastMovedAt = ls.now
 	t.Moves++
 }
 
@@ -194,16 +195,16 @@ func (ls *leaseStore) applyFreed(o work.Owner) {
 	}
 	ls.deallocate(l, o.Member)
 	p.Phase = PhaseFreed
-	ls.inventory.MarkDirtyIfOut(p.Slices)
+	ls.inventory.MarkDirtyIfOutOfService(p.Slices)
 	ls.dropIfFreed(l)
 }
 
-func (ls *leaseStore) scheduleRetry(f Unclear) {
+func (ls *leaseStore) scheduleRetry(f ProcessStateUnknown) {
 	_, p := ls.mustPart(f.Owner)
 	p.Tries = f.Tries
-	p.Retry = f.Until
-	p.Why = f.Why
-	ls.timers.Add(f.Until, timer.Retry, f.Owner)
+	p.RetryAt = f.RetryAt
+	p.LastError = f.Err
+	ls.timers.Add(f.RetryAt, timer.Retry, f.Owner)
 }
 
 // internExit avoids an allocation for the usual, successful exit.
@@ -233,7 +234,7 @@ func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
 	}
 	ls.quota.Charge(l.task.Spec.Tenant, p.Part, sign)
 	if len(p.ParkedSlices) > 0 {
-		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.home())[0], sign)
+		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.originalParts())[0], sign)
 	}
 	ls.pools.charge(l.task, p.Part, sign)
 }
@@ -286,8 +287,8 @@ func (ls *leaseStore) hasSeveralUsers(gpu int) bool {
 // detach separates a task from its lease, if it has one. The resources are released later, by Freed.
 func (ls *leaseStore) detach(t *Task) {
 	if t.State == work.Queued {
-		t.Awake = false
-		t.PinnedToHome = false
+		t.WakeRequested = false
+		t.PinnedToOriginalGPUs = false
 		t.Backfill = Backfill{}
 	}
 	l := t.lease
@@ -297,7 +298,7 @@ func (ls *leaseStore) detach(t *Task) {
 	if t.State.Terminal() {
 		t.Exit = l.Exit
 	}
-	l.Settled = true
+	l.Detached = true
 	t.lease = nil
 	ls.pools.countRunning(t, -1)
 	ls.dropIfFreed(l)
@@ -306,24 +307,24 @@ func (ls *leaseStore) detach(t *Task) {
 func (ls *leaseStore) index(l *Lease) {
 	ls.byKey[l.owner(0)] = l
 	for _, p := range l.Parts {
-		if at := ls.onHost[p.Host]; !slices.Contains(at, l) {
-			ls.onHost[p.Host] = append(at, l)
+		if leases := ls.onHost[p.Host]; !slices.Contains(leases, l) {
+			ls.onHost[p.Host] = append(leases, l)
 		}
 	}
 }
 
 // dropIfFreed removes a lease that is detached and holds nothing.
 func (ls *leaseStore) dropIfFreed(l *Lease) {
-	if !l.Settled || !l.allIn(PhaseFreed) {
+	if !l.Detached || !l.allIn(PhaseFreed) {
 		return
 	}
 	delete(ls.byKey, l.owner(0))
 	for _, p := range l.Parts {
 		ls.onHost[p.Host] = without(ls.onHost[p.Host], l)
 	}
-	for at := &l.task.newestLease; *at != nil; at = &(*at).older {
-		if *at == l {
-			*at = l.older
+	for link := &l.task.newestLease; *link != nil; link = &(*link).older {
+		if *link == l {
+			*link = l.older
 			return
 		}
 	}
@@ -339,7 +340,7 @@ func (ls *leaseStore) leasesOnHost(host int) []*Lease {
 }
 
 func (ls *leaseStore) snapshot() []*Lease {
-	return copied(len(ls.byKey), maps.Values(ls.byKey), (*Lease).copyTo) // order: sorted when encoded
+	return copyAll(len(ls.byKey), maps.Values(ls.byKey), (*Lease).copyTo) // order: sorted when encoded
 }
 
 func (l *Lease) copyTo(to *Lease) {
@@ -356,7 +357,7 @@ func (ls *leaseStore) restore(l *Lease) {
 	l.older = t.newestLease
 	t.newestLease = l
 	ls.index(l)
-	if !l.Settled {
+	if !l.Detached {
 		t.lease = l
 		ls.pools.countRunning(t, 1)
 		ls.pools.updateResizable(t, t.State == work.StateRunning)
@@ -368,14 +369,14 @@ func (ls *leaseStore) restore(l *Lease) {
 		}
 		ls.allocate(l, i)
 		if p.Phase == PhaseParked {
-			ls.addReturnRights(t, p)
+			ls.addLender(t, p)
 		}
-		if p.Phase == PhaseParked && t.Awake {
+		if p.Phase == PhaseParked && t.WakeRequested {
 			ls.pools.countWaiting(t, 1)
 			ls.pools.insert(t)
 		}
 		if p.Tries > 0 {
-			ls.timers.Add(p.Retry, timer.Retry, l.owner(i))
+			ls.timers.Add(p.RetryAt, timer.Retry, l.owner(i))
 		}
 	}
 	if l.Expires != 0 {

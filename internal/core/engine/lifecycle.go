@@ -11,8 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// lifecycle performs the actions on leases that policies decide on: start, stop, park, resize,
-// restart and recall. Each emits facts and sends the desired state to the lease's site.
+// lifecycle performs the actions on leases that policies decide on: start, stop, park, resize, restart and recall
+// (revoke an external client's lease). Each action emits facts (journaled state changes) and sends commands to the
+// lease's site, the backend that manages its host.
 type lifecycle struct {
 	*step
 	bookings   *booking.Calendar
@@ -20,11 +21,12 @@ type lifecycle struct {
 	quarantine *quarantine
 }
 
-// place gives a queued task a lease on parts.
+// place gives a queued task a lease on parts, one for each gang member, and asks for their GPU slices to be created
+// (carved).
 func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
 	epoch := t.Epoch + 1
 	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b})
-	lc.emit(Became{t.ID, work.Starting, placedAfter(lc.now.Sub(t.Queued))})
+	lc.emit(StateChanged{t.ID, work.Starting, placedReason(lc.now.Sub(t.Queued))})
 	for i, p := range t.lease.Parts {
 		if p.Phase == PhaseCarving {
 			lc.send(t.lease, i, work.Carve)
@@ -34,24 +36,24 @@ func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
 	lc.advance(t.lease)
 }
 
-// placedAfter and runsAfter avoid fmt, which would take as long as the placement itself.
-func placedAfter(waited time.Duration) work.Reason {
+// placedReason and runningReason avoid fmt, which would take as long as the placement itself.
+func placedReason(waited time.Duration) work.Reason {
 	if waited == 0 {
 		return work.Reason{Code: work.Placed, Msg: "placed after 0s; creating its slices"}
 	}
-	return work.Reason{Code: work.Placed, Msg: "placed after " + inMillis(waited) + "; creating its slices"}
+	return work.Reason{Code: work.Placed, Msg: "placed after " + formatMillis(waited) + "; creating its slices"}
 }
 
-func runsAfter(waited, took time.Duration) work.Reason {
-	return work.Reason{Code: work.Running, Msg: "queued for " + inMillis(waited) + "; start-up took " + inMillis(took)}
+func runningReason(waited, startup time.Duration) work.Reason {
+	return work.Reason{Code: work.Running, Msg: "queued for " + formatMillis(waited) + "; start-up took " + formatMillis(startup)}
 }
 
-func inMillis(d time.Duration) string { return d.Round(time.Millisecond).String() }
+func formatMillis(d time.Duration) string { return d.Round(time.Millisecond).String() }
 
 // advance starts the members once all parts are ready, and marks the task running once all members run.
 func (lc *lifecycle) advance(l *Lease) {
 	t := l.task
-	if l.Runs != 0 && !l.Closing && t.State == work.Parked {
+	if l.ResumedFromEpoch != 0 && !l.Closing && t.State == work.Parked {
 		if l.Parts[0].Phase == PhaseResuming {
 			lc.send(l, 0, work.Resume)
 		}
@@ -69,15 +71,15 @@ func (lc *lifecycle) advance(l *Lease) {
 	if slices.ContainsFunc(l.Parts, pending) {
 		return
 	}
-	lc.emit(Became{t.ID, work.StateRunning, runsAfter(l.Since.Sub(t.Queued), lc.now.Sub(l.Since))})
+	lc.emit(StateChanged{t.ID, work.StateRunning, runningReason(l.Since.Sub(t.Queued), lc.now.Sub(l.Since))})
 	if t.Spec.External() {
 		lc.emit(Renewed{t.ID, l.Epoch, lc.now.Add(t.Spec.LeaseTTL)})
 		l.renewedAt = lc.now
 	}
 }
 
-// close stops a lease's members and frees its slices. When none runs any more, the task's state becomes then.
-func (lc *lifecycle) close(l *Lease, then work.State, why work.Reason) {
+// close stops a lease's members and frees its slices. Once all members have stopped, the task enters nextState.
+func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	t := l.task
 	var buf [8]Phase // avoids an allocation for most leases
 	before := buf[:0]
@@ -85,16 +87,16 @@ func (lc *lifecycle) close(l *Lease, then work.State, why work.Reason) {
 		before = append(before, p.Phase)
 	}
 	if !l.Closing {
-		l.notice.unsignalled = lc.now
+		l.notice.unsignalledSince = lc.now
 	}
-	if then == work.Queued && t.OnEndOf != 0 && why.Code == work.HostLost && t.State != work.Starting {
-		then, why = work.Failed, work.Reasonf(why.Code, "its host went down, and an on-end command runs at most once")
+	if nextState == work.Queued && t.OnEndOf != 0 && reason.Code == work.HostLost && t.State != work.Starting {
+		nextState, reason = work.Failed, work.Reasonf(reason.Code, "its host went down, and an on-end command runs at most once")
 	}
-	interrupted := then == work.Queued && why.Code == work.HostLost && !l.Closing && t.State != work.Starting
-	if then == work.Queued && t.State == work.StateRunning {
-		lc.emit(Became{t.ID, work.Yielding, why})
+	interrupted := nextState == work.Queued && reason.Code == work.HostLost && !l.Closing && t.State != work.Starting
+	if nextState == work.Queued && t.State == work.StateRunning {
+		lc.emit(StateChanged{t.ID, work.Yielding, reason})
 	}
-	lc.emit(Closing{l.Task, l.Epoch, then, why, interrupted})
+	lc.emit(Closing{l.Task, l.Epoch, nextState, reason, interrupted})
 	for i, p := range l.Parts {
 		if p.Phase == before[i] {
 			continue
@@ -110,26 +112,26 @@ func (lc *lifecycle) close(l *Lease, then work.State, why work.Reason) {
 }
 
 // closeLost closes a lease whose hardware is gone: a task is requeued, and an external lease fails.
-func (lc *lifecycle) closeLost(l *Lease, why work.Reason) {
+func (lc *lifecycle) closeLost(l *Lease, reason work.Reason) {
 	if l.task.Spec.External() {
-		lc.close(l, work.Failed, why)
+		lc.close(l, work.Failed, reason)
 		return
 	}
-	lc.close(l, work.Queued, why)
+	lc.close(l, work.Queued, reason)
 }
 
-// finishClose moves the task on once no member of its closing lease runs. A member on a host that is down does not
-// delay it: epochs fence it off, and it is stopped when the host returns.
+// finishClose moves the task to its next state once all members of its closing lease have stopped. It does not wait for
+// members on hosts that are down: their stale epoch fences them off, and they are stopped when the host returns.
 func (lc *lifecycle) finishClose(l *Lease) {
-	if l.Settled || slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
+	if l.Detached || slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
 		return
 	}
 
-	if why, is := l.finished(); is {
-		lc.emit(Became{l.Task, work.Succeeded, why})
+	if reason, finished := l.finished(); finished {
+		lc.emit(StateChanged{l.Task, work.Succeeded, reason})
 		return
 	}
-	lc.emit(Became{l.Task, l.Then, l.Reason})
+	lc.emit(StateChanged{l.Task, l.NextState, l.Reason})
 }
 
 func (lc *lifecycle) free(l *Lease, i int) {
@@ -141,25 +143,25 @@ func (lc *lifecycle) free(l *Lease, i int) {
 }
 
 // send queues a command for the site of a part.
-func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
-	p := l.Parts[i]
+func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
+	p := l.Parts[member]
 	h := &lc.cluster.Hosts[p.Host].Info
-	w := work.Want{Do: do, Site: h.Driver, Host: h.Name, Owner: l.processOwner(i)}
+	w := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
 	switch {
-	case do.OfSlices():
-		w.Owner = l.owner(i)
+	case action.OfSlices():
+		w.Owner = l.owner(member)
 	case !p.Phase.Halted() && p.Phase != PhaseCarving:
-		w.On = l.owner(i)
+		w.RunsOn = l.owner(member)
 	}
-	switch do {
+	switch action {
 	case work.Carve, work.Resize:
 		w.Tenant = l.task.Spec.Tenant
 		w.User = l.task.Spec.User
-		w.Turns = p.TimeSliced
+		w.TimeSlicing = p.TimeSliced
 		w.Slices = p.Slices
 		w.GPUIDs = lc.gpuIDs(p.Slices)
-		if do == work.Resize {
-			w.Slices = p.To
+		if action == work.Resize {
+			w.Slices = p.ResizeTo
 		}
 	case work.Start:
 		w.Spec = l.task.Spec
@@ -177,11 +179,11 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 		}
 	case work.Resume:
 		w.Devices = p.Devices
-		w.Was = lc.gpuIDs(l.task.Home)
+		w.PreviousGPUs = lc.gpuIDs(l.task.OriginalSlices)
 	case work.Stop:
 		w.Grace = lc.grace(l.task)
 		l.signalledAt = cmp.Or(l.signalledAt, lc.now)
-		if l.Then == work.Queued { // it will run again, and may checkpoint on its own signal
+		if l.NextState == work.Queued { // it will run again, so send its configured signal to let it checkpoint
 			w.Signal = l.task.Spec.Signal
 		}
 	}
@@ -192,7 +194,7 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 func (lc *lifecycle) resend(l *Lease, i int) {
 	p := l.Parts[i]
 	if l.mayRun(p) && p.Phase != PhaseStarting && p.Phase != PhaseStopping { // those commands report the exit anyway
-		lc.watchProgram(l, i)
+		lc.watchProcess(l, i)
 	}
 	switch p.Phase {
 	case PhaseCarving:
@@ -200,7 +202,7 @@ func (lc *lifecycle) resend(l *Lease, i int) {
 	case PhaseStarting:
 		lc.send(l, i, work.Start)
 	case PhaseRunning:
-		if p.To != nil {
+		if p.ResizeTo != nil {
 			lc.send(l, i, work.Resize)
 		}
 	case PhaseStopping:
@@ -210,14 +212,15 @@ func (lc *lifecycle) resend(l *Lease, i int) {
 	case PhaseResuming:
 		lc.send(l, i, work.Resume)
 	case PhaseVacating, PhaseFreeing:
-		if p.Retry <= lc.now { // otherwise its timer retries
+		if p.RetryAt <= lc.now { // otherwise its timer retries
 			lc.send(l, i, work.Free)
 		}
 	}
 }
 
-// watchProgram asks to be told when a program ends, and resumes one that may be suspended by mistake.
-func (lc *lifecycle) watchProgram(l *Lease, i int) {
+// watchProcess asks the site to report when a member's process exits, and resumes the process if a failed park may have
+// left it suspended.
+func (lc *lifecycle) watchProcess(l *Lease, i int) {
 	lc.send(l, i, work.Watch)
 	if l.mayBeSuspended(l.Parts[i]) {
 		lc.send(l, i, work.Resume)
@@ -225,37 +228,37 @@ func (lc *lifecycle) watchProgram(l *Lease, i int) {
 }
 
 // preempt carries out the action that was chosen for a victim. preemptor is 0 if there is none.
-func (lc *lifecycle) preempt(r recall.Victim, why work.Reason, preemptor work.TaskID) {
+func (lc *lifecycle) preempt(r recall.Victim, reason work.Reason, preemptor work.TaskID) {
 	v := lc.tasks[r.Task]
 	switch r.Action {
 	case alreadyLeaving:
 	case work.MoveResize:
-		lc.resizeInPlace(v, r.ShrinkTo, why)
+		lc.resizeInPlace(v, r.ShrinkTo, reason)
 	case work.MovePark:
 		idle := v.Use.Kind == elastic.Idle
-		lc.park(v, why, preemptor)
+		lc.park(v, reason, preemptor)
 		if !idle {
 			lc.emit(Woken{v.ID, "the scheduler, because it was not idle"})
 		}
 	case work.MoveRestart:
-		lc.announceRestart(v, Plan{Move: r.Action, To: r.RestartAs, For: preemptor, Reason: why})
-	case work.MoveAway:
-		lc.announceRestart(v, Plan{Move: r.Action, To: v.Size, For: preemptor, Reason: why})
+		lc.announceRestart(v, RestartPlan{Move: r.Action, To: r.RestartAs, Preemptor: preemptor, Reason: reason})
+	case work.MoveMigrate:
+		lc.announceRestart(v, RestartPlan{Move: r.Action, To: v.Size, Preemptor: preemptor, Reason: reason})
 	default:
 		if v.lease.external() {
-			lc.recallLease(v.lease, why, preemptor)
+			lc.recallLease(v.lease, reason, preemptor)
 			return
 		}
-		lc.close(v.lease, work.Queued, why)
+		lc.close(v.lease, work.Queued, reason)
 	}
 }
 
 // evict preempts a lease without a preemptor, for a drain or a booking.
-func (lc *lifecycle) evict(l *Lease, action work.MoveKind, why work.Reason) {
+func (lc *lifecycle) evict(l *Lease, action work.MoveKind, reason work.Reason) {
 	if !l.external() {
-		why.Msg += "; it is requeued and keeps its queue position"
+		reason.Msg += "; it is requeued and keeps its queue position"
 	}
-	lc.preempt(recall.Victim{Owner: l.owner(0), Offer: recall.Offer{Action: action}}, why, 0)
+	lc.preempt(recall.Victim{Owner: l.owner(0), Candidate: recall.Candidate{Action: action}}, reason, 0)
 }
 
 // abandonPreemption drops the reservation that relied on v, so that its preemptor chooses again.
@@ -267,20 +270,20 @@ func (lc *lifecycle) abandonPreemption(v *Task) {
 }
 
 // park suspends a task. preemptor is 0 if there is none.
-func (lc *lifecycle) park(t *Task, why work.Reason, preemptor work.TaskID) {
-	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: why, For: preemptor})
+func (lc *lifecycle) park(t *Task, reason work.Reason, preemptor work.TaskID) {
+	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: reason, Preemptor: preemptor})
 	lc.send(t.lease, 0, work.Suspend)
 }
 
 // parkOrEnd takes the GPUs of a task that has reached an idle limit.
-func (lc *lifecycle) parkOrEnd(t *Task, why work.Reason, resumeHint string) {
+func (lc *lifecycle) parkOrEnd(t *Task, reason work.Reason, resumeHint string) {
 	if lc.parkable(t) && t.FailedMoves == 0 {
-		why.Msg = "parked because " + why.Msg + resumeHint
-		lc.park(t, why, 0)
+		reason.Msg = "parked because " + reason.Msg + resumeHint
+		lc.park(t, reason, 0)
 		return
 	}
-	why.Msg = "stopped because " + why.Msg
-	lc.close(t.lease, work.StateCancel, why)
+	reason.Msg = "stopped because " + reason.Msg
+	lc.close(t.lease, work.StateCancel, reason)
 }
 
 // resumeInPlace resumes a suspended task on the slices that it still holds.
@@ -289,42 +292,44 @@ func (lc *lifecycle) resumeInPlace(l *Lease) {
 	lc.send(l, 0, work.Resume)
 }
 
-// vacate frees the slices of a suspended task. f holds what the suspend revealed, if anything.
+// vacate frees the slices of a suspended task. It fills in the owner and memory size of f and emits it; the caller may
+// set the other fields.
 func (lc *lifecycle) vacate(l *Lease, f Suspended) {
 	t := l.task
 	f.Owner = l.owner(0)
 	f.MemMiB = lc.gpuMemory(t)
 	lc.emit(f)
 	if t.State != work.Parked {
-		lc.emit(Became{t.ID, work.Parked, t.Reason})
+		lc.emit(StateChanged{t.ID, work.Parked, t.Reason})
 	}
 	lc.send(l, 0, work.Free)
 }
 
 // abortWake frees the slices on which a woken task could not resume. It stays parked and queued.
-func (lc *lifecycle) abortWake(l *Lease, why string) {
-	lc.emit(MoveFailed{l.Task, work.MoveWake, why})
+func (lc *lifecycle) abortWake(l *Lease, reason string) {
+	lc.emit(MoveFailed{l.Task, work.MoveWake, reason})
 	lc.vacate(l, Suspended{})
 }
 
 // resizeInPlace changes the size of a task's slices without restarting it.
-func (lc *lifecycle) resizeInPlace(t *Task, to []work.Slice, why work.Reason) {
-	lc.emit(Resizing{t.lease.owner(0), to, why})
+func (lc *lifecycle) resizeInPlace(t *Task, to []work.Slice, reason work.Reason) {
+	lc.emit(Resizing{t.lease.owner(0), to, reason})
 	lc.send(t.lease, 0, work.Resize)
 }
 
-func (lc *lifecycle) announceRestart(t *Task, plan Plan) {
+func (lc *lifecycle) announceRestart(t *Task, plan RestartPlan) {
 	plan.At = lc.now.Add(t.restartNotice())
-	_, plan.Price = lc.restartCost(t)
-	lc.emit(Planned{t.ID, plan})
+	_, plan.Cost = lc.restartCost(t)
+	lc.emit(RestartPlanned{t.ID, plan})
 }
 
-// restart requeues a task with another size. Nothing needs undoing if that fails: it waits like any other.
-func (lc *lifecycle) restart(t *Task, move work.MoveKind, to *work.Request, why work.Reason) {
-	if move != work.MoveAway {
-		lc.emit(Sized{t.ID, to, t.SizedBy})
+// restart requeues a task so that it starts with a new size or placement. No rollback is needed: if the task does not
+// fit, it stays queued.
+func (lc *lifecycle) restart(t *Task, move work.MoveKind, to *work.Request, reason work.Reason) {
+	if move != work.MoveMigrate {
+		lc.emit(SizeSet{t.ID, to, t.SizedBy})
 	}
-	lc.close(t.lease, work.Queued, why)
+	lc.close(t.lease, work.Queued, reason)
 }
 
 // releaseHint is appended to the reason of a recalled lease until its deadline.
@@ -333,26 +338,26 @@ func releaseHint(deadline work.Time) string {
 }
 
 // recallLease asks an external client to return its lease within its grace period.
-func (lc *lifecycle) recallLease(l *Lease, why work.Reason, preemptor work.TaskID) {
+func (lc *lifecycle) recallLease(l *Lease, reason work.Reason, preemptor work.TaskID) {
 	if l.Recalled {
 		return
 	}
-	at := lc.now.Add(l.task.returnWithin())
-	why.Msg += releaseHint(at)
+	at := lc.now.Add(l.task.releaseGrace())
+	reason.Msg += releaseHint(at)
 	lc.emit(Renewed{l.Task, l.Epoch, at})
-	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: why, For: preemptor})
+	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: reason, Preemptor: preemptor})
 }
 
 // cancelRecall withdraws a recall that is no longer needed.
-func (lc *lifecycle) cancelRecall(l *Lease, why string) {
+func (lc *lifecycle) cancelRecall(l *Lease, reason string) {
 	if l.Recalled && !l.Closing && !lc.recallNeeded(l) {
-		lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Off: true, Reason: work.Reasonf(work.Running, "%s: the lease can be renewed again", why)})
+		lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Cancelled: true, Reason: work.Reasonf(work.Running, "%s: the lease can be renewed again", reason)})
 	}
 }
 
 // cancelRecalls withdraws the recalls whose preemptors were placed elsewhere or left the queue.
 func (lc *lifecycle) cancelRecalls() {
-	for id := range lc.pools.reprieved.drain {
+	for id := range lc.pools.releasedVictims.drain {
 		if t := lc.tasks[id]; t != nil && t.lease != nil {
 			lc.cancelRecall(t.lease, "the preemption was cancelled")
 		}
@@ -360,16 +365,16 @@ func (lc *lifecycle) cancelRecalls() {
 }
 
 func (lc *lifecycle) recallNeeded(l *Lease) bool {
-	return lc.mustVacate(l) || l.For != 0 && lc.pools.preemptorOf(l.Task) != nil
+	return lc.mustVacate(l) || l.Preemptor != 0 && lc.pools.preemptorOf(l.Task) != nil
 }
 
 // mustVacate reports whether a GPU of the lease is being drained or is booked by another tenant now.
 func (lc *lifecycle) mustVacate(l *Lease) bool {
-	return lc.onDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool { return lc.now >= b.From && slices.Contains(lc.intruders(b), l) })
+	return lc.onDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool { return lc.now >= b.From && slices.Contains(lc.conflictingLeases(b), l) })
 }
 
-// intruders lists the preemptible leases of other tenants on a booking's GPUs.
-func (lc *lifecycle) intruders(b *booking.Entry) (out []*Lease) {
+// conflictingLeases lists the preemptible leases of other tenants on a booking's GPUs.
+func (lc *lifecycle) conflictingLeases(b *booking.Entry) (out []*Lease) {
 	for _, n := range lc.bookings.GPUs(b) {
 		for _, l := range lc.leasesOnGPU(n) {
 			if l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.nonPreemptible() && !slices.Contains(out, l) {

@@ -10,26 +10,27 @@ import (
 // This file checks the limits that can block a task even though capacity is free: the limits of its tenant and its
 // array, and the guarantees of other tenants.
 
-// whyBlocked says why a task may not start whatever is free. The code is empty if it may.
+// whyBlocked explains why a task may not start regardless of free capacity. Like the other why functions here, it
+// returns the zero Reason if nothing blocks the task.
 func (pl *placer) whyBlocked(t *Task) work.Reason {
 	switch {
 	case pl.now < pl.backoffUntil(t):
 		return work.Reasonf(work.WaitRetry, "its allocation failed %d times in a row, which does not count as a task failure; next attempt at %s",
-			t.Failures, pl.backoffUntil(t).Text())
+			t.AllocFailures, pl.backoffUntil(t).Text())
 	case pl.awaitsOwnGPUs(t):
 		return work.Reasonf(work.WaitTurn, "it is restarting to be resized or moved, and its previous slices are being freed")
 	}
-	if why := pl.whyOverLimit(t); why.Code != "" {
-		return why
+	if reason := pl.whyOverLimit(t); reason.Code != "" {
+		return reason
 	}
-	return pl.guarantees.whyNotAnywhere(t)
+	return pl.guarantees.whyForbiddenBySize(t)
 }
 
 // whyOverLimit says which limit of its tenant or array stops a queued task, if any.
 func (pl *placer) whyOverLimit(t *Task) work.Reason {
-	if t.OnEndOf != 0 || pl.quota.Limited(t.Spec.Tenant) {
-		if why := pl.whyOverQuota(t); why.Code != "" {
-			return why
+	if t.OnEndOf != 0 || pl.quota.HasLimits(t.Spec.Tenant) {
+		if reason := pl.whyOverQuota(t); reason.Code != "" {
+			return reason
 		}
 	}
 	if a := pl.arrays[t.Array]; a != nil && a.limit > 0 && a.running >= a.limit {
@@ -40,68 +41,72 @@ func (pl *placer) whyOverLimit(t *Task) work.Reason {
 
 func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	need := pl.demandOf(t)
-	if why := pl.quota.WhyOverLimit(t.Spec.Tenant, need); why.Code != "" {
-		return why
+	if reason := pl.quota.WhyOverLimit(t.Spec.Tenant, need); reason.Code != "" {
+		return reason
 	}
-	// Otherwise a victim could start again on the quota that it has just released for its preemptor.
-	displaced := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].displaces(t) }
+	// Quota that pending preemptors need is set aside. Otherwise a victim could restart on the quota that it has just
+	// released.
+	displaced := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].mayPreemptByPriority(t) }
 	if pending := pl.pools.pendingDemand(t); pending != (quota.Usage{}) &&
 		(slices.ContainsFunc(t.pool.Reservations, displaced) || pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") {
 		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others", t.Spec.Tenant)
 	}
-	var why work.Reason
+	var reason work.Reason
 	for _, m := range pl.cluster.Candidates(t.pool.Name, t.pool.requestOf(t)) {
-		why = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
-		if why.Code == "" {
+		reason = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
+		if reason.Code == "" {
 			break
 		}
 	}
-	if why.Code != "" || need.Milli == 0 {
-		return why
+	if reason.Code != "" || need.Milli == 0 {
+		return reason
 	}
-	if off, why := pl.offLimits(t); len(off) > 0 && pl.find(t, pl.query(t)) == nil {
-		return why
+	if forbidden, reason := pl.overLimitGPUs(t); len(forbidden) > 0 && pl.find(t, pl.query(t)) == nil {
+		return reason
 	}
-	return pl.quota.WhyStrands(t.Spec.Tenant, pl.quota.Charged(t.Spec.Tenant), pl.quota.Demand(t.pool.Name, need))
+	return pl.quota.WhyStrandsGPUs(t.Spec.Tenant, pl.quota.Charged(t.Spec.Tenant), pl.quota.Demand(t.pool.Name, need))
 }
 
-// offLimits is quota.Ledger.OffLimits for a task. Unless its tenant is charged for more than it holds, the other checks suffice.
-func (pl *placer) offLimits(t *Task) ([]int, work.Reason) {
-	if name := t.Spec.Tenant; pl.quota.Limited(name) && pl.quota.Charged(name).Claimed > pl.quota.Usage(name).Milli {
-		return pl.quota.OffLimits(name, pl.minMilli(t))
+// overLimitGPUs lists the GPUs on which t would take its tenant over its quota limit. That matters only if the tenant
+// is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
+func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
+	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).Claimed > pl.quota.Usage(name).Milli {
+		return pl.quota.OverLimitGPUs(name, pl.minMilli(t))
 	}
 	return nil, work.Reason{}
 }
 
-// whyNotParts says why quotas forbid a task the parts that placement has found for it.
-func (pl *placer) whyNotParts(t *Task, parts []work.Part) work.Reason {
-	if why := pl.quota.WhyPartsOverLimit(t.Spec.Tenant, parts); why.Code != "" {
-		return why
+// whyPlacementForbidden explains which quota limit or guarantee would be violated by allocating parts to t.
+func (pl *placer) whyPlacementForbidden(t *Task, parts []work.Part) work.Reason {
+	if reason := pl.quota.WhyPartsOverLimit(t.Spec.Tenant, parts); reason.Code != "" {
+		return reason
 	}
-	return pl.guarantees.whyNot(t, parts)
+	return pl.guarantees.whyForbidden(t, parts)
 }
 
-// whyNotWoken says why limits forbid a parked task its own GPUs, even if its tenant's borrowers leave them. It is
-// charged for them while it is parked, so that happens only after a limit was lowered.
-func (pl *placer) whyNotWoken(t *Task) work.Reason {
-	home := t.lease.Parts[0].home()
-	for i, s := range home[0].Slices {
-		home[0].Slices[i].Milli -= pl.quota.HeldOn(t.Spec.Tenant, s.GPU)
+// whyWakeForbidden explains which limit keeps a parked task from resuming on its original GPUs, even after its tenant's
+// other tasks have left them. A parked task is still charged for those GPUs, so this happens only if a limit was
+// lowered.
+func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
+	original := t.lease.Parts[0].originalParts()
+	for i, s := range original[0].Slices {
+		original[0].Slices[i].Milli -= pl.quota.HeldOn(t.Spec.Tenant, s.GPU)
 	}
-	return pl.whyNotParts(t, home)
+	return pl.whyPlacementForbidden(t, original)
 }
 
-// mayGrow reports whether limits allow a running task milli more.
+// mayGrow reports whether limits allow a running task to grow by milli thousandths of a GPU.
 func (pl *placer) mayGrow(t *Task, milli int) bool {
 	p := t.lease.Parts[0]
-	more := work.Part{Host: p.Host, QuotaMilli: milli}
+	extra := work.Part{Host: p.Host, QuotaMilli: milli}
 	if len(p.Slices) > 0 {
-		more = work.Part{Host: p.Host, Slices: []work.Slice{{GPU: p.Slices[0].GPU, Milli: milli}}}
+		extra = work.Part{Host: p.Host, Slices: []work.Slice{{GPU: p.Slices[0].GPU, Milli: milli}}}
 	}
-	return pl.whyNotParts(t, []work.Part{more}).Code == "" && !pl.overLatencyReserve(t, milli)
+	return pl.whyPlacementForbidden(t, []work.Part{extra}).Code == "" && !pl.overLatencyReserve(t, milli)
 }
 
-// demandOf is the least that a queued task adds to its tenant's usage. A parked one lacks only its GPUs.
+// demandOf is the minimum that starting t adds to its tenant's usage. A parked task adds only GPUs, since it kept its
+// CPU and memory.
 func (en *env) demandOf(t *Task) quota.Usage {
 	if t.State == work.Parked {
 		return quota.Usage{Milli: en.minMilli(t)}

@@ -19,7 +19,7 @@ var healthMutations = []mutation{
 		return func(f Fact) Fact {
 			for _, x := range e.inventory.SnapshotDevices().GPUs {
 				n, is := x.GPU, e.inventory.Updated(e.now, x.GPU, func(*GPUChanged) {})
-				health, why := is.Health, is.Why
+				health, why := is.Health, is.Reason
 				if _, looks := f.(Submitted); looks && health == gpu.HealthCordoned {
 					health, why = gpu.HealthOK, ""
 				}
@@ -34,22 +34,22 @@ var healthMutations = []mutation{
 	}), ", which is being drained", true},
 	{"who has to leave does", "an outside client is not told", drop(func(f Fact) bool {
 		x, ok := f.(Recalled)
-		return ok && !x.Off
+		return ok && !x.Cancelled
 	}), ", which is being drained", true},
 	{"a lease is recalled while its GPU is drained", "it stays so", drop(func(f Fact) bool {
 		x, ok := f.(Recalled)
-		return ok && x.Off
+		return ok && x.Cancelled
 	}), "is recalled, and none of its GPUs", true},
 	{"nobody is on a GPU that is drained", "it is drained before it is empty", after(func(e *Engine, f GPUChanged) {
 		if f.Health == gpu.HealthDraining {
-			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Why)
+			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Reason)
 		}
 	}), "its verdicts make it draining", true},
 	{"who is suspended can wake", "it is left where no GPU is", drop(func(f Fact) bool {
 		x, ok := f.(Closing)
 		return ok && strings.Contains(x.Reason.Msg, "too few GPUs remain")
 	}), "is suspended where", true},
-	{"no task starts again more often than it may", "each time counts as all of them", after(func(e *Engine, f Became) {
+	{"no task starts again more often than it may", "each time counts as all of them", after(func(e *Engine, f StateChanged) {
 		if t := e.tasks[f.Task]; f.Reason.Code == work.Retried && f.State == work.Queued {
 			t.Retried = t.Spec.Retries + 1
 		}
@@ -57,7 +57,7 @@ var healthMutations = []mutation{
 	{"no task goes on breaking GPUs", "GPUs that failed under it are not held against it", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			x, ok := f.(Closing)
-			if !ok || x.Reason.Code != work.GPUFailed || x.Then != work.Queued {
+			if !ok || x.Reason.Code != work.GPUFailed || x.NextState != work.Queued {
 				return f
 			}
 			e.record(f)
@@ -70,7 +70,7 @@ var healthMutations = []mutation{
 			if x, ok := f.(GPUChanged); ok && x.Driver == nil && x.Operator != nil && x.Operator.At != x.Since {
 				x.Operator = nil
 				x.Health = gpu.HealthOK
-				x.Why = ""
+				x.Reason = ""
 				return x
 			}
 			return f
@@ -78,10 +78,10 @@ var healthMutations = []mutation{
 	}, "operators said", true},
 	{"nobody lifts what another said", "an operator's uncordon lifts the driver's word", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(GPUChanged); ok && x.Operator == nil && x.Driver != nil && x.Driver.Do != gpu.VerdictBroken && x.Driver.At != x.Since {
+			if x, ok := f.(GPUChanged); ok && x.Operator == nil && x.Driver != nil && x.Driver.Action != gpu.VerdictBroken && x.Driver.At != x.Since {
 				x.Driver = nil
 				x.Health = gpu.HealthOK
-				x.Why = ""
+				x.Reason = ""
 				return x
 			}
 			return f
@@ -93,7 +93,7 @@ var healthMutations = []mutation{
 	{"no task fails for its site's fault", "it fails once slices could not be made", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(Closing); ok && x.Reason.Code == work.CarveFailed {
-				x.Then = work.Failed
+				x.NextState = work.Failed
 				return x
 			}
 			return f

@@ -8,12 +8,12 @@ import (
 // resizeMutations has the bugs of resizing and moving.
 var resizeMutations = []mutation{
 	{"what is resized holds the larger", "what is to be smaller is free at once", after(func(e *Engine, f Resizing) {
-		if l, p := e.mustPart(f.Owner); milli(p.To) < p.Milli() {
-			e.leases.reallocate(l, f.Owner.Member, p.To)
+		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) < p.Milli() {
+			e.leases.reallocate(l, f.Owner.Member, p.ResizeTo)
 		}
 	}), "the smaller is what it holds", false},
 	{"what is resized holds the larger", "what is to be larger is taken when it is", after(func(e *Engine, f Resizing) {
-		if l, p := e.mustPart(f.Owner); milli(p.To) > milli(p.ResizeFrom) {
+		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) > milli(p.ResizeFrom) {
 			e.leases.reallocate(l, f.Owner.Member, p.ResizeFrom)
 		}
 	}), "the smaller is what it holds", false},
@@ -24,9 +24,9 @@ var resizeMutations = []mutation{
 				return f
 			}
 			l := e.leaseAt(x.Task, x.Epoch)
-			to, back := l.Parts[0].To, l.Parts[0].ResizeFrom
+			to, back := l.Parts[0].ResizeTo, l.Parts[0].ResizeFrom
 			e.record(f)
-			l.Parts[0].To, l.Parts[0].ResizeFrom = to, back
+			l.Parts[0].ResizeTo, l.Parts[0].ResizeFrom = to, back
 			return nil
 		}
 	}, "is resized and", false},
@@ -51,7 +51,7 @@ var resizeMutations = []mutation{
 	{"who is announced runs", "a plan outlives its lease", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			t := e.tasks[TaskOf(f)]
-			if t == nil || t.Plan == nil || f.Kind() != (Closing{}).Kind() && f.Kind() != (Became{}).Kind() {
+			if t == nil || t.Plan == nil || f.Kind() != (Closing{}).Kind() && f.Kind() != (StateChanged{}).Kind() {
 				return f
 			}
 			plan := t.Plan
@@ -60,7 +60,7 @@ var resizeMutations = []mutation{
 			return nil
 		}
 	}, "is announced to be moved", false},
-	{"who may be moved is listed", "one that runs is not", after(func(e *Engine, f Became) {
+	{"who may be moved is listed", "one that runs is not", after(func(e *Engine, f StateChanged) {
 		if t := e.tasks[f.Task]; f.State == work.StateRunning {
 			e.pools.updateResizable(t, false)
 		}

@@ -54,8 +54,8 @@ func checkSkippedSearches(e *Engine) error {
 			continue
 		}
 		if x := e.preemption.newPreemptor(t); x != nil && x.searchWouldFail() {
-			if room, _ := x.chooseVictims(); slices.ContainsFunc(room.From, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
-				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, tasksOf(room.From))
+			if room, _ := x.chooseVictims(); slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
+				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, tasksOf(room.Victims))
 			}
 		}
 	}
@@ -65,7 +65,7 @@ func checkSkippedSearches(e *Engine) error {
 // withdrawn lets a task be suspended for another, which is cancelled before that is done.
 func withdrawn(p mutator) (Phase, error) {
 	m := newHarness(1, testConfig(), p)
-	m.ledger = NewLedger(testConfig())
+	m.ledger = NewHistoryChecker(testConfig())
 	m.setUp(work.Pool{Elastic: work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}}}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	id := m.submit(work.Spec{Tenant: "a", Class: work.Interactive, Request: work.Request{GPUs: 1}}, time.Hour)
 	o := m.e.tasks[id].lease.owner(0)
@@ -84,7 +84,7 @@ func TestCancelledPreemptorSparesVictim(t *testing.T) {
 	if phase, err := withdrawn(nil); phase != PhaseResuming || err != nil {
 		t.Errorf("it is %s, %v; wanted it to go on", phase, err)
 	}
-	forgets := after(func(e *Engine, f Suspending) { e.tasks[f.Owner.Task].lease.For = 0 })
+	forgets := after(func(e *Engine, f Suspending) { e.tasks[f.Owner.Task].lease.Preemptor = 0 })
 	if _, err := withdrawn(forgets); err == nil || !strings.Contains(err.Error(), "stays suspended for task") {
 		t.Errorf("with a planted bug: %v", err)
 	}

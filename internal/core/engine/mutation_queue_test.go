@@ -58,13 +58,13 @@ var queueMutations = []mutation{
 		}
 	}), "mCPU", false},
 	{"a parked task has a right to its GPUs", "it keeps it when it wakes", after(func(e *Engine, f Placed) {
-		if f.Runs != 0 {
-			e.leases.returnRights[f.Parts[0].Slices[0].GPU] = append(e.leases.returnRights[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
+		if f.ResumedFromEpoch != 0 {
+			e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
 		}
 	}), "was left by", false},
 	{"a parked task has a right to its GPUs", "it is forgotten that it left them", after(func(e *Engine, f Freed) {
 		if _, p := e.part(f.Owner); p != nil && p.Phase == PhaseParked {
-			delete(e.leases.returnRights, p.ParkedSlices[0].GPU)
+			delete(e.leases.lendersByGPU, p.ParkedSlices[0].GPU)
 		}
 	}), "was left by", false},
 	{"borrowers can be asked to leave", "one that cannot is given a GPU that a parked task left", func(e *Engine) func(Fact) Fact {
@@ -82,7 +82,7 @@ var queueMutations = []mutation{
 			}
 			if p, ok := f.(Placed); ok {
 				e.record(f)
-				if t := e.tasks[p.Task]; p.Runs == 0 && e.leases.onLentGPU(t) {
+				if t := e.tasks[p.Task]; p.ResumedFromEpoch == 0 && e.leases.onLentGPU(t) {
 					t.Spec.NoPreempt = true
 				}
 				return nil
@@ -95,7 +95,7 @@ var queueMutations = []mutation{
 		t.pool.idle = append(t.pool.idle, t)
 	}), "idle [", false},
 	{"counts are sums", "who is placed still waits", after(func(e *Engine, f Placed) { e.tasks[f.Task].pool.waiting++ }), "a recount", false},
-	{"counts are sums", "a tenant's running tasks are not counted down", after(func(e *Engine, f Became) {
+	{"counts are sums", "a tenant's running tasks are not counted down", after(func(e *Engine, f StateChanged) {
 		if f.State.Terminal() && e.tasks[f.Task].Epoch > 0 {
 			e.quota.AddUsage(e.tasks[f.Task].Spec.Tenant, quota.Usage{Running: 1})
 		}
@@ -107,7 +107,7 @@ var queueMutations = []mutation{
 	}), "a recount", false},
 	{"counts are sums", "a tenant is charged and not its pool", after(func(e *Engine, f Freed) {
 		for _, p := range e.pools.all {
-			p.training = max(p.training, 143)
+			p.trainingMilli = max(p.trainingMilli, 143)
 		}
 	}), "thousandths of training", false},
 	{"counts are sums", "borrowers are not counted off", after(func(e *Engine, f Freed) {
@@ -126,7 +126,7 @@ var queueMutations = []mutation{
 				return f
 			}
 			*old = t.Tenant
-			e.pools.wakeAll()
+			e.pools.requestPassInAllPools()
 			return nil
 		}
 	}, "weights", false},
@@ -140,11 +140,11 @@ var queueMutations = []mutation{
 			e.pools.enqueue(t)
 		}
 	}), "queued: true", false},
-	{"what comes after others waits for them", "they are counted off twice", before(func(e *Engine, f Became) {
+	{"what comes after others waits for them", "they are counted off twice", before(func(e *Engine, f StateChanged) {
 		if f.State.Terminal() {
 			for _, id := range e.taskStore.dependents[f.Task] {
 				if o := e.tasks[id]; o != nil && o.State == work.Queued {
-					o.Awaits--
+					o.PendingDependencies--
 				}
 			}
 		}
@@ -156,8 +156,8 @@ var queueMutations = []mutation{
 				return f
 			}
 			e.record(f)
-			if t := e.tasks[s.Task]; t.Awaits > 0 {
-				t.Awaits = 0
+			if t := e.tasks[s.Task]; t.PendingDependencies > 0 {
+				t.PendingDependencies = 0
 				if !t.gated() {
 					e.taskStore.updateGate(t)
 				}
@@ -174,7 +174,7 @@ var queueMutations = []mutation{
 			return f
 		}
 	}, "that hold something before one more is placed", true},
-	{"work that has run never expires", "it is forgotten that it ran", after(func(e *Engine, f Became) {
+	{"work that has run never expires", "it is forgotten that it ran", after(func(e *Engine, f StateChanged) {
 		if f.State == work.Queued {
 			t := e.tasks[f.Task]
 			t.Started = 0
@@ -210,7 +210,7 @@ var queueMutations = []mutation{
 				e.pools.dequeue(t)
 				e.pools.enqueue(t)
 				t.pool.queue.Remove(t.kind, t.item)
-				t.item.Turn = -t.item.Turn
+				t.item.SortKey = -t.item.SortKey
 				t.pool.queue.Push(t.kind, t.item)
 			}
 			return nil
@@ -227,7 +227,7 @@ var queueMutations = []mutation{
 	}, "waits and could be placed", false},
 	{"nobody is forgotten in line", "an array's next task is not woken", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			b, ok := f.(Became)
+			b, ok := f.(StateChanged)
 			if !ok || !b.State.Terminal() {
 				return f
 			}

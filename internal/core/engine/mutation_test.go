@@ -77,7 +77,7 @@ var mutations = []mutation{
 	{"no GPU serves two tenants except by MIG, or where they trust each other", "a share is given beside another tenant's", onPlaced(func(e *Engine, f Placed) Placed {
 		for _, g := range e.cluster.GPUs {
 			s := f.Parts[0].Slices
-			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.Tenant != e.tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
+			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.SharingKey != e.tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
 				g.Milli+s[0].Milli <= 1000 && g.MemMiB+s[0].Share.MemMiB <= e.cluster.Geometry(g.Number).Model.MemoryMiB { // it fits
 				s[0].GPU = g.Number
 			}
@@ -86,7 +86,7 @@ var mutations = []mutation{
 	}), "in mode shared serves tenants", false},
 	{"no GPU serves two tenants except by MIG, or where they trust each other", "an admin's word is kept when it was taken back", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if p, ok := f.(PoolSet); ok && !p.Pool.Trust {
+			if p, ok := f.(PoolSet); ok && !p.Pool.CrossTenantTimeSlicing {
 				e.record(f)
 				e.cluster.SetTrust(p.Pool.Name, true)
 				return nil
@@ -111,7 +111,7 @@ var mutations = []mutation{
 			case Submitted, Freed:
 				e.cluster.MaxSharers = 10 // while it looks for a place
 			default:
-				e.cluster.MaxSharers = e.cfg.Sharers
+				e.cluster.MaxSharers = e.cfg.MaxSharers
 			}
 			return f
 		}
@@ -134,7 +134,7 @@ var mutations = []mutation{
 	{"no acknowledged task is lost", "its acceptance is not kept", drop(func(f Fact) bool { _, ok := f.(Submitted); return ok }), "was accepted twice", false},
 	{"no acknowledged task is lost", "a task that goes back does not get in line", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if b, ok := f.(Became); ok && b.State == work.Queued {
+			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
 				e.record(f)
 				t := e.tasks[b.Task]
 				e.pools.dequeue(t)
@@ -143,11 +143,11 @@ var mutations = []mutation{
 			return f
 		}
 	}, "queued: false", false},
-	{"no acknowledged task is lost", "an end is not kept", drop(func(f Fact) bool { b, ok := f.(Became); return ok && b.State.Terminal() }), "may not go from", false},
+	{"no acknowledged task is lost", "an end is not kept", drop(func(f Fact) bool { b, ok := f.(StateChanged); return ok && b.State.Terminal() }), "may not go from", false},
 	{"no task runs twice at the same epoch", "a start is not kept, and done again", drop(func(f Fact) bool { _, ok := f.(Started); return ok }), "was started twice", false},
 	{"no task runs twice at the same epoch", "the epoch is not counted on after a return", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if b, ok := f.(Became); ok && b.State == work.Queued {
+			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
 				e.tasks[b.Task].Epoch--
 			}
 			return f
@@ -192,7 +192,7 @@ var mutations = []mutation{
 	{"replaying the journal gives the same state", "something is changed without a fact", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if c, ok := f.(Carved); ok {
-				e.tasks[c.Owner.Task].Failures++
+				e.tasks[c.Owner.Task].AllocFailures++
 			}
 			return f
 		}
@@ -202,8 +202,8 @@ var mutations = []mutation{
 			if r, ok := f.(FreeRetry); ok {
 				_, p := e.part(r.Owner)
 				p.Tries = r.Tries
-				p.Retry = r.Until
-				p.Why = r.Why
+				p.RetryAt = r.RetryAt
+				p.LastError = r.Err
 				return nil
 			}
 			return f

@@ -34,10 +34,10 @@ func newNeighbourhood(seed uint64, p mutator, tenants ...work.Tenant) *neighbour
 	n := &neighbourhood{harness: newHarness(seed, cfg, p), parking: seed%2 == 1}
 	n.slowStops = true
 	if p == nil && seed%100 == 37 { // It is slow, and a mutation must be caught by the promise itself.
-		n.ledger = NewLedger(cfg)
+		n.ledger = NewHistoryChecker(cfg)
 	}
 	pool := work.Pool{MinRuntime: testMinRuntime, PreemptPerHour: 3, HostShare: 0.75, PreemptLower: seed%3 == 0, TTL: time.Hour,
-		Booking: work.BookingRules{Longest: 24 * time.Hour, Ahead: 24 * time.Hour, Open: 3, Wait: 15 * time.Minute}}
+		Booking: work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 24 * time.Hour, MaxPerTenant: 3, UnusedTimeout: 15 * time.Minute}}
 	n.setUp(pool, 1, 8, append(tenants, work.Tenant{Name: "c"}, work.Tenant{Name: "d", Weight: 5})...)
 	return n
 }
@@ -74,7 +74,7 @@ func (n *neighbourhood) greedySpec() work.Spec {
 		s.Command = nil
 		s.MaxRuntime = 0
 		s.LeaseTTL = n.minutes(300)
-		s.GivesBack = r.IntN(2) == 0
+		s.Revocable = r.IntN(2) == 0
 	case 1:
 		s.Array = &work.Array{Last: r.IntN(6), Limit: r.IntN(3)}
 	case 2:
@@ -136,7 +136,7 @@ func playGuarantee(seed uint64, p mutator) (waited int, err error) {
 	for range 150 {
 		n.misbehave()
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
-		mine = slices.DeleteFunc(mine, func(id work.TaskID) bool { return n.e.tasks[id].State.Terminal() && !n.e.tasks[id].Holds() })
+		mine = slices.DeleteFunc(mine, func(id work.TaskID) bool { return n.e.tasks[id].State.Terminal() && !n.e.tasks[id].HoldsResources() })
 		left := guarantee
 		for _, id := range mine {
 			t := n.e.tasks[id]
@@ -175,7 +175,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	n.e.Follow(func(f Fact) {
 		if given != nil {
 			given.holders = slices.DeleteFunc(given.holders, func(id work.TaskID) bool {
-				gone := !n.e.tasks[id].Holds()
+				gone := !n.e.tasks[id].HoldsResources()
 				if gone {
 					given.at = max(given.at, n.now)
 				}
@@ -228,7 +228,7 @@ func (n *neighbourhood) noteReservation(given *promise, f Reserved) *promise {
 	}
 	given = &promise{task: f.Task, at: f.At}
 	for _, g := range gpusOf(f.Parts) {
-		holders := slices.Clone(n.e.leases.returnRights[g])
+		holders := slices.Clone(n.e.leases.lendersByGPU[g])
 		for _, l := range n.e.leasesOnGPU(g) {
 			holders = append(holders, l.task)
 		}
@@ -291,7 +291,7 @@ func TestGuaranteeHoldsAgainstGreedyNeighbours(t *testing.T) {
 				task.Spec.NoPreempt = true
 			}
 		}),
-		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ Became) {
+		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ StateChanged) {
 			for _, task := range e.tasks { // order: the iterations are independent
 				if task.Spec.Tenant == "a" && task.State == work.Queued {
 					task.nextPreemptAt = e.now.Add(testMinRuntime)

@@ -6,27 +6,27 @@ import (
 )
 
 // SetNodeSets defines the hosts of the node sets that requests may name (work.Request.NodeSet).
-// Whenever a set is added, the others are dropped unless an unfinished task names them.
+// Adding a new set also garbage-collects the sets that are neither in Sets nor used by an unfinished task.
 type SetNodeSets struct{ Sets map[string][]string }
 
-func (ev SetNodeSets) happen(e *Engine) { e.hardware.setNodeSets(ev.Sets) }
+func (ev SetNodeSets) apply(e *Engine) { e.hardware.setNodeSets(ev.Sets) }
 
 func (hw *hardware) setNodeSets(sets map[string][]string) {
 	added := false
 	for _, name := range slices.Sorted(maps.Keys(sets)) {
 		hosts := slices.Compact(slices.Sorted(slices.Values(sets[name])))
-		was := hw.cluster.NodeSets[name]
-		if slices.Equal(was, hosts) {
+		previous := hw.cluster.NodeSets[name]
+		if slices.Equal(previous, hosts) {
 			continue
 		}
-		added = added || was == nil
+		added = added || previous == nil
 		hw.emit(NodeSetChanged{Name: name, Hosts: hosts})
 	}
 	if !added {
 		return
 	}
 	used := map[string]bool{}
-	for _, t := range hw.tasks { // order: a set
+	for _, t := range hw.tasks { // order: irrelevant, it only builds a set
 		if !t.State.Terminal() {
 			used[t.Spec.Request.NodeSet] = true
 		}

@@ -14,10 +14,10 @@ import (
 // and limits of any other task, runs at most once, and survives a restart. The webhook is called by
 // the server, which reports the outcome; until then it is pending, also across restarts.
 
-// WebhookDone reports that a task's webhook was delivered, or with Err that it was given up.
+// WebhookDone reports that a task's webhook was delivered or, if Err is set, that delivery was abandoned.
 type WebhookDone Notified
 
-func (ev WebhookDone) happen(e *Engine) {
+func (ev WebhookDone) apply(e *Engine) {
 	if e.taskStore.webhooks[ev.Task] {
 		e.emit(Notified(ev))
 	}
@@ -25,7 +25,7 @@ func (ev WebhookDone) happen(e *Engine) {
 
 // OnEndPending reports whether the task has ended and its on-end command is not yet submitted.
 func (t *Task) OnEndPending() bool {
-	return len(t.Spec.OnEnd) > 0 && t.State.Terminal() && t.OnEndAs == 0
+	return len(t.Spec.OnEnd) > 0 && t.State.Terminal() && t.OnEndTask == 0
 }
 
 // WebhookPending reports whether the task has ended and its webhook has no outcome yet.
@@ -38,7 +38,7 @@ func (e *Engine) PendingWebhooks() []work.TaskID {
 	return slices.Sorted(maps.Keys(e.taskStore.webhooks))
 }
 
-// trackEndHooks notes what an ended task is still owed.
+// trackEndHooks registers an ended task's pending on-end command and webhook.
 func (ts *taskStore) trackEndHooks(t *Task) {
 	if t.OnEndPending() {
 		ts.onEndDue.add(t.ID)

@@ -8,21 +8,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// maxOverrunRequeues ends the loop of a task that outgrows its share in every attempt.
+// maxOverrunRequeues is the number of preemptions after which a task that exceeds its GPU memory share fails instead of
+// being requeued.
 const maxOverrunRequeues = 3
 
 // preemptOverruns preempts tasks that use so much more than their share of a GPU's memory that a neighbour could not
 // allocate its own. Neither the minimum run time nor --no-preempt protects them.
 func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
-	var overrun []int // GPUs
+	var overrunGPUs []int // GPU numbers
 	for _, s := range samples {
 		if l, p := ip.part(s.Owner); l != nil && len(p.Slices) == 1 && l.task.pool.CanPartition() {
-			if x := p.Slices[0]; x.Mode == gpu.ModeShared && s.MemMiB > x.Share.MemMiB && !slices.Contains(overrun, x.GPU) {
-				overrun = append(overrun, x.GPU)
+			if x := p.Slices[0]; x.Mode == gpu.ModeShared && s.MemMiB > x.Share.MemMiB && !slices.Contains(overrunGPUs, x.GPU) {
+				overrunGPUs = append(overrunGPUs, x.GPU)
 			}
 		}
 	}
-	for _, n := range overrun {
+	for _, n := range overrunGPUs {
 		for _, v := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
 			if t := ip.tasks[v.Task]; t.Preempted < maxOverrunRequeues {
 				ip.lifecycle.closeLost(t.lease, v.Reason)
@@ -33,7 +34,8 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 	}
 }
 
-// memoryShares lists the claims on a shared GPU's memory. Only a task that runs steadily is charged for its use.
+// memoryShares lists each task's share of the memory of GPU n. Measured usage is filled in only for tasks that are
+// running normally (Lease.steady).
 func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elastic.MemoryShare) {
 	for _, held := range ip.cluster.GPUs[n].Held {
 		l, _ := ip.part(held.Owner)
@@ -52,12 +54,12 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 
 // requestedMiB is the memory of GPU n that a task asked for, which is more than its share if it was shrunk.
 func (ip *idlePolicy) requestedMiB(t *Task, n int) int64 {
-	r, all := t.pool.requestOf(t), ip.cluster.Geometry(n).Model.MemoryMiB
+	r, totalMiB := t.pool.requestOf(t), ip.cluster.Geometry(n).Model.MemoryMiB
 	switch {
 	case !r.IsFractional():
-		return all
+		return totalMiB
 	case r.GPUMemMiB > 0:
 		return r.GPUMemMiB
 	}
-	return all * int64(r.Milli) / 1000
+	return totalMiB * int64(r.Milli) / 1000
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// placer finds capacity for a task within quotas, bookings and the claims of parked tasks. Package
-// placement chooses among the GPUs that remain. It emits nothing.
+// placer finds capacity for a task within quotas, bookings and the claims of parked tasks on the GPUs that they lent.
+// Package placement chooses among the GPUs that remain. A result is a list of parts, one allocation per gang member.
+// placer changes no durable state.
 type placer struct {
 	*env
 	quota      *quota.Ledger
@@ -23,14 +24,14 @@ type placer struct {
 	guarantees *guarantees
 }
 
-// query is the placement query for a queued task. It leaves out the GPU models of which the tenant has its limit, and
-// for a task without GPUs the CPU and memory that belong to GPUs.
+// query builds the placement query for a queued task. It excludes GPU models for which the tenant has reached its quota
+// limit. For a task without GPUs it also excludes the CPU and memory set aside for GPU tasks.
 func (pl *placer) query(t *Task) placement.Query {
 	q := placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.requestOf(t)}
-	if pl.quota.Limited(q.Tenant) {
+	if pl.quota.HasLimits(q.Tenant) {
 		q.Blocked = pl.quota.ExhaustedModels(q.Tenant, pl.minMilli(t))
 	}
-	if t.pool.keepsHostShare(t.Spec) {
+	if t.pool.mustLeaveHostShare(t.Spec) {
 		q.KeepFree = pl.keptForGPUs
 	}
 	return q
@@ -40,7 +41,7 @@ func (pl *placer) query(t *Task) placement.Query {
 // returns the reason instead.
 func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) {
 	var parts []work.Part
-	if !pl.lacksReserve(t) {
+	if !pl.blockedByLatencyReserve(t) {
 		parts = pl.findLargest(t.pool, t, q)
 	}
 	if parts == nil {
@@ -49,34 +50,35 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 	if parts == nil {
 		return nil, work.Reason{}
 	}
-	why := pl.whyNotParts(t, parts)
-	if why.Code == "" {
-		return parts, why
+	reason := pl.whyPlacementForbidden(t, parts)
+	if reason.Code == "" {
+		return parts, reason
 	}
-	// Placement spreads a gang's slices, and does not know that GPUs which are pinned already cost no guarantee anything.
-	costless := func(g int) bool { return why.Code == work.WaitGuarantee && pl.guarantees.pins().Pinned(g) }
-	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), costless)
+	// Retry on fewer GPUs, which may satisfy the quota. Placement spreads a gang's slices, and does not know that using
+	// a pinned GPU (one that non-preemptible work already holds) takes nothing more from other tenants' guarantees.
+	alreadyPinned := func(g int) bool { return reason.Code == work.WaitGuarantee && pl.guarantees.pins().Pinned(g) }
+	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), alreadyPinned)
 	for n := range min(len(spread), maxRepacks) {
-		if packed := pl.findAmong(t, q, func(g int) bool { return costless(g) || slices.Contains(spread[:n], g) }); packed != nil {
+		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyPinned(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
 		}
 	}
-	return nil, why
+	return nil, reason
 }
 
 // maxRepacks bounds the searches for a tighter placement, each of which walks all GPUs.
 const maxRepacks = 16
 
-// findAmong searches some GPUs for parts that quotas allow.
-func (pl *placer) findAmong(t *Task, q placement.Query, among func(gpu int) bool) []work.Part {
-	var others []int
+// findAmong searches only the allowed GPUs, and returns the placement if quotas permit it.
+func (pl *placer) findAmong(t *Task, q placement.Query, allowed func(gpu int) bool) []work.Part {
+	var excluded []int
 	for _, g := range pl.cluster.GPUs {
-		if !g.Gone() && !among(g.Number) {
-			others = append(others, g.Number)
+		if !g.Removed() && !allowed(g.Number) {
+			excluded = append(excluded, g.Number)
 		}
 	}
-	defer pl.hide(others)()
-	if parts := pl.find(t, q); pl.whyNotParts(t, parts).Code == "" {
+	defer pl.hide(excluded)()
+	if parts := pl.find(t, q); pl.whyPlacementForbidden(t, parts).Code == "" {
 		return parts
 	}
 	return nil
@@ -97,11 +99,11 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 			return parts
 		}
 	}
-	if most := t.Spec.MaxMilli / 1000; most > q.Request.GPUs && q.Request.GPUs > 0 && t.SizedBy == "" && p.queue.Len() <= 1 && len(p.Reservations) == 0 && p.partitions(t.Spec.Tenant) {
-		for n := most; n > q.Request.GPUs; n-- {
-			more := q
-			more.Request.GPUs = n
-			if parts := pl.find(t, more); parts != nil && pl.whyNotParts(t, parts).Code == "" && !pl.overLatencyReserve(t, work.TotalMilli(parts)) {
+	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && t.SizedBy == "" && p.queue.Len() <= 1 && len(p.Reservations) == 0 && p.partitions(t.Spec.Tenant) {
+		for n := maxGPUs; n > q.Request.GPUs; n-- {
+			larger := q
+			larger.Request.GPUs = n
+			if parts := pl.find(t, larger); parts != nil && pl.whyPlacementForbidden(t, parts).Code == "" && !pl.overLatencyReserve(t, work.TotalMilli(parts)) {
 				return parts
 			}
 		}
@@ -132,25 +134,25 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	if parts := pl.findBooked(t, q); parts != nil {
 		return parts
 	}
-	if len(pl.leases.returnRights) == 0 {
+	if len(pl.leases.lendersByGPU) == 0 {
 		return pl.cluster.Find(q)
 	}
 	var lent []int
-	for g := range pl.leases.returnRights { // order: sorted below
+	for g := range pl.leases.lendersByGPU { // order: sorted below
 		if x := pl.cluster.GPUs[g]; len(x.Held) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
-	slices.SortFunc(lent, func(a, b int) int { return cmp.Or(len(pl.leases.returnRights[a])-len(pl.leases.returnRights[b]), a-b) })
-	for most := 0; ; most = max(1, 2*most) {
-		free := 0
-		for free < len(lent) && len(pl.leases.returnRights[lent[free]]) <= most {
-			free++
+	slices.SortFunc(lent, func(a, b int) int { return cmp.Or(len(pl.leases.lendersByGPU[a])-len(pl.leases.lendersByGPU[b]), a-b) })
+	for maxClaims := 0; ; maxClaims = max(1, 2*maxClaims) {
+		eligible := 0
+		for eligible < len(lent) && len(pl.leases.lendersByGPU[lent[eligible]]) <= maxClaims {
+			eligible++
 		}
-		release := pl.hide(lent[free:])
+		unhide := pl.hide(lent[eligible:])
 		parts := pl.cluster.Find(q)
-		release()
-		if parts != nil || free == len(lent) {
+		unhide()
+		if parts != nil || eligible == len(lent) {
 			return parts
 		}
 	}
@@ -162,14 +164,14 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 		return nil
 	}
 	for _, name := range p.BorrowFrom {
-		if from := pl.pools.byName[name]; from != nil && from != p && from.queue.Len() == 0 && len(from.Reservations) == 0 {
+		if lender := pl.pools.byName[name]; lender != nil && lender != p && lender.queue.Len() == 0 && len(lender.Reservations) == 0 {
 			q.Pool = name
 			q.Blocked = pl.query(t).Blocked
-			q.Request = from.requestOf(t)
+			q.Request = lender.requestOf(t)
 			parts := pl.find(t, q)
 			switch n := work.TotalMilli(parts); {
-			case parts == nil, from.training+from.lent+n > pl.trainingCapacity(from):
-			case from.LendGPUs > 0 && from.lent+n > int(from.LendGPUs*1000):
+			case parts == nil, lender.trainingMilli+lender.lentMilli+n > pl.trainingCapacity(lender):
+			case lender.LendGPUs > 0 && lender.lentMilli+n > int(lender.LendGPUs*1000):
 			default:
 				return parts
 			}
@@ -178,19 +180,19 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 	return nil
 }
 
-// forbiddenLentGPUs lists the lent GPUs that a non-preemptible task may not use, since it could not give them back. Within
-// its guaranteed quota it may take those whose lenders it could preempt if they ran: otherwise a neighbour could defeat
-// the guarantee by parking a task on every GPU.
+// forbiddenLentGPUs lists the GPUs of parked tasks that a non-preemptible task may not use, since it could not be made
+// to return them. As an exception, a task within its guaranteed quota may take a GPU whose parked lenders it could
+// preempt if they were running. Otherwise another tenant could defeat the guarantee by parking a task on every GPU.
 func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 	if !t.nonPreemptible() {
 		return nil
 	}
-	keeps := func(lender *Task) bool {
+	keepsClaim := func(lender *Task) bool {
 		name := lender.Spec.Tenant
 		return lender.nonPreemptible() || pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || !pl.pools.withinGuarantee(t)
 	}
-	for g, lenders := range pl.leases.returnRights { // order: a set
-		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keeps) {
+	for g, lenders := range pl.leases.lendersByGPU { // order: a set
+		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keepsClaim) {
 			gpus = append(gpus, g)
 		}
 	}
@@ -204,27 +206,28 @@ func (pl *placer) wakeQuery(t *Task) placement.Query {
 		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}}}
 }
 
-// hideForbidden hides the GPUs that bookings, lenders and its tenant's limits forbid a task.
-func (pl *placer) hideForbidden(t *Task) (release func()) {
-	var off []int
+// hideForbidden hides from placement the GPUs that t may not use because of bookings, parked tasks' claims or quota
+// limits, until unhide is called.
+func (pl *placer) hideForbidden(t *Task) (unhide func()) {
+	var forbidden []int
 	if t.State != work.Parked {
-		off, _ = pl.offLimits(t)
-	} else if p := t.lease.Parts[0]; pl.mustWakeAtHome(t) {
-		off = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
+		forbidden, _ = pl.overLimitGPUs(t)
+	} else if p := t.lease.Parts[0]; pl.needsOriginalGPUs(t) {
+		forbidden = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
 	}
-	return pl.hide(slices.Concat(off, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
+	return pl.hide(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
 }
 
-// mustWakeAtHome reports whether a woken task needs its own GPUs: the driver cannot resume it on others, or its tenant
-// would be charged for both beyond its limit.
-func (pl *placer) mustWakeAtHome(t *Task) bool {
-	if t.PinnedToHome || !pl.quota.Limited(t.Spec.Tenant) {
-		return t.PinnedToHome
+// needsOriginalGPUs reports whether a woken task must resume on the GPUs that it had before parking: either the driver
+// cannot resume it on others, or the old and new GPUs together would exceed its tenant's quota limit.
+func (pl *placer) needsOriginalGPUs(t *Task) bool {
+	if t.PinnedToOriginalGPUs || !pl.quota.HasLimits(t.Spec.Tenant) {
+		return t.PinnedToOriginalGPUs
 	}
-	home := t.lease.Parts[0].home()
-	defer pl.quota.Suppose(t.Spec.Tenant, gpusOnly(home), -1)()
-	_, why := pl.quota.OffLimits(t.Spec.Tenant, home[0].Milli())
-	return why.Code != ""
+	original := t.lease.Parts[0].originalParts()
+	defer pl.quota.Assume(t.Spec.Tenant, gpusOnly(original), -1)()
+	_, reason := pl.quota.OverLimitGPUs(t.Spec.Tenant, original[0].Milli())
+	return reason.Code != ""
 }
 
 // bookedGPUs lists the GPUs that a task may not use because another tenant has booked them.
@@ -239,12 +242,13 @@ func (pl *placer) bookedGPUs(t *Task) (booked []int) {
 
 // mayUseBooked reports whether a queued task may start on a booking's GPUs now.
 func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
-	return t.Spec.Tenant == b.Tenant || pl.now >= b.To || pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.startsLate(t, b))
+	return t.Spec.Tenant == b.Tenant || pl.now >= b.To || pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.mayStartLate(t, b))
 }
 
-// startsLate reports whether a task may start on a booking's GPUs after its latest start: it has only lent them, or others
-// were preempted there for it in time. It is preempted in turn if it still runs when the booking begins.
-func (pl *placer) startsLate(t *Task, b *booking.Entry) bool {
+// mayStartLate reports whether t may start on a booking's GPUs after latestStart. It may if it was parked on those
+// GPUs, or if tasks there have already been preempted for it. t is itself preempted if it still runs when the booking
+// begins.
+func (pl *placer) mayStartLate(t *Task, b *booking.Entry) bool {
 	if t.State == work.Parked {
 		return slices.ContainsFunc(b.GPUs, t.lease.Parts[0].heldBeforeParking)
 	}
@@ -252,8 +256,9 @@ func (pl *placer) startsLate(t *Task, b *booking.Entry) bool {
 	return r != nil && r.preempts() && !t.nonPreemptible() && anyGPU(r.Parts, func(g int) bool { return slices.Contains(b.GPUs, g) })
 }
 
-// latestStart is the last time at which another tenant's task may start on GPUs before their booking, or 0. It must end
-// by then according to its time limit or else its median prediction, unless it checkpoints and can be preempted cheaply.
+// latestStart is the last time at which t may start on GPUs that another tenant has booked, or 0 if it may not. The
+// task must end before the booking begins, according to its time limit or else its median prediction, unless it
+// checkpoints and can be preempted cheaply.
 func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	switch {
 	case t.nonPreemptible():
@@ -264,11 +269,11 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	case t.Spec.Checkpoint > 0 || t.Spec.OnResize == work.ResizeRestart:
 		return b.From
 	}
-	length := cmp.Or(t.maxRun(), assumedRunTime)
-	if t.Spec.MaxRuntime == 0 && t.Prediction.Evident() {
-		length = min(t.Prediction.P50, cmp.Or(t.maxRun(), t.Prediction.P50))
+	runTime := cmp.Or(t.runTimeLimit(), assumedRunTime)
+	if t.Spec.MaxRuntime == 0 && t.Prediction.HasEvidence() {
+		runTime = min(t.Prediction.P50, cmp.Or(t.runTimeLimit(), t.Prediction.P50))
 	}
-	return b.From.Add(-(length - min(t.Saved, length)))
+	return b.From.Add(-(runTime - min(t.SavedRunTime, runTime)))
 }
 
 // assumedRunTime stands in for the run time of a task that has no prediction and no limit.

@@ -15,21 +15,21 @@ import (
 // pool is a pool's configuration, queue and counters.
 type pool struct {
 	work.Pool
-	poolState `json:"-"` // Snapshots store it apart from Pool, whose keys it repeats.
+	poolState `json:"-"` // stored separately in snapshots, because its JSON keys clash with Pool's
 
 	queue         queue.Queue
-	waiting       int           // queued tasks, including gated ones
+	waiting       int           // queued tasks, including held, deferred and dependent ones
 	hostOnly      int           // tasks in the queue that need no GPU
 	needsPass     bool          // the whole queue must be scheduled in this Step; see wakeups
 	arrivals      []work.TaskID // tasks enqueued since the last pass
 	scheduled     bool          // it was scheduled in this Step, so other pools may borrow
 	shares        *quota.Shares
-	training      int // thousandths of GPUs held by its tasks that are neither inference nor interactive
-	lent          int // thousandths of its GPUs that borrowers hold
+	trainingMilli int // thousandths of GPUs held by its tasks that are neither inference nor interactive
+	lentMilli     int // thousandths of its GPUs that borrowers hold
 	departures    departures
 	borrowers     int           // parts on its hosts that belong to other pools' tasks
-	backfillLines []*queue.Line // lines whose head did not fit in this pass
-	number        int
+	backfillLines []*queue.Line // sub-queues whose first task did not fit in this pass
+	number        int           // index in poolStore.all
 
 	idle           taskSet
 	resizable      taskSet     // running tasks that may be resized or moved
@@ -53,7 +53,7 @@ func (s *taskSet) set(t *Task, member bool) bool {
 	return member && !found
 }
 
-// poolState is what snapshots store of a pool apart from its configuration.
+// poolState is a pool's persisted state, apart from its configuration. The JSON keys are persisted; do not rename them.
 type poolState struct {
 	Reservations []*Reservation           `json:"kept,omitempty"`     // oldest first
 	ScaleOutAt   work.Time                `json:"asked,omitempty"`    // the last call of the scale-out hook
@@ -67,7 +67,7 @@ type poolState struct {
 // modeHistory is the history of a pool's mode override.
 type modeHistory struct {
 	Change    *ModeChange `json:"change,omitempty"` // nil without an override
-	Fallbacks int         `json:"falls,omitempty"`  // how often the guard made the pool static
+	Fallbacks int         `json:"falls,omitempty"`  // how often the thrashing guard switched the pool to static mode
 }
 
 // priorityWeight is the weight of priority against fair share.
@@ -91,26 +91,27 @@ func (p *pool) backfillReservation() *Reservation {
 	return nil
 }
 
-// timeLimit takes each limit from the first entry that applies to a task and sets it, so that a user cannot escape one
-// limit by choosing the class of another. An entry that sets neither exempts its tasks from the later ones.
+// timeLimit returns the run and idle limits for a task. Each comes from the first matching entry that sets it, so that
+// a user cannot escape one limit by choosing a class that has only the other. A matching entry that sets neither
+// exempts the task from all later entries.
 func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
-	for _, b := range p.TimeLimits {
-		if !b.AppliesTo(s) {
+	for _, entry := range p.TimeLimits {
+		if !entry.AppliesTo(s) {
 			continue
 		}
-		if b.MaxRun == 0 && b.MaxIdle == 0 {
+		if entry.MaxRun == 0 && entry.MaxIdle == 0 {
 			break
 		}
-		limit.MaxRun = cmp.Or(limit.MaxRun, b.MaxRun)
-		limit.MaxIdle = cmp.Or(limit.MaxIdle, b.MaxIdle)
+		limit.MaxRun = cmp.Or(limit.MaxRun, entry.MaxRun)
+		limit.MaxIdle = cmp.Or(limit.MaxIdle, entry.MaxIdle)
 	}
 	return limit
 }
 
 func (p *pool) validateTimeLimit(s *work.Spec) error {
-	if most := p.timeLimit(s).MaxRun; !s.Granted && most > 0 && s.MaxRuntime > most {
+	if maxRun := p.timeLimit(s).MaxRun; !s.RuntimeLimitExempt && maxRun > 0 && s.MaxRuntime > maxRun {
 		return work.Errorf(work.CodeLimit, "the time limit for this task is %s in pool %s, and it requests %s: request less, or ask an admin to raise the limit",
-			work.FormatDuration(most), p.Name, work.FormatDuration(s.MaxRuntime))
+			work.FormatDuration(maxRun), p.Name, work.FormatDuration(s.MaxRuntime))
 	}
 	return nil
 }
@@ -125,23 +126,23 @@ func (p *pool) partitions(tenant string) bool {
 	return p.modeFor(tenant) == work.Dynamic && p.CanPartition()
 }
 
-// requestOf is a task's current size, as the pool's mode grants it.
+// requestOf returns a task's current request, adapted to the pool's mode.
 func (p *pool) requestOf(t *Task) work.Request {
-	return p.grants(t.Spec, *cmp.Or(t.Size, &t.Spec.Request))
+	return p.effectiveRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request))
 }
 
-// grants adapts a request to the pool's mode. A pool that does not partition rounds up to whole GPUs.
-func (p *pool) grants(s *work.Spec, r work.Request) work.Request {
+// effectiveRequest adapts a request to the pool's mode. A pool that does not partition rounds up to whole GPUs.
+func (p *pool) effectiveRequest(s *work.Spec, r work.Request) work.Request {
 	switch {
 	case p.partitions(s.Tenant):
 		return dynamicRequest(s, r)
 	case r.IsFractional() && r.Isolation != work.IsolationShared:
-		switch as := p.onPrepartitioned(r); {
-		case len(as.Models) > 0:
-			return as
+		switch restricted := p.onPrepartitioned(r); {
+		case len(restricted.Models) > 0:
+			return restricted
 		case s.Adopted != "": // its pods request exactly that slice, so a whole GPU would not do
-			as.Models = []string{"cut-by-MIG"}
-			return as
+			restricted.Models = []string{"cut-by-MIG"} // matches no model, so the request cannot be placed
+			return restricted
 		}
 	}
 	return r.WholeGPUs()
@@ -150,23 +151,23 @@ func (p *pool) grants(s *work.Spec, r work.Request) work.Request {
 // onPrepartitioned restricts a fractional request to the MIG instances that an administrator created. The result
 // names no model if none fits.
 func (p *pool) onPrepartitioned(r work.Request) work.Request {
-	as := r
-	as.Models = nil
+	restricted := r
+	restricted.Models = nil
 	if r.Isolation != work.IsolationMIG {
-		as.Isolation = work.IsolationDefault // On these models that means an instance too, but a time-sliced one will do.
+		restricted.Isolation = work.IsolationDefault // also accept time-sliced replicas of MIG instances
 	}
 	replicas := false
 	for _, m := range p.prepartitioned {
-		named := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.BaseKey)
-		if named && len(as.FractionalFits(m)) > 0 {
-			as.Models = append(as.Models, m.Key)
+		allowed := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.BaseKey)
+		if allowed && len(restricted.FractionalFits(m)) > 0 {
+			restricted.Models = append(restricted.Models, m.Key)
 			replicas = replicas || m.Replica
 		}
 	}
 	if !replicas {
-		as.Isolation = work.IsolationMIG
+		restricted.Isolation = work.IsolationMIG
 	}
-	return as
+	return restricted
 }
 
 // dynamicRequest adapts a request to a dynamic pool.
@@ -177,7 +178,8 @@ func dynamicRequest(s *work.Spec, r work.Request) work.Request {
 	return r
 }
 
-// ByGuard is the author of mode changes made by the thrashing guard in package accounting.
+// ByGuard is the ModeChange.By of the thrashing guard in package accounting, which switches an unstable pool back to
+// static mode.
 const ByGuard = "guard"
 
 // ModeChange is the latest override of a pool's mode.
@@ -221,12 +223,12 @@ func (d *departures) interval(now work.Time) time.Duration {
 // for it.
 type Reservation struct {
 	Task         work.TaskID   `json:"task"`
-	Made         work.Time     `json:"made"`
+	CreatedAt    work.Time     `json:"made"`
 	At           work.Time     `json:"at"` // when the GPUs are expected to be free
 	Parts        []work.Part   `json:"parts"`
-	Victims      []work.TaskID `json:"victims,omitempty"`
-	OtherVictims []work.TaskID `json:"givers,omitempty"`
-	Guess        bool          `json:"guess,omitempty"` // there is no evidence for At, so users are not told it
+	Victims      []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
+	OtherVictims []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
+	Uncertain    bool          `json:"guess,omitempty"`   // At is a guess, so it is not shown to users
 	inForce      bool          // the parts are withheld from placement
 }
 
@@ -234,23 +236,25 @@ type Reservation struct {
 // that ranks higher.
 func (r *Reservation) preempts() bool { return len(r.Victims)+len(r.OtherVictims) > 0 }
 
-// ExpectedAt is when the reserved task is expected to start, or 0 if that is unknown or its holders are overdue.
+// ExpectedAt is when the reservation's task is expected to start. It is 0 if that is unknown, or if the tasks on the
+// reserved GPUs have run past their predicted end.
 func (r *Reservation) ExpectedAt(now work.Time) work.Time {
-	if r.Guess || r.At >= never || r.At < now && !r.preempts() {
+	if r.Uncertain || r.At >= never || r.At < now && !r.preempts() {
 		return 0
 	}
 	return r.At
 }
 
-// reviewAt is when an unused reservation is recomputed. That is not before its start, which other tasks rely on.
+// reviewAt is when an unused reservation is recomputed. It is never before a known start time, because backfilled tasks
+// rely on that time.
 func (r *Reservation) reviewAt() work.Time {
 	switch {
 	case r.At >= never:
-		return r.Made.Add(reviewInterval)
+		return r.CreatedAt.Add(reviewInterval)
 	case r.preempts():
-		return max(r.Made, r.At).Add(reviewInterval)
+		return max(r.CreatedAt, r.At).Add(reviewInterval)
 	}
-	return max(r.Made.Add(reviewInterval), r.At)
+	return max(r.CreatedAt.Add(reviewInterval), r.At)
 }
 
 // conflictsWith reports whether parts use GPUs of the reservation, or CPU or memory on a host where it needs them.
@@ -266,15 +270,16 @@ func (r *Reservation) overlaps(parts []work.Part) bool {
 	return anyGPU(r.Parts, func(g int) bool { return anyGPU(parts, func(h int) bool { return g == h }) })
 }
 
-// enforce withholds a reservation's resources from placement. Between Steps all are enforced.
-func (en *env) enforce(r *Reservation) {
+// enforceReservation withholds a reservation's resources from placement. Between Steps all are enforced.
+func (en *env) enforceReservation(r *Reservation) {
 	for _, p := range r.Parts {
 		en.cluster.Reserve(p)
 	}
 	r.inForce = true
 }
 
-func (en *env) suspend(r *Reservation) {
+// suspendReservation temporarily makes a reservation's resources available to placement.
+func (en *env) suspendReservation(r *Reservation) {
 	if r.inForce {
 		for _, p := range r.Parts {
 			en.cluster.Unreserve(p)
@@ -286,16 +291,16 @@ func (en *env) suspend(r *Reservation) {
 // suspendAll suspends reservations and returns a copy of the list.
 func (en *env) suspendAll(all []*Reservation) []*Reservation {
 	for _, r := range all {
-		en.suspend(r)
+		en.suspendReservation(r)
 	}
 	return slices.Clone(all)
 }
 
-// reinstate enforces again those of the reservations that the pool still has.
-func (en *env) reinstate(p *pool, all []*Reservation) {
-	for _, r := range all {
+// reinstate enforces suspended reservations again, unless they were cancelled in the meantime.
+func (en *env) reinstate(p *pool, suspended []*Reservation) {
+	for _, r := range suspended {
 		if !r.inForce && slices.Contains(p.Reservations, r) {
-			en.enforce(r)
+			en.enforceReservation(r)
 		}
 	}
 }

@@ -19,16 +19,17 @@ type poolStore struct {
 	predictor *predictor
 	deadlines *deadlines
 
-	// The order of the queue: queue.Standing, turn and queue.HeadStart.
-	standingOf  func(ofShare float64) int
-	turnOf      func(*Task) work.Time
-	headStartOf func(used, entitled, weight float64) work.Time
+	// These define the queue order. They are fields so that benchmark baselines can replace them (baseline.go); New
+	// sets the defaults.
+	fairShareClassOf func(usageRatio float64) int
+	sortKeyOf        func(*Task) work.Time
+	headStartOf      func(used, entitled, weight float64) work.Time
 
-	byName     map[string]*pool
-	all        []*pool               // in order of creation
-	throttled  map[*array]*Task      // arrays with a limit and queued tasks, each with one of its tasks
-	reprieved  worklist[work.TaskID] // victims whose preemptor no longer waits for them, in this Step
-	ttlPending worklist[*Task]       // tasks with a TTL that were enqueued in this Step
+	byName          map[string]*pool
+	all             []*pool               // in order of creation
+	throttled       map[*array]*Task      // arrays with a limit and queued tasks, each with one of its tasks
+	releasedVictims worklist[work.TaskID] // victims whose preemptor no longer waits for them, in this Step
+	ttlPending      worklist[*Task]       // tasks with a TTL that were enqueued in this Step
 }
 
 func (ps *poolStore) apply(f Fact) {
@@ -47,28 +48,29 @@ func (ps *poolStore) apply(f Fact) {
 }
 
 func (ps *poolStore) applyPool(p work.Pool) {
-	ps.cluster.SetTrust(p.Name, p.Trust)
-	if old := ps.byName[p.Name]; old != nil {
-		before := *old
-		defer ps.rebuildResizable(old)
-		if old.Mode != p.Mode { // a newly configured mode ends the overrides
-			old.Override = ""
-			old.ModeHistory.Change = nil
-			old.TenantModes = nil
+	ps.cluster.SetTrust(p.Name, p.CrossTenantTimeSlicing)
+	if existing := ps.byName[p.Name]; existing != nil {
+		before := *existing
+		defer ps.rebuildResizable(existing)
+		if existing.Mode != p.Mode { // a newly configured mode ends the overrides
+			existing.Override = ""
+			existing.ModeHistory.Change = nil
+			existing.TenantModes = nil
 		}
-		old.Pool = p
-		if before.mode() != old.mode() || before.CanPartition() != old.CanPartition() ||
-			len(before.TenantModes) != len(old.TenantModes) || before.priorityWeight() != old.priorityWeight() { // requests or turns change
-			ps.requeueAll(old)
+		existing.Pool = p
+		if before.mode() != existing.mode() || before.CanPartition() != existing.CanPartition() ||
+			len(before.TenantModes) != len(existing.TenantModes) || before.priorityWeight() != existing.priorityWeight() { // effective requests or sort keys change
+			ps.requeueAll(existing)
 		}
-		ps.deadlines.watchPool(old)
+		ps.deadlines.watchPool(existing)
 		return
 	}
 	ps.byName[p.Name] = &pool{Pool: p, shares: ps.quota.AddPool(p.Name), number: len(ps.all)}
 	ps.all = append(ps.all, ps.byName[p.Name])
 }
 
-// applyMode leaves parked tasks parked. A mode for the whole pool replaces those of its tenants.
+// applyMode overrides the mode of a pool, or of one tenant in it. A pool-wide override clears the per-tenant ones.
+// Parked tasks stay parked.
 func (ps *poolStore) applyMode(f ModeSet) {
 	p := ps.byName[f.Pool]
 	defer ps.requeueAll(p)
@@ -93,11 +95,11 @@ func (ps *poolStore) applyMode(f ModeSet) {
 // refreshPrepartitioned updates the pools' lists of prepartitioned GPU models, which requests depend on.
 func (ps *poolStore) refreshPrepartitioned() {
 	for _, p := range ps.all {
-		now := ps.cluster.ExternallyPartitioned(p.Name)
-		if slices.EqualFunc(now, p.prepartitioned, func(a, b gpu.Model) bool { return a.Key == b.Key }) {
+		models := ps.cluster.ExternallyPartitioned(p.Name)
+		if slices.EqualFunc(models, p.prepartitioned, func(a, b gpu.Model) bool { return a.Key == b.Key }) {
 			continue
 		}
-		p.prepartitioned = now
+		p.prepartitioned = models
 		if !p.partitions("") || len(p.TenantModes) > 0 {
 			ps.requeueAll(p)
 		}
@@ -107,21 +109,21 @@ func (ps *poolStore) refreshPrepartitioned() {
 // configured lists the pools that the configuration names, in its order.
 func (ps *poolStore) configured() (out []work.Pool) {
 	for _, p := range ps.all {
-		if p.Place > 0 {
+		if p.Position > 0 {
 			out = append(out, p.Pool)
 		}
 	}
-	slices.SortFunc(out, func(a, b work.Pool) int { return a.Place - b.Place })
+	slices.SortFunc(out, func(a, b work.Pool) int { return a.Position - b.Position })
 	return out
 }
 
 // trustsTenants reports whether tenants may share GPUs without MIG in a host's pool.
 func (ps *poolStore) trustsTenants(host int) bool {
 	p := ps.byName[ps.cluster.Hosts[host].Pool]
-	return p != nil && p.Trust
+	return p != nil && p.CrossTenantTimeSlicing
 }
 
-// charge adds a part to the fair share and counters of its host's pool (sign 1), or removes it (-1).
+// charge adds an allocation to the fair share and counters of its host's pool (sign 1), or removes it (-1).
 func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 	p := ps.byName[ps.cluster.Hosts[part.Host].Pool]
 	if p == nil {
@@ -131,13 +133,13 @@ func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 	switch {
 	case t.pool != p:
 		p.borrowers += sign
-		p.lent += sign * part.Milli()
-	case !t.Spec.Class.Latency():
-		p.training += sign * part.Milli()
+		p.lentMilli += sign * part.Milli()
+	case !t.Spec.Class.LatencySensitive():
+		p.trainingMilli += sign * part.Milli()
 	}
 }
 
-// countWaiting counts a task that starts (sign 1) or stops (-1) waiting, whether gated or not.
+// countWaiting counts a task that starts (sign 1) or stops (-1) waiting. Held, deferred and dependent tasks count too.
 func (ps *poolStore) countWaiting(t *Task, sign int) {
 	t.pool.waiting += sign
 	ps.countInArray(t, sign)
@@ -172,19 +174,20 @@ func (ps *poolStore) countRunning(t *Task, sign int) {
 	}
 }
 
-// throttledTasks counts a pool's queued tasks that array limits hold back: a tenant's, and all.
-func (ps *poolStore) throttledTasks(p *pool, tenant string) (mine, all int) {
+// throttledTasks counts the queued tasks of a pool that are blocked by their array's concurrency limit, for one tenant
+// and in total.
+func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int) {
 	for a, t := range ps.throttled { // order: it only counts
 		if t.pool != p {
 			continue
 		}
 		n := max(a.waiting-a.slots(), 0)
-		all += n
+		total += n
 		if t.Spec.Tenant == tenant {
-			mine += n
+			ofTenant += n
 		}
 	}
-	return mine, all
+	return ofTenant, total
 }
 
 func (ps *poolStore) applyReserved(f Reserved) {
@@ -193,23 +196,23 @@ func (ps *poolStore) applyReserved(f Reserved) {
 	if len(f.Parts) == 0 {
 		return
 	}
-	if own := ps.quotaVictims(f); own > 0 {
-		t.pool.Preemptions = appendLastHour(t.pool.Preemptions, ps.now, own)
+	if n := ps.quotaVictims(f); n > 0 {
+		t.pool.Preemptions = appendLastHour(t.pool.Preemptions, ps.now, n)
 	}
 	if f.At == 0 {
 		f.At = never
 	}
-	r := &Reservation{Task: f.Task, Made: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, OtherVictims: f.OtherVictims, Guess: f.Guess}
-	for _, p := range ps.all { // a pass has suspended these already, but a replay has not
+	r := &Reservation{Task: f.Task, CreatedAt: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, OtherVictims: f.OtherVictims, Uncertain: f.Uncertain}
+	for _, p := range ps.all { // needed for journal replay; a live scheduling pass has already suspended them
 		for _, o := range p.Reservations {
 			if o.overlaps(r.Parts) {
-				ps.suspend(o)
+				ps.suspendReservation(o)
 			}
 		}
 	}
 	t.Due = max(t.Due, f.Due)
 	t.pool.Reservations = append(t.pool.Reservations, r)
-	ps.enforce(r)
+	ps.enforceReservation(r)
 	ps.deadlines.watchReservation(r)
 }
 
@@ -228,15 +231,15 @@ func (ps *poolStore) unreserve(t *Task) {
 	if r == nil {
 		return
 	}
-	ps.reprieved.add(r.OtherVictims...)
-	ps.reprieved.add(r.Victims...)
+	ps.releasedVictims.add(r.OtherVictims...)
+	ps.releasedVictims.add(r.Victims...)
 	if r.preempts() { // The tenant may now claim that quota elsewhere.
-		ps.wakeTenant(t.Spec.Tenant)
+		ps.requestPassForTenant(t.Spec.Tenant)
 	}
 	if !t.mayExpire() { // The reservation suspended its TTL, which now starts again.
 		t.ttl = ttlUse{}
 	}
-	ps.suspend(r)
+	ps.suspendReservation(r)
 	t.pool.Reservations = without(t.pool.Reservations, r)
 	ps.startTTL(t)
 }
@@ -281,7 +284,8 @@ func (ps *poolStore) clearUse(t *Task) {
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
-// suspendUse clears the use of a task that is being parked, except for the memory that moves to the host.
+// suspendUse clears the measured usage of a task that is being parked. It keeps the GPU memory size, which is what gets
+// copied to the host.
 func (ps *poolStore) suspendUse(t *Task) {
 	mem := t.Use.MemMiB
 	ps.clearUse(t)
@@ -289,41 +293,41 @@ func (ps *poolStore) suspendUse(t *Task) {
 }
 
 // updateResizable keeps a task's membership in its pool's resizable list up to date.
-func (ps *poolStore) updateResizable(t *Task, runs bool) {
-	if t.pool.resizable.set(t, runs && t.resizable()) {
+func (ps *poolStore) updateResizable(t *Task, running bool) {
+	if t.pool.resizable.set(t, running && t.resizable()) {
 		ps.deadlines.watchResizable(t.pool)
 	}
 }
 
 func (ps *poolStore) rebuildResizable(p *pool) {
 	p.resizable = nil
-	for _, t := range ps.tasks { // order: each finds its place
+	for _, t := range ps.tasks { // order: irrelevant, the set is kept sorted
 		if t.pool == p && t.State == work.StateRunning {
 			ps.updateResizable(t, true)
 		}
 	}
 }
 
-// wake requests a full scheduling pass over a pool in this Step.
-func (*poolStore) wake(p *pool) { p.needsPass = true }
+// requestPass requests a full scheduling pass over a pool in this Step.
+func (*poolStore) requestPass(p *pool) { p.needsPass = true }
 
 // markScheduled notes that a pool's queue has been considered as it is now.
 func (*poolStore) markScheduled(p *pool) { p.needsPass, p.arrivals = false, p.arrivals[:0] }
 
-// wakeTenant requests a pass in every pool where a tenant waits, since quotas span pools.
-func (ps *poolStore) wakeTenant(name string) {
+// requestPassForTenant requests a pass in every pool where a tenant waits, since quotas span pools.
+func (ps *poolStore) requestPassForTenant(name string) {
 	for _, p := range ps.all {
 		if p.shares.Waiting(name) > 0 {
-			ps.wake(p)
+			ps.requestPass(p)
 		}
 	}
 }
 
-// wakeAll requests a pass in every pool.
-func (ps *poolStore) wakeAll() {
+// requestPassInAllPools requests a pass in every pool.
+func (ps *poolStore) requestPassInAllPools() {
 	ps.quota.InvalidateGuarantees()
 	for _, p := range ps.all {
-		ps.wake(p)
+		ps.requestPass(p)
 	}
 }
 
@@ -335,14 +339,15 @@ func (ps *poolStore) snapshot(x *smallState) {
 	}
 }
 
-// restoreStates restores each pool's own state. Queued tasks' requests depend on its modes, so it runs before those.
+// restoreStates restores each pool's poolState. Call it before restoring tasks, whose effective requests depend on the
+// pool's modes.
 func (ps *poolStore) restoreStates(s snapshot) {
 	for i, x := range s.PoolStates {
 		ps.all[i].poolState = x
 	}
 }
 
-// restore restores what refers to tasks and leases, so it runs after them.
+// restore restores idle lists, fair-share accounts and reservations. Call it after restoring tasks and leases.
 func (ps *poolStore) restore(s snapshot) {
 	for _, t := range s.Tasks {
 		if t.Use.Kind == elastic.Idle {
@@ -354,7 +359,7 @@ func (ps *poolStore) restore(s snapshot) {
 	}
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
-			ps.enforce(r)
+			ps.enforceReservation(r)
 			ps.deadlines.watchReservation(r)
 		}
 	}

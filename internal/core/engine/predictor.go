@@ -24,23 +24,24 @@ func forecastJob(s *work.Spec, command uint32) forecast.Job {
 
 // queuedRunTime predicts how long a queued task will run, less its checkpointed work.
 func (pr *predictor) queuedRunTime(t *Task) forecast.Forecast {
-	if t.Saved == 0 {
+	if t.SavedRunTime == 0 {
 		return t.Prediction
 	}
-	return pr.forecast.Remaining(t.forecastJob(), t.Saved)
+	return pr.forecast.Remaining(t.forecastJob(), t.SavedRunTime)
 }
 
 // timeLeft predicts how much longer a running task will run.
 func (pr *predictor) timeLeft(t *Task) forecast.Forecast {
-	ran := t.Saved + t.Carried
+	ran := t.SavedRunTime + t.RunTimeBeforePark
 	if t.State == work.StateRunning {
 		ran += pr.now.Sub(t.Started)
 	}
 	return pr.forecast.Remaining(t.forecastJob(), ran)
 }
 
-// expectedEnd is when a lease is expected to be free, by its p90: a reservation waits for the last of several holders, and
-// its GPUs idle until then. A prediction is cached for half of its span.
+// expectedEnd is when a lease is expected to release its GPUs. It uses the p90 run time, because a reservation waits
+// for the last of several leases while its other GPUs idle. The result is cached until half of the predicted time has
+// passed.
 func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	t := l.task
 	switch {
@@ -52,7 +53,7 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	if half := t.expectedEnd.Sub(t.predictedAt) / 2; t.expectedEnd == 0 || pr.now >= t.predictedAt.Add(half) {
 		t.expectedEnd = never
 		t.predictedAt = pr.now
-		if left := pr.timeLeft(t); left.Basis == forecast.Estimate { // Its user's word counts as it is.
+		if left := pr.timeLeft(t); left.Basis == forecast.Estimate { // Use the user's own estimate without a margin.
 			t.expectedEnd = pr.now.Add(left.P50)
 		} else if left.P90 > 0 {
 			t.expectedEnd = pr.now.Add(left.P90)
@@ -61,12 +62,12 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	return t.expectedEnd
 }
 
-// minSamples is how many finished tasks a p90 must rest on before backfill trusts it.
+// minSamples is how many finished tasks a p90 must be based on before backfill uses it.
 const minSamples = 8
 
-// lastBackfillStart is the last time at which a task may start on capacity that is reserved for another. Its time limit
-// must end in time. Without a limit of its own, a preemptible task may also start if it is predicted to end in time or
-// is more urgent: it is preempted if it overstays.
+// lastBackfillStart is the last time at which t may start on the capacity reserved by r. Normally t's time limit must
+// expire before the reservation starts. A preemptible task that sets no limit may also start if it is predicted to end
+// by then, or is more urgent than r's task; it is preempted if it runs too long.
 func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time) {
 	if end := pr.limitEnd(t); end < never {
 		last = r.At - (end - pr.now)
@@ -75,7 +76,7 @@ func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time)
 	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.HostOnly():
 	case t.moreUrgentThan(pr.tasks[r.Task]):
 		return r.At - 1
-	case !t.Spec.External() && predicted.Evident() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
+	case !t.Spec.External() && predicted.HasEvidence() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
 		return max(last, r.At.Add(-predicted.P90))
 	}
 	return last
@@ -83,17 +84,18 @@ func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time)
 
 // earliestFit finds where and when a task's query is expected to fit first.
 func (pr *predictor) earliestFit(t *Task, q placement.Query) (parts []work.Part, at work.Time, ok bool) {
-	return pr.cluster.EarliestFit(q, pr.now, holdersFor{pr, t})
+	return pr.cluster.EarliestFit(q, pr.now, leaseForecasts{pr, t})
 }
 
-// holdersFor tells placement about the holders that a queued task waits for.
-type holdersFor struct {
+// leaseForecasts tells package placement what each lease holds and when it will be free for the queued task.
+type leaseForecasts struct {
 	*predictor
 	task *Task
 }
 
-// Until is when a holder is expected to end. One that backfilled the task's reservation can be made to.
-func (h holdersFor) Until(o work.Owner) work.Time {
+// ExpectedEnd returns when o's lease is expected to end. For a lease that backfilled the task's reservation, that is
+// when it can be preempted.
+func (h leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
 	switch l := h.leaseAt(o.Task, o.Epoch); {
 	case l == nil:
 		return h.now
@@ -104,8 +106,8 @@ func (h holdersFor) Until(o work.Owner) work.Time {
 	}
 }
 
-// Part is what a holder holds.
-func (h holdersFor) Part(o work.Owner) *work.Part {
+// Part returns o's allocation, or nil.
+func (h leaseForecasts) Part(o work.Owner) *work.Part {
 	if _, p := h.part(o); p != nil {
 		return &p.Part
 	}

@@ -26,7 +26,7 @@ type preemption struct {
 
 const (
 	searchInterval       = time.Minute     // between searches for a task that found no victim
-	urgentSearchInterval = 5 * time.Second // the same if a user waits for a wake-up, or capacity is being released
+	urgentSearchInterval = 5 * time.Second // used instead for a woken task, or while capacity is being released
 	maxSearchHosts       = 64              // the most hosts with idle or movable tasks that one search covers
 )
 
@@ -45,33 +45,34 @@ func (pe *preemption) preemptFor(t *Task) bool {
 		x.mayResize = false
 		plan, ok = x.chooseVictims()
 	}
-	if !ok && x.mayDisplace {
-		x.displaces = true
+	if !ok && x.hasLowerPriority {
+		x.byPriority = true
 		plan, ok = x.chooseVictims()
 	}
 	if !ok && x.underQuota {
 		plan, ok = x.reclaimAsLastResort()
 	}
-	return x.carryOut(plan, ok)
+	return x.executePlan(plan, ok)
 }
 
-// carryOut reserves a plan's capacity and preempts its victims, or schedules another search if there is no plan. Capacity
-// that is being released anyway is reserved only by a guaranteed quota; any other task waits for its turn.
-func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
+// executePlan reserves a plan's capacity, preempts its victims and returns true. If no plan was found, it schedules
+// another search. A plan that needs only capacity already being released is executed only for a task within its
+// guaranteed quota; other tasks get such capacity in queue order.
+func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	pe, t := x.pe, x.task
 	freeing := allLeaving(plan)
-	if claims := x.underQuota && len(plan.From) > 0; !ok || freeing && !claims {
+	if claimsQuota := x.underQuota && len(plan.Victims) > 0; !found || freeing && !claimsQuota {
 		if generation, known := x.generation(); known {
-			t.failedSearch = failedSearch{generation, x.retryAt, ok}
+			t.failedSearch = failedSearch{generation, x.retryAt, found}
 		}
-		return x.scheduleRetry(ok)
+		return x.scheduleRetry(found)
 	}
 	f := Reserved{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
-	reasons := make([]work.Reason, len(plan.From))
-	for i, r := range plan.From {
+	reasons := make([]work.Reason, len(plan.Victims))
+	for i, r := range plan.Victims {
 		v := pe.tasks[r.Task]
 		switch {
-		case r.Action == alreadyLeaving && !freeing && !x.displaces:
+		case r.Action == alreadyLeaving && !freeing && !x.byPriority:
 		case x.reclaims(r):
 			f.Victims = append(f.Victims, v.ID)
 		default:
@@ -81,7 +82,7 @@ func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 		reasons[i] = x.reasonFor(r)
 	}
 	pe.emit(f)
-	for i, r := range plan.From {
+	for i, r := range plan.Victims {
 		pe.lifecycle.preempt(r, reasons[i], t.ID)
 	}
 	return true
@@ -89,25 +90,25 @@ func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 
 // allLeaving reports whether a plan needs only capacity that is being released anyway.
 func allLeaving(plan recall.Plan) bool {
-	return !slices.ContainsFunc(plan.From, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
+	return !slices.ContainsFunc(plan.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
 }
 
 // worthRestarts reports whether the waiting time that t saves outweighs the GPU time that restarts waste.
 func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
-	price := int64(0)
-	for _, r := range plan.From {
+	restartCost := int64(0)
+	for _, r := range plan.Victims {
 		if r.RestartAs != nil {
-			price += r.Price
+			restartCost += r.Cost
 		}
 	}
-	if price == 0 {
+	if restartCost == 0 {
 		return true
 	}
 	_, at, ok := pe.predictor.earliestFit(t, pe.placer.query(t))
 	if !ok || at >= never {
 		return true // it might wait for ever
 	}
-	return elastic.Worth(at.Sub(pe.now), max(leastMilli(t.pool.requestOf(t)), pe.minMilli(t)), price)
+	return elastic.OutweighsCost(at.Sub(pe.now), max(nominalMilli(t.pool.requestOf(t)), pe.minMilli(t)), restartCost)
 }
 
 // timeToVacate is how long a victim takes to release its capacity.
@@ -117,11 +118,11 @@ func (pe *preemption) timeToVacate(v *Task, action work.MoveKind) time.Duration 
 		return 0
 	case work.MovePark:
 		return pe.parkCost(v).Suspend
-	case work.MoveRestart, work.MoveAway:
+	case work.MoveRestart, work.MoveMigrate:
 		return v.restartNotice() + pe.grace(v)
 	}
 	if v.Spec.External() {
-		return v.returnWithin()
+		return v.releaseGrace()
 	}
 	return pe.grace(v)
 }
@@ -146,41 +147,41 @@ func gpusOnly(parts []work.Part) []work.Part {
 // reasonFor is the message that a victim gets.
 func (x *preemptor) reasonFor(r recall.Victim) work.Reason {
 	pe, v := x.pe, x.pe.tasks[r.Task]
-	who := pe.nameFor(x.task, v)
+	preemptorName := pe.nameFor(x.task, v)
 	switch {
 	case r.Action == alreadyLeaving:
 		return work.Reason{}
-	case r.Action == work.MoveBack:
-		why := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it", inSeconds(pe.now.Sub(v.Use.Since)), who)
+	case r.Action == work.MoveRequeueIdle:
+		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it", formatSeconds(pe.now.Sub(v.Use.Since)), preemptorName)
 		if !v.Spec.External() {
-			why.Msg += "; it is requeued and keeps its queue position"
+			reason.Msg += "; it is requeued and keeps its queue position"
 		}
-		return why
+		return reason
 	case v.Spec.External():
-		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", who)
-	case r.Action == work.MoveYield && x.overstays(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position", who)
-	case r.Action == work.MoveYield && x.takesBack(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position", who)
+		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
+	case r.Action == work.MovePreempt && x.overstays(v):
+		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position", preemptorName)
+	case r.Action == work.MovePreempt && x.preemptsUnconditionally(v):
+		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position", preemptorName)
 	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle && x.woken:
-		return v.whyParkedIdle(" and "+who+", which was woken, needs one", pe.now)
+		return v.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
 	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle:
-		return v.whyParkedIdle(" and "+who+" needs them", pe.now)
+		return v.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
 	case x.woken && x.hasLentTo(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position", who)
-	case r.Action == work.MoveAway:
-		return work.Reasonf(work.Moved, "it is migrated so that %s fits", who)
+		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position", preemptorName)
+	case r.Action == work.MoveMigrate:
+		return work.Reasonf(work.Moved, "it is migrated so that %s fits", preemptorName)
 	case r.Action == work.MoveRestart && r.RestartAs.GPUs > 0:
-		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", who)
-	case r.Action != work.MoveYield:
-		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(v), who)
+		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
+	case r.Action != work.MovePreempt:
+		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(v), preemptorName)
 	}
-	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position", who)
+	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position", preemptorName)
 }
 
 func (pe *preemption) describeUse(v *Task) string {
 	if v.Use.Kind == elastic.Idle {
-		return "it has been idle for " + inSeconds(pe.now.Sub(v.Use.Since))
+		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Use.Since))
 	}
 	return "its GPU utilisation over the last ten minutes stayed under " + percent(v.Use.Compute)
 }
@@ -200,7 +201,7 @@ func (x *preemptor) generation() (n uint64, known bool) {
 	if x.woken {
 		hosts = []int{x.task.lease.Parts[0].Host}
 	}
-	n = pe.wakeups.generations[-1]
+	n = pe.wakeups.generations[-1] // the entry for cluster-wide changes
 	for _, h := range hosts {
 		n = 31*n + uint64(h)
 		n = 31*n + pe.wakeups.generations[h]
@@ -211,7 +212,7 @@ func (x *preemptor) generation() (n uint64, known bool) {
 			}
 		}
 	}
-	return n, !x.underQuota && !x.reclaimsLoan && !x.mayResize && !x.mayDisplace && !x.backfilled
+	return n, !x.underQuota && !x.reclaimsLoan && !x.mayResize && !x.hasLowerPriority && !x.backfilled
 }
 
 func (x *preemptor) searchWouldFail() bool {
@@ -219,14 +220,15 @@ func (x *preemptor) searchWouldFail() bool {
 	return known && x.pe.now < x.task.failedSearch.until && x.task.failedSearch.generation == generation
 }
 
-// scheduleRetry sets the time of the next search. freeing says that capacity is already being released.
+// scheduleRetry sets the time of the next search. freeing means that capacity is already being released. It always
+// returns false ("nothing was preempted"), for callers to return.
 func (x *preemptor) scheduleRetry(freeing bool) bool {
 	if pe, t := x.pe, x.task; pe.now >= t.nextPreemptAt {
 		t.nextPreemptAt = pe.now.Add(searchInterval)
 		if x.woken || freeing {
 			t.nextPreemptAt = pe.now.Add(urgentSearchInterval)
 		}
-		if x.underQuota || x.backfilled || x.mayDisplace { // A right is not kept waiting beyond the moment at which it applies.
+		if x.underQuota || x.backfilled || x.hasLowerPriority { // Retry as soon as a victim becomes eligible.
 			t.nextPreemptAt = min(t.nextPreemptAt, x.retryAt)
 		}
 		pe.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})

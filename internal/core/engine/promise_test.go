@@ -19,7 +19,7 @@ import (
 type harness struct {
 	rng     *rand.Rand
 	e       *Engine
-	ledger  *Ledger // nil = not kept
+	ledger  *HistoryChecker // nil = not kept
 	now     work.Time
 	runs    map[work.TaskID]time.Duration
 	ends    map[work.Owner]work.Time
@@ -51,7 +51,7 @@ func (m *harness) step(ev Event) work.TaskID {
 		c := due[0]
 		due = due[1:]
 		next := Done(c, c.GPUIDs)
-		switch c.Do {
+		switch c.Action {
 		case work.Start:
 			m.ends[c.Owner] = never
 		case work.Stop:
@@ -70,9 +70,9 @@ func (m *harness) step(ev Event) work.TaskID {
 	return id
 }
 
-func (m *harness) take(out Output) []work.Want {
+func (m *harness) take(out Output) []work.Command {
 	for _, f := range out.Facts {
-		if b, ok := f.(Became); ok && b.State == work.StateRunning {
+		if b, ok := f.(StateChanged); ok && b.State == work.StateRunning {
 			if _, again := m.started[b.Task]; !again {
 				m.started[b.Task] = m.now
 			}
@@ -86,7 +86,7 @@ func (m *harness) take(out Output) []work.Want {
 			m.err = m.e.Check()
 		}
 	}
-	return append([]work.Want(nil), out.Commands...)
+	return append([]work.Command(nil), out.Commands...)
 }
 
 func (m *harness) submit(s work.Spec, runs time.Duration) work.TaskID {
@@ -210,7 +210,7 @@ func TestNoStarvation(t *testing.T) {
 	t.Run("without age", func(t *testing.T) {
 		t.Parallel()
 		shortest := func(_ *Task, length, _ time.Duration) work.Time { return work.Time(length) }
-		if err := starving(1, Rules{Turn: shortest}); err == nil || !strings.Contains(err.Error(), "waits for") {
+		if err := starving(1, Rules{SortKey: shortest}); err == nil || !strings.Contains(err.Error(), "waits for") {
 			t.Errorf("the shortest always go first, but nobody starves: %v", err)
 		}
 	})
@@ -219,7 +219,7 @@ func TestNoStarvation(t *testing.T) {
 // playQuota lets other tenants borrow tenant a's guaranteed quota, and then has a reclaim all of it.
 func playQuota(seed uint64, perHour int, p mutator) error {
 	m := newHarness(seed, testConfig(), p)
-	m.ledger = NewLedger(testConfig())
+	m.ledger = NewHistoryChecker(testConfig())
 	const gpus = 6
 	mine := 1 + m.rng.IntN(4)
 	own := map[string]int{"b": m.rng.IntN(gpus - mine + 1)}
@@ -396,7 +396,7 @@ func (m *harness) same() error {
 	if m.err != nil {
 		return m.err
 	}
-	if err := m.ledger.Same(m.e); err != nil {
+	if err := m.ledger.CheckRecovery(m.e); err != nil {
 		return err
 	}
 	b, err := m.e.Snapshot()
@@ -409,7 +409,7 @@ func (m *harness) same() error {
 	}
 	for _, t := range m.e.Tasks() {
 		if o := fresh.tasks[t.ID]; t.inQueue && o.item != t.item {
-			return fmt.Errorf("task %d has turn %d, restored %d", t.ID, t.item.Turn, o.item.Turn)
+			return fmt.Errorf("task %d has turn %d, restored %d", t.ID, t.item.SortKey, o.item.SortKey)
 		}
 	}
 	return nil
@@ -418,7 +418,7 @@ func (m *harness) same() error {
 // TestOnlyFactsChangeState checks that neither the clock nor new predictions change the state without a fact.
 func TestOnlyFactsChangeState(t *testing.T) {
 	m := newHarness(1, testConfig(), nil)
-	m.ledger = NewLedger(testConfig())
+	m.ledger = NewHistoryChecker(testConfig())
 	m.setUp(work.Pool{PreemptPerHour: 3}, 1, 2, work.Tenant{Name: "a", GuaranteeGPUs: 1}, work.Tenant{Name: "b"})
 	first := m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 2}, Checkpoint: time.Minute, Priority: work.Low}, 100*time.Hour)
 	m.pass(m.now.Add(5 * time.Minute))

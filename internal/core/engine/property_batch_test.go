@@ -99,13 +99,13 @@ func TestBatchMutations(t *testing.T) {
 			t.Deferred = true
 			e.pools.withdraw(t)
 		})},
-		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ Became) { e.taskStore.onEndDue.reset() })},
+		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ StateChanged) { e.taskStore.onEndDue.reset() })},
 		{bug: "an on-end command runs twice", want: "submitted twice", mutator: after(func(e *Engine, f Submitted) {
 			if t := e.tasks[f.OnEndOf]; t != nil && e.tasks[f.Task-1].OnEndOf != t.ID {
 				e.emit(Submitted{Task: f.Task + 1, Spec: f.Spec, OnEndOf: t.ID})
 			}
 		})},
-		{bug: "a webhook is lost", want: "its webhook is listed as pending: false", mutator: after(func(e *Engine, f Became) { delete(e.taskStore.webhooks, f.Task) })},
+		{bug: "a webhook is lost", want: "its webhook is listed as pending: false", mutator: after(func(e *Engine, f StateChanged) { delete(e.taskStore.webhooks, f.Task) })},
 	} {
 		caught := false
 		for seed := uint64(0); seed < 100 && !caught; seed++ {

@@ -96,7 +96,7 @@ func (w *world) checkVerdictsKept(was map[string]verdictPair, ev Event) error {
 	_, operator := ev.(SetGPUVerdict)
 	_, driver := ev.(Inventory)
 	for _, g := range w.e.GPUs() {
-		if g.Gone() {
+		if g.Removed() {
 			continue
 		}
 		is := w.wordOn(g.Number)

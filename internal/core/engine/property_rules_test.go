@@ -9,9 +9,9 @@ import (
 // drawPolicies draws a pool's admin policies.
 func (w *world) drawPolicies(p *work.Pool) {
 	if w.booking {
-		p.Booking = work.BookingRules{Longest: time.Hour, Ahead: 2 * time.Hour, Open: 2, Wait: 2 * time.Minute}
+		p.Booking = work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 2 * time.Hour, MaxPerTenant: 2, UnusedTimeout: 2 * time.Minute}
 	}
-	p.Trust = w.rules.IntN(4) == 0
+	p.CrossTenantTimeSlicing = w.rules.IntN(4) == 0
 	if w.rules.IntN(3) == 0 {
 		p.TimeLimits = []work.TimeLimit{{Tenants: []string{"b"}, MaxRun: time.Duration(w.rules.IntN(2)) * 5 * time.Minute, MaxIdle: 2 * time.Minute}, {Class: work.Interactive, MaxRun: time.Hour}}
 	}

@@ -27,9 +27,9 @@ type world struct {
 	rng            *rand.Rand
 	modes          *rand.Rand // Each topic has its own generator, so that adding one leaves the rest of a history unchanged.
 	e              *Engine
-	ledger         *Ledger
+	ledger         *HistoryChecker
 	now            work.Time
-	pending        []work.Want
+	pending        []work.Command
 	procs          []work.Owner
 	hosts          []gpu.HostInfo
 	away           map[string]bool
@@ -75,7 +75,7 @@ func testConfig() Config {
 
 func newWorld(seed uint64) *world {
 	cfg := testConfig()
-	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), modes: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), ledger: NewLedger(cfg), now: 1_000_000_000,
+	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), modes: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), ledger: NewHistoryChecker(cfg), now: 1_000_000_000,
 		away: map[string]bool{}, broken: map[string]bool{}, health: rand.New(rand.NewPCG(seed, 3)), tokens: rand.New(rand.NewPCG(seed, 4)), rules: rand.New(rand.NewPCG(seed, 5)), terminals: rand.New(rand.NewPCG(seed, 6)), quotas: rand.New(rand.NewPCG(seed, 8)), driverVerdicts: map[string]Verdict{}}
 	w.withVerdicts = seed%3 != 1
 	w.booking = seed%5 < 2
@@ -118,7 +118,7 @@ func (w *world) step(ev Event) error {
 	w.steps++
 	due := w.deep || w.steps%10 == 0
 	if due && !w.skipComparison {
-		if err := w.ledger.Same(w.e); err != nil {
+		if err := w.ledger.CheckRecovery(w.e); err != nil {
 			return fmt.Errorf("after %T: %w", ev, err)
 		}
 		if err := w.checkNoMissedPlacement(); err != nil {
@@ -163,7 +163,7 @@ func (w *world) checkNoMissedPlacement() error {
 			continue
 		}
 		q := e.placer.query(t)
-		if t.State == work.Parked || q.Request.IsFractional() && (e.quota.Limited(t.Spec.Tenant) || t.nonPreemptible() && e.quota.AnyGuarantee()) {
+		if t.State == work.Parked || q.Request.IsFractional() && (e.quota.HasLimits(t.Spec.Tenant) || t.nonPreemptible() && e.quota.AnyGuarantee()) {
 			continue
 		}
 		if parts, _ := e.placer.choose(t, q); parts != nil {
@@ -184,7 +184,7 @@ func (w *world) sameDecisions() error {
 	if err != nil {
 		return err
 	}
-	fresh.settledAt = 0 // it has heard from all sites
+	fresh.recoveryGraceEnd = 0 // it has heard from all sites
 	for _, t := range w.e.Tasks() {
 		t.expectedEnd = 0
 		t.predictedAt = 0
@@ -297,7 +297,7 @@ func (w *world) somePools() []work.Pool {
 		}
 		if w.chance(50) {
 			p.Elastic = work.PoolElastic{Cooldown: 10 * time.Second, OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
-				After: map[work.Class]time.Duration{work.Training: time.Minute}}
+				IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}
 		}
 	}
 	for i := range pools {
@@ -305,8 +305,8 @@ func (w *world) somePools() []work.Pool {
 		pools[i].PreemptLower, pools[i].HostShare = w.quotas.IntN(4) == 0, 0.5*float64(w.quotas.IntN(2))
 		if w.resizable {
 			pools[i].Elastic.Cooldown = 10 * time.Second
-			pools[i].Elastic.PerTask = 5
-			pools[i].Elastic.Warn = pick(w, time.Second, 30*time.Second)
+			pools[i].Elastic.MaxTaskRestartsPerHour = 5
+			pools[i].Elastic.RestartNotice = pick(w, time.Second, 30*time.Second)
 			pools[i].TTL = 0
 			pools[i].ReserveGPUs = 0
 			pools[i].Elastic.OnIdle = nil
@@ -321,11 +321,11 @@ func (w *world) someHosts() []string {
 }
 
 func (w *world) inventory() Inventory {
-	inv := Inventory{Driver: "test", Part: w.partly}
+	inv := Inventory{Driver: "test", Partial: w.partly}
 	for i, h := range w.hosts {
 		if w.away[h.Name] {
 			if (w.mute+i)%3 == 0 {
-				inv.Away = append(inv.Away, h.Name)
+				inv.Unreachable = append(inv.Unreachable, h.Name)
 			}
 			continue
 		}
@@ -378,7 +378,7 @@ func (w *world) spec() work.Spec {
 	if !s.External() && s.Array == nil && w.terminals.IntN(5) == 0 {
 		s.Terminal = work.Terminal{Cols: 80, Rows: 24}
 	}
-	s.GivesBack = s.External() && len(w.tasks)%3 > 0
+	s.Revocable = s.External() && len(w.tasks)%3 > 0
 	if w.resizable {
 		w.drawElastic(&s)
 	}
@@ -597,21 +597,21 @@ func (w *world) answer() Event {
 	if !w.faultFree && w.chance(4) {
 		return nil // lost
 	}
-	if bad && c.Do == work.Resume && w.chance(50) {
+	if bad && c.Action == work.Resume && w.chance(50) {
 		return ResumeRefused{c.Owner, "not on this GPU"}
 	}
 	if bad {
 		return Failed(c, "disk full")
 	}
 	switch known := slices.Index(w.procs, c.Owner); {
-	case c.Do == work.Start && known < 0:
+	case c.Action == work.Start && known < 0:
 		w.procs = append(w.procs, c.Owner)
-	case c.Do == work.Stop && known >= 0:
+	case c.Action == work.Stop && known >= 0:
 		if c.Owner.Task%3 == 0 { // as PyTorch Lightning does
 			return w.exit(known, work.Exit{})
 		}
 		return w.exit(known, work.Exit{Code: 143, Signal: "SIGTERM"})
-	case (c.Do == work.Stop || c.Do == work.Watch) && known < 0:
+	case (c.Action == work.Stop || c.Action == work.Watch) && known < 0:
 		return ProcessExited{c.Owner, work.Exit{Lost: "not known"}}
 	}
 	return Done(c, c.GPUIDs)
@@ -689,7 +689,7 @@ func (w *world) done() bool {
 			return false
 		}
 		switch w.e.explainer.whyWaiting(t).Code {
-		case work.WaitLimit, work.WaitCapacity, work.WaitReserve, work.WaitAfter, work.WaitGuarantee, work.WaitHost:
+		case work.WaitLimit, work.WaitCapacity, work.WaitReserve, work.WaitDependencies, work.WaitGuarantee, work.WaitHost:
 		default:
 			return false
 		}
@@ -760,7 +760,7 @@ func (w *world) play(tamper func(*Engine) func(Fact) Fact) error {
 	if err := w.drain(); err != nil {
 		return err
 	}
-	return w.ledger.Same(w.e)
+	return w.ledger.CheckRecovery(w.e)
 }
 
 // TestRandomHistories plays -histories random histories, 10,000 unless told otherwise, and

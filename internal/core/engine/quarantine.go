@@ -20,7 +20,7 @@ type quarantine struct {
 }
 
 const (
-	earlyFailure        = 10 * time.Second // a failure this soon after the start may be the GPU's fault
+	earlyFailureWindow  = 10 * time.Second // a failure this soon after the start may be the GPU's fault
 	crashesToQuarantine = 3                // consecutive early failures that put a GPU under suspicion
 	crashWindow         = 10 * time.Minute // older exits are ignored
 	crashHistory        = 256              // the most ended tasks that are examined
@@ -31,33 +31,34 @@ func (qu *quarantine) updateHealth(n int, update func(*GPUChanged)) {
 	qu.emit(qu.inventory.Updated(qu.now, n, update))
 }
 
-// quarantinePart quarantines the GPUs of a part whose allocation failed. Slices that fail while their GPU is paused
-// were placed before the pause, so they are part of the same strike.
-func (qu *quarantine) quarantinePart(p *Part, why string) {
+// quarantinePart quarantines the GPUs of a gang member whose allocation failed. A failure on a GPU that is already
+// quarantined is not counted again, because that allocation began before the quarantine.
+func (qu *quarantine) quarantinePart(p *Part, reason string) {
 	for _, s := range p.Slices {
-		if x := qu.inventory.Health(s.GPU); qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && (x.Strikes == 0 || x.Until <= qu.now) {
+		if x := qu.inventory.Health(s.GPU); qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && (x.AllocFailures == 0 || x.QuarantinedUntil <= qu.now) {
 			qu.updateHealth(s.GPU, func(x *GPUChanged) {
-				x.Strikes++
-				x.Until = qu.now.Add(backoff(x.Strikes))
-				x.QuarantineReason = why
+				x.AllocFailures++
+				x.QuarantinedUntil = qu.now.Add(backoff(x.AllocFailures))
+				x.QuarantineReason = reason
 			})
 		}
 	}
 }
 
-// failedEarly reports whether a task failed so soon that its GPU may be at fault.
-func failedEarly(ran time.Duration, x *work.Exit) bool {
-	return x != nil && !x.OK() && !x.OOM && x.Lost == "" && x.Code != 126 && x.Code != 127 && ran <= earlyFailure
+// failedEarly reports whether a task failed so soon that its GPU may be at fault. Exit codes 126 and 127 are excluded:
+// the command could not be run.
+func failedEarly(ran time.Duration, exit *work.Exit) bool {
+	return exit != nil && !exit.OK() && !exit.OOM && exit.Lost == "" && exit.Code != 126 && exit.Code != 127 && ran <= earlyFailureWindow
 }
 
 // blameGPU reports whether a task's failure is its GPU's fault, and quarantines the GPU if so.
-func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
+func (qu *quarantine) blameGPU(l *Lease, exit *work.Exit) bool {
 	t := l.task
 	n := t.SoleGPU - 1
-	if n < 0 || l.Runs != 0 || !failedEarly(qu.now.Sub(t.Started), x) {
+	if n < 0 || l.ResumedFromEpoch != 0 || !failedEarly(qu.now.Sub(t.Started), exit) {
 		return false
 	}
-	if qu.inventory.Health(n).Crashes > 0 { // the task was the GPU's probation
+	if qu.inventory.Health(n).Crashes > 0 { // this task was testing the GPU after a quarantine
 		if healthy, failing := qu.outcomesElsewhere(n, t); failing > 0 && failing >= healthy {
 			return false
 		}
@@ -66,8 +67,8 @@ func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
 	}
 	qu.updateHealth(n, func(x *GPUChanged) {
 		x.Crashes++
-		x.Until = qu.now.Add(min(time.Minute<<min(x.Crashes-1, 10), time.Hour))
-		x.QuarantineReason = "tasks fail within seconds on this GPU but not on others; quarantined until " + x.Until.Text()
+		x.QuarantinedUntil = qu.now.Add(min(time.Minute<<min(x.Crashes-1, 10), time.Hour))
+		x.QuarantineReason = "tasks fail within seconds on this GPU but not on others; quarantined until " + x.QuarantinedUntil.Text()
 	})
 	return true
 }
@@ -76,32 +77,32 @@ func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
 // other GPUs. Without such evidence the failures must come from several tenants, so that one user's broken programs
 // cannot quarantine a GPU.
 func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
-	here := []*Task{t}
+	failedHere := []*Task{t}
 	for _, o := range qu.recentlyEnded() {
 		if o.SoleGPU != n+1 {
 			continue
 		}
-		if len(here) == crashesToQuarantine || !failedEarly(o.lastRunTime(qu.now), o.Exit) {
+		if len(failedHere) == crashesToQuarantine || !failedEarly(o.lastRunTime(qu.now), o.Exit) {
 			break
 		}
-		here = append(here, o)
+		failedHere = append(failedHere, o)
 	}
-	if len(here) < crashesToQuarantine {
+	if len(failedHere) < crashesToQuarantine {
 		return false
 	}
-	if healthy, failing := qu.outcomesElsewhere(n, here...); failing > 0 && failing >= healthy {
+	if healthy, failing := qu.outcomesElsewhere(n, failedHere...); failing > 0 && failing >= healthy {
 		return false
 	}
-	proven := 0
-	for _, o := range here {
+	healthyElsewhere := 0
+	for _, o := range failedHere {
 		if healthy, failing := qu.outcomesElsewhere(n, o); healthy > failing {
-			proven++
+			healthyElsewhere++
 		}
 	}
-	if 2*proven > len(here) {
+	if 2*healthyElsewhere > len(failedHere) {
 		return true
 	}
-	return slices.ContainsFunc(here, func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }) &&
+	return slices.ContainsFunc(failedHere, func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }) &&
 		slices.ContainsFunc(qu.cluster.GPUs, func(g *placement.GPU) bool {
 			return g.Number != n && g.Model == qu.cluster.GPUs[n].Model && qu.cluster.Usable(g.Number)
 		})
@@ -113,26 +114,26 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 	for _, o := range failed {
 		longest = max(longest, o.lastRunTime(qu.now))
 	}
-	seen := map[int]bool{} // by GPU: whether no such task failed there
-	see := func(o *Task, good bool) {
+	healthyByGPU := map[int]bool{} // true if no similar task failed early there
+	recordOutcome := func(o *Task, good bool) {
 		if o.SoleGPU > 0 && o.SoleGPU != n+1 && slices.ContainsFunc(failed, o.similarTo) {
-			was, known := seen[o.SoleGPU]
-			seen[o.SoleGPU] = good && (was || !known)
+			wasGood, known := healthyByGPU[o.SoleGPU]
+			healthyByGPU[o.SoleGPU] = good && (wasGood || !known)
 		}
 	}
 	for _, o := range qu.recentlyEnded() {
 		if early := failedEarly(o.lastRunTime(qu.now), o.Exit); early || o.State == work.Succeeded {
-			see(o, !early)
+			recordOutcome(o, !early)
 		}
 	}
 	for _, g := range qu.cluster.GPUs {
 		for _, h := range g.Held {
 			if o := qu.tasks[h.Owner.Task]; o.State == work.StateRunning && o.lastRunTime(qu.now) >= 2*longest {
-				see(o, true)
+				recordOutcome(o, true)
 			}
 		}
 	}
-	for _, good := range seen { // order: counts
+	for _, good := range healthyByGPU { // order: counts
 		if good {
 			healthy++
 		} else {
@@ -166,13 +167,13 @@ func (t *Task) similarTo(o *Task) bool {
 	return t.Spec.Tenant == o.Spec.Tenant && (t.Array != 0 && t.Array == o.Array || slices.Equal(t.Spec.Command, o.Spec.Command) && t.Spec.Image == o.Spec.Image)
 }
 
-// startProbation leaves a GPU with recent crashes to the task that was just placed on it.
+// startProbation keeps other tasks off a GPU with recent crashes while the newly placed lease tests it.
 func (qu *quarantine) startProbation(l *Lease) {
 	for _, p := range l.Parts {
 		for _, s := range p.Slices {
-			if x := qu.inventory.Health(s.GPU); x.Crashes > 0 && x.Until == 0 {
+			if x := qu.inventory.Health(s.GPU); x.Crashes > 0 && x.QuarantinedUntil == 0 {
 				qu.updateHealth(s.GPU, func(x *GPUChanged) {
-					x.Until = qu.now.Add(probation)
+					x.QuarantinedUntil = qu.now.Add(probation)
 					x.QuarantineReason = "tasks failed within seconds on this GPU; one task is testing it"
 				})
 			}
@@ -185,7 +186,7 @@ func (qu *quarantine) clearCrashes(t *Task) {
 	if n := t.SoleGPU - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.Started >= qu.inventory.Health(n).Since {
 		qu.updateHealth(n, func(x *GPUChanged) {
 			x.Crashes = 0
-			x.Until = 0
+			x.QuarantinedUntil = 0
 			x.QuarantineReason = ""
 		})
 	}
@@ -195,10 +196,10 @@ func (qu *quarantine) clearCrashes(t *Task) {
 func (qu *quarantine) release(n int) {
 	since := qu.inventory.Health(n).Since
 	healthy := slices.ContainsFunc(qu.leasesOnGPU(n), func(l *Lease) bool {
-		return l.task.State == work.StateRunning && l.task.Started >= since && l.task.lastRunTime(qu.now) > earlyFailure
+		return l.task.State == work.StateRunning && l.task.Started >= since && l.task.lastRunTime(qu.now) > earlyFailureWindow
 	})
 	qu.updateHealth(n, func(x *GPUChanged) {
-		x.Until = 0
+		x.QuarantinedUntil = 0
 		x.QuarantineReason = ""
 		if healthy {
 			x.Crashes = 0

@@ -7,20 +7,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// enqueue computes a task's turn and adds it to its pool's queue.
+// enqueue computes a task's sort key and adds it to its pool's queue.
 func (ps *poolStore) enqueue(t *Task) {
 	p := t.pool
-	t.Turn = ps.turnOf(t)
+	t.SortKey = ps.sortKeyOf(t)
 	if t.State == work.Queued && t.losesPosition() {
-		t.Turn = ps.lastTurn(p, t)
+		t.SortKey = ps.backOfQueueKey(p, t)
 	}
 	ps.insert(t)
 }
 
-// insert adds a task to the queue at the turn that it already has.
+// insert adds a task to the queue with its existing sort key. The queue consists of lines: sub-queues of tasks with the
+// same queue.Kind.
 func (ps *poolStore) insert(t *Task) {
-	t.kind = queue.Kind{Tenant: t.Spec.Tenant, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), OnEnd: t.OnEndOf != 0}
-	if t.State == work.Parked { // A woken task has a claim on its own GPUs, so it gets a line to itself.
+	t.kind = queue.Kind{Tenant: t.Spec.Tenant, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.LatencySensitive(), OnEnd: t.OnEndOf != 0}
+	if t.State == work.Parked { // A woken task needs specific GPUs; a unique negative Host gives it its own line.
 		t.kind.Host = -int(t.ID)
 	} else {
 		t.kind.NonPreemptible = t.nonPreemptible()
@@ -29,7 +30,7 @@ func (ps *poolStore) insert(t *Task) {
 			t.kind.Array = t.Array
 		}
 	}
-	t.item = queue.Item{ID: t.ID, Turn: t.Turn}
+	t.item = queue.Item{ID: t.ID, SortKey: t.SortKey}
 	t.inQueue = true
 	added := t.pool.queue.Push(t.kind, t.item)
 	if added && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
@@ -37,15 +38,16 @@ func (ps *poolStore) insert(t *Task) {
 	}
 }
 
-// arrive enqueues a task that has just become eligible. If it is the only one, it needs no full pass.
-func (ps *poolStore) arrive(t *Task) {
+// enqueueArrival enqueues a task that has just become eligible, and records it as an arrival. The scheduler can try a
+// single arrival without a full pass.
+func (ps *poolStore) enqueueArrival(t *Task) {
 	ps.beginWait(t)
 	t.pool.arrivals = append(t.pool.arrivals, t.ID)
 }
 
 func (ps *poolStore) enqueueWoken(t *Task) {
 	ps.countWaiting(t, 1)
-	ps.arrive(t)
+	ps.enqueueArrival(t)
 }
 
 // requeue enqueues a task that has lost its lease.
@@ -79,7 +81,7 @@ func (ps *poolStore) withdraw(t *Task) {
 	ps.unreserve(t)
 }
 
-// requeueAll recomputes the line and turn of every queued task.
+// requeueAll recomputes the line and sort key of every queued task.
 func (ps *poolStore) requeueAll(p *pool) {
 	for _, t := range ps.queuedTasks(p) {
 		ps.dequeue(t)
@@ -101,54 +103,56 @@ func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
 
 // startTTL notes that a task was enqueued or that its TTL changed.
 func (ps *poolStore) startTTL(t *Task) {
-	if ps.settledAt == never || !t.mayExpire() { // during recovery, see restartTTLs
+	if ps.recoveryGraceEnd == never || !t.mayExpire() { // during recovery, see restartTTLs
 		return
 	}
 	t.ttl = ttlUse{offset: t.ttlUsed(ps.now), queued: t.Queued}
 	ps.ttlPending.add(t)
 }
 
-// turn is a task's sort key within its tenant; lower goes first.
-func (ps *poolStore) turn(t *Task) work.Time {
+// sortKey orders a task among those of its tenant; lower goes first.
+func (ps *poolStore) sortKey(t *Task) work.Time {
 	p, predicted := t.pool, ps.predictor.queuedRunTime(t)
-	j := queue.Job{Since: t.Since, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), Length: predicted.Typical}
+	j := queue.Job{Since: t.EligibleSince, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.LatencySensitive(), RunTime: predicted.Typical}
 	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
-		j.Latest = t.Spec.Deadline - work.Time(predicted.P90)
+		j.LatestStart = t.Spec.Deadline - work.Time(predicted.P90)
 	}
-	return queue.Turn(j, p.priorityWeight())
+	return queue.SortKey(j, p.priorityWeight())
 }
 
-// lastTurn is a turn behind every task that is queued now.
-func (ps *poolStore) lastTurn(p *pool, t *Task) work.Time {
-	turn := t.Turn
-	for l := range p.queue.AllLines() { // order: the latest
+// backOfQueueKey returns a sort key that puts t behind every task that is queued now.
+func (ps *poolStore) backOfQueueKey(p *pool, t *Task) work.Time {
+	key := t.SortKey
+	for l := range p.queue.AllLines() { // order: irrelevant, it takes the maximum
 		for _, x := range l.Items() {
-			turn = max(turn, x.Turn-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
+			key = max(key, x.SortKey-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
 		}
 	}
-	return turn
+	return key
 }
 
-// headStart is how far fair share moves a tenant's tasks forward.
+// headStart is the fair-share bonus that is subtracted from the sort keys of a tenant's tasks.
 func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
 	used, entitled, _ := p.shares.FairShare(ps.now, tenant)
 	return ps.headStartOf(used, entitled, p.priorityWeight())
 }
 
-// rank orders a pool's tasks: by their rights, then by their tenant's standing, and only then by what users can choose.
+// rank returns the function that orders a pool's tasks. Woken tasks, tasks within their guaranteed quota and restricted
+// high-priority tasks have classes of their own; the rest are classed by their tenant's fair-share usage. The sort key,
+// which users can influence, matters only within a class.
 func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 	return func(l *queue.Line, x queue.Item) queue.Rank {
-		used, entitled, taken := p.shares.FairShare(ps.now, l.Tenant)
-		r := queue.Rank{Turn: x.Turn - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
+		used, entitled, effective := p.shares.FairShare(ps.now, l.Tenant)
+		r := queue.Rank{SortKey: x.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
 		switch {
 		case l.Host < 0:
 			r.Class = queue.Woken
 		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
 			r.Class = queue.Guaranteed
 		case l.Priority == work.High && p.HighPriority.Restricted:
-			r.Class = queue.Granted
+			r.Class = queue.RestrictedHigh
 		default:
-			r.Class = ps.standingOf(taken / entitled)
+			r.Class = ps.fairShareClassOf(effective / entitled)
 		}
 		return r
 	}
@@ -156,8 +160,8 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	idled := t.Spec.Adopted != "" && t.Reason.Code == work.Idle // Its next pod would take the GPUs back only to idle again.
-	return !idled && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
+	evictedAsIdle := t.Spec.Adopted != "" && t.Reason.Code == work.Idle // Its replacement pod would reclaim the GPUs only to idle again.
+	return !evictedAsIdle && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }
 
 // ranksBefore reports whether one task of a pool's queue is ahead of another.
@@ -166,13 +170,13 @@ func (ps *poolStore) ranksBefore(t, o *Task) bool {
 	return rank(t.pool.queue.Line(t.kind), t.item).Before(rank(t.pool.queue.Line(o.kind), o.item))
 }
 
-// overrides reports whether a task has a right that is stronger than another's backfill reservation. Its position in
-// the queue is none, because every tenant can raise that.
+// overrides reports whether t may take the GPUs of owner's backfill reservation. Being ahead in the queue is not
+// enough, because any tenant can raise its tasks' positions.
 func (ps *poolStore) overrides(t, owner *Task) bool {
 	switch {
-	case t.State == work.Parked: // If it was on those GPUs first, it has only lent them.
-		first := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
-		return first || ps.withinGuarantee(t)
+	case t.State == work.Parked: // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.
+		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
+		return lentReservedGPUs || ps.withinGuarantee(t)
 	case t.Spec.Tenant == owner.Spec.Tenant:
 		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Spec.Tenant)
 	}

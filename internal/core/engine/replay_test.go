@@ -19,8 +19,8 @@ func TestReplayDropsDeadlines(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, c := range append([]work.Want(nil), out.Commands...) {
-			switch c.Do {
+		for _, c := range append([]work.Command(nil), out.Commands...) {
+			switch c.Action {
 			case work.Carve, work.Free:
 				do(Done(c, c.GPUIDs))
 			case work.Start:

@@ -8,35 +8,35 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// To rerun a task is to submit a new one with the same spec. The two are linked, so that the same
-// work is not queued twice, and so that a rerun of a dependent task waits for the new one.
+// A rerun submits a new task with the spec of an ended task. The two are linked, so that the same work is not queued
+// twice, and so that reruns of dependent tasks wait for the new task.
 
 // maxRerunList bounds the list of indices of one rerun, in bytes: work.ParseArray has a limit.
 const maxRerunList = 1000
 
-// Rerun asks to accept new tasks in place of ended ones. PlanRerun makes it. The reply is Output.Task.
+// Rerun is the event that submits new tasks in place of ended ones. Build it with PlanRerun. The reply is Output.Task.
 type Rerun struct {
-	Spec work.Spec
-	Of   []work.TaskID // the ended tasks, in the order of the new ones
-	Left int           // failed and expired tasks of the array that did not fit into this rerun
+	Spec     work.Spec
+	Replaces []work.TaskID // the ended tasks, in the order of the new ones
+	Omitted  int           // failed and expired tasks of the array that did not fit into this rerun
 }
 
-func (ev Rerun) happen(e *Engine) { e.out.Err = e.admission.rerun(ev) }
+func (ev Rerun) apply(e *Engine) { e.out.Err = e.admission.rerun(ev) }
 
 func (ad *admission) rerun(ev Rerun) error {
 	size := 1
 	if ev.Spec.Array != nil {
 		size = ev.Spec.Array.Size()
 	}
-	if size != len(ev.Of) {
-		return work.Errorf(work.CodeInvalid, "a rerun of %d tasks submits %d: the numbers must match", len(ev.Of), size)
+	if size != len(ev.Replaces) {
+		return work.Errorf(work.CodeInvalid, "a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
 	}
-	for _, id := range ev.Of {
+	for _, id := range ev.Replaces {
 		if t := ad.tasks[id]; t == nil || !t.State.Terminal() || ad.tasks[t.RerunAs] != nil {
 			return work.Errorf(work.CodeConflict, "task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
 		}
 	}
-	return ad.submit(&ev.Spec, ev.Of)
+	return ad.submit(&ev.Spec, ev.Replaces)
 }
 
 // newestRerun is the last task that was submitted in place of t, or t itself.
@@ -72,11 +72,11 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 		}
 		a.Limit = s.Array.Limit
 		s.Array = &a
-		ev.Left = len(tasks) - n
+		ev.Omitted = len(tasks) - n
 		tasks = tasks[:n]
 	}
 	for _, x := range tasks {
-		ev.Of = append(ev.Of, x.ID)
+		ev.Replaces = append(ev.Replaces, x.ID)
 	}
 	s.Key = ""
 	s.Trace = ""
@@ -87,15 +87,15 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	if s.Deadline <= ad.now {
 		s.Deadline = 0
 	}
-	if s.Granted { // an operator allowed that for one task
-		s.Granted = false
+	if s.RuntimeLimitExempt { // an operator's exemption does not carry over to the rerun
+		s.RuntimeLimitExempt = false
 		s.MaxRuntime = 0
 	}
-	s.AfterAny, _ = ad.rerunAfter(s.AfterAny)
-	s.AfterFailure, _ = ad.rerunAfter(s.AfterFailure)
+	s.AfterAny, _ = ad.remapDependencies(s.AfterAny)
+	s.AfterFailure, _ = ad.remapDependencies(s.AfterFailure)
 	var failed, failedEach *Task
-	s.After, failed = ad.rerunAfter(s.After)
-	s.AfterEach, failedEach = ad.rerunAfterEach(tasks)
+	s.After, failed = ad.remapDependencies(s.After)
+	s.AfterEach, failedEach = ad.remapIndexDependencies(tasks)
 	failed = cmp.Or(failed, failedEach)
 	if failed != nil {
 		return Rerun{}, work.Errorf(work.CodeConflict, "task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)", t.ID, failed.ID, failed.State, failed.ID)
@@ -141,12 +141,12 @@ func indexList(tasks []*Task) (list string, n int) {
 	return list[1:], n
 }
 
-// rerunAfter translates dependencies for a rerun: those that have ended are dropped, and those
-// that are being rerun are replaced. It also returns one that ended without success, if any.
-func (ad *admission) rerunAfter(after []work.TaskID) (out []work.TaskID, failed *Task) {
+// remapDependencies translates dependencies for a rerun: those that have ended are dropped, and those that are being
+// rerun are replaced by their reruns. failed is a dependency that ended without success, if there is one.
+func (ad *admission) remapDependencies(after []work.TaskID) (out []work.TaskID, failed *Task) {
 	for _, id := range after {
 		ids := ad.arrays.members(id)
-		intact := !slices.ContainsFunc(ids, func(id work.TaskID) bool { return ad.tasks[id] != nil && ad.tasks[id].RerunAs != 0 })
+		noneRerun := !slices.ContainsFunc(ids, func(id work.TaskID) bool { return ad.tasks[id] != nil && ad.tasks[id].RerunAs != 0 })
 		for _, member := range ids {
 			t := ad.tasks[member]
 			if t == nil {
@@ -156,9 +156,9 @@ func (ad *admission) rerunAfter(after []work.TaskID) (out []work.TaskID, failed 
 			case x.State == work.Succeeded:
 			case x.State.Terminal():
 				failed = cmp.Or(failed, x)
-			case intact:
+			case noneRerun:
 				out = append(out, id)
-			case x == t: // its array has tasks that failed, so it is named by itself
+			case x == t: // other tasks of its array were rerun, so depend on this task alone
 				out = append(out, member)
 			default:
 				out = append(out, cmp.Or(x.Array, x.ID))
@@ -169,9 +169,9 @@ func (ad *admission) rerunAfter(after []work.TaskID) (out []work.TaskID, failed 
 	return slices.Compact(out), failed
 }
 
-// rerunAfterEach is rerunAfter for the dependencies by index. Reruns keep their indices, so each
-// unfinished counterpart is named by its array.
-func (ad *admission) rerunAfterEach(tasks []*Task) (out []work.TaskID, failed *Task) {
+// remapIndexDependencies is remapDependencies for AfterEach, where each task depends on the task with the same index in
+// another array. Reruns keep their indices, so the result lists array IDs.
+func (ad *admission) remapIndexDependencies(tasks []*Task) (out []work.TaskID, failed *Task) {
 	for _, t := range tasks {
 		for _, id := range t.Spec.AfterEach {
 			for _, member := range ad.taskStore.counterparts(t, id) {

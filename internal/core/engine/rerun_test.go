@@ -29,14 +29,14 @@ func TestRerunScatteredArray(t *testing.T) {
 		last := m.e.LastTask()
 		for left := len(want); left > 0; {
 			ev, err := m.e.PlanRerun(m.e.Task(first), true)
-			if err != nil || len(ev.Of)+ev.Left != left {
-				t.Fatalf("seed %d: of %d tasks %d are rerun and %d left: %v", seed, left, len(ev.Of), ev.Left, err)
+			if err != nil || len(ev.Replaces)+ev.Omitted != left {
+				t.Fatalf("seed %d: of %d tasks %d are rerun and %d left: %v", seed, left, len(ev.Replaces), ev.Omitted, err)
 			}
 			m.step(ev)
 			if m.e.Step(m.now, ev).Err == nil {
 				t.Errorf("seed %d: the same rerun was accepted twice", seed)
 			}
-			left = ev.Left
+			left = ev.Omitted
 		}
 		for x := range m.e.TasksAfter(last) {
 			if old := m.e.Task(x.RerunOf); old.Index != x.Index || old.RerunAs != x.ID {

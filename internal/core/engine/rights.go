@@ -10,45 +10,46 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file makes three rights hold whatever the neighbours do: a guaranteed quota, a reservation, and a tenant's own
-// priorities.
+// This file holds the preemption rules that enforce guaranteed quotas, backfill reservations and priorities within a
+// tenant, regardless of how other tenants behave.
 
-// sparesUntil is how long the minimum run time protects v from t. It counts from t's arrival at the latest, or a stream
-// of short tasks could keep t waiting for ever.
-func (t *Task) sparesUntil(v *Task) work.Time { return min(v.Started, t.Queued).Add(t.pool.MinRuntime) }
+// mayPreemptAt is when the pool's minimum run time stops protecting v from t. It counts from v's start or t's arrival,
+// whichever is earlier; otherwise a stream of short tasks could starve t.
+func (t *Task) mayPreemptAt(v *Task) work.Time {
+	return min(v.Started, t.Queued).Add(t.pool.MinRuntime)
+}
 
-// hourlyLimitEnds is when the pool's hourly limit on preemptions stops delaying a task. Without that, a neighbour could
-// defeat a guarantee by splitting its work into more tasks than the limit allows.
+// hourlyLimitEnds is when a task becomes exempt from the pool's hourly limit on preemptions. Without the exemption,
+// another tenant could defeat a guarantee by splitting its work into more tasks than the limit allows.
 func (t *Task) hourlyLimitEnds() work.Time {
 	return t.Queued.Add(cmp.Or(t.pool.MinRuntime, 10*time.Minute))
 }
 
 // mayPreemptMore reports whether the pool's hourly limit allows a task n more victims.
 func (t *Task) mayPreemptMore(n int, now work.Time) bool {
-	most := t.pool.PreemptPerHour
-	return n == 0 || most == 0 || countLastHour(t.pool.Preemptions, now)+n <= most || now >= t.hourlyLimitEnds()
+	limit := t.pool.PreemptPerHour
+	return n == 0 || limit == 0 || countLastHour(t.pool.Preemptions, now)+n <= limit || now >= t.hourlyLimitEnds()
 }
 
-// reclaimAsLastResort searches again for a task within its guaranteed quota, once waiting cannot help. It may now take:
-//
-//   - a task that is larger than what its tenant holds above its guaranteed quota;
-//   - tasks, even parked ones, of a tenant that is above its guaranteed quota by any measure of its charge (keptFrom);
-//   - GPUs that are being freed for a task without such a right, whose reservation is then cancelled.
+// reclaimAsLastResort repeats the victim search with relaxed rules, for a task within its guaranteed quota that waiting
+// cannot help. It may now preempt a task that is larger than its tenant's excess over the guaranteed quota, and any
+// task, even a parked one, of a tenant that exceeds its guarantee by the wider measures of blockingUsage. It may also
+// take GPUs that are being freed for a task outside its guaranteed quota, whose reservation is then cancelled.
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	x.retryNoLaterThan(t.Queued.Add(t.pool.MinRuntime))
 	if x.sawProtected {
 		return recall.Plan{}, false
 	}
-	weaker := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
+	overridable := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
 	}))
 	x.lastResort = true
 	plan, ok := x.chooseVictims()
-	ok = ok && len(plan.From) > 0
-	pe.reinstate(t.pool, weaker)
-	for _, r := range weaker {
+	ok = ok && len(plan.Victims) > 0
+	pe.reinstate(t.pool, overridable)
+	for _, r := range overridable {
 		if ok && r.conflictsWith(plan.Parts) {
 			pe.emit(Reserved{Task: r.Task})
 		}
@@ -65,55 +66,57 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 		}
 	}
 	for tenant, lost := range byTenant { // order: the result is a boolean
-		if !x.pe.quota.MayLose(tenant, lost, x.keptFrom, x.lastResort) {
+		if !x.pe.quota.MayPreempt(tenant, lost, x.blockingUsage, x.lastResort) {
 			return false
 		}
 	}
 	return true
 }
 
-// keptFrom is how much a tenant with this charge keeps from the preemptor. slack rounds its guarantee up to whole GPUs,
-// so that two tenants with half a GPU each do not take one from each other in turn.
-func (x *preemptor) keptFrom(has quota.Charge, slack int) int {
-	kept, t := has.Closed-slack, x.task
+// blockingUsage is how much capacity a tenant with this charge makes unavailable to the preemptor, in thousandths of a
+// GPU. slack rounds the tenant's guarantee up to whole GPUs, so that two tenants that are guaranteed half a GPU each do
+// not preempt each other in a loop.
+func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
+	usage, t := charge.Closed-slack, x.task
 	if !x.lastResort {
-		return kept
+		return usage
 	}
 	r := t.pool.requestOf(t)
 	if r.GPUs > 0 {
-		kept = has.Touched
+		usage = charge.Touched
 	} else if x.pe.quota.Charged(t.Spec.Tenant).Touched < x.pe.quota.Guarantee(t.Spec.Tenant) {
-		kept = has.Touched - slack
+		usage = charge.Touched - slack
 	}
 	if r.CPUMilli > 0 {
-		kept = max(kept, has.CPU)
+		usage = max(usage, charge.CPU)
 	}
 	if r.MemMiB > 0 {
-		kept = max(kept, has.Memory)
+		usage = max(usage, charge.Memory)
 	}
-	return kept
+	return usage
 }
 
-// supposeSettled takes closing leases out of their tenants' charges and adds bookings as claims, until undo is called.
-func (pe *preemption) supposeSettled() (undo func()) {
-	suppose := func(sign int) {
+// assumePendingChanges adjusts quota usage as if closing leases were already released and booked GPUs already claimed,
+// until undo is called.
+func (pe *preemption) assumePendingChanges() (undo func()) {
+	adjust := func(sign int) {
 		for _, l := range pe.leases.byKey { // order: sums of whole numbers
 			if l.Closing {
-				pe.quota.Suppose(l.task.Spec.Tenant, l.heldParts(), -sign)
+				pe.quota.Assume(l.task.Spec.Tenant, l.heldParts(), -sign)
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
-			pe.quota.Suppose(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
+			pe.quota.Assume(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
 		}
 	}
-	suppose(1)
-	return func() { suppose(-1) }
+	adjust(1)
+	return func() { adjust(-1) }
 }
 
-// takesBack reports whether v must leave for the preemptor whatever its tenant's quota and its run time: it has
-// overstayed on the preemptor's reservation, or it is the same tenant's and has a lower priority.
-func (x *preemptor) takesBack(v *Task) bool {
-	return x.overstays(v) || x.displaces && x.task.displaces(v)
+// preemptsUnconditionally reports whether v may be preempted regardless of quotas and the minimum run time: either v
+// backfilled the preemptor's reservation and has run past its start, or v has the same tenant and a lower priority.
+func (x *preemptor) preemptsUnconditionally(v *Task) bool {
+	return x.overstays(v) || x.byPriority && x.task.mayPreemptByPriority(v)
 }
 
 func (x *preemptor) overstays(v *Task) bool {
@@ -141,8 +144,8 @@ func (x *preemptor) overstayingHosts() (hosts []int) {
 	return slices.Compact(hosts)
 }
 
-// displaces reports whether a task may preempt another by priority. Priority never preempts across tenants.
-func (t *Task) displaces(v *Task) bool {
+// mayPreemptByPriority reports whether a task may preempt another by priority. Priority never preempts across tenants.
+func (t *Task) mayPreemptByPriority(v *Task) bool {
 	evictable := !v.nonPreemptible() || v.Spec.Adopted != "" && v.Spec.Rank < t.Spec.Rank // kube-scheduler would evict a bare pod too.
 	return t.preemptsLower() && v.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(v.Spec) && evictable
 }
@@ -157,7 +160,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 		return nil
 	}
 	for _, l := range pe.leases.byKey { // order: sorted below
-		if t.displaces(l.task) && l.Parts[0].Phase != PhaseParked {
+		if t.mayPreemptByPriority(l.task) && l.Parts[0].Phase != PhaseParked {
 			out = append(out, l)
 		}
 	}
@@ -171,14 +174,14 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 // preemptAtLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it did. It
 // finds a place first, and then adds victims until the limit allows the task.
 func (pe *preemption) preemptAtLimit(t *Task) bool {
-	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.Limited(t.Spec.Tenant) || pe.now < t.nextPreemptAt || t.pool.requestOf(t).HostOnly() {
+	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) || pe.now < t.nextPreemptAt || t.pool.requestOf(t).HostOnly() {
 		return false
 	}
 	lower := pe.lowerPriorityLeases(t)
 	if len(lower) == 0 {
 		return false
 	}
-	x := &preemptor{pe: pe, task: t, mayDisplace: true, displaces: true, retryAt: never}
+	x := &preemptor{pe: pe, task: t, hasLowerPriority: true, byPriority: true, retryAt: never}
 	q := pe.placer.query(t)
 	clear(q.Blocked) // Victims can free the quota for any model that the tenant may use at all.
 	for _, m := range pe.cluster.Candidates(q.Pool, q.Request) {
@@ -188,49 +191,50 @@ func (pe *preemption) preemptAtLimit(t *Task) bool {
 	}
 	plan, ok := x.search(q)
 	if ok {
-		plan.From, ok = x.addVictims(plan, lower, x.allowedWithout)
+		plan.Victims, ok = x.addVictims(plan, lower, x.withinLimitsWithout)
 	}
-	return x.carryOut(plan, ok)
+	return x.executePlan(plan, ok)
 }
 
-// addVictims adds to a plan's victims the fewest of others that are enough.
-func (x *preemptor) addVictims(plan recall.Plan, others []*Lease, enough func([]recall.Victim, []work.Part) bool) ([]recall.Victim, bool) {
-	from := plan.From
-	for _, l := range others {
-		if enough(from, plan.Parts) {
+// addVictims extends a plan's victims with leases from candidates until sufficient returns true, then drops the
+// additions that are not needed. It reports false if the candidates do not suffice.
+func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient func([]recall.Victim, []work.Part) bool) ([]recall.Victim, bool) {
+	victims := plan.Victims
+	for _, l := range candidates {
+		if sufficient(victims, plan.Parts) {
 			break
 		}
 		c, ok := x.candidate(l.owner(0))
-		more := append(slices.Clip(from), recall.Victim{Owner: l.owner(0), Offer: c})
-		if ok && !slices.ContainsFunc(from, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && x.quotasAllow(more) {
-			from = more
+		extended := append(slices.Clip(victims), recall.Victim{Owner: l.owner(0), Candidate: c})
+		if ok && !slices.ContainsFunc(victims, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && x.quotasAllow(extended) {
+			victims = extended
 		}
 	}
-	if !enough(from, plan.Parts) {
+	if !sufficient(victims, plan.Parts) {
 		return nil, false
 	}
-	for i := len(from) - 1; i >= len(plan.From); i-- {
-		if fewer := slices.Delete(slices.Clone(from), i, i+1); enough(fewer, plan.Parts) {
-			from = fewer
+	for i := len(victims) - 1; i >= len(plan.Victims); i-- {
+		if fewer := slices.Delete(slices.Clone(victims), i, i+1); sufficient(fewer, plan.Parts) {
+			victims = fewer
 		}
 	}
-	return from, true
+	return victims, true
 }
 
-// allowedWithout reports whether no limit would keep the preemptor off these parts once the victims have left.
-func (x *preemptor) allowedWithout(victims []recall.Victim, parts []work.Part) bool {
+// withinLimitsWithout reports whether quota limits would allow the preemptor to take parts once the victims are gone.
+func (x *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
 	pe, t := x.pe, x.task
 	for _, r := range victims {
 		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
 			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
 			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
 		}
-		defer pe.quota.Suppose(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
+		defer pe.quota.Assume(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
 	}
-	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyNotParts(t, parts).Code == ""
+	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyPlacementForbidden(t, parts).Code == ""
 }
 
-// awaitsOwnQuota reports whether victims of the preemptor's own tenant still hold what they are to release for it.
+// awaitsOwnQuota reports whether r's task is still waiting for victims of its own tenant to release their quota.
 func (pe *preemption) awaitsOwnQuota(r *Reservation) bool {
 	return slices.ContainsFunc(r.OtherVictims, func(id work.TaskID) bool {
 		v := pe.tasks[id]

@@ -27,14 +27,14 @@ func (s *scenario) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
 		}
 		return ev
 	case "keep": // GPUS; a line: OWNER
-		b := Binding{Keep: new(number(t, d, 0))}
+		b := Binding{KeepGPUs: new(number(t, d, 0))}
 		if _, err := fmt.Sscanf(d.Input, "%d.%d.%d", &b.Owner.Task, &b.Owner.Epoch, &b.Owner.Member); err != nil {
 			t.Fatal(err)
 		}
 		return Rebind{[]Binding{b}}
 	case "overdue": // TASK
 		id := work.TaskID(number(t, d, 0))
-		return StartOverdue{Task: id, Epoch: s.epoch(t, d, id), Why: "a pod has not started"}
+		return StartOverdue{Task: id, Epoch: s.epoch(t, d, id), Reason: "a pod has not started"}
 	case "node-set": // NAME HOST…
 		return SetNodeSets{map[string][]string{words(d)[0]: words(d)[1:]}}
 	case "status": // TASK [WORD…]

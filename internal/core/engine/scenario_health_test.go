@@ -81,19 +81,19 @@ func (s *scenario) healthFact(f Fact) string {
 	switch f := f.(type) {
 	case HostSet:
 		if f.Info.Name == "" {
-			return fmt.Sprintf("host %d is forgotten: %s", f.Host, f.Why)
+			return fmt.Sprintf("host %d is forgotten: %s", f.Host, f.Reason)
 		}
 		line := fmt.Sprintf("host %s (%d in %s) has %g CPUs, %d MiB and GPUs", f.Info.Name, f.Host, f.Pool, float64(f.Info.CPUMilli)/1000, f.Info.MemMiB)
 		for i, g := range f.Info.GPUs {
 			line += fmt.Sprintf(" %d=%s", f.GPUs[i], g.ID)
 		}
 		return line
-	case HostShares:
+	case HostSharingChanged:
 		return fmt.Sprintf("host %s shares by %q", s.host(f.Host), f.Sharing)
 	case Recalled:
-		return fmt.Sprintf("lease %d.%d recalled %v: %s", f.Task, f.Epoch, !f.Off, f.Reason.Msg)
+		return fmt.Sprintf("lease %d.%d recalled %v: %s", f.Task, f.Epoch, !f.Cancelled, f.Reason.Msg)
 	case Faulted:
-		line := fmt.Sprintf("GPU %d: %s", f.GPU, f.Seen())
+		line := fmt.Sprintf("GPU %d: %s", f.GPU, f.Record())
 		if f.Owner.Task > 0 {
 			line += fmt.Sprintf(" of task %d", f.Owner.Task)
 		}

@@ -31,7 +31,7 @@ func TestScenarios(t *testing.T) {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			s := newStory(Config{Models: testModels})
 			datadriven.RunTest(t, file, s.directive)
-			if err := s.ledger.Same(s.e); err != nil {
+			if err := s.ledger.CheckRecovery(s.e); err != nil {
 				t.Error(err)
 			}
 		})
@@ -41,7 +41,7 @@ func TestScenarios(t *testing.T) {
 // scenario is the engine of one script, and its unanswered commands.
 type scenario struct {
 	e      *Engine
-	ledger *Ledger
+	ledger *HistoryChecker
 	cfg    Config
 	now    work.Time
 	hosts  []gpu.HostInfo
@@ -50,11 +50,11 @@ type scenario struct {
 	broken map[string]string
 	wants  map[string]Verdict
 	faults []Fault
-	due    []work.Want
+	due    []work.Command
 }
 
 func newStory(cfg Config) *scenario {
-	return &scenario{e: New(cfg), ledger: NewLedger(cfg), cfg: cfg, now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
+	return &scenario{e: New(cfg), ledger: NewHistoryChecker(cfg), cfg: cfg, now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
 		away: map[string]bool{}, mute: map[string]bool{}, broken: map[string]string{}, wants: map[string]Verdict{}}
 }
 
@@ -86,7 +86,7 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		}
 		return s.step(t, ev)
 	case "borrowed": // TASK
-		return cmp.Or(s.e.Borrowed(s.e.Task(work.TaskID(number(t, d, 0)))), "no") + "\n"
+		return cmp.Or(s.e.DescribeBorrowing(s.e.Task(work.TaskID(number(t, d, 0)))), "no") + "\n"
 	case "repeat": // N; lines: directives, all of them N times over; shows the last round
 		return s.repeat(t, d)
 	case "obey": // answers every command well until none is left: carved, freed, started, stopped
@@ -287,13 +287,13 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	case "start-failed":
 		ev = StartFailed{o, "no such program"}
 	case "exited": // [code=] [signal=] [rebooted] [shutdown] [unsignalled] [ago=]
-		x := work.Exit{Down: d.HasArg("rebooted") || d.HasArg("shutdown"), Unsignalled: d.HasArg("unsignalled")}
+		x := work.Exit{KilledExternally: d.HasArg("rebooted") || d.HasArg("shutdown"), Unsignalled: d.HasArg("unsignalled")}
 		if d.HasArg("rebooted") {
 			x.Lost = "its machine was started anew"
 		}
 		d.MaybeScanArgs(t, "code", &x.Code)
 		d.MaybeScanArgs(t, "signal", &x.Signal)
-		duration(t, d, "ago", &x.Ago)
+		duration(t, d, "ago", &x.ReportDelay)
 		ev = ProcessExited{o, x}
 	case "unclear":
 		ev = ProcessUnclear{o, "no space left on device"}
@@ -314,17 +314,17 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	default:
 		return nil
 	}
-	s.due = slices.DeleteFunc(s.due, func(c work.Want) bool { return c.Owner == o && answers(ev, c) })
+	s.due = slices.DeleteFunc(s.due, func(c work.Command) bool { return c.Owner == o && answers(ev, c) })
 	return ev
 }
 
 // answers reports whether an answer is of the kind that a command waits for.
-func answers(ev Event, c work.Want) bool {
+func answers(ev Event, c work.Command) bool {
 	if _, ended := ev.(ProcessExited); ended {
-		return c.Do == work.Stop || c.Do == work.Watch
+		return c.Action == work.Stop || c.Action == work.Watch
 	}
 	if _, refused := ev.(ResumeRefused); refused {
-		return c.Do == work.Resume
+		return c.Action == work.Resume
 	}
 	said := fmt.Sprintf("%T", ev)
 	return said == fmt.Sprintf("%T", Done(c, nil)) || said == fmt.Sprintf("%T", Failed(c, ""))
@@ -355,7 +355,7 @@ func (s *scenario) obey(t *testing.T) string {
 		c := s.due[0]
 		s.due = s.due[1:]
 		ev := Done(c, c.GPUIDs)
-		if c.Do == work.Stop {
+		if c.Action == work.Stop {
 			ev = ProcessExited{c.Owner, work.Exit{Code: 143, Signal: "SIGTERM"}}
 		}
 		if ev == nil {
@@ -432,8 +432,8 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 		}
 		p.TimeLimits = append(p.TimeLimits, b)
 	case "booking": // longest, ahead, wait as durations
-		p.Booking.Open = 2
-		for i, to := range []*time.Duration{&p.Booking.Longest, &p.Booking.Ahead, &p.Booking.Wait} {
+		p.Booking.MaxPerTenant = 2
+		for i, to := range []*time.Duration{&p.Booking.MaxDuration, &p.Booking.MaxAdvance, &p.Booking.UnusedTimeout} {
 			if *to, err = time.ParseDuration(a.Vals[i]); err != nil {
 				return err
 			}
@@ -445,9 +445,9 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 	case "host-share":
 		p.HostShare, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "as-cut":
-		p.AsCut, err = strconv.ParseBool(a.Vals[0])
+		p.OnKubernetes, err = strconv.ParseBool(a.Vals[0])
 	case "trust":
-		p.Trust, err = strconv.ParseBool(a.Vals[0])
+		p.CrossTenantTimeSlicing, err = strconv.ParseBool(a.Vals[0])
 	case "reserve":
 		p.ReserveGPUs, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "min-runtime":
@@ -461,21 +461,21 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 			p.Elastic.OnIdle[work.Class(class)] = work.IdleAction(action)
 		}
 	case "after": // CLASS:DURATION,…
-		p.Elastic.After = map[work.Class]time.Duration{}
+		p.Elastic.IdleTimeout = map[work.Class]time.Duration{}
 		for _, v := range a.Vals {
 			class, after, _ := strings.Cut(v, ":")
-			if p.Elastic.After[work.Class(class)], err = time.ParseDuration(after); err != nil {
+			if p.Elastic.IdleTimeout[work.Class(class)], err = time.ParseDuration(after); err != nil {
 				return err
 			}
 		}
 	case "cooldown":
 		p.Elastic.Cooldown, err = time.ParseDuration(a.Vals[0])
 	case "warn":
-		p.Elastic.Warn, err = time.ParseDuration(a.Vals[0])
+		p.Elastic.RestartNotice, err = time.ParseDuration(a.Vals[0])
 	case "per-hour":
-		p.Elastic.PerHour, err = strconv.Atoi(a.Vals[0])
+		p.Elastic.MaxPoolRestartsPerHour, err = strconv.Atoi(a.Vals[0])
 	case "per-task":
-		p.Elastic.PerTask, err = strconv.Atoi(a.Vals[0])
+		p.Elastic.MaxTaskRestartsPerHour, err = strconv.Atoi(a.Vals[0])
 	case "exempt":
 		p.Elastic.Exempt = a.Vals
 	default:
@@ -522,12 +522,12 @@ func (s *scenario) inventory(t *testing.T, d *datadriven.TestData) Event {
 			s.hosts[i].Sharing = map[string]string{"mps": gpu.SharingMPS}[d.CmdArgs[0].Key]
 		}
 	}
-	inv := Inventory{Driver: "fake", Part: d.Cmd == "part-of-it", Faults: s.faults}
+	inv := Inventory{Driver: "fake", Partial: d.Cmd == "part-of-it", Faults: s.faults}
 	for _, h := range s.hosts {
 		if s.mute[h.Name] {
-			inv.Away = append(inv.Away, h.Name)
+			inv.Unreachable = append(inv.Unreachable, h.Name)
 		}
-		if s.away[h.Name] || s.mute[h.Name] || inv.Part {
+		if s.away[h.Name] || s.mute[h.Name] || inv.Partial {
 			continue
 		}
 		inv.Hosts = append(inv.Hosts, h)
@@ -659,7 +659,7 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	case "no-share":
 		s.NoShare = true
 	case "gives-back":
-		s.GivesBack = true
+		s.Revocable = true
 	case "no-preempt":
 		s.NoPreempt = true
 	case "label":
@@ -704,7 +704,7 @@ func batchOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	case "adopted":
 		s.Adopted = v
 	case "loose":
-		s.Loose, err = strconv.ParseBool(v)
+		s.InferredGang, err = strconv.ParseBool(v)
 	default:
 		err = fmt.Errorf("argument %q is not known", key)
 	}

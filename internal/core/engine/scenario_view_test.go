@@ -17,7 +17,7 @@ import (
 func (s *scenario) fact(f Fact) string {
 	switch f := f.(type) {
 	case PoolSet:
-		if f.Pool.Place == work.PoolGone {
+		if f.Pool.Position == work.PoolRemoved {
 			return fmt.Sprintf("pool %s is gone", f.Pool.Name)
 		}
 		return fmt.Sprintf("pool %s %s %s", f.Pool.Name, f.Pool.Mode, strings.Join(f.Pool.Hosts, ","))
@@ -37,15 +37,15 @@ func (s *scenario) fact(f Fact) string {
 		return fmt.Sprintf("host %s moves to %s", s.host(f.Host), f.Pool)
 	case Rebound, StatusNoted, NodeSetChanged:
 		return s.bindingFact(f)
-	case Faulted, HostSet, HostShares, Recalled:
+	case Faulted, HostSet, HostSharingChanged, Recalled:
 		return s.healthFact(f)
 	case GPUChanged:
 		line := fmt.Sprintf("GPU %d %s", f.GPU, f.Health)
-		if f.Until > 0 {
-			line += fmt.Sprintf(" for %s after %d failures", f.Until.Sub(s.now), f.Strikes)
+		if f.QuarantinedUntil > 0 {
+			line += fmt.Sprintf(" for %s after %d failures", f.QuarantinedUntil.Sub(s.now), f.AllocFailures)
 		}
-		if f.Why != "" {
-			line += ": " + f.Why
+		if f.Reason != "" {
+			line += ": " + f.Reason
 		}
 		return line
 	case Submitted:
@@ -86,8 +86,8 @@ func (s *scenario) fact(f Fact) string {
 		for _, p := range f.Parts {
 			parts = append(parts, s.part(p))
 		}
-		if f.Runs != 0 {
-			return fmt.Sprintf("task %d holds again, epoch %d, its process of epoch %d: %s", f.Task, f.Epoch, f.Runs, strings.Join(parts, "; "))
+		if f.ResumedFromEpoch != 0 {
+			return fmt.Sprintf("task %d holds again, epoch %d, its process of epoch %d: %s", f.Task, f.Epoch, f.ResumedFromEpoch, strings.Join(parts, "; "))
 		}
 		if b := f.Backfill; b.For != 0 {
 			parts = append(parts, fmt.Sprintf("backfilled before task %d for %s", b.For, b.Until.Sub(s.now).Round(time.Second)))
@@ -106,8 +106,8 @@ func (s *scenario) fact(f Fact) string {
 	case Resumed:
 		return fmt.Sprintf("resumed %s", f.Owner)
 	case MoveFailed:
-		return fmt.Sprintf("task %d: %s failed: %s", f.Task, f.Move, f.Why)
-	case Sized:
+		return fmt.Sprintf("task %d: %s failed: %s", f.Task, f.Move, f.Err)
+	case SizeSet:
 		if f.Request == nil {
 			return fmt.Sprintf("task %d asks for what it was submitted with", f.Task)
 		}
@@ -115,11 +115,11 @@ func (s *scenario) fact(f Fact) string {
 	case Booked:
 		b := f.Booking
 		return fmt.Sprintf("booking %d: %s for %s in %s for %s", b.ID, work.GPUList(b.GPUs), b.Tenant, b.From.Sub(s.now), b.To.Sub(b.From))
-	case BookingSeen:
-		return fmt.Sprintf("booking %d is reviewed in %s, used: %v", f.ID, f.ReviewAt.Sub(s.now), f.Empty == 0)
-	case BookingOver:
-		return fmt.Sprintf("booking %d is over: %s", f.ID, f.Why)
-	case Changed:
+	case BookingReviewed:
+		return fmt.Sprintf("booking %d is reviewed in %s, used: %v", f.ID, f.ReviewAt.Sub(s.now), f.UnusedSince == 0)
+	case BookingEnded:
+		return fmt.Sprintf("booking %d is over: %s", f.ID, f.Reason)
+	case SpecChanged:
 		if f.Request != nil {
 			return fmt.Sprintf("task %d asks for %s", f.Task, f.Request)
 		}
@@ -130,28 +130,28 @@ func (s *scenario) fact(f Fact) string {
 			return fmt.Sprintf("task %d moves to pool %s", f.Task, f.Pool)
 		}
 		return fmt.Sprintf("task %d has %s priority, may run %s and wait %s, as %s says", f.Task, f.Priority, f.MaxRuntime, f.TTL, cmp.Or(f.By, "a restart"))
-	case Attended:
+	case TerminalAttached:
 		if f.On {
 			return fmt.Sprintf("the terminal of task %d is attached", f.Task)
 		}
 		return fmt.Sprintf("the terminal of task %d is detached", f.Task)
 	case Warned:
 		return fmt.Sprintf("task %d is warned of what comes in %s [%s]: %s", f.Task, f.At.Sub(s.now), f.Reason.Code, f.Reason.Msg)
-	case Planned:
+	case RestartPlanned:
 		line := fmt.Sprintf("planned for task %d in %s: %s", f.Task, f.Plan.At.Sub(s.now), f.Plan.Move)
 		if f.Plan.To != nil {
 			line += " to " + f.Plan.To.String()
 		}
-		return line + fmt.Sprintf(", which takes %s [%s]: %s", f.Plan.Price.Total().Round(time.Second), f.Plan.Reason.Code, f.Plan.Reason.Msg)
-	case Dropped:
-		return fmt.Sprintf("the plan for task %d is dropped: %s", f.Task, f.Why)
+		return line + fmt.Sprintf(", which takes %s [%s]: %s", f.Plan.Cost.Total().Round(time.Second), f.Plan.Reason.Code, f.Plan.Reason.Msg)
+	case RestartCancelled:
+		return fmt.Sprintf("the plan for task %d is dropped: %s", f.Task, f.Reason)
 	case Resizing:
 		return fmt.Sprintf("resizing %s to %s [%s]: %s", f.Owner, sliceList(f.Slices), f.Reason.Code, f.Reason.Msg)
 	case Resized:
 		return fmt.Sprintf("resized %s", f.Owner)
 	case ModeSet:
 		return modeLine(f)
-	case Shadowed:
+	case ShadowDecision:
 		return fmt.Sprintf("task %d in the shadow: %s [%s]: %s", f.Task, f.Move, f.Reason.Code, f.Reason.Msg)
 	case Carved:
 		return fmt.Sprintf("carved %s", f.Owner)
@@ -159,23 +159,23 @@ func (s *scenario) fact(f Fact) string {
 		return fmt.Sprintf("started %s", f.Owner)
 	case Exited:
 		return fmt.Sprintf("exited %s: %s", f.Owner, f.Exit.Reason().Msg)
-	case Became:
+	case StateChanged:
 		return fmt.Sprintf("task %d is %s [%s]: %s", f.Task, f.State, f.Reason.Code, f.Reason.Msg)
 	case Closing:
-		return fmt.Sprintf("lease %d.%d closes, then %s [%s]: %s", f.Task, f.Epoch, f.Then, f.Reason.Code, f.Reason.Msg)
+		return fmt.Sprintf("lease %d.%d closes, then %s [%s]: %s", f.Task, f.Epoch, f.NextState, f.Reason.Code, f.Reason.Msg)
 	case FreeRetry:
-		return fmt.Sprintf("freeing %s failed %d times, again in %s: %s", f.Owner, f.Tries, f.Until.Sub(s.now), f.Why)
-	case Unclear:
-		return fmt.Sprintf("%s may still run, %d failed attempts, again in %s: %s", f.Owner, f.Tries, f.Until.Sub(s.now), f.Why)
+		return fmt.Sprintf("freeing %s failed %d times, again in %s: %s", f.Owner, f.Tries, f.RetryAt.Sub(s.now), f.Err)
+	case ProcessStateUnknown:
+		return fmt.Sprintf("%s may still run, %d failed attempts, again in %s: %s", f.Owner, f.Tries, f.RetryAt.Sub(s.now), f.Err)
 	case Progressed:
-		return fmt.Sprintf("lease %d.%d makes progress: %s", f.Task, f.Epoch, f.What)
+		return fmt.Sprintf("lease %d.%d makes progress: %s", f.Task, f.Epoch, f.Message)
 	case Freed:
 		return fmt.Sprintf("freed %s", f.Owner)
 	case Renewed:
 		return fmt.Sprintf("lease %d.%d holds for %s", f.Task, f.Epoch, f.Expires.Sub(s.now))
 	case ModelLearned:
 		return "model learned: " + f.Model.Key
-	case Forgotten:
+	case TasksPurged:
 		return fmt.Sprintf("forgotten %v", f.Tasks)
 	}
 	return fmt.Sprintf("%s %+v", f.Kind(), f)
@@ -195,7 +195,7 @@ func (s *scenario) reserved(f Reserved) string {
 	} else {
 		line += fmt.Sprintf("free in %s", f.At.Sub(s.now).Round(time.Second))
 	}
-	if f.Guess {
+	if f.Uncertain {
 		line += " at a guess"
 	}
 	if len(f.OtherVictims) > 0 {
@@ -232,8 +232,8 @@ func sliceList(all []work.Slice) string {
 	return strings.Join(out, " + ")
 }
 
-func commandLine(c work.Want) string {
-	switch c.Do {
+func commandLine(c work.Command) string {
+	switch c.Action {
 	case work.Carve:
 		return fmt.Sprintf("carve %s on %s %v", c.Owner, c.Host, c.GPUIDs)
 	case work.Free:
@@ -251,7 +251,7 @@ func commandLine(c work.Want) string {
 		return fmt.Sprintf("resume %s on %v", c.Owner, c.Devices)
 	case work.Watch, work.Suspend:
 	}
-	return fmt.Sprintf("%s %s", c.Do, c.Owner)
+	return fmt.Sprintf("%s %s", c.Action, c.Owner)
 }
 
 // view implements the read-only directives.
@@ -264,13 +264,13 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 			return fmt.Sprintln("!", err)
 		}
 		fmt.Fprintf(&b, "%s, %d ahead [%s]: %s\n", x.Task.State, x.Ahead, x.Reason.Code, x.Reason.Msg)
-		if x.Pool != "" {
-			fmt.Fprintln(&b, x.Pool)
+		if x.PoolFallback != "" {
+			fmt.Fprintln(&b, x.PoolFallback)
 		}
 		if x.Faults != "" {
 			fmt.Fprintln(&b, x.Faults)
 		}
-		for _, w := range x.Sooner {
+		for _, w := range x.Suggestions {
 			fmt.Fprintln(&b, "sooner:", w)
 		}
 	case "starts": // TASK: its estimated start
@@ -285,7 +285,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 		return fmt.Sprintln(s.e.Task(work.TaskID(number(t, d, 0))).Lease().Enforcement())
 	case "tasks":
 		for _, x := range s.e.Tasks() {
-			fmt.Fprintf(&b, "%d %s %s %s, epoch %d, %d failed allocations", x.ID, x.Spec.Tenant, x.Spec.Request, x.State, x.Epoch, x.Failures)
+			fmt.Fprintf(&b, "%d %s %s %s, epoch %d, %d failed allocations", x.ID, x.Spec.Tenant, x.Spec.Request, x.State, x.Epoch, x.AllocFailures)
 			if x.Exit != nil {
 				fmt.Fprintf(&b, ", %s", x.Exit.Reason().Msg)
 			}
@@ -296,9 +296,9 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 			if l.Task != work.TaskID(number(t, d, 0)) {
 				continue
 			}
-			fmt.Fprintf(&b, "%d.%d closing %v settled %v", l.Task, l.Epoch, l.Closing, l.Settled)
+			fmt.Fprintf(&b, "%d.%d closing %v settled %v", l.Task, l.Epoch, l.Closing, l.Detached)
 			if l.Expires > 0 {
-				fmt.Fprintf(&b, ", expires in %s", l.Until().Sub(s.now))
+				fmt.Fprintf(&b, ", expires in %s", l.ExpiresAt().Sub(s.now))
 			}
 			for _, p := range l.Parts {
 				fmt.Fprintf(&b, "; %s: %s", p.Phase, s.part(p.Part))
@@ -311,7 +311,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 			pool = d.CmdArgs[0].Key
 		}
 		p := s.e.pools.byName[pool]
-		for w := p.queue.Walk(s.e.pools.rank(p)); ; w.Pass() {
+		for w := p.queue.Walk(s.e.pools.rank(p)); ; w.SkipTask() {
 			_, x, ok := w.Next()
 			if !ok {
 				break
@@ -322,7 +322,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 	case "kept":
 		for _, p := range s.e.pools.all {
 			for _, r := range p.Reservations {
-				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, OtherVictims: r.OtherVictims, Guess: r.Guess}))
+				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, OtherVictims: r.OtherVictims, Uncertain: r.Uncertain}))
 			}
 		}
 	case "tenants":

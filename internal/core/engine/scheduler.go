@@ -7,8 +7,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// scheduler runs the scheduling cycle. For each queued task in rank order it tries to place it,
-// then to preempt for it (victims.go), then to reserve GPUs for it (backfill.go).
+// scheduler runs the scheduling cycle. For each queued task in rank order it tries to place it, then to preempt for it
+// (victims.go), then to reserve GPUs for it (backfill.go). A queue consists of lines: sub-queues of equivalent tasks,
+// so that if the first does not fit, the rest can be skipped.
 type scheduler struct {
 	*step
 	pools      *poolStore
@@ -17,10 +18,10 @@ type scheduler struct {
 	preemption preemptionPolicy
 	backfill   *backfill
 
-	schedule func(*pool) // schedulePool
+	schedule func(*pool) // schedulePool, unless a benchmark baseline replaces it
 }
 
-// preemptionPolicy is what the scheduler asks of preemption, whose methods are documented there.
+// preemptionPolicy is the scheduler's view of the preemption type, which documents these methods.
 type preemptionPolicy interface {
 	mayClaimQuota(*Task) bool
 	preemptFor(*Task) bool
@@ -34,17 +35,17 @@ type outcome int
 const (
 	placed        outcome = iota
 	noCapacity            // it must wait for other tasks to end
-	preempting            // other tasks are leaving for it
+	preempting            // other tasks are being preempted for it
 	overQuota             // a limit blocks it and the rest of its line
 	backingOff            // it is retried later; the rest of its line may start
 	unschedulable         // no usable host could hold it, so it blocks no other task
 )
 
-// run schedules every pool that has new tasks or was woken, then lets backlogged pools borrow.
+// run schedules every pool that has new tasks or needs a full pass, then lets backlogged pools borrow.
 func (sc *scheduler) run() {
 	for _, p := range sc.pools.all {
-		if p.Place == work.PoolGone && (p.needsPass || len(p.arrivals) > 0) {
-			sc.rehomeQueue(p)
+		if p.Position == work.PoolRemoved && (p.needsPass || len(p.arrivals) > 0) {
+			sc.migrateQueue(p)
 		}
 	}
 	for _, p := range sc.pools.all {
@@ -65,7 +66,7 @@ func (sc *scheduler) run() {
 
 // schedulePool makes a full pass over a pool's queue, unless trying its new tasks is enough.
 func (sc *scheduler) schedulePool(p *pool) {
-	if p.needsPass || sc.tryArrivals(p) || p.needsPass { // Starting an arrival can wake its pool.
+	if p.needsPass || sc.tryArrivals(p) || p.needsPass { // tryArrivals can set needsPass.
 		sc.pass(p)
 	}
 }
@@ -86,11 +87,11 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	if !t.inQueue {
 		return false
 	}
-	v := sc.tryPlace(p, t, nil)
-	if v == overQuota {
+	result := sc.tryPlace(p, t, nil)
+	if result == overQuota {
 		sc.preemption.preemptAtLimit(t)
 	}
-	return v == noCapacity && sc.needsPassFor(p, t)
+	return result == noCapacity && sc.needsPassFor(p, t)
 }
 
 // needsPassFor reports whether an arrival that does not fit needs a full pass. Preemption that depends on no quota is
@@ -109,8 +110,8 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(p, t)
 }
 
-// pass visits a pool's queue in rank order. When a reservation ends or moves, it starts again, so that
-// what it releases goes to the first task that can use it.
+// pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the
+// released GPUs go to the first task that can use them.
 func (sc *scheduler) pass(p *pool) {
 	for done := false; !done; {
 		reserved := len(p.Reservations)
@@ -133,26 +134,26 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		if before != nil && before.Task == t.ID {
 			unvisited = nil
 		}
-		v := sc.attempt(p, t)
+		result := sc.attempt(p, t)
 		if before != nil && p.backfillReservation() != before {
 			return false
 		}
-		if v == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillLines, line)) {
+		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillLines, line)) {
 			p.backfillLines = append(p.backfillLines, line)
 		}
 		switch {
-		case v == placed:
+		case result == placed:
 			w.Placed()
-		case v == preempting || v == backingOff || sc.placer.tooLongForBooking(p, t):
-			w.Pass() // The next task of its line may still start, or preempt others.
+		case result == preempting || result == backingOff || sc.placer.tooLongForBooking(p, t):
+			w.SkipTask() // The next task of its line may still start, or preempt others.
 		default:
-			w.Drop()
+			w.SkipLine()
 		}
 	}
 	if unvisited == nil {
 		return true
 	}
-	sc.attempt(p, sc.tasks[unvisited.Task]) // Later arrivals have overtaken it in its line.
+	sc.attempt(p, sc.tasks[unvisited.Task]) // The walk missed the reservation's task, which is no longer first in its line.
 	return p.backfillReservation() == unvisited
 }
 
@@ -164,39 +165,41 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	if t.State == work.Parked && sc.wakeDespitePreemptors(t) {
 		return placed
 	}
-	v, lifted := sc.tryPlaceOverriding(p, t)
+	result, suspended := sc.tryPlaceOverriding(p, t)
 	switch {
-	case v == noCapacity && sc.preemption.preemptFor(t), v == overQuota && sc.preemption.preemptAtLimit(t):
-		v = preempting
-	case v == noCapacity && t.State != work.Parked:
+	case result == noCapacity && sc.preemption.preemptFor(t), result == overQuota && sc.preemption.preemptAtLimit(t):
+		result = preempting
+	case result == noCapacity && t.State != work.Parked:
 		sc.backfill.reserve(p, t)
-		if r := t.reservation(); r != nil && r != lifted && r.At <= sc.now { // Only tasks that have overstayed may be left.
-			sc.suspend(r)
+		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now { // The reservation is already due, so preempt overdue backfilled tasks.
+			sc.suspendReservation(r)
 			if sc.preemption.preemptFor(t) {
-				v = preempting
+				result = preempting
 			}
 			sc.reinstate(p, []*Reservation{r})
 		}
 	}
-	sc.backfill.settle(lifted, t, v == placed)
-	return v
+	sc.backfill.restoreOrCancel(suspended, t, result == placed)
+	return result
 }
 
-// wakeDespitePreemptors reports whether a woken task was placed. If it lacks GPUs, the tasks that are preempting others in
-// order to borrow its own lose their reservations: they would start only to be preempted.
+// wakeDespitePreemptors tries to place a woken task, and reports whether it did. If there is no capacity, it cancels
+// the reservations of preemptors that are about to borrow t's original GPUs, since t would preempt them as soon as they
+// started.
 func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
-	v := sc.tryWake(t)
+	result := sc.tryWake(t)
 	for _, r := range slices.Clone(t.pool.Reservations) {
 		owner := sc.tasks[r.Task]
-		if v == noCapacity && r.preempts() && owner.State == work.Queued && (sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && r.conflictsWith(t.lease.Parts[0].home()) {
+		if result == noCapacity && r.preempts() && owner.State == work.Queued && (sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && r.conflictsWith(t.lease.Parts[0].originalParts()) {
 			sc.emit(Reserved{Task: r.Task})
 		}
 	}
-	return v == placed
+	return result == placed
 }
 
 // tryPlaceOverriding is tryPlace with the pool's backfill reservation suspended if it is the task's own, or if the task
-// overrides it and fits nowhere else. The caller must pass the suspended reservation, or nil, to backfill.settle.
+// overrides it and fits nowhere else. The caller must pass the suspended reservation, or nil, to
+// backfill.restoreOrCancel.
 func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation) {
 	r := p.backfillReservation()
 	if r == nil || r.Task != t.ID {
@@ -204,7 +207,7 @@ func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation
 			return v, nil
 		}
 	}
-	sc.suspend(r)
+	sc.suspendReservation(r)
 	return sc.tryPlace(p, t, nil), r
 }
 
@@ -215,19 +218,19 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 			continue
 		}
 		t := sc.tasks[r.Task]
-		sc.suspend(r)
-		v, lifted := sc.tryPlaceOverriding(p, t)
+		sc.suspendReservation(r)
+		result, suspended := sc.tryPlaceOverriding(p, t)
 		switch {
-		case v == placed:
-		case (v == noCapacity || v == overQuota && sc.preemption.awaitsOwnQuota(r)) && sc.backfill.stillValid(r):
-			sc.enforce(r)
-			if lifted != nil {
-				sc.enforce(lifted)
+		case result == placed:
+		case (result == noCapacity || result == overQuota && sc.preemption.awaitsOwnQuota(r)) && sc.backfill.stillValid(r):
+			sc.enforceReservation(r)
+			if suspended != nil {
+				sc.enforceReservation(suspended)
 			}
 		default:
 			sc.emit(Reserved{Task: r.Task})
 		}
-		sc.backfill.settle(lifted, t, v == placed)
+		sc.backfill.restoreOrCancel(suspended, t, result == placed)
 	}
 }
 
@@ -238,7 +241,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	if r == nil || r.At <= sc.now || !sc.backfill.hasIdleGPUs(r) {
 		return
 	}
-	sc.suspend(r)
+	sc.suspendReservation(r)
 	var buf [maxTries]queue.Item
 	for _, line := range p.backfillLines {
 		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
@@ -247,7 +250,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 			}
 		}
 	}
-	sc.enforce(r)
+	sc.enforceReservation(r)
 }
 
 // tryPlace starts a task if it fits. backfilling is the suspended reservation whose capacity it may use, or nil.
@@ -262,8 +265,8 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		return overQuota
 	}
 	q := sc.placer.query(t)
-	switch parts, why := sc.placer.choose(t, q); {
-	case why.Code != "":
+	switch parts, reason := sc.placer.choose(t, q); {
+	case reason.Code != "":
 		return overQuota
 	case parts != nil:
 		var b Backfill
@@ -273,7 +276,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		sc.lifecycle.place(t, parts, b)
 		return placed
 	}
-	if !sc.cluster.Possible(p.Name, q.Request, true) || t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
+	if !sc.cluster.Feasible(p.Name, q.Request, true) || t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
 		return unschedulable
 	}
 	return noCapacity
@@ -285,7 +288,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	switch {
 	case !h.Up:
 		return unschedulable
-	case sc.placer.whyNotWoken(t).Code != "":
+	case sc.placer.whyWakeForbidden(t).Code != "":
 		return overQuota
 	}
 	defer sc.placer.hideForbidden(t)()
@@ -293,28 +296,28 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	if parts == nil {
 		return noCapacity
 	}
-	was := t.lease.Parts[0].ParkedSlices
-	if !slices.ContainsFunc(was, func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }) {
-		parts[0].Slices = was // prefer its own GPUs: other parked tasks have claims on the rest
+	original := t.lease.Parts[0].ParkedSlices
+	if !slices.ContainsFunc(original, func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }) {
+		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest
 	}
 	parts[0].CPUMilli, parts[0].MemMiB = t.Spec.Request.CPUMilli, t.Spec.Request.MemMiB
-	sc.emit(Placed{Task: t.ID, Epoch: t.Epoch + 1, Parts: parts, Runs: t.lease.processEpoch()})
+	sc.emit(Placed{Task: t.ID, Epoch: t.Epoch + 1, Parts: parts, ResumedFromEpoch: t.lease.processEpoch()})
 	sc.lifecycle.send(t.lease, 0, work.Carve)
 	sc.lifecycle.quarantine.startProbation(t.lease)
 	return placed
 }
 
-// rehomeQueue moves the queued tasks of a removed pool to the first pool that can hold them, preferring those that
+// migrateQueue moves the queued tasks of a removed pool to the first pool that can hold them, preferring those that
 // took over its hosts.
-func (sc *scheduler) rehomeQueue(gone *pool) {
-	heirs := slices.DeleteFunc(sc.pools.configured(), func(p work.Pool) bool { return !slices.Contains(gone.Successors, p.Name) })
-	pools := slices.Concat(heirs, sc.pools.configured())
-	for _, t := range sc.pools.queuedTasks(gone) {
+func (sc *scheduler) migrateQueue(removed *pool) {
+	successors := slices.DeleteFunc(sc.pools.configured(), func(p work.Pool) bool { return !slices.Contains(removed.Successors, p.Name) })
+	pools := slices.Concat(successors, sc.pools.configured())
+	for _, t := range sc.pools.queuedTasks(removed) {
 		i := slices.IndexFunc(pools, func(p work.Pool) bool {
-			return sc.cluster.Possible(p.Name, sc.pools.byName[p.Name].grants(t.Spec, t.Spec.Request), false)
+			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false)
 		})
 		if t.State == work.Queued && i >= 0 {
-			sc.emit(unchanged(t, pools[i].Name))
+			sc.emit(baseChange(t, pools[i].Name))
 		}
 	}
 }

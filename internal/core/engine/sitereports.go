@@ -8,9 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// siteReports handles what sites report about slices and processes, and their timeouts. Reports may
-// be late or repeated, so each handler first checks the part's phase. An error means that the
-// state is unknown: the part keeps its resources and the site is asked again.
+// siteReports handles reports from sites, the backends that create (carve) GPU slices and run processes, and the
+// timeouts of their commands. Reports may be late or repeated, so each handler first checks the phase of the part (one
+// gang member's allocation). An error means that the state is unknown: the part keeps its resources and the site is
+// asked again.
 type siteReports struct {
 	*step
 	pools      *poolStore
@@ -29,8 +30,8 @@ func backoff(tries int) time.Duration {
 	return min(firstBackoff<<min(tries-1, 20), maxBackoff)
 }
 
-// isAllocFailure reports whether a site failed to start a task. That never fails the task: a program that cannot run
-// is started and exits.
+// isAllocFailure reports whether c means that the site failed to start a task. Such a task is requeued, never failed. A
+// bad command is not an allocation failure: it is reported as a start followed by an exit.
 func isAllocFailure(c work.Code) bool {
 	return c == work.CarveFailed || c == work.StartFailed || c == work.AllocTimeout
 }
@@ -50,21 +51,22 @@ func (sr *siteReports) carveFailed(ev CarveFailed) {
 		return
 	}
 	sr.quarantine.quarantinePart(p, ev.Err)
-	if l.Runs != 0 {
+	if l.ResumedFromEpoch != 0 {
 		sr.lifecycle.abortWake(l, "creating its slices failed: "+ev.Err)
 		return
 	}
 	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.CarveFailed, "creating its slices failed: %s", ev.Err))
 }
 
-// progress extends the timeout of a slow start, such as an image pull, at most three times for each timeout.
+// progress extends the timeout of a slow start, such as an image pull. It journals at most three extensions per
+// AllocTimeout.
 func (sr *siteReports) progress(ev Progress) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || l.Closing || p.Phase != PhaseCarving && p.Phase != PhaseStarting && p.Phase != PhaseResuming {
 		return
 	}
-	if sr.now >= max(l.Since, l.Progress).Add(sr.cfg.AllocTimeout/3) {
-		sr.emit(Progressed{l.Task, l.Epoch, ev.What})
+	if sr.now >= max(l.Since, l.LastProgressAt).Add(sr.cfg.AllocTimeout/3) {
+		sr.emit(Progressed{l.Task, l.Epoch, ev.Message})
 	}
 }
 
@@ -77,24 +79,24 @@ func (sr *siteReports) allocTimedOut(l *Lease) {
 			sr.quarantine.quarantinePart(p, "a task did not start on it within "+sr.cfg.AllocTimeout.String())
 		}
 	}
-	if l.Runs != 0 {
-		why := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
+	if l.ResumedFromEpoch != 0 {
+		reason := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
 		if l.Parts[0].Phase == PhaseCarving {
-			sr.lifecycle.abortWake(l, why)
+			sr.lifecycle.abortWake(l, reason)
 		} else { // The process is in an unknown state.
-			sr.resumeFailed(ResumeFailed{l.processOwner(0), why})
+			sr.resumeFailed(ResumeFailed{l.processOwner(0), reason})
 		}
 		return
 	}
 	since := "placement"
-	if l.Progress != 0 {
+	if l.LastProgressAt != 0 {
 		since = "its last progress"
 	}
 	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.AllocTimeout, "not running %s after %s", sr.cfg.AllocTimeout, since))
 }
 
 func (sr *siteReports) startDone(o work.Owner) {
-	l, p := sr.member(o)
+	l, p := sr.partOfProcess(o)
 	if l == nil || p.Phase != PhaseStarting {
 		return
 	}
@@ -112,7 +114,7 @@ func (sr *siteReports) advanceIfStarted(l *Lease) {
 }
 
 func (sr *siteReports) startFailed(ev StartFailed) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || !p.Phase.live() {
 		return
 	}
@@ -125,7 +127,7 @@ func (sr *siteReports) startFailed(ev StartFailed) {
 }
 
 func (sr *siteReports) processExited(ev ProcessExited) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || !l.mayRun(p) {
 		return // a duplicate, or no lease owns it
 	}
@@ -138,12 +140,12 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
 		if !unsignalled {
-			l.notice.unsignalled = 0
+			l.notice.unsignalledSince = 0
 		}
 		sr.lifecycle.finishClose(l)
 		return
 	}
-	if ev.Exit.Down {
+	if ev.Exit.KilledExternally {
 		sr.requeueInterrupted(l, exitReason(l, ev.Exit))
 		return
 	}
@@ -154,26 +156,26 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	if !l.allIn(PhaseEnded) {
 		return
 	}
-	if l.notice.polled && !l.task.Finished {
-		sr.requeueAfterPoll(l.task)
+	if l.notice.toldByRenewal && !l.task.Finished {
+		sr.requeueAfterStopNotice(l.task)
 		return
 	}
 	sr.quarantine.clearCrashes(l.task)
 	sr.lifecycle.close(l, work.Succeeded, ev.Exit.Reason())
 }
 
-// exitReason puts an exit into words. A cluster uses Exit.Lost to say what happened to a pod, also when
-// that is known exactly, as for a failed init container.
+// exitReason describes an exit. For Kubernetes pods, Exit.Lost holds a description even when the outcome is known, as
+// for a failed init container, so it is used as the message.
 func exitReason(l *Lease, x work.Exit) work.Reason {
-	why := x.Reason()
+	reason := x.Reason()
 	switch {
 	case !l.task.pool.RunsPods() || x.Lost == "":
-	case x.Down || x.Code == 0:
-		why.Msg = x.Lost
+	case x.KilledExternally || x.Code == 0:
+		reason.Msg = x.Lost
 	default:
-		why = work.Reason{Code: work.ExitCode, Msg: x.Lost}
+		reason = work.Reason{Code: work.ExitCode, Msg: x.Lost}
 	}
-	return why
+	return reason
 }
 
 func (sr *siteReports) memberEnded(l *Lease, i int, exit work.Exit) {
@@ -211,32 +213,32 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 
 // requeueInterrupted requeues a task that an outage ended. An interactive session fails instead, unless a
 // controller recreates its pod.
-func (sr *siteReports) requeueInterrupted(l *Lease, why work.Reason) {
+func (sr *siteReports) requeueInterrupted(l *Lease, reason work.Reason) {
 	if l.task.Spec.Class == work.Interactive && l.task.Spec.Adopted == "" {
-		why.Msg += "; interactive sessions are not requeued"
-		sr.lifecycle.close(l, work.Failed, why)
+		reason.Msg += "; interactive sessions are not requeued"
+		sr.lifecycle.close(l, work.Failed, reason)
 		return
 	}
-	why.Msg += "; it is requeued and keeps its queue position"
-	sr.lifecycle.close(l, work.Queued, why)
+	reason.Msg += "; it is requeued and keeps its queue position"
+	sr.lifecycle.close(l, work.Queued, reason)
 }
 
-// requeueAfterPoll requeues a task that exited because a renewal told it of a planned restart. If
+// requeueAfterStopNotice requeues a task that exited because a renewal told it of a planned restart. If
 // that restart is not needed any more, the task keeps its size.
-func (sr *siteReports) requeueAfterPoll(t *Task) {
-	if plan := t.Plan; plan != nil && (plan.For == 0 || sr.pools.preemptorOf(t.ID) != nil) {
+func (sr *siteReports) requeueAfterStopNotice(t *Task) {
+	if plan := t.Plan; plan != nil && (plan.Preemptor == 0 || sr.pools.preemptorOf(t.ID) != nil) {
 		sr.lifecycle.restart(t, plan.Move, plan.To, plan.Reason)
 		return
 	}
 	sr.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Preempted, "it stopped for a planned restart that is no longer needed, and is requeued"))
 }
 
-// distrustEarlyExits is called when a server takes over: another one may have sent the signals
-// for leases that were closed before now, which this server's sites cannot know.
-func (sr *siteReports) distrustEarlyExits() {
+// assumeStopSignalsSent is called when this server takes over. The previous server may have signalled the leases that
+// are already closing, so exit code 0 no longer proves that their work is done.
+func (sr *siteReports) assumeStopSignalsSent() {
 	for _, l := range sr.leases.byKey { // order: the iterations are independent
-		if l.notice.unsignalled < sr.now {
-			l.notice.unsignalled = 0
+		if l.notice.unsignalledSince < sr.now {
+			l.notice.unsignalledSince = 0
 		}
 	}
 }
@@ -257,20 +259,21 @@ func (sr *siteReports) freeFailed(ev FreeFailed) {
 }
 
 const (
-	// maxUnclear caps the retry interval, since other tasks may be waiting for the program to end.
-	maxUnclear = time.Minute
-	// maxResumes bounds the resumes of a program that probably runs. They always fail on a site
-	// that cannot suspend.
+	// maxProcessRetryInterval caps the back-off for a process whose state is unknown, since other tasks may be waiting
+	// for it to exit.
+	maxProcessRetryInterval = time.Minute
+	// maxResumes bounds the precautionary resumes after a failed park (Lease.mayBeSuspended). A bound is needed because
+	// they always fail on a site that cannot suspend.
 	maxResumes = 4
 )
 
-func (sr *siteReports) processUnclear(ev ProcessUnclear) {
-	l, p := sr.member(ev.Owner)
-	if l == nil || !l.mayRun(p) || p.Retry > sr.now { // a retry is already scheduled
+func (sr *siteReports) processStateUnknown(ev ProcessUnclear) {
+	l, p := sr.partOfProcess(ev.Owner)
+	if l == nil || !l.mayRun(p) || p.RetryAt > sr.now { // a retry is already scheduled
 		return
 	}
 	tries := sr.recentTries(p) + 1
-	sr.emit(Unclear{l.owner(ev.Owner.Member), tries, sr.now.Add(min(backoff(tries), maxUnclear)), ev.Err})
+	sr.emit(ProcessStateUnknown{l.owner(ev.Owner.Member), tries, sr.now.Add(min(backoff(tries), maxProcessRetryInterval)), ev.Err})
 }
 
 // retry repeats the commands that failed for a part.
@@ -280,7 +283,7 @@ func (sr *siteReports) retry(o work.Owner) {
 	case p.Phase == PhaseStopping:
 		sr.lifecycle.send(l, o.Member, work.Stop)
 	case l.mayRun(p):
-		sr.lifecycle.watchProgram(l, o.Member)
+		sr.lifecycle.watchProcess(l, o.Member)
 	}
 	if p.Phase == PhaseFreeing || p.Phase == PhaseVacating {
 		sr.lifecycle.send(l, o.Member, work.Free)
@@ -289,7 +292,7 @@ func (sr *siteReports) retry(o work.Owner) {
 
 // recentTries counts a part's consecutive failures, unless the last was long ago.
 func (sr *siteReports) recentTries(p *Part) int {
-	if sr.now > p.Retry.Add(maxUnclear) {
+	if sr.now > p.RetryAt.Add(maxProcessRetryInterval) {
 		return 0
 	}
 	return p.Tries
@@ -298,14 +301,14 @@ func (sr *siteReports) recentTries(p *Part) int {
 // processesSeen stops processes that belong to no lease.
 func (sr *siteReports) processesSeen(ev ProcessesSeen) {
 	for _, o := range ev.Owners {
-		if l, p := sr.member(o); l == nil || !l.mayRun(p) {
-			sr.out.Commands = append(sr.out.Commands, work.Want{Do: work.Stop, Site: ev.Site, Owner: o})
+		if l, p := sr.partOfProcess(o); l == nil || !l.mayRun(p) {
+			sr.out.Commands = append(sr.out.Commands, work.Command{Action: work.Stop, Site: ev.Site, Owner: o})
 		}
 	}
 }
 
 func (sr *siteReports) suspendDone(ev SuspendDone) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l != nil && p.Phase == PhaseRunning && !l.Closing { // a retry succeeded after the first attempt was reported as failed
 		sr.lifecycle.resumeInPlace(l)
 		return
@@ -313,14 +316,14 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 	if l == nil || p.Phase != PhaseSuspending || l.Closing {
 		return
 	}
-	useless := l.For != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
-	if (useless || l.task.Awake && !sr.claimedByWoken(l)) && !sr.lifecycle.mustVacate(l) {
+	noLongerNeeded := l.Preemptor != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
+	if (noLongerNeeded || l.task.WakeRequested && !sr.claimedByWoken(l)) && !sr.lifecycle.mustVacate(l) {
 		sr.lifecycle.resumeInPlace(l)
 		return
 	}
 	f := Suspended{Pinned: ev.Pinned}
-	was := sr.copyRates[sr.hostName(l)]
-	if rate := was.Measured(l.task.Use.MemMiB, sr.now.Sub(l.task.Moved)); rate != was {
+	oldRate := sr.copyRates[sr.hostName(l)]
+	if rate := oldRate.WithSample(l.task.Use.MemMiB, sr.now.Sub(l.task.LastMovedAt)); rate != oldRate {
 		f.CopyRate = rate
 	}
 	sr.lifecycle.vacate(l, f)
@@ -330,11 +333,11 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 // vacate it even if its own task is woken at once.
 func (sr *siteReports) claimedByWoken(l *Lease) bool {
 	queued := func(t *Task) bool { return t != l.task && t.inQueue }
-	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool { return slices.ContainsFunc(sr.leases.returnRights[s.GPU], queued) })
+	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool { return slices.ContainsFunc(sr.leases.lendersByGPU[s.GPU], queued) })
 }
 
 func (sr *siteReports) suspendFailed(ev SuspendFailed) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || p.Phase != PhaseSuspending || l.Closing {
 		return
 	}
@@ -342,26 +345,26 @@ func (sr *siteReports) suspendFailed(ev SuspendFailed) {
 	sr.emit(Resumed{l.owner(ev.Owner.Member)})
 	sr.lifecycle.abandonPreemption(l.task)
 	if l.task.State == work.Parked { // an aborted wake, and the process runs after all
-		sr.emit(Became{l.Task, work.StateRunning, work.Reasonf(work.Woken, "resumed")})
+		sr.emit(StateChanged{l.Task, work.StateRunning, work.Reasonf(work.Woken, "resumed")})
 	}
 }
 
 func (sr *siteReports) resumeDone(o work.Owner) {
-	l, p := sr.member(o)
+	l, p := sr.partOfProcess(o)
 	if l == nil || p.Phase != PhaseResuming || l.Closing {
 		return
 	}
 	sr.emit(Resumed{l.owner(o.Member)})
 	if t := l.task; t.State == work.Parked {
-		sr.emit(Became{t.ID, work.StateRunning, work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s", inMillis(l.Since.Sub(t.Queued)), inMillis(sr.now.Sub(l.Since)))})
+		sr.emit(StateChanged{t.ID, work.StateRunning, work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s", formatMillis(l.Since.Sub(t.Queued)), formatMillis(sr.now.Sub(l.Since)))})
 	}
 }
 
 // resumeFailed requeues a task that cannot be resumed.
 func (sr *siteReports) resumeFailed(ev ResumeFailed) {
-	l, p := sr.member(ev.Owner)
+	l, p := sr.partOfProcess(ev.Owner)
 	if l != nil && l.mayBeSuspended(p) && sr.recentTries(p) < maxResumes {
-		sr.processUnclear(ProcessUnclear(ev))
+		sr.processStateUnknown(ProcessUnclear(ev))
 	}
 	if l == nil || p.Phase != PhaseResuming || l.Closing {
 		return
@@ -370,10 +373,10 @@ func (sr *siteReports) resumeFailed(ev ResumeFailed) {
 	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.MoveFailed, "resuming failed, so it is requeued: %s", ev.Err))
 }
 
-// resumeRefused handles a task that cannot resume on other GPUs than its own: it waits for those.
+// resumeRefused handles a task that can resume only on its original GPUs: it stays parked until they are free.
 func (sr *siteReports) resumeRefused(ev ResumeRefused) {
-	l, p := sr.member(ev.Owner)
-	if l == nil || p.Phase != PhaseResuming || l.Closing || l.task.Home == nil {
+	l, p := sr.partOfProcess(ev.Owner)
+	if l == nil || p.Phase != PhaseResuming || l.Closing || l.task.OriginalSlices == nil {
 		sr.resumeFailed(ResumeFailed(ev))
 		return
 	}
@@ -381,13 +384,13 @@ func (sr *siteReports) resumeRefused(ev ResumeRefused) {
 }
 
 func (sr *siteReports) resizeDone(ev ResizeDone) {
-	if l, p := sr.part(ev.Owner); l != nil && p.To != nil {
+	if l, p := sr.part(ev.Owner); l != nil && p.ResizeTo != nil {
 		sr.emit(Resized{ev.Owner})
 	}
 }
 
 func (sr *siteReports) resizeFailed(ev ResizeFailed) {
-	if l, p := sr.part(ev.Owner); l != nil && p.To != nil {
+	if l, p := sr.part(ev.Owner); l != nil && p.ResizeTo != nil {
 		sr.emit(MoveFailed{l.Task, work.MoveResize, ev.Err})
 		sr.lifecycle.abandonPreemption(l.task)
 	}

@@ -24,7 +24,8 @@ type snapshot struct {
 	bulkState
 }
 
-// smallState is the part that grows with neither hosts nor tasks. State encodes it at once.
+// smallState is the state whose size does not depend on the number of hosts or tasks. Engine.State encodes it
+// immediately. The JSON keys are persisted; do not rename them.
 type smallState struct {
 	Version int         `json:"version"`
 	Now     work.Time   `json:"now"`
@@ -42,7 +43,8 @@ type smallState struct {
 	booking.Entries
 }
 
-// bulkState is the rest. State copies it, and Encode encodes it later.
+// bulkState is the state that grows with hosts and tasks. Engine.State only copies it, and State.Encode encodes it
+// later.
 type bulkState struct {
 	Hosts    []inventory.Host `json:"hosts"`
 	Tasks    []*Task          `json:"tasks"`
@@ -57,7 +59,7 @@ type State struct {
 	bulk  bulkState // copied
 }
 
-// Snapshot writes the whole state. It costs a walk over everything.
+// Snapshot encodes the whole state. It takes time proportional to the size of the state.
 func (e *Engine) Snapshot() ([]byte, error) {
 	s, err := e.State()
 	if err != nil {
@@ -78,6 +80,7 @@ func (s State) Encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Merge the two JSON objects into one.
 	return slices.Concat(s.small[:len(s.small)-1], []byte{','}, b[1:]), nil
 }
 
@@ -98,8 +101,8 @@ func (e *Engine) bulkState() bulkState {
 	return bulkState{e.inventory.SnapshotHosts(), e.taskStore.snapshot(), slices.Clone(e.taskStore.ended), e.leases.snapshot(), e.predictor.forecast.State()}
 }
 
-// copied makes all copies in one allocation.
-func copied[T any](n int, all iter.Seq[*T], copyTo func(from, to *T)) []*T {
+// copyAll copies the n values of all into a single backing array, and returns pointers to the copies.
+func copyAll[T any](n int, all iter.Seq[*T], copyTo func(from, to *T)) []*T {
 	backing, out := make([]T, n), make([]*T, 0, n)
 	for x := range all {
 		to := &backing[len(out)]
@@ -113,8 +116,8 @@ func copied[T any](n int, all iter.Seq[*T], copyTo func(from, to *T)) []*T {
 func Restore(cfg Config, b []byte) (*Engine, error) {
 	var s snapshot
 	err := json.Unmarshal(b, &s)
-	if newer := checkFormat("the snapshot", s.Version); newer != nil { // a field may have another type there
-		return nil, newer
+	if formatErr := checkFormat("the snapshot", s.Version); formatErr != nil { // checked first: a newer format may be why decoding failed
+		return nil, formatErr
 	}
 	if err == nil && s.Version < 1 {
 		err = errors.New("it does not state its data format")
@@ -129,8 +132,8 @@ func Restore(cfg Config, b []byte) (*Engine, error) {
 }
 
 func restore(cfg Config, s snapshot) (e *Engine, err error) {
-	// The parts of a snapshot refer to each other by number; only damage or a fault
-	// of ours could make them not fit, and then any index may be out of range.
+	// The sections of a snapshot refer to each other by index. Corruption or a bug can put any of those out of range,
+	// so turn the panic into an error.
 	defer func() {
 		if r := recover(); r != nil {
 			e, err = nil, fmt.Errorf("the snapshot contradicts itself: %v", r)
@@ -141,9 +144,9 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
 	e.now = s.Now
-	e.settledAt = never
+	e.recoveryGraceEnd = never
 	for _, m := range s.Models {
-		if err := m.Validate(); err != nil { // the size of its tables follows from it
+		if err := m.Validate(); err != nil { // an invalid model could make its placement tables huge
 			return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 		}
 		e.record(ModelLearned{Model: m})

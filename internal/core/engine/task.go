@@ -12,52 +12,53 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Task is a unit of work and its state. The exported fields are stored in snapshots. taskStore owns the
-// fields that are declared here, and each embedded struct names its own owner.
+// Task is a unit of work and its state. The exported fields are stored in snapshots; do not rename their JSON keys.
+// taskStore maintains the fields declared here, and the comment on each embedded struct says which component maintains
+// it.
 type Task struct {
-	ID             work.TaskID       `json:"id"`
-	Spec           *work.Spec        `json:"spec"` // immutable: facts and commands share it
-	State          work.State        `json:"state"`
-	Reason         work.Reason       `json:"reason"`
-	Submitted      work.Time         `json:"submitted"`
-	Since          work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
-	Started        work.Time         `json:"started,omitempty"` // when it last began to run
-	Ended          work.Time         `json:"ended,omitempty"`
-	Failures       int               `json:"failures,omitempty"` // allocations that failed
-	Preempted      int               `json:"preempted,omitempty"`
-	Prediction     forecast.Forecast `json:"said"`              // the run time predicted at submission
-	Ran            time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
-	Saved          time.Duration     `json:"saved,omitempty"`   // the part of Ran that checkpoints preserved
-	CheckpointedAt work.Time         `json:"checked,omitempty"` // its last reported checkpoint
-	Array          work.TaskID       `json:"array,omitempty"`   // the first task of its array
-	Index          int               `json:"index,omitempty"`   // in its array
-	Held           bool              `json:"held,omitempty"`    // on hold
-	Amended        bool              `json:"amended,omitempty"` // it was changed since it was submitted
-	Awaits         int               `json:"awaits,omitempty"`  // unfinished dependencies
+	ID                  work.TaskID       `json:"id"`
+	Spec                *work.Spec        `json:"spec"` // immutable: shared with journal records and commands
+	State               work.State        `json:"state"`
+	Reason              work.Reason       `json:"reason"`
+	Submitted           work.Time         `json:"submitted"`
+	EligibleSince       work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
+	Started             work.Time         `json:"started,omitempty"` // when it last began to run
+	Ended               work.Time         `json:"ended,omitempty"`
+	AllocFailures       int               `json:"failures,omitempty"` // consecutive failed allocations
+	Preempted           int               `json:"preempted,omitempty"`
+	Prediction          forecast.Forecast `json:"said"`              // the run time predicted at submission
+	PriorRunTime        time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
+	SavedRunTime        time.Duration     `json:"saved,omitempty"`   // the part of PriorRunTime that checkpoints preserved
+	CheckpointedAt      work.Time         `json:"checked,omitempty"` // its last reported checkpoint
+	Array               work.TaskID       `json:"array,omitempty"`   // the first task of its array
+	Index               int               `json:"index,omitempty"`   // in its array
+	Held                bool              `json:"held,omitempty"`    // on hold
+	Amended             bool              `json:"amended,omitempty"` // it was changed since it was submitted
+	PendingDependencies int               `json:"awaits,omitempty"`  // how many have not ended yet
 
 	RerunOf  work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
 	RerunAs  work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it
 	Finished bool        `json:"finished,omitempty"` // its current attempt declared that all its work is done
 
-	Deferred  bool          `json:"deferred,omitempty"`   // its start time has not come
-	TimedOut  int           `json:"timed_out,omitempty"`  // how often it was requeued at its time limit
-	LimitFrom time.Duration `json:"limit_from,omitempty"` // the part of Ran that no longer counts against its time limit
-	OnEndOf   work.TaskID   `json:"on_end_of,omitempty"`  // the ended task whose on-end command it runs
-	OnEndAs   work.TaskID   `json:"on_end_as,omitempty"`  // the task that runs its on-end command
-	Notified  bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
-	NotifyErr string        `json:"notify_err,omitempty"` // why it was given up
+	Deferred         bool          `json:"deferred,omitempty"`   // its start time has not come
+	TimedOut         int           `json:"timed_out,omitempty"`  // how often it was requeued at its time limit
+	UncountedRunTime time.Duration `json:"limit_from,omitempty"` // the part of PriorRunTime that no longer counts against its time limit
+	OnEndOf          work.TaskID   `json:"on_end_of,omitempty"`  // the ended task whose on-end command it runs
+	OnEndTask        work.TaskID   `json:"on_end_as,omitempty"`  // the task that runs its on-end command
+	Notified         bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
+	NotifyErr        string        `json:"notify_err,omitempty"` // why it was given up
 
-	Carried    time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
-	Size       *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
-	SizedBy    string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
-	Plan       *Plan         `json:"plan,omitempty"`     // an announced restart
-	Warnings   Warnings      `json:"told,omitzero"`
-	DetachedAt work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
-	Shadow     ShadowState   `json:"shade,omitzero"`
+	RunTimeBeforePark time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
+	Size              *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
+	SizedBy           string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
+	Plan              *RestartPlan  `json:"plan,omitempty"`     // an announced restart
+	Warnings          Warnings      `json:"told,omitzero"`
+	DetachedAt        work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
+	Shadow            ShadowState   `json:"shade,omitzero"`
 
-	Retried int        `json:"retried,omitempty"` // retries after its own failures
-	Faults  int        `json:"faults,omitempty"`  // reported on its slices
-	Fault   *FaultSeen `json:"fault,omitempty"`   // the last of them
+	Retried int          `json:"retried,omitempty"` // retries after its own failures
+	Faults  int          `json:"faults,omitempty"`  // GPU faults reported on its slices
+	Fault   *FaultRecord `json:"fault,omitempty"`   // the last of them
 
 	AvoidHosts []int `json:"avoid_hosts,omitempty"` // where its last attempts failed through no fault of its own
 
@@ -71,12 +72,12 @@ type Task struct {
 
 // queueState is the part of a task that poolStore owns, because it decides the task's place in its pool's lists.
 type queueState struct {
-	Queued work.Time   `json:"queued"`         // when it was last queued
-	Turn   work.Time   `json:"turn,omitempty"` // its sort key in the queue, fixed when it was enqueued
-	Due    work.Time   `json:"due,omitempty"`  // only in formats up to 3
-	Use    elastic.Use `json:"use,omitzero"`   // how busy its GPUs are
+	Queued  work.Time   `json:"queued"`         // when it was last queued
+	SortKey work.Time   `json:"turn,omitempty"` // its order in the queue, fixed when it was enqueued
+	Due     work.Time   `json:"due,omitempty"`  // only in formats up to 3
+	Use     elastic.Use `json:"use,omitzero"`   // how busy its GPUs are
 
-	kind    queue.Kind // its line, while it is in the queue
+	kind    queue.Kind // identifies its sub-queue, while it is in the queue
 	item    queue.Item // its entry there
 	inQueue bool
 }
@@ -84,18 +85,18 @@ type queueState struct {
 // leaseState is the part of a task that leaseStore owns: its leases, and what has happened to them.
 type leaseState struct {
 	Epoch    uint32      `json:"epoch,omitempty"` // of its newest lease
-	Exit     *work.Exit  `json:"exit,omitempty"`  // of the member that decided the end
+	Exit     *work.Exit  `json:"exit,omitempty"`  // of the member that determined the task's result
 	Used     *work.Usage `json:"used,omitempty"`  // by the members that have ended
 	Backfill Backfill    `json:"backfill,omitzero"`
-	SoleGPU  int         `json:"only,omitempty"` // 1 + its last GPU; 0 if it had none or several
+	SoleGPU  int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
 
-	Awake        bool         `json:"awake,omitempty"` // it is parked and has been woken
-	Home         []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
-	PinnedToHome bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
-	Moved        work.Time    `json:"moved,omitempty"` // when it was last parked, resized or moved
-	Moves        int          `json:"moves,omitempty"` // how often
-	FailedMoves  int          `json:"stuck,omitempty"` // consecutive failed moves
-	Restarts     []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
+	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken
+	OriginalSlices       []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
+	PinnedToOriginalGPUs bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
+	LastMovedAt          work.Time    `json:"moved,omitempty"` // when it was last parked, resized or moved
+	Moves                int          `json:"moves,omitempty"` // how often it was parked, resized or moved
+	FailedMoves          int          `json:"stuck,omitempty"` // consecutive failed moves
+	Restarts             []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
 
 	Drained     int `json:"drained,omitempty"`     // attempts that ended because a GPU was drained or broke
 	GPUFailures int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
@@ -118,27 +119,27 @@ type taskCaches struct {
 
 // Backfill marks a task that started on capacity which was reserved for another.
 type Backfill struct {
-	For   work.TaskID `json:"for"`
+	For   work.TaskID `json:"for"`   // the task that has the reservation
 	Until work.Time   `json:"until"` // when the reservation was to start; from then on its task may preempt this one
 }
 
-// Plan is an announced restart that gives a task another size or placement.
-type Plan struct {
-	Move   work.MoveKind `json:"move"`
-	At     work.Time     `json:"at"`            // when it is checked again and executed
-	To     *work.Request `json:"to,omitempty"`  // the new request; nil means as submitted
-	For    work.TaskID   `json:"for,omitempty"` // the preemptor, or 0
-	Price  elastic.Price `json:"price"`
-	Reason work.Reason   `json:"reason"`
+// RestartPlan is an announced restart that gives a task another size or placement.
+type RestartPlan struct {
+	Move      work.MoveKind `json:"move"`
+	At        work.Time     `json:"at"`            // when it is checked again and executed
+	To        *work.Request `json:"to,omitempty"`  // the new request; nil means as submitted
+	Preemptor work.TaskID   `json:"for,omitempty"` // 0 if there is none
+	Cost      elastic.Cost  `json:"price"`
+	Reason    work.Reason   `json:"reason"`
 }
 
-// Warnings is the deadlines that a task was warned of. No earlier one is enforced.
+// Warnings holds the deadlines that were announced to a task. A limit is never enforced before its announced deadline.
 type Warnings struct {
 	Run  work.Time `json:"run,omitempty"`
 	Idle work.Time `json:"idle,omitempty"`
 }
 
-// ShadowState is what has been reported about a task in a pool in shadow mode.
+// ShadowState is what has been reported about a task whose pool is in shadow (dry-run) mode.
 type ShadowState struct {
 	WouldPark bool `json:"told,omitempty"` // it was reported that the task would be parked
 }
@@ -157,8 +158,8 @@ func (t *Task) hasOpenLease() bool { return t.lease != nil && !t.lease.Closing }
 // owner identifies the task's newest lease, for timers.
 func (t *Task) owner() work.Owner { return work.Owner{Task: t.ID, Epoch: t.Epoch} }
 
-// Holds reports whether any lease of the task still holds resources.
-func (t *Task) Holds() bool { return t.newestLease != nil }
+// HoldsResources reports whether any lease of the task still holds resources.
+func (t *Task) HoldsResources() bool { return t.newestLease != nil }
 
 // Leases yields the task's leases that still hold resources, newest first.
 func (t *Task) Leases() iter.Seq[*Lease] {
@@ -168,8 +169,8 @@ func (t *Task) Leases() iter.Seq[*Lease] {
 	}
 }
 
-// Program is the epoch at which the task's newest processes were started.
-func (t *Task) Program() uint32 {
+// ProcessEpoch is the epoch at which the task's newest processes were started.
+func (t *Task) ProcessEpoch() uint32 {
 	if t.lease != nil {
 		return t.lease.processEpoch()
 	}
@@ -185,13 +186,13 @@ func (t *Task) onlySlice() (work.Slice, bool) {
 }
 
 // gated reports whether a queued task is held, or waits for dependencies or its start time.
-func (t *Task) gated() bool { return t.Held || t.Awaits > 0 || t.Deferred }
+func (t *Task) gated() bool { return t.Held || t.PendingDependencies > 0 || t.Deferred }
 
 // Eligible reports whether the task is queued and waits only for resources.
 func (t *Task) Eligible() bool { return t.State == work.Queued && !t.gated() }
 
 func (t *Task) nonPreemptible() bool {
-	return t.Spec.NoPreempt || t.Spec.External() && !t.Spec.GivesBack
+	return t.Spec.NoPreempt || t.Spec.External() && !t.Spec.Revocable
 }
 
 // mode is the mode in which the task's pool serves its tenant.
@@ -199,7 +200,7 @@ func (t *Task) mode() work.PoolMode { return t.pool.modeFor(t.Spec.Tenant) }
 
 // moreUrgentThan compares the priorities of two tasks, and then their classes.
 func (t *Task) moreUrgentThan(o *Task) bool {
-	return t.Spec.Outranks(o.Spec) || !o.Spec.Outranks(t.Spec) && t.Spec.Class.Latency() && !o.Spec.Class.Latency()
+	return t.Spec.Outranks(o.Spec) || !o.Spec.Outranks(t.Spec) && t.Spec.Class.LatencySensitive() && !o.Spec.Class.LatencySensitive()
 }
 
 func classOf(t *Task) work.Class {
@@ -236,7 +237,7 @@ func (t *Task) exempt() bool {
 	return slices.Contains(t.pool.Elastic.Exempt, t.Spec.Tenant)
 }
 
-// yieldsWhenIdle reports whether the task is requeued or recalled, not parked, when it is idle.
+// yieldsWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of parked.
 func (t *Task) yieldsWhenIdle() bool { return t.Spec.External() || t.onIdle() == work.IdleYield }
 
 // resizable reports whether a running task is a candidate for resizing: it agreed to restarts, or it can share a GPU
@@ -257,7 +258,7 @@ func (t *Task) resizable() bool {
 func (t *Task) mayRestart(now work.Time) bool {
 	x := t.pool.Elastic
 	return t.Spec.OnResize == work.ResizeRestart && !t.Spec.NoPreempt &&
-		countLastHour(t.Restarts, now) < cmp.Or(x.PerTask, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.PerHour, 60)
+		countLastHour(t.Restarts, now) < cmp.Or(x.MaxTaskRestartsPerHour, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.MaxPoolRestartsPerHour, 60)
 }
 
 // cooldown is the least time between two moves of a task. It doubles with each failure, so that one task that cannot
@@ -267,16 +268,18 @@ func (t *Task) cooldown() time.Duration {
 }
 
 // restartNotice is how long in advance a restart is announced.
-func (t *Task) restartNotice() time.Duration { return cmp.Or(t.pool.Elastic.Warn, 30*time.Second) }
+func (t *Task) restartNotice() time.Duration {
+	return cmp.Or(t.pool.Elastic.RestartNotice, 30*time.Second)
+}
 
-// returnWithin is how long an external client has to return a recalled lease.
-func (t *Task) returnWithin() time.Duration {
+// releaseGrace is how long an external client has to release a lease that is being revoked.
+func (t *Task) releaseGrace() time.Duration {
 	return cmp.Or(t.Spec.Grace, t.Spec.LeaseTTL)
 }
 
 func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
 	return work.Reasonf(work.Idle, "parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
-		inSeconds(now.Sub(t.Use.Since)), loadedNote(t.Use), cause, t.ID)
+		formatSeconds(now.Sub(t.Use.Since)), memoryAllocatedNote(t.Use), cause, t.ID)
 }
 
 // lendable reports whether the task would be parked if it were idle in a dynamic pool.

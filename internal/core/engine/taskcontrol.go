@@ -19,17 +19,17 @@ type taskControl struct {
 	placer    *placer
 	lifecycle *lifecycle
 
-	overdue int // ended tasks beyond Config.KeepEnded that the last retention kept for their arrays; not stored
+	retainedForArrays int // ended tasks beyond Config.KeepEnded whose arrays cannot be dropped yet; not stored
 }
 
 func (tc *taskControl) cancel(t *Task, c Cancel) error {
-	why := work.Reason{Code: work.Cancelled, Msg: "cancelled by " + c.By, By: c.Caller}
+	reason := work.Reason{Code: work.Cancelled, Msg: "cancelled by " + c.By, By: c.Caller}
 	switch {
 	case t.lease == nil:
-		tc.emit(Became{t.ID, work.StateCancel, why})
-	case t.lease.Closing && t.lease.Then == work.StateCancel:
+		tc.emit(StateChanged{t.ID, work.StateCancel, reason})
+	case t.lease.Closing && t.lease.NextState == work.StateCancel:
 	default:
-		tc.lifecycle.close(t.lease, work.StateCancel, why)
+		tc.lifecycle.close(t.lease, work.StateCancel, reason)
 	}
 	return nil
 }
@@ -83,8 +83,8 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
 		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members", t.ID, t.State)
 	}
-	f := unchanged(t, "")
-	was := f
+	f := baseChange(t, "")
+	original := f
 	f.Request = ev.Request
 	f.Begin = ev.Begin
 	if ev.Priority != nil {
@@ -92,15 +92,15 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	}
 	if ev.MaxRuntime != nil {
 		f.MaxRuntime = *ev.MaxRuntime
-		f.Granted = f.Granted && !longer(f.MaxRuntime, was.MaxRuntime)
+		f.RuntimeLimitExempt = f.RuntimeLimitExempt && !longerLimit(f.MaxRuntime, original.MaxRuntime)
 		if ev.Operator {
-			f.Granted = longer(f.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
+			f.RuntimeLimitExempt = longerLimit(f.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
 		}
 	}
 	if ev.TTL != nil {
 		f.TTL = max(*ev.TTL, 0)
 	}
-	if f == was {
+	if f == original {
 		return nil
 	}
 	if err := tc.validateChange(t, &f, ev.Operator); err != nil {
@@ -111,39 +111,40 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	return nil
 }
 
-// unchanged is a change that keeps everything but the pool, if one is given.
-func unchanged(t *Task, pool string) Changed {
-	return Changed{Task: t.ID, Pool: pool, Priority: t.Spec.Priority, MaxRuntime: t.Spec.MaxRuntime, TTL: t.Spec.TTL, Granted: t.Spec.Granted, Kept: true}
+// baseChange returns a change that keeps the task's current settings, for the caller to modify. If pool is not empty,
+// it moves the task to that pool.
+func baseChange(t *Task, pool string) SpecChanged {
+	return SpecChanged{Task: t.ID, Pool: pool, Priority: t.Spec.Priority, MaxRuntime: t.Spec.MaxRuntime, TTL: t.Spec.TTL, RuntimeLimitExempt: t.Spec.RuntimeLimitExempt, Amended: true}
 }
 
-func (tc *taskControl) validateChange(t *Task, f *Changed, operator bool) error {
-	as := *t // the task as it would be
-	as.Spec = f.On(t.Spec)
-	if err := cmp.Or(as.Spec.Validate(), t.pool.validateTimeLimit(as.Spec)); err != nil {
+func (tc *taskControl) validateChange(t *Task, f *SpecChanged, operator bool) error {
+	proposed := *t // the task as it would be
+	proposed.Spec = f.ApplyTo(t.Spec)
+	if err := cmp.Or(proposed.Spec.Validate(), t.pool.validateTimeLimit(proposed.Spec)); err != nil {
 		return err
 	}
-	if err := t.pool.checkPriority(as.Spec); err != nil && f.Priority != t.Spec.Priority && !operator {
+	if err := t.pool.checkPriority(proposed.Spec); err != nil && f.Priority != t.Spec.Priority && !operator {
 		return err
 	}
-	ran, most := t.LimitUsed(tc.now), as.maxRun()
+	ran, limit := t.LimitUsed(tc.now), proposed.runTimeLimit()
 	switch {
 	case f.MaxRuntime == t.Spec.MaxRuntime:
 		return nil
-	case most > 0 && most <= ran:
-		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d", t.ID, inSeconds(ran), t.ID)
-	case operator || t.lease == nil || !longer(most, t.maxRun()):
+	case limit > 0 && limit <= ran:
+		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d", t.ID, formatSeconds(ran), t.ID)
+	case operator || t.lease == nil || !longerLimit(limit, t.runTimeLimit()):
 		return nil
 	}
-	return tc.checkExtension(&as)
+	return tc.checkExtension(&proposed)
 }
 
-// longer compares time limits, where 0 means unlimited.
-func longer(a, b time.Duration) bool { return b != 0 && (a == 0 || a > b) }
+// longerLimit reports whether time limit a is longer than b, where 0 means unlimited.
+func longerLimit(a, b time.Duration) bool { return b != 0 && (a == 0 || a > b) }
 
 // checkExtension rejects a time limit that would run into another tenant's reservation or booking.
 func (tc *taskControl) checkExtension(t *Task) error {
 	ends := never
-	if m := t.maxRun(); m > 0 {
+	if m := t.runTimeLimit(); m > 0 {
 		ends = tc.now.Add(m - t.LimitUsed(tc.now) + tc.grace(t))
 	}
 	holds := func(gpu int) bool {
@@ -172,52 +173,52 @@ func (tc *taskControl) checkExtension(t *Task) error {
 
 // enforceTimeLimit stops a task that has reached its time limit. It fails unless it has requeues left.
 func (tc *taskControl) enforceTimeLimit(t *Task) {
-	why, then := work.Reasonf(work.RunLimit, "reached its time limit of %s", t.describeLimit()), work.Failed
+	reason, nextState := work.Reasonf(work.RunLimit, "reached its time limit of %s", t.describeLimit()), work.Failed
 	if t.TimedOut < t.Spec.TimeoutRequeues {
-		why.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)", t.TimedOut+1, t.Spec.TimeoutRequeues)
-		then = work.Queued
+		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)", t.TimedOut+1, t.Spec.TimeoutRequeues)
+		nextState = work.Queued
 	}
-	tc.lifecycle.close(t.lease, then, why)
+	tc.lifecycle.close(t.lease, nextState, reason)
 }
 
 func (tc *taskControl) warnOfTimeLimit(t *Task) {
-	tc.emit(Warned{t.ID, max(t.runsUntil(), tc.now.Add(warningLead(t.maxRun()))), work.Reasonf(work.RunLimit, "it will reach its time limit of %s", t.describeLimit())})
+	tc.emit(Warned{t.ID, max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))), work.Reasonf(work.RunLimit, "it will reach its time limit of %s", t.describeLimit())})
 }
 
-// cancelOrphans cancels, transitively, the tasks whose dependencies can no longer be met.
-func (tc *taskControl) cancelOrphans() {
-	for id := range tc.taskStore.orphans.drain {
+// cancelUnsatisfiable cancels, transitively, the tasks whose dependencies can no longer be met.
+func (tc *taskControl) cancelUnsatisfiable() {
+	for id := range tc.taskStore.unsatisfiable.drain {
 		t := tc.tasks[id]
 		if t == nil || t.State != work.Queued {
 			continue
 		}
-		if why, unmet := tc.taskStore.unmetDependency(t); unmet {
-			tc.emit(Became{t.ID, work.StateCancel, why})
+		if reason, unmet := tc.taskStore.unmetDependency(t); unmet {
+			tc.emit(StateChanged{t.ID, work.StateCancel, reason})
 		}
 	}
 }
 
-// enforceRetention drops the oldest ended tasks once a tenth more than Config.KeepEnded are retained. An array is
-// dropped whole, since its result depends on every task.
+// enforceRetention drops the oldest ended tasks once their number exceeds Config.KeepEnded by 10%. An array is dropped
+// only as a whole, since its result depends on every task.
 func (tc *taskControl) enforceRetention() {
 	keep, ended := tc.cfg.KeepEnded, tc.taskStore.ended
-	if len(ended) <= keep+keep/10+tc.overdue {
+	if len(ended) <= keep+keep/10+tc.retainedForArrays {
 		return
 	}
 	old := slices.DeleteFunc(slices.Clone(ended[:len(ended)-keep]), func(id work.TaskID) bool {
 		return tc.tasks[id].newestLease != nil || tc.tasks[id].WebhookPending()
 	})
-	due := map[work.TaskID]int{} // by array
+	droppable := map[work.TaskID]int{} // by array
 	for _, id := range old {
-		due[tc.tasks[id].Array]++
+		droppable[tc.tasks[id].Array]++
 	}
 	candidates := len(old)
 	old = slices.DeleteFunc(old, func(id work.TaskID) bool {
 		first := tc.tasks[id].Array
-		return first != 0 && due[first] < len(tc.arrays[first].tasks)
+		return first != 0 && droppable[first] < len(tc.arrays[first].tasks)
 	})
-	tc.overdue = candidates - len(old)
+	tc.retainedForArrays = candidates - len(old)
 	if len(old) > 0 {
-		tc.emit(Forgotten{old})
+		tc.emit(TasksPurged{old})
 	}
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// taskStore owns the tasks: their states, arrays, dependencies, idempotency keys and retention.
+// taskStore owns the tasks: their states, arrays, dependencies, idempotency keys and retention. It changes them by
+// applying facts, the journaled state changes.
 type taskStore struct {
 	*env
 	predictor *predictor
@@ -19,22 +20,22 @@ type taskStore struct {
 	pools     *poolStore
 	leases    *leaseStore
 
-	lastID     work.TaskID
-	ids        []work.TaskID                 // ascending; may include forgotten tasks
-	ended      []work.TaskID                 // oldest first
-	keys       map[string]work.TaskID        // by tenant and idempotency key
-	dependents map[work.TaskID][]work.TaskID // the tasks that wait for a task to end
-	orphans    worklist[work.TaskID]         // tasks to cancel in this Step because a dependency failed
-	onEndDue   worklist[work.TaskID]         // ended tasks whose on-end commands are submitted in this Step
-	webhooks   map[work.TaskID]bool          // ended tasks whose webhooks are pending
+	lastID        work.TaskID
+	ids           []work.TaskID                 // ascending; may include purged tasks
+	ended         []work.TaskID                 // oldest first
+	keys          map[string]work.TaskID        // by tenant and idempotency key
+	dependents    map[work.TaskID][]work.TaskID // the tasks that wait for a task to end
+	unsatisfiable worklist[work.TaskID]         // tasks to cancel in this Step because a dependency failed
+	onEndDue      worklist[work.TaskID]         // ended tasks whose on-end commands are submitted in this Step
+	webhooks      map[work.TaskID]bool          // ended tasks whose webhooks are pending
 }
 
 func (ts *taskStore) apply(f Fact) {
 	switch f := f.(type) {
 	case Submitted:
 		ts.applySubmitted(f)
-	case Became:
-		ts.applyBecame(f)
+	case StateChanged:
+		ts.applyStateChanged(f)
 	case Held:
 		ts.tasks[f.Task].Held = f.On
 		ts.updateGate(ts.tasks[f.Task])
@@ -47,30 +48,30 @@ func (ts *taskStore) apply(f Fact) {
 		t := ts.tasks[f.Task]
 		t.CheckpointedAt = ts.now
 		t.Finished = t.Finished || f.Finished
-	case Changed:
+	case SpecChanged:
 		ts.applyChanged(f)
 	case Warned:
 		ts.applyWarned(f)
-	case Attended:
-		ts.applyAttended(f)
-	case Forgotten:
-		ts.applyForgotten(f.Tasks)
-	case Shadowed:
+	case TerminalAttached:
+		ts.applyTerminalAttached(f)
+	case TasksPurged:
+		ts.applyPurged(f.Tasks)
+	case ShadowDecision:
 		ts.tasks[f.Task].Shadow.WouldPark = f.Move == work.MovePark
-	case Sized:
+	case SizeSet:
 		t := ts.tasks[f.Task]
-		in := t.inQueue
+		wasQueued := t.inQueue
 		ts.pools.dequeue(t)
 		t.Size = f.Request
 		t.SizedBy = f.By
-		if in {
+		if wasQueued {
 			ts.pools.enqueue(t)
 		}
-	case Planned:
+	case RestartPlanned:
 		t := ts.tasks[f.Task]
 		t.Plan = &f.Plan
-		ts.timers.Add(f.Plan.At, timer.Plan, t.owner())
-	case Dropped, Closing:
+		ts.timers.Add(f.Plan.At, timer.PlannedRestart, t.owner())
+	case RestartCancelled, Closing:
 		ts.tasks[TaskOf(f)].Plan = nil
 	default:
 		ts.applyReason(f)
@@ -83,7 +84,7 @@ func (ts *taskStore) applyReason(fact Fact) {
 	case StatusNoted:
 		ts.tasks[f.Task].Reason.Msg = f.Status
 	case Progressed:
-		ts.tasks[f.Task].Reason.Msg = f.What
+		ts.tasks[f.Task].Reason.Msg = f.Message
 	case Recalled:
 		ts.tasks[f.Task].Reason = f.Reason
 	case Suspending:
@@ -97,7 +98,7 @@ func (ts *taskStore) applyReason(fact Fact) {
 
 func (ts *taskStore) applySubmitted(f Submitted) {
 	p := ts.pools.byName[f.Spec.Pool]
-	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, Since: ts.now, Prediction: f.Prediction,
+	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, EligibleSince: ts.now, Prediction: f.Prediction,
 		Array: f.Array, Index: f.Index, RerunOf: f.RerunOf, OnEndOf: f.OnEndOf, Held: f.Spec.Hold, pool: p, queueState: queueState{Queued: ts.now}}
 	if f.Spec.Terminal != (work.Terminal{}) {
 		t.DetachedAt = ts.now // until a user attaches
@@ -105,22 +106,22 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 	if f.RerunOf != 0 {
 		ts.tasks[f.RerunOf].RerunAs = t.ID
 	}
-	if f.OnEndOf != 0 { // it inherits the age, so that it does not wait behind its tenant's later tasks
+	if f.OnEndOf != 0 { // an on-end task inherits the ended task's age, so that it does not wait behind later tasks
 		ended := ts.tasks[f.OnEndOf]
-		ended.OnEndAs = t.ID
-		t.Since = ended.Since
+		ended.OnEndTask = t.ID
+		t.EligibleSince = ended.EligibleSince
 	}
 	ts.lastID = t.ID
 	ts.index(t)
 	ts.registerDependencies(t)
-	if len(f.Spec.AfterEach) > 0 { // its counterpart may have failed already
-		ts.orphans.add(t.ID)
+	if len(f.Spec.AfterEach) > 0 { // the task with the same index may have failed already
+		ts.unsatisfiable.add(t.ID)
 	}
 	ts.deferStart(t)
 	ts.pools.countWaiting(t, 1)
-	ts.cluster.RecordDemand(p.Name, p.grants(f.Spec, f.Spec.Request))
+	ts.cluster.RecordDemand(p.Name, p.effectiveRequest(f.Spec, f.Spec.Request))
 	if !t.gated() {
-		ts.pools.arrive(t)
+		ts.pools.enqueueArrival(t)
 	}
 }
 
@@ -145,10 +146,10 @@ func (ts *taskStore) index(t *Task) {
 
 func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.Key }
 
-func (ts *taskStore) applyBecame(f Became) {
+func (ts *taskStore) applyStateChanged(f StateChanged) {
 	t := ts.tasks[f.Task]
-	was := t.State
-	if was == work.StateRunning && f.State != work.Yielding && f.State != work.Parked { // a yielding task still runs for its grace period
+	oldState := t.State
+	if oldState == work.StateRunning && f.State != work.Yielding && f.State != work.Parked { // a task being preempted still runs for its grace period
 		ts.finishRun(t, f)
 	}
 	if f.State != work.StateRunning && f.State != work.Parked {
@@ -163,29 +164,29 @@ func (ts *taskStore) applyBecame(f Became) {
 	t.Reason = f.Reason
 	switch {
 	case f.State == work.Queued:
-		ts.requeue(t, was, f.Reason.Code)
+		ts.requeue(t, oldState, f.Reason.Code)
 	case f.State == work.StateRunning:
 		t.expectedEnd = 0
 		t.Started = ts.now
-		t.Failures = 0
-		ts.leases.forgetFailedMoves(t)
+		t.AllocFailures = 0
+		ts.leases.resetFailedMoves(t)
 		ts.deadlines.watchRun(t)
 	case f.State == work.Yielding:
-		t.Saved += t.savedWork(t.endOfRun(ts.now))
-		t.Ran += t.endOfRun(ts.now).Sub(t.Started)
-		t.Carried = 0
+		t.SavedRunTime += t.savedWork(t.endOfRun(ts.now))
+		t.PriorRunTime += t.endOfRun(ts.now).Sub(t.Started)
+		t.RunTimeBeforePark = 0
 		if f.Reason.Code == work.Preempted || f.Reason.Code == work.Requeued {
 			t.Preempted++
 		}
 	case f.State == work.Parked:
-		t.Carried += ts.now.Sub(t.Started)
-		t.Ran += ts.now.Sub(t.Started)
+		t.RunTimeBeforePark += ts.now.Sub(t.Started)
+		t.PriorRunTime += ts.now.Sub(t.Started)
 		ts.deadlines.watchRun(t)
 	case f.State.Terminal():
 		t.Ended = ts.now
 		t.window = nil
 		ts.ended = append(ts.ended, t.ID)
-		if was == work.Queued {
+		if oldState == work.Queued {
 			ts.pools.withdraw(t)
 			ts.pools.countWaiting(t, -1)
 			t.pool.departures.add(ts.now)
@@ -196,37 +197,37 @@ func (ts *taskStore) applyBecame(f Became) {
 	}
 }
 
-// requeue returns a task to the queue, at its previous position unless it loses that.
-func (ts *taskStore) requeue(t *Task, was work.State, why work.Code) {
-	if why != work.Resized && why != work.Moved && t.SizedBy == "" { // back to the submitted size
+// requeue returns a task to the queue. It keeps its previous position unless Task.losesPosition says otherwise.
+func (ts *taskStore) requeue(t *Task, oldState work.State, code work.Code) {
+	if code != work.Resized && code != work.Moved && t.SizedBy == "" { // back to the submitted size
 		t.Size = nil
 	}
-	t.Carried = 0
+	t.RunTimeBeforePark = 0
 	t.Finished = false
-	ts.avoidFailedHosts(t, why)
-	if was == work.Starting && isAllocFailure(why) {
-		t.Failures++
+	ts.avoidFailedHosts(t, code)
+	if oldState == work.Starting && isAllocFailure(code) {
+		t.AllocFailures++
 	}
-	if why == work.Retried {
+	if code == work.Retried {
 		t.Retried++
 	}
-	if why == work.RunLimit {
+	if code == work.RunLimit {
 		t.TimedOut++
 	}
-	if t.renewsLimit(why) {
-		t.LimitFrom, t.Saved = t.Ran, 0 // predictions are capped by the limit, so they start again too
+	if t.renewsLimit(code) {
+		t.UncountedRunTime, t.SavedRunTime = t.PriorRunTime, 0 // predictions are capped by the time limit, so they are reset with it
 	}
 	ts.pools.requeue(t)
 	ts.leases.detach(t)
 }
 
 // finishRun adds a finished run to the task's total and trains the run-time predictor.
-func (ts *taskStore) finishRun(t *Task, f Became) {
+func (ts *taskStore) finishRun(t *Task, f StateChanged) {
 	ran := t.endOfRun(ts.now).Sub(t.Started)
 	if (f.State == work.Succeeded || f.State == work.Failed) && !t.Spec.External() && t.OnEndOf == 0 {
-		ts.predictor.forecast.Learn(t.forecastJob(), t.Prediction, t.Saved+t.Carried+ran)
+		ts.predictor.forecast.Learn(t.forecastJob(), t.Prediction, t.SavedRunTime+t.RunTimeBeforePark+ran)
 	}
-	t.Ran += ran
+	t.PriorRunTime += ran
 }
 
 func (ts *taskStore) applyWarned(f Warned) {
@@ -240,7 +241,7 @@ func (ts *taskStore) applyWarned(f Warned) {
 	ts.timers.Add(f.At, timer.RunLimit, t.owner())
 }
 
-func (ts *taskStore) applyAttended(f Attended) {
+func (ts *taskStore) applyTerminalAttached(f TerminalAttached) {
 	t := ts.tasks[f.Task]
 	t.DetachedAt = ts.now
 	if f.On {
@@ -257,14 +258,14 @@ func (ts *taskStore) applyFaulted(f Faulted) {
 		return
 	}
 	t.Faults++
-	t.Fault = new(f.Seen())
+	t.Fault = new(f.Record())
 	if f.Reason != nil {
 		t.Reason = *f.Reason
 	}
 }
 
-// applyForgotten drops ended tasks. ids are in the order in which they ended.
-func (ts *taskStore) applyForgotten(ids []work.TaskID) {
+// applyPurged drops ended tasks. ids are in the order in which they ended.
+func (ts *taskStore) applyPurged(ids []work.TaskID) {
 	arrays := map[work.TaskID]bool{}
 	for _, id := range ids {
 		t := ts.tasks[id]
@@ -283,15 +284,15 @@ func (ts *taskStore) applyForgotten(ids []work.TaskID) {
 			delete(ts.arrays, first)
 		}
 	}
-	if len(ts.ids) > 2*len(ts.tasks) { // The IDs of forgotten tasks stay until they are the majority.
+	if len(ts.ids) > 2*len(ts.tasks) { // Compact ids only once most of them are purged.
 		ts.ids = slices.DeleteFunc(ts.ids, func(id work.TaskID) bool { return ts.tasks[id] == nil })
 	}
 	ts.ended = slices.DeleteFunc(ts.ended, func(id work.TaskID) bool {
-		forgotten := len(ids) > 0 && id == ids[0]
-		if forgotten {
+		purged := len(ids) > 0 && id == ids[0]
+		if purged {
 			ids = ids[1:]
 		}
-		return forgotten
+		return purged
 	})
 	if len(ids) > 0 {
 		panic(fmt.Sprintf("task %d is forgotten and had not ended, or not in this order", ids[0]))
@@ -309,7 +310,7 @@ func (ts *taskStore) retained(ids iter.Seq2[int, work.TaskID]) iter.Seq[*Task] {
 }
 
 func (ts *taskStore) snapshot() []*Task {
-	return copied(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // order: sorted when encoded
+	return copyAll(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // order: sorted when encoded
 }
 
 // copyTo copies a task for a snapshot. No stored slice or pointer is modified in place, so they can be shared.
@@ -351,12 +352,12 @@ func (ts *taskStore) check() error {
 		}
 	}
 	for _, t := range ts.sortedTasks() {
-		holds := t.lease != nil
+		hasLease := t.lease != nil
 		switch {
-		case (t.State == work.Queued && !t.gated() || t.isParked() && t.Awake) != waiting[t.ID]:
+		case (t.State == work.Queued && !t.gated() || t.isParked() && t.WakeRequested) != waiting[t.ID]:
 			return fmt.Errorf("task %d is %s, queued: %v", t.ID, t.State, waiting[t.ID])
-		case holds != (t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked):
-			return fmt.Errorf("task %d is %s, with a lease: %v", t.ID, t.State, holds)
+		case hasLease != (t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked):
+			return fmt.Errorf("task %d is %s, with a lease: %v", t.ID, t.State, hasLease)
 		case t.WebhookPending() != ts.webhooks[t.ID]:
 			return fmt.Errorf("task %d is %s, and its webhook is listed as pending: %v", t.ID, t.State, ts.webhooks[t.ID])
 		case t.TimedOut > t.Spec.TimeoutRequeues:

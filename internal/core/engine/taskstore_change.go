@@ -8,22 +8,23 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A change to a task can move it to another line of the queue, or to another pool.
+// Changing a task's spec can change its sub-queue or its pool, so a queued task is dequeued first and enqueued again
+// afterwards.
 
-func (ts *taskStore) applyChanged(f Changed) {
+func (ts *taskStore) applyChanged(f SpecChanged) {
 	t := ts.tasks[f.Task]
-	in := t.inQueue
+	wasQueued := t.inQueue
 	ts.pools.dequeue(t)
-	if f.Request != nil && !onlyMoreHosts(t.Spec.Request, *f.Request) {
+	if f.Request != nil && !onlyAddsHosts(t.Spec.Request, *f.Request) {
 		ts.pools.unreserve(t)
 	}
-	t.Spec = f.On(t.Spec)
+	t.Spec = f.ApplyTo(t.Spec)
 	t.expectedEnd = 0
-	t.Amended = f.Kept
+	t.Amended = f.Amended
 	if f.Pool != "" {
-		ts.changePool(t, ts.pools.byName[f.Pool], in || t.State == work.Queued)
+		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.State == work.Queued)
 	}
-	if in {
+	if wasQueued {
 		ts.pools.enqueue(t)
 		ts.pools.startTTL(t)
 	}
@@ -34,13 +35,13 @@ func (ts *taskStore) applyChanged(f Changed) {
 	ts.deadlines.watchRun(t)
 }
 
-// On returns a copy of the spec with the change applied.
-func (f Changed) On(s *work.Spec) *work.Spec {
+// ApplyTo returns a copy of the spec with the change applied.
+func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 	out := *s
 	out.Priority = f.Priority
 	out.MaxRuntime = f.MaxRuntime
 	out.TTL = f.TTL
-	out.Granted = f.Granted
+	out.RuntimeLimitExempt = f.RuntimeLimitExempt
 	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)
@@ -48,22 +49,23 @@ func (f Changed) On(s *work.Spec) *work.Spec {
 	return &out
 }
 
-// onlyMoreHosts reports whether a reservation for the old request still suits the new one.
-func onlyMoreHosts(was, is work.Request) bool {
-	lost := func(host string) bool { return !slices.Contains(is.Hosts, host) }
-	fewer := len(is.Hosts) > 0 && (len(was.Hosts) == 0 || slices.ContainsFunc(was.Hosts, lost))
-	was.Hosts = is.Hosts
-	return !fewer && queue.ShapeOf(was) == queue.ShapeOf(is)
+// onlyAddsHosts reports whether updated is the same request as old, except that it may allow more hosts. A reservation
+// for old is then still valid.
+func onlyAddsHosts(old, updated work.Request) bool {
+	removed := func(host string) bool { return !slices.Contains(updated.Hosts, host) }
+	narrowed := len(updated.Hosts) > 0 && (len(old.Hosts) == 0 || slices.ContainsFunc(old.Hosts, removed))
+	old.Hosts = updated.Hosts
+	return !narrowed && queue.ShapeOf(old) == queue.ShapeOf(updated)
 }
 
 // changePool moves a task and its accounting to another pool.
-func (ts *taskStore) changePool(t *Task, to *pool, waits bool) {
+func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	use := t.Use
 	ts.pools.unreserve(t)
 	ts.pools.clearUse(t)
 	ts.pools.updateResizable(t, false)
-	count := func(sign int) {
-		if waits {
+	adjustCounters := func(sign int) {
+		if waiting {
 			ts.pools.countWaiting(t, sign)
 		}
 		for l := range t.Leases() {
@@ -77,8 +79,8 @@ func (ts *taskStore) changePool(t *Task, to *pool, waits bool) {
 			}
 		}
 	}
-	count(-1)
+	adjustCounters(-1)
 	t.pool = to
-	count(1)
+	adjustCounters(1)
 	ts.pools.setUse(UseClassified{t.ID, use})
 }

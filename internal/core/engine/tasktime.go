@@ -11,23 +11,24 @@ import (
 // RunTime is how long the task has run over all attempts.
 func (t *Task) RunTime(now work.Time) time.Duration {
 	if t.State != work.StateRunning {
-		return t.Ran
+		return t.PriorRunTime
 	}
-	return t.Ran + now.Sub(t.Started)
+	return t.PriorRunTime + now.Sub(t.Started)
 }
 
-// endOfRun is when the run that is now over ended, which may have been while no server ran.
+// endOfRun returns when the attempt that has just finished actually ended. That can be earlier than now, if the process
+// exited while the server was down.
 func (t *Task) endOfRun(now work.Time) work.Time {
-	others := func(p *Part) bool { return p.Exit == nil }
-	if x := t.lease.Exit; x != nil && !(x.OK() && slices.ContainsFunc(t.lease.Parts, others)) {
-		return max(t.Started, now.Add(-x.Ago))
+	stillRunning := func(p *Part) bool { return p.Exit == nil }
+	if exit := t.lease.Exit; exit != nil && !(exit.OK() && slices.ContainsFunc(t.lease.Parts, stillRunning)) {
+		return max(t.Started, now.Add(-exit.ReportDelay))
 	}
 	return now
 }
 
 // savedWork is how much of the current attempt would survive if the task stopped now.
 func (t *Task) savedWork(now work.Time) time.Duration {
-	ran := t.Carried
+	ran := t.RunTimeBeforePark
 	if t.State != work.Parked {
 		ran += now.Sub(t.Started)
 	}
@@ -35,7 +36,7 @@ func (t *Task) savedWork(now work.Time) time.Duration {
 	case t.Spec.OnResize == work.ResizeRestart || t.Spec.External(): // it checkpoints within its grace period
 		return ran
 	case t.CheckpointedAt > t.Started:
-		return t.Carried + t.CheckpointedAt.Sub(t.Started)
+		return t.RunTimeBeforePark + t.CheckpointedAt.Sub(t.Started)
 	case t.Spec.Checkpoint > 0:
 		return ran - ran%t.Spec.Checkpoint
 	}
@@ -44,7 +45,7 @@ func (t *Task) savedWork(now work.Time) time.Duration {
 
 // unsavedWork is how much work the task would lose if it stopped now.
 func (t *Task) unsavedWork(now work.Time) time.Duration {
-	return now.Sub(t.Started) + t.Carried - t.savedWork(now)
+	return now.Sub(t.Started) + t.RunTimeBeforePark - t.savedWork(now)
 }
 
 // gpuTime converts a duration to GPU milliseconds on everything that the task holds.
@@ -52,48 +53,50 @@ func (t *Task) gpuTime(d time.Duration) int64 {
 	return d.Milliseconds() * int64(t.lease.milli()) / 1000
 }
 
-// maxRun is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
-func (t *Task) maxRun() time.Duration {
+// runTimeLimit is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
+func (t *Task) runTimeLimit() time.Duration {
 	requested, poolLimit := t.Spec.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun
-	if !t.Spec.Granted && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
+	if !t.Spec.RuntimeLimitExempt && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
 		return poolLimit
 	}
 	return requested
 }
 
 // LimitUsed is how much of its time limit the task has used.
-func (t *Task) LimitUsed(now work.Time) time.Duration { return t.RunTime(now) - t.LimitFrom }
+func (t *Task) LimitUsed(now work.Time) time.Duration { return t.RunTime(now) - t.UncountedRunTime }
 
 // limitLeft is how much of its time limit was left when the task last started or stopped running.
-func (t *Task) limitLeft() time.Duration { return t.maxRun() - (t.Ran - t.LimitFrom) }
+func (t *Task) limitLeft() time.Duration {
+	return t.runTimeLimit() - (t.PriorRunTime - t.UncountedRunTime)
+}
 
 // renewsLimit reports whether a requeue for this reason gives the task its whole time limit again.
 // A resize or a move continues the same attempt.
-func (t *Task) renewsLimit(why work.Code) bool {
-	return why == work.RunLimit || t.Spec.LimitPerAttempt && why != work.Resized && why != work.Moved
+func (t *Task) renewsLimit(code work.Code) bool {
+	return code == work.RunLimit || t.Spec.LimitPerAttempt && code != work.Resized && code != work.Moved
 }
 
-// losesPosition reports whether a requeued task goes to the back of the queue. It does whenever it
-// has renewed its own time limit, so that a pool's limit still lets other tasks have their turn.
+// losesPosition reports whether a requeued task goes to the back of the queue. It does if a user requeued it, or if its
+// own timeout or retry reset its time limit; otherwise it could evade the pool's limit and keep the GPUs indefinitely.
 func (t *Task) losesPosition() bool {
-	why := t.Reason.Code
-	return why == work.Requeued || why == work.RunLimit || why == work.Retried && t.Spec.LimitPerAttempt
+	code := t.Reason.Code
+	return code == work.Requeued || code == work.RunLimit || code == work.Retried && t.Spec.LimitPerAttempt
 }
 
 // hasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
-func (t *Task) hasPoolLimit() bool { return t.maxRun() != t.Spec.MaxRuntime }
+func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntime }
 
-// runsUntil is when a task reaches its time limit, or 0. A parked task holds CPUs and memory, so it must be woken within
-// the time that it has left.
-func (t *Task) runsUntil() work.Time {
+// runDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds
+// CPUs and memory: it must be woken within its remaining time.
+func (t *Task) runDeadline() work.Time {
 	since := t.Started
-	if t.State == work.Parked && !t.Awake {
-		since = t.Moved
+	if t.State == work.Parked && !t.WakeRequested {
+		since = t.LastMovedAt
 	} else if t.State != work.StateRunning {
 		return 0
 	}
 	switch {
-	case t.maxRun() == 0:
+	case t.runTimeLimit() == 0:
 		return 0
 	case t.hasPoolLimit():
 		return max(since.Add(t.limitLeft()), t.Warnings.Run)
@@ -102,29 +105,29 @@ func (t *Task) runsUntil() work.Time {
 }
 
 func (t *Task) describeLimit() string {
-	most := work.FormatDuration(t.maxRun())
+	limit := work.FormatDuration(t.runTimeLimit())
 	if t.hasPoolLimit() {
-		return most + " (set by pool " + t.pool.Name + ")"
+		return limit + " (set by pool " + t.pool.Name + ")"
 	}
-	return most + " (--max-runtime)"
+	return limit + " (--max-runtime)"
 }
 
-// idlesUntil is when an idle task reaches its pool's idle limit, or 0.
-func (t *Task) idlesUntil() work.Time {
-	m := t.pool.timeLimit(t.Spec).MaxIdle
-	if m == 0 || t.Use.Kind != elastic.Idle {
+// idleDeadline is when an idle task reaches its pool's idle limit, or 0.
+func (t *Task) idleDeadline() work.Time {
+	maxIdle := t.pool.timeLimit(t.Spec).MaxIdle
+	if maxIdle == 0 || t.Use.Kind != elastic.Idle {
 		return 0
 	}
-	return max(t.Use.Since.Add(m), t.Warnings.Idle)
+	return max(t.Use.Since.Add(maxIdle), t.Warnings.Idle)
 }
 
-// unattendedUntil is when an idle task with a detached terminal loses its GPUs, or 0.
-func (t *Task) unattendedUntil() work.Time {
-	after := t.pool.Elastic.After[classOf(t)]
-	if t.DetachedAt == 0 || after == 0 || t.Use.Kind != elastic.Idle || t.Spec.OnIdle == work.IdleKeep || t.State != work.StateRunning {
+// detachedDeadline is when an idle task with a detached terminal loses its GPUs, or 0.
+func (t *Task) detachedDeadline() work.Time {
+	idleTimeout := t.pool.Elastic.IdleTimeout[classOf(t)]
+	if t.DetachedAt == 0 || idleTimeout == 0 || t.Use.Kind != elastic.Idle || t.Spec.OnIdle == work.IdleKeep || t.State != work.StateRunning {
 		return 0
 	}
-	return max(t.DetachedAt, t.Use.Since).Add(after)
+	return max(t.DetachedAt, t.Use.Since).Add(idleTimeout)
 }
 
 // warningLead is how long before a limit of d is reached the task is warned.

@@ -14,7 +14,7 @@ import (
 // drawPool draws the server's default pool, the examples of docs/scheduling.md on top of it, or random keys.
 func drawPool(r *rand.Rand) work.Pool {
 	p := work.Pool{TTL: time.Hour, MinRuntime: testMinRuntime, PreemptPerHour: 60, HostShare: 0.75, Capacity: 1000, BackPressure: 0.8, BacklogThreshold: 10,
-		Booking: work.BookingRules{Longest: 24 * time.Hour, Ahead: 14 * 24 * time.Hour, Open: 3, Wait: 15 * time.Minute}}
+		Booking: work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 14 * 24 * time.Hour, MaxPerTenant: 3, UnusedTimeout: 15 * time.Minute}}
 	switch r.IntN(6) {
 	case 0:
 		p.HighPriority = work.HighPriorityRule{Restricted: true, Tenants: []string{"c"}}
@@ -23,14 +23,14 @@ func drawPool(r *rand.Rand) work.Pool {
 		p.TimeLimits = []work.TimeLimit{{Class: work.Interactive, MaxIdle: 2 * time.Hour}, {Tenants: []string{"c"}, MaxRun: 8 * time.Hour}, {MaxRun: 72 * time.Hour}}
 	case 2, 3:
 		p.Mode = pickOf(r, work.Dynamic, work.Dynamic, work.Dynamic, work.Static, work.Shadow)
-		p.AsCut = r.IntN(10) == 0
+		p.OnKubernetes = r.IntN(10) == 0
 		p.Weight = new(pickOf(r, 0, 0.3, 1))
 		p.TTL = pickOf(r, 0, 20*time.Minute)
 		p.MinRuntime = pickOf(r, 0, time.Minute, testMinRuntime)
 		p.PreemptPerHour = pickOf(r, 0, 3)
 		p.HostShare = pickOf(r, 0, 0.5, 0.75)
 		p.ReserveGPUs = pickOf(r, 0, 0, 0.5, 2)
-		p.Trust = r.IntN(3) == 0
+		p.CrossTenantTimeSlicing = r.IntN(3) == 0
 		p.PreemptLower = r.IntN(2) == 0
 		p.HighPriority.Restricted = r.IntN(4) == 0
 		p.TimeLimits = pickOf(r, nil, []work.TimeLimit{{MaxRun: time.Hour}})
@@ -82,13 +82,13 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 func TestTenancyDrawsEveryOption(t *testing.T) {
 	notDrawn := strings.Fields(strings.Join([]string{
 		// These reach only the runner or the user.
-		"Spec.Dir Spec.Env Spec.Secrets Spec.Key Spec.Trace Spec.User Spec.Shell Spec.Webhook Spec.Scripts Spec.Leader Spec.Container Spec.Streams Elastic.Signal",
+		"Spec.Dir Spec.Env Spec.Secrets Spec.Key Spec.Trace Spec.User Spec.Shell Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.Container Spec.Streams Elastic.Signal",
 		// These keep a task out of the queue, as Begin and Hold do.
 		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach",
 		// A user cannot set these, or they have no effect without an admin's exemption.
-		"Spec.Granted Spec.PoolTTL Spec.Adopted Spec.Loose Request.QuotaMilli Elastic.Labels",
+		"Spec.RuntimeLimitExempt Spec.PoolTTL Spec.Adopted Spec.InferredGang Request.QuotaMilli Elastic.Labels",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
-		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.Place Pool.Into",
+		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.Position Pool.Successors",
 	}, " "))
 	n, drawn := newTenancy(1, nil), map[string]bool{}
 	for range 2000 {

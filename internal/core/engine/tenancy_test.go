@@ -69,7 +69,7 @@ func (n *tenancy) play() error {
 
 // behave lets tenant a or a new tenant do one thing.
 func (n *tenancy) behave() {
-	n.mine = slices.DeleteFunc(n.mine, func(t *Task) bool { return t.State.Terminal() && !t.Holds() })
+	n.mine = slices.DeleteFunc(n.mine, func(t *Task) bool { return t.State.Terminal() && !t.HoldsResources() })
 	left := max(int(n.tenants[0].GuaranteeGPUs), 1)
 	for _, t := range n.mine {
 		left -= max(t.Spec.Request.GPUs, 1)
@@ -131,12 +131,12 @@ func (n *tenancy) observe(fact Fact) {
 		n.checkLimit(t)
 		n.checkTurn(t, f)
 		n.promised[t.ID] = false
-		n.told[t.ID] = f.Runs != 0 && n.told[t.ID] || n.e.explainer.borrowed(t) != ""
+		n.told[t.ID] = f.ResumedFromEpoch != 0 && n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
 	case Suspending: // Its own user may have moved its end into a booking.
-		n.told[t.ID] = n.told[t.ID] || t.maxRun() > 0 && n.booking
-	case Changed: // The same.
-		n.told[t.ID] = n.told[t.ID] || n.e.explainer.borrowed(t) != ""
-	case Became:
+		n.told[t.ID] = n.told[t.ID] || t.runTimeLimit() > 0 && n.booking
+	case SpecChanged: // The same.
+		n.told[t.ID] = n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
+	case StateChanged:
 		if t == n.newcomer && f.State.Terminal() {
 			n.expect("first task", f.State != work.Expired, t)
 		}
@@ -164,7 +164,7 @@ func (n *tenancy) checkLimit(t *Task) {
 			cpu += p.CPUMilli
 			for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
 				closed[s.GPU] += s.Milli
-				if s.Mode == gpu.ModeShared && !n.pool.Trust {
+				if s.Mode == gpu.ModeShared && !n.pool.CrossTenantTimeSlicing {
 					closed[s.GPU] = 1000
 				}
 			}
@@ -191,8 +191,8 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g)
 	}) ||
 		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
-	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.ReserveGPUs > 0 && t.Spec.Class.Latency()
-	n.expect("turn", used < 0.001 || f.Runs != 0 || n.promised[t.ID] || setAside || byRule, waits)
+	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.ReserveGPUs > 0 && t.Spec.Class.LatencySensitive()
+	n.expect("turn", used < 0.001 || f.ResumedFromEpoch != 0 || n.promised[t.ID] || setAside || byRule, waits)
 }
 
 // checkReason compares the reason that show gives for a waiting task with the state.
@@ -215,13 +215,13 @@ func (n *tenancy) checkReason(t *Task) {
 	case work.WaitGuarantee:
 		holds = t.nonPreemptible() && n.e.quota.AnyGuarantee()
 	case work.WaitReserve:
-		holds = n.pool.ReserveGPUs > 0 && !t.Spec.Class.Latency()
+		holds = n.pool.ReserveGPUs > 0 && !t.Spec.Class.LatencySensitive()
 	case work.WaitReserved:
 		holds = n.promised[t.ID]
 	case work.WaitBooked:
 		holds = slices.ContainsFunc(n.e.Bookings(), func(b work.Booking) bool { return b.Tenant != tenant.Name })
 	case work.WaitTurn:
-		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.pool.Reservations) > 0 || t.Holds())
+		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.pool.Reservations) > 0 || t.HoldsResources())
 	case work.WaitWake:
 		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).vacating)
 	case work.WaitGPUs:
@@ -261,8 +261,8 @@ func TestTenancyMutations(t *testing.T) {
 	for promise, mutation := range map[string]mutator{ // order: the iterations are independent
 		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
 		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
-		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.returnRights) }),
-		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.standingOf = func(float64) int { return queue.BelowShare } }),
+		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.lendersByGPU) }),
+		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } }),
 		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.PoolTTL = false }),
 		"no restart":  after(func(e *Engine, f Booked) { e.bookings.Get(f.Booking.ID).GPUs = []int{0, 1, 2, 3, 4, 5, 6, 7} }),
 		"true reason": after(func(e *Engine, _ Submitted) { e.pools.markScheduled(e.pools.all[0]) }),

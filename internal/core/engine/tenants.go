@@ -9,14 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ConfigureTenants applies the configuration's tenants, all or none. The entry work.AnyTenant holds the defaults for new
-// tenants. A tenant that is no longer listed falls back to those; one that was set through the API is left alone.
+// ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.AnyTenant holds the
+// default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants that were
+// set through the API are not changed.
 type ConfigureTenants struct {
 	Tenants       []work.Tenant
-	UserLimitGPUs float64 // the default quota limit of a Unix user's tenant; 0 = that of any tenant
+	UserLimitGPUs float64 // default quota limit of a Unix user's tenant; 0 means the general default
 }
 
-func (ev ConfigureTenants) happen(e *Engine) { e.out.Err = e.admin.configureTenants(ev) }
+func (ev ConfigureTenants) apply(e *Engine) { e.out.Err = e.admin.configureTenants(ev) }
 
 func (am *admin) configureTenants(ev ConfigureTenants) error {
 	var defaults work.Tenant
@@ -71,7 +72,7 @@ func (am *admin) setTenant(t work.Tenant) error {
 }
 
 func (am *admin) validateTenant(t work.Tenant) error {
-	_, err := am.namesakeTasks(t.Name)
+	_, err := am.tasksOfRemovedTenant(t.Name)
 	return cmp.Or(quota.Validate(t), err)
 }
 
@@ -84,17 +85,18 @@ func (am *admin) storeTenant(t work.Tenant) {
 	if old := am.quota.Tenant(t.Name); old != nil && sameTenant(*old, t) {
 		return
 	}
-	if tasks, _ := am.namesakeTasks(t.Name); len(tasks) > 0 {
-		am.emit(Forgotten{tasks})
+	if tasks, _ := am.tasksOfRemovedTenant(t.Name); len(tasks) > 0 {
+		am.emit(TasksPurged{tasks})
 	}
-	am.emit(TenantSet{Tenant: t, Kept: true})
+	am.emit(TenantSet{Tenant: t, KeepTokens: true})
 }
 
-// sameTenant compares as the journal does, where an empty list is no list.
+// sameTenant reports whether two tenants are equal. Like the journal, it treats nil and empty lists as equal.
 func sameTenant(a, b work.Tenant) bool { return fmt.Sprint(a) == fmt.Sprint(b) }
 
-// namesakeTasks lists the tasks of a removed tenant, which a new tenant of that name must not see.
-func (am *admin) namesakeTasks(name string) (old []work.TaskID, err error) {
+// tasksOfRemovedTenant lists the ended tasks of a removed tenant with this name. They must be purged before the name is
+// reused, so that the new tenant cannot see them. It fails if one still holds resources.
+func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error) {
 	if am.quota.Tenant(name) != nil {
 		return nil, nil
 	}
@@ -104,10 +106,10 @@ func (am *admin) namesakeTasks(name string) (old []work.TaskID, err error) {
 		case t.newestLease != nil:
 			return nil, work.Errorf(work.CodeConflict, "a removed tenant was also named %s, and the GPUs of its task %d are still being freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
 		default:
-			old = append(old, id)
+			ids = append(ids, id)
 		}
 	}
-	return old, nil
+	return ids, nil
 }
 
 func (am *admin) removeTenant(name string) error {

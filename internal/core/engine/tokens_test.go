@@ -45,7 +45,7 @@ func TestTokens(t *testing.T) {
 		"unknown role":       token(func(x *work.Token) { x.Role = "root" }),
 		"tenant of nobody":   token(func(x *work.Token) { x.Tenant = "" }),
 		"admin of a tenant":  token(func(x *work.Token) { x.Role = work.RoleAdmin }),
-		"old without an end": token(func(x *work.Token) { x.Old = "o" }),
+		"old without an end": token(func(x *work.Token) { x.PreviousHash = "o" }),
 		"expires before it":  token(func(x *work.Token) { x.Expires = -1 }),
 	} {
 		if err := do(ev); err == nil {
@@ -61,7 +61,7 @@ func TestTokens(t *testing.T) {
 	if err := do(token(func(x *work.Token) { x.Role = work.RoleViewer })); err == nil {
 		t.Error("a token was given another role")
 	}
-	rotated := token(func(x *work.Token) { x.Hash, x.Old, x.OldEnds, x.Expires = "h2", "h", 5, 9 })
+	rotated := token(func(x *work.Token) { x.Hash, x.PreviousHash, x.PreviousExpires, x.Expires = "h2", "h", 5, 9 })
 	if err := do(rotated); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestAdoptedTokens(t *testing.T) {
 	count(TenantSet{Tenant: work.Tenant{Name: "b", Tokens: []string{"23456789abcde"}}}, 3)
 	count(TokenSet{Token: work.Token{ID: "named", Tenant: "a", Created: 1}}, 4)
 	count(TenantSet{Tenant: work.Tenant{Name: "a", Tokens: []string{"0123456789abc"}}}, 3)
-	count(TenantSet{Tenant: work.Tenant{Name: "a", Weight: 2}, Kept: true}, 3)
+	count(TenantSet{Tenant: work.Tenant{Name: "a", Weight: 2}, KeepTokens: true}, 3)
 	count(TenantSet{Tenant: work.Tenant{Name: "a"}}, 2)
 	count(TenantRemoved{Name: "b"}, 1)
 }

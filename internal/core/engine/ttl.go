@@ -13,19 +13,19 @@ import (
 // ttlPolicy expires queued tasks. A TTL counts only the time that a task is blocked by other tenants:
 // it could not start even if all that its own tenant holds or has reserved were free.
 //
-// The tasks of one queue.Line wait for the same thing, so each line has one stopwatch, and a task
-// remembers the reading at which it joined. Stopwatches are not journaled: after a restart or a
-// failover every TTL starts again. Only the expiry is a fact.
+// A line (queue.Line) is a sub-queue of tasks with the same tenant and request. They are blocked together, so each line
+// has one stopwatch, and each task records the reading at which it joined. Only expiries are journaled, not
+// stopwatches: after a restart or a failover every TTL starts again.
 type ttlPolicy struct {
 	*step
-	bookings  *booking.Calendar
-	pools     *poolStore
-	leases    *leaseStore
-	placer    *placer
-	explainer *explainer
-	lines     map[lineKey]*stopwatch // of the lines that have tasks with a TTL
-	stale     bool                   // something changed since the last update
-	next      work.Time              // earliest next update, where there are many
+	bookings   *booking.Calendar
+	pools      *poolStore
+	leases     *leaseStore
+	placer     *placer
+	explainer  *explainer
+	lines      map[lineKey]*stopwatch // of the lines that have tasks with a TTL
+	stale      bool                   // something changed since the last update
+	nextUpdate work.Time              // earliest next update while updates are rate-limited
 }
 
 // While there are more than exactTTLUpTo leases and lines, the stopwatches are updated once per
@@ -37,11 +37,11 @@ const (
 
 // stopwatch measures how long the tasks of a line have been blocked by other tenants.
 type stopwatch struct {
-	running bool
-	since   work.Time        // when it was last started or stopped
-	total   time.Duration    // its reading at since
-	dormant []*Task          // tasks whose timers fired while it was stopped
-	spares  func(*Task) bool // ttlPolicy.spares
+	running  bool
+	since    work.Time        // when it was last started or stopped
+	total    time.Duration    // its reading at since
+	dormant  []*Task          // tasks whose timers fired while it was stopped
+	isExempt func(*Task) bool // ttlPolicy.isExempt
 }
 
 func (w *stopwatch) read(now work.Time) time.Duration {
@@ -55,8 +55,8 @@ func (w *stopwatch) read(now work.Time) time.Duration {
 type ttlUse struct {
 	watch  *stopwatch    // nil until the task is runnable: an array's limit may hold it back
 	offset time.Duration // the used time is watch's reading plus this
-	queued work.Time     // the Task.Queued that this is for
-	due    work.Time     // of its timer
+	queued work.Time     // the Task.Queued of the wait that is being measured
+	due    work.Time     // when its timer fires
 }
 
 type lineKey struct {
@@ -64,8 +64,8 @@ type lineKey struct {
 	kind queue.Kind
 }
 
-// mayExpire reports whether a task is subject to a TTL. Work that has run, or for which others are being preempted,
-// never expires. Backfill's reservation suspends only the pool's TTL.
+// mayExpire reports whether a task is subject to a TTL. A task that has already run, or for which others are being
+// preempted, never expires. A backfill reservation suspends the pool's default TTL, but not a TTL that the user set.
 func (t *Task) mayExpire() bool {
 	r := t.reservation()
 	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 && t.Started == 0 && (r == nil || !r.preempts() && !t.Spec.PoolTTL)
@@ -85,7 +85,7 @@ func (t *Task) ttlUsed(now work.Time) time.Duration {
 // Expires is when a task expires if it goes on waiting for other tenants. It is 0 while its TTL is not counting.
 func (t *Task) Expires() work.Time {
 	w := t.ttl.watch
-	if !t.mayExpire() || w == nil || !w.running || w.spares(t) {
+	if !t.mayExpire() || w == nil || !w.running || w.isExempt(t) {
 		return 0
 	}
 	return w.since.Add(t.Spec.TTL - t.ttlUsed(w.since))
@@ -95,7 +95,7 @@ func (t *Task) Expires() work.Time {
 func (tt *ttlPolicy) restartTTLs() {
 	tt.lines = map[lineKey]*stopwatch{}
 	tt.stale = true
-	tt.next = 0
+	tt.nextUpdate = 0
 	tt.pools.ttlPending.reset()
 	for _, t := range tt.tasks { // order: the iterations are independent
 		t.ttl = ttlUse{}
@@ -107,7 +107,7 @@ func (tt *ttlPolicy) restartTTLs() {
 func (tt *ttlPolicy) updateTTLs() {
 	for t := range tt.pools.ttlPending.drain {
 		if t.mayExpire() {
-			tt.enterWatch(t)
+			tt.ensureStopwatch(t)
 		}
 	}
 	if len(tt.lines) == 0 {
@@ -117,15 +117,15 @@ func (tt *ttlPolicy) updateTTLs() {
 	if !changed && !tt.stale {
 		return
 	}
-	if len(tt.leases.byKey)+len(tt.lines) > exactTTLUpTo && tt.now < tt.next {
+	if len(tt.leases.byKey)+len(tt.lines) > exactTTLUpTo && tt.now < tt.nextUpdate {
 		if !tt.stale {
-			tt.timers.Add(tt.next, timer.TTLClocks, work.Owner{})
+			tt.timers.Add(tt.nextUpdate, timer.TTLClocks, work.Owner{})
 		}
 		tt.stale = true
 		return
 	}
 	tt.stale = false
-	tt.next = tt.now.Add(ttlResolution)
+	tt.nextUpdate = tt.now.Add(ttlResolution)
 	byTenant := map[string][]*Task{}
 	for key := range tt.lines { // order: each line is judged by itself
 		if l := key.pool.queue.Line(key.kind); l != nil {
@@ -134,62 +134,62 @@ func (tt *ttlPolicy) updateTTLs() {
 			delete(tt.lines, key)
 		}
 	}
-	tt.findBlocked(byTenant, tt.setWatch)
+	tt.findBlocked(byTenant, tt.setBlocked)
 }
 
-// enterWatch makes sure that the line of a task has a stopwatch, and puts the task on it unless
-// its array's limit may hold it back.
-func (tt *ttlPolicy) enterWatch(t *Task) {
+// ensureStopwatch creates the stopwatch of t's line if necessary, and attaches t to it. Tasks of a throttled array are
+// attached later, by setBlocked, when the array may start them.
+func (tt *ttlPolicy) ensureStopwatch(t *Task) {
 	key := lineKey{t.pool, t.kind}
 	w := tt.lines[key]
 	if w == nil {
-		w = &stopwatch{spares: tt.spares}
+		w = &stopwatch{isExempt: tt.isExempt}
 		tt.lines[key] = w
 	}
 	if t.kind.Array == 0 {
-		tt.countOn(w, t)
+		tt.attach(w, t)
 	}
 }
 
-// countOn lets a stopwatch count for a task from now on.
-func (tt *ttlPolicy) countOn(w *stopwatch, t *Task) {
+// attach starts measuring t's TTL with w.
+func (tt *ttlPolicy) attach(w *stopwatch, t *Task) {
 	if t.ttl.watch == nil && t.mayExpire() {
 		t.ttl = ttlUse{watch: w, offset: t.ttlUsed(tt.now) - w.read(tt.now), queued: t.Queued}
 		tt.armTTL(t)
 	}
 }
 
-// setWatch starts or stops the stopwatch of the line whose first task is given.
-func (tt *ttlPolicy) setWatch(first *Task, blocked bool) {
+// setBlocked starts or stops the stopwatch of the line whose first task is given.
+func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	w := tt.lines[lineKey{first.pool, first.kind}]
 	w.total = w.read(tt.now)
 	w.since = tt.now
 	w.running = blocked
 	line := first.pool.queue.Line(first.kind)
-	left := func(t *Task) bool { return t.ttl.watch != w || !t.mayExpire() }
+	detached := func(t *Task) bool { return t.ttl.watch != w || !t.mayExpire() }
 	if !blocked {
 		if len(w.dormant) > 2*line.Len() {
-			w.dormant = slices.DeleteFunc(w.dormant, left)
+			w.dormant = slices.DeleteFunc(w.dormant, detached)
 		}
 		return
 	}
 	for _, t := range w.dormant {
-		if !left(t) {
+		if !detached(t) {
 			tt.armTTL(t)
 		}
 	}
 	w.dormant = nil
 	if a := tt.arrays[first.kind.Array]; a != nil {
 		for _, x := range line.Items()[:min(line.Len(), a.slots())] {
-			tt.countOn(w, tt.tasks[x.ID])
+			tt.attach(w, tt.tasks[x.ID])
 		}
 	}
 }
 
-// armTTL sets a task's timer to the earliest time at which it can expire. After a restart that is
-// not before the sites have reported which GPUs are free.
+// armTTL sets a task's timer to the earliest time at which it can expire. After a server restart, it waits at least
+// until the backends have had time to report which GPUs are free.
 func (tt *ttlPolicy) armTTL(t *Task) {
-	t.ttl.due = max(tt.now.Add(t.Spec.TTL-t.ttlUsed(tt.now)), tt.settledAt)
+	t.ttl.due = max(tt.now.Add(t.Spec.TTL-t.ttlUsed(tt.now)), tt.recoveryGraceEnd)
 	tt.timers.Add(t.ttl.due, timer.TTL, work.Owner{Task: t.ID})
 }
 
@@ -201,18 +201,19 @@ func (tt *ttlPolicy) checkTTL(t *Task) {
 		w.dormant = append(w.dormant, t)
 	case t.ttlUsed(tt.now) < t.Spec.TTL:
 		tt.armTTL(t)
-	case tt.spares(t): // If it becomes part of a backlog later, it does not expire without warning.
+	case tt.isExempt(t): // Restart its TTL, so that it does not expire the moment it loses the exemption.
 		t.ttl.offset = -w.read(tt.now)
 		tt.armTTL(t)
 	default:
-		tt.emit(Became{t.ID, work.Expired, work.Reasonf(work.TTLExpired, "its queue TTL expired after %s blocked by other tenants; last reason: %s",
+		tt.emit(StateChanged{t.ID, work.Expired, work.Reasonf(work.TTLExpired, "its queue TTL expired after %s blocked by other tenants; last reason: %s",
 			t.Spec.TTL, tt.explainer.whyWaiting(t).Msg)})
 	}
 }
 
-// spares reports whether a task is exempt from its pool's TTL, which sheds backlogs and not a user's turn: it is its
-// tenant's first in the queue, or it fits the tenant's fair share together with those before it.
-func (tt *ttlPolicy) spares(t *Task) bool {
+// isExempt reports whether a task is exempt from its pool's default TTL, which is meant to shed only excess backlog. A
+// task is exempt if it is its tenant's first in the queue, or if it and the tenant's tasks ahead of it fit within the
+// tenant's fair share.
+func (tt *ttlPolicy) isExempt(t *Task) bool {
 	if !t.Spec.PoolTTL {
 		return false
 	}
@@ -236,7 +237,7 @@ func (tt *ttlPolicy) spares(t *Task) bool {
 // block it. It costs a walk over all leases and a placement search for each task.
 func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Task, blocked bool)) {
 	var leases map[string][]*Lease
-	for tenant, tasks := range byTenant { // order: the cluster is as before after each
+	for tenant, tasks := range byTenant { // order: irrelevant, each iteration undoes its changes
 		tasks = slices.DeleteFunc(tasks, func(t *Task) bool {
 			contends := tt.contends(t)
 			if !contends {
@@ -252,7 +253,7 @@ func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Tas
 		}
 		undo := tt.withoutTenant(tenant, leases[tenant])
 		for _, t := range tasks {
-			report(t, !tt.fits(t) || tt.othersFillReserve(t, leases[tenant]))
+			report(t, !tt.fits(t) || tt.othersFillTrainingCapacity(t, leases[tenant]))
 		}
 		undo()
 	}
@@ -265,7 +266,7 @@ func (tt *ttlPolicy) contends(t *Task) bool {
 		return false
 	}
 	r := p.requestOf(t)
-	return tt.placer.whyOverLimit(t).Code == "" && tt.cluster.Possible(p.Name, r, true)
+	return tt.placer.whyOverLimit(t).Code == "" && tt.cluster.Feasible(p.Name, r, true)
 }
 
 // othersUse reports whether any other tenant holds, has reserved or has booked something in a pool.
@@ -285,12 +286,12 @@ func (tt *ttlPolicy) leasesByTenant() map[string][]*Lease {
 
 // withoutTenant frees a tenant's leases and lifts its reservations, until undo is called.
 func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func()) {
-	var lifted []*Reservation
+	var suspended []*Reservation
 	for _, p := range tt.pools.all {
 		for _, r := range p.Reservations {
 			if r.inForce && tt.tasks[r.Task].Spec.Tenant == tenant {
-				tt.suspend(r)
-				lifted = append(lifted, r)
+				tt.suspendReservation(r)
+				suspended = append(suspended, r)
 			}
 		}
 	}
@@ -304,37 +305,37 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 	}
 	return func() {
 		trial.Undo()
-		for _, r := range lifted {
-			tt.enforce(r)
+		for _, r := range suspended {
+			tt.enforceReservation(r)
 		}
 	}
 }
 
-// fits reports whether a task has a place on what other tenants have neither taken nor booked. One
-// that cannot be preempted cannot use the GPUs of their parked tasks either.
+// fits reports whether t fits on the GPUs that other tenants neither hold nor have booked. For a non-preemptible task,
+// it also excludes the GPUs lent by their parked tasks.
 func (tt *ttlPolicy) fits(t *Task) bool {
 	defer tt.hide(tt.placer.bookedGPUs(t))()
-	ofOther := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
-	defer tt.hide(slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool { return !slices.ContainsFunc(tt.leases.returnRights[g], ofOther) }))()
+	ofOtherTenant := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
+	defer tt.hide(slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool { return !slices.ContainsFunc(tt.leases.lendersByGPU[g], ofOtherTenant) }))()
 	return tt.cluster.Find(tt.placer.query(t)) != nil
 }
 
-// othersFillReserve reports whether the training tasks of other tenants alone leave a task only
-// the GPUs that its pool reserves for inference and interactive work.
-func (tt *ttlPolicy) othersFillReserve(t *Task, own []*Lease) bool {
+// othersFillTrainingCapacity reports whether other tenants' training alone leaves too little for t, given the GPUs that
+// the pool sets aside for inference and interactive work. own is the leases of t's tenant.
+func (tt *ttlPolicy) othersFillTrainingCapacity(t *Task, own []*Lease) bool {
 	p := t.pool
 	need := tt.minMilli(t)
-	if !tt.lacksReserve(t) {
+	if !tt.blockedByLatencyReserve(t) {
 		return false
 	}
-	others := p.training
+	others := p.trainingMilli
 	for _, l := range own {
 		if tt.trainsIn(p, l) {
 			others -= l.milli()
 		}
 	}
-	most := tt.trainingCapacity(p)
-	return need <= most && others+need > most
+	capacity := tt.trainingCapacity(p)
+	return need <= capacity && others+need > capacity
 }
 
 // Expiry is a queued task whose TTL is counting.

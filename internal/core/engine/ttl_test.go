@@ -33,7 +33,7 @@ func (o *ttlOracle) see(Fact) {
 	}
 	ahead := map[work.TaskID]int{} // queued tasks of each array with a lower number
 	for t := range o.e.TasksAfter(0) {
-		if t.State != work.Queued || t.Awaits > 0 || free || holders[t.Spec.Tenant] {
+		if t.State != work.Queued || t.PendingDependencies > 0 || free || holders[t.Spec.Tenant] {
 			continue
 		}
 		ahead[t.Array]++

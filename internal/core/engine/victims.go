@@ -32,39 +32,41 @@ import (
 // A victim of ifEntitled that is not running yet costs nothing (ifStarting). rights.go has the searches that
 // follow when these rules find no victims.
 //
-// A candidate is a recall.Offer. Its Price is the cost in GPU milliseconds, mostly of work that would
-// be lost. "Milli" means thousandths of a GPU, and to park is to suspend a process and free its GPUs.
+// A candidate is a recall.Candidate. Its Cost is in GPU milliseconds, mostly of work that would be lost. "Milli" means
+// thousandths of a GPU, and to park is to suspend a process and free its GPUs.
 
 // preemptor is a queued task that is searching for victims.
 type preemptor struct {
-	pe           *preemption
-	task         *Task
-	woken        bool      // it was parked, and has a claim on GPUs of its host
-	underQuota   bool      // it may reclaim its tenant's guaranteed quota
-	reclaimsLoan bool      // tasks of other pools run on its pool's GPUs
-	mayResize    bool      // running tasks may be shrunk or restarted for it
-	backfilled   bool      // tasks have backfilled its reservation
-	mayDisplace  bool      // it may preempt its tenant's work of lower priority, and there is some
-	displaces    bool      // this search does so
-	lastResort   bool      // this search goes further to honour the guarantee; see reclaimAsLastResort
-	sawProtected bool      // a victim was rejected only for its minimum run time
-	hosts        []int     // where to search; nil means the whole pool
-	retryAt      work.Time // the earliest time at which a rejected candidate becomes eligible
+	pe               *preemption
+	task             *Task
+	woken            bool      // it was parked, and has a claim on GPUs of its host
+	underQuota       bool      // it may reclaim its tenant's guaranteed quota
+	reclaimsLoan     bool      // tasks of other pools run on its pool's GPUs
+	mayResize        bool      // running tasks may be shrunk or restarted for it
+	backfilled       bool      // tasks have backfilled its reservation
+	hasLowerPriority bool      // its tenant has lower-priority tasks that it may preempt
+	byPriority       bool      // the current search includes those tasks
+	lastResort       bool      // this search goes further to honour the guarantee; see reclaimAsLastResort
+	sawProtected     bool      // a victim was rejected only for its minimum run time
+	hosts            []int     // where to search; nil means the whole pool
+	retryAt          work.Time // the earliest time at which a rejected candidate becomes eligible
 }
 
 const (
 	// alreadyLeaving is the action for a lease that is being released anyway.
 	alreadyLeaving work.MoveKind = ""
-	// idleOwnerPenalty makes borrowers that lose little work cheaper than a task whose user would wait for a wake-up.
+	// idleOwnerPenalty is added to the cost of a victim whose user would later wait for it to wake, so that borrowers
+	// with little unsaved work are preempted first.
 	idleOwnerPenalty = 10 * time.Minute
-	// crowdingPenalty is the cost of one more parkable task for each GPU of a host.
+	// crowdingPenalty is multiplied by a host's parkable tasks per GPU; see crowdingCost.
 	crowdingPenalty = 10 * time.Minute
 	// minIdleForWake is how long a task must be idle before a woken task may take its GPU.
 	minIdleForWake = 2 * time.Second
 	// borrowerGrace is how long a woken task waits for a parkable borrower to go idle by itself.
 	borrowerGrace = 10 * time.Second
-	// turnFactor times its own park and resume time is how long a woken task is safe from another one.
-	turnFactor = 10
+	// minRunAfterWakeFactor, multiplied by a woken task's park and resume time, is how long it runs before the task
+	// that it displaced may preempt it.
+	minRunAfterWakeFactor = 10
 )
 
 // newPreemptor returns nil if a task cannot preempt now: it needs no GPU, its victims are still leaving, or there are
@@ -83,11 +85,11 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 		x.underQuota = pe.mayClaimQuota(t)
 		x.reclaimsLoan = p.borrowers > 0
 		x.mayResize = p.partitions(t.Spec.Tenant) && len(p.resizable) > 0
-		x.mayDisplace = len(pe.lowerPriorityLeases(t)) > 0
+		x.hasLowerPriority = len(pe.lowerPriorityLeases(t)) > 0
 	}
 	overstaying := x.overstayingHosts()
 	x.backfilled = len(overstaying) > 0
-	if x.underQuota || x.reclaimsLoan || x.mayDisplace {
+	if x.underQuota || x.reclaimsLoan || x.hasLowerPriority {
 		return new(x)
 	}
 	x.hosts = x.candidateHosts(overstaying)
@@ -108,11 +110,11 @@ func (pe *preemption) mayClaimQuota(t *Task) bool {
 func (x *preemptor) chooseVictims() (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	plan, ok := x.search(pe.placer.query(t))
-	if !ok || pe.placer.guarantees.whyNot(t, plan.Parts).Code != "" {
+	if !ok || pe.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
 		return recall.Plan{}, false
 	}
 	byQuota := 0
-	for _, r := range plan.From {
+	for _, r := range plan.Victims {
 		if v := pe.tasks[r.Task]; x.reclaims(r) && !pe.borrows(v.lease) {
 			byQuota++
 		}
@@ -126,22 +128,22 @@ func (x *preemptor) chooseVictims() (recall.Plan, bool) {
 
 // reclaims reports whether a victim is preempted for a guaranteed quota or as a borrower from another pool.
 func (x *preemptor) reclaims(r recall.Victim) bool {
-	return r.Action == work.MoveYield && !x.woken && !x.takesBack(x.pe.tasks[r.Task])
+	return r.Action == work.MovePreempt && !x.woken && !x.preemptsUnconditionally(x.pe.tasks[r.Task])
 }
 
 func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	defer pe.placer.hideForbidden(t)()
-	n := recall.Need{Query: q, Hosts: x.hosts, Below: work.High, Offer: x.candidate} // any priority
+	n := recall.SearchParams{Query: q, Hosts: x.hosts, MaxVictimPriority: work.High, CandidateFor: x.candidate} // any priority
 	if x.woken {
 		n.Query = pe.placer.wakeQuery(t)
 	}
 	if x.underQuota {
-		defer pe.supposeSettled()()
+		defer pe.assumePendingChanges()()
 		n.Allows = x.quotasAllow
 	}
 	if x.lastResort {
-		n.Hosted = func(host int) (all []work.Owner) {
+		n.LeasesOnHost = func(host int) (all []work.Owner) {
 			for _, l := range pe.leases.onHost[host] {
 				all = append(all, l.owner(0))
 			}
@@ -149,73 +151,73 @@ func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 		}
 	}
 	plan, ok := recall.Find(pe.cluster, n)
-	if ok && !x.woken && pe.lacksReserve(t) {
+	if ok && !x.woken && pe.blockedByLatencyReserve(t) {
 		others := slices.DeleteFunc(pe.leases.sorted(), func(l *Lease) bool { return !pe.trainsIn(t.pool, l) })
-		slices.Reverse(others) // The newest have the least to lose.
-		plan.From, ok = x.addVictims(plan, others, x.leavesReserve)
+		slices.Reverse(others) // The newest tasks lose the least work.
+		plan.Victims, ok = x.addVictims(plan, others, x.respectsLatencyReserve)
 	}
 	return plan, ok
 }
 
 // candidate reports whether a lease may be preempted, and the cheapest action that the rules allow.
-func (x *preemptor) candidate(o work.Owner) (recall.Offer, bool) {
+func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	pe := x.pe
 	l := pe.leaseAt(o.Task, o.Epoch)
 	if l == nil || pe.protected[o.Task] && !l.Closing {
-		return recall.Offer{}, false
+		return recall.Candidate{}, false
 	}
-	c := recall.Offer{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, OutsideQuota: true}
+	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, OutsideQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
-		c.Price = x.crowdingCost(l)
+		c.Cost = x.crowdingCost(l)
 		if suspended {
-			keepHost(c.Parts)
+			excludeHostResources(c.Parts)
 		}
-		return c, suspended || x.woken || x.underQuota || x.reclaimsLoan || x.backfilled || x.displaces
-	case x.lastResort && l.task.isParked() && l.task.lease == l: // It holds CPU and memory.
+		return c, suspended || x.woken || x.underQuota || x.reclaimsLoan || x.backfilled || x.byPriority
+	case x.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
 		eligible := x.ifEntitled(l.task, &c)
 		return c, eligible
 	case l.stillStarting():
 		eligible := x.ifStarting(l.task, &c)
 		return c, eligible
 	case !l.steady():
-		if !l.Closing && (x.hasClaimOn(l.task) || x.takesBack(l.task)) { // It will be running soon.
+		if !l.Closing && (x.hasClaimOn(l.task) || x.preemptsUnconditionally(l.task)) { // It will be running soon.
 			x.retryNoLaterThan(pe.now.Add(urgentSearchInterval))
 		}
 		return c, false
 	}
 	base, eligible := c, false
-	for _, rule := range []func(*Task, *recall.Offer) bool{x.ifIdle, x.ifShrinkable, x.ifRestartable, x.ifEntitled} {
-		if a := base; rule(l.task, &a) && (!eligible || a.Price < c.Price) {
+	for _, rule := range []func(*Task, *recall.Candidate) bool{x.ifIdle, x.ifShrinkable, x.ifRestartable, x.ifEntitled} {
+		if a := base; rule(l.task, &a) && (!eligible || a.Cost < c.Cost) {
 			c, eligible = a, true
 		}
 	}
-	c.Price += x.crowdingCost(l)
+	c.Cost += x.crowdingCost(l)
 	if c.Action == work.MovePark {
-		keepHost(c.Parts)
+		excludeHostResources(c.Parts)
 	}
-	if l.task.Spec.External() && l.task.Array == l.Task { // an elastic client's extra leases go before its first
-		c.Price += l.task.gpuTime(idleOwnerPenalty)
+	if l.task.Spec.External() && l.task.Array == l.Task { // preempt an elastic client's extra leases before its base lease
+		c.Cost += l.task.gpuTime(idleOwnerPenalty)
 	}
 	return c, eligible
 }
 
-// keepHost takes CPU and memory out of what a victim releases, because a parked task keeps them.
-func keepHost(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMiB = 0, 0 }
+// excludeHostResources takes CPU and memory out of what a victim releases, because a parked task keeps them.
+func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMiB = 0, 0 }
 
-// ifIdle accepts a task that has been idle long enough to repay parking and waking it. The longer it has been idle,
-// the cheaper it is.
-func (x *preemptor) ifIdle(v *Task, c *recall.Offer) bool {
+// ifIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer it has
+// been idle, the lower its cost as a victim.
+func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
 	pe, idleFor := x.pe, x.pe.now.Sub(v.Use.Since)
-	x.retryNoLaterThan(v.Moved.Add(v.cooldown()))
+	x.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
 	x.retryNoLaterThan(v.Use.Since.Add(minIdleForWake))
-	x.retryNoLaterThan(pe.settledAt)
-	if pe.now < pe.settledAt || !x.mayReclaimIdle(v) {
+	x.retryNoLaterThan(pe.recoveryGraceEnd)
+	if pe.now < pe.recoveryGraceEnd || !x.mayReclaimIdle(v) {
 		return false
 	}
-	price := pe.parkCost(v)
-	x.retryNoLaterThan(v.Use.Since.Add(price.Total()))
-	if x.woken && idleFor < minIdleForWake || !x.woken && !elastic.WorthParking(idleFor, price) {
+	parkCost := pe.parkCost(v)
+	x.retryNoLaterThan(v.Use.Since.Add(parkCost.Total()))
+	if x.woken && idleFor < minIdleForWake || !x.woken && !elastic.WorthParking(idleFor, parkCost) {
 		return false
 	}
 	cost := time.Duration(float64(time.Minute) / max(idleFor.Seconds(), 1))
@@ -223,9 +225,9 @@ func (x *preemptor) ifIdle(v *Task, c *recall.Offer) bool {
 		cost += idleOwnerPenalty
 	}
 	c.Action = work.MovePark
-	c.Price = v.gpuTime(cost)
+	c.Cost = v.gpuTime(cost)
 	if v.yieldsWhenIdle() {
-		c.Action = work.MoveBack
+		c.Action = work.MoveRequeueIdle
 	}
 	return true
 }
@@ -237,23 +239,23 @@ func (x *preemptor) mayReclaimIdle(v *Task) bool {
 	case v.Use.Kind != elastic.Idle:
 		return false
 	case v.yieldsWhenIdle():
-		chosen := v.Spec.Adopted != "" && v.Spec.OnIdle == work.IdleYield // Even a bare pod may ask for it.
-		return (chosen || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exempt()
+		optedIn := v.Spec.Adopted != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
+		return (optedIn || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exempt()
 	}
-	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the parked task must be able to reclaim them
+	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
 }
 
 // ifEntitled accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its work since
 // the last checkpoint.
-func (x *preemptor) ifEntitled(v *Task, c *recall.Offer) bool {
+func (x *preemptor) ifEntitled(v *Task, c *recall.Candidate) bool {
 	pe, l := x.pe, v.lease
-	if v.nonPreemptible() && !x.takesBack(v) {
+	if v.nonPreemptible() && !x.preemptsUnconditionally(v) {
 		return false
 	}
-	c.Action = work.MoveYield
-	c.Price = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
+	c.Action = work.MovePreempt
+	c.Cost = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
 	switch {
-	case x.takesBack(v):
+	case x.preemptsUnconditionally(v):
 		return true
 	case x.woken && x.hasLentTo(v):
 		return x.ifBorrower(v, c)
@@ -261,45 +263,46 @@ func (x *preemptor) ifEntitled(v *Task, c *recall.Offer) bool {
 		return false
 	}
 	c.OutsideQuota = pe.borrows(l) && x.reclaimsLoan
-	until := x.task.sparesUntil(v)
+	until := x.task.mayPreemptAt(v)
 	x.retryNoLaterThan(until)
 	x.sawProtected = x.sawProtected || pe.now < until
 	return pe.now >= until
 }
 
-// hasLentTo reports whether a woken task may take back the GPU that a task is on. A task within its guaranteed quota is
-// evicted too, but only once: after that it reclaims the GPU from a lender without a guarantee instead of borrowing it.
-// Otherwise a notebook could keep it from ever finishing.
+// hasLentTo reports whether v runs on a GPU that the woken preemptor may reclaim. Another tenant's task that is within
+// its guaranteed quota and was preempted before is exempt, unless the preemptor is within its own guarantee. Otherwise
+// a notebook that wakes repeatedly could keep v from ever finishing.
 func (x *preemptor) hasLentTo(v *Task) bool {
 	pe, l := x.pe, v.lease
 	if v.Preempted > 0 && v.Spec.Tenant != x.task.Spec.Tenant && !x.underQuota && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
 		return false
 	}
-	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.returnRights[g.Number], x.task) }
+	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.lendersByGPU[g.Number], x.task) }
 	return pe.findGPU(l, claimed) != nil || pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name
 }
 
-// ifBorrower accepts a task on a woken task's GPU, whatever its run time. One that can be parked gets a short turn.
-func (x *preemptor) ifBorrower(v *Task, c *recall.Offer) bool {
+// ifBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle action is
+// to park first gets borrowerGrace to become idle.
+func (x *preemptor) ifBorrower(v *Task, c *recall.Candidate) bool {
 	pe := x.pe
 	if v.onIdle() != work.IdlePark {
 		return true
 	}
-	c.Price += v.gpuTime(idleOwnerPenalty)
+	c.Cost += v.gpuTime(idleOwnerPenalty)
 	if v.FailedMoves == 0 && pe.parkable(v) {
 		c.Action = work.MovePark // parking loses no work
 	}
 	x.retryNoLaterThan(x.task.Queued.Add(borrowerGrace))
-	x.retryNoLaterThan(pe.turnEnds(v.lease))
-	return pe.now >= x.task.Queued.Add(borrowerGrace) && (x.task.Reason.Code != work.Preempted || pe.now >= pe.turnEnds(v.lease))
+	x.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
+	return pe.now >= x.task.Queued.Add(borrowerGrace) && (x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
 }
 
 // ifStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
 // loses no work, so it costs nothing and the minimum run time does not protect it.
-func (x *preemptor) ifStarting(v *Task, c *recall.Offer) bool {
-	c.Action = work.MoveYield
-	c.OutsideQuota = x.pe.borrows(v.lease) && x.reclaimsLoan || x.takesBack(v)
-	return x.takesBack(v) || !v.nonPreemptible() && x.hasClaimOn(v)
+func (x *preemptor) ifStarting(v *Task, c *recall.Candidate) bool {
+	c.Action = work.MovePreempt
+	c.OutsideQuota = x.pe.borrows(v.lease) && x.reclaimsLoan || x.preemptsUnconditionally(v)
+	return x.preemptsUnconditionally(v) || !v.nonPreemptible() && x.hasClaimOn(v)
 }
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
@@ -307,7 +310,8 @@ func (x *preemptor) hasClaimOn(v *Task) bool {
 	return x.reclaimsLoan && x.pe.borrows(v.lease) || x.underQuota && v.Spec.Tenant != x.task.Spec.Tenant
 }
 
-// crowdingCost steers a parkable preemptor away from hosts with many others: each must wake on the same host.
+// crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
+// wake only on its own host, so they would compete for its GPUs.
 func (x *preemptor) crowdingCost(l *Lease) int64 {
 	if x.woken || x.task.onIdle() != work.IdlePark {
 		return 0
@@ -340,18 +344,19 @@ func (x *preemptor) retryNoLaterThan(at work.Time) {
 	}
 }
 
-// turnEnds is when a woken task may be parked for the busy task that it displaced. Otherwise the two would thrash.
-func (pe *preemption) turnEnds(l *Lease) work.Time {
-	if l.Runs == 0 { // it was never parked
+// protectedAfterWakeUntil is when a woken task may be parked again for the busy task that it displaced. Without the
+// delay the two would thrash.
+func (pe *preemption) protectedAfterWakeUntil(l *Lease) work.Time {
+	if l.ResumedFromEpoch == 0 { // it was never parked
 		return 0
 	}
-	return l.Since.Add(turnFactor * pe.parkCost(l.task).Total())
+	return l.Since.Add(minRunAfterWakeFactor * pe.parkCost(l.task).Total())
 }
 
 // parkingTasksOn counts the tasks that are parked on a host or may be parked there.
 func (pe *preemption) parkingTasksOn(host int) (n int) {
 	for _, g := range pe.cluster.Hosts[host].GPUs {
-		for _, t := range pe.leases.returnRights[g] {
+		for _, t := range pe.leases.lendersByGPU[g] {
 			if t.lease.Parts[0].ParkedSlices[0].GPU == g {
 				n++
 			}
@@ -373,15 +378,15 @@ func (l *Lease) releasing() (releasing, suspended bool) {
 	return (l.Closing || suspended || l.Recalled) && !failing, suspended
 }
 
-// stillStarting reports whether a task's start may take indefinitely: it runs in pods, or its site has reported a slow
-// start. Any other task runs or times out within Config.AllocTimeout.
+// stillStarting reports whether a task is starting and may take indefinitely: it runs in pods, or its backend has
+// reported a slow start. Any other task runs or times out within Config.AllocTimeout.
 func (l *Lease) stillStarting() bool {
 	t := l.task
-	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.External() && (t.pool.RunsPods() || l.Progress != 0)
+	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.External() && (t.pool.RunsPods() || l.LastProgressAt != 0)
 }
 
 // steady reports whether a task is running, with no start, stop, suspension or resize in progress.
 func (l *Lease) steady() bool {
 	return l.task.State == work.StateRunning && l.task.lease == l &&
-		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != l.activePhase() || p.To != nil })
+		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != l.activePhase() || p.ResizeTo != nil })
 }

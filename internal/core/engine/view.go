@@ -83,7 +83,7 @@ func (e *Engine) Token(id string) (work.Token, bool) { return e.registry.Token(i
 // Tokens lists all tokens, oldest first.
 func (e *Engine) Tokens() []work.Token { return e.registry.Tokens() }
 
-// Served lists the model definitions by name.
+// Served lists the definitions of the models that the gateway serves, by name.
 func (e *Engine) Served() []ServedSet { return e.registry.Served() }
 
 // HealthOf is the health of a GPU.
@@ -92,14 +92,14 @@ func (e *Engine) HealthOf(n int) GPUHealth { return e.inventory.Report(n) }
 // FaultsOf is the faults that were reported on a GPU.
 func (e *Engine) FaultsOf(n int) GPUFaults { return e.inventory.Faults(n) }
 
-// VerdictsOn returns the operator's and the driver's verdicts on a GPU.
+// VerdictsOn returns the actions (cordon, drain or broken) that an operator and the driver have requested for a GPU.
 func (e *Engine) VerdictsOn(n int) (operator, driver gpu.Verdict) {
 	x := e.inventory.Health(n)
 	if x.Operator != nil {
-		operator = x.Operator.Do
+		operator = x.Operator.Action
 	}
 	if x.Driver != nil {
-		driver = x.Driver.Do
+		driver = x.Driver.Action
 	}
 	return operator, driver
 }
@@ -117,22 +117,22 @@ func (e *Engine) Bookings() []work.Booking {
 // PoolView is a pool and its counters.
 type PoolView struct {
 	work.Pool
-	InForce     work.PoolMode // its current mode, which may be an override
-	Waiting     int
-	Idle        int                      // running tasks that are idle
-	Parked      int                      // tasks that are suspended
-	TenantModes map[string]work.PoolMode // tenants with a mode of their own; read only
-	Change      *ModeChange              // the latest override, or nil
-	Fallbacks   int                      // how often it fell back to static by itself
-	Unsettled   string                   // why it fell back to static, if it did
+	EffectiveMode  work.PoolMode // its current mode, which may be an override
+	Waiting        int
+	Idle           int                      // running tasks that are idle
+	Parked         int                      // tasks that are suspended
+	TenantModes    map[string]work.PoolMode // tenants with a mode of their own; read only
+	Change         *ModeChange              // the latest override, or nil
+	Fallbacks      int                      // how often it fell back to static by itself
+	FallbackReason string                   // why it fell back to static, if it did
 }
 
 // Pools lists all pools in their order.
 func (e *Engine) Pools() (out []PoolView) {
 	for _, p := range e.pools.all {
 		out = append(out, PoolView{
-			Pool: p.Pool, InForce: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
-			TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, Unsettled: p.whyStatic(),
+			Pool: p.Pool, EffectiveMode: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
+			TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, FallbackReason: p.whyStatic(),
 		})
 	}
 	return out
@@ -157,8 +157,8 @@ func (e *Engine) Throttled(pool string) int {
 	return all
 }
 
-// Why is the reason for a task's state. It is cheaper than Explain, for lists.
-func (e *Engine) Why(t *Task) work.Reason {
+// StateReason is the reason for a task's state. It is cheaper than Explain, for lists.
+func (e *Engine) StateReason(t *Task) work.Reason {
 	if t.State == work.Queued {
 		return e.explainer.whyWaiting(t)
 	}
@@ -171,11 +171,15 @@ func (e *Engine) WhyBlocked(t *Task) work.Reason { return e.placer.whyBlocked(t)
 // Explain says why a task is queued, where it runs, or how it ended.
 func (e *Engine) Explain(id work.TaskID) (Explanation, error) { return e.explainer.explain(id) }
 
-// Borrowed says whose GPU a task runs on and when it is preempted for that, or is empty.
-func (e *Engine) Borrowed(t *Task) string { return e.explainer.borrowed(t) }
+// DescribeBorrowing explains whose GPUs a task is borrowing and when it may be preempted. It returns "" if the task
+// borrows none.
+func (e *Engine) DescribeBorrowing(t *Task) string { return e.explainer.describeBorrowing(t) }
 
-// Starts estimates when the first queued tasks of a pool start. It costs a walk over leases and lines.
-func (e *Engine) Starts(name string) map[work.TaskID]Start { return e.estimator.starts(name) }
+// EstimateStarts estimates the start times of the first queued tasks of a pool. It walks all leases and the head of the
+// queue.
+func (e *Engine) EstimateStarts(poolName string) map[work.TaskID]StartEstimate {
+	return e.estimator.estimateStarts(poolName)
+}
 
 // Positions gives the queue position of each eligible task of a pool, from 1. It walks the pool's queue.
 func (e *Engine) Positions(pool string) map[work.TaskID]int {
@@ -184,7 +188,7 @@ func (e *Engine) Positions(pool string) map[work.TaskID]int {
 		return nil
 	}
 	out := make(map[work.TaskID]int, p.queue.Len())
-	for w := p.queue.Walk(e.pools.rank(p)); ; w.Pass() {
+	for w := p.queue.Walk(e.pools.rank(p)); ; w.SkipTask() {
 		_, item, ok := w.Next()
 		if !ok {
 			return out
@@ -204,8 +208,8 @@ func (e *Engine) CheckPriority(s *work.Spec) error {
 // Reservation is a task's reservation, or nil.
 func (e *Engine) Reservation(t *Task) *Reservation { return t.reservation() }
 
-// Possible returns an error if the task's pool has hosts and none could ever hold it.
-func (e *Engine) Possible(s *work.Spec) error { return e.admission.checkFeasible(s) }
+// CheckFeasible returns an error if the task's pool has hosts and none could ever hold it.
+func (e *Engine) CheckFeasible(s *work.Spec) error { return e.admission.checkFeasible(s) }
 
 // PlanRerun prepares a rerun of an ended task, or of all failed and expired tasks of its array.
 func (e *Engine) PlanRerun(t *Task, wholeArray bool) (Rerun, error) {
@@ -213,34 +217,34 @@ func (e *Engine) PlanRerun(t *Task, wholeArray bool) (Rerun, error) {
 }
 
 // MaxRun is a task's time limit, or 0.
-func (e *Engine) MaxRun(t *Task) time.Duration { return t.maxRun() }
+func (e *Engine) MaxRun(t *Task) time.Duration { return t.runTimeLimit() }
 
 // RunsUntil is when a running task reaches its time limit, or 0.
-func (e *Engine) RunsUntil(t *Task) work.Time { return t.runsUntil() }
+func (e *Engine) RunsUntil(t *Task) work.Time { return t.runDeadline() }
 
 // PreemptionNotice reports whether a lease is being preempted, by when it must be released, and why.
-func (e *Engine) PreemptionNotice(l *Lease) (by work.Time, why work.Reason, asked bool) {
+func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Reason, preempting bool) {
 	switch t := l.task; {
 	case l.Closing:
 		return l.signalledAt.Add(e.grace(t)), l.Reason, true
 	case l.Recalled:
-		return l.Until(), t.Reason, true
+		return l.ExpiresAt(), t.Reason, true
 	case t.Plan != nil:
 		return t.Plan.At.Add(e.grace(t)), t.Plan.Reason, true
 	}
 	return 0, work.Reason{}, false
 }
 
-// ParkPrice estimates how long it takes to suspend and resume a task.
-func (e *Engine) ParkPrice(t *Task) elastic.Price { return e.parkCost(t) }
+// ParkCost estimates how long it takes to suspend and resume a task.
+func (e *Engine) ParkCost(t *Task) elastic.Cost { return e.parkCost(t) }
 
 // MayLend reports whether a task would be parked if it were idle in a dynamic pool.
 func (e *Engine) MayLend(t *Task) bool { return t.lendable() }
 
-// IfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
-func (e *Engine) IfDynamic(t *Task) int {
+// MilliIfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
+func (e *Engine) MilliIfDynamic(t *Task) int {
 	return e.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request)))
 }
 
 // Coverage counts the finished tasks that had a run-time prediction, and those that ended within its p90.
-func (e *Engine) Coverage() (within, of int) { return e.predictor.forecast.Coverage() }
+func (e *Engine) Coverage() (within, total int) { return e.predictor.forecast.Coverage() }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// wakeups decides which facts make a pool worth another scheduling pass, and which make a failed
-// search for victims worth repeating.
+// wakeups decides which facts (state changes) require another scheduling pass over a pool, which this file calls waking
+// the pool, and which make a failed search for preemption victims worth repeating.
 type wakeups struct {
 	*env
 	quota       *quota.Ledger
@@ -24,19 +24,19 @@ func (wk *wakeups) observe(f Fact) {
 	wk.bumpGenerations(f)
 	switch f := f.(type) {
 	case Submitted, Woken, BeginReached, // tryArrivals handles new tasks
-		Carved, Started, Exited, Unclear, Progressed, Suspending, Suspended, Resuming, Resumed, Resizing,
-		Renewed, Recalled, Warned, Checkpointed, UseClassified, Planned, Dropped, Shadowed,
-		StatusNoted, Faulted, HostShares, ScaleOutRequested, TokenSet, TokenRemoved, ServedSet, Forgotten, Notified:
-	case Became:
+		Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspending, Suspended, Resuming, Resumed, Resizing,
+		Renewed, Recalled, Warned, Checkpointed, UseClassified, RestartPlanned, RestartCancelled, ShadowDecision,
+		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ServedSet, TasksPurged, Notified:
+	case StateChanged:
 		wk.wakeForState(f)
-	case Held, Reserved, Sized: // its queue position or reservation changes
-		wk.pools.wake(wk.tasks[TaskOf(f)].pool)
-	case Changed:
+	case Held, Reserved, SizeSet: // its queue position or reservation changes
+		wk.pools.requestPass(wk.tasks[TaskOf(f)].pool)
+	case SpecChanged:
 		p := wk.tasks[f.Task].pool
-		wk.pools.wake(p)
-		wk.pools.wake(cmp.Or(wk.pools.byName[f.Pool], p))
+		wk.pools.requestPass(p)
+		wk.pools.requestPass(cmp.Or(wk.pools.byName[f.Pool], p))
 	case Placed:
-		if f.Runs != 0 {
+		if f.ResumedFromEpoch != 0 {
 			wk.wakeHost(f.Parts[0].Host) // its parked lease releases host memory
 		}
 	case Closing:
@@ -56,13 +56,13 @@ func (wk *wakeups) observe(f Fact) {
 			}
 		}
 	default:
-		wk.pools.wakeAll()
+		wk.pools.requestPassInAllPools()
 	}
 }
 
 func (wk *wakeups) bumpGenerations(f Fact) {
 	switch f := f.(type) {
-	case Submitted, Woken, Placed, Carved, Started, Exited, Unclear, Progressed, Suspended, Renewed, Warned, Checkpointed, Shadowed, Faulted, Reserved, BeginReached, Notified:
+	case Submitted, Woken, Placed, Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspended, Renewed, Warned, Checkpointed, ShadowDecision, Faulted, Reserved, BeginReached, Notified:
 		return
 	case UseClassified:
 		if f.Use.Kind != elastic.Idle {
@@ -82,34 +82,34 @@ func (wk *wakeups) bumpGenerations(f Fact) {
 }
 
 // wakeForState handles a task that leaves the queue, returns to it, or ends.
-func (wk *wakeups) wakeForState(f Became) {
+func (wk *wakeups) wakeForState(f StateChanged) {
 	t := wk.tasks[f.Task]
 	if f.State != work.Queued && !f.State.Terminal() {
 		if f.State == work.StateRunning && t.pool.hostOnly > 0 && t.pool.HostShare > 0 {
-			wk.pools.wake(t.pool) // What it holds of its share need not be kept free.
+			wk.pools.requestPass(t.pool) // The CPU and memory that this task holds no longer need to be kept free for GPUs.
 		}
 		return
 	}
 	a := wk.arrays[t.Array]
 	if t.lease == nil || f.State == work.Queued || a != nil && a.limit > 0 {
-		wk.pools.wake(t.pool)
+		wk.pools.requestPass(t.pool)
 	}
-	if t.lease != nil && (t.OnEndOf != 0 || wk.quota.Limited(t.Spec.Tenant)) {
-		wk.pools.wakeTenant(t.Spec.Tenant)
+	if t.lease != nil && (t.OnEndOf != 0 || wk.quota.HasLimits(t.Spec.Tenant)) {
+		wk.pools.requestPassForTenant(t.Spec.Tenant)
 	}
 }
 
-// wakeForPart handles a part that releases resources.
+// wakeForPart handles a gang member that releases resources.
 func (wk *wakeups) wakeForPart(o work.Owner) {
 	_, p := wk.mustPart(o)
 	t := wk.tasks[o.Task]
 	wk.wakeHost(p.Host) // not the task's pool: the host may have moved since
 	wk.wakeIfQueued(t)
-	if t.nonPreemptible() && wk.quota.AnyGuarantee() { // Any tenant may pin what it releases.
-		wk.pools.wakeAll()
+	if t.nonPreemptible() && wk.quota.AnyGuarantee() { // Non-preemptible tasks of any tenant may now fit within the guarantees.
+		wk.pools.requestPassInAllPools()
 	}
-	if name := t.Spec.Tenant; wk.quota.Limited(name) || wk.quota.Guarantee(name) > 0 {
-		wk.pools.wakeTenant(name)
+	if name := t.Spec.Tenant; wk.quota.HasLimits(name) || wk.quota.Guarantee(name) > 0 {
+		wk.pools.requestPassForTenant(name)
 	}
 }
 
@@ -117,13 +117,13 @@ func (wk *wakeups) wakeForPart(o work.Owner) {
 func (wk *wakeups) wakeHost(n int) {
 	h := wk.cluster.Hosts[n]
 	if p := wk.pools.byName[h.Pool]; p != nil {
-		wk.pools.wake(p)
+		wk.pools.requestPass(p)
 	}
-	if len(wk.leases.returnRights) == 0 {
+	if len(wk.leases.lendersByGPU) == 0 {
 		return
 	}
 	for _, g := range h.GPUs {
-		for _, t := range wk.leases.returnRights[g] {
+		for _, t := range wk.leases.lendersByGPU[g] {
 			wk.wakeIfQueued(t)
 		}
 	}
@@ -131,6 +131,6 @@ func (wk *wakeups) wakeHost(n int) {
 
 func (wk *wakeups) wakeIfQueued(t *Task) {
 	if t.inQueue {
-		wk.pools.wake(t.pool)
+		wk.pools.requestPass(t.pool)
 	}
 }

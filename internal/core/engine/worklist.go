@@ -1,6 +1,7 @@
 package engine
 
-// worklist holds what a store has noticed while applying facts, for a policy to act on later in the same Step.
+// worklist holds follow-up work. Stores add items while they apply state changes, and a policy drains them later in the
+// same Engine.Step.
 type worklist[T any] struct{ items []T }
 
 func (w *worklist[T]) add(items ...T) { w.items = append(w.items, items...) }

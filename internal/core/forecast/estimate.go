@@ -36,18 +36,19 @@ func (f *Forecaster) ratios(j *Job, k *features) *entry {
 	return f.store.entries[k.ratiosKey()]
 }
 
-// prefersEstimate reports whether to use the user's estimate rather than history e. History wins only if it is of the same
-// command, and has either been more accurate than the tenant's estimates or has enough samples.
-func (f *Forecaster) prefersEstimate(j *Job, e, ratios *entry) bool {
+// prefersEstimate reports whether to use the user's estimate rather than history. History is used only if it comes from
+// runs of the same command, and has been more accurate than the tenant's estimates or, when that is undecided, has
+// enough samples.
+func (f *Forecaster) prefersEstimate(j *Job, history, ratios *entry) bool {
 	if j.Estimate <= 0 {
 		return false
 	}
 	const enoughSamples = 8
 	switch {
-	case !f.hasEnoughSamples(e) || !e.key.Basis.related():
+	case !f.hasEnoughSamples(history) || !history.key.Basis.taskSpecific():
 		return true
 	case !f.hasEnoughSamples(ratios) || ratios.estimateError == ratios.historyError:
-		return e.samples < enoughSamples
+		return history.samples < enoughSamples
 	}
 	return ratios.estimateError < ratios.historyError
 }
@@ -59,12 +60,12 @@ func (f *Forecaster) fromEstimate(j *Job, ratios *entry, ran time.Duration) Fore
 	if !f.hasEnoughSamples(ratios) {
 		return Forecast{P50: estimate, P90: min(2*estimate, maxRunTime), Typical: estimate, Basis: Estimate}
 	}
-	p, skip := logTime(0), uint32(0)
+	floor, skip := logTime(0), uint32(0)
 	if ran > 0 {
-		p = toLogTime(ratio(ran, estimate))
-		skip = ratios.runTimes.weightBelow(p)
+		floor = toLogTime(ratio(ran, estimate))
+		skip = ratios.runTimes.weightBelow(floor)
 	}
-	x := f.fromHistory(ratios, skip, p)
+	x := f.fromHistory(ratios, skip, floor)
 	x.P50 = applyRatio(x.P50, estimate)
 	x.P90 = applyRatio(x.P90, estimate)
 	x.Typical = applyRatio(x.Typical, estimate)

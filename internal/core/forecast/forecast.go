@@ -17,19 +17,19 @@ type Basis string
 
 // The kinds of tasks, from the most specific to the most general, then the fallbacks.
 const (
-	OwnModel      Basis = "task_model"       // the tenant's tasks of this name pattern, command, request and GPU model
-	OwnTask       Basis = "task"             // the tenant's tasks of this name pattern, command and request
-	OwnRequest    Basis = "tenant_request"   // the tenant's tasks with this request
-	OwnTenant     Basis = "tenant"           // the tenant's tasks
-	AnyoneRequest Basis = "everyone_request" // everyone's tasks with this request
-	Anyone        Basis = "everyone"         // everyone's tasks
-	Estimate      Basis = "estimate"         // the user's own estimate, corrected by how the tenant's turned out
-	AsLongAgain   Basis = "as_long_again"    // it has outlived all known tasks
-	None          Basis = "none"             // nothing is known
+	TenantTaskModel Basis = "task_model"       // the tenant's tasks of this name pattern, command, request and GPU model
+	TenantTask      Basis = "task"             // the tenant's tasks of this name pattern, command and request
+	TenantRequest   Basis = "tenant_request"   // the tenant's tasks with this request
+	TenantAll       Basis = "tenant"           // the tenant's tasks
+	GlobalRequest   Basis = "everyone_request" // everyone's tasks with this request
+	GlobalAll       Basis = "everyone"         // everyone's tasks
+	Estimate        Basis = "estimate"         // the user's own estimate, corrected by how the tenant's turned out
+	ElapsedTime     Basis = "as_long_again"    // it has outlived all known tasks
+	None            Basis = "none"             // nothing is known
 )
 
-// related reports whether a prediction rests on the task itself: on its estimate, or on runs of the same command.
-func (b Basis) related() bool { return b == OwnModel || b == OwnTask || b == Estimate }
+// taskSpecific reports whether a prediction is based on the task's own estimate or on runs of the same command.
+func (b Basis) taskSpecific() bool { return b == TenantTaskModel || b == TenantTask || b == Estimate }
 
 // These values were tuned on the Philly and ITP traces (see TestTraces). Tasks are ranked best by combining the
 // last 8 and the last 128 samples. The raw p90 covers only 87 % of tasks (78 % on a short trace), because long
@@ -44,7 +44,7 @@ const (
 	targetQuantile = 9_000
 	maxQuantile    = 9_990
 
-	marginStep = 1 << (fractionBits + octaveBits - 10) // a thousandth of an octave
+	marginStep = 1 << (fractionBits + octaveBits - 10) // about a thousandth of a doubling of the run time
 	minMargin  = -1 << (fractionBits + octaveBits - 2)
 	maxMargin  = 2 << (fractionBits + octaveBits)
 )
@@ -75,14 +75,14 @@ type Forecast struct {
 	Basis   Basis
 	Samples int // the number of finished tasks behind it
 
-	// Command is the job's. It is stored with the task's prediction, so that the task is learned under the same
-	// kind whichever release replays its end.
+	// Command is Job.Command. It is stored with the prediction, so that the run time is recorded under the same hash
+	// even if a release with a different HashCommand replays the journal.
 	Command uint32 `json:",omitempty"`
 }
 
-// Evident reports whether there is evidence for the forecast: runs of the same command, an estimate or a time limit.
+// HasEvidence reports whether there is evidence for the forecast: runs of the same command, an estimate or a time limit.
 // Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
-func (x Forecast) Evident() bool { return x.P90 > 0 && (x.Basis.related() || x.Basis == None) }
+func (x Forecast) HasEvidence() bool { return x.P90 > 0 && (x.Basis.taskSpecific() || x.Basis == None) }
 
 // Forecaster learns run times from finished tasks. It is not safe for concurrent use.
 type Forecaster struct {
@@ -146,7 +146,7 @@ func (f *Forecaster) Remaining(j Job, ran time.Duration) Forecast {
 	x.Typical = x.P50
 	if left, typical := max(j.Max-ran, 0), x.P50; j.Max > 0 {
 		x = x.cappedAt(left)
-		x.Typical = min(typical, left) // A replay recomputes queue positions from it, so it stays as it was released.
+		x.Typical = min(typical, left) // Keep this formula stable: journal replay recomputes queue positions from it.
 	}
 	return x
 }
@@ -172,7 +172,7 @@ func (f *Forecaster) predictGiven(j *Job, ran time.Duration) Forecast {
 	if j.Estimate > ran {
 		return f.fromEstimate(j, nil, ran)
 	}
-	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: AsLongAgain}
+	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: ElapsedTime}
 }
 
 // Learn records the run time of a task that ended by itself, and the prediction made at its
@@ -186,9 +186,9 @@ func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
 	}
 	last := key{}
 	for i := range levels {
-		if at := k.keyAt(i); at != last {
-			f.store.touch(at).addSample(p, f.config.Memory)
-			last = at
+		if kindKey := k.keyAt(i); kindKey != last {
+			f.store.touch(kindKey).addSample(p, f.config.Memory)
+			last = kindKey
 		}
 	}
 }
@@ -223,7 +223,7 @@ func (f *Forecaster) calibrate(predicted Forecast, ran time.Duration) {
 }
 
 // Coverage counts the finished tasks that had a prediction, and those that ended within its p90.
-func (f *Forecaster) Coverage() (within, of int) { return f.covered, f.predicted }
+func (f *Forecaster) Coverage() (within, total int) { return f.covered, f.predicted }
 
 // history returns the most specific kind with enough samples, or else the most general one that exists, or nil.
 func (f *Forecaster) history(k *features) *entry {
@@ -264,9 +264,10 @@ func (f *Forecaster) fromHistory(e *entry, skip uint32, floor logTime) Forecast 
 	}
 }
 
-// cappedAt caps a forecast at a time limit. A declared limit says more about a task than unrelated tasks do.
+// cappedAt caps a forecast at a time limit. A forecast that is based only on unrelated tasks is replaced by the limit,
+// which is the better predictor.
 func (x Forecast) cappedAt(limit time.Duration) Forecast {
-	if !x.Basis.related() {
+	if !x.Basis.taskSpecific() {
 		return Forecast{P50: limit, P90: limit, Typical: limit, Basis: None}
 	}
 	x.P50 = min(x.P50, limit)

@@ -45,12 +45,12 @@ func TestFallbackOrder(t *testing.T) {
 		basis Basis
 		want  time.Duration
 	}{
-		{Job{Tenant: "a", Name: "train-3", Request: one, Model: "H100-80GB"}, OwnModel, hour},
-		{Job{Tenant: "a", Name: "train-3", Request: one}, OwnTask, 2 * hour},
-		{Job{Tenant: "a", Name: "other", Request: one}, OwnRequest, 3 * hour},
-		{Job{Tenant: "a", Request: work.Request{Milli: 300}}, OwnTenant, 4 * hour},
-		{Job{Tenant: "c", Request: one}, AnyoneRequest, 5 * hour},
-		{Job{Tenant: "c"}, Anyone, 6 * hour},
+		{Job{Tenant: "a", Name: "train-3", Request: one, Model: "H100-80GB"}, TenantTaskModel, hour},
+		{Job{Tenant: "a", Name: "train-3", Request: one}, TenantTask, 2 * hour},
+		{Job{Tenant: "a", Name: "other", Request: one}, TenantRequest, 3 * hour},
+		{Job{Tenant: "a", Request: work.Request{Milli: 300}}, TenantAll, 4 * hour},
+		{Job{Tenant: "c", Request: one}, GlobalRequest, 5 * hour},
+		{Job{Tenant: "c"}, GlobalAll, 6 * hour},
 	} {
 		got := f.Predict(x.job)
 		if got.Basis != x.basis || !near(got.P50, x.want) || got.P90 < got.P50 || got.Samples < 50 {
@@ -63,11 +63,11 @@ func TestThinHistory(t *testing.T) {
 	f := New(Config{MinSamples: 3})
 	j := Job{Tenant: "a", Request: work.Request{GPUs: 1}}
 	teach(f, j, 1, hour)
-	if x := f.Predict(j); x.Basis != Anyone || x.Samples != 1 || !near(x.P50, hour) {
+	if x := f.Predict(j); x.Basis != GlobalAll || x.Samples != 1 || !near(x.P50, hour) {
 		t.Errorf("after one task it said %+v, want the most general", x)
 	}
 	teach(f, j, 2, hour)
-	if x := f.Predict(j); x.Basis != OwnRequest {
+	if x := f.Predict(j); x.Basis != TenantRequest {
 		t.Errorf("after three tasks it said %+v", x)
 	}
 }
@@ -125,7 +125,7 @@ func TestEstimate(t *testing.T) {
 		g := 1 + i%4
 		f.Learn(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: g}, Estimate: 24 * hour}, Forecast{Basis: None}, time.Duration(g)*hour)
 	}
-	if x := f.Predict(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: 3}, Estimate: 24 * hour}); x.Basis != OwnTask || !near(x.P50, 3*hour) {
+	if x := f.Predict(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: 3}, Estimate: 24 * hour}); x.Basis != TenantTask || !near(x.P50, 3*hour) {
 		t.Errorf("after empty estimates: %+v", x)
 	}
 }
@@ -133,7 +133,7 @@ func TestEstimate(t *testing.T) {
 func TestRemaining(t *testing.T) {
 	f := New(Config{})
 	j := Job{Tenant: "a", Request: work.Request{GPUs: 1}}
-	if x := f.Remaining(j, hour); x.Basis != AsLongAgain || x.P50 != hour || x.P90 != 9*hour {
+	if x := f.Remaining(j, hour); x.Basis != ElapsedTime || x.P50 != hour || x.P90 != 9*hour {
 		t.Errorf("knowing nothing: %+v", x)
 	}
 	for range 30 { // most fail in a minute, some run ten hours
@@ -143,14 +143,14 @@ func TestRemaining(t *testing.T) {
 	if x := f.Predict(j); x.P50 > 2*time.Minute {
 		t.Errorf("before it starts: %+v", x)
 	}
-	if x := f.Remaining(j, hour); x.Basis != OwnRequest || !near(x.P50+hour, 10*hour) {
+	if x := f.Remaining(j, hour); x.Basis != TenantRequest || !near(x.P50+hour, 10*hour) {
 		t.Errorf("after an hour: %+v", x)
 	}
 	teach(f, Job{Tenant: "b"}, 10, 40*hour)
-	if x := f.Remaining(j, 20*hour); x.Basis != Anyone || !near(x.P50+20*hour, 40*hour) {
+	if x := f.Remaining(j, 20*hour); x.Basis != GlobalAll || !near(x.P50+20*hour, 40*hour) {
 		t.Errorf("longer than its own kind: %+v", x)
 	}
-	if x := f.Remaining(j, 100*hour); x.Basis != AsLongAgain || x.P50 != 100*hour {
+	if x := f.Remaining(j, 100*hour); x.Basis != ElapsedTime || x.P50 != 100*hour {
 		t.Errorf("longer than any: %+v", x)
 	}
 }
@@ -164,7 +164,7 @@ func TestNames(t *testing.T) {
 		}
 	}
 	for k, name := range []string{"eval", "train", "tune"} {
-		if x := f.Predict(Job{Tenant: "a", Name: name + "-9999"}); x.Basis != OwnTask || !near(x.P50, time.Duration(1+5*k)*hour) {
+		if x := f.Predict(Job{Tenant: "a", Name: name + "-9999"}); x.Basis != TenantTask || !near(x.P50, time.Duration(1+5*k)*hour) {
 			t.Errorf("%s: %+v", name, x)
 		}
 	}
@@ -178,11 +178,11 @@ func TestUniqueNamesDoNotEvict(t *testing.T) {
 	for i := range 2000 {
 		name := []byte{'a' + byte(i%26), 'a' + byte(i/26%26), 'a' + byte(i/676), 'z'}
 		teach(f, Job{Tenant: "a", Name: string(name)}, 1, time.Minute)
-		if len(f.store.entries) > 64 || f.store.once.Len()+f.store.often.Len() != len(f.store.entries) {
-			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.entries), f.store.once.Len(), f.store.often.Len())
+		if len(f.store.entries) > 64 || f.store.probationary.Len()+f.store.protected.Len() != len(f.store.entries) {
+			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.entries), f.store.probationary.Len(), f.store.protected.Len())
 		}
 	}
-	if x := f.Predict(known); x.Basis != OwnTask || !near(x.P50, hour) {
+	if x := f.Predict(known); x.Basis != TenantTask || !near(x.P50, hour) {
 		t.Errorf("the known name: %+v", x)
 	}
 }
@@ -191,19 +191,19 @@ func TestCoverage(t *testing.T) {
 	f := New(Config{})
 	f.Learn(Job{}, Forecast{Basis: None, P90: hour}, 1)
 	f.Learn(Job{}, Forecast{}, 1)
-	f.Learn(Job{}, Forecast{Basis: Anyone, P90: hour}, hour)
-	f.Learn(Job{}, Forecast{Basis: Anyone, P90: hour}, hour+1)
+	f.Learn(Job{}, Forecast{Basis: GlobalAll, P90: hour}, hour)
+	f.Learn(Job{}, Forecast{Basis: GlobalAll, P90: hour}, hour+1)
 	if within, of := f.Coverage(); within != 1 || of != 2 {
 		t.Errorf("got %d of %d, want 1 of 2", within, of)
 	}
 	for range 100_000 {
-		f.Learn(Job{}, Forecast{Basis: Anyone}, hour)
+		f.Learn(Job{}, Forecast{Basis: GlobalAll}, hour)
 	}
 	if f.margin != maxMargin {
 		t.Errorf("margin %d after misses alone", f.margin)
 	}
 	for range 100_000 {
-		f.Learn(Job{}, Forecast{Basis: Anyone, P90: hour}, 1)
+		f.Learn(Job{}, Forecast{Basis: GlobalAll, P90: hour}, 1)
 	}
 	if f.margin != minMargin {
 		t.Errorf("margin %d after hits alone", f.margin)
@@ -312,7 +312,7 @@ func TestRestoreFewer(t *testing.T) {
 	if err != nil || len(again.store.entries) != 30 {
 		t.Fatalf("%d kinds kept, %v", len(again.store.entries), err)
 	}
-	if x := again.Predict(Job{Tenant: "t99"}); x.Basis != OwnRequest {
+	if x := again.Predict(Job{Tenant: "t99"}); x.Basis != TenantRequest {
 		t.Errorf("the latest tenant: %+v", x)
 	}
 }
@@ -331,20 +331,20 @@ func TestRestoreRefuses(t *testing.T) {
 		"more within than all": func(s *State) { s.Covered = 7 },
 		"negative count":       func(s *State) { s.Covered, s.Predicted = -2, -1 },
 		"margin":               func(s *State) { s.Margin = maxMargin + 1 },
-		"basis":                func(s *State) { s.Often[0].Basis = "luck" },
-		"basis of no kind":     func(s *State) { s.Often[0].Basis = None },
-		"no samples":           func(s *State) { s.Often[0].Samples = 0 },
-		"place":                func(s *State) { s.Often[0].ShortMean = maxLogTime + 1 },
-		"negative place":       func(s *State) { s.Once[0].EstimateError = -1 },
-		"text":                 func(s *State) { s.Often[0].Tenant = "\xff" },
-		"newest":               func(s *State) { s.Often[0].Newest = 2 * unitWeight },
-		"no bars":              func(s *State) { s.Often[0].Buckets = nil },
-		"half a bar":           func(s *State) { s.Often[0].Buckets = s.Often[0].Buckets[:1] },
-		"bucket":               func(s *State) { s.Often[0].Buckets[0] = 192 },
-		"order":                func(s *State) { s.Often[0].Buckets = append(s.Often[0].Buckets, s.Often[0].Buckets...) },
-		"weight":               func(s *State) { s.Often[0].Buckets[1] = 0 },
-		"huge weight":          func(s *State) { s.Often[0].Buckets[1] = math.MaxUint32 },
-		"twice":                func(s *State) { s.Once = append(s.Once, s.Often[0]) },
+		"basis":                func(s *State) { s.Protected[0].Basis = "luck" },
+		"basis of no kind":     func(s *State) { s.Protected[0].Basis = None },
+		"no samples":           func(s *State) { s.Protected[0].Samples = 0 },
+		"place":                func(s *State) { s.Protected[0].ShortMean = maxLogTime + 1 },
+		"negative place":       func(s *State) { s.Probationary[0].EstimateError = -1 },
+		"text":                 func(s *State) { s.Protected[0].Tenant = "\xff" },
+		"newest":               func(s *State) { s.Protected[0].Newest = 2 * unitWeight },
+		"no bars":              func(s *State) { s.Protected[0].Buckets = nil },
+		"half a bar":           func(s *State) { s.Protected[0].Buckets = s.Protected[0].Buckets[:1] },
+		"bucket":               func(s *State) { s.Protected[0].Buckets[0] = 192 },
+		"order":                func(s *State) { s.Protected[0].Buckets = append(s.Protected[0].Buckets, s.Protected[0].Buckets...) },
+		"weight":               func(s *State) { s.Protected[0].Buckets[1] = 0 },
+		"huge weight":          func(s *State) { s.Protected[0].Buckets[1] = math.MaxUint32 },
+		"twice":                func(s *State) { s.Probationary = append(s.Probationary, s.Protected[0]) },
 	} {
 		s := good()
 		spoil(&s)
@@ -420,7 +420,7 @@ func BenchmarkRemaining(b *testing.B) {
 func BenchmarkLearn(b *testing.B) {
 	f, all := busy(b)
 	for i := 0; b.Loop(); i++ {
-		f.Learn(all[i%len(all)], Forecast{Basis: OwnTask, P90: hour}, time.Duration(i%977)*time.Minute)
+		f.Learn(all[i%len(all)], Forecast{Basis: TenantTask, P90: hour}, time.Duration(i%977)*time.Minute)
 	}
 }
 
@@ -445,14 +445,14 @@ func TestEvidence(t *testing.T) {
 	}
 	again, train := smoke, smoke
 	again.Command, train.Command = HashCommand([]string{"python", "smoke.py", "--seed", "22"}), HashCommand([]string{"python", "train.py"})
-	if x := f.Predict(again); !x.Evident() || x.P90 > 2*time.Second {
+	if x := f.Predict(again); !x.HasEvidence() || x.P90 > 2*time.Second {
 		t.Errorf("the same command with another seed: %+v", x)
 	}
-	if x := f.Predict(train); x.Evident() {
+	if x := f.Predict(train); x.HasEvidence() {
 		t.Errorf("another command: %+v", x)
 	}
 	train.Max = 48 * time.Hour
-	if x := f.Predict(train); !x.Evident() || x.P50 != train.Max || x.Typical != train.Max {
+	if x := f.Predict(train); !x.HasEvidence() || x.P50 != train.Max || x.Typical != train.Max {
 		t.Errorf("another command with a limit: %+v", x)
 	}
 }

@@ -46,23 +46,23 @@ type bucket struct {
 	weight uint32
 }
 
-// histogram is an exponentially decaying histogram of run times. Each sample weighs 1/memory more than the
-// previous one, and all weights are halved whenever that weight has doubled.
+// histogram is an exponentially decaying histogram of run times. Each sample weighs 1/window more than the previous
+// one, and all weights are halved whenever that weight has doubled.
 type histogram struct {
 	buckets []bucket // sorted by index, without empty ones
 	total   uint32
 	newest  uint32 // weight of the newest sample
 }
 
-func (h *histogram) add(p logTime, memory int) {
-	h.newest = max(h.newest+h.newest/uint32(memory), unitWeight)
+func (h *histogram) add(p logTime, window int) {
+	h.newest = max(h.newest+h.newest/uint32(window), unitWeight)
 	if h.newest >= 2*unitWeight {
 		h.halve()
 	}
-	at := uint8(p >> fractionBits)
-	i, found := slices.BinarySearchFunc(h.buckets, at, func(b bucket, at uint8) int { return int(b.index) - int(at) })
+	index := uint8(p >> fractionBits)
+	i, found := slices.BinarySearchFunc(h.buckets, index, func(b bucket, at uint8) int { return int(b.index) - int(at) })
 	if !found {
-		h.buckets = slices.Insert(h.buckets, i, bucket{index: at})
+		h.buckets = slices.Insert(h.buckets, i, bucket{index: index})
 	}
 	h.buckets[i].weight += h.newest
 	h.total += h.newest
@@ -85,11 +85,11 @@ func (h *histogram) halve() {
 // weightBelow returns the weight of the samples that are shorter than p.
 func (h *histogram) weightBelow(p logTime) uint32 {
 	sum := uint32(0)
-	at := uint8(p >> fractionBits)
+	index := uint8(p >> fractionBits)
 	for _, b := range h.buckets {
-		if b.index < at {
+		if b.index < index {
 			sum += b.weight
-		} else if b.index == at {
+		} else if b.index == index {
 			sum += uint32(uint64(b.weight) * uint64(p&(1<<fractionBits-1)) >> fractionBits)
 		}
 	}
@@ -98,8 +98,8 @@ func (h *histogram) weightBelow(p logTime) uint32 {
 
 // quantile returns a quantile, given in ten-thousandths, after dropping the shortest samples up to a weight of
 // skip. It interpolates linearly within a bucket.
-func (h *histogram) quantile(skip uint32, share int) logTime {
-	want := skip + uint32(uint64(h.total-skip)*uint64(share)/10_000)
+func (h *histogram) quantile(skip uint32, q int) logTime {
+	want := skip + uint32(uint64(h.total-skip)*uint64(q)/10_000)
 	for _, b := range h.buckets {
 		if want <= b.weight {
 			return logTime(b.index)<<fractionBits + logTime(want)<<fractionBits/logTime(b.weight)

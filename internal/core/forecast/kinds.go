@@ -6,7 +6,7 @@ import "github.com/gpupool/gpupool/internal/core/work"
 type key struct {
 	Basis   Basis  `json:"basis"`
 	Tenant  string `json:"tenant,omitempty"`
-	Name    string `json:"name,omitempty"` // a pattern
+	Name    string `json:"name,omitempty"` // see namePattern
 	Command uint32 `json:"command,omitempty"`
 	Model   string `json:"model,omitempty"`
 	Shape   shape  `json:"shape,omitzero"`
@@ -16,10 +16,10 @@ type key struct {
 type shape struct {
 	GPUs    int    `json:"gpus,omitempty"`
 	Profile string `json:"profile,omitempty"`
-	Milli   int    `json:"milli,omitempty"` // to the hundredth of a GPU
+	Milli   int    `json:"milli,omitempty"` // rounded up to a hundredth of a GPU
 	MiB     int64  `json:"gpu_memory_mib,omitempty"`
-	Members int    `json:"members,omitempty"`   // of gangs
-	CPU     int64  `json:"cpu_milli,omitempty"` // of tasks without a GPU
+	Members int    `json:"members,omitempty"`   // only for gangs
+	CPU     int64  `json:"cpu_milli,omitempty"` // only for tasks without a GPU
 }
 
 func shapeOf(r *work.Request) shape {
@@ -55,17 +55,17 @@ func featuresOf(j *Job) features {
 func (k *features) keyAt(i int) key {
 	switch {
 	case i == 0 && k.model != "":
-		return key{OwnModel, k.tenant, k.name, k.command, k.model, k.shape}
+		return key{TenantTaskModel, k.tenant, k.name, k.command, k.model, k.shape}
 	case i <= 1 && (k.name != "" || k.command != 0):
-		return key{OwnTask, k.tenant, k.name, k.command, "", k.shape}
+		return key{TenantTask, k.tenant, k.name, k.command, "", k.shape}
 	case i <= 2:
-		return key{Basis: OwnRequest, Tenant: k.tenant, Shape: k.shape}
+		return key{Basis: TenantRequest, Tenant: k.tenant, Shape: k.shape}
 	case i == 3:
-		return key{Basis: OwnTenant, Tenant: k.tenant}
+		return key{Basis: TenantAll, Tenant: k.tenant}
 	case i == 4:
-		return key{Basis: AnyoneRequest, Shape: k.shape}
+		return key{Basis: GlobalRequest, Shape: k.shape}
 	}
-	return key{Basis: Anyone}
+	return key{Basis: GlobalAll}
 }
 
 // ratiosKey returns the key of the statistics on the tenant's estimates.

@@ -13,7 +13,7 @@ const maxTextLen = 64
 func namePattern(name string) string {
 	var buf [maxTextLen + 1]byte
 	out := buf[:0]
-	letters := false
+	hasLetters := false
 	for i := 0; i < len(name) && len(out) < maxTextLen; {
 		if n := uuidLen(name[i:]); n > 0 {
 			out, i = append(out, '#'), i+n
@@ -26,12 +26,12 @@ func namePattern(name string) string {
 		case isGeneratedID(name[i : i+n]):
 			out, i = append(out, '#'), i+n
 		default:
-			var more bool
-			out, more = foldDigits(out, name[i:i+n])
-			letters, i = letters || more, i+n
+			var wordHasLetters bool
+			out, wordHasLetters = foldDigits(out, name[i:i+n])
+			hasLetters, i = hasLetters || wordHasLetters, i+n
 		}
 	}
-	if !letters {
+	if !hasLetters {
 		return ""
 	}
 	return sanitize(string(out))
@@ -41,16 +41,16 @@ func namePattern(name string) string {
 func sanitize(s string) string { return strings.ToValidUTF8(s[:min(len(s), maxTextLen)], "?") }
 
 // foldDigits appends a word with each number replaced by '#', and reports whether it has letters.
-func foldDigits(out []byte, s string) (longer []byte, letters bool) {
+func foldDigits(out []byte, s string) (extended []byte, hasLetters bool) {
 	for i := 0; i < len(s) && len(out) < maxTextLen; i++ {
 		switch {
 		case !isDigit(s[i]):
-			out, letters = append(out, s[i]), true
+			out, hasLetters = append(out, s[i]), true
 		case i == 0 || !isDigit(s[i-1]):
 			out = append(out, '#')
 		}
 	}
-	return out, letters
+	return out, hasLetters
 }
 
 // uuidLen is the length of the UUID at the start of s, 0 if there is none.
@@ -101,8 +101,8 @@ func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' || c >= utf8.
 
 func isHex(c byte) bool { return isDigit(c) || 'a' <= c|0x20 && c|0x20 <= 'f' }
 
-// HashCommand identifies a command up to its numbers and identifiers, so that the runs of a sweep count as one
-// command. It is the FNV-1a hash of the other letters, and never 0.
+// HashCommand hashes a command, ignoring numbers and generated IDs, so that the runs of a parameter sweep count as one
+// command. The result is the FNV-1a hash of the remaining letters, and never 0.
 func HashCommand(command []string) uint32 {
 	const offset, prime = 2166136261, 16777619
 	hash := uint32(offset)

@@ -7,17 +7,18 @@ import (
 	"slices"
 )
 
-// State is a snapshot of a Forecaster. Equal histories give byte-identical JSON.
+// State is a snapshot of a Forecaster. Equal histories give byte-identical JSON. The JSON keys are persisted; do not
+// rename them.
 type State struct {
-	Covered   int `json:"within,omitempty"`
-	Predicted int `json:"of,omitempty"`
+	Covered   int `json:"within,omitempty"` // finished tasks that ended within their predicted p90
+	Predicted int `json:"of,omitempty"`     // finished tasks that had a prediction
 	Margin    int `json:"margin,omitempty"`
-	// The two segments of the store, each in the order of eviction.
-	Once  []Kind `json:"once,omitempty"`
-	Often []Kind `json:"often,omitempty"`
+	// The two segments of the store's segmented LRU cache, each in eviction order.
+	Probationary []Kind `json:"once,omitempty"`
+	Protected    []Kind `json:"often,omitempty"`
 }
 
-// Kind is the stored form of an entry.
+// Kind is the stored form of an entry: the run-time statistics of one group of similar tasks.
 type Kind struct {
 	key
 	Samples       int      `json:"samples"`
@@ -33,7 +34,7 @@ type Kind struct {
 func (f *Forecaster) State() State {
 	return State{
 		Covered: f.covered, Predicted: f.predicted, Margin: int(f.margin),
-		Once: snapshotKinds(&f.store.once), Often: snapshotKinds(&f.store.often),
+		Probationary: snapshotKinds(&f.store.probationary), Protected: snapshotKinds(&f.store.protected),
 	}
 }
 
@@ -64,7 +65,7 @@ func Restore(c Config, s State) (*Forecaster, error) {
 	f.covered = s.Covered
 	f.predicted = s.Predicted
 	f.margin = logTime(s.Margin)
-	if err := cmp.Or(f.store.restore(&f.store.once, s.Once), f.store.restore(&f.store.often, s.Often)); err != nil {
+	if err := cmp.Or(f.store.restore(&f.store.probationary, s.Probationary), f.store.restore(&f.store.protected, s.Protected)); err != nil {
 		return nil, err
 	}
 	for len(f.store.entries) > f.store.capacity {
@@ -90,7 +91,7 @@ func (s *store) restore(l *list.List, all []Kind) error {
 
 // entry validates and converts a stored kind.
 func (k *Kind) entry() (*entry, error) {
-	bases := []Basis{OwnModel, OwnTask, OwnRequest, OwnTenant, AnyoneRequest, Anyone, Estimate}
+	bases := []Basis{TenantTaskModel, TenantTask, TenantRequest, TenantAll, GlobalRequest, GlobalAll, Estimate}
 	if !slices.Contains(bases, k.Basis) {
 		return nil, fmt.Errorf("basis %q is not known: expected one of %q", k.Basis, bases)
 	}
@@ -107,11 +108,11 @@ func (k *Kind) entry() (*entry, error) {
 			return nil, fmt.Errorf("text %q: expected UTF-8 of at most %d bytes", s, maxTextLen)
 		}
 	}
-	past, err := histogramOf(k.Newest, k.Buckets)
+	runTimes, err := histogramOf(k.Newest, k.Buckets)
 	if err != nil {
 		return nil, err
 	}
-	return &entry{key: k.key, samples: k.Samples, runTimes: past,
+	return &entry{key: k.key, samples: k.Samples, runTimes: runTimes,
 		shortMean: k.ShortMean, longMean: k.LongMean, estimateError: k.EstimateError, historyError: k.HistoryError}, nil
 }
 
@@ -124,16 +125,16 @@ func histogramOf(newest uint32, pairs []uint32) (histogram, error) {
 		return h, fmt.Errorf("%d numbers of buckets: expected pairs of a bucket and its weight", len(pairs))
 	}
 	h.buckets = make([]bucket, 0, len(pairs)/2)
-	after := -1
+	previous := -1
 	for i := 0; i < len(pairs); i += 2 {
-		at, weight := pairs[i], pairs[i+1]
-		if int64(at) <= int64(after) || at > uint32(maxLogTime>>fractionBits) || weight < minWeight || weight > maxWeight {
+		index, weight := pairs[i], pairs[i+1]
+		if int64(index) <= int64(previous) || index > uint32(maxLogTime>>fractionBits) || weight < minWeight || weight > maxWeight {
 			return h, fmt.Errorf("bucket %d of weight %d after bucket %d: expected buckets in order up to %d, of weight %d to %d",
-				at, weight, after, maxLogTime>>fractionBits, minWeight, maxWeight)
+				index, weight, previous, maxLogTime>>fractionBits, minWeight, maxWeight)
 		}
-		h.buckets = append(h.buckets, bucket{uint8(at), weight})
+		h.buckets = append(h.buckets, bucket{uint8(index), weight})
 		h.total += weight
-		after = int(at)
+		previous = int(index)
 	}
 	return h, nil
 }

@@ -3,9 +3,9 @@ package forecast
 import "container/list"
 
 const (
-	maxSamples    = 1 << 30
-	recentMemory  = 8  // samples in the short-term mean
-	compareMemory = 32 // samples over which estimates are compared with history
+	maxSamples  = 1 << 30
+	shortWindow = 8  // samples in the short-term mean
+	errorWindow = 32 // samples over which estimates are compared with history
 )
 
 // entry holds the run-time statistics of one kind of task.
@@ -13,35 +13,35 @@ type entry struct {
 	key       key
 	samples   int
 	runTimes  histogram
-	shortMean logTime // moving average over recentMemory samples
+	shortMean logTime // moving average over shortWindow samples
 	longMean  logTime // moving average over Config.Memory samples
 	// For Basis Estimate only: the mean absolute errors of the corrected estimates and of history, on the same
 	// tasks.
 	estimateError, historyError logTime
 
-	element *list.Element // in store.once or store.often
+	element *list.Element // in store.probationary or store.protected
 }
 
 // store is a segmented LRU cache of entries. Keys that were seen only once are evicted first while they fill more
 // than a quarter of it, so a stream of unique names cannot flush the recurring ones.
 type store struct {
-	capacity    int
-	entries     map[key]*entry
-	once, often list.List // of *entry, least recently used first
+	capacity                int
+	entries                 map[key]*entry
+	probationary, protected list.List // of *entry, least recently used first
 }
 
 // touch returns the entry of a key, creating it if necessary, and marks it as the most recently used.
 func (s *store) touch(k key) *entry {
 	e := s.entries[k]
 	if e != nil {
-		s.once.Remove(e.element) // Remove ignores an element of another list.
-		s.often.Remove(e.element)
-		e.element = s.often.PushBack(e)
+		s.probationary.Remove(e.element) // Remove ignores an element of another list.
+		s.protected.Remove(e.element)
+		e.element = s.protected.PushBack(e)
 		return e
 	}
 	e = &entry{key: k}
 	s.entries[k] = e
-	e.element = s.once.PushBack(e)
+	e.element = s.probationary.PushBack(e)
 	if len(s.entries) > s.capacity {
 		s.evict()
 	}
@@ -49,19 +49,19 @@ func (s *store) touch(k key) *entry {
 }
 
 func (s *store) evict() {
-	from := &s.often
-	if from.Len() == 0 || s.once.Len() > s.capacity/4 {
-		from = &s.once
+	segment := &s.protected
+	if segment.Len() == 0 || s.probationary.Len() > s.capacity/4 {
+		segment = &s.probationary
 	}
-	e, _ := from.Remove(from.Front()).(*entry)
+	e, _ := segment.Remove(segment.Front()).(*entry)
 	delete(s.entries, e.key)
 }
 
-func (e *entry) addSample(p logTime, memory int) {
+func (e *entry) addSample(p logTime, longWindow int) {
 	e.samples = min(e.samples+1, maxSamples)
-	e.runTimes.add(p, memory)
-	e.shortMean += (p - e.shortMean) / logTime(min(e.samples, recentMemory))
-	e.longMean += (p - e.longMean) / logTime(min(e.samples, memory))
+	e.runTimes.add(p, longWindow)
+	e.shortMean += (p - e.shortMean) / logTime(min(e.samples, shortWindow))
+	e.longMean += (p - e.longMean) / logTime(min(e.samples, longWindow))
 }
 
 // typical averages the short-term and the long-term mean, which ranks tasks better than either alone.
@@ -69,7 +69,7 @@ func (e *entry) typical() logTime { return (e.shortMean + e.longMean) / 2 }
 
 // recordErrors records the errors of the corrected estimate and of history for one task.
 func (e *entry) recordErrors(estimate, history logTime) {
-	n := logTime(min(e.samples, compareMemory))
+	n := logTime(min(e.samples, errorWindow))
 	e.estimateError += (max(estimate, -estimate) - e.estimateError) / n
 	e.historyError += (max(history, -history) - e.historyError) / n
 }

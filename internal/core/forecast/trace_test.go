@@ -163,7 +163,7 @@ func TestTraces(t *testing.T) {
 		rank float64 // that of Typical is at least
 	}{{shipped + "/itp", 0.15}, {shared + "/itp", 0.29}, {shared + "/philly", 0.69}} {
 		t.Run(x.path[len("../../../"):], func(t *testing.T) {
-			hosttest.Data(t, x.path)
+			hosttest.RequireDataset(t, x.path)
 			read, err := workload.Read(x.path, workload.Options{})
 			if err != nil {
 				t.Fatal(err)

@@ -36,7 +36,7 @@ var (
 	rtx4g = Profile{Name: "4g.96gb", ID: 0, Compute: 4, Units: 12, Starts: []int{0}, Max: 1, SMs: 188, MemoryMiB: 97280, Confidence: singleCapture}
 )
 
-// sized returns the profile as one board names and sizes it.
+// sized returns a copy of the profile with the name and size that it has on a particular board.
 func (p Profile) sized(name string, sms int, memoryMiB int64, c Confidence) Profile {
 	p.Name = name
 	p.SMs = sms
@@ -68,7 +68,7 @@ func Builtin() []Model {
 
 func ampereBoards() []Model {
 	return []Model{
-		{Key: "A100-40GB", Arch: "Ampere", MemoryMiB: 40960, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", SlowMode: true, Profiles: []Profile{
+		{Key: "A100-40GB", Arch: "Ampere", MemoryMiB: 40960, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", MIGChangeNeedsReset: true, Profiles: []Profile{
 			mig1g.sized("1g.5gb", 14, 4864, verified),
 			mig1gMedia.sized("1g.5gb+me", 14, 4864, verifiedByMock),
 			mig1gDouble.sized("1g.10gb", 14, 9850, verified),
@@ -77,7 +77,7 @@ func ampereBoards() []Model {
 			mig4g.sized("4g.20gb", 56, 19968, verified),
 			mig7g.sized("7g.40gb", 98, 40192, verified),
 		}},
-		{Key: "A100-80GB", Arch: "Ampere", MemoryMiB: 81920, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", SlowMode: true, Profiles: []Profile{
+		{Key: "A100-80GB", Arch: "Ampere", MemoryMiB: 81920, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", MIGChangeNeedsReset: true, Profiles: []Profile{
 			mig1g.sized("1g.10gb", 14, 9728, verified),
 			mig1gMedia.sized("1g.10gb+me", 14, 9728, verified),
 			mig1gDouble.sized("1g.20gb", 14, 19968, verified),

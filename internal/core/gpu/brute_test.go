@@ -41,7 +41,7 @@ type rest struct {
 func readRest(t *testing.T) (x rest) {
 	t.Helper()
 	const file = "../../../../shared/mig-profiles.json"
-	hosttest.Data(t, file)
+	hosttest.RequireDataset(t, file)
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -62,8 +62,8 @@ func TestBoardsHaveNoMore(t *testing.T) {
 		if m.MinDriver != g.Driver || m.SMs != g.SMs || g.FB != 0 && m.MemoryMiB != g.FB {
 			t.Errorf("%s: got driver %q, %d SMs, %d MiB, want %q, %d, %d", g.Key, m.MinDriver, m.SMs, m.MemoryMiB, g.Driver, g.SMs, g.FB)
 		}
-		if m.SlowMode != g.Mode.Reset {
-			t.Errorf("%s: a change of MIG mode is slow: %t, the table says %t", g.Key, m.SlowMode, g.Mode.Reset)
+		if m.MIGChangeNeedsReset != g.Mode.Reset {
+			t.Errorf("%s: a change of MIG mode is slow: %t, the table says %t", g.Key, m.MIGChangeNeedsReset, g.Mode.Reset)
 		}
 		for _, want := range g.Profiles {
 			names[g.Key] = append(names[g.Key], want.Name)
@@ -132,7 +132,7 @@ func TestLayoutCountsOfTable(t *testing.T) {
 }
 
 // referenceLegal reimplements Legal with a list of units instead of masks.
-func referenceLegal(m Model, ps []Placed) bool {
+func referenceLegal(m Model, ps []MIGInstance) bool {
 	units, compute, count := map[int]bool{}, 0, map[string]int{}
 	for _, pl := range ps {
 		p, ok := m.Profile(pl.Profile)
@@ -171,16 +171,16 @@ func TestLegalBrute(t *testing.T) {
 		}
 		g, legal := NewGeometry(m), 0
 		for range 3000 {
-			var ps []Placed
+			var ps []MIGInstance
 			for range rng.IntN(6) {
 				p := m.Profiles[rng.IntN(len(m.Profiles))]
 				start := p.Starts[rng.IntN(len(p.Starts))]
 				if rng.IntN(20) == 0 {
 					start = rng.IntN(m.Units+2) - 1
 				}
-				ps = append(ps, Placed{p.Name, start})
+				ps = append(ps, MIGInstance{p.Name, start})
 			}
-			got, want := g.Legal(ps), referenceLegal(m, ps)
+			got, want := g.LayoutViolation(ps), referenceLegal(m, ps)
 			if (got == "") != want {
 				t.Fatalf("%s %v: got %q, want legal = %t", m.Key, ps, got, want)
 			}
@@ -200,8 +200,8 @@ func TestLegalBrute(t *testing.T) {
 func TestMaskDecides(t *testing.T) {
 	for _, m := range Builtin() {
 		g := NewGeometry(m)
-		var walk func(ps []Placed, taken Mask, from int)
-		walk = func(ps []Placed, taken Mask, from int) {
+		var walk func(ps []MIGInstance, taken Mask, from int)
+		walk = func(ps []MIGInstance, taken Mask, from int) {
 			room, at := 0, 0
 			for i, p := range m.Profiles {
 				if p.Attr != "" {
@@ -212,7 +212,7 @@ func TestMaskDecides(t *testing.T) {
 					if free {
 						room += p.Units
 					}
-					next := append(slices.Clone(ps), Placed{p.Name, s})
+					next := append(slices.Clone(ps), MIGInstance{p.Name, s})
 					if may := referenceLegal(m, next); may != free {
 						t.Fatalf("%s: %v beside %v is legal = %t, the mask says %t", m.Key, next[len(ps)], ps, may, free)
 					}
@@ -222,7 +222,7 @@ func TestMaskDecides(t *testing.T) {
 					}
 				}
 			}
-			if got := g.Room(taken); m.HasMIG() && got != room {
+			if got := g.FreeScore(taken); m.HasMIG() && got != room {
 				t.Fatalf("%s, %v: room %d, want %d", m.Key, ps, got, room)
 			}
 		}
@@ -256,15 +256,15 @@ func FuzzLegalBrute(f *testing.F) {
 			return
 		}
 		for _, g := range geos {
-			var ps []Placed
+			var ps []MIGInstance
 			for i := 0; i+1 < len(b); i += 2 {
 				name := "none"
 				if n := int(b[i]); n < len(g.Model.Profiles) {
 					name = g.Model.Profiles[n].Name
 				}
-				ps = append(ps, Placed{name, int(int8(b[i+1]))})
+				ps = append(ps, MIGInstance{name, int(int8(b[i+1]))})
 			}
-			if got, want := g.Legal(ps), referenceLegal(g.Model, ps); (got == "") != want {
+			if got, want := g.LayoutViolation(ps), referenceLegal(g.Model, ps); (got == "") != want {
 				t.Errorf("%s %v: got %q, want legal = %t", g.Model.Key, ps, got, want)
 			}
 		}

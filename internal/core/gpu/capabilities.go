@@ -34,7 +34,7 @@ type Capabilities struct {
 	NoWhole string `json:"no_whole,omitempty"`
 	// NoMultiGPU is why it cannot be one of several GPUs of a process.
 	NoMultiGPU string `json:"no_multi_gpu,omitempty"`
-	// NoMPS is why shares of it are time-sliced, without limits on memory or compute.
+	// NoMPS is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or compute.
 	NoMPS string `json:"no_mps,omitempty"`
 	// NoCheckpoint is why GPU memory cannot be moved to the host, so that its tasks cannot be parked.
 	NoCheckpoint string `json:"no_checkpoint,omitempty"`
@@ -56,12 +56,12 @@ type Layout string
 const NoInstances Layout = "none"
 
 // LayoutOf writes instances as a Layout, in the order of their positions.
-func LayoutOf(instances []Placed) Layout {
+func LayoutOf(instances []MIGInstance) Layout {
 	if len(instances) == 0 {
 		return NoInstances
 	}
 	var words []string
-	for _, p := range slices.SortedFunc(slices.Values(instances), func(a, b Placed) int { return a.Start - b.Start }) {
+	for _, p := range slices.SortedFunc(slices.Values(instances), func(a, b MIGInstance) int { return a.Start - b.Start }) {
 		words = append(words, fmt.Sprintf("%s@%d", p.Profile, p.Start))
 	}
 	return Layout(strings.Join(words, ","))
@@ -105,9 +105,9 @@ func (l Limits) Compare(o Limits) int {
 		rank(l.NoWhole)-rank(o.NoWhole), rank(l.NoMultiGPU)-rank(o.NoMultiGPU))
 }
 
-// Limited returns the model as it is scheduled under limits. It keeps its key, so a request for the
+// WithLimits returns the model as it is scheduled under limits. It keeps its key, so a request for the
 // model matches it.
-func (m Model) Limited(l Limits) Model {
+func (m Model) WithLimits(l Limits) Model {
 	m.Limits = l
 	if l.MIG != MIGOn {
 		return m

@@ -8,10 +8,10 @@ import (
 // Geometry holds precomputed tables of the MIG instances that still fit on a GPU model in each state. A state is
 // the Mask of the memory units in use.
 type Geometry struct {
-	Model  Model
-	starts [][]Mask // [profile][state] -> bit s set when start s is legal and free
-	count  [][]int8 // [profile][state] -> how many of it fit at most
-	room   []int16  // [state] -> Room
+	Model     Model
+	starts    [][]Mask // [profile][state] -> bit s set when start s is legal and free
+	count     [][]int8 // [profile][state] -> the most instances of the profile that fit
+	freeScore []int16  // [state] -> FreeScore
 }
 
 // NewGeometry computes the tables of a model. The model must be valid.
@@ -21,7 +21,7 @@ func NewGeometry(m Model) *Geometry {
 		return g
 	}
 	n := 1 << m.Units
-	g.room = make([]int16, n)
+	g.freeScore = make([]int16, n)
 	for _, p := range m.Profiles {
 		starts, count := make([]Mask, n), make([]int8, n)
 		for state := range Mask(n) {
@@ -32,7 +32,7 @@ func NewGeometry(m Model) *Geometry {
 			}
 			count[state] = int8(p.maxInstances(state))
 			if p.Attr == "" {
-				g.room[state] += int16(p.Units * bits.OnesCount16(uint16(starts[state])))
+				g.freeScore[state] += int16(p.Units * bits.OnesCount16(uint16(starts[state])))
 			}
 		}
 		g.starts = append(g.starts, starts)
@@ -41,21 +41,21 @@ func NewGeometry(m Model) *Geometry {
 	return g
 }
 
-// Starts returns the legal free starts of profile i in a state, as bits.
+// Starts returns a bit set of the memory units at which profile i can be placed in a state.
 func (g *Geometry) Starts(i int, state Mask) Mask {
 	return g.starts[i][state]
 }
 
-// Room counts the placements of plain profiles still possible in a state, each
-// weighted by its units. It is a measure to compare states with, nothing more.
-func (g *Geometry) Room(state Mask) int {
+// FreeScore counts the placements of plain profiles (those without a suffix such as +me) that are still possible in a
+// state, each weighted by its memory units. It is meaningful only for comparing states.
+func (g *Geometry) FreeScore(state Mask) int {
 	if !g.Model.HasMIG() {
 		return 0
 	}
-	return int(g.room[state])
+	return int(g.freeScore[state])
 }
 
-// Count is how many placements of profile i fit together in a state at most.
+// Count returns the maximum number of instances of profile i that fit in a state.
 func (g *Geometry) Count(i int, state Mask) int { return int(g.count[i][state]) }
 
 // maxInstances counts the instances of the profile that fit in a state. Greedy placement from the lowest start is optimal
@@ -76,8 +76,8 @@ func (g *Geometry) Index(profile string) int {
 	return slices.IndexFunc(g.Model.Profiles, func(p Profile) bool { return p.Name == profile })
 }
 
-// Placed is a MIG instance: a profile at a position.
-type Placed struct {
+// MIGInstance is a MIG instance: a profile at a position.
+type MIGInstance struct {
 	Profile string
 	Start   int
 }
@@ -90,12 +90,12 @@ func (g *Geometry) Mask(profile string, start int) Mask {
 	return 0
 }
 
-// Legal returns "" if the instances can coexist on one GPU, and otherwise the rule that they violate.
-func (g *Geometry) Legal(ps []Placed) string {
+// LayoutViolation returns "" if the instances can coexist on one GPU, and otherwise the rule that they violate.
+func (g *Geometry) LayoutViolation(instances []MIGInstance) string {
 	var taken Mask
 	compute := 0
 	count := make([]int, len(g.Model.Profiles))
-	for _, pl := range ps {
+	for _, pl := range instances {
 		i := g.Index(pl.Profile)
 		if i < 0 {
 			return "no profile " + pl.Profile + " on " + g.Model.Key

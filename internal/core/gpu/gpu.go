@@ -39,8 +39,8 @@ const (
 	HealthBroken   Health = "broken"   // it has failed, and its tasks are lost
 )
 
-// Out reports whether a GPU is out of service until an operator or its driver returns it.
-func (h Health) Out() bool { return h != HealthOK && h != HealthSuspect }
+// OutOfService reports whether a GPU is out of service until an operator or its driver returns it.
+func (h Health) OutOfService() bool { return h != HealthOK && h != HealthSuspect }
 
 // Verdict is the action that an operator or a driver requests for an unhealthy GPU.
 type Verdict string
@@ -71,7 +71,7 @@ type Profile struct {
 	ID         int        `json:"id"`             // NVML profile id (info.id), not the enum
 	Compute    int        `json:"compute"`        // compute slices it takes
 	Units      int        `json:"units"`          // memory units it takes, from its start
-	Starts     []int      `json:"starts"`         // the legal starts on an empty GPU
+	Starts     []int      `json:"starts"`         // the memory units at which it may be placed on an empty GPU
 	Max        int        `json:"max"`            // maximum number of instances on one GPU
 	SMs        int        `json:"sms"`            // 0 = not known
 	MemoryMiB  int64      `json:"memory_mib"`     // as the driver reports it, where known
@@ -85,15 +85,15 @@ func (p Profile) Mask(start int) Mask { return Mask((1<<p.Units - 1) << start) }
 // Model describes a GPU model. MIG geometry is absent (Units 0) where the
 // hardware has none.
 type Model struct {
-	Key       string    `json:"key"` // "H100-80GB"
-	Arch      string    `json:"arch"`
-	MemoryMiB int64     `json:"memory_mib"` // total frame buffer; 0 = not known
-	SMs       int       `json:"sms"`        // 0 = not known
-	Units     int       `json:"units"`      // memory units; 0 = no MIG
-	Slices    int       `json:"slices"`     // compute slices; 0 = no MIG
-	MinDriver string    `json:"min_driver,omitempty"`
-	SlowMode  bool      `json:"slow_mode,omitempty"` // a change of MIG mode needs a GPU reset (Ampere)
-	Profiles  []Profile `json:"profiles,omitempty"`
+	Key                 string    `json:"key"` // "H100-80GB"
+	Arch                string    `json:"arch"`
+	MemoryMiB           int64     `json:"memory_mib"` // total frame buffer; 0 = not known
+	SMs                 int       `json:"sms"`        // 0 = not known
+	Units               int       `json:"units"`      // memory units; 0 = no MIG
+	Slices              int       `json:"slices"`     // compute slices; 0 = no MIG
+	MinDriver           string    `json:"min_driver,omitempty"`
+	MIGChangeNeedsReset bool      `json:"slow_mode,omitempty"` // true for Ampere
+	Profiles            []Profile `json:"profiles,omitempty"`
 	// BaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts). Such a GPU is
 	// never allocated whole or shared.
 	BaseKey string `json:"cut,omitempty"`
@@ -101,7 +101,7 @@ type Model struct {
 	OnDemand bool `json:"on_demand,omitempty"`
 	// Replica is set if each MIG instance is time-sliced, and so not isolated.
 	Replica bool `json:"replica,omitempty"`
-	// Limits is set on the variants that Limited derives. Those are never reported or stored.
+	// Limits is set only on the variants that WithLimits derives, which are never reported or stored.
 	Limits Limits `json:"-"`
 }
 

@@ -34,7 +34,7 @@ type table struct {
 func readTable(t *testing.T) table {
 	t.Helper()
 	const file = "../../../../shared/mig-profiles.json"
-	hosttest.Data(t, file)
+	hosttest.RequireDataset(t, file)
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -227,16 +227,16 @@ func TestSmallest(t *testing.T) {
 func TestLegal(t *testing.T) {
 	g := NewGeometry(builtin(t, "H100-80GB"))
 	for _, x := range []struct {
-		ps   []Placed
+		ps   []MIGInstance
 		want string
 	}{
-		{nil, ""}, {[]Placed{{"4g.40gb", 0}, {"3g.40gb", 4}}, ""}, {[]Placed{{"3g.40gb", 0}, {"3g.40gb", 4}}, ""},
-		{[]Placed{{"3g.40gb", 4}, {"4g.40gb", 4}}, "may not start"}, {[]Placed{{"3g.40gb", 0}, {"1g.10gb", 3}}, "overlaps"},
-		{[]Placed{{"5g", 0}}, "no profile"}, {[]Placed{{"1g.10gb", 7}}, "may not start"}, {[]Placed{{"1g.10gb", -1}}, "may not start"},
-		{[]Placed{{"1g.10gb+me", 0}, {"1g.10gb+me", 1}}, "too many"},
-		{[]Placed{{"4g.40gb", 0}, {"3g.40gb", 4}, {"1g.10gb", 6}}, "overlaps"},
+		{nil, ""}, {[]MIGInstance{{"4g.40gb", 0}, {"3g.40gb", 4}}, ""}, {[]MIGInstance{{"3g.40gb", 0}, {"3g.40gb", 4}}, ""},
+		{[]MIGInstance{{"3g.40gb", 4}, {"4g.40gb", 4}}, "may not start"}, {[]MIGInstance{{"3g.40gb", 0}, {"1g.10gb", 3}}, "overlaps"},
+		{[]MIGInstance{{"5g", 0}}, "no profile"}, {[]MIGInstance{{"1g.10gb", 7}}, "may not start"}, {[]MIGInstance{{"1g.10gb", -1}}, "may not start"},
+		{[]MIGInstance{{"1g.10gb+me", 0}, {"1g.10gb+me", 1}}, "too many"},
+		{[]MIGInstance{{"4g.40gb", 0}, {"3g.40gb", 4}, {"1g.10gb", 6}}, "overlaps"},
 	} {
-		if got := g.Legal(x.ps); (got == "") != (x.want == "") || !strings.Contains(got, x.want) {
+		if got := g.LayoutViolation(x.ps); (got == "") != (x.want == "") || !strings.Contains(got, x.want) {
 			t.Errorf("%v: got %q, want %q", x.ps, got, x.want)
 		}
 	}
@@ -268,8 +268,8 @@ func FuzzLegal(f *testing.F) {
 	f.Add("3g.40gb", 0, "1g.10gb", 4)
 	g := NewGeometry(builtin(f, "H100-80GB"))
 	f.Fuzz(func(t *testing.T, a string, at int, b string, bt int) {
-		one, two := []Placed{{a, at}, {b, bt}}, []Placed{{b, bt}, {a, at}}
-		if (g.Legal(one) == "") != (g.Legal(two) == "") {
+		one, two := []MIGInstance{{a, at}, {b, bt}}, []MIGInstance{{b, bt}, {a, at}}
+		if (g.LayoutViolation(one) == "") != (g.LayoutViolation(two) == "") {
 			t.Errorf("%v: the order matters", one)
 		}
 	})

@@ -29,9 +29,9 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 			if tries >= len(boards) { // It fits on none of them.
 				boards, next = append(boards, layoutBuilder{}), len(boards)
 			}
-			at := next % len(boards)
-			next = at + 1
-			if boards[at].add(m, p) {
+			index := next % len(boards)
+			next = index + 1
+			if boards[index].add(m, p) {
 				break
 			}
 		}
@@ -93,13 +93,13 @@ type layoutBuilder struct {
 
 // add adds an instance at the position that leaves the most capacity, and reports whether it fits.
 func (b *layoutBuilder) add(m Model, p Profile) bool {
-	best, room := -1, -1
+	best, bestScore := -1, -1
 	for _, start := range p.Starts {
 		if b.mask&p.Mask(start) != 0 || b.compute+p.Compute > m.Slices {
 			continue
 		}
-		if left := m.freePlacements(b.mask | p.Mask(start)); left > room {
-			best, room = start, left
+		if score := m.freePlacements(b.mask | p.Mask(start)); score > bestScore {
+			best, bestScore = start, score
 		}
 	}
 	if best < 0 {

@@ -31,14 +31,14 @@ func TestCutAs(t *testing.T) {
 			if c.Key != "H100-80GB-MIG-"+x.want[i] || c.BaseKey != m.Key || c.Validate() != nil {
 				t.Errorf("%v: GPU %d is %+v, wanted %s", x.has, i, c, x.want[i])
 			}
-			var all []Placed
+			var all []MIGInstance
 			for _, p := range c.Profiles {
 				left[p.Name] -= p.Max
 				for _, start := range p.Starts {
-					all = append(all, Placed{p.Name, start})
+					all = append(all, MIGInstance{p.Name, start})
 				}
 			}
-			if why := NewGeometry(m).Legal(all); why != "" {
+			if why := NewGeometry(m).LayoutViolation(all); why != "" {
 				t.Errorf("%v: %s is no layout: %s", x.has, c.Key, why)
 			}
 		}

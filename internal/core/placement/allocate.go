@@ -7,33 +7,33 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Take allocates a part to a holder. The part must come from Find on the current state, or from the
-// replay of such a decision.
-func (c *Cluster) Take(w Holder, p work.Part) {
+// Take allocates a part, the resources of one gang member on one host, to a holder. The part must come from Find on the
+// current state, or from the replay of such a decision.
+func (c *Cluster) Take(holder Holder, p work.Part) {
 	c.chargeHost(c.Hosts[p.Host], p.CPUMilli, p.MemMiB)
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.addSlice(g, len(g.Held), Held{w, *s})
+		c.addSlice(g, len(g.Held), Held{holder, *s})
 	})
 }
 
-// updateSlices calls do for each slice of a part, and reindexes the host. A part's GPUs are in one
-// device group, unless the capabilities of some have changed since it was placed.
-func (c *Cluster) updateSlices(p work.Part, do func(*work.Slice)) {
+// updateSlices calls update for each slice of a part, and reindexes the host. A part's GPUs are in one device group,
+// unless the capabilities of some have changed since it was placed.
+func (c *Cluster) updateSlices(p work.Part, update func(*work.Slice)) {
 	if len(p.Slices) == 0 {
 		return
 	}
 	h := c.Hosts[p.Host]
 	dg := &h.groups[c.GPUs[p.Slices[0].GPU].group]
-	was := dg.key()
+	oldKey := dg.key()
 	for i := range p.Slices {
 		if next := &h.groups[c.GPUs[p.Slices[i].GPU].group]; next != dg {
-			h.reindexGroup(dg, was)
-			dg, was = next, next.key()
+			h.reindexGroup(dg, oldKey)
+			dg, oldKey = next, next.key()
 		}
-		do(&p.Slices[i])
+		update(&p.Slices[i])
 	}
-	h.reindexGroup(dg, was)
+	h.reindexGroup(dg, oldKey)
 }
 
 // Free releases a part. Slices that the owner does not hold are ignored.
@@ -56,17 +56,17 @@ func (g *GPU) heldIndex(o work.Owner, s *work.Slice) int {
 }
 
 // addSlice inserts a slice into Held at the given position. Call reindexGroup afterwards.
-func (c *Cluster) addSlice(g *GPU, at int, x Held) {
+func (c *Cluster) addSlice(g *GPU, at int, held Held) {
 	c.indexGPU(g, -1)
-	g.Mode = x.Slice.Mode
-	g.Milli += x.Slice.Milli
-	switch x.Slice.Mode {
+	g.Mode = held.Slice.Mode
+	g.Milli += held.Slice.Milli
+	switch held.Slice.Mode {
 	case gpu.ModeMIG:
-		g.Mask |= c.sliceMask(x.Slice)
+		g.Mask |= c.sliceMask(held.Slice)
 	case gpu.ModeShared:
-		g.MemMiB += x.Slice.Share.MemMiB
+		g.MemMiB += held.Slice.Share.MemMiB
 	}
-	g.Held = slices.Insert(g.Held, at, x)
+	g.Held = slices.Insert(g.Held, at, held)
 	c.indexGPU(g, 1)
 }
 
@@ -91,4 +91,6 @@ func (c *Cluster) removeSlice(g *GPU, at int) {
 	c.indexGPU(g, 1)
 }
 
-func (c *Cluster) sliceMask(s work.Slice) gpu.Mask { return c.Board(s.GPU).Mask(s.Profile, s.Start) }
+func (c *Cluster) sliceMask(s work.Slice) gpu.Mask {
+	return c.BaseGeometry(s.GPU).Mask(s.Profile, s.Start)
+}

@@ -32,11 +32,11 @@ func (b *bucket) update(h *Host, member, sign int) {
 	}
 }
 
-func (b *bucket) insert(level, i int, has resources) {
+func (b *bucket) insert(level, i int, total resources) {
 	if b.bins[level] == nil {
 		b.bins[level] = &cpuBin{ofGPUs: b.ofGPUs}
 	}
-	b.bins[level].insert(i, has)
+	b.bins[level].insert(i, total)
 	b.nonEmpty |= 1 << level
 	b.size++
 }
@@ -49,8 +49,8 @@ func (b *bucket) remove(level, i int) {
 	b.size--
 }
 
-// hostIndex buckets hosts by their free GPUs of one model, and by the most of those that are in one
-// NVLink domain.
+// hostIndex buckets hosts by two counts for one GPU model: free, their free GPUs, and linked, the largest number of
+// free GPUs in one NVLink domain.
 type hostIndex struct {
 	buckets [][]*bucket     // [free][linked]
 	counts  []int           // [free] is the number of hosts
@@ -68,7 +68,7 @@ func (hi *hostIndex) bucketFor(free, linked int) *bucket {
 	return hi.buckets[free][linked]
 }
 
-// maxMembers returns how many members of n whole GPUs fit, ignoring CPU and memory.
+// maxMembers returns how many gang members of n whole GPUs each would fit, ignoring CPU and memory.
 func (hi *hostIndex) maxMembers(n int) int {
 	sum := 0
 	for free := n; free < len(hi.counts); free++ {

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A GPU whose capabilities limit what fits on it is indexed under a variant of its model, with a
-// model number of its own (gpu.Model.Limited). The search then needs no check for each GPU.
+// A GPU whose capabilities limit what fits on it is indexed under a variant of its model, with a model number of its
+// own (gpu.Model.WithLimits). The search then needs no check for each GPU.
 //
 // Capabilities can change while slices are allocated. Slices are always measured with the unlimited
 // model, so they stay valid under any variant.
@@ -25,7 +25,7 @@ func (c *Cluster) variant(info gpu.GPUInfo) int {
 	n = slices.IndexFunc(c.models, func(g *gpu.Geometry) bool { return g.Model.Key == info.Model && g.Model.Limits == limits })
 	if n < 0 {
 		n = len(c.models)
-		c.models = append(c.models, gpu.NewGeometry(base.Model.Limited(limits)))
+		c.models = append(c.models, gpu.NewGeometry(base.Model.WithLimits(limits)))
 	}
 	return n
 }
@@ -42,11 +42,11 @@ func (c *Cluster) compareModels(a, b int) int {
 // ModelOf returns the model number of a GPU, as Candidates and ModelSet use it.
 func (c *Cluster) ModelOf(n int) int { return c.GPUs[n].model }
 
-// BoardOf returns the number of a GPU's model without limits. Unlike ModelOf it never changes.
-func (c *Cluster) BoardOf(n int) int { return c.GPUs[n].board }
+// BaseModelOf returns the number of a GPU's model without limits. Unlike ModelOf it never changes.
+func (c *Cluster) BaseModelOf(n int) int { return c.GPUs[n].baseModel }
 
-// Board returns the geometry of a GPU's hardware, whatever limits the GPU has now.
-func (c *Cluster) Board(n int) *gpu.Geometry { return c.models[c.GPUs[n].board] }
+// BaseGeometry returns the geometry of a GPU's hardware, whatever limits the GPU has now.
+func (c *Cluster) BaseGeometry(n int) *gpu.Geometry { return c.models[c.GPUs[n].baseModel] }
 
 // Info returns a GPU as its driver last described it, with its capabilities.
 func (c *Cluster) Info(n int) gpu.GPUInfo {
@@ -61,31 +61,31 @@ func (c *Cluster) Info(n int) gpu.GPUInfo {
 // GPU lacks a capability that the request needs. It looks at every GPU, so it is meant for messages.
 func (c *Cluster) WhyLimited(pool string, r work.Request) string {
 	for _, g := range c.GPUs {
-		if g.Gone() || g.model == g.board || c.Hosts[g.Host].Pool != pool || !c.AllowsHost(&r, c.Hosts[g.Host]) {
+		if g.Removed() || g.model == g.baseModel || c.Hosts[g.Host].Pool != pool || !c.AllowsHost(&r, c.Hosts[g.Host]) {
 			continue
 		}
-		if !serves(c.models[g.board].Model, r) {
+		if !serves(c.models[g.baseModel].Model, r) {
 			continue
 		}
-		if why := whyLimited(c.models[g.model].Model, c.Info(g.Number).Capabilities, r); why != "" {
-			return fmt.Sprintf("GPU %d %s", g.Number, why)
+		if reason := whyLimited(c.models[g.model].Model, c.Info(g.Number).Capabilities, r); reason != "" {
+			return fmt.Sprintf("GPU %d %s", g.Number, reason)
 		}
 	}
 	return ""
 }
 
-func whyLimited(m gpu.Model, can gpu.Capabilities, r work.Request) string {
+func whyLimited(m gpu.Model, caps gpu.Capabilities, r work.Request) string {
 	switch {
 	case r.GPUs > 0 && m.Limits.NoWhole:
-		return "is not available as a whole GPU: " + can.NoWhole
+		return "is not available as a whole GPU: " + caps.NoWhole
 	case r.GPUs > 1 && m.Limits.NoMultiGPU:
-		return "cannot be combined with other GPUs: " + can.NoMultiGPU
+		return "cannot be combined with other GPUs: " + caps.NoMultiGPU
 	case serves(m, r) || m.Limits.MIG == "":
 		return ""
 	case m.Limits.Layout == gpu.NoInstances:
-		return "has MIG on and no usable instance: " + can.NoMIGChange
+		return "has MIG on and no usable instance: " + caps.NoMIGChange
 	case m.Limits.Layout != "":
-		return fmt.Sprintf("has only the MIG instances %s: %s", m.Limits.Layout, can.NoMIGChange)
+		return fmt.Sprintf("has only the MIG instances %s: %s", m.Limits.Layout, caps.NoMIGChange)
 	}
-	return fmt.Sprintf("has MIG %s: %s", m.Limits.MIG, can.NoMIGChange)
+	return fmt.Sprintf("has MIG %s: %s", m.Limits.MIG, caps.NoMIGChange)
 }

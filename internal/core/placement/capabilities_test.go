@@ -55,7 +55,7 @@ func TestCapabilitiesLimitPlacement(t *testing.T) {
 			c := NewCluster(testModels)
 			c.SetUsable(c.AddHost(hostWith(tc.gpus...), "p").Number, true, false)
 			parts := c.Find(Query{Pool: "p", Request: tc.request})
-			if possible := c.Possible("p", tc.request, false); possible != (parts != nil) {
+			if possible := c.Feasible("p", tc.request, false); possible != (parts != nil) {
 				t.Errorf("Possible = %v, Find = %v", possible, parts)
 			}
 			got := c.WhyLimited("p", tc.request)

@@ -8,15 +8,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Possible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
+// Feasible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
 // leaves out hosts that are not schedulable and GPUs that are out of service.
-func (c *Cluster) Possible(pool string, r work.Request, onlyUsable bool) bool {
+func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
 	p := c.lookupPool(pool)
 	models := p.appendCandidates(make([]int, 0, 8), &r) // This stays on the stack.
 	if r.GPUs == 0 {
 		return c.fitsEmptyHosts(p, models, r, onlyUsable)
 	}
-	for i := range models { // Members of one gang get one model.
+	for i := range models { // All members of a gang must use the same model.
 		if c.fitsEmptyHosts(p, models[i:i+1], r, onlyUsable) {
 			return true
 		}
@@ -54,16 +54,16 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 	return false
 }
 
-// FeasibleModels returns the models on which a request would fit if the schedulable hosts were empty. A queued
-// task may block only these for the tasks behind it. They can be fewer than Candidates, if no host has
-// enough of a model, or enough CPU beside it.
+// FeasibleModels returns the models on which a request would fit if the schedulable hosts were empty. A queued task may
+// block only these models for the tasks behind it. Unlike Candidates, it omits a model if no host has enough GPUs of
+// it, or enough CPU to go with them.
 func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
 	return slices.DeleteFunc(c.Candidates(pool, r), func(m int) bool {
-		one := r
+		probe := r
 		if r.GPUs == 0 {
-			one.Members = 1 // Fractional members may get different models.
+			probe.Members = 1 // Fractional members may get different models.
 		}
-		return !c.fitsEmptyHosts(c.pools[pool], []int{m}, one, true)
+		return !c.fitsEmptyHosts(c.pools[pool], []int{m}, probe, true)
 	})
 }
 
@@ -87,8 +87,8 @@ func (c *Cluster) membersPerHost(s *hostShape, models []int, r work.Request) int
 	return n
 }
 
-// membersPerGroup returns how many members fit on empty GPUs of one model. Like Find, it uses the
-// preferred form of a fraction.
+// membersPerGroup returns how many gang members fit on empty GPUs of one model. For a fractional request it assumes,
+// like Find, the preferred form (MIG instance or share).
 func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 	if r.GPUs > 0 {
 		return gpus / r.GPUs
@@ -126,17 +126,18 @@ func (c *Cluster) MinMilli(pool string, r work.Request) int {
 	if !r.IsFractional() {
 		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
 	}
-	least := 0
+	smallest := 0
 	for i, m := range c.Candidates(pool, r) {
-		if milli := r.FractionalFits(c.models[m].Model)[0].Milli; i == 0 || milli < least { // The preferred form is the smallest.
-			least = milli
+		if milli := r.FractionalFits(c.models[m].Model)[0].Milli; i == 0 || milli < smallest { // The preferred form is the smallest.
+			smallest = milli
 		}
 	}
-	return least * r.Count()
+	return smallest * r.Count()
 }
 
-// MinClosed is the fewest GPUs that a request's shares close to other tenants, or 0 if it may close none.
-func (c *Cluster) MinClosed(pool string, r work.Request) int {
+// MinSharedGPUs returns the minimum number of GPUs that a request's non-MIG shares make unavailable to other tenants.
+// It is 0 if the request needs no such shares, or if the pool lets tenants share GPUs.
+func (c *Cluster) MinSharedGPUs(pool string, r work.Request) int {
 	perGPU := 0
 	for _, m := range c.Candidates(pool, r) {
 		if !r.IsFractional() || c.Trusted(pool) || r.FractionalFits(c.models[m].Model)[0].Profile >= 0 {
@@ -170,15 +171,18 @@ func (c *Cluster) FreeGPUs(pool string) (n int) {
 	return n
 }
 
-// InGPUs converts CPU and memory to the thousandths of GPUs that they come with in a pool. Where hosts differ, it takes
-// the lowest of the pool's rate and those of its GPU hosts, so that no task is charged more than it keeps from others.
-func (c *Cluster) InGPUs(pool string, cpu, mem int64) (forCPU, forMem int) {
+// GPUEquivalent converts CPU and memory to thousandths of a GPU, at the pool's ratio of GPUs to each. If hosts differ,
+// it uses the lowest of the pool-wide ratio and the GPU hosts' ratios, so that a task is never charged for more GPUs
+// than it could strand.
+func (c *Cluster) GPUEquivalent(pool string, cpu, mem int64) (forCPU, forMem int) {
 	if cpu == 0 && mem == 0 {
 		return 0, 0
 	}
-	convert := func(x, of int64, milli int) int { return int(x * int64(milli) / cmp.Or(of, math.MaxInt64)) }
-	all, allCPU, allMem := c.Capacity(pool)
-	forCPU, forMem = convert(cpu, allCPU, all), convert(mem, allMem, all)
+	convert := func(amount, total int64, milli int) int {
+		return int(amount * int64(milli) / cmp.Or(total, math.MaxInt64))
+	}
+	totalMilli, totalCPU, totalMem := c.Capacity(pool)
+	forCPU, forMem = convert(cpu, totalCPU, totalMilli), convert(mem, totalMem, totalMilli)
 	for _, s := range c.lookupPool(pool).shapes {
 		if milli := 1000 * s.gpusPerHost(); s.known > 0 && milli > 0 {
 			forCPU = min(forCPU, convert(cpu, s.cpu, milli))

@@ -12,7 +12,7 @@ import (
 // invariant. It visits everything, so it is meant for tests and fault simulation.
 func (c *Cluster) Check() error {
 	for _, g := range c.GPUs {
-		if g.Gone() {
+		if g.Removed() {
 			continue
 		}
 		if err := c.checkGPU(g); err != nil {
@@ -54,11 +54,11 @@ func (c *Cluster) checkSums() error {
 		case gpu.ModeWhole, gpu.ModeShared:
 		}
 	}
-	all, up := map[*hostShape]int{}, map[*hostShape]int{}
+	knownByShape, usableByShape := map[*hostShape]int{}, map[*hostShape]int{}
 	for _, h := range c.Hosts {
-		all[h.shape]++
+		knownByShape[h.shape]++
 		if h.usableShape != nil {
-			up[h.usableShape]++
+			usableByShape[h.usableShape]++
 		}
 		if usable := h.schedulable(); usable != (h.usableShape != nil) || usable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
 			return fmt.Errorf("host %s is counted under another shape than it has", h.Info.Name)
@@ -75,8 +75,8 @@ func (c *Cluster) checkSums() error {
 			}
 		}
 		for _, s := range p.shapes {
-			if s.known != all[s] || s.usable != up[s] {
-				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d", name, all[s], up[s], s.known, s.usable)
+			if s.known != knownByShape[s] || s.usable != usableByShape[s] {
+				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d", name, knownByShape[s], usableByShape[s], s.known, s.usable)
 			}
 		}
 	}
@@ -84,8 +84,8 @@ func (c *Cluster) checkSums() error {
 }
 
 func (c *Cluster) checkGPU(g *GPU) error {
-	geo := c.models[g.board]
-	var placed []gpu.Placed
+	geo := c.models[g.baseModel]
+	var placed []gpu.MIGInstance
 	var mask gpu.Mask
 	milli, mem := 0, int64(0)
 	for _, h := range g.Held {
@@ -95,14 +95,14 @@ func (c *Cluster) checkGPU(g *GPU) error {
 		milli += h.Slice.Milli
 		switch h.Slice.Mode {
 		case gpu.ModeMIG:
-			placed = append(placed, gpu.Placed{Profile: h.Slice.Profile, Start: h.Slice.Start})
+			placed = append(placed, gpu.MIGInstance{Profile: h.Slice.Profile, Start: h.Slice.Start})
 			mask |= c.sliceMask(h.Slice)
 		case gpu.ModeShared:
 			mem += h.Slice.Share.MemMiB
 		}
 	}
-	if bad := geo.Legal(placed); bad != "" {
-		return fmt.Errorf("illegal MIG layout %v: %s", placed, bad)
+	if violation := geo.LayoutViolation(placed); violation != "" {
+		return fmt.Errorf("illegal MIG layout %v: %s", placed, violation)
 	}
 	switch {
 	case mask != g.Mask || milli != g.Milli || mem != g.MemMiB:
@@ -121,18 +121,18 @@ func (c *Cluster) checkGPU(g *GPU) error {
 func (c *Cluster) checkGPUIndex(g *GPU) error {
 	h := c.Hosts[g.Host]
 	mi := c.pools[h.Pool].byModel[g.model]
-	use := c.usable(g)
-	if free := h.groups[g.group].freeMask&(1<<g.slot) != 0; free != (use && g.Mode == gpu.ModeFree) {
+	usable := c.usable(g)
+	if free := h.groups[g.group].freeMask&(1<<g.slot) != 0; free != (usable && g.Mode == gpu.ModeFree) {
 		return fmt.Errorf("free bit is %v", free)
 	}
 	for mask, b := range mi.byLayout {
-		if err := c.checkMembership(b, g.Number, use && g.Mode == gpu.ModeMIG && gpu.Mask(mask) == g.Mask); err != nil {
+		if err := c.checkMembership(b, g.Number, usable && g.Mode == gpu.ModeMIG && gpu.Mask(mask) == g.Mask); err != nil {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
 	for tenant, l := range mi.byTenant { // order: any violation will do
 		for free, b := range l.buckets { // order: any violation will do
-			want := use && g.Mode == gpu.ModeShared && tenant == g.Tenant && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
+			want := usable && g.Mode == gpu.ModeShared && tenant == g.SharingKey && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
 			}
@@ -142,11 +142,11 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 }
 
 func (c *Cluster) checkHostBuckets(h *Host) error {
-	use := h.schedulable()
+	schedulable := h.schedulable()
 	if h.cpuLevel != cpuLevelOf(h.CPUMilli) {
 		return fmt.Errorf("at level %d with %d mCPU", h.cpuLevel, h.CPUMilli)
 	}
-	if err := c.checkMembership(&c.pools[h.Pool].cpuOnly, h.Number, use && len(h.GPUs) == 0); err != nil {
+	if err := c.checkMembership(&c.pools[h.Pool].cpuOnly, h.Number, schedulable && len(h.GPUs) == 0); err != nil {
 		return fmt.Errorf("hosts without GPUs: %w", err)
 	}
 	idle := int64(0)
@@ -157,18 +157,18 @@ func (c *Cluster) checkHostBuckets(h *Host) error {
 			usable[g.group]++
 		}
 	}
-	if use && idle != h.idleMilli {
+	if schedulable && idle != h.idleMilli {
 		return fmt.Errorf("%d thousandths idle, counted %d", idle, h.idleMilli)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
-		if use && dg.usable != usable[i] {
+		if schedulable && dg.usable != usable[i] {
 			return fmt.Errorf("%d GPUs are usable, counted %d", usable[i], dg.usable)
 		}
 		for _, s := range dg.indexes {
 			for free, buckets := range s.buckets {
 				for linked, b := range buckets {
-					if err := c.checkMembership(b, h.Number, use && dg.freeCount() == free && dg.maxLinked() == linked); err != nil {
+					if err := c.checkMembership(b, h.Number, schedulable && dg.freeCount() == free && dg.maxLinked() == linked); err != nil {
 						return fmt.Errorf("bucket of %d free GPUs, %d linked: %w", free, linked, err)
 					}
 				}
@@ -199,11 +199,11 @@ func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
 		if !found || !want {
 			return fmt.Errorf("%d is in bin %d", n, l)
 		}
-		most := h.total
+		minBound := h.total
 		if h.boundLowered {
-			most = h.available()
+			minBound = h.available()
 		}
-		if !s.wordBound[n>>6].covers(most) || !s.blockBound[n>>12].covers(s.wordBound[n>>6]) {
+		if !s.wordBound[n>>6].covers(minBound) || !s.blockBound[n>>12].covers(s.wordBound[n>>6]) {
 			return fmt.Errorf("the bound of bin %d is too low for member %d", l, n)
 		}
 	}
@@ -290,7 +290,7 @@ func (c *Cluster) checkHostIndexes() error {
 				return fmt.Errorf("%d hosts with %d free GPUs, counted %d", counts[n], n, have)
 			}
 		}
-		if g := s.domain; g != nil && (g.free != free[s] || !g.order.freeCounts.has(g.free) || !g.order.byFree[g.free].has(g.number)) {
+		if g := s.domain; g != nil && (g.free != free[s] || !g.parent.freeCounts.has(g.free) || !g.parent.byFree[g.free].has(g.number)) {
 			return fmt.Errorf("a topology domain has %d free GPUs, counted %d", free[s], g.free)
 		}
 	}

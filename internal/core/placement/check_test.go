@@ -144,7 +144,7 @@ func TestWhySentences(t *testing.T) {
 			if c.Find(Query{Pool: "p", Tenant: x.tenant, Request: x.request}) != nil {
 				t.Fatal("it has a place")
 			}
-			if got := c.Why("p", x.tenant, x.request); got.Code != x.code || got.Msg != x.want {
+			if got := c.WhyNoFit("p", x.tenant, x.request); got.Code != x.code || got.Msg != x.want {
 				t.Errorf("got  %s %s\nwant %s %s", got.Code, got.Msg, x.code, x.want)
 			}
 		})

@@ -17,7 +17,7 @@ import (
 // DefaultMaxSharers is the default limit on the tasks that share one GPU.
 const DefaultMaxSharers = 4
 
-// Holder identifies the member of a task to which a part is allocated.
+// Holder identifies the gang member that holds an allocation (a work.Part).
 type Holder struct {
 	work.Owner
 	Tenant   string
@@ -90,19 +90,19 @@ type GPU struct {
 
 	model       int // number of the model variant under which it is indexed
 	group, slot int // it is Host.groups[group].gpus[slot]
-	board       int // number of its model without capability limits
+	baseModel   int // number of its model without capability limits
 
-	Health   gpu.Health
-	Reserved bool // reserved for a queued task, and hidden from searches
-	Mode     gpu.Mode
-	Mask     gpu.Mask
-	Milli    int   // allocated, in thousandths
-	MemMiB   int64 // allocated to shares
-	Held     []Held
-	Tenant   string // in ModeShared, who may get another share; see sharingKeyOf
-	ID       string
-	Model    string
-	Why      string // the reason for any health other than ok
+	Health       gpu.Health
+	Reserved     bool // reserved for a queued task, and hidden from searches
+	Mode         gpu.Mode
+	Mask         gpu.Mask
+	Milli        int   // allocated, in thousandths
+	MemMiB       int64 // allocated to shares
+	Held         []Held
+	SharingKey   string // in ModeShared, who may get another share; see sharingKeyOf
+	ID           string
+	Model        string
+	HealthReason string // the reason for any health other than ok
 }
 
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
@@ -193,7 +193,7 @@ func (c *Cluster) SetModel(m gpu.Model) {
 		if old.Model.Key != m.Key {
 			continue
 		}
-		c.models[i] = gpu.NewGeometry(m.Limited(old.Model.Limits))
+		c.models[i] = gpu.NewGeometry(m.WithLimits(old.Model.Limits))
 		for _, p := range c.pools { // order: the pools are independent
 			if i < len(p.byModel) && p.byModel[i] != nil {
 				p.byModel[i].geo = c.models[i]
@@ -203,7 +203,8 @@ func (c *Cluster) SetModel(m gpu.Model) {
 	}
 }
 
-// Model returns the number and geometry of a model without limits, or -1. It precedes its variants.
+// Model returns the number and geometry of the base model with this key, or -1 and nil. The first match is the base
+// model, because its capability-limited variants are added after it.
 func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 	for i, g := range c.models {
 		if g.Model.Key == key {
@@ -300,14 +301,14 @@ func (p *poolIndex) addModel(c *Cluster, model int) {
 	}
 }
 
-// shapeOf returns the shape of a host, and creates it if it is new. Unless all is set, GPUs that are
-// out of service do not count.
-func (p *poolIndex) shapeOf(c *Cluster, h *Host, all bool) *hostShape {
+// shapeOf returns the shape of a host, and creates it if it is new. GPUs that are out of service count only if
+// includeOutOfService is set.
+func (p *poolIndex) shapeOf(c *Cluster, h *Host, includeOutOfService bool) *hostShape {
 	s := &hostShape{cpu: h.Info.CPUMilli, mem: h.Info.MemMiB}
 	for _, dg := range h.groups {
 		n := 0
 		for _, g := range dg.gpus {
-			if all || !c.GPUs[g].Health.Out() {
+			if includeOutOfService || !c.GPUs[g].Health.OutOfService() {
 				n++
 			}
 		}
@@ -330,7 +331,7 @@ func (c *Cluster) SetUsable(n int, up, cordoned bool) {
 }
 
 // SetHealth records the health of a GPU. Its slices stay allocated.
-func (c *Cluster) SetHealth(n int, health gpu.Health, why string) {
+func (c *Cluster) SetHealth(n int, health gpu.Health, reason string) {
 	g := c.GPUs[n]
-	c.changeHost(c.Hosts[g.Host], func() { g.Health, g.Why = health, why })
+	c.changeHost(c.Hosts[g.Host], func() { g.Health, g.HealthReason = health, reason })
 }

@@ -28,13 +28,13 @@ func (a resources) covers(need resources) bool {
 func (a *resources) raiseTo(b resources) { a.cpu, a.mem = max(a.cpu, b.cpu), max(a.mem, b.mem) }
 
 // insert adds a member whose host has the given total.
-func (bin *cpuBin) insert(i int, has resources) {
+func (bin *cpuBin) insert(i int, total resources) {
 	bin.add(i)
-	bin.raiseBound(i, has)
+	bin.raiseBound(i, total)
 }
 
 // raiseBound records that the host of member i may have the given resources free.
-func (bin *cpuBin) raiseBound(i int, has resources) {
+func (bin *cpuBin) raiseBound(i int, free resources) {
 	w := i >> 6
 	for len(bin.wordBound) <= w {
 		bin.wordBound = append(bin.wordBound, resources{-1, -1})
@@ -42,8 +42,8 @@ func (bin *cpuBin) raiseBound(i int, has resources) {
 	for len(bin.blockBound) <= w>>6 {
 		bin.blockBound = append(bin.blockBound, resources{-1, -1})
 	}
-	bin.wordBound[w].raiseTo(has)
-	bin.blockBound[w>>6].raiseTo(has)
+	bin.wordBound[w].raiseTo(free)
+	bin.blockBound[w>>6].raiseTo(free)
 }
 
 // nextFit returns the smallest member that is at least i and whose host covers need, or -1.
@@ -69,33 +69,33 @@ func (c *Cluster) nextFit(bin *cpuBin, i int, need resources) int {
 // word's bound.
 func (c *Cluster) searchWord(bin *cpuBin, i int, need resources) int {
 	w := i >> 6
-	all := bin.levels[0][w]
-	most := resources{-1, -1}
-	for rest := all >> (i & 63) << (i & 63); rest != 0; rest &= rest - 1 {
+	word := bin.levels[0][w]
+	maxFree := resources{-1, -1}
+	for rest := word >> (i & 63) << (i & 63); rest != 0; rest &= rest - 1 {
 		n := w<<6 + bits.TrailingZeros64(rest)
-		has := c.hostOf(n, bin.ofGPUs).available()
-		if has.covers(need) {
+		free := c.hostOf(n, bin.ofGPUs).available()
+		if free.covers(need) {
 			return n
 		}
-		most.raiseTo(has)
+		maxFree.raiseTo(free)
 	}
-	if i&63 == 0 || all&(1<<(i&63)-1) == 0 {
-		for rest := all; rest != 0; rest &= rest - 1 {
+	if i&63 == 0 || word&(1<<(i&63)-1) == 0 {
+		for rest := word; rest != 0; rest &= rest - 1 {
 			c.hostOf(w<<6+bits.TrailingZeros64(rest), bin.ofGPUs).boundLowered = true
 		}
-		bin.wordBound[w] = most
+		bin.wordBound[w] = maxFree
 		bin.lowerBlockBound(w >> 6)
 	}
 	return -1
 }
 
 // lowerBlockBound recomputes the bound of a block from those of its words.
-func (bin *cpuBin) lowerBlockBound(o int) {
-	most := resources{-1, -1}
-	for _, a := range bin.wordBound[o<<6 : min((o+1)<<6, len(bin.wordBound))] {
-		most.raiseTo(a)
+func (bin *cpuBin) lowerBlockBound(block int) {
+	bound := resources{-1, -1}
+	for _, a := range bin.wordBound[block<<6 : min((block+1)<<6, len(bin.wordBound))] {
+		bound.raiseTo(a)
 	}
-	bin.blockBound[o] = most
+	bin.blockBound[block] = bound
 }
 
 // hostOf returns the host of a bucket's member, which is a GPU or the host itself.

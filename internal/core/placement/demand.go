@@ -6,8 +6,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// These constants bound the demand history. Classes beyond maxClasses are too rare to affect a
-// choice: on the openb trace, whose richest workload has 85, 64 classes pack no better than 32.
+// These constants bound the demand history, which is counted in gang members (a plain task has one). Classes beyond
+// maxClasses are too rare to affect a choice: on Alibaba's openb trace, whose most varied workload has 85 classes,
+// tracking 64 packs no better than tracking 32.
 const (
 	maxClasses   = 32
 	demandWindow = 8192 // the history is halved when it holds this many members
@@ -24,11 +25,11 @@ type Class struct {
 	MemMiB   int64        `json:"memory_mib"` // sum over the members
 }
 
-// Demand is a pool's recent requests. It is stored in snapshots.
+// Demand is a pool's recent requests. It is stored in snapshots; do not rename the JSON keys.
 type Demand struct {
-	Recent   []Class `json:"asked,omitempty"`  // updated by every request
-	Expected []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
-	Since    int64   `json:"since,omitempty"`  // members requested since that refresh
+	Recent              []Class `json:"asked,omitempty"`  // updated by every request
+	Expected            []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
+	MembersSinceRefresh int64   `json:"since,omitempty"`  // triggers the next refresh of Expected
 	// HostOnlyCPUMilli is the CPU requested by members without GPUs, in thousandths of a core. They form
 	// no class, because leaving them out packs GPUs better.
 	HostOnlyCPUMilli int64 `json:"beside,omitempty"`
@@ -67,7 +68,7 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 		return
 	}
 	d.add(classOf(r), n, r.CPUMilli, r.MemMiB)
-	d.Since += n
+	d.MembersSinceRefresh += n
 	total := int64(0)
 	for i := range d.Recent {
 		total += d.Recent[i].Members
@@ -75,9 +76,9 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 	if total >= demandWindow {
 		d.decay()
 	}
-	if d.Since >= min(max(refreshMin, total/4), refreshMax) {
+	if d.MembersSinceRefresh >= min(max(refreshMin, total/4), refreshMax) {
 		d.Expected = slices.Clone(d.Recent)
-		d.Since = 0
+		d.MembersSinceRefresh = 0
 		d.invalidate()
 	}
 }
@@ -98,10 +99,10 @@ func sameClass(a, b *work.Request) bool {
 		a.Isolation == b.Isolation && slices.Equal(a.Models, b.Models)
 }
 
-// add counts n members. If the table is full, a new class wears down the rarest one, and replaces it
-// once it has outnumbered it.
+// add counts n members of class r. If r is new and the table is full, n is subtracted from the rarest class instead,
+// and r replaces that class when its count would reach zero.
 func (d *demand) add(r work.Request, n, cpu, mem int64) {
-	least := 0
+	rarest := 0
 	for i := range d.Recent {
 		x := &d.Recent[i]
 		if sameClass(&x.Request, &r) {
@@ -110,8 +111,8 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 			x.MemMiB += n * mem
 			return
 		}
-		if x.Members < d.Recent[least].Members {
-			least = i
+		if x.Members < d.Recent[rarest].Members {
+			rarest = i
 		}
 	}
 	x := Class{r, n, n * cpu, n * mem}
@@ -119,14 +120,14 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 		d.Recent = append(d.Recent, x)
 		return
 	}
-	rare := &d.Recent[least]
+	rare := &d.Recent[rarest]
 	if rare.Members > n {
-		left := rare.Members - n
-		rare.CPUMilli, rare.MemMiB = rare.CPUMilli/rare.Members*left, rare.MemMiB/rare.Members*left
-		rare.Members = left
+		remaining := rare.Members - n
+		rare.CPUMilli, rare.MemMiB = rare.CPUMilli/rare.Members*remaining, rare.MemMiB/rare.Members*remaining
+		rare.Members = remaining
 		return
 	}
-	d.Recent[least] = x
+	d.Recent[rarest] = x
 }
 
 // decay halves the history.

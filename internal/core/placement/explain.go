@@ -8,29 +8,29 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Why explains, with figures, why a tenant's request does not fit now. It runs a search and formats
+// WhyNoFit explains, with figures, why a tenant's request does not fit now. It runs a search and formats
 // text, so do not call it for every decision.
-func (c *Cluster) Why(pool, tenant string, r work.Request) work.Reason {
+func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 	if !c.HasHosts(pool) {
 		return work.Reasonf(work.WaitCapacity, "pool %s has no hosts yet", pool)
 	}
 	models := c.Candidates(pool, r)
-	limited := func() string { return strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ") }
+	capabilityNote := func() string { return strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ") }
 	if len(models) == 0 && !r.HostOnly() {
-		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), limited())
+		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
 	}
-	if !c.Possible(pool, r, true) {
+	if !c.Feasible(pool, r, true) {
 		return work.Reasonf(work.WaitCapacity, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
-			r, describeHostNeed(r), pool, c.describeShapes(pool, true), limited())
+			r, describeHostNeed(r), pool, c.describeShapes(pool, true), capabilityNote())
 	}
-	noHost := r
-	noHost.CPUMilli, noHost.MemMiB = 0, 0
-	if (r.CPUMilli > 0 || r.MemMiB > 0) && c.Find(Query{Pool: pool, Tenant: tenant, Request: noHost}) != nil {
-		who := "GPUs are free, but no host with them"
+	gpusOnly := r
+	gpusOnly.CPUMilli, gpusOnly.MemMiB = 0, 0
+	if (r.CPUMilli > 0 || r.MemMiB > 0) && c.Find(Query{Pool: pool, Tenant: tenant, Request: gpusOnly}) != nil {
+		subject := "GPUs are free, but no host with them"
 		if r.HostOnly() {
-			who = "no host"
+			subject = "no host"
 		}
-		return work.Reasonf(work.WaitHost, "needs %s%s on one host; %s has that much free CPU and memory", r, describeHostNeed(r), who)
+		return work.Reasonf(work.WaitHost, "needs %s%s on one host; %s has that much free CPU and memory", r, describeHostNeed(r), subject)
 	}
 	return work.Reasonf(work.WaitGPUs, "needs %s; %s", r, c.describeFree(pool, models, r))
 }
@@ -52,9 +52,9 @@ func describeHostNeed(r work.Request) string {
 // describeFree describes the free capacity of each model.
 func (c *Cluster) describeFree(pool string, models []int, r work.Request) string {
 	p := c.pools[pool]
-	among := " alongside this tenant's tasks, and without MIG a GPU is not shared between tenants"
+	sharingNote := " alongside this tenant's tasks, and without MIG a GPU is not shared between tenants"
 	if p.trust {
-		among = " alongside other tasks"
+		sharingNote = " alongside other tasks"
 	}
 	var out []string
 	for _, m := range models {
@@ -63,19 +63,19 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 			out = append(out, fmt.Sprintf("%s: %d of %d GPUs free, at most %d on one host", mi.geo.Model.Label(), mi.free, mi.usable, mi.hosts.maxFree()))
 			continue
 		}
-		var what, beside string
+		var size, suffix string
 		counts := fmt.Sprintf("%d free, %d partitioned", mi.free, mi.partitioned)
 		if fit := r.FractionalFits(mi.geo.Model)[0]; fit.Profile >= 0 {
-			what = mi.geo.Model.Profiles[fit.Profile].Name
+			size = mi.geo.Model.Profiles[fit.Profile].Name
 		} else {
-			what = fmt.Sprintf("%d%% and %s", fit.Milli/10, work.FormatMiB(fit.Share.MemMiB))
-			counts, beside = fmt.Sprintf("%d free", mi.free), among
+			size = fmt.Sprintf("%d%% and %s", fit.Milli/10, work.FormatMiB(fit.Share.MemMiB))
+			counts, suffix = fmt.Sprintf("%d free", mi.free), sharingNote
 		}
-		room := fmt.Sprintf("it fits on none of the %d GPUs (%s)", mi.usable, counts)
+		shortage := fmt.Sprintf("it fits on none of the %d GPUs (%s)", mi.usable, counts)
 		if r.Count() > 1 {
-			room = fmt.Sprintf("its %d GPUs (%s) cannot fit all %d members", mi.usable, counts, r.Count())
+			shortage = fmt.Sprintf("its %d GPUs (%s) cannot fit all %d members", mi.usable, counts, r.Count())
 		}
-		out = append(out, fmt.Sprintf("%s: it takes %s, and %s%s", mi.geo.Model.Label(), what, room, beside))
+		out = append(out, fmt.Sprintf("%s: it takes %s, and %s%s", mi.geo.Model.Label(), size, shortage, suffix))
 	}
 	if len(out) == 0 {
 		return "no host has enough free CPU and memory"
@@ -116,35 +116,35 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 	if len(out) == 0 {
 		return "none"
 	}
-	if most := 8; len(out) > most { // Where other workloads use CPU too, few hosts have the same shape.
-		out = append(out[:most], fmt.Sprintf("and %d more host types", len(out)-most))
+	if maxListed := 8; len(out) > maxListed { // Where other workloads use CPU too, few hosts have the same shape.
+		out = append(out[:maxListed], fmt.Sprintf("and %d more host types", len(out)-maxListed))
 	}
 	return strings.Join(out, "; ")
 }
 
-// Impossible returns the error for a request that could never fit on the pool's known hosts.
-func (c *Cluster) Impossible(pool string, r work.Request) error {
-	most, all := 0, 0 // GPUs in one host, and in the pool
+// InfeasibleError returns the error for a request that could never fit on the pool's known hosts.
+func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
+	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
 	for _, s := range c.lookupPool(pool).shapes {
-		most, all = max(most, s.gpusPerHost()), all+s.known*s.gpusPerHost()
+		maxPerHost, total = max(maxPerHost, s.gpusPerHost()), total+s.known*s.gpusPerHost()
 	}
-	next := "request less, or use another pool"
-	what, largest := r.String(), int64(0)
+	advice := "request less, or use another pool"
+	description, largest := r.String(), int64(0)
 	if r.HostOnly() {
-		what = strings.Replace(what, "no GPU", "CPU-only work", 1)
+		description = strings.Replace(description, "no GPU", "CPU-only work", 1)
 	}
 	for _, m := range c.Candidates(pool, work.Request{GPUs: 1, Models: r.Models}) {
 		largest = max(largest, c.models[m].Model.MemoryMiB)
 	}
 	switch {
 	case largest > 0 && r.GPUMemMiB > largest:
-		next = "the largest such GPU has " + work.FormatMiB(largest) + "; request less, or a whole GPU with --gpus 1"
-	case r.GPUs <= most: // The number of GPUs is not the problem.
-	case r.GPUs <= all && r.Count() == 1:
-		next = "request fewer GPUs on each host, or spread them over hosts with --members"
+		advice = "the largest such GPU has " + work.FormatMiB(largest) + "; request less, or a whole GPU with --gpus 1"
+	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
+	case r.GPUs <= total && r.Count() == 1:
+		advice = "request fewer GPUs on each host, or spread them over hosts with --members"
 	default:
-		next = "request fewer GPUs, or use another pool"
+		advice = "request fewer GPUs, or use another pool"
 	}
 	return work.Errorf(work.CodeImpossible, "%s%s can never fit in pool %s, which has %s: %s",
-		what, describeHostNeed(r), pool, c.describeShapes(pool, false), cmp.Or(c.WhyLimited(pool, r), next))
+		description, describeHostNeed(r), pool, c.describeShapes(pool, false), cmp.Or(c.WhyLimited(pool, r), advice))
 }

@@ -28,7 +28,8 @@ func (q *Query) allows(model int, geo *gpu.Geometry) bool {
 	return !q.Blocked[model] && serves(geo.Model, q.Request)
 }
 
-// leavesEnough reports whether one more member on a host would leave what KeepFree demands.
+// leavesEnough reports whether the host would still have the CPU and memory that KeepFree requires after one more
+// member is placed.
 func (q *Query) leavesEnough(h *Host) bool {
 	if q.KeepFree == nil {
 		return true
@@ -66,8 +67,8 @@ func serves(m gpu.Model, r work.Request) bool {
 	return m.ServesWhole(r.GPUs, r.GPUMemMiB)
 }
 
-// Find proposes a part for each member of the request, or returns nil if they do not all fit now. It
-// allocates nothing.
+// Find proposes a part (a host and its resources) for each gang member of the request, or returns nil if they do not
+// all fit now. It does not allocate them; see Take.
 func (c *Cluster) Find(q Query) []work.Part {
 	p := c.pools[q.Pool]
 	if p == nil {
@@ -116,12 +117,12 @@ type search struct {
 	capacityLoss []int64 // reused for each option
 }
 
-// option is a way to place a member. It is the same for all members of a bucket.
+// option is a way to place a gang member. It applies equally to every host or GPU in a bucket of the index.
 type option struct {
 	model        *modelIndex
 	loss         int64    // the increase in fragmentation loss, plus the scarcity cost
 	milli        int64    // thousandths of GPUs that it takes
-	spare        int64    // what stays idle of the GPU, or of the host's free GPUs; less wins a tie
+	spare        int64    // capacity left idle on the GPU, or free GPUs left on the host; less wins a tie
 	gpus         int      // whole GPUs; 0 for a fraction
 	fit          work.Fit // the form of a fraction
 	start        int      // the position of a MIG instance
@@ -143,8 +144,8 @@ func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	return s
 }
 
-// samplesPerBin is how many members of a bin are scored. On the openb trace, two pack nearly as well
-// as all.
+// samplesPerBin is how many hosts or GPUs of a cpuBin are scored. On Alibaba's openb trace, scoring two packs nearly as
+// well as scoring all.
 const samplesPerBin = 2
 
 // scanBucket scores an option on a sample of the bucket's members. fits, if not nil, filters them.
@@ -193,16 +194,16 @@ func (s *search) consider(o *option, member int, isGPU bool) {
 // better reports whether an option on a host beats the best so far. It prefers the lower loss, then
 // the fuller GPU, then the lower MIG start, then the fuller host.
 func (s *search) better(loss, idle int64, o *option) bool {
-	y := &s.best
+	best := &s.best
 	switch {
-	case loss != y.loss:
-		return loss < y.loss
-	case o.spare != y.spare:
-		return o.spare < y.spare
-	case o.start != y.start:
-		return o.start < y.start
+	case loss != best.loss:
+		return loss < best.loss
+	case o.spare != best.spare:
+		return o.spare < best.spare
+	case o.start != best.start:
+		return o.start < best.start
 	}
-	return idle < y.hostIdle
+	return idle < best.hostIdle
 }
 
 // result turns the best candidate into a part.
@@ -306,26 +307,26 @@ func (s *search) findWhole(linked bool) {
 
 // scanWhole searches for n free GPUs in one host. It visits the hosts that have them in one NVLink
 // domain if linked is set, and the other hosts if not.
-func (s *search) scanWhole(mi *modelIndex, in *hostIndex, n int, linked bool) {
+func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, linked bool) {
 	o := option{model: mi, gpus: n, milli: int64(n) * 1000}
-	for free := n; free < len(in.buckets); free++ {
-		if in.counts[free] == 0 {
+	for free := n; free < len(index.buckets); free++ {
+		if index.counts[free] == 0 {
 			continue
 		}
-		for domain, b := range in.buckets[free] {
-			if b == nil || b.size == 0 || domain >= n != linked {
+		for maxLinked, b := range index.buckets[free] {
+			if b == nil || b.size == 0 || maxLinked >= n != linked {
 				continue
 			}
 			o.spare = int64(free - n)
-			s.price(&o, free, n, gpuState{}, gpuState{})
+			s.computeLoss(&o, free, n, gpuState{}, gpuState{})
 			s.scanBucket(b, &o, nil)
 		}
 	}
 }
 
-// price sets the loss and the capacity loss of an option that takes n of a host's free GPUs. A fraction also
+// computeLoss sets the loss and the capacity loss of an option that takes n of a host's free GPUs. A fraction also
 // changes one GPU from one state to another; for whole GPUs both states are zero.
-func (s *search) price(o *option, free, n int, from, to gpuState) {
+func (s *search) computeLoss(o *option, free, n int, from, to gpuState) {
 	mi, t := o.model, &o.model.scores
 	o.loss = t.whole[free-n] - t.whole[free] + t.loss(to) - t.loss(from) + int64(float64(o.milli)*t.scarcity)
 	if s.gpuBound {

@@ -5,8 +5,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// findFraction places a fractional GPU. On partitioned and shared GPUs it tries every form of the
-// request, and on free GPUs only the model's preferred form.
+// findFraction places a fractional GPU. A fraction can take two forms (work.Fit): a MIG instance, or a share if Profile
+// is negative. On partitioned and shared GPUs it tries every form, and on free GPUs only the model's preferred form.
 func (s *search) findFraction() {
 	for _, m := range s.p.bySize {
 		mi := s.p.byModel[m]
@@ -32,30 +32,30 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 		return
 	}
 	p := &mi.geo.Model.Profiles[fit.Profile]
-	var below func(int) bool // The layout does not imply limits such as one media-extension instance.
+	var belowLimit func(int) bool // Checked per GPU: the mask does not show limits such as one +me instance.
 	if p.Attr != "" {
-		below = func(n int) bool { return mi.belowMax(s.c.GPUs[n], p) }
+		belowLimit = func(n int) bool { return mi.belowMax(s.c.GPUs[n], p) }
 	}
 	scan := func(from gpu.Mask) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
-		s.scanBucket(mi.byLayout[from], &o, below)
+		s.scanBucket(mi.byLayout[from], &o, belowLimit)
 	}
 	if !s.gpuBound {
 		mi.eachLayout(fit, func(from gpu.Mask, _ int64) { scan(from) })
 		return
 	}
-	first, least := gpu.Mask(0), int64(0) // Trying the most promising layout first prunes most of the others.
+	bestLayout, bestLoss := gpu.Mask(0), int64(0) // Trying the most promising layout first prunes most of the others.
 	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {
-		if first == 0 || loss < least {
-			first, least = from, loss
+		if bestLayout == 0 || loss < bestLoss {
+			bestLayout, bestLoss = from, loss
 		}
 	})
-	if first == 0 {
+	if bestLayout == 0 {
 		return
 	}
-	scan(first)
+	scan(bestLayout)
 	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {
-		if from != first && (!s.found || loss <= s.best.loss) {
+		if from != bestLayout && (!s.found || loss <= s.best.loss) {
 			scan(from)
 		}
 	})
@@ -63,11 +63,11 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 
 // eachLayout visits the layouts in use that have room for a profile, with the increase in loss at its
 // best start.
-func (mi *modelIndex) eachLayout(fit work.Fit, do func(from gpu.Mask, loss int64)) {
+func (mi *modelIndex) eachLayout(fit work.Fit, visit func(from gpu.Mask, loss int64)) {
 	p := &mi.geo.Model.Profiles[fit.Profile]
 	for m := mi.layouts.next(0); m >= 0; m = mi.layouts.next(m + 1) {
 		if from := gpu.Mask(m); mi.geo.Starts(fit.Profile, from) != 0 {
-			do(from, mi.scores.mig[from|p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))]-mi.scores.mig[from])
+			visit(from, mi.scores.mig[from|p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))]-mi.scores.mig[from])
 		}
 	}
 }
@@ -85,23 +85,23 @@ func (mi *modelIndex) belowMax(g *GPU, p *gpu.Profile) bool {
 
 // scanShared searches the shared GPUs that the tenant may join, by their free thousandths.
 func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
-	l := mi.byTenant[s.p.sharingKey(s.q.Tenant)]
-	if l == nil {
+	shares := mi.byTenant[s.p.sharingKey(s.q.Tenant)]
+	if shares == nil {
 		return
 	}
-	least := fit.Milli
+	minFree := fit.Milli
 	if m := mi.geo.Model.MemoryMiB; m > 0 {
-		least = max(least, int(fit.Share.MemMiB*1000/m)) // This rounds down like shareableMilli, so fits has the last word.
+		minFree = max(minFree, int(fit.Share.MemMiB*1000/m)) // Rounds down like shareableMilli; fits does the exact check.
 	}
-	fits := func(n int) bool { return mi.hasRoom(s.c.GPUs[n], fit, s.c.MaxSharers) }
-	for free := l.freeMilli.next(least); free >= 0; free = l.freeMilli.next(free + 1) {
+	fits := func(n int) bool { return mi.shareFits(s.c.GPUs[n], fit, s.c.MaxSharers) }
+	for free := shares.freeMilli.next(minFree); free >= 0; free = shares.freeMilli.next(free + 1) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
-		s.scanBucket(l.buckets[free], &o, fits)
+		s.scanBucket(shares.buckets[free], &o, fits)
 	}
 }
 
-func (mi *modelIndex) hasRoom(g *GPU, fit work.Fit, sharers int) bool {
-	return g.Milli+fit.Milli <= 1000 && g.MemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Held) < sharers
+func (mi *modelIndex) shareFits(g *GPU, fit work.Fit, maxSharers int) bool {
+	return g.Milli+fit.Milli <= 1000 && g.MemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Held) < maxSharers
 }
 
 // scanFree searches the free GPUs, by how many their host has.
@@ -132,7 +132,7 @@ func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, fre
 		o.milli = int64(fit.Milli)
 		o.spare = int64(to.idle)
 	}
-	s.price(&o, free, min(free, 1), from, to)
+	s.computeLoss(&o, free, min(free, 1), from, to)
 	return o
 }
 
@@ -144,9 +144,9 @@ func (t *scoreTable) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) in
 	if t.starts[profile] == nil {
 		t.starts[profile] = make([]int8, len(t.mig)) // start + 1, or 0 if not computed yet
 	}
-	known := &t.starts[profile][from]
-	if *known > 0 {
-		return int(*known) - 1
+	cached := &t.starts[profile][from]
+	if *cached > 0 {
+		return int(*cached) - 1
 	}
 	p := &geo.Model.Profiles[profile]
 	best := -1
@@ -158,18 +158,18 @@ func (t *scoreTable) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) in
 			best = start
 		}
 	}
-	*known = int8(best) + 1
+	*cached = int8(best) + 1
 	return best
 }
 
-// betterLayout reports whether layout a beats b. It prefers the lower loss, then more room for
-// profiles that are not expected, and returns lower on a tie.
-func (t *scoreTable) betterLayout(geo *gpu.Geometry, a, b gpu.Mask, lower bool) bool {
+// betterLayout reports whether layout a is better than b. It prefers the lower fragmentation loss, then more remaining
+// placements for profiles outside the expected demand. On a tie it returns tieBreak.
+func (t *scoreTable) betterLayout(geo *gpu.Geometry, a, b gpu.Mask, tieBreak bool) bool {
 	switch {
 	case t.mig[a] != t.mig[b]:
 		return t.mig[a] < t.mig[b]
-	case geo.Room(a) != geo.Room(b):
-		return geo.Room(a) > geo.Room(b)
+	case geo.FreeScore(a) != geo.FreeScore(b):
+		return geo.FreeScore(a) > geo.FreeScore(b)
 	}
-	return lower
+	return tieBreak
 }

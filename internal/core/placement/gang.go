@@ -5,28 +5,28 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// findGang places all members or none. Members with whole GPUs get one model, in the narrowest
-// topology domain that holds them all and on the fewest hosts. Fractional members may get different
-// models, and each follows the previous one onto its host while that has room.
+// findGang places all members or none. Members with whole GPUs all use the same model, in the narrowest topology domain
+// that holds them and on the fewest hosts. Fractional members may use different models, and each is placed on the
+// previous member's host if it fits there.
 func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
 	t := c.Try()
 	defer t.Undo()
-	one, n := q, q.Request.Count()
-	one.Request.Members = 0
+	memberQuery, n := q, q.Request.Count()
+	memberQuery.Request.Members = 0
 	if q.Request.GPUs == 0 {
-		return c.gangOfFractions(t, p, one, n)
+		return c.gangOfFractions(t, p, memberQuery, n)
 	}
 	for _, m := range p.bySize {
 		mi := p.byModel[m]
-		if !q.allows(m, mi.geo) || mi.hosts.maxMembers(one.Request.GPUs) < n {
+		if !q.allows(m, mi.geo) || mi.hosts.maxMembers(memberQuery.Request.GPUs) < n {
 			continue
 		}
 		var parts []work.Part
-		try := func(in *hostIndex) bool {
-			parts = c.gangOfWholeGPUs(t, p, mi, in, one, n)
+		try := func(index *hostIndex) bool {
+			parts = c.gangOfWholeGPUs(t, p, mi, index, memberQuery, n)
 			return parts != nil
 		}
-		if p.tryDomains(m, n, one.Request.GPUs, try) || try(&mi.hosts) {
+		if p.tryDomains(m, n, memberQuery.Request.GPUs, try) || try(&mi.hosts) {
 			return parts
 		}
 	}
@@ -35,23 +35,23 @@ func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
 
 // gangOfWholeGPUs places n members on the hosts of an index. Each step takes the host that holds the
 // most of the remaining members, and among those the best-scoring one.
-func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, in *hostIndex, q Query, n int) []work.Part {
+func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, index *hostIndex, q Query, n int) []work.Part {
 	mark := t.Mark()
 	parts := make([]work.Part, 0, n)
 	r := q.Request
-	together := n // Members for one host. It never grows, because hosts only get fuller.
+	membersPerHost := n // Never grows, because hosts only get fuller.
 	for len(parts) < n {
-		together = min(together, n-len(parts), in.maxFree()/r.GPUs)
+		membersPerHost = min(membersPerHost, n-len(parts), index.maxFree()/r.GPUs)
 		host := -1
-		for ; together > 0; together-- {
-			block := q
-			block.Request.GPUs = r.GPUs * together
-			block.Request.CPUMilli = r.CPUMilli * int64(together)
-			block.Request.MemMiB = r.MemMiB * int64(together)
-			s := c.newSearch(p, block)
-			s.scanWhole(mi, in, block.Request.GPUs, true)
+		for ; membersPerHost > 0; membersPerHost-- {
+			hostQuery := q
+			hostQuery.Request.GPUs = r.GPUs * membersPerHost
+			hostQuery.Request.CPUMilli = r.CPUMilli * int64(membersPerHost)
+			hostQuery.Request.MemMiB = r.MemMiB * int64(membersPerHost)
+			s := c.newSearch(p, hostQuery)
+			s.scanWhole(mi, index, hostQuery.Request.GPUs, true)
 			if !s.found {
-				s.scanWhole(mi, in, block.Request.GPUs, false)
+				s.scanWhole(mi, index, hostQuery.Request.GPUs, false)
 			}
 			if s.found {
 				host = s.best.host
@@ -62,7 +62,7 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, in *ho
 			t.UndoTo(mark)
 			return nil
 		}
-		for range together {
+		for range membersPerHost {
 			part := work.Part{Host: host, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB, Slices: c.Hosts[host].groupOf(mi).pickFree(r.GPUs)}
 			t.Take(Holder{Owner: work.Owner{Member: len(parts)}, Tenant: q.Tenant}, part)
 			parts = append(parts, part)
@@ -95,7 +95,7 @@ func (c *Cluster) gangOfFractions(t *Trial, p *poolIndex, q Query, n int) []work
 // findOnHost places one member on the given host.
 func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	s := c.newSearch(p, q)
-	if !c.AllowsHost(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // An overcommitted host still takes a request for no CPU and memory.
+	if !c.AllowsHost(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // A request that needs no CPU or memory fits even an overcommitted host.
 		return work.Part{}, false
 	}
 	if q.Request.HostOnly() {
@@ -124,8 +124,8 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	return s.result()
 }
 
-// optionOnGPU returns the option of placing a fraction on one GPU, if it fits there. A free GPU takes
-// only the preferred form.
+// optionOnGPU returns the option of placing a fraction on one GPU, if it fits there. A free GPU is used only if fit is
+// the request's preferred form (MIG instance or share).
 func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred bool, dg *deviceGroup) (option, bool) {
 	if !s.c.usable(g) {
 		return option{}, false
@@ -136,7 +136,7 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 		free = dg.freeCount()
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.Starts(fit.Profile, g.Mask) != 0 &&
 		mi.belowMax(g, &mi.geo.Model.Profiles[fit.Profile]):
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == s.p.sharingKey(s.q.Tenant) && mi.hasRoom(g, fit, s.c.MaxSharers):
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.p.sharingKey(s.q.Tenant) && mi.shareFits(g, fit, s.c.MaxSharers):
 	default:
 		return option{}, false
 	}
@@ -150,27 +150,27 @@ func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Pa
 		return parts
 	}
 	used := map[int]bool{}
-	var crowded []int
+	var toMove []int
 	for i, part := range parts {
 		if used[part.Host] {
-			crowded = append(crowded, i)
+			toMove = append(toMove, i)
 		}
 		used[part.Host] = true
 	}
-	if q.Request.GPUs > 0 { // Members of one gang get one model.
-		sameModel, first := ModelSet{}, c.GPUs[parts[0].Slices[0].GPU]
+	if q.Request.GPUs > 0 { // All members of a gang must use the same model.
+		otherModels, first := ModelSet{}, c.GPUs[parts[0].Slices[0].GPU]
 		for m := range p.byModel {
-			sameModel[m] = m != first.model
+			otherModels[m] = m != first.model
 		}
-		q.Blocked = sameModel
+		q.Blocked = otherModels
 	}
-	for i := 0; i < len(c.Hosts) && len(crowded) > 0; i++ {
+	for i := 0; i < len(c.Hosts) && len(toMove) > 0; i++ {
 		h := c.Hosts[(parts[0].Host+i)%len(c.Hosts)]
 		if used[h.Number] || h.pool != p || !h.schedulable() {
 			continue
 		}
 		if part, ok := c.findOnHost(p, q, h); ok {
-			parts[crowded[0]], crowded = part, crowded[1:]
+			parts[toMove[0]], toMove = part, toMove[1:]
 		}
 	}
 	return parts

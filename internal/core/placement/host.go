@@ -89,7 +89,7 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 		g := c.GPUs[k]
 		if i := slices.Index(gpus, k); i < 0 || !info.GPUs[i].Same(gpu.GPUInfo{ID: g.ID, Model: g.Model}) {
 			delete(c.byID, g.ID)
-			c.GPUs[k] = goneGPU(k)
+			c.GPUs[k] = removedGPU(k)
 		}
 	}
 	h.Info = info
@@ -105,14 +105,14 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 			domains = append(domains, nil)
 		}
 		for len(c.GPUs) <= gpus[i] {
-			c.GPUs = append(c.GPUs, goneGPU(len(c.GPUs)))
+			c.GPUs = append(c.GPUs, removedGPU(len(c.GPUs)))
 		}
 		g := c.GPUs[gpus[i]]
-		if g.Gone() {
+		if g.Removed() {
 			*g = GPU{Number: g.Number, ID: gi.ID, Model: gi.Model, Host: h.Number, Health: gpu.HealthOK, Mode: gpu.ModeFree}
 			c.byID[gi.ID] = g
 		}
-		g.board, _ = c.Model(gi.Model)
+		g.baseModel, _ = c.Model(gi.Model)
 		g.model = m
 		g.group = b
 		g.slot = len(h.groups[b].gpus)
@@ -124,19 +124,19 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	}
 }
 
-// goneGPU returns the placeholder for an unused GPU number.
-func goneGPU(n int) *GPU { return &GPU{Number: n, Health: gpu.HealthBroken, Mode: gpu.ModeFree} }
+// removedGPU returns the placeholder for an unused GPU number.
+func removedGPU(n int) *GPU { return &GPU{Number: n, Health: gpu.HealthBroken, Mode: gpu.ModeFree} }
 
-// Gone reports whether the GPU was removed, so that its number is unused.
-func (g *GPU) Gone() bool { return g.ID == "" }
+// Removed reports whether the GPU was removed, so that its number is unused.
+func (g *GPU) Removed() bool { return g.ID == "" }
 
-// Gone reports whether the host was removed, so that its number is unused.
-func (h *Host) Gone() bool { return h.Info.Name == "" }
+// Removed reports whether the host was removed, so that its number is unused.
+func (h *Host) Removed() bool { return h.Info.Name == "" }
 
-// UnusedGPUNumbers returns the n lowest GPU numbers that are unused or listed in givenUp.
-func (c *Cluster) UnusedGPUNumbers(n int, givenUp []int) (out []int) {
+// UnusedGPUNumbers returns the n lowest GPU numbers that are unused or listed in released.
+func (c *Cluster) UnusedGPUNumbers(n int, released []int) (out []int) {
 	for i := 0; len(out) < n; i++ {
-		if i >= len(c.GPUs) || c.GPUs[i].Gone() || slices.Contains(givenUp, i) {
+		if i >= len(c.GPUs) || c.GPUs[i].Removed() || slices.Contains(released, i) {
 			out = append(out, i)
 		}
 	}

@@ -31,11 +31,11 @@ func (c *Cluster) changeHost(h *Host, change func()) {
 func (c *Cluster) indexGPUs(h *Host, sign int) {
 	for i := range h.groups {
 		dg := &h.groups[i]
-		was := dg.key()
+		oldKey := dg.key()
 		for _, n := range dg.gpus {
 			c.indexGPU(c.GPUs[n], sign)
 		}
-		h.reindexGroup(dg, was)
+		h.reindexGroup(dg, oldKey)
 	}
 }
 
@@ -55,19 +55,19 @@ type bucketKey struct{ free, linked int }
 func (dg *deviceGroup) key() bucketKey { return bucketKey{dg.freeCount(), dg.maxLinked()} }
 
 // reindexGroup moves a host to another bucket if the key of its device group has changed.
-func (h *Host) reindexGroup(dg *deviceGroup, was bucketKey) {
-	if now := dg.key(); now != was && h.schedulable() {
-		dg.index(h, was, -1)
-		dg.index(h, now, 1)
+func (h *Host) reindexGroup(dg *deviceGroup, oldKey bucketKey) {
+	if newKey := dg.key(); newKey != oldKey && h.schedulable() {
+		dg.index(h, oldKey, -1)
+		dg.index(h, newKey, 1)
 	}
 }
 
 // index adds the host to the given bucket of each of the group's indexes (sign 1), or removes it (-1).
-func (dg *deviceGroup) index(h *Host, at bucketKey, sign int) {
+func (dg *deviceGroup) index(h *Host, key bucketKey, sign int) {
 	for _, s := range dg.indexes {
-		s.bucketFor(at.free, at.linked).update(h, h.Number, sign)
-		s.counts[at.free] += sign
-		s.addFree(sign * at.free)
+		s.bucketFor(key.free, key.linked).update(h, h.Number, sign)
+		s.counts[key.free] += sign
+		s.addFree(sign * key.free)
 	}
 }
 
@@ -85,7 +85,7 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 	h := c.Hosts[g.Host]
 	h.generation++
 	if sign > 0 {
-		g.Tenant = h.pool.sharingKeyOf(g)
+		g.SharingKey = h.pool.sharingKeyOf(g)
 	}
 	if !c.usable(g) {
 		return
@@ -108,7 +108,7 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 		mi.sharedCount += sign
 		if len(g.Held) < c.MaxSharers {
 			free := mi.shareableMilli(g)
-			shares := mi.shareIndexOf(g.Tenant)
+			shares := mi.shareIndexOf(g.SharingKey)
 			b := shares.bucketFor(free)
 			b.update(h, g.Number, sign)
 			shares.freeMilli.set(free, b.size > 0)
@@ -170,35 +170,35 @@ func (c *Cluster) chargeHost(h *Host, cpu, mem int64) {
 		return
 	}
 	h.generation++
-	was := h.cpuLevel
+	oldLevel := h.cpuLevel
 	h.CPUMilli -= cpu
 	h.MemMiB -= mem
 	h.cpuLevel = cpuLevelOf(h.CPUMilli)
-	if !h.schedulable() || h.cpuLevel == was && (!h.boundLowered || cpu >= 0 && mem >= 0) {
+	if !h.schedulable() || h.cpuLevel == oldLevel && (!h.boundLowered || cpu >= 0 && mem >= 0) {
 		return
 	}
 	h.boundLowered = false
 	c.eachBucket(h, func(b *bucket, i int) {
-		if h.cpuLevel == was {
-			b.bins[was].raiseBound(i, h.total)
+		if h.cpuLevel == oldLevel {
+			b.bins[oldLevel].raiseBound(i, h.total)
 			return
 		}
-		b.remove(was, i)
+		b.remove(oldLevel, i)
 		b.insert(h.cpuLevel, i, h.total)
 	})
 }
 
 // eachBucket visits every bucket that holds a schedulable host or one of its GPUs, with that member.
-func (c *Cluster) eachBucket(h *Host, do func(b *bucket, i int)) {
+func (c *Cluster) eachBucket(h *Host, visit func(b *bucket, i int)) {
 	p := h.pool
 	if len(h.GPUs) == 0 {
-		do(&p.cpuOnly, h.Number)
+		visit(&p.cpuOnly, h.Number)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
 		free, linked := dg.freeCount(), dg.maxLinked()
 		for _, s := range dg.indexes {
-			do(s.buckets[free][linked], h.Number)
+			visit(s.buckets[free][linked], h.Number)
 		}
 	}
 	for _, n := range h.GPUs {
@@ -209,9 +209,9 @@ func (c *Cluster) eachBucket(h *Host, do func(b *bucket, i int)) {
 		s := p.byModel[g.model]
 		switch {
 		case g.Mode == gpu.ModeMIG:
-			do(s.byLayout[g.Mask], n)
+			visit(s.byLayout[g.Mask], n)
 		case g.Mode == gpu.ModeShared && len(g.Held) < c.MaxSharers:
-			do(s.byTenant[g.Tenant].buckets[s.shareableMilli(g)], n)
+			visit(s.byTenant[g.SharingKey].buckets[s.shareableMilli(g)], n)
 		}
 	}
 }

@@ -84,23 +84,23 @@ func (c *Cluster) fits(n int, tenant string, fit work.Fit) (starts []int, ok boo
 	if fit.Profile < 0 {
 		milli, mem := fit.Milli, fit.Share.MemMiB
 		for _, h := range g.Held {
-			if h.Slice.Mode != gpu.ModeShared || g.Tenant != tenant {
+			if h.Slice.Mode != gpu.ModeShared || g.SharingKey != tenant {
 				return nil, false
 			}
 			milli, mem = milli+h.Slice.Milli, mem+h.Slice.Share.MemMiB
 		}
 		return []int{0}, milli <= 1000 && mem <= geo.Model.MemoryMiB && len(g.Held) < c.MaxSharers
 	}
-	var stand []gpu.Placed
+	var stand []gpu.MIGInstance
 	for _, h := range g.Held {
 		if h.Slice.Mode != gpu.ModeMIG {
 			return nil, false
 		}
-		stand = append(stand, gpu.Placed{Profile: h.Slice.Profile, Start: h.Slice.Start})
+		stand = append(stand, gpu.MIGInstance{Profile: h.Slice.Profile, Start: h.Slice.Start})
 	}
 	p := geo.Model.Profiles[fit.Profile]
 	for _, s := range p.Starts {
-		if geo.Legal(append(slices.Clone(stand), gpu.Placed{Profile: p.Name, Start: s})) == "" {
+		if geo.LayoutViolation(append(slices.Clone(stand), gpu.MIGInstance{Profile: p.Name, Start: s})) == "" {
 			starts = append(starts, s)
 		}
 	}
@@ -234,7 +234,7 @@ func (c *Cluster) dump() string {
 		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.Cordoned, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.Milli, g.MemMiB, g.Held)
 	}
 	return b.String()
 }
@@ -362,7 +362,7 @@ func TestAgainstBruteForce(t *testing.T) {
 			}
 		}
 		for _, g := range c.GPUs {
-			if g.Reserved || g.Mode != gpu.ModeFree || g.Mask != 0 || g.Milli != 0 || g.MemMiB != 0 || g.Tenant != "" {
+			if g.Reserved || g.Mode != gpu.ModeFree || g.Mask != 0 || g.Milli != 0 || g.MemMiB != 0 || g.SharingKey != "" {
 				t.Fatalf("all is freed, but GPU %+v is not empty", g)
 			}
 		}
@@ -389,12 +389,12 @@ func drawReserved(t *rapid.T, c *Cluster) (work.Part, bool) {
 // walking every GPU says.
 func (c *Cluster) testWhy(t *rapid.T, q Query) {
 	t.Helper()
-	why := c.Why(q.Pool, q.Tenant, q.Request)
+	why := c.WhyNoFit(q.Pool, q.Tenant, q.Request)
 	noHost := q
 	noHost.Request.CPUMilli, noHost.Request.MemMiB = 0, 0
 	want := work.WaitGPUs
 	switch {
-	case !c.Possible(q.Pool, q.Request, true):
+	case !c.Feasible(q.Pool, q.Request, true):
 		want = work.WaitCapacity
 	case c.capacity(noHost) >= q.Request.Count():
 		want = work.WaitHost
@@ -441,7 +441,7 @@ func TestPossible(t *testing.T) {
 		c := drawCluster(t)
 		q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
 		q.Request.Members = rapid.IntRange(1, 14).Draw(t, "members")
-		possible := c.Possible("p", q.Request, false)
+		possible := c.Feasible("p", q.Request, false)
 		if n := c.capacity(q); possible != (n >= q.Request.Count()) {
 			t.Fatalf("Possible(%+v) = %v, %d members fit the empty hosts\n%s", q, possible, n, c.dump())
 		}
@@ -451,10 +451,10 @@ func TestPossible(t *testing.T) {
 		for _, h := range c.Hosts {
 			c.SetUsable(h.Number, rapid.Bool().Draw(t, "up"), rapid.IntRange(0, 3).Draw(t, "cordoned") == 0)
 		}
-		if now, n := c.Possible("p", q.Request, true), c.capacity(q); now != (n >= q.Request.Count()) {
+		if now, n := c.Feasible("p", q.Request, true), c.capacity(q); now != (n >= q.Request.Count()) {
 			t.Fatalf("Possible(%+v) on usable hosts = %v, %d members fit them\n%s", q, now, n, c.dump())
 		}
-		if c.Possible("p", q.Request, false) != possible {
+		if c.Feasible("p", q.Request, false) != possible {
 			t.Fatal("losing hosts changed what is ever possible")
 		}
 		wanted := c.FeasibleModels("p", q.Request)

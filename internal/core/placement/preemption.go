@@ -27,11 +27,11 @@ func (c *Cluster) EachDeviceGroup(host int, q Query, visit func(DeviceGroup) boo
 	}
 }
 
-// EachPreemptionSite visits the device groups where one member might fit after preemption, until visit returns
-// false. For whole GPUs, those that lack the fewest come first. It looks at every host.
-func (c *Cluster) EachPreemptionSite(q Query, visit func(DeviceGroup) bool) {
+// EachPreemptionTarget visits the device groups where one gang member might fit after preemption, until visit returns
+// false. For whole-GPU requests, the groups that need the fewest GPUs freed come first. It scans every host.
+func (c *Cluster) EachPreemptionTarget(q Query, visit func(DeviceGroup) bool) {
 	p, n := c.lookupPool(q.Pool), q.Request.GPUs
-	type site struct {
+	type target struct {
 		host    *Host
 		group   *deviceGroup
 		missing int
@@ -40,7 +40,7 @@ func (c *Cluster) EachPreemptionSite(q Query, visit func(DeviceGroup) bool) {
 		if !q.allows(m, c.models[m]) {
 			continue
 		}
-		var sites []site
+		var targets []target
 		for _, h := range c.Hosts {
 			if h.pool != p || !h.schedulable() || !c.AllowsHost(&q.Request, h) {
 				continue
@@ -50,16 +50,16 @@ func (c *Cluster) EachPreemptionSite(q Query, visit func(DeviceGroup) bool) {
 				switch free := dg.freeCount(); {
 				case dg.model != m || dg.usable < n || n == 0 && dg.usable == free:
 				case free > n: // Only CPU or memory is missing.
-					sites = append(sites, site{h, dg, free})
+					targets = append(targets, target{h, dg, free})
 				default:
-					sites = append(sites, site{h, dg, n - free})
+					targets = append(targets, target{h, dg, n - free})
 				}
 			}
 		}
 		if n > 0 {
-			slices.SortStableFunc(sites, func(a, b site) int { return cmp.Or(a.missing-b.missing, a.group.usable-b.group.usable) })
+			slices.SortStableFunc(targets, func(a, b target) int { return cmp.Or(a.missing-b.missing, a.group.usable-b.group.usable) })
 		}
-		for _, s := range sites {
+		for _, s := range targets {
 			if !visit(DeviceGroup{s.host, c.models[m], s.group.gpus}) {
 				return
 			}

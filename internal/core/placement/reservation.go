@@ -54,9 +54,9 @@ func (c *Cluster) CanStarve(pool string, r work.Request) bool {
 // smallestMilli is a seventh of a GPU, which fits into whatever becomes free.
 const smallestMilli = 143
 
-// Holders tells a reservation search when each holder is expected to end, and what it holds.
+// Holders tells a reservation search when each running allocation is expected to end, and what it holds.
 type Holders interface {
-	Until(work.Owner) work.Time
+	ExpectedEnd(work.Owner) work.Time
 	Part(work.Owner) *work.Part
 }
 
@@ -72,7 +72,7 @@ func (c *Cluster) EarliestFit(q Query, now work.Time, h Holders) (parts []work.P
 		if q.Blocked[m] {
 			continue
 		}
-		if p, t, can := rs.searchModel(m); can && (!ok || t < at) {
+		if p, t, found := rs.searchModel(m); found && (!ok || t < at) {
 			parts = p
 			at = t
 			ok = true
@@ -99,34 +99,33 @@ type gpuRelease struct {
 type opening struct {
 	at   work.Time
 	part work.Part
-	busy int // its GPUs that are in use now; more wins a tie, because that idles fewer GPUs
+	busy int // how many of its GPUs are in use now; more wins a tie, because that idles fewer GPUs
 }
 
 func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, bool) {
 	n := rs.q.Request.Count()
-	var all []opening
+	var openings []opening
 	for _, h := range rs.candidateHosts(model, max(maxReservationHosts, n)) {
-		all = rs.appendOpenings(h, h.groupOf(h.pool.byModel[model]), all)
+		openings = rs.appendOpenings(h, h.groupOf(h.pool.byModel[model]), openings)
 	}
-	if len(all) < n {
+	if len(openings) < n {
 		return nil, 0, false
 	}
-	slices.SortFunc(all, func(a, b opening) int {
+	slices.SortFunc(openings, func(a, b opening) int {
 		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(b.busy, a.busy), cmp.Compare(a.part.Host, b.part.Host), cmp.Compare(a.part.Slices[0].GPU, b.part.Slices[0].GPU))
 	})
 	parts := make([]work.Part, n)
-	for i, o := range all[:n] {
+	for i, o := range openings[:n] {
 		parts[i] = o.part
 	}
-	return parts, all[n-1].at, true
+	return parts, openings[n-1].at, true
 }
 
 // maxReservationHosts limits the hosts that one search compares.
 const maxReservationHosts = 256
 
-// candidateHosts returns up to most of the pool's hosts with a model, those with the most free GPUs
-// first.
-func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
+// candidateHosts returns up to limit hosts of the pool that have the model, those with the most free GPUs first.
+func (rs *reservationSearch) candidateHosts(model, limit int) []*Host {
 	var byFree [work.MaxGPUsPerMember + 1][]*Host
 	for _, h := range rs.c.Hosts {
 		if h.Pool != rs.q.Pool || !h.schedulable() || !rs.c.AllowsHost(&rs.q.Request, h) {
@@ -138,28 +137,28 @@ func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
 			}
 		}
 	}
-	out := make([]*Host, 0, min(len(rs.c.Hosts), most))
+	out := make([]*Host, 0, min(len(rs.c.Hosts), limit))
 	for _, hosts := range slices.Backward(byFree[:]) {
-		out = append(out, hosts[:min(len(hosts), most-len(out))]...)
+		out = append(out, hosts[:min(len(hosts), limit-len(out))]...)
 	}
 	return out
 }
 
 // appendOpenings appends the openings of one device group.
-func (rs *reservationSearch) appendOpenings(h *Host, b *deviceGroup, all []opening) []opening {
+func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, openings []opening) []opening {
 	ends := rs.ends[:0]
-	for _, n := range b.gpus {
+	for _, n := range group.gpus {
 		if g := rs.c.GPUs[n]; g.schedulable() {
-			ends = append(ends, gpuRelease{rs.gpuReadyAt(b.model, g), n})
+			ends = append(ends, gpuRelease{rs.gpuReadyAt(group.model, g), n})
 		}
 	}
 	rs.ends = ends
 	slices.SortFunc(ends, func(a, b gpuRelease) int { return cmp.Or(cmp.Compare(a.at, b.at), a.gpu-b.gpu) })
-	each := max(rs.q.Request.GPUs, 1)
-	for member := 1; member*each <= len(ends) && member <= rs.q.Request.Count(); member++ {
-		mine := ends[(member-1)*each : member*each]
-		o := opening{at: mine[each-1].at, part: work.Part{Host: h.Number, CPUMilli: rs.q.Request.CPUMilli, MemMiB: rs.q.Request.MemMiB}}
-		for _, e := range mine {
+	gpusPerMember := max(rs.q.Request.GPUs, 1)
+	for member := 1; member*gpusPerMember <= len(ends) && member <= rs.q.Request.Count(); member++ {
+		memberGPUs := ends[(member-1)*gpusPerMember : member*gpusPerMember]
+		o := opening{at: memberGPUs[gpusPerMember-1].at, part: work.Part{Host: h.Number, CPUMilli: rs.q.Request.CPUMilli, MemMiB: rs.q.Request.MemMiB}}
+		for _, e := range memberGPUs {
 			o.part.Slices = append(o.part.Slices, work.Slice{GPU: e.gpu})
 			if e.at > rs.now {
 				o.busy++
@@ -170,18 +169,18 @@ func (rs *reservationSearch) appendOpenings(h *Host, b *deviceGroup, all []openi
 			break
 		}
 		o.at = max(o.at, hostReady)
-		all = append(all, o)
+		openings = append(openings, o)
 	}
-	return all
+	return openings
 }
 
 // gpuReadyAt returns when a GPU will have room for a member: all of it, or the requested fraction.
 func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	best := rs.now
-	all := make([]work.Time, len(g.Held))
+	ends := make([]work.Time, len(g.Held))
 	for i := range g.Held {
-		all[i] = max(rs.holders.Until(g.Held[i].Owner), rs.now)
-		best = max(best, all[i])
+		ends[i] = max(rs.holders.ExpectedEnd(g.Held[i].Owner), rs.now)
+		best = max(best, ends[i])
 	}
 	if rs.q.Request.GPUs > 0 {
 		return best
@@ -196,13 +195,13 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 				for i, h := range g.Held {
 					// A profile with a single instance conflicts with itself at any position.
 					if rs.c.sliceMask(h.Slice)&p.Mask(start) != 0 || p.Max == 1 && h.Slice.Profile == p.Name {
-						at = max(at, all[i])
+						at = max(at, ends[i])
 					}
 				}
 				best = min(best, at)
 			}
-		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
-			best = min(best, rs.shareReadyAt(g, all, fit, m.MemoryMiB))
+		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
+			best = min(best, rs.shareReadyAt(g, ends, fit, m.MemoryMiB))
 		}
 	}
 	return best
@@ -234,16 +233,16 @@ func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit
 // hostReadyAt returns when a host will have the given CPU and memory free, or false if it never can.
 // It counts only the releases of tasks on the host's GPUs.
 func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bool) {
-	has := h.available()
-	if has.covers(need) {
+	free := h.available()
+	if free.covers(need) {
 		return rs.now, true
 	}
 	if !h.total.covers(need) {
 		return 0, false
 	}
 	type release struct {
-		at   work.Time
-		back resources
+		at    work.Time
+		freed resources
 	}
 	var ends []release
 	seen := map[work.Owner]bool{}
@@ -255,17 +254,17 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 			}
 			seen[o] = true
 			if p := rs.holders.Part(o); p != nil {
-				ends = append(ends, release{max(rs.holders.Until(o), rs.now), resources{p.CPUMilli, p.MemMiB}})
+				ends = append(ends, release{max(rs.holders.ExpectedEnd(o), rs.now), resources{p.CPUMilli, p.MemMiB}})
 			}
 		}
 	}
 	slices.SortStableFunc(ends, func(a, b release) int { return cmp.Compare(a.at, b.at) })
 	at := rs.now
 	for _, e := range ends {
-		has.cpu += e.back.cpu
-		has.mem += e.back.mem
+		free.cpu += e.freed.cpu
+		free.mem += e.freed.mem
 		at = e.at
-		if has.covers(need) {
+		if free.covers(need) {
 			break
 		}
 	}

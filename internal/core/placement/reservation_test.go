@@ -77,7 +77,7 @@ type holders struct {
 	ends map[work.Owner]work.Time
 }
 
-func (h holders) Until(o work.Owner) work.Time { return h.ends[task(o)] }
+func (h holders) ExpectedEnd(o work.Owner) work.Time { return h.ends[task(o)] }
 
 func (h holders) Part(o work.Owner) *work.Part { return &h.b.held[task(o)][o.Member] }
 

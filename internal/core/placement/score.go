@@ -8,9 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The score of a placement is the increase in its host's loss, in thousandths of a GPU times expected
-// members, and the lowest score wins. ./DESIGN.md derives the four terms: fragmentation, stranded GPUs,
-// packing and scarcity.
+// A host's loss estimates how much of its idle GPU capacity the expected requests cannot use, in thousandths of a GPU
+// times expected gang members. Expected requests are grouped into classes with the same GPU requirements (demand.go).
+// The score of a placement is the increase in its host's loss, and the lowest score wins. ./DESIGN.md derives the four
+// terms: fragmentation, stranded GPUs, packing and scarcity.
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
 type scoreTable struct {
@@ -41,8 +42,8 @@ func (f *classFit) onFreeGPUs(n int) int64 {
 	return int64(n * f.freeCapacity)
 }
 
-// wastedMilli returns how much of an idle remainder is lost to requests of a larger size. Some of it
-// counts as usable, because its neighbours will end, and the larger it is, the sooner it is enough.
+// wastedMilli returns how much of an idle remainder is useless to requests of a larger size. Part of it still counts as
+// usable, because neighbouring tasks will end, and a larger remainder reaches that size sooner.
 func wastedMilli(idle, size int64) int64 { return idle - idle*idle/(2*size) }
 
 // priorWeight is the weight of one request for a whole GPU, which is always expected. It keeps a free
@@ -67,13 +68,12 @@ func (c *Cluster) refreshScores(p *poolIndex) {
 	for _, m := range p.bySize {
 		p.byModel[m].buildScores(d)
 	}
-	p.priceScarcity()
+	p.computeScarcity()
 	d.packingWeight = p.packingWeight()
 	d.ready = true
 }
 
-// classMilli returns the thousandths that one member of a class takes, on the model where that is
-// most.
+// classMilli returns the thousandths of a GPU that one member of a class takes, maximized over the pool's models.
 func (p *poolIndex) classMilli(class int) int {
 	n := p.demand.Expected[class].Request.GPUs * 1000
 	for _, m := range p.bySize {
@@ -123,7 +123,7 @@ func (mi *modelIndex) buildScores(d *demand) {
 	}
 }
 
-func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
+func (mi *modelIndex) fitClass(r work.Request, maxSharers int) classFit {
 	m := mi.geo.Model
 	f := classFit{profile: -1, servable: serves(m, r)}
 	if !f.servable {
@@ -138,7 +138,7 @@ func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
 		if x.Profile < 0 {
 			f.share = max(x.Milli, 1)
 			if i == 0 {
-				f.freeCapacity = min(1000/f.share, sharers) * f.share
+				f.freeCapacity = min(1000/f.share, maxSharers) * f.share
 			}
 			continue
 		}
@@ -156,15 +156,15 @@ func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
 // equally. Of the measures tried, this rejects the fewest MIG requests, and weighting by demand
 // rejects more (gpupool lab bench mig).
 func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
-	lost, weight := int64(priorWeight), int64(0)
+	nonMIGWeight, migWeight := int64(priorWeight), int64(0)
 	var profiles []int
 	for i, f := range mi.scores.classFits {
 		switch {
 		case !f.servable:
 		case f.profile < 0:
-			lost += d.classes[i].weight
+			nonMIGWeight += d.classes[i].weight
 		default:
-			weight += d.classes[i].weight
+			migWeight += d.classes[i].weight
 			if !slices.Contains(profiles, f.profile) {
 				profiles = append(profiles, f.profile)
 			}
@@ -174,27 +174,27 @@ func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
 	for _, p := range profiles {
 		lostUnits += mi.geo.Model.Profiles[p].Units * (mi.geo.Count(p, 0) - mi.geo.Count(p, state))
 	}
-	loss := lost * wastedMilli(mi.idleMIG(state), 1000)
+	loss := nonMIGWeight * wastedMilli(mi.idleMIG(state), 1000)
 	if len(profiles) > 0 {
-		loss += int64(lostUnits) * 1000 * weight / int64(mi.geo.Model.Units*len(profiles))
+		loss += int64(lostUnits) * 1000 * migWeight / int64(mi.geo.Model.Units*len(profiles))
 	}
 	return loss
 }
 
 // lossShare returns the fragmentation loss of a shared GPU.
 func (mi *modelIndex) lossShare(d *demand, idle int) int64 {
-	lost := int64(priorWeight)
+	unservedWeight := int64(priorWeight)
 	for i, f := range mi.scores.classFits {
 		if f.servable && (f.share == 0 || f.share > idle) {
-			lost += d.classes[i].weight
+			unservedWeight += d.classes[i].weight
 		}
 	}
-	return lost * wastedMilli(int64(idle), 1000)
+	return unservedWeight * wastedMilli(int64(idle), 1000)
 }
 
-// priceScarcity raises the cost of the models on which restricted requests depend. The demand of each
+// computeScarcity raises the cost of the models on which restricted requests depend. The demand of each
 // class is spread over the usable GPUs of all models that can serve it.
-func (p *poolIndex) priceScarcity() {
+func (p *poolIndex) computeScarcity() {
 	pressure := make([]float64, len(p.byModel))
 	total := 0.0
 	for i := range p.demand.classes {
@@ -212,17 +212,17 @@ func (p *poolIndex) priceScarcity() {
 		}
 		total += need
 	}
-	all, least := 0.0, math.Inf(1)
+	totalGPUs, minPressure := 0.0, math.Inf(1)
 	for _, m := range p.bySize {
 		if usable := p.byModel[m].usable; usable > 0 {
-			all, least = all+float64(usable), min(least, pressure[m])
+			totalGPUs, minPressure = totalGPUs+float64(usable), min(minPressure, pressure[m])
 		}
 	}
 	for _, m := range p.bySize {
 		t := &p.byModel[m].scores
 		t.scarcity = 0
-		if total > 0 && all > 0 {
-			t.scarcity = max(pressure[m]-least, 0) / (total / all) / 10 * float64(p.demand.weight)
+		if total > 0 && totalGPUs > 0 {
+			t.scarcity = max(pressure[m]-minPressure, 0) / (total / totalGPUs) / 10 * float64(p.demand.weight)
 		}
 	}
 }
@@ -256,8 +256,8 @@ func (p *poolIndex) packingWeight() float64 {
 	if d.gpus == 0 || cpu == 0 || gpus == 0 {
 		return whole
 	}
-	taken := d.cpu / d.gpus * gpus / cpu // the fraction of the CPU in use when all GPUs are
-	return whole * min(1, max(0, 4*(1-taken)))
+	cpuFraction := d.cpu / d.gpus * gpus / cpu // the fraction of the CPU in use when all GPUs are allocated
+	return whole * min(1, max(0, 4*(1-cpuFraction)))
 }
 
 // packingCost returns the packing term for taking some thousandths of a host. A host whose idle
@@ -346,8 +346,8 @@ func (c *Cluster) scoreHost(p *poolIndex, h *Host) *hostScore {
 
 // strandedLoss returns the loss from GPUs that a host cannot use for lack of CPU or memory. It
 // subtracts capacityLoss, if that is not nil, from the capacity for each class.
-func (d *demand) strandedLoss(left resources, idle int64, capacity, capacityLoss []int64) int64 {
-	cpu, mem := float64(left.cpu), float64(left.mem)
+func (d *demand) strandedLoss(free resources, idle int64, capacity, capacityLoss []int64) int64 {
+	cpu, mem := float64(free.cpu), float64(free.mem)
 	sum := int64(0)
 	for k := range d.classes {
 		x := &d.classes[k]

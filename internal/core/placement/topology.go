@@ -10,7 +10,7 @@ type topologyDomain struct {
 	hostIndex
 	number int
 	free   int // GPUs
-	order  *domainIndex
+	parent *domainIndex
 }
 
 // domainIndex orders the domains of one level by their free GPUs of one model.
@@ -46,42 +46,42 @@ func (c *Cluster) domainNumber(name string) int {
 }
 
 func (s topologyLevel) domainOf(model, number int) *topologyDomain {
-	o := s[model]
-	if o == nil {
-		o = &domainIndex{byNumber: map[int]*topologyDomain{}, byFree: map[int]*bitset{}}
-		s[model] = o
+	index := s[model]
+	if index == nil {
+		index = &domainIndex{byNumber: map[int]*topologyDomain{}, byFree: map[int]*bitset{}}
+		s[model] = index
 	}
-	g := o.byNumber[number]
-	if g == nil {
-		g = &topologyDomain{number: number, order: o}
-		g.domain = g
-		o.byNumber[number] = g
-		o.add(g)
+	domain := index.byNumber[number]
+	if domain == nil {
+		domain = &topologyDomain{number: number, parent: index}
+		domain.domain = domain
+		index.byNumber[number] = domain
+		index.add(domain)
 	}
-	return g
+	return domain
 }
 
-func (di *domainIndex) add(g *topologyDomain) {
-	if di.byFree[g.free] == nil {
-		di.byFree[g.free] = &bitset{}
+func (di *domainIndex) add(domain *topologyDomain) {
+	if di.byFree[domain.free] == nil {
+		di.byFree[domain.free] = &bitset{}
 	}
-	di.byFree[g.free].add(g.number)
-	di.freeCounts.add(g.free)
+	di.byFree[domain.free].add(domain.number)
+	di.freeCounts.add(domain.free)
 }
 
 // addFree adjusts the number of free GPUs in the index's topology domain, if it has one.
-func (hi *hostIndex) addFree(by int) {
-	g := hi.domain
-	if g == nil || by == 0 {
+func (hi *hostIndex) addFree(delta int) {
+	domain := hi.domain
+	if domain == nil || delta == 0 {
 		return
 	}
-	at := g.order.byFree[g.free]
-	at.remove(g.number)
-	if at.len() == 0 {
-		g.order.freeCounts.remove(g.free)
+	numbers := domain.parent.byFree[domain.free]
+	numbers.remove(domain.number)
+	if numbers.len() == 0 {
+		domain.parent.freeCounts.remove(domain.free)
 	}
-	g.free += by
-	g.order.add(g)
+	domain.free += delta
+	domain.parent.add(domain)
 }
 
 // maxDomainTries limits the domains of one level that are tried for a gang.
@@ -91,17 +91,17 @@ const maxDomainTries = 16
 // it succeeds. It starts with the narrowest level, and within a level with the fewest free GPUs.
 func (p *poolIndex) tryDomains(model, n, gpus int, try func(*hostIndex) bool) bool {
 	for _, level := range slices.Backward(p.topology) {
-		order := level[model]
-		if order == nil {
+		index := level[model]
+		if index == nil {
 			continue
 		}
 		tries := 0
-		for free := order.freeCounts.next(n * gpus); free >= 0 && tries < maxDomainTries; free = order.freeCounts.next(free + 1) {
-			at := order.byFree[free]
-			for i := at.next(0); i >= 0 && tries < maxDomainTries; i = at.next(i + 1) {
-				g := order.byNumber[i]
+		for free := index.freeCounts.next(n * gpus); free >= 0 && tries < maxDomainTries; free = index.freeCounts.next(free + 1) {
+			numbers := index.byFree[free]
+			for i := numbers.next(0); i >= 0 && tries < maxDomainTries; i = numbers.next(i + 1) {
+				domain := index.byNumber[i]
 				tries++
-				if g.maxMembers(gpus) >= n && try(&g.hostIndex) {
+				if domain.maxMembers(gpus) >= n && try(&domain.hostIndex) {
 					return true
 				}
 			}

@@ -17,22 +17,22 @@ type Trial struct {
 type step struct {
 	owner work.Owner
 	part  work.Part
-	freed []freed // nil when the part was taken
+	freed []freed // nil if the step was a Take
 }
 
 // freed is a released slice and its former position in GPU.Held.
 type freed struct {
-	held Held
-	at   int
+	held  Held
+	index int
 }
 
 // Try starts a trial.
 func (c *Cluster) Try() *Trial { return &Trial{c: c} }
 
 // Take allocates a part to a holder.
-func (t *Trial) Take(w Holder, p work.Part) {
-	t.c.Take(w, p)
-	t.steps = append(t.steps, step{owner: w.Owner, part: p})
+func (t *Trial) Take(holder Holder, p work.Part) {
+	t.c.Take(holder, p)
+	t.steps = append(t.steps, step{owner: holder.Owner, part: p})
 }
 
 // Free releases a part. Slices that the owner does not hold are ignored.
@@ -70,7 +70,7 @@ func (t *Trial) UndoTo(mark int) {
 			last--
 			if last >= 0 {
 				f := &x.freed[last]
-				t.c.addSlice(t.c.GPUs[f.held.Slice.GPU], f.at, f.held)
+				t.c.addSlice(t.c.GPUs[f.held.Slice.GPU], f.index, f.held)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func (c *Cluster) SetTrust(pool string, trust bool) {
 	p.trust = trust
 	for _, h := range c.Hosts {
 		if h.pool == p {
-			c.changeHost(h, func() {})
+			c.changeHost(h, func() {}) // reindexes the host under the new sharing keys
 		}
 	}
 }

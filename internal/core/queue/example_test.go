@@ -20,13 +20,13 @@ func ExampleTurn() {
 		job           queue.Job
 		had, entitled float64
 	}{
-		{"a: normal, 10 min", queue.Job{Since: at("12:00"), Priority: work.Normal, Length: 10 * time.Minute}, 0.25, 0.5},
-		{"b: normal, 4 h", queue.Job{Since: at("11:00"), Priority: work.Normal, Length: 4 * time.Hour}, 0.25, 0.5},
-		{"c: high, 4 h", queue.Job{Since: at("12:00"), Priority: work.High, Length: 4 * time.Hour}, 0.25, 0.5},
-		{"d: normal, 10 min, of a tenant that had twice its share", queue.Job{Since: at("12:00"), Priority: work.Normal, Length: 10 * time.Minute}, 1, 0.5},
-		{"e: normal, 4 h, must start by 14:00 to meet its deadline", queue.Job{Since: at("11:00"), Priority: work.Normal, Length: 4 * time.Hour, Latest: at("14:00")}, 0.25, 0.5},
+		{"a: normal, 10 min", queue.Job{Since: at("12:00"), Priority: work.Normal, RunTime: 10 * time.Minute}, 0.25, 0.5},
+		{"b: normal, 4 h", queue.Job{Since: at("11:00"), Priority: work.Normal, RunTime: 4 * time.Hour}, 0.25, 0.5},
+		{"c: high, 4 h", queue.Job{Since: at("12:00"), Priority: work.High, RunTime: 4 * time.Hour}, 0.25, 0.5},
+		{"d: normal, 10 min, of a tenant that had twice its share", queue.Job{Since: at("12:00"), Priority: work.Normal, RunTime: 10 * time.Minute}, 1, 0.5},
+		{"e: normal, 4 h, must start by 14:00 to meet its deadline", queue.Job{Since: at("11:00"), Priority: work.Normal, RunTime: 4 * time.Hour, LatestStart: at("14:00")}, 0.25, 0.5},
 	} {
-		turn := queue.Turn(x.job, weight) - queue.HeadStart(x.had, x.entitled, weight)
+		turn := queue.SortKey(x.job, weight) - queue.HeadStart(x.had, x.entitled, weight)
 		fmt.Println(turn.Std().Format("Mon 15:04"), x.name)
 	}
 	// Output:

@@ -17,13 +17,13 @@ import (
 
 // Item is a queued task.
 type Item struct {
-	ID   work.TaskID
-	Turn work.Time // see Turn
+	ID      work.TaskID
+	SortKey work.Time // lower goes first; computed by the function SortKey
 }
 
 // Compare orders the tasks of one tenant.
 func (a Item) Compare(b Item) int {
-	return cmp.Or(cmp.Compare(a.Turn, b.Turn), cmp.Compare(a.ID, b.ID))
+	return cmp.Or(cmp.Compare(a.SortKey, b.SortKey), cmp.Compare(a.ID, b.ID))
 }
 
 // Kind is the key of a line: the attributes that its tasks have in common.
@@ -32,11 +32,11 @@ type Kind struct {
 	Priority       work.Priority
 	Rank           int32
 	Latency        bool // inference and interactive work
-	OnEnd          bool // on-end commands, which have a limit of their own
+	OnEnd          bool // commands run after a task ends, which have their own concurrency limit
 	Request        Shape
 	Array          work.TaskID // set for an array with a limit, whose tasks block only each other
-	NonPreemptible bool        // non-preemptible, and so never a borrower
-	Host           int         // negative for the line of one woken task
+	NonPreemptible bool        // such tasks cannot borrow GPUs
+	Host           int         // normally 0; minus the task ID for a woken task, to give it its own line
 }
 
 // Shape is a comparable form of work.Request.
@@ -45,7 +45,7 @@ type Shape struct {
 	GPUMemMiB            int64
 	CPUMilli, MemMiB     int64
 	Profile              string
-	Models, Hosts        string // each with a zero byte after it
+	Models, Hosts        string // names joined, each terminated by a zero byte
 	Isolation            work.Isolation
 	NodeSet              string
 	QuotaMilli           int
@@ -64,7 +64,7 @@ func ShapeOf(r work.Request) Shape {
 	return s
 }
 
-// Line is a sub-queue of tasks of one Kind, sorted by turn.
+// Line is a sub-queue of tasks of one Kind, ordered by sort key.
 type Line struct {
 	Kind
 	items []Item
@@ -157,11 +157,11 @@ func (q *Queue) AllLines() iter.Seq[*Line] {
 // Line returns the line of a kind, or nil.
 func (q *Queue) Line(k Kind) *Line { return q.lines[k] }
 
-// Rank orders tasks of different lines: by class, then by turn, then by number.
+// Rank orders tasks of different lines: by class, then by sort key, then by ID.
 type Rank struct {
-	Class int // lower first; see Woken
-	Turn  work.Time
-	ID    work.TaskID
+	Class   int // lower goes first; the values are in turn.go
+	SortKey work.Time
+	ID      work.TaskID
 }
 
 // Before reports whether a goes before b.
@@ -169,8 +169,8 @@ func (a Rank) Before(b Rank) bool {
 	if a.Class != b.Class {
 		return a.Class < b.Class
 	}
-	if a.Turn != b.Turn {
-		return a.Turn < b.Turn
+	if a.SortKey != b.SortKey {
+		return a.SortKey < b.SortKey
 	}
 	return a.ID < b.ID
 }
@@ -183,9 +183,9 @@ type Walk struct {
 
 // cursor is a walk's position in one line.
 type cursor struct {
-	line *Line
-	at   int // the number of items that were skipped
-	rank Rank
+	line    *Line
+	skipped int // items of the line that were visited and left in the queue
+	rank    Rank
 }
 
 // Walk starts an iteration; only one may be active. A task's rank may move back during the iteration, but not
@@ -207,9 +207,9 @@ func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
 func (w *Walk) Next() (*Line, Item, bool) {
 	for len(w.heap) > 0 {
 		s := &w.heap[0]
-		x := s.line.items[s.line.start+s.at]
-		if now := w.rank(s.line, x); s.rank.Before(now) {
-			s.rank = now
+		x := s.line.items[s.line.start+s.skipped]
+		if current := w.rank(s.line, x); s.rank.Before(current) {
+			s.rank = current
 			w.down(0)
 			continue
 		}
@@ -218,24 +218,24 @@ func (w *Walk) Next() (*Line, Item, bool) {
 	return nil, Item{}, false
 }
 
-// Placed advances after the task of Next was removed from the queue.
+// Placed advances the walk after the caller has removed the current task from the queue.
 func (w *Walk) Placed() {
-	if s := &w.heap[0]; s.at >= s.line.Len() {
-		w.Drop()
+	if s := &w.heap[0]; s.skipped >= s.line.Len() {
+		w.SkipLine()
 	} else {
-		s.rank = w.rank(s.line, s.line.items[s.line.start+s.at])
+		s.rank = w.rank(s.line, s.line.items[s.line.start+s.skipped])
 		w.down(0)
 	}
 }
 
-// Pass skips the task of Next, which stays in the queue.
-func (w *Walk) Pass() {
-	w.heap[0].at++
+// SkipTask advances past the current task, which stays in the queue.
+func (w *Walk) SkipTask() {
+	w.heap[0].skipped++
 	w.Placed()
 }
 
-// Drop skips the rest of the line of Next.
-func (w *Walk) Drop() {
+// SkipLine skips the current task and the rest of its line.
+func (w *Walk) SkipLine() {
 	last := len(w.heap) - 1
 	w.heap[0] = w.heap[last]
 	w.heap[last] = cursor{}
@@ -262,9 +262,9 @@ func (w *Walk) down(i int) {
 
 // Ahead counts the tasks that rank before a task of a line. It costs a search in each line.
 func (q *Queue) Ahead(l *Line, x Item, rank func(*Line, Item) Rank) int {
-	n, mine := 0, rank(l, x)
+	n, target := 0, rank(l, x)
 	for _, o := range q.lines { // order: it only counts
-		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(mine) })
+		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(target) })
 	}
 	return n
 }

@@ -26,7 +26,7 @@ type model struct {
 }
 
 func (m *model) rankOf(k Kind, x Item) Rank {
-	r := Rank{Turn: x.Turn + m.late[k.Tenant], ID: x.ID}
+	r := Rank{SortKey: x.SortKey + m.late[k.Tenant], ID: x.ID}
 	if m.lost[k] {
 		r.Class = 1
 	}
@@ -56,7 +56,7 @@ func kindOf(n int) Kind {
 }
 
 func order(q *Queue, rank func(*Line, Item) Rank) (ids []work.TaskID) {
-	for w := q.Walk(rank); ; w.Pass() {
+	for w := q.Walk(rank); ; w.SkipTask() {
 		_, x, ok := w.Next()
 		if !ok {
 			return ids
@@ -146,7 +146,7 @@ func (m *model) testLines(t *rapid.T, q *Queue) {
 		t.Fatalf("%d lines, wanted %d", n, len(want))
 	}
 	for k, items := range want { // testLines checks that exactly the queued kinds have lines, each sorted.
-		slices.SortFunc(items, func(a, b Item) int { return cmp.Or(cmp.Compare(a.Turn, b.Turn), cmp.Compare(a.ID, b.ID)) })
+		slices.SortFunc(items, func(a, b Item) int { return cmp.Or(cmp.Compare(a.SortKey, b.SortKey), cmp.Compare(a.ID, b.ID)) })
 		l := q.Line(k)
 		if l == nil || l.Kind != k || !slices.Equal(l.Items(), items) || l.Len() != len(items) || l.First() != items[0] {
 			t.Fatalf("line %v is %v, wanted %v", k, l, items)
@@ -192,10 +192,10 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 			w.Placed()
 		case 2:
 			done[x.ID] = true
-			w.Pass()
+			w.SkipTask()
 		case 3:
 			dropped[want.kind] = true
-			w.Drop()
+			w.SkipLine()
 		}
 	}
 }
@@ -205,7 +205,7 @@ func TestLongLine(t *testing.T) {
 	var q Queue
 	const n = 5000
 	k := Kind{Tenant: "a"}
-	byTurn := func(_ *Line, x Item) Rank { return Rank{Turn: x.Turn, ID: x.ID} }
+	byTurn := func(_ *Line, x Item) Rank { return Rank{SortKey: x.SortKey, ID: x.ID} }
 	for id := range work.TaskID(n) {
 		q.Push(k, Item{ID: id})
 	}

@@ -18,9 +18,9 @@ func bound(weight float64) time.Duration {
 
 func drawJob(t *rapid.T, since work.Time) Job {
 	j := Job{Since: since, Priority: work.Priority(rapid.IntRange(0, 2).Draw(t, "priority")), Latency: rapid.Bool().Draw(t, "latency"),
-		Length: time.Duration(rapid.OneOf(rapid.Int64Range(0, 1<<40), rapid.Int64Range(0, 1<<61)).Draw(t, "length"))}
+		RunTime: time.Duration(rapid.OneOf(rapid.Int64Range(0, 1<<40), rapid.Int64Range(0, 1<<61)).Draw(t, "length"))}
 	if rapid.Bool().Draw(t, "deadline") { // to come or long past
-		j.Latest = rapid.OneOf(rapid.Just(work.Time(1)), rapid.Just(work.Time(-1<<60)), rapid.Custom(func(t *rapid.T) work.Time {
+		j.LatestStart = rapid.OneOf(rapid.Just(work.Time(1)), rapid.Just(work.Time(-1<<60)), rapid.Custom(func(t *rapid.T) work.Time {
 			return since + work.Time(rapid.Int64Range(-int64(90*24*time.Hour), int64(90*24*time.Hour)).Draw(t, "latest"))
 		})).Draw(t, "latest")
 	}
@@ -37,8 +37,8 @@ func TestAgeWins(t *testing.T) {
 		weight := rapid.Float64Range(0, 1).Draw(t, "weight")
 		at := work.Time(rapid.Int64Range(1<<59, 1<<60).Draw(t, "at"))
 		a, b := drawJob(t, at), drawJob(t, at.Add(bound(weight)))
-		old := Turn(a, weight) - drawStart(t, weight)
-		young := Turn(b, weight) - drawStart(t, weight)
+		old := SortKey(a, weight) - drawStart(t, weight)
+		young := SortKey(b, weight) - drawStart(t, weight)
 		if old >= young {
 			t.Fatalf("%+v came %s earlier, but stands %s behind %+v", a, bound(weight), time.Duration(old-young), b)
 		}
@@ -51,13 +51,13 @@ func TestPriorityFirst(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		at := work.Time(rapid.Int64Range(1<<59, 1<<60).Draw(t, "at"))
 		a, b := drawJob(t, at), drawJob(t, at)
-		a.Latest = 0
-		b.Latest = 0
+		a.LatestStart = 0
+		b.LatestStart = 0
 		b.Latency = a.Latency
 		if a.Priority == b.Priority {
 			t.Skip("alike")
 		}
-		before := Turn(a, DefaultWeight)-drawStart(t, DefaultWeight) < Turn(b, DefaultWeight)-drawStart(t, DefaultWeight)
+		before := SortKey(a, DefaultWeight)-drawStart(t, DefaultWeight) < SortKey(b, DefaultWeight)-drawStart(t, DefaultWeight)
 		if before != (a.Priority < b.Priority) {
 			t.Fatalf("%+v goes before %+v: %v", a, b, before)
 		}
@@ -73,7 +73,7 @@ func TestTurn(t *testing.T) {
 	turn := func(change func(*Job)) time.Duration {
 		j := base
 		change(&j)
-		return Turn(j, w).Sub(at)
+		return SortKey(j, w).Sub(at)
 	}
 	for _, x := range []struct {
 		name   string
@@ -84,20 +84,20 @@ func TestTurn(t *testing.T) {
 		{"high", func(j *Job) { j.Priority = work.High }, -step},
 		{"low", func(j *Job) { j.Priority = work.Low }, step},
 		{"inference", func(j *Job) { j.Latency = true }, -step / 2},
-		{"longer than the bound", func(j *Job) { j.Length = 1000 * time.Hour }, most},
-		{"deadline far away", func(j *Job) { j.Latest = at.Add(365 * 24 * time.Hour) }, 0},
-		{"deadline a step away", func(j *Job) { j.Latest = at.Add(step) }, 0},
-		{"deadline near", func(j *Job) { j.Latest = at.Add(time.Hour) }, time.Hour - step},
-		{"deadline now", func(j *Job) { j.Latest = at }, -step},
-		{"deadline that cannot be met", func(j *Job) { j.Latest = at.Add(-1000 * time.Hour) }, -step},
-		{"deadline of a low one", func(j *Job) { j.Latest, j.Priority = at, work.Low }, -step},
-		{"deadline of a high one", func(j *Job) { j.Latest, j.Priority = at.Add(time.Hour), work.High }, -step},
+		{"longer than the bound", func(j *Job) { j.RunTime = 1000 * time.Hour }, most},
+		{"deadline far away", func(j *Job) { j.LatestStart = at.Add(365 * 24 * time.Hour) }, 0},
+		{"deadline a step away", func(j *Job) { j.LatestStart = at.Add(step) }, 0},
+		{"deadline near", func(j *Job) { j.LatestStart = at.Add(time.Hour) }, time.Hour - step},
+		{"deadline now", func(j *Job) { j.LatestStart = at }, -step},
+		{"deadline that cannot be met", func(j *Job) { j.LatestStart = at.Add(-1000 * time.Hour) }, -step},
+		{"deadline of a low one", func(j *Job) { j.LatestStart, j.Priority = at, work.Low }, -step},
+		{"deadline of a high one", func(j *Job) { j.LatestStart, j.Priority = at.Add(time.Hour), work.High }, -step},
 	} {
 		if got := turn(x.change); (got - x.want).Abs() > time.Microsecond {
 			t.Errorf("%s: %s after it came, wanted %s", x.name, got, x.want)
 		}
 	}
-	short, long := turn(func(j *Job) { j.Length = time.Hour }), turn(func(j *Job) { j.Length = 2 * time.Hour })
+	short, long := turn(func(j *Job) { j.RunTime = time.Hour }), turn(func(j *Job) { j.RunTime = 2 * time.Hour })
 	if 0 >= short || short >= long || long > most {
 		t.Errorf("an hour stands back by %s, two by %s", short, long)
 	}

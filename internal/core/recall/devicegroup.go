@@ -9,16 +9,16 @@ import (
 )
 
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
-func (x *search) cheapestInGroup(b placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
+func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
 	if q.Request.GPUs > 0 {
-		if best, ok = x.wholeGPUs(b, q.Request.GPUs); !ok {
-			best, ok = x.gpuByGPU(b, q.Request.GPUs)
+		if best, ok = x.freeGPUsKnapsack(group, q.Request.GPUs); !ok {
+			best, ok = x.freeGPUsGreedy(group, q.Request.GPUs)
 		}
 	} else {
-		for _, fit := range q.Request.FractionalFits(b.Model.Model) {
-			for _, n := range b.GPUs {
-				for _, from := range x.victimSetsOnGPU(b, x.cluster.GPUs[n], fit, q.Tenant) {
-					if c, can := x.cost(from); can && (!ok || c.compare(best) < 0) {
+		for _, fit := range q.Request.FractionalFits(group.Model.Model) {
+			for _, n := range group.GPUs {
+				for _, victims := range x.victimSetsOnGPU(group, x.cluster.GPUs[n], fit, q.Tenant) {
+					if c, allowed := x.cost(victims); allowed && (!ok || c.compare(best) < 0) {
 						best, ok = c, true
 					}
 				}
@@ -28,38 +28,39 @@ func (x *search) cheapestInGroup(b placement.DeviceGroup, q placement.Query) (be
 	if !ok {
 		return best, false
 	}
-	return x.addForHostResources(b.Host, best, q.Request)
+	return x.addForHostResources(group.Host, best, q.Request)
 }
 
-// cost adds up the prices of leases. It fails if one is no candidate, or if quotas do not allow them beside the victims so far.
-func (x *search) cost(from []work.Owner) (victimSet, bool) {
-	b := victimSet{leases: make([]work.Owner, 0, len(from))}
-	for _, o := range from {
+// cost builds a victim set from leases and totals their costs. It reports false if a lease is not a candidate, or if
+// quotas do not allow preempting them in addition to the victims already chosen.
+func (x *search) cost(leases []work.Owner) (victimSet, bool) {
+	set := victimSet{leases: make([]work.Owner, 0, len(leases))}
+	for _, o := range leases {
 		c := x.candidates[o]
 		if !c.ok {
-			return b, false
+			return set, false
 		}
-		if !slices.Contains(b.leases, o) {
-			b.leases = append(b.leases, o)
-			b.price += c.Price
+		if !slices.Contains(set.leases, o) {
+			set.leases = append(set.leases, o)
+			set.cost += c.Cost
 		}
 	}
-	if x.need.Allows == nil {
-		return b, true
+	if x.params.Allows == nil {
+		return set, true
 	}
 	var all []Victim
-	for _, o := range slices.Concat(x.victims, b.leases) {
-		all = append(all, Victim{o, x.candidates[o].Offer})
+	for _, o := range slices.Concat(x.victims, set.leases) {
+		all = append(all, Victim{o, x.candidates[o].Candidate})
 	}
-	return b, x.need.Allows(all)
+	return set, x.params.Allows(all)
 }
 
-// costOfLeaving is cost, but fails if a lease would only shrink.
-func (x *search) costOfLeaving(from []work.Owner) (victimSet, bool) {
-	if slices.ContainsFunc(from, func(o work.Owner) bool { return x.candidates[o].ShrinkTo != nil }) {
+// evictionCost is like cost, but also reports false if a lease would only shrink instead of leaving its GPU.
+func (x *search) evictionCost(leases []work.Owner) (victimSet, bool) {
+	if slices.ContainsFunc(leases, func(o work.Owner) bool { return x.candidates[o].ShrinkTo != nil }) {
 		return victimSet{}, false
 	}
-	return x.cost(from)
+	return x.cost(leases)
 }
 
 // leasesOn returns the lease of each slice on a GPU.
@@ -71,72 +72,74 @@ func (x *search) leasesOn(n int) (leases []work.Owner) {
 }
 
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
-func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
+func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
 	if !x.cluster.Usable(g.Number) {
 		return nil
 	}
-	all := x.leasesOn(g.Number)
-	if _, ok := x.costOfLeaving(all); ok {
-		out = append(out, all)
+	leases := x.leasesOn(g.Number)
+	if _, ok := x.evictionCost(leases); ok {
+		out = append(out, leases)
 	}
 	switch {
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
-		p := &b.Model.Model.Profiles[fit.Profile]
+		p := &group.Model.Model.Profiles[fit.Profile]
 		for _, start := range p.Starts {
-			var gone []work.Owner
-			same := 0
+			var overlapping []work.Owner
+			sameProfile := 0
 			for i := range g.Held {
 				s := g.Held[i].Slice
-				if b.Model.Mask(s.Profile, s.Start)&p.Mask(start) != 0 {
-					gone = append(gone, all[i])
+				if group.Model.Mask(s.Profile, s.Start)&p.Mask(start) != 0 {
+					overlapping = append(overlapping, leases[i])
 				} else if s.Profile == p.Name {
-					same++
+					sameProfile++
 				}
 			}
-			if same < p.Max {
-				out = append(out, gone)
+			if sameProfile < p.Max {
+				out = append(out, overlapping)
 			}
 		}
 	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.cluster.CanShare(g, tenant):
-		if gone, ok := x.victimsAmongSharers(b, g, fit); ok {
-			out = append(out, gone)
+		if victims, ok := x.victimsAmongSharers(group, g, fit); ok {
+			out = append(out, victims)
 		}
 	}
 	return out
 }
 
 // victimsAmongSharers removes or shrinks the cheapest leases on a shared GPU until a share fits.
-func (x *search) victimsAmongSharers(b placement.DeviceGroup, g *placement.GPU, fit work.Fit) (from []work.Owner, ok bool) {
+func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.GPU, fit work.Fit) (victims []work.Owner, ok bool) {
 	milli := fit.Milli
 	mem := fit.Share.MemMiB
-	n := 1
+	sharers := 1
 	count := func(s work.Slice, sign int) {
-		milli, n = milli+sign*s.Milli, n+sign
+		milli, sharers = milli+sign*s.Milli, sharers+sign
 		if s.Share != nil {
 			mem += int64(sign) * s.Share.MemMiB
 		}
 	}
 	held := slices.Clone(g.Held)
 	slices.SortStableFunc(held, func(a, b placement.Held) int {
-		return x.cheaper(leaseOf(a.Owner), leaseOf(b.Owner))
+		return x.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
 	})
 	for _, w := range held {
 		count(w.Slice, 1)
 	}
-	fits := func() bool { return milli <= 1000 && mem <= b.Model.Model.MemoryMiB && n <= x.cluster.MaxSharers }
+	fits := func() bool {
+		return milli <= 1000 && mem <= group.Model.Model.MemoryMiB && sharers <= x.cluster.MaxSharers
+	}
 	for _, w := range held {
 		if fits() {
 			break
 		}
 		if k := x.candidates[leaseOf(w.Owner)]; k.ok {
-			from = append(from, leaseOf(w.Owner))
+			victims = append(victims, leaseOf(w.Owner))
 			count(w.Slice, -1)
 			for _, s := range k.ShrinkTo {
 				count(s, 1)
 			}
 		}
 	}
-	return from, fits()
+	return victims, fits()
 }
 
 // bundle is a set of GPUs that are linked by common leases, so that freeing one frees all.
@@ -146,9 +149,9 @@ type bundle struct {
 }
 
 // bundles counts a device group's free GPUs, and groups the allocated ones by their leases.
-func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
-	out = make([]bundle, 0, len(b.GPUs))
-	for _, n := range b.GPUs {
+func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
+	out = make([]bundle, 0, len(group.GPUs))
+	for _, n := range group.GPUs {
 		g := x.cluster.GPUs[n]
 		if !x.cluster.Usable(n) {
 			continue
@@ -175,77 +178,78 @@ func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
 	return free, out
 }
 
-// wholeGPUs finds the cheapest leases that free a number of GPUs. It solves a knapsack problem over bundles, of
+// freeGPUsKnapsack finds the cheapest leases that free a number of GPUs. It solves a knapsack problem over bundles, of
 // which a device group has at most 64.
-func (x *search) wholeGPUs(b placement.DeviceGroup, gpus int) (victimSet, bool) {
-	free, all := x.bundles(b)
+func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victimSet, bool) {
+	free, all := x.bundles(group)
 	need := gpus - free
 	if need <= 0 {
 		return victimSet{}, true // only CPU or memory is short
 	}
 	type choice struct {
-		bundles uint64 // a bit for each
+		bundles uint64 // bit i is set if bundle i is chosen
 		owners  int
-		price   int64
+		cost    int64
 		ok      bool
 	}
 	best := make([]choice, need+1) // [n] the cheapest way to free n GPUs or more
 	best[0].ok = true
 	for i, u := range all {
-		one, can := x.costOfLeaving(u.owners)
-		if !can {
+		set, allowed := x.evictionCost(u.owners)
+		if !allowed {
 			continue
 		}
 		for n := need; n > 0; n-- {
-			from := best[max(n-u.gpus, 0)]
-			price, owners := from.price+one.price, from.owners+len(one.leases)
-			if from.ok && (!best[n].ok || price < best[n].price || price == best[n].price && owners < best[n].owners) {
-				best[n] = choice{from.bundles | 1<<i, owners, price, true}
+			previous := best[max(n-u.gpus, 0)]
+			cost, owners := previous.cost+set.cost, previous.owners+len(set.leases)
+			if previous.ok && (!best[n].ok || cost < best[n].cost || cost == best[n].cost && owners < best[n].owners) {
+				best[n] = choice{previous.bundles | 1<<i, owners, cost, true}
 			}
 		}
 	}
 	if !best[need].ok {
 		return victimSet{}, false
 	}
-	from := make([]work.Owner, 0, best[need].owners)
+	victims := make([]work.Owner, 0, best[need].owners)
 	for i, u := range all {
 		if best[need].bundles&(1<<i) != 0 {
-			from = append(from, u.owners...)
+			victims = append(victims, u.owners...)
 		}
 	}
-	return x.cost(from) // the budgets of tenants hold for all together
+	return x.cost(victims) // recheck quotas for the combined set
 }
 
-// gpuByGPU frees one GPU after another, each time the cheapest. It finds the sets that wholeGPUs misses: where the
-// cheapest victims together exceed a tenant's budget, or a victim also shares a GPU that cannot be freed.
-func (x *search) gpuByGPU(b placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
+// freeGPUsGreedy frees one GPU after another, each time the cheapest. It finds sets that freeGPUsKnapsack misses: when
+// quotas do not allow preempting all of the cheapest victims together, or a victim also shares a GPU that cannot be
+// freed.
+func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
 	var rest [][]work.Owner
-	for _, n := range b.GPUs {
+	for _, n := range group.GPUs {
 		owners := x.leasesOn(n)
 		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
 			rest = append(rest, owners)
 		}
 	}
 	for ; gpus > 0 && gpus <= len(rest); gpus-- {
-		best, at := victimSet{}, -1
+		best, bestIndex := victimSet{}, -1
 		for i, owners := range rest {
-			if with, can := x.costOfLeaving(slices.Concat(chosen.leases, owners)); can && (at < 0 || with.compare(best) < 0) {
-				best, at = with, i
+			if extended, allowed := x.evictionCost(slices.Concat(chosen.leases, owners)); allowed && (bestIndex < 0 || extended.compare(best) < 0) {
+				best, bestIndex = extended, i
 			}
 		}
-		if at < 0 {
+		if bestIndex < 0 {
 			break
 		}
-		chosen, rest = best, slices.Delete(rest, at, at+1)
+		chosen, rest = best, slices.Delete(rest, bestIndex, bestIndex+1)
 	}
 	return chosen, gpus == 0
 }
 
 // addForHostResources adds the host's cheapest leases until its CPU and memory suffice too.
-func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Request) (victimSet, bool) {
+func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Request) (victimSet, bool) {
 	cpu, mem := h.CPUMilli-r.CPUMilli, h.MemMiB-r.MemMiB
 	enough := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
-	gain := func(o work.Owner) {
+	addFreed := func(o work.Owner) {
 		k := x.candidates[o]
 		for _, part := range k.Parts {
 			if part.Host == h.Number && k.ShrinkTo == nil {
@@ -253,25 +257,25 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 			}
 		}
 	}
-	for _, o := range b.leases {
-		gain(o)
+	for _, o := range set.leases {
+		addFreed(o)
 	}
 	if enough() {
-		return b, true
+		return set, true
 	}
 	var others []work.Owner
 	for _, n := range h.GPUs {
 		others = append(others, x.leasesOn(n)...)
 	}
-	if x.need.Hosted != nil {
-		for _, o := range x.need.Hosted(h.Number) {
+	if x.params.LeasesOnHost != nil {
+		for _, o := range x.params.LeasesOnHost(h.Number) {
 			others = append(others, x.lookUp(placement.Holder{Owner: o}))
 		}
 	}
 	others = slices.DeleteFunc(others, func(o work.Owner) bool {
-		return x.candidates[o].ShrinkTo != nil || slices.Contains(b.leases, o) || slices.Contains(x.victims, o)
+		return x.candidates[o].ShrinkTo != nil || slices.Contains(set.leases, o) || slices.Contains(x.victims, o)
 	})
-	slices.SortFunc(others, x.cheaper)
+	slices.SortFunc(others, x.compareCandidates)
 	for _, o := range slices.Compact(others) {
 		if enough() {
 			break
@@ -279,13 +283,13 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 		helps := slices.ContainsFunc(x.candidates[o].Parts, func(p work.Part) bool {
 			return p.Host == h.Number && (cpu < 0 && r.CPUMilli > 0 && p.CPUMilli > 0 || mem < 0 && r.MemMiB > 0 && p.MemMiB > 0)
 		})
-		if with, can := x.cost(append(slices.Clone(b.leases), o)); helps && can {
-			b = with
-			gain(o)
+		if extended, allowed := x.cost(append(slices.Clone(set.leases), o)); helps && allowed {
+			set = extended
+			addFreed(o)
 		}
 	}
 	if !enough() {
-		return b, false
+		return set, false
 	}
-	return x.cost(b.leases)
+	return x.cost(set.leases)
 }

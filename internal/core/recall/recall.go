@@ -12,87 +12,89 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Offer is a candidate victim: a lease, and the cheapest way to preempt it.
-type Offer struct {
+// Candidate is a possible victim: a lease, and the cheapest way to preempt it.
+type Candidate struct {
 	Action       work.MoveKind // how it is preempted
 	Tenant       string
-	OutsideQuota bool          // preempting it needs no claim on its tenant's quota
-	Price        int64         // the cost of preempting it, in GPU milliseconds
+	OutsideQuota bool          // it may be preempted regardless of its tenant's guaranteed quota
+	Cost         int64         // the cost of preempting it, in GPU milliseconds
 	Parts        []work.Part   // by member; a gang is preempted whole
 	ShrinkTo     []work.Slice  // the slices that it keeps; nil if it leaves
 	RestartAs    *work.Request // if set, it restarts at once and this request must fit too
 }
 
-func (o Offer) milli() int { return work.TotalMilli(o.Parts) }
+func (o Candidate) milli() int { return work.TotalMilli(o.Parts) }
 
-// Need is the preemptor's request and the rules of the search.
-type Need struct {
+// SearchParams is the preemptor's request and the rules of the search.
+type SearchParams struct {
 	placement.Query
-	Hosts []int         // where to search; nil means the whole pool
-	Below work.Priority // the highest priority that may be preempted
+	Hosts             []int         // where to search; nil means the whole pool
+	MaxVictimPriority work.Priority // the highest priority that may be preempted
 
-	Offer func(work.Owner) (Offer, bool) // whether a lease is a candidate
+	CandidateFor func(work.Owner) (Candidate, bool) // whether a lease is a candidate
 
 	// Allows reports whether quotas allow all of these victims together. nil means that they always do.
 	Allows func([]Victim) bool
-	// Hosted lists the leases that hold CPU or memory of a host, if those without GPUs may be victims too.
-	Hosted func(host int) []work.Owner
+	// LeasesOnHost lists the leases that hold CPU or memory on a host. If it is nil, only leases with GPUs can be
+	// victims.
+	LeasesOnHost func(host int) []work.Owner
 }
 
 // Victim is a lease that is to be preempted.
 type Victim struct {
-	work.Owner // its member 0
-	Offer
+	work.Owner // identifies the lease; Member is 0
+	Candidate
 }
 
-// Plan is the result of a search: Parts are free once the victims in From have been preempted.
+// Plan is the result of a search: Parts, one allocation per gang member, are free once Victims have been preempted.
 type Plan struct {
-	Parts []work.Part
-	From  []Victim
-	Price int64
+	Parts   []work.Part
+	Victims []Victim
+	Cost    int64
 }
 
-// For each member, up to maxHosts are compared once one would do, and the maxTries cheapest are tried.
+// For each gang member, the search stops after maxHosts hosts if it has found a victim set by then. It tries the
+// maxTries cheapest sets.
 const (
 	maxHosts = 512
 	maxTries = 16
 )
 
-// Find returns the victims with the lowest total price, and on a tie the fewest, or false if the request cannot fit.
-// It places the members of a gang one after another, and leaves the cluster unchanged.
-func Find(c *placement.Cluster, n Need) (Plan, bool) {
-	if n.Request.HostOnly() || n.Below < 0 || n.Below >= work.Priorities {
+// Find returns the victims with the lowest total cost, and on a tie the fewest, or false if the request cannot fit. It
+// places the members of a gang one after another, and leaves the cluster unchanged.
+func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
+	if params.Request.HostOnly() || params.MaxVictimPriority < 0 || params.MaxVictimPriority >= work.Priorities {
 		return Plan{}, false
 	}
-	x := &search{cluster: c, need: n, trial: c.Try(), candidates: map[work.Owner]*candidate{}}
+	x := &search{cluster: c, params: params, trial: c.Try(), candidates: map[work.Owner]*cachedCandidate{}}
 	defer x.trial.Undo()
-	one := n.Query
-	one.Request.Members = 0
-	for m := range n.Request.Count() {
-		self := placement.Holder{Owner: work.Owner{Member: m}, Tenant: n.Tenant}
-		if parts := c.Find(one); parts != nil {
-			x.trial.Take(self, parts[0])
-		} else if !x.placeMember(one, self) {
+	memberQuery := params.Query
+	memberQuery.Request.Members = 0
+	for m := range params.Request.Count() {
+		holder := placement.Holder{Owner: work.Owner{Member: m}, Tenant: params.Tenant}
+		if parts := c.Find(memberQuery); parts != nil {
+			x.trial.Take(holder, parts[0])
+		} else if !x.placeMember(memberQuery, holder) {
 			return Plan{}, false
 		}
 	}
 	plan, ok := x.minimize()
-	if !ok && n.Request.GPUs > 0 && n.Request.Count() > 1 {
+	if !ok && params.Request.GPUs > 0 && params.Request.Count() > 1 {
 		x.trial.Undo()
-		return findOnOneModel(c, n)
+		return findOnOneModel(c, params)
 	}
 	return plan, ok
 }
 
 // findOnOneModel searches each GPU model separately, since a gang cannot mix models.
-func findOnOneModel(c *placement.Cluster, n Need) (best Plan, found bool) {
-	models := c.Candidates(n.Pool, n.Request)
+func findOnOneModel(c *placement.Cluster, params SearchParams) (best Plan, found bool) {
+	models := c.Candidates(params.Pool, params.Request)
 	if len(models) < 2 {
 		return Plan{}, false
 	}
 	for _, m := range models {
-		n.Request.Models = []string{c.ModelAt(m).Key}
-		if plan, ok := Find(c, n); ok && (!found || plan.Price < best.Price) {
+		params.Request.Models = []string{c.ModelAt(m).Key}
+		if plan, ok := Find(c, params); ok && (!found || plan.Cost < best.Cost) {
 			best, found = plan, true
 		}
 	}
@@ -102,52 +104,52 @@ func findOnOneModel(c *placement.Cluster, n Need) (best Plan, found bool) {
 // search is the state of one Find.
 type search struct {
 	cluster    *placement.Cluster
-	need       Need
+	params     SearchParams
 	trial      *placement.Trial
 	victims    []work.Owner
-	candidates map[work.Owner]*candidate // by lease
+	candidates map[work.Owner]*cachedCandidate // by lease
 }
 
-type candidate struct {
-	Offer
+type cachedCandidate struct {
+	Candidate
 	ok bool
 }
 
 // leaseOf identifies a lease by its member 0.
 func leaseOf(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Epoch} }
 
-// lookUp calls Need.Offer once for each lease, and returns the lease's key.
+// lookUp returns the key of a holder's lease, and caches the result of SearchParams.CandidateFor for it.
 func (x *search) lookUp(w placement.Holder) work.Owner {
 	o := leaseOf(w.Owner)
 	if _, known := x.candidates[o]; !known {
-		k := &candidate{}
-		if o.Epoch > 0 && w.Priority >= x.need.Below { // epoch 0: the need's own members, in the trial
-			k.Offer, k.ok = x.need.Offer(o)
+		k := &cachedCandidate{}
+		if o.Epoch > 0 && w.Priority >= x.params.MaxVictimPriority { // epoch 0 marks this search's own trial allocations
+			k.Candidate, k.ok = x.params.CandidateFor(o)
 		}
 		x.candidates[o] = k
 	}
 	return o
 }
 
-// cheaper orders leases by price, then those already leaving, then by age. Their order on a GPU must not matter,
-// because it differs after a restart.
-func (x *search) cheaper(a, b work.Owner) int {
+// compareCandidates orders leases by cost, then puts those already being released first, then the older task. It must
+// not depend on their order on a GPU, which differs after a server restart.
+func (x *search) compareCandidates(a, b work.Owner) int {
 	staying := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
-	return cmp.Or(cmp.Compare(x.candidates[a].Price, x.candidates[b].Price), staying(a)-staying(b), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch))
+	return cmp.Or(cmp.Compare(x.candidates[a].Cost, x.candidates[b].Cost), staying(a)-staying(b), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch))
 }
 
-// victimSet is leases whose preemption lets one member fit, and their total price.
+// victimSet is a set of leases whose preemption lets one member fit, and their total cost.
 type victimSet struct {
 	leases []work.Owner
-	price  int64
+	cost   int64
 }
 
 func (b victimSet) compare(o victimSet) int {
-	return cmp.Or(cmp.Compare(b.price, o.price), cmp.Compare(len(b.leases), len(o.leases)))
+	return cmp.Or(cmp.Compare(b.cost, o.cost), cmp.Compare(len(b.leases), len(o.leases)))
 }
 
 // placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
-func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
+func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	var all []victimSet
 	seen := 0
 	visit := func(b placement.DeviceGroup) bool {
@@ -160,10 +162,10 @@ func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 	switch {
 	case q.Host > 0:
 		x.cluster.EachDeviceGroup(q.Host-1, q, visit)
-	case x.need.Hosts == nil:
-		x.cluster.EachPreemptionSite(q, visit)
+	case x.params.Hosts == nil:
+		x.cluster.EachPreemptionTarget(q, visit)
 	}
-	for _, h := range x.need.Hosts {
+	for _, h := range x.params.Hosts {
 		x.cluster.EachDeviceGroup(h, q, visit)
 	}
 	slices.SortStableFunc(all, victimSet.compare)
@@ -173,7 +175,7 @@ func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 			x.release(o)
 		}
 		if parts := x.cluster.Find(q); parts != nil {
-			x.trial.Take(self, parts[0])
+			x.trial.Take(holder, parts[0])
 			if x.placeRestarted(b.leases) {
 				x.victims = append(x.victims, b.leases...)
 				return true
@@ -198,15 +200,15 @@ func (x *search) release(o work.Owner) {
 }
 
 // placeRestarted places the victims that restart at once, largest first.
-func (x *search) placeRestarted(from []work.Owner) bool {
-	from = slices.Clone(from)
-	slices.SortStableFunc(from, func(a, b work.Owner) int { return cmp.Compare(x.candidates[b].milli(), x.candidates[a].milli()) })
-	for _, o := range from {
+func (x *search) placeRestarted(victims []work.Owner) bool {
+	victims = slices.Clone(victims)
+	slices.SortStableFunc(victims, func(a, b work.Owner) int { return cmp.Compare(x.candidates[b].milli(), x.candidates[a].milli()) })
+	for _, o := range victims {
 		k := x.candidates[o]
 		if k.RestartAs == nil {
 			continue
 		}
-		parts := x.cluster.Find(placement.Query{Pool: x.need.Pool, Tenant: k.Tenant, Request: *k.RestartAs})
+		parts := x.cluster.Find(placement.Query{Pool: x.params.Pool, Tenant: k.Tenant, Request: *k.RestartAs})
 		if parts == nil {
 			return false
 		}
@@ -220,18 +222,18 @@ func (x *search) placeRestarted(from []work.Owner) bool {
 // minimize spares the victims that turn out to be unnecessary, most expensive first, and returns the plan.
 func (x *search) minimize() (Plan, bool) {
 	slices.SortFunc(x.victims, func(a, b work.Owner) int {
-		return cmp.Or(cmp.Compare(x.candidates[b].Price, x.candidates[a].Price), x.cheaper(a, b))
+		return cmp.Or(cmp.Compare(x.candidates[b].Cost, x.candidates[a].Cost), x.compareCandidates(a, b))
 	})
-	placeWithout := func(from []work.Owner) []work.Part {
+	placeWithout := func(victims []work.Owner) []work.Part {
 		x.trial.Undo()
-		for _, o := range from {
+		for _, o := range victims {
 			x.release(o)
 		}
-		parts := x.cluster.Find(x.need.Query)
+		parts := x.cluster.Find(x.params.Query)
 		for m, part := range parts {
-			x.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: x.need.Tenant}, part)
+			x.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: x.params.Tenant}, part)
 		}
-		if parts == nil || !x.placeRestarted(from) {
+		if parts == nil || !x.placeRestarted(victims) {
 			return nil
 		}
 		return parts
@@ -242,8 +244,8 @@ func (x *search) minimize() (Plan, bool) {
 	}
 	for i := 0; i < len(x.victims) && len(x.victims) > 1; {
 		fewer := slices.Delete(slices.Clone(x.victims), i, i+1)
-		if instead := placeWithout(fewer); instead != nil {
-			parts = instead
+		if alternative := placeWithout(fewer); alternative != nil {
+			parts = alternative
 			x.victims = fewer
 		} else {
 			i++
@@ -251,8 +253,8 @@ func (x *search) minimize() (Plan, bool) {
 	}
 	plan := Plan{Parts: parts}
 	for _, o := range x.victims {
-		plan.From = append(plan.From, Victim{o, x.candidates[o].Offer})
-		plan.Price += x.candidates[o].Price
+		plan.Victims = append(plan.Victims, Victim{o, x.candidates[o].Candidate})
+		plan.Cost += x.candidates[o].Cost
 	}
 	return plan, true
 }

@@ -19,18 +19,18 @@ import (
 type fixture struct {
 	c      *placement.Cluster
 	asked  map[work.Owner]work.Request
-	offers map[work.Owner]Offer
+	offers map[work.Owner]Candidate
 	prio   map[work.Owner]work.Priority
 	fixed  map[work.Owner]bool // not preemptible
 }
 
-func (b *fixture) offer(o work.Owner) (Offer, bool) {
+func (b *fixture) offer(o work.Owner) (Candidate, bool) {
 	k, ok := b.offers[o]
 	return k, ok && !b.fixed[o]
 }
 
 func newBook(c *placement.Cluster) *fixture {
-	return &fixture{c, map[work.Owner]work.Request{}, map[work.Owner]Offer{}, map[work.Owner]work.Priority{}, map[work.Owner]bool{}}
+	return &fixture{c, map[work.Owner]work.Request{}, map[work.Owner]Candidate{}, map[work.Owner]work.Priority{}, map[work.Owner]bool{}}
 }
 
 // drawFixture fills a cluster at random.
@@ -49,7 +49,7 @@ func drawFixture(t *rapid.T) *fixture {
 		b.asked[o] = q.Request
 		b.prio[o] = work.Priority(rapid.IntRange(0, 2).Draw(t, "priority"))
 		b.fixed[o] = rapid.IntRange(0, 5).Draw(t, "fixed") == 0
-		b.offers[o] = Offer{Tenant: q.Tenant, Price: rapid.Int64Range(0, 9).Draw(t, "lost"), Parts: parts}
+		b.offers[o] = Candidate{Tenant: q.Tenant, Cost: rapid.Int64Range(0, 9).Draw(t, "lost"), Parts: parts}
 		for i, part := range parts {
 			b.c.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Epoch: 1, Member: i}, Tenant: q.Tenant, Priority: b.prio[o]}, part)
 		}
@@ -70,10 +70,10 @@ func (b *fixture) fitsWithout(q placement.Query, gone []work.Owner) bool {
 }
 
 // cheapest finds the cheapest set of victims by brute force.
-func (b *fixture) cheapest(r Need) (lost int64, tasks int, ok bool) {
+func (b *fixture) cheapest(r SearchParams) (lost int64, tasks int, ok bool) {
 	var may []work.Owner
 	for o := range b.offers {
-		if _, can := b.offer(o); can && b.prio[o] >= r.Below {
+		if _, can := b.offer(o); can && b.prio[o] >= r.MaxVictimPriority {
 			may = append(may, o)
 		}
 	}
@@ -85,7 +85,7 @@ func (b *fixture) cheapest(r Need) (lost int64, tasks int, ok bool) {
 		for i, o := range may {
 			if set>>i&1 == 1 {
 				gone = append(gone, o)
-				sum += b.offers[o].Price
+				sum += b.offers[o].Cost
 				victims = append(victims, Victim{o, b.offers[o]})
 			}
 		}
@@ -115,9 +115,9 @@ func budget(milli int) func([]Victim) bool {
 	}
 }
 
-func drawNeed(t *rapid.T, b *fixture) Need {
-	r := Need{Query: placement.Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)},
-		Below: work.Priority(rapid.IntRange(0, 2).Draw(t, "below")), Offer: b.offer}
+func drawNeed(t *rapid.T, b *fixture) SearchParams {
+	r := SearchParams{Query: placement.Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)},
+		MaxVictimPriority: work.Priority(rapid.IntRange(0, 2).Draw(t, "below")), CandidateFor: b.offer}
 	if rapid.Bool().Draw(t, "budget") {
 		n := rapid.SampledFrom([]int{0, 143, 300, 1000, 1500, 2000, 3000}).Draw(t, "budget of each")
 		r.Allows = budget(n)
@@ -150,7 +150,7 @@ func TestFind(t *testing.T) {
 		if ok && !can {
 			t.Fatalf("Find(%+v) = %+v, which brute force does not find\n%s", r.Query, y, before)
 		}
-		if simple && ok && (y.Price > lost || y.Price == lost && len(y.From) > tasks) {
+		if simple && ok && (y.Cost > lost || y.Cost == lost && len(y.Victims) > tasks) {
 			t.Fatalf("Find(%+v) = %+v, but %d tasks can yield for %d\n%s", r.Query, y, tasks, lost, before)
 		}
 	})
@@ -166,26 +166,26 @@ func (b *fixture) gangs() bool {
 }
 
 // checkPlan validates a plan independently of the search.
-func (b *fixture) checkPlan(t *rapid.T, r Need, y Plan) {
+func (b *fixture) checkPlan(t *rapid.T, r SearchParams, y Plan) {
 	t.Helper()
 	sum := int64(0)
 	var from []work.Owner
-	for _, x := range y.From {
+	for _, x := range y.Victims {
 		from = append(from, x.Owner)
 		k, may := b.offer(x.Owner)
-		if !may || b.prio[x.Owner] < r.Below {
+		if !may || b.prio[x.Owner] < r.MaxVictimPriority {
 			t.Fatalf("task %d must not yield", x.Task)
 		}
-		sum += k.Price
+		sum += k.Cost
 	}
-	if sum != y.Price {
-		t.Fatalf("%d is lost, not %d", sum, y.Price)
+	if sum != y.Cost {
+		t.Fatalf("%d is lost, not %d", sum, y.Cost)
 	}
-	if r.Allows != nil && !r.Allows(y.From) {
-		t.Fatalf("victims %v exceed a budget", y.From)
+	if r.Allows != nil && !r.Allows(y.Victims) {
+		t.Fatalf("victims %v exceed a budget", y.Victims)
 	}
 	if !b.fitsWithout(r.Query, from) {
-		t.Fatalf("after %v have yielded %+v still does not fit", y.From, r.Query)
+		t.Fatalf("after %v have yielded %+v still does not fit", y.Victims, r.Query)
 	}
 }
 
@@ -217,8 +217,8 @@ func TestRestartedVictimsFit(t *testing.T) {
 		if !ok {
 			return
 		}
-		for _, x := range plan.From {
-			if _, may := b.offer(x.Owner); !may || b.prio[x.Owner] < n.Below {
+		for _, x := range plan.Victims {
+			if _, may := b.offer(x.Owner); !may || b.prio[x.Owner] < n.MaxVictimPriority {
 				t.Fatalf("task %d must not be asked", x.Task)
 			}
 			b.take(x.Owner, x.Parts, false)
@@ -227,8 +227,8 @@ func TestRestartedVictimsFit(t *testing.T) {
 			}
 		}
 		b.take(work.Owner{Task: 999}, plan.Parts, true)
-		slices.SortStableFunc(plan.From, func(x, y Victim) int { return cmp.Compare(y.milli(), x.milli()) })
-		for _, x := range plan.From {
+		slices.SortStableFunc(plan.Victims, func(x, y Victim) int { return cmp.Compare(y.milli(), x.milli()) })
+		for _, x := range plan.Victims {
 			if x.RestartAs == nil {
 				continue
 			}
@@ -266,17 +266,17 @@ func TestMoves(t *testing.T) {
 	hold := func(id, gpu, start int, profile string, price int64) {
 		part := work.Part{Host: gpu, Slices: []work.Slice{{GPU: gpu, Mode: "mig", Profile: profile, Start: start, Milli: 100}}}
 		o := work.Owner{Task: work.TaskID(id), Epoch: 1}
-		b.offers[o] = Offer{Tenant: "a", Price: price, Parts: []work.Part{part}, RestartAs: &work.Request{Profile: profile}}
+		b.offers[o] = Candidate{Tenant: "a", Cost: price, Parts: []work.Part{part}, RestartAs: &work.Request{Profile: profile}}
 		b.c.Take(placement.Holder{Owner: o, Tenant: "a", Priority: work.Low}, part)
 	}
 	hold(1, 0, 0, "1g.10gb", 10)
 	hold(2, 1, 0, "3g.40gb", 5)
-	want := Need{Query: placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: 1}}, Below: work.High, Offer: b.offer}
+	want := SearchParams{Query: placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: 1}}, MaxVictimPriority: work.High, CandidateFor: b.offer}
 	found := func(what, expected string) {
 		t.Helper()
 		got := "nobody"
 		if plan, ok := Find(b.c, want); ok {
-			got = fmt.Sprintf("%d for %d, GPU %d", plan.From[0].Task, plan.Price, plan.Parts[0].Slices[0].GPU)
+			got = fmt.Sprintf("%d for %d, GPU %d", plan.Victims[0].Task, plan.Cost, plan.Parts[0].Slices[0].GPU)
 		}
 		if got != expected {
 			t.Errorf("%s: got %s, wanted %s", what, got, expected)
@@ -313,7 +313,7 @@ func TestVictimChoice(t *testing.T) {
 			part.Slices = append(part.Slices, work.Slice{GPU: host*4 + g, Mode: gpu.ModeWhole, Milli: 1000})
 		}
 		o := work.Owner{Task: work.TaskID(id), Epoch: 1}
-		b.offers[o], b.prio[o] = Offer{Tenant: "a", Price: lost, Parts: []work.Part{part}}, prio
+		b.offers[o], b.prio[o] = Candidate{Tenant: "a", Cost: lost, Parts: []work.Part{part}}, prio
 		c.Take(placement.Holder{Owner: o, Tenant: "a", Priority: prio}, part)
 	}
 	hold(1, 0, 0, 4, 100, work.Low)  // all of h0
@@ -332,12 +332,12 @@ func TestVictimChoice(t *testing.T) {
 		{4, work.Normal, "[4 5] 2"}, // normal priority may be preempted too
 		{4, work.High, "[4 5] 2"},
 	} {
-		y, ok := Find(c, Need{Query: placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: x.gpus}}, Below: x.below, Offer: b.offer})
+		y, ok := Find(c, SearchParams{Query: placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: x.gpus}}, MaxVictimPriority: x.below, CandidateFor: b.offer})
 		var ids []work.TaskID
-		for _, o := range y.From {
+		for _, o := range y.Victims {
 			ids = append(ids, o.Task)
 		}
-		if got := fmt.Sprint(ids, " ", y.Price); !ok || got != x.want {
+		if got := fmt.Sprint(ids, " ", y.Cost); !ok || got != x.want {
 			t.Errorf("%d GPUs from %s and below: got %v %s, wanted %s", x.gpus, x.below, ok, got, x.want)
 		}
 	}
@@ -355,13 +355,13 @@ func TestGangOfOneModel(t *testing.T) {
 	for g, lost := range []int64{1, 9, 2, 3} {
 		part := work.Part{Host: g / 2, Slices: []work.Slice{{GPU: g, Mode: gpu.ModeWhole, Milli: 1000}}}
 		o := work.Owner{Task: work.TaskID(g + 1), Epoch: 1}
-		b.offers[o] = Offer{Tenant: "a", Price: lost, Parts: []work.Part{part}}
+		b.offers[o] = Candidate{Tenant: "a", Cost: lost, Parts: []work.Part{part}}
 		c.Take(placement.Holder{Owner: o, Tenant: "a", Priority: work.Low}, part)
 	}
 	before := dump(c)
 	for members, want := range map[int]int64{2: 5, 3: 0} {
 		q := placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: 1, Members: members}}
-		if y, ok := Find(c, Need{Query: q, Below: work.Low, Offer: b.offer}); ok != (want > 0) || y.Price != want {
+		if y, ok := Find(c, SearchParams{Query: q, MaxVictimPriority: work.Low, CandidateFor: b.offer}); ok != (want > 0) || y.Cost != want {
 			t.Errorf("%d members: got %v %+v, wanted a price of %d", members, ok, y, want)
 		}
 	}
@@ -416,7 +416,7 @@ func dump(c *placement.Cluster) string {
 		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.Milli, g.MemMiB, g.Held)
 	}
 	return b.String()
 }

@@ -11,10 +11,10 @@ import (
 
 // Limits on one submission.
 const (
-	MaxArray = 10_000 // tasks of one array
-	MaxAfter = 1_000  // dependencies of one task
+	MaxArraySize    = 10_000 // tasks of one array
+	MaxDependencies = 1_000  // dependencies of one task
 
-	maxArrayText = 1024 // bytes of an array as written
+	maxArrayText = 1024 // length of an array expression in bytes
 )
 
 // Array is a job array: one task for each index First, First+Step, … up to Last. At most Limit of them run at
@@ -75,8 +75,8 @@ func (a Array) Validate() error {
 	switch {
 	case a.First < 0 || a.Last < a.First || a.Step < 0 || a.Limit < 0:
 		return Errorf(CodeInvalid, "array %s is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once", a)
-	case a.Size() > MaxArray:
-		return Errorf(CodeInvalid, "array %s has %d tasks: expected at most %d", a, a.Size(), MaxArray)
+	case a.Size() > MaxArraySize:
+		return Errorf(CodeInvalid, "array %s has %d tasks: expected at most %d", a, a.Size(), MaxArraySize)
 	}
 	return nil
 }
@@ -101,18 +101,18 @@ func ParseArray(s string) (Array, error) {
 	if len(s) > maxArrayText {
 		return Array{}, Errorf(CodeInvalid, "the array is written in %d bytes: expected at most %d; use ranges, or several arrays", len(s), maxArrayText)
 	}
-	bad := Errorf(CodeInvalid, "array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once, or a list such as 1,3,8-10", s)
+	errSyntax := Errorf(CodeInvalid, "array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once, or a list such as 1,3,8-10", s)
 	list, limitText, limited := strings.Cut(s, "%")
 	limit, err := strconv.ParseUint(limitText, 10, 31)
 	if limited && (err != nil || limit == 0) {
-		return Array{}, bad
+		return Array{}, errSyntax
 	}
 	var a Array
 	var indices []int
 	for part := range strings.SplitSeq(list, ",") {
 		var ok bool
 		if a, ok = parseRange(strings.TrimSpace(part)); !ok {
-			return a, bad
+			return a, errSyntax
 		}
 		if err := a.Validate(); err != nil {
 			return a, err

@@ -62,7 +62,7 @@ func FuzzArray(f *testing.F) {
 			t.Fatalf("%q gives %+v, which is written %s and read %+v, %v", s, a, a, again, err)
 		}
 		n := a.Size()
-		if n < 1 || n > MaxArray || a.Index(0) != a.First || a.Index(n-1) > a.Last || a.Index(n) <= a.Last {
+		if n < 1 || n > MaxArraySize || a.Index(0) != a.First || a.Index(n-1) > a.Last || a.Index(n) <= a.Last {
 			t.Fatalf("%q has %d tasks from %d to %d", s, n, a.Index(0), a.Index(n-1))
 		}
 	})

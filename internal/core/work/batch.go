@@ -11,7 +11,7 @@ import (
 const (
 	MaxTimeoutRequeues = 1000
 	MaxScripts         = 8
-	MaxScriptBytes     = 1 << 20 // a larger file is not taken for a script
+	MaxScriptBytes     = 1 << 20 // a larger file is not treated as a script
 	maxPatternWidth    = 10
 )
 
@@ -46,7 +46,7 @@ func (s *Spec) validateBatch() error {
 		}
 	}
 	if len(s.OnEnd) > 0 {
-		if err := ValidCommand(s.OnEnd, nil); err != nil {
+		if err := ValidateCommand(s.OnEnd, nil); err != nil {
 			return Errorf(CodeInvalid, "on_end: %s", err)
 		}
 	}

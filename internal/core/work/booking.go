@@ -14,7 +14,7 @@ type Booking struct {
 	GPUs   []int  `json:"gpus"` // GPU numbers
 	From   Time   `json:"from"`
 	To     Time   `json:"to"`
-	By     string `json:"by"`
+	By     string `json:"by"` // who made the booking
 }
 
 // Overlaps reports whether two bookings are in the same pool and overlap in time.
@@ -24,10 +24,10 @@ func (b *Booking) Overlaps(o *Booking) bool {
 
 // BookingRules limit the bookings of a pool. The zero value allows none.
 type BookingRules struct {
-	Longest time.Duration `json:"longest,omitempty"` // maximum duration
-	Ahead   time.Duration `json:"ahead,omitempty"`   // how far in advance a booking can be made
-	Open    int           `json:"open,omitempty"`    // maximum number of unfinished bookings per tenant
-	Wait    time.Duration `json:"wait,omitempty"`    // how long a booked GPU may stay unused before it is released
+	MaxDuration   time.Duration `json:"longest,omitempty"` // maximum duration
+	MaxAdvance    time.Duration `json:"ahead,omitempty"`   // how far in advance a booking can be made
+	MaxPerTenant  int           `json:"open,omitempty"`    // maximum number of unfinished bookings per tenant
+	UnusedTimeout time.Duration `json:"wait,omitempty"`    // how long a booked GPU may stay unused before it is released
 }
 
 // GPUList formats GPU numbers for messages, as in "GPUs 0-3, 6".

@@ -25,17 +25,17 @@ func ParseDuration(s string) (time.Duration, error) {
 	if m := clockDuration.FindStringSubmatch(rest); m != nil {
 		rest = fmt.Sprintf("0%sd%sh%sm%ss", m[1], m[2], m[3], m[4])
 	}
-	bad := Errorf(CodeInvalid, "duration %q is not understood: expected a number and a unit, such as 30s, 90min, 1h30m or 2d", s)
+	errSyntax := Errorf(CodeInvalid, "duration %q is not understood: expected a number and a unit, such as 30s, 90min, 1h30m or 2d", s)
 	var sum time.Duration
 	for {
 		m := durationTerm.FindStringSubmatch(rest)
 		if m == nil {
-			return 0, bad
+			return 0, errSyntax
 		}
 		n, err := parseDecimal(m[1])
 		unit := durationUnit(m[2])
 		if err != nil || unit == 0 || float64(sum)+n*float64(unit) > math.MaxInt64/2 {
-			return 0, bad
+			return 0, errSyntax
 		}
 		whole, fraction := math.Modf(n)
 		sum += time.Duration(int64(whole)*unit + int64(math.Round(fraction*float64(unit))))

@@ -38,7 +38,7 @@ type Elastic struct {
 	MaxMilli  int               `json:"max_milli,omitempty"`     // maximum size, likewise
 	NoShare   bool              `json:"no_share,omitempty"`      // never share its GPU or shrink it for another task
 	NoPreempt bool              `json:"no_preempt,omitempty"`    // never preempt it; it then cannot borrow GPUs
-	GivesBack bool              `json:"gives_back,omitempty"`    // an external lease that is released when recalled, and so may borrow
+	Revocable bool              `json:"gives_back,omitempty"`    // an external lease whose holder releases it on preemption, so it may borrow GPUs
 	Labels    map[string]string `json:"labels,omitempty"`        // see PoolElastic.Exempt
 }
 
@@ -88,18 +88,18 @@ func (x Elastic) validateSizes(r Request) error {
 	if r.GPUs > 0 {
 		requested, step = 1000*r.GPUs, 1000
 	}
-	least, most := cmp.Or(x.MinMilli, requested), cmp.Or(x.MaxMilli, requested)
+	minMilli, maxMilli := cmp.Or(x.MinMilli, requested), cmp.Or(x.MaxMilli, requested)
 	switch {
 	case x.MinMilli == 0 && x.MaxMilli == 0:
 	case requested == 0:
 		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one; this asks for %s", r)
-	case least < 0 || most > 1000*MaxGPUsPerMember || least > requested || most < requested:
-		return Errorf(CodeInvalid, "a task that asks for %g GPUs cannot have %g at the least and %g at the most", float64(requested)/1000, float64(least)/1000, float64(most)/1000)
-	case least%step != 0 || most%step != 0:
-		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g", float64(least)/1000, float64(most)/1000)
-	case r.GPUs == 0 && most > 999:
-		return Errorf(CodeInvalid, "a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(most)/1000)
-	case r.GPUs > 0 && x.OnResize != ResizeRestart && least != most:
+	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:
+		return Errorf(CodeInvalid, "a task that asks for %g GPUs cannot have %g at the least and %g at the most", float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
+	case minMilli%step != 0 || maxMilli%step != 0:
+		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g", float64(minMilli)/1000, float64(maxMilli)/1000)
+	case r.GPUs == 0 && maxMilli > 999:
+		return Errorf(CodeInvalid, "a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(maxMilli)/1000)
+	case r.GPUs > 0 && x.OnResize != ResizeRestart && minMilli != maxMilli:
 		return Errorf(CodeInvalid, "another number of GPUs takes a restart: add --on-resize restart, with a --grace long enough to checkpoint")
 	}
 	return nil
@@ -112,14 +112,14 @@ func (s Spec) Resized(milli int) (Request, error) {
 	if r.GPUs > 0 {
 		requested = 1000 * r.GPUs
 	}
-	least, most := cmp.Or(s.MinMilli, requested), cmp.Or(s.MaxMilli, requested)
+	minMilli, maxMilli := cmp.Or(s.MinMilli, requested), cmp.Or(s.MaxMilli, requested)
 	switch {
 	case requested == 0:
 		return r, Errorf(CodeConflict, "a task that asks for %s has no other size: only whole GPUs and fractions of one have", r)
-	case milli != requested && least == most:
+	case milli != requested && minMilli == maxMilli:
 		return r, Errorf(CodeConflict, "the task agreed to no other size than %g GPUs: submit it with --min and --max", float64(requested)/1000)
-	case milli < least || milli > most:
-		return r, Errorf(CodeConflict, "the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max", float64(least)/1000, float64(most)/1000, float64(milli)/1000)
+	case milli < minMilli || milli > maxMilli:
+		return r, Errorf(CodeConflict, "the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max", float64(minMilli)/1000, float64(maxMilli)/1000, float64(milli)/1000)
 	case r.GPUs > 0 && milli%1000 != 0:
 		return r, Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected a whole number, got %g", float64(milli)/1000)
 	case r.GPUs > 0:
@@ -135,29 +135,29 @@ type MoveKind string
 
 // The kinds of moves.
 const (
-	MovePark    MoveKind = "park"
-	MoveWake    MoveKind = "wake"
-	MoveResize  MoveKind = "resize"  // resize in place
-	MoveRestart MoveKind = "restart" // resize by a restart
-	MoveAway    MoveKind = "move"    // migrate by a restart
-	MoveYield   MoveKind = "yield"   // preempt and requeue
-	MoveBack    MoveKind = "back"    // requeue an idle task, or recall an idle external lease
+	MovePark        MoveKind = "park"
+	MoveWake        MoveKind = "wake"
+	MoveResize      MoveKind = "resize"  // resize in place
+	MoveRestart     MoveKind = "restart" // resize by a restart
+	MoveMigrate     MoveKind = "move"    // migrate by a restart
+	MovePreempt     MoveKind = "yield"   // preempt and requeue
+	MoveRequeueIdle MoveKind = "back"    // requeue an idle task, or revoke an idle external lease
 )
 
 // PoolElastic is a pool's policy for idle and underused GPUs. Zero values select the defaults.
 type PoolElastic struct {
-	Low       float64                 `json:"low,omitempty"`        // utilisation, from 0 to 1, below which a task is lightly loaded; default 0.6
-	High      float64                 `json:"high,omitempty"`       // utilisation above which a task may grow; default 0.9
-	Spare     float64                 `json:"spare,omitempty"`      // utilisation below which a GPU has capacity to share; default 0.7
-	IdleBelow float64                 `json:"idle_below,omitempty"` // utilisation below which a task is idle; default 0.05
-	OnIdle    map[Class]IdleAction    `json:"on_idle,omitempty"`    // for tasks without their own idle action; default keep
-	After     map[Class]time.Duration `json:"after,omitempty"`      // idle time after which the action applies even if no task is queued
-	Cooldown  time.Duration           `json:"cooldown,omitempty"`   // minimum time between two moves of a task; default 2 min
-	Exempt    []string                `json:"exempt,omitempty"`     // tenants, and labels as key=value, that are exempt from reclaim
-	Smallest  int                     `json:"smallest,omitempty"`   // smallest automatic slice, in thousandths of a GPU; default 1/7
-	Largest   int                     `json:"largest,omitempty"`    // largest automatic slice; a task that needs more is not shrunk; default 1/2
-	Warn      time.Duration           `json:"warn,omitempty"`       // notice before a restart; default 30 s
-	PerHour   int                     `json:"per_hour,omitempty"`   // limit on the pool's restarts for resizes and migrations in any hour; default 60
-	PerTask   int                     `json:"per_task,omitempty"`   // the same limit for each task; default 2
-	Guard     Guard                   `json:"guard,omitzero"`
+	LowUtilisation         float64                 `json:"low,omitempty"`        // utilisation, from 0 to 1, below which a task is lightly loaded; default 0.6
+	HighUtilisation        float64                 `json:"high,omitempty"`       // utilisation above which a task may grow; default 0.9
+	ShareBelow             float64                 `json:"spare,omitempty"`      // utilisation below which a GPU has capacity to share; default 0.7
+	IdleBelow              float64                 `json:"idle_below,omitempty"` // utilisation below which a task is idle; default 0.05
+	OnIdle                 map[Class]IdleAction    `json:"on_idle,omitempty"`    // for tasks without their own idle action; default keep
+	IdleTimeout            map[Class]time.Duration `json:"after,omitempty"`      // idle time after which the action applies even if no task is queued
+	Cooldown               time.Duration           `json:"cooldown,omitempty"`   // minimum time between two moves of a task; default 2 min
+	Exempt                 []string                `json:"exempt,omitempty"`     // tenants, and labels as key=value, that are exempt from reclaim
+	MinSliceMilli          int                     `json:"smallest,omitempty"`   // smallest automatic slice, in thousandths of a GPU; default 1/7
+	MaxSliceMilli          int                     `json:"largest,omitempty"`    // largest automatic slice; a task that needs more is not shrunk; default 1/2
+	RestartNotice          time.Duration           `json:"warn,omitempty"`       // notice before a restart; default 30 s
+	MaxPoolRestartsPerHour int                     `json:"per_hour,omitempty"`   // limit on the pool's restarts for resizes and migrations in any hour; default 60
+	MaxTaskRestartsPerHour int                     `json:"per_task,omitempty"`   // the same limit for each task; default 2
+	Guard                  Guard                   `json:"guard,omitzero"`       // thrashing thresholds for the fallback to static mode
 }

@@ -4,19 +4,20 @@ import (
 	"time"
 )
 
-// Exit is the exit status of a member.
+// Exit is the exit status of one member of a task. Only a gang has more than one member.
 type Exit struct {
-	Code   int    `json:"code"`
-	Signal string `json:"signal,omitempty"` // "SIGKILL"; Code is then 128 + its number
-	OOM    bool   `json:"oom,omitempty"`    // killed for lack of memory
-	Lost   string `json:"lost,omitempty"`   // why the real exit status is unknown
-	Down   bool   `json:"down,omitempty"`   // killed from outside gpupool, for example by a host shutdown
+	Code             int    `json:"code"`
+	Signal           string `json:"signal,omitempty"` // "SIGKILL"; Code is then 128 + its number
+	OOM              bool   `json:"oom,omitempty"`    // killed for lack of memory
+	Lost             string `json:"lost,omitempty"`   // why the real exit status is unknown
+	KilledExternally bool   `json:"down,omitempty"`   // killed from outside gpupool, for example by a host shutdown
 
-	Ago time.Duration `json:"ago,omitempty"` // the delay between the exit and its report, if over a minute
+	ReportDelay time.Duration `json:"ago,omitempty"` // the delay between the exit and its report, if over a minute
 
 	Used *Usage `json:"used,omitempty"` // nil if nothing was measured
 
-	// Unsignalled is set by a site that had not told the member to stop when it exited. It is not stored.
+	// Unsignalled is true if the member exited before the execution backend had signalled it to stop. It is not
+	// persisted.
 	Unsignalled bool `json:"-"`
 }
 
@@ -26,9 +27,9 @@ func (e Exit) OK() bool { return e.Code == 0 && e.Signal == "" && e.Lost == "" }
 // Reason describes the exit for users.
 func (e Exit) Reason() Reason {
 	switch {
-	case e.Down && e.Lost != "":
+	case e.KilledExternally && e.Lost != "":
 		return Reasonf(HostLost, "ended as its machine went down")
-	case e.Down:
+	case e.KilledExternally:
 		return Reasonf(HostLost, "ended from outside gpupool, as when its machine goes down")
 	case e.Lost != "":
 		return Reasonf(ExitLost, "ended, but how is not known: %s", e.Lost)

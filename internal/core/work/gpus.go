@@ -106,7 +106,7 @@ func startsWithLetter(s string) bool {
 // with that key, or all of that family. Any other name stands for itself.
 func modelKeys(name string) (keys []string) {
 	for _, m := range gpu.Builtin() {
-		if IsModel(name, m.Key) {
+		if MatchesModel(name, m.Key) {
 			keys = append(keys, m.Key)
 		}
 	}

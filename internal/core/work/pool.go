@@ -21,26 +21,28 @@ func Modes() []PoolMode { return []PoolMode{Static, Shadow, Dynamic} }
 
 // Pool is a named group of hosts with one policy.
 type Pool struct {
-	Name  string        `json:"name"`
-	Hosts []string      `json:"hosts,omitempty"` // glob patterns; empty matches the hosts that no other pool does
-	Mode  PoolMode      `json:"mode"`
-	AsCut bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
-	TTL   time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
+	Name         string        `json:"name"`
+	Hosts        []string      `json:"hosts,omitempty"` // glob patterns; empty matches the hosts that no other pool does
+	Mode         PoolMode      `json:"mode"`
+	OnKubernetes bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
+	TTL          time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
 
-	Weight           *float64      `json:"weight,omitempty"`           // weight of priority against fair share, from 0 to 1; nil selects the default
-	Capacity         int           `json:"capacity,omitempty"`         // maximum queue length; 0 means unlimited
-	BackPressure     float64       `json:"back_pressure,omitempty"`    // fraction of Capacity above which only high priority is admitted
-	BacklogThreshold int           `json:"ask_at,omitempty"`           // queue length above which it borrows and scales out, and a tenant's at which low priority is rejected; 0 disables both
-	BorrowFrom       []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds BacklogThreshold
-	LendGPUs         float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
-	ScaleOutEvery    time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
-	ReserveGPUs      float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
-	MinRuntime       time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
-	Trust            bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
-	PreemptPerHour   int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
+	Weight       *float64 `json:"weight,omitempty"`        // weight of priority against fair share, from 0 to 1; nil selects the default
+	Capacity     int      `json:"capacity,omitempty"`      // maximum queue length; 0 means unlimited
+	BackPressure float64  `json:"back_pressure,omitempty"` // fraction of Capacity above which only high priority is admitted
+	// BacklogThreshold is the queue length above which the pool borrows GPUs and scales out. A tenant with this many
+	// queued tasks also has its low-priority submissions rejected. 0 disables both.
+	BacklogThreshold       int           `json:"ask_at,omitempty"`
+	BorrowFrom             []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds BacklogThreshold
+	LendGPUs               float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
+	ScaleOutEvery          time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
+	ReserveGPUs            float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
+	MinRuntime             time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
+	CrossTenantTimeSlicing bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
+	PreemptPerHour         int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
 
 	PreemptLower bool    `json:"preempt_lower,omitempty"` // a task may preempt its own tenant's work of lower priority
-	HostShare    float64 `json:"host_share,omitempty"`    // the fraction of a host's CPU and memory that is kept for its GPUs
+	HostShare    float64 `json:"host_share,omitempty"`    // the fraction of a host's CPU and memory that is reserved for GPU tasks
 
 	HighPriority HighPriorityRule `json:"high_priority,omitzero"`
 
@@ -48,24 +50,24 @@ type Pool struct {
 	Elastic    PoolElastic  `json:"elastic,omitzero"`
 	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // each limit comes from the first matching entry that sets it
 
-	Place      int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolGone
+	Position   int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolRemoved
 	Successors []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
 }
 
 // CanPartition reports whether gpupool creates the pool's MIG instances and shares, and enforces their sizes.
-func (p *Pool) CanPartition() bool { return !p.AsCut }
+func (p *Pool) CanPartition() bool { return !p.OnKubernetes }
 
-// CanPark reports whether the pool's site can suspend tasks.
-func (p *Pool) CanPark() bool { return !p.AsCut }
+// CanPark reports whether the pool's execution backend can suspend (park) tasks.
+func (p *Pool) CanPark() bool { return !p.OnKubernetes }
 
 // RunsPods reports whether members are pods, which kube-scheduler may bind elsewhere and a kubelet may delay or reject.
-func (p *Pool) RunsPods() bool { return p.AsCut }
+func (p *Pool) RunsPods() bool { return p.OnKubernetes }
 
 // HasEphemeralHosts reports whether hosts are routinely deleted, for example by a cluster autoscaler.
-func (p *Pool) HasEphemeralHosts() bool { return p.AsCut }
+func (p *Pool) HasEphemeralHosts() bool { return p.OnKubernetes }
 
-// PoolGone is the Place of a pool that was removed from the configuration. In older journals Place is 0.
-const PoolGone = -1
+// PoolRemoved is the Position of a pool that was removed from the configuration. In older journals Position is 0.
+const PoolRemoved = -1
 
 // TimeLimit caps the run time and the idle time of the matching tasks of a pool.
 type TimeLimit struct {
@@ -76,6 +78,6 @@ type TimeLimit struct {
 }
 
 // AppliesTo reports whether the limit applies to a task.
-func (b TimeLimit) AppliesTo(s *Spec) bool {
-	return (len(b.Tenants) == 0 || slices.Contains(b.Tenants, s.Tenant)) && (b.Class == "" || b.Class == cmp.Or(s.Class, Training))
+func (limit TimeLimit) AppliesTo(s *Spec) bool {
+	return (len(limit.Tenants) == 0 || slices.Contains(limit.Tenants, s.Tenant)) && (limit.Class == "" || limit.Class == cmp.Or(s.Class, Training))
 }

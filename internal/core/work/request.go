@@ -35,10 +35,10 @@ type Request struct {
 	CPUMilli  int64     `json:"cpu_milli,omitempty"`
 	MemMiB    int64     `json:"memory_mib,omitempty"` // host memory
 
-	// Spread prefers a host of its own for each member. It never decides whether a gang fits.
+	// Spread prefers a separate host for each member. It is only a preference and never keeps a gang from fitting.
 	Spread bool `json:"spread,omitempty"`
-	// NodeSet names a set of acceptable hosts that a site maintains. Unlike Hosts it can have any
-	// size, and it can change without a change to the tasks that name it.
+	// NodeSet names a set of acceptable hosts that the execution backend maintains. Unlike Hosts, the set can have any
+	// size and can change without an update to the tasks that refer to it.
 	NodeSet string `json:"node_set,omitempty"`
 	// QuotaMilli is charged to the tenant for each member, in thousandths of GPUs, in place of
 	// allocating any. It is for pods whose GPUs only kube-scheduler can choose.
@@ -211,8 +211,8 @@ func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 			fits = append(fits, Fit{Profile: i, Milli: m.Milli(m.Profiles[i])})
 		}
 	}
-	allowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
-	if allowed && m.BaseKey == "" && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
+	shareAllowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
+	if shareAllowed && m.BaseKey == "" && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
 		fits = append(fits, r.share(m))
 		if len(fits) == 2 && fits[1].Milli < fits[0].Milli {
 			fits[0], fits[1] = fits[1], fits[0]

@@ -16,8 +16,8 @@ const maxSecretName = 128
 // wordChars are the characters of the name of an environment variable.
 const wordChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
 
-// SecretName reports whether s is a valid name for a secret. Names are also used as file names.
-func SecretName(s string) bool {
+// ValidSecretName reports whether s is a valid name for a secret. Names are also used as file names.
+func ValidSecretName(s string) bool {
 	return s != "" && len(s) <= maxSecretName && s[0] != '.' && s[0] != '-' && strings.Trim(s, wordChars+".-") == ""
 }
 
@@ -27,7 +27,7 @@ func validateSecret(s string) error {
 	if variable == "" || strings.Trim(variable, wordChars) != "" || allDigits(variable[:1]) {
 		return Errorf(CodeInvalid, "secret %q is not understood: expected VARIABLE=NAME, or just NAME if the variable has the same name", s)
 	}
-	if !SecretName(ref) {
+	if !ValidSecretName(ref) {
 		return Errorf(CodeInvalid, "secret %q has an invalid name: expected letters, digits and . _ -, beginning with a letter, a digit or _", s)
 	}
 	return nil

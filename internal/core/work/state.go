@@ -43,6 +43,6 @@ func (s State) Terminal() bool { return len(transitions[s]) == 0 }
 
 // Rerunnable reports whether a task that ended in state s neither succeeded nor was cancelled by a user. A rerun
 // of an array submits such tasks again.
-func (s State) Rerunnable(why Code) bool {
-	return s == Failed || s == Expired || s == StateCancel && why == AfterFailed
+func (s State) Rerunnable(reason Code) bool {
+	return s == Failed || s == Expired || s == StateCancel && reason == DependencyFailed
 }

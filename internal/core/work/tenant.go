@@ -11,14 +11,14 @@ type Tenant struct {
 	MaxRunning    int      `json:"max_running,omitempty"`    // tasks that hold resources
 	Weight        float64  `json:"weight,omitempty"`         // in fair sharing; 0 means 1
 	Tokens        []string `json:"tokens,omitempty"`         // hashes, in older journals: see Token
-	Owner         string   `json:"owner,omitempty"`          // "uid 1001" or "gid 1001" that it was made for, since a name can be reused
+	Owner         string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
 
-	// LimitModels limits GPUs by model; see IsModel. Here zero is a limit, which forbids the model.
+	// LimitModels limits GPUs by model; see MatchesModel. Here zero is a limit, which forbids the model.
 	LimitModels   map[string]float64 `json:"limit_models,omitempty"`
 	LimitCPUMilli int64              `json:"limit_cpu_milli,omitempty"`
 	LimitMemMiB   int64              `json:"limit_memory_mib,omitempty"`
 
-	Namespaces []string     `json:"namespaces,omitempty"` // on Kubernetes, whose pods are its own
+	Namespaces []string     `json:"namespaces,omitempty"` // the Kubernetes namespaces whose pods belong to the tenant
 	Source     TenantSource `json:"source,omitempty"`
 }
 
@@ -29,15 +29,15 @@ type TenantSource string
 const (
 	FromConfig   TenantSource = "config"   // its entry in the configuration, which the API cannot change
 	FromDefaults TenantSource = "defaults" // the configuration's defaults, whose changes it follows
-	FromServer   TenantSource = "server"   // the server made it for itself, so the defaults do not apply
+	FromServer   TenantSource = "server"   // an internal tenant created by the server; the defaults do not apply
 )
 
 // AnyTenant is the name of the configuration's entry that holds the defaults for new tenants.
 const AnyTenant = "*"
 
-// IsModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any letter
+// MatchesModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any letter
 // case. "H100" stands for H100-80GB and for its MIG layouts, but "A10" does not stand for A100-40GB.
-func IsModel(name, key string) bool {
+func MatchesModel(name, key string) bool {
 	name = strings.ReplaceAll(name, "_", "-")
 	return len(key) >= len(name) && strings.EqualFold(key[:len(name)], name) && (len(key) == len(name) || key[len(name)] == '-')
 }

@@ -18,24 +18,24 @@ const (
 func Roles() []Role { return []Role{RoleInference, RoleViewer, RoleTenant, RoleOperator, RoleAdmin} }
 
 // AtLeast reports whether r is a valid role and at least as privileged as the given one.
-func (r Role) AtLeast(least Role) bool {
+func (r Role) AtLeast(minimum Role) bool {
 	i := slices.Index(Roles(), r)
-	return i >= 0 && i >= slices.Index(Roles(), least)
+	return i >= 0 && i >= slices.Index(Roles(), minimum)
 }
 
 // Token is an API credential. Only the hash of its secret is stored.
 type Token struct {
-	ID       string `json:"id"`             // embedded in the secret, so that authentication takes one map access
-	Name     string `json:"name,omitempty"` // display name; need not be unique
-	Role     Role   `json:"role"`
-	Tenant   string `json:"tenant,omitempty"` // empty means all tenants
-	ReadOnly bool   `json:"read_only,omitempty"`
-	Hash     string `json:"hash"`               // SHA-256, hexadecimal
-	Old      string `json:"old,omitempty"`      // hash of the secret before the last rotation
-	OldEnds  Time   `json:"old_ends,omitempty"` // when the old secret expires
-	Created  Time   `json:"created"`            // 0 for a legacy token
-	Rotated  Time   `json:"rotated,omitempty"`
-	Expires  Time   `json:"expires,omitempty"` // 0 = never
+	ID              string `json:"id"`             // embedded in the secret, so that authentication takes one map access
+	Name            string `json:"name,omitempty"` // display name; need not be unique
+	Role            Role   `json:"role"`
+	Tenant          string `json:"tenant,omitempty"` // empty means all tenants
+	ReadOnly        bool   `json:"read_only,omitempty"`
+	Hash            string `json:"hash"`               // SHA-256, hexadecimal
+	PreviousHash    string `json:"old,omitempty"`      // hash of the secret before the last rotation
+	PreviousExpires Time   `json:"old_ends,omitempty"` // when the old secret expires
+	Created         Time   `json:"created"`            // 0 for a legacy token
+	Rotated         Time   `json:"rotated,omitempty"`
+	Expires         Time   `json:"expires,omitempty"` // 0 = never
 
 	// The limits of an inference key. Zero values mean none.
 	Models            []string `json:"models,omitempty"` // names or aliases
@@ -43,8 +43,8 @@ type Token struct {
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty"`
 }
 
-// AdoptedID derives an ID for a legacy token, whose secret contains none.
-func AdoptedID(hash string) string { return hash[:min(len(hash), 10)] }
+// LegacyTokenID derives an ID for a legacy token, whose secret contains none.
+func LegacyTokenID(hash string) string { return hash[:min(len(hash), 10)] }
 
 // Validate checks everything except that the tenant exists.
 func (t Token) Validate() error {
@@ -63,7 +63,7 @@ func (t Token) Validate() error {
 		return Errorf(CodeInvalid, "expected limits of 0 or more and names of models, got %d requests, %d tokens and %q", t.RequestsPerMinute, t.TokensPerMinute, t.Models)
 	case t.Role.AtLeast(RoleOperator) && t.Tenant != "":
 		return Errorf(CodeInvalid, "a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer", t.Role, t.Tenant)
-	case t.Expires < 0 || t.OldEnds < 0 || (t.Old == "") != (t.OldEnds == 0):
+	case t.Expires < 0 || t.PreviousExpires < 0 || (t.PreviousHash == "") != (t.PreviousExpires == 0):
 		return Errorf(CodeInvalid, "the times of token %s contradict each other", t.ID)
 	}
 	return nil
@@ -77,8 +77,8 @@ func (t Token) Hashes(now Time) []string {
 	switch {
 	case t.Expired(now):
 		return nil
-	case t.Old != "" && now < t.OldEnds:
-		return []string{t.Hash, t.Old}
+	case t.PreviousHash != "" && now < t.PreviousExpires:
+		return []string{t.Hash, t.PreviousHash}
 	}
 	return []string{t.Hash}
 }

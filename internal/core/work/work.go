@@ -118,10 +118,11 @@ const (
 	Interactive Class = "interactive"
 )
 
-// Latency reports whether the class is latency-sensitive, and so is scheduled before training.
-func (c Class) Latency() bool { return c == Inference || c == Interactive }
+// LatencySensitive reports whether the class is latency-sensitive, and so is scheduled before training.
+func (c Class) LatencySensitive() bool { return c == Inference || c == Interactive }
 
-// Spec is a task as it is submitted.
+// Spec is a task (a job) as it is submitted. In the comments below, the site is the execution backend, such as the
+// local host or a Kubernetes cluster.
 type Spec struct {
 	Name     string        `json:"name,omitempty"`
 	Tenant   string        `json:"tenant"`
@@ -129,50 +130,50 @@ type Spec struct {
 	Priority Priority      `json:"priority"`
 	Class    Class         `json:"class,omitempty"`
 	Request  Request       `json:"request"`
-	Command  []string      `json:"command,omitempty"`  // empty for an external lease
-	Dir      string        `json:"dir,omitempty"`      // working directory; "" = the server chooses
-	Env      []string      `json:"env,omitempty"`      // KEY=VALUE
-	Secrets  []string      `json:"secrets,omitempty"`  // VARIABLE=NAME; values are resolved at the start and never journaled
-	Grace    time.Duration `json:"grace,omitempty"`    // between SIGTERM and SIGKILL
-	TTL      time.Duration `json:"ttl,omitempty"`      // longest wait in the queue; 0 = the pool's default, negative = none
-	PoolTTL  bool          `json:"pool_ttl,omitempty"` // admission took TTL from the pool, so it applies only to a backlog
-	LeaseTTL time.Duration `json:"lease_ttl,omitempty"`
-	Key      string        `json:"key,omitempty"` // idempotency key, unique per tenant
+	Command  []string      `json:"command,omitempty"`   // empty for an external lease
+	Dir      string        `json:"dir,omitempty"`       // working directory; "" = the server chooses
+	Env      []string      `json:"env,omitempty"`       // KEY=VALUE
+	Secrets  []string      `json:"secrets,omitempty"`   // VARIABLE=NAME; values are resolved at the start and never journaled
+	Grace    time.Duration `json:"grace,omitempty"`     // between SIGTERM and SIGKILL
+	TTL      time.Duration `json:"ttl,omitempty"`       // longest wait in the queue; 0 = the pool's default, negative = none
+	PoolTTL  bool          `json:"pool_ttl,omitempty"`  // TTL is the pool's default, not the user's, so it applies only while the queue is backlogged
+	LeaseTTL time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see External
+	Key      string        `json:"key,omitempty"`       // idempotency key, unique per tenant
 
-	MaxRuntime time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
-	Granted    bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
-	Retries    int           `json:"retries,omitempty"`     // how often it is requeued after its program fails
-	Estimate   time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
-	Checkpoint time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
-	Deadline   Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
-	After      []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
-	AfterAny   []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
-	Hold       bool          `json:"hold,omitempty"`        // waits until it is released
-	Array      *Array        `json:"array,omitempty"`       // one task for each index
-	Trace      string        `json:"trace,omitempty"`       // the client's trace context; opaque to the core
-	User       *User         `json:"user,omitempty"`        // nil = the configured user
-	Adopted    string        `json:"adopted,omitempty"`     // the site's name for pods that already exist; starting the task ungates them
-	// Loose marks adopted pods that were grouped into a gang heuristically. They start together, but each may
+	MaxRuntime         time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
+	RuntimeLimitExempt bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
+	Retries            int           `json:"retries,omitempty"`     // how many times it is requeued after its command fails
+	Estimate           time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
+	Checkpoint         time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
+	Deadline           Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
+	After              []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
+	AfterAny           []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
+	Hold               bool          `json:"hold,omitempty"`        // waits until it is released
+	Array              *Array        `json:"array,omitempty"`       // one task for each index
+	Trace              string        `json:"trace,omitempty"`       // the client's trace context; opaque to the core
+	User               *User         `json:"user,omitempty"`        // nil = the configured user
+	Adopted            string        `json:"adopted,omitempty"`     // the site's name for the task's existing pods; starting the task removes their scheduling gate
+	// InferredGang marks adopted pods that were grouped into a gang heuristically. They start together, but each may
 	// outlive the others.
-	Loose bool   `json:"loose,omitempty"`
-	Shell string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
+	InferredGang bool   `json:"loose,omitempty"`
+	Shell        string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
 
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success
 	AfterEach       []TaskID `json:"after_each,omitempty"`        // each index starts once the same index of these arrays has succeeded
 	LimitPerAttempt bool     `json:"limit_per_attempt,omitempty"` // MaxRuntime starts again whenever the task is requeued
-	TimeoutRequeues int      `json:"timeout_requeues,omitempty"`  // how often it is requeued at its time limit before it fails
+	TimeoutRequeues int      `json:"timeout_requeues,omitempty"`  // how many times it is requeued at its time limit before it fails
 	OnEnd           []string `json:"on_end,omitempty"`            // a command that runs as a task of its own when this one ends
 	Webhook         string   `json:"webhook,omitempty"`           // a URL that the server calls when this task ends
-	Scripts         []Script `json:"scripts,omitempty"`           // the runner warns if one of these has changed at the start
+	Scripts         []Script `json:"scripts,omitempty"`           // checked at the start, with a warning if one has changed since submission
 
 	// Rank refines Priority, higher first. On Kubernetes it is the value of the pod's PriorityClass.
 	Rank     int32      `json:"rank,omitempty"`
 	Preempts Preemption `json:"preempts,omitempty"`
 
-	// Leader sends the stop signal only to the first process, which must stop the others. All are killed at the
-	// end of the grace period.
-	Leader bool `json:"leader,omitempty"`
+	// SignalLeaderOnly sends the stop signal only to the task's main process, which must stop the other processes. All
+	// are killed at the end of the grace period.
+	SignalLeaderOnly bool `json:"leader,omitempty"`
 
 	Container
 	Elastic
@@ -207,7 +208,7 @@ func (s Spec) Validate() error {
 	switch {
 	case s.Tenant == "":
 		return Errorf(CodeInvalid, "a task needs a tenant")
-	case s.GivesBack && !s.External():
+	case s.Revocable && !s.External():
 		return Errorf(CodeInvalid, "only a lease can be given back on request: a task is preempted by a signal")
 	case s.External() && len(s.Command) > 0:
 		return Errorf(CodeInvalid, "a lease has no command: submit a task to run %q", s.Command[0])
@@ -227,8 +228,8 @@ func (s Spec) Validate() error {
 		return Errorf(CodeInvalid, "a lease has no time limit: it lasts as long as it is renewed")
 	case s.Retries < 0 || s.Retries > MaxRetries || s.Retries > 0 && s.External():
 		return Errorf(CodeInvalid, "%d retries are out of range: expected 0 to %d, and none for a lease", s.Retries, MaxRetries)
-	case len(s.Dependencies()) > MaxAfter:
-		return Errorf(CodeInvalid, "a task may wait for at most %d others, this names %d", MaxAfter, len(s.Dependencies()))
+	case len(s.Dependencies()) > MaxDependencies:
+		return Errorf(CodeInvalid, "a task may wait for at most %d others, this names %d", MaxDependencies, len(s.Dependencies()))
 	}
 	if s.Attended() && (s.Array != nil || s.External()) {
 		return Errorf(CodeInvalid, "input and a terminal are for one task that runs a command: leave them out, or the array")
@@ -244,7 +245,7 @@ func (s Spec) Validate() error {
 		return Errorf(CodeInvalid, "class %q is not known: use training, inference or interactive", s.Class)
 	}
 	if !s.External() {
-		if err := ValidCommand(s.Command, s.Env); err != nil {
+		if err := ValidateCommand(s.Command, s.Env); err != nil {
 			return err
 		}
 	}
@@ -259,8 +260,8 @@ func (s Spec) Validate() error {
 	return cmp.Or(s.Request.Validate(), s.Elastic.Validate(s.Request))
 }
 
-// ValidCommand checks that a command and its environment can be passed to exec.
-func ValidCommand(command, env []string) error {
+// ValidateCommand checks that a command and its environment can be passed to exec.
+func ValidateCommand(command, env []string) error {
 	if len(command) == 0 || command[0] == "" {
 		return Errorf(CodeInvalid, "the command's first word is empty: give the program to run")
 	}

@@ -52,7 +52,7 @@ func bounds(meta *bbolt.Bucket) (snap, last uint64) {
 
 // Append implements journal.Journal.
 func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, err error) {
-	err = j.guard(ctx, "append to", func() error {
+	err = j.runLocked(ctx, "append to", func() error {
 		if len(records) == 0 {
 			return j.db.View(func(tx *bbolt.Tx) error {
 				_, last = bounds(tx.Bucket(bucketMeta))
@@ -81,7 +81,7 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, er
 
 // Snapshot implements journal.Journal.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
-	return j.guard(ctx, "store a snapshot in", func() error {
+	return j.runLocked(ctx, "store a snapshot in", func() error {
 		return j.update(func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(bucketMeta)
 			recs := tx.Bucket(bucketRecords)
@@ -112,7 +112,7 @@ func putPaddingKey(meta *bbolt.Bucket) error { return meta.Put(keyPadding, []byt
 
 // Restore implements journal.Restorer.
 func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
-	return j.guard(ctx, "import into", func() error {
+	return j.runLocked(ctx, "import into", func() error {
 		return j.update(func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(bucketMeta)
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
@@ -134,7 +134,7 @@ func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte
 			return callbackErr
 		}
 	}
-	err := j.guard(ctx, "read", func() error {
+	err := j.runLocked(ctx, "read", func() error {
 		return j.db.View(func(tx *bbolt.Tx) error { return j.walk(tx, wrap(snapshot), wrap(record)) })
 	})
 	if callbackErr != nil {
@@ -191,9 +191,9 @@ func (j *Journal) Close() error {
 	return translate(j.path, "close", j.db.Close())
 }
 
-// guard runs f under the lock, unless the journal is closed or broken. A bbolt panic, or a fault in the
+// runLocked runs f under the lock, unless the journal is closed or broken. A bbolt panic, or a fault in the
 // memory-mapped file, is returned as an error and marks the journal as broken.
-func (j *Journal) guard(ctx context.Context, op string, f func() error) (err error) {
+func (j *Journal) runLocked(ctx context.Context, op string, f func() error) (err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {

@@ -33,8 +33,8 @@ const (
 
 // meta is the content of a meta page. A file has two.
 type meta struct {
-	pageSize              int
-	root, free, pages, tx uint64
+	pageSize                                int
+	rootPage, freelistPage, pageCount, txID uint64
 }
 
 // pageChecker validates the pages of a file.
@@ -62,12 +62,12 @@ func checkPages(path string) error {
 	if err != nil {
 		return translate(path, "read", err)
 	}
-	if have := uint64(info.Size()); have/uint64(m.pageSize) < m.pages {
+	if have := uint64(info.Size()); have/uint64(m.pageSize) < m.pageCount {
 		return corrupt(path, fmt.Sprintf("it has %d bytes, and %d pages of %d bytes were written: the file was truncated",
-			have, m.pages, m.pageSize), nil)
+			have, m.pageCount, m.pageSize), nil)
 	}
-	p := pageChecker{meta: m, f: f, used: make([]bool, m.pages)}
-	if err := p.checkTree(m.root, p.checkBucket, nil, nil, 0); err != nil {
+	p := pageChecker{meta: m, f: f, used: make([]bool, m.pageCount)}
+	if err := p.checkTree(m.rootPage, p.checkBucket, nil, nil, 0); err != nil {
 		return corrupt(path, err.Error(), err)
 	}
 	if err := p.checkFreelist(); err != nil {
@@ -87,7 +87,7 @@ func readMeta(f io.ReaderAt) (m meta, err error) {
 	head = head[:n]
 	first, ok := parseMeta(head, 0)
 	if ok {
-		if second, ok := parseMeta(head, first.pageSize); ok && second.tx > first.tx && second.pageSize == first.pageSize {
+		if second, ok := parseMeta(head, first.pageSize); ok && second.txID > first.txID && second.pageSize == first.pageSize {
 			return second, nil
 		}
 		return first, nil
@@ -112,14 +112,14 @@ func parseMeta(head []byte, offset int) (m meta, ok bool) {
 	if u32(b) != metaMagic || u32(b[4:]) != metaVersion || u64(b[metaSumOffset-metaOffset:]) != h.Sum64() {
 		return m, false
 	}
-	m = meta{pageSize: int(u32(b[8:])), root: u64(b[16:]), free: u64(b[32:]), pages: u64(b[40:]), tx: u64(b[48:])}
+	m = meta{pageSize: int(u32(b[8:])), rootPage: u64(b[16:]), freelistPage: u64(b[32:]), pageCount: u64(b[40:]), txID: u64(b[48:])}
 	return m, m.pageSize >= minPageSize && m.pageSize <= maxPageSize && m.pageSize&(m.pageSize-1) == 0
 }
 
 // read returns a page together with its overflow pages, and marks them as used.
 func (p *pageChecker) read(id uint64) ([]byte, error) {
-	if id < 2 || id >= p.pages {
-		return nil, fmt.Errorf("it refers to page %d of %d", id, p.pages)
+	if id < 2 || id >= p.pageCount {
+		return nil, fmt.Errorf("it refers to page %d of %d", id, p.pageCount)
 	}
 	var head [pageHeaderSize]byte
 	offset := int64(id) * int64(p.pageSize)
@@ -127,9 +127,9 @@ func (p *pageChecker) read(id uint64) ([]byte, error) {
 		return nil, fmt.Errorf("page %d cannot be read: %w", id, err)
 	}
 	overflow := uint64(binary.NativeEndian.Uint32(head[12:]))
-	if storedID := binary.NativeEndian.Uint64(head[:]); storedID != id || overflow >= p.pages-id {
+	if storedID := binary.NativeEndian.Uint64(head[:]); storedID != id || overflow >= p.pageCount-id {
 		return nil, fmt.Errorf("page %d has an invalid header (ID %d, %d overflow pages, %d pages in the file)",
-			id, storedID, overflow, p.pages)
+			id, storedID, overflow, p.pageCount)
 	}
 	for i := id; i <= id+overflow; i++ {
 		if err := p.markUsed(i); err != nil {
@@ -144,8 +144,8 @@ func (p *pageChecker) read(id uint64) ([]byte, error) {
 }
 
 func (p *pageChecker) markUsed(id uint64) error {
-	if id < 2 || id >= p.pages || p.used[id] {
-		return fmt.Errorf("page %d is used twice, or is outside the file's %d pages", id, p.pages)
+	if id < 2 || id >= p.pageCount || p.used[id] {
+		return fmt.Errorf("page %d is used twice, or is outside the file's %d pages", id, p.pageCount)
 	}
 	p.used[id] = true
 	return nil
@@ -265,7 +265,7 @@ func checkValue(flags uint32, _ []byte) error {
 
 // checkFreelist verifies that no free page is in use.
 func (p *pageChecker) checkFreelist() error {
-	b, err := p.read(p.free)
+	b, err := p.read(p.freelistPage)
 	if err != nil {
 		return fmt.Errorf("freelist: %w", err)
 	}
@@ -277,7 +277,7 @@ func (p *pageChecker) checkFreelist() error {
 		ids = ids[8:]
 	}
 	if kind != kindFree || count > uint64(len(ids)/8) {
-		return fmt.Errorf("page %d (kind %#x, %d elements) is not a valid freelist", p.free, kind, count)
+		return fmt.Errorf("page %d (kind %#x, %d elements) is not a valid freelist", p.freelistPage, kind, count)
 	}
 	for i := range count {
 		if err := p.markUsed(binary.NativeEndian.Uint64(ids[i*8:])); err != nil {

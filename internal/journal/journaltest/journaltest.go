@@ -245,11 +245,11 @@ func testUseAfterClose(t *testing.T, open func() journal.Journal) {
 func testCancelled(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a")
-	dead, cancel := context.WithCancel(ctx)
+	cancelled, cancel := context.WithCancel(ctx)
 	cancel()
-	_, err := j.Append(dead, [][]byte{[]byte("b")})
-	none := func(uint64, []byte) error { return errors.New("a cancelled load invoked a callback") }
-	for _, err := range []error{err, j.Snapshot(dead, 1, []byte("a")), j.Load(dead, none, none)} {
+	_, err := j.Append(cancelled, [][]byte{[]byte("b")})
+	failIfCalled := func(uint64, []byte) error { return errors.New("a cancelled load invoked a callback") }
+	for _, err := range []error{err, j.Snapshot(cancelled, 1, []byte("a")), j.Load(cancelled, failIfCalled, failIfCalled)} {
 		if !errors.Is(err, context.Canceled) {
 			t.Fatalf("got %v, want it cancelled", err)
 		}

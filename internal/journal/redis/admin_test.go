@@ -86,7 +86,7 @@ func TestAdopt(t *testing.T) {
 	_, err = south.Adopt(ctx)
 	expectError(t, err, journal.ErrLocked, "there is a leader")
 	must(t, north.Resign(ctx))
-	expectStatus(t, south, journal.Status{Elsewhere: true})
+	expectStatus(t, south, journal.Status{SiteMismatch: true})
 	_, err = south.Lead(ctx, "http://south")
 	expectError(t, err, journal.ErrSite, `run at "north"`)
 

@@ -10,11 +10,13 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Each file of journal.Files is a string at the key file:NAME. The hash "files" indexes them, with "1" for a file
-// and "" for a tombstone. The scripts must work with the ACL that the first release documented.
+// Each file of journal.Files is a string at the key file:NAME. The hash "files" indexes them, with "1" for a file and
+// "" for a tombstone. The scripts must work with the Redis ACL that the first release documented, which may lack HDEL.
+// Each script returns {"ok"}, or {"deposed", HOLDER} if the caller does not hold the leader's lease.
 
-// putFileScript stores a file. One that expires is not listed. KEYS meta, files, file. ARGV holder, name,
-// bytes, ttl in ms or 0. Returns: ok; deposed HOLDER.
+// putFileScript stores a file. A file with a TTL is not added to the index.
+// KEYS: metadata, file index, file.
+// ARGV: lease holder, name, content, TTL in ms or 0.
 var putFileScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
@@ -27,8 +29,9 @@ end
 return {'ok'}
 `)
 
-// removeFileScript removes a file, and leaves a tombstone if asked to or if HDEL is not allowed. KEYS meta,
-// files, file. ARGV holder, name, tombstone (1 or 0). Returns: ok; deposed HOLDER.
+// removeFileScript removes a file. It leaves a tombstone on request, or if the ACL forbids HDEL.
+// KEYS: metadata, file index, file.
+// ARGV: lease holder, name, tombstone (1 or 0).
 var removeFileScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
@@ -39,8 +42,9 @@ end
 return {'ok'}
 `)
 
-// clearScript removes all records and the file index, and marks an import as incomplete. KEYS meta, facts, files,
-// snapshot. ARGV holder, token, version. Returns: ok; deposed HOLDER.
+// clearScript removes all records and the file index, and marks an import as incomplete (stored as copy=half).
+// KEYS: metadata, record stream, file index, snapshot.
+// ARGV: lease holder, fencing token, format version.
 var clearScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
@@ -92,7 +96,7 @@ func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
 	}
 	listed, err := node.HGetAll(ctx, j.keys.files).Result()
 	exists := map[string]bool{}
-	for name, mark := range listed { // order: a copy
+	for name, mark := range listed { // order: irrelevant, copies into a map
 		exists[name] = mark != ""
 	}
 	return exists, j.translate("read", err)
@@ -108,7 +112,7 @@ func (j *Journal) Clear(ctx context.Context) error {
 		return err
 	}
 	files, err := j.ListFiles(ctx)
-	for name := range files { // order: all are removed
+	for name := range files { // order: irrelevant, all are removed
 		if err == nil {
 			err = j.RemoveFile(ctx, name, false)
 		}
@@ -120,7 +124,7 @@ func (j *Journal) Clear(ctx context.Context) error {
 	if err != nil {
 		return j.translate("read", err)
 	}
-	cleared := []string{j.keys.meta, j.keys.facts, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}
+	cleared := []string{j.keys.meta, j.keys.records, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}
 	if err := j.write(ctx, clearScript, cleared, t.token, formatVersion); err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func (j *Journal) readStatus(ctx context.Context) (s journal.Status, m metadata,
 		return s, m, err
 	}
 	s.Last = m.last
-	s.Elsewhere = m.site != "" && j.opts.Site != "" && m.site != j.opts.Site
+	s.SiteMismatch = m.site != "" && j.opts.Site != "" && m.site != j.opts.Site
 	if f := strings.SplitN(text, " ", 3); len(f) == 3 {
 		s.Leader = f[2]
 		s.Self = f[0] == j.serverID
@@ -97,7 +97,7 @@ func (f *follower) step(ctx context.Context) error {
 	callCtx, cancel := context.WithTimeout(ctx, followBlock+callTimeout)
 	defer cancel()
 	got, err := node.XRead(callCtx,
-		&redis.XReadArgs{Streams: []string{f.j.keys.facts, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
+		&redis.XReadArgs{Streams: []string{f.j.keys.records, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
 	if errors.Is(err, redis.Nil) {
 		return f.checkLog(callCtx)
 	}
@@ -123,7 +123,8 @@ func (f *follower) step(ctx context.Context) error {
 	return f.checkLog(callCtx)
 }
 
-// checkLog advances the watermark, and requests a reload if the log was compacted or has diverged.
+// checkLog advances the watermark (the last record known to be acknowledged), and requests a reload if the log was
+// compacted or has diverged.
 func (f *follower) checkLog(ctx context.Context) error {
 	s, m, err := f.j.readStatus(ctx)
 	if err != nil {

@@ -14,11 +14,11 @@ import (
 
 // term is one period of leadership. It expires, by the monotonic clock, unless its lease is renewed.
 type term struct {
-	holder, token string
+	holder, token string // token is the fencing token; holder is "TOKEN:SERVER_ID", which every write checks
 	leaseValue    string // SERVER TOKEN URL
 	lost          chan struct{}
 	tail          position // the last record; guarded by Journal.writeMu
-	snapshots     int      // numbers the snapshots' keys; guarded by Journal.writeMu
+	snapshots     int      // counter that makes snapshot keys unique; guarded by Journal.writeMu
 
 	mu      sync.Mutex
 	expires time.Time
@@ -128,7 +128,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 				"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
 	case "version":
 		return 0, j.versionError(reply[1])
-	case "half":
+	case "half": // an import was started and not completed
 		return 0, journal.Errorf(journal.ErrCorrupt,
 			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
@@ -300,8 +300,8 @@ func (j *Journal) releaseLease(ctx context.Context, t *term) error {
 	return j.translate("resign from", err)
 }
 
-// Adopt assigns the journal to this server's site, and returns the previous site. It fails while there is a
-// leader.
+// Adopt assigns the journal to this server's site (the host or cluster on which it runs tasks), and returns the
+// previous site. It fails while there is a leader.
 func (j *Journal) Adopt(ctx context.Context) (previous string, err error) {
 	if err := j.checkOpen(ctx); err != nil {
 		return "", err

@@ -39,7 +39,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return err
 	}
 	old := cmp.Or(m.snapKey, key)
-	reply, err := j.evalWithRetry(ctx, t, j.eval, commitSnapshotScript, []string{j.keys.meta, j.keys.facts, key, old}, t.holder,
+	reply, err := j.evalWithRetry(ctx, t, j.eval, commitSnapshotScript, []string{j.keys.meta, j.keys.records, key, old}, t.holder,
 		formatSeq(seq), chunks, checksum(state))
 	switch {
 	case err != nil:
@@ -114,7 +114,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 
 // SetImportComplete implements journal.ImportMarker. This server must be the leader.
 func (j *Journal) SetImportComplete(ctx context.Context, complete bool) error {
-	mark := "half"
+	mark := "half" // the stored marker of an incomplete import
 	if complete {
 		mark = ""
 	}
@@ -276,7 +276,7 @@ func (j *Journal) readPage(ctx context.Context, after position, to string, limit
 	if err != nil {
 		return nil, err
 	}
-	msgs, err := node.XRangeN(ctx, j.keys.facts, streamID(after.seq+1), to, limit).Result()
+	msgs, err := node.XRangeN(ctx, j.keys.records, streamID(after.seq+1), to, limit).Result()
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ type Options struct {
 	Fsync                bool          // also wait for fsync on the primary and replicas; needs Redis 7.2 or Valkey
 	Lease                time.Duration // duration of the leader's lease; default DefaultLease
 	Site                 string        // where this server runs tasks; if set, it must match the journal's to become leader
-	WatermarkFile        string        // persists the watermark, to detect a rollback of Redis across restarts; optional
+	WatermarkFile        string        // stores the last acknowledged position, to detect a rollback of Redis across restarts; optional
 	AllowUnreachable     bool          // lets Open succeed while Redis is unreachable
 	Log                  *slog.Logger
 }
@@ -65,9 +65,9 @@ func Open(ctx context.Context, o Options) (*Journal, error) {
 	return j, nil
 }
 
-// slotMapAge is how old a Cluster's slot map may get. Commands go to the primary's own client, which does
-// not follow MOVED, so this is how a failover is noticed.
-const slotMapAge = 500 * time.Millisecond
+// slotMapRefreshInterval is how often the Redis Cluster slot map is reloaded. Commands go directly to the primary's
+// client, which does not follow MOVED redirects, so only this reload detects a failover.
+const slotMapRefreshInterval = 500 * time.Millisecond
 
 // newClient sets no client name, because some managed services block CLIENT.
 func newClient(o *redis.UniversalOptions) redis.UniversalClient {
@@ -75,11 +75,11 @@ func newClient(o *redis.UniversalOptions) redis.UniversalClient {
 		return redis.NewUniversalClient(o)
 	}
 	cluster := o.Cluster()
-	cluster.ClusterStateReloadInterval = slotMapAge
+	cluster.ClusterStateReloadInterval = slotMapRefreshInterval
 	return redis.NewClusterClient(cluster)
 }
 
-// disableClientLog stops go-redis from logging to stderr. It returns the same problems as errors.
+// disableClientLog stops go-redis from logging to stderr. The problems that it would log also reach us as errors.
 var disableClientLog = sync.OnceFunc(logging.Disable)
 
 // connect reads the metadata. It retries for up to connectTimeout, because Redis may be starting or failing over.

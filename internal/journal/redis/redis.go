@@ -42,17 +42,18 @@ type Journal struct {
 	saved  position // the watermark as stored on disk
 }
 
-type keys struct{ meta, facts, lease, snap, files, file string }
+// keys holds the names of a journal's Redis keys; snap and file are prefixes. See scripts.go and files.go.
+type keys struct{ meta, records, lease, snap, files, file string }
 
 func newKeys(name string) keys {
 	tag := "gpupool:{" + name + "}:"
 	return keys{
-		meta:  tag + "meta",
-		facts: tag + "facts",
-		lease: tag + "lease",
-		snap:  tag + "snap:",
-		files: tag + "files",
-		file:  tag + "file:",
+		meta:    tag + "meta",
+		records: tag + "facts",
+		lease:   tag + "lease",
+		snap:    tag + "snap:",
+		files:   tag + "files",
+		file:    tag + "file:",
 	}
 }
 
@@ -118,8 +119,8 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 		chains[i] = c
 		args = append(args, string(c), r)
 	}
-	args[4] = string(c)
-	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.facts}, args...)
+	args[4] = string(c) // the new chain hash, left empty above
+	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.records}, args...)
 	if err == nil && reply[0] == "sequence" {
 		err = journal.Errorf(journal.ErrBehind,
 			"journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
@@ -163,7 +164,7 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 	if err != nil {
 		return nil, err
 	}
-	var scriptCmd, waited *redis.Cmd
+	var scriptCmd, waitCmd *redis.Cmd
 	command := []any{"wait"}
 	wait := replicaWait
 	if j.opts.Fsync {
@@ -172,7 +173,7 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 	}
 	_, err = node.Pipelined(ctx, func(p redis.Pipeliner) error {
 		scriptCmd = s.Eval(ctx, p, keys, args...)
-		waited = p.Do(ctx, append(command, j.opts.MinReplicas, wait.Milliseconds())...)
+		waitCmd = p.Do(ctx, append(command, j.opts.MinReplicas, wait.Milliseconds())...)
 		return nil
 	})
 	reply, scriptErr := scriptReply(scriptCmd)
@@ -182,7 +183,7 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 	if err != nil {
 		return nil, err
 	}
-	replicas, onDisk, err := parseWaitReply(waited)
+	replicas, onDisk, err := parseWaitReply(waitCmd)
 	if err != nil {
 		return nil, err
 	}

@@ -52,8 +52,8 @@ redis.call('DEL', KEYS[2])
 return {'ok'}
 `)
 
-// appendScript appends records. It is idempotent, so it can be retried after a lost reply. With no records it only makes a
-// write for WAIT to wait on.
+// appendScript appends records. It is idempotent, so it can be retried after a lost reply. With no records it still
+// writes to meta, because a following WAIT covers only the writes of its own connection.
 // KEYS: meta, facts. ARGV: holder, token, the expected last record, its chain hash, the new chain hash, then the
 // hash and data of each record.
 // Returns: ok LAST; deposed HOLDER; sequence LAST.
@@ -139,7 +139,7 @@ redis.call('HSET', KEYS[1], 'copy', ARGV[2])
 return {'ok'}
 `)
 
-// adoptScript assigns the journal to another site, unless there is a leader.
+// adoptScript assigns the journal to another site (the host or cluster that runs its tasks), unless there is a leader.
 // KEYS: meta, lease. ARGV: site, version.
 // Returns: ok PREVIOUS; held LEASE; version VERSION.
 var adoptScript = redis.NewScript(`

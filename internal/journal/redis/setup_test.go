@@ -136,7 +136,7 @@ func certificate(t *testing.T, dir string) (ca, cert, key string) {
 
 // The journal survives a Sentinel failover without losing an acknowledged record.
 func TestSentinelFailover(t *testing.T) {
-	hosttest.Programs(t, "redis-sentinel")
+	hosttest.RequirePrograms(t, "redis-sentinel")
 	servers := []*redistest.Server{redistest.Start(t)}
 	for range 2 {
 		s := redistest.Start(t, "replicaof", fmt.Sprintf("127.0.0.1 %d", servers[0].Port))

@@ -1,6 +1,6 @@
-// Package assess estimates how idle a site's GPUs are, and how many the same work would need under gpupool. It
-// reads dcgm-exporter's metrics from Prometheus, or samples from a CSV file, and needs no gpupool server.
-// Unallocated, idle and unmeasured time are counted separately.
+// Package assess estimates how idle a cluster's GPUs are, and how many the same work would need under gpupool. It reads
+// dcgm-exporter's metrics from Prometheus, or samples from a CSV file, and needs no gpupool server. Unallocated, idle
+// and unmeasured time are counted separately.
 //
 // Samples are read in chunks and reduced to spans and histograms, so memory grows by 16 bytes per change of a
 // GPU's state or owner. Sizing takes about ten runs of package sim per GPU model and strategy.
@@ -20,7 +20,7 @@ type Options struct {
 	Step      time.Duration // time resolution
 	IdleBelow float64       // utilisation threshold, 0 to 1
 	IdleFor   time.Duration // minimum length of an idle period
-	IdleAfter time.Duration // idle timeout of the cautious estimate
+	IdleAfter time.Duration // idle time before a pod is suspended, in the conservative estimate
 	Price     float64       // per GPU hour; 0 = omit costs
 	Currency  string
 }
@@ -85,7 +85,7 @@ func (w window) index(t time.Time) int {
 
 func (w window) hours(steps int) float64 { return float64(steps) * w.step.Hours() }
 
-func (w window) time(steps int) time.Duration { return time.Duration(steps) * w.step }
+func (w window) duration(steps int) time.Duration { return time.Duration(steps) * w.step }
 
 // steps is how many steps a duration takes, rounded up.
 func (w window) steps(d time.Duration) int { return int((d + w.step - 1) / w.step) }

@@ -53,7 +53,7 @@ func near(t *testing.T, what string, got, want float64) {
 }
 
 func (x *Result) strategy(name string) Strategy {
-	for _, m := range x.Means {
+	for _, m := range x.Strategies {
 		if m.Name == name {
 			return m
 		}
@@ -76,26 +76,26 @@ func TestHours(t *testing.T) {
 	near(t, "all", x.Hours.All, 30)
 	near(t, "no data", x.Hours.NoData, 8)
 	near(t, "unallocated", x.Hours.Free, 5)
-	near(t, "stray", x.Hours.Stray, 2)
-	near(t, "held", x.Hours.Held, 15)
+	near(t, "stray", x.Hours.UsedUnallocated, 2)
+	near(t, "held", x.Hours.Allocated, 15)
 	near(t, "idle", x.Hours.Idle, 6)
 	near(t, "in use", x.Hours.Busy, 4)
 	near(t, "unknown", x.Hours.Unknown, 5)
 	if x.GPUs != 3 || x.Hosts != 2 {
 		t.Errorf("%d GPUs on %d hosts, want 3 on 2", x.GPUs, x.Hosts)
 	}
-	near(t, "mean use", x.Use.Mean, 0.8*4/10)
-	if h := x.Longest[0]; h.Pod != "nb" || h.For != "6h" || !h.Since.Equal(midnight.Add(-time.Second)) || h.MemoryMiB != 20480 {
+	near(t, "mean use", x.Utilisation.Mean, 0.8*4/10)
+	if h := x.LongestIdle[0]; h.Pod != "nb" || h.IdleFor != "6h" || !h.Since.Equal(midnight.Add(-time.Second)) || h.MemoryMiB != 20480 {
 		t.Errorf("longest idle: %+v", h)
 	}
-	if n := x.Namespaces[0]; n.Name != "vision" || n.Idle != 6 || n.Held != 10 {
+	if n := x.Namespaces[0]; n.Name != "vision" || n.Idle != 6 || n.Allocated != 10 {
 		t.Errorf("namespaces: %+v", x.Namespaces)
 	}
 	if n := x.Namespaces[1]; n.Name != "llm" || n.Idle != 0 || n.Unknown != 5 {
 		t.Errorf("unmeasured time must not count as idle: %+v", n)
 	}
 	// At most two GPUs are held at once: a and c, later a and b.
-	if m := x.strategy("held now"); m.Soon.GPUs != 2 {
+	if m := x.strategy("held now"); m.Optimistic.GPUs != 2 {
 		t.Errorf("held now: %+v", m)
 	}
 	for _, want := range []string{"26.7 % of the GPU hours have no sample", "33.3 % of the allocated hours utilisation was not measured", "2.0 GPU hours were used although no pod"} {
@@ -132,13 +132,13 @@ func TestParking(t *testing.T) {
 		}
 	}
 	x := b.assess(t, Defaults())
-	if m := x.strategy("held now").Soon; m.GPUs != 4 {
+	if m := x.strategy("held now").Optimistic; m.GPUs != 4 {
 		t.Errorf("held now: %+v", m)
 	}
-	if p, n := x.Parking, x.strategy("parking").Soon; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.P99 != 2 || n.Most != 2 || n.Mean <= 0 || n.Mean > 2 {
+	if p, n := x.Parking, x.strategy("parking").Optimistic; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.P99 != 2 || n.Max != 2 || n.Mean <= 0 || n.Mean > 2 {
 		t.Errorf("the figures of the first release: %+v and %+v", p, n)
 	}
-	if m := x.strategy("parking"); m.Soon.GPUs != 2 || m.Soon.Pods != 4 || m.Cautious.GPUs != 2 {
+	if m := x.strategy("parking"); m.Optimistic.GPUs != 2 || m.Optimistic.Pods != 4 || m.Conservative.GPUs != 2 {
 		t.Errorf("parking: %+v", m)
 	}
 }
@@ -150,13 +150,13 @@ func TestSlices(t *testing.T) {
 		b.add(fmt.Sprint("g", i), "n1", h100, fmt.Sprint("t", i), "p", 0, 120, 9, 7500)
 	}
 	x := b.assess(t, Defaults())
-	if m := x.strategy("slices"); m.Soon.GPUs != 2 || m.Soon.Pods != 8 || m.Cautious.GPUs != 2 {
+	if m := x.strategy("slices"); m.Optimistic.GPUs != 2 || m.Optimistic.Pods != 8 || m.Conservative.GPUs != 2 {
 		t.Errorf("slices: %+v", m)
 	}
-	if m := x.strategy("parking"); m.Soon.GPUs != 8 || m.Soon.Pods != 0 {
+	if m := x.strategy("parking"); m.Optimistic.GPUs != 8 || m.Optimistic.Pods != 0 {
 		t.Errorf("nothing idles: %+v", m)
 	}
-	if least, most := x.Needed(); least != 2 || most != 2 {
+	if least, most := x.RequiredGPUs(); least != 2 || most != 2 {
 		t.Errorf("needed %d to %d", least, most)
 	}
 }
@@ -169,7 +169,7 @@ func TestSharing(t *testing.T) {
 		b.add(fmt.Sprint("g", i), "n1", "NVIDIA L40S", map[bool]string{true: "one", false: "other"}[i < 5], fmt.Sprint("p", i), 0, 120, 14, 6000)
 	}
 	x := b.assess(t, Defaults())
-	if m := x.strategy("slices").Soon; m.GPUs != 3 || m.Pods != 6 {
+	if m := x.strategy("slices").Optimistic; m.GPUs != 3 || m.Pods != 6 {
 		t.Errorf("shares where there is no MIG: %+v", m)
 	}
 }
@@ -185,7 +185,7 @@ func TestMultiGPUPod(t *testing.T) {
 		b.add(fmt.Sprint("g", i), "n1", h100, "llm", "train", 0, 120, use, 100)
 	}
 	x := b.assess(t, Defaults())
-	if least, most := x.Needed(); least != 8 || most != 8 {
+	if least, most := x.RequiredGPUs(); least != 8 || most != 8 {
 		t.Errorf("needed %d to %d, want 8", least, most)
 	}
 	near(t, "idle", x.Hours.Idle, 14)
@@ -196,8 +196,8 @@ func TestNoHolders(t *testing.T) {
 	b.add("a", "n1", h100, "", "", 0, 60, 0, 10)
 	b.add("a", "n1", h100, "", "", 60, 120, 90, 10)
 	x := b.assess(t, Defaults())
-	if x.Holders || x.Hours.Free != 0 || x.Hours.Idle != 1 || x.Hours.Busy != 1 {
-		t.Errorf("without holders: %v, %+v", x.Holders, x.Hours)
+	if x.HoldersKnown || x.Hours.Free != 0 || x.Hours.Idle != 1 || x.Hours.Busy != 1 {
+		t.Errorf("without holders: %v, %+v", x.HoldersKnown, x.Hours)
 	}
 	if !strings.Contains(strings.Join(x.Notes, " "), "do not say which pod") {
 		t.Errorf("notes: %q", x.Notes)

@@ -43,14 +43,14 @@ type csvRow struct {
 // csvReader parses a table of samples, and tracks the data that it ignored.
 type csvReader struct {
 	*input.Table
-	timeColumns  []string
-	unitless     string // a column of memory that was not used because it has no unit
-	placeholders int    // rows whose pod is N/A or the like
+	timeColumns    []string
+	unitlessColumn string // a memory column that was ignored because it has no unit
+	placeholders   int    // rows whose pod is N/A or the like
 }
 
 // eachRow calls f for every row of a file. It returns notes about ignored data.
 func eachRow(ctx context.Context, path string, from io.Reader, f func(t *input.Table, x csvRow) error) ([]string, error) {
-	t, err := input.NewTable(path, from, input.TableOptions{Known: slices.Concat(columnNames...), Log: true})
+	t, err := input.NewTable(path, from, input.TableOptions{Known: slices.Concat(columnNames...), AllowTruncated: true})
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +117,8 @@ func (r *csvReader) parseRow() (x csvRow, err error) {
 	return x, nil
 }
 
-// time reads the time of a row, from two columns if the date has one of its own.
+// time parses a row's timestamp. If the time column holds only a time of day (H:MM or HH:MM), it is joined with the
+// date column.
 func (r *csvReader) time() (time.Time, error) {
 	if len(r.timeColumns) == 1 && r.Has("date") && r.Name("time") != "date" &&
 		strings.Index(r.Text("time"), ":") > 0 && strings.Index(r.Text("time"), ":") <= 2 {
@@ -138,7 +139,7 @@ func (r *csvReader) memory(column string) (float64, error) {
 	name := r.Name(column)
 	impliesUnit := strings.HasSuffix(name, "_mib") || strings.HasSuffix(name, "_mb") || strings.Contains(name, "fb")
 	if _, hasUnit := input.MiB(r.Unit(column)); !hasUnit && !impliesUnit {
-		r.unitless = name
+		r.unitlessColumn = name
 		return -1, nil
 	}
 	mib, _, err := r.Quantity(column, 1e9, input.MiB)
@@ -147,8 +148,8 @@ func (r *csvReader) memory(column string) (float64, error) {
 
 func (r *csvReader) notes() []string {
 	notes := r.Notes()
-	if r.unitless != "" {
-		notes = append(notes, fmt.Sprintf("Column %s was not used, because it has no unit: name it %q.", r.unitless, r.unitless+" [MiB]"))
+	if r.unitlessColumn != "" {
+		notes = append(notes, fmt.Sprintf("Column %s was not used, because it has no unit: name it %q.", r.unitlessColumn, r.unitlessColumn+" [MiB]"))
 	}
 	if r.placeholders > 0 {
 		notes = append(notes, fmt.Sprintf("%d rows have a placeholder such as N/A for their pod: they count as unallocated.", r.placeholders))
@@ -160,7 +161,7 @@ func (r *csvReader) notes() []string {
 			absent = append(absent, names[0])
 		}
 	}
-	if others := r.Others(used...); len(others) > 0 && len(absent) > 0 {
+	if others := r.ColumnsExcept(used...); len(others) > 0 && len(absent) > 0 {
 		notes = append(notes, fmt.Sprintf("Columns not used: %s. Columns looked for and not found: %s.",
 			strings.Join(others, ", "), strings.Join(absent, ", ")))
 	}

@@ -39,8 +39,8 @@ func TestLoggerFormats(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if r.GPUs != 2 || r.Hours.Busy != 1 || r.Hours.Idle != 1 || r.Use.P99 != 0.92 || !strings.Contains(strings.Join(r.Notes, "\n"), x.note) {
-			t.Errorf("%s: got %d GPUs, %+v, use %+v, notes %q; want 2, one hour busy and one idle, and %q", name, r.GPUs, r.Hours, r.Use, r.Notes, x.note)
+		if r.GPUs != 2 || r.Hours.Busy != 1 || r.Hours.Idle != 1 || r.Utilisation.P99 != 0.92 || !strings.Contains(strings.Join(r.Notes, "\n"), x.note) {
+			t.Errorf("%s: got %d GPUs, %+v, use %+v, notes %q; want 2, one hour busy and one idle, and %q", name, r.GPUs, r.Hours, r.Utilisation, r.Notes, x.note)
 		}
 	}
 }

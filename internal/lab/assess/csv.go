@@ -66,8 +66,8 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	return result, err
 }
 
-// openStep accumulates one device's samples in the current step.
-type openStep struct {
+// stepAccumulator accumulates one device's samples in the current step.
+type stepAccumulator struct {
 	step  int
 	byPod map[int]*runningReading // -1 = unallocated
 }
@@ -79,9 +79,9 @@ type runningReading struct {
 
 // fill reads all samples into the record. Each GPU's rows must be in time order.
 func (r *record) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
-	var open []*openStep // by device
+	var accumulators []*stepAccumulator // by device
 	_, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
-		s.correct(&x)
+		s.normalize(&x)
 		step := r.index(x.time)
 		if step < 0 || step >= r.n {
 			return nil
@@ -90,34 +90,34 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		if b := r.boards[r.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}
-		if dev == len(open) {
-			open = append(open, &openStep{step, map[int]*runningReading{}})
+		if dev == len(accumulators) {
+			accumulators = append(accumulators, &stepAccumulator{step, map[int]*runningReading{}})
 		}
-		g := open[dev]
-		if step < g.step {
+		acc := accumulators[dev]
+		if step < acc.step {
 			return t.RowError("time: %s of GPU %s comes after a later one: sort the rows by time", formatTime(x.time), x.gpu)
 		}
-		if step > g.step {
-			r.closeStep(dev, g)
-			g.step = step
+		if step > acc.step {
+			r.closeStep(dev, acc)
+			acc.step = step
 		}
-		g.add(r.pod(x.pod), x)
+		acc.add(r.pod(x.pod), x)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	for dev, g := range open {
-		r.closeStep(dev, g)
+	for dev, acc := range accumulators {
+		r.closeStep(dev, acc)
 	}
 	return nil
 }
 
-func (g *openStep) add(pod int, x csvRow) {
-	s := g.byPod[pod]
+func (acc *stepAccumulator) add(pod int, x csvRow) {
+	s := acc.byPod[pod]
 	if s == nil {
 		s = &runningReading{reading: reading{mean: -1, peak: -1, smPeak: -1, memMiB: -1}}
-		g.byPod[pod] = s
+		acc.byPod[pod] = s
 	}
 	s.memMiB = max(s.memMiB, x.mem)
 	if x.utilisation >= 0 {
@@ -129,8 +129,8 @@ func (g *openStep) add(pod int, x csvRow) {
 }
 
 // closeStep adds a completed step to the record.
-func (r *record) closeStep(dev int, g *openStep) {
-	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(g.byPod))) // order: choosePod sorts them
-	r.put(dev, g.step, pod, g.byPod[pod].reading)
-	clear(g.byPod)
+func (r *record) closeStep(dev int, acc *stepAccumulator) {
+	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // order: choosePod sorts them
+	r.put(dev, acc.step, pod, acc.byPod[pod].reading)
+	clear(acc.byPod)
 }

@@ -29,24 +29,24 @@ const (
 	memoryFreeBytes = "DCGM_FI_DEV_FB_FREE_BYTES"
 )
 
-// slot identifies a quantity, independent of the metric name that provides it.
-type slot int
+// quantity identifies a measured value, independent of the metric name that provides it.
+type quantity int
 
 const (
-	engineMean slot = iota
+	engineMean quantity = iota
 	enginePeak
 	utilMean
 	utilPeak
 	smPeak
 	memUsed
 	memFree
-	slotCount
+	quantityCount
 )
 
-// metricQuery is a PromQL range function over one metric. Its results are scaled and stored in a slot.
+// metricQuery is a PromQL range function over one metric. Its results, multiplied by scale, give one quantity.
 type metricQuery struct {
 	metric, function string
-	slot             slot
+	quantity         quantity
 	scale            float64
 }
 
@@ -85,7 +85,7 @@ type rowKey struct {
 // row holds a chunk's values for one pair of device and pod.
 type row struct {
 	device, pod int
-	values      [slotCount][]float32 // -1 = not known
+	values      [quantityCount][]float32 // -1 = not known
 }
 
 // FromPrometheus assesses the dcgm-exporter metrics in a Prometheus.
@@ -119,8 +119,8 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 
 // discover finds the available metrics and the label that names pods.
 func (s *source) discover(ctx context.Context, o Options) error {
-	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(metricQueries), "|") + `"}`}, "start": {seconds(o.From)}, "end": {seconds(o.To)}}
-	names, err := s.strings(ctx, "api/v1/label/__name__/values", q)
+	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(metricQueries), "|") + `"}`}, "start": {formatUnixSeconds(o.From)}, "end": {formatUnixSeconds(o.To)}}
+	names, err := s.stringList(ctx, "api/v1/label/__name__/values", q)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (s *source) discover(ctx context.Context, o Options) error {
 			s.queries = append(s.queries, x)
 		}
 	}
-	if !slices.ContainsFunc(s.queries, func(x metricQuery) bool { return x.slot == engineMean || x.slot == utilMean }) {
+	if !slices.ContainsFunc(s.queries, func(x metricQuery) bool { return x.quantity == engineMean || x.quantity == utilMean }) {
 		has := "nothing of dcgm-exporter"
 		if len(names) > 0 {
 			has = "only " + strings.Join(names, ", ")
@@ -137,7 +137,7 @@ func (s *source) discover(ctx context.Context, o Options) error {
 		return fmt.Errorf("the Prometheus at %s has %s between %s and %s: expected %s or %s; install dcgm-exporter (github.com/NVIDIA/dcgm-exporter, or the GPU operator) on the GPU hosts and let Prometheus scrape it, "+
 			"or pass samples from another source with --csv", s.base.Redacted(), has, formatTime(o.From), formatTime(o.To), engineActive, gpuUtil)
 	}
-	labels, err := s.strings(ctx, "api/v1/labels", q)
+	labels, err := s.stringList(ctx, "api/v1/labels", q)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (s *source) read(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.fold(at, end)
+		s.recordChunk(at, end)
 		size = max(1, min(2*size, chunkCells/max(1, len(s.rows))))
 		at = end
 		if s.progress != nil {
@@ -218,7 +218,7 @@ func (s *source) read(ctx context.Context) error {
 func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 	r := s.record
 	for _, q := range s.queries {
-		// A millisecond less than the step, so that no sample counts in two.
+		// The range is a millisecond shorter than the step, so that no sample is counted in two steps.
 		query := fmt.Sprintf("%s(%s[%s])", q.function, q.metric, promTime(r.step-time.Millisecond))
 		m, err := s.matrix(ctx, query, r.at(from+1), r.at(to), r.step)
 		if err != nil {
@@ -229,7 +229,7 @@ func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 			if !ok {
 				continue
 			}
-			cells := into.cells(q.slot, to-from)
+			cells := into.cells(q.quantity, to-from)
 			for _, y := range x.Values {
 				i := int(math.Round((y.at-float64(r.from.UnixMilli())/1000)/r.step.Seconds())) - 1 - from
 				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM encodes blank values as huge numbers.
@@ -243,7 +243,7 @@ func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 
 func promTime(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
-func (r *row) cells(s slot, n int) []float32 {
+func (r *row) cells(s quantity, n int) []float32 {
 	if r.values[s] == nil {
 		r.values[s] = slices.Repeat([]float32{-1}, n)
 	}
@@ -285,8 +285,8 @@ func (s *source) holder(m map[string]string) podKey {
 	return podKey{m["cluster"], namespace, name}
 }
 
-// fold adds the fetched chunk to the record.
-func (s *source) fold(from, to int) {
+// recordChunk adds the fetched chunk to the record.
+func (s *source) recordChunk(from, to int) {
 	byDevice := make([][]*row, len(s.record.devices))
 	for _, x := range s.rows { // order: choosePod sorts the pods, and each pod has one row
 		byDevice[x.device] = append(byDevice[x.device], x)
@@ -316,7 +316,7 @@ func (r *row) hasSample(i int) bool {
 }
 
 // get returns a value, or -1 if it is unknown.
-func (r *row) get(s slot, i int) float64 {
+func (r *row) get(s quantity, i int) float64 {
 	if r.values[s] == nil {
 		return -1
 	}
@@ -326,8 +326,8 @@ func (r *row) get(s slot, i int) float64 {
 // reading combines a row's values at step i, preferring the profiling metrics. It also updates the GPU's memory
 // size.
 func (s *source) reading(d *device, r *row, i int) reading {
-	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), prof: r.get(enginePeak, i) >= 0, memMiB: r.get(memUsed, i)}
-	if !x.prof {
+	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), profiled: r.get(enginePeak, i) >= 0, memMiB: r.get(memUsed, i)}
+	if !x.profiled {
 		x.mean = r.get(utilMean, i)
 		x.peak = r.get(utilPeak, i)
 	}

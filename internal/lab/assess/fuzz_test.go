@@ -31,12 +31,12 @@ func FuzzCSV(f *testing.F) {
 			return
 		}
 		h := x.Hours
-		if sum := h.NoData + h.Free + h.Stray + h.Idle + h.Busy + h.Unknown; sum < h.All-1e-6 || sum > h.All+1e-6 {
+		if sum := h.NoData + h.Free + h.UsedUnallocated + h.Idle + h.Busy + h.Unknown; sum < h.All-1e-6 || sum > h.All+1e-6 {
 			t.Errorf("the parts are %g of %g hours: %+v", sum, h.All, h)
 		}
-		for i, m := range x.Means[1:] {
-			if m.Soon.GPUs > x.Means[i].Soon.GPUs {
-				t.Errorf("%s needs more than without it: %+v", m.Name, x.Means)
+		for i, m := range x.Strategies[1:] {
+			if m.Optimistic.GPUs > x.Strategies[i].Optimistic.GPUs {
+				t.Errorf("%s needs more than without it: %+v", m.Name, x.Strategies)
 			}
 		}
 	})

@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// maxListedHolders limits Result.Longest.
+// maxListedHolders limits the length of Result.LongestIdle.
 const maxListedHolders = 10
 
-// addHolders attributes idle time to namespaces, and lists the pods that were idle longest.
+// addHolders attributes idle time to namespaces, and lists the GPU holders (pods or jobs) that were idle longest.
 func (x *Result) addHolders() {
 	r := x.record
 	byNamespace := map[string]*Namespace{}
@@ -27,13 +27,13 @@ func (x *Result) addHolders() {
 				byNamespace[name] = n
 			}
 			h := w * r.hours(s.steps())
-			n.Held += h
+			n.Allocated += h
 			switch s.state {
 			case heldUnmeasured:
 				n.Unknown += h
 			case idle:
 				n.Idle += h
-				n.longest = max(n.longest, s.steps())
+				n.longestIdleSteps = max(n.longestIdleSteps, s.steps())
 				if s.steps() > longest[s.pod].steps() {
 					longest[s.pod] = s
 				}
@@ -41,28 +41,28 @@ func (x *Result) addHolders() {
 		}
 	}
 	x.Namespaces = []Namespace{}
-	x.Longest = []Holder{}
+	x.LongestIdle = []Holder{}
 	for _, n := range byNamespace { // order: sorted below
-		if n.longest > 0 {
-			n.Longest = formatDuration(r.time(n.longest))
+		if n.longestIdleSteps > 0 {
+			n.LongestIdle = formatDuration(r.duration(n.longestIdleSteps))
 		}
 		x.Namespaces = append(x.Namespaces, *n)
 	}
 	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
 	for _, s := range longest { // order: sorted below
 		p, steps := r.pods[s.pod], s.steps()
-		x.Longest = append(x.Longest, Holder{
+		x.LongestIdle = append(x.LongestIdle, Holder{
 			Namespace: p.namespace,
 			Pod:       p.name,
 			GPUs:      len(p.devices),
 			MemoryMiB: int64(math.Round(p.use.memMiB)),
 			Since:     r.at(int(s.from)).UTC(),
-			For:       formatDuration(r.time(steps)),
+			IdleFor:   formatDuration(r.duration(steps)),
 			steps:     steps,
 		})
 	}
-	slices.SortFunc(x.Longest, func(a, b Holder) int {
+	slices.SortFunc(x.LongestIdle, func(a, b Holder) int {
 		return cmp.Or(cmp.Compare(b.steps, a.steps), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
-	x.Longest = x.Longest[:min(maxListedHolders, len(x.Longest))]
+	x.LongestIdle = x.LongestIdle[:min(maxListedHolders, len(x.LongestIdle))]
 }

@@ -12,18 +12,18 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 	if h.NoData > 0.005*h.All {
 		addNote("%.1f %% of the GPU hours have no sample. They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.", 100*h.NoData/h.All)
 	}
-	if h.Unknown > 0.005*h.Held {
-		addNote("For %.1f %% of the allocated hours utilisation was not measured: they count as neither idle nor busy, and keep whole GPUs in the replay.", 100*h.Unknown/h.Held)
+	if h.Unknown > 0.005*h.Allocated {
+		addNote("For %.1f %% of the allocated hours utilisation was not measured: they count as neither idle nor busy, and keep whole GPUs in the replay.", 100*h.Unknown/h.Allocated)
 	}
-	if !x.Holders {
+	if !x.HoldersKnown {
 		addNote("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
 	}
-	if h.Stray > 0 {
-		addNote("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.", h.Stray)
+	if h.UsedUnallocated > 0 {
+		addNote("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.", h.UsedUnallocated)
 	}
 	shared, unprofiled := 0, 0
 	for _, d := range x.record.devices {
-		if d.shared > 0 {
+		if d.sharedSteps > 0 {
 			shared++
 		}
 		if d.profiledSteps == 0 && d.unprofiledSteps > 0 {

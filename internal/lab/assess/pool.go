@@ -10,14 +10,14 @@ import (
 // pool groups the GPUs of one model. The replay never moves work between models.
 type pool struct {
 	name        string
-	kind        *gpu.Model // nil = unknown model
-	boards      int
-	gpusPerHost int // the most common host size
-	held        []int32
+	gpuModel    *gpu.Model // nil = unknown model
+	boards      int        // number of physical GPUs
+	gpusPerHost int        // the most common host size
+	held        []int32    // allocated GPUs at each time step
 	allocations []allocation
 }
 
-// allocation is a continuous period in which one holder had GPUs of a pool.
+// allocation is a continuous period in which one holder (a pod or a job) had GPUs of a pool.
 type allocation struct {
 	pod      *pod         // nil = use of an unallocated GPU
 	profile  *gpu.Profile // its MIG profile; nil = whole GPUs
@@ -37,14 +37,14 @@ func (r *record) pools() []*pool {
 	byName := map[string]*pool{}
 	hosts := map[*pool]map[string]int{}
 	for _, b := range r.boards {
-		b.kind = modelOf(r.models, b.model, b.memMiB)
+		b.gpuModel = modelOf(r.models, b.model, b.memMiB)
 		name := cmp.Or(b.model, "model not known")
-		if b.kind != nil {
-			name = b.kind.Key
+		if b.gpuModel != nil {
+			name = b.gpuModel.Key
 		}
 		p := byName[name]
 		if p == nil {
-			p = &pool{name: name, kind: b.kind, held: make([]int32, r.n)}
+			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, r.n)}
 			byName[name], hosts[p] = p, map[string]int{}
 			list = append(list, p)
 		}
@@ -85,7 +85,7 @@ func (r *record) buildAllocations() {
 			boards[d.board] = append(boards[d.board], s)
 		}
 	}
-	for b, all := range boards { // order: a sum
+	for b, all := range boards { // order: irrelevant, only sums
 		for _, x := range timeline(all) {
 			for at := x.from; at < x.to; at++ {
 				r.boards[b].pool.held[at]++
@@ -97,8 +97,8 @@ func (r *record) buildAllocations() {
 		if k.pod >= 0 {
 			x.pod = r.pods[k.pod]
 		}
-		if k.device >= 0 && k.pool.kind != nil {
-			if p, ok := k.pool.kind.Profile(r.devices[k.device].profile); ok {
+		if k.device >= 0 && k.pool.gpuModel != nil {
+			if p, ok := k.pool.gpuModel.Profile(r.devices[k.device].profile); ok {
 				x.profile = &p
 			}
 		}
@@ -114,19 +114,19 @@ func (r *record) buildAllocations() {
 }
 
 // mig reports whether the pool's model is known to support MIG.
-func (p *pool) mig() bool { return p.kind != nil && p.kind.HasMIG() }
+func (p *pool) mig() bool { return p.gpuModel != nil && p.gpuModel.HasMIG() }
 
 // commonHostSize returns the most common number of GPUs per host.
 func commonHostSize(hosts map[string]int) int {
-	kinds := map[int]int{}
-	for name, n := range hosts { // order: a count
+	hostsBySize := map[int]int{}
+	for name, n := range hosts { // order: irrelevant, only counts
 		if name != "" {
-			kinds[n]++
+			hostsBySize[n]++
 		}
 	}
 	best := 1
-	for n, count := range kinds { // order: the larger of equals wins
-		if count > kinds[best] || count == kinds[best] && n > best {
+	for n, count := range hostsBySize { // order: irrelevant, ties go to the larger size
+		if count > hostsBySize[best] || count == hostsBySize[best] && n > best {
 			best = n
 		}
 	}
@@ -137,18 +137,18 @@ func commonHostSize(hosts map[string]int) int {
 func timeline(spans []span) []segment {
 	type edge struct {
 		at    int32
-		by    int32
+		delta int32
 		state state
 	}
 	edges := make([]edge, 0, 2*len(spans))
 	for _, s := range spans {
 		edges = append(edges, edge{s.from, 1, s.state}, edge{s.to, -1, s.state})
 	}
-	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.by, b.by)) })
+	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.delta, b.delta)) })
 	var out []segment
 	var n [heldUnmeasured + 1]int32
 	for i, e := range edges {
-		n[e.state] += e.by
+		n[e.state] += e.delta
 		if i+1 < len(edges) && edges[i+1].at == e.at {
 			continue
 		}

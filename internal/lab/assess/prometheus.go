@@ -108,9 +108,9 @@ var errTooManySamples = errors.New("the query exceeds the server's sample limit"
 
 // get calls the API and decodes up to maxBytes of the response. It retries transient errors with back-off.
 func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, maxBytes int64) (T, error) {
-	once := func() (T, error) {
+	attempt := func() (T, error) {
 		var x apiResponse[T]
-		err := p.once(ctx, path, q, maxBytes, &x)
+		err := p.request(ctx, path, q, maxBytes, &x)
 		return x.Data, err
 	}
 	wait := &backoff.ExponentialBackOff{
@@ -119,11 +119,11 @@ func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, m
 		Multiplier:          2,
 		MaxInterval:         10 * time.Second,
 	}
-	data, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
+	data, err := backoff.Retry(ctx, attempt, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
 	return data, cmp.Or(ctx.Err(), err)
 }
 
-func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxBytes int64, into any) error {
+func (p *prometheus) request(ctx context.Context, path string, q url.Values, maxBytes int64, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, p.base.JoinPath(path).String(), strings.NewReader(q.Encode()))
 	if strings.HasSuffix(path, "/values") { // This endpoint does not accept POST.
 		req, err = http.NewRequestWithContext(ctx, http.MethodGet, p.base.JoinPath(path).String()+"?"+q.Encode(), http.NoBody)
@@ -186,8 +186,8 @@ func firstLine(message string, body []byte) string {
 // apiResponse is the envelope of every API response.
 type apiResponse[T any] struct{ Data T }
 
-// strings fetches a list of label names or values.
-func (p *prometheus) strings(ctx context.Context, path string, q url.Values) ([]string, error) {
+// stringList fetches a list of label names or values.
+func (p *prometheus) stringList(ctx context.Context, path string, q url.Values) ([]string, error) {
 	return get[[]string](ctx, p, path, q, 1<<26)
 }
 
@@ -218,7 +218,7 @@ func (x *sample) UnmarshalJSON(b []byte) error {
 
 // scalar runs an instant query and returns its first value, if there is one.
 func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v float64, found bool, err error) {
-	m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {seconds(at)}}, 1<<20)
+	m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {formatUnixSeconds(at)}}, 1<<20)
 	if err != nil || len(m.Result) == 0 {
 		return 0, false, err
 	}
@@ -227,8 +227,10 @@ func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v 
 
 // matrix runs a range query.
 func (p *prometheus) matrix(ctx context.Context, query string, from, to time.Time, step time.Duration) (matrix, error) {
-	q := url.Values{"query": {query}, "start": {seconds(from)}, "end": {seconds(to)}, "step": {strconv.FormatFloat(step.Seconds(), 'f', -1, 64)}}
+	q := url.Values{"query": {query}, "start": {formatUnixSeconds(from)}, "end": {formatUnixSeconds(to)}, "step": {strconv.FormatFloat(step.Seconds(), 'f', -1, 64)}}
 	return get[matrix](ctx, p, "api/v1/query_range", q, 1<<30)
 }
 
-func seconds(t time.Time) string { return strconv.FormatFloat(float64(t.UnixMilli())/1000, 'f', 3, 64) }
+func formatUnixSeconds(t time.Time) string {
+	return strconv.FormatFloat(float64(t.UnixMilli())/1000, 'f', 3, 64)
+}

@@ -145,8 +145,8 @@ func TestMIG(t *testing.T) {
 	near(t, "busy", r.Hours.Busy, 24*3.0/7)
 	near(t, "idle", r.Hours.Idle, 24*3.0/7)
 	near(t, "free", r.Hours.Free, 24*4.0/7)
-	if r.GPUs != 2 || r.strategy("held now").Soon.GPUs != 2 || r.strategy("slices").Soon.GPUs != 1 {
-		t.Errorf("%d GPUs, %+v", r.GPUs, r.Means)
+	if r.GPUs != 2 || r.strategy("held now").Optimistic.GPUs != 2 || r.strategy("slices").Optimistic.GPUs != 1 {
+		t.Errorf("%d GPUs, %+v", r.GPUs, r.Strategies)
 	}
 }
 
@@ -231,7 +231,7 @@ func TestRetries(t *testing.T) {
 			return w.Result()
 		})}
 		began := time.Now()
-		got, err := p.strings(t.Context(), "api/v1/labels", nil)
+		got, err := p.stringList(t.Context(), "api/v1/labels", nil)
 		if err != nil || !slices.Equal(got, []string{"a"}) || tried != 4 || time.Since(began) < 300*time.Millisecond {
 			t.Errorf("%v, %v after %d tries and %s", got, err, tried, time.Since(began))
 		}
@@ -298,7 +298,7 @@ func TestAccess(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.tries = 1
-		_, _ = p.strings(t.Context(), "api/v1/labels", nil)
+		_, _ = p.stringList(t.Context(), "api/v1/labels", nil)
 		if got != want {
 			t.Errorf("authorization %q, want %q", got, want)
 		}
@@ -313,13 +313,13 @@ func TestUnreachable(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.tries = 1
-	if _, err := p.strings(t.Context(), "api/v1/labels", nil); err == nil || !strings.Contains(err.Error(), "does not answer") || !strings.Contains(err.Error(), "refused") {
+	if _, err := p.stringList(t.Context(), "api/v1/labels", nil); err == nil || !strings.Contains(err.Error(), "does not answer") || !strings.Contains(err.Error(), "refused") {
 		t.Errorf("got %v", err)
 	}
 	p.tries = 5
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := p.strings(ctx, "api/v1/labels", nil); err == nil {
+	if _, err := p.stringList(ctx, "api/v1/labels", nil); err == nil {
 		t.Error("goes on although it was interrupted")
 	}
 }

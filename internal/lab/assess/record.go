@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// state classifies a device during one step.
+// state classifies a device during one step, the time resolution of the assessment.
 type state uint8
 
 const (
@@ -31,18 +31,18 @@ func (s span) steps() int { return int(s.to - s.from) }
 
 // reading is a device's measurements in one step. Utilisations are from 0 to 1, and negative values are unknown.
 type reading struct {
-	mean   float64 // mean utilisation
-	peak   float64 // peak utilisation
-	smPeak float64 // peak SM activity if available, else peak; used to size slices
-	memMiB float64
-	prof   bool // utilisation comes from a profiling metric
+	mean     float64 // mean utilisation
+	peak     float64 // peak utilisation
+	smPeak   float64 // peak SM activity if available, else peak; used to size slices
+	memMiB   float64
+	profiled bool // utilisation comes from a profiling metric
 }
 
 // board is a physical GPU.
 type board struct {
 	uuid, host, model string
 	memMiB            float64    // total; 0 = unknown
-	kind              *gpu.Model // nil = unknown model
+	gpuModel          *gpu.Model // nil = unknown model
 	pool              *pool      // set by record.pools
 }
 
@@ -55,8 +55,8 @@ type device struct {
 	use             usage // while unallocated
 	profiledSteps   int
 	unprofiledSteps int
-	shared          int   // steps for which several pods held it
-	last            []int // the pods listed in the previous step
+	sharedSteps     int   // steps for which several pods held it
+	previousPods    []int // the pods listed in the previous step
 }
 
 // pod is a holder of GPUs: a Kubernetes pod or a batch job.
@@ -68,15 +68,15 @@ type pod struct {
 
 // usage summarises a holder's readings.
 type usage struct {
-	smHistogram [101]uint32 // busy steps, by smPeak in percent
-	known       int         // steps with a known utilisation
-	memMiB      float64     // peak; negative = never measured
+	smHistogram   [101]uint32 // busy steps, by smPeak in percent
+	measuredSteps int         // steps with a known utilisation
+	memMiB        float64     // peak; negative = never measured
 }
 
 func (u *usage) add(r reading, idleBelow float64) {
 	u.memMiB = max(u.memMiB, r.memMiB)
 	if r.peak >= 0 {
-		u.known++
+		u.measuredSteps++
 	}
 	if r.peak >= idleBelow {
 		u.smHistogram[percentOf(r.smPeak)]++
@@ -107,19 +107,19 @@ func quantile(bins []uint32, q float64) float64 {
 	return float64(len(bins) - 1)
 }
 
-// record is a site's monitoring history in compact form.
+// record is a cluster's monitoring history in compact form.
 type record struct {
 	window
-	idleBelow float64
-	boards    []*board
-	devices   []*device
-	pods      []*pod
-	held      histograms // of allocated devices
-	unheld    histograms
-	models    []gpu.Model
-	boardOf   map[string]int
-	deviceOf  map[deviceKey]int
-	podOf     map[podKey]int
+	idleBelow   float64
+	boards      []*board
+	devices     []*device
+	pods        []*pod
+	allocated   histograms // of allocated devices
+	unallocated histograms
+	models      []gpu.Model
+	boardOf     map[string]int
+	deviceOf    map[deviceKey]int
+	podOf       map[podKey]int
 }
 
 // histograms count the steps of all devices by utilisation and by memory use, in percent.
@@ -193,14 +193,14 @@ func (r *record) pod(k podKey) int {
 func (d *device) choosePod(pods []int) int {
 	pods = slices.DeleteFunc(pods, func(pod int) bool { return pod < 0 })
 	if len(pods) == 0 {
-		d.last = d.last[:0]
+		d.previousPods = d.previousPods[:0]
 		return -1
 	}
 	slices.Sort(pods)
-	if len(pods) > 1 && slices.Equal(pods, d.last) {
-		d.shared++
+	if len(pods) > 1 && slices.Equal(pods, d.previousPods) {
+		d.sharedSteps++
 	}
-	d.last = append(d.last[:0], pods...)
+	d.previousPods = append(d.previousPods[:0], pods...)
 	if n := len(d.spans); n > 0 && slices.Contains(pods, int(d.spans[n-1].pod)) {
 		return int(d.spans[n-1].pod)
 	}
@@ -212,17 +212,17 @@ func (r *record) put(dev, step, pod int, x reading) {
 	d := r.devices[dev]
 	s := r.stateOf(pod, x)
 	if x.peak >= 0 {
-		if x.prof {
+		if x.profiled {
 			d.profiledSteps++
 		} else {
 			d.unprofiledSteps++
 		}
 	}
 	b := r.boards[d.board]
-	into, use := &r.unheld, &d.use
+	into, use := &r.unallocated, &d.use
 	if pod >= 0 {
 		p := r.pods[pod]
-		into, use = &r.held, &p.use
+		into, use = &r.allocated, &p.use
 		if !slices.Contains(p.devices, dev) {
 			p.devices = append(p.devices, dev)
 		}
@@ -279,15 +279,15 @@ func (r *record) finalize() bool {
 	if len(r.pods) > 0 {
 		return true
 	}
-	r.held = r.unheld
-	r.unheld = histograms{}
+	r.allocated = r.unallocated
+	r.unallocated = histograms{}
 	for i, d := range r.devices {
 		p := r.pod(podKey{"", "", "GPU " + r.boards[d.board].uuid + d.instance})
 		r.pods[p].devices = []int{i}
 		r.pods[p].use = d.use
-		was := d.spans
+		oldSpans := d.spans
 		d.spans = nil
-		for _, s := range was {
+		for _, s := range oldSpans {
 			s.pod = int32(p)
 			s.state = map[state]state{free: idle, freeUnmeasured: heldUnmeasured, usedUnallocated: busy}[s.state]
 			d.spans = appendSpan(d.spans, s)

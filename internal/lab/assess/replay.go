@@ -19,7 +19,7 @@ import (
 // Parameters of a replay.
 const (
 	maxLateFraction  = 0.05      // of busy periods that may wait over 10 s for a GPU
-	warmUp           = time.Hour // lead-in, in which initially idle pods start and are parked
+	warmUp           = time.Hour // lead-in, in which initially idle pods start and are parked (suspended, with their GPUs lent out)
 	unlimitedHostMiB = 1 << 30   // the real host memory is unknown
 )
 
@@ -35,45 +35,45 @@ const (
 
 // addRequiredGPUs computes the GPUs that each strategy needs for the recorded work.
 func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) error {
-	all := Needed{GPUs: x.GPUs, P99: x.GPUs, Most: x.GPUs, Mean: float64(x.GPUs)}
-	x.Means = []Strategy{{Name: "installed", What: "GPUs in the metrics", Soon: all, Cautious: all},
-		{Name: "held now", What: "peak allocation"},
-		{Name: "parking", What: "idle pods are suspended and their GPUs lent out"},
-		{Name: "slices", What: "small workloads get a MIG slice or a fractional GPU"}}
-	now := &x.Means[1]
-	parking := &x.Means[2]
-	slicing := &x.Means[3]
+	installed := Capacity{GPUs: x.GPUs, P99: x.GPUs, Max: x.GPUs, Mean: float64(x.GPUs)}
+	x.Strategies = []Strategy{{Name: "installed", Description: "GPUs in the metrics", Optimistic: installed, Conservative: installed},
+		{Name: "held now", Description: "peak allocation"},
+		{Name: "parking", Description: "idle pods are suspended and their GPUs lent out"},
+		{Name: "slices", Description: "small workloads get a MIG slice or a fractional GPU"}}
+	baseline := &x.Strategies[1]
+	parking := &x.Strategies[2]
+	slicing := &x.Strategies[3]
 	x.held = make([]int32, x.record.n)
 	for _, p := range pools {
-		held := Needed{GPUs: int(slices.Max(p.held))}
+		held := Capacity{GPUs: int(slices.Max(p.held))}
 		for i, n := range p.held {
 			x.held[i] += n
 			held.Mean += float64(n) / float64(len(p.held))
 		}
-		now.Soon.add(held)
-		now.Cautious.add(held)
-		if err := x.record.addNeeds(ctx, p, eagerIdleTimeout, held, &parking.Soon, &slicing.Soon); err != nil {
+		baseline.Optimistic.add(held)
+		baseline.Conservative.add(held)
+		if err := x.record.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
 			return err
 		}
-		if err := x.record.addNeeds(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Cautious, &slicing.Cautious); err != nil {
+		if err := x.record.addPoolCapacity(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Conservative, &slicing.Conservative); err != nil {
 			return err
 		}
 	}
-	if n := parking.Soon; n.parks > 0 {
+	if n := parking.Optimistic; n.parks > 0 {
 		x.Parking = &Parking{n.GPUs, n.parks, n.wakes, (n.resuming / time.Duration(max(n.wakes, 1))).Round(100 * time.Millisecond).String()}
 	}
 	return nil
 }
 
-// addNeeds sizes a pool with parking alone and with slices as well, and adds the results to the totals.
-func (r *record) addNeeds(ctx context.Context, p *pool, parkAfter time.Duration, held Needed, parking, slicing *Needed) error {
-	n, err := r.replay(ctx, p, false, parkAfter, held)
+// addPoolCapacity sizes a pool with parking alone and with slices as well, and adds the results to the totals.
+func (r *record) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
+	n, err := r.findMinGPUs(ctx, p, false, parkAfter, held)
 	if err != nil {
 		return err
 	}
 	parking.add(n)
 	n.Pods = 0
-	n, err = r.replay(ctx, p, true, parkAfter, n)
+	n, err = r.findMinGPUs(ctx, p, true, parkAfter, n)
 	slicing.add(n)
 	return err
 }
@@ -81,33 +81,33 @@ func (r *record) addNeeds(ctx context.Context, p *pool, parkAfter time.Duration,
 // eagerIdleTimeout is the idle timeout of the optimistic estimate.
 const eagerIdleTimeout = 10 * time.Second
 
-func (n *Needed) add(x Needed) {
+func (n *Capacity) add(x Capacity) {
 	n.GPUs += x.GPUs
 	n.Pods += x.Pods
 	n.P99 = n.GPUs
-	n.Most = n.GPUs
+	n.Max = n.GPUs
 	n.Mean += x.Mean
 	n.parks += x.parks
 	n.wakes += x.wakes
 	n.resuming += x.resuming
 }
 
-// replay bisects for the fewest GPUs, at most before.GPUs, on which the simulation finishes all work within
-// maxLateFraction. It returns before if no size does.
-func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after time.Duration, before Needed) (Needed, error) {
+// findMinGPUs bisects for the fewest GPUs, at most upperBound.GPUs, on which a simulated replay finishes all work
+// within maxLateFraction. It returns upperBound if no size does.
+func (r *record) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
 	t, pods := r.trace(p, withSlices)
 	if len(t.Tasks) == 0 {
-		return before, nil
+		return upperBound, nil
 	}
-	best := before
-	for low, high := 1, before.GPUs; low <= high; {
+	best := upperBound
+	for low, high := 1, upperBound.GPUs; low <= high; {
 		mid := (low + high) / 2
 		o, err := sim.Run(ctx, sim.Setup{
 			Trace:           t,
 			Hosts:           p.hosts(mid),
 			Times:           instantMIGSwitch,
 			MaxLateFraction: maxLateFraction,
-			Elastic:         sim.ParkAfter(after),
+			Elastic:         sim.ParkAfter(parkAfter),
 		}, work.Dynamic)
 		switch {
 		case err != nil:
@@ -115,7 +115,7 @@ func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after tim
 		case o.Stopped || o.Finished < len(t.Tasks):
 			low = mid + 1
 		default:
-			best, high = Needed{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}, mid-1
+			best, high = Capacity{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}, mid-1
 			best.Mean = o.HoursHeld / max(o.Virtual, time.Second).Hours()
 		}
 	}
@@ -147,7 +147,7 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 		task := r.task(x)
 		if x.profile != nil {
 			task.GPUs = 0
-			task.Milli = p.kind.Milli(*x.profile)
+			task.Milli = p.gpuModel.Milli(*x.profile)
 			task.GPUMemoryMiB = x.profile.MemoryMiB
 		} else if milli, mem := r.sliceFor(x, p); withSlices && milli > 0 {
 			task.GPUs = 0
@@ -165,7 +165,7 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 
 // task converts an allocation to a task whose requests are its busy periods.
 func (r *record) task(x *allocation) workload.Task {
-	at := func(step int32) time.Duration { return warmUp + r.time(int(step)) }
+	at := func(step int32) time.Duration { return warmUp + r.duration(int(step)) }
 	first, last := x.segments[0], x.segments[len(x.segments)-1]
 	t := workload.Task{Priority: "normal", Class: workload.Interactive, Submit: at(first.from), Utilisation: -1}
 	if x.pod != nil {
@@ -184,7 +184,7 @@ func (r *record) task(x *allocation) workload.Task {
 		switch {
 		case s.state == idle:
 		case i > 0 && x.segments[i-1].state != idle:
-			t.Requests[len(t.Requests)-1].Duration += r.time(int(s.to - s.from))
+			t.Requests[len(t.Requests)-1].Duration += r.duration(int(s.to - s.from))
 		default:
 			begins := at(s.from)
 			if i == 0 {
@@ -214,17 +214,17 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 			active += int(s.to - s.from)
 		}
 	}
-	if p.kind == nil || u.memMiB < 0 || float64(u.known) < minMeasuredFraction*float64(held) || r.time(u.known) < minMeasuredTime {
+	if p.gpuModel == nil || u.memMiB < 0 || float64(u.measuredSteps) < minMeasuredFraction*float64(held) || r.duration(u.measuredSteps) < minMeasuredTime {
 		return 0, 0
 	}
 	milli, memMiB = max(int(math.Ceil(1000*u.p95()/targetUtilisation())), 1), int64(math.Ceil(memoryHeadroom*u.memMiB))
 	if p.mig() {
-		i := p.kind.Smallest(milli, memMiB)
+		i := p.gpuModel.Smallest(milli, memMiB)
 		if i < 0 {
 			return 0, 0
 		}
-		milli, memMiB = p.kind.Milli(p.kind.Profiles[i]), p.kind.Profiles[i].MemoryMiB
-	} else if milli > 500 || 2*memMiB > p.kind.MemoryMiB { // Sharing pays only up to half a GPU.
+		milli, memMiB = p.gpuModel.Milli(p.gpuModel.Profiles[i]), p.gpuModel.Profiles[i].MemoryMiB
+	} else if milli > 500 || 2*memMiB > p.gpuModel.MemoryMiB { // Sharing saves a GPU only if the pod needs at most half of one.
 		return 0, 0
 	}
 	if milli >= 1000 || 1000*active <= milli*held {

@@ -10,15 +10,15 @@ func (x *Result) Page(bool) htmlreport.Page {
 		Title:    "GPU utilisation and required capacity",
 		Intro:    append([]string{x.scope()}, x.summary()...),
 		Notes:    x.Notes,
-		Sections: []htmlreport.Section{x.needTable(), x.overTime(), x.hourTable()},
+		Sections: []htmlreport.Section{x.capacityTable(), x.overTime(), x.hourTable()},
 	}
-	if len(x.Namespaces) > 0 && x.Holders {
+	if len(x.Namespaces) > 0 && x.HoldersKnown {
 		p.Sections = append(p.Sections, x.namespaceTable())
 	}
-	if len(x.Longest) > 0 {
+	if len(x.LongestIdle) > 0 {
 		p.Sections = append(p.Sections, x.longestTable())
 	}
-	p.Sections = append(p.Sections, x.useTable(), x.modelTable())
+	p.Sections = append(p.Sections, x.utilisationTable(), x.modelTable())
 	return p
 }
 
@@ -31,14 +31,14 @@ func (x *Result) overTime() htmlreport.Section {
 		}
 	}
 	held = append(held, htmlreport.Point{X: float64(x.To.Unix()), Y: held[len(held)-1].Y})
-	always := func(gpus int) []htmlreport.Point {
+	horizontalLine := func(gpus int) []htmlreport.Point {
 		return []htmlreport.Point{{X: float64(x.From.Unix()), Y: float64(gpus)}, {X: float64(x.To.Unix()), Y: float64(gpus)}}
 	}
-	least, most := x.Needed()
+	optimistic, conservative := x.RequiredGPUs()
 	return htmlreport.Section{Title: "Allocated and required GPUs over time", Plot: &htmlreport.Plot{
 		X:      "UTC",
 		Y:      "GPUs",
 		Scale:  htmlreport.UnixTime,
-		Curves: []htmlreport.Curve{{Name: "held", Points: held}, {Name: "required", Points: always(least)}, {Name: "required, conservative", Points: always(most)}},
+		Curves: []htmlreport.Curve{{Name: "held", Points: held}, {Name: "required", Points: horizontalLine(optimistic)}, {Name: "required, conservative", Points: horizontalLine(conservative)}},
 	}}
 }

@@ -7,30 +7,30 @@ import (
 	"time"
 )
 
-// Result is an assessment of a site.
+// Result is the assessment of a cluster's GPU usage.
 type Result struct {
-	Source    string    `json:"source"`
-	From      time.Time `json:"from"`
-	To        time.Time `json:"to"`
-	Step      string    `json:"step"`
-	IdleBelow float64   `json:"idle_below"` // share of the GPU
-	IdleFor   string    `json:"idle_for"`
-	Metrics   []string  `json:"metrics"`
-	Holders   bool      `json:"holders_known"` // the data names pods or jobs
+	Source       string    `json:"source"`
+	From         time.Time `json:"from"`
+	To           time.Time `json:"to"`
+	Step         string    `json:"step"`
+	IdleBelow    float64   `json:"idle_below"` // share of the GPU
+	IdleFor      string    `json:"idle_for"`
+	Metrics      []string  `json:"metrics"`
+	HoldersKnown bool      `json:"holders_known"` // the data names pods or jobs
 
-	GPUs       int         `json:"gpus"`
-	Hosts      int         `json:"hosts"`
-	Models     []Model     `json:"models"`
-	Hours      Hours       `json:"gpu_hours"`
-	IdleSpans  []IdleSpan  `json:"idle_by_length"`
-	Use        *Quantiles  `json:"use_while_held,omitempty"`    // nil = not known
-	Memory     *Quantiles  `json:"memory_while_held,omitempty"` // nil = not known
-	Namespaces []Namespace `json:"namespaces"`
-	Longest    []Holder    `json:"longest_idle"`
-	Means      []Strategy  `json:"means"`
-	Parking    *Parking    `json:"parking,omitempty"` // nil if nothing is parked
-	Money      *Money      `json:"money,omitempty"`
-	Notes      []string    `json:"notes"`
+	GPUs        int         `json:"gpus"`
+	Hosts       int         `json:"hosts"`
+	Models      []Model     `json:"models"`
+	Hours       Hours       `json:"gpu_hours"`
+	IdleSpans   []IdleSpan  `json:"idle_by_length"`
+	Utilisation *Quantiles  `json:"use_while_held,omitempty"`    // nil = not known
+	Memory      *Quantiles  `json:"memory_while_held,omitempty"` // nil = not known
+	Namespaces  []Namespace `json:"namespaces"`
+	LongestIdle []Holder    `json:"longest_idle"`
+	Strategies  []Strategy  `json:"means"`
+	Parking     *Parking    `json:"parking,omitempty"` // nil if nothing is parked
+	Cost        *Cost       `json:"money,omitempty"`
+	Notes       []string    `json:"notes"`
 
 	record *record
 	held   []int32 // allocated GPUs by step
@@ -47,22 +47,22 @@ type Model struct {
 
 // Hours breaks down the period's GPU hours by state.
 type Hours struct {
-	All     float64 `json:"all"`
-	NoData  float64 `json:"no_data"`
-	Free    float64 `json:"unallocated"`
-	Stray   float64 `json:"used_without_holder"`
-	Held    float64 `json:"allocated"`
-	Idle    float64 `json:"allocated_idle"`
-	Busy    float64 `json:"allocated_in_use"`
-	Unknown float64 `json:"allocated_use_unknown"`
+	All             float64 `json:"all"`
+	NoData          float64 `json:"no_data"`
+	Free            float64 `json:"unallocated"`
+	UsedUnallocated float64 `json:"used_without_holder"`
+	Allocated       float64 `json:"allocated"`
+	Idle            float64 `json:"allocated_idle"`
+	Busy            float64 `json:"allocated_in_use"`
+	Unknown         float64 `json:"allocated_use_unknown"`
 }
 
 // IdleSpan is one bucket of a histogram of idle periods by length.
 type IdleSpan struct {
-	Least string  `json:"at_least"`
-	Hours float64 `json:"gpu_hours"`
-	Spans int     `json:"spans"`
-	least time.Duration
+	MinLength string  `json:"at_least"`
+	Hours     float64 `json:"gpu_hours"`
+	Spans     int     `json:"spans"`
+	minLength time.Duration
 }
 
 // Quantiles summarises the distribution of a fraction from 0 to 1.
@@ -76,12 +76,12 @@ type Quantiles struct {
 
 // Namespace holds the GPU hours of one namespace's pods.
 type Namespace struct {
-	Name    string  `json:"name"`
-	Held    float64 `json:"allocated_gpu_hours"`
-	Idle    float64 `json:"idle_gpu_hours"`
-	Unknown float64 `json:"use_unknown_gpu_hours"`
-	Longest string  `json:"longest_idle"`
-	longest int
+	Name             string  `json:"name"`
+	Allocated        float64 `json:"allocated_gpu_hours"`
+	Idle             float64 `json:"idle_gpu_hours"`
+	Unknown          float64 `json:"use_unknown_gpu_hours"`
+	LongestIdle      string  `json:"longest_idle"`
+	longestIdleSteps int
 }
 
 // Holder describes a pod's longest idle period.
@@ -90,49 +90,50 @@ type Holder struct {
 	Pod       string    `json:"pod"`
 	GPUs      int       `json:"gpus"`
 	Since     time.Time `json:"idle_since"`
-	For       string    `json:"idle_for"`
+	IdleFor   string    `json:"idle_for"`
 	MemoryMiB int64     `json:"memory_mib"` // peak on one GPU; -1 = unknown
 	steps     int
 }
 
 // Strategy is the capacity required with one saving technique and all earlier ones.
 type Strategy struct {
-	Name     string `json:"name"`
-	What     string `json:"what"`
-	Soon     Needed `json:"soon"`     // with eagerIdleTimeout
-	Cautious Needed `json:"cautious"` // with Options.IdleAfter
+	Name         string   `json:"name"`
+	Description  string   `json:"what"`
+	Optimistic   Capacity `json:"soon"`     // with eagerIdleTimeout
+	Conservative Capacity `json:"cautious"` // with Options.IdleAfter
 }
 
-// Needed is a required capacity.
-type Needed struct {
+// Capacity is the number of GPUs that a strategy requires.
+type Capacity struct {
 	GPUs int `json:"gpus"`
 	Pods int `json:"pods"` // pods that the strategy affects
 
-	// Programs written for the first release read these. A replay finds one figure, so P99 and Most both
-	// repeat GPUs. Mean is the number held on average.
+	// These fields remain for consumers of the first release's JSON. A replay yields a single figure, so P99 and Max
+	// both equal GPUs. Mean is the average number of allocated GPUs.
 	P99  int     `json:"p99"`
-	Most int     `json:"most"`
+	Max  int     `json:"most"`
 	Mean float64 `json:"mean"`
 
 	parks, wakes int
 	resuming     time.Duration
 }
 
-// Parking summarises the replay with parking but no slices.
+// Parking summarises the replay in which idle pods are parked (suspended, with their GPUs lent out) but no GPU is
+// partitioned.
 type Parking struct {
-	GPUs  int    `json:"gpus"`
-	Parks int    `json:"parks"`
-	Wakes int    `json:"wakes"`
-	Wait  string `json:"mean_resume"`
+	GPUs       int    `json:"gpus"`
+	Parks      int    `json:"parks"`
+	Wakes      int    `json:"wakes"`
+	MeanResume string `json:"mean_resume"`
 }
 
-// Money is the cost of idle GPUs.
-type Money struct {
-	Price    float64    `json:"price_per_gpu_hour"`
-	Currency string     `json:"currency"`
-	Idle     float64    `json:"idle"`        // allocated but idle, over the period
-	Free     float64    `json:"unallocated"` // over the period
-	Monthly  [2]float64 `json:"fewer_gpus_per_month"`
+// Cost is the cost of idle GPUs.
+type Cost struct {
+	Price          float64    `json:"price_per_gpu_hour"`
+	Currency       string     `json:"currency"`
+	Idle           float64    `json:"idle"`                 // allocated but idle, over the period
+	Free           float64    `json:"unallocated"`          // over the period
+	MonthlySavings [2]float64 `json:"fewer_gpus_per_month"` // low and high estimate
 }
 
 // idleSpanBuckets are the lower bounds of Result.IdleSpans.
@@ -155,11 +156,11 @@ func analyse(ctx context.Context, r *record, o Options, source string, metrics [
 	if note != "" {
 		x.Notes = append(x.Notes, note)
 	}
-	x.Holders = r.finalize()
+	x.HoldersKnown = r.finalize()
 	r.dropShortIdleSpans(r.steps(o.IdleFor))
 	pools := r.pools()
-	x.Use = quantiles(r.held.use)
-	x.Memory = quantiles(r.held.memory)
+	x.Utilisation = quantiles(r.allocated.use)
+	x.Memory = quantiles(r.allocated.memory)
 	x.addHours()
 	x.addModels(pools)
 	x.addHolders()
@@ -192,9 +193,9 @@ func (r *record) weight(d *device) float64 {
 	if d.instance == "" {
 		return 1
 	}
-	if b.kind != nil {
-		if p, ok := b.kind.Profile(d.profile); ok {
-			return float64(p.Compute) / float64(b.kind.Slices)
+	if b.gpuModel != nil {
+		if p, ok := b.gpuModel.Profile(d.profile); ok {
+			return float64(p.Compute) / float64(b.gpuModel.Slices)
 		}
 	}
 	return 1.0 / 7
@@ -204,8 +205,8 @@ func (r *record) weight(d *device) float64 {
 func (x *Result) addHours() {
 	r := x.record
 	x.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
-	for i, least := range idleSpanBuckets {
-		x.IdleSpans[i] = IdleSpan{Least: formatDuration(max(least, r.step)), least: least}
+	for i, minLength := range idleSpanBuckets {
+		x.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
 	}
 	hosts := map[string]bool{}
 	for _, b := range r.boards {
@@ -217,7 +218,7 @@ func (x *Result) addHours() {
 	byState := [...]*float64{
 		free:            &all.Free,
 		freeUnmeasured:  &all.Free,
-		usedUnallocated: &all.Stray,
+		usedUnallocated: &all.UsedUnallocated,
 		heldUnmeasured:  &all.Unknown,
 		busy:            &all.Busy,
 		idle:            &all.Idle,
@@ -229,18 +230,18 @@ func (x *Result) addHours() {
 			known += h
 			*byState[s.state] += h
 			if s.state == idle {
-				x.addIdleSpan(r.time(s.steps()), h)
+				x.addIdleSpan(r.duration(s.steps()), h)
 			}
 		}
 	}
-	x.Hours.Held = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
+	x.Hours.Allocated = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
 	x.Hours.All = r.hours(r.n * len(r.boards))
 	x.Hours.NoData = max(0, x.Hours.All-known)
 }
 
-func (x *Result) addIdleSpan(long time.Duration, hours float64) {
+func (x *Result) addIdleSpan(length time.Duration, hours float64) {
 	for i, s := range slices.Backward(x.IdleSpans) {
-		if long >= s.least {
+		if length >= s.minLength {
 			x.IdleSpans[i].Hours += hours
 			x.IdleSpans[i].Spans++
 			return
@@ -264,14 +265,14 @@ func (x *Result) addModels(pools []*pool) {
 // monthHours is a twelfth of a year of 365.25 days.
 const monthHours = 365.25 * 24 / 12
 
-// Needed returns the range of GPUs required with all strategies.
-func (x *Result) Needed() (least, most int) {
-	last := x.Means[len(x.Means)-1]
-	return min(last.Soon.GPUs, last.Cautious.GPUs), max(last.Soon.GPUs, last.Cautious.GPUs)
+// RequiredGPUs returns the range of GPUs required with all strategies.
+func (x *Result) RequiredGPUs() (low, high int) {
+	last := x.Strategies[len(x.Strategies)-1]
+	return min(last.Optimistic.GPUs, last.Conservative.GPUs), max(last.Optimistic.GPUs, last.Conservative.GPUs)
 }
 
 func (x *Result) addCosts(o Options) {
-	least, most := x.Needed()
-	x.Money = &Money{Price: o.Price, Currency: o.Currency, Idle: x.Hours.Idle * o.Price, Free: x.Hours.Free * o.Price,
-		Monthly: [2]float64{float64(x.GPUs-most) * monthHours * o.Price, float64(x.GPUs-least) * monthHours * o.Price}}
+	low, high := x.RequiredGPUs()
+	x.Cost = &Cost{Price: o.Price, Currency: o.Currency, Idle: x.Hours.Idle * o.Price, Free: x.Hours.Free * o.Price,
+		MonthlySavings: [2]float64{float64(x.GPUs-high) * monthHours * o.Price, float64(x.GPUs-low) * monthHours * o.Price}}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// sampledGaps limits the intervals from which the median sampling interval is taken.
-const sampledGaps = 10_000
+// maxSampledGaps limits the intervals from which the median sampling interval is taken.
+const maxSampledGaps = 10_000
 
 // survey holds the properties of a whole file, such as its time range and units. The first pass collects them.
 type survey struct {
@@ -21,10 +21,10 @@ type survey struct {
 	previous    map[hostGPU]csvRow
 	repeated    int // readings with the same time, host, GPU and pod as the one before
 
-	hostOf  map[string]string // the first host that each GPU name was seen on
-	perHost bool              // GPU names repeat between hosts, as indices do
+	hostOf          map[string]string // the first host that each GPU name was seen on
+	namesArePerHost bool              // GPU names repeat between hosts, as indices do
 
-	maxUse                float64
+	maxUtilisation        float64
 	inPercent, fractional bool // some utilisation has a percent unit; some lies strictly between 0 and 1 %
 
 	notes []string
@@ -34,10 +34,10 @@ type hostGPU struct{ host, gpu string }
 
 func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error) {
 	s := &survey{previous: map[hostGPU]csvRow{}, hostOf: map[string]string{}}
-	var serial error
+	var errSerialDate error
 	notes, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		if s.first.IsZero() {
-			serial = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
+			errSerialDate = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
 		}
 		s.add(x)
 		return nil
@@ -48,7 +48,7 @@ func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error)
 	case s.first.IsZero():
 		return nil, &input.Error{Path: path, Msg: "it has no row: expected utilisation samples"}
 	case s.first.Unix() >= 36_526 && s.last.Unix() < 73_051: // as day numbers, the years 2000 to 2099
-		return nil, serial
+		return nil, errSerialDate
 	}
 	s.notes = slices.Concat(notes, s.warnings())
 	return s, nil
@@ -62,11 +62,11 @@ func (s *survey) add(x csvRow) {
 		s.last = x.time
 	}
 	key := hostGPU{x.host, x.gpu}
-	if was, ok := s.previous[key]; ok {
-		if x.time.After(was.time) && len(s.gaps) < sampledGaps {
-			s.gaps = append(s.gaps, x.time.Sub(was.time))
+	if prev, ok := s.previous[key]; ok {
+		if x.time.After(prev.time) && len(s.gaps) < maxSampledGaps {
+			s.gaps = append(s.gaps, x.time.Sub(prev.time))
 		}
-		if x.time.Equal(was.time) && x.pod == was.pod {
+		if x.time.Equal(prev.time) && x.pod == prev.pod {
 			s.repeated++
 		}
 	}
@@ -74,24 +74,24 @@ func (s *survey) add(x csvRow) {
 	if host := s.hostOf[x.gpu]; host == "" {
 		s.hostOf[x.gpu] = x.host
 	} else if x.host != "" && x.host != host && !isUUID(x.gpu) {
-		s.perHost = true
+		s.namesArePerHost = true
 	}
-	s.maxUse = max(s.maxUse, x.utilisation)
+	s.maxUtilisation = max(s.maxUtilisation, x.utilisation)
 	s.inPercent = s.inPercent || x.inPercent
 	s.fractional = s.fractional || x.utilisation > 0 && x.utilisation < 0.01
 }
 
-// isUUID reports whether a name is unique in the world, as GPU-5a3c1f2e-… is and GPU-0 is not.
+// isUUID reports whether a GPU name is a UUID, such as GPU-5a3c1f2e-…, rather than an index, such as GPU-0.
 func isUUID(name string) bool { return strings.Count(name, "-") >= 4 }
 
 // isFraction reports whether the file gives utilisation from 0 to 1 instead of in percent.
-func (s *survey) isFraction() bool { return !s.inPercent && s.fractional && s.maxUse <= 0.01 }
+func (s *survey) isFraction() bool { return !s.inPercent && s.fractional && s.maxUtilisation <= 0.01 }
 
 func (s *survey) warnings() (notes []string) {
 	switch {
 	case s.isFraction():
 		notes = append(notes, `No utilisation is above 1, so it was read as a fraction: 0.5 is 50 %. If it is in per cent, name the column "utilisation [%]".`)
-	case !s.inPercent && s.maxUse == 0.01:
+	case !s.inPercent && s.maxUtilisation == 0.01:
 		notes = append(notes, "No utilisation is above 1. It was read as per cent: if 1 means fully used, multiply the column by 100.")
 	}
 	if s.repeated > 0 {
@@ -100,17 +100,17 @@ func (s *survey) warnings() (notes []string) {
 	return notes
 }
 
-// correct rescales a row's utilisation and qualifies its GPU name, if the survey found that necessary.
-func (s *survey) correct(x *csvRow) {
+// normalize rescales a row's utilisation and qualifies its GPU name, if the survey found that necessary.
+func (s *survey) normalize(x *csvRow) {
 	if s.isFraction() && x.utilisation > 0 {
 		x.utilisation *= 100
 	}
-	if s.perHost && !isUUID(x.gpu) {
+	if s.namesArePerHost && !isUUID(x.gpu) {
 		x.gpu = x.host + "/" + x.gpu
 	}
 }
 
-// window fills in the step and the times that the options leave open, and returns their window.
+// window derives any unset Step, From and To of o from the file, and returns the resulting window.
 func (s *survey) window(o *Options) (window, error) {
 	if o.Step == 0 {
 		o.Step = time.Minute

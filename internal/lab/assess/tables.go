@@ -28,22 +28,22 @@ func (x *Result) summary() []string {
 	h := x.Hours
 	known := h.All - h.NoData
 	var out []string
-	if x.Holders {
+	if x.HoldersKnown {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
-			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.Stray, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
+			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
 	} else {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.",
 			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
-	if known := h.Idle + h.Busy; x.Holders && known > 0 {
+	if known := h.Idle + h.Busy; x.HoldersKnown && known > 0 {
 		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.", percent(h.Idle, known)))
 	}
-	least, most := x.Needed()
+	minGPUs, maxGPUs := x.RequiredGPUs()
 	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. In a replay on that many with gpupool's scheduler, the p95 wait for a GPU was at most 10 s. The lower figure parks idle pods at once; the upper one after the longer idle time, or when another pod is queued.",
-		formatRange(least, most), x.GPUs, savingsClause(least, most, x.GPUs)))
-	if m := x.Money; m != nil {
+		formatRange(minGPUs, maxGPUs), x.GPUs, savingsClause(minGPUs, maxGPUs, x.GPUs)))
+	if m := x.Cost; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s a GPU hour, allocated but idle GPUs cost %.2f %s in this period, and unallocated ones %.2f %s. The GPUs saved are worth %.0f to %.0f %s a month.",
-			m.Price, m.Currency, m.Idle, m.Currency, m.Free, m.Currency, m.Monthly[0], m.Monthly[1], m.Currency))
+			m.Price, m.Currency, m.Idle, m.Currency, m.Free, m.Currency, m.MonthlySavings[0], m.MonthlySavings[1], m.Currency))
 	}
 	return out
 }
@@ -62,35 +62,35 @@ func formatRange(a, b int) string {
 	return fmt.Sprintf("%d to %d", a, b)
 }
 
-func savingsClause(least, most, of int) string {
-	low := percent(float64(of-most), float64(of))
-	high := percent(float64(of-least), float64(of))
+func savingsClause(minGPUs, maxGPUs, installed int) string {
+	low := percent(float64(installed-maxGPUs), float64(installed))
+	high := percent(float64(installed-minGPUs), float64(installed))
 	if low == high {
 		return ": " + low + " fewer"
 	}
 	return fmt.Sprintf(": %s to %s fewer", low, high)
 }
 
-func percent(x, of float64) string {
-	if of <= 0 {
+func percent(x, total float64) string {
+	if total <= 0 {
 		return "unknown"
 	}
-	return fmt.Sprintf("%.1f %%", 100*x/of)
+	return fmt.Sprintf("%.1f %%", 100*x/total)
 }
 
 func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 
-func (x *Result) needTable() htmlreport.Section {
+func (x *Result) capacityTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title: "GPUs that the same work needs (each row includes those above it)",
 		Head:  []string{"MEANS", "GPUS", "PODS", "CAUTIOUS: GPUS", "PODS"},
-		Means: "The fewest GPUs on which a replay with gpupool's scheduler keeps the p95 wait for a GPU within 10 s. " +
+		Definitions: "The fewest GPUs on which a replay with gpupool's scheduler keeps the p95 wait for a GPU within 10 s. " +
 			"Each GPU model is replayed separately. Suspending and resuming each take 1 s plus the GPU memory at 9.6 GiB/s. " +
 			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. A pod that saves more by parking keeps a whole GPU.",
 	}
-	for i, m := range x.Means {
+	for i, m := range x.Strategies {
 		row := []string{m.Name}
-		for _, n := range []Needed{m.Soon, m.Cautious} {
+		for _, n := range []Capacity{m.Optimistic, m.Conservative} {
 			pods := ""
 			if i > 1 {
 				pods = strconv.Itoa(n.Pods)
@@ -105,16 +105,16 @@ func (x *Result) needTable() htmlreport.Section {
 func (x *Result) hourTable() htmlreport.Section {
 	h := x.Hours
 	t := htmlreport.Section{
-		Title: "GPU hours",
-		Head:  []string{"", "GPU HOURS", "SHARE"},
-		Means: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.", 100*x.IdleBelow, x.IdleFor),
+		Title:       "GPU hours",
+		Head:        []string{"", "GPU HOURS", "SHARE"},
+		Definitions: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.", 100*x.IdleBelow, x.IdleFor),
 	}
 	for _, r := range []struct {
 		name string
 		h    float64
 		show bool
 	}{
-		{"in all", h.All, true}, {"no data", h.NoData, h.NoData > 0}, {"unallocated", h.Free, x.Holders}, {"used, and held by no pod", h.Stray, h.Stray > 0}, {"allocated", h.Held, x.Holders},
+		{"in all", h.All, true}, {"no data", h.NoData, h.NoData > 0}, {"unallocated", h.Free, x.HoldersKnown}, {"used, and held by no pod", h.UsedUnallocated, h.UsedUnallocated > 0}, {"allocated", h.Allocated, x.HoldersKnown},
 		{"  idle", h.Idle, true}, {"  in use", h.Busy, true}, {"  use unknown", h.Unknown, h.Unknown > 0},
 	} {
 		if r.show {
@@ -123,52 +123,52 @@ func (x *Result) hourTable() htmlreport.Section {
 	}
 	for _, s := range x.IdleSpans {
 		if s.Spans > 0 {
-			t.Rows = append(t.Rows, []string{"  idle, at a stretch of " + s.Least + " or more", hours(s.Hours), percent(s.Hours, h.All)})
+			t.Rows = append(t.Rows, []string{"  idle, at a stretch of " + s.MinLength + " or more", hours(s.Hours), percent(s.Hours, h.All)})
 		}
 	}
-	t.Means += " Stretches are counted under the longest bound that they reach."
+	t.Definitions += " Stretches are counted under the longest bound that they reach."
 	return t
 }
 
 func (x *Result) namespaceTable() htmlreport.Section {
 	t := htmlreport.Section{
-		Title: "Who holds idle GPUs",
-		Head:  []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
-		Means: "Idle shares are of the time that was measured.",
+		Title:       "Who holds idle GPUs",
+		Head:        []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
+		Definitions: "Idle shares are of the time that was measured.",
 	}
 	for _, n := range x.Namespaces {
 		name := cmp.Or(n.Name, "(none)")
-		t.Rows = append(t.Rows, []string{name, hours(n.Held), hours(n.Idle), percent(n.Idle, n.Held-n.Unknown), percent(n.Unknown, n.Held), n.Longest})
+		t.Rows = append(t.Rows, []string{name, hours(n.Allocated), hours(n.Idle), percent(n.Idle, n.Allocated-n.Unknown), percent(n.Unknown, n.Allocated), n.LongestIdle})
 	}
 	return t
 }
 
 func (x *Result) longestTable() htmlreport.Section {
 	t := htmlreport.Section{
-		Title: "Longest idle",
-		Head:  []string{"POD", "NAMESPACE", "GPUS", "IDLE FOR", "SINCE (UTC)", "MEMORY"},
-		Means: "Each pod's longest idle period on one GPU, and its peak memory on one GPU.",
+		Title:       "Longest idle",
+		Head:        []string{"POD", "NAMESPACE", "GPUS", "IDLE FOR", "SINCE (UTC)", "MEMORY"},
+		Definitions: "Each pod's longest idle period on one GPU, and its peak memory on one GPU.",
 	}
-	for _, h := range x.Longest {
+	for _, h := range x.LongestIdle {
 		mem := "unknown"
 		if h.MemoryMiB >= 0 {
 			mem = fmt.Sprintf("%.1f GiB", float64(h.MemoryMiB)/1024)
 		}
-		t.Rows = append(t.Rows, []string{h.Pod, h.Namespace, strconv.Itoa(h.GPUs), h.For, h.Since.Format("2006-01-02 15:04"), mem})
+		t.Rows = append(t.Rows, []string{h.Pod, h.Namespace, strconv.Itoa(h.GPUs), h.IdleFor, h.Since.Format("2006-01-02 15:04"), mem})
 	}
 	return t
 }
 
-func (x *Result) useTable() htmlreport.Section {
+func (x *Result) utilisationTable() htmlreport.Section {
 	t := htmlreport.Section{
-		Title: "Use while allocated",
-		Head:  []string{"", "MEAN", "MEDIAN", "P90", "P95", "P99"},
-		Means: "Over all samples of allocated GPUs, in whole per cent, rounded up. Memory is a share of the GPU's, where both are known.",
+		Title:       "Use while allocated",
+		Head:        []string{"", "MEAN", "MEDIAN", "P90", "P95", "P99"},
+		Definitions: "Over all samples of allocated GPUs, in whole per cent, rounded up. Memory is a share of the GPU's, where both are known.",
 	}
 	for _, r := range []struct {
 		name string
 		q    *Quantiles
-	}{{"compute", x.Use}, {"memory", x.Memory}} {
+	}{{"compute", x.Utilisation}, {"memory", x.Memory}} {
 		row := []string{r.name, "unknown", "unknown", "unknown", "unknown", "unknown"}
 		if q := r.q; q != nil {
 			row = []string{r.name, percent(q.Mean, 1), percent(q.P50, 1), percent(q.P90, 1), percent(q.P95, 1), percent(q.P99, 1)}
@@ -180,9 +180,9 @@ func (x *Result) useTable() htmlreport.Section {
 
 func (x *Result) modelTable() htmlreport.Section {
 	t := htmlreport.Section{
-		Title: "Models",
-		Head:  []string{"MODEL", "GPUS", "IN A HOST", "MIG", "WITH PROFILING METRICS"},
-		Means: "Metrics read: " + strings.Join(x.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL.",
+		Title:       "Models",
+		Head:        []string{"MODEL", "GPUS", "IN A HOST", "MIG", "WITH PROFILING METRICS"},
+		Definitions: "Metrics read: " + strings.Join(x.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL.",
 	}
 	for _, m := range x.Models {
 		mig := "no"

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	boundGPU      = 1000     // thousandths of one GPU
-	boundWork     = 25e6     // knapsack steps per price search, about 50 ms
-	boundTries    = 600      // maximum evaluations per search
-	boundPatience = 250      // stop after this many in a row improve the bound by less than 1e-5
-	boundMargin   = 1 + 1e-9 // covers the relative rounding error of about 1e-12
+	boundMilliPerGPU    = 1000     // thousandths of one GPU
+	boundStepBudget     = 25e6     // knapsack steps per price search, about 50 ms
+	boundMaxEvaluations = 600      // maximum evaluations per search
+	boundMaxStalled     = 250      // stop after this many consecutive evaluations improve the bound by less than 1e-5
+	boundMargin         = 1 + 1e-9 // covers the relative rounding error of about 1e-12
 )
 
 // packingBound returns an upper bound, in percent, on the GPU allocation that any placement rule reaches for these
@@ -70,7 +70,7 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 	p := &boundProblem{tasks: tasks, kindOf: make([]int, len(tasks))}
 	known := map[published.Host]int{}
 	for _, h := range hosts {
-		p.total += boundGPU * float64(max(0, h.GPUs))
+		p.total += boundMilliPerGPU * float64(max(0, h.GPUs))
 		s, ok := known[h]
 		if !ok {
 			s = len(p.shapes)
@@ -126,12 +126,12 @@ func (p *boundProblem) addKinds() {
 			p.kinds[i].offered += float64(t.GPUs)
 		}
 	}
-	p.slots = boundGPU / max(1, p.grid)
+	p.slots = boundMilliPerGPU / max(1, p.grid)
 }
 
 // canHost reports whether t is a valid GPU task that fits an empty host.
 func (s *boundShape) canHost(t *published.Task) bool {
-	return t.GPUs > 0 && t.GPUs <= s.GPUs && t.Milli > 0 && t.Milli <= boundGPU && (t.GPUs == 1 || t.Milli == boundGPU) &&
+	return t.GPUs > 0 && t.GPUs <= s.GPUs && t.Milli > 0 && t.Milli <= boundMilliPerGPU && (t.GPUs == 1 || t.Milli == boundMilliPerGPU) &&
 		t.CPUMilli >= 0 && t.CPUMilli <= s.CPUMilli && t.MemMiB >= 0 && t.MemMiB <= s.MemMiB &&
 		(len(t.Models) == 0 || slices.Contains(t.Models, s.Model))
 }
@@ -156,10 +156,10 @@ func (p *boundProblem) sizeOf(kind int) int {
 // A GPU is filled when less is free than the task needs. Another task contributes its size divided by the smallest
 // amount that fills the GPU, up to 1.
 func (p *boundProblem) countForced() {
-	until := make([]int, len(p.kinds)) // the earliest position at which each kind can be rejected
+	firstRejection := make([]int, len(p.kinds)) // the earliest position at which each kind can be rejected
 	paid := make([]float64, len(p.tasks))
 	for z, size := range p.sizes {
-		full := float64(p.grid * ((boundGPU-size*p.grid)/p.grid + 1))
+		full := float64(p.grid * ((boundMilliPerGPU-size*p.grid)/p.grid + 1))
 		for _, s := range p.shapes {
 			a := float64(s.GPUs) / float64(max(1, s.CPUMilli))
 			b := float64(s.GPUs) / float64(max(1, s.MemMiB))
@@ -170,12 +170,12 @@ func (p *boundProblem) countForced() {
 				sum += max(a*float64(t.CPUMilli), b*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/full), 0)
 			}
 			for i, cost := range p.costs(z, a, b) {
-				until[i] = max(until[i], sort.SearchFloat64s(paid, cost/boundMargin))
+				firstRejection[i] = max(firstRejection[i], sort.SearchFloat64s(paid, cost/boundMargin))
 			}
 		}
 	}
 	for j, i := range p.kindOf {
-		if i >= 0 && j < until[i] {
+		if i >= 0 && j < firstRejection[i] {
 			p.kinds[i].forced += float64(p.kinds[i].GPUs)
 		}
 	}
@@ -198,15 +198,15 @@ func (p *boundProblem) costs(z int, a, b float64) []float64 {
 // percent minimises the dual in two stages. The first uses one price per size, which suffices unless CPU, memory
 // or GPU models are scarce. The second refines that with one price per kind.
 func (p *boundProblem) percent() float64 {
-	low := 0.0 // Total demand is a trivial bound.
+	bestBound := 0.0 // Total demand is a trivial bound.
 	for _, k := range p.kinds {
-		low += k.offered * k.milli
+		bestBound += k.offered * k.milli
 	}
-	if low == 0 {
+	if bestBound == 0 {
 		return 0 // This includes a cluster without GPUs.
 	}
 	d := newBoundDual(p)
-	tries := min(boundTries, boundWork/(len(p.shapes)*(p.slots*len(p.sizes)+len(p.kinds))))
+	tries := min(boundMaxEvaluations, boundStepBudget/(len(p.shapes)*(p.slots*len(p.sizes)+len(p.kinds))))
 	prices := make([]float64, len(d.scale))
 	bySize := make([]int, len(d.scale))
 	byKind := make([]int, len(d.scale))
@@ -221,13 +221,13 @@ func (p *boundProblem) percent() float64 {
 		for j, v := range variableOf {
 			x[v] = prices[j]
 		}
-		bound, x := minimizeConvex(d.tied(variableOf), x, tries)
+		bound, x := minimizeConvex(d.objective(variableOf), x, tries)
 		for j, v := range variableOf {
 			prices[j] = x[v]
 		}
-		low = min(low, bound)
+		bestBound = min(bestBound, bound)
 	}
-	return min(100, low/p.total*100*boundMargin)
+	return min(100, bestBound/p.total*100*boundMargin)
 }
 
 // boundDual is the Lagrangian dual. Its variables are one price per kind (per item), followed by two per host
@@ -245,7 +245,7 @@ func newBoundDual(p *boundProblem) *boundDual {
 	n := len(p.kinds) + 2*len(p.shapes)
 	d := &boundDual{
 		boundProblem: p,
-		scale:        slices.Repeat([]float64{boundGPU}, len(p.kinds)),
+		scale:        slices.Repeat([]float64{boundMilliPerGPU}, len(p.kinds)),
 		prices:       make([]float64, n),
 		gradient:     make([]float64, n),
 		best:         make([]int, len(p.sizes)),
@@ -253,14 +253,14 @@ func newBoundDual(p *boundProblem) *boundDual {
 		last:         make([]int, p.slots+1),
 	}
 	for _, s := range p.shapes {
-		gpus := boundGPU * float64(s.GPUs)
+		gpus := boundMilliPerGPU * float64(s.GPUs)
 		d.scale = append(d.scale, gpus/float64(max(1, s.CPUMilli)), gpus/float64(max(1, s.MemMiB)))
 	}
 	return d
 }
 
-// tied returns the bound as a function of scaled variables x, where price j is x[variableOf[j]].
-func (d *boundDual) tied(variableOf []int) func(x, gradient []float64) float64 {
+// objective returns the bound as a function of scaled variables x, where price j is x[variableOf[j]].
+func (d *boundDual) objective(variableOf []int) func(x, gradient []float64) float64 {
 	return func(x, gradient []float64) float64 {
 		for j, v := range variableOf {
 			d.prices[j] = x[v] * d.scale[j]
@@ -302,7 +302,7 @@ func (d *boundDual) bound() float64 {
 			bound += d.prices[at+r] * d.gradient[at+r]
 		}
 		gpus := shape.hosts * float64(shape.GPUs)
-		bound += gpus * d.pattern(shape, d.prices[at], d.prices[at+1])
+		bound += gpus * d.bestPatternGain(shape, d.prices[at], d.prices[at+1])
 		for capacity := d.slots; capacity > 0; {
 			z := d.last[capacity]
 			if z < 0 {
@@ -319,8 +319,8 @@ func (d *boundDual) bound() float64 {
 	return bound
 }
 
-// pattern solves the unbounded knapsack for one GPU of a shape, and returns the best gain.
-func (d *boundDual) pattern(shape *boundShape, cpu, mem float64) float64 {
+// bestPatternGain solves the unbounded knapsack for one GPU of a shape, and returns the best gain.
+func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float64) float64 {
 	for capacity := range d.maxGain {
 		d.maxGain[capacity] = 0
 		d.last[capacity] = -1
@@ -330,7 +330,7 @@ func (d *boundDual) pattern(shape *boundShape, cpu, mem float64) float64 {
 		gain := bestGain
 		for _, i := range fits {
 			k := &d.kinds[i]
-			if g := k.milli - d.prices[i] - cpu*k.cpu - mem*k.mem; g > gain {
+			if g := k.milli - d.prices[i] - cpuPrice*k.cpu - memPrice*k.mem; g > gain {
 				gain = g
 				d.best[z] = i
 			}
@@ -353,14 +353,14 @@ func (d *boundDual) pattern(shape *boundShape, cpu, mem float64) float64 {
 // minimizeConvex returns the lowest value found for a convex function, and its argument. It uses Shor's
 // r-algorithm ("Minimization Methods for Non-Differentiable Functions", 1985): subgradient descent with space
 // dilation along the difference of successive subgradients, which follows narrow valleys well.
-func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries int) (low float64, at []float64) {
+func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries int) (minValue float64, argMin []float64) {
 	stepSize, stalled := 0.1, 0 // stalled counts consecutive tries without real progress
 	gradient := make([]float64, len(x))
-	before := make([]float64, len(x))
+	prevGradient := make([]float64, len(x))
 	direction := make([]float64, len(x))
 	var dilations [][]float64 // unit vectors
-	low, at = f(x, gradient), slices.Clone(x)
-	for tries > 0 && stalled < boundPatience {
+	minValue, argMin = f(x, gradient), slices.Clone(x)
+	for tries > 0 && stalled < boundMaxStalled {
 		copy(direction, gradient)
 		for _, r := range dilations {
 			dilate(direction, r)
@@ -372,7 +372,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 		for _, r := range slices.Backward(dilations) {
 			dilate(direction, r)
 		}
-		copy(before, gradient)
+		copy(prevGradient, gradient)
 		steps := 0
 		for downhill := true; downhill && tries > 0; tries-- {
 			stalled++
@@ -381,12 +381,12 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 				stepSize *= 1.1
 			}
 			addScaled(x, -stepSize/length, direction)
-			if value := f(x, gradient); value < low {
-				if value < low*(1-1e-5) {
+			if value := f(x, gradient); value < minValue {
+				if value < minValue*(1-1e-5) {
 					stalled = 0
 				}
-				low = value
-				copy(at, x)
+				minValue = value
+				copy(argMin, x)
 			}
 			downhill = dot(direction, gradient) > 0
 		}
@@ -394,7 +394,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 			stepSize *= 0.95
 		}
 		r := slices.Clone(gradient)
-		addScaled(r, -1, before)
+		addScaled(r, -1, prevGradient)
 		for _, q := range dilations {
 			dilate(r, q)
 		}
@@ -404,7 +404,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 			dilations = append(dilations, r)
 		}
 	}
-	return low, at
+	return minValue, argMin
 }
 
 // dilate scales the component of v along a unit vector to one third.

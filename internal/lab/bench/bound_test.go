@@ -211,7 +211,7 @@ const boundTraces = "../../../../shared/traces/openb"
 // boundTable returns the rows of a published CSV file, by column.
 func boundTable(t *testing.T, name string) (rows []map[string]string) {
 	t.Helper()
-	hosttest.Data(t, boundTraces)
+	hosttest.RequireDataset(t, boundTraces)
 	f, err := os.Open(filepath.Join(boundTraces, name))
 	if err != nil {
 		t.Fatal(err)

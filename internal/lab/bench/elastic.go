@@ -21,14 +21,15 @@ type ElasticOptions struct {
 	Trace  string   // directory with serving, itp, philly, openb and utilisation; missing traces are generated or skipped
 	Only   []string // scenarios, by name; none = all
 	Seed   uint64   // 0 = 1
-	Models int      // in the market scenario; 0 = 200
+	Models int      // models served in the "market" (model marketplace) scenario; 0 = 200
 	Users  int      // in the notebooks scenario; 0 = 64
 
 	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
 }
 
-// ElasticScenarios lists the scenarios' names.
+// ElasticScenarios lists the scenarios' names. "market" serves many models, "notebooks" has interactive users, "silos"
+// compares per-tenant clusters with pooling, and "training" replays training jobs. A suffix names the public trace.
 func ElasticScenarios() []string {
 	return []string{"market", "notebooks", "silos-itp", "silos-philly", "training-itp+openb", "training-philly"}
 }
@@ -46,46 +47,46 @@ type ElasticResult struct {
 // ElasticScenario compares static and pooled allocation for one workload. Figures that do not apply are nil. See
 // sim.Usage for the definitions of idle and unused.
 type ElasticScenario struct {
-	Name           string           `json:"name"`
-	Synthetic      string           `json:"synthetic,omitempty"` // describes the generated parts of the trace
-	Skipped        string           `json:"skipped,omitempty"`   // why it did not run
-	Tasks          int              `json:"tasks"`
-	Requests       int              `json:"requests,omitempty"`
-	GPUsStatic     int              `json:"gpus_static"`
-	GPUsPooled     int              `json:"gpus_pooled"`
-	GPUsShadow     int              `json:"gpus_shadow,omitempty"` // the static run's estimate of GPUsPooled
-	GPUsCommon     int              `json:"gpus_common,omitempty"` // silos: with a single shared pool
-	Bound          int              `json:"bound"`                 // in GPUs; BoundIs explains it
-	BoundIs        string           `json:"bound_is"`
-	Saving         *float64         `json:"saving"`       // 1 - pooled/static
-	ShadowError    *float64         `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
-	OverCommon     *float64         `json:"over_common"`
-	IdleStatic     *float64         `json:"idle_static"` // fraction of allocated GPUs; notebooks: of all GPUs
-	IdlePooled     *float64         `json:"idle_pooled"`
-	UnusedStatic   *float64         `json:"unused_static"` // 1 - mean utilisation of the GPU time held
-	UnusedPooled   *float64         `json:"unused_pooled"`
-	IdleWaiting    *float64         `json:"idle_while_waiting"`   // pooled, while any task waits
-	UnusedWaiting  *float64         `json:"unused_while_waiting"` // pooled, while any task waits
-	WaitMeanRatio  *float64         `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
-	WaitP99S       *float64         `json:"wait_p99_s"`           // pooled
-	SlowdownP95    *float64         `json:"slowdown_p95"`         // pooled; of requests, or else of tasks
-	SlowdownStatic *float64         `json:"slowdown_p95_static"`
-	SlowdownRatio  *float64         `json:"slowdown_p95_ratio"` // pooled/static
-	SlowdownMoves  *float64         `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
-	SlowdownTasks  *float64         `json:"slowdown_tasks_p95"` // pooled; requests summed per task
-	MovesPerTask   *float64         `json:"moves_per_task"`
-	WithinStatic   *float64         `json:"started_within_10s_static"`
-	Within         *float64         `json:"started_within_10s"`
-	Training       *ElasticTraining `json:"beside,omitempty"`    // training on the same GPUs
-	GPUsNoResize   int              `json:"gpus_kept,omitempty"` // training: pooled without resizing
-	Targets        []ElasticTarget  `json:"targets"`
-	Runs           int              `json:"runs"`
-	WallS          float64          `json:"wall_s"`
-	Static         *sim.Column      `json:"static,omitempty"`
-	Pooled         *sim.Column      `json:"pooled,omitempty"`
-	notes          []string
-	computing      float64 // training: the fraction of allocated GPU time that is not idle
-	multiGPU       float64 // training: the fraction held by multi-GPU tasks
+	Name                   string           `json:"name"`
+	Synthetic              string           `json:"synthetic,omitempty"` // describes the generated parts of the trace
+	Skipped                string           `json:"skipped,omitempty"`   // why it did not run
+	Tasks                  int              `json:"tasks"`
+	Requests               int              `json:"requests,omitempty"`
+	GPUsStatic             int              `json:"gpus_static"`
+	GPUsPooled             int              `json:"gpus_pooled"`
+	GPUsShadow             int              `json:"gpus_shadow,omitempty"` // the static run's estimate of GPUsPooled
+	GPUsSinglePool         int              `json:"gpus_common,omitempty"` // silos: with a single shared pool
+	Bound                  int              `json:"bound"`                 // in GPUs; BoundDescription explains it
+	BoundDescription       string           `json:"bound_is"`
+	Saving                 *float64         `json:"saving"`       // 1 - pooled/static
+	ShadowError            *float64         `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
+	OverSinglePool         *float64         `json:"over_common"`
+	IdleStatic             *float64         `json:"idle_static"` // fraction of allocated GPUs; notebooks: of all GPUs
+	IdlePooled             *float64         `json:"idle_pooled"`
+	UnusedStatic           *float64         `json:"unused_static"` // 1 - mean utilisation of the GPU time held
+	UnusedPooled           *float64         `json:"unused_pooled"`
+	IdleWaiting            *float64         `json:"idle_while_waiting"`   // pooled, while any task waits
+	UnusedWaiting          *float64         `json:"unused_while_waiting"` // pooled, while any task waits
+	WaitMeanRatio          *float64         `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
+	WaitP99S               *float64         `json:"wait_p99_s"`           // pooled
+	SlowdownP95            *float64         `json:"slowdown_p95"`         // pooled; of requests, or else of tasks
+	SlowdownStatic         *float64         `json:"slowdown_p95_static"`
+	SlowdownRatio          *float64         `json:"slowdown_p95_ratio"` // pooled/static
+	SlowdownMoves          *float64         `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
+	SlowdownTasks          *float64         `json:"slowdown_tasks_p95"` // pooled; requests summed per task
+	MovesPerTask           *float64         `json:"moves_per_task"`
+	StartedWithin10sStatic *float64         `json:"started_within_10s_static"`
+	StartedWithin10s       *float64         `json:"started_within_10s"`
+	Training               *ElasticTraining `json:"beside,omitempty"`    // training on the same GPUs
+	GPUsNoResize           int              `json:"gpus_kept,omitempty"` // training: pooled without resizing
+	Targets                []ElasticTarget  `json:"targets"`
+	Runs                   int              `json:"runs"`
+	WallS                  float64          `json:"wall_s"`
+	Static                 *sim.Column      `json:"static,omitempty"`
+	Pooled                 *sim.Column      `json:"pooled,omitempty"`
+	notes                  []string
+	busyFraction           float64 // training: the fraction of allocated GPU time that is not idle
+	multiGPUFraction       float64 // training: the fraction held by multi-GPU tasks
 }
 
 // ElasticTraining describes the training jobs that borrow idle notebooks' GPUs.
@@ -96,8 +97,8 @@ type ElasticTraining struct {
 	Preemptions int     `json:"preemptions"`       // pooled
 }
 
-// The simulated hosts have eight H100s and 2 TiB, like the nodes of the published system that parks models in host
-// memory.
+// The simulated hosts have eight H100s and 2 TiB of host memory, to match the nodes of a published serving system that
+// offloads idle models to host memory.
 const (
 	elasticModel = "H100-80GB"
 	gpusPerHost  = 8

@@ -16,8 +16,9 @@ import (
 
 // Parameters of the notebooks scenario.
 const (
-	// notebookIdleTimeout exceeds most pauses between cells. A wake slows most cells by over 10 %, so at most
-	// about 5 % of cells may need one.
+	// notebookIdleTimeout is the idle time after which a notebook is parked (suspended, with its GPU lent out). It
+	// exceeds most pauses between cells: resuming slows most cells by over 10 %, so the p95 slowdown target allows a
+	// resume for only about 5 % of cells.
 	notebookIdleTimeout       = 15 * time.Minute
 	maxIdleFraction           = 0.10 // of all GPU time
 	trainingGPURatio          = 2    // static training GPUs per notebook GPU
@@ -44,24 +45,24 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	if err != nil {
 		return nil, err
 	}
-	static, pooled, err := w.fewest(ctx, maxIdleFraction)
+	static, pooled, err := w.findMinPool(ctx, maxIdleFraction)
 	if err != nil {
 		return nil, err
 	}
 	s := &ElasticScenario{
-		Synthetic:  w.all.Synthetic,
-		Tasks:      len(w.notebooks.Tasks),
-		GPUsStatic: static.GPUs,
-		GPUsPooled: pooled.GPUs,
-		Runs:       w.runs,
-		Bound:      int(math.Ceil((static.WorkHours + w.notebooks.RequestTime().Hours()) / w.end.Hours())),
-		BoundIs:    "GPUs needed at 100 % utilisation with no lost work",
+		Synthetic:        w.all.Synthetic,
+		Tasks:            len(w.notebooks.Tasks),
+		GPUsStatic:       static.GPUs,
+		GPUsPooled:       pooled.GPUs,
+		Runs:             w.runs,
+		Bound:            int(math.Ceil((static.WorkHours + w.notebooks.RequestTime().Hours()) / w.end.Hours())),
+		BoundDescription: "GPUs needed at 100 % utilisation with no lost work",
 	}
-	s.setCommon(static, pooled)
+	s.setCommonFigures(static, pooled)
 	s.setRequestFigures(static, pooled)
 	s.IdleStatic = new(static.IdleAll)
 	s.IdlePooled = new(pooled.IdleAll)
-	// Training is always queued, so these add nothing.
+	// Some training is always queued, so the "while waiting" figures would be redundant.
 	s.IdleWaiting = nil
 	s.UnusedWaiting = nil
 	s.MovesPerTask = ratio(float64(pooled.Moves), float64(len(w.notebooks.Tasks)))
@@ -77,18 +78,18 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	if err != nil {
 		return nil, err
 	}
-	if static, pooled, err = equalSplit.fewest(ctx, 1); err != nil {
+	if static, pooled, err = equalSplit.findMinPool(ctx, 1); err != nil {
 		return nil, err
 	}
 	s.Runs += equalSplit.runs
 	s.notes = append(s.notes, fmt.Sprintf("the idle share depends on the amount of training, assumed to have %d times the notebooks' GPUs, because awake notebooks idle equally long in any pool. With equal GPUs for both: %d static, %d pooled, %.1f %% idle, p95 slowdown %.2f",
-		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleAll, pooled.RequestSlow))
+		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleAll, pooled.RequestSlowdownP95))
 	return s, w.addNotebookOnlyFigures(ctx, s)
 }
 
-// fewest finds the smallest pool that meets the notebooks' SLOs and maxIdle, and completes as much training as the
+// findMinPool finds the smallest pool that meets the notebooks' SLOs and maxIdle, and completes as much training as the
 // static run.
-func (w *mixedWorkload) fewest(ctx context.Context, maxIdle float64) (static, pooled *sim.Outcome, err error) {
+func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (static, pooled *sim.Outcome, err error) {
 	if static, err = w.run(ctx, w.notebookGPUs, w.trainingGPUs); err != nil {
 		return nil, nil, err
 	}
@@ -100,7 +101,7 @@ func (w *mixedWorkload) fewest(ctx context.Context, maxIdle float64) (static, po
 	_, pooled, err = sim.Fewest(low, high, pooled, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := w.run(ctx, gpus, 0)
 		return x, err == nil && x.Within10s >= 1-maxLateFraction &&
-			x.RequestSlow <= maxSlowdown && x.IdleAll <= maxIdle && x.WorkHours >= static.WorkHours, err
+			x.RequestSlowdownP95 <= maxSlowdown && x.IdleAll <= maxIdle && x.WorkHours >= static.WorkHours, err
 	})
 	return static, pooled, err
 }
@@ -112,12 +113,12 @@ func (w *mixedWorkload) addNotebookOnlyFigures(ctx context.Context, s *ElasticSc
 	if err != nil {
 		return err
 	}
-	forSlowdown, err := sizeServices(ctx, w.notebooks, w.notebookGPUs, notebookIdleTimeout, func(o *sim.Outcome) bool { return meetsStartSLO(o) && o.RequestSlow <= maxSlowdown })
+	forSlowdown, err := sizeServices(ctx, w.notebooks, w.notebookGPUs, notebookIdleTimeout, func(o *sim.Outcome) bool { return meetsStartSLO(o) && o.RequestSlowdownP95 <= maxSlowdown })
 	if err != nil {
 		return err
 	}
 	s.Runs += forStartSLO.Runs + forSlowdown.Runs
-	s.ShadowError = forStartSLO.ShadowError // The shadow estimate covers only one pool.
+	s.ShadowError = forStartSLO.ShadowError // Taken from this run because shadow mode's GPU estimate covers only one pool.
 	s.notes = append(s.notes, fmt.Sprintf("notebooks alone need %d GPUs when static. Pooled, they need %d to start %.0f %% of cells within 10 s (parked after %s; p95 slowdown %.2f; %.1f %% of allocated GPU time idle), or %d for a slowdown of at most %.2f (parked after %s; %.1f %% idle)",
 		w.notebookGPUs, forStartSLO.GPUsPooled, 100*(1-maxLateFraction), shortIdleTimeout, *forStartSLO.SlowdownP95, 100**forStartSLO.IdlePooled, forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100**forSlowdown.IdlePooled))
 	return nil
@@ -208,11 +209,11 @@ func (w *mixedWorkload) run(ctx context.Context, notebookGPUs, trainingGPUs int)
 	lender := work.Pool{Name: notebookPool, Hosts: []string{"n-*"}, Elastic: sim.ParkAfter(notebookIdleTimeout)}
 	borrower := work.Pool{Name: trainingPool, Hosts: []string{"t-*"}}
 	if trainingGPUs > 0 {
-		own, err := namedHosts("t", trainingGPUs)
+		trainingHosts, err := namedHosts("t", trainingGPUs)
 		if err != nil {
 			return nil, err
 		}
-		hosts = append(hosts, own...)
+		hosts = append(hosts, trainingHosts...)
 		mode = work.Static
 	} else {
 		borrower.BacklogThreshold = 1
@@ -228,12 +229,12 @@ func (w *mixedWorkload) run(ctx context.Context, notebookGPUs, trainingGPUs int)
 }
 
 // namedHosts returns elasticHosts with a name prefix, by which a pool can select them.
-func namedHosts(name string, gpus int) ([]gpu.HostInfo, error) {
+func namedHosts(prefix string, gpus int) ([]gpu.HostInfo, error) {
 	hosts, err := elasticHosts(gpus)
 	for i := range hosts {
-		hosts[i].Name = fmt.Sprintf("%s-%04d", name, i)
+		hosts[i].Name = fmt.Sprintf("%s-%04d", prefix, i)
 		for g := range hosts[i].GPUs {
-			hosts[i].GPUs[g].ID = fmt.Sprintf("%s-%04d-%d", name, i, g)
+			hosts[i].GPUs[g].ID = fmt.Sprintf("%s-%04d-%d", prefix, i, g)
 		}
 	}
 	return hosts, err

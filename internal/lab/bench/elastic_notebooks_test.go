@@ -14,14 +14,14 @@ func TestNotebooksAreServedFirst(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	static, pooled, err := w.fewest(t.Context(), maxIdleFraction)
+	static, pooled, err := w.findMinPool(t.Context(), maxIdleFraction)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if static.GPUs != w.notebookGPUs+w.trainingGPUs || pooled.GPUs >= static.GPUs || pooled.Preemptions == 0 {
 		t.Errorf("static %d GPUs, pooled %d, preempted %d times", static.GPUs, pooled.GPUs, pooled.Preemptions)
 	}
-	if pooled.RequestSlow > maxSlowdown || pooled.Within10s < 1-maxLateFraction || pooled.WorkHours < static.WorkHours || pooled.IdleAll > maxIdleFraction {
+	if pooled.RequestSlowdownP95 > maxSlowdown || pooled.Within10s < 1-maxLateFraction || pooled.WorkHours < static.WorkHours || pooled.IdleAll > maxIdleFraction {
 		t.Errorf("got %+v", pooled.Column)
 	}
 	// Total work cannot exceed the pool's capacity.
@@ -36,7 +36,7 @@ func TestInfeasibleTarget(t *testing.T) {
 		got, bound     float64
 		met, forbidden bool
 	}{{1.05, 1, true, false}, {1.2, 1, false, false}, {2, 1.5, false, true}} {
-		s := ElasticScenario{Name: "market", GPUsStatic: 4, Bound: 1, Saving: new(0.9), Within: new(0.95), WithinStatic: new(1.), SlowdownP95: &c.got, SlowdownStatic: &c.bound}
+		s := ElasticScenario{Name: "market", GPUsStatic: 4, Bound: 1, Saving: new(0.9), StartedWithin10s: new(0.95), StartedWithin10sStatic: new(1.), SlowdownP95: &c.got, SlowdownStatic: &c.bound}
 		s.checkTargets()
 		if x := s.Targets[2]; x.Met != c.met || x.Infeasible != c.forbidden {
 			t.Errorf("slowdown %g, bound %g: got %+v", c.got, c.bound, x)

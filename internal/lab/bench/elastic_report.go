@@ -12,27 +12,31 @@ import (
 // ElasticTarget is one target of a scenario, with the measured value.
 type ElasticTarget struct {
 	Target
-	Got *float64 `json:"got"`
-	Met bool     `json:"met"`
-	Why string   `json:"why,omitempty"` // explains a miss
+	Measured   *float64 `json:"got"`
+	Met        bool     `json:"met"`
+	MissReason string   `json:"why,omitempty"` // explains a miss
 
-	Bound      *float64 `json:"bound,omitempty"` // no policy can do better than this on the workload
-	BoundIs    string   `json:"bound_is,omitempty"`
-	Infeasible bool     `json:"forbidden,omitempty"` // Bound misses the target too
+	Bound            *float64 `json:"bound,omitempty"` // no policy can do better than this on the workload
+	BoundDescription string   `json:"bound_is,omitempty"`
+	Infeasible       bool     `json:"forbidden,omitempty"` // Bound misses the target too
 }
 
 // setLastBound attaches a bound and its description to the most recently added target.
-func (s *ElasticScenario) setLastBound(bound *float64, is string) {
+func (s *ElasticScenario) setLastBound(bound *float64, description string) {
 	t := &s.Targets[len(s.Targets)-1]
 	t.Bound = bound
-	t.BoundIs = is
+	t.BoundDescription = description
 	t.Infeasible = bound != nil && !t.Met && t.missedBy(*bound) > 0
 }
 
 // checkTargets compares the scenario's figures with its targets.
 func (s *ElasticScenario) checkTargets() {
-	atLeast := func(name string, x float64, got *float64, why string) { s.addTarget(Target{name, &x, nil}, got, why) }
-	atMost := func(name string, x float64, got *float64, why string) { s.addTarget(Target{name, nil, &x}, got, why) }
+	atLeast := func(name string, x float64, measured *float64, missReason string) {
+		s.addTarget(Target{name, &x, nil}, measured, missReason)
+	}
+	atMost := func(name string, x float64, measured *float64, missReason string) {
+		s.addTarget(Target{name, nil, &x}, measured, missReason)
+	}
 	if s.ShadowError != nil {
 		atMost("shadow_error", 0.10, new(math.Abs(*s.ShadowError)), "the estimate assumes that tasks are spread evenly over hosts, and that a wake is late only if no GPU is available; it is off when popular tasks share a host or requests wait for other reasons")
 	}
@@ -40,28 +44,28 @@ func (s *ElasticScenario) checkTargets() {
 	switch {
 	case s.Name == "market":
 		atLeast("saving", 0.82, s.Saving, "on fewer GPUs too many requests wait for a model swap; suspend and resume each take a second plus the PCIe transfer")
-		s.setLastBound(new(1-float64(s.Bound)/float64(s.GPUsStatic)), s.BoundIs)
-		atLeast("started_within_10s", 1-maxLateFraction, s.Within, "too many requests start late even with one GPU per task")
-		s.setLastBound(s.WithinStatic, dedicated)
+		s.setLastBound(new(1-float64(s.Bound)/float64(s.GPUsStatic)), s.BoundDescription)
+		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "too many requests start late even with one GPU per task")
+		s.setLastBound(s.StartedWithin10sStatic, dedicated)
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "bursts exceed a service's concurrency of 4 on any number of GPUs; parking and waiting for a GPU add to that")
 		s.setLastBound(s.SlowdownStatic, dedicated)
 	case s.Name == "notebooks":
-		atLeast("started_within_10s", 1-maxLateFraction, s.Within, "a cell of a parked notebook must wait for a GPU and for its memory")
-		s.setLastBound(s.WithinStatic, dedicated)
+		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "a cell of a parked notebook must wait for a GPU and for its memory")
+		s.setLastBound(s.StartedWithin10sStatic, dedicated)
 		atMost("idle_pooled", maxIdleFraction, s.IdlePooled, "a notebook keeps its GPU between cells to avoid wake latency, and loading, suspending and resuming count as idle")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "the first cell after a pause waits for a resume, which slows a short cell by over 10 %")
 		s.setLastBound(s.SlowdownStatic, dedicated)
 		if s.Training != nil {
 			atLeast("work_done", 1, ratio(s.Training.Hours, s.Training.HoursStatic), "training completes less work than on dedicated GPUs")
 		}
-	case s.OverCommon != nil:
-		atMost("over_common", 1.10, s.OverCommon, "a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
+	case s.OverSinglePool != nil:
+		atMost("over_common", 1.10, s.OverSinglePool, "a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "tasks queue: the clusters are sized for a wait target, not for slowdown")
 	default:
 		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, %.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
-			1-s.computing, s.multiGPU))
-		s.setLastBound(new(max(0, 1-maxSharers*s.computing)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
-			maxSharers, 1-s.computing))
+			1-s.busyFraction, s.multiGPUFraction))
+		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
+			maxSharers, 1-s.busyFraction))
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "too many tasks queued even on the largest cluster tried")
 	}
 }
@@ -69,14 +73,14 @@ func (s *ElasticScenario) checkTargets() {
 // maxSharers is the most tasks that may share a GPU.
 const maxSharers = 4
 
-// addTarget records a target and its figure. why explains a miss.
-func (s *ElasticScenario) addTarget(target Target, got *float64, why string) {
-	t := ElasticTarget{Target: target, Got: got}
+// addTarget records a target and its measured value. missReason is reported if the target is missed.
+func (s *ElasticScenario) addTarget(target Target, measured *float64, missReason string) {
+	t := ElasticTarget{Target: target, Measured: measured}
 	switch {
-	case got == nil:
-		t.Why = "not measurable: no task waited"
-	case target.missedBy(*got) > 0:
-		t.Why = why
+	case measured == nil:
+		t.MissReason = "not measurable: no task waited"
+	case target.missedBy(*measured) > 0:
+		t.MissReason = missReason
 	default:
 		t.Met = true
 	}
@@ -93,22 +97,22 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 		all.AddRow(s.cells(wide)...)
 		for k := range s.Targets {
 			t := &s.Targets[k]
-			verdict := "no: " + t.Why
+			verdict := "no: " + t.MissReason
 			total++
 			switch {
 			case t.Met:
 				met++
 				verdict = "yes"
-			case t.Got == nil:
+			case t.Measured == nil:
 				unmeasured++
 			case t.Infeasible:
 				infeasible++
-				verdict = "cannot be: the bound is " + t.BoundIs
+				verdict = "cannot be: the bound is " + t.BoundDescription
 			}
-			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Got, threeDigits), orDash(t.Bound, threeDigits), verdict})
+			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
 		}
 	}
-	targets.After = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told",
+	targets.Conclusions = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told",
 		met, total, infeasible, unmeasured)}
 	return htmlreport.Page{Title: "Reclaiming idle GPUs", Sections: []htmlreport.Section{all, targets}, Notes: r.Notes}
 }
@@ -136,8 +140,8 @@ func (s *ElasticScenario) cells(wide bool) []htmlreport.Cell {
 		figure("unused pooled", s.UnusedPooled, htmlreport.Percent).If(wide),
 		figure("idle, some wait", s.IdleWaiting, htmlreport.Percent).If(wide),
 		figure("unused, some wait", s.UnusedWaiting, htmlreport.Percent).If(wide),
-		figure("in 10 s apart", s.WithinStatic, htmlreport.Percent),
-		figure("in 10 s", s.Within, htmlreport.Percent),
+		figure("in 10 s apart", s.StartedWithin10sStatic, htmlreport.Percent),
+		figure("in 10 s", s.StartedWithin10s, htmlreport.Percent),
 		figure("mean wait ratio", s.WaitMeanRatio, threeDigits).If(wide),
 		figure("p99 wait", s.WaitP99S, sim.Seconds).If(wide),
 		figure("slowdown p95", s.SlowdownP95, threeDigits),
@@ -173,7 +177,7 @@ func elasticNotes(r *ElasticResult) []string {
 			out = append(out, s.Name+" did not run: "+s.Skipped)
 			continue
 		}
-		out = append(out, fmt.Sprintf("%s: bound: %s", s.Name, s.BoundIs))
+		out = append(out, fmt.Sprintf("%s: bound: %s", s.Name, s.BoundDescription))
 		for _, n := range s.notes {
 			out = append(out, s.Name+": "+n)
 		}

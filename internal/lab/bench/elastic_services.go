@@ -13,11 +13,11 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// The SLOs of the elastic scenarios, and the parameters of the market scenario.
+// The SLOs of the elastic scenarios, and the parameters of the "market" scenario, a model marketplace.
 const (
 	maxLateFraction    = 0.10            // of requests that wait more than 10 s to start
 	maxSlowdown        = 1.10            // at p95, for requests and tasks
-	serviceIdleTimeout = 6 * time.Second // parking early keeps GPUs free for wakes
+	serviceIdleTimeout = 6 * time.Second // suspending idle services early keeps GPUs free for those that resume
 	marketLength       = 24 * time.Hour
 )
 
@@ -43,15 +43,15 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 		return nil, err
 	}
 	s.Runs++
-	s.SlowdownMoves = new(uncontended.RequestSlow)
+	s.SlowdownMoves = new(uncontended.RequestSlowdownP95)
 	s.notes = append(s.notes, fmt.Sprintf("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), %.2f with parking added, and %.2f on %d GPUs. The first increase is the cost of parking, the second of waiting for GPUs",
-		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlow, *s.SlowdownP95, s.GPUsPooled))
+		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlowdownP95, *s.SlowdownP95, s.GPUsPooled))
 	return s, nil
 }
 
-// sizeServices compares one GPU per task with the smallest pool whose outcome satisfies good. Runs that exceed
+// sizeServices compares one GPU per task with the smallest pool whose outcome satisfies meetsSLO. Runs that exceed
 // maxLateFraction are rejected early.
-func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTimeout time.Duration, good func(*sim.Outcome) bool) (*ElasticScenario, error) {
+func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTimeout time.Duration, meetsSLO func(*sim.Outcome) bool) (*ElasticScenario, error) {
 	s := &ElasticScenario{Synthetic: t.Synthetic, GPUsStatic: staticGPUs, Tasks: len(t.Tasks)}
 	run := func(gpus int, mode work.PoolMode, maxLate float64) (*sim.Outcome, error) {
 		s.Runs++
@@ -62,23 +62,23 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 		return nil, err
 	}
 	// The GPU hours in which the static run served at least one request.
-	busy := static.HoursHeld * (1 - static.Unused)
-	s.Bound = max(1, int(math.Ceil(busy/static.Virtual.Hours()-1e-9)))
-	s.BoundIs = "the mean number of busy GPUs with one GPU per task; fewer cannot do the same work at the same concurrency"
-	fewest, pooled, err := sim.Fewest(s.Bound, staticGPUs, nil, func(gpus int) (*sim.Outcome, bool, error) {
+	busyHours := static.HoursHeld * (1 - static.Unused)
+	s.Bound = max(1, int(math.Ceil(busyHours/static.Virtual.Hours()-1e-9)))
+	s.BoundDescription = "the mean number of busy GPUs with one GPU per task; fewer cannot do the same work at the same concurrency"
+	pooledGPUs, pooled, err := sim.Fewest(s.Bound, staticGPUs, nil, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := run(gpus, work.Dynamic, maxLateFraction)
-		return x, err == nil && !x.Stopped && good(x), err
+		return x, err == nil && !x.Stopped && meetsSLO(x), err
 	})
 	if err == nil && pooled == nil { // No smaller pool passed, so report the static size even if it fails.
-		pooled, err = run(fewest, work.Dynamic, 0)
+		pooled, err = run(pooledGPUs, work.Dynamic, 0)
 	}
 	if err != nil {
 		return nil, err
 	}
-	s.GPUsPooled = fewest
+	s.GPUsPooled = pooledGPUs
 	s.GPUsShadow = static.Shadow.GPUs
-	s.ShadowError = ratio(float64(static.Shadow.GPUs-fewest), float64(fewest))
-	s.setCommon(static, pooled)
+	s.ShadowError = ratio(float64(static.Shadow.GPUs-pooledGPUs), float64(pooledGPUs))
+	s.setCommonFigures(static, pooled)
 	s.WaitMeanRatio = ratio(pooled.RequestMean, static.RequestMean)
 	s.setRequestFigures(static, pooled)
 	return s, nil
@@ -86,13 +86,13 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 
 // setRequestFigures fills in the latencies of a workload that serves requests.
 func (s *ElasticScenario) setRequestFigures(static, pooled *sim.Outcome) {
-	s.SlowdownP95 = new(pooled.RequestSlow)
-	s.SlowdownStatic = new(static.RequestSlow)
-	s.SlowdownTasks = new(pooled.TaskSlow)
-	s.SlowdownRatio = ratio(pooled.RequestSlow, static.RequestSlow)
+	s.SlowdownP95 = new(pooled.RequestSlowdownP95)
+	s.SlowdownStatic = new(static.RequestSlowdownP95)
+	s.SlowdownTasks = new(pooled.PerTaskRequestSlowdownP95)
+	s.SlowdownRatio = ratio(pooled.RequestSlowdownP95, static.RequestSlowdownP95)
 	s.WaitP99S = new(pooled.RequestP99)
-	s.WithinStatic = new(static.Within10s)
-	s.Within = new(pooled.Within10s)
+	s.StartedWithin10sStatic = new(static.Within10s)
+	s.StartedWithin10s = new(pooled.Within10s)
 	s.Requests = pooled.Requests
 }
 
@@ -105,8 +105,8 @@ func (s *ElasticScenario) setTaskFigures(static, pooled *sim.Outcome) {
 	s.WaitP99S = new(pooled.WaitP99)
 }
 
-// setCommon fills in the figures that all scenarios have.
-func (s *ElasticScenario) setCommon(static, pooled *sim.Outcome) {
+// setCommonFigures fills in the figures that all scenarios have.
+func (s *ElasticScenario) setCommonFigures(static, pooled *sim.Outcome) {
 	s.Saving = new(1 - float64(s.GPUsPooled)/float64(s.GPUsStatic))
 	s.IdleStatic = new(static.Idle)
 	s.IdlePooled = new(pooled.Idle)

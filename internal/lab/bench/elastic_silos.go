@@ -47,30 +47,30 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	if err := w.sizeIsolated(ctx); err != nil {
 		return nil, err
 	}
-	sum := stats.Sum(w.isolatedHosts)
+	isolatedHosts := stats.Sum(w.isolatedHosts)
 	static, err := w.run(ctx, w.isolatedHosts, false)
 	if err != nil {
 		return nil, err
 	}
-	common, one, err := fewestHosts(slices.Max(w.minHosts), sum, func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, w.all, n) })
+	singlePoolHosts, singlePool, err := fewestHosts(slices.Max(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, w.all, n) })
 	if err != nil {
 		return nil, err
 	}
-	lent, pooled, err := fewestHosts(stats.Sum(w.minHosts), sum, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
+	lendingHosts, pooled, err := fewestHosts(stats.Sum(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
 	if err != nil {
 		return nil, err
 	}
 	s := &ElasticScenario{
-		Synthetic:  t.Synthetic,
-		Tasks:      len(w.all.Tasks),
-		GPUsStatic: sum * gpusPerHost,
-		GPUsPooled: lent * gpusPerHost,
-		GPUsCommon: common * gpusPerHost,
-		Bound:      common * gpusPerHost,
-		BoundIs:    "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer",
-		Runs:       w.runs,
+		Synthetic:        t.Synthetic,
+		Tasks:            len(w.all.Tasks),
+		GPUsStatic:       isolatedHosts * gpusPerHost,
+		GPUsPooled:       lendingHosts * gpusPerHost,
+		GPUsSinglePool:   singlePoolHosts * gpusPerHost,
+		Bound:            singlePoolHosts * gpusPerHost,
+		BoundDescription: "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer",
+		Runs:             w.runs,
 	}
-	s.setCommon(static, pooled)
+	s.setCommonFigures(static, pooled)
 	s.setTaskFigures(static, pooled)
 	// The trace has no utilisation data.
 	s.IdleStatic = nil
@@ -78,24 +78,24 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	s.UnusedStatic = nil
 	s.UnusedPooled = nil
 	s.MovesPerTask = nil
-	s.OverCommon = ratio(float64(lent), float64(common))
+	s.OverSinglePool = ratio(float64(lendingHosts), float64(singlePoolHosts))
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; the one pool waits %.0f s at the 99th percentile, lending %.0f s",
-		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names), float64(sum)/float64(common), float64(lent)/float64(common), one.WaitP99, pooled.WaitP99))
+		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names), float64(isolatedHosts)/float64(singlePoolHosts), float64(lendingHosts)/float64(singlePoolHosts), singlePool.WaitP99, pooled.WaitP99))
 	return s, nil
 }
 
 func newSiloWorkload(t *workload.Trace) *siloWorkload {
 	w := &siloWorkload{all: t}
-	all, large := 0.0, 0.0
+	totalHours, droppedHours := 0.0, 0.0
 	for i := range t.Tasks {
 		hours := float64(t.Tasks[i].GPUs) * t.Tasks[i].Duration.Hours()
-		all += hours
+		totalHours += hours
 		if t.Tasks[i].GPUs > siloMaxTaskGPUs {
 			w.dropped++
-			large += hours
+			droppedHours += hours
 		}
 	}
-	w.droppedShare = large / max(all, 1e-9)
+	w.droppedShare = droppedHours / max(totalHours, 1e-9)
 	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.GPUs > siloMaxTaskGPUs })
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
@@ -120,16 +120,16 @@ func (w *siloWorkload) runSinglePool(ctx context.Context, t *workload.Trace, hos
 // sizeIsolated sets isolatedHosts.
 func (w *siloWorkload) sizeIsolated(ctx context.Context) error {
 	for i, name := range w.names {
-		own := *w.all
-		own.Tasks = nil
+		siloTrace := *w.all
+		siloTrace.Tasks = nil
 		gpus := 0
 		for _, x := range w.all.Tasks {
 			if x.Pool == name {
-				own.Tasks = append(own.Tasks, x)
+				siloTrace.Tasks = append(siloTrace.Tasks, x)
 				gpus += x.GPUs
 			}
 		}
-		n, _, err := fewestHosts(w.minHosts[i], min((gpus+gpusPerHost-1)/gpusPerHost+1, 2000), func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, &own, n) })
+		n, _, err := fewestHosts(w.minHosts[i], min((gpus+gpusPerHost-1)/gpusPerHost+1, 2000), func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, &siloTrace, n) })
 		if err != nil {
 			return fmt.Errorf("silo %s: %w", name, err)
 		}
@@ -138,23 +138,23 @@ func (w *siloWorkload) sizeIsolated(ctx context.Context) error {
 	return nil
 }
 
-// fewestHosts finds the fewest hosts that meet siloP99. It doubles before it bisects, because most is
-// far above the answer.
-func fewestHosts(least, most int, run func(n int) (*sim.Outcome, error)) (int, *sim.Outcome, error) {
-	good := func(n int) (*sim.Outcome, bool, error) {
+// fewestHosts finds the fewest hosts between lowerLimit and upperLimit that meet siloP99. It doubles before it bisects,
+// because upperLimit is usually far above the answer.
+func fewestHosts(lowerLimit, upperLimit int, run func(n int) (*sim.Outcome, error)) (int, *sim.Outcome, error) {
+	try := func(n int) (*sim.Outcome, bool, error) {
 		o, err := run(n)
 		return o, err == nil && o.Rejected == 0 && o.WaitP99 <= siloP99.Seconds(), err
 	}
-	low, high := least, least
-	best, ok, err := good(high)
-	for err == nil && !ok && high < most {
-		low, high = high+1, min(high*2, most)
-		best, ok, err = good(high)
+	low, high := lowerLimit, lowerLimit
+	best, ok, err := try(high)
+	for err == nil && !ok && high < upperLimit {
+		low, high = high+1, min(high*2, upperLimit)
+		best, ok, err = try(high)
 	}
 	if err != nil || !ok {
 		return high, best, err
 	}
-	return sim.Fewest(low, high, best, good)
+	return sim.Fewest(low, high, best, try)
 }
 
 // split divides hosts among the silos in proportion to isolatedHosts, with at least minHosts each.
@@ -178,11 +178,11 @@ func (w *siloWorkload) run(ctx context.Context, sizes []int, lend bool) (*sim.Ou
 	var pools []work.Pool
 	for i, n := range sizes {
 		p := work.Pool{Name: w.names[i], Hosts: []string{fmt.Sprintf("s%02d-*", i)}}
-		own, err := namedHosts(fmt.Sprintf("s%02d", i), n*gpusPerHost)
+		siloHosts, err := namedHosts(fmt.Sprintf("s%02d", i), n*gpusPerHost)
 		if err != nil {
 			return nil, err
 		}
-		hosts = append(hosts, own...)
+		hosts = append(hosts, siloHosts...)
 		if lend {
 			p.BacklogThreshold = 1
 			p.BorrowFrom = slices.Concat(w.names[i+1:], w.names[:i])

@@ -28,7 +28,7 @@ func TestElasticWithoutTraces(t *testing.T) {
 		}
 		texts[i] = string(b)
 		for _, s := range r.Scenarios[:2] {
-			if s.GPUsPooled < 1 || s.GPUsPooled > s.GPUsStatic || *s.IdlePooled < 0 || *s.Within < 0.9 || len(s.Targets) == 0 {
+			if s.GPUsPooled < 1 || s.GPUsPooled > s.GPUsStatic || *s.IdlePooled < 0 || *s.StartedWithin10s < 0.9 || len(s.Targets) == 0 {
 				t.Errorf("%s: got %+v", s.Name, s)
 			}
 		}

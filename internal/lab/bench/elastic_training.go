@@ -16,7 +16,7 @@ import (
 const (
 	trainingWindow  = 3 * 24 * time.Hour
 	trainingDemand  = 0.5 // the load of the largest cluster searched, at which no task waits
-	restartsPerHour = 60  // the pool default, which suits two hosts and is scaled from there
+	restartsPerHour = 60  // a pool's default limit; scaled here as the allowance for every two hosts
 )
 
 // trainingSearch is the range of cluster sizes to search for a training trace.
@@ -27,7 +27,7 @@ type trainingSearch struct {
 }
 
 // training sizes a cluster for tasks with a published utilisation distribution, in three configurations: static,
-// pooled, and pooled with tasks that can restart at another size or place. No task is parked.
+// pooled, and pooled with tasks that can be resized or migrated by a restart. No task is suspended.
 func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*ElasticScenario, error) {
 	file := filepath.Join(o.Trace, "utilisation", cdf+"_gpu_util_cdf.csv")
 	if !o.hasTrace("itp") || !o.hasTrace("openb") || !o.hasTrace("philly") || !o.hasTrace("utilisation") {
@@ -40,40 +40,40 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if t, err = t.Utilise(file, o.Seed); err != nil {
 		return nil, err
 	}
-	size, err := newQueuePlan(t, trainingDemand)
+	plan, err := newQueuePlan(t, trainingDemand)
 	if err != nil {
 		return nil, err
 	}
-	w := &trainingSearch{hosts: size.hosts, minHosts: minHosts(t)}
-	static, err := w.fewest(ctx, t, work.Static, work.PoolElastic{})
+	w := &trainingSearch{hosts: plan.hosts, minHosts: minHosts(t)}
+	static, err := w.findMinCluster(ctx, t, work.Static, work.PoolElastic{})
 	if err != nil {
 		return nil, err
 	}
-	keep := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleKeep}}
-	fixedSize, err := w.fewest(ctx, t, work.Dynamic, keep)
+	keepIdle := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleKeep}}
+	fixedSize, err := w.findMinCluster(ctx, t, work.Dynamic, keepIdle)
 	if err != nil {
 		return nil, err
 	}
 	t = t.Restartable(o.Seed)
-	share := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleShare}, PerHour: restartsPerHour * len(size.hosts) / 2}
-	pooled, err := w.fewest(ctx, t, work.Dynamic, share)
+	shareIdle := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleShare}, MaxPoolRestartsPerHour: restartsPerHour * len(plan.hosts) / 2}
+	pooled, err := w.findMinCluster(ctx, t, work.Dynamic, shareIdle)
 	if err != nil {
 		return nil, err
 	}
 	s := &ElasticScenario{
-		Synthetic:    t.Synthetic,
-		Tasks:        len(t.Tasks),
-		GPUsStatic:   static.GPUs,
-		GPUsPooled:   pooled.GPUs,
-		GPUsNoResize: fixedSize.GPUs,
-		Runs:         w.runs,
-		Bound:        w.minHosts * queueHostGPUs,
-		BoundIs:      "GPUs of the largest task, in whole hosts",
+		Synthetic:        t.Synthetic,
+		Tasks:            len(t.Tasks),
+		GPUsStatic:       static.GPUs,
+		GPUsPooled:       pooled.GPUs,
+		GPUsNoResize:     fixedSize.GPUs,
+		Runs:             w.runs,
+		Bound:            w.minHosts * queueHostGPUs,
+		BoundDescription: "GPUs of the largest task, in whole hosts",
 	}
-	s.setCommon(static, pooled)
+	s.setCommonFigures(static, pooled)
 	s.setTaskFigures(static, pooled)
-	s.computing = t.BusyFraction(0.05)
-	s.multiGPU = multiGPUFraction(t)
+	s.busyFraction = t.BusyFraction(0.05)
+	s.multiGPUFraction = multiGPUFraction(t)
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace; %.0f GPU hours of the pool go by while a task waits; pooled needs %d GPUs where no task is resized or restarted, and %d with %d resizes, restarts and moves",
 		from.Hours()/24, (from+trainingWindow).Hours()/24, pooled.WaitingHours, fixedSize.GPUs, pooled.GPUs, pooled.Resizes))
 	return s, nil
@@ -93,11 +93,11 @@ func multiGPUFraction(t *workload.Trace) float64 {
 	return multi / max(all, 1e-9)
 }
 
-// fewest returns the outcome on the fewest hosts that meet maxSlowdown.
-func (w *trainingSearch) fewest(ctx context.Context, t *workload.Trace, mode work.PoolMode, x work.PoolElastic) (*sim.Outcome, error) {
+// findMinCluster returns the outcome on the fewest hosts that meet maxSlowdown.
+func (w *trainingSearch) findMinCluster(ctx context.Context, t *workload.Trace, mode work.PoolMode, policy work.PoolElastic) (*sim.Outcome, error) {
 	try := func(hosts int) (*sim.Outcome, bool, error) {
 		w.runs++
-		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: w.hosts[:hosts], Elastic: x, MaxSlowdownP95: maxSlowdown}, mode)
+		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: w.hosts[:hosts], Elastic: policy, MaxSlowdownP95: maxSlowdown}, mode)
 		return o, err == nil && o.Rejected == 0 && !o.Stopped && o.SlowdownP95 <= maxSlowdown, err
 	}
 	best, ok, err := try(len(w.hosts))

@@ -39,14 +39,14 @@ type EngineSize struct {
 	GPUs             int     `json:"gpus"`
 	Hosts            int     `json:"hosts"`
 	DecisionsPerS    float64 `json:"decisions_per_s"`      // on one core
-	EndsPerS         float64 `json:"ends_per_s"`           // releases of random tasks, on one core
+	ReleasesPerS     float64 `json:"ends_per_s"`           // releases of random tasks, on one core
 	BytesPerGPU      float64 `json:"bytes_per_gpu"`        // of the placement state and index, when the cluster is about three quarters full
 	ReclaimMS        float64 `json:"reclaim_ms"`           // victim search for an 8-GPU task on a full cluster
 	ReclaimTasks     int     `json:"reclaim_tasks"`        // victims found
 	InfeasibleGangMS float64 `json:"infeasible_gang_ms"`   // rejecting and explaining a 10 × 8-GPU gang on a full cluster
 	StepsPerS        float64 `json:"engine_steps_per_s"`   // calls of engine.Step
 	TasksPerS        float64 `json:"engine_tasks_per_s"`   // complete task lifecycles
-	PlacedShare      float64 `json:"decisions_that_place"` // of the decisions, 0 to 1
+	PlacedShare      float64 `json:"decisions_that_place"` // fraction of decisions that found a placement
 }
 
 // engineRequests is the repeating request mix: half slices, half whole GPUs.
@@ -55,8 +55,8 @@ var engineRequests = []work.Request{
 	{GPUs: 4}, {Milli: 500}, {GPUs: 1}, {Profile: "1g.20gb"}, {GPUs: 8},
 }
 
-// Engine measures placement speed on clusters of several sizes, on one core. A decision is placement's
-// RecordDemand, Find and Take; an end is Free.
+// Engine measures placement speed on clusters of several sizes, on one core. A decision is one call each of placement's
+// RecordDemand, Find and Take. A release, which the report calls an "end", is one call of Free.
 func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	began := time.Now()
 	if o.GPUs == nil {
@@ -93,7 +93,7 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 func (r *EngineResult) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"GPUs", "decisions/s", "ends/s", "engine steps/s", "bytes/GPU", "reclaim 8 GPUs", "no to 80 GPUs"}}
 	for _, x := range r.Sizes {
-		s.Rows = append(s.Rows, []string{fmt.Sprint(x.GPUs), fmt.Sprintf("%.0f", x.DecisionsPerS), fmt.Sprintf("%.0f", x.EndsPerS),
+		s.Rows = append(s.Rows, []string{fmt.Sprint(x.GPUs), fmt.Sprintf("%.0f", x.DecisionsPerS), fmt.Sprintf("%.0f", x.ReleasesPerS),
 			fmt.Sprintf("%.0f", x.StepsPerS), fmt.Sprintf("%.0f", x.BytesPerGPU), fmt.Sprintf("%.2f ms", x.ReclaimMS), fmt.Sprintf("%.4f ms", x.InfeasibleGangMS)})
 	}
 	p := htmlreport.Page{Title: "Speed of decisions in memory on one core, on hosts of 8 H100s", Sections: []htmlreport.Section{s}}
@@ -119,7 +119,7 @@ func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
 	w := newChurnCluster(gpus)
 	w.fill()
 	out.BytesPerGPU = float64(liveHeapBytes()-before) / float64(gpus)
-	out.DecisionsPerS, out.EndsPerS, out.PlacedShare = w.measure()
+	out.DecisionsPerS, out.ReleasesPerS, out.PlacedShare = w.measure()
 	runtime.KeepAlive(w)
 
 	newSaturatedCluster(gpus).measure(&out)
@@ -139,7 +139,7 @@ func liveHeapBytes() uint64 {
 
 // churnCluster is a cluster on which tasks are continually placed and released.
 type churnCluster struct {
-	c        *placement.Cluster
+	cluster  *placement.Cluster
 	rng      *rand.Rand
 	held     []heldPart
 	next     int
@@ -148,8 +148,8 @@ type churnCluster struct {
 }
 
 type heldPart struct {
-	o    work.Owner
-	part work.Part
+	owner work.Owner
+	part  work.Part
 }
 
 const enginePool = "p"
@@ -169,20 +169,20 @@ func engineHost(n int) gpu.HostInfo {
 }
 
 func newChurnCluster(gpus int) *churnCluster {
-	return &churnCluster{c: emptyCluster(gpus), rng: rand.New(rand.NewPCG(1, 1)), capacity: gpus * 1000}
+	return &churnCluster{cluster: emptyCluster(gpus), rng: rand.New(rand.NewPCG(1, 1)), capacity: gpus * 1000}
 }
 
-// decide tries to place the next request, and reports whether it fit.
-func (d *churnCluster) decide() bool {
+// placeNext tries to place the next request, and reports whether it fit.
+func (d *churnCluster) placeNext() bool {
 	r := engineRequest(d.next)
 	d.next++
-	d.c.RecordDemand(enginePool, r)
-	parts := d.c.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
+	d.cluster.RecordDemand(enginePool, r)
+	parts := d.cluster.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
 	if parts == nil {
 		return false
 	}
 	o := work.Owner{Task: work.TaskID(d.next), Epoch: 1}
-	d.c.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal}, parts[0])
+	d.cluster.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal}, parts[0])
 	d.held = append(d.held, heldPart{o, parts[0]})
 	d.used += parts[0].Milli()
 	return true
@@ -196,13 +196,13 @@ func engineRequest(n int) work.Request {
 	return r
 }
 
-// end releases a random task.
-func (d *churnCluster) end() {
+// releaseRandom releases a random task.
+func (d *churnCluster) releaseRandom() {
 	i := d.rng.IntN(len(d.held))
 	x := d.held[i]
 	d.held[i] = d.held[len(d.held)-1]
 	d.held = d.held[:len(d.held)-1]
-	d.c.Free(x.o, x.part)
+	d.cluster.Free(x.owner, x.part)
 	d.used -= x.part.Milli()
 }
 
@@ -210,47 +210,47 @@ func (d *churnCluster) end() {
 func (d *churnCluster) fill() {
 	for range 3 {
 		for d.used < d.capacity*3/4 {
-			d.decide()
+			d.placeNext()
 		}
 		for d.used > d.capacity*3/8 {
-			d.end()
+			d.releaseRandom()
 		}
 	}
 	for d.used < d.capacity*3/4 {
-		d.decide()
+		d.placeNext()
 	}
 }
 
-// measure alternates decisions and ends at constant allocation, and returns their rates. It takes the fastest
-// sample, because on a shared machine slower samples mostly measure other processes.
-func (d *churnCluster) measure() (decisions, ends, placed float64) {
+// measure alternates placement decisions and releases at constant allocation, and returns their rates. It takes the
+// fastest sample, because on a shared machine slower samples mostly measure other processes.
+func (d *churnCluster) measure() (decisions, releases, placed float64) {
 	const (
 		minDuration      = time.Second
 		batch            = 16
 		batchesPerSample = 256
 	)
-	var perS, endsPerS []float64
+	var decisionsPerS, releasesPerS []float64
 	n, successes := 0, 0
-	for began := time.Now(); time.Since(began) < minDuration || len(perS) < 5; {
+	for began := time.Now(); time.Since(began) < minDuration || len(decisionsPerS) < 5; {
 		var deciding, ending time.Duration
 		ended := 0
 		for range batchesPerSample {
 			t0 := time.Now()
 			for range batch {
-				if d.decide() {
+				if d.placeNext() {
 					successes++
 				}
 			}
 			t1 := time.Now()
 			for ; d.used > d.capacity*3/4; ended++ {
-				d.end()
+				d.releaseRandom()
 			}
 			deciding += t1.Sub(t0)
 			ending += time.Since(t1)
 		}
 		n += batchesPerSample * batch
-		perS = append(perS, batchesPerSample*batch/deciding.Seconds())
-		endsPerS = append(endsPerS, float64(ended)/ending.Seconds())
+		decisionsPerS = append(decisionsPerS, batchesPerSample*batch/deciding.Seconds())
+		releasesPerS = append(releasesPerS, float64(ended)/ending.Seconds())
 	}
-	return slices.Max(perS), slices.Max(endsPerS), float64(successes) / float64(n)
+	return slices.Max(decisionsPerS), slices.Max(releasesPerS), float64(successes) / float64(n)
 }

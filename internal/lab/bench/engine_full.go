@@ -15,28 +15,28 @@ import (
 
 // saturatedCluster is a cluster without a free GPU.
 type saturatedCluster struct {
-	c      *placement.Cluster
-	claims map[work.Owner]recall.Offer
+	cluster    *placement.Cluster
+	candidates map[work.Owner]recall.Candidate // each task as a preemption candidate
 }
 
 // newSaturatedCluster fills hosts with tasks of 1, 2, 4 and 8 GPUs, of normal and low priority, with random
 // preemption costs.
 func newSaturatedCluster(gpus int) *saturatedCluster {
-	f := &saturatedCluster{emptyCluster(gpus), map[work.Owner]recall.Offer{}}
+	f := &saturatedCluster{emptyCluster(gpus), map[work.Owner]recall.Candidate{}}
 	rng := rand.New(rand.NewPCG(2, 2))
 	id := work.TaskID(0)
 	for h := range gpus / 8 {
 		size := 1 << (h % 4)
 		for range 8 / size {
 			r := work.Request{GPUs: size, CPUMilli: int64(8000 * size), MemMiB: int64(size) << 16}
-			parts := f.c.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
+			parts := f.cluster.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
 			if parts == nil {
 				continue
 			}
 			id++
 			o := work.Owner{Task: id, Epoch: 1}
-			f.claims[o] = recall.Offer{Tenant: fmt.Sprint("t", id%8), Price: rng.Int64N(1e6) * int64(size), Parts: parts}
-			f.c.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal + work.Priority(id%2)}, parts[0])
+			f.candidates[o] = recall.Candidate{Tenant: fmt.Sprint("t", id%8), Cost: rng.Int64N(1e6) * int64(size), Parts: parts}
+			f.cluster.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal + work.Priority(id%2)}, parts[0])
 		}
 	}
 	return f
@@ -55,21 +55,21 @@ func medianMS(f func()) float64 {
 	return stats.Median(times)
 }
 
-// measure times the search for the victims of one task of 8 GPUs, and the answer that a gang of 80 GPUs
-// cannot fit. A figure of -1 marks an answer that is wrong for a full cluster.
+// measure times the search for preemption victims for one 8-GPU task, and the rejection of an 80-GPU gang. It reports
+// -1 if no victims are found or the gang is not rejected, either of which would be a bug.
 func (f *saturatedCluster) measure(out *EngineSize) {
 	task := placement.Query{Pool: enginePool, Tenant: "u", Request: work.Request{GPUs: 8, CPUMilli: 64_000, MemMiB: 1 << 19}}
-	offer := func(o work.Owner) (recall.Offer, bool) { k, ok := f.claims[o]; return k, ok }
+	candidateOf := func(o work.Owner) (recall.Candidate, bool) { k, ok := f.candidates[o]; return k, ok }
 	out.ReclaimMS = medianMS(func() {
 		out.ReclaimTasks = -1
-		if victims, ok := recall.Find(f.c, recall.Need{Query: task, Below: work.Normal, Offer: offer}); ok {
-			out.ReclaimTasks = len(victims.From)
+		if victims, ok := recall.Find(f.cluster, recall.SearchParams{Query: task, MaxVictimPriority: work.Normal, CandidateFor: candidateOf}); ok {
+			out.ReclaimTasks = len(victims.Victims)
 		}
 	})
 	gang, refused := task, true
 	gang.Request.Members = 10
 	out.InfeasibleGangMS = medianMS(func() {
-		refused = refused && f.c.Find(gang) == nil && f.c.Why(gang.Pool, gang.Tenant, gang.Request).Msg != ""
+		refused = refused && f.cluster.Find(gang) == nil && f.cluster.WhyNoFit(gang.Pool, gang.Tenant, gang.Request).Msg != ""
 	})
 	if !refused {
 		out.InfeasibleGangMS = -1
@@ -83,10 +83,10 @@ type stepper struct {
 	steps   int
 	running []work.Owner
 	pending []engine.Event
-	err     error // the first that the engine returned
+	err     error // the first error that the engine returned
 }
 
-// step gives the engine an event, and then answers its commands until there are none.
+// step feeds the engine an event, and then reports each resulting command as done until none remain.
 func (s *stepper) step(first engine.Event) {
 	s.pending = append(s.pending[:0], first)
 	for i := 0; i < len(s.pending) && s.err == nil; i++ {
@@ -94,7 +94,7 @@ func (s *stepper) step(first engine.Event) {
 		s.steps++
 		s.err = out.Err
 		for _, c := range out.Commands {
-			if c.Do == work.Start {
+			if c.Action == work.Start {
 				s.running = append(s.running, c.Owner)
 			}
 			if answer := engine.Done(c, c.GPUIDs); answer != nil {

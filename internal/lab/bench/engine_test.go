@@ -16,9 +16,9 @@ func BenchmarkDecision(b *testing.B) {
 			d.fill()
 			b.ReportAllocs()
 			for b.Loop() {
-				d.decide()
+				d.placeNext()
 				for d.used > d.capacity*3/4 {
-					d.end()
+					d.releaseRandom()
 				}
 			}
 		})
@@ -37,10 +37,10 @@ func TestEngine(t *testing.T) {
 	}
 	d := newChurnCluster(80)
 	d.fill()
-	if err := d.c.Check(); err != nil {
+	if err := d.cluster.Check(); err != nil {
 		t.Error(err)
 	}
-	if err := newSaturatedCluster(80).c.Check(); err != nil {
+	if err := newSaturatedCluster(80).cluster.Check(); err != nil {
 		t.Error(err)
 	}
 }

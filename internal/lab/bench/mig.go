@@ -99,9 +99,9 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 
 // Page renders the rejection rates. If wide is set, it adds deviations and size-weighted rates.
 func (r *MIGResult) Page(wide bool) htmlreport.Page {
-	s := htmlreport.Section{Head: append([]string{"load"}, r.Rules...), After: []string{"percent of the requests refused; fewer is better"}}
+	s := htmlreport.Section{Head: append([]string{"load"}, r.Rules...), Conclusions: []string{"percent of the requests refused; fewer is better"}}
 	if wide {
-		s.After[0] += "; ± the standard deviation between seeds; in brackets by the memory that they asked for"
+		s.Conclusions[0] += "; ± the standard deviation between seeds; in brackets by the memory that they asked for"
 	}
 	for _, l := range r.Loads {
 		row := []string{fmt.Sprintf("%g", l.Load)}
@@ -136,11 +136,11 @@ func (o MIGOptions) withDefaults() MIGOptions {
 // workload validates the options and returns the workload that they describe.
 func (o MIGOptions) workload() (*migWorkload, error) {
 	for _, x := range []struct {
-		what        string
-		value, most int
+		name         string
+		value, limit int
 	}{{"GPUs", o.GPUs, 4096}, {"seeds", o.Seeds, 1000}, {"requests", o.Requests, 10_000_000}} {
-		if x.value < 1 || x.value > x.most {
-			return nil, optionErrorf("%d %s is out of range: expected 1 to %d", x.value, x.what, x.most)
+		if x.value < 1 || x.value > x.limit {
+			return nil, optionErrorf("%d %s is out of range: expected 1 to %d", x.value, x.name, x.limit)
 		}
 	}
 	for _, l := range o.Loads {
@@ -160,19 +160,19 @@ func (o MIGOptions) workload() (*migWorkload, error) {
 
 // workloadOn resolves the mix's profiles on a GPU model.
 func (m migMix) workloadOn(key string) (*migWorkload, error) {
-	var fit []string
+	var supported []string
 	for _, model := range gpu.Builtin() {
-		kinds := m.kinds(model)
-		if kinds == nil {
+		profiles := m.profileIndices(model)
+		if profiles == nil {
 			continue
 		}
-		fit = append(fit, model.Key)
+		supported = append(supported, model.Key)
 		if model.Key == key {
-			return &migWorkload{geo: gpu.NewGeometry(model), mix: m, kinds: kinds}, nil
+			return &migWorkload{geo: gpu.NewGeometry(model), mix: m, profiles: profiles}, nil
 		}
 	}
 	return nil, optionErrorf("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s",
-		key, strings.Join(fit, ", "))
+		key, strings.Join(supported, ", "))
 }
 
 // migMix is the frequency of each profile, in percent.
@@ -181,43 +181,43 @@ type migMix struct {
 	weights [5]int // 1g, 2g, 3g, 4g, 7g
 }
 
-// migMixes returns the known mixes. The profile of one compute slice with double
-// memory is in none: NVIDIA's 19 layouts, and so the template rule, do not have it.
+// migMixes returns the known mixes. None includes the 1g profile with double memory (such as 1g.20gb), because the 19
+// NVIDIA layouts that the template rule uses do not contain it.
 func migMixes() []migMix {
 	return []migMix{
-		{"balanced", [5]int{30, 25, 20, 15, 10}},    // 3.00 memory units in the mean
+		{"balanced", [5]int{30, 25, 20, 15, 10}},    // 3.00 memory units per request on average
 		{"small-heavy", [5]int{55, 25, 10, 7, 3}},   // 1.97
 		{"large-heavy", [5]int{10, 15, 25, 25, 25}}, // 4.40
 	}
 }
 
-// kinds finds the mix's profiles on a model by size, because names differ between boards. It returns nil if one is
+// profileIndices finds the mix's profiles on a model by size, because names differ between boards. It returns nil if one is
 // missing.
-func (m migMix) kinds(model gpu.Model) []int {
-	var kinds []int
-	for _, take := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units
+func (m migMix) profileIndices(model gpu.Model) []int {
+	var profiles []int
+	for _, size := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units
 		i := slices.IndexFunc(model.Profiles, func(p gpu.Profile) bool {
-			return p.Attr == "" && p.Compute == take[0] && p.Units == take[1]
+			return p.Attr == "" && p.Compute == size[0] && p.Units == size[1]
 		})
 		if i < 0 {
 			return nil
 		}
-		kinds = append(kinds, i)
+		profiles = append(profiles, i)
 	}
-	return kinds
+	return profiles
 }
 
 // migWorkload is a request mix on one GPU model.
 type migWorkload struct {
-	geo   *gpu.Geometry
-	mix   migMix
-	kinds []int // profiles, in the order of mix.weights
+	geo      *gpu.Geometry
+	mix      migMix
+	profiles []int // indices of the model's profiles, in the order of mix.weights
 }
 
 // notes returns the method and caveats to print with the result.
 func (a *migWorkload) notes() []string {
 	var parts []string
-	for i, k := range a.kinds {
+	for i, k := range a.profiles {
 		parts = append(parts, fmt.Sprintf("%s %d %%", a.geo.Model.Profiles[k].Name, a.mix.weights[i]))
 	}
 	return []string{
@@ -232,12 +232,12 @@ func (a *migWorkload) notes() []string {
 // migRequest is a request for one MIG instance. Its times are in units of the mean run time.
 type migRequest struct {
 	at, duration float64
-	kind         int  // profile
+	profile      int  // index in the model's profiles
 	units        int  // memory units that it takes
 	counted      bool // it comes after the warm-up
 }
 
-// migStream is requests in the order of their times.
+// migStream is a sequence of requests in arrival order.
 type migStream []migRequest
 
 // stream draws the requests of one seed. Streams of one seed have the same sizes and
@@ -245,7 +245,7 @@ type migStream []migRequest
 func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migStream {
 	sum, units := stats.Sum(a.mix.weights[:]), 0
 	for i, w := range a.mix.weights {
-		units += w * a.geo.Model.Profiles[a.kinds[i]].Units
+		units += w * a.geo.Model.Profiles[a.profiles[i]].Units
 	}
 	rate := load * float64(gpus*a.geo.Model.Units) * float64(sum) / float64(units)
 	warm := int(math.Ceil(migWarmUp * rate))
@@ -254,12 +254,12 @@ func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migS
 	at := 0.0
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
-		kind := a.kinds[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
+		profile := a.profiles[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
 		out = append(out, migRequest{
 			at:       at,
 			duration: r.ExpFloat64(),
-			kind:     kind,
-			units:    a.geo.Model.Profiles[kind].Units,
+			profile:  profile,
+			units:    a.geo.Model.Profiles[profile].Units,
 			counted:  i >= warm,
 		})
 	}
@@ -271,9 +271,9 @@ type migCount struct{ requested, refused, requestedUnits, refusedUnits int }
 
 // migEnd is the scheduled release of request n's instance.
 type migEnd struct {
-	at   float64
-	n    int
-	spot migPosition
+	at       float64
+	n        int
+	position migPosition
 }
 
 // run sends a stream through a rule.
@@ -288,11 +288,11 @@ func (s migStream) run(ctx context.Context, p migPlacer) (migCount, error) {
 		for len(ends) > 0 && ends[len(ends)-1].at <= q.at {
 			e := ends[len(ends)-1]
 			ends = ends[:len(ends)-1]
-			p.free(e.n, s[e.n].kind, e.spot)
+			p.free(e.n, s[e.n].profile, e.position)
 		}
-		spot, ok := p.take(n, q.kind)
+		position, ok := p.take(n, q.profile)
 		if ok {
-			e := migEnd{q.at + q.duration, n, spot}
+			e := migEnd{q.at + q.duration, n, position}
 			i, _ := slices.BinarySearchFunc(ends, e, func(a, b migEnd) int { return cmp.Compare(b.at, a.at) })
 			ends = slices.Insert(ends, i, e)
 		}

@@ -30,21 +30,21 @@ type migRule struct {
 	make func(gpus int) migPlacer
 }
 
-// rules returns the rules to compare, gpupool's first. The comment on each of the others names its project.
+// rules returns the placement rules to compare: gpupool's first, then baselines modelled on other projects.
 func (a *migWorkload) rules() []migRule {
-	by := func(choose migChoice) func(int) migPlacer {
+	baseline := func(choose migChoice) func(int) migPlacer {
 		return func(n int) migPlacer { return &migBaselinePool{a.geo, make([]migGPU, n), choose} }
 	}
 	return []migRule{
 		{migGpupool, func(n int) migPlacer { return newMIGPool(a.geo, n) }},
-		{migLowest, by(migFirst)},
-		{migBinpack, by(a.fixedOrder(+1))},
-		{migTemplate, by(a.templateLocked())},
-		{migSpread, by(a.fixedOrder(-1))},
+		{migLowest, baseline(migFirstFit)},
+		{migBinpack, baseline(a.fixedOrder(+1))},
+		{migTemplate, baseline(a.templateLocked())},
+		{migSpread, baseline(a.fixedOrder(-1))},
 	}
 }
 
-// migPool is gpupool: the product's own placement, on hosts of 8 GPUs.
+// migPool is the migPlacer that uses gpupool's own placement, on hosts of 8 GPUs.
 type migPool struct {
 	geo   *gpu.Geometry
 	c     *placement.Cluster
@@ -89,7 +89,7 @@ func (p *migPool) free(n, _ int, _ migPosition) {
 	delete(p.parts, n)
 }
 
-// migBaselinePool is a pool under a published rule.
+// migBaselinePool is the migPlacer for a baseline rule from another project.
 type migBaselinePool struct {
 	geo    *gpu.Geometry
 	gpus   []migGPU
@@ -108,11 +108,11 @@ type migGPU struct {
 type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
 
 func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
-	best, top := migPosition{gpu: -1}, math.MinInt
+	best, bestScore := migPosition{gpu: -1}, math.MinInt
 	for i, g := range f.gpus {
 		if starts := uint16(f.geo.Starts(profile, g.taken)); starts != 0 {
-			if start, score := f.choose(g, profile, starts); start >= 0 && score > top {
-				best, top = migPosition{i, start}, score
+			if start, score := f.choose(g, profile, starts); start >= 0 && score > bestScore {
+				best, bestScore = migPosition{i, start}, score
 			}
 		}
 	}
@@ -133,9 +133,9 @@ func (f *migBaselinePool) free(_, profile int, at migPosition) {
 	f.gpus[at.gpu].score -= hamiScore(&f.geo.Model, profile)
 }
 
-// migFirst is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the first GPU that fits, at the
+// migFirstFit is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the first GPU that fits, at the
 // lowest legal start. Its preference for nodes with many free slices is not modelled.
-func migFirst(_ migGPU, _ int, starts uint16) (start, score int) {
+func migFirstFit(_ migGPU, _ int, starts uint16) (start, score int) {
 	return bits.TrailingZeros16(starts), 0
 }
 
@@ -168,18 +168,18 @@ func hamiScore(m *gpu.Model, profile int) int {
 // have none for 4g; other choices that we tried reject more requests. The fullest GPU with a free slot wins, which
 // also favours the baseline.
 func (a *migWorkload) templateLocked() migChoice {
-	layouts := migLayouts(a.geo, a.kinds)
-	opens := make([][]migSlot, len(a.geo.Model.Profiles))
-	for _, k := range a.kinds {
-		opens[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
-			return cmp.Or(cmp.Compare(migSlots(a, k), migSlots(b, k)), cmp.Compare(len(b), len(a)))
+	layouts := migLayouts(a.geo, a.profiles)
+	templateFor := make([][]migSlot, len(a.geo.Model.Profiles))
+	for _, k := range a.profiles {
+		templateFor[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
+			return cmp.Or(cmp.Compare(countMIGSlots(a, k), countMIGSlots(b, k)), cmp.Compare(len(b), len(a)))
 		})
 	}
 	return func(g migGPU, profile int, starts uint16) (start, score int) {
 		if g.taken == 0 {
 			g.firstProfile = profile
 		}
-		for _, s := range opens[g.firstProfile] {
+		for _, s := range templateFor[g.firstProfile] {
 			if s.profile == profile && starts&(1<<s.start) != 0 {
 				return s.start, bits.OnesCount16(uint16(g.taken))
 			}
@@ -191,10 +191,10 @@ func (a *migWorkload) templateLocked() migChoice {
 // migSlot is a place for a slice in a template.
 type migSlot struct{ profile, start int }
 
-// migSlots counts the slots for a profile in a template.
-func migSlots(t []migSlot, profile int) int {
+// countMIGSlots counts the slots for a profile in a template.
+func countMIGSlots(template []migSlot, profile int) int {
 	n := 0
-	for _, s := range t {
+	for _, s := range template {
 		if s.profile == profile {
 			n++
 		}
@@ -202,14 +202,14 @@ func migSlots(t []migSlot, profile int) int {
 	return n
 }
 
-// migLayouts lists the ways to fill a GPU with profiles so that no more fits: for 1g,
-// 2g, 3g, 4g and 7g on a board of seven slices, the 19 that NVIDIA's guide shows.
-func migLayouts(geo *gpu.Geometry, kinds []int) [][]migSlot {
+// migLayouts lists the maximal layouts of the given profiles on one GPU, in which no further instance fits. For 1g, 2g,
+// 3g, 4g and 7g on a GPU with seven compute slices, these are the 19 in NVIDIA's MIG guide.
+func migLayouts(geo *gpu.Geometry, profiles []int) [][]migSlot {
 	var out [][]migSlot
 	var fill func(taken gpu.Mask, from int, t []migSlot)
 	fill = func(taken gpu.Mask, from int, t []migSlot) {
 		full := true
-		for _, k := range kinds {
+		for _, k := range profiles {
 			starts := geo.Starts(k, taken)
 			full = full && starts == 0
 			for s := starts >> from << from; s != 0; s &= s - 1 { // Ascending starts visit each layout once.

@@ -66,15 +66,15 @@ func TestMIGRules(t *testing.T) {
 			for i, y := range x.plays {
 				if y.kind < 0 {
 					n := y.want.start
-					p.free(n, a.kinds[x.plays[n].kind], x.plays[n].want)
+					p.free(n, a.profiles[x.plays[n].kind], x.plays[n].want)
 					continue
 				}
-				spot, ok := p.take(i, a.kinds[y.kind])
+				spot, ok := p.take(i, a.profiles[y.kind])
 				if !ok {
 					spot = refused
 				}
 				if spot != y.want {
-					t.Fatalf("step %d: %s at %v, wanted %v", i, a.geo.Model.Profiles[a.kinds[y.kind]].Name, spot, y.want)
+					t.Fatalf("step %d: %s at %v, wanted %v", i, a.geo.Model.Profiles[a.profiles[y.kind]].Name, spot, y.want)
 				}
 			}
 		})
@@ -84,16 +84,16 @@ func TestMIGRules(t *testing.T) {
 // TestMIGLayouts compares the templates with NVIDIA's number of layouts.
 func TestMIGLayouts(t *testing.T) {
 	a := mustMIGWorkload(t, MIGOptions{})
-	layouts := migLayouts(a.geo, a.kinds)
+	layouts := migLayouts(a.geo, a.profiles)
 	if len(layouts) != 19 {
 		t.Fatalf("%d layouts, wanted 19", len(layouts))
 	}
 	for _, l := range layouts {
-		var placed []gpu.Placed
+		var placed []gpu.MIGInstance
 		for _, s := range l {
-			placed = append(placed, gpu.Placed{Profile: a.geo.Model.Profiles[s.profile].Name, Start: s.start})
+			placed = append(placed, gpu.MIGInstance{Profile: a.geo.Model.Profiles[s.profile].Name, Start: s.start})
 		}
-		if bad := a.geo.Legal(placed); bad != "" {
+		if bad := a.geo.LayoutViolation(placed); bad != "" {
 			t.Errorf("%v: %s", placed, bad)
 		}
 	}
@@ -104,14 +104,14 @@ type legalPlacer struct {
 	migPlacer
 	t      *testing.T
 	geo    *gpu.Geometry
-	placed [][]gpu.Placed
+	placed [][]gpu.MIGInstance
 }
 
 func (l *legalPlacer) take(n, profile int) (migPosition, bool) {
 	s, ok := l.migPlacer.take(n, profile)
 	if ok {
-		l.placed[s.gpu] = append(l.placed[s.gpu], gpu.Placed{Profile: l.geo.Model.Profiles[profile].Name, Start: s.start})
-		if bad := l.geo.Legal(l.placed[s.gpu]); bad != "" {
+		l.placed[s.gpu] = append(l.placed[s.gpu], gpu.MIGInstance{Profile: l.geo.Model.Profiles[profile].Name, Start: s.start})
+		if bad := l.geo.LayoutViolation(l.placed[s.gpu]); bad != "" {
 			l.t.Fatalf("request %d: GPU %d has %v: %s", n, s.gpu, l.placed[s.gpu], bad)
 		}
 	}
@@ -119,7 +119,7 @@ func (l *legalPlacer) take(n, profile int) (migPosition, bool) {
 }
 
 func (l *legalPlacer) free(n, profile int, at migPosition) {
-	i := slices.IndexFunc(l.placed[at.gpu], func(p gpu.Placed) bool { return p.Start == at.start })
+	i := slices.IndexFunc(l.placed[at.gpu], func(p gpu.MIGInstance) bool { return p.Start == at.start })
 	l.placed[at.gpu] = slices.Delete(l.placed[at.gpu], i, i+1)
 	l.migPlacer.free(n, profile, at)
 }
@@ -131,7 +131,7 @@ func TestMIGLegal(t *testing.T) {
 		s := a.stream(1, 0.9, 10, 2000) // 10 GPUs: the second host has two
 		for _, r := range a.rules() {
 			t.Run(mix.name+"/"+r.name, func(t *testing.T) {
-				c, err := s.run(t.Context(), &legalPlacer{r.make(10), t, a.geo, make([][]gpu.Placed, 10)})
+				c, err := s.run(t.Context(), &legalPlacer{r.make(10), t, a.geo, make([][]gpu.MIGInstance, 10)})
 				if err != nil || c.requested != 2000 || c.refused == 0 || c.refused == c.requested {
 					t.Errorf("%+v, %v", c, err)
 				}
@@ -151,7 +151,7 @@ func TestMIGStreams(t *testing.T) {
 		t.Error("two seeds, one stream")
 	}
 	for i, q := range a.stream(3, 1, 8, 500)[:500] {
-		if q.kind != s[i].kind || q.duration != s[i].duration || q.at >= s[i].at {
+		if q.profile != s[i].profile || q.duration != s[i].duration || q.at >= s[i].at {
 			t.Fatalf("request %d is %+v at twice the load of %+v", i, q, s[i])
 		}
 	}

@@ -23,10 +23,10 @@ type ModelsOptions struct {
 	Trace  string // a directory with genai2026 and servegen, or a request log; "" = generated
 	Models int    // in scenarios without a fixed number; 0 = 100
 	Seed   uint64 // 0 = 1
-	Seeds  int    // of the one-server scenarios, from Seed on; 0 = 5
+	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; 0 = 5
 	Only   string // run only the scenarios whose key begins with this
 
-	NoOneServer bool // leave out the scenarios whose number of models is fixed
+	NoOneServer bool // skip the one-server and team scenarios, whose number of models is fixed
 
 	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
@@ -49,9 +49,9 @@ type ModelsScenario struct {
 	Baselines  map[string]ModelsRun `json:"baselines"`
 	TargetGPUs int                  `json:"target_gpus,omitempty"`
 
-	TTFTLimitS     float64 `json:"ttft_limit_s,omitempty"` // of the one-server scenarios
-	TargetGoodGPUs int     `json:"target_good_gpus,omitempty"`
-	TargetGood     float64 `json:"target_good,omitempty"` // of the team scenarios
+	TTFTLimitS     float64 `json:"ttft_limit_s,omitempty"`     // of the one-server scenarios
+	TargetGoodGPUs int     `json:"target_good_gpus,omitempty"` // target for ModelsRun.GoodGPUs
+	TargetGood     float64 `json:"target_good,omitempty"`      // target share of good requests in the team scenarios (models_team.go)
 }
 
 // ModelsRun is one policy's result.
@@ -63,7 +63,7 @@ type ModelsRun struct {
 	Saving     float64 `json:"saving"`
 	Attainment float64 `json:"attainment"` // share of the time in which tokens meet the SLO
 	TTFTP99    float64 `json:"ttft_p99_s"`
-	Gap        float64 `json:"gap_p99_s"` // inter-token latency
+	ITLP99     float64 `json:"gap_p99_s"` // inter-token latency
 	Switches   int     `json:"switches"`
 
 	TTFTP50 float64      `json:"ttft_p50_s"`
@@ -71,31 +71,32 @@ type ModelsRun struct {
 	Seeds   []ModelsSeed `json:"seeds,omitempty"`      // each seed's own result
 	Failed  int          `json:"failed"`               // requests without a complete response
 
-	// In the one-server scenarios, GoodGPUs is the fewest GPUs with 95 % good requests after the warm-up and no
-	// failure at any time. Clients is the summary at that size.
-	GoodGPUs int          `json:"good_gpus,omitempty"`
-	Clients  *slo.Summary `json:"clients,omitempty"`
-	Reread   float64      `json:"reread,omitempty"` // share of conversations' history that was computed again
+	// In the one-server scenarios, GoodGPUs is the fewest GPUs on which 95 % of requests after the warm-up are good
+	// (answered in full within the latency SLOs) and no request ever fails. Clients is the client-side latency summary
+	// at that size.
+	GoodGPUs          int          `json:"good_gpus,omitempty"`
+	Clients           *slo.Summary `json:"clients,omitempty"`
+	RecomputedHistory float64      `json:"reread,omitempty"` // fraction of conversation history that was prefilled again
 
 	*ModelsGood // in the team scenarios
 }
 
 // Keys of ModelsScenario.Baselines.
 const (
-	keyAegaeon         = "published"
-	keyBetweenRequests = "between_requests"
+	keyAegaeon         = "published"        // the policy of Aegaeon (SOSP '25)
+	keyBetweenRequests = "between_requests" // switches models only between requests
 	keyDedicated       = "gpu_for_each"
 	keyNoLending       = "gpus_kept" // serving keeps its GPUs overnight
 	keyOneAwake        = "one_awake" // gpupool limited to one awake model per GPU
 	keyBound           = "bound"
 )
 
-// Parameters that the scenarios share. The attainment goal and modelsObjectives are the published ones.
+// Parameters that the scenarios share. The attainment goal and modelsObjectives are those of the Aegaeon paper.
 const (
-	modelsGoal   = 0.90
-	modelsRate   = serving.Rate
-	modelsHour   = time.Hour
-	modelsMarket = 6 * time.Hour
+	attainmentGoal     = 0.90
+	modelsRate         = serving.Rate // requests per second for each model
+	modelsHour         = time.Hour
+	modelsMarketLength = 6 * time.Hour
 )
 
 var modelsObjectives = serving.Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
@@ -117,7 +118,7 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if len(runs) == 0 {
 		return nil, optionErrorf("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
 	}
-	market, err := o.market(1, time.Minute, o.Seed)
+	market, err := o.marketplaceLog(1, time.Minute, o.Seed)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +152,7 @@ func (o *ModelsOptions) runners() []modelsRunner {
 	if !o.NoOneServer {
 		all = o.oneServerRunners()
 		for _, d := range serving.Teams() {
-			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.team(d) }})
+			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.runTeam(d) }})
 		}
 	}
 	add := func(key string, run func() ModelsScenario) {
@@ -167,8 +168,8 @@ func (o *ModelsOptions) runners() []modelsRunner {
 	return append(all, modelsRunner{"market", o.marketQuantiles}, modelsRunner{"night", o.overnight})
 }
 
-// market returns the request stream of a model marketplace, read from o.Trace or generated.
-func (o *ModelsOptions) market(models int, length time.Duration, seed uint64) (*workload.RequestLog, error) {
+// marketplaceLog returns the request stream of a model marketplace, read from o.Trace or generated.
+func (o *ModelsOptions) marketplaceLog(models int, length time.Duration, seed uint64) (*workload.RequestLog, error) {
 	info, err := os.Stat(o.Trace)
 	if o.Trace != "" && err != nil {
 		return nil, optionErrorf("the trace cannot be read: %s; expected a directory with genai2026 and servegen, or a CSV file of requests", err)
@@ -191,7 +192,7 @@ func modelsCosts(switchTime time.Duration) serving.Costs {
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
 	n := t.DedicatedGPUs()
 	return ModelsRun{Name: name, Models: len(t.Models), GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
-		Attainment: s.Attainment, TTFTP50: s.TTFTP50, TTFTP99: s.TTFTP99, Gap: s.GapP99, Switches: s.Switches, Failed: s.Failed}
+		Attainment: s.Attainment, TTFTP50: s.TTFTP50, TTFTP99: s.TTFTP99, ITLP99: s.ITLP99, Switches: s.Switches, Failed: s.Failed}
 }
 
 // alwaysActive runs k continuously busy models on one GPU, averaged over random model sets.
@@ -209,13 +210,13 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 			serving.MaxAttainment(t, modelsObjectives),
 		} {
 			gpus := 1
-			if n == 2 {
+			if n == 2 { // the dedicated baseline has one GPU per model
 				gpus = k
 			}
 			r := modelsRun(name, t, gpus, s)
 			r.Attainment = min(r.Attainment/draws+sum[n].Attainment, 1)
 			r.TTFTP99 = r.TTFTP99/draws + sum[n].TTFTP99
-			r.Gap = r.Gap/draws + sum[n].Gap
+			r.ITLP99 = r.ITLP99/draws + sum[n].ITLP99
 			r.Switches += sum[n].Switches
 			sum[n] = r
 		}
@@ -223,18 +224,18 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	return ModelsScenario{ModelsRun: sum[0], Baselines: map[string]ModelsRun{keyAegaeon: sum[1], keyDedicated: sum[2], keyBound: sum[3]}}
 }
 
-// objectivesWithGoal returns the objectives of a run that stops once it can no longer reach an attainment.
+// objectivesWithGoal returns the objectives for a run that stops early once it cannot reach the given SLO attainment.
 func objectivesWithGoal(attainment float64) serving.Objectives {
-	return serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, Goal: attainment}
+	return serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, AttainmentGoal: attainment}
 }
 
-func attains(s serving.Score) bool { return s.Attainment >= modelsGoal }
+func meetsAttainmentGoal(s serving.Score) bool { return s.Attainment >= attainmentGoal }
 
 // sparseTraffic finds the fewest GPUs for many models with sparse Poisson traffic.
 func (o *ModelsOptions) sparseTraffic(switchTime time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, switchTime.Seconds())
-	return comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(modelsGoal))(name, attains)
+	return comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(attainmentGoal))(name, meetsAttainmentGoal)
 }
 
 // noPause finds the fewest GPUs for engines that cannot pause mid-response. Several fit on a GPU, so one can wake
@@ -242,29 +243,29 @@ func (o *ModelsOptions) sparseTraffic(switchTime time.Duration) ModelsScenario {
 func (o *ModelsOptions) noPause() ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models that cannot pause, with GPU memory for two or three", o.Models)
-	seek := func(p serving.Policy, wholeGPU bool) ModelsRun {
+	findMinGPUs := func(p serving.Policy, wholeGPU bool) ModelsRun {
 		c := modelsCosts(cost.PlannedSwitch)
 		c.NoPause = true
 		c.WholeGPU = wholeGPU
-		gpus, s := serving.SearchOf(p, t, c, objectivesWithGoal(modelsGoal))(o.Models/6, 1, attains)
+		gpus, s := serving.NewSearch(p, t, c, objectivesWithGoal(attainmentGoal))(o.Models/6, 1, meetsAttainmentGoal)
 		return modelsRun(name, t, gpus, s)
 	}
-	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{keyOneAwake: seek(serving.Gpupool, true), keyBetweenRequests: seek(serving.BetweenRequests, true)}}
+	return ModelsScenario{ModelsRun: findMinGPUs(serving.Gpupool, false), Baselines: map[string]ModelsRun{keyOneAwake: findMinGPUs(serving.Gpupool, true), keyBetweenRequests: findMinGPUs(serving.BetweenRequests, true)}}
 }
 
 // marketQuantiles finds the fewest GPUs that meet the goal in 50, 95 and 99 % of time windows, under real
 // popularity and bursts.
 func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
-	x, err := o.market(o.Models, modelsMarket, o.Seed)
+	x, err := o.marketplaceLog(o.Models, modelsMarketLength, o.Seed)
 	if err != nil {
 		return nil, nil, err
 	}
-	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(modelsGoal/2)) // Below half the goal, even the median window fails.
+	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(attainmentGoal/2)) // Below half the goal, even the median window fails.
 	var out []ModelsScenario
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
 		out = append(out, compare(name, func(s serving.Score) bool {
-			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= modelsGoal
+			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= attainmentGoal
 		}))
 	}
 	return out, []string{"the market: " + x.Provenance}, nil
@@ -272,7 +273,7 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 
 // overnight runs serving that releases GPUs to training at night. The baseline keeps all of them.
 func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
-	t := serving.Evening(o.Seed, 60, modelsRate)
+	t := serving.OvernightTraffic(o.Seed, 60, modelsRate)
 	n, err := serving.Overnight(t, modelsCosts(cost.PlannedSwitch), modelsObjectives)
 	if err != nil {
 		return nil, nil, err
@@ -285,26 +286,26 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 			n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
 }
 
-// comparePolicies returns a function that finds the fewest GPUs for gpupool and for each baseline.
-// Its calls share their runs.
-func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives) func(name string, enough func(serving.Score) bool) ModelsScenario {
-	least := serving.MinGPUs(t, modelsObjectives)
-	atEnds := serving.SearchOf(serving.BetweenRequests, t, c, aim)
-	published := serving.SearchOf(serving.Aegaeon, t, c, aim)
-	lru := serving.SearchOf(serving.LRU, t, c, aim)
-	ours := serving.SearchOf(serving.Gpupool, t, c, aim)
-	return func(name string, enough func(serving.Score) bool) ModelsScenario {
-		seek := func(search serving.Search, guess int) ModelsRun {
-			gpus, s := search(guess, least, enough)
+// comparePolicies returns a function that finds the fewest GPUs for gpupool and for each baseline. Simulation results
+// are cached across calls of that function.
+func comparePolicies(t *serving.Traffic, c serving.Costs, objectives serving.Objectives) func(name string, meetsGoal func(serving.Score) bool) ModelsScenario {
+	lowerBound := serving.MinGPUs(t, modelsObjectives)
+	betweenRequests := serving.NewSearch(serving.BetweenRequests, t, c, objectives)
+	aegaeon := serving.NewSearch(serving.Aegaeon, t, c, objectives)
+	lru := serving.NewSearch(serving.LRU, t, c, objectives)
+	gpupool := serving.NewSearch(serving.Gpupool, t, c, objectives)
+	return func(name string, meetsGoal func(serving.Score) bool) ModelsScenario {
+		findMinGPUs := func(search serving.Search, guess int) ModelsRun {
+			gpus, s := search(guess, lowerBound, meetsGoal)
 			return modelsRun(name, t, gpus, s)
 		}
-		first := seek(atEnds, least+len(t.Models)/10)
-		return ModelsScenario{ModelsRun: seek(ours, first.GPUs), Baselines: map[string]ModelsRun{
-			keyBetweenRequests: first,
-			keyAegaeon:         seek(published, first.GPUs*3/2),
-			lruSwapping:        seek(lru, first.GPUs),
+		betweenRequestsRun := findMinGPUs(betweenRequests, lowerBound+len(t.Models)/10)
+		return ModelsScenario{ModelsRun: findMinGPUs(gpupool, betweenRequestsRun.GPUs), Baselines: map[string]ModelsRun{
+			keyBetweenRequests: betweenRequestsRun,
+			keyAegaeon:         findMinGPUs(aegaeon, betweenRequestsRun.GPUs*3/2),
+			keyLRU:             findMinGPUs(lru, betweenRequestsRun.GPUs),
 			keyDedicated:       modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
-			keyBound:           modelsRun(name, t, least, serving.Score{Attainment: 1}),
+			keyBound:           modelsRun(name, t, lowerBound, serving.Score{Attainment: 1}),
 		}}
 	}
 }

@@ -10,58 +10,62 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
-// The one-server scenarios: forty models of 7-14B on a server with 1 TB of memory, from a cold start.
+// The one-server scenarios: forty models of 7-14B on a server with 1 TB of memory, from a cold start. They have two
+// goals: SLO attainment (the share of time in which tokens are on time), and the share of good requests (those answered
+// in full within the latency SLOs).
 const (
 	oneServerModels  = 40
 	oneServerHostMiB = 950 << 10
 	oneServerLength  = 3 * time.Hour
 	oneServerWarmUp  = 30 * time.Minute
 
-	lruSwapping   = "lru"
-	staticPacking = "static_packing"
+	keyLRU           = "lru"
+	keyStaticPacking = "static_packing"
 )
 
 // ModelsSeed is one seed's result.
 type ModelsSeed struct {
 	Seed       uint64  `json:"seed"`
-	GPUs       int     `json:"gpus"`       // the fewest with which this seed attains the goal
-	Attainment float64 `json:"attainment"` // with that many
+	GPUs       int     `json:"gpus"`       // the fewest GPUs that meet the attainment goal
+	Attainment float64 `json:"attainment"` // attainment on that many GPUs
 
-	GoodGPUs int     `json:"good_gpus,omitempty"` // the fewest for 95 % good requests
-	Good     float64 `json:"good,omitempty"`      // their share with that many
+	GoodGPUs int     `json:"good_gpus,omitempty"` // the fewest GPUs for 95 % good requests
+	Good     float64 `json:"good,omitempty"`      // share of good requests on GoodGPUs
 }
 
-// oneServerLoad is one seed's traffic, and the same for policies that cannot serve LoRA adapters.
+// oneServerLoad is one seed's traffic. merged is the same traffic with each LoRA adapter merged into a full model, for
+// policies that cannot serve adapters.
 type oneServerLoad struct{ traffic, merged *serving.Traffic }
 
-// oneServer is a scenario. Its targets are the most GPUs that it should need for attainment and for good requests.
-type oneServer struct {
-	name               string
-	load               func(seed uint64) (oneServerLoad, error)
-	ttft, switchTime   time.Duration // 0 selects 10 s, and the cost model's times
-	hostMiB            int64         // 0 selects oneServerHostMiB
-	pods               bool
-	target, goodTarget int
+// oneServerScenario configures one scenario. targetGPUs and targetGoodGPUs are the most GPUs that gpupool should need
+// for the attainment goal and for the good-request goal.
+type oneServerScenario struct {
+	name                       string
+	load                       func(seed uint64) (oneServerLoad, error)
+	ttft, switchTime           time.Duration // ttft 0 means 10 s; switchTime 0 means the cost model's times
+	hostMiB                    int64         // 0 selects oneServerHostMiB
+	pods                       bool          // workers run as Kubernetes pods
+	targetGPUs, targetGoodGPUs int
 }
 
 func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 	type change = func(*serving.Traffic) *serving.Traffic
-	even := func(models int, changes ...change) func(uint64) (oneServerLoad, error) {
+	uniform := func(models int, changes ...change) func(uint64) (oneServerLoad, error) {
 		return func(seed uint64) (oneServerLoad, error) {
-			t := serving.Poisson(seed, models, modelsRate, oneServerLength).OneServer(seed)
+			t := serving.Poisson(seed, models, modelsRate, oneServerLength).WithOneServerMix(seed)
 			for _, apply := range changes {
 				t = apply(t)
 			}
 			return oneServerLoad{t, t}, nil
 		}
 	}
-	market := func(models int) func(uint64) (oneServerLoad, error) {
+	marketplace := func(models int) func(uint64) (oneServerLoad, error) {
 		return func(seed uint64) (oneServerLoad, error) {
-			x, err := o.market(models, oneServerLength, seed)
+			x, err := o.marketplaceLog(models, oneServerLength, seed)
 			if err != nil {
 				return oneServerLoad{}, err
 			}
-			t := serving.FromLog(x, seed).OneServer(seed)
+			t := serving.FromLog(x, seed).WithOneServerMix(seed)
 			return oneServerLoad{t, t}, nil
 		}
 	}
@@ -70,21 +74,21 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 		return l, nil
 	}
 	const tightTTFT = 3 * time.Second
-	for _, s := range []oneServer{
-		{name: "one-server-even", load: even(oneServerModels), target: 7, goodTarget: 5},
-		{name: "one-server-pods", load: even(oneServerModels), pods: true, target: 7, goodTarget: 5},
-		{name: "one-server-even-3s", load: even(oneServerModels), ttft: tightTTFT, goodTarget: 6},
-		{name: "one-server-even-3s-fp8", load: even(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, goodTarget: 4},
-		{name: "one-server-100-3s-fp8", load: even(100, (*serving.Traffic).FP8), ttft: tightTTFT, hostMiB: 2 << 20, goodTarget: 9},
-		{name: "one-server-100-market", load: market(100), hostMiB: 3 << 20},
-		{name: "one-server-market", load: market(oneServerModels), target: 4},
-		{name: "one-server-adapters", load: adapters, target: 2},
-		{name: "one-server-conversations", load: even(oneServerModels, (*serving.Traffic).Conversations)},
-		{name: "one-server-slow-even", load: even(oneServerModels), switchTime: cost.MeasuredSwitch},
-		{name: "one-server-slow-market", load: market(oneServerModels), switchTime: cost.MeasuredSwitch},
+	for _, s := range []oneServerScenario{
+		{name: "one-server-even", load: uniform(oneServerModels), targetGPUs: 7, targetGoodGPUs: 5},
+		{name: "one-server-pods", load: uniform(oneServerModels), pods: true, targetGPUs: 7, targetGoodGPUs: 5},
+		{name: "one-server-even-3s", load: uniform(oneServerModels), ttft: tightTTFT, targetGoodGPUs: 6},
+		{name: "one-server-even-3s-fp8", load: uniform(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, targetGoodGPUs: 4},
+		{name: "one-server-100-3s-fp8", load: uniform(100, (*serving.Traffic).FP8), ttft: tightTTFT, hostMiB: 2 << 20, targetGoodGPUs: 9},
+		{name: "one-server-100-market", load: marketplace(100), hostMiB: 3 << 20},
+		{name: "one-server-market", load: marketplace(oneServerModels), targetGPUs: 4},
+		{name: "one-server-adapters", load: adapters, targetGPUs: 2},
+		{name: "one-server-conversations", load: uniform(oneServerModels, (*serving.Traffic).Conversations)},
+		{name: "one-server-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch},
+		{name: "one-server-slow-market", load: marketplace(oneServerModels), switchTime: cost.MeasuredSwitch},
 	} {
 		all = append(all, modelsRunner{s.name, func() ([]ModelsScenario, []string, error) {
-			x, err := o.oneServer(s)
+			x, err := o.runOneServer(s)
 			return []ModelsScenario{x}, []string{oneServerNote}, err
 		}})
 	}
@@ -96,11 +100,11 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, 4 of 
 	"A sleep or a wake takes 0.05 s + 0.0225 s/GiB; in the slow scenarios the two take 4.4 s for 17 GiB. FP8 makes tokens 33 % faster. " +
 	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. Each row is the seed that needs the most GPUs"
 
-// oneServer finds the fewest GPUs for each policy.
-func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
-	aim := serving.Objectives{TTFT: cmp.Or(s.ttft, modelsObjectives.TTFT), ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
+// runOneServer finds the fewest GPUs for each policy.
+func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error) {
+	objectives := serving.Objectives{TTFT: cmp.Or(s.ttft, modelsObjectives.TTFT), ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
 	costs := serving.Costs{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
-	runs := map[string]ModelsRun{}
+	runs := map[string]ModelsRun{} // by baseline key; "" is gpupool
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
 		l, err := s.load(seed)
 		if err != nil {
@@ -108,19 +112,19 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 		}
 		record := func(name string, r ModelsRun) {
 			r.Name = s.name
-			runs[name] = worseRun(runs[name], r, seed)
+			runs[name] = mergeWorstRun(runs[name], r, seed)
 		}
-		seek := func(name string, p serving.Policy, t *serving.Traffic, guess int, good bool) {
-			record(name, fewestForGoals(p, t, costs, aim, cmp.Or(runs[name].GPUs, guess), good))
+		sizePolicy := func(name string, p serving.Policy, t *serving.Traffic, guess int, withGoodGoal bool) {
+			record(name, fewestForGoals(p, t, costs, objectives, cmp.Or(runs[name].GPUs, guess), withGoodGoal))
 		}
-		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, aim), serving.Score{Attainment: 1})
-		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{TTFT: aim.TTFT, ITL: aim.ITL, GoodGoal: serving.GoodGoal})
-		seek(lruSwapping, serving.LRU, l.traffic, bound.GPUs+2, true)
-		seek("", serving.Gpupool, l.traffic, cmp.Or(s.goodTarget, bound.GPUs+1), true)
-		seek(staticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, true)
-		seek(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, false)
-		seek(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, false)
-		record(keyDedicated, modelsRun(s.name, l.merged, len(l.merged.Models), serving.Dedicated(l.merged, aim)))
+		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, objectives), serving.Score{Attainment: 1})
+		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{TTFT: objectives.TTFT, ITL: objectives.ITL, GoodGoal: serving.GoodGoal})
+		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, true)
+		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGoodGPUs, bound.GPUs+1), true)
+		sizePolicy(keyStaticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, true)
+		sizePolicy(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, false)
+		sizePolicy(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, false)
+		record(keyDedicated, modelsRun(s.name, l.merged, len(l.merged.Models), serving.Dedicated(l.merged, objectives)))
 		record(keyBound, bound)
 	}
 	ours := runs[""]
@@ -128,44 +132,44 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 	return ModelsScenario{
 		ModelsRun:      ours,
 		Baselines:      runs,
-		TargetGPUs:     s.target,
-		TargetGoodGPUs: s.goodTarget,
-		TTFTLimitS:     aim.TTFT.Seconds(),
+		TargetGPUs:     s.targetGPUs,
+		TargetGoodGPUs: s.targetGoodGPUs,
+		TTFTLimitS:     objectives.TTFT.Seconds(),
 	}, nil
 }
 
-// fewestForGoals finds the fewest GPUs for the attainment goal and, if good is set, for the good-request goal.
-func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives, guess int, good bool) ModelsRun {
-	aim.Goal = modelsGoal
-	if good {
-		aim.GoodGoal = serving.GoodGoal
+// fewestForGoals finds the fewest GPUs for the attainment goal and, if withGoodGoal is set, for the good-request goal.
+func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, objectives serving.Objectives, guess int, withGoodGoal bool) ModelsRun {
+	objectives.AttainmentGoal = attainmentGoal
+	if withGoodGoal {
+		objectives.GoodGoal = serving.GoodGoal
 	}
-	search := serving.SearchOf(p, t, c, aim)
-	gpus, score := search(guess, 1, func(x serving.Score) bool { return x.Overcommits == 0 && attains(x) })
+	search := serving.NewSearch(p, t, c, objectives)
+	gpus, score := search(guess, 1, func(x serving.Score) bool { return x.Overcommits == 0 && meetsAttainmentGoal(x) })
 	r := modelsRun("", t, gpus, score)
-	if good {
+	if withGoodGoal {
 		r.GoodGPUs, score = search(gpus, 1, func(x serving.Score) bool {
 			return x.Overcommits == 0 && x.Failed == 0 && x.Clients.Good >= serving.GoodGoal
 		})
 		r.Clients = &score.Clients
-		r.Reread = score.Reread
+		r.RecomputedHistory = score.RecomputedHistory
 	}
 	return r
 }
 
-// worseRun merges one seed's run into the earlier ones. For each goal it keeps the figures of the worst seed.
-func worseRun(before, r ModelsRun, seed uint64) ModelsRun {
+// mergeWorstRun merges one seed's run into the earlier ones. For each goal it keeps the figures of the worst seed.
+func mergeWorstRun(previous, r ModelsRun, seed uint64) ModelsRun {
 	goodShare := func(r ModelsRun) float64 { return cmp.Or(r.Clients, &slo.Summary{}).Good }
-	worst, clients := r, r
-	if before.GPUs > r.GPUs || before.GPUs == r.GPUs && before.Attainment < r.Attainment {
-		worst = before
+	worst, worstForGood := r, r
+	if previous.GPUs > r.GPUs || previous.GPUs == r.GPUs && previous.Attainment < r.Attainment {
+		worst = previous
 	}
-	if before.GoodGPUs > r.GoodGPUs || before.GoodGPUs == r.GoodGPUs && goodShare(before) < goodShare(r) {
-		clients = before
+	if previous.GoodGPUs > r.GoodGPUs || previous.GoodGPUs == r.GoodGPUs && goodShare(previous) < goodShare(r) {
+		worstForGood = previous
 	}
-	worst.GoodGPUs = clients.GoodGPUs
-	worst.Clients = clients.Clients
-	worst.Reread = clients.Reread
-	worst.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GoodGPUs, goodShare(r)})
+	worst.GoodGPUs = worstForGood.GoodGPUs
+	worst.Clients = worstForGood.Clients
+	worst.RecomputedHistory = worstForGood.RecomputedHistory
+	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GoodGPUs, goodShare(r)})
 	return worst
 }

@@ -33,22 +33,22 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			continue
 		}
 		add := func(name, policy string, r ModelsRun) {
-			first := fmt.Sprintf("%.1f s", r.TTFTP99)
+			ttft := fmt.Sprintf("%.1f s", r.TTFTP99)
 			if r.TTFTP95 > 0 {
-				first += fmt.Sprintf(" (p95 %.1f s)", r.TTFTP95)
+				ttft += fmt.Sprintf(" (p95 %.1f s)", r.TTFTP95)
 			}
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
 			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
-				fmt.Sprintf("%.2f s", r.TTFTP50), first, fmt.Sprintf("%.0f ms", 1000*r.Gap), fmt.Sprint(r.Switches)})
+				fmt.Sprintf("%.2f s", r.TTFTP50), ttft, fmt.Sprintf("%.0f ms", 1000*r.ITLP99), fmt.Sprint(r.Switches)})
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
 		for _, name := range slices.Sorted(maps.Keys(x.Baselines)) {
 			add("", name, x.Baselines[name])
 		}
 	}
-	if good := r.goodSection(); len(good.Rows) > 0 {
+	if good := r.goodRequestsSection(); len(good.Rows) > 0 {
 		s.Title = "90 % attainment"
 		p.Sections = append(p.Sections, good)
 	}
@@ -56,11 +56,13 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	return p
 }
 
-func (r *ModelsResult) goodSection() htmlreport.Section {
+// goodRequestsSection tabulates the GPUs that each policy needs for 95 % good requests: those answered in full within
+// the latency SLOs.
+func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 	s := htmlreport.Section{
-		Title: "95 % good requests",
-		Head:  append([]string{"scenario", "policy", "gpus"}, slo.Columns()...),
-		After: []string{slo.Definition},
+		Title:       "95 % good requests",
+		Head:        append([]string{"scenario", "policy", "gpus"}, slo.Columns()...),
+		Conclusions: []string{slo.Definition},
 	}
 	add := func(name, policy string, r ModelsRun) {
 		cells := make([]string, len(slo.Columns()))
@@ -74,12 +76,12 @@ func (r *ModelsResult) goodSection() htmlreport.Section {
 			continue
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
-		for _, name := range []string{lruSwapping, staticPacking, keyBound} {
+		for _, name := range []string{keyLRU, keyStaticPacking, keyBound} {
 			add("", name, x.Baselines[name])
 		}
-		if x.Reread > 0 {
-			s.After = append(s.After, fmt.Sprintf("In %s, %.0f %% of the history was computed again (lru: %.0f %%).",
-				x.Name, 100*x.Reread, 100*x.Baselines[lruSwapping].Reread))
+		if x.RecomputedHistory > 0 {
+			s.Conclusions = append(s.Conclusions, fmt.Sprintf("In %s, %.0f %% of the history was computed again (lru: %.0f %%).",
+				x.Name, 100*x.RecomputedHistory, 100*x.Baselines[keyLRU].RecomputedHistory))
 		}
 	}
 	return s

@@ -16,12 +16,12 @@ func TestHotModels(t *testing.T) {
 	for _, seed := range []uint64{2, 4} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			asked, err := new(ModelsOptions).market(models, oneServerLength, seed)
+			asked, err := new(ModelsOptions).marketplaceLog(models, oneServerLength, seed)
 			if err != nil {
 				t.Fatal(err)
 			}
 			aim := serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
-			s := serving.Gpupool(serving.FromLog(asked, seed).OneServer(seed), models, serving.Costs{HostMiB: 3 << 20}, aim)
+			s := serving.Gpupool(serving.FromLog(asked, seed).WithOneServerMix(seed), models, serving.Costs{HostMiB: 3 << 20}, aim)
 			if s.Failed > 0 || s.Clients.Good < serving.GoodGoal {
 				t.Errorf("%d requests failed, and %.1f %% are good", s.Failed, 100*s.Clients.Good)
 			}

@@ -15,46 +15,47 @@ const (
 		"The baselines know each model's mean load, start warm and have no prefix cache in host memory. Each figure is that of the worst seed"
 )
 
-// ModelsGood is how well a policy serves a team's deployment. Each figure is that of the worst seed.
+// ModelsGood holds a policy's share of good requests (answered in full within the latency SLOs) in a team scenario,
+// which serves a typical team's mix of models on a fixed number of GPUs. Each figure is that of the worst seed.
 type ModelsGood struct {
-	Good       float64            `json:"good"` // share of the requests; 0 if the models do not fit
-	GoodByKind map[string]float64 `json:"good_by_kind,omitempty"`
-	PerHour    int                `json:"requests_per_hour"` // Agents send fewer to a slow server.
+	Good            float64            `json:"good"` // share of the requests; 0 if the models do not fit
+	GoodByKind      map[string]float64 `json:"good_by_kind,omitempty"`
+	RequestsPerHour int                `json:"requests_per_hour"` // lower on a slow server, because agents wait for each response
 }
 
-// team runs every policy on a deployment.
-func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error) {
-	aim := modelsObjectives
-	aim.WarmUp = serving.TeamWarmUp
-	runs := map[string]ModelsRun{}
-	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // The scheduler's constants were chosen on low seeds only.
+// runTeam runs every policy on one team's deployment.
+func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, error) {
+	objectives := modelsObjectives
+	objectives.WarmUp = serving.TeamWarmUp
+	runs := map[string]ModelsRun{}                      // by baseline key; "" is gpupool
+	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // Seed+100 is held out: the scheduler was tuned on low seeds only.
 	for _, seed := range seeds[:min(o.Seeds, len(seeds))] {
-		t, costs, err := d.Draw(seed, serving.TeamLength)
+		t, costs, err := team.Generate(seed, serving.TeamLength)
 		if err != nil {
 			return nil, nil, err
 		}
-		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, lruSwapping: serving.LRU, staticPacking: serving.Static} { // order: each runs alone
-			s := serve(t, d.GPUs, costs, aim)
-			r, before := modelsRun(d.Name, t, d.GPUs, s), runs[name]
+		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // order: irrelevant, the runs are independent
+			s := serve(t, team.GPUs, costs, objectives)
+			r, previous := modelsRun(team.Name, t, team.GPUs, s), runs[name]
 			r.Clients = &s.Clients
 			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
-			for kind, x := range s.Kinds { // order: a copy
+			for kind, x := range s.ByModel { // order: irrelevant, copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
-			if before.ModelsGood != nil {
-				if before.Good < worst.Good {
-					r = before
-					worst.Good = before.Good
+			if previous.ModelsGood != nil {
+				if previous.Good < worst.Good {
+					r = previous
+					worst.Good = previous.Good
 				}
-				worst.PerHour = min(worst.PerHour, before.PerHour)
-				for kind, good := range worst.GoodByKind { // order: each is compared alone
-					worst.GoodByKind[kind] = min(good, before.GoodByKind[kind])
+				worst.RequestsPerHour = min(worst.RequestsPerHour, previous.RequestsPerHour)
+				for kind, good := range worst.GoodByKind { // order: irrelevant, the entries are independent
+					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
 				}
 			}
 			r.ModelsGood = worst
-			r.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{
+			r.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{
 				Seed:       seed,
-				GPUs:       d.GPUs,
+				GPUs:       team.GPUs,
 				Attainment: s.Attainment,
 				Good:       s.Clients.Good,
 			})
@@ -63,25 +64,25 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 	}
 	ours := runs[""]
 	delete(runs, "")
-	return []ModelsScenario{{ModelsRun: ours, Baselines: runs, TargetGood: d.Target}}, []string{teamNote}, nil
+	return []ModelsScenario{{ModelsRun: ours, Baselines: runs, TargetGood: team.Target}}, []string{teamNote}, nil
 }
 
 func (r *ModelsResult) teamSection() htmlreport.Section {
-	s := htmlreport.Section{Title: "Good requests of teams' workloads", Head: []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", lruSwapping, staticPacking, "requests/h"}}
+	s := htmlreport.Section{Title: "Good requests of teams' workloads", Head: []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", keyLRU, keyStaticPacking, "requests/h"}}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
 		if x.ModelsGood == nil {
 			continue
 		}
 		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(slices.Min(slices.Collect(maps.Values(x.GoodByKind))))}
-		for _, name := range []string{lruSwapping, staticPacking} {
-			if b := x.Baselines[name]; b.PerHour > 0 {
+		for _, name := range []string{keyLRU, keyStaticPacking} {
+			if b := x.Baselines[name]; b.RequestsPerHour > 0 {
 				row = append(row, percent(b.Good))
 			} else {
 				row = append(row, "does not fit")
 			}
 		}
-		s.Rows = append(s.Rows, append(row, fmt.Sprint(x.PerHour)))
+		s.Rows = append(s.Rows, append(row, fmt.Sprint(x.RequestsPerHour)))
 	}
 	return s
 }

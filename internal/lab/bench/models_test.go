@@ -35,7 +35,7 @@ func TestColdModels(t *testing.T) {
 	hosttest.Long(t)
 	o := ModelsOptions{Seed: 2, Models: 40}
 	x := o.sparseTraffic(500 * time.Millisecond)
-	if x.Saving < 0.8 || x.Attainment < modelsGoal || x.GPUs < x.Baselines[keyBound].GPUs {
+	if x.Saving < 0.8 || x.Attainment < attainmentGoal || x.GPUs < x.Baselines[keyBound].GPUs {
 		t.Errorf("got %+v", x)
 	}
 	if again := o.sparseTraffic(500 * time.Millisecond); !reflect.DeepEqual(again, x) {
@@ -48,7 +48,7 @@ func TestCoResidentModelsNeedFewerGPUs(t *testing.T) {
 	hosttest.Long(t)
 	o := ModelsOptions{Seed: 2, Models: 40}
 	x := o.noPause()
-	if one := x.Baselines[keyOneAwake]; x.GPUs >= one.GPUs || x.Attainment < modelsGoal {
+	if one := x.Baselines[keyOneAwake]; x.GPUs >= one.GPUs || x.Attainment < attainmentGoal {
 		t.Errorf("%d GPUs attain %.3f, and %d with one model awake on each", x.GPUs, x.Attainment, one.GPUs)
 	}
 }
@@ -65,14 +65,14 @@ func TestOneServer(t *testing.T) {
 		all = append(all, r.Scenarios...)
 	}
 	for _, x := range all {
-		most := x.Baselines[lruSwapping].GoodGPUs
+		most := x.Baselines[keyLRU].GoodGPUs
 		if x.Name == "one-server-slow-market" { // A known loss on this seed, to an LRU that knows the loads: see docs/numbers.md.
 			most++
 		}
 		if c := x.Clients; c.Good < serving.GoodGoal || c.Failed > 0 || x.TargetGoodGPUs > 0 && x.GoodGPUs > x.TargetGoodGPUs || x.GoodGPUs > most {
-			t.Errorf("%s: %d GPUs give %+v; the target is %d, and LRU needs %d", x.Name, x.GoodGPUs, c, x.TargetGoodGPUs, x.Baselines[lruSwapping].GoodGPUs)
+			t.Errorf("%s: %d GPUs give %+v; the target is %d, and LRU needs %d", x.Name, x.GoodGPUs, c, x.TargetGoodGPUs, x.Baselines[keyLRU].GoodGPUs)
 		}
-		if x.Attainment < modelsGoal || x.TargetGPUs > 0 && x.GPUs > x.TargetGPUs {
+		if x.Attainment < attainmentGoal || x.TargetGPUs > 0 && x.GPUs > x.TargetGPUs {
 			t.Errorf("%s: %d GPUs attain %.3f, and the target is %d", x.Name, x.GPUs, x.Attainment, x.TargetGPUs)
 		}
 		for name, b := range x.Baselines {

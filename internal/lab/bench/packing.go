@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// Parameters of the published experiment.
+// Parameters of the experiment in the Fragmentation Gradient Descent (FGD) paper; see Packing.
 const (
 	milliGPU           = 1000
 	arrivalNumerator   = 13 // tasks arrive until they request 13/10 of the GPUs
@@ -40,30 +40,30 @@ type PackingOptions struct {
 
 // PackingResult is the packing experiment's outcome. Allocations are percent of all GPUs of the cluster.
 type PackingResult struct {
-	Experiment string            `json:"experiment"`
-	Trace      string            `json:"trace"`
-	Hosts      int               `json:"hosts"`
-	GPUs       int               `json:"gpus"`
-	Seeds      int               `json:"seeds"`
-	Arrival    float64           `json:"arrival"` // requested GPUs / cluster GPUs
-	Workloads  []PackingWorkload `json:"workloads"`
-	AboveMean  *float64          `json:"above_published_fgd_mean"` // over the workloads that have a published figure; null without
-	AboveMin   *float64          `json:"above_published_fgd_min"`
-	WallS      float64           `json:"wall_s"`
-	Notes      []string          `json:"notes"`
+	Experiment        string            `json:"experiment"`
+	Trace             string            `json:"trace"`
+	Hosts             int               `json:"hosts"`
+	GPUs              int               `json:"gpus"`
+	Seeds             int               `json:"seeds"`
+	Arrival           float64           `json:"arrival"` // requested GPUs / cluster GPUs
+	Workloads         []PackingWorkload `json:"workloads"`
+	MarginOverFGDMean *float64          `json:"above_published_fgd_mean"` // over the workloads that have a published figure; null without
+	MarginOverFGDMin  *float64          `json:"above_published_fgd_min"`
+	WallS             float64           `json:"wall_s"`
+	Notes             []string          `json:"notes"`
 }
 
 // PackingWorkload is the outcome for one pod list.
 type PackingWorkload struct {
-	Name         string             `json:"name"`
-	TasksOffered int                `json:"tasks_offered"` // mean over the seeds
-	Published    map[string]float64 `json:"published"`     // mean by policy, as published.csv names it
-	Baselines    map[string]Spread  `json:"baselines"`     // by rule
-	Gpupool      float64            `json:"gpupool"`
-	GpupoolSD    float64            `json:"gpupool_sd"`
-	GpupoolSeeds []float64          `json:"gpupool_seeds"`
-	UpperBound   float64            `json:"upper_bound"`         // mean over the first baselineSeeds
-	Above        *float64           `json:"above_published_fgd"` // points; null where nothing was published
+	Name          string             `json:"name"`
+	TasksOffered  int                `json:"tasks_offered"` // mean over the seeds
+	Published     map[string]float64 `json:"published"`     // mean by policy, as published.csv names it
+	Baselines     map[string]Spread  `json:"baselines"`     // by rule
+	Gpupool       float64            `json:"gpupool"`
+	GpupoolSD     float64            `json:"gpupool_sd"`
+	GpupoolSeeds  []float64          `json:"gpupool_seeds"`
+	UpperBound    float64            `json:"upper_bound"`         // mean over the first baselineSeeds
+	MarginOverFGD *float64           `json:"above_published_fgd"` // percentage points; null if no figure was published
 }
 
 // Spread is the mean of several runs and their standard deviation (of a sample; 0 for one run).
@@ -114,7 +114,7 @@ func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 	for i, w := range in.workloads {
 		r.Workloads = append(r.Workloads, w.summary(rules, runs[i*o.Seeds:(i+1)*o.Seeds]))
 	}
-	r.compare()
+	r.setMargins()
 	r.Notes = packingNotes(r, rules)
 	r.WallS = time.Since(began).Seconds()
 	return r, nil

@@ -38,7 +38,7 @@ func podLists(dir string) (names, paths []string) {
 	return names, paths
 }
 
-// readPacking reads an openb directory. If only is not empty, it selects pod lists by name.
+// readPacking reads a directory of Alibaba's openb trace. If only is not empty, it selects pod lists by name.
 func readPacking(dir string, only []string) (*packingInput, error) {
 	hosts, err := workload.Nodes(dir)
 	if err != nil {

@@ -38,7 +38,7 @@ func (w *packingWorkload) summary(rules []published.Rule, runs []packingRun) Pac
 	out.GpupoolSD = ours.SD
 	out.GpupoolSeeds = seeds
 	if fgd, ok := w.published[policyFGD]; ok {
-		out.Above = new(round4(ours.Mean - fgd))
+		out.MarginOverFGD = new(round4(ours.Mean - fgd))
 	}
 	return out
 }
@@ -51,17 +51,17 @@ func spread(xs []float64) Spread {
 
 func round4(x float64) float64 { return math.Round(x*1e4) / 1e4 }
 
-// compare sets the mean and minimum margins over published FGD.
-func (r *PackingResult) compare() {
-	var above []float64
+// setMargins sets the mean and minimum margins over the published results of FGD (Fragmentation Gradient Descent).
+func (r *PackingResult) setMargins() {
+	var margins []float64
 	for _, w := range r.Workloads {
-		if w.Above != nil {
-			above = append(above, *w.Above)
+		if w.MarginOverFGD != nil {
+			margins = append(margins, *w.MarginOverFGD)
 		}
 	}
-	if len(above) > 0 {
-		r.AboveMean = new(spread(above).Mean)
-		r.AboveMin = new(slices.Min(above))
+	if len(margins) > 0 {
+		r.MarginOverFGDMean = new(spread(margins).Mean)
+		r.MarginOverFGDMin = new(slices.Min(margins))
 	}
 }
 
@@ -75,14 +75,14 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 		fmt.Sprintf("the published rules as run here, and the bound, are means over the first %d seeds at most", baselineSeeds),
 		"the upper bound holds for any rule that places every task that fits, even with knowledge of the future; it may not be achievable",
 	}
-	var without []string
+	var unpublished []string
 	for _, w := range r.Workloads {
 		if _, ok := w.Published[policyFGD]; !ok {
-			without = append(without, w.Name)
+			unpublished = append(unpublished, w.Name)
 		}
 	}
-	if len(without) > 0 {
-		out = append(out, "no published figure for FGD: "+strings.Join(without, ", "))
+	if len(unpublished) > 0 {
+		out = append(out, "no published figure for FGD: "+strings.Join(unpublished, ", "))
 	}
 	if len(rules) < len(published.Rules()) {
 		out = append(out, "published rules that were not run here can be: --rules all, or some of "+strings.Join(PackingRules(), ","))
@@ -92,29 +92,29 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 
 // Page renders the result without empty columns. If wide is set, it adds task counts and deviations.
 func (r *PackingResult) Page(wide bool) htmlreport.Page {
-	s := htmlreport.Section{After: []string{"above published FGD: nothing was published for these workloads"}}
-	if r.AboveMean != nil {
-		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool { return w.Above != nil && *w.Above == *r.AboveMin })
-		s.After[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)",
-			*r.AboveMean, *r.AboveMin, r.Workloads[worst].Name)
+	s := htmlreport.Section{Conclusions: []string{"above published FGD: nothing was published for these workloads"}}
+	if r.MarginOverFGDMean != nil {
+		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool { return w.MarginOverFGD != nil && *w.MarginOverFGD == *r.MarginOverFGDMin })
+		s.Conclusions[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)",
+			*r.MarginOverFGDMean, *r.MarginOverFGDMin, r.Workloads[worst].Name)
 	}
 	for _, w := range r.Workloads {
-		theirs, above := "", ""
-		if w.Above != nil {
-			theirs, above = fmt.Sprintf("%.2f", w.Published[policyFGD]), fmt.Sprintf("%+.2f", *w.Above)
+		publishedFGD, margin := "", ""
+		if w.MarginOverFGD != nil {
+			publishedFGD, margin = fmt.Sprintf("%.2f", w.Published[policyFGD]), fmt.Sprintf("%+.2f", *w.MarginOverFGD)
 		}
 		fgd, ranFGD := w.Baselines[string(published.FGD)] // every workload runs the same rules
-		other := bestOther(w.Baselines)
+		other := bestOtherBaseline(w.Baselines)
 		s.AddRow(
 			htmlreport.Col("workload", "%s", w.Name),
 			htmlreport.Col("tasks offered", "%d", w.TasksOffered).If(wide),
-			htmlreport.Col("published FGD", "%s", theirs).If(r.AboveMean != nil),
+			htmlreport.Col("published FGD", "%s", publishedFGD).If(r.MarginOverFGDMean != nil),
 			htmlreport.Col("our FGD", "%.2f", fgd.Mean).If(ranFGD),
 			htmlreport.Col("best other", "%s", other).If(other != ""),
 			htmlreport.Col("gpupool", "%.2f", w.Gpupool),
 			htmlreport.Col("sd", "%.2f", w.GpupoolSD).If(wide),
 			htmlreport.Col("upper bound", "%.2f", w.UpperBound),
-			htmlreport.Col("above published FGD", "%s", above).If(r.AboveMean != nil),
+			htmlreport.Col("above published FGD", "%s", margin).If(r.MarginOverFGDMean != nil),
 		)
 	}
 	return htmlreport.Page{
@@ -124,8 +124,8 @@ func (r *PackingResult) Page(wide bool) htmlreport.Page {
 	}
 }
 
-// bestOther formats the best baseline other than FGD.
-func bestOther(m map[string]Spread) (out string) {
+// bestOtherBaseline formats the best baseline other than FGD.
+func bestOtherBaseline(m map[string]Spread) (out string) {
 	best := math.Inf(-1)
 	for _, rule := range published.Rules() {
 		if x, ok := m[string(rule)]; ok && rule != published.FGD && x.Mean > best {

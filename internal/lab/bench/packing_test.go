@@ -362,8 +362,8 @@ func TestPackingPage(t *testing.T) {
 	if !slices.Contains(text.Head, "best other") || !slices.Contains(text.Head, "our FGD") || slices.Contains(text.Head, "sd") {
 		t.Errorf("columns: got %q", text.Head)
 	}
-	if want := "above published FGD: +9.50 points in the mean, +9.50 at the least (plain)"; text.After[0] != want {
-		t.Errorf("last line: got %q, want %q", text.After[0], want)
+	if want := "above published FGD: +9.50 points in the mean, +9.50 at the least (plain)"; text.Conclusions[0] != want {
+		t.Errorf("last line: got %q, want %q", text.Conclusions[0], want)
 	}
 }
 
@@ -383,7 +383,7 @@ func TestSpread(t *testing.T) {
 func TestPackingOpenb(t *testing.T) {
 	hosttest.Long(t) // it places some 10,000 tasks twice
 	const openb = "../../../../shared/traces/openb"
-	hosttest.Data(t, openb)
+	hosttest.RequireDataset(t, openb)
 	r, err := Packing(context.Background(), PackingOptions{Trace: openb, Seeds: 1, Workloads: []string{"default"}})
 	if err != nil {
 		t.Fatal(err)

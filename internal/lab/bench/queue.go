@@ -46,7 +46,7 @@ const (
 	policyFair     = "fair"
 	policyLAS      = "las"
 	policyOracle   = "sjf-oracle"
-	policyOurs     = "gpupool"
+	policyGpupool  = "gpupool"
 )
 
 // queuePolicy is the simulator's configuration for one policy.
@@ -60,17 +60,17 @@ type queuePolicy struct {
 
 func queuePolicies() []queuePolicy {
 	return []queuePolicy{
-		{name: policyFIFO, rules: engine.Rules{Turn: byArrival, Past: engine.Never},
+		{name: policyFIFO, rules: engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone},
 			description: "first come, first served; a task that does not fit blocks later tasks for the same GPU models"},
-		{name: policyBackfill, rules: engine.Rules{Turn: byArrival},
+		{name: policyBackfill, rules: engine.Rules{SortKey: byArrival},
 			description: "fifo order with gpupool's forecasts, reservations and EASY backfill; it separates the gain of backfill from that of ordering"},
-		{name: policyFair, rules: engine.Rules{Turn: byArrival, HeadStart: byShare, Past: engine.Anyone},
+		{name: policyFair, rules: engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny},
 			description: "the tenant with the least usage goes first; any task that fits starts"},
-		{name: policyLAS, rules: engine.Rules{Turn: byAttained, Yields: lasPreempts, Past: engine.Anyone}, checkpointInterval: time.Second,
+		{name: policyLAS, rules: engine.Rules{SortKey: byAttained, ShouldPreempt: lasPreempts, Backfill: engine.BackfillAny}, checkpointInterval: time.Second,
 			description: "tasks with less than one GPU hour of service go first and preempt (as in Tiresias); any task that fits starts; it is favoured with a free checkpoint every second"},
-		{name: policyOracle, rules: engine.Rules{Turn: byLength, Past: engine.Anyone}, exactEstimates: true,
+		{name: policyOracle, rules: engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, exactEstimates: true,
 			description: "shortest job first, with exact run times; any task that fits starts"},
-		{name: policyOurs, description: "gpupool's score, reservations and backfill; run times are predicted from finished tasks only"},
+		{name: policyGpupool, description: "gpupool's score, reservations and backfill; run times are predicted from finished tasks only"},
 	}
 }
 
@@ -100,7 +100,7 @@ type QueueRun struct {
 	// These ratios are nil if their denominator is not positive.
 	MeanBelowFIFO     *float64        `json:"mean_below_fifo"`          // 1 - gpupool's mean wait / fifo's
 	MeanBelowBackfill *float64        `json:"mean_below_fifo_backfill"` // the same against fifo-backfill, which isolates the ordering
-	WayToOracle       *float64        `json:"way_to_oracle"`            // the fraction of the gap in mean wait from fifo to sjf-oracle that gpupool closes
+	OracleGapClosed   *float64        `json:"way_to_oracle"`            // the fraction of the gap in mean wait from fifo to sjf-oracle that gpupool closes
 	P99OverFIFO       *float64        `json:"p99_over_fifo"`            // gpupool's 99th percentile of waits / fifo's
 	Met               map[string]bool `json:"met"`                      // by target name; omits targets without a value
 }
@@ -153,7 +153,7 @@ func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 		if err := p.check(); err != nil {
 			return nil, err
 		}
-		p.run.derive()
+		p.run.computeSummary()
 		r.Runs = append(r.Runs, p.run)
 	}
 	r.WallS = time.Since(began).Seconds()
@@ -230,14 +230,14 @@ func minHosts(t *workload.Trace) int {
 	return (gpus + queueHostGPUs - 1) / queueHostGPUs
 }
 
-// hostsFor sizes a cluster so that a trace's mean demand over span seconds, which it also returns, is closest to a
-// fraction of its GPUs. The largest task always fits.
+// hostsFor sizes a cluster so that the trace's load (mean requested GPUs over span seconds, divided by the cluster's
+// GPUs) is closest to demand. It also returns that mean. The largest task always fits.
 func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, meanGPUs float64, err error) {
-	one, err := sim.ParseHosts("1x" + queueHostType)
+	oneHost, err := sim.ParseHosts("1x" + queueHostType)
 	if err != nil {
 		return nil, 0, err
 	}
-	meanGPUs = sim.GPUSeconds(t, one) / span
+	meanGPUs = sim.GPUSeconds(t, oneHost) / span
 	n := max(math.Round(meanGPUs/demand/queueHostGPUs), float64(minHosts(t)))
 	if n > maxQueueHosts {
 		return nil, 0, optionErrorf("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand",

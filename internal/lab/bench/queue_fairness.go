@@ -16,16 +16,16 @@ import (
 
 // The server's defaults, which bound how long a guaranteed quota takes to reclaim.
 const (
-	fairMinRuntime = 10 * time.Minute
-	fairGrace      = 10 * time.Second
-	fairPerHour    = 60
+	fairMinRuntime         = 10 * time.Minute
+	fairGrace              = 10 * time.Second
+	fairPreemptionsPerHour = 60
 )
 
 // Fairness compares each tenant's waits on a private cluster with its waits when those clusters are pooled, and each
 // tenant is guaranteed the GPUs that it brought. Times are in seconds.
 type Fairness struct {
 	GPUs        int              `json:"gpus"`
-	AllowedS    float64          `json:"allowed_s"` // by which a pooled p99 may exceed the private one
+	AllowedS    float64          `json:"allowed_s"` // the amount by which a pooled p99 may exceed the private one
 	Preemptions int              `json:"preemptions"`
 	Tenants     []TenantFairness `json:"tenants"`
 }
@@ -55,13 +55,13 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	guarantees := map[string]int{}
 	span := p.trace.Span().Seconds()
 	for _, name := range slices.Sorted(maps.Keys(byTenant)) {
-		own := *p.trace
-		own.Tasks = byTenant[name]
-		hosts, _, err := hostsFor(&own, span, p.run.Demand)
+		tenantTrace := *p.trace
+		tenantTrace.Tasks = byTenant[name]
+		hosts, _, err := hostsFor(&tenantTrace, span, p.run.Demand)
 		if err != nil {
 			return nil, err
 		}
-		private, err := sim.Run(ctx, sim.Setup{Trace: &own, Hosts: hosts, ChargeLost: true}, work.Dynamic)
+		private, err := sim.Run(ctx, sim.Setup{Trace: &tenantTrace, Hosts: hosts, ChargeLost: true}, work.Dynamic)
 		if err != nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		out.Tenants = append(out.Tenants, TenantFairness{
 			Name:       name,
 			GPUs:       private.GPUs,
-			Tasks:      len(own.Tasks),
+			Tasks:      len(tenantTrace.Tasks),
 			PrivateP99: private.WaitP99,
 		})
 	}
@@ -78,7 +78,7 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	if err != nil {
 		return nil, err
 	}
-	pool := work.Pool{Name: "all", MinRuntime: fairMinRuntime, PreemptPerHour: fairPerHour}
+	pool := work.Pool{Name: "all", MinRuntime: fairMinRuntime, PreemptPerHour: fairPreemptionsPerHour}
 	pooled, err := sim.Run(ctx, sim.Setup{
 		Trace:      p.trace,
 		Hosts:      hosts,

@@ -18,17 +18,17 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	wanted := []string{"wanted", "", ""}
 	for i := range goals {
 		s.Head = append(s.Head, goals[i].head)
-		wanted = append(wanted, goals[i].describe(goals[i].text))
+		wanted = append(wanted, goals[i].describe(goals[i].format))
 	}
 	s.Rows = append(s.Rows, wanted)
 	total := 0
-	var missed, order []string
+	var missed, orderingGains []string
 	for i := range r.Runs {
 		run := &r.Runs[i]
 		row := []string{run.Trace, fmt.Sprintf("%g", run.Demand), fmt.Sprint(run.GPUs)}
 		for _, g := range goals {
 			x := g.value(run)
-			cell := orDash(x, g.text)
+			cell := orDash(x, g.format)
 			if x != nil && g.missedBy(*x) > 0 {
 				cell += " missed"
 			}
@@ -37,7 +37,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		s.Rows = append(s.Rows, row)
 		missed = append(missed, run.misses()...)
 		if x := run.MeanBelowBackfill; x != nil {
-			order = append(order, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100**x))
+			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100**x))
 		}
 		total += len(run.Met)
 		p.Sections = append(p.Sections, run.section(wide))
@@ -45,11 +45,11 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 			p.Sections = append(p.Sections, run.Fairness.section(run))
 		}
 	}
-	s.After = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
-	if len(order) > 0 {
-		s.After = append(s.After, "what the order alone gains, mean below fifo-backfill (less than 0: it loses):")
-		for chunk := range slices.Chunk(order, 3) {
-			s.After = append(s.After, "  "+strings.Join(chunk, ", "))
+	s.Conclusions = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
+	if len(orderingGains) > 0 {
+		s.Conclusions = append(s.Conclusions, "what the order alone gains, mean below fifo-backfill (less than 0: it loses):")
+		for chunk := range slices.Chunk(orderingGains, 3) {
+			s.Conclusions = append(s.Conclusions, "  "+strings.Join(chunk, ", "))
 		}
 	}
 	p.Sections = append(p.Sections, s)
@@ -99,7 +99,7 @@ func queueNotes(plans []*queuePlan) []string {
 	for _, p := range queuePolicies() {
 		out = append(out, p.name+": "+p.description)
 	}
-	once := func(s string) {
+	addOnce := func(s string) {
 		if !slices.Contains(out, s) {
 			out = append(out, s)
 		}
@@ -107,16 +107,16 @@ func queueNotes(plans []*queuePlan) []string {
 	for _, p := range plans {
 		name := p.trace.Name
 		if p.trace.Synthetic != "" {
-			once(name + ": synthetic: " + p.trace.Synthetic)
+			addOnce(name + ": synthetic: " + p.trace.Synthetic)
 		}
 		switch {
 		case strings.HasPrefix(p.trace.Source, "Microsoft ITP"):
-			once(name + ": ITP has no users; its clusters are the tenants")
+			addOnce(name + ": ITP has no users; its clusters are the tenants")
 		case strings.HasPrefix(p.trace.Source, "Microsoft Philly"):
-			once(name + ": its virtual clusters are the tenants")
+			addOnce(name + ": its virtual clusters are the tenants")
 		}
 		for _, x := range p.trace.Skipped {
-			once(name + ": " + x.String())
+			addOnce(name + ": " + x.String())
 		}
 	}
 	return out

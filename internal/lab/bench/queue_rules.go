@@ -11,7 +11,7 @@ import (
 // These functions configure the engine as the baseline schedulers of the queue benchmark.
 
 // byArrival is first come, first served.
-func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.Since }
+func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.EligibleSince }
 
 // byShare favours the tenant with the lowest usage relative to its entitlement.
 func byShare(usage, entitled float64) work.Time {
@@ -31,11 +31,11 @@ func byLength(t *engine.Task, length, _ time.Duration) work.Time {
 
 // byAttained is least attained service (LAS), first come, first served within a level.
 func byAttained(t *engine.Task, _, attained time.Duration) work.Time {
-	return t.Since + work.Time(lasLevel(attained))*work.Time(1<<55)
+	return t.EligibleSince + work.Time(lasLevel(attained))*work.Time(1<<55)
 }
 
-// lasPreempts reports whether a task with this attained service is preempted for one with the other.
-func lasPreempts(attained, other time.Duration) bool { return lasLevel(attained) > lasLevel(other) }
+// lasPreempts reports whether LAS preempts a task, given the attained service of the victim and of the preemptor.
+func lasPreempts(victim, preemptor time.Duration) bool { return lasLevel(victim) > lasLevel(preemptor) }
 
 // lasLevel discretises attained service as Tiresias does (Gu et al., NSDI '19), with one threshold at a GPU hour.
 func lasLevel(attained time.Duration) int {

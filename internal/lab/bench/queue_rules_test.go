@@ -45,10 +45,10 @@ func TestRules(t *testing.T) {
 		exact bool
 		waits float64 // of all tasks
 	}{
-		{"strict: the singles wait for the pair", engine.Rules{Turn: byArrival, Past: engine.Never}, false, 99 + 118 + 118},
-		{"backfill: they are known to end in time", engine.Rules{Turn: byArrival}, true, 99 + 3 + 13},
-		{"by length: the shorter of the singles first", engine.Rules{Turn: byLength, Past: engine.Anyone}, true, 99 + 8 + 3},
-		{"by share: any task that fits", engine.Rules{Turn: byArrival, HeadStart: byShare, Past: engine.Anyone}, false, 99 + 3 + 13},
+		{"strict: the singles wait for the pair", engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone}, false, 99 + 118 + 118},
+		{"backfill: they are known to end in time", engine.Rules{SortKey: byArrival}, true, 99 + 3 + 13},
+		{"by length: the shorter of the singles first", engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, true, 99 + 8 + 3},
+		{"by share: any task that fits", engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny}, false, 99 + 3 + 13},
 	} {
 		o := replay(t, "2xH100-80GB", sim.Setup{Rules: x.rules, ExactEstimates: x.exact}, pair...)
 		if o.Finished != 5 {
@@ -60,7 +60,7 @@ func TestRules(t *testing.T) {
 
 // A preempted task accumulates more wait, and resumes from its checkpoint.
 func TestPreempted(t *testing.T) {
-	las := sim.Setup{Rules: engine.Rules{Turn: byAttained, Yields: lasPreempts, Past: engine.Anyone}, CheckpointInterval: time.Second}
+	las := sim.Setup{Rules: engine.Rules{SortKey: byAttained, ShouldPreempt: lasPreempts, Backfill: engine.BackfillAny}, CheckpointInterval: time.Second}
 	o := replay(t, "1xH100-80GB", las, queueTask(0, 10800, 1, 0), queueTask(7200, 600, 1, 0))
 	if o.Preemptions != 1 || o.Finished != 2 {
 		t.Fatalf("got %+v", o.Column)

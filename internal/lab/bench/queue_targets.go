@@ -14,9 +14,9 @@ const starvationFactor = 10
 // queueGoal is a target, with functions to compute and format its value.
 type queueGoal struct {
 	Target
-	head  string // column heading
-	value func(r *QueueRun) *float64
-	text  func(x float64) string
+	head   string // column heading
+	value  func(r *QueueRun) *float64
+	format func(x float64) string
 }
 
 func queueGoals() []queueGoal {
@@ -24,18 +24,18 @@ func queueGoals() []queueGoal {
 		{Target{"mean_below_fifo", new(0.5), nil}, "mean below fifo", func(r *QueueRun) *float64 { return r.MeanBelowFIFO }, htmlreport.Percent},
 		{Target{"p99_over_fifo", nil, new(1.10)}, "p99 over fifo", func(r *QueueRun) *float64 { return r.P99OverFIFO },
 			func(x float64) string { return fmt.Sprintf("%.2f", x) }},
-		{Target{"starved", nil, new(0.0)}, "starved", func(r *QueueRun) *float64 { return new(float64(r.policy(policyOurs).Starved)) },
+		{Target{"starved", nil, new(0.0)}, "starved", func(r *QueueRun) *float64 { return new(float64(r.policy(policyGpupool).Starved)) },
 			func(x float64) string { return fmt.Sprintf("%.0f", x) }},
-		{Target{"way_to_oracle", new(0.5), nil}, "way to oracle", func(r *QueueRun) *float64 { return r.WayToOracle }, htmlreport.Percent},
-		{Target{"p90_coverage", new(0.85), new(0.95)}, "within p90", func(r *QueueRun) *float64 { return r.policy(policyOurs).Coverage }, htmlreport.Percent},
+		{Target{"way_to_oracle", new(0.5), nil}, "way to oracle", func(r *QueueRun) *float64 { return r.OracleGapClosed }, htmlreport.Percent},
+		{Target{"p90_coverage", new(0.85), new(0.95)}, "within p90", func(r *QueueRun) *float64 { return r.policy(policyGpupool).Coverage }, htmlreport.Percent},
 	}
 }
 
-// derive computes the run's starvation counts and ratios, and checks the targets.
-func (r *QueueRun) derive() {
+// computeSummary computes the run's starvation counts and ratios, and checks the targets.
+func (r *QueueRun) computeSummary() {
 	fifo := r.policy(policyFIFO)
 	oracle := r.policy(policyOracle)
-	ours := r.policy(policyOurs)
+	ours := r.policy(policyGpupool)
 	limit := starvationFactor * fifo.WaitP99
 	for i := range r.Policies {
 		p := &r.Policies[i]
@@ -43,7 +43,7 @@ func (r *QueueRun) derive() {
 	}
 	r.MeanBelowFIFO = ratio(fifo.WaitMean-ours.WaitMean, fifo.WaitMean)
 	r.MeanBelowBackfill = ratio(r.policy(policyBackfill).WaitMean-ours.WaitMean, r.policy(policyBackfill).WaitMean)
-	r.WayToOracle = ratio(fifo.WaitMean-ours.WaitMean, fifo.WaitMean-oracle.WaitMean)
+	r.OracleGapClosed = ratio(fifo.WaitMean-ours.WaitMean, fifo.WaitMean-oracle.WaitMean)
 	r.P99OverFIFO = ratio(ours.WaitP99, fifo.WaitP99)
 	r.Met = map[string]bool{}
 	for _, g := range queueGoals() {
@@ -57,9 +57,9 @@ func (r *QueueRun) derive() {
 func (r *QueueRun) misses() (out []string) {
 	for _, g := range queueGoals() {
 		if x := g.value(r); x != nil {
-			if short := g.missedBy(*x); short > 0 {
-				out = append(out, fmt.Sprintf("missed: %s at %g: %s %s, wanted %s: off by %s", r.Trace, r.Demand, g.head, g.text(*x), g.describe(g.text),
-					strings.Replace(g.text(short), "%", "points", 1)))
+			if shortfall := g.missedBy(*x); shortfall > 0 {
+				out = append(out, fmt.Sprintf("missed: %s at %g: %s %s, wanted %s: off by %s", r.Trace, r.Demand, g.head, g.format(*x), g.describe(g.format),
+					strings.Replace(g.format(shortfall), "%", "points", 1)))
 			}
 		}
 	}

@@ -77,20 +77,20 @@ func queueRun(waits map[string][]float64) *QueueRun {
 		}
 		r.Policies = append(r.Policies, QueuePolicy{Name: p.name, WaitMean: sum / float64(len(w)), WaitP99: w[len(w)-1], waits: w})
 	}
-	r.derive()
+	r.computeSummary()
 	return r
 }
 
 func TestQueueDerived(t *testing.T) {
 	r := queueRun(map[string][]float64{policyFIFO: {10, 30}, policyBackfill: {8, 24}, policyFair: {0, 301}, policyLAS: {300, 300.5},
-		policyOracle: {0, 20}, policyOurs: {0, 36}})
+		policyOracle: {0, 20}, policyGpupool: {0, 36}})
 	for name, want := range map[string]float64{"below fifo": 1 - 18./20, "below backfill": 1 - 18./16, "way": 2. / 10, "p99": 36. / 30} {
-		got := map[string]*float64{"below fifo": r.MeanBelowFIFO, "below backfill": r.MeanBelowBackfill, "way": r.WayToOracle, "p99": r.P99OverFIFO}[name]
+		got := map[string]*float64{"below fifo": r.MeanBelowFIFO, "below backfill": r.MeanBelowBackfill, "way": r.OracleGapClosed, "p99": r.P99OverFIFO}[name]
 		if got == nil || math.Abs(*got-want) > 1e-12 {
 			t.Errorf("%s: got %v, want %g", name, got, want)
 		}
 	}
-	for name, want := range map[string]int{policyFIFO: 0, policyFair: 1, policyLAS: 1, policyOurs: 0} { // 300 s is not more than ten times 30
+	for name, want := range map[string]int{policyFIFO: 0, policyFair: 1, policyLAS: 1, policyGpupool: 0} { // 300 s is not more than ten times 30
 		if got := r.policy(name).Starved; got != want {
 			t.Errorf("%s: %d starved, want %d", name, got, want)
 		}
@@ -111,10 +111,10 @@ func TestQueueDerived(t *testing.T) {
 		none[p.name] = []float64{0, 0}
 	}
 	r = queueRun(none)
-	if r.MeanBelowFIFO != nil || r.MeanBelowBackfill != nil || r.WayToOracle != nil || r.P99OverFIFO != nil || len(r.Met) != 1 || !r.Met["starved"] {
+	if r.MeanBelowFIFO != nil || r.MeanBelowBackfill != nil || r.OracleGapClosed != nil || r.P99OverFIFO != nil || len(r.Met) != 1 || !r.Met["starved"] {
 		t.Errorf("nothing waits: got %+v", r)
 	}
-	none[policyOurs] = []float64{0, 1}
+	none[policyGpupool] = []float64{0, 1}
 	r = queueRun(none)
 	if r.Met["starved"] {
 		t.Errorf("only gpupool's tasks wait, and nothing is missed: %+v", r)
@@ -164,7 +164,7 @@ func TestQueueTraces(t *testing.T) {
 
 // A policy that drops tasks must fail the comparison.
 func TestQueueDropped(t *testing.T) {
-	p := queuePlan{run: QueueRun{Trace: "t", Demand: 0.5, Tasks: 3, Policies: []QueuePolicy{{Name: policyFIFO, Finished: 3}, {Name: policyOurs, Finished: 2, Rejected: 1}}}}
+	p := queuePlan{run: QueueRun{Trace: "t", Demand: 0.5, Tasks: 3, Policies: []QueuePolicy{{Name: policyFIFO, Finished: 3}, {Name: policyGpupool, Finished: 2, Rejected: 1}}}}
 	if err := p.check(); err == nil || !strings.Contains(err.Error(), "t at a demand of 0.5 under gpupool: of 3 tasks 2 finished and 1 were rejected") {
 		t.Errorf("got %v", err)
 	}

@@ -77,7 +77,7 @@ func (o SimulateOptions) withDefaults() (SimulateOptions, []gpu.HostInfo, error)
 	return o, hosts, err
 }
 
-// simulateGC is the garbage collector's target while simulating, percent.
+// simulateGC is the GOGC percentage during the simulation.
 const simulateGC = 300
 
 // maxClusters limits the clusters of one run.
@@ -90,17 +90,17 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 		return nil, err
 	}
 	began := time.Now()
-	// Fewer collections double the memory and save a tenth of the time.
+	// Collecting garbage less often doubles the memory use and saves about 10 % of the run time.
 	defer debug.SetGCPercent(debug.SetGCPercent(simulateGC))
 	outs, err := o.run(ctx, hosts)
 	if err != nil {
 		return nil, err
 	}
 	wall := time.Since(began).Seconds()
-	peak, how := peakMemory()
+	peak, memoryNote := peakMemory()
 	r := &SimulateResult{
 		Experiment: "simulate", Seed: o.Seed, Hosts: o.Hosts, Clusters: o.Clusters, GPUs: sim.GPUCount(hosts),
-		Cores: min(o.Clusters, runtime.GOMAXPROCS(0)), WallS: wall, PeakMiB: peak, Notes: append(simulateNotes(), how),
+		Cores: min(o.Clusters, runtime.GOMAXPROCS(0)), WallS: wall, PeakMiB: peak, Notes: append(simulateNotes(), memoryNote),
 	}
 	decisions, used, available := 0, 0.0, 0.0
 	for _, out := range outs {
@@ -137,7 +137,7 @@ func (o SimulateOptions) run(ctx context.Context, hosts []gpu.HostInfo) ([]*sim.
 func simulateNotes() []string {
 	return []string{
 		fmt.Sprintf("generated: Poisson arrivals whose rate swings by %.0f %% each day, at a mean load of %g of the cluster (Helios had 67 %% of its GPUs allocated); lognormal durations, median %s, sigma %g, at most %s; %s; %d tenants, the first the busiest; 10 %% high, 60 %% normal, 30 %% low priority",
-			100*daySwing, generatedLoad, work.FormatDuration(medianDuration), sigmaDuration, work.FormatDuration(maxDuration), sizeMixText, generatedTenants),
+			100*diurnalAmplitude, generatedLoad, work.FormatDuration(medianDuration), sigmaDuration, work.FormatDuration(maxDuration), sizeMixText, generatedTenants),
 		"included: generating the tasks, and for each its submission, placement, slice creation, start, end and release through the engine and the fake GPUs of gpupool lab simulate",
 		fmt.Sprintf("each cluster is simulated by itself on one core: nothing is shared between them; the garbage collector runs at GOGC=%d", simulateGC),
 		"not included: a journal on disk, JSON, real processes and real GPUs; there is one pool without limits or TTLs, and nothing breaks",
@@ -145,7 +145,7 @@ func simulateNotes() []string {
 }
 
 // peakMemory returns the process's peak memory in MiB, and a note on its source.
-func peakMemory() (mib float64, how string) {
+func peakMemory() (mib float64, note string) {
 	if mib := stats.PeakResidentMiB(os.Getpid()); mib > 0 {
 		return mib, "peak memory: VmHWM of /proc/self/status, the most that the whole process ever had resident"
 	}

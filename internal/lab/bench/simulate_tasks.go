@@ -14,7 +14,7 @@ import (
 // few hours later.
 const (
 	generatedLoad    = 0.7 // requested GPUs as a share of the cluster's
-	daySwing         = 0.3 // amplitude of the arrival rate, which peaks at noon
+	diurnalAmplitude = 0.3 // amplitude of the arrival rate, which peaks at noon
 	medianDuration   = 10 * time.Minute
 	sigmaDuration    = 1.5
 	maxDuration      = 48 * time.Hour
@@ -27,17 +27,17 @@ func sizeMix() (sizes []int, shares []float64) {
 	return []int{143, 0, 1000, 2000, 4000, 8000}, []float64{0.20, 0.20, 0.36, 0.10, 0.07, 0.07}
 }
 
-// Fractions other than 1/7 lie evenly between these, in thousandths.
+// Random fractional requests are uniformly distributed between these bounds, in thousandths of a GPU.
 const minFraction, maxFraction = 50, 700
 
 const sizeMixText = "20 % 1/7 GPU, 20 % 0.05 to 0.7 GPU, 36 % 1 GPU, 10 % 2 GPUs, 7 % 4 GPUs, 7 % 8 GPUs"
 
-// generateTasks draws tasks for a cluster; the same arguments give the same tasks.
-// Tasks that would need more than the whole cluster are drawn again as one GPU.
+// generateTasks generates n random tasks for a cluster, deterministically for a given seed. A task that would need more
+// than the whole cluster requests one GPU instead.
 func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 	rng := rand.New(rand.NewPCG(seed, 0x51a7e))
 	tenants := make([]string, generatedTenants)
-	busy := workload.Zipf(generatedTenants, 1)
+	tenantWeights := workload.Zipf(generatedTenants, 1)
 	for i := range tenants {
 		tenants[i] = fmt.Sprintf("tenant-%02d", i+1)
 	}
@@ -49,10 +49,10 @@ func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 		x.Submit = time.Duration(at * float64(time.Second))
 		x.Duration = drawDuration(rng)
 		x.GPUs, x.Milli = drawSize(rng, gpus)
-		x.Tenant = tenants[stats.Bucket(busy, rng.Float64())]
+		x.Tenant = tenants[stats.Bucket(tenantWeights, rng.Float64())]
 		x.Priority = []string{"high", "normal", "low"}[stats.Bucket([]float64{0.1, 0.6, 0.3}, rng.Float64())]
 		x.Utilisation = -1
-		rate := perSecond * (1 - daySwing*math.Cos(2*math.Pi*at/(24*time.Hour).Seconds())) // the day begins at midnight
+		rate := perSecond * (1 - diurnalAmplitude*math.Cos(2*math.Pi*at/(24*time.Hour).Seconds())) // the day begins at midnight
 		at += rng.ExpFloat64() / rate
 	}
 	return &workload.Trace{Name: "generated", Synthetic: "all of it", Tasks: tasks}

@@ -24,12 +24,12 @@ type Page struct {
 
 // Section is a table, a plot, or both.
 type Section struct {
-	Title string
-	Head  []string
-	Rows  [][]string
-	After []string // conclusions from the table
-	Means string   // definitions of its figures; only in HTML
-	Plot  *Plot    // nil = none
+	Title       string
+	Head        []string
+	Rows        [][]string
+	Conclusions []string // conclusions, printed after the table
+	Definitions string   // explains what the figures mean; shown only in HTML
+	Plot        *Plot    // nil = none
 }
 
 // Write writes the page.
@@ -41,5 +41,5 @@ func (p Page) Write(w io.Writer) error {
 	return t.Execute(w, p)
 }
 
-// Made is when the page was written.
-func (Page) Made() string { return time.Now().UTC().Format("2006-01-02 15:04 MST") }
+// GeneratedAt returns the current time, which the template prints as the page's creation time.
+func (Page) GeneratedAt() string { return time.Now().UTC().Format("2006-01-02 15:04 MST") }

@@ -17,7 +17,7 @@ import (
 func everything(last float64) htmlreport.Page {
 	return htmlreport.Page{Title: "of <script>", Intro: []string{"a & b"}, Notes: []string{"1 < 2"}, Sections: []htmlreport.Section{
 		{Title: `GPUs "over" time`, Plot: &htmlreport.Plot{X: "x", Y: "y", Curves: []htmlreport.Curve{{Name: "static <b>", Points: []htmlreport.Point{{X: 0, Y: 0}, {X: 1, Y: last}}}}}},
-		{Head: []string{"a"}, Rows: [][]string{{"2 < 3"}}, After: []string{"so <i>"}, Means: "a: <u>"},
+		{Head: []string{"a"}, Rows: [][]string{{"2 < 3"}}, Conclusions: []string{"so <i>"}, Definitions: "a: <u>"},
 	}}
 }
 

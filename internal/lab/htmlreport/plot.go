@@ -25,7 +25,7 @@ const (
 	LogSeconds       // durations on a logarithmic axis; anything below one second is drawn at one second
 )
 
-// Curve is one line of a plot. Its position selects its style, so the baseline comes first in every plot.
+// Curve is one line of a plot. Its index in Plot.Curves selects its style, so every plot lists the baseline first.
 type Curve struct {
 	Name   string
 	Points []Point

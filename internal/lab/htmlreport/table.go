@@ -8,9 +8,9 @@ type Cell struct {
 	hidden     bool
 }
 
-// Col returns a cell of the column head, formatted as by fmt.Sprintf.
-func Col(head, format string, args ...any) Cell {
-	return Cell{Head: head, Text: fmt.Sprintf(format, args...)}
+// Col returns a cell for the column with the given heading. Its text is formatted as by fmt.Sprintf.
+func Col(heading, format string, args ...any) Cell {
+	return Cell{Head: heading, Text: fmt.Sprintf(format, args...)}
 }
 
 // If hides the cell unless show is true. All rows of a table must hide the same columns.

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// maxOutstanding limits unanswered queries in Server. A server that falls this far behind has
-// failed the test, and more goroutines would only exhaust the client's machine.
+// maxOutstanding limits unanswered queries in MLPerf's Server (open-loop) scenario. A server that falls this far behind
+// has failed the test, and more goroutines would only exhaust the client's machine.
 const maxOutstanding = 20_000
 
 var errOverloaded = fmt.Errorf("%d queries are outstanding, so the server cannot sustain this rate: lower --qps", maxOutstanding)
@@ -20,8 +20,8 @@ var errOverloaded = fmt.Errorf("%d queries are outstanding, so the server cannot
 // needsMore reports whether a run is still short of its minimum queries or duration.
 func (o Options) needsMore(n int, elapsed time.Duration) bool {
 	if o.Progress != nil {
-		const whole = 1000
-		o.Progress(int(min(float64(elapsed)/float64(o.Duration), float64(n)/float64(o.Queries), 1)*whole), whole)
+		const progressTotal = 1000
+		o.Progress(int(min(float64(elapsed)/float64(o.Duration), float64(n)/float64(o.Queries), 1)*progressTotal), progressTotal)
 	}
 	return n < o.Queries || elapsed < o.Duration
 }
@@ -43,8 +43,8 @@ func (o Options) arrivalTimes() iter.Seq[time.Duration] {
 // runServer issues each query at its arrival time, without waiting for answers, and returns the last of
 // those times. A query must measure from the time that it was due, which avoids coordinated omission.
 func (o Options) runServer(ctx context.Context, query func(due time.Time)) (last time.Duration, err error) {
-	var all errgroup.Group
-	all.SetLimit(maxOutstanding)
+	var group errgroup.Group
+	group.SetLimit(maxOutstanding)
 	began := time.Now()
 	for last = range o.arrivalTimes() {
 		due := began.Add(last)
@@ -55,32 +55,33 @@ func (o Options) runServer(ctx context.Context, query func(due time.Time)) (last
 		if ctx.Err() != nil {
 			break
 		}
-		if !all.TryGo(func() error { query(due); return nil }) {
+		if !group.TryGo(func() error { query(due); return nil }) {
 			return last, errOverloaded
 		}
 	}
-	_ = all.Wait() // Queries return no error.
+	_ = group.Wait() // Queries return no error.
 	return last, ctx.Err()
 }
 
-// runOffline keeps o.Clients queries outstanding, and returns how long that took.
+// runOffline runs MLPerf's Offline scenario as a closed loop with o.Clients queries outstanding, and returns the
+// elapsed time.
 func (o Options) runOffline(ctx context.Context, query func(due time.Time)) (time.Duration, error) {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex
 	began, sent := time.Now(), 0
-	takeTurn := func() bool {
+	claimQuery := func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		sent++
 		return ctx.Err() == nil && o.needsMore(sent-1, time.Since(began))
 	}
 	for range o.Clients {
-		all.Go(func() {
-			for takeTurn() {
+		wg.Go(func() {
+			for claimQuery() {
 				query(time.Now())
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return time.Since(began), ctx.Err()
 }

@@ -25,14 +25,15 @@ type sample struct {
 	stream                     slo.Stream
 }
 
-// tpot is the time per output token after the first, as in LoadGen's logging.cc.
+// tpot is the time per output token after the first, as in MLPerf LoadGen's logging.cc.
 func (s sample) tpot() time.Duration { return (s.latency - s.ttft) / time.Duration(s.outputTokens-1) }
 
 // promptWords are common enough to be one token each in the usual vocabularies.
 const promptWords = `time year people way day man thing woman life child world school state family student group
 country problem hand part place case week company system program question work night point home water`
 
-// randomPrompt returns about that many tokens. The words are random, so no prefix cache can skip the prefill.
+// randomPrompt returns a prompt of about the given number of tokens. The words are random, so no prefix cache can skip
+// the prefill.
 func randomPrompt(tokens int) string {
 	vocabulary, words := strings.Fields(promptWords), make([]string, tokens)
 	for i := range words {

@@ -34,7 +34,7 @@ type loadgenRun struct {
 // latencies that LoadGen itself recorded. A stall therefore changes both verdicts alike.
 func TestVerdictMatchesLoadGen(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Programs(t, "python3")
+	hosttest.RequirePrograms(t, "python3")
 	installed, err := filepath.Abs("../../../bin/loadgen")
 	if _, missing := os.Stat(filepath.Join(installed, "version")); err != nil || missing != nil {
 		hosttest.Skip(t, "MLPerf's LoadGen is not installed (scripts/setup-loadgen.sh)")
@@ -58,7 +58,7 @@ func TestVerdictMatchesLoadGen(t *testing.T) {
 			ours.countLate(o, samples[len(samples)-1])
 		}
 		ours.summarise(o, samples, time.Second)
-		ours.judge(o, len(samples), time.Second)
+		ours.setVerdict(o, len(samples), time.Second)
 		t.Logf("%d queries, %d late TTFT, %d late TPOT: LoadGen valid=%t, ours valid=%t", c.Queries, ours.LateTTFT, ours.LateTPOT, theirs.Valid, ours.Passed())
 		if ours.Passed() != theirs.Valid || ours.TTFT.P99 != millis(theirs.TTFTP99) || ours.TPOT.P99 != millis(theirs.TPOTP99) {
 			t.Errorf("%+v: ours is %s with p99 %g and %g ms; LoadGen has valid=%t with %s and %s",

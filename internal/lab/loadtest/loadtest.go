@@ -28,19 +28,19 @@ type API interface {
 
 // Options configure a run. Zero values mean the defaults.
 type Options struct {
-	Scenario Scenario      // default Offline
-	Clients  int           // concurrent clients in Offline; default 64
-	Duration time.Duration // minimum; default 1 min
-	Queries  int           // minimum; default 100
-	QPS      float64       // arrival rate in Server; default 100
-	Bound    time.Duration // limit of the p99 latency in Server; default 100 ms
-	Seed     uint64        // for arrival times and the choice of shapes
-	Shapes   string        // plain, training, inference or mixed; default plain: one GPU
-	Site     Site          // shapes are scaled down to fit it
-	Tenant   string
-	Pool     string
-	Run      bool // run the tasks (the command true) instead of holding them
-	Keep     bool // leave acknowledged tasks in the queue
+	Scenario     Scenario      // default Offline
+	Clients      int           // concurrent clients in Offline; default 64
+	Duration     time.Duration // minimum; default 1 min
+	Queries      int           // minimum; default 100
+	QPS          float64       // arrival rate in Server; default 100
+	LatencyLimit time.Duration // limit of the p99 latency in Server; default 100 ms
+	Seed         uint64        // for arrival times and the choice of shapes
+	Shapes       string        // the set of job sizes (see Shape): plain (one GPU, the default), training, inference or mixed
+	PoolSize     PoolSize      // jobs are scaled down to fit the pool
+	Tenant       string
+	Pool         string
+	RunTasks     bool // run the tasks, whose command is `true`, instead of submitting them on hold
+	KeepTasks    bool // leave acknowledged tasks in the queue
 
 	// Progress, if not nil, is called as the run advances.
 	Progress func(done, total int)
@@ -51,7 +51,7 @@ func (o Options) withDefaults() Options {
 	o.Clients = cmp.Or(o.Clients, 64)
 	o.Queries = cmp.Or(o.Queries, 100)
 	o.Duration = cmp.Or(o.Duration, time.Minute)
-	o.Bound = cmp.Or(o.Bound, 100*time.Millisecond)
+	o.LatencyLimit = cmp.Or(o.LatencyLimit, 100*time.Millisecond)
 	o.QPS = cmp.Or(o.QPS, 100)
 	o.Shapes = cmp.Or(o.Shapes, "plain")
 	return o
@@ -70,8 +70,8 @@ type Result struct {
 	Refused    int      `json:"refused"`      // the server answered with an error
 	Failed     int      `json:"failed"`       // the server did not answer
 	FirstError string   `json:"first_refusal,omitempty"`
-	LastedS    float64  `json:"lasted_s"`
-	PerS       float64  `json:"acknowledged_per_s"`
+	DurationS  float64  `json:"lasted_s"`
+	AckedPerS  float64  `json:"acknowledged_per_s"`
 	Latency    Latency  `json:"latency_ms"` // of queries
 	// EstimateMS is the early stopping estimate of the scenario's percentile; 0 if there is none.
 	EstimateMS float64 `json:"estimate_ms,omitempty"`
@@ -82,17 +82,17 @@ type Result struct {
 	Soak       *Soak   `json:"soak,omitempty"`
 }
 
-// load is the state of a run.
-type load struct {
+// loadRun is the state of a run.
+type loadRun struct {
 	api   API
-	o     Options
+	opts  Options
 	specs []apitype.TaskSpec
 	began time.Time
 
-	mu    sync.Mutex
-	rng   *rand.Rand
-	r     Result
-	times []time.Duration
+	mu        sync.Mutex
+	rng       *rand.Rand
+	totals    Result
+	latencies []time.Duration
 }
 
 // Run sends queries and returns the result. It fails if ctx ends, or if no submission was
@@ -103,36 +103,36 @@ func Run(ctx context.Context, api API, o Options) (*Result, error) {
 		return nil, err
 	}
 	l.began = time.Now()
-	var lasted time.Duration
-	switch l.o.Scenario {
+	var elapsed time.Duration
+	switch l.opts.Scenario {
 	case SingleStream:
-		lasted, err = l.stream(ctx, 1)
+		elapsed, err = l.stream(ctx, 1)
 	case MultiStream:
-		lasted, err = l.stream(ctx, samplesPerQuery)
+		elapsed, err = l.stream(ctx, samplesPerQuery)
 	case Server:
-		lasted, err = l.o.runServer(ctx, func(due time.Time) { l.query(ctx, due, 1) })
+		elapsed, err = l.opts.runServer(ctx, func(due time.Time) { l.query(ctx, due, 1) })
 	case Offline:
-		lasted, err = l.o.runOffline(ctx, func(due time.Time) { l.query(ctx, due, 1) })
+		elapsed, err = l.opts.runOffline(ctx, func(due time.Time) { l.query(ctx, due, 1) })
 	}
 	if err != nil {
 		return nil, err
 	}
-	return l.result(lasted)
+	return l.result(elapsed)
 }
 
-func newLoad(api API, o Options) (*load, error) {
-	l := &load{api: api, o: o, rng: rand.New(rand.NewPCG(o.Seed, 1))}
-	l.r = Result{Scenario: o.Scenario, Shapes: o.Shapes, Held: !o.Run, Seed: o.Seed}
+func newLoad(api API, o Options) (*loadRun, error) {
+	l := &loadRun{api: api, opts: o, rng: rand.New(rand.NewPCG(o.Seed, 1))}
+	l.totals = Result{Scenario: o.Scenario, Shapes: o.Shapes, Held: !o.RunTasks, Seed: o.Seed}
 	switch o.Scenario {
 	case SingleStream:
-		l.r.Clients = 1
+		l.totals.Clients = 1
 	case MultiStream:
-		l.r.Clients = samplesPerQuery
+		l.totals.Clients = samplesPerQuery
 	case Offline:
-		l.r.Clients = o.Clients
+		l.totals.Clients = o.Clients
 	case Server:
-		l.r.QPS = o.QPS
-		l.r.BoundMS = millis(o.Bound)
+		l.totals.QPS = o.QPS
+		l.totals.BoundMS = millis(o.LatencyLimit)
 	default:
 		return nil, fmt.Errorf("scenario %q is not known: use one of %v", o.Scenario, Scenarios())
 	}
@@ -141,10 +141,10 @@ func newLoad(api API, o Options) (*load, error) {
 	}
 	for _, s := range Shapes() {
 		if s.Class == o.Shapes || o.Shapes == "mixed" {
-			spec, scaled := s.spec(o.Site)
+			spec, scaled := s.spec(o.PoolSize)
 			l.specs = append(l.specs, spec)
 			if scaled {
-				l.r.Scaled++
+				l.totals.Scaled++
 			}
 		}
 	}
@@ -155,14 +155,14 @@ func newLoad(api API, o Options) (*load, error) {
 		x := &l.specs[i]
 		x.Tenant = o.Tenant
 		x.Pool = o.Pool
-		x.Hold = !o.Run
+		x.Hold = !o.RunTasks
 		x.Command = []string{"true"}
 	}
 	return l, nil
 }
 
 // submit submits one task and counts the outcome.
-func (l *load) submit(ctx context.Context) (id uint64, ok bool) {
+func (l *loadRun) submit(ctx context.Context) (id uint64, ok bool) {
 	l.mu.Lock()
 	spec := l.specs[l.rng.IntN(len(l.specs))]
 	l.mu.Unlock()
@@ -170,35 +170,36 @@ func (l *load) submit(ctx context.Context) (id uint64, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
-		l.r.Acked++
+		l.totals.Acked++
 		return t.ID, true
 	}
-	if refusal, answered := errors.AsType[*client.Error](err); answered && refusal.Status != 0 {
-		l.r.Refused++
+	if apiErr, isAPIErr := errors.AsType[*client.Error](err); isAPIErr && apiErr.Status != 0 {
+		l.totals.Refused++
 	} else {
-		l.r.Failed++
+		l.totals.Failed++
 	}
-	l.r.FirstError = cmp.Or(l.r.FirstError, err.Error())
+	l.totals.FirstError = cmp.Or(l.totals.FirstError, err.Error())
 	return 0, false
 }
 
 // cancel removes an acknowledged task from the queue, unless the options keep it.
-func (l *load) cancel(ctx context.Context, id uint64) {
-	if l.o.Keep || l.o.Run || id == 0 {
+func (l *loadRun) cancel(ctx context.Context, id uint64) {
+	if l.opts.KeepTasks || l.opts.RunTasks || id == 0 {
 		return
 	}
 	if _, err := l.api.Cancel(ctx, id); err != nil && ctx.Err() == nil {
 		l.mu.Lock()
-		l.r.Failed++
-		l.r.FirstError = cmp.Or(l.r.FirstError, err.Error())
+		l.totals.Failed++
+		l.totals.FirstError = cmp.Or(l.totals.FirstError, err.Error())
 		l.mu.Unlock()
 	}
 }
 
-// stream sends one query of several submissions at a time.
-func (l *load) stream(ctx context.Context, samples int) (time.Duration, error) {
+// stream sends queries sequentially, each with the given number of submissions. It returns the time from the start of
+// the run to the start of the last query.
+func (l *loadRun) stream(ctx context.Context, samples int) (time.Duration, error) {
 	var issued time.Duration
-	for n := 0; l.o.needsMore(n, issued); n++ {
+	for n := 0; l.opts.needsMore(n, issued); n++ {
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
@@ -211,7 +212,7 @@ func (l *load) stream(ctx context.Context, samples int) (time.Duration, error) {
 
 // query submits some tasks at once, and cancels them outside the measured time. Its latency counts only if all
 // were acknowledged.
-func (l *load) query(ctx context.Context, due time.Time, samples int) {
+func (l *loadRun) query(ctx context.Context, due time.Time, samples int) {
 	ids, acked := make([]uint64, samples), make([]bool, samples)
 	var others sync.WaitGroup
 	for i := 1; i < samples; i++ {
@@ -221,9 +222,9 @@ func (l *load) query(ctx context.Context, due time.Time, samples int) {
 	others.Wait()
 	took := time.Since(due)
 	l.mu.Lock()
-	l.r.Queries++
+	l.totals.Queries++
 	if !slices.Contains(acked, false) {
-		l.times = append(l.times, took)
+		l.latencies = append(l.latencies, took)
 	}
 	l.mu.Unlock()
 	for _, id := range ids {
@@ -231,14 +232,14 @@ func (l *load) query(ctx context.Context, due time.Time, samples int) {
 	}
 }
 
-func (l *load) result(lasted time.Duration) (*Result, error) {
-	if l.r.Acked == 0 {
-		return nil, fmt.Errorf("nothing was acknowledged: %s", cmp.Or(l.r.FirstError, "nothing was sent"))
+func (l *loadRun) result(elapsed time.Duration) (*Result, error) {
+	if l.totals.Acked == 0 {
+		return nil, fmt.Errorf("nothing was acknowledged: %s", cmp.Or(l.totals.FirstError, "nothing was sent"))
 	}
-	r := &l.r
-	r.LastedS = time.Since(l.began).Seconds()
-	r.PerS = float64(r.Acked) / r.LastedS
-	r.Latency = latencyOf(l.times)
-	r.judge(l.o, l.times, lasted)
+	r := &l.totals
+	r.DurationS = time.Since(l.began).Seconds()
+	r.AckedPerS = float64(r.Acked) / r.DurationS
+	r.Latency = latencyOf(l.latencies)
+	r.setVerdict(l.opts, l.latencies, elapsed)
 	return r, nil
 }

@@ -84,7 +84,7 @@ func TestScenarios(t *testing.T) {
 }
 
 func TestShapes(t *testing.T) {
-	site := Site{GPUs: 16, PerHost: 8, Hosts: 2}
+	site := PoolSize{GPUs: 16, PerHost: 8, Hosts: 2}
 	for _, x := range []struct {
 		shape   string
 		gpus    string
@@ -108,7 +108,7 @@ func TestShapes(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		p := &pool{takes: time.Millisecond}
-		r, err := Run(t.Context(), p, Options{Shapes: "training", Site: site, Duration: time.Second, Keep: true})
+		r, err := Run(t.Context(), p, Options{Shapes: "training", PoolSize: site, Duration: time.Second, KeepTasks: true})
 		if err != nil || r.Scaled != 6 || p.cancelled != 0 {
 			t.Errorf("%+v, %v, %d cancelled", r, err, p.cancelled)
 		}

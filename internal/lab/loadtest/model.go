@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// ModelOptions configure a load test of a model. Of Options it uses the scenario (Server or Offline) and the
-// settings of arrivals. No field has a default.
+// ModelOptions configure a load test of a model. From the embedded Options only the scenario (Server or Offline) and
+// the arrival settings apply. No field has a default.
 type ModelOptions struct {
 	Options
 	Model                      string
@@ -28,12 +28,12 @@ type ModelResult struct {
 	QPS      float64  `json:"qps,omitempty"`     // target rate in Server
 	Clients  int      `json:"clients,omitempty"` // in Offline
 
-	Queries    int     `json:"queries"`
-	Failed     int     `json:"failed"`
-	FirstError string  `json:"first_error,omitempty"`
-	LastedS    float64 `json:"lasted_s"`
-	PerS       float64 `json:"completed_per_s"`
-	TokensPerS float64 `json:"tokens_per_s"` // output tokens
+	Queries       int     `json:"queries"`
+	Failed        int     `json:"failed"`
+	FirstError    string  `json:"first_error,omitempty"`
+	DurationS     float64 `json:"lasted_s"`
+	CompletedPerS float64 `json:"completed_per_s"`
+	TokensPerS    float64 `json:"tokens_per_s"` // output tokens
 
 	PromptTokens float64 `json:"prompt_tokens"` // mean; 0 if the engine reports no usage
 	OutputTokens float64 `json:"output_tokens"` // mean
@@ -72,25 +72,25 @@ func RunModel(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 	return r, err
 }
 
-// runModel is RunModel that stops early, and reports so, once a request fails or more than maxLate miss one
-// of the limits. A negative maxLate never stops.
+// runModel is like RunModel, but stops early and sets stopped once a request fails or more than maxLate requests miss
+// the TTFT or the TPOT limit. A negative maxLate disables this.
 func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r *ModelResult, stopped bool, err error) {
-	// This request loads a cold model, and waits for the engine to drain what an earlier run left.
+	// The warm-up request loads the model if necessary, and queues behind any requests left by an earlier run.
 	warmUp, err := streamChat(ctx, api, o, time.Now())
 	if err != nil {
 		return nil, false, fmt.Errorf("the warm-up request to model %s failed: %w", o.Model, err)
 	}
 	r = &ModelResult{Model: o.Model, Scenario: o.Scenario, WarmUpMS: millis(warmUp.ttft)}
-	running, stop := context.WithCancel(ctx)
+	runCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	var mu sync.Mutex
 	var samples []sample
 	query := func(due time.Time) {
-		s, err := streamChat(running, api, o, due)
+		s, err := streamChat(runCtx, api, o, due)
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
-		case running.Err() != nil:
+		case runCtx.Err() != nil:
 			return
 		case err != nil:
 			r.Failed++
@@ -107,7 +107,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 	if o.Scenario == Offline {
 		run = o.runOffline
 	}
-	lasted, err := run(running, query)
+	elapsed, err := run(runCtx, query)
 	stopped = err != nil
 	stop()
 	if ctx.Err() != nil || errors.Is(err, errOverloaded) && maxLate < 0 {
@@ -116,7 +116,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 	mu.Lock() // After errOverloaded, queries are still running.
 	defer mu.Unlock()
 	r.summarise(o, samples, time.Since(began))
-	r.judge(o, len(samples), lasted)
+	r.setVerdict(o, len(samples), elapsed)
 	return r, stopped, nil
 }
 
@@ -146,10 +146,10 @@ func (r *ModelResult) summarise(o ModelOptions, samples []sample, elapsed time.D
 	r.TPOT = latencyOf(tpot)
 	r.Latency = latencyOf(latency)
 	r.Queries = len(samples) + r.Failed
-	r.LastedS = elapsed.Seconds()
+	r.DurationS = elapsed.Seconds()
 	if n := float64(len(samples)); n > 0 && elapsed > 0 {
-		r.PerS = n / r.LastedS
-		r.TokensPerS = output / r.LastedS
+		r.CompletedPerS = n / r.DurationS
+		r.TokensPerS = output / r.DurationS
 		r.PromptTokens = prompt / n
 		r.OutputTokens = output / n
 	}
@@ -162,8 +162,8 @@ func (r *ModelResult) summarise(o ModelOptions, samples []sample, elapsed time.D
 	}
 }
 
-// judge applies LoadGen's conditions for token latencies (results.cc): TTFT and TPOT must each pass on their own.
-func (r *ModelResult) judge(o ModelOptions, completed int, lasted time.Duration) {
+// setVerdict applies LoadGen's conditions for token latencies (results.cc): TTFT and TPOT must each pass on their own.
+func (r *ModelResult) setVerdict(o ModelOptions, completed int, elapsed time.Duration) {
 	v := &r.Verdict
 	if r.Failed > 0 {
 		v.reject("%d requests failed", r.Failed)
@@ -172,20 +172,20 @@ func (r *ModelResult) judge(o ModelOptions, completed int, lasted time.Duration)
 		v.checkLimit("TTFT", o.TTFT, r.TTFT.P99, r.LateTTFT, completed)
 		v.checkLimit("TPOT", o.TPOT, r.TPOT.P99, r.LateTPOT, completed)
 	}
-	v.conclude(o.Options, r.Queries, lasted)
+	v.finalize(o.Options, r.Queries, elapsed)
 }
 
 // The bounds of FindPeak's search.
 const (
-	peakPrecision = 0.05 // it ends when the lowest failing rate is this close above the highest passing one
-	peakRange     = 64   // it tries rates up to this factor above and below the offline throughput
+	peakPrecision = 0.05 // stop when the lowest failing rate is within this fraction of the highest passing rate
+	peakRange     = 64   // try rates up to this factor above and below the offline throughput
 )
 
 // FindPeak searches for the highest rate at which the Server scenario passes, and returns the run at that
 // rate, or at the lowest rate that it tried if none passed.
 //
-// LoadGen's own search widens upward from a rate that must pass. Slow rates take longest to collect
-// enough queries, so this one starts at the offline throughput, and stops a run as soon as it cannot pass.
+// LoadGen's own search widens upward from a rate that must pass. Low rates take longest to collect enough queries, so
+// FindPeak starts at the offline throughput instead, and stops a run as soon as it cannot pass.
 func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, error) {
 	probe := o
 	probe.Scenario = Offline
@@ -195,13 +195,13 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 	if err != nil {
 		return nil, err
 	}
-	if offline.PerS == 0 {
+	if offline.CompletedPerS == 0 {
 		return nil, fmt.Errorf("no request to model %s succeeded: %s", o.Model, offline.FirstError)
 	}
 	var best *ModelResult
 	var trials []Trial
 	var passing, failing float64
-	for o.QPS = offline.PerS; o.QPS >= offline.PerS/peakRange && o.QPS <= offline.PerS*peakRange; {
+	for o.QPS = offline.CompletedPerS; o.QPS >= offline.CompletedPerS/peakRange && o.QPS <= offline.CompletedPerS*peakRange; {
 		r, stopped, err := runModel(ctx, api, o, o.allowedLate())
 		if err != nil {
 			return nil, err

@@ -52,8 +52,8 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 		Title: "Throughput",
 		Head:  []string{"", "value"},
 		Rows: [][]string{
-			load, {"completed requests/s", formatRate(r.PerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
-			{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.LastedS)},
+			load, {"completed requests/s", formatRate(r.CompletedPerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
+			{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.DurationS)},
 			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)}, {"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
 			{"TTFT of the warm-up request", formatMillis(r.WarmUpMS)},
 		},
@@ -71,11 +71,11 @@ func (r *ModelResult) latencySection() htmlreport.Section {
 		return cells
 	}
 	return htmlreport.Section{
-		Title: "Latency",
-		Head:  strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
-		Rows:  [][]string{row("TTFT", r.TTFT, r.TTFTLimitMS, r.LateTTFT), row("TPOT", r.TPOT, r.TPOTLimitMS, r.LateTPOT), row("response", r.Latency, 0, 0)},
-		Plot:  &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{r.TTFT.curve("TTFT"), r.TPOT.curve("TPOT")}},
-		After: []string{r.Verdict.String()},
-		Means: "TTFT: time to first token. TPOT: time per output token after the first, averaged over one response.",
+		Title:       "Latency",
+		Head:        strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
+		Rows:        [][]string{row("TTFT", r.TTFT, r.TTFTLimitMS, r.LateTTFT), row("TPOT", r.TPOT, r.TPOTLimitMS, r.LateTPOT), row("response", r.Latency, 0, 0)},
+		Plot:        &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{r.TTFT.curve("TTFT"), r.TPOT.curve("TPOT")}},
+		Conclusions: []string{r.Verdict.String()},
+		Definitions: "TTFT: time to first token. TPOT: time per output token after the first, averaged over one response.",
 	}
 }

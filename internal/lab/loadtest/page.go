@@ -25,7 +25,7 @@ func (r *Result) Page(bool) htmlreport.Page {
 		}
 		verdict += fmt.Sprintf("; memory is %s: %+.1f %% from the second quarter to the last", trend, 100*s.Growth)
 	}
-	p.Sections[len(p.Sections)-1].After = []string{verdict}
+	p.Sections[len(p.Sections)-1].Conclusions = []string{verdict}
 	p.Notes = r.Verdict.notes(r.FirstError)
 	if r.Scaled > 0 {
 		p.Notes = append(p.Notes, fmt.Sprintf("%d shapes were scaled down to fit the pool", r.Scaled))
@@ -55,9 +55,9 @@ func (r *Result) latencySection() htmlreport.Section {
 	s := htmlreport.Section{
 		Head: []string{"", "value"},
 		Rows: [][]string{
-			{"acknowledged per second", fmt.Sprintf("%.0f", r.PerS)},
+			{"acknowledged per second", fmt.Sprintf("%.0f", r.AckedPerS)},
 			{"acknowledged", fmt.Sprint(r.Acked)}, {"refused", fmt.Sprint(r.Refused)}, {"not answered", fmt.Sprint(r.Failed)},
-			{"queries", fmt.Sprint(r.Queries)}, {"time", fmt.Sprintf("%.1f s", r.LastedS)},
+			{"queries", fmt.Sprint(r.Queries)}, {"time", fmt.Sprintf("%.1f s", r.DurationS)},
 			{"mean", ms(l.Mean)}, {"p50", ms(l.P50)}, {"p90", ms(l.P90)}, {"p95", ms(l.P95)}, {"p97", ms(l.P97)}, {"p99", ms(l.P99)}, {"p99.9", ms(l.P999)}, {"max", ms(l.Max)},
 		},
 		Plot: &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{l.curve("latency")}},
@@ -75,7 +75,7 @@ func (s *Soak) section() htmlreport.Section {
 	section := htmlreport.Section{Title: fmt.Sprintf("Memory of the server over %d tasks", s.Tasks), Head: []string{"tasks", "time", "resident"}}
 	curve := htmlreport.Curve{Name: "resident memory"}
 	for _, x := range s.Points {
-		section.Rows = append(section.Rows, []string{fmt.Sprint(x.Tasks), fmt.Sprintf("%.0f s", x.S), fmt.Sprintf("%.0f MiB", x.RSSMiB)})
+		section.Rows = append(section.Rows, []string{fmt.Sprint(x.Tasks), fmt.Sprintf("%.0f s", x.ElapsedS), fmt.Sprintf("%.0f MiB", x.RSSMiB)})
 		curve.Points = append(curve.Points, htmlreport.Point{X: float64(x.Tasks), Y: x.RSSMiB})
 	}
 	section.Plot = &htmlreport.Plot{X: "tasks", Y: "MiB", Curves: []htmlreport.Curve{curve}}

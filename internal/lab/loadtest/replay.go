@@ -21,10 +21,10 @@ type ReplayAPI interface {
 	ModelList(ctx context.Context) (apitype.ModelList, error)
 }
 
-// ReplayOptions configure a replay of the benchmark's workload.
+// ReplayOptions configure Replay, which sends the workload of `gpupool lab bench models` to a real server.
 type ReplayOptions struct {
-	Models   []string // none means all that answer chat completions
-	QPS      float64  // for all models together; 0 means the benchmark's rate for each
+	Models   []string // empty selects all models that support chat completions
+	QPS      float64  // total over all models; 0 means serving.Rate per model
 	Duration time.Duration
 	Seed     uint64
 	Progress func(done, total int)
@@ -60,7 +60,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if len(t.Requests) == 0 {
 		return nil, fmt.Errorf("no request falls into %s at %.3g requests/s: raise --duration or --qps", o.Duration, r.QPS)
 	}
-	if err := describeTraffic(ctx, api, t, models); err != nil {
+	if err := calibrateTraffic(ctx, api, t, models); err != nil {
 		return nil, err
 	}
 	if err := r.play(ctx, api, t, models, o.Progress); err != nil {
@@ -94,11 +94,11 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 	}
 	models := slices.DeleteFunc(list.Data, func(m apitype.Model) bool { return m.AliasOf != "" || len(names) > 0 && !slices.Contains(names, m.ID) })
 	errs := make([]error, len(models))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, m := range models {
-		all.Go(func() { errs[i] = awaitStart(ctx, api, m) })
+		wg.Go(func() { errs[i] = awaitStart(ctx, api, m) })
 	}
-	all.Wait()
+	wg.Wait()
 	for i, m := range models {
 		switch {
 		case errs[i] == nil:
@@ -128,7 +128,7 @@ func awaitStart(ctx context.Context, api ModelAPI, m apitype.Model) error {
 	}
 }
 
-// objectivesOf returns a model's SLOs. Only operators see them, and others get the defaults.
+// objectivesOf returns a model's SLOs. The API shows them only to operators, so other callers get the defaults.
 func objectivesOf(m apitype.Model) (o serving.Objectives) {
 	o.TTFT, o.ITL, _ = cmp.Or(m.Spec, &apitype.ModelSpec{}).Objectives() // The server has checked them.
 	return o
@@ -146,8 +146,9 @@ func fitContext(m apitype.Model, prompt, output int) (int, int) {
 	return max(min(prompt, budget-output), 1), output
 }
 
-// describeTraffic replaces the traffic's models by the real ones, each timed while it has its GPU to itself.
-func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model) error {
+// calibrateTraffic replaces the traffic's synthetic models with the server's real ones, timing each without other load.
+// It also shortens the requests to fit each model's context.
+func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model) error {
 	bases := make([]int, len(models))
 	for i, m := range models {
 		prompt, output := fitContext(m, 512, 48)
@@ -156,7 +157,7 @@ func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mode
 		if err := cmp.Or(errWake, err); err != nil {
 			return fmt.Errorf("timing model %s: %w", m.ID, err)
 		}
-		t.Models[i] = serving.Measured(cmp.Or(m.Base, m.ID), objectivesOf(m), s.ttft, prompt, s.tpot())
+		t.Models[i] = serving.MeasuredModel(cmp.Or(m.Base, m.ID), objectivesOf(m), s.ttft, prompt, s.tpot())
 		bases[i] = slices.IndexFunc(t.Models, func(x serving.Model) bool { return x.Name == t.Models[i].Name })
 		if bases[i] != i { // Adapters share the engines of their base.
 			t.Models[i].Name = ""
@@ -174,9 +175,9 @@ func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mode
 // sleep takes many times as long as later ones, and neither the benchmark nor the prediction scores that. Failures
 // count in the warm-up too, as in the benchmark.
 //
-// Each request is sent at its time. Latencies count from then, even if this machine is late.
+// Each request is sent at its scheduled time. Latencies count from that time even if the client sends late.
 func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model, progress func(done, total int)) error {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var tally slo.Tally
 	var firstError error
@@ -185,17 +186,17 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 	began := time.Now()
 	for i, request := range requests {
 		if i == warmUp { // The prediction starts with no request in flight.
-			all.Wait()
+			wg.Wait()
 			began = time.Now()
 		}
 		due := began.Add(request.At - t.From)
 		select {
 		case <-time.After(time.Until(due)):
 		case <-ctx.Done():
-			all.Wait()
+			wg.Wait()
 			return ctx.Err()
 		}
-		all.Go(func() {
+		wg.Go(func() {
 			s, err := sendChat(ctx, api, models[request.Model], request.Prompt, request.Output, due)
 			mu.Lock()
 			defer mu.Unlock()
@@ -206,7 +207,7 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 		})
 		progress(i+1, len(requests))
 	}
-	all.Wait()
+	wg.Wait()
 	r.Measured = tally.Summary()
 	if firstError != nil {
 		r.Notes = append(r.Notes, "the first failure: "+firstError.Error())
@@ -216,7 +217,7 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 
 // Page shows the measurement beside the prediction.
 func (r *ReplayResult) Page(bool) htmlreport.Page {
-	s := htmlreport.Section{Head: append([]string{"", "requests"}, slo.Columns()...), After: []string{slo.Definition},
+	s := htmlreport.Section{Head: append([]string{"", "requests"}, slo.Columns()...), Conclusions: []string{slo.Definition},
 		Rows: [][]string{append([]string{"measured", fmt.Sprint(r.Measured.Requests)}, r.Measured.Cells()...)}}
 	if p := r.Predicted; p != nil {
 		s.Rows = append(s.Rows, append([]string{"simulated", fmt.Sprint(p.Requests)}, p.Cells()...))

@@ -31,21 +31,21 @@ func Shapes() []Shape {
 	}
 }
 
-// Site is the size of the pool under test.
-type Site struct {
+// PoolSize is the size of the pool under test.
+type PoolSize struct {
 	GPUs    int `json:"gpus"`
 	PerHost int `json:"gpus_per_host"` // on the largest host
 	Hosts   int `json:"hosts"`         // number of hosts of that size
 }
 
-// spec requests a shape as a gang of whole hosts, scaled down if the site is smaller.
-func (s Shape) spec(site Site) (spec apitype.TaskSpec, scaled bool) {
+// spec returns a task that requests the shape as a gang of whole hosts, scaled down if the pool is smaller.
+func (s Shape) spec(pool PoolSize) (spec apitype.TaskSpec, scaled bool) {
 	spec = apitype.TaskSpec{Name: s.Name, Class: s.Class}
-	per := min(s.GPUs, site.PerHost)
-	members := (s.GPUs + max(per, 1) - 1) / max(per, 1)
-	scaled = members > max(site.Hosts, 1) || per == 0
-	members = min(members, max(site.Hosts, 1))
-	spec.GPUs = strconv.Itoa(per)
+	gpusPerMember := min(s.GPUs, pool.PerHost)
+	members := (s.GPUs + max(gpusPerMember, 1) - 1) / max(gpusPerMember, 1)
+	scaled = members > max(pool.Hosts, 1) || gpusPerMember == 0
+	members = min(members, max(pool.Hosts, 1))
+	spec.GPUs = strconv.Itoa(gpusPerMember)
 	if members > 1 {
 		spec.Members = members
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// Soak is the server's memory over a long run.
+// Soak is the result of a soak test: the server's memory use over a long run.
 type Soak struct {
 	Tasks  int     `json:"tasks"`
 	Points []Point `json:"points"`
@@ -18,9 +18,9 @@ type Soak struct {
 
 // Point is one memory sample.
 type Point struct {
-	Tasks  int     `json:"tasks"` // submitted so far
-	S      float64 `json:"s"`
-	RSSMiB float64 `json:"rss_mib"`
+	Tasks    int     `json:"tasks"` // submitted so far
+	ElapsedS float64 `json:"s"`
+	RSSMiB   float64 `json:"rss_mib"`
 }
 
 const (
@@ -33,8 +33,8 @@ const (
 func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(context.Context) (int64, error)) (*Result, error) {
 	o = o.withDefaults()
 	o.Scenario = Offline
-	o.Keep = false
-	o.Run = false
+	o.KeepTasks = false
+	o.RunTasks = false
 	o.Duration = 1
 	o.Queries = tasks
 	l, err := newLoad(api, o)
@@ -68,14 +68,14 @@ func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(con
 			o.Progress(done, tasks)
 		}
 	}
-	l.r.Soak = s
-	s.judge()
+	l.totals.Soak = s
+	s.computeGrowth()
 	return l.result(time.Since(l.began))
 }
 
-// judge compares the last quarter with the second: during the first, the server's history
-// of ended tasks is still filling up.
-func (s *Soak) judge() {
+// computeGrowth sets Growth and Flat by comparing the last quarter of the samples with the second. It skips the first
+// quarter, in which the server's history of ended tasks is still filling up.
+func (s *Soak) computeGrowth() {
 	var mib []float64
 	for _, p := range s.Points {
 		mib = append(mib, p.RSSMiB)

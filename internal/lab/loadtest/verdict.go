@@ -22,7 +22,7 @@ const (
 	Offline      Scenario = "offline"       // as fast as possible; the metric is throughput
 )
 
-// Scenarios lists them.
+// Scenarios lists all scenarios.
 func Scenarios() []Scenario { return []Scenario{SingleStream, MultiStream, Server, Offline} }
 
 // percentile is the scenario's target percentile (mlperf.conf of github.com/mlcommons/inference).
@@ -36,10 +36,10 @@ func (s Scenario) percentile() float64 {
 // The minimum size of a run in MLPerf Inference (mlperf.conf). Early stopping
 // (loadgen/early_stopping.cc) accepts fewer queries when they are statistically sufficient.
 const (
-	RulesDuration       = 10 * time.Minute
-	RulesOfflineSamples = 24_576
-	samplesPerQuery     = 8
-	confidence          = 0.99 // of early stopping
+	MLPerfMinDuration       = 10 * time.Minute
+	MLPerfMinOfflineSamples = 24_576
+	samplesPerQuery         = 8
+	confidence              = 0.99 // of early stopping
 )
 
 // Latency is how long queries took, in milliseconds.
@@ -119,53 +119,53 @@ func earlyStoppingEstimate(sorted []time.Duration, p float64) (time.Duration, bo
 // Verdict records whether a run is valid, and if not, why.
 type Verdict struct {
 	Valid      bool     `json:"valid"`
-	Why        []string `json:"why,omitempty"`
+	Reasons    []string `json:"why,omitempty"`
 	FullLength bool     `json:"by_the_rules"` // it also met MLPerf's minimum length
 }
 
-// String is LoadGen's word for the verdict, with the reasons.
+// String returns VALID or INVALID, as LoadGen prints it, with the reasons for INVALID.
 func (v Verdict) String() string {
 	if v.Valid {
 		return "VALID"
 	}
-	return "INVALID: " + strings.Join(v.Why, "; ")
+	return "INVALID: " + strings.Join(v.Reasons, "; ")
 }
 
 func (v *Verdict) reject(format string, args ...any) {
-	if why := fmt.Sprintf(format, args...); !slices.Contains(v.Why, why) {
-		v.Why = append(v.Why, why)
+	if reason := fmt.Sprintf(format, args...); !slices.Contains(v.Reasons, reason) {
+		v.Reasons = append(v.Reasons, reason)
 	}
 }
 
-// checkLimit applies the two conditions of the server scenario to a latency that late of n queries exceeded:
-// its p99 is within the limit, and early stopping is confident of that.
-func (v *Verdict) checkLimit(what string, limit time.Duration, p99MS float64, late, n int) {
+// checkLimit applies the Server scenario's two conditions to one latency metric: its p99 is within the limit, and
+// LoadGen's early stopping test is confident of that. late is how many of the n queries exceeded the limit.
+func (v *Verdict) checkLimit(metric string, limit time.Duration, p99MS float64, late, n int) {
 	p := Server.percentile()
 	needed := sort.Search(1000*(late+1), func(n int) bool { return isConfident(late, n, p) })
 	switch {
 	case p99MS > millis(limit):
-		v.reject("the p99 %s is %.1f ms, over the limit of %s", what, p99MS, limit)
+		v.reject("the p99 %s is %.1f ms, over the limit of %s", metric, p99MS, limit)
 	case n < needed && late == 0:
 		v.reject("early stopping needs at least %d queries, and the run had %d: raise --queries", needed, n)
 	case n < needed:
-		v.reject("%d of %d queries were over the %s limit of %s, which early stopping accepts only in %d or more", late, n, what, limit, needed)
+		v.reject("%d of %d queries were over the %s limit of %s, which early stopping accepts only in %d or more", late, n, metric, limit, needed)
 	}
 }
 
-// conclude checks the minimum duration and number of queries, and settles the verdict.
-func (v *Verdict) conclude(o Options, queries int, lasted time.Duration) {
-	if lasted < o.Duration {
-		v.reject("the run lasted %.1f s, less than --duration %s", lasted.Seconds(), o.Duration)
+// finalize checks the minimum duration and number of queries, and sets Valid and FullLength.
+func (v *Verdict) finalize(o Options, queries int, elapsed time.Duration) {
+	if elapsed < o.Duration {
+		v.reject("the run lasted %.1f s, less than --duration %s", elapsed.Seconds(), o.Duration)
 	}
 	if queries < o.Queries {
 		v.reject("the run had %d queries, fewer than --queries %d", queries, o.Queries)
 	}
-	v.Valid = len(v.Why) == 0
-	v.FullLength = v.Valid && lasted >= RulesDuration && (o.Scenario != Offline || queries >= RulesOfflineSamples)
+	v.Valid = len(v.Reasons) == 0
+	v.FullLength = v.Valid && elapsed >= MLPerfMinDuration && (o.Scenario != Offline || queries >= MLPerfMinOfflineSamples)
 }
 
-// judge applies LoadGen's conditions to a run of submissions.
-func (r *Result) judge(o Options, sorted []time.Duration, lasted time.Duration) {
+// setVerdict applies LoadGen's conditions to a run of submissions.
+func (r *Result) setVerdict(o Options, sorted []time.Duration, elapsed time.Duration) {
 	v, p := &r.Verdict, o.Scenario.percentile()
 	if n := r.Failed + r.Refused; n > 0 {
 		v.reject("%d submissions were not acknowledged", n)
@@ -178,10 +178,10 @@ func (r *Result) judge(o Options, sorted []time.Duration, lasted time.Duration) 
 			v.reject("%d queries are too few to estimate the p%g: raise --queries", len(sorted), 100*p)
 		}
 	case Server:
-		inTime, _ := slices.BinarySearch(sorted, o.Bound+1)
+		inTime, _ := slices.BinarySearch(sorted, o.LatencyLimit+1)
 		r.Late = len(sorted) - inTime
-		v.checkLimit("latency", o.Bound, r.Latency.P99, r.Late, len(sorted))
+		v.checkLimit("latency", o.LatencyLimit, r.Latency.P99, r.Late, len(sorted))
 	case Offline:
 	}
-	v.conclude(o, r.Queries, lasted)
+	v.finalize(o, r.Queries, elapsed)
 }

@@ -52,7 +52,7 @@ func TestLatency(t *testing.T) {
 }
 
 func TestVerdict(t *testing.T) {
-	good := Options{Scenario: Server, Duration: time.Minute, Queries: 500, Bound: 2 * time.Second}
+	good := Options{Scenario: Server, Duration: time.Minute, Queries: 500, LatencyLimit: 2 * time.Second}
 	for _, x := range []struct {
 		name   string
 		change func(*Options, *Result)
@@ -63,19 +63,19 @@ func TestVerdict(t *testing.T) {
 		{"short", func(*Options, *Result) {}, 59 * time.Second, false},
 		{"few", func(o *Options, _ *Result) { o.Queries = 2000 }, time.Minute, false},
 		{"refused", func(_ *Options, r *Result) { r.Refused = 1 }, time.Minute, false},
-		{"slow", func(o *Options, _ *Result) { o.Bound = 900 * time.Millisecond }, time.Minute, false},
-		{"not sure", func(o *Options, _ *Result) { o.Bound = 992 * time.Millisecond }, time.Minute, false},
-		{"offline is never too slow", func(o *Options, _ *Result) { o.Scenario, o.Bound = Offline, 1 }, time.Minute, true},
+		{"slow", func(o *Options, _ *Result) { o.LatencyLimit = 900 * time.Millisecond }, time.Minute, false},
+		{"not sure", func(o *Options, _ *Result) { o.LatencyLimit = 992 * time.Millisecond }, time.Minute, false},
+		{"offline is never too slow", func(o *Options, _ *Result) { o.Scenario, o.LatencyLimit = Offline, 1 }, time.Minute, true},
 	} {
 		o, r := good, Result{Queries: 1000}
 		x.change(&o, &r)
-		r.judge(o, thousand(), x.lasted)
+		r.setVerdict(o, thousand(), x.lasted)
 		if r.Verdict.Valid != x.valid || r.Verdict.FullLength {
 			t.Errorf("%s: %+v", x.name, r.Verdict)
 		}
 	}
 	r := Result{Queries: 1000}
-	r.judge(good, thousand(), RulesDuration)
+	r.setVerdict(good, thousand(), MLPerfMinDuration)
 	if !r.Verdict.FullLength {
 		t.Errorf("ten minutes: %+v", r.Verdict)
 	}

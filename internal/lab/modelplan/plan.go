@@ -22,11 +22,12 @@ import (
 // Options are the arguments of gpupool lab plan.
 type Options struct{ Log, Config, Hosts, HostMemory string }
 
-// The placements that a plan compares.
+// The placement strategies that a plan compares. The goal for each is 95 % good requests: those answered in full within
+// the latency SLOs.
 const (
-	pooled    = "gpupool"
-	static    = "static"
-	dedicated = "dedicated"
+	pooled    = "gpupool"   // models share GPUs and sleep when idle
+	static    = "static"    // all models stay awake, packed onto shared GPUs
+	dedicated = "dedicated" // each replica has its own GPUs
 )
 
 // Plan is the capacity that each placement needs to serve a request log.
@@ -36,21 +37,21 @@ type Plan struct {
 	Placements map[string]*Run `json:"placements"` // runs that reach the goal, with extra hosts if necessary
 	OnHosts    *Run            `json:"on_hosts"`   // gpupool with all GPUs of the hosts; nil if a model does not fit
 
-	// These describe gpupool's smallest good run, or OnHosts if there is none.
+	// HostMiB and Models describe gpupool's smallest run that meets the goal, or OnHosts if there is none.
 	HostMiB int64   `json:"host_memory_mib"`
 	Models  []Model `json:"models"`
 
 	Assumptions []string `json:"assumptions"`
 }
 
-// Run is how a placement serves the log.
+// Run is the result of simulating one placement on a given number of GPUs.
 type Run struct {
 	GPUs int `json:"gpus"`
 	slo.Summary
 	score serving.Score
 }
 
-// Model is the assumed size of a model, and how it is served.
+// Model is a model's estimated size and its latency results.
 type Model struct {
 	Name       string `json:"name"`
 	GPUs       int    `json:"gpus"` // of one replica; 0 for an adapter
@@ -70,16 +71,16 @@ type planner struct {
 	tooLarge      bool  // a model fits no host
 }
 
-// Make plans a log, and writes a line of progress for each step.
+// Make computes the plan for a request log, and writes a line of progress for each step.
 func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
-	hosts, badHosts := fake.ParseHosts(o.Hosts)
-	hostMiB, badMemory := work.ParseMiB(o.HostMemory)
-	if badMemory != nil || hostMiB < 1024 {
-		badMemory = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
+	hosts, hostsErr := fake.ParseHosts(o.Hosts)
+	hostMiB, memoryErr := work.ParseMiB(o.HostMemory)
+	if memoryErr != nil || hostMiB < 1024 {
+		memoryErr = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
 	}
-	c, badConfig := config.Load(o.Config)
-	log, badLog := workload.ReadRequestLog(o.Log, 1)
-	if err := cmp.Or(badHosts, badMemory, badConfig, badLog); err != nil {
+	c, configErr := config.Load(o.Config)
+	log, logErr := workload.ReadRequestLog(o.Log, 1)
+	if err := cmp.Or(hostsErr, memoryErr, configErr, logErr); err != nil {
 		return nil, err
 	}
 	gpus := hosts[0].GPUs
@@ -107,7 +108,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	p.traffic.Timeout = serving.ClientTimeout
 	if !p.tooLarge {
 		p.compare(ctx)
-		p.conclude()
+		p.summarize()
 	}
 	return &p.Plan, ctx.Err()
 }
@@ -118,7 +119,7 @@ func (p *planner) addModel(m serving.Model, adapter bool) {
 	if !adapter {
 		x.GPUs = max(memory.Devices, 1)
 		x.WeightsMiB = memory.WeightsMiB
-		p.dedicatedGPUs += x.GPUs * max(m.Copies, 1)
+		p.dedicatedGPUs += x.GPUs * max(m.MaxReplicas, 1)
 		p.asleepMiB += memory.ProcessMiB() + memory.WeightsMiB
 	}
 	p.Models = append(p.Models, x)
@@ -133,7 +134,7 @@ func meetsGoal(s serving.Score) bool {
 	return !s.Stopped && s.Overcommits == 0 && s.Clients.Good >= serving.GoodGoal
 }
 
-// record keeps the smallest good run of a placement.
+// record reports a run's progress, and stores the run if it is the placement's smallest so far that meets the goal.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	r, verdict := &Run{gpus, s.Clients, s}, "not enough"
 	if meetsGoal(s) {
@@ -149,30 +150,31 @@ func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	return r
 }
 
-// compare finds the GPUs of each placement.
+// compare finds the fewest GPUs that each placement needs.
 func (p *planner) compare(ctx context.Context) {
-	t, whole := &p.traffic, serving.Objectives{WarmUp: warmUp, Cancelled: ctx.Err}
+	t, fullRun := &p.traffic, serving.Objectives{WarmUp: warmUp, Cancelled: ctx.Err}
 	onHosts := make(chan serving.Score)
-	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, whole) }()
+	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, fullRun) }()
 
-	aim := whole
-	aim.GoodGoal = serving.GoodGoal // These runs end once they cannot reach it.
+	earlyStop := fullRun
+	earlyStop.GoodGoal = serving.GoodGoal // These runs stop once they cannot reach the goal.
 	search := func(name string, policy serving.Policy, guess int) int {
 		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
-			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, aim)).score)
+			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, earlyStop)).score)
 		})
 	}
-	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, aim))
-	packed := search(static, serving.Static, 1)
-	search(pooled, serving.Gpupool, packed/3)
+	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, earlyStop))
+	staticGPUs := search(static, serving.Static, 1)
+	search(pooled, serving.Gpupool, staticGPUs/3)
 	p.OnHosts = p.record(pooled, p.gpus, <-onHosts)
-	if r := p.Placements[pooled]; r != nil && r.GPUs <= packed {
+	if r := p.Placements[pooled]; r != nil && r.GPUs <= staticGPUs {
 		return
 	}
+	// Swapping did worse than static placement, so try gpupool again with every model pinned awake.
 	for i := range t.Models {
 		t.Models[i].Pinned = true
 	}
-	if meetsGoal(p.record(pooled, packed, serving.Gpupool(t, packed, p.costs, aim)).score) {
+	if meetsGoal(p.record(pooled, staticGPUs, serving.Gpupool(t, staticGPUs, p.costs, earlyStop)).score) {
 		p.addSummaryf("This plan needs pinned: true for every model. Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
 	}
 }

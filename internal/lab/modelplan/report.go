@@ -20,33 +20,33 @@ func (p *Plan) addSummaryf(format string, args ...any) {
 	p.Summary = append(p.Summary, fmt.Sprintf(format, args...))
 }
 
-// conclude writes the summary and the per-model results.
-func (p *planner) conclude() {
-	ours, packed := p.Placements[pooled], p.Placements[static]
+// summarize writes the summary and the per-model results.
+func (p *planner) summarize() {
+	pooledRun, staticRun := p.Placements[pooled], p.Placements[static]
 	switch {
-	case ours == nil:
+	case pooledRun == nil:
 		p.addSummaryf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
-	case packed == nil:
-		p.addSummaryf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", ours.GPUs)
-	case ours.GPUs >= packed.GPUs:
-		p.addSummaryf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", packed.GPUs, ours.GPUs)
+	case staticRun == nil:
+		p.addSummaryf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", pooledRun.GPUs)
+	case pooledRun.GPUs >= staticRun.GPUs:
+		p.addSummaryf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", staticRun.GPUs, pooledRun.GPUs)
 	default:
-		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", packed.GPUs-ours.GPUs, packed.GPUs)
+		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", staticRun.GPUs-pooledRun.GPUs, staticRun.GPUs)
 	}
-	score := cmp.Or(ours, p.OnHosts).score
+	score := cmp.Or(pooledRun, p.OnHosts).score
 	p.HostMiB = score.HostMiB
 	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.",
 		gib(p.HostMiB), gib(p.asleepMiB))
-	var poor []string
+	var poorlyServed []string
 	for i, m := range p.Models {
-		served := score.Kinds[m.Name]
+		served := score.ByModel[m.Name]
 		p.Models[i].Summary = served
 		if served.Requests > 0 && served.Good < 0.9 {
-			poor = append(poor, m.Name)
+			poorlyServed = append(poorlyServed, m.Name)
 		}
 	}
-	if poor != nil {
-		p.addSummaryf("These models get under 90 %% good requests: %q.", poor)
+	if poorlyServed != nil {
+		p.addSummaryf("These models get under 90 %% good requests: %q.", poorlyServed)
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// findModel returns the index of the model that a log names, or -1. A name may also have the quote with which a CSV
-// export disarms a formula, or the prefix of a LiteLLM provider. A log without names suits a single model.
+// findModel returns the index of the model with a logged name, or -1. It ignores a LiteLLM provider prefix, and the
+// leading apostrophe that CSV exports add against formula injection. An empty name matches if there is only one model.
 func findModel(specs []apitype.ModelSpec, logged string) int {
 	for _, prefix := range []string{"", "'", "hosted_vllm/", "openai/"} {
 		name := strings.TrimPrefix(logged, prefix)
@@ -28,7 +28,8 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 	return -1
 }
 
-// loadModels describes the models that have requests or are pinned, and renumbers the log's requests to match.
+// loadModels sizes the models that have requests or are pinned, and updates the model indices in the log's requests to
+// match.
 func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.RequestLog) error {
 	var missing []string
 	used, bases := map[string]bool{}, map[string]bool{}
@@ -52,7 +53,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		if base < 0 {
 			return fmt.Errorf("adapter %s needs the base model %q: add that under models", s.Name, s.Base)
 		}
-		m, err := serving.Configured(ctx, specs[base], p.costs.GPU)
+		m, err := serving.ModelFromSpec(ctx, specs[base], p.costs.GPU)
 		if err != nil {
 			return fmt.Errorf("model %s: %w", s.Name, err)
 		}
@@ -64,33 +65,34 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		p.traffic.Base = append(p.traffic.Base, base)
 		p.addModel(m, base != i)
 	}
-	cut := 0
+	truncated := 0
 	for i := range log.Requests {
 		r := &log.Requests[i]
 		r.Model = findModel(specs, log.Names[r.Model])
 		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Output > limit+1 {
 			r.Output = min(r.Output, limit/2)
 			r.Prompt = min(r.Prompt, limit-r.Output)
-			cut++
+			truncated++
 		}
 	}
-	log.Notef(cut, "%d requests exceed their model's context and were shortened. A real engine would refuse them.")
+	log.Notef(truncated, "%d requests exceed their model's context and were shortened. A real engine would refuse them.")
 	return nil
 }
 
-// sample bounds the cost of a long log. It joins stretches of consecutive requests, which keep their rates and bursts.
-// Each lies at a random place in its part of the log, so that they do not all meet the same hour of the day.
+// sample shortens a long log to bound the simulation's cost. It divides the log into equal parts and concatenates one
+// window of consecutive requests from each, which preserves rates and bursts. Each window starts at a random offset, so
+// that the windows do not all fall at the same time of day.
 func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
-	const stretches, length = 20, 10_000
-	part := len(log) / stretches
+	const windows, length = 20, 10_000
+	part := len(log) / windows
 	if part <= length {
 		return log
 	}
 	rng, end := rand.New(rand.NewPCG(1, 1)), time.Duration(0)
-	for i := range stretches {
-		stretch := log[i*part+rng.IntN(part-length):][:length]
-		shift := stretch[0].At - end
-		for _, r := range stretch {
+	for i := range windows {
+		window := log[i*part+rng.IntN(part-length):][:length]
+		shift := window[0].At - end
+		for _, r := range window {
 			r.At -= shift
 			all = append(all, r)
 			end = r.At
@@ -102,8 +104,8 @@ func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
 // warmUp is the simulated time before the log, whose requests do not count.
 const warmUp = time.Hour
 
-// withWarmUp prepends a warm-up, so that the log meets a server in steady state. Every model gets a one-token
-// request every five minutes, and the log's first half hour is repeated.
+// withWarmUp prepends a warm-up, so that the server is in steady state when the log begins. Every model gets a
+// one-token request every five minutes, and the log's first half hour is repeated.
 func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMRequest) {
 	const maxRepeated = 20_000
 	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {

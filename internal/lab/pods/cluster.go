@@ -23,11 +23,11 @@ import (
 // cluster is a real control plane with gpupool's manifests installed. The server runs only while it is measured.
 type cluster struct {
 	*controlplane.Plane
-	o              Options
+	opts           Options
 	dir            string
 	kubeconfig     string // for gpupool's service account
 	server         serverproc.Server
-	pool           *client.Client
+	gpupoolAPI     *client.Client
 	peakMiB        float64 // peak resident memory of the stopped servers
 	kueueInstalled bool
 }
@@ -38,7 +38,7 @@ type object = map[string]any
 const createConcurrency = 32
 
 func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err error) {
-	c := &cluster{o: o}
+	c := &cluster{opts: o}
 	if c.dir, err = os.MkdirTemp("", "gpupool-kubernetes-"); err != nil {
 		return nil, err
 	}
@@ -57,9 +57,11 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	if err := c.install(ctx); err != nil {
 		return nil, err
 	}
-	if c.kubeconfig, err = c.As(ctx, "gpupool", "gpupool"); err != nil {
+	if c.kubeconfig, err = c.ServiceAccountKubeconfig(ctx, "gpupool", "gpupool"); err != nil {
 		return nil, err
 	}
+	// "crowd" holds the queued backlog, "full" the pods that fill the cluster, and "first" the Jobs that are submitted
+	// to the full cluster. Each variant runs in "by-VARIANT".
 	namespaces := map[string]string{"crowd": "true", "full": "true", "first": "true"} // values of the managed label
 	for _, variant := range c.variants(dra) {
 		namespaces["by-"+variant] = fmt.Sprint(strings.HasPrefix(variant, "gpupool"))
@@ -83,7 +85,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	if err := inParallel(o.Nodes, func(i int) error {
 		name := fmt.Sprintf("node-%04d", i)
 		if dra {
-			if err := c.Publish(ctx, name, 8); err != nil {
+			if err := c.PublishResourceSlice(ctx, name, 8); err != nil {
 				return err
 			}
 		}
@@ -113,9 +115,9 @@ func (c *cluster) noteOnAdmission() string {
 // both are measured on the same cluster.
 func (c *cluster) install(ctx context.Context) error {
 	if !c.hasPolicies() {
-		return c.Apply(ctx, c.o.Objects, "rights.yaml", "gate.yaml")
+		return c.Apply(ctx, c.opts.Manifests, "rights.yaml", "gate.yaml")
 	}
-	if err := c.Apply(ctx, c.o.Objects, "rights.yaml", "gate.yaml", "policy.yaml"); err != nil {
+	if err := c.Apply(ctx, c.opts.Manifests, "rights.yaml", "gate.yaml", "policy.yaml"); err != nil {
 		return err
 	}
 	exempt := object{"matchExpressions": []object{{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": []string{"by-" + variantWebhook}}}}
@@ -180,7 +182,7 @@ func podSpec(gpus int) object {
 
 func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) error {
 	return inParallel(n, func(int) error {
-		// Names are not reused, because kwok may write the end of a deleted pod to a new one of its name.
+		// Names are never reused, because kwok may apply a deleted pod's final status to a new pod of the same name.
 		return c.Create(ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": podSpec(gpus), "metadata": object{
 			"namespace": namespace, "generateName": "pod-", "labels": kueueLabels(),
 		}})
@@ -189,8 +191,8 @@ func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) e
 
 const podsPerJob = 10
 
-// makeJobs creates Jobs that run n pods at once.
-// Each has more completions than that, so its pods queue one by one, as bare ones do.
+// makeJobs creates Jobs that together run n pods at once. Each Job has more completions than its parallelism, so its
+// pods are queued individually, like bare pods, and not as a gang.
 func (c *cluster) makeJobs(ctx context.Context, namespace string, n, gpus int) error {
 	spec := podSpec(gpus)
 	spec["restartPolicy"] = "Never"
@@ -235,8 +237,8 @@ func (c *cluster) startServer(ctx context.Context, exact bool) (err error) {
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		return err
 	}
-	c.server = serverproc.Server{Program: c.o.Program, Dir: c.dir, Env: []string{"KUBECONFIG=" + c.kubeconfig}}
-	c.pool, err = c.server.StartGpupool(ctx, "--kubernetes", "--config", config)
+	c.server = serverproc.Server{Program: c.opts.Program, Dir: c.dir, Env: []string{"KUBECONFIG=" + c.kubeconfig}}
+	c.gpupoolAPI, err = c.server.StartGpupool(ctx, "--kubernetes", "--config", config)
 	return err
 }
 
@@ -248,17 +250,17 @@ func (c *cluster) stopServer() {
 
 // createBacklog creates pods that stay queued, because the first uses up their tenant's quota limit.
 func (c *cluster) createBacklog(ctx context.Context) error {
-	if c.o.Waiting == 0 {
+	if c.opts.Waiting == 0 {
 		return nil
 	}
 	if err := c.startServer(ctx, false); err != nil {
 		return err
 	}
 	defer c.stopServer()
-	if _, err := c.pool.PutTenant(ctx, "crowd", apitype.TenantSpec{LimitGPUs: 1}); err != nil {
+	if _, err := c.gpupoolAPI.PutTenant(ctx, "crowd", apitype.TenantSpec{LimitGPUs: 1}); err != nil {
 		return err
 	}
-	if err := c.makePods(ctx, "crowd", c.o.Waiting, 1); err != nil {
+	if err := c.makePods(ctx, "crowd", c.opts.Waiting, 1); err != nil {
 		return err
 	}
 	return c.waitBound(ctx, "crowd", 1)
@@ -271,7 +273,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 		return 0, 0, err
 	}
 	defer c.stopServer()
-	nodes := c.o.Nodes - min(1, c.o.Waiting) // One backlog pod occupies a node.
+	nodes := c.opts.Nodes - min(1, c.opts.Waiting) // One backlog pod occupies a node.
 	if err := c.Create(ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "full", "namespace": "full"}, "spec": object{
 		"replicas": nodes, "selector": object{"matchLabels": object{"app": "full"}}, "template": object{"metadata": object{"labels": object{"app": "full"}}, "spec": podSpec(8)},
 	}}); err != nil {
@@ -297,7 +299,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	if _, err := c.Call(ctx, http.MethodDelete, "/apis/batch/v1/namespaces/first/jobs/gang?propagationPolicy=Background", nil); err != nil {
 		return 0, 0, err
 	}
-	if _, err := c.pool.PutTenant(ctx, "first", apitype.TenantSpec{Guarantee: 8}); err != nil {
+	if _, err := c.gpupoolAPI.PutTenant(ctx, "first", apitype.TenantSpec{Guarantee: 8}); err != nil {
 		return 0, 0, err
 	}
 	began = time.Now()

@@ -10,18 +10,18 @@ import (
 // Jobs.
 func (c *cluster) startKueue(ctx context.Context) error {
 	if c.kueueInstalled {
-		return c.Up(ctx, controlplane.Kueue)
+		return c.StartComponent(ctx, controlplane.Kueue)
 	}
 	if err := c.InstallKueue(ctx, "by-kueue"); err != nil {
 		return err
 	}
-	if err := c.Up(ctx, controlplane.Kueue); err != nil {
+	if err := c.StartComponent(ctx, controlplane.Kueue); err != nil {
 		return err
 	}
 	for _, x := range []object{
 		{"kind": "ResourceFlavor", "metadata": object{"name": "all"}},
 		{"kind": "ClusterQueue", "metadata": object{"name": "all"}, "spec": object{"namespaceSelector": object{}, "resourceGroups": []object{{
-			"coveredResources": []string{"nvidia.com/gpu"}, "flavors": []object{{"name": "all", "resources": []object{{"name": "nvidia.com/gpu", "nominalQuota": 8 * c.o.Nodes}}}},
+			"coveredResources": []string{"nvidia.com/gpu"}, "flavors": []object{{"name": "all", "resources": []object{{"name": "nvidia.com/gpu", "nominalQuota": 8 * c.opts.Nodes}}}},
 		}}}},
 		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue"}, "spec": object{"clusterQueue": "all"}},
 		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue" + jobsSuffix}, "spec": object{"clusterQueue": "all"}},

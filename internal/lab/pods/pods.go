@@ -19,13 +19,13 @@ import (
 
 // Options configures Measure.
 type Options struct {
-	Program  string // path of the gpupool binary
-	Objects  fs.FS  // gpupool's Kubernetes manifests
-	Nodes    int    // at least 10, with 8 GPUs each
-	Pods     int    // one-GPU pods per variant
-	Waiting  int    // additional pods that stay queued
-	Exact    bool   // with DRA the pool chooses each GPU, not only its node
-	Progress func(done, total int)
+	Program      string // path of the gpupool binary
+	Manifests    fs.FS  // gpupool's Kubernetes manifests
+	Nodes        int    // at least 10, with 8 GPUs each
+	Pods         int    // one-GPU pods per variant
+	Waiting      int    // additional pods that stay queued
+	ExactDevices bool   // with DRA, gpupool chooses each GPU and not only its node
+	Progress     func(done, total int)
 }
 
 // Result is the result of Measure.
@@ -45,12 +45,12 @@ type Result struct {
 
 // Run is the binding throughput of one variant.
 type Run struct {
-	Name     string  `json:"name"`
-	PodsPerS float64 `json:"pods_per_s"` // from first creation to last binding; the median of the rounds
-	Min      float64 `json:"pods_per_s_least"`
-	Max      float64 `json:"pods_per_s_most"`
-	OfPlain  float64 `json:"of_plain"` // median ratio to plain Kubernetes in the same round
-	CPUMS    float64 `json:"apiserver_cpu_ms_per_pod"`
+	Name           string  `json:"name"`
+	PodsPerS       float64 `json:"pods_per_s"` // from first creation to last binding; the median of the rounds
+	Min            float64 `json:"pods_per_s_least"`
+	Max            float64 `json:"pods_per_s_most"`
+	RatioToPlain   float64 `json:"of_plain"` // median ratio to plain Kubernetes in the same round
+	APIServerCPUMS float64 `json:"apiserver_cpu_ms_per_pod"`
 
 	SchedulerCPUMS   float64 `json:"scheduler_cpu_ms_per_pod"`
 	ControllersCPUMS float64 `json:"controllers_cpu_ms_per_pod"` // kube-controller-manager
@@ -63,7 +63,7 @@ const rounds = 3
 // variantWebhook gates pods with the webhook. The other gpupool variants use the admission policy.
 const variantWebhook = "gpupool-webhook"
 
-// variantExact has gpupool choose each DRA device. With Options.Exact, gpupool-dra does that instead.
+// variantExact has gpupool choose each DRA device. With Options.ExactDevices, gpupool-dra does that instead.
 const variantExact = "gpupool-dra-exact"
 
 // jobsSuffix marks the variants whose pods are created by Jobs. The others create bare pods.
@@ -73,7 +73,7 @@ const jobsSuffix = "-jobs"
 // included if it has been built.
 func (c *cluster) variants(dra bool) []string {
 	switch {
-	case dra && c.o.Exact:
+	case dra && c.opts.ExactDevices:
 		return []string{"dra", "gpupool-dra"}
 	case dra:
 		return []string{"dra", "gpupool-dra", variantExact}
@@ -110,7 +110,7 @@ func Measure(ctx context.Context, o Options) (*Result, error) {
 		},
 	}
 	exact := variantExact
-	if o.Exact {
+	if o.ExactDevices {
 		exact = "gpupool-dra"
 	}
 	r.Notes = append(r.Notes, exact+": gpupool chooses each GPU (kubernetes.exact_devices)")
@@ -141,7 +141,7 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 		return err
 	}
 	rates := map[string][]float64{}
-	shares := map[string][]float64{}
+	ratiosToPlain := map[string][]float64{}
 	cpu := map[string][]time.Duration{}
 	done := len(r.Runs) * rounds
 	for range rounds {
@@ -158,7 +158,7 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 			if strings.HasSuffix(variant, jobsSuffix) {
 				plain = rates["plain"+jobsSuffix]
 			}
-			shares[variant] = append(shares[variant], rates[variant][len(rates[variant])-1]/plain[len(plain)-1])
+			ratiosToPlain[variant] = append(ratiosToPlain[variant], rates[variant][len(rates[variant])-1]/plain[len(plain)-1])
 			done++
 			if o.Progress != nil {
 				o.Progress(done, rounds*(len(c.variants(false))+len(c.variants(true))))
@@ -168,7 +168,7 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 	for _, variant := range variants {
 		x := rates[variant]
 		perPod := func(i int) float64 { return cpu[variant][i].Seconds() * 1000 / float64(podsPerRound*rounds) }
-		r.Runs = append(r.Runs, Run{variant, stats.Median(x), slices.Min(x), slices.Max(x), stats.Median(shares[variant]), perPod(0), perPod(1), perPod(2)})
+		r.Runs = append(r.Runs, Run{variant, stats.Median(x), slices.Min(x), slices.Max(x), stats.Median(ratiosToPlain[variant]), perPod(0), perPod(1), perPod(2)})
 	}
 	if !dra {
 		if r.ReclaimS, r.CannotFitS, err = c.measureFullCluster(ctx); err != nil {
@@ -184,11 +184,11 @@ func (r *Result) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"way", "pods/s", "least to most", "of plain", "apiserver CPU/pod", "scheduler", "controllers"}}
 	for _, x := range r.Runs {
 		s.Rows = append(s.Rows, []string{
-			x.Name, fmt.Sprintf("%.0f", x.PodsPerS), fmt.Sprintf("%.0f to %.0f", x.Min, x.Max), fmt.Sprintf("%.0f %%", 100*x.OfPlain),
-			fmt.Sprintf("%.1f ms", x.CPUMS), fmt.Sprintf("%.1f ms", x.SchedulerCPUMS), fmt.Sprintf("%.1f ms", x.ControllersCPUMS),
+			x.Name, fmt.Sprintf("%.0f", x.PodsPerS), fmt.Sprintf("%.0f to %.0f", x.Min, x.Max), fmt.Sprintf("%.0f %%", 100*x.RatioToPlain),
+			fmt.Sprintf("%.1f ms", x.APIServerCPUMS), fmt.Sprintf("%.1f ms", x.SchedulerCPUMS), fmt.Sprintf("%.1f ms", x.ControllersCPUMS),
 		})
 	}
-	s.After = []string{
+	s.Conclusions = []string{
 		fmt.Sprintf("on a full cluster a job of 8 GPUs has them after %.2f s, and a gang of 80 is told after %.2f s that it does not fit",
 			r.ReclaimS, r.CannotFitS),
 		fmt.Sprintf("gpupool serve has used %.0f MiB of memory", r.ServerMiB),
@@ -200,24 +200,24 @@ func (r *Result) Page(bool) htmlreport.Page {
 	}
 }
 
-// metered are the programs whose CPU time is reported, in the order of Run's fields.
+// metered lists the control plane components whose CPU time is reported, in the order of Run's fields.
 var metered = []string{controlplane.APIServer, controlplane.Scheduler, controlplane.Controller}
 
-// round places pods through one variant, deletes them, and adds the CPU time of the metered programs to cpu.
+// round places pods through one variant, deletes them, and adds the CPU time of the metered components to cpu.
 func (c *cluster) round(ctx context.Context, variant string, pods int, cpu []time.Duration) (wall time.Duration, err error) {
 	if strings.HasPrefix(variant, "kueue") {
 		if err := c.startKueue(ctx); err != nil {
 			return 0, err
 		}
-		defer c.Down(controlplane.Kueue, syscall.SIGTERM)
+		defer c.StopComponent(controlplane.Kueue, syscall.SIGTERM)
 	}
 	if strings.HasPrefix(variant, "gpupool") {
-		if err := c.startServer(ctx, variant == variantExact || c.o.Exact && variant == "gpupool-dra"); err != nil {
+		if err := c.startServer(ctx, variant == variantExact || c.opts.ExactDevices && variant == "gpupool-dra"); err != nil {
 			return 0, err
 		}
 		defer c.stopServer()
 	}
-	// One untimed pod shows that a controller which has just started has caught up with the cluster.
+	// Place one untimed pod first, to wait until the newly started controller has synced with the cluster.
 	namespace := "by-" + variant
 	if err := c.place(ctx, namespace, 1); err != nil {
 		return 0, err
@@ -226,7 +226,7 @@ func (c *cluster) round(ctx context.Context, variant string, pods int, cpu []tim
 		return 0, err
 	}
 	for i, program := range metered {
-		cpu[i] -= c.CPU(program)
+		cpu[i] -= c.CPUTime(program)
 	}
 	began := time.Now()
 	if err := c.place(ctx, namespace, pods); err != nil {
@@ -234,7 +234,7 @@ func (c *cluster) round(ctx context.Context, variant string, pods int, cpu []tim
 	}
 	wall = time.Since(began)
 	for i, program := range metered {
-		cpu[i] += c.CPU(program)
+		cpu[i] += c.CPUTime(program)
 	}
 	return wall, c.clear(ctx, namespace)
 }

@@ -20,8 +20,8 @@ func (c *Cluster) Check() error {
 		}
 		milli += int64(p.task.TotalMilli())
 	}
-	if milli != c.milli {
-		return fmt.Errorf("allocated: kept %d, placements add up to %d", c.milli, milli)
+	if milli != c.allocatedMilli {
+		return fmt.Errorf("allocated: kept %d, placements add up to %d", c.allocatedMilli, milli)
 	}
 	for i := range c.hosts {
 		h, w := &c.hosts[i], &want[i]

@@ -52,12 +52,12 @@ type policy interface {
 
 // Cluster is a set of hosts and their allocations. It is not safe for concurrent use.
 type Cluster struct {
-	policy  policy
-	tieRNG  *rand.Rand // breaks ties at random; nil = the first host wins
-	hosts   []host     // in the order that decides ties
-	classes map[TaskKey]*class
-	placed  []placement
-	milli   int64
+	policy         policy
+	tieRNG         *rand.Rand // breaks ties at random; nil = the first host wins
+	hosts          []host     // in the order that decides ties
+	classes        map[TaskKey]*class
+	placed         []placement
+	allocatedMilli int64
 }
 
 // host tracks a machine's free capacity.
@@ -68,11 +68,11 @@ type host struct {
 	mem        int64  // free, MiB
 	free       []int  // of each GPU, thousandths
 	totalFree  int    // sum of free
-	kinds      []bool // which Task.kind runs here
+	kinds      []bool // indexed by Task.kind: whether a task of that kind runs here
 	tasks      int    // placed here so far
 }
 
-// TaskKey is equal for tasks that request the same.
+// TaskKey is equal for tasks with identical resource requests.
 type TaskKey struct {
 	cpu, mem    int64
 	gpus, milli int
@@ -106,8 +106,8 @@ type placement struct {
 }
 
 // New returns an empty cluster of these hosts under a rule. mix is the whole workload, from which FGD takes its typical
-// tasks; the other rules only check it. rng breaks ties and makes the choices of Random; the same seed gives the same
-// placements.
+// tasks; the other rules only validate it. rng breaks ties and makes the choices of Random, so the same seed gives the
+// same placements.
 func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) {
 	if rng == nil {
 		return nil, fmt.Errorf("no source of random numbers: expected one, seeded")
@@ -216,7 +216,7 @@ func (c *Cluster) Place(t Task) bool {
 	return ok
 }
 
-// class returns the class of the tasks that request the same as t.
+// class returns the score cache for tasks with the same request as t, and creates it if necessary.
 func (c *Cluster) class(t *Task) *class {
 	key := t.Key()
 	k := c.classes[key]
@@ -229,7 +229,7 @@ func (c *Cluster) class(t *Task) *class {
 	return k
 }
 
-// refresh scores the hosts that have changed since the class last saw them.
+// refresh rescores the hosts that have changed since they were last scored for the class.
 func (c *Cluster) refresh(k *class) {
 	for i := range c.hosts {
 		if h := &c.hosts[i]; k.score[i] != noFit && k.scoredAt[i] != h.tasks {
@@ -243,22 +243,22 @@ func (c *Cluster) refresh(k *class) {
 }
 
 // best returns the host with the highest score.
-func (c *Cluster) best(k *class) (at int, ok bool) {
-	top, equal := noFit, 0
+func (c *Cluster) best(k *class) (index int, ok bool) {
+	bestScore, ties := noFit, 0
 	for i, s := range k.score {
 		switch {
-		case s > top:
-			top = s
-			at = i
-			equal = 1
-		case s == top && s != noFit && c.tieRNG != nil:
-			equal++
-			if c.tieRNG.IntN(equal) == 0 { // Reservoir sampling picks uniformly among ties.
-				at = i
+		case s > bestScore:
+			bestScore = s
+			index = i
+			ties = 1
+		case s == bestScore && s != noFit && c.tieRNG != nil:
+			ties++
+			if c.tieRNG.IntN(ties) == 0 { // Reservoir sampling picks uniformly among ties.
+				index = i
 			}
 		}
 	}
-	return at, top != noFit
+	return index, bestScore != noFit
 }
 
 // take allocates a task on host i. Idle GPUs are interchangeable, so it takes the first ones.
@@ -284,10 +284,10 @@ func (c *Cluster) take(i int, t *Task) {
 	}
 	h.cpu -= t.CPUMilli
 	h.mem -= t.MemMiB
-	c.milli += int64(t.TotalMilli())
+	c.allocatedMilli += int64(t.TotalMilli())
 	h.tasks++
 	c.placed = append(c.placed, placement{i, t, gpus})
 }
 
 // Allocated returns how much of the GPUs is taken, in thousandths of one.
-func (c *Cluster) Allocated() int64 { return c.milli }
+func (c *Cluster) Allocated() int64 { return c.allocatedMilli }

@@ -18,7 +18,7 @@ const openb = "../../../../shared/traces/openb"
 // readTable returns the rows of a CSV file, by column.
 func readTable(t *testing.T, name string) (rows []map[string]string) {
 	t.Helper()
-	hosttest.Data(t, openb)
+	hosttest.RequireDataset(t, openb)
 	f, err := os.Open(filepath.Join(openb, name))
 	if err != nil {
 		t.Fatal(err)

@@ -20,24 +20,24 @@ import (
 // GPU with the highest score.
 const FGD Rule = "fgd"
 
-// typicalPercent is how much of the workload the typical tasks make up at least.
+// typicalPercent is the minimum percentage of the workload that the typical tasks cover.
 const typicalPercent = 95
 
 type fgd struct {
-	lost   map[string]*lossTable // by the host's GPU model
-	weight float64               // total occurrences of the typical tasks
-	free   []int                 // scratch: a copy of a host's free GPUs
+	lossTables map[string]*lossTable // by the host's GPU model
+	weight     float64               // total occurrences of the typical tasks
+	free       []int                 // scratch: a copy of a host's free GPUs
 }
 
 func newFGD(hosts []Host, mix []Task) *fgd {
 	tasks := typical(mix)
-	f := &fgd{lost: map[string]*lossTable{}}
+	f := &fgd{lossTables: map[string]*lossTable{}}
 	for _, t := range tasks {
 		f.weight += float64(t.weight)
 	}
 	for _, h := range hosts {
-		if f.lost[h.Model] == nil {
-			f.lost[h.Model] = newLossTable(h.Model, tasks)
+		if f.lossTables[h.Model] == nil {
+			f.lossTables[h.Model] = newLossTable(h.Model, tasks)
 		}
 	}
 	return f
@@ -49,21 +49,21 @@ func (f *fgd) score(h *host, t *Task) int {
 }
 
 func (f *fgd) gpu(h *host, t *Task) int {
-	_, at := f.evaluate(h, t)
-	return at
+	_, gpuIndex := f.evaluate(h, t)
+	return gpuIndex
 }
 
 // evaluate returns the host's score and, for a fractional task, the best GPU.
-func (f *fgd) evaluate(h *host, t *Task) (score, at int) {
-	lost := f.lost[h.Model]
+func (f *fgd) evaluate(h *host, t *Task) (score, gpuIndex int) {
+	table := f.lossTables[h.Model]
 	f.free = append(f.free[:0], h.free...)
-	before := lost.row(h.cpu).loss(f.free)
-	row := lost.row(h.cpu - t.CPUMilli)
+	before := table.row(h.cpu).loss(f.free)
+	row := table.row(h.cpu - t.CPUMilli)
 	if !t.fractional() {
 		clear(f.free[len(f.free)-t.GPUs:]) // The list is sorted now, so the idle GPUs are the last.
 		return f.gradient(before - row.loss(f.free)), -1
 	}
-	score, at = noFit, -1
+	score, gpuIndex = noFit, -1
 	for g, free := range h.free {
 		if free < t.Milli || slices.Contains(h.free[:g], free) { // an equal GPU scores the same
 			continue
@@ -71,10 +71,10 @@ func (f *fgd) evaluate(h *host, t *Task) (score, at int) {
 		copy(f.free, h.free)
 		f.free[g] -= t.Milli
 		if s := f.gradient(before - row.loss(f.free)); s > score {
-			score, at = s, g
+			score, gpuIndex = s, g
 		}
 	}
-	return score, at
+	return score, gpuIndex
 }
 
 // gradient converts a decrease in fragmentation to a score.
@@ -185,14 +185,14 @@ func (r *lossRow) loss(free []int) int64 {
 	slices.Sort(free)
 	total := stats.Sum(free)
 	sum := r.unusable * int64(total)
-	i, small := 0, 0 // the number of GPUs too full for this request, and their free capacity
+	i, stranded := 0, 0 // the number of GPUs too full for this request, and their free capacity
 	for _, w := range r.requests {
 		for i < len(free) && free[i] < w.milli {
-			small += free[i]
+			stranded += free[i]
 			i++
 		}
 		if len(free)-i >= w.gpus {
-			sum += w.weight * int64(small)
+			sum += w.weight * int64(stranded)
 		} else {
 			sum += w.weight * int64(total)
 		}

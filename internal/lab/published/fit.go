@@ -23,8 +23,8 @@ const (
 	//
 	//	100 · (1 − ½·(free CPU·CPU/(128 cores)² + free GPU·GPU/(8 GPUs)²))
 	//
-	// rounded down. Note the sign: Tetris prefers the largest product, the published simulator, and so this rule, the
-	// smallest. A fractional task gets the fullest GPU that fits.
+	// rounded down. Note the sign: Tetris prefers the largest product, but this rule follows the simulator of Weng et
+	// al. and prefers the smallest. A fractional task gets the fullest GPU that fits.
 	DotProduct Rule = "dot-product"
 )
 
@@ -39,13 +39,13 @@ const (
 type tightest struct{}
 
 func (tightest) gpu(h *host, t *Task) int {
-	at := -1
+	best := -1
 	for g, f := range h.free {
-		if f >= t.Milli && (at < 0 || f < h.free[at]) {
-			at = g
+		if f >= t.Milli && (best < 0 || f < h.free[best]) {
+			best = g
 		}
 	}
-	return at
+	return best
 }
 
 type random struct{ rng *rand.Rand }
@@ -53,17 +53,17 @@ type random struct{ rng *rand.Rand }
 func (random) score(*host, *Task) int { return 0 } // Cluster breaks the tie at random.
 
 func (r random) gpu(h *host, t *Task) int {
-	at, n := -1, 0
+	chosen, n := -1, 0
 	for g, f := range h.free {
 		if f < t.Milli {
 			continue
 		}
 		n++
 		if r.rng.IntN(n) == 0 {
-			at = g
+			chosen = g
 		}
 	}
-	return at
+	return chosen
 }
 
 type bestFit struct{ tightest }
@@ -81,5 +81,5 @@ type dotProduct struct{ tightest }
 func (dotProduct) score(h *host, t *Task) int {
 	cpu := float64(h.cpu) / maxCPU * (float64(t.CPUMilli) / maxCPU)
 	gpu := float64(h.totalFree) / maxGPU * (float64(t.TotalMilli()) / maxGPU)
-	return int(max((1-(float64(cpu)+float64(gpu))/2)*100, math.MinInt32)) // two huge sizes may leave int's range
+	return int(max((1-(float64(cpu)+float64(gpu))/2)*100, math.MinInt32)) // clamped, because huge sizes could overflow int
 }

@@ -139,7 +139,7 @@ func TestCheckDetectsCorruption(t *testing.T) {
 		"CPU":         func(c *Cluster) { c.hosts[0].cpu-- },
 		"memory":      func(c *Cluster) { c.hosts[0].mem-- },
 		"a kind":      func(c *Cluster) { c.hosts[0].kinds[2] = true },
-		"the total":   func(c *Cluster) { c.milli++ },
+		"the total":   func(c *Cluster) { c.allocatedMilli++ },
 		"GPUs":        func(c *Cluster) { c.placed[0].gpus = nil },
 		"one too far": func(c *Cluster) { c.placed[0].gpus = []int{9} },
 		"one twice":   func(c *Cluster) { c.placed = append(c.placed, c.placed[0]) },

@@ -16,14 +16,14 @@ import (
 func Run[T any](ctx context.Context, n int, progress func(done, total int), run func(ctx context.Context, i int) (T, error)) ([]T, error) {
 	results := make([]T, n)
 	counter := NewCounter(n, progress)
-	group, running := errgroup.WithContext(ctx)
+	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(runtime.GOMAXPROCS(0))
-	for i := 0; i < n && running.Err() == nil; i++ {
+	for i := 0; i < n && groupCtx.Err() == nil; i++ {
 		group.Go(func() (err error) {
-			if running.Err() != nil { // while this call waited for a core
-				return running.Err()
+			if groupCtx.Err() != nil { // cancelled while this call waited for a free slot
+				return groupCtx.Err()
 			}
-			if results[i], err = run(running, i); err == nil {
+			if results[i], err = run(groupCtx, i); err == nil {
 				counter.Add(1)
 			}
 			return err

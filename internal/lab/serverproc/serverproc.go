@@ -52,15 +52,15 @@ func (s *Server) Start(ctx context.Context, ready func(context.Context) bool, ar
 	}
 	s.Process = cmd.Process
 	s.exited = make(chan struct{})
-	starting, cancel := context.WithTimeout(ctx, Timeout)
+	startCtx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	go func() {
 		_ = cmd.Wait() // The log is more useful than the exit code.
 		cancel()
 		close(s.exited)
 	}()
-	for !ready(starting) {
-		if starting.Err() != nil {
+	for !ready(startCtx) {
+		if startCtx.Err() != nil {
 			s.Stop()
 			return errors.Join(fmt.Errorf("%s did not start:\n%s", s.Program, s.Output()), ctx.Err())
 		}

@@ -13,7 +13,7 @@ const (
 	prefillGPUsPer8 = 3 // the other GPUs decode
 	maxGroupSize    = 8
 	maxTurnSeconds  = 4.0
-	minAlpha        = 0.5
+	minAlpha        = 0.5 // lower limit of the paper's α; see planRound
 )
 
 // aegaeon is Aegaeon's disaggregated policy. Prefill GPUs serve requests first come, first served, grouped by
@@ -81,8 +81,8 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) 
 
 // onArrival adds a request to an open group of its model, or starts a group on the least loaded prefill GPU.
 func (p *aegaeon) onArrival(req *request) {
-	var to *prefillGPU
-	least := 0
+	var target *prefillGPU
+	shortestQueue := 0
 	for _, r := range p.prefillGPUs {
 		n := 0
 		for i := range r.groups {
@@ -92,13 +92,13 @@ func (p *aegaeon) onArrival(req *request) {
 			}
 			n += len(r.groups[i].queue)
 		}
-		if to == nil || n < least {
-			to, least = r, n
+		if target == nil || n < shortestQueue {
+			target, shortestQueue = r, n
 		}
 	}
-	to.groups = append(to.groups, group{req.Model, []*request{req}})
-	if to.current == nil {
-		p.startPrefill(to)
+	target.groups = append(target.groups, group{req.Model, []*request{req}})
+	if target.current == nil {
+		p.startPrefill(target)
 	}
 }
 
@@ -115,13 +115,13 @@ func (p *aegaeon) startPrefill(r *prefillGPU) {
 	r.current = g.queue[0]
 	g.queue = g.queue[1:]
 	m := &p.traffic.Models[g.model]
-	takes := m.Prefill.duration(r.current.Prompt, 1)
+	duration := m.Prefill.duration(r.current.Prompt, 1)
 	if r.model != m {
 		r.model = m
-		takes += p.costs.switchTo(m)
+		duration += p.costs.switchTime(m)
 		p.countSwitch(p.now)
 	}
-	p.events.add(event{at: p.now.Add(takes), gpu: slices.Index(p.prefillGPUs, r)})
+	p.events.add(event{at: p.now.Add(duration), gpu: slices.Index(p.prefillGPUs, r)})
 }
 
 // onPrefillDone emits the first token and hands the request to a decode GPU.
@@ -141,24 +141,24 @@ func (p *aegaeon) onPrefillDone(gpu int) {
 }
 
 // assignDecode adds a request to an open batch of its model, or starts a batch on the GPU with the fewest.
-func (p *aegaeon) assignDecode(a *request) {
+func (p *aegaeon) assignDecode(req *request) {
 	for i, w := range p.decodeGPUs {
 		for k, b := range w.batches {
-			here := k == 0 && w.active
-			if most := p.traffic.Models[a.Model].MaxBatch; b.model != a.Model || len(b.requests) >= most || here && len(w.running) >= most {
+			isRunning := k == 0 && w.active
+			if maxBatch := p.traffic.Models[req.Model].MaxBatch; b.model != req.Model || len(b.requests) >= maxBatch || isRunning && len(w.running) >= maxBatch {
 				continue
 			}
-			if here {
-				w.add(p.now, a)
+			if isRunning {
+				w.add(p.now, req)
 				p.scheduleNext(i)
 			} else {
-				b.requests = append(b.requests, a)
+				b.requests = append(b.requests, req)
 			}
 			return
 		}
 	}
 	w := slices.MinFunc(p.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
-	w.batches = append(w.batches, &batch{model: a.Model, requests: []*request{a}})
+	w.batches = append(w.batches, &batch{model: req.Model, requests: []*request{req}})
 	if len(w.batches) == 1 {
 		p.startTurn(slices.Index(p.decodeGPUs, w))
 	}
@@ -180,7 +180,7 @@ func (p *aegaeon) startTurn(gpu int) {
 	at := p.now
 	if w.last != m {
 		w.last = m
-		at = at.Add(p.costs.switchTo(m))
+		at = at.Add(p.costs.switchTime(m))
 		p.countSwitch(p.now)
 	}
 	w.end = at.Add(b.quota)
@@ -193,22 +193,22 @@ func (p *aegaeon) startTurn(gpu int) {
 // as maxTurnSeconds allows.
 func (p *aegaeon) planRound(w *decodeGPU) {
 	slices.SortFunc(w.batches, func(a, b *batch) int { return cmp.Compare(a.model, b.model) })
-	var sum, most, switches float64
+	var totalShare, maxShare, switchSeconds float64
 	shares := make([]float64, len(w.batches))
 	for i, b := range w.batches {
 		tokens := 0
-		for _, a := range b.requests {
-			tokens += p.context(a)
+		for _, req := range b.requests {
+			tokens += p.contextLength(req)
 		}
 		m := &p.traffic.Models[b.model]
 		shares[i] = m.Decode.duration(tokens, 1).Seconds() / p.objectives.ITL.Seconds()
-		sum += shares[i]
-		most = max(most, shares[i])
-		switches += p.costs.switchTo(m).Seconds()
+		totalShare += shares[i]
+		maxShare = max(maxShare, shares[i])
+		switchSeconds += p.costs.switchTime(m).Seconds()
 	}
-	alpha := max(switches*most/maxTurnSeconds+sum, minAlpha)
+	alpha := max(switchSeconds*maxShare/maxTurnSeconds+totalShare, minAlpha)
 	for i, b := range w.batches {
-		b.quota = seconds(switches * shares[i] / (alpha - sum))
+		b.quota = seconds(switchSeconds * shares[i] / (alpha - totalShare))
 	}
 	w.turns = len(w.batches)
 }

@@ -37,7 +37,7 @@ func (b *batcher) decodeTime() time.Duration {
 	tokens, requests := 0, 0
 	for _, req := range b.running {
 		if req.prefilled {
-			tokens += b.sim.context(req)
+			tokens += b.sim.contextLength(req)
 			requests++
 		}
 	}
@@ -48,9 +48,9 @@ func (b *batcher) stepTime() time.Duration {
 	return time.Duration(float64(b.decodeTime()) * slowdown(b.neighbours))
 }
 
-// chunkEnd is how much of a prompt is computed after the next step.
+// chunkEnd returns how many of a request's context tokens will be prefilled after the next step.
 func (b *batcher) chunkEnd(req *request) int {
-	return min(req.cached+cmp.Or(b.model.chunk, 8192), b.sim.context(req))
+	return min(req.cached+cmp.Or(b.model.chunk, 8192), b.sim.contextLength(req))
 }
 
 // prefillTime is the time of a step that also prefills a chunk of a prompt. It reads the weights only once.
@@ -81,9 +81,9 @@ func (b *batcher) setNeighbours(now work.Time, others int) {
 func (b *batcher) add(now work.Time, req *request) {
 	b.runUntil(now)
 	b.generation++
-	idle := b.prefilling() == nil
+	noPrefill := b.prefilling() == nil
 	b.running = append(b.running, req)
-	if idle && !req.prefilled {
+	if noPrefill && !req.prefilled {
 		b.at = now
 		b.prefillLeft = b.prefillTime(req)
 	} else if len(b.running) == 1 {
@@ -126,11 +126,11 @@ func (b *batcher) next() work.Time {
 
 // minRemainingTokens returns the steps until the first request finishes.
 func (b *batcher) minRemainingTokens() int {
-	least := b.running[0].Output - b.running[0].generated
+	remaining := b.running[0].Output - b.running[0].generated
 	for _, req := range b.running {
-		least = min(least, req.Output-req.generated)
+		remaining = min(remaining, req.Output-req.generated)
 	}
-	return least
+	return remaining
 }
 
 // runUntil simulates the engine up to now. Consecutive decode steps are computed together.
@@ -145,7 +145,7 @@ func (b *batcher) runUntil(now work.Time) {
 			b.at = b.at.Add(b.prefillLeft)
 			req.cached = b.chunkEnd(req)
 			req.loadTime = 0
-			req.prefilled = req.cached == b.sim.context(req)
+			req.prefilled = req.cached == b.sim.contextLength(req)
 			for _, x := range b.running {
 				if x.prefilled {
 					b.emit(x, b.at, 0, 1)

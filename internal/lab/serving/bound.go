@@ -6,24 +6,24 @@ import (
 	"time"
 )
 
-// MinGPUs returns a lower bound on the GPUs with which any policy delivers every token on time. Switching is free,
-// and overlapping requests to one model are assumed to batch perfectly, so only non-overlapping requests are
-// charged. With a GoodGoal, the longest requests are dropped as far as the goal allows.
+// MinGPUs returns a lower bound on the GPUs with which any policy delivers every token on time. Switching is free, and
+// overlapping requests to one model are assumed to batch perfectly, so only non-overlapping requests are charged. If
+// o.GoodGoal is set, only that fraction of requests must meet the SLOs, so the longest requests beyond it are dropped.
 func MinGPUs(t *Traffic, o Objectives) int {
-	var takes []time.Duration
-	type span struct{ from, to, takes time.Duration }
-	all := make([][]span, len(t.Models))
+	var gpuTimes []time.Duration
+	type span struct{ from, to, gpuTime time.Duration }
+	spansByModel := make([][]span, len(t.Models))
 	end := time.Duration(0)
 	for _, r := range t.Requests {
 		m := &t.Models[r.Model]
 		// The span ends at the last token's deadline. Each token needs at least one uncontended step.
 		x := span{r.At, r.At + o.TTFT + time.Duration(r.Output)*o.ITL, m.Prefill.duration(r.Prompt, 1) + time.Duration(r.Output-1)*m.Decode.duration(0, 1)}
-		all[t.base(r.Model)] = append(all[t.base(r.Model)], x)
+		spansByModel[t.base(r.Model)] = append(spansByModel[t.base(r.Model)], x)
 		end = max(end, x.to)
-		takes = append(takes, x.takes)
+		gpuTimes = append(gpuTimes, x.gpuTime)
 	}
 	sum := time.Duration(0)
-	for _, list := range all {
+	for _, list := range spansByModel {
 		// Weighted interval scheduling finds the heaviest set of disjoint spans.
 		slices.SortFunc(list, func(a, b span) int { return int(a.to - b.to) })
 		best := make([]time.Duration, len(list)+1)
@@ -34,13 +34,13 @@ func MinGPUs(t *Traffic, o Objectives) int {
 				}
 				return 1
 			})
-			best[i+1] = max(best[i], best[before]+x.takes)
+			best[i+1] = max(best[i], best[before]+x.gpuTime)
 		}
 		sum += best[len(list)]
 	}
-	slices.Sort(takes)
+	slices.Sort(gpuTimes)
 	if o.GoodGoal > 0 {
-		for _, x := range takes[int(o.GoodGoal*float64(len(takes))):] {
+		for _, x := range gpuTimes[int(o.GoodGoal*float64(len(gpuTimes))):] {
 			sum -= x
 		}
 	}

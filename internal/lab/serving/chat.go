@@ -27,9 +27,10 @@ type chunk struct {
 	Error any `json:"error"`
 }
 
-// ReadChat reads a streamed chat completion, and calls token for each token as it arrives. Keep-alives and the
-// chunk that only announces the role are not tokens. It returns the engine's own counts, or 0 without them.
-func ReadChat(body io.Reader, token func(text string)) (promptTokens, outputTokens int, _ error) {
+// ReadChat reads a streamed chat completion, and calls onToken for each token as it arrives. Keep-alives and the chunk
+// that only announces the role are not tokens. It returns the token counts from the response's usage field, or 0 if
+// there is none.
+func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTokens int, _ error) {
 	finished := false
 	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, 4<<20)
@@ -48,7 +49,7 @@ func ReadChat(body io.Reader, token func(text string)) (promptTokens, outputToke
 		for _, choice := range c.Choices {
 			finished = finished || choice.FinishReason != ""
 			if d := choice.Delta; d.Content+d.Reasoning+d.ReasoningContent != "" || len(d.ToolCalls) > 0 {
-				token(d.Content)
+				onToken(d.Content)
 			}
 		}
 	}

@@ -39,8 +39,8 @@ func (c Costs) hostGPUs() int { return cmp.Or(c.HostGPUs, gpusPerHost) }
 
 func (c Costs) deviceMiB() int64 { return cmp.Or(c.GPU.MiB, h100MiB) }
 
-// overLink converts the time of a transfer on an H100 to this GPU.
-func (c Costs) overLink(d time.Duration) time.Duration {
+// scaleTransfer scales a host-to-GPU transfer time from an H100's PCIe link to this GPU's.
+func (c Costs) scaleTransfer(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(c.GPU.Link, 1))
 }
 
@@ -50,7 +50,7 @@ func (c Costs) times(m *Model) cost.Times {
 		return *m.times
 	}
 	t := m.Memory.ExpectedTimes()
-	t.Sleep = c.overLink(t.Sleep)
+	t.Sleep = c.scaleTransfer(t.Sleep)
 	if c.Switch > 0 {
 		t.Sleep = time.Duration(float64(c.Switch) * float64(m.Memory.WeightsMiB) / switchMiB / 2)
 	}
@@ -59,8 +59,8 @@ func (c Costs) times(m *Model) cost.Times {
 	return t
 }
 
-// switchTo is the time that a policy with one reusable engine on each GPU needs to change to a model.
-func (c Costs) switchTo(m *Model) time.Duration {
+// switchTime is the time that a policy with one reusable engine on each GPU needs to change to a model.
+func (c Costs) switchTime(m *Model) time.Duration {
 	return 2 * c.times(m).Wake
 }
 
@@ -70,7 +70,7 @@ type scheduler interface {
 	Next() work.Time
 }
 
-// cluster runs a scheduler against simulated workers.
+// cluster runs a model scheduler against simulated workers. A worker holds GPUs and runs inference engines on them.
 type cluster struct {
 	simulation
 	sched       scheduler
@@ -83,15 +83,15 @@ type cluster struct {
 	overcommits int
 	peakHostMiB int64
 
-	lastTurn         map[uint64]*request // by session
-	reusable, reread int                 // tokens of conversation history: total, and recomputed
+	lastTurn                        map[uint64]*request // by session
+	historyTokens, recomputedTokens int                 // tokens of conversation history: total, and recomputed
 }
 
 // workerProvider is the pool from which the model scheduler gets its workers.
 type workerProvider interface {
 	next() work.Time // the time of its next action; 0 = none
 	advanceTo(now work.Time)
-	setDemand(schedule.Need)
+	setDemand(schedule.SetDesiredWorkers)
 	release(schedule.WorkerID)
 }
 
@@ -100,14 +100,15 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	if !c.Warm {
 		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
-	p := newCluster(t, c, o, schedule.New(schedule.Config{Keep: 1 << 60}))
+	p := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
 	for i := range gpus {
-		p.join(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
+		p.joinWorker(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
 	}
 	return p.run()
 }
 
-// newCluster describes the models to the scheduler as the endpoint does. A class is named after its workers' GPUs.
+// newCluster returns a cluster whose models are registered with the scheduler as the real model endpoint would register
+// them. A worker class is named after its number of GPUs per worker.
 func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 	p := &cluster{
 		simulation: newSimulation(t, c, o),
@@ -117,23 +118,23 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 	}
 	var all []schedule.Model
 	for i, m := range t.Models {
-		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
+		// The scheduler gets the default time estimates, which may differ from the times that the simulation uses.
 		x := schedule.Model{
-			Name:        engineName(i),
-			Memory:      m.Memory,
-			Times:       Costs{}.times(&m),
-			Copies:      m.Copies,
-			Pinned:      m.Pinned,
-			Parallel:    cmp.Or(m.slots, maxSeqs),
-			EngineLimit: m.Memory.Parallel == 0,
-			TTL:         m.timeouts.TTL,
-			Patience:    m.timeouts.Wait,
-			Class:       schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()},
-			TTFT:        cmp.Or(m.ttft, o.TTFT),
-			ITL:         cmp.Or(m.itl, o.ITL),
+			Name:               engineName(i),
+			Memory:             m.Memory,
+			Times:              Costs{}.times(&m),
+			MaxReplicas:        m.MaxReplicas,
+			Pinned:             m.Pinned,
+			Parallel:           cmp.Or(m.slots, maxSeqs),
+			ParallelFromEngine: m.Memory.Parallel == 0,
+			TTL:                m.timeouts.TTL,
+			QueueTimeout:       m.timeouts.Wait,
+			Class:              schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()},
+			TTFT:               cmp.Or(m.ttft, o.TTFT),
+			ITL:                cmp.Or(m.itl, o.ITL),
 		}
 		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
-			x.GuestOf = append(x.GuestOf, strconv.Itoa(n))
+			x.FallbackClasses = append(x.FallbackClasses, strconv.Itoa(n))
 		}
 		if c.WholeGPU {
 			x.Memory.Share = 1
@@ -142,7 +143,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			all = append(all, x)
 		}
 	}
-	p.inbox = append(p.inbox, schedule.Models{All: all}) // Queued, not sent: pinned models request workers at once, and provider is not set yet.
+	p.inbox = append(p.inbox, schedule.ModelsChanged{All: all}) // Queued, not sent: pinned models request workers at once, and provider is not set yet.
 	return p
 }
 
@@ -153,21 +154,21 @@ func engineIndex(name string) int {
 	return i
 }
 
-// join adds a worker without engines.
-func (p *cluster) join(id schedule.WorkerID, host string, gpus int) {
-	p.send(p.addWorker(id, host, gpus).Worker)
+// joinWorker adds a worker without engines and announces it to the scheduler.
+func (p *cluster) joinWorker(id schedule.WorkerID, host string, gpus int) {
+	p.send(p.addWorker(id, host, gpus).WorkerUpdated)
 }
 
 func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWorker {
 	mib := p.costs.deviceMiB()
-	w := &simWorker{engines: map[string]*simEngine{}, Worker: schedule.Worker{ID: id, Class: strconv.Itoa(gpus), Devices: gpus,
+	w := &simWorker{engines: map[string]*simEngine{}, WorkerUpdated: schedule.WorkerUpdated{ID: id, Class: strconv.Itoa(gpus), Devices: gpus,
 		Host: host, HostMiB: p.costs.HostMiB, DeviceMiB: mib, GPUMiB: cost.Usable(mib), Suspends: true}}
 	if p.costs.Pods {
 		var perGPU int64
 		for _, m := range p.traffic.Models {
 			perGPU = max(perGPU, m.Memory.HostMiBPerGPU())
 		}
-		w.MemoryLimit = fmt.Sprint(id)
+		w.MemoryLimitKey = fmt.Sprint(id)
 		w.MachineMiB = w.HostMiB
 		w.HostMiB = min(w.HostMiB, perGPU*int64(gpus))
 	}
@@ -178,9 +179,9 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 	return w
 }
 
-// leave ends a worker.
-func (p *cluster) leave(id schedule.WorkerID) {
-	p.inbox = append(p.inbox, schedule.Gone{Worker: id})
+// removeWorker removes a worker and its engines, and notifies the scheduler.
+func (p *cluster) removeWorker(id schedule.WorkerID) {
+	p.inbox = append(p.inbox, schedule.WorkerExited{Worker: id})
 	for _, e := range slices.Clone(p.engines) {
 		if e.worker.ID == id {
 			p.removeEngine(e)
@@ -193,11 +194,11 @@ func (p *cluster) leave(id schedule.WorkerID) {
 // abort fails a request that no engine is computing.
 func (p *cluster) abort(req *request) {
 	p.finish(req, false)
-	p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(req.id)})
+	p.inbox = append(p.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 }
 
-// timeOut aborts requests that have been queued for too long, in the gateway or in an engine.
-func (p *cluster) timeOut() {
+// abortTimedOut aborts requests that have been queued for too long, in the gateway or in an engine.
+func (p *cluster) abortTimedOut() {
 	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) &&
 		p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
 		req := p.requests[p.nextTimeout]
@@ -212,12 +213,12 @@ func (p *cluster) timeOut() {
 	}
 }
 
-func (p *cluster) ask(req *request) schedule.Ask {
-	return schedule.Ask{
-		Request:  schedule.RequestID(req.id),
-		Model:    engineName(p.traffic.base(req.Model)),
-		Prompt:   req.Prompt,
-		Affinity: req.session(),
+func (p *cluster) arrivalEvent(req *request) schedule.RequestArrived {
+	return schedule.RequestArrived{
+		Request:      schedule.RequestID(req.id),
+		Model:        engineName(p.traffic.base(req.Model)),
+		PromptTokens: req.Prompt,
+		Affinity:     req.session(),
 	}
 }
 
@@ -225,8 +226,8 @@ func (p *cluster) ask(req *request) schedule.Ask {
 func (p *cluster) run() Score {
 	p.flush()
 	for {
-		arrives := p.nextArrival()
-		at := earliest(earliest(p.events.next(), p.sched.Next()), arrives)
+		nextArrival := p.nextArrival()
+		at := earliest(earliest(p.events.next(), p.sched.Next()), nextArrival)
 		if p.provider != nil {
 			if t := p.provider.next(); t != 0 && t <= at {
 				p.now = max(p.now, t)
@@ -235,23 +236,23 @@ func (p *cluster) run() Score {
 			}
 		}
 		if !p.shouldContinue(at) {
-			return p.end()
+			return p.finalScore()
 		}
 		p.now = max(p.now, at)
 		switch at {
-		case arrives:
-			p.send(p.ask(p.takeArrival(p.now)))
+		case nextArrival:
+			p.send(p.arrivalEvent(p.takeArrival(p.now)))
 		case p.events.next():
 			p.handleEvent(p.events.pop())
 			p.flush()
 		default:
 			p.send(schedule.Tick{})
 		}
-		p.timeOut()
+		p.abortTimedOut()
 	}
 }
 
-func (p *cluster) end() Score {
+func (p *cluster) finalScore() Score {
 	var batchers []*batcher
 	for _, e := range p.engines {
 		batchers = append(batchers, &e.batcher)
@@ -259,7 +260,7 @@ func (p *cluster) end() Score {
 	s := p.result(batchers)
 	s.Overcommits = p.overcommits
 	s.HostMiB = p.peakHostMiB
-	s.Reread = float64(p.reread) / float64(max(p.reusable, 1))
+	s.RecomputedHistory = float64(p.recomputedTokens) / float64(max(p.historyTokens, 1))
 	return s
 }
 
@@ -273,22 +274,22 @@ func (p *cluster) flush() {
 	for i := 0; i < len(p.inbox); i++ {
 		for _, c := range p.sched.Step(p.now, p.inbox[i]) {
 			switch c := c.(type) {
-			case schedule.Run:
+			case schedule.SetEngineState:
 				p.startTransition(c)
-			case schedule.Send:
+			case schedule.DispatchRequest:
 				e, req := p.workers[c.Worker].engines[c.Engine], p.requests[c.Request]
 				e.backlog = append(e.backlog, req)
 				req.engine = e
 				p.advance(e)
-			case schedule.Hold:
-				p.hold(p.requests[c.Request], c.Hold)
-			case schedule.Refuse:
+			case schedule.SetBuffering:
+				p.hold(p.requests[c.Request], c.Enabled)
+			case schedule.RejectRequest:
 				p.finish(p.requests[c.Request], false)
-			case schedule.Need:
+			case schedule.SetDesiredWorkers:
 				if p.provider != nil {
 					p.provider.setDemand(c)
 				}
-			case schedule.Release:
+			case schedule.ReleaseWorker:
 				if p.provider != nil {
 					p.provider.release(c.Worker)
 				}

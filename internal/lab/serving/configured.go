@@ -15,8 +15,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// Configured sizes a model of a checked configuration as the server would, from its files or else from the hub.
-func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, err error) {
+// ModelFromSpec sizes a model from a validated spec as the server would, using its local files or else the Hugging Face
+// Hub.
+func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, err error) {
 	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
 	in := sizing.Input{GPUs: size.GPUs, Parallel: spec.Parallel}
 	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
@@ -31,11 +32,11 @@ func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, er
 	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil {
 		source = filepath.Join(spec.Dir, source)
 	}
-	if in.Files, err = modelfile.ReadOrAsk(ctx, source, in.Options.Revision, append(os.Environ(), spec.Env...)); err != nil {
+	if in.Files, err = modelfile.ReadLocalOrRemote(ctx, source, in.Options.Revision, append(os.Environ(), spec.Env...)); err != nil {
 		return m, err
 	}
 	m = definitionOf(in).model(in, g)
-	m.Copies = spec.Copies
+	m.MaxReplicas = spec.Copies
 	m.Pinned = spec.Pinned
 	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
 	m.slots = cmp.Or(spec.Parallel, m.MaxBatch)
@@ -52,11 +53,12 @@ func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, er
 	return m, nil
 }
 
-// definitionOf guesses the work of a step from a model's files, with the ratios of the models in catalogue.json.
+// definitionOf estimates the compute and memory traffic of a decode step from a model's files. Its constants are ratios
+// taken from the models in catalogue.json.
 func definitionOf(in sizing.Input) Definition {
 	const (
 		headSize      = 128
-		expertsFactor = 3 // A step also reads the shared layers, and its kernels are less efficient.
+		expertsFactor = 3 // An MoE step also reads the shared layers, and its kernels are less efficient.
 	)
 	f, bits := in.Files, in.Options.WeightBits
 	d := Definition{GiB: float64(in.Estimate(0).WeightsMiB) / 1024, AttentionWidth: float64(f.Layers * f.Heads * headSize)}

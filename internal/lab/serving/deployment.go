@@ -24,14 +24,15 @@ type GPU struct {
 type Definition struct {
 	Config map[string]any // its config.json
 	GiB    float64        // of weights
-	GPUs   int            // the least tensor-parallel size
+	GPUs   int            // the minimum tensor-parallel size
 
 	ReadGiB        float64 // weights that are read for each token
-	Billions       float64 // active parameters; by assumption times 0.7 in FP8, and times 2 for experts
-	AttentionWidth float64 // layers with full attention, times heads, times their size
+	Billions       float64 // billions of active parameters, scaled by an assumed 0.7 for FP8 and 2 for MoE
+	AttentionWidth float64 // full-attention layers × heads × head size
 }
 
-// Step times on an H100. The first five extrapolate the fits of profile by bytes and FLOPs, and the others are assumptions.
+// Step time coefficients for an H100, in seconds. The first five extrapolate the measured fits in profile (traffic.go)
+// by bytes and FLOPs. The others are assumptions.
 const (
 	prefillBase       = 0.006
 	prefillPerBillion = 3e-6 // for each token
@@ -39,14 +40,14 @@ const (
 	stepPerGiB        = 0.00037
 	stepPerRequest    = 1e-4
 
-	expertsPerRequest = 3e-4    // More requests read more experts.
-	attentionPerWidth = 3.4e-15 // for each token squared, which is 60 % of the peak FLOPS
+	expertsPerRequest = 3e-4    // replaces stepPerRequest for MoE models: a larger batch reads more experts
+	attentionPerWidth = 3.4e-15 // per token squared; assumes 60 % of the peak FLOPS
 	kvBytesPerSecond  = 2.7e12  // 80 % of the memory bandwidth
 	tensorEfficiency  = 0.85
 )
 
-// On sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs.
-func (d Definition) On(g GPU, gpus int) Model {
+// SizeFor sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs.
+func (d Definition) SizeFor(g GPU, gpus int) Model {
 	in := sizing.Input{Files: modelfile.Describe(d.Config)}
 	in.Kind, _ = engine.Find("vllm") // It is built in.
 	in.Files.WeightsMiB = int64(d.GiB * 1024)
@@ -83,11 +84,11 @@ type catalogue struct {
 }
 
 func readCatalogue() (c catalogue) {
-	_ = json.Unmarshal(catalogueJSON, &c) // It is embedded, and the tests read it.
+	_ = json.Unmarshal(catalogueJSON, &c) // cannot fail: the file is embedded and covered by tests
 	return c
 }
 
-// KnownGPU returns a kind of GPU by its name. All of gpu.Builtin are known.
+// KnownGPU looks up a GPU model in the catalogue, which covers every model of gpu.Builtin.
 func KnownGPU(name string) GPU { return readCatalogue().GPUs[name] }
 
 // Deployment is a team's hosts, models and clients.
@@ -98,31 +99,32 @@ type Deployment struct {
 	Groups  []Group
 }
 
-// Group is models of one shape with one kind of traffic.
+// Group is Count identical models with the same kind of traffic.
 type Group struct {
-	Count   int
-	Shape   string
-	Clients workload.Clients
-	Load    float64 // of each model; see workload.Clients.Draw
-	Copies  int
+	Count       int
+	Shape       string // a model's key in catalogue.json
+	Clients     workload.Clients
+	Load        float64 // of each model; see workload.Clients.Draw
+	MaxReplicas int
 }
 
 // ClientTimeout is the default of OpenAI's SDKs.
 const ClientTimeout = 10 * time.Minute
 
-// Draw returns the deployment's traffic over some time, and its hardware. Requests are cut to their model's context.
-func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, error) {
+// Generate returns random traffic of the given length for the deployment, and its hardware. Requests are truncated to
+// their model's context length.
+func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, Costs, error) {
 	known := readCatalogue()
 	c := Costs{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
-	t := &Traffic{From: leadIn, Closes: leadIn + length, Timeout: ClientTimeout}
+	t := &Traffic{From: leadIn, FollowUpsUntil: leadIn + length, Timeout: ClientTimeout}
 	rng := rand.New(rand.NewPCG(seed, 7))
 	for _, g := range d.Groups {
-		m := known.Models[g.Shape].On(c.GPU, min(d.GPUs, gpusPerHost))
+		m := known.Models[g.Shape].SizeFor(c.GPU, min(d.GPUs, gpusPerHost))
 		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(c.GPU.MiB) || m.devices() > d.GPUs {
 			return nil, c, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q", d.GPUs, d.GPU, g.Shape)
 		}
 		m.Name = g.Shape + ":" + string(g.Clients)
-		m.Copies = g.Copies
+		m.MaxReplicas = g.MaxReplicas
 		for range g.Count {
 			for _, first := range g.Clients.Draw(rng, g.Load, length) {
 				for r := &first; r != nil; r = r.Next {

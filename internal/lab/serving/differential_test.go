@@ -22,7 +22,7 @@ func drawDeployment(rng *rand.Rand, models int) Deployment {
 	d := Deployment{GPU: oneOf(rng, "H100-80GB", "H100-80GB", "H200", "A100-80GB", "A100-40GB", "L40S", "RTX-4090"), GPUs: 1 + rng.IntN(8)}
 	d.HostGiB = int64(d.GPUs) * oneOf[int64](rng, 64, 128, 256)
 	for models > 0 {
-		g := Group{Count: 1 + rng.IntN(min(models, 8)), Copies: oneOf(rng, 1, 1, 1, 1, 1, 2, 4),
+		g := Group{Count: 1 + rng.IntN(min(models, 8)), MaxReplicas: oneOf(rng, 1, 1, 1, 1, 1, 2, 4),
 			Shape:   oneOf(rng, "embed", "4b", "8b", "8bq", "llama8b", "14b", "32b", "27b", "moe", "oss20b", "70b2", "70b4"),
 			Clients: oneOf(rng, workload.Short, workload.Chat, workload.Code, workload.Reasoning, workload.Documents, workload.Agents)}
 		g.Load = 0.003 * math.Pow(1000/float64(g.Count), rng.Float64())
@@ -42,7 +42,7 @@ func drawServable(seed uint64) (Deployment, Score) {
 	models := int(math.Pow(31, rng.Float64()))
 	for {
 		d := drawDeployment(rng, models)
-		if t, c, err := d.Draw(seed, TeamLength); err == nil && len(t.Requests) > 0 {
+		if t, c, err := d.Generate(seed, TeamLength); err == nil && len(t.Requests) > 0 {
 			if s := Static(t, d.GPUs, c, teamObjectives); s.Clients.Good >= GoodGoal && s.Overcommits == 0 {
 				return d, s
 			}
@@ -80,7 +80,7 @@ func TestNeverWorseThanStatic(t *testing.T) {
 // serve runs gpupool on a deployment, and checks that every request ends and that no memory runs out.
 func serve(t *testing.T, d Deployment, seed uint64) Score {
 	t.Helper()
-	traffic, costs, err := d.Draw(seed, TeamLength)
+	traffic, costs, err := d.Generate(seed, TeamLength)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestOverload(t *testing.T) {
 	for _, g := range []Group{{1, "8b", workload.Reasoning, 1, 1}, {1, "32b", workload.Chat, 3, 1}, {1, "32b", workload.Code, 3, 1}, {1, "8b", workload.Documents, 0.7, 1}} {
 		goodput := func(policy func(*Traffic, int, Costs, Objectives) Score, rate float64) float64 {
 			g.Load = rate
-			traffic, costs, _ := Deployment{"H100-80GB", 1, 256, []Group{g}}.Draw(1, length)
+			traffic, costs, _ := Deployment{"H100-80GB", 1, 256, []Group{g}}.Generate(1, length)
 			s := policy(traffic, 1, costs, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL, WarmUp: warmUp}).Clients
 			return s.Good * float64(s.Requests) / (length - warmUp).Seconds()
 		}
@@ -120,7 +120,7 @@ func TestNeverStuck(t *testing.T) {
 	for seed, n := uint64(0), 20; n > 0; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 53))
 		d := drawDeployment(rng, 1+rng.IntN(12))
-		if _, _, err := d.Draw(seed, time.Minute); err == nil {
+		if _, _, err := d.Generate(seed, time.Minute); err == nil {
 			serve(t, d, seed)
 			n--
 		}

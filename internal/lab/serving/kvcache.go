@@ -7,8 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// hostKVRate is the bytes a second at which a GPU on PCIe 5 loads a prefix from host memory. It is an assumption,
-// about half the measured rate for weights.
+// hostKVRate is the rate, in bytes per second, at which a GPU on PCIe 5 loads a prefix from host memory. It is an
+// assumption, about half the measured rate for weights.
 const hostKVRate = 25e9
 
 // kvCache models an engine's KV cache after vLLM's v1/core/kv_cache_manager.py. Running requests pin their blocks.
@@ -17,12 +17,13 @@ const hostKVRate = 25e9
 type kvCache struct {
 	memory             cost.Model
 	tokens, hostTokens int
-	gpu, host          prefixes
+	gpu, host          prefixCache
 	shared             int // tokens of the prefix that all requests have in common, once it is computed
 }
 
-// prefixes are conversations' histories. The least recently used is evicted first, from its end.
-type prefixes struct {
+// prefixCache holds the cached history of each conversation. Eviction trims the least recently used history from its
+// end.
+type prefixCache struct {
 	bySession map[uint64]*prefix
 	queue     []*prefix
 	size      int
@@ -34,7 +35,7 @@ type prefix struct {
 }
 
 // take removes a session's history, and returns its length.
-func (p *prefixes) take(session uint64) int {
+func (p *prefixCache) take(session uint64) int {
 	x := p.bySession[session]
 	if x == nil {
 		return 0
@@ -46,7 +47,7 @@ func (p *prefixes) take(session uint64) int {
 	return x.tokens
 }
 
-func (p *prefixes) put(x prefix) {
+func (p *prefixCache) put(x prefix) {
 	if p.bySession == nil {
 		p.bySession = map[uint64]*prefix{}
 	}
@@ -56,7 +57,7 @@ func (p *prefixes) put(x prefix) {
 	p.size += x.size
 }
 
-func (p *prefixes) trim(size int) {
+func (p *prefixCache) trim(size int) {
 	for ; len(p.queue) > 0 && p.size > size; p.queue = p.queue[1:] {
 		x := p.queue[0]
 		if left := x.size - (p.size - size); left > 0 {
@@ -69,15 +70,17 @@ func (p *prefixes) trim(size int) {
 	}
 }
 
-// session also identifies a request outside any conversation, which can find its own tokens after a pause.
+// session returns the request's key in the prefix cache. A request outside any conversation gets a unique key, so that
+// it can reuse its own cached tokens after a pause.
 func (req *request) session() uint64 { return cmp.Or(req.Session, ^uint64(req.id)) }
 
-// size returns the cache that a request's first tokens occupy beyond the shared prefix.
+// size returns the cache space that the given number of a request's tokens occupy, excluding the shared prefix.
 func (c *kvCache) size(req *request, tokens int) int {
 	return c.memory.CacheTokens(max(tokens-req.Shared, 0))
 }
 
-// acquire gives a request the longest cached prefix of its context, and returns the time to load that.
+// acquire gives a request the longest cached prefix of its context, and returns the time to load the part that is only
+// in host memory.
 func (c *kvCache) acquire(req *request, context int) time.Duration {
 	onGPU := min(max(c.gpu.take(req.session()), c.shared), context-1)
 	req.cached = min(max(onGPU, c.host.take(req.session())), context-1)

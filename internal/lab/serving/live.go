@@ -22,7 +22,7 @@ type Live struct {
 	Model    string // a GGUF file, which is served under every model name
 	Models   int
 	GPUs     int
-	Rate     float64       // requests a second, to all models together
+	Rate     float64       // requests per second, over all models
 	Duration time.Duration // for how long requests arrive
 	Seed     uint64
 	Objectives
@@ -63,11 +63,11 @@ func engineFlags() []string {
 
 func modelName(i int) string { return fmt.Sprintf("model-%02d", i+1) }
 
-// measure sends each request at its time, whether or not earlier ones have finished.
+// measure sends each request at its arrival time, whether or not earlier ones have finished.
 func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
-	all, start := &scoreboard{}, time.Now()
+	board, start := &scoreboard{}, time.Now()
 	for _, q := range l.requests() {
 		select {
 		case <-ctx.Done():
@@ -81,20 +81,20 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 			err := streamCompletion(ctx, api, q, func() {
 				mu.Lock()
 				defer mu.Unlock()
-				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0, 1, all)
+				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0, 1, board)
 			})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				all.failed++
-				fmt.Fprintf(l.Log, "%s failed after %d tokens: %s\n", modelName(q.model), m.n, err)
-				m = meter{arrival: m.arrival} // a broken response attains nothing
+				board.failed++
+				fmt.Fprintf(l.Log, "%s failed after %d tokens: %s\n", modelName(q.model), m.tokenCount, err)
+				m = meter{arrival: m.arrival} // a failed response counts as zero SLO attainment
 			}
-			all.record(&m)
+			board.record(&m)
 		})
 	}
 	clients.Wait()
-	return all.score(), ctx.Err()
+	return board.score(), ctx.Err()
 }
 
 // streamCompletion sends a request and calls token for each token as it arrives.

@@ -11,9 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// lru is the baseline that a careful operator could build from stock engines, given each model's mean load. Each
-// engine has fixed GPUs and a fixed size. Sleeping engines wake in order of their oldest request, and evict the
-// least recently used idle ones. It runs on the same simulated workers as gpupool, one per host.
+// lru is the model-swapping baseline that an operator could build from stock engines, given each model's mean load.
+// Each engine has fixed GPUs and a fixed memory size. Sleeping engines wake in order of their oldest request, and evict
+// the least recently used idle engines. It runs on the same simulated workers as gpupool, one per host.
 type lru struct {
 	usableMiB int64
 	hostGPUs  int
@@ -29,22 +29,22 @@ type lruGPU struct {
 	engines             []*lruEngine
 	load                float64
 	awakeMiB, asleepMiB int64 // with all engines in that state
-	largestMiB          int64 // the most extra memory that one engine needs to wake
+	maxWakeMiB          int64 // the most extra memory that one engine needs to wake
 }
 
 type lruEngine struct {
-	schedule.Run // State is the desired state
-	memory       cost.Model
-	gpus         []lruGPU
-	load         float64 // mean requests in flight
-	state        schedule.State
-	evictedState schedule.State // cold if host memory does not suffice for its sleep
-	queue        []schedule.RequestID
-	requests     int // queued and running
-	lastUsed     work.Time
+	schedule.SetEngineState // State is the desired state
+	memory                  cost.Model
+	gpus                    []lruGPU
+	load                    float64 // mean requests in flight
+	actualState             schedule.State
+	evictedState            schedule.State // Asleep, or Cold if its weights do not fit in host memory
+	queue                   []schedule.RequestID
+	requests                int // queued and running
+	lastUsed                work.Time
 }
 
-// LRU serves traffic by least-recently-used swapping, with engines sized as gpupool sizes quiet ones.
+// LRU serves traffic by least-recently-used swapping. Engines get the memory that gpupool gives to lightly loaded ones.
 func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	return runFixedPlacement(t, gpus, c, o, true)
 }
@@ -55,22 +55,23 @@ func Static(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	return runFixedPlacement(t, gpus, c, o, false)
 }
 
-// runFixedPlacement runs as many replicas as fit, balanced by load if that fits, and otherwise packed or swapped.
-func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
-	most := slices.MaxFunc(t.Models, func(a, b Model) int { return a.Copies - b.Copies })
-	for copies := max(most.Copies, 1); copies > 0; copies-- {
-		l := newLRU(t, c, copies, swaps)
-		if l.place(gpus, 1, false) || swaps && l.place(gpus, 1, true) || l.place(gpus, 0, swaps) {
-			return l.start(newCluster(t, c, o, l), swaps).run()
+// runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit. It tries a
+// load-balanced placement first, then one that relies on swapping (if allowed), and finally first-fit packing.
+func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, allowSwap bool) Score {
+	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
+	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
+		l := newLRU(t, c, replicas, allowSwap)
+		if l.place(gpus, 1, false) || allowSwap && l.place(gpus, 1, true) || l.place(gpus, 0, allowSwap) {
+			return l.start(newCluster(t, c, o, l), allowSwap).run()
 		}
 	}
 	return Score{Stopped: true}
 }
 
 // newLRU sizes the engines, and sorts them with the largest first.
-func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
+func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 	const (
-		agentLoad = 0.3 // The rest of an agent's time goes to its tools and its user.
+		agentLoad = 0.3 // Fraction of time that an agent has a request in flight; otherwise it waits for tools or its user.
 		hotLoad   = 8   // A model with this many requests in flight gets dedicated GPUs.
 	)
 	l := &lru{
@@ -81,7 +82,7 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 		sessions:  map[uint64]*lruEngine{},
 	}
 	loads := make([]float64, len(t.Models))
-	length := max(t.Closes, t.Requests[len(t.Requests)-1].At) - t.From
+	length := max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
 		m, load := &t.Models[r.Model], agentLoad
 		if r.Next == nil {
@@ -90,18 +91,18 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 		loads[t.base(r.Model)] += load
 	}
 	for i, m := range t.Models {
-		n, name := min(max(m.Copies, 1), copies), engineName(i)
+		n, name := min(max(m.MaxReplicas, 1), maxReplicas), engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ {
 			e := &lruEngine{
-				memory:       m.Memory,
-				load:         loads[i]/float64(n) + 1e-3,
-				state:        schedule.Cold,
-				evictedState: schedule.Cold,
-				Run:          schedule.Run{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()},
+				memory:         m.Memory,
+				load:           loads[i]/float64(n) + 1e-3,
+				actualState:    schedule.Cold,
+				evictedState:   schedule.Cold,
+				SetEngineState: schedule.SetEngineState{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()},
 			}
-			if swaps && e.load >= hotLoad {
+			if allowSwap && e.load >= hotLoad {
 				e.KVMiB = l.usableMiB - m.Memory.BaseMiB()
-			} else if swaps {
+			} else if allowSwap {
 				e.KVMiB = m.Memory.Size(c.deviceMiB(), l.usableMiB).KVMiB
 			}
 			e.GPUMiB = m.Memory.BaseMiB() + e.KVMiB
@@ -115,11 +116,12 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 	return l
 }
 
-// place assigns the engines to GPUs, and reports whether they fit. A balance of 0 is first fit.
-func (l *lru) place(gpus int, balance float64, swaps bool) bool {
+// place assigns the engines to GPUs, and reports whether they fit. balance is 1 to prefer the least loaded GPUs, or 0
+// for first fit.
+func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 	l.gpus = make([]lruGPU, gpus)
 	for _, e := range l.engines {
-		least, asleep := math.Inf(1), e.memory.AsleepMiB()
+		bestScore, asleepMiB := math.Inf(1), e.memory.AsleepMiB()
 		for i := 0; i+e.Devices <= gpus; i++ {
 			device := i % l.hostGPUs
 			if device%e.Devices != 0 || device+e.Devices > l.hostGPUs {
@@ -128,29 +130,30 @@ func (l *lru) place(gpus int, balance float64, swaps bool) bool {
 			score := 0.0
 			for _, g := range l.gpus[i:][:e.Devices] {
 				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
-				if g.awakeMiB+e.GPUMiB > l.usableMiB && (!swaps || g.asleepMiB+max(g.largestMiB+asleep, e.GPUMiB) > l.usableMiB) {
+				if g.awakeMiB+e.GPUMiB > l.usableMiB && (!allowSwap || g.asleepMiB+max(g.maxWakeMiB+asleepMiB, e.GPUMiB) > l.usableMiB) {
 					score = math.Inf(1)
 				}
 			}
-			if score < least {
-				least = score
+			if score < bestScore {
+				bestScore = score
 				e.gpus = l.gpus[i:][:e.Devices]
 				e.Worker = schedule.WorkerID(i/l.hostGPUs + 1)
 				e.Device = device
 			}
 		}
-		if math.IsInf(least, 1) {
+		if math.IsInf(bestScore, 1) {
 			return false
 		}
 		for i, g := range e.gpus {
-			e.gpus[i] = lruGPU{append(g.engines, e), g.load + e.load, g.awakeMiB + e.GPUMiB, g.asleepMiB + asleep, max(g.largestMiB, e.GPUMiB-asleep)}
+			e.gpus[i] = lruGPU{append(g.engines, e), g.load + e.load, g.awakeMiB + e.GPUMiB, g.asleepMiB + asleepMiB, max(g.maxWakeMiB, e.GPUMiB-asleepMiB)}
 		}
 	}
 	return true
 }
 
-// start shares out each GPU's spare memory by load, and starts the engines before the first request.
-func (l *lru) start(p *cluster, swaps bool) *cluster {
+// start divides each GPU's spare memory among its engines in proportion to load, and starts them before the first
+// request.
+func (l *lru) start(p *cluster, allowSwap bool) *cluster {
 	hostMiB := map[schedule.WorkerID]int64{}
 	for _, e := range l.engines {
 		hostMiB[e.Worker] += e.memory.ProcessMiB()
@@ -163,14 +166,14 @@ func (l *lru) start(p *cluster, swaps bool) *cluster {
 		}
 		e.GPUMiB += spare
 		e.KVMiB += spare
-		if !swaps {
+		if !allowSwap {
 			e.State = schedule.Awake
-			p.startTransition(e.Run)
+			p.startTransition(e.SetEngineState)
 		} else if hostMiB[e.Worker]+e.memory.WeightsMiB <= p.costs.HostMiB {
 			hostMiB[e.Worker] += e.memory.WeightsMiB
-			e.evictedState = p.addSleeper(e.Run).State
+			e.evictedState = p.addSleepingEngine(e.SetEngineState).State
 			e.State = e.evictedState
-			e.state = e.evictedState
+			e.actualState = e.evictedState
 		}
 	}
 	return p
@@ -184,57 +187,58 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	l.out = l.out[:0]
 	var e *lruEngine
 	switch ev := ev.(type) {
-	case schedule.Ask:
+	case schedule.RequestArrived:
 		all := l.replicas[ev.Model]
 		e = cmp.Or(l.sessions[ev.Affinity], slices.MinFunc(all, func(a, b *lruEngine) int { return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed)) }))
 		l.requests[ev.Request] = e
 		l.sessions[ev.Affinity] = e
 		e.requests++
 		e.queue = append(e.queue, ev.Request)
-	case schedule.Over:
+	case schedule.RequestFinished:
 		e = l.requests[ev.Request]
 		e.requests--
 		e.queue = without(e.queue, ev.Request)
 		e.lastUsed = now
 		delete(l.requests, ev.Request)
-	case schedule.Engine:
+	case schedule.EngineObserved:
 		e = l.engines[slices.IndexFunc(l.engines, func(e *lruEngine) bool { return e.Model == ev.Model })]
-		e.state = ev.State
+		e.actualState = ev.State
 	default:
 		return nil
 	}
-	if e.state == schedule.Awake && e.State == schedule.Awake {
+	if e.actualState == schedule.Awake && e.State == schedule.Awake {
 		for _, id := range e.queue {
-			l.out = append(l.out, schedule.Send{Request: id, Worker: e.Worker, Engine: e.Model})
+			l.out = append(l.out, schedule.DispatchRequest{Request: id, Worker: e.Worker, Engine: e.Model})
 		}
 		e.queue = nil
 	}
-	for slices.ContainsFunc(l.engines, l.serve) {
+	// Repeat until no engine can be woken or evicted.
+	for slices.ContainsFunc(l.engines, l.wakeOrEvict) {
 	}
 	return l.out
 }
 
-func (e *lruEngine) waits() bool { return len(e.queue) > 0 && e.state == e.State }
+func (e *lruEngine) hasWaitingRequests() bool { return len(e.queue) > 0 && e.actualState == e.State }
 
-// serve wakes an engine that has the oldest waiting request on its GPUs, or evicts another for it. It reports
-// whether it did either.
-func (l *lru) serve(first *lruEngine) bool {
-	if !first.waits() {
+// wakeOrEvict wakes the candidate if it has the oldest waiting request on its GPUs, or evicts an idle engine to free
+// memory for it. It reports whether it did either.
+func (l *lru) wakeOrEvict(candidate *lruEngine) bool {
+	if !candidate.hasWaitingRequests() {
 		return false
 	}
-	next, state := first, schedule.Awake
-	sleeping, waking := false, false // As for gpupool, the two must not overlap.
-	for _, g := range first.gpus {
+	next, state := candidate, schedule.Awake
+	sleeping, waking := false, false // As in gpupool, a sleep and a wake must not overlap on a GPU.
+	for _, g := range candidate.gpus {
 		var victim *lruEngine
-		free := l.usableMiB - first.GPUMiB + first.heldMiB()
+		free := l.usableMiB - candidate.GPUMiB + candidate.heldMiB()
 		for _, e := range g.engines {
 			free -= e.heldMiB()
 			switch {
-			case e.state != e.State:
-				sleeping, waking = sleeping || e.state == schedule.Awake, waking || e.state == schedule.Asleep
-			case e.waits() && e.queue[0] < first.queue[0]:
+			case e.actualState != e.State:
+				sleeping, waking = sleeping || e.actualState == schedule.Awake, waking || e.actualState == schedule.Asleep
+			case e.hasWaitingRequests() && e.queue[0] < candidate.queue[0]:
 				return false
-			case e.state == schedule.Awake && e.requests == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
+			case e.actualState == schedule.Awake && e.requests == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
 				victim = e
 			}
 		}
@@ -245,11 +249,11 @@ func (l *lru) serve(first *lruEngine) bool {
 			next, state = victim, victim.evictedState
 		}
 	}
-	if next == first && sleeping || next != first && waking {
+	if next == candidate && sleeping || next != candidate && waking {
 		return false
 	}
 	next.State = state
-	l.out = append(l.out, next.Run)
+	l.out = append(l.out, next.SetEngineState)
 	return true
 }
 

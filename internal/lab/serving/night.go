@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// Night is the result of Overnight.
-type Night struct {
+// OvernightResult is the result of Overnight.
+type OvernightResult struct {
 	Score
 	GPUs             int // of the pool
 	MaxHeld, MinHeld int // GPUs held by serving, from the first request on
@@ -34,8 +34,8 @@ const (
 	checkpointTime   = 20 * time.Second // from the stop signal to the exit
 )
 
-// Evening generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
-func Evening(seed uint64, models int, rate float64) *Traffic {
+// OvernightTraffic generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
+func OvernightTraffic(seed uint64, models int, rate float64) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x19247))
 	log := &workload.RequestLog{Models: models}
 	for at := 0.0; ; {
@@ -46,19 +46,20 @@ func Evening(seed uint64, models int, rate float64) *Traffic {
 		hour := at / 3600
 		day := math.Cos(math.Pi * (hour - 2) / 14) // Its square is 1 at 20:00 and 10:00, and 0 at 03:00.
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
-			prompt, answer := workload.Tokens(rng)
+			prompt, output := workload.Tokens(rng)
 			log.Requests = append(log.Requests, workload.LLMRequest{
 				At:     seconds(at),
 				Model:  rng.IntN(models),
 				Prompt: prompt,
-				Output: answer,
+				Output: output,
 			})
 		}
 	}
 	return FromLog(log, seed)
 }
 
-// sharedPool is a workerProvider backed by the real engine, in which workers compete with a backlog of training.
+// sharedPool is a workerProvider backed by the real scheduler core (package engine), in which model workers compete
+// with a backlog of training tasks.
 type sharedPool struct {
 	serving       *cluster
 	writer        *loop.Writer
@@ -67,7 +68,7 @@ type sharedPool struct {
 	wantedWorkers int
 	released      []schedule.WorkerID
 	demandChanged bool // wantedWorkers or released needs reconciling
-	night         Night
+	result        OvernightResult
 	accountedAt   work.Time
 	err           error
 }
@@ -87,16 +88,16 @@ type poolEvent struct {
 
 // Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
 // the ones that it does not need. Training borrows them until it is preempted.
-func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
+func Overnight(t *Traffic, c Costs, o Objectives) (*OvernightResult, error) {
 	l := &sharedPool{
 		writer:      loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}),
 		tasks:       map[work.TaskID]*poolTask{},
 		accountedAt: epoch,
-		night:       Night{GPUs: nightGPUs, MinHeld: nightGPUs},
+		result:      OvernightResult{GPUs: nightGPUs, MinHeld: nightGPUs},
 	}
 	l.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
 	l.serving.provider = l
-	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // These are nightGPUs.
+	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // nightGPUs in total
 	evs := []engine.Event{
 		engine.SetPools{Pools: []work.Pool{{Name: "all", Mode: work.Static}}},
 		engine.Inventory{Driver: "fake", Hosts: hosts},
@@ -115,11 +116,11 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 		}})
 	}
 	l.apply(epoch, evs...)
-	l.night.Score = l.serving.run()
+	l.result.Score = l.serving.run()
 	l.accountGPUTime(l.serving.now)
 	hours := time.Duration(l.serving.now - epoch).Hours()
-	l.night.MeanHeld /= hours
-	return &l.night, l.err
+	l.result.MeanHeld /= hours
+	return &l.result, l.err
 }
 
 func (p *sharedPool) next() work.Time {
@@ -155,7 +156,9 @@ func (p *sharedPool) advanceTo(now work.Time) {
 	p.apply(now, evs...)
 }
 
-func (p *sharedPool) setDemand(n schedule.Need) { p.wantedWorkers, p.demandChanged = n.Workers, true }
+func (p *sharedPool) setDemand(n schedule.SetDesiredWorkers) {
+	p.wantedWorkers, p.demandChanged = n.Workers, true
+}
 func (p *sharedPool) release(id schedule.WorkerID) {
 	p.released = append(p.released, id)
 	p.demandChanged = true
@@ -165,29 +168,29 @@ func (p *sharedPool) release(id schedule.WorkerID) {
 func (p *sharedPool) reconcileWorkers(now work.Time) {
 	for _, id := range p.released {
 		if x := p.tasks[id]; x != nil && x.running {
-			p.serving.leave(id)
+			p.serving.removeWorker(id)
 			p.removeTask(now, id)
 			p.apply(now, engine.ProcessExited{Owner: x.owner})
 		}
 	}
 	p.released = p.released[:0]
-	have, waiting := 0, []work.TaskID{}
+	workers, waiting := 0, []work.TaskID{}
 	for id, x := range p.tasks { // order: sorted below
 		if x.worker {
-			have++
+			workers++
 			if !x.running {
 				waiting = append(waiting, id)
 			}
 		}
 	}
 	slices.Sort(waiting)
-	for ; have > p.wantedWorkers && len(waiting) > 0; have-- {
+	for ; workers > p.wantedWorkers && len(waiting) > 0; workers-- {
 		last := waiting[len(waiting)-1]
 		waiting = waiting[:len(waiting)-1]
 		delete(p.tasks, last)
 		p.apply(now, engine.Cancel{Task: last, By: "endpoint"})
 	}
-	for ; have < p.wantedWorkers; have++ {
+	for ; workers < p.wantedWorkers; workers++ {
 		p.apply(now, engine.Submit{Spec: work.Spec{
 			Tenant:   "endpoint",
 			Pool:     "all",
@@ -219,42 +222,42 @@ func (p *sharedPool) apply(now work.Time, evs ...engine.Event) {
 	}
 }
 
-func (p *sharedPool) after(now work.Time, d time.Duration, ev engine.Event) {
+func (p *sharedPool) scheduleEvent(now work.Time, d time.Duration, ev engine.Event) {
 	p.due = append(p.due, poolEvent{now.Add(d), ev})
 }
 
 // execute simulates one command of the pool's engine.
-func (p *sharedPool) execute(now work.Time, c work.Want) {
+func (p *sharedPool) execute(now work.Time, c work.Command) {
 	id := c.Owner.Task
 	x := p.tasks[id]
-	switch c.Do {
-	case work.Carve, work.Free:
-		if c.Do == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
+	switch c.Action {
+	case work.Carve, work.Free: // create or destroy the task's GPU slices
+		if c.Action == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
 			p.removeTask(now, id)
 		}
-		p.after(now, time.Second, engine.Done(c, nil))
+		p.scheduleEvent(now, time.Second, engine.Done(c, nil))
 	case work.Start:
 		p.accountGPUTime(now)
 		if x == nil {
 			x = &poolTask{}
 			p.tasks[id] = x
-			p.after(now, trainingDuration-p.writer.Engine.Task(id).Saved, engine.ProcessExited{Owner: c.Owner})
+			p.scheduleEvent(now, trainingDuration-p.writer.Engine.Task(id).SavedRunTime, engine.ProcessExited{Owner: c.Owner})
 		}
 		x.owner = c.Owner
 		x.running = true
-		p.after(now, 0, engine.Done(c, nil))
+		p.scheduleEvent(now, 0, engine.Done(c, nil))
 		if x.worker {
-			p.serving.join(id, c.Host, 1)
+			p.serving.joinWorker(id, c.Host, 1)
 		}
-		p.night.MaxHeld = max(p.night.MaxHeld, p.held(true))
+		p.result.MaxHeld = max(p.result.MaxHeld, p.held(true))
 	case work.Stop:
 		if x != nil && x.worker {
-			p.serving.send(schedule.Leave{Worker: id, By: now.Add(c.Grace)})
+			p.serving.send(schedule.WorkerPreempted{Worker: id, Deadline: now.Add(c.Grace)})
 			return
 		}
-		p.night.Preempted++
+		p.result.Preempted++
 		p.removeTask(now, id)
-		p.after(now, checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
+		p.scheduleEvent(now, checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 	case work.Resize, work.Watch, work.Suspend, work.Resume:
 	}
 }
@@ -262,13 +265,13 @@ func (p *sharedPool) execute(now work.Time, c work.Want) {
 func (p *sharedPool) removeTask(now work.Time, id work.TaskID) {
 	p.accountGPUTime(now)
 	delete(p.tasks, id)
-	p.night.MinHeld = min(p.night.MinHeld, p.held(true))
+	p.result.MinHeld = min(p.result.MinHeld, p.held(true))
 }
 
 // held counts the GPUs of running workers, or of training if workers is false.
 func (p *sharedPool) held(workers bool) int {
 	n := 0
-	for _, x := range p.tasks { // order: a sum
+	for _, x := range p.tasks { // order: irrelevant, only counts
 		if x.running && x.worker == workers {
 			n++
 		}
@@ -279,7 +282,7 @@ func (p *sharedPool) held(workers bool) int {
 // accountGPUTime adds the GPU hours of serving and training up to now.
 func (p *sharedPool) accountGPUTime(now work.Time) {
 	hours := time.Duration(now - p.accountedAt).Hours()
-	p.night.TrainingHours += hours * float64(p.held(false))
-	p.night.MeanHeld += hours * float64(p.held(true))
+	p.result.TrainingHours += hours * float64(p.held(false))
+	p.result.MeanHeld += hours * float64(p.held(true))
 	p.accountedAt = now
 }

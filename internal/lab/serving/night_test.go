@@ -13,7 +13,7 @@ func TestOvernight(t *testing.T) {
 	hosttest.Long(t)
 	o := Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
 	c := Costs{Switch: 1758 * time.Millisecond, HostMiB: 2 << 20}
-	n, err := Overnight(Evening(1, 60, 0.037), c, o)
+	n, err := Overnight(OvernightTraffic(1, 60, 0.037), c, o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,17 +27,17 @@ func (l *Live) Pooled(ctx context.Context) (score Score, err error) {
 		return score, err
 	}
 	defer s.Stop()
-	defer func() { err = errors.Join(err, removeModels(api)) }() // Their engines would outlive the server.
+	defer func() { err = errors.Join(err, removeModels(api)) }() // Otherwise the models' engines would outlive the server.
 	command := append([]string{l.Server, "-m", l.Model, "--port", "$PORT"}, engineFlags()...)
 	for i := range l.Models {
-		// A whole GPU each, so that as many models are awake as in the router.
+		// Each model takes a whole GPU, so that as many models are awake as in the baseline, Live.Router.
 		spec := apitype.ModelSpec{Name: modelName(i), Engine: "llama.cpp", GPUs: "1", Command: command, Parallel: parallel}
 		if _, err := api.PutModel(ctx, spec); err != nil {
 			return score, err
 		}
 	}
 	if score, err = l.measure(ctx, api); err == nil {
-		score.Switches, err = countSwitches(ctx, engine.Client{Base: s.URL})
+		score.Switches, err = countSwitches(ctx, engine.Client{BaseURL: s.URL})
 	}
 	return score, err
 }
@@ -64,13 +64,13 @@ func removeModels(api *client.Client) error {
 			return err
 		}
 	}
-	for left := true; left; {
-		left = false
+	for tasksRemain := true; tasksRemain; {
+		tasksRemain = false
 		for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}}) {
 			if err != nil {
 				return fmt.Errorf("engines may be left: %w", err)
 			}
-			left = true
+			tasksRemain = true
 			if _, err := api.WaitTask(ctx, t.ID, time.Second); err != nil {
 				return fmt.Errorf("engines may be left: %w", err)
 			}

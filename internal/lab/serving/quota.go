@@ -9,15 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// quota is a workerProvider with a fixed number of GPUs. Once a second it grants the oldest worker request that
+// quotaProvider is a workerProvider with a fixed number of GPUs. Once a second it grants the oldest worker request that
 // fits, on the fullest host.
-type quota struct {
+type quotaProvider struct {
 	*cluster
 	free     []int                 // GPUs by host
-	needs    [maxHostGPUs + 1]int  // wanted workers, by GPUs per worker
-	blocked  [maxHostGPUs + 1]bool // as last reported to the scheduler
+	desired  [maxHostGPUs + 1]int  // desired number of workers, indexed by GPUs per worker
+	blocked  [maxHostGPUs + 1]bool // whether a worker of that size cannot be granted, as last reported to the scheduler
 	queue    []int                 // GPUs of each requested worker
-	at       work.Time             // of the next grant or release
+	nextAt   work.Time             // time of the next grant or release
 	released []schedule.WorkerID
 	lastID   schedule.WorkerID
 }
@@ -26,7 +26,7 @@ const grantTime = time.Second
 
 // newQuotaCluster returns a cluster that begins without workers.
 func newQuotaCluster(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
-	q := &quota{cluster: newCluster(t, c, o, s)}
+	q := &quotaProvider{cluster: newCluster(t, c, o, s)}
 	for ; gpus > 0; gpus -= c.hostGPUs() {
 		q.free = append(q.free, min(gpus, c.hostGPUs()))
 	}
@@ -34,23 +34,25 @@ func newQuotaCluster(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *
 	return q.cluster
 }
 
-func (q *quota) next() work.Time { return q.at }
+func (q *quotaProvider) next() work.Time { return q.nextAt }
 
-func (q *quota) setDemand(n schedule.Need) {
-	q.needs[engineIndex(n.Class)] = n.Workers
-	q.at = earliest(q.at, q.now.Add(grantTime))
+func (q *quotaProvider) setDemand(n schedule.SetDesiredWorkers) {
+	q.desired[engineIndex(n.Class)] = n.Workers // a class name is its workers' GPU count; engineIndex only parses the number
+	q.nextAt = earliest(q.nextAt, q.now.Add(grantTime))
 }
 
-func (q *quota) release(id schedule.WorkerID) { q.released, q.at = append(q.released, id), q.now }
+func (q *quotaProvider) release(id schedule.WorkerID) {
+	q.released, q.nextAt = append(q.released, id), q.now
+}
 
-func (q *quota) advanceTo(now work.Time) {
-	for q.at = 0; len(q.released) > 0; q.released = q.released[1:] {
+func (q *quotaProvider) advanceTo(now work.Time) {
+	for q.nextAt = 0; len(q.released) > 0; q.released = q.released[1:] {
 		w := q.workers[q.released[0]]
-		q.free[engineIndex(w.Host)] += w.Devices
-		q.leave(w.ID)
+		q.free[engineIndex(w.Host)] += w.Devices // a host's name is its index
+		q.removeWorker(w.ID)
 	}
-	missing := q.needs
-	for _, w := range q.workers { // order: sums
+	missing := q.desired
+	for _, w := range q.workers { // order: irrelevant, only counts
 		missing[w.Devices]--
 	}
 	q.queue = slices.DeleteFunc(q.queue, func(gpus int) bool { missing[gpus]--; return missing[gpus] < 0 })
@@ -63,9 +65,9 @@ func (q *quota) advanceTo(now work.Time) {
 				q.free[host] -= gpus
 				q.lastID++
 				q.queue = slices.Delete(q.queue, i, i+1)
-				q.at = now.Add(grantTime)
+				q.nextAt = now.Add(grantTime)
 				q.setBlocked(gpus, false)
-				q.join(q.lastID, strconv.Itoa(host), gpus)
+				q.joinWorker(q.lastID, strconv.Itoa(host), gpus)
 				return
 			}
 		}
@@ -75,9 +77,9 @@ func (q *quota) advanceTo(now work.Time) {
 	}
 }
 
-func (q *quota) setBlocked(gpus int, blocked bool) {
+func (q *quotaProvider) setBlocked(gpus int, blocked bool) {
 	if q.blocked[gpus] != blocked {
 		q.blocked[gpus] = blocked
-		q.send(schedule.Blocked{Class: strconv.Itoa(gpus), Blocked: blocked})
+		q.send(schedule.ClassBlocked{Class: strconv.Itoa(gpus), Blocked: blocked})
 	}
 }

@@ -9,30 +9,30 @@ import (
 // relay simulates the gateway's side of a response. It buffers and paces tokens as package openai does.
 type relay struct {
 	slo.Stream
-	hold     bool
-	held     int
-	received time.Duration // when the engine's last token came
+	buffering    bool
+	buffered     int           // tokens not yet sent to the client
+	lastReceived time.Duration // when the engine's last token came
 }
 
-// receive takes n tokens from the engine, the first at a time and the others at an interval.
+// receive accepts n tokens from the engine. The first arrives at time at, and the others follow at the given interval.
 func (c *relay) receive(at, interval time.Duration, n int) {
 	at = max(at, c.Last)
-	if !c.hold {
+	if !c.buffering {
 		c.flush(at)
 		c.Add(at, interval, n)
 		return
 	}
 	for ; n > 0; n, at = n-1, at+interval {
 		c.release(at)
-		c.held++
-		c.received = at
+		c.buffered++
+		c.lastReceived = at
 	}
 }
 
-// release sends the held tokens that are due by a time.
+// release sends the buffered tokens that are due no later than until.
 func (c *relay) release(until time.Duration) {
-	for ; c.held > 0; c.held-- {
-		at := max(c.ReleaseAt(c.held), c.received)
+	for ; c.buffered > 0; c.buffered-- {
+		at := max(c.ReleaseAt(c.buffered), c.lastReceived)
 		if at > until {
 			return
 		}
@@ -42,16 +42,17 @@ func (c *relay) release(until time.Duration) {
 
 func (c *relay) flush(at time.Duration) {
 	c.release(at)
-	if c.held > 0 {
-		c.Add(at, 0, c.held)
-		c.held = 0
+	if c.buffered > 0 {
+		c.Add(at, 0, c.buffered)
+		c.buffered = 0
 	}
 }
 
-// reserve is schedule.Said.Reserve.
-func (c *relay) reserve(now time.Duration) time.Duration {
+// timeUntilStall returns how long the client's stream can continue without new tokens from the engine. It is always
+// positive.
+func (c *relay) timeUntilStall(now time.Duration) time.Duration {
 	c.release(now)
-	return max(c.StallsAt(c.held)-now, 1)
+	return max(c.StallsAt(c.buffered)-now, 1)
 }
 
 // recordSLO counts a request that has ended, unless it came during the warm-up.
@@ -59,13 +60,13 @@ func (sim *simulation) recordSLO(req *request, complete bool) {
 	if req.At < sim.traffic.From+sim.objectives.WarmUp {
 		return
 	}
-	req.client.flush(req.last.Sub(req.arrival))
-	kind := sim.traffic.Models[req.Model].Name
-	if sim.kinds[kind] == nil {
-		sim.kinds[kind] = &slo.Tally{}
+	req.client.flush(req.lastToken.Sub(req.arrival))
+	modelName := sim.traffic.Models[req.Model].Name
+	if sim.byModel[modelName] == nil {
+		sim.byModel[modelName] = &slo.Tally{}
 	}
-	sim.kinds[kind].Add(&req.client.Stream, complete)
-	sim.judged.Add(&req.client.Stream, complete)
+	sim.byModel[modelName].Add(&req.client.Stream, complete)
+	sim.sloTally.Add(&req.client.Stream, complete)
 	if !complete || !req.client.Good() {
 		sim.bad++
 	}

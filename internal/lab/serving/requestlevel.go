@@ -71,7 +71,7 @@ func (p *requestLevel) onArrival(req *request) {
 	}
 	p.queue = append(p.queue, req)
 	if i < 0 {
-		free := -1 // the one that has been idle longest
+		free := -1 // the GPU that has been idle longest
 		for i, g := range p.gpus {
 			if (g.loaded < 0 || g.ready && len(g.running) == 0) && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
 				free = i
@@ -94,8 +94,8 @@ func (p *requestLevel) switchModel(gpu int) {
 	g.ready = false
 	g.generation++
 	p.countSwitch(p.now)
-	takes := p.costs.switchTo(&p.traffic.Models[m])
-	p.events.add(event{at: p.now.Add(takes), gpu: gpu, generation: g.generation})
+	switchTime := p.costs.switchTime(&p.traffic.Models[m])
+	p.events.add(event{at: p.now.Add(switchTime), gpu: gpu, generation: g.generation})
 }
 
 func (p *requestLevel) handleEvent(x event) {

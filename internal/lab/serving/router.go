@@ -14,7 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// checkRouterMode refuses a server that is too old, or only a wrapper around llama.cpp's library.
+// checkRouterMode returns an error if the llama-server binary lacks router mode, because it is too old or is only a
+// wrapper around llama.cpp's library.
 func checkRouterMode(ctx context.Context, server string) error {
 	ctx, cancel := context.WithTimeout(ctx, serverproc.Timeout)
 	defer cancel()
@@ -50,7 +51,7 @@ func (l *Live) Router(ctx context.Context) (score Score, _ error) {
 		return score, err
 	}
 	args := []string{"--models-dir", dir, "--models-max", strconv.Itoa(l.GPUs), "--host", "127.0.0.1", "--port", port}
-	router := engine.Client{Base: "http://127.0.0.1:" + port}
+	router := engine.Client{BaseURL: "http://127.0.0.1:" + port}
 	healthy := func(ctx context.Context) bool {
 		_, err := router.Get(ctx, "/health")
 		return err == nil
@@ -60,7 +61,7 @@ func (l *Live) Router(ctx context.Context) (score Score, _ error) {
 		return score, err
 	}
 	defer s.Stop()
-	api, err := serverproc.Connect(router.Base, "unused")
+	api, err := serverproc.Connect(router.BaseURL, "unused")
 	if err != nil {
 		return score, err
 	}

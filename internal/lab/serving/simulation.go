@@ -33,30 +33,30 @@ type request struct {
 // simulation is the policy-independent state of a run: clock, arrivals and results.
 type simulation struct {
 	scoreboard
-	costs      Costs
-	events     eventQueue
-	now        work.Time
-	traffic    *Traffic
-	objectives Objectives
-	requests   []*request             // all that have arrived, by ID
-	sent       int                    // index of the next of Traffic.Requests
-	followUps  []*workload.LLMRequest // closed-loop clients' next requests, in time order
-	ended      []*request             // finished, but not yet reported to the scheduler
-	unfinished int
-	warm       int  // requests after the warm-up
-	aborted    bool // the run ended early
+	costs          Costs
+	events         eventQueue
+	now            work.Time
+	traffic        *Traffic
+	objectives     Objectives
+	requests       []*request             // all that have arrived, by ID
+	sent           int                    // index of the next of Traffic.Requests
+	followUps      []*workload.LLMRequest // closed-loop clients' next requests, in time order
+	ended          []*request             // finished, but not yet reported to the scheduler
+	unfinished     int
+	scoredRequests int  // requests after the warm-up
+	aborted        bool // the run ended early
 }
 
 func newSimulation(t *Traffic, c Costs, o Objectives) simulation {
-	early := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
+	warmUpRequests := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
 	return simulation{
-		scoreboard: scoreboard{kinds: map[string]*slo.Tally{}},
-		now:        epoch,
-		traffic:    t,
-		costs:      c,
-		objectives: o,
-		unfinished: len(t.Requests),
-		warm:       len(t.Requests) - early,
+		scoreboard:     scoreboard{byModel: map[string]*slo.Tally{}},
+		now:            epoch,
+		traffic:        t,
+		costs:          c,
+		objectives:     o,
+		unfinished:     len(t.Requests),
+		scoredRequests: len(t.Requests) - warmUpRequests,
 	}
 }
 
@@ -80,7 +80,7 @@ func (sim *simulation) runPolicy(batchers []*batcher, arrive func(*request), han
 func (sim *simulation) finish(req *request, complete bool) {
 	req.finished = true
 	sim.unfinished--
-	if req.Next != nil && sim.now.Sub(epoch)+req.Next.At < sim.traffic.Closes {
+	if req.Next != nil && sim.now.Sub(epoch)+req.Next.At < sim.traffic.FollowUpsUntil {
 		next := *req.Next
 		next.At += sim.now.Sub(epoch)
 		sim.followUps = slices.Insert(sim.followUps, sort.Search(len(sim.followUps), func(i int) bool { return sim.followUps[i].At > next.At }), &next)
@@ -127,10 +127,10 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 // reach none of its goals, or is still busy an hour after the last arrival.
 func (sim *simulation) shouldContinue(at work.Time) bool {
 	n, o := len(sim.traffic.Requests), sim.objectives
-	mayAttain := o.Goal > 0 && float64(sim.scoreboard.recorded)-sim.attained <= (1-o.Goal)*float64(n)
-	mayBeGood := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.warm)
-	sim.aborted = o.Goal+o.GoodGoal > 0 && !mayAttain && !mayBeGood ||
-		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.Closes)+time.Hour)
+	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
+	canMeetGoodGoal := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.scoredRequests)
+	sim.aborted = o.AttainmentGoal+o.GoodGoal > 0 && !canMeetAttainment && !canMeetGoodGoal ||
+		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)
 	sim.aborted = sim.aborted || o.Cancelled != nil && o.Cancelled() != nil
 	if sim.aborted {
 		return false
@@ -151,9 +151,9 @@ func (sim *simulation) result(batchers []*batcher) Score {
 	}
 	for _, req := range sim.requests {
 		if !req.finished {
-			req.last = end
+			req.lastToken = end
 			sim.scoreboard.record(&req.meter)
-			if sim.traffic.Until == 0 { // Its policy has no way left to serve it.
+			if sim.traffic.Until == 0 { // No events remain, so the policy would never serve this request.
 				sim.failed++
 				sim.recordSLO(req, false)
 			}
@@ -162,16 +162,16 @@ func (sim *simulation) result(batchers []*batcher) Score {
 	return sim.score()
 }
 
-// context returns the context length for a request's next token.
-func (sim *simulation) context(req *request) int {
+// contextLength returns the context length for a request's next token.
+func (sim *simulation) contextLength(req *request) int {
 	n := req.Prompt + req.generated
-	if sim.traffic.Context > 0 {
-		n = min(n, sim.traffic.Context)
+	if sim.traffic.MaxContext > 0 {
+		n = min(n, sim.traffic.MaxContext)
 	}
 	return n
 }
 
-// countSwitch counts a model switch, except during the lead-in.
+// countSwitch counts a model switch, unless it happens before the traffic starts.
 func (sim *simulation) countSwitch(now work.Time) {
 	if now >= epoch.Add(sim.traffic.From) {
 		sim.switches++

@@ -8,14 +8,17 @@ const (
 	TeamWarmUp = 30 * time.Minute
 )
 
-// Team is a named deployment, and the share of good requests that it must reach, if any.
+// Team is a named benchmark deployment. Target is the share of requests that must be answered in full within the
+// latency SLOs, or 0 for no target.
 type Team struct {
 	Name   string
 	Target float64
 	Deployment
 }
 
-// Teams returns the deployments of the benchmark. Their counts and rates are assumptions.
+// Teams returns the deployments of the benchmark. Their counts and rates are assumptions. Each Group literal gives the
+// number of models, their key in catalogue.json, the kind of traffic (see workload.Clients), the load per model and the
+// maximum replicas.
 func Teams() []Team {
 	h100 := func(gpus int, hostGiB int64, groups ...Group) Deployment {
 		return Deployment{"H100-80GB", gpus, hostGiB, groups}

@@ -17,13 +17,13 @@ import (
 
 // Model is an LLM's memory and latency profile on one kind of GPU.
 type Model struct {
-	Name     string
-	Memory   cost.Model
-	Prefill  latencyFit // time for a prompt
-	Decode   latencyFit // time for one step of a batch
-	MaxBatch int        // concurrent requests on a dedicated GPU
-	Copies   int        // as in "gpupool models add"
-	Pinned   bool
+	Name        string
+	Memory      cost.Model
+	Prefill     latencyFit // time for a prompt
+	Decode      latencyFit // time for one step of a batch
+	MaxBatch    int        // concurrent requests on a dedicated GPU
+	MaxReplicas int        // --copies of "gpupool models add"
+	Pinned      bool
 
 	ContextTokens int // of a configured model; 0 means unknown
 
@@ -32,12 +32,12 @@ type Model struct {
 
 	vocabularyMiB int64 // of the weights: embeddings and output layer, which FP8 leaves in 16 bits
 
-	// A real model has these of its own; see Predict and Configured.
-	ttft, itl  time.Duration
-	slots      int // 0 means maxSeqs
-	timeouts   apitype.ModelTimeouts
-	residueMiB int64
-	times      *cost.Times
+	// Overrides for a model that stands for a real one; see Predict and ModelFromSpec.
+	ttft, itl    time.Duration
+	slots        int // limit on concurrent requests; 0 means maxSeqs
+	timeouts     apitype.ModelTimeouts
+	asleepGPUMiB int64 // GPU memory that it still holds while asleep
+	times        *cost.Times
 }
 
 func (m *Model) devices() int { return max(m.Memory.Devices, 1) }
@@ -51,20 +51,20 @@ func (f latencyFit) duration(tokens, requests int) time.Duration {
 
 // Traffic is a set of models and their requests, in time order.
 type Traffic struct {
-	Models   []Model
-	Requests []workload.LLMRequest
-	Base     []int         // for each model, the one whose engine serves it as a LoRA adapter; nil if there are no adapters
-	Closes   time.Duration // closed-loop clients send nothing after this time
-	Timeout  time.Duration // a client leaves after this long without a first token; 0 = never
-	Context  int           // cap on the context length; 0 = none
-	Until    time.Duration // end of the run; 0 = when all requests finish
-	From     time.Duration // start of the traffic; engines may start earlier
+	Models         []Model
+	Requests       []workload.LLMRequest
+	Base           []int         // for a LoRA adapter the index of its base model, else the model's own; nil without adapters
+	FollowUpsUntil time.Duration // closed-loop clients send nothing after this time
+	Timeout        time.Duration // a client gives up after this long without a first token; 0 = never
+	MaxContext     int           // cap on the context length; 0 = none
+	Until          time.Duration // end of the run; 0 = when all requests finish
+	From           time.Duration // start of the traffic; engines may start earlier
 }
 
-// The headline's load and goal.
+// The load and the goal of the main model-serving benchmark.
 const (
-	Rate     = 0.037 // requests a second per model, as in Aegaeon's evaluation
-	GoodGoal = 0.95  // share of good requests
+	Rate     = 0.037 // requests per second per model, as in Aegaeon's evaluation
+	GoodGoal = 0.95  // target share of good requests: those answered in full within the latency SLOs
 )
 
 // leadIn is how long before the first request the endpoint was started.
@@ -108,8 +108,8 @@ func randomModels(rng *rand.Rand, n int) []Model {
 	return out
 }
 
-// OneServer replaces the traffic's models by 60 % 7B, 20 % 9B, 10 % 13B and 10 % 14B, in random order.
-func (t *Traffic) OneServer(seed uint64) *Traffic {
+// WithOneServerMix replaces the traffic's models by 60 % 7B, 20 % 9B, 10 % 13B and 10 % 14B, in random order.
+func (t *Traffic) WithOneServerMix(seed uint64) *Traffic {
 	for i, k := range rand.New(rand.NewPCG(seed, 0x05e7)).Perm(len(t.Models)) {
 		t.Models[i] = profile([10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 3}[k%10])
 	}
@@ -142,11 +142,11 @@ func (t *Traffic) Conversations() *Traffic {
 	for i := range t.Requests {
 		r := &t.Requests[i]
 		r.Session = uint64(i + 1)
-		before := t.Requests[last[r.Model]]
-		prompt := before.Prompt + before.Output + r.Prompt
+		previous := t.Requests[last[r.Model]]
+		prompt := previous.Prompt + previous.Output + r.Prompt
 		if turns[r.Model]%maxTurns > 0 && prompt+r.Output <= t.Models[r.Model].Memory.ContextTokens {
 			r.Prompt = prompt
-			r.Session = before.Session
+			r.Session = previous.Session
 		}
 		last[r.Model] = i
 		turns[r.Model]++
@@ -154,7 +154,7 @@ func (t *Traffic) Conversations() *Traffic {
 	return t
 }
 
-// EnableLoRA charges the model for adapters of rank 32.
+// EnableLoRA adds the memory and latency overhead of rank-32 LoRA adapters to the model.
 func (m *Model) EnableLoRA() {
 	m.Memory.AdaptersMiB = m.Memory.AdapterSlotsMiB(32)
 	m.Decode.base += loraStep
@@ -193,8 +193,8 @@ func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traff
 	log := &workload.RequestLog{Models: models}
 	for i := range models {
 		for at := rng.ExpFloat64() / rate; at < length.Seconds(); at += rng.ExpFloat64() / rate {
-			prompt, answer := workload.Tokens(rng)
-			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Output: answer})
+			prompt, output := workload.Tokens(rng)
+			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Output: output})
 		}
 	}
 	workload.SortByTime(log.Requests)
@@ -209,6 +209,6 @@ func Steady(seed uint64, models int, length time.Duration) *Traffic {
 	}
 	t := FromLog(log, seed)
 	t.Until = leadIn + length
-	t.Context = 1024
+	t.MaxContext = 1024
 	return t
 }

@@ -12,10 +12,10 @@ import (
 
 // activity simulates how a task uses its GPUs, for trace tasks that have requests or phases.
 //
-// A task with requests lives for its Duration from its first start, parked or not. Each process start begins with
-// loading, which is reported as busy so that the task is not parked. It then serves requests in order, up to its
-// class's concurrency. A new request wakes a suspended task. In-flight requests pause during a suspension, and
-// lose their progress if the process is stopped.
+// A task with requests lives for its Duration from its first start, even while it is parked (suspended, with its GPUs
+// lent out). Each process start begins with loading, which is reported as busy so that the task is not parked. The task
+// then serves requests in order, up to its class's concurrency. A new request wakes a suspended task. In-flight
+// requests pause during a suspension, and lose their progress if the process is stopped.
 //
 // A task with phases cycles through them at the rate of its taskProgress.
 type activity struct {
@@ -26,7 +26,7 @@ type activity struct {
 	generation     uint32 // incremented on start, suspend and stop, to invalidate scheduled events
 	idleGeneration uint32 // does the same for idleCheck events
 	sampledAt      work.Time
-	woken          bool
+	wakeRequested  bool
 	begun          bool // the lifetime has started
 	expired        bool
 
@@ -69,14 +69,14 @@ const (
 // ParkAfter is the policy of a pool that parks services and notebooks after an idle time.
 func ParkAfter(idle time.Duration) work.PoolElastic {
 	return work.PoolElastic{
-		OnIdle:   map[work.Class]work.IdleAction{work.Interactive: work.IdlePark, work.Inference: work.IdlePark},
-		After:    map[work.Class]time.Duration{work.Interactive: idle, work.Inference: idle},
-		Cooldown: 5 * time.Second,
+		OnIdle:      map[work.Class]work.IdleAction{work.Interactive: work.IdlePark, work.Inference: work.IdlePark},
+		IdleTimeout: map[work.Class]time.Duration{work.Interactive: idle, work.Inference: idle},
+		Cooldown:    5 * time.Second,
 	}
 }
 
-// pools returns the cluster's pools in a mode. The thrashing guard is off by default, so that results show the
-// full number of moves.
+// pools returns the cluster's pools in a mode. The fallback to static mode on thrashing (work.Guard) is off by default,
+// so that results show every suspension, resize and migration.
 func (s Setup) pools(mode work.PoolMode) []work.Pool {
 	pools := slices.Clone(s.Pools)
 	if len(pools) == 0 {
@@ -84,7 +84,7 @@ func (s Setup) pools(mode work.PoolMode) []work.Pool {
 		if x.OnIdle == nil && mode == work.Dynamic {
 			park := ParkAfter(10 * time.Minute)
 			x.OnIdle = park.OnIdle
-			x.After = park.After
+			x.IdleTimeout = park.IdleTimeout
 			x.Cooldown = park.Cooldown
 		}
 		pools = []work.Pool{{Name: poolName, Elastic: x}}
@@ -103,7 +103,7 @@ func (s *simulation) trackActivity(now work.Time, id work.TaskID, x *workload.Ta
 	}
 	act := &activity{trace: x, task: id}
 	s.activities[id-1] = act
-	s.rec.usage.known = true
+	s.rec.usage.hasUsageData = true
 	s.scheduleNextRequest(now, act)
 }
 
@@ -225,8 +225,8 @@ func (s *simulation) onRequest(now work.Time, act *activity, evs *eventBatch) {
 }
 
 func (s *simulation) wake(act *activity, evs *eventBatch) {
-	if act.state == asleep && !act.woken && !act.expired {
-		act.woken = true
+	if act.state == asleep && !act.wakeRequested && !act.expired {
+		act.wakeRequested = true
 		evs.list = append(evs.list, engine.Wake{Task: act.task, By: "a request"})
 	}
 }
@@ -290,7 +290,7 @@ func (s *simulation) freeze(now work.Time, act *activity, to processState) {
 		s.rec.setBusy(now, act.task, 0)
 	}
 	act.state = to
-	act.woken = false
+	act.wakeRequested = false
 }
 
 // suspend pauses a task and schedules the end of the suspend operation.
@@ -302,7 +302,7 @@ func (s *simulation) suspend(now work.Time, o work.Owner) {
 			s.events.add(now, 0, wakeNeeded, act.eventOwner())
 		}
 	}
-	s.events.add(now, s.parkPrice(o.Task).Suspend, suspended, o)
+	s.events.add(now, s.parkCost(o.Task).Suspend, suspended, o)
 }
 
 // resumeActivity continues a suspended task's phase or requests.
@@ -312,10 +312,10 @@ func (s *simulation) resumeActivity(now work.Time, act *activity, evs *eventBatc
 	}
 	act.generation++
 	act.state = running
-	act.woken = false
+	act.wakeRequested = false
 	act.sampledAt = now
 	if len(act.trace.Phases) > 0 {
-		if act.phase < 0 { // it was suspended before it computed
+		if act.phase < 0 { // suspended before its first phase
 			s.nextPhase(now, act, evs)
 			return
 		}
@@ -345,9 +345,9 @@ func (s *simulation) stopActivity(now work.Time, id work.TaskID) {
 func (s *simulation) onLifetimeEnd(now work.Time, act *activity, evs *eventBatch) {
 	s.recordUnstartedRequests(now, act)
 	act.expired = true
-	was := act.state
+	previous := act.state
 	s.freeze(now, act, absent)
-	if was == running || was == loading {
+	if previous == running || previous == loading {
 		evs.addReport(exited, act.owner)
 		return
 	}

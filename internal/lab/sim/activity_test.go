@@ -28,7 +28,7 @@ func TestMarketActivity(t *testing.T) {
 			t.Errorf("%s: the same seed gave other numbers", c.mode)
 		}
 		// Every request of the trace arrives, but some may never start.
-		if o.Requests != want || o.Begun > want || o.Finished != len(x.Tasks) || o.Idle < 0 || o.Idle > 1 {
+		if o.Requests != want || o.RequestsStarted > want || o.Finished != len(x.Tasks) || o.Idle < 0 || o.Idle > 1 {
 			t.Errorf("%s: %d requests in the trace, got %+v", c.mode, want, o.Column)
 		}
 		if parked := o.Moves > 0; parked != (c.mode == work.Dynamic) {
@@ -46,7 +46,7 @@ func TestSingleRequest(t *testing.T) {
 	x.Requests = []workload.Request{{At: 5 * time.Second, Duration: 20 * time.Second}}
 	o := run(t, setup(t, "1xH100-80GB", x), work.Static)
 	near(t, "wait", o.RequestMean, 5)
-	near(t, "slowdown", o.RequestSlow, 1.25)
+	near(t, "slowdown", o.RequestSlowdownP95, 1.25)
 	near(t, "idle", o.Idle, 0.8)
 	near(t, "within", o.Within10s, 1)
 }

@@ -51,7 +51,7 @@ func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
 	return rows
 }
 
-// instant is a moment just before a task could end at the earliest.
+// instant is the total demand just before a task's earliest possible end.
 type instant struct{ at, demand float64 }
 
 // instantBound visits instants in descending order of demand, and stops once none can raise the bound.
@@ -67,8 +67,8 @@ func instantBound(rows []demandRow, budget, p99 float64) float64 {
 				active = append(active, r)
 			}
 		}
-		spared := min(deferrableByMean(active, in.at, budget), deferrableByTail(active, in.at, p99, len(rows)/100))
-		best = max(best, in.demand-spared)
+		deferred := min(deferrableByMean(active, in.at, budget), deferrableByTail(active, in.at, p99, len(rows)/100))
+		best = max(best, in.demand-deferred)
 	}
 	return best
 }
@@ -103,31 +103,31 @@ func deferrableByMean(active []demandRow, at, budget float64) float64 {
 	slices.SortFunc(active, func(a, b demandRow) int { // descending by demand per second of wait
 		return cmp.Compare(b.milli*(at-a.submit), a.milli*(at-b.submit))
 	})
-	spared := 0.0
+	deferred := 0.0
 	for _, r := range active {
 		cost := at - r.submit
 		if cost > budget {
-			return spared + r.milli*budget/cost
+			return deferred + r.milli*budget/cost
 		}
 		budget -= cost
-		spared += r.milli
+		deferred += r.milli
 	}
-	return spared
+	return deferred
 }
 
-// deferrableByTail returns the most demand that can be queued if at most late tasks may wait longer than p99.
-func deferrableByTail(active []demandRow, at, p99 float64, late int) float64 {
-	spared := 0.0
-	var old []float64
+// deferrableByTail returns the most demand that can be queued if no more than maxLate tasks may wait longer than p99.
+func deferrableByTail(active []demandRow, at, p99 float64, maxLate int) float64 {
+	deferred := 0.0
+	var overdue []float64
 	for _, r := range active {
 		if at-r.submit <= p99 { // It can still start in time.
-			spared += r.milli
+			deferred += r.milli
 		} else {
-			old = append(old, r.milli)
+			overdue = append(overdue, r.milli)
 		}
 	}
-	slices.SortFunc(old, func(a, b float64) int { return cmp.Compare(b, a) })
-	return spared + stats.Sum(old[:min(late, len(old))])
+	slices.SortFunc(overdue, func(a, b float64) int { return cmp.Compare(b, a) })
+	return deferred + stats.Sum(overdue[:min(maxLate, len(overdue))])
 }
 
 // windowBound checks windows of an hour or more. The work that falls into a window, minus the work that waiting
@@ -143,18 +143,18 @@ func windowBound(rows []demandRow, budget float64) float64 {
 	for length := to - from; length >= 3600; length /= 2 {
 		for a := from; a < to; a += length / 2 {
 			b := a + length
-			inside, pushed, left := 0.0, 0.0, budget
+			windowWork, deferredWork, budgetLeft := 0.0, 0.0, budget
 			for _, r := range bySize {
 				overlap := min(r.end, b) - max(r.submit, a)
 				if overlap <= 0 {
 					continue
 				}
-				inside += r.milli * overlap
-				out := min(overlap, left) // A second of wait defers at most a second of work.
-				left -= out
-				pushed += r.milli * out
+				windowWork += r.milli * overlap
+				deferred := min(overlap, budgetLeft) // A second of wait defers at most a second of work.
+				budgetLeft -= deferred
+				deferredWork += r.milli * deferred
 			}
-			best = max(best, (inside-pushed)/length)
+			best = max(best, (windowWork-deferredWork)/length)
 		}
 		if (to-from)/length > 128 {
 			break

@@ -18,7 +18,7 @@ type Comparison struct {
 	Cluster       string   `json:"cluster"`
 	VirtualS      float64  `json:"virtual_s"`       // the longer of the two runs
 	WallS         float64  `json:"wall_s"`          // both runs together
-	DecisionsPerS float64  `json:"decisions_per_s"` // of both columns, by wall time
+	DecisionsPerS float64  `json:"decisions_per_s"` // over both runs, by wall time
 	Static        Column   `json:"static"`
 	Pooled        Column   `json:"pooled"`
 	Saved         Saved    `json:"saved"` // from the pooled run's usage accounting
@@ -53,8 +53,8 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 // notes returns the caveats to print with a result.
 func notes(s Setup) []string {
 	var out []string
-	have := modelNames(s.Hosts)
-	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !slices.Contains(have, t.Models[0]) }) {
+	clusterModels := modelNames(s.Hosts)
+	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !slices.Contains(clusterModels, t.Models[0]) }) {
 		out = append(out, "requests for GPU models that the cluster lacks were allowed on any model")
 	}
 	for _, x := range s.Trace.Skipped {

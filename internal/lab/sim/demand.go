@@ -71,8 +71,8 @@ func (b *specBuilder) request(x *workload.Task) work.Request {
 		}
 	}
 	if r.GPUs > b.maxHostGPUs && b.maxHostGPUs > 0 {
-		each := perMember(r.GPUs, b.maxHostGPUs)
-		r.GPUs, r.Members = each, r.GPUs/each
+		memberGPUs := gpusPerMember(r.GPUs, b.maxHostGPUs)
+		r.GPUs, r.Members = memberGPUs, r.GPUs/memberGPUs
 	}
 	return r
 }
@@ -81,11 +81,11 @@ func tenantOf(x *workload.Task) string { return cmp.Or(x.Tenant, "default") }
 
 var replayCommand = []string{"replay"}
 
-// perMember returns the greatest common divisor of a task's and a host's GPU counts, so that members fill hosts
+// gpusPerMember returns the greatest common divisor of a task's and a host's GPU counts, so that members fill hosts
 // exactly.
-func perMember(task, host int) int {
-	for n := host; n > 1; n-- {
-		if task%n == 0 && host%n == 0 {
+func gpusPerMember(taskGPUs, hostGPUs int) int {
+	for n := hostGPUs; n > 1; n-- {
+		if taskGPUs%n == 0 && hostGPUs%n == 0 {
 			return n
 		}
 	}
@@ -95,11 +95,11 @@ func perMember(task, host int) int {
 // requestedMilli returns a request's size in thousandths of a GPU. A memory-only request counts as its fraction of
 // memMiB.
 func requestedMilli(r work.Request, memMiB int64) int64 {
-	each := int64(r.GPUs)*1000 + int64(r.Milli)
-	if each == 0 && r.GPUMemMiB > 0 && memMiB > 0 {
-		each = min((r.GPUMemMiB*1000+memMiB-1)/memMiB, 1000)
+	memberMilli := int64(r.GPUs)*1000 + int64(r.Milli)
+	if memberMilli == 0 && r.GPUMemMiB > 0 && memMiB > 0 {
+		memberMilli = min((r.GPUMemMiB*1000+memMiB-1)/memMiB, 1000)
 	}
-	return each * int64(r.Count())
+	return memberMilli * int64(r.Count())
 }
 
 // GPUSeconds returns the total GPU time that a trace requests. A memory-only request counts as its fraction of the

@@ -12,8 +12,8 @@ import (
 type eventQueue struct {
 	heap      []timedEvent
 	immediate []timedEvent // the FIFO
-	popped    int          // entries of immediate that were consumed
-	added     uint64
+	popped    int          // number of entries of immediate that were already popped
+	lastSeq   uint64
 }
 
 // timedEvent is a future event for one task member.
@@ -27,14 +27,15 @@ type timedEvent struct {
 type eventKind uint8
 
 const (
-	carved eventKind = iota
+	carved eventKind = iota // the GPU slices were created
 	started
 	exited  // the process succeeded
 	stopped // the process exited on a stop signal
-	freed
+	freed   // the GPU slices were released
 
-	// The remaining kinds go to handleActivityEvent. Where an event can become stale, its owner's Epoch holds the
-	// activity's generation.
+	// The kinds above go straight to the engine. Those below go to handleActivityEvent, which simulates a task's
+	// requests and phases (its activity). For kinds that can become stale, owner.Epoch holds the activity's generation
+	// number instead of a lease epoch, so that outdated events can be dropped.
 	loaded // the task is ready to serve or compute
 	requestArrived
 	requestServed
@@ -63,12 +64,12 @@ func (q *eventQueue) peek() *timedEvent {
 	return &q.heap[0]
 }
 
-func (q *eventQueue) next() work.Time { return q.peek().at }
+func (q *eventQueue) nextTime() work.Time { return q.peek().at }
 
 // add schedules an event and returns its sequence number. now must never decrease between calls.
 func (q *eventQueue) add(now work.Time, after time.Duration, kind eventKind, o work.Owner) uint64 {
-	q.added++
-	x := timedEvent{now.Add(after), q.added, o, kind}
+	q.lastSeq++
+	x := timedEvent{now.Add(after), q.lastSeq, o, kind}
 	if after == 0 {
 		q.immediate = append(q.immediate, x)
 		return x.seq
@@ -91,20 +92,20 @@ func (q *eventQueue) pop() timedEvent {
 		return first
 	}
 	last := len(q.heap) - 1
-	x := &q.heap[last]
+	displaced := &q.heap[last]
 	i := 0
 	for {
-		down := 2*i + 1
-		if down+1 < last && q.heap[down+1].before(&q.heap[down]) {
-			down++
+		child := 2*i + 1
+		if child+1 < last && q.heap[child+1].before(&q.heap[child]) {
+			child++
 		}
-		if down >= last || !q.heap[down].before(x) {
+		if child >= last || !q.heap[child].before(displaced) {
 			break
 		}
-		q.heap[i] = q.heap[down]
-		i = down
+		q.heap[i] = q.heap[child]
+		i = child
 	}
-	q.heap[i] = *x
+	q.heap[i] = *displaced
 	q.heap = q.heap[:last]
 	return first
 }

@@ -25,8 +25,8 @@ func (e *eventBatch) clear() {
 	e.free = e.free[:0]
 }
 
-// addEvent stores an event in one of e's buffers and lists it. Earlier pointers stay valid when the
-// buffer grows, because they keep the old array.
+// addEvent appends ev to buffer, which is one of e's typed slices, and appends a pointer to that element to e.list.
+// Earlier pointers stay valid when the buffer grows, because they keep the old array alive.
 func addEvent[E any, P interface {
 	*E
 	engine.Event
@@ -37,6 +37,7 @@ func addEvent[E any, P interface {
 	return stored
 }
 
+// addReport adds the engine event with which a driver would report the given kind of completion.
 func (e *eventBatch) addReport(kind eventKind, o work.Owner) {
 	switch kind {
 	case carved:

@@ -9,10 +9,12 @@ import (
 
 // reportUsage sends the engine a task's utilisation since its last sample.
 func (s *simulation) reportUsage(now work.Time, act *activity, compute float64, evs *eventBatch) {
-	evs.list = append(evs.list, engine.Usage{Samples: s.samples(nil, now, act, compute)})
+	evs.list = append(evs.list, engine.Usage{Samples: s.appendUsageSamples(nil, now, act, compute)})
 }
 
-func (s *simulation) samples(out []engine.UsageSample, now work.Time, act *activity, compute float64) []engine.UsageSample {
+// appendUsageSamples appends one sample per member of the task, covering the time since its last sample. compute is the
+// utilisation as a fraction of the task's request.
+func (s *simulation) appendUsageSamples(out []engine.UsageSample, now work.Time, act *activity, compute float64) []engine.UsageSample {
 	t := s.writer.Engine.Task(act.task)
 	if t == nil || t.Lease() == nil {
 		return out
@@ -23,26 +25,28 @@ func (s *simulation) samples(out []engine.UsageSample, now work.Time, act *activ
 			utilisation = min(1, compute*float64(s.rec.rows[act.task-1].requestedMilli)/float64(held))
 		}
 		out = append(out, engine.UsageSample{Owner: work.Owner{Task: act.task, Epoch: t.Epoch, Member: i},
-			For: now.Sub(act.sampledAt), Compute: utilisation, MemMiB: s.memory(act.trace)})
+			Period: now.Sub(act.sampledAt), Compute: utilisation, MemMiB: s.usedMemoryMiB(act.trace)})
 	}
 	act.sampledAt = now
 	return out
 }
 
-// memory is the GPU memory that a task uses.
-func (s *simulation) memory(x *workload.Task) int64 {
+// usedMemoryMiB returns the GPU memory that a task uses, or a whole GPU's if the trace does not say.
+func (s *simulation) usedMemoryMiB(x *workload.Task) int64 {
 	if x.UsedMiB > 0 {
 		return x.UsedMiB
 	}
 	return s.rec.memMiB
 }
 
-func (s *simulation) parkPrice(id work.TaskID) elastic.Price {
-	return elastic.CopyRate(9830).ParkPrice(s.memory(s.traceTask(id)))
+// parkCost estimates the time to suspend a task to host memory and to resume it, copying at 9830 MiB/s.
+func (s *simulation) parkCost(id work.TaskID) elastic.Cost {
+	return elastic.CopyRate(9830).ParkCost(s.usedMemoryMiB(s.traceTask(id)))
 }
 
-func (s *simulation) restartPrice(id work.TaskID) elastic.Price {
-	return elastic.RestartPrice(s.memory(s.traceTask(id)))
+// restartCost estimates the time to checkpoint a task and to restart it.
+func (s *simulation) restartCost(id work.TaskID) elastic.Cost {
+	return elastic.RestartCost(s.usedMemoryMiB(s.traceTask(id)))
 }
 
 func (s *simulation) scheduleIdleScan(now work.Time) {
@@ -58,7 +62,7 @@ func (s *simulation) scanIdle(now work.Time, evs *eventBatch) {
 	var all []engine.UsageSample
 	for _, act := range s.activities {
 		if act != nil && act.state == running && len(act.inFlight) == 0 && len(act.trace.Requests) > 0 {
-			all = s.samples(all, now, act, 0)
+			all = s.appendUsageSamples(all, now, act, 0)
 		}
 	}
 	if len(all) > 0 {

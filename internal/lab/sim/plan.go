@@ -9,26 +9,26 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// Plan is the number of GPUs that a trace needs. Saving compares the smallest static cluster with the smallest
-// pooled one. Both must match the waits of static allocation on the given cluster, so an oversized cluster does
-// not inflate the saving.
+// Plan is a capacity plan: the number of GPUs that a trace needs with static allocation and with pooling. The wait
+// targets are the queue waits of static allocation on the given cluster. Saving compares the smallest cluster of each
+// kind that meets those targets, so an oversized cluster does not inflate it.
 type Plan struct {
-	Trace      string   `json:"trace"`
-	Synthetic  string   `json:"synthetic,omitempty"`
-	Seed       uint64   `json:"seed"`
-	Cluster    string   `json:"cluster"`
-	GPUsWhole  int      `json:"gpus_cluster"`     // the given cluster
-	GPUsStatic int      `json:"gpus_static"`      // the fewest that meet the wait targets when static
-	GPUsPooled int      `json:"gpus_pooled"`      // the fewest that meet them when pooled
-	LowerBound int      `json:"gpus_lower_bound"` // for any scheduler
-	Saving     float64  `json:"saving"`           // 1 - pooled/static
-	WaitMean   float64  `json:"wait_mean_s"`      // the wait targets
-	WaitP99    float64  `json:"wait_p99_s"`
-	Runs       int      `json:"runs"` // simulations run
-	WallS      float64  `json:"wall_s"`
-	Static     Column   `json:"static"` // on gpus_static
-	Pooled     Column   `json:"pooled"` // on gpus_pooled
-	Notes      []string `json:"notes,omitempty"`
+	Trace         string   `json:"trace"`
+	Synthetic     string   `json:"synthetic,omitempty"`
+	Seed          uint64   `json:"seed"`
+	Cluster       string   `json:"cluster"`
+	GPUsInCluster int      `json:"gpus_cluster"`     // the given cluster
+	GPUsStatic    int      `json:"gpus_static"`      // the fewest that meet the wait targets when static
+	GPUsPooled    int      `json:"gpus_pooled"`      // the fewest that meet them when pooled
+	LowerBound    int      `json:"gpus_lower_bound"` // for any scheduler
+	Saving        float64  `json:"saving"`           // 1 - pooled/static
+	WaitMean      float64  `json:"wait_mean_s"`      // the wait targets
+	WaitP99       float64  `json:"wait_p99_s"`
+	Runs          int      `json:"runs"` // simulations run
+	WallS         float64  `json:"wall_s"`
+	Static        Column   `json:"static"` // on gpus_static
+	Pooled        Column   `json:"pooled"` // on gpus_pooled
+	Notes         []string `json:"notes,omitempty"`
 }
 
 // Page renders the plan.
@@ -38,7 +38,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 		out.Intro = append(out.Intro, "synthetic: "+p.Synthetic)
 	}
 	out.Intro = append(out.Intro, fmt.Sprintf("waits not to be exceeded: mean %s, 99th percentile %s (static on all %d GPUs)",
-		Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsWhole))
+		Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsInCluster))
 	row := func(name string, gpus int, c Column) []string {
 		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), htmlreport.Percent(c.IdleFraction)}
 	}
@@ -46,7 +46,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 		Head: []string{"", "GPUs", "in use, mean", "idle share of held"},
 		Rows: [][]string{row("static needs", p.GPUsStatic, p.Static), row("pooled needs", p.GPUsPooled, p.Pooled),
 			{"no scheduler can do with fewer than", fmt.Sprint(p.LowerBound), "", ""}},
-		After: []string{fmt.Sprintf("saving: %.1f %% (%d runs of the trace in %.1f s)", 100*p.Saving, p.Runs, p.WallS)},
+		Conclusions: []string{fmt.Sprintf("saving: %.1f %% (%d runs of the trace in %.1f s)", 100*p.Saving, p.Runs, p.WallS)},
 	}}
 	return out
 }
@@ -90,25 +90,25 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 	gpusPerHost := len(s.Hosts[0].GPUs)
 	bound := lowerBound(s.Trace, s.Hosts, target.WaitMean, target.WaitP99)
 	minHosts := max((bound+gpusPerHost-1)/gpusPerHost, 1)
-	static, staticOutcome, err := p.smallest(ctx, work.Static, minHosts)
+	static, staticOutcome, err := p.fewestHosts(ctx, work.Static, minHosts)
 	if err != nil {
 		return nil, err
 	}
-	pooled, pooledOutcome, err := p.smallest(ctx, work.Dynamic, minHosts)
+	pooled, pooledOutcome, err := p.fewestHosts(ctx, work.Dynamic, minHosts)
 	if err != nil {
 		return nil, err
 	}
 	plan := &Plan{
 		Trace: s.Trace.Name, Synthetic: s.Trace.Synthetic, Seed: s.Seed, Cluster: cluster,
-		GPUsWhole: GPUCount(s.Hosts), GPUsStatic: static * gpusPerHost, GPUsPooled: pooled * gpusPerHost, LowerBound: bound,
+		GPUsInCluster: GPUCount(s.Hosts), GPUsStatic: static * gpusPerHost, GPUsPooled: pooled * gpusPerHost, LowerBound: bound,
 		Saving: 1 - float64(pooled)/float64(static), WaitMean: target.WaitMean, WaitP99: target.WaitP99,
 		Runs: p.runs, WallS: time.Since(began).Seconds(), Static: staticOutcome.Column, Pooled: pooledOutcome.Column, Notes: notes(s),
 	}
 	return plan, nil
 }
 
-// smallest finds the fewest hosts on which a mode meets the wait targets.
-func (p *planner) smallest(ctx context.Context, mode work.PoolMode, least int) (int, *Outcome, error) {
+// fewestHosts finds the fewest hosts on which a mode meets the wait targets.
+func (p *planner) fewestHosts(ctx context.Context, mode work.PoolMode, minHosts int) (int, *Outcome, error) {
 	high, best := len(p.setup.Hosts), p.target
 	try := func(hosts int) (*Outcome, bool, error) { return p.meetsTarget(ctx, mode, hosts) }
 	if mode != work.Static { // The static run on all hosts is the target itself.
@@ -122,7 +122,7 @@ func (p *planner) smallest(ctx context.Context, mode work.PoolMode, least int) (
 				high, p.target.WaitMean, p.target.WaitP99)
 		}
 	}
-	return Fewest(least, high, best, try)
+	return Fewest(minHosts, high, best, try)
 }
 
 // Fewest bisects for the smallest n in [low, high] that try accepts. It assumes that high is accepted, with

@@ -24,17 +24,17 @@ type taskProgress struct {
 	gpusPerSlot float64 // as requested
 	gpus        float64 // requested in total
 
-	demand         float64       // the fraction of its request that it uses without contention
+	demand         float64       // utilisation without contention, as a fraction of the task's request
 	rate           float64       // work per unit of time; 1 = full speed
 	remaining      time.Duration // work until the task ends
 	phaseRemaining time.Duration // work until the phase ends
-	load           time.Duration // this process's start-up work, which no checkpoint keeps
+	load           time.Duration // this process's start-up work; repeated after each restart
 	done           time.Duration // work done by this process
 	checkpointed   time.Duration // work saved by earlier processes
 	updatedAt      work.Time
 
 	active           bool   // neither suspended nor stopped
-	endSeq, phaseSeq uint64 // the valid workDone and phaseEnded events; others are stale
+	endSeq, phaseSeq uint64 // sequence numbers of the valid workDone and phaseEnded events
 	endsAt           work.Time
 }
 
@@ -53,7 +53,7 @@ func (s *simulation) loadTime(id work.TaskID) time.Duration {
 // restoreTime returns the extra time to read a task's checkpoint, assumed equal to the time to write it.
 func (s *simulation) restoreTime(id work.TaskID) time.Duration {
 	if p := s.progress[id]; p != nil && p.checkpointed > 0 {
-		return s.restartPrice(id).Suspend
+		return s.restartCost(id).Suspend
 	}
 	return 0
 }
@@ -172,13 +172,13 @@ func (s *simulation) rateOn(p *taskProgress, x gpuSlot) float64 {
 
 // advance accounts for the work done up to now.
 func (p *taskProgress) advance(now work.Time) {
-	did := now.Sub(p.updatedAt)
+	workSinceUpdate := now.Sub(p.updatedAt)
 	if p.rate != 1 { // Avoid rounding errors at full speed.
-		did = time.Duration(float64(did) * p.rate)
+		workSinceUpdate = time.Duration(float64(workSinceUpdate) * p.rate)
 	}
-	p.remaining -= did
-	p.phaseRemaining -= did
-	p.done += did
+	p.remaining -= workSinceUpdate
+	p.phaseRemaining -= workSinceUpdate
+	p.done += workSinceUpdate
 	p.updatedAt = now
 }
 
@@ -189,18 +189,18 @@ func (s *simulation) scheduleCompletion(now work.Time, p *taskProgress) {
 		p.endSeq = 0
 		return
 	}
-	after := func(d time.Duration) time.Duration {
+	timeToFinish := func(d time.Duration) time.Duration {
 		if p.rate != 1 {
 			d = time.Duration(float64(d) / p.rate)
 		}
 		return max(d, 0)
 	}
-	if at := now.Add(after(p.remaining)); p.endSeq == 0 || at != p.endsAt { // Skip an unchanged event.
+	if at := now.Add(timeToFinish(p.remaining)); p.endSeq == 0 || at != p.endsAt { // Skip an unchanged event.
 		p.endSeq = s.events.add(now, at.Sub(now), workDone, work.Owner{Task: p.id})
 		p.endsAt = at
 	}
 	if act := s.activities[p.id-1]; act != nil && p.phaseRemaining > 0 {
-		p.phaseSeq = s.events.add(now, after(p.phaseRemaining), phaseEnded, act.eventOwner())
+		p.phaseSeq = s.events.add(now, timeToFinish(p.phaseRemaining), phaseEnded, act.eventOwner())
 	}
 }
 
@@ -210,7 +210,7 @@ func (s *simulation) onWorkDone(now work.Time, x timedEvent, evs *eventBatch) {
 	if p == nil || p.endSeq != x.seq {
 		return
 	}
-	s.rec.usage.worked += p.gpus * (s.duration(p.id) - s.loadTime(p.id)).Seconds()
+	s.rec.usage.workGPUSeconds += p.gpus * (s.duration(p.id) - s.loadTime(p.id)).Seconds()
 	s.pauseProgress(now, p.id, true)
 	delete(s.progress, p.id)
 	for i := range p.members {
@@ -219,7 +219,7 @@ func (s *simulation) onWorkDone(now work.Time, x timedEvent, evs *eventBatch) {
 }
 
 // pauseProgress stops a task's work. If its process ends, it also releases the slots.
-func (s *simulation) pauseProgress(now work.Time, id work.TaskID, ends bool) {
+func (s *simulation) pauseProgress(now work.Time, id work.TaskID, processExits bool) {
 	p := s.progress[id]
 	if p == nil || !p.active {
 		return
@@ -230,7 +230,7 @@ func (s *simulation) pauseProgress(now work.Time, id work.TaskID, ends bool) {
 	p.endSeq = 0
 	p.phaseSeq = 0
 	s.updateRates(now, p)
-	if ends {
+	if processExits {
 		s.setSlots(p, nil)
 	}
 }
@@ -282,13 +282,13 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 		return 0
 	}
 	spec := s.writer.Engine.Task(o.Task).Spec
-	takes, savesAll := exitTime, spec.OnResize == work.ResizeRestart
+	stopTime, savesAll := exitTime, spec.OnResize == work.ResizeRestart
 	if savesAll {
-		price := s.restartPrice(o.Task).Suspend + exitTime
-		takes, savesAll = min(price, grace), price <= grace
+		timeNeeded := s.restartCost(o.Task).Suspend + exitTime
+		stopTime, savesAll = min(timeNeeded, grace), timeNeeded <= grace
 	}
 	if !p.active || o.Member > 0 {
-		return takes
+		return stopTime
 	}
 	p.advance(now)
 	progress := max(0, p.done-p.load)
@@ -302,7 +302,7 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 	p.checkpointed += progress
 	p.done = 0
 	s.pauseProgress(now, o.Task, true)
-	return takes
+	return stopTime
 }
 
 // idleThreshold is the engine's default utilisation below which a task is idle.

@@ -27,7 +27,7 @@ func simulationWithSlots(t *testing.T, tasks ...taskProgress) (*simulation, []*t
 		p.rate = 1
 		p.updatedAt = epoch
 		s.rec.rows = append(s.rec.rows, taskRow{requestedMilli: 1000})
-		s.row = append(s.row, 0)
+		s.traceIndex = append(s.traceIndex, 0)
 		s.activities = append(s.activities, nil)
 		s.progress[p.id] = p
 		for _, x := range p.slots {
@@ -123,7 +123,7 @@ func TestRestartKeepsWork(t *testing.T) {
 		borrower.Grace = grace
 		s := setup(t, "1xH100-80GB", notebook, borrower)
 		s.Elastic = work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark},
-			After: map[work.Class]time.Duration{work.Interactive: 20 * time.Second}, Cooldown: time.Second}
+			IdleTimeout: map[work.Class]time.Duration{work.Interactive: 20 * time.Second}, Cooldown: time.Second}
 		return run(t, s, work.Dynamic)
 	}
 	o := run(time.Minute)
@@ -166,11 +166,11 @@ func TestIdleAndUnused(t *testing.T) {
 // A resize completes after resizeTime.
 func TestResizeIsAnswered(t *testing.T) {
 	s, _ := simulationWithSlots(t, taskProgress{remaining: time.Hour})
-	want := func(do work.Do, milli int) work.Want {
-		return work.Want{Do: do, Owner: work.Owner{Task: 1, Epoch: 1}, Host: s.setup.Hosts[0].Name, GPUIDs: []string{s.setup.Hosts[0].GPUs[0].ID},
+	want := func(do work.Action, milli int) work.Command {
+		return work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}, Host: s.setup.Hosts[0].Name, GPUIDs: []string{s.setup.Hosts[0].GPUs[0].ID},
 			Slices: []work.Slice{{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: 1000}}}}
 	}
-	for _, c := range []work.Want{want(work.Carve, 500), want(work.Resize, 250)} {
+	for _, c := range []work.Command{want(work.Carve, 500), want(work.Resize, 250)} {
 		if err := s.execute(epoch, c); err != nil {
 			t.Fatal(err)
 		}

@@ -58,8 +58,8 @@ type Outcome struct {
 	WithinP90    int                // predicted tasks that finished within their p90
 	Shadow       *accounting.Shadow // a static run's estimate for dynamic mode; may be nil
 	Parks, Wakes int
-	Resuming     time.Duration // summed over the wakes
-	Saved        Saved         // from usage accounting
+	Resuming     time.Duration // total time spent resuming parked tasks
+	Saved        Saved         // savings as computed by the usage ledger
 	Stopped      bool          // the run was aborted, so its figures are incomplete
 
 	tenantWaits map[string][]float64 // seconds
@@ -67,27 +67,28 @@ type Outcome struct {
 
 // leaseRecord is a lease that is not yet fully freed.
 type leaseRecord struct {
-	parts []work.Part
-	epoch uint32
-	left  int // parts not yet freed
+	parts        []work.Part
+	epoch        uint32
+	unfreedParts int // parts not yet freed
 }
 
+// taskRow is the recorder's state for one task.
 type taskRow struct {
-	resuming work.Time // when its last wake began
+	resumeStartedAt work.Time // when its last wake began
 
-	submitted       work.Time // by the trace
-	queued          work.Time // when it last began to wait
-	placed, running work.Time // 0 = not yet
-	waited          time.Duration
-	requestedMilli  int32
-	busy            float64 // the fraction of the request in use
-	computing       bool    // busy is at least idleThreshold
-	waiting         bool    // queued or requeued
-	parked, woken   bool
-	leases          []leaseRecord // not yet freed, oldest first
+	submittedAt            work.Time // the trace's submission time
+	queuedAt               work.Time // when it last began to wait
+	placedAt, runningSince work.Time // 0 = not yet
+	waited                 time.Duration
+	requestedMilli         int32
+	busy                   float64       // the fraction of the request in use
+	computing              bool          // busy is at least idleThreshold
+	waiting                bool          // queued or requeued
+	parked, woken          bool          // parked: suspended; woken: asked to resume, and waiting for GPUs
+	leases                 []leaseRecord // not yet freed, oldest first
 }
 
-// recorder computes a run's metrics from the engine's facts.
+// recorder computes a run's metrics from the state changes (facts) that the engine emits.
 type recorder struct {
 	sim       *simulation
 	rows      []taskRow   // by task number - 1
@@ -95,21 +96,21 @@ type recorder struct {
 	busyOn    sliceCounts // computing slices on each GPU
 	busyGPUs  int         // GPUs with a computing slice
 	memMiB    int64       // of the cluster's first GPU model
-	last      work.Time
-	inUse     int
+	updatedAt work.Time
+	gpusInUse int
 	heldMilli int64
 	queued    int
-	slow      int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
+	slowTasks int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
 	out       Outcome
 
-	useTime, heldTime, usedTime         float64 // useTime in GPU-seconds, the others in milli-GPU-seconds
-	waitSum, startupSum, starts, jctSum float64
+	allocatedGPUSeconds, heldTime, usedTime float64 // allocatedGPUSeconds integrates gpusInUse; the others are in milli-GPU-seconds
+	waitSum, startupSum, starts, jctSum     float64
 
 	usage usageTotals
 }
 
 func newRecorder(s *simulation) *recorder {
-	r := &recorder{sim: s, last: epoch}
+	r := &recorder{sim: s, updatedAt: epoch}
 	r.rows = make([]taskRow, 0, s.total())
 	r.out.Waits = make([]float64, 0, s.total())
 	r.onGPU = make(sliceCounts, GPUCount(s.setup.Hosts))
@@ -123,7 +124,7 @@ func newRecorder(s *simulation) *recorder {
 	return r
 }
 
-func (r *recorder) done() int {
+func (r *recorder) endedTasks() int {
 	return r.out.Finished + r.out.Failed + r.out.Expired + r.out.Rejected
 }
 
@@ -136,76 +137,77 @@ func (r *recorder) reject() {
 // record processes the facts of one instant.
 func (r *recorder) record(now work.Time, facts []engine.Fact) {
 	r.advance(now)
-	use, queued := r.inUse, r.queued
+	inUseBefore, queuedBefore := r.gpusInUse, r.queued
 	for _, f := range facts {
 		switch f := f.(type) {
 		case engine.Submitted:
 			at := epoch.Add(r.sim.traceTask(f.Task).Submit)
 			r.rows = append(r.rows, taskRow{
-				submitted:      at,
-				queued:         at,
+				submittedAt:    at,
+				queuedAt:       at,
 				requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB)),
 			})
 			r.out.Tasks++
 			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
 		case engine.Placed:
-			r.placed(now, f)
+			r.recordPlacement(now, f)
 		case engine.Freed:
-			r.freed(f.Owner)
-		case engine.Became:
-			r.became(now, f)
+			r.recordRelease(f.Owner)
+		case engine.StateChanged:
+			r.recordStateChange(now, f)
 		default:
 			r.recordMove(f)
 		}
 	}
 	at := now.Sub(epoch)
-	if r.inUse != use || len(r.out.InUse) == 0 {
-		r.out.InUse = append(r.out.InUse, Point{at, float64(r.inUse)})
+	if r.gpusInUse != inUseBefore || len(r.out.InUse) == 0 {
+		r.out.InUse = append(r.out.InUse, Point{at, float64(r.gpusInUse)})
 	}
-	if r.queued != queued || len(r.out.QueueLength) == 0 {
+	if r.queued != queuedBefore || len(r.out.QueueLength) == 0 {
 		r.out.QueueLength = append(r.out.QueueLength, Point{at, float64(r.queued)})
 	}
-	r.out.GPUsPeak = max(r.out.GPUsPeak, r.inUse)
+	r.out.GPUsPeak = max(r.out.GPUsPeak, r.gpusInUse)
 }
 
 // advance integrates the current gauges up to now.
 func (r *recorder) advance(now work.Time) {
-	dt := now.Sub(r.last).Seconds()
-	r.useTime += float64(r.inUse) * dt
+	dt := now.Sub(r.updatedAt).Seconds()
+	r.allocatedGPUSeconds += float64(r.gpusInUse) * dt
 	r.heldTime += float64(r.heldMilli) * dt
 	r.usage.advance(dt, len(r.onGPU), r.busyGPUs, r.queued > 0)
-	r.last = now
+	r.updatedAt = now
 }
 
-func (r *recorder) placed(now work.Time, f engine.Placed) {
+func (r *recorder) recordPlacement(now work.Time, f engine.Placed) {
 	row := &r.rows[f.Task-1]
-	if f.Runs != 0 { // A parked task resumes.
+	if f.ResumedFromEpoch != 0 { // A parked task resumes.
 		r.usage.moves++
-		row.resuming = now
+		row.resumeStartedAt = now
 		setFlag(&row.woken, false, &r.usage.woken)
 	} else {
 		setFlag(&row.waiting, false, &r.queued)
 		r.out.Decisions++
-		row.placed = now
-		row.waited += now.Sub(row.queued)
-		r.waitSum += now.Sub(row.queued).Seconds()
+		row.placedAt = now
+		row.waited += now.Sub(row.queuedAt)
+		r.waitSum += now.Sub(row.queuedAt).Seconds()
 	}
 	row.leases = append(row.leases, leaseRecord{f.Parts, f.Epoch, len(f.Parts)})
 	for _, p := range f.Parts {
 		r.heldMilli += int64(p.Milli())
-		r.inUse += r.onGPU.add(p, 1)
+		r.gpusInUse += r.onGPU.add(p, 1)
 	}
 }
 
 // sliceCounts counts slices by GPU.
 type sliceCounts []int32
 
-// add counts a part's slices in (by 1) or out (by -1), and returns the change in the number of GPUs that have any.
-func (c sliceCounts) add(p work.Part, by int32) (change int) {
+// add adds delta (1 or -1) to the count for each slice of p. It returns the change in the number of GPUs with a nonzero
+// count.
+func (c sliceCounts) add(p work.Part, delta int32) (change int) {
 	for _, s := range p.Slices {
-		c[s.GPU] += by
-		if first, last := by > 0 && c[s.GPU] == 1, by < 0 && c[s.GPU] == 0; first || last {
-			change += int(by)
+		c[s.GPU] += delta
+		if first, last := delta > 0 && c[s.GPU] == 1, delta < 0 && c[s.GPU] == 0; first || last {
+			change += int(delta)
 		}
 	}
 	return change
@@ -216,24 +218,24 @@ func (row *taskRow) leaseAt(epoch uint32) int {
 	return slices.IndexFunc(row.leases, func(h leaseRecord) bool { return h.epoch == epoch })
 }
 
-func (r *recorder) freed(o work.Owner) {
+func (r *recorder) recordRelease(o work.Owner) {
 	row := &r.rows[o.Task-1]
 	i := row.leaseAt(o.Epoch)
 	if i < 0 { // A parked task has already released its GPUs.
 		return
 	}
-	h := &row.leases[i]
-	r.heldMilli -= int64(h.parts[o.Member].Milli())
-	r.inUse += r.onGPU.add(h.parts[o.Member], -1)
-	h.left--
-	if h.left == 0 {
+	lease := &row.leases[i]
+	r.heldMilli -= int64(lease.parts[o.Member].Milli())
+	r.gpusInUse += r.onGPU.add(lease.parts[o.Member], -1)
+	lease.unfreedParts--
+	if lease.unfreedParts == 0 {
 		row.leases = slices.Concat(row.leases[:i], row.leases[i+1:]) // unlike Delete, it frees the array of a finished task
 	}
 }
 
-func (r *recorder) became(now work.Time, f engine.Became) {
+func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	row := &r.rows[f.Task-1]
-	if row.running != 0 && f.State != work.StateRunning {
+	if row.runningSince != 0 && f.State != work.StateRunning {
 		r.chargeLostWork(row, now, f.Reason)
 		r.recordRunTime(row, now)
 		r.sim.setDemand(now, f.Task, 0)
@@ -245,17 +247,17 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 	}
 	switch f.State {
 	case work.StateRunning:
-		row.running = now
+		row.runningSince = now
 		if u := r.sim.constantUtilisation(f.Task); u > 0 {
 			r.sim.setDemand(now, f.Task, u)
 		}
 		if wasParked {
 			break
 		}
-		r.startupSum += now.Sub(row.placed).Seconds()
+		r.startupSum += now.Sub(row.placedAt).Seconds()
 		r.starts++
 	case work.Queued:
-		row.queued = now
+		row.queuedAt = now
 		setFlag(&row.waiting, true, &r.queued)
 	case work.Yielding:
 		r.out.Decisions++
@@ -266,7 +268,7 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 		}
 		r.out.Preemptions++
 	case work.Succeeded:
-		r.finished(now, row, f.Task)
+		r.recordCompletion(now, row, f.Task)
 	case work.Expired:
 		setFlag(&row.waiting, false, &r.queued)
 		r.out.Expired++
@@ -274,7 +276,7 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 	case work.StateCancel:
 		setFlag(&row.waiting, false, &r.queued)
 		if act := r.sim.activities[f.Task-1]; act != nil && act.expired { // Its lifetime ended while it was parked or queued.
-			r.finished(now, row, f.Task)
+			r.recordCompletion(now, row, f.Task)
 			break
 		}
 		r.out.Failed++
@@ -285,40 +287,40 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 }
 
 // chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if ChargeLost is set.
-func (r *recorder) chargeLostWork(row *taskRow, now work.Time, why work.Reason) {
-	if !r.sim.setup.ChargeLost || why.Code != work.Preempted {
+func (r *recorder) chargeLostWork(row *taskRow, now work.Time, reason work.Reason) {
+	if !r.sim.setup.ChargeLost || reason.Code != work.Preempted {
 		return
 	}
-	lost := now.Sub(row.running)
+	lost := now.Sub(row.runningSince)
 	if every := r.sim.setup.CheckpointInterval; every > 0 {
 		lost %= every
 	}
 	row.waited += lost
 }
 
-func (r *recorder) finished(now work.Time, row *taskRow, id work.TaskID) {
+func (r *recorder) recordCompletion(now work.Time, row *taskRow, id work.TaskID) {
 	r.out.Finished++
-	jct := now.Sub(row.submitted)
+	jct := now.Sub(row.submittedAt)
 	r.jctSum += jct.Seconds()
 	x := slowdown(jct, r.sim.duration(id))
 	r.out.Slowdowns = append(r.out.Slowdowns, x)
 	if x > r.sim.setup.MaxSlowdownP95 {
-		r.slow++
+		r.slowTasks++
 	}
 }
 
 // recordRunTime closes a running period and adds its requested GPU time.
 func (r *recorder) recordRunTime(row *taskRow, now work.Time) {
-	r.usedTime += float64(row.requestedMilli) * now.Sub(row.running).Seconds()
-	row.running = 0
+	r.usedTime += float64(row.requestedMilli) * now.Sub(row.runningSince).Seconds()
+	row.runningSince = 0
 }
 
 // shouldAbort reports whether the run has already missed one of its setup's limits.
 func (r *recorder) shouldAbort() bool {
 	s := &r.sim.setup
-	late := float64(len(r.usage.waits) - r.usage.within)
+	late := float64(len(r.usage.waits) - r.usage.withinSLO)
 	return s.MaxLateFraction > 0 && late > s.MaxLateFraction*float64(r.sim.requests) ||
-		s.MaxSlowdownP95 > 0 && 20*r.slow > len(s.Trace.Tasks) ||
+		s.MaxSlowdownP95 > 0 && 20*r.slowTasks > len(s.Trace.Tasks) ||
 		s.abortIf != nil && s.abortIf(r)
 }
 
@@ -327,10 +329,10 @@ func (r *recorder) outcome() *Outcome {
 	o.tenantWaits = map[string][]float64{}
 	for i := range r.rows {
 		row := &r.rows[i]
-		if row.running != 0 {
-			r.recordRunTime(row, r.last)
+		if row.runningSince != 0 {
+			r.recordRunTime(row, r.updatedAt)
 		}
-		if row.placed != 0 {
+		if row.placedAt != 0 {
 			o.Waits = append(o.Waits, row.waited.Seconds())
 		}
 		if r.sim.setup.Guarantees != nil {
@@ -338,14 +340,14 @@ func (r *recorder) outcome() *Outcome {
 			o.tenantWaits[tenant] = append(o.tenantWaits[tenant], row.waited.Seconds())
 		}
 	}
-	o.Virtual = r.last.Sub(epoch)
-	o.Saved = savedOf(r.sim.writer.Books, o.Virtual)
+	o.Virtual = r.updatedAt.Sub(epoch)
+	o.Saved = savedOf(r.sim.writer.Ledger, o.Virtual)
 	r.fillUsage(o)
 	o.WithinP90, o.Predicted = r.sim.writer.Engine.Coverage()
 	o.Waiting = r.queued
-	o.Running = o.Tasks - o.Waiting - r.done()
+	o.Running = o.Tasks - o.Waiting - r.endedTasks()
 	if s := o.Virtual.Seconds(); s > 0 {
-		o.GPUsMean = r.useTime / s
+		o.GPUsMean = r.allocatedGPUSeconds / s
 	}
 	o.HoursHeld = r.heldTime / 1000 / 3600
 	o.HoursUsed = r.usedTime / 1000 / 3600
@@ -373,7 +375,7 @@ func (o *Outcome) TenantWaitP99(tenant string) float64 {
 
 // slowdown returns the bounded slowdown, which keeps very short tasks from dominating (Feitelson et al., JSSPP
 // '97).
-func slowdown(took, runs time.Duration) float64 {
-	const least = 10 * time.Second
-	return max(float64(took)/float64(max(runs, least)), 1)
+func slowdown(elapsed, runTime time.Duration) float64 {
+	const minRunTime = 10 * time.Second
+	return max(float64(elapsed)/float64(max(runTime, minRunTime)), 1)
 }

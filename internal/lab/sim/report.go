@@ -17,12 +17,12 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 	}
 	p.Sections = []htmlreport.Section{
 		{Head: []string{"", "static", "pooled"}, Rows: c.rows(),
-			After: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
+			Conclusions: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
 				Seconds(c.VirtualS), c.WallS, c.DecisionsPerS)},
-			Means: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
+			Definitions: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
 				"Idle: held GPU time that the requests did not ask for. TTL, back-pressure and limits are off."},
-		{Title: "GPUs in use over time", Plot: c.overTime("GPUs in use", c.static.InUse, c.pooled.InUse)},
-		{Title: "Queue length over time", Plot: c.overTime("queued tasks", c.static.QueueLength, c.pooled.QueueLength)},
+		{Title: "GPUs in use over time", Plot: c.timeSeriesPlot("GPUs in use", c.static.InUse, c.pooled.InUse)},
+		{Title: "Queue length over time", Plot: c.timeSeriesPlot("queued tasks", c.static.QueueLength, c.pooled.QueueLength)},
 		{Title: "Distribution of queue wait", Plot: WaitsPlot(WaitCurve("static", c.static.Waits), WaitCurve("pooled", c.pooled.Waits))},
 	}
 	return p
@@ -83,7 +83,7 @@ func Seconds(s float64) string {
 	return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
 }
 
-func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot {
+func (c *Comparison) timeSeriesPlot(yLabel string, static, pooled []Point) *htmlreport.Plot {
 	unit, name := 24*time.Hour, "days"
 	if c.VirtualS < 3*86400 {
 		unit, name = time.Hour, "hours"
@@ -100,7 +100,7 @@ func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot
 	}
 	return &htmlreport.Plot{
 		X:      name,
-		Y:      y,
+		Y:      yLabel,
 		Curves: []htmlreport.Curve{{Name: "static", Points: curve(static)}, {Name: "pooled", Points: curve(pooled)}},
 	}
 }

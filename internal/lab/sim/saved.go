@@ -25,9 +25,9 @@ type Saved struct {
 }
 
 // savedOf summarises the usage accounting of a run of the given length.
-func savedOf(b *accounting.Ledger, took time.Duration) Saved {
+func savedOf(ledger *accounting.Ledger, runLength time.Duration) Saved {
 	var pools [][]accounting.Day
-	for _, p := range b.Days(0, math.MaxInt) {
+	for _, p := range ledger.Days(0, math.MaxInt) {
 		pools = append(pools, p.Total)
 	}
 	d := accounting.Sum(pools...)
@@ -47,9 +47,9 @@ func savedOf(b *accounting.Ledger, took time.Duration) Saved {
 		StaticIdle:  idle(d.Static),
 		HeldIdle:    idle(d.Held),
 	}
-	if took > 0 {
-		s.StaticMean = s.StaticHours / took.Hours()
-		s.InUseMean = hours(d.InUse) / took.Hours()
+	if runLength > 0 {
+		s.StaticMean = s.StaticHours / runLength.Hours()
+		s.InUseMean = hours(d.InUse) / runLength.Hours()
 	}
 	if s.StaticHours > 0 {
 		s.Saving = 1 - s.HeldHours/s.StaticHours

@@ -64,11 +64,11 @@ type simulation struct {
 	setup             Setup
 	writer            *loop.Writer
 	hw                *fake.Hardware
-	tasks             *specBuilder
-	row               []int32 // task number - 1 -> index into the trace
+	specs             *specBuilder
+	traceIndex        []int32 // task number - 1 -> index into the trace
 	events            eventQueue
-	slices            []driver.Slice // reused by part; the hardware copies it
-	next              int            // index of the next trace task to submit
+	slices            []driver.Slice // buffer reused by driverPart; the fake hardware copies it
+	nextTask          int            // index of the next trace task to submit
 	activities        []*activity    // by task number - 1; nil without requests or phases
 	progress          map[work.TaskID]*taskProgress
 	sharers           map[int][]*taskProgress // the tasks on each shared GPU
@@ -90,7 +90,7 @@ func Run(ctx context.Context, s Setup, mode work.PoolMode) (*Outcome, error) {
 		return nil, err
 	}
 	out := sim.rec.outcome()
-	if x, err := sim.writer.Books.Shadow(poolName); err == nil { // Only a non-dynamic default pool has one.
+	if x, err := sim.writer.Ledger.Shadow(poolName); err == nil { // Only a non-dynamic default pool has one.
 		out.Shadow = &x
 	}
 	return out, nil
@@ -108,10 +108,10 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	sim := &simulation{setup: s, hw: hw, progress: map[work.TaskID]*taskProgress{}, sharers: map[int][]*taskProgress{},
 		writer: loop.NewWriter(engine.Config{Models: geometries, KeepEnded: 1000, Rules: s.Rules})}
 	pools := s.pools(mode)
-	if sim.tasks, err = newSpecBuilder(s.Trace, s.Hosts, pools); err != nil {
+	if sim.specs, err = newSpecBuilder(s.Trace, s.Hosts, pools); err != nil {
 		return nil, err
 	}
-	sim.row = make([]int32, 0, len(s.Trace.Tasks))
+	sim.traceIndex = make([]int32, 0, len(s.Trace.Tasks))
 	evs := []engine.Event{
 		engine.SetPools{Pools: pools},
 		engine.Inventory{Driver: "fake", Hosts: s.Hosts},
@@ -139,12 +139,12 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 func (s *simulation) loop(ctx context.Context) error {
 	var evs eventBatch
 	progress := scenario.NewCounter(s.total(), s.setup.Progress).Part()
-	for turn := 0; ; turn++ {
-		if turn%1024 == 0 {
+	for iteration := 0; ; iteration++ {
+		if iteration%1024 == 0 {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			progress(s.rec.done(), s.total())
+			progress(s.rec.endedTasks(), s.total())
 		}
 		now, ok := s.nextInstant()
 		if !ok || s.setup.Until > 0 && now > epoch.Add(s.setup.Until) {
@@ -160,33 +160,33 @@ func (s *simulation) loop(ctx context.Context) error {
 	}
 	for _, act := range s.activities {
 		if act != nil && !act.expired {
-			s.recordUnstartedRequests(s.rec.last, act)
+			s.recordUnstartedRequests(s.rec.updatedAt, act)
 		}
 	}
-	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
+	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.updatedAt {
 		s.rec.advance(end)
 	}
-	progress(s.rec.done(), s.total())
+	progress(s.rec.endedTasks(), s.total())
 	return nil
 }
 
 // step applies all events of one instant to the engine, and executes its commands.
 func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) error {
 	evs.clear()
-	for s.events.pending() && s.events.next() <= now { // Exits come first, to free capacity for this instant's submissions.
+	for s.events.pending() && s.events.nextTime() <= now { // Exits come first, to free capacity for this instant's submissions.
 		if x := s.events.pop(); x.kind < firstActivityKind {
 			evs.addReport(x.kind, x.owner)
 		} else {
 			s.handleActivityEvent(now, x, evs)
 		}
 	}
-	first, firstEvent := s.next, len(evs.list)
-	for ; s.next < s.total() && s.submitAt(s.next) <= now; s.next++ {
+	first, firstEvent := s.nextTask, len(evs.list)
+	for ; s.nextTask < s.total() && s.submitAt(s.nextTask) <= now; s.nextTask++ {
 		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
-		s.tasks.spec(s.next, spec)
+		s.specs.spec(s.nextTask, spec)
 		spec.Checkpoint = s.setup.CheckpointInterval
 		if s.setup.ExactEstimates {
-			spec.Estimate = s.setup.Trace.Tasks[s.next].Duration
+			spec.Estimate = s.setup.Trace.Tasks[s.nextTask].Duration
 		}
 	}
 	if len(evs.list) == 0 {
@@ -196,7 +196,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	if err != nil {
 		return err
 	}
-	for i := first; i < s.next; i++ {
+	for i := first; i < s.nextTask; i++ {
 		s.onSubmitReply(now, i, b.Replies[firstEvent+i-first])
 	}
 	s.rec.record(now, b.Facts)
@@ -217,15 +217,15 @@ func (s *simulation) nextInstant() (work.Time, bool) {
 	const never = work.Time(math.MaxInt64)
 	at := never
 	if s.events.pending() {
-		at = s.events.next()
+		at = s.events.nextTime()
 	}
-	if s.next < s.total() {
-		at = min(at, s.submitAt(s.next))
+	if s.nextTask < s.total() {
+		at = min(at, s.submitAt(s.nextTask))
 	}
 	if at == never {
 		return 0, false // Engine timers alone cannot make progress.
 	}
-	if t, wants := s.writer.Engine.DeadlineBefore(at); wants {
+	if t, hasDeadline := s.writer.Engine.DeadlineBefore(at); hasDeadline {
 		at = min(at, t)
 	}
 	return max(at, s.writer.Engine.Now()), true
@@ -233,7 +233,7 @@ func (s *simulation) nextInstant() (work.Time, bool) {
 
 // traceTask returns the row of the trace that a task of the engine came from.
 func (s *simulation) traceTask(id work.TaskID) *workload.Task {
-	return &s.setup.Trace.Tasks[s.row[id-1]]
+	return &s.setup.Trace.Tasks[s.traceIndex[id-1]]
 }
 
 // duration is how long a task runs.
@@ -244,15 +244,15 @@ func (s *simulation) onSubmitReply(now work.Time, i int, r loop.Reply) {
 		s.rec.reject()
 		return
 	}
-	for len(s.row) < int(r.Task) {
-		s.row = append(s.row, int32(i))
+	for len(s.traceIndex) < int(r.Task) {
+		s.traceIndex = append(s.traceIndex, int32(i))
 		s.activities = append(s.activities, nil)
 	}
 	s.trackActivity(now, r.Task, &s.setup.Trace.Tasks[i])
 }
 
-// part converts a command's allocation for the driver. The result is valid until the next call.
-func (s *simulation) part(c work.Want) driver.Part {
+// driverPart converts a command's allocation for the driver. The result is valid until the next call.
+func (s *simulation) driverPart(c work.Command) driver.Part {
 	s.slices = s.slices[:0]
 	for i, x := range c.Slices {
 		s.slices = append(s.slices, driver.Slice{GPUID: c.GPUIDs[i], Slice: x})
@@ -261,14 +261,14 @@ func (s *simulation) part(c work.Want) driver.Part {
 }
 
 // execute applies a command to the fake hardware and schedules its completion event.
-func (s *simulation) execute(now work.Time, c work.Want) error {
-	switch c.Do {
+func (s *simulation) execute(now work.Time, c work.Command) error {
+	switch c.Action {
 	case work.Carve, work.Resize:
-		took, err := s.hw.Carve(s.part(c)) // This also resizes an existing part.
-		if err != nil {                    // No faults are injected, so this is an engine bug.
+		took, err := s.hw.Carve(s.driverPart(c)) // Carve creates the GPU slices, or resizes existing ones.
+		if err != nil {                          // No faults are injected, so this is an engine bug.
 			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
 		}
-		if c.Do == work.Resize {
+		if c.Action == work.Resize {
 			s.events.add(now, took+resizeTime, resized, c.Owner)
 		} else {
 			s.events.add(now, took, carved, c.Owner)
@@ -284,16 +284,16 @@ func (s *simulation) execute(now work.Time, c work.Want) error {
 		if s.startActivity(now, c.Owner) || s.startProgress(now, c.Owner) {
 			return nil // The exit is scheduled elsewhere.
 		}
-		left := s.duration(c.Owner.Task) - s.writer.Engine.Task(c.Owner.Task).Saved
+		left := s.duration(c.Owner.Task) - s.writer.Engine.Task(c.Owner.Task).SavedRunTime
 		s.events.add(now, left, exited, c.Owner)
 	case work.Stop:
-		takes := s.checkpointOnStop(now, c.Owner, c.Grace)
+		stopTime := s.checkpointOnStop(now, c.Owner, c.Grace)
 		s.stopActivity(now, c.Owner.Task)
-		s.events.add(now, takes, stopped, c.Owner)
+		s.events.add(now, stopTime, stopped, c.Owner)
 	case work.Suspend:
 		s.suspend(now, c.Owner)
 	case work.Resume:
-		s.events.add(now, s.parkPrice(c.Owner.Task).Resume, resumed, c.Owner)
+		s.events.add(now, s.parkCost(c.Owner.Task).Resume, resumed, c.Owner)
 	case work.Watch:
 	}
 	return nil

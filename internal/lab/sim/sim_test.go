@@ -360,7 +360,7 @@ func TestPlan(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p.GPUsStatic != 64 || p.GPUsPooled != 16 || p.LowerBound != 16 || p.Saving != 0.75 || p.GPUsWhole != 64 {
+	if p.GPUsStatic != 64 || p.GPUsPooled != 16 || p.LowerBound != 16 || p.Saving != 0.75 || p.GPUsInCluster != 64 {
 		t.Errorf("64 quarters at once: got %+v, want 64 static, 16 pooled, bound 16", p)
 	}
 	if p.Static.GPUs != 64 || p.Pooled.GPUs != 16 || p.Pooled.Finished != 64 {
@@ -378,7 +378,7 @@ func TestPlan(t *testing.T) {
 
 func TestHelpers(t *testing.T) {
 	for _, x := range [][3]int{{16, 8, 8}, {12, 8, 4}, {20, 8, 4}, {17, 8, 1}, {64, 8, 8}, {10, 8, 2}, {9, 8, 1}, {12, 6, 6}} {
-		if got := perMember(x[0], x[1]); got != x[2] {
+		if got := gpusPerMember(x[0], x[1]); got != x[2] {
 			t.Errorf("%d GPUs on hosts of %d: members of %d, want %d", x[0], x[1], got, x[2])
 		}
 	}
@@ -403,7 +403,7 @@ func TestHelpers(t *testing.T) {
 
 func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Data(t, "../../../../shared/traces")
+	hosttest.RequireDataset(t, "../../../../shared/traces")
 	for path, tasks := range map[string]int{"itp": 38878, "philly": 82247} {
 		x, err := workload.Read("../../../../shared/traces/"+path, workload.Options{})
 		if err != nil {

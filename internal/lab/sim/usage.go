@@ -17,26 +17,26 @@ import (
 // can reassign idle GPUs, but recovers unused capacity only by sharing. Tasks without usage data count as fully
 // busy.
 type Usage struct {
-	Requests     int     `json:"requests,omitempty"`           // arrived
-	Begun        int     `json:"requests_begun,omitempty"`     // started before their task or the run ended
-	Within10s    float64 `json:"started_within_10s,omitempty"` // fraction of all requests
-	RequestMean  float64 `json:"request_wait_mean_s,omitempty"`
-	RequestP50   float64 `json:"request_wait_p50_s,omitempty"` // a request that never started waits until its task ends
-	RequestP95   float64 `json:"request_wait_p95_s,omitempty"`
-	RequestP99   float64 `json:"request_wait_p99_s,omitempty"`
-	RequestSlow  float64 `json:"request_slowdown_p95,omitempty"` // latency / max(service time, 10 s), of completed requests
-	SlowdownP95  float64 `json:"slowdown_p95,omitempty"`         // of tasks, as slowdown_p99
-	Moves        int     `json:"moves,omitempty"`                // parks and wakes
-	MovesPerTask float64 `json:"moves_per_task,omitempty"`
-	ParkedHours  float64 `json:"parked_gpu_hours,omitempty"`              // GPU time released by parking
-	TaskSlow     float64 `json:"requests_of_task_slowdown_p95,omitempty"` // like RequestSlow, but summed per task
+	Requests                  int     `json:"requests,omitempty"`           // arrived
+	RequestsStarted           int     `json:"requests_begun,omitempty"`     // started before their task or the run ended
+	Within10s                 float64 `json:"started_within_10s,omitempty"` // fraction of all requests
+	RequestMean               float64 `json:"request_wait_mean_s,omitempty"`
+	RequestP50                float64 `json:"request_wait_p50_s,omitempty"` // a request that never started waits until its task ends
+	RequestP95                float64 `json:"request_wait_p95_s,omitempty"`
+	RequestP99                float64 `json:"request_wait_p99_s,omitempty"`
+	RequestSlowdownP95        float64 `json:"request_slowdown_p95,omitempty"` // latency / max(service time, 10 s), of completed requests
+	SlowdownP95               float64 `json:"slowdown_p95,omitempty"`         // of tasks, as slowdown_p99
+	Moves                     int     `json:"moves,omitempty"`                // parks, wakes, resizes and migrations
+	MovesPerTask              float64 `json:"moves_per_task,omitempty"`
+	ParkedHours               float64 `json:"parked_gpu_hours,omitempty"`              // GPU time released by parking
+	PerTaskRequestSlowdownP95 float64 `json:"requests_of_task_slowdown_p95,omitempty"` // like RequestSlowdownP95, but summed per task
 
 	Idle          float64 `json:"idle_of_held,omitempty"`         // idle fraction of GPUs with an allocation
 	IdleAll       float64 `json:"idle_of_all,omitempty"`          // idle fraction of all GPUs
 	Unused        float64 `json:"unused_of_held,omitempty"`       // unused fraction of allocated GPU time
 	IdleWaiting   float64 `json:"idle_while_waiting,omitempty"`   // IdleAll, while any task waits for a GPU
 	UnusedWaiting float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
-	WorkHours     float64 `json:"work_gpu_hours,omitempty"`       // retained work of tasks with a taskProgress, without loading
+	WorkHours     float64 `json:"work_gpu_hours,omitempty"`       // GPU hours of work not lost to restarts, excluding start-up; see taskProgress
 	WaitingHours  float64 `json:"waiting_gpu_hours,omitempty"`    // cluster size × the time that any task waited
 }
 
@@ -45,17 +45,17 @@ const startSLO = 10 * time.Second
 
 // usageTotals accumulates the inputs of Usage.
 type usageTotals struct {
-	known       bool // some task has requests or phases
-	requests    int
-	begun       int
-	within      int
-	moves       int
-	waits       []float64
-	slowdowns   []float64
-	busyMilli   float64
-	woken       int     // woken tasks that wait for a GPU
-	worked      float64 // GPU-seconds; see Usage.WorkHours
-	parkedMilli int64
+	hasUsageData   bool // some task has requests or phases
+	requests       int
+	started        int
+	withinSLO      int
+	moves          int
+	waits          []float64
+	slowdowns      []float64
+	busyMilli      float64
+	woken          int     // woken tasks that wait for a GPU
+	workGPUSeconds float64 // GPU-seconds; see Usage.WorkHours
+	parkedMilli    int64
 
 	busyTime, parkedTime                 float64 // milli-GPU-seconds
 	computeTime                          float64 // non-idle GPU-seconds
@@ -63,11 +63,11 @@ type usageTotals struct {
 }
 
 // advance integrates over dt seconds, given the numbers of all GPUs and of non-idle GPUs.
-func (u *usageTotals) advance(dt float64, gpus, computing int, waits bool) {
+func (u *usageTotals) advance(dt float64, gpus, computing int, anyQueued bool) {
 	u.busyTime += u.busyMilli * dt
 	u.parkedTime += float64(u.parkedMilli) * dt
 	u.computeTime += float64(computing) * dt
-	if waits || u.woken > 0 {
+	if anyQueued || u.woken > 0 {
 		u.waitTime += float64(gpus) * dt
 		u.waitComputing += float64(computing) * dt
 		u.waitWorking += u.busyMilli / 1000 * dt
@@ -75,19 +75,19 @@ func (u *usageTotals) advance(dt float64, gpus, computing int, waits bool) {
 }
 
 func (u *usageTotals) recordStart(wait time.Duration) {
-	u.begun++
+	u.started++
 	u.recordWait(wait)
 }
 
 func (u *usageTotals) recordWait(wait time.Duration) {
 	u.waits = append(u.waits, wait.Seconds())
 	if wait <= startSLO {
-		u.within++
+		u.withinSLO++
 	}
 }
 
-func (u *usageTotals) recordCompletion(took, takes time.Duration) {
-	u.slowdowns = append(u.slowdowns, slowdown(took, takes))
+func (u *usageTotals) recordCompletion(latency, serviceTime time.Duration) {
+	u.slowdowns = append(u.slowdowns, slowdown(latency, serviceTime))
 }
 
 // setBusy sets the fraction of its request that a task uses from now on.
@@ -101,25 +101,25 @@ func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 		return
 	}
 	row.computing = computing
-	by := int32(-1)
+	delta := int32(-1)
 	if computing {
-		by = 1
+		delta = 1
 	}
 	for _, p := range row.leases[len(row.leases)-1].parts {
-		r.busyGPUs += r.busyOn.add(p, by)
+		r.busyGPUs += r.busyOn.add(p, delta)
 	}
 }
 
-// resized records new slice sizes for a part, on the same GPUs.
-func (r *recorder) resized(f engine.Resizing) {
+// recordResize records new slice sizes for one member of a task, on the same GPUs.
+func (r *recorder) recordResize(f engine.Resizing) {
 	row := &r.rows[f.Owner.Task-1]
 	i := row.leaseAt(f.Owner.Epoch)
 	if i < 0 {
 		return
 	}
-	h := &row.leases[i]
-	h.parts = slices.Clone(h.parts) // The slice is shared with the Placed fact.
-	p := &h.parts[f.Owner.Member]
+	lease := &row.leases[i]
+	lease.parts = slices.Clone(lease.parts) // The slice is shared with the Placed fact.
+	p := &lease.parts[f.Owner.Member]
 	r.heldMilli -= int64(p.Milli())
 	p.Slices = f.Slices
 	r.heldMilli += int64(p.Milli())
@@ -143,21 +143,21 @@ func setFlag(flag *bool, on bool, count *int) {
 func (r *recorder) recordMove(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.Resizing: // The new size counts from the start of the resize.
-		r.resized(f)
+		r.recordResize(f)
 	case engine.Resized:
-		r.sim.refreshSlots(r.last, f.Owner.Task)
+		r.sim.refreshSlots(r.updatedAt, f.Owner.Task)
 	case engine.Suspending:
 		r.out.Parks++
 		r.usage.moves++
 	case engine.Woken:
 		setFlag(&r.rows[f.Task-1].woken, true, &r.usage.woken)
 	case engine.Resuming:
-		r.rows[f.Owner.Task-1].resuming = r.last
+		r.rows[f.Owner.Task-1].resumeStartedAt = r.updatedAt
 		r.usage.moves++
 		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
 	case engine.Resumed:
 		r.out.Wakes++
-		r.out.Resuming += r.last.Sub(r.rows[f.Owner.Task-1].resuming)
+		r.out.Resuming += r.updatedAt.Sub(r.rows[f.Owner.Task-1].resumeStartedAt)
 		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
 	}
 }
@@ -172,39 +172,39 @@ func (r *recorder) setParked(row *taskRow, parked bool) {
 // fillUsage sets o.Usage if the trace has usage data.
 func (r *recorder) fillUsage(o *Outcome) {
 	u := &r.usage
-	if !u.known {
+	if !u.hasUsageData {
 		return
 	}
 	slices.Sort(u.waits)
 	slices.Sort(u.slowdowns)
 	o.Requests = u.requests
-	o.Begun = u.begun
+	o.RequestsStarted = u.started
 	o.Moves = u.moves
-	o.Within10s = float64(u.within) / float64(max(u.requests, 1))
+	o.Within10s = float64(u.withinSLO) / float64(max(u.requests, 1))
 	o.RequestP50 = stats.Quantile(u.waits, 0.50)
 	o.RequestP95 = stats.Quantile(u.waits, 0.95)
 	o.RequestP99 = stats.Quantile(u.waits, 0.99)
 	o.RequestMean = stats.Mean(u.waits)
-	o.RequestSlow = stats.Quantile(u.slowdowns, 0.95)
-	var tasks []float64
+	o.RequestSlowdownP95 = stats.Quantile(u.slowdowns, 0.95)
+	var taskSlowdowns []float64
 	for _, act := range r.sim.activities {
 		if act != nil && act.totalService > 0 {
-			tasks = append(tasks, slowdown(act.totalLatency, act.totalService))
+			taskSlowdowns = append(taskSlowdowns, slowdown(act.totalLatency, act.totalService))
 		}
 	}
-	slices.Sort(tasks)
-	o.TaskSlow = stats.Quantile(tasks, 0.95)
+	slices.Sort(taskSlowdowns)
+	o.PerTaskRequestSlowdownP95 = stats.Quantile(taskSlowdowns, 0.95)
 	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
 	o.ParkedHours = u.parkedTime / 1000 / 3600
 	for _, id := range slices.Sorted(maps.Keys(r.sim.progress)) {
 		p := r.sim.progress[id]
-		p.advance(r.last)
-		u.worked += p.gpus * (p.checkpointed + max(0, p.done-p.load)).Seconds()
+		p.advance(r.updatedAt)
+		u.workGPUSeconds += p.gpus * (p.checkpointed + max(0, p.done-p.load)).Seconds()
 	}
-	o.WorkHours = u.worked / 3600
+	o.WorkHours = u.workGPUSeconds / 3600
 	if r.heldTime > 0 {
 		o.Unused = 1 - u.busyTime/r.heldTime
-		o.Idle = 1 - u.computeTime/r.useTime
+		o.Idle = 1 - u.computeTime/r.allocatedGPUSeconds
 	}
 	if all := float64(len(r.onGPU)) * o.Virtual.Seconds(); all > 0 {
 		o.IdleAll = 1 - u.computeTime/all

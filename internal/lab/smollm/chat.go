@@ -84,13 +84,14 @@ func (m *Model) complete(ctx context.Context, request chatRequest, emit func(str
 // chatPrompt applies the ChatML template, without the model's default system message.
 func (m *Model) chatPrompt(request chatRequest) (tokens []int) {
 	for _, message := range request.Messages {
-		tokens = append(append(tokens, m.Begin), m.tokenizer.encode(message.Role+"\n"+message.Content)...)
-		tokens = append(append(tokens, m.End), m.tokenizer.encode("\n")...)
+		tokens = append(append(tokens, m.BOSToken), m.tokenizer.encode(message.Role+"\n"+message.Content)...)
+		tokens = append(append(tokens, m.EOSToken), m.tokenizer.encode("\n")...)
 	}
-	return append(append(tokens, m.Begin), m.tokenizer.encode("assistant\n")...)
+	return append(append(tokens, m.BOSToken), m.tokenizer.encode("assistant\n")...)
 }
 
-// write sends JSON at once. If the client has gone, the request's context ends the generation.
+// write encodes value as JSON, prints it with format and flushes. Errors are ignored: if the client has disconnected,
+// the request's context ends the generation.
 func write(w http.ResponseWriter, format string, value object) {
 	if data, err := json.Marshal(value); err == nil {
 		fmt.Fprintf(w, format, data)

@@ -20,9 +20,9 @@ func (m *Model) generate(ctx context.Context, prompt []int) iter.Seq[int] {
 			if position < len(tokens)-1 {
 				continue
 			}
-			logits := m.embedding.times(m.rmsNorm(state, m.norm))
+			logits := m.embedding.mulVec(m.rmsNorm(state, m.norm))
 			next := slices.Index(logits, slices.Max(logits))
-			if next == m.End || !yield(next) {
+			if next == m.EOSToken || !yield(next) {
 				return
 			}
 			tokens = append(tokens, next)
@@ -35,16 +35,16 @@ func (m *Model) forward(token, position int, caches []kvCache) []float32 {
 	state := m.embedding.row(token)
 	for i, l := range m.layers {
 		x, cache := m.rmsNorm(state, l.attentionNorm), &caches[i]
-		cache.keys = append(cache.keys, m.rotate(l.k.times(x), position))
-		cache.values = append(cache.values, l.v.times(x))
-		addScaled(state, 1, l.o.times(m.attend(m.rotate(l.q.times(x), position), cache)))
+		cache.keys = append(cache.keys, m.rotate(l.k.mulVec(x), position))
+		cache.values = append(cache.values, l.v.mulVec(x))
+		addScaled(state, 1, l.o.mulVec(m.attend(m.rotate(l.q.mulVec(x), position), cache)))
 
 		x = m.rmsNorm(state, l.mlpNorm)
-		hidden := l.up.times(x)
-		for j, gate := range l.gate.times(x) {
+		hidden := l.up.mulVec(x)
+		for j, gate := range l.gate.mulVec(x) {
 			hidden[j] *= gate / (1 + float32(math.Exp(float64(-gate)))) // SiLU
 		}
-		addScaled(state, 1, l.down.times(hidden))
+		addScaled(state, 1, l.down.mulVec(hidden))
 	}
 	return state
 }

@@ -13,8 +13,8 @@ import (
 // Repository is the model's id on Hugging Face. Its licence is Apache-2.0.
 const Repository = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
-// Download fetches the model's three files (270 MB) from a Hugging Face endpoint into dir, unless they
-// are there. Their checksums are pinned, so the rest of this package can trust them.
+// Download fetches the model's three files (270 MB) from a Hugging Face endpoint into dir, skipping those that already
+// exist. Their checksums are pinned, so the rest of this package can trust their contents.
 func Download(ctx context.Context, endpoint, dir string, log io.Writer) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err

@@ -19,8 +19,8 @@ func (m matrix) row(i int) []float32 {
 	return row
 }
 
-// times multiplies the matrix by a vector. Nearly all time is spent here, so four sums run side by side.
-func (m matrix) times(vector []float32) []float32 {
+// mulVec multiplies the matrix by a vector. It is the hot path, so the loop is unrolled into four independent sums.
+func (m matrix) mulVec(vector []float32) []float32 {
 	const upper = 0xffff0000
 	out := make([]float32, len(m.data)/2/m.columns)
 	for i := range out {

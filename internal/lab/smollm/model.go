@@ -22,14 +22,14 @@ type Model struct {
 }
 
 type config struct {
-	Layers  int     `json:"num_hidden_layers"`
-	Hidden  int     `json:"hidden_size"`
-	Heads   int     `json:"num_attention_heads"`
-	KVHeads int     `json:"num_key_value_heads"`
-	Epsilon float64 `json:"rms_norm_eps"`
-	Theta   float64 `json:"rope_theta"`
-	Begin   int     `json:"bos_token_id"` // <|im_start|>
-	End     int     `json:"eos_token_id"` // <|im_end|>
+	Layers   int     `json:"num_hidden_layers"`
+	Hidden   int     `json:"hidden_size"`
+	Heads    int     `json:"num_attention_heads"`
+	KVHeads  int     `json:"num_key_value_heads"`
+	Epsilon  float64 `json:"rms_norm_eps"`
+	Theta    float64 `json:"rope_theta"`
+	BOSToken int     `json:"bos_token_id"` // <|im_start|>
+	EOSToken int     `json:"eos_token_id"` // <|im_end|>
 }
 
 type layer struct{ attentionNorm, q, k, v, o, mlpNorm, gate, up, down matrix }
@@ -59,11 +59,11 @@ func Load(dir string) (*Model, error) {
 	m.embedding = get("embed_tokens")
 	m.norm = get("norm")
 	for i := range m.Layers {
-		in := func(name string) matrix { return get(fmt.Sprintf("layers.%d.%s", i, name)) }
+		weight := func(name string) matrix { return get(fmt.Sprintf("layers.%d.%s", i, name)) }
 		m.layers = append(m.layers, layer{
-			attentionNorm: in("input_layernorm"), mlpNorm: in("post_attention_layernorm"),
-			q: in("self_attn.q_proj"), k: in("self_attn.k_proj"), v: in("self_attn.v_proj"), o: in("self_attn.o_proj"),
-			gate: in("mlp.gate_proj"), up: in("mlp.up_proj"), down: in("mlp.down_proj"),
+			attentionNorm: weight("input_layernorm"), mlpNorm: weight("post_attention_layernorm"),
+			q: weight("self_attn.q_proj"), k: weight("self_attn.k_proj"), v: weight("self_attn.v_proj"), o: weight("self_attn.o_proj"),
+			gate: weight("mlp.gate_proj"), up: weight("mlp.up_proj"), down: weight("mlp.down_proj"),
 		})
 	}
 	return m, err

@@ -12,11 +12,11 @@ type tokenizer struct {
 	ids     map[string]int
 	words   map[int]string
 	ranks   map[string]int // of each merge "left right"; the lowest is applied first
-	letters [256]rune
+	letters [256]rune      // maps each byte to the rune that represents it in the vocabulary
 }
 
-// wordPattern is GPT-2's, with single digits. It lacks the look-ahead that gives the last of several
-// spaces to the next word, so such text takes a token more.
+// wordPattern is GPT-2's pre-tokenisation pattern, except that it splits numbers into single digits. It lacks the
+// look-ahead that attaches the last of several spaces to the next word, so such text needs one extra token.
 var wordPattern = lazyregexp.New(`'(?:s|t|re|ve|m|ll|d)| ?\pL+|\pN| ?[^\s\pL\pN]+|\s+`)
 
 func readTokenizer(path string) (*tokenizer, error) {
@@ -36,18 +36,18 @@ func readTokenizer(path string) (*tokenizer, error) {
 	for rank, merge := range file.Model.Merges {
 		t.ranks[merge] = rank
 	}
-	spare := rune(256)
+	nextSubstitute := rune(256)
 	for b := range rune(256) {
 		t.letters[b] = b
 		if b <= ' ' || b >= 0x7f && b <= 0xa0 || b == 0xad {
-			t.letters[b] = spare
-			spare++
+			t.letters[b] = nextSubstitute
+			nextSubstitute++
 		}
 	}
 	return t, nil
 }
 
-// encode drops the few control characters that the vocabulary lacks.
+// encode converts text to token ids. It drops the few control characters that the vocabulary lacks.
 func (t *tokenizer) encode(text string) (tokens []int) {
 	for _, word := range wordPattern().FindAllString(text, -1) {
 		parts := make([]string, len(word))

@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// perform runs one step of a history.
+// perform runs one step of a history, the random sequence of requests and faults that a seed generates.
 func (w *world) perform(a action) {
 	if w.performExternal(a) {
 		return
@@ -35,7 +35,7 @@ func (w *world) perform(a action) {
 	case actCancel:
 		w.cancel()
 	case actLeaseCall:
-		w.leaseCall()
+		w.renewOrRelease()
 	case actControlTask:
 		w.controlTask()
 	case actReconfigure:
@@ -69,7 +69,7 @@ func (w *world) perform(a action) {
 		w.recordFault("crash")
 		w.crash()
 	case actDiskFault:
-		w.disk.next = diskFault(1 + w.rng.IntN(diskFaultCount-1))
+		w.disk.nextFault = diskFault(1 + w.rng.IntN(diskFaultCount-1))
 	}
 }
 
@@ -77,11 +77,11 @@ func (w *world) perform(a action) {
 func (w *world) performExternal(a action) bool {
 	switch a {
 	case actExit:
-		if ms := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.away[m.host] }); len(ms) > 0 {
+		if ms := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.unavailableHosts[m.host] }); len(ms) > 0 {
 			w.exit(pick(w, ms...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3}, runner.Exit{Code: 137, Signal: "SIGKILL"}))
 		}
 	case actExitOnSignal:
-		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.away[m.host] }); len(ms) > 0 {
+		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.unavailableHosts[m.host] }); len(ms) > 0 {
 			w.exit(pick(w, ms...), pick(w, runner.Exit{Code: 143, Signal: "SIGTERM"}, runner.Exit{}))
 		}
 	case actPartition:
@@ -93,7 +93,7 @@ func (w *world) performExternal(a action) bool {
 	case actHostFault:
 		name := pick(w, w.hosts...).Name
 		for _, h := range w.hosts {
-			if w.away[h.Name] && w.chance(70) { // Prefer restoring a host to losing another.
+			if w.unavailableHosts[h.Name] && w.chance(70) { // Prefer restoring a host to losing another.
 				name = h.Name
 			}
 		}
@@ -125,21 +125,21 @@ func (w *world) togglePartition(link int) {
 		return
 	}
 	if w.srv != nil {
-		for _, l := range slices.Clone(w.srv.queues) {
-			w.postResult(l)
+		for _, queue := range slices.Clone(w.srv.queues) {
+			w.postResult(queue)
 		}
 	}
 	w.reportExits()
 }
 
 func (w *world) toggleHost(name string) {
-	w.away[name] = !w.away[name]
+	w.unavailableHosts[name] = !w.unavailableHosts[name]
 	switch {
-	case w.away[name] && w.chance(50):
+	case w.unavailableHosts[name] && w.chance(50):
 		w.recordFault("host_away") // The host is up but unresponsive.
 		w.driver.SetUnreachable(name, true)
 		return
-	case w.away[name]:
+	case w.unavailableHosts[name]:
 		w.recordFault("host_lost")
 		w.driver.LoseHost(name, true)
 		return
@@ -155,18 +155,18 @@ func (w *world) reboot(name string) {
 	w.recordFault("host_rebooted")
 	w.driver.Reboot(name)
 	for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.host == name }) {
-		w.runner.end(m, runner.Exit{Lost: "its host was restarted", Down: true})
+		w.runner.end(m, runner.Exit{Lost: "its host was restarted", KilledExternally: true})
 	}
 	w.reportExits()
 }
 
 // toggleGPU breaks or repairs a GPU. A repair destroys its slices and kills the processes on them.
 func (w *world) toggleGPU(name, id string) {
-	if w.away[name] {
+	if w.unavailableHosts[name] {
 		return
 	}
-	w.broken[id] = !w.broken[id]
-	if w.broken[id] {
+	w.brokenGPUs[id] = !w.brokenGPUs[id]
+	if w.brokenGPUs[id] {
 		w.recordFault("gpu_broken")
 		w.driver.LoseGPU(id, "XID 79")
 		return
@@ -179,7 +179,7 @@ func (w *world) toggleGPU(name, id string) {
 		if slices.Contains(after, p) {
 			continue
 		}
-		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && slices.Contains(m.holds, p.Owner) }) {
+		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && slices.Contains(m.sliceOwners, p.Owner) }) {
 			w.runner.end(m, runner.Exit{Code: 1})
 		}
 	}
@@ -192,7 +192,7 @@ func (w *world) gpuFault() {
 	id := pick(w, h.GPUs...).ID
 	for _, x := range w.hosts {
 		for _, g := range x.GPUs {
-			if w.broken[g.ID] && w.chance(60) {
+			if w.brokenGPUs[g.ID] && w.chance(60) {
 				h, id = x, g.ID
 			}
 		}
@@ -231,12 +231,13 @@ func (w *world) jumpClock() {
 	}
 }
 
-// deliver applies a few pending messages. It reorders messages of different senders and sometimes duplicates one.
+// deliver passes a few pending messages to the server. It reorders messages of different senders and sometimes
+// duplicates one.
 func (w *world) deliver() {
 	s := w.srv
 	var calls []call
-	w.seen = nil
-	down := false // A reboot is a valid reason to lose a host's work.
+	w.inventoryInFlight = nil
+	rebooted := false // After a reboot the engine may close leases, so hostOnlyUnreachable must not flag them.
 	for range 1 + w.rng.IntN(4) {
 		if len(s.inbox) == 0 {
 			break
@@ -254,24 +255,24 @@ func (w *world) deliver() {
 		ev := x.ev
 		switch x := ev.(type) {
 		case engine.Inventory:
-			w.seen = &x
+			w.inventoryInFlight = &x
 		case engine.ProcessExited:
-			down = down || x.Exit.Down
+			rebooted = rebooted || x.Exit.KilledExternally
 		}
-		if w.hooks.answer != nil {
-			ev = w.hooks.answer(ev)
+		if w.hooks.rewriteEvent != nil {
+			ev = w.hooks.rewriteEvent(ev)
 			if ev == nil {
 				continue
 			}
 		}
-		calls = append(calls, call{ev: ev, replied: s.forgetAfterCommit(x.ev)})
-		if w.faulty() && w.chance(6) {
+		calls = append(calls, call{ev: ev, onReply: s.forgetAfterCommit(x.ev)})
+		if w.faultsEnabled() && w.chance(6) {
 			w.recordFault("duplicate")
 			calls = append(calls, call{ev: ev})
 		}
 	}
-	if down {
-		w.seen = nil
+	if rebooted {
+		w.inventoryInFlight = nil
 	}
 	if len(calls) > 0 {
 		w.apply(calls...)
@@ -280,13 +281,13 @@ func (w *world) deliver() {
 
 // forgetAfterCommit returns a callback that makes the runner forget a member once its exit is in the journal.
 func (s *server) forgetAfterCommit(ev engine.Event) func(loop.Reply) {
-	x, is := ev.(engine.ProcessExited)
-	if !is {
+	x, ok := ev.(engine.ProcessExited)
+	if !ok {
 		return nil
 	}
 	return func(r loop.Reply) {
 		if r.Err == nil {
-			s.executor.Forget(context.Background(), local.IDOf(work.Want{Owner: x.Owner})) //nolint:errcheck // a running member is stopped and forgotten later
+			s.executor.Forget(context.Background(), local.IDOf(work.Command{Owner: x.Owner})) //nolint:errcheck // a running member is stopped and forgotten later
 		}
 	}
 }
@@ -294,7 +295,7 @@ func (s *server) forgetAfterCommit(ev engine.Event) func(loop.Reply) {
 // advanceRandomQueue advances one command queue, and sometimes redelivers a stale command.
 func (w *world) advanceRandomQueue() {
 	s := w.srv
-	if len(s.sent) > 0 && w.faulty() && w.chance(4) {
+	if len(s.sent) > 0 && w.faultsEnabled() && w.chance(4) {
 		w.recordFault("late_word")
 		w.enqueue(s.sent[w.rng.IntN(len(s.sent))])
 	}
@@ -305,51 +306,51 @@ func (w *world) advanceRandomQueue() {
 }
 
 // advanceQueue executes the first command of a queue, subject to partitions and injected faults.
-func (w *world) advanceQueue(l *commandQueue) {
-	s, c := w.srv, l.todo[0]
+func (w *world) advanceQueue(queue *commandQueue) {
+	s, c := w.srv, queue.pending[0]
 	switch {
-	case l.done: // Only the result is outstanding.
+	case queue.done: // Only the result is outstanding.
 	case w.reachable(c):
 		w.maybeFailNext(c)
-		l.answer = w.execute(s, c)
-		l.done = true
+		queue.result = w.execute(s, c)
+		queue.done = true
 		w.driver.FailCarves(0, "")
-		w.driver.HalfCarves(0)
-		w.driver.HalfFrees(0)
+		w.driver.FailCarvesHalfway(0)
+		w.driver.FailFreesHalfway(0)
 		w.runner.failNext = false
-		if !w.partitioned[driverLink] && !w.partitioned[runnerLink] && w.faulty() && w.chance(3) {
+		if !w.partitioned[driverLink] && !w.partitioned[runnerLink] && w.faultsEnabled() && w.chance(3) {
 			w.recordFault("command_twice")
-			l.todo = slices.Insert(l.todo, 1, c)
+			queue.pending = slices.Insert(queue.pending, 1, c)
 		}
-	case w.chance(30) && w.partitioned[w.linkOf(c)] && !w.hostAway(c): // The command arrives, but its result is held up.
+	case w.chance(30) && w.partitioned[w.linkOf(c)] && !w.hostUnavailable(c): // The command arrives, but its result is held up.
 		w.recordFault("answer_cut_off")
-		l.answer = w.execute(s, c)
-		l.done = true
+		queue.result = w.execute(s, c)
+		queue.done = true
 		return
 	}
-	w.postResult(l)
+	w.postResult(queue)
 }
 
 // postResult posts the result of a queue's first command, if it has finished and its link is up.
-func (w *world) postResult(l *commandQueue) {
+func (w *world) postResult(queue *commandQueue) {
 	s := w.srv
-	if !l.done || !w.reachable(l.todo[0]) {
+	if !queue.done || !w.reachable(queue.pending[0]) {
 		return
 	}
-	if l.answer != nil {
-		w.post("lane "+l.owner.String(), l.answer)
+	if queue.result != nil {
+		w.post("lane "+queue.owner.String(), queue.result)
 	}
-	l.todo = l.todo[1:]
-	l.answer = nil
-	l.done = false
-	if len(l.todo) == 0 {
-		s.queues = slices.DeleteFunc(s.queues, func(x *commandQueue) bool { return x == l })
+	queue.pending = queue.pending[1:]
+	queue.result = nil
+	queue.done = false
+	if len(queue.pending) == 0 {
+		s.queues = slices.DeleteFunc(s.queues, func(x *commandQueue) bool { return x == queue })
 	}
 }
 
 // execute runs a command as package local does, and returns the resulting event.
-func (w *world) execute(s *server, c work.Want) engine.Event {
-	if c.Do == work.Watch || c.Do == work.Resume || c.Do == work.Stop {
+func (w *world) execute(s *server, c work.Command) engine.Event {
+	if c.Action == work.Watch || c.Action == work.Resume || c.Action == work.Stop {
 		w.watch(c.Owner)
 	}
 	devices, err := s.executor.Do(context.Background(), c)
@@ -360,53 +361,53 @@ func (w *world) execute(s *server, c work.Want) engine.Event {
 	case err != nil:
 		return engine.Failed(c, err.Error())
 	}
-	switch c.Do {
+	switch c.Action {
 	case work.Start:
 		w.watch(c.Owner)
 	case work.Resume: // The process is now on other slices.
-		w.runner.attach(w.runner.lookup(local.IDOf(c)), c.On)
+		w.runner.attach(w.runner.lookup(local.IDOf(c)), c.RunsOn)
 	}
 	return engine.Done(c, devices)
 }
 
 // linkOf returns the link that a command travels over.
-func (w *world) linkOf(c work.Want) int {
-	if c.Do.OfSlices() {
+func (w *world) linkOf(c work.Command) int {
+	if c.Action.OfSlices() {
 		return driverLink
 	}
 	return runnerLink
 }
 
 // reachable reports whether a call returns. For a lost host, driver calls return an error and runner calls hang.
-func (w *world) reachable(c work.Want) bool {
-	return !w.partitioned[w.linkOf(c)] && (w.linkOf(c) == driverLink || !w.hostAway(c))
+func (w *world) reachable(c work.Command) bool {
+	return !w.partitioned[w.linkOf(c)] && (w.linkOf(c) == driverLink || !w.hostUnavailable(c))
 }
 
-func (w *world) hostAway(c work.Want) bool {
+func (w *world) hostUnavailable(c work.Command) bool {
 	m := w.runner.lookup(local.IDOf(c))
-	return w.away[c.Host] || m != nil && w.away[m.host]
+	return w.unavailableHosts[c.Host] || m != nil && w.unavailableHosts[m.host]
 }
 
 // maybeFailNext sometimes arranges for the command to fail.
-func (w *world) maybeFailNext(c work.Want) {
-	if !w.faulty() || !w.chance(12) {
+func (w *world) maybeFailNext(c work.Command) {
+	if !w.faultsEnabled() || !w.chance(12) {
 		return
 	}
-	switch c.Do {
+	switch c.Action {
 	case work.Carve:
 		if w.chance(50) {
 			w.recordFault("carve_half")
-			w.driver.HalfCarves(1)
+			w.driver.FailCarvesHalfway(1)
 			return
 		}
 		w.recordFault("carve_failed")
 		w.driver.FailCarves(1, driver.ErrHardware)
 	case work.Free:
 		w.recordFault("free_half")
-		w.driver.HalfFrees(1)
+		w.driver.FailFreesHalfway(1)
 	case work.Resize:
 	default:
-		w.recordFault(Fault(c.Do) + "_failed")
+		w.recordFault(Fault(c.Action) + "_failed")
 		w.runner.failNext = true
 	}
 }
@@ -414,10 +415,10 @@ func (w *world) maybeFailNext(c work.Want) {
 // randomUsage returns busy, idle or unknown samples for a random subset of the leases.
 func (w *world) randomUsage() engine.Event {
 	var u engine.Usage
-	took := 20 * time.Second
+	interval := 20 * time.Second
 	if w.plan.profile.resizable {
 		w.now = w.now.Add(pick(w, time.Minute, 10*time.Minute))
-		took = 10 * time.Minute
+		interval = 10 * time.Minute
 	}
 	for _, l := range w.engine().Leases() {
 		if !w.chance(70) {
@@ -426,7 +427,7 @@ func (w *world) randomUsage() engine.Event {
 		for i := range l.Parts {
 			x := engine.UsageSample{
 				Owner:   work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i},
-				For:     took,
+				Period:  interval,
 				Compute: pick(w, 0, 0, 0, 0.5, 1, -1),
 				MemMiB:  pick[int64](w, -1, 0, 20_000),
 			}

@@ -13,14 +13,14 @@ import (
 
 // request is one submission and the replies that its client received.
 type request struct {
-	spec      work.Spec
-	mark      string      // a unique marker, used as the command's last argument
-	first     work.TaskID // the first acknowledged task ID; 0 = none
-	size      int
-	unknown   bool // the server crashed before replying, so the client must retry
-	refused   bool
-	forgotten bool
-	cancelled map[work.TaskID]bool // acknowledged cancellations
+	spec           work.Spec
+	marker         string      // a unique marker, used as the command's last argument
+	firstTask      work.TaskID // the first acknowledged task ID; 0 = none
+	size           int         // number of tasks: more than 1 for an array
+	outcomeUnknown bool        // the server crashed before replying, so the client must retry
+	refused        bool
+	forgotten      bool                 // retention has dropped its first task, so its idempotency key may be reused
+	cancelled      map[work.TaskID]bool // acknowledged cancellations
 }
 
 // clients records every acknowledgement, to check it against the server's state.
@@ -32,41 +32,41 @@ type clients struct {
 
 // submit sends a request and records the reply.
 func (w *world) submit(r *request) {
-	w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) { w.submitted(r, x) }})
+	w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) { w.recordSubmitReply(r, x) }})
 }
 
-func (w *world) submitted(r *request, x loop.Reply) {
-	var why *work.Error
+func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
+	var replyErr *work.Error
 	switch {
-	case errors.As(x.Err, &why) && why.Code == work.CodeUnavailable:
-		r.unknown = true
+	case errors.As(reply.Err, &replyErr) && replyErr.Code == work.CodeUnavailable:
+		r.outcomeUnknown = true
 		return
-	case x.Err != nil && r.first != 0 && !r.forgotten:
-		fail("doubled", "the key of request %s was answered with %v", r.mark, x.Err)
-	case x.Err != nil:
-		if r.first == 0 {
+	case reply.Err != nil && r.firstTask != 0 && !r.forgotten:
+		fail("doubled", "the key of request %s was answered with %v", r.marker, reply.Err)
+	case reply.Err != nil:
+		if r.firstTask == 0 {
 			r.refused = true
 		}
 		return
-	case r.first == x.Task:
+	case r.firstTask == reply.Task:
 		return
-	case r.first != 0 && !r.forgotten:
-		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.mark, r.spec.Key, r.first, x.Task)
+	case r.firstTask != 0 && !r.forgotten:
+		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.marker, r.spec.Key, r.firstTask, reply.Task)
 	}
-	r.first = x.Task
-	r.unknown = false
+	r.firstTask = reply.Task
+	r.outcomeUnknown = false
 	r.forgotten = false
 	r.cancelled = map[work.TaskID]bool{}
 	for i := range r.size {
-		id := x.Task + work.TaskID(i)
+		id := reply.Task + work.TaskID(i)
 		w.clients.byTask[id] = r
 		w.clients.tasks = append(w.clients.tasks, id)
 	}
 }
 
 func (w *world) newRequest() *request {
-	r := &request{mark: fmt.Sprint("r", len(w.clients.requests)), size: 1}
-	r.spec = w.randomSpec(r.mark)
+	r := &request{marker: fmt.Sprint("r", len(w.clients.requests)), size: 1}
+	r.spec = w.randomSpec(r.marker)
 	if r.spec.Array != nil {
 		r.size = r.spec.Array.Size()
 	}
@@ -76,23 +76,23 @@ func (w *world) newRequest() *request {
 
 // retry resends a request that has an idempotency key, preferably one whose outcome is unknown.
 func (w *world) retry() {
-	var all, unsure []*request
+	var retryable, unanswered []*request
 	for _, r := range w.clients.requests {
 		if r.spec.Key == "" || r.refused || r.forgotten {
 			continue
 		}
-		all = append(all, r)
-		if r.unknown {
-			unsure = append(unsure, r)
+		retryable = append(retryable, r)
+		if r.outcomeUnknown {
+			unanswered = append(unanswered, r)
 		}
 	}
 	switch {
-	case len(unsure) > 0 && w.chance(80):
+	case len(unanswered) > 0 && w.chance(80):
 		w.recordFault("client_retry_unsure")
-		w.submit(pick(w, unsure...))
-	case len(all) > 0:
+		w.submit(pick(w, unanswered...))
+	case len(retryable) > 0:
 		w.recordFault("client_retry")
-		w.submit(pick(w, all...))
+		w.submit(pick(w, retryable...))
 	}
 }
 
@@ -120,8 +120,8 @@ func (w *world) cancel() {
 	}})
 }
 
-// leaseCall renews or releases an external lease, possibly with a stale epoch.
-func (w *world) leaseCall() {
+// renewOrRelease renews or releases an external lease, possibly with a stale epoch.
+func (w *world) renewOrRelease() {
 	id, ok := w.randomTask()
 	if !ok {
 		return
@@ -147,8 +147,8 @@ func (w *world) controlTask() {
 	}
 	op := pick(w, ops...)
 	id, ok := w.randomTask()
-	if fit := w.eligibleTasks(op); len(fit) > 0 && w.chance(85) {
-		id, ok = pick(w, fit...), true
+	if eligible := w.eligibleTasks(op); len(eligible) > 0 && w.chance(85) {
+		id, ok = pick(w, eligible...), true
 	}
 	if !ok {
 		return
@@ -179,16 +179,16 @@ const (
 // eligibleTasks returns the tasks whose state allows an operation.
 func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 	for _, t := range w.engine().Tasks() {
-		fits := t.State == work.StateRunning
+		eligible := t.State == work.StateRunning
 		switch op {
 		case opHold:
-			fits = t.State == work.Queued && !t.Held
+			eligible = t.State == work.Queued && !t.Held
 		case opRelease:
-			fits = t.Held
+			eligible = t.Held
 		case opWake:
-			fits = t.State == work.Parked || fits && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
+			eligible = t.State == work.Parked || eligible && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
 		}
-		if fits {
+		if eligible {
 			out = append(out, t.ID)
 		}
 	}
@@ -201,10 +201,10 @@ func (w *world) reconfigure() {
 		es := w.engine()
 		if n := len(es.GPUs()); n > 0 {
 			w.send(engine.SetGPUVerdict{
-				GPU: w.rng.IntN(n),
-				Do:  pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
-				Why: "looks odd",
-				By:  "ann",
+				GPU:    w.rng.IntN(n),
+				Action: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
+				Reason: "looks odd",
+				By:     "ann",
 			})
 			return
 		}

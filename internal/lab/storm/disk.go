@@ -26,7 +26,7 @@ var errDisk = errors.New("the disk failed")
 // disk is a journal that can fail in every way that the interface allows. It keeps recent records for the checks.
 type disk struct {
 	*memory.Journal
-	next       diskFault
+	nextFault  diskFault
 	lastAppend [][]byte // whether or not it was stored
 	unchecked  [][]byte // stored since the last checkAppend
 }
@@ -34,16 +34,16 @@ type disk struct {
 // Append implements journal.Journal.
 func (d *disk) Append(ctx context.Context, records [][]byte) (uint64, error) {
 	d.lastAppend = records
-	was := d.next
-	if was != snapshotFailed {
-		d.next = diskOK
+	fault := d.nextFault
+	if fault != snapshotFailed {
+		d.nextFault = diskOK
 	}
-	if was == appendRefused || was == appendTorn { // a journal discards a torn append when it loads
+	if fault == appendRefused || fault == appendTorn { // a journal discards a torn append when it loads
 		return 0, errDisk
 	}
 	d.unchecked = append(d.unchecked, records...)
 	seq, err := d.Journal.Append(ctx, records)
-	if err == nil && was == appendReplyLost {
+	if err == nil && fault == appendReplyLost {
 		return 0, errDisk
 	}
 	return seq, err
@@ -51,15 +51,15 @@ func (d *disk) Append(ctx context.Context, records [][]byte) (uint64, error) {
 
 // Snapshot implements journal.Journal.
 func (d *disk) Snapshot(ctx context.Context, seq uint64, state []byte) error {
-	if d.next == snapshotFailed {
-		d.next = diskOK
+	if d.nextFault == snapshotFailed {
+		d.nextFault = diskOK
 		return errDisk
 	}
 	return d.Journal.Snapshot(ctx, seq, state)
 }
 
-// Load implements journal.Journal. A fault that was pending is forgotten.
+// Load implements journal.Journal. It clears any pending fault.
 func (d *disk) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	d.next = diskOK
+	d.nextFault = diskOK
 	return d.Journal.Load(ctx, snapshot, record)
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// The round limits of a drain. They must outlast a GPU's quarantine after failed MIG operations, which is at most
-// ten minutes. A pool that fell back to static mode stays there.
+// Limits on the rounds that drain and checkNoLeaks run. The rounds must outlast a GPU's quarantine after failed MIG
+// operations, which is at most ten minutes. They need not wait for a pool that fell back to static mode, because it
+// stays in that mode.
 const (
 	drainRounds   = 300
 	cleanupRounds = 40
@@ -34,18 +35,18 @@ func (w *world) drain() {
 		t.GuaranteeGPUs = 0
 		w.send(engine.SetTenant{Tenant: t})
 	}
-	for _, g := range w.engine().GPUs() { // The engine rejects this for GPUs without an operator's verdict.
-		w.send(engine.SetGPUVerdict{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
+	for _, g := range w.engine().GPUs() { // Uncordon every GPU. The error for those that no operator cordoned is ignored.
+		w.send(engine.SetGPUVerdict{GPU: g.Number, Action: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
 		w.healed = round > 2 // In-flight messages have arrived by then.
-		w.round(round)
-		left := w.unfinished()
-		if left == nil {
+		w.runRound(round)
+		blocker := w.unfinished()
+		if blocker == nil {
 			break
 		}
 		if round == drainRounds-1 {
-			fail(left.kind, "%s", left.message)
+			fail(blocker.kind, "%s", blocker.message)
 		}
 	}
 	for _, t := range w.engine().Tasks() { // Cancel the tasks that this cluster can never place.
@@ -59,18 +60,18 @@ func (w *world) drain() {
 // heal ends all faults.
 func (w *world) heal() {
 	w.faultsPaused = true
-	w.disk.next = diskOK
+	w.disk.nextFault = diskOK
 	for i, cut := range w.partitioned {
 		if cut {
 			w.togglePartition(i)
 		}
 	}
 	for _, h := range w.hosts {
-		if w.away[h.Name] {
+		if w.unavailableHosts[h.Name] {
 			w.toggleHost(h.Name)
 		}
 		for _, g := range h.GPUs {
-			if w.broken[g.ID] {
+			if w.brokenGPUs[g.ID] {
 				w.toggleGPU(h.Name, g.ID)
 			}
 			w.driver.SetVerdict(driver.Verdict{GPUID: g.ID, Action: gpu.VerdictNone})
@@ -78,8 +79,8 @@ func (w *world) heal() {
 	}
 }
 
-// round advances time without faults. It releases held tasks, wakes parked ones and lets running processes exit.
-func (w *world) round(n int) {
+// runRound advances time without faults. It releases held tasks, wakes parked ones and lets running processes exit.
+func (w *world) runRound(n int) {
 	w.now = w.now.Add(11 * time.Second)
 	if n%8 == 7 {
 		w.now = w.now.Add(2 * time.Minute)
@@ -90,7 +91,7 @@ func (w *world) round(n int) {
 		switch {
 		case t.Held && t.State == work.Queued:
 			w.send(engine.Hold{Task: t.ID, By: "storm"})
-		case t.State == work.Parked && !t.Awake:
+		case t.State == work.Parked && !t.WakeRequested:
 			w.send(engine.Wake{Task: t.ID, By: "storm"})
 		}
 	}
@@ -105,16 +106,16 @@ func (w *world) round(n int) {
 
 // flush executes all reachable commands and delivers all messages, without injecting faults.
 func (w *world) flush() {
-	was := w.faultsPaused
+	wasPaused := w.faultsPaused
 	w.faultsPaused = true
-	defer func() { w.faultsPaused = was }()
+	defer func() { w.faultsPaused = wasPaused }()
 	for w.srv != nil {
-		for _, l := range slices.Clone(w.srv.queues) {
-			for len(l.todo) > 0 && w.reachable(l.todo[0]) {
-				w.advanceQueue(l)
+		for _, queue := range slices.Clone(w.srv.queues) {
+			for len(queue.pending) > 0 && w.reachable(queue.pending[0]) {
+				w.advanceQueue(queue)
 			}
 		}
-		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.away[m.host] }) {
+		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.unavailableHosts[m.host] }) {
 			w.exit(m, runner.Exit{Code: 143, Signal: "SIGTERM"})
 		}
 		if len(w.srv.inbox) == 0 {
@@ -129,8 +130,8 @@ func (w *world) flush() {
 func (w *world) unfinished() *violation {
 	e := w.engine()
 	for _, t := range w.activeTasks() {
-		if why := e.Why(t); why.Code != work.WaitCapacity && why.Code != work.WaitReserve && why.Code != work.WaitAfter {
-			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)}
+		if reason := e.StateReason(t); reason.Code != work.WaitCapacity && reason.Code != work.WaitReserve && reason.Code != work.WaitDependencies {
+			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, reason.Code, reason.Msg)}
 		}
 	}
 	if ls := e.Leases(); len(ls) > 0 {
@@ -147,7 +148,7 @@ func (w *world) activeTasks() []*engine.Task {
 // checkNoLeaks restarts the server and checks that no task, lease, slice or process remains.
 func (w *world) checkNoLeaks() {
 	for round := range cleanupRounds {
-		w.round(round)
+		w.runRound(round)
 		if len(w.activeTasks()) == 0 && len(w.engine().Leases()) == 0 {
 			break
 		}
@@ -159,10 +160,10 @@ func (w *world) checkNoLeaks() {
 	w.flush()
 	e := w.engine()
 	if open := w.activeTasks(); len(open) > 0 {
-		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.Why(open[0]).Msg)
+		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.StateReason(open[0]).Msg)
 	}
-	if left := w.unfinished(); left != nil { // no task is left, so it is a lease
-		fail(left.kind, "%s", left.message)
+	if blocker := w.unfinished(); blocker != nil { // All tasks have ended, so this is a leaked lease.
+		fail(blocker.kind, "%s", blocker.message)
 	}
 	if parts := w.observe().Parts; len(parts) > 0 {
 		fail("leaked", "slices of %s remain on %s without a lease", parts[0].Owner, parts[0].Host)

@@ -7,12 +7,12 @@ import (
 )
 
 // randomSpec returns a submission with a random mix of features.
-func (w *world) randomSpec(mark string) work.Spec {
+func (w *world) randomSpec(marker string) work.Spec {
 	s := work.Spec{
 		Tenant:   pick(w, "a", "b", "c"),
 		Pool:     pick(w, "main", "main", "rest"),
 		Priority: work.Priority(w.rng.IntN(3)),
-		Command:  []string{"train", mark},
+		Command:  []string{"train", marker},
 	}
 	s.Request = pick(w,
 		work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{GPUs: 4},
@@ -29,10 +29,10 @@ func (w *world) randomSpec(mark string) work.Spec {
 	if w.chance(12) {
 		s.Command = nil
 		s.LeaseTTL = time.Minute
-		s.Name = mark
+		s.Name = marker
 	}
 	if w.chance(75) {
-		s.Key = "k" + mark
+		s.Key = "k" + marker
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1)
 	w.randomizeOptions(&s)
@@ -102,7 +102,8 @@ func (w *world) makeResizable(s *work.Spec) {
 	}
 }
 
-// randomTenant returns a tenant with random quotas. Limits need profile.limited, and tenant "a" never has any.
+// randomTenant returns a tenant with random quotas. It sets limits only if profile.limited is set, and never for tenant
+// "a".
 func (w *world) randomTenant(name string) work.Tenant {
 	x := work.Tenant{Name: name, Weight: pick(w, 0, 0, 0.5, 3)}
 	if w.chance(40) {
@@ -164,33 +165,33 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 	}
 	if w.chance(50) || t.idle {
 		p.Elastic = work.PoolElastic{
-			Cooldown: 10 * time.Second,
-			OnIdle:   map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
-			After:    map[work.Class]time.Duration{work.Training: time.Minute},
+			Cooldown:    10 * time.Second,
+			OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
+			IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute},
 		}
 	}
 	if t.resizable {
 		p.Elastic.Cooldown = 10 * time.Second
-		p.Elastic.PerTask = 5
-		p.Elastic.Warn = pick(w, time.Second, 30*time.Second)
+		p.Elastic.MaxTaskRestartsPerHour = 5
+		p.Elastic.RestartNotice = pick(w, time.Second, 30*time.Second)
 		p.TTL = 0
 		p.ReserveGPUs = 0
 		p.Elastic.OnIdle = nil
 	}
 	if w.chance(30) {
 		p.Elastic.Guard = work.Guard{
-			Window:      2 * time.Minute,
-			Moves:       pick(w, -1.0, 2),
-			FailedMoves: pick(w, -1, 0.3),
-			Carves:      pick(w, -1, 3),
+			Window:        2 * time.Minute,
+			Moves:         pick(w, -1.0, 2),
+			FailedMoves:   pick(w, -1, 0.3),
+			SliceFailures: pick(w, -1, 3),
 		}
 	} else if w.chance(50) {
 		p.Elastic.Guard = work.NoGuard()
 	}
 }
 
-// markOf returns the unique marker of the request that created a task.
-func markOf(s *work.Spec) string {
+// markerOf returns the unique marker of the request that created a task.
+func markerOf(s *work.Spec) string {
 	if n := len(s.Command); n > 0 {
 		return s.Command[n-1]
 	}

@@ -24,7 +24,7 @@ type mutation struct {
 	startsAgain bool                                    // the runner's Start is not idempotent
 	unfenced    bool                                    // stale commands are followed
 	answer      func(*world, engine.Event) engine.Event // changes an answer; nil drops it
-	keepCommand func([]engine.Event, work.Want) bool    // whether a command that follows these events is carried out
+	keepCommand func([]engine.Event, work.Command) bool // whether a command that follows these events is carried out
 	skipCompare bool                                    // whole states are not compared
 }
 
@@ -42,10 +42,10 @@ func (b mutation) inject(w *world) {
 		}
 	}
 	if b.answer != nil {
-		w.hooks.answer = func(ev engine.Event) engine.Event { return b.answer(w, ev) }
+		w.hooks.rewriteEvent = func(ev engine.Event) engine.Event { return b.answer(w, ev) }
 	}
 	if b.keepCommand != nil {
-		w.hooks.command = func(c work.Want) bool { return b.keepCommand(batch, c) }
+		w.hooks.allowCommand = func(c work.Command) bool { return b.keepCommand(batch, c) }
 	}
 	correct := w.newExecutor
 	switch {
@@ -65,7 +65,7 @@ type buggyJournal struct {
 }
 
 func (j *buggyJournal) Append(ctx context.Context, records [][]byte) (uint64, error) {
-	fate := j.next
+	fate := j.nextFault
 	seq, err := j.disk.Append(ctx, records)
 	switch {
 	case fate == appendRefused && j.bug.eager:
@@ -114,12 +114,12 @@ type unfencedExecutor struct {
 	fresh func() executor
 }
 
-func (h unfencedExecutor) Accept(c work.Want) error {
+func (h unfencedExecutor) Accept(c work.Command) error {
 	_ = h.executor.Accept(c)
 	return nil
 }
 
-func (h unfencedExecutor) Do(ctx context.Context, c work.Want) ([]string, error) {
+func (h unfencedExecutor) Do(ctx context.Context, c work.Command) ([]string, error) {
 	return h.fresh().Do(ctx, c)
 }
 
@@ -193,7 +193,7 @@ func dropSomeCarveResults(w *world, ev engine.Event) engine.Event {
 
 func ignoreAwayHosts(_ *world, ev engine.Event) engine.Event {
 	if x, ok := ev.(engine.Inventory); ok {
-		x.Away = nil
+		x.Unreachable = nil
 		return x
 	}
 	return ev
@@ -214,13 +214,15 @@ func dropUnclear(_ *world, ev engine.Event) engine.Event {
 }
 
 // dropAfterRestart drops commands that are given again after a restart.
-func dropAfterRestart(do work.Do) func([]engine.Event, work.Want) bool {
-	return func(batch []engine.Event, c work.Want) bool { return c.Do != do || !hasEvent[engine.Resume](batch) }
+func dropAfterRestart(do work.Action) func([]engine.Event, work.Command) bool {
+	return func(batch []engine.Event, c work.Command) bool {
+		return c.Action != do || !hasEvent[engine.Resume](batch)
+	}
 }
 
 // dropOnHostReturn drops the runner commands that are resent when a host returns.
-func dropOnHostReturn(batch []engine.Event, c work.Want) bool {
-	return !hasEvent[engine.Inventory](batch) || c.Do != work.Stop && c.Do != work.Watch
+func dropOnHostReturn(batch []engine.Event, c work.Command) bool {
+	return !hasEvent[engine.Inventory](batch) || c.Action != work.Stop && c.Action != work.Watch
 }
 
 // hasEvent reports whether a batch has an event of type E.

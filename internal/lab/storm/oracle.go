@@ -10,30 +10,31 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// oracle holds the state needed to check the engine's facts against the simulated world.
+// oracle holds the state needed to check the engine's facts (the state changes that it journals) against what really
+// happened in the simulated world.
 type oracle struct {
-	runs      map[leaseKey]uint32 // the epoch at which a resumed lease's processes started
-	forgotten map[work.TaskID]bool
-	placed    map[leaseKey]bool      // leases placed after all faults healed
-	newest    map[work.TaskID]uint32 // each task's latest epoch
-	queued    map[work.TaskID]bool
-	hosts     []string // by number
-	up        map[string]bool
+	processEpoch    map[leaseKey]uint32    // the epoch at which a resumed lease's processes started
+	forgotten       map[work.TaskID]bool   // tasks that retention has dropped
+	placedAfterHeal map[leaseKey]bool      // leases placed after all faults healed
+	latestEpoch     map[work.TaskID]uint32 // each task's latest epoch
+	queued          map[work.TaskID]bool
+	hosts           []string // host names, indexed by the engine's host number
+	hostUp          map[string]bool
 }
 
 type leaseKey struct {
-	task work.TaskID
-	n    uint32
+	task  work.TaskID
+	epoch uint32
 }
 
 func newOracle() oracle {
 	return oracle{
-		runs:      map[leaseKey]uint32{},
-		forgotten: map[work.TaskID]bool{},
-		placed:    map[leaseKey]bool{},
-		newest:    map[work.TaskID]uint32{},
-		queued:    map[work.TaskID]bool{},
-		up:        map[string]bool{},
+		processEpoch:    map[leaseKey]uint32{},
+		forgotten:       map[work.TaskID]bool{},
+		placedAfterHeal: map[leaseKey]bool{},
+		latestEpoch:     map[work.TaskID]uint32{},
+		queued:          map[work.TaskID]bool{},
+		hostUp:          map[string]bool{},
 	}
 }
 
@@ -57,14 +58,14 @@ func (w *world) checkFact(f engine.Fact) {
 		}
 		w.oracle.hosts[f.Host] = f.Info.Name
 	case engine.HostChanged:
-		w.oracle.up[w.oracle.hosts[f.Host]] = f.Up
+		w.oracle.hostUp[w.oracle.hosts[f.Host]] = f.Up
 	case engine.Placed:
-		w.oracle.newest[f.Task] = f.Epoch
-		if f.Runs != 0 {
-			w.oracle.runs[leaseKey{f.Task, f.Epoch}] = f.Runs
+		w.oracle.latestEpoch[f.Task] = f.Epoch
+		if f.ResumedFromEpoch != 0 {
+			w.oracle.processEpoch[leaseKey{f.Task, f.Epoch}] = f.ResumedFromEpoch
 		}
 		if w.healed {
-			w.oracle.placed[leaseKey{f.Task, f.Epoch}] = true
+			w.oracle.placedAfterHeal[leaseKey{f.Task, f.Epoch}] = true
 		}
 	case engine.Started:
 		if m := w.memberOf(f.Owner); m == nil || m.refused {
@@ -73,29 +74,29 @@ func (w *world) checkFact(f engine.Fact) {
 	case engine.Exited:
 		w.checkExit(f)
 	case engine.Freed:
-		if slices.ContainsFunc(w.observe().Parts, func(p engine.SeenPart) bool { return p.Owner == f.Owner }) {
+		if slices.ContainsFunc(w.observe().Parts, func(p engine.ObservedPart) bool { return p.Owner == f.Owner }) {
 			fail("untrue", "%s is recorded as freed, but its slices exist", f.Owner)
 		}
 	case engine.Closing:
 		if f.Reason.Code == work.HostLost && w.hostOnlyUnreachable(f) {
 			fail("untrue", "the lease of task %d at epoch %d was closed although its host is only unresponsive: %s", f.Task, f.Epoch, f.Reason.Msg)
 		}
-		if w.oracle.placed[leaseKey{f.Task, f.Epoch}] {
+		if w.oracle.placedAfterHeal[leaseKey{f.Task, f.Epoch}] {
 			switch f.Reason.Code {
 			case work.CarveFailed, work.AllocTimeout, work.StartFailed, work.HostLost, work.MoveFailed:
 				fail("stuck", "all faults are healed, but the lease of task %d at epoch %d closes: %s", f.Task, f.Epoch, f.Reason.Msg)
 			}
 		}
-	case engine.Became:
-		waited := w.oracle.queued[f.Task] // A queued task's old lease may be stranded on a lost host.
+	case engine.StateChanged:
+		wasQueued := w.oracle.queued[f.Task] // A queued task's old lease may be stranded on a lost host.
 		w.oracle.queued[f.Task] = f.State == work.Queued
-		if !waited && (f.State.Terminal() || f.State == work.Queued) {
+		if !wasQueued && (f.State.Terminal() || f.State == work.Queued) {
 			w.checkTaskEnd(f)
 		}
-	case engine.Forgotten:
+	case engine.TasksPurged:
 		for _, id := range f.Tasks {
 			w.oracle.forgotten[id] = true
-			if r := w.clients.byTask[id]; r != nil && r.first == id {
+			if r := w.clients.byTask[id]; r != nil && r.firstTask == id {
 				r.forgotten = true
 			}
 		}
@@ -105,9 +106,9 @@ func (w *world) checkFact(f engine.Fact) {
 // hostOnlyUnreachable reports whether the inventory being delivered lists one of the lease's hosts as unresponsive
 // and none as gone. It returns false if a member failed, which ends the lease anyway.
 func (w *world) hostOnlyUnreachable(f engine.Closing) bool {
-	late := false
+	anyUnreachable := false
 	for _, l := range w.engine().Leases() {
-		if w.seen == nil || l.Task != f.Task || l.Epoch != f.Epoch {
+		if w.inventoryInFlight == nil || l.Task != f.Task || l.Epoch != f.Epoch {
 			continue
 		}
 		for _, p := range l.Parts {
@@ -115,20 +116,20 @@ func (w *world) hostOnlyUnreachable(f engine.Closing) bool {
 				return false
 			}
 			name := w.oracle.hosts[p.Host]
-			away := slices.Contains(w.seen.Away, name)
-			late = late || away
-			if !away && !slices.ContainsFunc(w.seen.Hosts, func(h gpu.HostInfo) bool { return h.Name == name }) {
+			unreachable := slices.Contains(w.inventoryInFlight.Unreachable, name)
+			anyUnreachable = anyUnreachable || unreachable
+			if !unreachable && !slices.ContainsFunc(w.inventoryInFlight.Hosts, func(h gpu.HostInfo) bool { return h.Name == name }) {
 				return false
 			}
 		}
 	}
-	return late
+	return anyUnreachable
 }
 
 // memberOf is the process of a lease's member, or nil.
 func (w *world) memberOf(o work.Owner) *member {
-	if runs := w.oracle.runs[leaseKey{o.Task, o.Epoch}]; runs != 0 {
-		o.Epoch = runs
+	if startEpoch := w.oracle.processEpoch[leaseKey{o.Task, o.Epoch}]; startEpoch != 0 {
+		o.Epoch = startEpoch
 	}
 	return w.runner.members[runner.ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member}]
 }
@@ -151,8 +152,8 @@ func (w *world) checkExit(f engine.Exited) {
 
 // checkTaskEnd checks that an ended or requeued task has no process on a live host, and that an interrupted task
 // is not recorded as succeeded.
-func (w *world) checkTaskEnd(f engine.Became) {
-	o := work.Owner{Task: f.Task, Epoch: w.oracle.newest[f.Task]}
+func (w *world) checkTaskEnd(f engine.StateChanged) {
+	o := work.Owner{Task: f.Task, Epoch: w.oracle.latestEpoch[f.Task]}
 	for ; ; o.Member++ {
 		m := w.memberOf(o)
 		switch {
@@ -160,7 +161,7 @@ func (w *world) checkTaskEnd(f engine.Became) {
 			return
 		case m.stopping && f.State == work.Succeeded:
 			fail("lost", "task %d has succeeded, but its member %s was interrupted by a stop signal", f.Task, m.owner())
-		case m.running() && w.oracle.up[m.host]:
+		case m.running() && w.oracle.hostUp[m.host]:
 			fail("untrue", "task %d is %s, and its member %s runs on %s", f.Task, f.State, m.owner(), m.host)
 		}
 	}
@@ -175,8 +176,8 @@ func (w *world) checkAcknowledged(e *engine.Engine) {
 		case t == nil && w.oracle.forgotten[id]:
 		case t == nil:
 			fail("lost", "task %d was acknowledged, and is not known", id)
-		case markOf(t.Spec) != r.mark:
-			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.mark, markOf(t.Spec))
+		case markerOf(t.Spec) != r.marker:
+			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.marker, markerOf(t.Spec))
 		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancel:
 			fail("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
 		}
@@ -189,11 +190,11 @@ func (w *world) checkRecovery() {
 	w.checkAcknowledged(e)
 	tasks := map[string]int{}
 	for _, t := range e.Tasks() {
-		tasks[markOf(t.Spec)]++
+		tasks[markerOf(t.Spec)]++
 	}
 	for _, r := range w.clients.requests {
-		if n := tasks[r.mark]; n > r.size && r.spec.Key != "" {
-			fail("doubled", "request %s with key %s became %d tasks, and asked for %d", r.mark, r.spec.Key, n, r.size)
+		if n := tasks[r.marker]; n > r.size && r.spec.Key != "" {
+			fail("doubled", "request %s with key %s became %d tasks, and asked for %d", r.marker, r.spec.Key, n, r.size)
 		}
 	}
 }

@@ -6,10 +6,11 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// action is the kind of one step in a history.
+// action is the kind of one step in a history, the random sequence of requests and faults that a seed generates.
 type action uint8
 
-// The actions from actCrash on are faults. Changing their order or weights changes the digest.
+// The actions from actCrash on are faults. Changing the order or the weights of actions changes what each seed
+// generates, and so Result.Digest.
 const (
 	actSubmit action = iota
 	actRetry

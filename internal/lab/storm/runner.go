@@ -17,24 +17,24 @@ import (
 // fakeRunner is an in-memory runner whose processes exit when the simulation decides. It survives server crashes,
 // and keeps every member that it ever ran so that duplicate starts are detected.
 type fakeRunner struct {
-	site.Programs   // nil: the storm never reads logs or attaches
+	site.Programs   // nil: the simulation never reads logs or attaches to a process
 	driver          *fake.Driver
 	members         map[runner.ID]*member
 	order           []*member // in start order
 	duplicateStarts int       // processes started at an epoch that had run before
-	failNext        bool
+	failNext        bool      // makes the next call of injectedError fail
 }
 
 // member is a simulated process.
 type member struct {
-	id        runner.ID
-	host      string
-	holds     []work.Owner // the owners of all slices that it has used
-	exit      *runner.Exit // nil until it exits
-	refused   bool         // its start failed permanently
-	suspended bool
-	stopping  bool
-	forgotten bool
+	id          runner.ID
+	host        string
+	sliceOwners []work.Owner // the owners of all slices that it has used
+	exit        *runner.Exit // nil until it exits
+	refused     bool         // its start failed permanently
+	suspended   bool
+	stopping    bool
+	forgotten   bool
 }
 
 func (m *member) owner() work.Owner { return local.OwnerOf(m.id) }
@@ -81,12 +81,12 @@ func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
 
 // attach marks an owner's slices as in use, so that freeing them fails.
 func (r *fakeRunner) attach(m *member, o work.Owner) {
-	m.holds = append(m.holds, o)
+	m.sliceOwners = append(m.sliceOwners, o)
 	r.driver.SetProcesses(o, 1)
 }
 
 func (r *fakeRunner) detach(m *member) {
-	for _, o := range m.holds {
+	for _, o := range m.sliceOwners {
 		r.driver.SetProcesses(o, 0)
 	}
 }
@@ -169,7 +169,7 @@ func (r *fakeRunner) Suspend(_ context.Context, id runner.ID) error {
 }
 
 // Resume implements runner.Suspender.
-func (r *fakeRunner) Resume(_ context.Context, id runner.ID, was, _ []string) error {
+func (r *fakeRunner) Resume(_ context.Context, id runner.ID, previousDevices, _ []string) error {
 	m := r.lookup(id)
 	if m == nil || !m.running() {
 		return fmt.Errorf("%s does not run", id)
@@ -180,7 +180,7 @@ func (r *fakeRunner) Resume(_ context.Context, id runner.ID, was, _ []string) er
 	if err := r.injectedError(); err != nil {
 		return err
 	}
-	if was != nil && id.Task%2 == 0 {
+	if previousDevices != nil && id.Task%2 == 0 {
 		return freeze.ErrCannotMove
 	}
 	m.suspended = false

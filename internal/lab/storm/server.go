@@ -16,23 +16,23 @@ import (
 )
 
 // server simulates one server process from start to crash, with queues in place of goroutines. It keeps the real
-// server's ordering: facts are stored before replies and commands leave, one owner's commands run serially, and
-// each sender's messages arrive in order.
+// server's ordering: facts (state changes) are journaled before replies and commands are sent, the commands for one
+// owner (a task member at one lease epoch) run serially, and each sender's messages arrive in order.
 type server struct {
 	writer   *loop.Writer
-	twin     *loop.Writer // receives the same events, to check determinism
+	replica  *loop.Writer // receives the same events, to check determinism
 	executor executor
 	queues   []*commandQueue
-	sent     []work.Want // past commands, for stale redelivery
+	sent     []work.Command // past commands, for stale redelivery
 	inbox    []message
 	watching map[work.Owner]bool
 }
 
-// executor is the subset of the local site's command executor that the storm uses.
+// executor is the subset of local.Executor that the simulation uses.
 type executor interface {
 	Reset()
-	Accept(work.Want) error
-	Do(context.Context, work.Want) (devices []string, err error)
+	Accept(work.Command) error
+	Do(context.Context, work.Command) (devices []string, err error)
 	MarkExited(runner.ID)
 	ExitOf(runner.ID, runner.Status) work.Exit
 	Forget(context.Context, runner.ID) error
@@ -40,10 +40,10 @@ type executor interface {
 
 // commandQueue holds one owner's pending commands. The first is in progress.
 type commandQueue struct {
-	owner  work.Owner
-	todo   []work.Want
-	answer engine.Event // the first command's result, not yet posted
-	done   bool
+	owner   work.Owner
+	pending []work.Command
+	result  engine.Event // the first command's result, not yet posted
+	done    bool         // the first command has been executed
 }
 
 // message is an event in flight to the writer.
@@ -56,7 +56,7 @@ type message struct {
 // call is an event with a callback for its reply.
 type call struct {
 	ev      engine.Event
-	replied func(loop.Reply) // may be nil
+	onReply func(loop.Reply) // may be nil
 }
 
 // restart recovers a new server from the journal.
@@ -64,14 +64,14 @@ func (w *world) restart() {
 	ctx := context.Background()
 	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.snapshotEvery)
 	check("recovery", err)
-	twin, err := loop.Recover(ctx, w.cfg, w.journal, 0)
+	replica, err := loop.Recover(ctx, w.cfg, w.journal, 0)
 	check("recovery", err)
 	// Every other restart keeps the executor, like a process that loses and regains leadership.
 	if w.executor == nil || w.steps%2 == 0 {
 		w.executor = w.newExecutor()
 	}
 	w.executor.Reset()
-	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, executor: w.executor}
+	w.srv = &server{writer: writer, replica: replica, watching: map[work.Owner]bool{}, executor: w.executor}
 	check("replay", w.ledger.Add(writer.Engine, nil)) // This sets the ledger's clock.
 	w.checkReplay()
 	var owners []work.Owner
@@ -87,7 +87,7 @@ func (w *world) restart() {
 // checkReplay checks that replaying the journal reproduces the engine's state byte for byte.
 func (w *world) checkReplay() {
 	if !w.hooks.skipCompare {
-		check("replay", w.ledger.Same(w.engine()))
+		check("replay", w.ledger.CheckRecovery(w.engine()))
 	}
 }
 
@@ -95,17 +95,17 @@ func (w *world) checkReplay() {
 func (w *world) crash() {
 	s := w.srv
 	w.srv = nil
-	for _, l := range s.queues {
-		if l.done || len(l.todo) == 0 {
+	for _, queue := range s.queues {
+		if queue.done || len(queue.pending) == 0 {
 			continue
 		}
-		if w.reachable(l.todo[0]) && w.chance(50) {
+		if w.reachable(queue.pending[0]) && w.chance(50) {
 			w.recordFault("command_done_unheard")
-			w.execute(s, l.todo[0])
+			w.execute(s, queue.pending[0])
 			continue
 		}
 		w.recordFault("command_lost")
-		w.logf("the server dies before it carried out %s %+v", l.todo[0].Do, l.todo[0])
+		w.logf("the server dies before it carried out %s %+v", queue.pending[0].Action, queue.pending[0])
 	}
 }
 
@@ -134,8 +134,8 @@ func (w *world) reportExits() {
 		return
 	}
 	for _, o := range slices.SortedFunc(maps.Keys(w.srv.watching), driver.CompareOwners) {
-		id := local.IDOf(work.Want{Owner: o})
-		if m := w.runner.lookup(id); m != nil && (m.running() || w.away[m.host]) {
+		id := local.IDOf(work.Command{Owner: o})
+		if m := w.runner.lookup(id); m != nil && (m.running() || w.unavailableHosts[m.host]) {
 			continue
 		}
 		st, err := w.runner.Wait(context.Background(), id)
@@ -162,7 +162,7 @@ func (w *world) apply(calls ...call) {
 	if w.hooks.beforeApply != nil {
 		w.hooks.beforeApply(evs)
 	}
-	injected := w.disk.next
+	injected := w.disk.nextFault
 	b, err := s.writer.Apply(context.Background(), w.clock(), evs...)
 	w.checkAppend(s, evs)
 	if err != nil { // A failed append stops the server, and callers get an unknown outcome.
@@ -176,8 +176,8 @@ func (w *world) apply(calls ...call) {
 		w.recordFault(diskFaultNames[snapshotFailed])
 	}
 	for i, c := range calls {
-		if c.replied != nil {
-			c.replied(b.Replies[i])
+		if c.onReply != nil {
+			c.onReply(b.Replies[i])
 		}
 	}
 	for _, c := range b.Commands {
@@ -189,13 +189,13 @@ func (w *world) apply(calls ...call) {
 }
 
 // enqueue adds a command to its owner's queue.
-func (w *world) enqueue(c work.Want) {
+func (w *world) enqueue(c work.Command) {
 	s := w.srv
-	w.logf("    > %s %+v", c.Do, c)
-	if w.hooks.command != nil && !w.hooks.command(c) {
+	w.logf("    > %s %+v", c.Action, c)
+	if w.hooks.allowCommand != nil && !w.hooks.allowCommand(c) {
 		return
 	}
-	if c.Do != work.Watch && c.Do != work.Stop && c.Do != work.Free { // These three cannot revive anything if redelivered.
+	if c.Action != work.Watch && c.Action != work.Stop && c.Action != work.Free { // These three cannot revive anything if redelivered.
 		s.sent = append(s.sent, c)
 	}
 	if err := s.executor.Accept(c); err != nil {
@@ -203,10 +203,10 @@ func (w *world) enqueue(c work.Want) {
 		return
 	}
 	if i := slices.IndexFunc(s.queues, func(l *commandQueue) bool { return l.owner == c.Owner }); i >= 0 {
-		s.queues[i].todo = append(s.queues[i].todo, c)
+		s.queues[i].pending = append(s.queues[i].pending, c)
 		return
 	}
-	s.queues = append(s.queues, &commandQueue{owner: c.Owner, todo: []work.Want{c}})
+	s.queues = append(s.queues, &commandQueue{owner: c.Owner, pending: []work.Command{c}})
 }
 
 // checkAppend adds the newly stored facts to the ledger and the digest, and checks all invariants.
@@ -216,7 +216,7 @@ func (w *world) checkAppend(s *server, evs []engine.Event) {
 		_, f, err := engine.Decode(rec)
 		check("replay", err)
 		facts = append(facts, f)
-		w.kinds[f.Kind()]++
+		w.factsByKind[f.Kind()]++
 		w.logf("    + %s", rec)
 		h := fnv.New64a()
 		h.Write(rec)
@@ -238,22 +238,22 @@ func (w *world) checkAppend(s *server, evs []engine.Event) {
 // compareEvery is the number of facts between calls of checkReplay, which also runs after each crash.
 const compareEvery = 8
 
-// checkDeterminism checks that the twin derives identical facts from the same events.
+// checkDeterminism checks that the replica derives identical facts from the same events.
 func (w *world) checkDeterminism(s *server, evs []engine.Event) {
-	tried, facts := w.disk.lastAppend, s.twin.Decide(w.clock(), evs...).Facts
+	appended, facts := w.disk.lastAppend, s.replica.Decide(w.clock(), evs...).Facts
 	w.disk.lastAppend = nil
 	for i, f := range facts {
-		b, err := engine.Encode(s.twin.Engine.Now(), f)
+		b, err := engine.Encode(s.replica.Engine.Now(), f)
 		check("broken", err)
-		was := []byte("nothing")
-		if i < len(tried) {
-			was = tried[i]
+		expected := []byte("nothing")
+		if i < len(appended) {
+			expected = appended[i]
 		}
-		if !bytes.Equal(b, was) {
-			fail("undecided", "the same events gave other facts after %T: %s and %s", evs[0], was, b)
+		if !bytes.Equal(b, expected) {
+			fail("undecided", "the same events gave other facts after %T: %s and %s", evs[0], expected, b)
 		}
 	}
-	if len(facts) != len(tried) {
-		fail("undecided", "the same events gave %d facts and %d", len(tried), len(facts))
+	if len(facts) != len(appended) {
+		fail("undecided", "the same events gave %d facts and %d", len(appended), len(facts))
 	}
 }

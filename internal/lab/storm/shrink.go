@@ -16,18 +16,18 @@ func shrink(p plan, kind string) plan {
 		return simulate(q, nil).kind == kind
 	}
 	for size := (len(p.steps) + 1) / 2; size > 0 && tries < shrinkTries; {
-		cut := false
+		removed := false
 		for at := 0; at < len(p.steps) && tries < shrinkTries; {
 			end := min(at+size, len(p.steps))
 			if rest := slices.Concat(p.steps[:at], p.steps[end:]); stillFails(rest) {
 				p.steps = rest
-				cut = true
+				removed = true
 				continue
 			}
 			at = end
 		}
 		// Retry the same size after a removal, which may have made other steps removable.
-		if !cut || size > len(p.steps) {
+		if !removed || size > len(p.steps) {
 			size = min(size/2, (len(p.steps)+1)/2)
 		}
 	}

@@ -31,10 +31,10 @@ const keptFailures = 5
 
 // Options configures Run. Zero values select the defaults.
 type Options struct {
-	Seeds int    // histories; default 1000
-	Seed  uint64 // the first of consecutive seeds
-	Steps int    // of each history; default DefaultSteps
-	Keep  string // directory for the logs of failures; "" = none
+	Seeds  int    // histories; default 1000
+	Seed   uint64 // the first of consecutive seeds
+	Steps  int    // of each history; default DefaultSteps
+	LogDir string // directory for the logs of failures; "" = none
 
 	// Progress, if not nil, receives the numbers of finished and total histories.
 	Progress func(done, total int)
@@ -45,13 +45,13 @@ type Result struct {
 	Seeds        int            `json:"seeds"`
 	Seed         uint64         `json:"seed"`
 	Steps        int            `json:"steps"`        // total
-	Facts        int            `json:"facts"`        // total stored
+	Facts        int            `json:"facts"`        // journal records written, in total
 	Acknowledged int            `json:"acknowledged"` // tasks
 	Violations   int            `json:"violations"`   // failed histories
 	Lost         int            `json:"lost"`         // violations that lost an acknowledged task or cancellation
 	Doubled      int            `json:"doubled"`      // violations that did something twice
 	Faults       map[Fault]int  `json:"faults"`
-	Happened     map[string]int `json:"happened"` // facts by kind
+	FactsByKind  map[string]int `json:"happened"` // facts by kind
 	Digest       string         `json:"digest"`   // of all facts of all histories, in order
 	Failures     []Failure      `json:"failures,omitempty"`
 	TookS        float64        `json:"took_s"`
@@ -59,20 +59,20 @@ type Result struct {
 
 // Failure describes a history that failed a check.
 type Failure struct {
-	Seed   uint64 `json:"seed"`
-	Kind   string `json:"kind"`
-	What   string `json:"what"`
-	Step   int    `json:"step"`   // the failing step, before shrinking
-	Shrunk int    `json:"shrunk"` // steps after shrinking; 0 = not shrunk
-	Log    string `json:"log,omitempty"`
-	Again  string `json:"again"` // the command that reproduces it
+	Seed         uint64 `json:"seed"`
+	Kind         string `json:"kind"`
+	Message      string `json:"what"`
+	Step         int    `json:"step"`   // the failing step, before shrinking
+	Shrunk       int    `json:"shrunk"` // steps after shrinking; 0 = not shrunk
+	Log          string `json:"log,omitempty"`
+	ReproCommand string `json:"again"` // the command that reproduces it
 }
 
 // outcome is the result of one history.
 type outcome struct {
 	steps, facts, acked int
 	faults              map[Fault]int
-	kinds               map[string]int
+	factsByKind         map[string]int
 	digest              uint64
 	violation           // zero if there was none
 }
@@ -90,7 +90,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	}
 	r := o.sum(outs)
 	for i := range r.Failures {
-		if err := o.describe(&r.Failures[i]); err != nil {
+		if err := o.shrinkAndLog(&r.Failures[i]); err != nil {
 			return nil, err
 		}
 	}
@@ -100,17 +100,17 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 
 // sum adds the outcomes up, in the order of their seeds.
 func (o Options) sum(outs []outcome) *Result {
-	r := &Result{Seeds: o.Seeds, Seed: o.Seed, Faults: map[Fault]int{}, Happened: map[string]int{}}
+	r := &Result{Seeds: o.Seeds, Seed: o.Seed, Faults: map[Fault]int{}, FactsByKind: map[string]int{}}
 	digest := uint64(0)
 	for i, x := range outs {
 		r.Steps += x.steps
 		r.Facts += x.facts
 		r.Acknowledged += x.acked
-		for k, n := range x.faults { // order: sums
+		for k, n := range x.faults { // order: irrelevant, since the counts are summed
 			r.Faults[k] += n
 		}
-		for k, n := range x.kinds { // order: sums
-			r.Happened[k] += n
+		for k, n := range x.factsByKind { // order: irrelevant, since the counts are summed
+			r.FactsByKind[k] += n
 		}
 		digest = digest*1_000_003 + x.digest
 		if x.kind == "" {
@@ -124,16 +124,16 @@ func (o Options) sum(outs []outcome) *Result {
 			r.Doubled++
 		}
 		if seed := o.Seed + uint64(i); len(r.Failures) < keptFailures {
-			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, What: x.message, Step: x.steps,
-				Again: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps)})
+			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, Message: x.message, Step: x.steps,
+				ReproCommand: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps)})
 		}
 	}
 	r.Digest = fmt.Sprintf("%016x", digest)
 	return r
 }
 
-// describe shrinks a failed history and writes its log.
-func (o Options) describe(f *Failure) error {
+// shrinkAndLog shrinks a failed history and writes its log.
+func (o Options) shrinkAndLog(f *Failure) error {
 	p := planOf(f.Seed, o.Steps)
 	p.steps = p.steps[:min(f.Step, len(p.steps))]
 	if simulate(p, nil).kind != f.Kind {
@@ -142,15 +142,15 @@ func (o Options) describe(f *Failure) error {
 	p = shrink(p, f.Kind)
 	f.Shrunk = len(p.steps)
 	var log strings.Builder
-	fmt.Fprintf(&log, "%s: %s, shrunk to %d steps\n", f.Again, f.Kind, f.Shrunk)
-	f.What = simulate(p, &log).message
-	if o.Keep == "" {
+	fmt.Fprintf(&log, "%s: %s, shrunk to %d steps\n", f.ReproCommand, f.Kind, f.Shrunk)
+	f.Message = simulate(p, &log).message
+	if o.LogDir == "" {
 		return nil
 	}
-	if err := os.MkdirAll(o.Keep, 0o755); err != nil { //nolint:gosec // the logs are not secret
+	if err := os.MkdirAll(o.LogDir, 0o755); err != nil { //nolint:gosec // the logs are not secret
 		return fmt.Errorf("--keep: %w", err)
 	}
-	f.Log = filepath.Join(o.Keep, fmt.Sprintf("storm-%d.log", f.Seed))
+	f.Log = filepath.Join(o.LogDir, fmt.Sprintf("storm-%d.log", f.Seed))
 	if err := os.WriteFile(f.Log, []byte(log.String()), 0o644); err != nil { //nolint:gosec // the logs are not secret
 		return fmt.Errorf("--keep: %w", err)
 	}
@@ -162,7 +162,7 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 	p := htmlreport.Page{Title: fmt.Sprintf("Histories %d to %d", r.Seed, r.Seed+uint64(r.Seeds)-1)}
 	for _, f := range r.Failures {
 		text := fmt.Sprintf("seed %d: %s: %s\n  found at step %d, shrunk to %d; again: %s",
-			f.Seed, f.Kind, strings.ReplaceAll(f.What, "\n", "\n  "), f.Step, f.Shrunk, f.Again)
+			f.Seed, f.Kind, strings.ReplaceAll(f.Message, "\n", "\n  "), f.Step, f.Shrunk, f.ReproCommand)
 		if f.Log != "" {
 			text += "\n  log " + f.Log
 		}
@@ -177,10 +177,10 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 		{Head: []string{"fault", "times"}, Rows: counts(r.Faults)},
 	}
 	if wide {
-		p.Sections = append(p.Sections, htmlreport.Section{Head: []string{"fact", "times"}, Rows: counts(r.Happened)})
+		p.Sections = append(p.Sections, htmlreport.Section{Head: []string{"fact", "times"}, Rows: counts(r.FactsByKind)})
 	}
 	last := &p.Sections[len(p.Sections)-1]
-	last.After = []string{fmt.Sprintf("digest %s, %.1f s", r.Digest, r.TookS)}
+	last.Conclusions = []string{fmt.Sprintf("digest %s, %.1f s", r.Digest, r.TookS)}
 	return p
 }
 

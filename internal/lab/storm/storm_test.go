@@ -18,12 +18,12 @@ func TestStorm(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 25)
 	}
-	r, err := Run(t.Context(), Options{Seeds: n, Seed: *from, Keep: *keep})
+	r, err := Run(t.Context(), Options{Seeds: n, Seed: *from, LogDir: *keep})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range r.Failures {
-		t.Errorf("%s: step %d, shrunk to %d: %s: %.600s", f.Again, f.Step, f.Shrunk, f.Kind, f.What)
+		t.Errorf("%s: step %d, shrunk to %d: %s: %.600s", f.ReproCommand, f.Step, f.Shrunk, f.Kind, f.Message)
 	}
 	t.Logf("%d violations in %d histories of %d steps: %d facts, %d tasks acknowledged, %v", r.Violations, r.Seeds, r.Steps, r.Facts, r.Acknowledged, r.Faults)
 	if n >= 250 {
@@ -45,7 +45,7 @@ func checkFaultCoverage(t *testing.T, r *Result) {
 		}
 	}
 	for _, kind := range []string{"task.submitted", "task.suspended", "task.resumed", "part.resized", "task.movefailed", "part.freeretry", "member.unclear"} {
-		if r.Happened[kind] == 0 {
+		if r.FactsByKind[kind] == 0 {
 			t.Errorf("fact %s never happened in %d histories", kind, r.Seeds)
 		}
 	}
@@ -72,7 +72,7 @@ func TestRegressionSeeds(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, f := range r.Failures {
-			t.Errorf("%s: %s: %s", what, f.Kind, f.What)
+			t.Errorf("%s: %s: %s", what, f.Kind, f.Message)
 		}
 	}
 }

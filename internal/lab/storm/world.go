@@ -31,7 +31,7 @@ const (
 	runnerLink
 )
 
-// world is the state of one history: the current server, and everything that survives its crashes.
+// world is the state of one simulated run (a history): the current server, and everything that survives its crashes.
 type world struct {
 	plan plan
 	pcg  rand.PCG
@@ -40,40 +40,40 @@ type world struct {
 	now  work.Time
 	skew time.Duration // of the server's clock
 
-	hosts       []gpu.HostInfo
-	driver      *fake.Driver
-	runner      *fakeRunner
-	disk        *disk
-	journal     journal.Journal // disk, unless a test wraps it
-	newExecutor func() executor
-	away        map[string]bool
-	broken      map[string]bool
-	partitioned [2]bool // indexed by driverLink and runnerLink
+	hosts            []gpu.HostInfo
+	driver           *fake.Driver
+	runner           *fakeRunner
+	disk             *disk
+	journal          journal.Journal // disk, unless a test wraps it
+	newExecutor      func() executor
+	unavailableHosts map[string]bool // unreachable or lost, by name
+	brokenGPUs       map[string]bool
+	partitioned      [2]bool // indexed by driverLink and runnerLink
 
 	srv      *server  // nil while the server is down
 	executor executor // of the last server
 	clients  clients
 	oracle   oracle
-	ledger   *engine.Ledger
-	log      *strings.Builder // may be nil
+	ledger   *engine.HistoryChecker // replays the journal independently, to check the engine
+	log      *strings.Builder       // may be nil
 	hooks    hooks
 
-	seen *engine.Inventory // the inventory being delivered, if any
+	inventoryInFlight *engine.Inventory // the inventory being delivered, if any
 
 	faultsPaused  bool
 	healed        bool // faults have ended and their effects have settled
-	snapshotEvery int  // facts between snapshots
+	snapshotEvery int  // journal records between snapshots
 
-	outcome // so far
+	outcome // the results so far
 }
 
 // hooks let mutation tests inject bugs, as do world.journal and world.newExecutor. They are zero outside tests.
 type hooks struct {
-	answer      func(engine.Event) engine.Event // replaces an answer; nil drops it
-	command     func(work.Want) bool            // false drops a command
-	beforeApply func([]engine.Event)
-	afterApply  func()
-	skipCompare bool // whole states are not compared, so that another check must find the bug
+	rewriteEvent func(engine.Event) engine.Event // replaces an event on delivery; returning nil drops it
+	allowCommand func(work.Command) bool         // false drops a command
+	beforeApply  func([]engine.Event)
+	afterApply   func()
+	skipCompare  bool // whole states are not compared, so that another check must find the bug
 }
 
 // violation is a failed check.
@@ -123,14 +123,14 @@ func (w *world) setUp() {
 		w.hosts = append(w.hosts, sim.FakeHost(h))
 	}
 	var err error
-	none := fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}
-	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: none})
+	noLatency := fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}
+	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: noLatency})
 	check("broken", err)
 	w.runner = &fakeRunner{driver: w.driver, members: map[runner.ID]*member{}}
 	w.newExecutor = func() executor { return &local.Executor{GPUs: w.driver, Programs: w.runner} }
 	w.disk = &disk{Journal: memory.New()}
 	w.journal = w.disk
-	w.ledger = engine.NewLedger(w.cfg)
+	w.ledger = engine.NewHistoryChecker(w.cfg)
 	w.clients = clients{byTask: map[work.TaskID]*request{}}
 	w.oracle = newOracle()
 	if w.plan.mutate != nil {
@@ -140,8 +140,8 @@ func (w *world) setUp() {
 
 // simulate runs a plan until its end or its first violation. log may be nil.
 func simulate(p plan, log *strings.Builder) (out outcome) {
-	w := &world{plan: p, now: startTime, log: log, away: map[string]bool{}, broken: map[string]bool{},
-		outcome: outcome{faults: map[Fault]int{}, kinds: map[string]int{}},
+	w := &world{plan: p, now: startTime, log: log, unavailableHosts: map[string]bool{}, brokenGPUs: map[string]bool{},
+		outcome: outcome{faults: map[Fault]int{}, factsByKind: map[string]int{}},
 		cfg:     engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
 	defer func() {
 		w.acked = len(w.clients.tasks)
@@ -185,8 +185,8 @@ func panicLocation(stack []byte) string {
 
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
-// faulty reports whether faults may be injected now.
-func (w *world) faulty() bool { return !w.plan.profile.noFaults && !w.faultsPaused }
+// faultsEnabled reports whether faults may be injected now.
+func (w *world) faultsEnabled() bool { return !w.plan.profile.noFaults && !w.faultsPaused }
 
 func pick[T any](w *world, xs ...T) T { return xs[w.rng.IntN(len(xs))] }
 

@@ -25,7 +25,7 @@ type arrivalPattern struct {
 
 func (c *arrivalPattern) mean() float64 { return stats.Mean(c.rate) }
 
-// days is the number of days at which a pattern can begin.
+// days returns the number of whole days in the pattern, at least 1.
 func (c *arrivalPattern) days() int { return max(1, len(c.rate)/int(24*time.Hour/window)) }
 
 // fromDay returns the windows that cover length from the start of a day, wrapping around at the end. It returns
@@ -96,9 +96,9 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 		}
 		x := wrap(begin + share*sum)
 		k := windowAt(x)
-		in := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
+		fractionOfWindow := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
 		size := min(window, length-time.Duration(k)*window)
-		out[i] = min(time.Duration(k)*window+time.Duration(min(max(in, 0), 1)*float64(size)), length-1)
+		out[i] = min(time.Duration(k)*window+time.Duration(min(max(fractionOfWindow, 0), 1)*float64(size)), length-1)
 	}
 	slices.Sort(out)
 	return out

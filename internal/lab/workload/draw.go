@@ -12,7 +12,8 @@ import (
 // dist samples from a distribution.
 type dist func(*rand.Rand) float64
 
-// lognormal draws with a median and the standard deviation of the logarithm.
+// lognormal samples from the lognormal distribution with the given median. sd is the standard deviation of the
+// logarithm.
 func lognormal(rng *rand.Rand, median, sd float64) float64 {
 	return median * math.Exp(sd*rng.NormFloat64())
 }
@@ -51,7 +52,7 @@ func oneOf(values []float64) dist {
 	return func(rng *rand.Rand) float64 { return values[rng.IntN(len(values))] }
 }
 
-// seconds turns seconds into a duration within bounds.
+// seconds converts seconds to a duration, capped at maxSeconds.
 func seconds(s float64) time.Duration {
 	return time.Duration(min(s, maxSeconds) * float64(time.Second))
 }
@@ -78,18 +79,19 @@ func normalize(shares []float64) []float64 {
 // equals the observed mean.
 func fitZipf(counts []float64) float64 {
 	shares := normalize(slices.Clone(counts))
-	expect := func(p []float64) (sum float64) {
+	meanLogRank := func(p []float64) (sum float64) {
 		for i, x := range p {
 			sum += x * math.Log(float64(i+1))
 		}
 		return sum
 	}
-	want := expect(shares)
-	low, high := bisect(0, 10, 60, func(s float64) bool { return expect(Zipf(len(counts), s)) > want })
+	want := meanLogRank(shares)
+	low, high := bisect(0, 10, 60, func(s float64) bool { return meanLogRank(Zipf(len(counts), s)) > want })
 	return (low + high) / 2
 }
 
-// bisect halves an interval a number of times, keeping the point at which tooLow turns false inside it.
+// bisect halves [low, high] the given number of times, and returns the remaining interval. It contains the point at
+// which tooLow changes from true to false.
 func bisect(low, high float64, times int, tooLow func(float64) bool) (float64, float64) {
 	for range times {
 		if mid := (low + high) / 2; tooLow(mid) {

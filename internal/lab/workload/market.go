@@ -16,16 +16,16 @@ type MarketOptions struct {
 	Seed   uint64
 }
 
-// marketParams are the distributions from which a market is generated.
+// marketParams are the distributions from which Market generates a workload of many inference services (a market).
 type marketParams struct {
-	counts          []float64        // requests of each model, the most popular first; nil = by zipf
+	counts          []float64        // requests per model, most popular first; nil = use a Zipf law
 	zipf            float64          // exponent of popularity
 	clients         []arrivalPattern // the busiest first
 	serviceTime     dist             // GPU seconds per request
 	meanServiceTime float64
-	loadTime        dist // seconds until a model can serve
-	memory          dist // MiB in use
-	duty            float64
+	loadTime        dist    // seconds until a model can serve
+	memory          dist    // MiB in use
+	duty            float64 // mean duty cycle: the fraction of time that a GPU is busy
 }
 
 // Parameters of generated workloads. A model gets more replicas once each would be busier than maxDuty.
@@ -34,15 +34,16 @@ const (
 	maxDuty = 0.25
 )
 
-// Bounds of a market.
+// Limits on the size of a generated workload.
 const (
 	maxModels   = 100_000
 	maxRequests = 5_000_000 // 80 MB
 	maxLength   = 366 * 24 * time.Hour
 )
 
-// Market generates a model marketplace: always-on services of one GPU each, with their requests. It samples from
-// genai2026 and servegen in dir, or from fitted distributions if dir is empty (see fitted).
+// Market generates the workload of a model marketplace: always-on inference services of one GPU each, with their
+// requests. It samples from two public data sets in dir, Alibaba's genai2026 and ServeGen. If dir is empty, it uses
+// distributions fitted to them (see fittedParams).
 //
 //   - Popularity follows the request counts of genai2026's 86 base models, ignoring 25 rows without one. A smaller
 //     market takes the most popular, and a larger one uses a fitted Zipf law.
@@ -60,12 +61,12 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	s := fitted(o.Seed)
+	s := fittedParams(o.Seed)
 	t := &Trace{Name: "market", Source: "gpupool's formulas, fitted to Alibaba's genai2026 and ServeGen", Licence: "Apache-2.0"}
 	description := "a market of models drawn from formulas fitted to Alibaba's genai2026 and ServeGen"
 	if dir != "" {
 		var err error
-		if s, err = readServing(dir); err != nil {
+		if s, err = readMarketParams(dir); err != nil {
 			return nil, err
 		}
 		t.Source = "Alibaba genai2026 (GenTD26) and ServeGen"
@@ -75,16 +76,16 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	if s.duty >= maxDuty {
 		return nil, fmt.Errorf("a market of mean duty %g whose services have at most %g is not possible", s.duty, maxDuty)
 	}
-	shares, how := s.popularity(o.Models)
+	shares, source := s.popularity(o.Models)
 	busy := busyGPUs(shares, s.duty)
 	if n := busy * o.Length.Seconds() / s.meanServiceTime; n > maxRequests {
 		return nil, fmt.Errorf("this market has %.0f requests: expected at most %d; draw fewer models or a shorter time", n, maxRequests)
 	}
 	for i, share := range shares {
-		t.Tasks = append(t.Tasks, s.model(i, busy*share, o)...)
+		t.Tasks = append(t.Tasks, s.modelTasks(i, busy*share, o)...)
 	}
 	t.Synthetic = fmt.Sprintf("%s: %d models as %d services of one GPU, mean duty %.3g, popularity %s (seed %d)",
-		description, o.Models, len(t.Tasks), s.duty, how, o.Seed)
+		description, o.Models, len(t.Tasks), s.duty, source, o.Seed)
 	return t.finalize("market")
 }
 
@@ -101,19 +102,19 @@ func (o *MarketOptions) check() error {
 	return nil
 }
 
-// popularity returns the shares of n models, and where they are from.
-func (s *marketParams) popularity(n int) (shares []float64, how string) {
+// popularity returns each of n models' share of the requests, and a description of where the shares come from.
+func (s *marketParams) popularity(n int) (shares []float64, source string) {
 	if n <= len(s.counts) {
 		return normalize(slices.Clone(s.counts[:n])), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.counts))
 	}
-	how = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
+	source = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
 	if s.counts != nil {
-		how += fmt.Sprintf(" fitted to %d models", len(s.counts))
+		source += fmt.Sprintf(" fitted to %d models", len(s.counts))
 	}
-	return Zipf(n, s.zipf), how
+	return Zipf(n, s.zipf), source
 }
 
-// replicas is how many GPUs serve a model that keeps w busy.
+// replicas returns the number of replicas for a model whose load would keep w GPUs fully busy.
 func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 
 // busyGPUs solves W = duty·GPUs(W) by bisection. A model has at most w/maxDuty+1 GPUs, which gives the upper
@@ -130,15 +131,15 @@ func busyGPUs(shares []float64, duty float64) float64 {
 	return high
 }
 
-// model generates the replicas of the model of rank i, which keeps w GPUs busy. Each model has its own random
+// modelTasks generates the replicas of the model of rank i, which keeps w GPUs busy. Each model has its own random
 // stream.
-func (s *marketParams) model(i int, w float64, o MarketOptions) []Task {
+func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 	rng := rand.New(rand.NewPCG(o.Seed, 0x3a4e7<<32|uint64(i)))
 	x := Task{Tenant: fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants)), Priority: "normal", Class: Inference, GPUs: 1, Duration: o.Length,
 		Load: seconds(s.loadTime(rng)), UsedMiB: int64(s.memory(rng))}
-	wanted := w * o.Length.Seconds() / s.meanServiceTime
-	n := int(wanted)
-	if rng.Float64() < wanted-float64(n) {
+	expectedRequests := w * o.Length.Seconds() / s.meanServiceTime
+	n := int(expectedRequests)
+	if rng.Float64() < expectedRequests-float64(n) {
 		n++
 	}
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
@@ -153,8 +154,8 @@ func (s *marketParams) model(i int, w float64, o MarketOptions) []Task {
 		}
 	}
 	for j, at := range c.arrivals(rng, n, o.Length) {
-		to := &out[j%len(out)]
-		to.Requests = append(to.Requests, Request{At: at, Duration: max(time.Millisecond, seconds(s.serviceTime(rng)))})
+		replica := &out[j%len(out)]
+		replica.Requests = append(replica.Requests, Request{At: at, Duration: max(time.Millisecond, seconds(s.serviceTime(rng)))})
 	}
 	for r := range out {
 		out[r].Utilisation = min(1, float64(totalServiceTime(out[r].Requests))/float64(o.Length))

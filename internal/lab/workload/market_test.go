@@ -195,7 +195,7 @@ func TestMarketDescribed(t *testing.T) {
 func TestMarketFromRealData(t *testing.T) {
 	hosttest.Long(t)
 	dir := filepath.Join(shared, "serving")
-	hosttest.Data(t, shared)
+	hosttest.RequireDataset(t, shared)
 	for _, o := range []MarketOptions{{Seed: 1}, {Seed: 1, Models: 80}, {Seed: 1, Models: 1000}, {Seed: 1, Length: 7 * 24 * time.Hour}} {
 		t.Run(fmt.Sprint(o.Models, o.Length), func(t *testing.T) {
 			got, err := Market(dir, o)

@@ -27,7 +27,8 @@ const (
 	maxSamples  = 20_000_000
 )
 
-// The files that Market reads, relative to its data directory.
+// The files that Market reads, relative to its data directory. They come from two public data sets of inference
+// serving: Alibaba's genai2026 and ServeGen.
 const (
 	popularityFile = "genai2026/lora_request_trace.csv"
 	latencyFile    = "genai2026/model_predict_data_anon.tar.gz"
@@ -39,12 +40,12 @@ const (
 
 // readTar calls f for each CSV file in a .tar.gz, skipping macOS metadata files.
 func readTar(file string, r io.Reader, f func(name string, r io.Reader) error) error {
-	broken := func(err error) error {
+	archiveError := func(err error) error {
 		return &Error{Path: file, Msg: "expected a tar archive packed by gzip, of at most 1 GiB: " + err.Error()}
 	}
 	z, err := gzip.NewReader(r)
 	if err != nil {
-		return broken(err)
+		return archiveError(err)
 	}
 	t := tar.NewReader(http.MaxBytesReader(nil, z, maxUnpacked)) // Unlike io.LimitReader, it fails at the limit.
 	for range maxEntries {
@@ -53,7 +54,7 @@ func readTar(file string, r io.Reader, f func(name string, r io.Reader) error) e
 			return nil
 		}
 		if err != nil {
-			return broken(err)
+			return archiveError(err)
 		}
 		base := path.Base(h.Name)
 		if h.Typeflag != tar.TypeReg || strings.HasPrefix(base, "._") || !strings.HasSuffix(base, ".csv") {
@@ -75,7 +76,7 @@ type sample struct {
 // addSamples reads a file of genai2026 with the columns value and container_ip.
 func addSamples(out []sample, file string, r io.Reader) ([]sample, error) {
 	tab := newTable(file, r, input.TableOptions{})
-	tab.need([]string{"value", "container_ip"}, "timestamp_anon")
+	tab.checkColumns([]string{"value", "container_ip"}, "timestamp_anon")
 	names := map[string]string{} // Intern the names: a file has 144 in 160,000 rows.
 	err := tab.eachRow(func() {
 		if tab.Text("value") == "" {
@@ -94,7 +95,7 @@ func addSamples(out []sample, file string, r io.Reader) ([]sample, error) {
 	return out, err
 }
 
-// readSamples reads an archive of such files.
+// readSamples reads every CSV file of a .tar.gz archive with addSamples.
 func readSamples(file string) ([]sample, error) {
 	var out []sample
 	err := withTar(file, func(name string, r io.Reader) (err error) {
@@ -116,8 +117,8 @@ func withTar(file string, f func(name string, r io.Reader) error) error {
 	return readTar(file, r, f)
 }
 
-// positive returns the values above 0, times unit, in order.
-func positive(samples []sample, unit float64) []float64 {
+// sortedPositive returns the values above 0, multiplied by unit and sorted.
+func sortedPositive(samples []sample, unit float64) []float64 {
 	var out []float64
 	for _, s := range samples {
 		if s.value > 0 {
@@ -136,7 +137,7 @@ func peaks(samples []sample) []sample {
 			largest[s.container] = s
 		}
 	}
-	return slices.Collect(maps.Values(largest)) // order: positive sorts them
+	return slices.Collect(maps.Values(largest)) // order: irrelevant, since sortedPositive sorts them
 }
 
 // parseClient reads one ServeGen client. The file has no header. Each row is a window: start in seconds, requests
@@ -196,48 +197,48 @@ func readPopularity(file string, r io.Reader) ([]float64, error) {
 	return counts, nil
 }
 
-// readServing reads the empirical market parameters from a data directory.
-func readServing(dir string) (*marketParams, error) {
-	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
+// readMarketParams reads from a data directory the measured distributions that Market samples from.
+func readMarketParams(dir string) (*marketParams, error) {
+	pathOf := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	s := &marketParams{}
 	var err error
-	if s.counts, err = parseFile(at(popularityFile), readPopularity); err != nil {
+	if s.counts, err = parseFile(pathOf(popularityFile), readPopularity); err != nil {
 		return nil, err
 	}
 	s.zipf = fitZipf(s.counts)
-	if s.clients, err = readClients(at(clientsFile)); err != nil {
+	if s.clients, err = readClients(pathOf(clientsFile)); err != nil {
 		return nil, err
 	}
-	values := func(name string, unit float64, pick func([]sample) []sample) []float64 {
+	readValues := func(name string, unit float64, filter func([]sample) []sample) []float64 {
 		var samples []sample
 		if err == nil {
-			samples, err = readSamples(at(name))
+			samples, err = readSamples(pathOf(name))
 		}
-		if pick != nil {
-			samples = pick(samples)
+		if filter != nil {
+			samples = filter(samples)
 		}
-		out := positive(samples, unit)
+		out := sortedPositive(samples, unit)
 		if err == nil && len(out) == 0 {
-			err = &Error{Path: at(name), Msg: "it holds no value above 0"}
+			err = &Error{Path: pathOf(name), Msg: "it holds no value above 0"}
 		}
 		return out
 	}
-	takes := values(latencyFile, 1e-3, nil)
-	loads := values(loadsFile, 1e-3, nil)
-	memory := values(memoryFile, 1.0/(1<<20), peaks)
+	latencies := readValues(latencyFile, 1e-3, nil)
+	loadTimes := readValues(loadsFile, 1e-3, nil)
+	memory := readValues(memoryFile, 1.0/(1<<20), peaks)
 	if err != nil {
 		return nil, err
 	}
-	duty, err := readSamples(at(dutyFile))
+	duty, err := readSamples(pathOf(dutyFile))
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range duty {
 		s.duty += d.value / 100 / float64(len(duty))
 	}
-	s.serviceTime = oneOf(takes)
-	s.meanServiceTime = stats.Mean(takes)
-	s.loadTime = oneOf(loads)
+	s.serviceTime = oneOf(latencies)
+	s.meanServiceTime = stats.Mean(latencies)
+	s.loadTime = oneOf(loadTimes)
 	s.memory = oneOf(memory)
 	return s, nil
 }

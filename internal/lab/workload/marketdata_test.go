@@ -72,7 +72,7 @@ func writeMarketData(t testing.TB, change map[string][]byte) string {
 
 func TestServing(t *testing.T) {
 	dir := writeMarketData(t, nil)
-	s, err := readServing(dir)
+	s, err := readMarketParams(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

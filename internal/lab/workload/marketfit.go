@@ -5,47 +5,48 @@ import (
 	"math/rand/v2"
 )
 
-// Parameters fitted to genai2026. MLE marks maximum-likelihood estimates.
+// Parameters fitted to genai2026, Alibaba's public inference trace. MLE marks maximum-likelihood estimates. Names
+// ending in SD are standard deviations of the logarithm.
 const (
 	fitZipfS     = 1.43  // Zipf exponent (MLE); 26,798 requests for 86 base models
 	fitService   = 30.5  // s, median inference time (MLE); 6,254 samples
 	fitServiceSD = 0.75  // so the mean is 40 s; measured: 39 s
 	fitLoad      = 22.7  // s, median of a base model's load; 7,531 samples
-	fitLoadSD    = 0.42  // from the 95th percentile: ln(45.4/22.7)/1.645; the quarter that takes 3 s is left out
+	fitLoadSD    = 0.42  // from p95: ln(45.4/22.7)/1.645; ignores the 25 % of loads that take 3 s
 	fitMemory    = 38000 // MiB, median peak of 144 containers
 	fitMemorySD  = 0.13  // from the 95th percentile: ln(47,142/38,000)/1.645
 	fitMemoryMax = 48478 // MiB, the highest sample
-	fitDuty      = 0.07  // mean of 157,417 samples of 143 containers
+	fitDuty      = 0.07  // mean GPU duty cycle; 157,417 samples of 143 containers
 )
 
 // Parameters fitted to ServeGen's m-small: 43 clients, 2,016 windows each.
 const (
-	fitClients     = 43
-	fitWindows     = 2016 // 14 days
-	fitHalf        = 0.5  // relative rank of a client that is active in half its windows; a rough fit
-	fitSlope       = 0.08 // logistic scale, a rough fit: 98 % active at rank 0.2, 2 % at 0.8
-	fitMinActive   = 0.003
-	fitDaily       = 0.3 // daily amplitude; steady clients have 0.56 of their mean at 05:00 and 1.3 at 21:00
-	fitPeak        = 18  // h, middle of the busy half
-	fitSpread      = 0.91
-	fitCorrelation = 0.9  // correlation of a window with the next: assumed
-	fitCV          = 1.69 // median CV of inter-arrival times (MLE); 40,095 windows
-	fitCVSD        = 0.78
-	minCV          = 0.05 // the lowest measured
+	fitClients        = 43
+	fitWindows        = 2016 // 14 days
+	fitHalfActiveRank = 0.5  // relative rank of a client that is active in half its windows; a rough fit
+	fitSlope          = 0.08 // logistic scale, a rough fit: 98 % active at rank 0.2, 2 % at 0.8
+	fitMinActive      = 0.003
+	fitDailyAmplitude = 0.3 // daily amplitude; steady clients have 0.56 of their mean at 05:00 and 1.3 at 21:00
+	fitPeakHour       = 18  // the middle of the busier half of the day
+	fitNoiseSD        = 0.91
+	fitCorrelation    = 0.9  // correlation of a window with the next: assumed
+	fitCV             = 1.69 // median CV of inter-arrival times (MLE); 40,095 windows
+	fitCVSD           = 0.78
+	minCV             = 0.05 // the lowest measured
 )
 
-// fitted returns market parameters that need no data files. Popularity is Zipf; service time, load time and memory
-// are lognormal.
-func fitted(seed uint64) *marketParams {
-	lognormals := func(median, sd, most float64) dist {
-		return func(rng *rand.Rand) float64 { return min(lognormal(rng, median, sd), most) }
+// fittedParams returns distributions for Market that need no data files. Popularity is Zipf; service time, load time
+// and memory are lognormal.
+func fittedParams(seed uint64) *marketParams {
+	cappedLognormal := func(median, sd, limit float64) dist {
+		return func(rng *rand.Rand) float64 { return min(lognormal(rng, median, sd), limit) }
 	}
 	s := &marketParams{
 		zipf:            fitZipfS,
-		serviceTime:     lognormals(fitService, fitServiceSD, 3600),
+		serviceTime:     cappedLognormal(fitService, fitServiceSD, 3600),
 		meanServiceTime: fitService * math.Exp(fitServiceSD*fitServiceSD/2),
-		loadTime:        lognormals(fitLoad, fitLoadSD, 600),
-		memory:          lognormals(fitMemory, fitMemorySD, fitMemoryMax),
+		loadTime:        cappedLognormal(fitLoad, fitLoadSD, 600),
+		memory:          cappedLognormal(fitMemory, fitMemorySD, fitMemoryMax),
 		duty:            fitDuty,
 	}
 	rng := rand.New(rand.NewPCG(seed, 0xf17))
@@ -62,23 +63,23 @@ func fitted(seed uint64) *marketParams {
 // windows (measured: 152 at a = 0.98, 2 at a < 0.01). While it is active, its rate is a daily cosine times
 // lognormal AR(1) noise. All its windows share one lognormal CV.
 func fittedClient(rng *rand.Rand, u float64) arrivalPattern {
-	share := max(fitMinActive, 1/(1+math.Exp((u-fitHalf)/fitSlope)))
-	run := max(2, 100*share)
-	leave, enter := 1/run, min(1, share/(1-share)/run)
+	activeFraction := max(fitMinActive, 1/(1+math.Exp((u-fitHalfActiveRank)/fitSlope)))
+	meanActiveWindows := max(2, 100*activeFraction)
+	offChance, onChance := 1/meanActiveWindows, min(1, activeFraction/(1-activeFraction)/meanActiveWindows)
 	c := arrivalPattern{make([]float64, fitWindows), make([]float64, fitWindows)}
 	cv := min(max(lognormal(rng, fitCV, fitCVSD), minCV), maxCV)
-	on, z := rng.Float64() < share, rng.NormFloat64()
+	on, z := rng.Float64() < activeFraction, rng.NormFloat64()
 	for i := range c.rate {
 		hour := float64(i%144) / 6
 		if on {
-			c.rate[i] = (1 + fitDaily*math.Cos(2*math.Pi*(hour-fitPeak)/24)) * math.Exp(fitSpread*z)
+			c.rate[i] = (1 + fitDailyAmplitude*math.Cos(2*math.Pi*(hour-fitPeakHour)/24)) * math.Exp(fitNoiseSD*z)
 		}
 		c.cv[i] = cv
 		z = fitCorrelation*z + math.Sqrt(1-fitCorrelation*fitCorrelation)*rng.NormFloat64()
 		if on {
-			on = rng.Float64() >= leave
+			on = rng.Float64() >= offChance
 		} else {
-			on = rng.Float64() < enter
+			on = rng.Float64() < onChance
 		}
 	}
 	if c.mean() == 0 {

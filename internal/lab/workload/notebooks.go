@@ -116,13 +116,13 @@ func (x *Task) addCells(seed uint64, i int, minPause float64) {
 	// The first burst comes some minutes after the session begins, at a random place in a pause.
 	for at := (x.Submit + x.Load).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64(); at < end; at += pareto(rng, minPause, pauseTail) {
 		for more := true; more && at < end; more = rng.Float64() < nextCellChance {
-			takes := min(lognormal(rng, cellMedian, cellSD), end-at)
-			if takes < 0.001 {
+			cellSeconds := min(lognormal(rng, cellMedian, cellSD), end-at)
+			if cellSeconds < 0.001 {
 				break
 			}
-			x.Requests = append(x.Requests, Request{At: seconds(at), Duration: seconds(takes)})
-			busy += takes
-			at += takes + lognormal(rng, thinkMedian, thinkSD)
+			x.Requests = append(x.Requests, Request{At: seconds(at), Duration: seconds(cellSeconds)})
+			busy += cellSeconds
+			at += cellSeconds + lognormal(rng, thinkMedian, thinkSD)
 		}
 	}
 	x.Utilisation = busy / x.Duration.Seconds()

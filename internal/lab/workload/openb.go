@@ -14,7 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// openbModels maps openb's GPU model names to ours. The anonymised G2 and G3 are kept as they are.
+// openbModels maps the GPU model names of openb, Alibaba's public Kubernetes GPU trace, to ours. The anonymised G2 and
+// G3 are kept as they are.
 var openbModels = map[string]string{"P100": "P100-16GB", "V100M16": "V100-16GB", "V100M32": "V100-32GB"}
 
 // maxHostGPUs is the largest host that gpupool supports.
@@ -42,7 +43,7 @@ func readOpenb(dir string, o Options) (*Trace, error) {
 
 // addPods reads a pod list. A pod runs from scheduled_time, or creation_time if that is empty, to deletion_time.
 func (t *Trace) addPods(tab *table) error {
-	tab.need(podColumns)
+	tab.checkColumns(podColumns)
 	t.Source = "Alibaba openb, gpu-v2023 (alibaba/clusterdata; the simulator's repository that carries the lists)"
 	t.Licence = "Apache-2.0"
 	return tab.eachRow(func() {
@@ -106,7 +107,7 @@ func Nodes(dir string) ([]Host, error) { return parseFile(filepath.Join(dir, gpu
 
 func readNodes(path string, r io.Reader) (hosts []Host, err error) {
 	tab := newTable(path, r, input.TableOptions{})
-	tab.need(nodeColumns)
+	tab.checkColumns(nodeColumns)
 	seen := map[string]bool{}
 	err = tab.eachRow(func() {
 		h := Host{Name: tab.Text("sn"), Model: modelName(tab.Text("model"))}
@@ -147,7 +148,8 @@ func PublishedAllocations(dir string) (map[string]map[string]float64, error) {
 	return out, err
 }
 
-// readMixed reads ITP, and gives each one-GPU task the request of a random openb pod of at most one GPU.
+// readMixed reads Microsoft's ITP trace, and gives each one-GPU task the request of a random openb pod of at most one
+// GPU.
 func readMixed(dir string, o Options) (*Trace, error) {
 	for _, sub := range []string{"itp", "openb"} {
 		if _, err := os.Stat(filepath.Join(dir, sub)); err != nil {

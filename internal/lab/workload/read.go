@@ -34,9 +34,10 @@ const (
 	gpuNodes    = "openb_node_list_gpu_node.csv"
 )
 
-// Read reads a trace from a file or a directory, and detects its format from the headers. DIR/itp+openb combines
-// the two traces in DIR. Unless such a file exists, "market" and "notebooks" generate a workload, and DIR/market
-// generates one from the data in DIR/serving.
+// Read reads a trace from a file or a directory, and detects its format from the headers. The path DIR/itp+openb
+// combines those two traces in DIR. Three more paths generate a synthetic workload, unless a file of that name exists:
+// "notebooks", "market" (many inference services; see Market), and DIR/market, which samples from the data in
+// DIR/serving.
 func Read(path string, o Options) (*Trace, error) {
 	clean := filepath.Clean(path)
 	if filepath.Base(clean) == "itp+openb" {
@@ -145,7 +146,7 @@ func (t *Trace) addRows(tab *table) error {
 
 // addITP reads a file of Microsoft's ITP clusters; the file's name is the tenant.
 func (t *Trace) addITP(tab *table, cluster string) error {
-	tab.need(itpColumns)
+	tab.checkColumns(itpColumns)
 	t.Source = "Microsoft ITP (microsoft/elasticflow-traces)"
 	t.Licence = "MIT"
 	return tab.eachRow(func() {
@@ -161,7 +162,7 @@ func (t *Trace) addITP(tab *table, cluster string) error {
 
 // addPhilly reads Microsoft's Philly; the virtual cluster is the tenant.
 func (t *Trace) addPhilly(tab *table) error {
-	tab.need(phillyColumns)
+	tab.checkColumns(phillyColumns)
 	t.Source = "Microsoft Philly (msr-fiddle/philly-traces)"
 	t.Licence = "CC BY 4.0"
 	return tab.eachRow(func() {
@@ -177,7 +178,7 @@ func (t *Trace) addPhilly(tab *table) error {
 // sinceStart reads a date and returns its distance from the first date of the trace.
 func (t *Trace) sinceStart(tab *table, column, example string) time.Duration {
 	at, err := tab.Time(column)
-	tab.keep(err)
+	tab.recordErr(err)
 	if at.Year() < 2000 || at.Year() > 2100 {
 		tab.reject("%s: expected a time such as %s, got %q", column, example, tab.Text(column))
 	}
@@ -204,7 +205,7 @@ func (t *Trace) addWholeGPUs(x Task) {
 // addNative reads a file in gpupool's own format.
 func (t *Trace) addNative(tab *table) error {
 	tab.Alias("utilisation", "utilization")
-	tab.need(nativeColumns[:2], nativeColumns[2:]...)
+	tab.checkColumns(nativeColumns[:2], nativeColumns[2:]...)
 	t.Source = tab.path
 	return tab.eachRow(func() { t.Tasks = append(t.Tasks, tab.nativeTask()) })
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// requestColumns has a line for each column of a request log, with its other names in gpupool's own log, LiteLLM's
-// spend log and the public traces.
+// requestColumns has one line per column of a request log: the canonical name, then its aliases in gpupool's own log,
+// LiteLLM's spend log and the public traces.
 const requestColumns = `time at request_time starttime start_time timestamp created_at datetime gmt_create date
 model model_name checkpoint_model_version_id model_id
 prompt_tokens input_tokens input_length request_tokens contexttokens tokens_in
@@ -24,11 +24,11 @@ completion_tokens output_tokens output_length response_tokens generatedtokens to
 model_group
 cache_hit`
 
-// maxTokens is more than any model reads or writes at a time.
+// maxTokens is a sanity limit on a request's token counts.
 const maxTokens = 10_000_000
 
-// ReadRequestLog reads a request log in CSV or JSON. The seed generates token counts for genai2026, which has
-// none.
+// ReadRequestLog reads a request log in CSV or JSON. seed is used only to generate token counts for Alibaba's genai2026
+// trace, which has none.
 func ReadRequestLog(file string, seed uint64) (*RequestLog, error) {
 	return parseFile(file, func(path string, r io.Reader) (*RequestLog, error) {
 		return readRequests(path, r, rand.New(rand.NewPCG(seed, 0x7ead)))
@@ -36,7 +36,7 @@ func ReadRequestLog(file string, seed uint64) (*RequestLog, error) {
 }
 
 func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error) {
-	t := newTable(path, r, input.TableOptions{Known: strings.Fields(requestColumns), Log: true, JSON: true})
+	t := newTable(path, r, input.TableOptions{Known: strings.Fields(requestColumns), AllowTruncated: true, JSON: true})
 	if t.err != nil {
 		return nil, t.err
 	}
@@ -45,12 +45,12 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		t.Alias(names[0], names...)
 	}
 	out := &RequestLog{Provenance: "requests as recorded in " + path}
-	drawn := t.Has("gmt_create") && !t.Has("prompt_tokens")
-	if drawn {
+	generateTokens := t.Has("gmt_create") && !t.Has("prompt_tokens")
+	if generateTokens {
 		out.Provenance += "; tokens as in Aegaeon's workloads"
 		out.Notes = []string{"The log has no token counts, so they are drawn from Aegaeon's workloads."}
 	} else {
-		t.keep(t.Require("time", "prompt_tokens", "completion_tokens"))
+		t.recordErr(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
 	index, skipped := map[string]int{}, 0
 	err := t.eachRow(func() {
@@ -60,7 +60,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 			return
 		}
 		r := LLMRequest{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Output: t.tokens("completion_tokens")}
-		if drawn {
+		if generateTokens {
 			r.Prompt, r.Output = Tokens(rng)
 		}
 		if len(out.Requests) == maxRequests {
@@ -91,15 +91,15 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	return out, nil
 }
 
-// Notef adds a note about a count, unless that is 0.
+// Notef formats count into a note and adds it to Notes. It does nothing if count is 0.
 func (a *RequestLog) Notef(count int, format string) {
 	if count > 0 {
 		a.Notes = append(a.Notes, fmt.Sprintf(format, count))
 	}
 }
 
-// normalize makes the requests independent of the order of the rows and of the log's epoch. A request without tokens
-// has failed, but was demand all the same.
+// normalize sorts the requests and shifts their times to start at 0. A request without tokens is taken to have failed.
+// It still represents demand, so it gets the token counts of its model's previous request.
 func (a *RequestLog) normalize() error {
 	slices.SortFunc(a.Requests, func(x, y LLMRequest) int {
 		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
@@ -111,28 +111,29 @@ func (a *RequestLog) normalize() error {
 	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
 		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
 	}
-	empty, coarse := 0, len(a.Requests)
+	withoutTokens, wholeMinuteCount := 0, len(a.Requests)
 	for i, r := range a.Requests {
 		at := r.At - first
 		if at%time.Minute != 0 {
-			coarse = 0
+			wholeMinuteCount = 0
 		}
 		if r.Prompt+r.Output == 0 {
 			r.Prompt = previous[r.Model].Prompt
 			r.Output = previous[r.Model].Output
-			empty++
+			withoutTokens++
 		}
 		previous[r.Model] = r
 		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
 	}
-	a.Notef(empty, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
-	a.Notef(coarse, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
+	a.Notef(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
+	a.Notef(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
 	return nil
 }
 
 var thousands = lazyregexp.New(`^(\d{1,3})[.,](\d{3})$`)
 
-// tokens reads a count. It is whole, so a mark that the table finds ambiguous separates thousands.
+// tokens reads a token count. The table rejects a value such as 1,234 if the separator could be a decimal mark. Token
+// counts are integers, so here it is read as a thousands separator.
 func (t *table) tokens(column string) int {
 	if t.Missing(column) {
 		return 0
@@ -156,11 +157,11 @@ func (t *table) requestTime() time.Duration {
 	if err != nil && t.Has("date") {
 		at, err = t.Time("date", "time")
 	} else if err != nil {
-		if clock, bad := input.ParseTime("2000-01-01 "+t.Text("time"), time.UTC); bad == nil && !t.Missing("time") {
+		if clock, parseErr := input.ParseTime("2000-01-01 "+t.Text("time"), time.UTC); parseErr == nil && !t.Missing("time") {
 			at, err = clock, nil
 		}
 	}
-	t.keep(err)
+	t.recordErr(err)
 	if at.Unix() < 0 || at.Unix() > maxUnixTime {
 		t.reject("time: expected one from 1970 to 2096, got %q", t.Text("time"))
 	}

@@ -19,7 +19,7 @@ type LLMRequest struct {
 	Prompt int // tokens
 	Output int // output tokens
 
-	Session uint64      // its prompt continues the last request of this conversation; 0 means none
+	Session uint64      // conversation id: the prompt extends that conversation's previous request; 0 = none
 	Shared  int         // leading tokens that all requests of its model have in common
 	Next    *LLMRequest // the client's follow-up; its At is relative to the end of this response
 }
@@ -47,18 +47,20 @@ type RequestLogOptions struct {
 // 16,702 requests). The last value is p99.9.
 var (
 	promptTokens = []float64{1, 8, 14, 24, 53, 118, 189, 288, 368, 451, 543, 660, 756, 836, 962, 1061, 1216, 1326, 1506, 1704, 2600}
-	answerTokens = []float64{16, 28, 50, 78, 108, 130, 158, 183, 212, 239, 267, 290, 311, 339, 373, 410, 451, 503, 577, 767, 1309}
+	outputTokens = []float64{16, 28, 50, 78, 108, 130, 158, 183, 212, 239, 267, 290, 311, 339, 373, 410, 451, 503, 577, 767, 1309}
 )
 
-func atQuantile(rng *rand.Rand, values []float64) int {
+// sampleQuantiles samples from a distribution given by evenly spaced quantiles, interpolating linearly between them.
+// The result is at least 1.
+func sampleQuantiles(rng *rand.Rand, values []float64) int {
 	x := rng.Float64() * float64(len(values)-1)
 	i := int(x)
 	return max(1, int(values[i]+(x-float64(i))*(values[i+1]-values[i])))
 }
 
-// Tokens draws the length of a prompt and of its answer.
-func Tokens(rng *rand.Rand) (prompt, answer int) {
-	return atQuantile(rng, promptTokens), atQuantile(rng, answerTokens)
+// Tokens samples a prompt length and an output length, in tokens.
+func Tokens(rng *rand.Rand) (prompt, output int) {
+	return sampleQuantiles(rng, promptTokens), sampleQuantiles(rng, outputTokens)
 }
 
 // GenerateRequestLog generates requests with genai2026's model popularity and ServeGen's burstiness, as Market
@@ -68,13 +70,13 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 		return nil, fmt.Errorf("%d models at %g requests a second each for %s: expected 1 to %d models and at most %d requests",
 			o.Models, o.Rate, o.Length, maxModels, maxRequests)
 	}
-	s, from := fitted(o.Seed), []string{"popularity by formula", "bursts by formula"}
+	s, sources := fittedParams(o.Seed), []string{"popularity by formula", "bursts by formula"}
 	if dir != "" {
 		counts, err := parseFile(filepath.Join(dir, popularityFile), readPopularity)
 		if err == nil {
 			s.counts = counts
 			s.zipf = fitZipf(counts)
-			from[0] = "measured popularity (genai2026)"
+			sources[0] = "measured popularity (genai2026)"
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
@@ -83,25 +85,25 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 			if s.clients, err = readClients(name); err != nil {
 				return nil, err
 			}
-			from[1] = "measured bursts (ServeGen)"
+			sources[1] = "measured bursts (ServeGen)"
 		}
 	}
-	shares, how := s.popularity(o.Models)
-	out := &RequestLog{Models: o.Models, Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", from[0], from[1], how)}
+	shares, sharesSource := s.popularity(o.Models)
+	out := &RequestLog{Models: o.Models, Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", sources[0], sources[1], sharesSource)}
 	total := o.Rate * float64(o.Models) * o.Length.Seconds()
 	for i, share := range shares {
 		rng := rand.New(rand.NewPCG(o.Seed, 0xa5ced<<32|uint64(i)))
 		c := s.clients[min(i*len(s.clients)/o.Models, len(s.clients)-1)].randomDay(rng, o.Length)
 		for _, at := range c.arrivals(rng, int(total*share+rng.Float64()), o.Length) {
-			prompt, answer := Tokens(rng)
-			out.Requests = append(out.Requests, LLMRequest{At: at, Model: i, Prompt: prompt, Output: answer})
+			prompt, output := Tokens(rng)
+			out.Requests = append(out.Requests, LLMRequest{At: at, Model: i, Prompt: prompt, Output: output})
 		}
 	}
 	SortByTime(out.Requests)
 	return out, nil
 }
 
-// SortByTime keeps the order of simultaneous requests.
+// SortByTime sorts requests by arrival time. The sort is stable.
 func SortByTime(all []LLMRequest) {
 	slices.SortStableFunc(all, func(x, y LLMRequest) int { return cmp.Compare(x.At, y.At) })
 }

@@ -23,7 +23,7 @@ func (t *Trace) Restartable(seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
 	rng := rand.New(rand.NewPCG(seed, 0x5a7e))
-	saves, training := 0, 0
+	checkpointing, training := 0, 0
 	for i := range out.Tasks {
 		x := &out.Tasks[i]
 		if x.Class != "" && x.Class != Training {
@@ -39,22 +39,22 @@ func (t *Trace) Restartable(seed uint64) *Trace {
 		}
 		if x.Duration > restartableMinDuration && x.Grace == 0 {
 			x.Grace = checkpointGrace
-			saves++
+			checkpointing++
 		}
 	}
 	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("training of more than %s (%.0f %% of it) is assumed to checkpoint within %s of a stop signal; memory use is generated (seed %d)",
-		restartableMinDuration, 100*float64(saves)/float64(max(training, 1)), checkpointGrace, seed))
+		restartableMinDuration, 100*float64(checkpointing)/float64(max(training, 1)), checkpointGrace, seed))
 	return &out
 }
 
 // BusyFraction returns the fraction of requested GPU time spent in phases with a utilisation of at least
 // threshold, assuming no contention.
 func (t *Trace) BusyFraction(threshold float64) float64 {
-	on, all := 0.0, 0.0
+	busyGPUSeconds, totalGPUSeconds := 0.0, 0.0
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
 		gpus := float64(x.GPUs) + float64(x.Milli)/1000
-		all += gpus * x.Duration.Seconds()
+		totalGPUSeconds += gpus * x.Duration.Seconds()
 		cycle, busy := time.Duration(0), time.Duration(0)
 		for _, p := range x.Phases {
 			cycle += p.For
@@ -63,8 +63,8 @@ func (t *Trace) BusyFraction(threshold float64) float64 {
 			}
 		}
 		if cycle > 0 {
-			on += gpus * max(0, x.Duration-x.Load).Seconds() * float64(busy) / float64(cycle)
+			busyGPUSeconds += gpus * max(0, x.Duration-x.Load).Seconds() * float64(busy) / float64(cycle)
 		}
 	}
-	return on / max(all, 1e-9)
+	return busyGPUSeconds / max(totalGPUSeconds, 1e-9)
 }

@@ -49,15 +49,15 @@ func newTable(path string, r io.Reader, o input.TableOptions, required ...string
 	return t
 }
 
-// keep records err unless an earlier error is recorded.
-func (t *table) keep(err error) {
+// recordErr records err unless an earlier error is recorded.
+func (t *table) recordErr(err error) {
 	if t.err == nil {
 		t.err = err
 	}
 }
 
 // reject records an error about the current row.
-func (t *table) reject(format string, args ...any) { t.keep(t.RowError(format, args...)) }
+func (t *table) reject(format string, args ...any) { t.recordErr(t.RowError(format, args...)) }
 
 // eachRow calls read for every row until the table has an error, and returns that error.
 func (t *table) eachRow(read func()) error {
@@ -70,18 +70,18 @@ func (t *table) eachRow(read func()) error {
 	})
 }
 
-// need refuses a table that lacks a required column, or seems to misspell an optional one. Any other
+// checkColumns records an error if the table lacks a required column, or seems to misspell an optional one. Any other
 // column is ignored with a warning.
-func (t *table) need(required []string, optional ...string) {
+func (t *table) checkColumns(required []string, optional ...string) {
 	if t.err != nil {
 		return
 	}
-	t.keep(t.Require(required...))
+	t.recordErr(t.Require(required...))
 	all := slices.Concat(required, optional)
-	absent, others := slices.DeleteFunc(slices.Clone(optional), t.Has), t.Others(all...)
+	absent, others := slices.DeleteFunc(slices.Clone(optional), t.Has), t.ColumnsExcept(all...)
 	for _, name := range others {
 		if meant := input.Closest(name, absent); meant != "" {
-			t.keep(t.HeaderError("column %q is not known: did you mean %s?", name, meant))
+			t.recordErr(t.HeaderError("column %q is not known: did you mean %s?", name, meant))
 		}
 	}
 	if len(others) > 0 {
@@ -92,35 +92,35 @@ func (t *table) need(required []string, optional ...string) {
 // count reads an integer from 0 to limit. An empty field is 0.
 func (t *table) count(column string, limit float64) int64 {
 	n, err := t.Count(column, limit)
-	t.keep(err)
+	t.recordErr(err)
 	return n
 }
 
 // number reads a number from 0 to limit. An empty field is 0.
 func (t *table) number(column string, limit float64) float64 {
 	f, _, err := t.Number(column, limit)
-	t.keep(err)
+	t.recordErr(err)
 	return f
 }
 
-// quantity is number for a field that may have a unit.
+// quantity is like number, but the field may have a unit.
 func (t *table) quantity(column string, limit float64, units input.Units) float64 {
 	f, _, err := t.Quantity(column, limit, units)
-	t.keep(err)
+	t.recordErr(err)
 	return f
 }
 
 // seconds reads a required time or duration: seconds, or a duration such as 2h or 1:30:00.
 func (t *table) seconds(column string) time.Duration {
 	d, err := t.parseSeconds(column)
-	t.keep(err)
+	t.recordErr(err)
 	return d
 }
 
 func (t *table) parseSeconds(column string) (time.Duration, error) {
 	f, present, err := t.Quantity(column, maxSeconds, input.Seconds)
 	if err != nil {
-		if d, bad := work.ParseDuration(t.Text(column)); bad == nil && d >= 0 && d <= maxSeconds*time.Second {
+		if d, parseErr := work.ParseDuration(t.Text(column)); parseErr == nil && d >= 0 && d <= maxSeconds*time.Second {
 			return d, nil
 		}
 	} else if !present {
@@ -135,12 +135,12 @@ func (t *table) instant(column string) time.Duration {
 	if err == nil {
 		return d
 	}
-	if f, _, bad := t.Number(column, maxUnixTime); bad == nil && f > 0 {
+	if f, _, parseErr := t.Number(column, maxUnixTime); parseErr == nil && f > 0 {
 		return time.Duration(math.Round(f * float64(time.Second)))
 	}
-	if at, bad := t.Time(column); bad == nil && strings.Contains(t.Text(column), ":") && at.Unix() > 0 && at.Unix() <= maxUnixTime {
+	if at, parseErr := t.Time(column); parseErr == nil && strings.Contains(t.Text(column), ":") && at.Unix() > 0 && at.Unix() <= maxUnixTime {
 		return time.Duration(at.UnixNano())
 	}
-	t.keep(err)
+	t.recordErr(err)
 	return 0
 }

@@ -16,9 +16,9 @@
 //	class           training, inference or interactive (training if empty)
 //	pool            that it is submitted to; empty = the only one
 //
-// Market and Notebooks generate workloads that no public trace has: services of models
-// with their calls, and notebooks with their cells. Utilise and Restartable add to a trace
-// synthetic utilisation and checkpoints.
+// Market and Notebooks generate workloads that no public trace has: inference services with their requests, and
+// notebooks with their cells. Utilise adds synthetic utilisation to a trace, and Restartable adds synthetic
+// checkpointing.
 //
 // Reading costs a pass over the files and a sort of the tasks.
 package workload
@@ -41,7 +41,7 @@ type Trace struct {
 	Licence   string
 	Synthetic string    // describes the generated parts, if any
 	Start     time.Time // of the first submission; zero if unknown
-	Tasks     []Task    // by Submit
+	Tasks     []Task    // sorted by Submit
 	Hosts     []Host    // the original cluster, if known
 	Skipped   []Skipped
 	Warnings  []string // about columns and lines of its files that were not used
@@ -67,7 +67,7 @@ type Task struct {
 	Load     time.Duration // from its start until it can serve or compute: a model's cold load
 	UsedMiB  int64         // GPU memory in use while it runs; 0 = not known
 	Grace    time.Duration // time allowed to checkpoint on a stop signal; 0 = it does not checkpoint
-	Requests []Request     // of a service or a notebook, by At: it computes only while it serves one
+	Requests []Request     // sorted by At; a service or notebook computes only while serving a request
 	Phases   []Phase       // a repeating cycle; empty = constant Utilisation
 }
 
@@ -117,12 +117,12 @@ type Options struct {
 // Error is an error in a trace file, with its position.
 type Error = input.Error
 
-func (t *Trace) skip(why string) {
-	if i := slices.IndexFunc(t.Skipped, func(s Skipped) bool { return s.Why == why }); i >= 0 {
+func (t *Trace) skip(reason string) {
+	if i := slices.IndexFunc(t.Skipped, func(s Skipped) bool { return s.Why == reason }); i >= 0 {
 		t.Skipped[i].Count++
 		return
 	}
-	t.Skipped = append(t.Skipped, Skipped{why, 1})
+	t.Skipped = append(t.Skipped, Skipped{reason, 1})
 }
 
 // finalize sorts the tasks, and shifts all times so that the first submission is at 0.

@@ -107,7 +107,7 @@ func TestMixed(t *testing.T) {
 
 func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Data(t, shared)
+	hosttest.RequireDataset(t, shared)
 	for _, x := range []struct {
 		path           string
 		tasks, skipped int

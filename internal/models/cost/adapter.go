@@ -2,15 +2,16 @@ package cost
 
 import "time"
 
-// How LoRA adapters are kept in an engine.
+// Limits on the LoRA adapters in one inference engine.
 const (
 	AdapterSlots   = 8                // distinct adapters in one batch
-	LoadedAdapters = 32               // kept loaded while unused, at most
+	LoadedAdapters = 32               // unused adapters are unloaded while more than this many are loaded
 	AdapterTTL     = 10 * time.Minute // after which an unused adapter is unloaded
 )
 
-// AdapterSlotsMiB estimates the GPU memory that an engine reserves for adapters of a rank. An adapter
-// of rank 64 on all linear layers has about 2 % of the parameters of an 8B model.
+// AdapterSlotsMiB estimates the GPU memory that an engine reserves for adapters of the given LoRA rank. An adapter of
+// rank 64 on all linear layers has about 2 % of the parameters of an 8B model, so each unit of rank costs about 1/3000
+// of the weights.
 func (m Model) AdapterSlotsMiB(rank int) int64 {
 	return AdapterSlots * int64(rank) * m.WeightsMiB / 3000
 }

@@ -8,30 +8,30 @@ import "cmp"
 
 // Memory that an engine needs beyond its weights and KV cache.
 const (
-	// ResidueMiB stays on each GPU while an engine sleeps: its CUDA context and graphs. This was
-	// measured for an 8B model in llm-d-benchmark's pull request 399.
+	// ResidueMiB is the memory that a sleeping engine still holds on each GPU (its residue): the CUDA context and
+	// graphs. It was measured for an 8B model in llm-d-benchmark's pull request 399.
 	ResidueMiB = 1792
 	// WorkspaceMiB is what an awake engine uses for activations and sampling. Published vLLM logs of
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
 
-	ncclMiB   = 1024 // further residue on each GPU of an engine that has several (vLLM pull request 51485)
+	ncclMiB   = 1024 // extra residue per GPU of a multi-GPU engine (vLLM pull request 51485)
 	pythonMiB = 4096 // host memory of vLLM's or SGLang's processes, without the weights; an assumption
 	nativeMiB = 512  // the same for other engines, until it is measured
 )
 
 // Sizing policy. The shares are of one GPU's memory.
 const (
-	autoShare     = 0.25     // An engine without a declared size gets this, so three or four are awake together.
-	wholeShare    = 0.70     // An engine that declared whole GPUs leaves the rest to sleepers' residue.
+	autoShare     = 0.25     // The share of an engine without a declared size, so that three or four can be awake.
+	wholeShare    = 0.70     // The share of an engine that declared whole GPUs; the rest is for sleeping engines.
 	minKVTokens   = 8 << 10  // The KV cache holds at least a few requests, however short the context.
 	maxKVTokens   = 32 << 10 // More is given only for a longer context, or once traffic needs it.
 	smallestKVMiB = 256
 	unknownKVMiB  = 8 << 10 // The KV cache of a model whose files cannot be read yet.
 )
 
-// RequestTokens is the length of a typical request. Model.KVBytesPerToken holds for that length, and so much is
-// reserved for each request of Model.Parallel.
+// RequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this many
+// tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
 const RequestTokens = 2 << 10
 
 // Model is what a model's files and its command say about its memory. Zero means unknown or unset.
@@ -51,8 +51,8 @@ type Model struct {
 
 	Offloads bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
 
-	OverheadMiB int64 `json:"overhead_mib,omitempty"` // on each device beside weights and KV cache; 0 is that of vLLM
-	AutoContext bool  `json:"auto_context,omitempty"` // given only a budget, it chooses a context that fits
+	OverheadMiB int64 `json:"overhead_mib,omitempty"` // per device, excluding weights and KV cache; 0 = assume vLLM's
+	AutoContext bool  `json:"auto_context,omitempty"` // the engine picks a context length that fits its memory budget
 	Overflows   bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
 
 	// The user's own engine flags. They win over gpupool's sizing.
@@ -64,11 +64,11 @@ type Model struct {
 	Share    float64 `json:"share,omitempty"`
 	LimitMiB int64   `json:"limit_mib,omitempty"`
 
-	// Corrections from what an engine of this model did.
+	// Corrections learned from observing this model's engines.
 	MeasuredMiB int64 `json:"-"` // awake on each device, without the KV cache that gpupool set
 	MinKVMiB    int64 `json:"-"` // the engine refused to start with less
 	MaxKVMiB    int64 `json:"-"` // it ran out of memory with more
-	BusyTokens  int   `json:"-"` // its requests and their histories need a KV cache of this many tokens
+	BusyTokens  int   `json:"-"` // KV cache demand of its requests and their conversation histories
 }
 
 // Footprint is an engine's memory. GPU figures are for each device.
@@ -79,12 +79,13 @@ type Footprint struct {
 	HostMiB   int64 // from the first sleep on, because pinned buffers are not returned after a wake
 }
 
-// Usable is how much of a device engines may book. The rest absorbs allocations that libraries make
-// after start-up.
+// Usable returns how much of a device's memory may be allocated to engines. The rest is headroom for allocations that
+// libraries make after start-up.
 func Usable(deviceMiB int64) int64 { return deviceMiB - min(deviceMiB/40, 2048) }
 
-// Size plans an engine for GPUs with deviceMiB each, of which the worker has capacityMiB. This is the size
-// of a quiet model on a crowded GPU; the scheduler adapts an Elastic one to its load and its neighbours.
+// Size plans an engine's memory on GPUs with deviceMiB each, of which the worker has capacityMiB. It assumes little
+// traffic and a GPU shared with other engines. If the model is Elastic, the scheduler then adapts its KV cache to its
+// load and to the other engines on the GPU.
 func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	f := Footprint{AsleepMiB: m.AsleepMiB(), HostMiB: m.ProcessMiB()}
 	if m.Sleeps {
@@ -111,7 +112,7 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.KVMiB = m.kvMiB(deviceMiB, capacityMiB)
 		f.AwakeMiB = base + f.KVMiB
 	}
-	if m.MeasuredMiB == 0 && m.UserShare == 0 && f.AwakeMiB > 0 { // Until it is measured, the declared size stands.
+	if m.MeasuredMiB == 0 && m.UserShare == 0 && f.AwakeMiB > 0 { // Trust the declared size until there is a measurement.
 		f.AwakeMiB = max(f.AwakeMiB, min(declared, wholeMiB(capacityMiB)))
 	}
 	f.AwakeMiB = min(f.AwakeMiB, capacityMiB)
@@ -124,26 +125,27 @@ func (m Model) BaseMiB() int64 {
 		return m.MeasuredMiB
 	}
 	workspace := int64(WorkspaceMiB)
-	if m.NoKV { // An encoder samples nothing, and its activations are as small as it is.
+	if m.NoKV { // An encoder does not sample, and its activations scale with its weights.
 		workspace = min(workspace, WorkspaceMiB/4+m.WeightsMiB)
 	}
 	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace)
 }
 
-// LeftToEngine reports whether a planned KV cache is too small to be set. The engine then gets only its budget, since it
-// knows its own overhead better than an estimate does.
+// LeftToEngine reports whether the engine should size its own KV cache, because kvMiB cannot hold the full context. The
+// engine is then given only a total memory budget, since it knows its own overhead better than an estimate does.
 func (m Model) LeftToEngine(kvMiB int64) bool { return m.AutoContext && kvMiB < m.ContextMiB() }
 
-// AsleepMiB is the residue on each device.
+// AsleepMiB is the memory that the sleeping engine holds on each device.
 func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncclMiB }
 
-// Elastic reports whether the size of the KV cache is gpupool's to choose, and more of it serves more requests.
+// Elastic reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
+// the user has not fixed the size.
 func (m Model) Elastic() bool {
 	return m.Sizable && m.KVBytesPerToken > 0 && m.UserShare == 0 && m.UserKVMiB == 0 && m.LimitMiB == 0 && (m.Share == 0 || m.Share == 1)
 }
 
-// CacheTokens is how much of the KV cache, in the unit of Tokens, a request of some length takes. That is less
-// than its length where layers keep only a window or a recurrent state.
+// CacheTokens returns how many tokens of KV cache capacity (see Tokens) a request of the given length occupies. This is
+// less than its length for models with sliding-window or recurrent layers.
 func (m Model) CacheTokens(length int) int {
 	if length <= RequestTokens || m.ContextTokens <= RequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
 		return length
@@ -151,7 +153,7 @@ func (m Model) CacheTokens(length int) int {
 	return RequestTokens + (length-RequestTokens)*max(int(m.ContextBytes/m.KVBytesPerToken)-RequestTokens, 0)/(m.ContextTokens-RequestTokens)
 }
 
-// Fits reports whether the model is expected to start on a GPU or slice of so much memory.
+// Fits reports whether the model is expected to start on a GPU or slice with deviceMiB of memory.
 func (m Model) Fits(deviceMiB int64) bool {
 	if m.UserShare > 0 && m.UserKVMiB == 0 {
 		deviceMiB = int64(m.UserShare * float64(deviceMiB))
@@ -167,8 +169,8 @@ func (m Model) ContextMiB() int64 {
 	return m.TokensMiB(m.ContextTokens)
 }
 
-// kvMiB sizes the KV cache: what the engine's share of the GPU leaves, and never less than it needs
-// to start.
+// kvMiB sizes the KV cache. It aims for the engine's share of the GPU minus BaseMiB, raised to what the engine needs to
+// start and capped by the worker's capacity.
 func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	base := m.BaseMiB()
 	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*RequestTokens))
@@ -190,7 +192,7 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 
 func wholeMiB(capacityMiB int64) int64 { return int64(wholeShare * float64(capacityMiB)) }
 
-// boundKV keeps a KV cache size between what the engine needs and what it has failed with.
+// boundKV caps a KV cache size at MaxKVMiB, if that is set, and then raises it to at least RequiredKVMiB.
 func (m Model) boundKV(mib int64) int64 {
 	return max(min(mib, cmp.Or(m.MaxKVMiB, mib)), m.RequiredKVMiB())
 }
@@ -199,7 +201,7 @@ func (m Model) boundKV(mib int64) int64 {
 // whole blocks, so an exact fit for the context would be refused.
 func (m Model) RequiredKVMiB() int64 { return max(m.ContextMiB()*51/50, m.MinKVMiB, smallestKVMiB) }
 
-// Tokens is how many tokens a KV cache of so much on each device holds, or 0 if that is unknown.
+// Tokens returns how many tokens fit in a KV cache of kvMiB per device, or 0 if that is unknown.
 func (m Model) Tokens(kvMiB int64) int {
 	if m.KVBytesPerToken == 0 {
 		return 0
@@ -220,7 +222,7 @@ func (m Model) declaredMiB(deviceMiB int64) int64 {
 	return cmp.Or(m.LimitMiB, int64(m.Share*float64(deviceMiB)))
 }
 
-// TokensMiB is the KV cache on each device that holds so many tokens.
+// TokensMiB returns the KV cache size per device that holds the given number of tokens.
 func (m Model) TokensMiB(tokens int) int64 {
 	return (int64(tokens)*m.KVBytesPerToken/m.devices() + 1<<20 - 1) >> 20
 }

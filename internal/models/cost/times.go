@@ -8,7 +8,7 @@ type Times struct {
 	FirstSleep time.Duration // slower than later ones, because it pins the host buffers
 	Sleep      time.Duration
 	Wake       time.Duration
-	Reload     time.Duration // other weights into a running engine, from disk
+	Reload     time.Duration // loading different weights from disk into a running engine
 }
 
 // Published times of vLLM.
@@ -17,7 +17,8 @@ const (
 	// llm-d's actuation report has for a 32B model on H100s.
 	ColdStart = 90 * time.Second
 
-	// Where the size is known, a start follows the line through the middles of those ranges, at 0 and 61 GiB.
+	// If the size of the weights is known, the start time is linear in it. The line passes through the midpoints of the
+	// two ranges above, at 0 and 61 GiB.
 	startBase   = 48 * time.Second
 	startPerGiB = 1180 * time.Millisecond
 
@@ -30,7 +31,7 @@ const (
 	// vLLM's level 2 wake, which reads the weights again, takes 6.84 s for Qwen3-8B on an A100.
 	reloadPerGiB = 447 * time.Millisecond
 
-	referenceMiB = 15667 // Qwen3-8B stands for a model of unknown size.
+	referenceMiB = 15667 // Qwen3-8B's weights, assumed for a model of unknown size
 
 	// PlannedSwitch is the sleep of one model plus the wake of the next that Aegaeon (SOSP '25) plans with
 	// on an H800. MeasuredSwitch is the pessimistic case: twice the 2.19 s that Qwen3-8B took to wake on an

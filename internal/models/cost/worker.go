@@ -3,14 +3,15 @@ package cost
 import "cmp"
 
 const (
-	// sleepersPerGPU is how many engines' residue fits in the third of an 80 GiB GPU that the scheduler allows for it.
-	sleepersPerGPU = 14
-	// unknownWeightsMiB stands for weights whose files have not been read: they may fill such a GPU.
+	// sleepingEnginesPerGPU is how many sleeping engines fit on an 80 GiB GPU. Each keeps some GPU memory while asleep,
+	// and the scheduler allows a third of the GPU for that.
+	sleepingEnginesPerGPU = 14
+	// unknownWeightsMiB is assumed for a model whose files have not been read: its weights may fill an 80 GiB GPU.
 	unknownWeightsMiB = 80 << 10
 )
 
 // HostMiBPerGPU is the host memory that a GPU full of sleeping engines of this size needs. It does not depend on the
 // number of models, because a pod's limit is fixed and models are added later.
 func (m Model) HostMiBPerGPU() int64 {
-	return sleepersPerGPU * (m.ProcessMiB() + cmp.Or(m.WeightsMiB/int64(max(m.Devices, 1)), unknownWeightsMiB))
+	return sleepingEnginesPerGPU * (m.ProcessMiB() + cmp.Or(m.WeightsMiB/int64(max(m.Devices, 1)), unknownWeightsMiB))
 }

@@ -16,16 +16,17 @@ import (
 // adapters: their requests count as requests for the base model.
 type loadedAdapter struct {
 	engine.Adapter
-	users    int // requests that wait for it or run with it
-	lastUsed time.Time
-	asked    uint64 // the revision that first listed it; 0 until then
+	activeRequests int // requests that wait for it or run with it
+	lastUsed       time.Time
+	firstRevision  uint64 // of the first desired state that listed it; 0 until then
 }
 
-// wantedAdapters lists the adapters for a Want of a revision.
-func (s *slot) wantedAdapters(revision uint64) (all []engine.Adapter) {
+// wantedAdapters lists the adapters for the given revision of the worker's desired state, and records that revision on
+// the ones listed for the first time.
+func (s *engineSlot) wantedAdapters(revision uint64) (all []engine.Adapter) {
 	for _, name := range slices.Sorted(maps.Keys(s.adapters)) {
 		a := s.adapters[name]
-		a.asked = cmp.Or(a.asked, revision)
+		a.firstRevision = cmp.Or(a.firstRevision, revision)
 		all = append(all, a.Adapter)
 	}
 	return all
@@ -33,10 +34,10 @@ func (s *slot) wantedAdapters(revision uint64) (all []engine.Adapter) {
 
 // evictAdapters drops unused adapters that have expired, and the least recently used ones beyond the
 // limit. It reports whether it dropped any.
-func (s *slot) evictAdapters() bool {
+func (s *engineSlot) evictAdapters() bool {
 	all := slices.SortedFunc(maps.Values(s.adapters), func(a, b *loadedAdapter) int { return a.lastUsed.Compare(b.lastUsed) })
 	for _, a := range all {
-		if a.users == 0 && (len(s.adapters) > cost.LoadedAdapters || time.Since(a.lastUsed) >= cost.AdapterTTL) {
+		if a.activeRequests == 0 && (len(s.adapters) > cost.LoadedAdapters || time.Since(a.lastUsed) >= cost.AdapterTTL) {
 			delete(s.adapters, a.Name)
 		}
 	}
@@ -45,20 +46,20 @@ func (s *slot) evictAdapters() bool {
 
 // loadAdapter returns a ticket's adapter once the engine has loaded it, and nil until then. There is no
 // path on which the request goes to the engine without it.
-func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, error) {
+func (t *Ticket) loadAdapter(s *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
 	l, want := t.worker, t.Model.AsAdapter()
 	if l.report.Protocol == 0 {
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.ID.Task)
 	}
-	var loaded *engine.Loaded
-	if i := slices.IndexFunc(status.Adapters, func(x engine.Loaded) bool { return x.Adapter == want }); i >= 0 {
+	var loaded *engine.LoadedAdapter
+	if i := slices.IndexFunc(status.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == want }); i >= 0 {
 		loaded = &status.Adapters[i]
 	}
-	if loaded != nil && loaded.Why != "" {
-		delete(s.adapters, want.Name) // The worker tries again once it has been absent from a Want.
+	if loaded != nil && loaded.Failure != "" {
+		delete(s.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
 		l.e.dirty[l] = true
-		l.e.failures[t.Model.Name] = loaded.Why
-		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Why)
+		l.e.failures[t.Model.Name] = loaded.Failure
+		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
 	}
 	if t.adapter == nil || t.adapter != s.adapters[want.Name] {
 		if s.adapters[want.Name] == nil {
@@ -66,10 +67,10 @@ func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, e
 			l.e.dirty[l] = true
 		}
 		t.adapter = s.adapters[want.Name]
-		t.adapter.users++
+		t.adapter.activeRequests++
 		s.evictAdapters()
 	}
-	if loaded == nil || t.adapter.asked == 0 || l.report.Revision < t.adapter.asked {
+	if loaded == nil || t.adapter.firstRevision == 0 || l.report.Revision < t.adapter.firstRevision {
 		return nil, nil // it is still being loaded
 	}
 	delete(l.e.failures, t.Model.Name)
@@ -78,7 +79,7 @@ func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, e
 
 func (t *Ticket) releaseAdapter() {
 	if a := t.adapter; a != nil {
-		a.users = a.users - 1
+		a.activeRequests = a.activeRequests - 1
 		a.lastUsed = time.Now()
 		t.adapter = nil
 	}

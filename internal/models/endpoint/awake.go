@@ -11,7 +11,7 @@ import (
 // AwakeEngines lists the awake engines of a model, or of all models if name is "". The scheduler is not
 // told, so they may sleep or stop at any time.
 func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
-	e.read(func() {
+	e.runInLoopAndWait(func() {
 		for _, l := range e.workers { // order: sorted below
 			for _, status := range l.report.Engines {
 				s := l.slots[status.Model]
@@ -26,6 +26,6 @@ func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 }
 
 // isAwake reports whether there is an engine that can answer now, and is meant to stay awake.
-func (s *slot) isAwake(status protocol.Status) bool {
-	return s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.Changes == "" && s.port != 0
+func (s *engineSlot) isAwake(status protocol.Status) bool {
+	return s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.ChangingTo == "" && s.port != 0
 }

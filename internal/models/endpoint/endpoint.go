@@ -28,27 +28,28 @@ type Pool interface {
 	Tasks() (all []Task, changed <-chan struct{})
 	// Submit requests another worker.
 	Submit(ctx context.Context, c Class) error
-	// Cancel ends one, with its grace period.
+	// Cancel stops a worker, allowing it its grace period.
 	Cancel(ctx context.Context, id work.TaskID) error
-	// Starts is the expected start of a queued worker; 0 means unknown.
-	Starts(id work.TaskID) work.Time
+	// ExpectedStart returns when a queued worker is expected to start; 0 means unknown.
+	ExpectedStart(id work.TaskID) work.Time
 }
 
 // Task is a worker as the pool sees it.
 type Task struct {
-	ID       runner.ID // of its program, at the newest epoch
+	ID       runner.ID // identifies the worker's process in its newest lease epoch
 	Class    string
 	Starting bool // it has its GPUs and does not run yet
-	Runs     bool
-	Why      work.Reason // it does not run
-	Failed   work.Time   // when it failed; 0 if it has not
+	Running  bool
+	Reason   work.Reason // why it is not running
+	FailedAt work.Time   // when it failed; 0 if it has not
 
 	Host      string
 	Devices   []string // IDs of its GPUs
 	DeviceMiB int64    // memory of each; 0 means unknown
 	SliceMiB  int64    // how much of that is the worker's
 
-	// Dedicated says that an earlier release submitted it, for the engines with these secrets and this user.
+	// Dedicated marks a worker that an earlier release submitted. It can only run engines whose secrets and Unix user
+	// are Secrets and RunAs.
 	Dedicated bool
 	Secrets   []string
 	RunAs     *people.Account
@@ -63,15 +64,15 @@ type Options struct {
 
 	// HostMiB overrides the host memory that workers report for their engines, if it is not 0.
 	HostMiB int64
-	// Downloaded is called when a model of unknown size is awake, so that its files can be read now. It
+	// OnDownloaded is called when a model of unknown size is awake, so that its files can be read now. It
 	// must not block, and may be nil.
-	Downloaded func(model string)
-	// Reported is called with a worker's engines after each of its reports, and with none once it is gone. It must
+	OnDownloaded func(model string)
+	// OnReport is called with a worker's engines after each of its reports, and with none once it is gone. It must
 	// not block, and may be nil.
-	Reported func(Task, []protocol.Status)
-	// Wanted returns the first of some idle workers whose GPUs a queued task could use, and that task; 0
-	// means none. It may be nil.
-	Wanted func(idle []work.TaskID) (worker, task work.TaskID)
+	OnReport func(Task, []protocol.Status)
+	// FindReclaimable returns the first of the idle workers whose GPUs a queued task could use, and that task; 0 means
+	// none. It may be nil.
+	FindReclaimable func(idle []work.TaskID) (worker, task work.TaskID)
 }
 
 // Endpoint is the loop between requests, the scheduler and the workers.
@@ -83,23 +84,23 @@ type Endpoint struct {
 	lastRequest atomic.Uint64
 	catalogue   atomic.Pointer[Catalogue]
 
-	// The rest belongs to the loop.
+	// Only the loop goroutine accesses the remaining fields.
 	ctx      context.Context   // of Run
-	models   map[string]*Model // that have engines, as the scheduler knows them; nil until the first Serve
+	models   map[string]*Model // base models (no adapters) by name; nil until the first Serve
 	failures map[string]string // the last failure of each model, until it runs again
 	loading  map[string]bool   // models for which Load is under way
-	workers  map[work.TaskID]*link
-	dirty    map[*link]bool // their desired state has changed
+	workers  map[work.TaskID]*workerLink
+	dirty    map[*workerLink]bool // workers whose desired state must be sent again
 	tickets  map[schedule.RequestID]*Ticket
 	hostMiB  map[string]int64 // the last reliable capacity of each machine
-	switches uint64
+	switches uint64           // number of engine starts and wakes
 	provisioning
 }
 
 // New returns an endpoint without models. It serves once Run is called.
 func New(o Options) *Endpoint {
-	e := &Endpoint{Options: o, inbox: make(chan func(), 256), ended: make(chan struct{}), failures: map[string]string{}, workers: map[work.TaskID]*link{},
-		dirty: map[*link]bool{}, tickets: map[schedule.RequestID]*Ticket{}, hostMiB: map[string]int64{}, loading: map[string]bool{}, provisioning: newProvisioning()}
+	e := &Endpoint{Options: o, inbox: make(chan func(), 256), ended: make(chan struct{}), failures: map[string]string{}, workers: map[work.TaskID]*workerLink{},
+		dirty: map[*workerLink]bool{}, tickets: map[schedule.RequestID]*Ticket{}, hostMiB: map[string]int64{}, loading: map[string]bool{}, provisioning: newProvisioning()}
 	e.catalogue.Store(&Catalogue{})
 	return e
 }
@@ -111,7 +112,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 	e.running.Store(true)
 	timer := time.NewTimer(time.Hour)
 	sweep := time.NewTicker(time.Minute)
-	watch := time.NewTicker(watchEvery)
+	watch := time.NewTicker(watchInterval)
 	defer watch.Stop()
 	defer timer.Stop()
 	defer sweep.Stop()
@@ -133,7 +134,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.sweep()
 		case <-watch.C:
 			e.watchSilence()
-			e.yieldToTasks()
+			e.reclaimIdleWorker()
 		}
 		e.flush()
 		wait := time.Hour
@@ -151,16 +152,17 @@ func (e *Endpoint) flush() {
 	e.refuseUnservable()
 	e.reportBlocked()
 	for l := range e.dirty { // order: the iterations are independent
-		l.sendWant()
+		l.sendDesiredState()
 	}
 	clear(e.dirty)
 }
 
-// sweep drops unused adapters, and passes on what the scheduler has learned from load alone.
+// sweep drops unused adapters and publishes the scheduler's memory figures, which change with load even when no engine
+// changes state.
 func (e *Endpoint) sweep() {
 	for _, l := range e.workers { // order: the iterations are independent
 		for _, s := range l.slots { // order: as above
-			l.reportLesson(s.observed)
+			l.publishLearnedMemory(s.observed)
 			if s.evictAdapters() {
 				e.dirty[l] = true
 			}
@@ -168,8 +170,8 @@ func (e *Endpoint) sweep() {
 	}
 }
 
-// do runs f in the loop. It reports false if the loop has ended.
-func (e *Endpoint) do(f func()) bool {
+// runInLoop runs f in the loop. It reports false if the loop has ended.
+func (e *Endpoint) runInLoop(f func()) bool {
 	select {
 	case e.inbox <- f:
 		return true
@@ -178,10 +180,10 @@ func (e *Endpoint) do(f func()) bool {
 	}
 }
 
-// read runs f in the loop and waits for it. It does nothing if there is no loop, as on a standby server.
-func (e *Endpoint) read(f func()) {
+// runInLoopAndWait runs f in the loop and waits for it. It does nothing if there is no loop, as on a standby server.
+func (e *Endpoint) runInLoopAndWait(f func()) {
 	done := make(chan struct{})
-	if e.running.Load() && e.do(func() { defer close(done); f() }) {
+	if e.running.Load() && e.runInLoop(func() { defer close(done); f() }) {
 		select {
 		case <-done:
 		case <-e.ended:
@@ -193,10 +195,10 @@ func (e *Endpoint) read(f func()) {
 func (e *Endpoint) Serve(all []Model) {
 	c, before := newCatalogue(all), e.Catalogue()
 	defer e.catalogue.Store(c) // Afterwards, so that the loop knows a model before its first request.
-	e.do(func() {
+	e.runInLoop(func() {
 		maps.DeleteFunc(e.failures, func(name, _ string) bool {
-			m, was := c.find[name], before.find[name]
-			return m == nil || was == nil || was.program() != m.program() || was.AsAdapter() != m.AsAdapter()
+			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
+			return m == nil || previous == nil || previous.launchFingerprint() != m.launchFingerprint() || previous.AsAdapter() != m.AsAdapter()
 		})
 		e.setModels(c.All)
 		for _, l := range e.workers { // order: the iterations are independent
@@ -206,7 +208,7 @@ func (e *Endpoint) Serve(all []Model) {
 	})
 }
 
-// setModels gives the scheduler the models that have engines.
+// setModels gives the scheduler the base models, leaving out LoRA adapters, and computes each class's fallback classes.
 func (e *Endpoint) setModels(all []*Model) {
 	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" })
 	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
@@ -214,25 +216,25 @@ func (e *Endpoint) setModels(all []*Model) {
 		e.models[m.Name] = m
 		e.classes[m.Class.String()] = m
 	}
-	e.guestOf = map[string][]string{}
-	for _, host := range slices.Sorted(maps.Keys(e.classes)) {
+	e.fallbackClasses = map[string][]string{}
+	for _, fallback := range slices.Sorted(maps.Keys(e.classes)) {
 		for class, m := range e.classes { // order: each has its own list
-			if class != host && m.CanJoin(e.classes[host]) {
-				e.guestOf[class] = append(e.guestOf[class], host)
+			if class != fallback && m.CanRunOnWorkersOf(e.classes[fallback]) {
+				e.fallbackClasses[class] = append(e.fallbackClasses[class], fallback)
 			}
 		}
 	}
 	for _, l := range e.workers { // order: the iterations are independent
-		if l.known && l.isDedicated() {
+		if l.registered && l.isDedicated() {
 			l.announce(nil)
 		}
 	}
 	models := make([]schedule.Model, len(all))
 	for i, m := range all {
-		models[i] = m.scheduled()
-		models[i].GuestOf = e.guestOf[m.Class.String()]
+		models[i] = m.schedulerModel()
+		models[i].FallbackClasses = e.fallbackClasses[m.Class.String()]
 	}
-	e.step(schedule.Models{All: models})
+	e.step(schedule.ModelsChanged{All: models})
 }
 
 // Catalogue returns the present models.
@@ -242,12 +244,12 @@ func (e *Endpoint) Catalogue() *Catalogue { return e.catalogue.Load() }
 func (e *Endpoint) step(ev schedule.Event) {
 	for _, c := range e.Scheduler.Step(now(), ev) {
 		switch c := c.(type) {
-		case schedule.Run:
+		case schedule.SetEngineState:
 			if l := e.workers[c.Worker]; l != nil {
 				if c.State == schedule.Awake {
 					e.switches++
 				}
-				l.run(c)
+				l.applyCommand(c)
 				e.dirty[l] = true
 			}
 		case schedule.Prefetch:
@@ -255,33 +257,33 @@ func (e *Endpoint) step(ev schedule.Event) {
 				l.prefetch = c.Model
 				e.dirty[l] = true
 			}
-		case schedule.Send:
+		case schedule.DispatchRequest:
 			if t := e.tickets[c.Request]; t != nil {
 				t.worker, t.engine = e.workers[c.Worker], c.Engine
 				t.deliver()
 			}
-		case schedule.Hold:
+		case schedule.SetBuffering:
 			if t := e.tickets[c.Request]; t != nil {
-				t.held.Store(c.Hold)
+				t.buffering.Store(c.Enabled)
 			}
-		case schedule.Refuse:
+		case schedule.RejectRequest:
 			if t := e.tickets[c.Request]; t != nil {
 				delete(e.tickets, c.Request)
-				if c.Reason.Code == work.CodeBusy {
+				if c.Reason.Code == work.CodeQueueFull {
 					class := t.Model.Class.String()
-					if !e.hasEngine(t.ask.Model) { // An overloaded engine has room again long before the pool has a GPU.
-						c.After = e.retryAfter(class, c.After)
+					if !e.hasEngine(t.arrival.Model) { // Otherwise its engine frees up long before the pool grants a GPU.
+						c.RetryAfter = e.retryAfter(class, c.RetryAfter)
 					}
-					if why := e.shortage[class].Msg; why != "" {
-						c.Reason.Msg += " (the next worker is queued: " + why + ")"
+					if reason := e.shortageReason[class].Msg; reason != "" {
+						c.Reason.Msg += " (the next worker is queued: " + reason + ")"
 					}
 				}
-				t.respond(reply{err: &work.Error{Code: c.Reason.Code, Msg: c.Reason.Msg, Retry: c.After}})
+				t.respond(reply{err: &work.Error{Code: c.Reason.Code, Msg: c.Reason.Msg, Retry: c.RetryAfter}})
 			}
-		case schedule.Need:
-			e.needs[c.Class] = c.Workers
+		case schedule.SetDesiredWorkers:
+			e.desiredWorkers[c.Class] = c.Workers
 			e.provision(c.Class)
-		case schedule.Release:
+		case schedule.ReleaseWorker:
 			if l := e.workers[c.Worker]; l != nil {
 				l.release()
 			}

@@ -26,7 +26,7 @@ type fixture struct {
 	t     *testing.T
 	pool  *scriptedPool
 	input chan string
-	want  protocol.Want
+	want  protocol.DesiredState
 }
 
 func testModel(name string) Model {
@@ -36,7 +36,7 @@ func testModel(name string) Model {
 func newFixture(t *testing.T, models ...Model) *fixture {
 	f := &fixture{t: t, input: make(chan string, 1000)}
 	f.pool = &scriptedPool{changed: make(chan struct{}), onSubmit: func(task *Task) error {
-		task.Runs = true
+		task.Running = true
 		task.DeviceMiB, task.SliceMiB = 80000, 40000
 		return nil
 	}}
@@ -51,8 +51,8 @@ func newFixture(t *testing.T, models ...Model) *fixture {
 
 // request queues a request. Its reply stays in the ticket.
 func (f *fixture) request(model string) *Ticket {
-	ticket := f.Ask(f.Catalogue().Find(model, ""), schedule.Ask{})
-	f.do(ticket.queue)
+	ticket := f.NewTicket(f.Catalogue().Find(model, ""), schedule.RequestArrived{})
+	f.runInLoop(ticket.queue)
 	synctest.Wait()
 	return ticket
 }
@@ -72,10 +72,10 @@ func outcome(ticket *Ticket) string {
 }
 
 // desired returns the last desired state that was sent to a worker.
-func (f *fixture) desired() protocol.Want {
+func (f *fixture) desired() protocol.DesiredState {
 	synctest.Wait()
 	for len(f.input) > 0 {
-		var want protocol.Want
+		var want protocol.DesiredState
 		if json.Unmarshal([]byte(<-f.input), &want) == nil {
 			f.want = want
 		}
@@ -88,13 +88,13 @@ func (f *fixture) report(engines ...protocol.Status) {
 	r := protocol.Report{Protocol: protocol.Version, Revision: f.desired().Revision, GPUMiB: 80000, HostMiB: 1 << 20, HostFreeMiB: 1 << 16, Engines: engines}
 	r.PublicKey = protocol.NewKey().PublicKey().Bytes()
 	for i := range engines {
-		engines[i].Asked = r.Revision
+		engines[i].StateRevision = r.Revision
 	}
-	f.do(func() { f.workers[1].applyReport(r) })
+	f.runInLoop(func() { f.workers[1].applyReport(r) })
 	synctest.Wait()
 }
 
-func awake(adapters ...engine.Loaded) protocol.Status {
+func awake(adapters ...engine.LoadedAdapter) protocol.Status {
 	return protocol.Status{Model: "m", State: schedule.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
 }
 
@@ -116,17 +116,17 @@ func (f *fixture) status(model string) apitype.Model {
 func TestColdStartAndUnload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, lessons, reports := testModel("m"), 0, 0
-		m.Learn = func(LearnedMemory) { lessons++ }
+		m.OnMemoryLearned = func(LearnedMemory) { lessons++ }
 		m.ReadSecrets = func([]string) ([]string, error) { return []string{"TOKEN=x"}, nil }
 		f := newFixture(t, m, testModel("other"))
-		f.Reported = func(Task, []protocol.Status) { reports++ }
+		f.OnReport = func(Task, []protocol.Status) { reports++ }
 		ticket := f.request("m")
 		unittest.Equal(t, "before the first report", f.status("m").Reason, "waiting for GPU memory")
 		f.report()
 		unittest.Equal(t, "limit", f.desired().LimitMiB, 40000)
 		unittest.Equal(t, "command", f.desired().Engines[0].Command, m.Command)
 		unittest.Equal(t, "has secrets", len(f.desired().Engines[0].Sealed) > 0, true)
-		f.report(protocol.Status{Model: "m", State: schedule.Cold, Changes: schedule.Awake})
+		f.report(protocol.Status{Model: "m", State: schedule.Cold, ChangingTo: schedule.Awake})
 		unittest.Contains(t, "while it starts", f.status("m").Reason, "health check")
 		unittest.Equal(t, "ledger", f.Ledgers()[0].Engines[0].Changes, "awake")
 		unittest.Equal(t, "has an engine", ticket.HasEngine(), true)
@@ -138,7 +138,7 @@ func TestColdStartAndUnload(t *testing.T) {
 		unittest.Equal(t, "awake engines", len(f.AwakeEngines("m")), 1)
 		unittest.Equal(t, "host memory", f.Ledgers()[0].HostCapacityMiB, 1<<16+100)
 
-		ticket.Over()
+		ticket.Finish()
 		f.Unload("m")
 		unittest.Equal(t, "after Unload", f.desired().Engines, nil)
 		f.report()
@@ -151,12 +151,12 @@ func TestWorkerOfRemovedModelFinishesItsRequests(t *testing.T) {
 		f := newFixture(t, testModel("m"))
 		ticket := f.serveOne()
 		f.Serve(nil)
-		unittest.Equal(t, "ends during the request", f.desired().End, false)
-		ticket.Over()
+		unittest.Equal(t, "ends during the request", f.desired().Exit, false)
+		ticket.Finish()
 		f.report()
-		unittest.Equal(t, "ends afterwards", f.desired().End, true)
-		time.Sleep(releaseWait + time.Second)
-		f.read(func() { f.syncWorkers() })
+		unittest.Equal(t, "ends afterwards", f.desired().Exit, true)
+		time.Sleep(releaseTimeout + time.Second)
+		f.runInLoopAndWait(func() { f.syncWorkers() })
 		unittest.Equal(t, "workers left", len(f.workers), 0)
 	})
 }
@@ -164,22 +164,22 @@ func TestWorkerOfRemovedModelFinishesItsRequests(t *testing.T) {
 func TestIdleWorkerYieldsToQueuedTask(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
-		f.Wanted = func(idle []work.TaskID) (worker, task work.TaskID) { return idle[0], 9 }
-		f.serveOne().Over()
-		time.Sleep(yieldAfter - time.Second)
-		unittest.Equal(t, "ends early", f.desired().End, false)
+		f.FindReclaimable = func(idle []work.TaskID) (worker, task work.TaskID) { return idle[0], 9 }
+		f.serveOne().Finish()
+		time.Sleep(minIdleBeforeReclaim - time.Second)
+		unittest.Equal(t, "ends early", f.desired().Exit, false)
 		time.Sleep(3 * time.Second)
-		unittest.Equal(t, "ends", f.desired().End, true)
+		unittest.Equal(t, "ends", f.desired().Exit, true)
 	})
 }
 
 func TestRestartedWorkerLosesItsEngines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
-		f.serveOne().Over()
+		f.serveOne().Finish()
 		reported := -1
-		f.read(func() {
-			f.Reported = func(_ Task, engines []protocol.Status) { reported = len(engines) }
+		f.runInLoopAndWait(func() {
+			f.OnReport = func(_ Task, engines []protocol.Status) { reported = len(engines) }
 			old := f.workers[1]
 			f.pool.tasks[0].ID.Epoch++
 			f.syncWorkers()
@@ -206,16 +206,16 @@ func TestRunCommandsBecomeDesiredState(t *testing.T) {
 	next := testModel("next")
 	next.Weights = "/next"
 	next.Memory = cost.Model{KVBytesPerToken: 1 << 20, ContextTokens: 100, AutoContext: true}
-	l := &link{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*slot{}}
+	l := &workerLink{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*engineSlot{}}
 	l.Devices = []string{"a", "b"}
 	l.report = protocol.Report{Protocol: protocol.Version, GPUMiB: 500}
-	l.run(schedule.Run{Model: "m", State: schedule.Awake})
-	l.run(schedule.Run{Model: "next", State: schedule.Awake, From: "m", Device: 1, Devices: 1, KVMiB: 200})
+	l.applyCommand(schedule.SetEngineState{Model: "m", State: schedule.Awake})
+	l.applyCommand(schedule.SetEngineState{Model: "next", State: schedule.Awake, ReloadFrom: "m", Device: 1, Devices: 1, KVMiB: 200})
 	unittest.Equal(t, "reload", l.slots["next"].Engine, protocol.Engine{
-		Model: "next", Command: next.Command, State: schedule.Awake, From: "m", Weights: "/next", Key: "key of m",
+		Model: "next", Command: next.Command, State: schedule.Awake, ReloadFrom: "m", Weights: "/next", Key: "key of m",
 		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{Device: 1, Devices: 1},
 	})
-	l.run(schedule.Run{Model: "next", State: schedule.Awake, KVMiB: 50})
+	l.applyCommand(schedule.SetEngineState{Model: "next", State: schedule.Awake, KVMiB: 50})
 	unittest.Equal(t, "a cache that is too small to set", []int64{l.slots["next"].KVMiB, l.slots["next"].GPUMiB}, []int64{0, 500})
 }
 
@@ -231,7 +231,7 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 		unittest.Contains(t, "refused worker", outcome(f.request("m")), "cannot start: over quota")
 
 		f.pool.onSubmit = func(task *Task) error {
-			task.Failed, task.Why = now(), work.Reasonf(work.StartFailed, "no image")
+			task.FailedAt, task.Reason = now(), work.Reasonf(work.StartFailed, "no image")
 			return nil
 		}
 		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")
@@ -251,17 +251,17 @@ func TestAdapterIsLoadedBeforeItsRequest(t *testing.T) {
 		f.serveOne()
 		ticket := f.request("a")
 		unittest.Equal(t, "before it is loaded", outcome(ticket), "")
-		f.report(awake(engine.Loaded{Adapter: adapter.AsAdapter(), Why: "bad rank"}))
+		f.report(awake(engine.LoadedAdapter{Adapter: adapter.AsAdapter(), Failure: "bad rank"}))
 		unittest.Contains(t, "failed", outcome(ticket), "cannot be loaded: bad rank")
-		ticket.Over()
+		ticket.Finish()
 		f.report(awake())
 
 		ticket = f.request("a")
-		f.report(awake(engine.Loaded{Adapter: adapter.AsAdapter()}))
+		f.report(awake(engine.LoadedAdapter{Adapter: adapter.AsAdapter()}))
 		unittest.Equal(t, "loaded", outcome(ticket), "http://127.0.0.1:1")
 		time.Sleep(2 * cost.AdapterTTL)
 		unittest.Equal(t, "in use", f.desired().Engines[0].Adapters, []engine.Adapter{adapter.AsAdapter()})
-		ticket.Over()
+		ticket.Finish()
 		time.Sleep(cost.AdapterTTL + 2*time.Minute)
 		unittest.Equal(t, "expired", f.desired().Engines[0].Adapters, nil)
 	})
@@ -303,19 +303,19 @@ func TestNearNames(t *testing.T) {
 	private := testModel("qwen2")
 	private.Tenants = []string{"other"}
 	c := newCatalogue([]Model{testModel("qwan"), testModel("Qwen3-8B-Instruct"), testModel("mistral"), private})
-	unittest.Equal(t, "suggestions", c.Near("qwen", "team"), []string{"qwan", "Qwen3-8B-Instruct"})
+	unittest.Equal(t, "suggestions", c.SimilarNames("qwen", "team"), []string{"qwan", "Qwen3-8B-Instruct"})
 }
 
 func TestPreemptedWorkerIsReleasedWhenIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
-		f.serveOne().Over()
-		f.read(func() {
+		f.serveOne().Finish()
+		f.runInLoopAndWait(func() {
 			r := f.workers[1].report
-			r.Leave = time.Now().Add(time.Minute)
+			r.ExitDeadline = time.Now().Add(time.Minute)
 			f.workers[1].applyReport(r)
 		})
-		unittest.Equal(t, "ends", f.desired().End, true)
+		unittest.Equal(t, "ends", f.desired().Exit, true)
 	})
 }
 

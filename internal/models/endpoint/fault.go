@@ -10,14 +10,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// fault is why a class cannot get a worker, where waiting would not help.
+// fault records a permanent failure to get a worker for a class, such as an image that cannot be pulled.
 type fault struct {
-	why     string
-	refused bool // The pool refused the worker. Asking again costs nothing, so each new request does.
+	reason  string
+	refused bool // The pool rejected the submission. A retry is cheap, so each new request triggers one.
 }
 
-// isPermanent reports whether a worker that was refused, or that failed before its first report, would
-// meet the same fate again.
+// isPermanent reports whether a retry would fail in the same way, for a worker that was rejected or that failed before
+// its first report.
 func isPermanent(code work.Code) bool {
 	return slices.Contains([]work.Code{work.CodeInvalid, work.CodeImpossible, work.CodeLimit, work.CodeForbidden, work.CodeNotFound, work.ExitCode, work.StartFailed}, code)
 }
@@ -25,13 +25,13 @@ func isPermanent(code work.Code) bool {
 // diagnose records the fault of a worker that failed before its first report. The cause is at the end of
 // its output, such as an image that cannot be pulled. It runs outside the loop.
 func (e *Endpoint) diagnose(t Task) {
-	why := "its worker failed: " + t.Why.Msg
+	reason := "its worker failed: " + t.Reason.Msg
 	if last := e.lastOutput(t.ID); last != "" {
-		why = last + "; " + why
+		reason = last + "; " + reason
 	}
-	e.do(func() {
-		if e.backoff[t.Class] != nil && work.TaskID(t.ID.Task) > e.proven[t.Class] {
-			e.faults[t.Class] = fault{why: why}
+	e.runInLoop(func() {
+		if e.backoff[t.Class] != nil && work.TaskID(t.ID.Task) > e.lastHealthyWorker[t.Class] {
+			e.faults[t.Class] = fault{reason: reason}
 		}
 	})
 }
@@ -45,7 +45,7 @@ func (e *Endpoint) lastOutput(id runner.ID) string {
 		return ""
 	}
 	defer log.Close()
-	b, _ := io.ReadAll(io.LimitReader(log, maxBytes)) // A part of it is better than nothing.
+	b, _ := io.ReadAll(io.LimitReader(log, maxBytes)) // On an error, use the partial output.
 	return strings.ReplaceAll(strings.TrimSpace(strings.ToValidUTF8(string(b), "?")), "\n", "; ")
 }
 
@@ -56,8 +56,8 @@ func (e *Endpoint) retryNow(class string) {
 	}
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
-		if t.Class == class && t.Failed != 0 {
-			e.proven[class] = max(e.proven[class], work.TaskID(t.ID.Task))
+		if t.Class == class && t.FailedAt != 0 {
+			e.lastHealthyWorker[class] = max(e.lastHealthyWorker[class], work.TaskID(t.ID.Task))
 		}
 	}
 	e.endBackoff(class)

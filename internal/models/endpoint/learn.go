@@ -11,16 +11,16 @@ type LearnedMemory struct {
 	BusyTokens  int   `json:"busy_tokens,omitempty"`   // see cost.Model
 }
 
-// reportLesson passes the scheduler's current memory figures for a model to Model.Learn.
-func (l *link) reportLesson(ev schedule.Engine) {
+// publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
+func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 	m := l.e.modelOf(ev.Model)
-	if m == nil || m.Learn == nil {
+	if m == nil || m.OnMemoryLearned == nil {
 		return
 	}
 	memory, failing := l.e.Scheduler.Memory(m.Name)
-	lesson := LearnedMemory{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
+	learned := LearnedMemory{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
 	if ev.OutOfMemory && failing {
-		lesson.TooSmallMiB = l.SliceMiB
+		learned.TooSmallMiB = l.SliceMiB
 	}
-	m.Learn(lesson)
+	m.OnMemoryLearned(learned)
 }

@@ -11,11 +11,11 @@ import (
 // Load starts or wakes a model as a request would, and returns without waiting. Status.Loading is set
 // until the model is awake or has failed.
 func (e *Endpoint) Load(m *Model) {
-	e.read(func() {
+	e.runInLoopAndWait(func() {
 		if e.loading[m.Name] {
 			return
 		}
-		t := e.Ask(m, schedule.Ask{Load: true})
+		t := e.NewTicket(m, schedule.RequestArrived{Load: true})
 		e.loading[m.Name] = true
 		delete(e.failures, m.Name)
 		e.retryNow(m.Class.String())
@@ -26,8 +26,8 @@ func (e *Endpoint) Load(m *Model) {
 
 func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 	_, err := t.await(ctx)
-	t.Over()
-	e.do(func() {
+	t.Finish()
+	e.runInLoop(func() {
 		delete(e.loading, t.Model.Name)
 		if err != nil && e.failures[t.Model.Name] == "" {
 			e.failures[t.Model.Name] = err.Error()
@@ -37,34 +37,34 @@ func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 
 // Unload stops a model's engines once their requests have finished, and returns without waiting.
 func (e *Endpoint) Unload(name string) {
-	e.read(func() { e.step(schedule.Unload{Model: name}) })
+	e.runInLoopAndWait(func() { e.step(schedule.UnloadModel{Model: name}) })
 }
 
 // Sleep puts a model's idle engines to sleep, and returns without waiting.
 func (e *Endpoint) Sleep(name string) {
-	e.read(func() { e.step(schedule.Sleep{Model: name}) })
+	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name}) })
 }
 
-// yieldAfter is how long a worker must have had no request before a queued task gets its GPUs. It is
+// minIdleBeforeReclaim is how long a worker must have had no request before a queued task gets its GPUs. It is
 // short, but outlasts the pauses of a client that sends one request after another.
-const yieldAfter = 10 * time.Second
+const minIdleBeforeReclaim = 10 * time.Second
 
-// yieldToTasks releases one idle worker whose GPUs would let a queued task start.
-func (e *Endpoint) yieldToTasks() {
-	idle := e.Scheduler.IdleWorkers(now(), yieldAfter)
-	if len(idle) == 0 || e.Wanted == nil {
+// reclaimIdleWorker releases one idle worker whose GPUs would let a queued task start.
+func (e *Endpoint) reclaimIdleWorker() {
+	idle := e.Scheduler.IdleWorkers(now(), minIdleBeforeReclaim)
+	if len(idle) == 0 || e.FindReclaimable == nil {
 		return
 	}
-	if worker, task := e.Wanted(idle); e.workers[worker] != nil {
+	if worker, task := e.FindReclaimable(idle); e.workers[worker] != nil {
 		e.Log.Info("releasing an idle model worker for a queued task", "worker", worker, "task", task)
 		e.workers[worker].drain()
 	}
 }
 
 // drain has the scheduler release the worker once its requests have finished.
-func (l *link) drain() {
+func (l *workerLink) drain() {
 	l.draining = true
-	l.e.step(schedule.Drain{Worker: l.workerID()})
+	l.e.step(schedule.DrainWorker{Worker: l.workerID()})
 }
 
 // refuseUnservable refuses the queued requests of classes that have no worker and cannot get one.
@@ -75,17 +75,17 @@ func (e *Endpoint) refuseUnservable() {
 		}
 		for _, t := range e.tickets { // order: as above
 			if t.worker == nil && t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
-				t.refuseStart(f.why)
+				t.refuseStart(f.reason)
 			}
 		}
 	}
 }
 
 // refuseStart ends a request whose model cannot start.
-func (t *Ticket) refuseStart(why string) {
-	delete(t.e.tickets, t.ask.Request)
-	t.e.step(schedule.Over{Request: t.ask.Request})
-	err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, why)
+func (t *Ticket) refuseStart(reason string) {
+	delete(t.e.tickets, t.arrival.Request)
+	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
+	err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, reason)
 	err.Retry = submitBackoff
 	t.respond(reply{err: err})
 }

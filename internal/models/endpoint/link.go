@@ -13,29 +13,29 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// link is the endpoint's side of one worker: what it should run, and what it last reported.
-type link struct {
+// workerLink is the endpoint's side of one worker: what it should run, and what it last reported.
+type workerLink struct {
 	Task
 	e    *Endpoint
 	conn *client.Conn
 
-	slots    map[string]*slot // by the engine's name
-	prefetch string           // the cold model that starts next
-	draining bool             // it takes no new requests, and ends after its last
-	end      bool
-	revision uint64 // of the last Want
+	slots         map[string]*engineSlot // by the engine's name
+	prefetch      string                 // the cold model that starts next
+	draining      bool                   // it takes no new requests, and ends after its last
+	exitRequested bool
+	revision      uint64 // of the last desired state sent
 
-	known    bool // it has reported, and the scheduler knows it
-	report   protocol.Report
-	capacity capacity // as the scheduler was last told
+	registered bool // it has reported, and the scheduler knows it
+	report     protocol.Report
+	capacity   capacity // as the scheduler was last told
 }
 
-// slot is the desired state of one engine.
-type slot struct {
-	// Engine keeps the command that the engine was started with, so that a change of the model does
-	// not restart it under running requests. Asked is 0 until the present State has been sent.
+// engineSlot is the desired state of one engine.
+type engineSlot struct {
+	// Engine keeps the command that the engine was started with, so that a change of the model does not restart it
+	// under running requests. Its StateRevision is 0 until the current State has been sent to the worker.
 	protocol.Engine
-	observed schedule.Engine // as the scheduler was last told
+	observed schedule.EngineObserved // as the scheduler was last told
 	usage    protocol.Usage
 	port     int                       // of the present instance
 	meter    *meter                    // its HTTP client
@@ -43,39 +43,41 @@ type slot struct {
 	adapters map[string]*loadedAdapter // by the engine's name for each
 }
 
-func (e *Endpoint) newLink(t Task) *link {
-	l := &link{Task: t, e: e, slots: map[string]*slot{}}
-	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.do(func() { l.applyReport(r) }) },
-		func(u protocol.Usage) { e.do(func() { l.applyUsage(u) }) })
+func (e *Endpoint) newLink(t Task) *workerLink {
+	l := &workerLink{Task: t, e: e, slots: map[string]*engineSlot{}}
+	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.runInLoop(func() { l.applyReport(r) }) },
+		func(u protocol.Usage) { e.runInLoop(func() { l.applyUsage(u) }) })
 	return l
 }
 
-func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
+func (l *workerLink) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
 
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
 
-// isDedicated reports whether all engines of the worker get its own GPUs, secrets and Unix user.
-func (l *link) isDedicated() bool { return l.Dedicated || l.report.Protocol < 2 }
+// isDedicated reports whether the worker, being from an earlier release, cannot give each engine separate GPUs, secrets
+// and a Unix user. All its engines then inherit the worker's.
+func (l *workerLink) isDedicated() bool { return l.Dedicated || l.report.Protocol < 2 }
 
-// canRun reports whether a model exists, and the worker would give it no other GPUs, secrets or user than its own.
-func (l *link) canRun(m *Model) bool {
+// canRun reports whether the worker can run m, which may be nil. A dedicated worker must have exactly m's secrets and
+// Unix user, and no more GPUs than m requests.
+func (l *workerLink) canRun(m *Model) bool {
 	if m == nil || !l.isDedicated() {
 		return m != nil
 	}
 	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) && max(m.Class.Request.GPUs, 1) >= len(l.Devices) && l.serves(m.Class.String())
 }
 
-// serves reports whether the models of a class are the worker's own, or its guests.
-func (l *link) serves(class string) bool {
-	return l.Class == class || slices.Contains(l.e.guestOf[class], l.Class)
+// serves reports whether the worker belongs to the given class or to one of that class's fallback classes.
+func (l *workerLink) serves(class string) bool {
+	return l.Class == class || slices.Contains(l.e.fallbackClasses[class], l.Class)
 }
 
-// newSlot returns a slot with the model's present command. A model that the worker cannot run has none.
-func (l *link) newSlot(name string) *slot {
-	s := &slot{adapters: map[string]*loadedAdapter{}}
+// newSlot adds a slot with the model's current command. The command stays empty if the worker cannot run the model.
+func (l *workerLink) newSlot(name string) *engineSlot {
+	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
 	if m := l.e.modelOf(name); l.canRun(m) {
-		s.Engine = m.engine()
+		s.Engine = m.engineSpec()
 		if values, err := m.SecretEnv(); err == nil && len(values) > 0 { // Without them, the worker refuses to start it.
 			s.Sealed = protocol.Seal(l.report.PublicKey, values)
 		}
@@ -85,8 +87,8 @@ func (l *link) newSlot(name string) *slot {
 	return s
 }
 
-// run applies a command of the scheduler to the desired state.
-func (l *link) run(c schedule.Run) {
+// applyCommand applies a command of the scheduler to the desired state.
+func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s := l.slots[c.Model]
 	switch {
 	case s == nil && c.State == schedule.Cold:
@@ -99,11 +101,11 @@ func (l *link) run(c schedule.Run) {
 		}
 	}
 	m := l.e.modelOf(c.Model)
-	if from := l.slots[c.From]; from != nil && m != nil {
-		s.From = c.From
+	if from := l.slots[c.ReloadFrom]; from != nil && m != nil {
+		s.ReloadFrom = c.ReloadFrom
 		s.Weights = m.Weights
 		s.Key = from.Key
-		delete(l.slots, c.From)
+		delete(l.slots, c.ReloadFrom)
 	}
 	if m != nil {
 		if m.Memory.LeftToEngine(c.KVMiB) {
@@ -115,25 +117,25 @@ func (l *link) run(c schedule.Run) {
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB
 	s.Busy = c.Busy
-	s.Asked = 0
+	s.StateRevision = 0
 	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
 	}
-	s.observed = schedule.Engine{State: s.observed.State} // The answer may equal the last report.
+	s.observed = schedule.EngineObserved{State: s.observed.State} // Forward the next report even if it equals the last one.
 }
 
-// sendWant queues the desired state for the worker.
-func (l *link) sendWant() {
+// sendDesiredState queues the desired state for the worker.
+func (l *workerLink) sendDesiredState() {
 	// The worker ignores older revisions, and the clock may have been set back.
 	l.revision = max(uint64(time.Now().UnixNano()), l.revision+1, l.report.Revision+1)
-	w := protocol.Want{Revision: l.revision, End: l.end}
+	w := protocol.DesiredState{Revision: l.revision, Exit: l.exitRequested}
 	if l.SliceMiB < l.DeviceMiB {
 		w.LimitMiB = l.SliceMiB
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {
 		s := l.slots[name]
-		if s.Asked == 0 {
-			s.Asked = w.Revision
+		if s.StateRevision == 0 {
+			s.StateRevision = w.Revision
 		}
 		if s.State != schedule.Cold {
 			s.Adapters = s.wantedAdapters(w.Revision)
@@ -141,25 +143,25 @@ func (l *link) sendWant() {
 		}
 	}
 	if m := l.e.models[l.prefetch]; l.canRun(m) && l.slots[l.prefetch] == nil {
-		next := m.engine()
+		next := m.engineSpec()
 		next.State = schedule.Cold
 		w.Engines = append(w.Engines, next)
 	}
 	l.conn.Send(w)
 }
 
-// releaseWait is how long a released worker may take to exit before its task is cancelled.
-const releaseWait = 20 * time.Second
+// releaseTimeout is how long a released worker may take to exit before its task is cancelled.
+const releaseTimeout = 20 * time.Second
 
 // release tells the worker to exit.
-func (l *link) release() {
-	if l.end {
+func (l *workerLink) release() {
+	if l.exitRequested {
 		return
 	}
-	l.end = true
-	l.sendWant()
-	time.AfterFunc(releaseWait, func() {
-		l.e.do(func() {
+	l.exitRequested = true
+	l.sendDesiredState()
+	time.AfterFunc(releaseTimeout, func() {
+		l.e.runInLoop(func() {
 			if l.e.workers[l.workerID()] == l {
 				go l.e.cancel(l.workerID())
 			}

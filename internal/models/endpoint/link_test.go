@@ -25,7 +25,7 @@ type singleWorker struct {
 }
 
 func (singleWorker) Tasks() ([]Task, <-chan struct{}) {
-	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String(), Runs: true}}, nil
+	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String(), Running: true}}, nil
 }
 
 func (singleWorker) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
@@ -35,9 +35,9 @@ func (o singleWorker) Input(context.Context, runner.ID) (runner.Input, error) { 
 func (singleWorker) Dial(context.Context, runner.ID, int) (net.Conn, error) {
 	return nil, errors.ErrUnsupported
 }
-func (singleWorker) Close() error              { return nil }
-func (singleWorker) Taken() (int64, bool)      { return 0, false }
-func (singleWorker) End(context.Context) error { return nil }
+func (singleWorker) Close() error                { return nil }
+func (singleWorker) BytesWritten() (int64, bool) { return 0, false }
+func (singleWorker) End(context.Context) error   { return nil }
 
 func (o singleWorker) Write(b []byte) (int, error) {
 	select {
@@ -59,7 +59,7 @@ func (o singleWorker) start(t *testing.T) *Endpoint {
 
 func (e *Endpoint) reportEngine(s protocol.Status) {
 	s.Model = "m"
-	e.read(func() {
+	e.runInLoopAndWait(func() {
 		e.workers[1].applyReport(protocol.Report{Revision: e.workers[1].revision, Engines: []protocol.Status{s}})
 	})
 }
@@ -69,7 +69,7 @@ func TestRequestForDyingEngineGetsTheNext(t *testing.T) {
 		o := singleWorker{written: make(chan string, 1000)}
 		e := o.start(t)
 		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
-		e.reportEngine(protocol.Status{State: schedule.Awake, Changes: schedule.Cold, Port: 1})
+		e.reportEngine(protocol.Status{State: schedule.Awake, ChangingTo: schedule.Cold, Port: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // later a worker that idles may start it by itself
 		defer cancel()
 		go func() {
@@ -77,7 +77,7 @@ func TestRequestForDyingEngineGetsTheNext(t *testing.T) {
 			for len(o.written) > 0 {
 				<-o.written
 			}
-			e.reportEngine(protocol.Status{State: schedule.Cold, Why: "it died"})
+			e.reportEngine(protocol.Status{State: schedule.Cold, Failure: "it died"})
 			for said := range o.written {
 				if strings.Contains(said, `"state":"awake"`) {
 					e.reportEngine(protocol.Status{State: schedule.Awake, Port: 2})
@@ -85,7 +85,7 @@ func TestRequestForDyingEngineGetsTheNext(t *testing.T) {
 				}
 			}
 		}()
-		got, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(ctx)
+		got, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(ctx)
 		close(o.written)
 		if err != nil || got.URL != "http://127.0.0.1:2" {
 			t.Errorf("got %q, %v", got.URL, err)
@@ -120,7 +120,7 @@ func TestRequestBeforeFirstReport(t *testing.T) {
 			time.Sleep(time.Second)
 			e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
 		}()
-		if got, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context()); err != nil || got.Instance == "" {
+		if got, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()); err != nil || got.Instance == "" {
 			t.Errorf("got %+v, %v", got, err)
 		}
 	})
@@ -132,13 +132,13 @@ func TestDesiredStateIsResentAfterReconnect(t *testing.T) {
 		o := singleWorker{written: make(chan string, 100), writeErrors: make(chan error)}
 		e := o.start(t)
 		const ahead = 1 << 62
-		e.read(func() { e.workers[1].applyReport(protocol.Report{Revision: ahead}) })
+		e.runInLoopAndWait(func() { e.workers[1].applyReport(protocol.Report{Revision: ahead}) })
 		time.Sleep(20 * time.Second) // until its model is started ahead
 		for len(o.written) > 1 {
 			<-o.written
 		}
 		said := <-o.written
-		var w protocol.Want
+		var w protocol.DesiredState
 		if err := json.Unmarshal([]byte(said), &w); err != nil || w.Revision <= ahead {
 			t.Errorf("it was told %s (%v)", said, err)
 		}
@@ -153,7 +153,7 @@ func TestCacheUseIsShown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := singleWorker{written: make(chan string, 100)}.start(t)
 		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
-		e.read(func() { e.workers[1].applyUsage(protocol.Usage{Engine: "m", KV: 0.5, Queries: 4, Hits: 3}) })
+		e.runInLoopAndWait(func() { e.workers[1].applyUsage(protocol.Usage{Engine: "m", KV: 0.5, Queries: 4, Hits: 3}) })
 		if all, _ := e.Statuses(); all["m"].Cache == nil || *all["m"].Cache != (apitype.ModelCache{KVUse: 0.5, PrefixHits: 0.75}) {
 			t.Errorf("got %+v", all["m"].Cache)
 		}

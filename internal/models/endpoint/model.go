@@ -18,16 +18,16 @@ import (
 
 // Model is a model behind the endpoint: one with engines of its own, or a LoRA adapter of such a model.
 type Model struct {
-	// ModelSpec is its definition, with the defaults that the server has resolved: Engine is set, Command has
-	// the option for FP8, and an adapter has the tenants and the context length of its base. The scheduler and
-	// the workers get their parts of it from scheduled and engine.
+	// ModelSpec is the model's definition, with the defaults that the server has resolved: Engine is set, Command has
+	// the option for FP8, and an adapter has the tenants and the context length of its base. The methods schedulerModel
+	// and engineSpec extract the parts that the scheduler and the workers need.
 	apitype.ModelSpec
 
-	Class   Class
-	Unready string // why it cannot be started now, or ""
+	Class         Class
+	UnreadyReason string // why it cannot be started now, or ""
 
-	First time.Duration // TTFT SLO
-	Next  time.Duration // inter-token latency SLO
+	TTFTLimit time.Duration // time-to-first-token SLO
+	ITLLimit  time.Duration // inter-token latency SLO
 
 	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
 	AdapterID string
@@ -42,30 +42,31 @@ type Model struct {
 	Family  string // see schedule.Model
 	Weights string // the directory that another engine of its family reloads
 
-	// Learn is called with what its engines show about its memory. It must not block, and may be nil.
-	Learn func(LearnedMemory)
+	// OnMemoryLearned is called with the memory figures measured from the model's engines. It must not block, and may
+	// be nil.
+	OnMemoryLearned func(LearnedMemory)
 
 	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
 	Demand int64 // requests in earlier runs of the server, which order prewarming
 
-	GPUKinds []string // that the workers of its class can get
+	GPUKinds []string // the GPU models that workers of its class can get
 
-	sealed *schedule.Model
+	sealed *schedule.Model // schedulerModel's result, cached by Seal
 }
 
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
 func (m *Model) AsAdapter() engine.Adapter { return engine.Adapter{Name: m.AdapterID, Path: m.Adapter} }
 
-// Seal computes once what the endpoint would otherwise compute at each change of any model. The model must
-// not be changed afterwards.
+// Seal caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must not
+// be modified afterwards.
 func (m *Model) Seal() {
-	m.Class.text, m.sealed = "", nil
-	m.Class.text = m.Class.String()
-	m.sealed = new(m.scheduled())
+	m.Class.cachedString, m.sealed = "", nil
+	m.Class.cachedString = m.Class.String()
+	m.sealed = new(m.schedulerModel())
 }
 
-// For reports whether a tenant may use the model. The tenant "" may use all.
-func (m *Model) For(tenant string) bool {
+// AllowsTenant reports whether a tenant may use the model. The tenant "" may use all.
+func (m *Model) AllowsTenant(tenant string) bool {
 	return tenant == "" || len(m.Tenants) == 0 || slices.Contains(m.Tenants, tenant)
 }
 
@@ -82,70 +83,73 @@ type Class struct {
 	User    *work.User    `json:"user,omitempty"`     // the worker's Unix user; nil is the server's default
 	AnyUser bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
 
-	// Secrets are those of one worker that is being requested. They are no part of the class; see Endpoint.workerSecrets.
+	// Secrets is set only when submitting a worker, and is not part of the class's identity; see
+	// Endpoint.workerSecrets.
 	Secrets []string `json:"-"`
-	// HostMiB is likewise of one worker: the host memory that its models can use for each GPU.
+	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
 	HostMiB int64 `json:"-"`
 
-	text string // see Model.Seal
+	cachedString string // see Model.Seal
 }
 
-// String is equal for equal classes.
+// String returns the class as JSON, which serves as its name and map key.
 func (c Class) String() string {
-	if c.text != "" {
-		return c.text
+	if c.cachedString != "" {
+		return c.cachedString
 	}
 	b, _ := json.Marshal(c) // it holds nothing that could fail
 	return string(b)
 }
 
-// CanJoin reports whether the model can run on the workers of another. Those of another class must have enough
-// whole GPUs, of kinds that it accepts. A model that names a MIG profile wants that isolation.
-func (m *Model) CanJoin(host *Model) bool {
-	own, other := m.Class, host.Class
+// CanRunOnWorkersOf reports whether m can run on the workers of owner's class. If the classes differ, those workers
+// must have enough whole GPUs, of kinds that m accepts. A model that names a MIG profile needs that isolation, so it
+// stays in its own class.
+func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
+	own, other := m.Class, owner.Class
 	if own.String() == other.String() {
 		return true
 	}
 	if own.Request.Profile != "" || other.Request.GPUs < max(own.Request.GPUs, 1) ||
-		slices.ContainsFunc(host.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
+		slices.ContainsFunc(owner.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
 		return false
 	}
 	if other.AnyUser {
 		own.User, own.AnyUser = nil, true
 	}
-	own.Request, own.text = other.Request, ""
+	own.Request, own.cachedString = other.Request, ""
 	return own.String() == other.String()
 }
 
-// milli is the size of a worker in thousandths of a GPU. Where only the GPU model can tell, it is the
-// smallest slice.
+// milli is the size of a worker in thousandths of a GPU. If the size depends on the GPU model, the smallest MIG slice
+// (1/7) is assumed.
 func (c Class) milli() int { return cmp.Or(c.Request.GPUs*1000, c.Request.Milli, 1000/7) }
 
-func (m *Model) scheduled() schedule.Model {
+func (m *Model) schedulerModel() schedule.Model {
 	if m.sealed != nil {
 		return *m.sealed
 	}
 	t, _ := m.Timeouts() // The server has checked them.
 	x := schedule.Model{Name: m.Name, Class: schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
-		Program: m.program(), Family: m.Family, Memory: m.Memory, Times: m.Memory.ExpectedTimes(), Demand: m.Demand,
-		// Requests that wait inside an engine are served in order of arrival, so they wait here for fair turns.
-		Parallel: cmp.Or(m.Parallel, m.Slots), EngineLimit: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, Copies: m.Copies, TTFT: m.First, ITL: m.Next,
-		TTL: t.TTL, StartWait: t.Start, Patience: t.Wait, External: m.engine().External()}
+		LaunchFingerprint: m.launchFingerprint(), Family: m.Family, Memory: m.Memory, Times: m.Memory.ExpectedTimes(), PastRequests: m.Demand,
+		// An engine queues excess requests in FIFO order, so keep them in the scheduler's fair queue instead.
+		Parallel: cmp.Or(m.Parallel, m.Slots), ParallelFromEngine: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, MaxReplicas: m.Copies, TTFT: m.TTFTLimit, ITL: m.ITLLimit,
+		TTL: t.TTL, StartTimeout: t.Start, QueueTimeout: t.Wait, External: m.engineSpec().External()}
 	if kind, _ := engine.Find(m.Engine); kind.QuickStart { // An unknown kind is refused when it starts.
 		x.Times.Start = x.Times.Reload + time.Second
 	}
 	return x
 }
 
-// program is equal for two versions of a model if a running engine can serve both.
-func (m *Model) program() string {
+// launchFingerprint summarises how the engine is launched. If two versions of a model have the same fingerprint, a
+// running engine can serve both.
+func (m *Model) launchFingerprint() string {
 	if m.sealed != nil {
-		return m.sealed.Program
+		return m.sealed.LaunchFingerprint
 	}
 	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA, m.Identity())
 }
 
-// Identity is equal for the models of a class whose engines have the same secrets and Unix user.
+// Identity returns a key for comparing the secrets and Unix user of two models of a class.
 func (m *Model) Identity() string { return fmt.Sprint(m.Secrets, m.RunAs) }
 
 // SecretEnv returns the present values of the model's secrets.
@@ -156,9 +160,9 @@ func (m *Model) SecretEnv() ([]string, error) {
 	return m.ReadSecrets(m.Secrets)
 }
 
-// engine is what a worker needs to start the model.
-func (m *Model) engine() protocol.Engine {
+// engineSpec is what a worker needs to start the model.
+func (m *Model) engineSpec() protocol.Engine {
 	t, _ := m.Timeouts() // The server has checked them.
 	return protocol.Engine{Model: m.Name, Kind: m.Engine, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
-		Dir: m.Dir, StopCommand: m.StopCommand, Start: t.Start, Stall: t.Stall, Secrets: m.Secrets, RunAs: m.RunAs}
+		Dir: m.Dir, StopCommand: m.StopCommand, StartTimeout: t.Start, StallTimeout: t.Stall, Secrets: m.Secrets, RunAs: m.RunAs}
 }

@@ -24,7 +24,7 @@ func TestCanJoin(t *testing.T) {
 		"another image":              {on(one), Model{Class: Class{Request: two, Image: "other"}}, false},
 	} {
 		c.guest.Seal()
-		if got := c.guest.CanJoin(&c.host); got != c.want {
+		if got := c.guest.CanRunOnWorkersOf(&c.host); got != c.want {
 			t.Errorf("%s: got %t", name, got)
 		}
 	}
@@ -36,8 +36,8 @@ func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
 	narrow.Class.Request.GPUs = 1
 	secret.Secrets = []string{"S"}
 	user.RunAs = &people.Account{}
-	l := &link{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
-	l.e.guestOf = map[string][]string{narrow.Class.String(): {l.Class}}
+	l := &workerLink{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
+	l.e.fallbackClasses = map[string][]string{narrow.Class.String(): {l.Class}}
 	for _, version := range []int{1, 2} {
 		l.report.Protocol = version
 		for _, m := range []*Model{&own, &narrow, &secret, &user} {
@@ -46,7 +46,7 @@ func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
 			}
 		}
 	}
-	if own.program() == secret.program() || own.program() == user.program() {
+	if own.launchFingerprint() == secret.launchFingerprint() || own.launchFingerprint() == user.launchFingerprint() {
 		t.Error("other secrets or another user would not replace running engines")
 	}
 }

@@ -11,26 +11,26 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// provisioning is the state of keeping each class at the number of workers that the scheduler needs.
-// All maps are by class.
+// provisioning is the state for keeping each class (a set of interchangeable workers) at the size that the scheduler
+// wants. All maps are keyed by class name.
 type provisioning struct {
-	classes    map[string]*Model   // any of its models
-	guestOf    map[string][]string // see schedule.Model
-	needs      map[string]int
-	submitting map[string]bool        // a submission or its backoff is under way
-	proven     map[string]work.TaskID // the newest worker that has reported
-	outdated   map[string]bool        // the last worker to connect was of release 0.4.0 or earlier
-	shortage   map[string]work.Reason // why it has fewer workers than it needs
-	forecasts  map[string]forecast
-	backoff    map[string]*time.Timer // until the next submission
-	faults     map[string]fault       // they last until the backoff ends
+	classes           map[string]*Model   // one representative model
+	fallbackClasses   map[string][]string // other classes whose workers can run its models
+	desiredWorkers    map[string]int
+	submitting        map[string]bool        // a submission or its backoff is under way
+	lastHealthyWorker map[string]work.TaskID // the newest worker that has reported; older failures are ignored
+	outdated          map[string]bool        // the last worker to connect was of release 0.4.0 or earlier
+	shortageReason    map[string]work.Reason // why it has fewer workers than it needs
+	forecasts         map[string]forecast
+	backoff           map[string]*time.Timer // until the next submission
+	faults            map[string]fault       // they last until the backoff ends
 
-	blocked, reported map[string]bool // it waits for GPUs: now, and as the scheduler knows
+	blocked, reportedBlocked map[string]bool // whether it waits for GPUs, and what the scheduler was last told
 }
 
 func newProvisioning() provisioning {
-	return provisioning{outdated: map[string]bool{}, needs: map[string]int{}, submitting: map[string]bool{}, proven: map[string]work.TaskID{}, shortage: map[string]work.Reason{},
-		forecasts: map[string]forecast{}, backoff: map[string]*time.Timer{}, faults: map[string]fault{}, blocked: map[string]bool{}, reported: map[string]bool{}}
+	return provisioning{outdated: map[string]bool{}, desiredWorkers: map[string]int{}, submitting: map[string]bool{}, lastHealthyWorker: map[string]work.TaskID{}, shortageReason: map[string]work.Reason{},
+		forecasts: map[string]forecast{}, backoff: map[string]*time.Timer{}, faults: map[string]fault{}, blocked: map[string]bool{}, reportedBlocked: map[string]bool{}}
 }
 
 const (
@@ -47,8 +47,8 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 		if l := e.workers[id]; l != nil && l.ID != t.ID {
 			e.removeWorker(l)
 		}
-		running[id] = t.Runs
-		if t.Runs && e.workers[id] == nil {
+		running[id] = t.Running
+		if t.Running && e.workers[id] == nil {
 			e.workers[id] = e.newLink(t)
 			e.releaseIfUnused(e.workers[id])
 		}
@@ -64,7 +64,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 
 // releaseIfUnused releases a worker that no model can run on. One that still has requests of a changed
 // or removed model finishes them first.
-func (e *Endpoint) releaseIfUnused(l *link) {
+func (e *Endpoint) releaseIfUnused(l *workerLink) {
 	if _, used := e.classes[l.Class]; used {
 		return
 	}
@@ -74,28 +74,28 @@ func (e *Endpoint) releaseIfUnused(l *link) {
 			return
 		}
 	}
-	if l.known {
-		e.step(schedule.Leave{Worker: l.workerID(), By: now()})
+	if l.registered {
+		e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: now()})
 	}
 	l.release()
 }
 
-func (e *Endpoint) removeWorker(l *link) {
+func (e *Endpoint) removeWorker(l *workerLink) {
 	l.conn.Close()
 	delete(e.workers, l.workerID())
 	delete(e.dirty, l)
-	if e.Reported != nil {
-		e.Reported(l.Task, nil)
+	if e.OnReport != nil {
+		e.OnReport(l.Task, nil)
 	}
-	if l.known {
-		e.step(schedule.Gone{Worker: l.workerID()})
+	if l.registered {
+		e.step(schedule.WorkerExited{Worker: l.workerID()})
 	}
 	e.requeue(l, "")
 }
 
 // requeue queues again the requests that were dispatched to an engine that is gone and have not reached
 // it. The name "" stands for all engines of the worker.
-func (e *Endpoint) requeue(l *link, engine string) {
+func (e *Endpoint) requeue(l *workerLink, engine string) {
 	for _, t := range e.tickets { // order: the scheduler keeps its own
 		if t.worker == l && !t.delivered && (engine == "" || t.engine == engine) {
 			t.queue()
@@ -104,7 +104,7 @@ func (e *Endpoint) requeue(l *link, engine string) {
 }
 
 func (e *Endpoint) provisionAll() {
-	for class := range e.needs { // order: the iterations are independent
+	for class := range e.desiredWorkers { // order: the iterations are independent
 		e.provision(class)
 	}
 }
@@ -113,28 +113,28 @@ func (e *Endpoint) provisionAll() {
 // ones beyond that. Running workers are released by the scheduler.
 func (e *Endpoint) provision(class string) {
 	m, used := e.classes[class]
-	needs := e.needs[class]
+	desired := e.desiredWorkers[class]
 	if !used {
-		needs = 0
+		desired = 0
 	}
-	have, pending, failed := e.countWorkers(class)
-	if len(pending) == 0 && have >= needs {
-		delete(e.shortage, class)
+	count, pending, failed := e.countWorkers(class)
+	if len(pending) == 0 && count >= desired {
+		delete(e.shortageReason, class)
 	}
-	for ; have > needs && len(pending) > 0; have-- {
+	for ; count > desired && len(pending) > 0; count-- {
 		go e.cancel(work.TaskID(pending[len(pending)-1].ID.Task))
 		pending = pending[:len(pending)-1]
 	}
 	e.blocked[class] = len(pending) > 0 && !slices.ContainsFunc(pending, func(t Task) bool { return t.Starting })
-	if have >= needs || e.submitting[class] {
+	if count >= desired || e.submitting[class] {
 		return
 	}
 	e.submitting[class] = true
 	if n := len(failed); n > 0 {
 		last := failed[n-1]
-		if wait := last.Failed.Add(min(submitBackoff<<min(n-1, 10), maxSubmitBackoff)).Sub(now()); wait > 0 {
+		if wait := last.FailedAt.Add(min(submitBackoff<<min(n-1, 10), maxSubmitBackoff)).Sub(now()); wait > 0 {
 			e.provisionAfter(class, wait)
-			if isPermanent(last.Why.Code) {
+			if isPermanent(last.Reason.Code) {
 				go e.diagnose(last)
 			}
 			return
@@ -142,48 +142,49 @@ func (e *Endpoint) provision(class string) {
 	}
 	next := m.Class
 	next.Secrets = e.workerSecrets(next)
-	for _, guest := range e.models { // order: a maximum
-		if guest.CanJoin(m) {
-			next.HostMiB = max(next.HostMiB, guest.Memory.HostMiBPerGPU())
+	for _, candidate := range e.models { // order: a maximum
+		if candidate.CanRunOnWorkersOf(m) {
+			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())
 		}
 	}
 	go e.submit(next)
 }
 
-// workerSecrets returns the secrets that a class's next worker must be started with. There are none, unless its image
-// holds a release that cannot give each engine its own. The worker is then for the model that has waited longest.
+// workerSecrets returns the secrets that a class's next worker must be started with. Normally there are none, since
+// each engine is sent its own. If the image has an older gpupool that cannot do that, the worker gets the secrets of
+// the model that has waited longest.
 func (e *Endpoint) workerSecrets(c Class) []string {
 	if !e.outdated[c.String()] || c.Image == "" {
 		return nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(e.tickets)) {
-		if m := e.models[e.tickets[id].ask.Model]; m != nil && m.Class.String() == c.String() && !e.hasEngine(m.Name) {
+		if m := e.models[e.tickets[id].arrival.Model]; m != nil && m.Class.String() == c.String() && !e.hasEngine(m.Name) {
 			return m.Secrets
 		}
 	}
 	return nil
 }
 
-// countWorkers counts a class's workers that stay or are still to come, and lists the latter. It also
-// lists those that have failed since one last reported.
-func (e *Endpoint) countWorkers(class string) (have int, pending, failed []Task) {
+// countWorkers counts a class's workers that are pending, or running and not shutting down. It also returns the pending
+// workers and the failed ones newer than lastHealthyWorker, and updates shortageReason.
+func (e *Endpoint) countWorkers(class string) (count int, pending, failed []Task) {
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
 		id := work.TaskID(t.ID.Task)
 		switch l := e.workers[id]; {
-		case t.Class != class || l != nil && (l.end || l.draining || !l.report.Leave.IsZero()):
-		case t.Failed == 0 && t.Runs:
-			have++
-		case t.Failed == 0:
-			have = have + 1
+		case t.Class != class || l != nil && (l.exitRequested || l.draining || !l.report.ExitDeadline.IsZero()):
+		case t.FailedAt == 0 && t.Running:
+			count++
+		case t.FailedAt == 0:
+			count = count + 1
 			pending = append(pending, t)
-			e.shortage[class] = t.Why
-		case id > e.proven[class]:
+			e.shortageReason[class] = t.Reason
+		case id > e.lastHealthyWorker[class]:
 			failed = append(failed, t)
-			e.shortage[class] = t.Why
+			e.shortageReason[class] = t.Reason
 		}
 	}
-	return have, pending, failed
+	return count, pending, failed
 }
 
 // submit requests one worker. It runs outside the loop.
@@ -191,23 +192,23 @@ func (e *Endpoint) submit(c Class) {
 	class := c.String()
 	err := e.Pool.Submit(e.ctx, c)
 	if err == nil {
-		e.do(func() { e.endBackoff(class) })
+		e.runInLoop(func() { e.endBackoff(class) })
 		return
 	}
-	why := work.Reason{Code: work.CodeUnavailable, Msg: err.Error()}
+	reason := work.Reason{Code: work.CodeUnavailable, Msg: err.Error()}
 	backoff := submitBackoff
-	if refused, is := errors.AsType[*work.Error](err); is {
-		why = work.Reason{Code: refused.Code, Msg: refused.Msg}
+	if refused, ok := errors.AsType[*work.Error](err); ok {
+		reason = work.Reason{Code: refused.Code, Msg: refused.Msg}
 		backoff = max(backoff, refused.Retry)
 	}
-	e.do(func() {
+	e.runInLoop(func() {
 		e.provisionAfter(class, backoff)
-		if isPermanent(why.Code) {
-			e.faults[class] = fault{why: why.Msg, refused: true}
+		if isPermanent(reason.Code) {
+			e.faults[class] = fault{reason: reason.Msg, refused: true}
 		}
-		if e.shortage[class] != why {
+		if e.shortageReason[class] != reason {
 			e.Log.Warn("the pool refused a model worker", "gpus", c.Request.String(), "err", err)
-			e.shortage[class] = why
+			e.shortageReason[class] = reason
 		}
 	})
 }
@@ -215,7 +216,7 @@ func (e *Endpoint) submit(c Class) {
 func (e *Endpoint) provisionAfter(class string, wait time.Duration) {
 	var timer *time.Timer
 	timer = time.AfterFunc(wait, func() {
-		e.do(func() {
+		e.runInLoop(func() {
 			if e.backoff[class] == timer { // Otherwise retryNow has ended this backoff.
 				e.endBackoff(class)
 			}
@@ -231,32 +232,32 @@ func (e *Endpoint) endBackoff(class string) {
 	e.provision(class)
 }
 
-// reportBlocked tells the scheduler which classes wait for GPUs. provision cannot, because it runs
-// within the scheduler's commands.
+// reportBlocked tells the scheduler which classes wait for GPUs. provision cannot do so itself, because it is called
+// while step is still executing the scheduler's commands.
 func (e *Endpoint) reportBlocked() {
-	for !maps.Equal(e.blocked, e.reported) {
+	for !maps.Equal(e.blocked, e.reportedBlocked) {
 		for _, class := range slices.Sorted(maps.Keys(e.blocked)) {
-			blocked, was := e.blocked[class], e.reported[class]
-			e.reported[class] = blocked
-			if blocked != was {
-				e.step(schedule.Blocked{Class: class, Blocked: blocked})
+			blocked, wasBlocked := e.blocked[class], e.reportedBlocked[class]
+			e.reportedBlocked[class] = blocked
+			if blocked != wasBlocked {
+				e.step(schedule.ClassBlocked{Class: class, Blocked: blocked})
 			}
 		}
 	}
 }
 
-// forecast is when the pool expected a class to get its next worker; 0 if it could not say.
-type forecast struct{ made, start work.Time }
+// forecast caches when the pool expects a class's next worker to start. start is 0 if that is unknown.
+type forecast struct{ madeAt, start work.Time }
 
 // retryAfter is the time until the pool expects to grant a class another worker, or else the guess. The
 // forecast is cached, because many requests may be refused at once.
 func (e *Endpoint) retryAfter(class string, guess time.Duration) time.Duration {
 	f, now := e.forecasts[class], now()
-	if f.made == 0 || now.Sub(f.made) > submitBackoff {
-		f = forecast{made: now}
+	if f.madeAt == 0 || now.Sub(f.madeAt) > submitBackoff {
+		f = forecast{madeAt: now}
 		_, pending, _ := e.countWorkers(class)
 		for _, t := range pending {
-			if at := e.Pool.Starts(work.TaskID(t.ID.Task)); at != 0 && (f.start == 0 || at < f.start) {
+			if at := e.Pool.ExpectedStart(work.TaskID(t.ID.Task)); at != 0 && (f.start == 0 || at < f.start) {
 				f.start = at
 			}
 		}
@@ -269,8 +270,8 @@ func (e *Endpoint) retryAfter(class string, guess time.Duration) time.Duration {
 }
 
 func (e *Endpoint) cancel(id work.TaskID) {
-	ctx, done := context.WithTimeout(e.ctx, releaseWait)
-	defer done()
+	ctx, cancel := context.WithTimeout(e.ctx, releaseTimeout)
+	defer cancel()
 	if err := e.Pool.Cancel(ctx, id); err != nil && ctx.Err() == nil {
 		e.Log.Debug("cannot cancel a model worker; it may have exited", "task", id, "err", err)
 	}

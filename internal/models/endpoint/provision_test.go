@@ -24,7 +24,7 @@ func (fullPool) Tasks() ([]Task, <-chan struct{}) {
 }
 func (fullPool) Submit(context.Context, Class) error       { return nil }
 func (fullPool) Cancel(context.Context, work.TaskID) error { return nil }
-func (f fullPool) Starts(work.TaskID) work.Time            { return f.until }
+func (f fullPool) ExpectedStart(work.TaskID) work.Time     { return f.until }
 
 func TestRetryAfterFollowsForecast(t *testing.T) {
 	for _, x := range []struct{ free, after time.Duration }{{time.Hour, 55 * time.Minute}, {0, 5 * time.Minute}} {
@@ -36,8 +36,8 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{})})
 			go e.Run(t.Context())
 			e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
-			_, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context())
-			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeBusy || refused.Retry.Round(time.Second) != x.after {
+			_, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context())
+			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeQueueFull || refused.Retry.Round(time.Second) != x.after {
 				t.Errorf("got %v, expected to be told to wait for %s", err, x.after)
 			}
 		})
@@ -84,10 +84,10 @@ func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID) error {
 // after lets a request wait for a duration, and returns the number of submitted workers and the model's reason.
 func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why string) {
 	c.changed = make(chan struct{})
-	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{Patience: -1}), Log: slog.New(slog.DiscardHandler)})
+	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
 	e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
-	go e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context()) //nolint:errcheck // it waits
+	go e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
 	c.mu.Lock()
@@ -113,7 +113,7 @@ func TestRefusedWorkerIsResubmitted(t *testing.T) {
 func TestFailingWorkersBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &scriptedPool{onSubmit: func(t *Task) error {
-			t.Failed, t.Why = now(), work.Reason{Msg: "there is no secret"}
+			t.FailedAt, t.Reason = now(), work.Reason{Msg: "there is no secret"}
 			return nil
 		}}
 		if asked, why := c.after(t, time.Hour); asked < 10 || asked > 20 || why != "there is no secret" {
@@ -142,7 +142,7 @@ func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
 	m.Name, m.Secrets = "m", []string{"TOKEN"}
 	e, class := New(Options{}), m.Class.String()
 	e.models = map[string]*Model{"m": m}
-	e.tickets[1] = e.Ask(m, schedule.Ask{})
+	e.tickets[1] = e.NewTicket(m, schedule.RequestArrived{})
 	for _, outdated := range []bool{false, true} {
 		e.outdated[class] = outdated
 		if got := e.workerSecrets(m.Class); len(got) > 0 != outdated {

@@ -13,23 +13,23 @@ import (
 )
 
 // applyReport turns a worker's report into events for the scheduler.
-func (l *link) applyReport(r protocol.Report) {
+func (l *workerLink) applyReport(r protocol.Report) {
 	if l.e.workers[l.workerID()] != l {
 		return
 	}
-	before, first := l.report, !l.known
-	l.report, l.known = r, true
-	if l.e.Reported != nil {
-		l.e.Reported(l.Task, r.Engines)
+	before, first := l.report, !l.registered
+	l.report, l.registered = r, true
+	if l.e.OnReport != nil {
+		l.e.OnReport(l.Task, r.Engines)
 	}
-	var existing []schedule.Engine
+	var existing []schedule.EngineObserved
 	if first {
 		existing = l.adoptEngines()
 		if existing != nil {
-			delete(l.e.hostMiB, l.Host) // That figure lacks what these engines hold.
+			delete(l.e.hostMiB, l.Host) // The cached capacity omits these engines' memory.
 		}
 		l.e.outdated[l.Class] = r.Protocol < 2
-		l.e.proven[l.Class] = max(l.e.proven[l.Class], l.workerID())
+		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
 		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) {
@@ -43,7 +43,7 @@ func (l *link) applyReport(r protocol.Report) {
 		l.announce(existing)
 	}
 	if first {
-		l.sendWant() // The models may have changed while no server was connected.
+		l.sendDesiredState() // The models may have changed while no server was connected.
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {
 		if s := l.slots[name]; s != nil { // An earlier event may have handed it to another model.
@@ -52,11 +52,11 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	for _, s := range r.Engines {
 		if s.Stalled != statusOf(before, s.Model).Stalled {
-			l.e.step(schedule.Stalled{Worker: l.workerID(), Model: s.Model, Stalled: s.Stalled})
+			l.e.step(schedule.StartStalled{Worker: l.workerID(), Model: s.Model, Stalled: s.Stalled})
 		}
 	}
-	if !r.Leave.IsZero() && !r.Leave.Equal(before.Leave) {
-		l.e.step(schedule.Leave{Worker: l.workerID(), By: work.TimeOf(r.Leave)})
+	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
+		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: work.TimeOf(r.ExitDeadline)})
 	}
 	for _, t := range l.e.tickets { // order: the iterations are independent
 		if t.worker == l {
@@ -65,19 +65,19 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 }
 
-// applyUsage passes on the load of an engine, unless that is leaving its GPU.
-func (l *link) applyUsage(u protocol.Usage) {
+// applyUsage forwards an engine's load to the scheduler, unless the engine is being put to sleep or stopped.
+func (l *workerLink) applyUsage(u protocol.Usage) {
 	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.e.workers[l.workerID()] == l {
 		s.usage = u
-		l.e.step(schedule.Usage{Worker: l.workerID(), Model: u.Engine, KV: u.KV, Waiting: u.Waiting})
+		l.e.step(schedule.EngineUsage{Worker: l.workerID(), Model: u.Engine, KV: u.KV, Waiting: u.Waiting})
 	}
 }
 
 // announce tells the scheduler the worker's capacity, and which models it can run.
-func (l *link) announce(existing []schedule.Engine) {
+func (l *workerLink) announce(existing []schedule.EngineObserved) {
 	c := l.capacity
-	w := schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimit: l.memoryLimit(), HostMiB: c.hostMiB, MachineMiB: c.machineMiB,
-		Devices: len(l.Devices), DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB, Fake: l.report.Freezes, Suspends: l.report.Protocol > 0, Engines: existing}
+	w := schedule.WorkerUpdated{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimitKey: l.memoryLimitKey(), HostMiB: c.hostMiB, MachineMiB: c.machineMiB,
+		Devices: len(l.Devices), DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB, Fake: l.report.FakeGPUs, Suspends: l.report.Protocol > 0, Engines: existing}
 	if l.isDedicated() {
 		w.Models = []string{}
 		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
@@ -90,15 +90,15 @@ func (l *link) announce(existing []schedule.Engine) {
 }
 
 // adoptEngines takes what a worker already runs as its desired state.
-func (l *link) adoptEngines() (all []schedule.Engine) {
+func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 	for _, status := range l.report.Engines {
-		if status.State == schedule.Cold && status.Changes == "" {
+		if status.State == schedule.Cold && status.ChangingTo == "" {
 			continue
 		}
 		s := l.newSlot(status.Model)
-		s.State = cmp.Or(status.Changes, status.State)
+		s.State = cmp.Or(status.ChangingTo, status.State)
 		s.KVMiB = status.KVMiB
-		s.observed = l.event(status)
+		s.observed = l.engineEvent(status)
 		s.Placement, s.OffloadMiB = status.Placement, status.OffloadMiB
 		if origin := l.e.models[status.StartedAs]; origin != nil {
 			s.Key = origin.Key
@@ -109,47 +109,48 @@ func (l *link) adoptEngines() (all []schedule.Engine) {
 }
 
 // observe tells the scheduler an engine's state, once the worker has acted on the last command for it.
-func (l *link) observe(s *slot) {
+func (l *workerLink) observe(s *engineSlot) {
 	status := statusOf(l.report, s.Model)
-	if status.Port != 0 && status.Asked >= s.Asked && s.Asked != 0 {
-		s.From = "" // The engine has been taken over, and a later restart must not take another.
+	if status.Port != 0 && status.StateRevision >= s.StateRevision && s.StateRevision != 0 {
+		s.ReloadFrom = "" // The process was taken over. A later restart must not repeat the takeover.
 	}
-	current := s.Asked != 0 && l.report.Revision >= s.Asked
-	stale := l.report.Protocol > 0 && status.Why != "" && status.Asked < s.Asked && s.State == schedule.Awake
-	ev := l.event(status)
-	if !current || stale || status.Changes != "" || ev == s.observed && ev.State != schedule.Cold {
+	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
+	staleFailure := l.report.Protocol > 0 && status.Failure != "" && status.StateRevision < s.StateRevision && s.State == schedule.Awake
+	ev := l.engineEvent(status)
+	if !acknowledged || staleFailure || status.ChangingTo != "" || ev == s.observed && ev.State != schedule.Cold {
 		return
 	}
-	if ev.State == schedule.Cold && ev.Why == "" && s.State == schedule.Awake && cmp.Or(s.observed.State, schedule.Cold) == schedule.Cold {
+	if ev.State == schedule.Cold && ev.Failure == "" && s.State == schedule.Awake && cmp.Or(s.observed.State, schedule.Cold) == schedule.Cold {
 		return // Its start has not begun.
 	}
 	s.observed = ev
 	model := schedule.ModelOf(s.Model)
 	switch {
-	case ev.Why != "" && s.State != schedule.Cold:
-		l.e.failures[model] = ev.Why
+	case ev.Failure != "" && s.State != schedule.Cold:
+		l.e.failures[model] = ev.Failure
 	case ev.State == schedule.Awake:
 		delete(l.e.failures, model)
-		if m := l.e.models[model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.Downloaded != nil {
-			l.e.Downloaded(m.Name)
+		if m := l.e.models[model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
+			l.e.OnDownloaded(m.Name)
 		}
 	}
-	if ev.State == schedule.Cold && (ev.Why != "" || s.State != schedule.Awake) {
+	if ev.State == schedule.Cold && (ev.Failure != "" || s.State != schedule.Awake) {
 		delete(l.slots, s.Model)
 		l.e.dirty[l] = true
 	}
 	l.e.step(ev)
-	l.reportLesson(ev)
+	l.publishLearnedMemory(ev)
 	if ev.State == schedule.Cold {
 		l.e.requeue(l, s.Model)
 	}
 }
 
-// event converts a status. A worker of the first protocol reports no abilities.
-func (l *link) event(s protocol.Status) schedule.Engine {
-	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended, Device: s.Device, OffloadMiB: s.OffloadMiB,
+// engineEvent converts a reported status to a scheduler event. Workers of protocol version 0 report no abilities, so
+// the model says whether the engine can sleep.
+func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
+	ev := schedule.EngineObserved{Worker: l.workerID(), Model: s.Model, State: s.State, ChangingTo: s.ChangingTo, Took: s.Took, Suspended: s.Suspended, Device: s.Device, OffloadMiB: s.OffloadMiB,
 		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
-		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
+		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Failure: s.Failure, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
 	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {
 		ev.Sleeps = m.Memory.Sleeps
 	}
@@ -166,16 +167,16 @@ func statusOf(r protocol.Report, model string) protocol.Status {
 	return protocol.Status{Model: model, State: schedule.Cold}
 }
 
-// capacity is the memory that a worker's engines may book.
+// capacity is the memory that the scheduler may allocate to a worker's engines.
 type capacity struct{ deviceMiB, gpuMiB, hostMiB, machineMiB int64 }
 
-func (l *link) measureCapacity() capacity {
+func (l *workerLink) measureCapacity() capacity {
 	r := l.report
 	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.machineCapacity(l)}
 	c.hostMiB = cmp.Or(l.e.HostMiB, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
 	case r.Protocol == 0: // It cannot size engines, so one is awake at a time.
-	case r.Freezes:
+	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
 	case r.GPUMiB > 0: // On a shared GPU the driver also reports the neighbours' free memory.
 		c.gpuMiB = cost.Usable(min(r.GPUMiB, cmp.Or(l.SliceMiB, r.GPUMiB)))
@@ -183,18 +184,18 @@ func (l *link) measureCapacity() capacity {
 	return c
 }
 
-// memoryLimit is equal for the workers that share a limit on host memory.
-func (l *link) memoryLimit() string {
+// memoryLimitKey returns a key that is the same for all workers under one host memory limit.
+func (l *workerLink) memoryLimitKey() string {
 	if l.e.HostMiB > 0 {
 		return l.Host
 	}
 	return l.Host + " " + l.report.MemoryLimit
 }
 
-// machineCapacity is the memory that engines may use on a worker's machine: what is available plus what they
-// hold already. An engine that is changing state holds more than it has reported, so the last figure
-// stands until none is. 0 means unknown.
-func (e *Endpoint) machineCapacity(l *link) int64 {
+// machineCapacity is the host memory that engines may use on a worker's machine: what is available plus what they hold
+// already. While any engine there is changing state its report is too low, so the cached value is returned. 0 means
+// unknown.
+func (e *Endpoint) machineCapacity(l *workerLink) int64 {
 	sum := l.report.HostFreeMiB
 	if sum == 0 {
 		return 0
@@ -204,7 +205,7 @@ func (e *Endpoint) machineCapacity(l *link) int64 {
 			if other.Host != l.Host {
 				break
 			}
-			if s.Changes != "" {
+			if s.ChangingTo != "" {
 				return e.hostMiB[l.Host]
 			}
 			sum += s.HostMiB

@@ -14,7 +14,7 @@ import (
 // the state, its reason, the copies, the cache and the requests are filled in.
 func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 	all = map[string]apitype.Model{}
-	e.read(func() {
+	e.runInLoopAndWait(func() {
 		switches = e.switches
 		for _, t := range e.tickets { // order: a sum
 			s := all[t.Model.Name]
@@ -37,7 +37,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
 	s.State = cold
-	s.Copies = e.copies(m)
+	s.Copies = e.replicas(m)
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
@@ -51,32 +51,32 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	if s.State == awake {
 		return s
 	}
-	switch s.Reason = cmp.Or(s.Reason, e.faults[class].why, e.failures[m.Name], e.failures[m.Base]); {
+	switch s.Reason = cmp.Or(s.Reason, e.faults[class].reason, e.failures[m.Name], e.failures[m.Base]); {
 	case s.Reason != "" || s.Waiting == 0:
 	case starting:
 		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
 	case e.hasWorker(class):
 		s.Reason = "waiting for GPU memory"
 	default:
-		s.Reason = e.shortage[class].Msg
+		s.Reason = e.shortageReason[class].Msg
 	}
 	return s
 }
 
-// copies lists a model's engines by task. For an adapter, they are the engines that have it loaded.
-func (e *Endpoint) copies(m *Model) (all []apitype.ModelCopy) {
+// replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.
+func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	for _, l := range e.workers { // order: sorted below
 		for _, x := range l.report.Engines {
 			if schedule.ModelOf(x.Model) != m.engineName() {
 				continue
 			}
 			if x.Suspended { // To users it is still starting.
-				x.State, x.Changes = schedule.Cold, schedule.Awake
+				x.State, x.ChangingTo = schedule.Cold, schedule.Awake
 			}
-			if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
+			if (x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
 				spent, expected := e.Scheduler.Starting(now(), l.workerID(), x.Model)
-				all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.Changes),
-					Why: x.Why, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
+				all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.ChangingTo),
+					Why: x.Failure, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
 			}
 		}
 	}
@@ -84,7 +84,7 @@ func (e *Endpoint) copies(m *Model) (all []apitype.ModelCopy) {
 	return all
 }
 
-// cacheOf combines what a model's engines last said of their caches, or returns nil if none has.
+// cacheOf aggregates the KV cache metrics that a model's engines last reported, or returns nil if there are none.
 func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	var kv, hits, queries float64
 	for _, l := range e.workers { // order: sums
@@ -101,12 +101,12 @@ func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 }
 
 func hasAdapter(s protocol.Status, a engine.Adapter) bool {
-	return slices.ContainsFunc(s.Adapters, func(x engine.Loaded) bool { return x.Adapter == a && x.Why == "" })
+	return slices.ContainsFunc(s.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == a && x.Failure == "" })
 }
 
 // Ledgers returns the memory ledger of each worker.
 func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
-	e.read(func() {
+	e.runInLoopAndWait(func() {
 		for _, l := range e.Scheduler.Ledgers() {
 			w := e.workers[l.Worker]
 			g := apitype.ModelGPU{Task: w.ID.Task, Host: w.Host, Devices: append([]string{}, w.Devices...), CapacityMiB: l.CapacityMiB, BookedMiB: l.BookedMiB,

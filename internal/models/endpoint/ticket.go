@@ -12,17 +12,17 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Ticket follows one request through the scheduler. Its owner must call Over.
+// Ticket follows one request through the scheduler. Its owner must call Finish.
 type Ticket struct {
-	Model *Model
-	e     *Endpoint
-	ask   schedule.Ask
-	reply chan reply
-	held  atomic.Bool
+	Model     *Model
+	e         *Endpoint
+	arrival   schedule.RequestArrived
+	reply     chan reply
+	buffering atomic.Bool
 
-	// These belong to the loop.
-	worker    *link  // that it was dispatched to; nil while it is queued
-	engine    string // its name on that worker
+	// Only the endpoint's loop goroutine accesses these fields.
+	worker    *workerLink // where it was dispatched; nil while it is queued
+	engine    string      // the engine's name on that worker
 	adapter   *loadedAdapter
 	delivered bool
 }
@@ -43,19 +43,21 @@ type Engine struct {
 	Name     string // on that worker; see schedule.ModelOf
 	Instance string // differs for each engine process, and after each reload of weights
 
-	LoRA    engine.LoRA    // as the engine was started
-	Adapter *engine.Loaded // that the request must select; nil for the base model
+	LoRA    engine.LoRA           // as the engine was started
+	Adapter *engine.LoadedAdapter // that the request must select; nil for the base model
 }
 
-// Ask returns a ticket for a request, and fills in its ID and model. Ticket.Engine queues it.
-func (e *Endpoint) Ask(m *Model, a schedule.Ask) *Ticket {
-	a.Request, a.Model = schedule.RequestID(e.lastRequest.Add(1)), m.engineName()
-	return &Ticket{Model: m, e: e, ask: a, reply: make(chan reply, 1)}
+// NewTicket returns a ticket for a request, and fills in its ID and model. The request is not queued until
+// WaitForEngine is called.
+func (e *Endpoint) NewTicket(m *Model, arrival schedule.RequestArrived) *Ticket {
+	arrival.Request, arrival.Model = schedule.RequestID(e.lastRequest.Add(1)), m.engineName()
+	return &Ticket{Model: m, e: e, arrival: arrival, reply: make(chan reply, 1)}
 }
 
-// Engine waits for an engine. If that one fails before the first token, a second call finds another.
-func (t *Ticket) Engine(ctx context.Context) (Engine, error) {
-	if !t.e.do(t.queue) {
+// WaitForEngine queues the request and waits until it is assigned an engine. If the engine fails before the first
+// token, call it again to get another.
+func (t *Ticket) WaitForEngine(ctx context.Context) (Engine, error) {
+	if !t.e.runInLoop(t.queue) {
 		return Engine{}, errStopping
 	}
 	return t.await(ctx)
@@ -75,8 +77,8 @@ func (t *Ticket) await(ctx context.Context) (Engine, error) {
 var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try again in a moment")
 
 func (t *Ticket) queue() {
-	if m := t.e.models[t.ask.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
-		if _, err := m.SecretEnv(); err != nil { // No other model should leave its GPU for this one.
+	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
+		if _, err := m.SecretEnv(); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
 			t.e.failures[m.Name] = err.Error()
 			t.refuseStart(err.Error())
 			return
@@ -86,11 +88,11 @@ func (t *Ticket) queue() {
 		t.e.retryNow(t.Model.Class.String())
 	}
 	t.releaseAdapter()
-	t.held.Store(false)
-	t.e.tickets[t.ask.Request] = t
+	t.buffering.Store(false)
+	t.e.tickets[t.arrival.Request] = t
 	t.worker = nil
 	t.delivered = false
-	t.e.step(t.ask)
+	t.e.step(t.arrival)
 }
 
 // deliver hands a dispatched request its engine, once that is awake and has the request's adapter.
@@ -110,7 +112,7 @@ func (t *Ticket) deliver() {
 	t.respond(r)
 }
 
-func (l *link) address(s *slot, client http.RoundTripper) Engine {
+func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
 	return Engine{URL: "http://127.0.0.1:" + strconv.Itoa(s.port), Worker: l.ID.Task, Name: s.Model, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: client, LoRA: s.LoRA}
 }
 
@@ -123,7 +125,7 @@ func (t *Ticket) respond(r reply) {
 
 // HasEngine reports whether the request's model has an engine that is starting, asleep or awake.
 func (t *Ticket) HasEngine() (has bool) {
-	t.e.read(func() { has = t.e.hasEngine(t.Model.engineName()) })
+	t.e.runInLoopAndWait(func() { has = t.e.hasEngine(t.Model.engineName()) })
 	return has
 }
 
@@ -138,19 +140,23 @@ func (e *Endpoint) hasEngine(model string) bool {
 	return false
 }
 
-// Progress reports new tokens of the response, and its reserve as in schedule.Said.
-func (t *Ticket) Progress(tokens int, reserve time.Duration) {
-	t.e.do(func() { t.e.step(schedule.Said{Request: t.ask.Request, Tokens: tokens, Reserve: reserve}) })
+// Progress reports newly generated tokens. buffered is how long the tokens that the gateway has buffered can keep the
+// client's stream going.
+func (t *Ticket) Progress(tokens int, buffered time.Duration) {
+	t.e.runInLoop(func() {
+		t.e.step(schedule.TokensGenerated{Request: t.arrival.Request, Tokens: tokens, Buffered: buffered})
+	})
 }
 
-// Held reports whether the response should build a reserve of tokens, because its engine may be paused.
-func (t *Ticket) Held() bool { return t.held.Load() }
+// ShouldBuffer reports whether the gateway should buffer tokens of the response, so that the stream can continue if its
+// engine is paused.
+func (t *Ticket) ShouldBuffer() bool { return t.buffering.Load() }
 
-// Over reports that the engine has finished with the request.
-func (t *Ticket) Over() {
-	t.e.do(func() {
+// Finish reports that the engine has finished with the request.
+func (t *Ticket) Finish() {
+	t.e.runInLoop(func() {
 		t.releaseAdapter()
-		delete(t.e.tickets, t.ask.Request)
-		t.e.step(schedule.Over{Request: t.ask.Request})
+		delete(t.e.tickets, t.arrival.Request)
+		t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
 	})
 }

@@ -18,9 +18,9 @@ type LoRA struct {
 // IsZero reports whether no adapters are to be served.
 func (l LoRA) IsZero() bool { return l.Slots == 0 && l.Rank == 0 && len(l.All) == 0 }
 
-// Loaded is an adapter that an engine has loaded, or has failed to load.
-type Loaded struct {
+// LoadedAdapter is an adapter that an engine has loaded, or has failed to load.
+type LoadedAdapter struct {
 	Adapter
-	ID  string `json:"id,omitempty"`  // what selects it in a request to the engine
-	Why string `json:"why,omitempty"` // loading failed, for this reason
+	ID      string `json:"id,omitempty"`  // what selects it in a request to the engine
+	Failure string `json:"why,omitempty"` // why loading failed; "" on success
 }

@@ -12,8 +12,8 @@ import (
 
 // Client sends control requests to an engine.
 type Client struct {
-	Base string // http://127.0.0.1:PORT
-	Key  string
+	BaseURL string // http://127.0.0.1:PORT
+	Key     string
 }
 
 // StatusError is a response other than 200.
@@ -45,7 +45,7 @@ func (c *Client) getJSON(ctx context.Context, path string, response any) error {
 	return nil
 }
 
-// post sends request, unless it is nil, and decodes into response, unless that is nil or the body is empty.
+// post sends request as JSON and decodes the reply into response. Either may be nil. An empty reply is not decoded.
 func (c *Client) post(ctx context.Context, path string, request, response any) (err error) {
 	var body []byte
 	if request != nil {
@@ -60,7 +60,7 @@ func (c *Client) post(ctx context.Context, path string, request, response any) (
 }
 
 func (c *Client) do(ctx context.Context, method, path string, body []byte) ([]byte, error) {
-	r, err := http.NewRequestWithContext(ctx, method, c.Base+path, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, method, c.BaseURL+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

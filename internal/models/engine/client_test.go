@@ -27,7 +27,7 @@ func stubEngine(t *testing.T, bodies map[string]string) (c *Client, posts func()
 		}
 	}))
 	t.Cleanup(server.Close)
-	return &Client{Base: server.URL, Key: "key"}, func() (all []string) {
+	return &Client{BaseURL: server.URL, Key: "key"}, func() (all []string) {
 		for len(received) > 0 {
 			all = append(all, <-received)
 		}
@@ -44,7 +44,7 @@ func TestSGLangControl(t *testing.T) {
 	can := k.Inspect(t.Context(), c, started)
 	unittest.Contains(t, "sleep and wake", errors.Join(k.Sleep(t.Context(), c, can), k.Wake(t.Context(), c, can)), "")
 	unittest.Equal(t, "calls", posts(), []string{`/pause_generation {"mode":"retract"}`, "/release_memory_occupation {}", "/resume_memory_occupation {}", "/continue_generation {}"})
-	unittest.Equal(t, "requests", fmt.Sprint(k.Requests(t.Context(), c)), "3 <nil>")
+	unittest.Equal(t, "requests", fmt.Sprint(k.CountRequests(t.Context(), c)), "3 <nil>")
 }
 
 func TestLlamaCPPControl(t *testing.T) {
@@ -54,7 +54,7 @@ func TestLlamaCPPControl(t *testing.T) {
 		unittest.Contains(t, "Configure", k.Configure(t.Context(), c, Command{setup: Setup{LoRA: lora}}), "")
 	}
 	unittest.Equal(t, "calls", posts(), []string{"/lora-adapters []"})
-	id, err := k.LoadAdapter(t.Context(), c, Loaded{Adapter: Adapter{Path: "/b"}})
+	id, err := k.LoadAdapter(t.Context(), c, LoadedAdapter{Adapter: Adapter{Path: "/b"}})
 	unittest.Contains(t, "LoadAdapter", err, "")
 	unittest.Equal(t, "ID", id, "1")
 }

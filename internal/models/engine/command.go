@@ -16,15 +16,15 @@ type Command struct {
 	Dir  string   // a directory of its own, which only its user can enter; it exists only if there are Files
 
 	// Set by Prepare.
-	Files     map[string]string // to be written to Dir
-	Protected string            // path that must refuse a request without the key, or the engine is not safe to run
-	Optional  []string          // options and adapter paths that gpupool added, and that the engine can start without
+	Files         map[string]string // to be written to Dir
+	AuthCheckPath string            // path that must refuse a request without the key, or the engine is not safe to run
+	Optional      []string          // options and adapter paths that gpupool added, and that the engine can start without
 
 	// OffloadMiB is how much of Setup.OffloadMiB the engine was given. It excludes Options.HostKVMiB.
 	OffloadMiB int64
 
-	user  flags // as the user gave them
-	setup Setup
+	userFlags flags // as the user gave them
+	setup     Setup
 }
 
 // Setup is what gpupool wants of an engine beyond the user's command. The user's own options always win.
@@ -43,8 +43,8 @@ type Setup struct {
 	// FakeGPU says that the engine runs on a CPU and is paused by a signal, so it needs no options for a GPU.
 	FakeGPU bool
 
-	// Without lists entries of Command.Optional that an earlier start rejected.
-	Without []string
+	// RejectedOptions lists entries of Command.Optional that an earlier start rejected.
+	RejectedOptions []string
 }
 
 // Memory is an engine's share of each of its devices. Zero values mean unknown.
@@ -57,13 +57,14 @@ type Memory struct {
 	FreeMiB  int64
 }
 
-// cudaContextMiB is what a process holds before it looks at free memory, and so what its own budget leaves out.
+// cudaContextMiB is the GPU memory of a CUDA context. An engine allocates it before measuring free memory, so the
+// engine's own budget does not include it.
 const cudaContextMiB = 640
 
 // Prepare extends a user's command so that the engine requires the key, keeps to its memory, and can sleep and serve
 // adapters where its kind can.
 func (k Kind) Prepare(c Command, s Setup) (Command, error) {
-	c.user, c.setup = parseFlags(c.Args, k.isProgram), s
+	c.userFlags, c.setup = parseFlags(c.Args, k.isProgram), s
 	c.Args, c.Env = slices.Clone(c.Args), slices.Clone(c.Env)
 	c.dropGuesses()
 	c.extendPath()
@@ -71,17 +72,18 @@ func (k Kind) Prepare(c Command, s Setup) (Command, error) {
 	return c, err
 }
 
-// add appends an option, unless the user gave it. The spelling is one for flag.is.
+// add appends an option, unless the user gave it. A "|" in spelling marks the shortest accepted abbreviation; see
+// flag.matches.
 func (c *Command) add(spelling string, values ...string) {
-	if !c.user.has(spelling) {
+	if !c.userFlags.has(spelling) {
 		c.Args = append(append(c.Args, strings.ReplaceAll(spelling, "|", "")), values...)
 	}
 }
 
-// offer is add for an option that some versions or builds reject. It reports whether it added the option.
-func (c *Command) offer(spelling string, values ...string) bool {
+// addOptional is add for an option that some versions or builds reject. It reports whether it added the option.
+func (c *Command) addOptional(spelling string, values ...string) bool {
 	name := strings.ReplaceAll(spelling, "|", "")
-	if c.user.has(spelling) || slices.Contains(c.setup.Without, name) {
+	if c.userFlags.has(spelling) || slices.Contains(c.setup.RejectedOptions, name) {
 		return false
 	}
 	c.add(spelling, values...)
@@ -89,8 +91,8 @@ func (c *Command) offer(spelling string, values ...string) bool {
 	return true
 }
 
-// setDefault sets a variable, unless the user did.
-func (c *Command) setDefault(name, value string) {
+// setEnvDefault sets a variable, unless the user did.
+func (c *Command) setEnvDefault(name, value string) {
 	c.Env = append(c.Env, name+"="+cmp.Or(program.Getenv(c.Env, name), value))
 }
 

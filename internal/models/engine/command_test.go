@@ -19,7 +19,7 @@ func TestPrepare(t *testing.T) {
 		has, lack string // separated by commas
 	}{
 		{"vllm serve m", Setup{Memory: sized}, "--kv-cache-memory-bytes 4294967296,--gpu-memory-utilization 0.3,--enable-sleep-mode,--port $PORT", "lora"},
-		{"vllm serve m", Setup{Memory: sized, Without: []string{"--kv-cache-memory-bytes"}}, "--gpu-memory-utilization 0.3", "--kv-cache"},
+		{"vllm serve m", Setup{Memory: sized, RejectedOptions: []string{"--kv-cache-memory-bytes"}}, "--gpu-memory-utilization 0.3", "--kv-cache"},
 		{"vllm serve m", Setup{Memory: Memory{BudgetMiB: 24640, KVMiB: 1, TotalMiB: 80000, FreeMiB: 20640}}, "--gpu-memory-utilization 0.25", ""},
 		{"vllm serve m", Setup{Memory: Memory{BudgetMiB: 9640, TotalMiB: 10000, FreeMiB: 10000}}, "--gpu-memory-utilization 0.9", ""},
 		{"vllm serve m", Setup{Memory: Memory{KVMiB: 4096}}, "--gpu-memory-utilization 0.05", ""},

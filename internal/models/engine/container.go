@@ -17,27 +17,27 @@ type Container struct {
 	optionsAt int // where options of "run" can be inserted into the command; 0 if nowhere
 }
 
-// FindContainer returns nil unless the command, or the shell script that it is, starts a container.
+// FindContainer returns nil unless the command starts a container, directly or in a "sh -c" script.
 func FindContainer(command []string) *Container {
 	words, script := command, IsScript(command) && len(command) > 2
 	if script {
 		words = strings.Fields(command[2])
 	}
-	for client, word := range words {
+	for clientAt, word := range words {
 		if !slices.Contains([]string{"docker", "podman", "nerdctl"}, filepath.Base(word)) || strings.Contains(word, "=") {
 			continue
 		}
-		verb := slices.IndexFunc(words[client:], func(w string) bool { return w == "run" || w == "start" || w == "compose" })
-		if verb < 0 {
+		verbAt := slices.IndexFunc(words[clientAt:], func(w string) bool { return w == "run" || w == "start" || w == "compose" })
+		if verbAt < 0 {
 			return nil
 		}
-		verb += client
-		c := &Container{CLI: slices.Clone(words[:verb])}
+		verbAt += clientAt
+		c := &Container{CLI: slices.Clone(words[:verbAt])}
 		switch {
 		case script: // Its other words may need a shell to be understood.
 			c.CLI = []string{word}
-		case words[verb] == "run":
-			c.optionsAt, c.Detached = verb+1, isDetached(words[verb+1:])
+		case words[verbAt] == "run":
+			c.optionsAt, c.Detached = verbAt+1, isDetached(words[verbAt+1:])
 		}
 		if c.CLI[len(c.CLI)-1] == "container" {
 			c.CLI = c.CLI[:len(c.CLI)-1]

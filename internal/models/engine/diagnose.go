@@ -11,7 +11,7 @@ import (
 
 // OutOfMemory reports whether a line of an engine's output, or one of its error responses, says that GPU memory ran
 // out. needKVMiB is set if the line says how large a KV cache the engine needs.
-func OutOfMemory(line string) (is bool, needKVMiB int64) {
+func OutOfMemory(line string) (isOOM bool, needKVMiB int64) {
 	if before, _, found := strings.Cut(line, " GiB KV cache is needed"); found { // vLLM, rounded to two decimals
 		gib, err := strconv.ParseFloat(before[strings.LastIndexAny(before, "( ")+1:], 64)
 		if err != nil || !(gib >= 0 && gib < 1<<20) {
@@ -40,16 +40,17 @@ func Rejected(line string, optional []string) (rejected []string) {
 	if _, list, found := strings.Cut(line, "unrecognized arguments:"); found {
 		line = "invalid argument:" + list
 	}
-	// vLLM names both parsers before it says which one lacks its tokens. An error that names neither costs both.
+	// vLLM names both parsers before it says which one lacks its tokens. If the error names neither, both count as
+	// rejected.
 	parser := strings.ToLower(parserError().FindString(line))
 	if _, cause, found := strings.Cut(parser, "cannot be used with"); found {
 		parser = cause
 	}
-	ofTools := containsAny(parser, "tool ", "tool-", "tool_", "toolp")
-	ofReasoning := containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
+	blamesToolParser := containsAny(parser, "tool ", "tool-", "tool_", "toolp")
+	blamesReasoningParser := containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
 	for _, entry := range optional {
 		switch {
-		case parser != "" && (entry == toolParser && (ofTools || !ofReasoning) || entry == reasoningParser && (ofReasoning || !ofTools)),
+		case parser != "" && (entry == toolParser && (blamesToolParser || !blamesReasoningParser) || entry == reasoningParser && (blamesReasoningParser || !blamesToolParser)),
 			strings.Contains(line, "error: argument "+entry+":"),
 			(entry == "--max-model-len" || entry == "--context-length") && strings.Contains(line, "greater than the derived"),
 			entry == "--mmproj" && strings.Contains(line, "failed to load multimodal model"),

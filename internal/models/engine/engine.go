@@ -20,23 +20,23 @@ import (
 
 // Kind is a kind of engine. A nil function means that the kind cannot do that.
 type Kind struct {
-	Name    string
-	Program string // its executable, by which it is detected in a command and found in PATH
-	Install string // a command that installs it
-	Health  string // path that answers 200 once the engine is ready
+	Name       string
+	Program    string // its executable, by which it is detected in a command and found in PATH
+	Install    string // a command that installs it
+	HealthPath string // path that answers 200 once the engine is ready
 
-	// What to expect before an engine of this kind has run.
+	// Static capabilities, assumed before an engine has run. Abilities holds what a running engine reports.
 	Sizable         bool // gpupool can set the size of its KV cache
-	CanSleep        bool // it can leave a real GPU and keep its process
+	CanSleep        bool // it can free its GPU memory without exiting
 	Adapters        bool // it serves LoRA adapters
 	AdaptersAtStart bool // but only those in LoRA.All when it started
 	GGUF            bool // its models and adapters are GGUF files, not Hugging Face directories
 	FP8             bool // it takes --quantization fp8
 	SharedContext   bool // all requests share one context, which is its KV cache
 	SplitsExperts   bool // its data-parallel replicas hold one copy of the experts together
-	QuickStart      bool // it compiles nothing, so its start is the reading of its weights
+	QuickStart      bool // it compiles nothing, so start time is the time to read the weights
 
-	// The options that messages advise, to use more GPUs and to shorten the context.
+	// The options that error messages suggest for using more GPUs and for shortening the context.
 	SplitOption, ContextOption string
 
 	// SplitRatioOptions divide a model among whichever GPUs the engine gets, without saying how many.
@@ -44,51 +44,53 @@ type Kind struct {
 
 	Dialect Dialect
 
-	// KVSetup says how it keeps sliding windows, on GPUs of deviceMiB. 0 stands for a large GPU.
+	// KVSetup describes how the engine caches sliding-window attention layers on GPUs of deviceMiB. 0 stands for a
+	// large GPU.
 	KVSetup func(o Options, deviceMiB int64) modelfile.KVSetup
 
-	// Layout is the set of weights that it prefers.
+	// Layout is the checkpoint format that the engine prefers when a model ships several.
 	Layout modelfile.Layout
 
-	// SlotsEnv returns the variables with which it runs so many requests at a time, if its default is too low.
+	// SlotsEnv returns the environment variables that make the engine run n requests at a time. It is set for kinds
+	// whose default is too low.
 	SlotsEnv func(n int) []string
 
 	// Configure finishes the setup of a ready engine, before it gets requests.
 	Configure func(ctx context.Context, c *Client, started Command) error
 
-	// Inspect asks a ready engine what it can do. What it does not answer, it is taken to be unable to do.
+	// Inspect queries a ready engine's abilities. An ability that cannot be confirmed is reported as absent.
 	Inspect func(ctx context.Context, c *Client, started Command) Abilities
 
 	// Sleep frees the engine's GPU memory, and Wake takes it back. Running requests survive only if it Pauses.
-	Sleep, Wake func(ctx context.Context, c *Client, can Abilities) error
+	Sleep, Wake func(ctx context.Context, c *Client, abilities Abilities) error
 
-	// Requests counts the requests that are running or queued. Only kinds that sleep need it.
-	Requests func(ctx context.Context, c *Client) (int, error)
+	// CountRequests counts the requests that are running or queued. Only kinds that sleep need it.
+	CountRequests func(ctx context.Context, c *Client) (int, error)
 
 	// Usage reads the engine's load from one scrape of its metrics. It fails if they lack the KV cache's gauge.
 	Usage func(ctx context.Context, c *Client) (Usage, error)
 
 	// LoadAdapter makes an adapter usable in an awake engine, under the proposed ID if the engine lets gpupool choose.
 	// It returns the ID that selects the adapter.
-	LoadAdapter   func(ctx context.Context, c *Client, a Loaded) (id string, err error)
+	LoadAdapter   func(ctx context.Context, c *Client, a LoadedAdapter) (id string, err error)
 	UnloadAdapter func(ctx context.Context, c *Client, id string) error
 
 	// Reload replaces the weights of an awake, idle engine.
 	Reload func(ctx context.Context, c *Client, weights string) error
 
-	adapterPaths []string // the APIs that honour Address; nil means all
-	workMetrics  []string // see Client.Work
+	adapterPaths    []string // the APIs that honour SetTarget; nil means all
+	progressMetrics []string // see Client.Progress
 
-	isModule func(word string) bool // recognises the Python modules that stand for Program
-	options  func(f flags, env []string) Options
-	compose  func(c *Command, r Recipe)
-	prepare  func(c *Command, s Setup) error
-	address  func(fields map[string]json.RawMessage, served string, adapter *Loaded)
+	isModule     func(word string) bool // recognises the Python modules that stand for Program
+	parseOptions func(f flags, env []string) Options
+	compose      func(c *Command, r Recipe)
+	prepare      func(c *Command, s Setup) error
+	setTarget    func(fields map[string]json.RawMessage, servedName string, adapter *LoadedAdapter)
 }
 
-// Dialect is how an engine departs from OpenAI's API, where the gateway makes up for that.
+// Dialect lists an engine's deviations from OpenAI's API that the gateway compensates for.
 type Dialect struct {
-	OwnedBy string // in its /v1/models, by which it is recognised behind a shell or in a container
+	OwnedBy string // owned_by in its /v1/models; identifies it behind a shell or in a container
 
 	UnnumberedEvents bool // the events of /v1/responses lack their sequence numbers and indexes
 	RerankV1Only     bool // it has Cohere's API under the older path only
@@ -111,7 +113,7 @@ type Abilities struct {
 	Sleeps  bool
 	Pauses  bool // it sleeps with requests in flight, and finishes them after it wakes
 	Reloads bool
-	Models  []string // names that already select something in a request
+	Models  []string // model and adapter names that it already serves
 }
 
 // kinds is the one list of engines. Where several could serve a model, the first that is installed does.
@@ -148,11 +150,12 @@ func (k Kind) isProgram(word string) bool {
 	return filepath.Base(word) == k.Program && !strings.Contains(word, "=") || k.isModule != nil && k.isModule(word)
 }
 
-// anyCommand is any program with a health endpoint. It finds its key in its environment, and may require it.
+// anyCommand is the kind for any other program with a health endpoint. The API key is passed in API_KEY; enforcing it
+// is up to the program.
 func anyCommand() Kind {
 	return Kind{
-		Name:   "command",
-		Health: "/health",
+		Name:       "command",
+		HealthPath: "/health",
 		prepare: func(c *Command, s Setup) error {
 			c.Env = append(c.Env, "API_KEY="+s.Key)
 			return nil

@@ -19,15 +19,16 @@ var (
 	withheldVariable = lazyregexp.New(`^\w*(TOKEN(_\w+)?|_(API)?KEYS?(_ID)?|(SECRET|PASSW|_PASS|CREDENTIAL|_AUTH)\w*|VISIBLE_DEVICES|DEVICE_ORDER|_MPS_\w+|_PORT)=|://[^/]*@`)
 )
 
-// ShellEnv returns the part of a shell's environment with which an engine runs as it would there. It is an allowlist,
-// because a model's environment is stored in clear text.
+// ShellEnv returns the variables of a user's shell that an engine needs to run as it would in that shell. It uses an
+// allowlist, because a model's environment is stored in clear text.
 func ShellEnv(env []string) []string {
 	toolchain := slices.DeleteFunc(slices.Clone(env), func(entry string) bool { return !toolchainVariable().MatchString(entry) })
 	return slices.Sorted(slices.Values(slices.DeleteFunc(append(toolchain, hub.Inherited(env)...), withheldVariable().MatchString)))
 }
 
-// programPath returns the command's program within its virtualenv, or "". pipx and uv link to a script there. An
-// interpreter's link is not followed, since it leaves its environment.
+// programPath returns the path of the command's executable inside its virtualenv, or "". Symlinks are resolved, because
+// pipx and uv install links to a script there. A Python interpreter's symlink is not resolved, because it points
+// outside the virtualenv.
 func (c *Command) programPath() string {
 	path, err := LookPath(first(c.Args), "", c.Env)
 	if err == nil && !strings.HasPrefix(filepath.Base(path), "python") {

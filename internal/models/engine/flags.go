@@ -65,10 +65,10 @@ func isOption(word string) bool {
 	return len(word) > 1 && word[0] == '-' && word[1] != '.' && (word[1] < '0' || word[1] > '9')
 }
 
-// is reports whether the flag has one of these spellings. Python's argparse accepts any unambiguous prefix of an
+// matches reports whether the flag has one of these spellings. Python's argparse accepts any unambiguous prefix of an
 // option, so a spelling may mark where it can be cut short: "--gpu-mem|ory-utilization". A key of a JSON option
 // (--speculative-config.model) counts as that option.
-func (f flag) is(spellings ...string) bool {
+func (f flag) matches(spellings ...string) bool {
 	name, _, _ := strings.Cut(f.name, ".")
 	return slices.ContainsFunc(spellings, func(s string) bool {
 		shortest, rest, _ := strings.Cut(s, "|")
@@ -77,13 +77,13 @@ func (f flag) is(spellings ...string) bool {
 }
 
 func (f flags) has(spellings ...string) bool {
-	return slices.ContainsFunc(f.options, func(o flag) bool { return o.is(spellings...) })
+	return slices.ContainsFunc(f.options, func(o flag) bool { return o.matches(spellings...) })
 }
 
 // last returns the values of an option's last occurrence, which is the one that counts.
 func (f flags) last(spellings ...string) []string {
 	for _, o := range slices.Backward(f.options) {
-		if o.is(spellings...) {
+		if o.matches(spellings...) {
 			return o.values
 		}
 	}
@@ -93,20 +93,20 @@ func (f flags) last(spellings ...string) []string {
 // value returns the value of an option, or "".
 func (f flags) value(spellings ...string) string { return first(f.last(spellings...)) }
 
-// above1 returns the value of an option that defaults to 1, or 0 if it is 1.
-func (f flags) above1(spellings ...string) int {
+// valueIfAboveOne returns the value of an option that defaults to 1, or 0 if it is 1.
+func (f flags) valueIfAboveOne(spellings ...string) int {
 	if n := f.product(spellings); n > 1 {
 		return n
 	}
 	return 0
 }
 
-// slots returns an engine's limit of concurrent requests, or 0 if a configuration file may set it.
-func (f flags) slots(usual int, spellings ...string) int {
+// maxConcurrency returns an engine's limit of concurrent requests, or 0 if a configuration file may set it.
+func (f flags) maxConcurrency(defaultLimit int, spellings ...string) int {
 	if f.has("--config") {
-		usual = 0
+		defaultLimit = 0
 	}
-	return cmp.Or(int(min(parseCount(f.value(spellings...)), 1<<20)), usual)
+	return cmp.Or(int(min(parseCount(f.value(spellings...)), 1<<20)), defaultLimit)
 }
 
 // product multiplies the values of options that default to 1. Each option is a list of its spellings.

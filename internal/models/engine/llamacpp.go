@@ -14,17 +14,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// llamaCPP is llama.cpp's llama-server. Its key covers everything but its health and its list of models.
+// llamaCPP describes llama.cpp's llama-server. Its API key protects every endpoint except health and the model list.
 func llamaCPP() Kind {
 	return Kind{
-		Name:    "llama.cpp",
-		Program: "llama-server",
-		Install: "conda install -c conda-forge llama.cpp",
-		Health:  "/health",
-		Sizable: true, Adapters: true, AdaptersAtStart: true, GGUF: true, SharedContext: true, QuickStart: true,
+		Name:       "llama.cpp",
+		Program:    "llama-server",
+		Install:    "conda install -c conda-forge llama.cpp",
+		HealthPath: "/health",
+		Sizable:    true, Adapters: true, AdaptersAtStart: true, GGUF: true, SharedContext: true, QuickStart: true,
 		SplitOption: "--gpus", ContextOption: "-c", SplitRatioOptions: []string{"-ts", "--tensor-split"},
 		Dialect: Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
-		// It keeps a window for each of its slots, and one batch.
+		// It caches one sliding window per slot, plus one batch.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlight: 4096} },
 		compose: composeLlamaCPP,
 		SlotsEnv: func(n int) []string { // 256 is LLAMA_MAX_SEQ.
@@ -44,10 +44,10 @@ func llamaCPP() Kind {
 			c.getJSON(ctx, "/props", &props) //nolint:errcheck // the version is only shown
 			return Abilities{Version: props.Build}
 		},
-		LoadAdapter:  findLlamaAdapter,
-		adapterPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
-		workMetrics:  []string{"llamacpp:n_decode_total"},
-		options:      llamaOptions, prepare: prepareLlamaCPP, address: addressLlamaCPP,
+		LoadAdapter:     findLlamaAdapter,
+		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
+		progressMetrics: []string{"llamacpp:n_decode_total"},
+		parseOptions:    llamaOptions, prepare: prepareLlamaCPP, setTarget: setLlamaCPPTarget,
 	}
 }
 
@@ -69,43 +69,43 @@ func composeLlamaCPP(c *Command, r Recipe) {
 		c.add("--batch-size", batch)
 		c.add("--ubatch-size", batch)
 	}
-	if !c.user.has("-mm", "--no-mmproj") {
-		c.guess("--mmproj", r.Files.Projector)
+	if !c.userFlags.has("-mm", "--no-mmproj") {
+		c.addGuess("--mmproj", r.Files.Projector)
 	}
 }
 
-// prepareLlamaCPP sets variables where it can: they pass through a shell, old versions ignore those that they do not
-// know, and the user's options override them.
+// prepareLlamaCPP prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,
+// and the user's flags override them.
 func prepareLlamaCPP(c *Command, s Setup) error {
 	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
-	if !c.user.has("--port") { // With both, it logs a warning.
-		c.setDefault("LLAMA_ARG_PORT", program.Getenv(c.Env, "PORT"))
+	if !c.userFlags.has("--port") { // With both, it logs a warning.
+		c.setEnvDefault("LLAMA_ARG_PORT", program.Getenv(c.Env, "PORT"))
 	}
 	if m := s.Memory; m.KVTokens > 0 {
-		c.setDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
-		c.setDefault("LLAMA_ARG_KV_UNIFIED", "1") // With -np, each slot would get only its fraction.
+		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
+		c.setEnvDefault("LLAMA_ARG_KV_UNIFIED", "1") // With -np, each slot would get only its fraction.
 	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 { // --fit takes all but this margin
-		c.setDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
+		c.setEnvDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
 	if s.LoRA.IsZero() || IsScript(c.Args) {
 		return nil
 	}
-	c.setDefault("LLAMA_ARG_CACHE_RAM", "0") // that cache restores a prompt whichever adapter computed it
-	loaded := llamaOptions(c.user, nil).StaticAdapters
+	c.setEnvDefault("LLAMA_ARG_CACHE_RAM", "0") // the host prompt cache would reuse a prompt across adapters
+	loaded := llamaOptions(c.userFlags, nil).StaticAdapters
 	for _, a := range s.LoRA.All {
 		samePath := func(b Adapter) bool { return a.Path == b.Path }
-		if !slices.ContainsFunc(loaded, samePath) && !slices.Contains(s.Without, a.Path) && !strings.Contains(a.Path, ",") {
+		if !slices.ContainsFunc(loaded, samePath) && !slices.Contains(s.RejectedOptions, a.Path) && !strings.Contains(a.Path, ",") {
 			c.Args = append(c.Args, "--lora", a.Path)
 			c.Optional = append(c.Optional, a.Path)
 			loaded = append(loaded, a)
 		}
 	}
-	c.offer("--lora-init-without-apply")
+	c.addOptional("--lora-init-without-apply")
 	return nil
 }
 
 // findLlamaAdapter looks up the number that llama.cpp gave an adapter when it started.
-func findLlamaAdapter(ctx context.Context, c *Client, a Loaded) (string, error) {
+func findLlamaAdapter(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
 	var loaded []struct {
 		ID   int    `json:"id"`
 		Path string `json:"path"`
@@ -142,14 +142,14 @@ func llamaOptions(f flags, env []string) Options {
 	f = withLlamaEnv(f, env)
 	layers := f.value("-ngl", "--gpu-layers", "--n-gpu-layers")
 	count, err := strconv.Atoi(layers)
-	partial := err == nil && count >= 0 && count < 99 // 99 is the custom for "all"
+	partial := err == nil && count >= 0 && count < 99 // by convention, 99 means all layers
 	if f.value("-dev", "--device") == "none" {
 		count, partial = 0, true
 	}
 	o := Options{
 		Source:   cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
 		KVTokens: int(parseCount(f.value("-c", "--ctx-size"))),
-		Slots:    f.slots(defaultLlamaSlots, "-np", "--parallel"), FullWindows: f.has("--swa-full"),
+		Slots:    f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"), FullWindows: f.has("--swa-full"),
 		CPUExpertLayers: int(min(parseCount(f.value("-ncmoe", "--n-cpu-moe")), 1<<10)),
 		Approximate: partial ||
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
@@ -168,11 +168,11 @@ func llamaOptions(f flags, env []string) Options {
 		o.KVBits = (cmp.Or(keys, 16) + cmp.Or(values, 16)) / 2
 	}
 	for _, option := range f.options {
-		if !option.is("--lora", "--lora-scaled") {
+		if !option.matches("--lora", "--lora-scaled") {
 			continue
 		}
 		for path := range strings.SplitSeq(first(option.values), ",") {
-			if i := strings.LastIndexByte(path, ':'); i >= 0 && option.is("--lora-scaled") {
+			if i := strings.LastIndexByte(path, ':'); i >= 0 && option.matches("--lora-scaled") {
 				path = path[:i]
 			}
 			o.StaticAdapters = append(o.StaticAdapters, Adapter{Name: strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)), Path: path})
@@ -181,15 +181,16 @@ func llamaOptions(f flags, env []string) Options {
 	return o
 }
 
-// addressLlamaCPP always sends a list, in which an adapter that is left out has the scale 0. Without one, or with an
-// empty one, llama.cpp would apply its default adapters and reuse a prompt cached under another adapter.
-func addressLlamaCPP(fields map[string]json.RawMessage, _ string, adapter *Loaded) {
+// setLlamaCPPTarget selects the adapter for a request. It always sends a non-empty "lora" list, in which omitted
+// adapters have scale 0. Otherwise llama.cpp would apply its default adapters and reuse a prompt cached under another
+// adapter.
+func setLlamaCPPTarget(fields map[string]json.RawMessage, _ string, adapter *LoadedAdapter) {
 	if adapter == nil {
 		fields["lora"] = json.RawMessage(`[{"id":0,"scale":0}]`)
 		return
 	}
 	id, err := strconv.ParseUint(adapter.ID, 10, 31)
-	if err != nil { // llama.cpp ignores an unknown number, but refuses what is not a list
+	if err != nil { // Force an error: llama.cpp would ignore an unknown ID, but rejects a non-list.
 		fields["lora"] = jsonString("not loaded")
 		return
 	}

@@ -55,18 +55,18 @@ func (m metrics) sum(names ...string) (total float64) {
 	return total
 }
 
-// share averages a gauge, of which each data-parallel replica has a series.
-func (m metrics) share(names ...string) float64 {
+// meanFraction averages a gauge in the range 0 to 1 over the data-parallel replicas.
+func (m metrics) meanFraction(names ...string) float64 {
 	return min(m.sum(names...)/float64(max(len(m.series(names...)), 1)), 1)
 }
 
-// Work returns a figure that changes as the engine processes tokens, and whether it has one. It asks for the
-// metrics of every known kind, because a command may start any of them. Some counters move only when a request
-// ends, so gauges of the KV cache count too.
-func (c *Client) Work(ctx context.Context) (float64, bool) {
+// Progress returns a number that changes as the engine processes tokens, and false if the engine exports none. It looks
+// for the metrics of every known kind, because a custom command may start any of them. Some counters move only when a
+// request ends, so KV cache gauges are included.
+func (c *Client) Progress(ctx context.Context) (float64, bool) {
 	var names []string
 	for _, k := range kinds() {
-		names = append(names, k.workMetrics...)
+		names = append(names, k.progressMetrics...)
 	}
 	m, err := c.scrape(ctx, names...)
 	return m.sum(names...), err == nil
@@ -83,7 +83,7 @@ func vllmUsage(ctx context.Context, c *Client) (Usage, error) {
 	gauges := []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}
 	m, err := c.scrape(ctx, gauges...)
 	return Usage{
-		KV:            m.share(gauges...),
+		KV:            m.meanFraction(gauges...),
 		Waiting:       int(m.sum("vllm:num_requests_waiting")),
 		PrefixQueries: int64(cmp.Or(m.sum("vllm:prefix_cache_queries_total"), m.sum("vllm:gpu_prefix_cache_queries_total"))),
 		PrefixHits: int64(cmp.Or(m.sum("vllm:prefix_cache_hits_total", "vllm:external_prefix_cache_hits_total"),
@@ -95,7 +95,7 @@ func vllmUsage(ctx context.Context, c *Client) (Usage, error) {
 func sglangUsage(ctx context.Context, c *Client) (Usage, error) {
 	m, err := c.scrape(ctx, "sglang:token_usage")
 	return Usage{
-		KV:            m.share("sglang:token_usage"),
+		KV:            m.meanFraction("sglang:token_usage"),
 		Waiting:       int(m.sum("sglang:num_queue_reqs")),
 		PrefixQueries: int64(m.sum("sglang:prompt_tokens_total")),
 		PrefixHits:    int64(m.sum("sglang:cached_tokens_total")),

@@ -42,7 +42,7 @@ sglang:cached_tokens_total{cache_source="host"} 4`, Usage{0.5, 2, 10, 7}},
 		{"not a number", "vllm", "vllm:kv_cache_usage_perc NaN", Usage{}},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.metrics) }))
-		got, err := kindOf(t, c.kind).Usage(t.Context(), &Client{Base: server.URL})
+		got, err := kindOf(t, c.kind).Usage(t.Context(), &Client{BaseURL: server.URL})
 		server.Close()
 		if got != c.want || (err != nil) != (c.want == Usage{}) {
 			t.Errorf("%s: got %+v, %v; want %+v", c.name, got, err, c.want)
@@ -53,7 +53,7 @@ sglang:cached_tokens_total{cache_source="host"} 4`, Usage{0.5, 2, 10, 7}},
 func FuzzMetrics(f *testing.F) {
 	f.Add("a{b=\"} \"} +Inf\na{ 7\na -1\na 3")
 	f.Fuzz(func(t *testing.T, text string) {
-		if share := metrics(text).share("a"); !(share >= 0 && share <= 1) {
+		if share := metrics(text).meanFraction("a"); !(share >= 0 && share <= 1) {
 			t.Errorf("got a share of %v", share)
 		}
 	})

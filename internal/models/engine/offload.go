@@ -29,8 +29,9 @@ const (
 	minOffloadMiB = 1024
 )
 
-// readVLLMOffload reads the command's own host cache, of which each data-parallel replica has one. gpupool adds none
-// to such replicas, because a sleep could then fail on some of them and succeed on the others.
+// readVLLMOffload sets HostKVMiB and CanOffloadKV from the user's flags. Each data-parallel replica has its own host
+// cache. gpupool never adds a host cache under data parallelism, because a sleep could then fail on some replicas and
+// succeed on the others.
 func (o *Options) readVLLMOffload(f flags) {
 	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB.
 
@@ -43,20 +44,21 @@ func (o *Options) readVLLMOffload(f flags) {
 		"--config", "--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
 }
 
-// offloadVLLM gives the engine a host cache if every version that is known of it is 0.36 or later. Offloading with
-// sleep crashed 0.22 (vLLM issue 45268), and 0.35 also loads the state of Mamba layers synchronously, which 0.36
-// avoids because those loads are not ordered (distributed/kv_transfer/kv_connector/v1/offloading/state.py).
+// offloadVLLM gives the engine a host cache on vLLM 0.36 or later. If both the installed and the last reported version
+// are known, both must qualify. Offloading with sleep crashed 0.22 (vLLM issue 45268), and 0.35 also loads the state of
+// Mamba layers synchronously, which 0.36 avoids because those loads are not ordered
+// (distributed/kv_transfer/kv_connector/v1/offloading/state.py).
 //
 // The cache is in /dev/shm, of which it leaves half to NCCL and other engines. vLLM unlinks the files before it fills
 // them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
 func offloadVLLM(c *Command, shmFreeMiB int64) {
 	mib := min(c.setup.OffloadMiB, shmFreeMiB/2)
-	if mib < minOffloadMiB || !vllmOptions(c.user, nil).CanOffloadKV || slices.Contains(c.setup.Without, "--enable-sleep-mode") {
+	if mib < minOffloadMiB || !vllmOptions(c.userFlags, nil).CanOffloadKV || slices.Contains(c.setup.RejectedOptions, "--enable-sleep-mode") {
 		return
 	}
 	installed := installedVLLM(c)
 	if versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) && versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36) &&
-		c.offer(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
+		c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
 		c.OffloadMiB = mib
 	}
 }
@@ -87,8 +89,8 @@ func installedVLLM(c *Command) string {
 // A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
 // leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load finish.
 // Each failure makes the running requests load again, so the wait must grow.
-func sleepVLLM(ctx context.Context, c *Client, can Abilities) error {
-	if !can.Pauses {
+func sleepVLLM(ctx context.Context, c *Client, abilities Abilities) error {
+	if !abilities.Pauses {
 		return switchVLLM(ctx, c, "/sleep?level=1", true)
 	}
 	for wait := 200 * time.Millisecond; ; wait *= 2 {

@@ -65,14 +65,14 @@ func TestOffload(t *testing.T) {
 		{"downgraded", virtualEnv(t, "0.35.0") + "/vllm serve m", Setup{Version: "0.36.0"}, plenty, 0},
 		{"shadowed by an old package", "vllm serve m", Setup{Version: "0.22.1"}, plenty, 0},
 		{"the user's own", "vllm serve m --kv-offloading-size 4", Setup{}, plenty, 0},
-		{"rejected", "vllm serve m", Setup{Without: []string{vllmConnector}}, plenty, 0},
-		{"cannot sleep", "vllm serve m", Setup{Without: []string{"--enable-sleep-mode"}}, plenty, 0},
+		{"rejected", "vllm serve m", Setup{RejectedOptions: []string{vllmConnector}}, plenty, 0},
+		{"cannot sleep", "vllm serve m", Setup{RejectedOptions: []string{"--enable-sleep-mode"}}, plenty, 0},
 		{"small /dev/shm", "vllm serve m", Setup{}, 4096, 2048},
 		{"a container's /dev/shm", "vllm serve m", Setup{}, 1024, 0},
 	} {
 		args := strings.Fields(c.command)
 		c.setup.OffloadMiB = offered
-		got := Command{Args: args, Env: []string{"PATH=" + current}, user: parseFlags(args, vLLM().isProgram), setup: c.setup}
+		got := Command{Args: args, Env: []string{"PATH=" + current}, userFlags: parseFlags(args, vLLM().isProgram), setup: c.setup}
 		offloadVLLM(&got, c.shmMiB)
 		added := vLLM().Options(got.Args, nil).HostKVMiB - vLLM().Options(args, nil).HostKVMiB
 		if got.OffloadMiB != c.want || added != c.want {
@@ -112,7 +112,7 @@ func TestSleepResumesAnUnfinishedLoad(t *testing.T) {
 			}
 			fmt.Fprint(w, `{"is_sleeping":true}`)
 		}))
-		err := sleepVLLM(t.Context(), &Client{Base: server.URL}, Abilities{Pauses: true})
+		err := sleepVLLM(t.Context(), &Client{BaseURL: server.URL}, Abilities{Pauses: true})
 		server.Close()
 		var got strings.Builder
 		for len(calls) > 0 {

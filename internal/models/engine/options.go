@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Options is what a user's command says about the model and its memory. Zero values mean that it does not say.
+// Options holds the model and memory settings parsed from a user's engine command. Zero values mean not specified.
 type Options struct {
 	HostKVMiB    int64 // KV cache in host memory, by the command's own options
 	CanOffloadKV bool  // nothing in the command rules out a KV cache in host memory that gpupool adds
@@ -30,13 +30,13 @@ type Options struct {
 	SplitContext     bool // each of llama.cpp's slots has its own part of KVTokens
 	Slots            int  // requests that it runs at a time, by its command or by default; the others wait inside it
 
-	WeightBits, KVBits float64 // to which it converts 16-bit weights and its KV cache
+	WeightBits, KVBits float64 // bits per value after conversion from 16 bits
 	FullWindows        bool    // sliding-window layers keep all tokens
 	OffloadMiB         int64   // of weights in host memory, for each device
 	GPULayers          *int    // llama.cpp's -ngl; nil means all
 	CPUExpertLayers    int     // llama.cpp's --n-cpu-moe
 
-	// Approximate says that flags make the estimate a guess, on which no model may be refused: quantization,
+	// Approximate is set if flags make the memory estimate too unreliable to reject a model on: quantization,
 	// offloading, a draft model, or a configuration file that gpupool does not read.
 	Approximate bool
 
@@ -71,14 +71,14 @@ func IsOpaque(command []string) bool {
 
 // Options reads a command and its environment.
 func (k Kind) Options(command, env []string) Options {
-	if k.options == nil || IsScript(command) {
+	if k.parseOptions == nil || IsScript(command) {
 		return Options{}
 	}
-	return k.options(parseFlags(command, k.isProgram), env)
+	return k.parseOptions(parseFlags(command, k.isProgram), env)
 }
 
-// The requests that engines run at a time by default. vLLM takes 1,024 on the largest GPUs, and SGLang
-// derives its limit from its KV cache, but the KV caches that gpupool gives them hold fewer.
+// The engines' default limits on concurrent requests. vLLM allows 1,024 on the largest GPUs, and SGLang derives its
+// limit from its KV cache, but the KV caches that gpupool gives them hold fewer.
 const defaultPythonSlots, defaultLlamaSlots = 256, 4
 
 // readPrecision reads the options of vLLM and SGLang that change the size of weights and KV cache.

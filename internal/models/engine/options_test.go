@@ -114,10 +114,10 @@ func FuzzOptions(f *testing.F) {
 
 func TestAddress(t *testing.T) {
 	const body = `{"model":"base:theirs","lora":[{"id":7,"scale":1}],"lora_path":"theirs"}`
-	sql := func(id string) *Loaded { return &Loaded{Adapter: Adapter{Name: "sql"}, ID: id} }
+	sql := func(id string) *LoadedAdapter { return &LoadedAdapter{Adapter: Adapter{Name: "sql"}, ID: id} }
 	for _, c := range []struct {
 		kind    string
-		adapter *Loaded
+		adapter *LoadedAdapter
 		want    string
 	}{
 		{"vllm", nil, `{"model":"base"}`},
@@ -132,7 +132,7 @@ func TestAddress(t *testing.T) {
 		if err := json.Unmarshal([]byte(body), &fields); err != nil {
 			t.Fatal(err)
 		}
-		kindOf(t, c.kind).Address(fields, "base", c.adapter, LoRA{Slots: 4})
+		kindOf(t, c.kind).SetTarget(fields, "base", c.adapter, LoRA{Slots: 4})
 		if got, err := json.Marshal(fields); err != nil || string(got) != c.want {
 			t.Errorf("%s, %+v: got %s, %v; want %s", c.kind, c.adapter, got, err, c.want)
 		}
@@ -161,7 +161,7 @@ func TestMemoryOptions(t *testing.T) {
 func TestAddressWithoutServedName(t *testing.T) {
 	for slots, want := range []int{2, 0} {
 		fields := map[string]json.RawMessage{"model": nil, "lora": nil}
-		vLLM().Address(fields, "", nil, LoRA{Slots: slots})
+		vLLM().SetTarget(fields, "", nil, LoRA{Slots: slots})
 		unittest.Equal(t, fmt.Sprint("fields left with ", slots, " adapter slots"), len(fields), want)
 	}
 }

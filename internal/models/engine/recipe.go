@@ -9,15 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// Recipe is what decides the command for a model whose owner gives none.
+// Recipe holds the inputs for generating an engine command, for a model that was added without one.
 type Recipe struct {
 	Program, Path, Name string
 	Files               modelfile.Info
 	ChatTemplate        string // "" for a model that does not chat
 	GPUs                int
 	ContextTokens       int      // 0 keeps the model's own
-	Tight               bool     // even that context may not fit, so the engine should choose one if it can
-	Flags               []string // the owner's, which replace those that gpupool would choose
+	ContextMayNotFit    bool     // let the engine choose the context length, if it can
+	Flags               []string // the user's flags, which override the generated ones
 }
 
 // Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
@@ -25,7 +25,7 @@ func (k Kind) Serve(r Recipe) []string { return k.Compose(r).Args }
 
 // Compose is Serve with the environment that belongs to the command.
 func (k Kind) Compose(r Recipe) Command {
-	c := Command{Args: []string{r.Program}, user: parseFlags(append([]string{r.Program}, r.Flags...), k.isProgram)}
+	c := Command{Args: []string{r.Program}, userFlags: parseFlags(append([]string{r.Program}, r.Flags...), k.isProgram)}
 	k.compose(&c, r)
 	c.Args = append(c.Args, r.Flags...)
 	if len(c.Optional) > 0 {
@@ -34,8 +34,8 @@ func (k Kind) Compose(r Recipe) Command {
 	return c
 }
 
-// guessesVariable lists the options of a stored command that gpupool guessed, each with its value. Only those may be
-// dropped, and not what the owner wrote.
+// guessesVariable is the environment variable that lists the options, with values, that gpupool guessed for a stored
+// command. If the engine rejects one of those it is dropped. The user's own options never are.
 const guessesVariable = "GPUPOOL_GUESSES"
 
 const (
@@ -44,9 +44,9 @@ const (
 	autoToolChoice  = "--enable-auto-tool-choice"
 )
 
-// guess adds an option without which the engine can start. The value "" adds nothing.
-func (c *Command) guess(option, value string) {
-	if value != "" && c.offer(option, value) {
+// addGuess adds an option without which the engine can start. The value "" adds nothing.
+func (c *Command) addGuess(option, value string) {
+	if value != "" && c.addOptional(option, value) {
 		c.Optional = append(c.Optional, value)
 	}
 }
@@ -57,31 +57,32 @@ func (c *Command) dropGuesses() {
 	for i := len(c.Args) - 2; i > 0; i-- {
 		switch option := c.Args[i]; {
 		case !isOption(option) || i+1 == len(c.Args) || !strings.Contains(guesses, " "+option+" "+c.Args[i+1]+" "):
-		case slices.Contains(c.setup.Without, option):
+		case slices.Contains(c.setup.RejectedOptions, option):
 			c.Args = slices.Delete(c.Args, i, i+2)
 		default:
 			c.Optional = append(c.Optional, option)
 		}
 	}
-	if slices.Contains(c.setup.Without, toolParser) { // vLLM refuses one without the other.
+	if slices.Contains(c.setup.RejectedOptions, toolParser) { // vLLM refuses one without the other.
 		c.Args = slices.DeleteFunc(c.Args, func(arg string) bool { return arg == autoToolChoice })
 	}
 }
 
-// addCommon adds the options that vLLM and SGLang share. They differ in the one for the context.
-func (c *Command) addCommon(r Recipe, context string) {
-	c.add(vllmName, r.Name)
+// addCommon adds the options that vLLM and SGLang share. contextOption is the engine's flag for the context length.
+func (c *Command) addCommon(r Recipe, contextOption string) {
+	c.add(servedNameFlag, r.Name)
 	c.add("--port", "$PORT")
-	if r.GPUs > 1 && !c.user.has("-tp", "--tp|-size") {
+	if r.GPUs > 1 && !c.userFlags.has("-tp", "--tp|-size") {
 		c.add("--tensor-p|arallel-size", strconv.Itoa(r.GPUs))
 	}
 	if r.ContextTokens != 0 {
-		c.guess(context, strconv.Itoa(r.ContextTokens))
+		c.addGuess(contextOption, strconv.Itoa(r.ContextTokens))
 	}
 }
 
-// parserRule selects a parser for the templates that have all its markers. The name is vLLM's, and after a bar
-// SGLang's where that differs. SGLang's "auto" asks its own detection, which older releases lack.
+// parserRule selects a parser for chat templates that contain all its space-separated markers. name is
+// "VLLM_NAME|SGLANG_NAME", or a single name if both agree. "auto" uses SGLang's own detection, which older releases
+// lack.
 type parserRule struct{ markers, name string }
 
 var (
@@ -136,7 +137,7 @@ func (r Recipe) parser(rules []parserRule, forSGLang bool) string {
 	}
 	text := r.ChatTemplate + " architecture:" + r.Files.Architecture
 	if strings.LastIndex(text, "<think>") > max(strings.LastIndex(text, "add_generation_prompt"), strings.LastIndex(text, "</think>")) {
-		text += " prompt:<think>" // Each answer begins within a thought.
+		text += " prompt:<think>" // The generation prompt ends inside an open <think> block.
 	}
 	i := slices.IndexFunc(rules, func(rule parserRule) bool { // The last rule matches anything.
 		return !slices.ContainsFunc(strings.Fields(rule.markers), func(marker string) bool { return !strings.Contains(text, marker) })

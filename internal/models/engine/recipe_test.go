@@ -70,7 +70,7 @@ func TestRejectedGuessesAreDropped(t *testing.T) {
 		"Value error, User-specified max_model_len (8192) is greater than the derived max_model_len": tools + reasoning,
 	} {
 		first, _ := vLLM().Prepare(command, Setup{})
-		second, err := vLLM().Prepare(command, Setup{Without: Rejected(line, first.Optional)})
+		second, err := vLLM().Prepare(command, Setup{RejectedOptions: Rejected(line, first.Optional)})
 		if err != nil || !strings.Contains(strings.Join(second.Args, " "), "$PORT"+want+" --middleware") {
 			t.Errorf("%s: got %q, %v", line, second.Args, err)
 		}
@@ -79,5 +79,5 @@ func TestRejectedGuessesAreDropped(t *testing.T) {
 
 func TestServeLargeReranker(t *testing.T) {
 	files := modelfile.Info{Task: modelfile.Rerank, Architecture: "Qwen3ForCausalLM"}
-	unittest.Contains(t, "command", vLLM().Serve(Recipe{GPUs: 2, Tight: true, Files: files}), "--tensor-parallel-size 2 --max-model-len -1 --hf-overrides")
+	unittest.Contains(t, "command", vLLM().Serve(Recipe{GPUs: 2, ContextMayNotFit: true, Files: files}), "--tensor-parallel-size 2 --max-model-len -1 --hf-overrides")
 }

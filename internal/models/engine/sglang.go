@@ -13,35 +13,36 @@ import (
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
-// Spellings of options that gpupool both reads and sets.
+// Options that gpupool both reads and sets. A "|" marks the shortest accepted abbreviation; see flag.matches.
 const (
-	sglangShare  = "--mem-f|raction-static"
-	sglangTokens = "--max-total|-tokens" //nolint:gosec // not a credential
+	sglangMemFractionFlag = "--mem-f|raction-static"
+	sglangMaxTokensFlag   = "--max-total|-tokens" //nolint:gosec // not a credential
 )
 
-// sgLang is SGLang. Its key covers everything but its health and its metrics.
+// sgLang describes SGLang. Its API key protects every endpoint except health and metrics.
 func sgLang() Kind {
 	return Kind{
-		Name:    "sglang",
-		Program: "sglang",
-		Install: "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
-		Health:  "/health", // generates a token, and takes at least a second
-		Sizable: true, CanSleep: true, Adapters: true, FP8: true,
+		Name:       "sglang",
+		Program:    "sglang",
+		Install:    "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
+		HealthPath: "/health", // generates a token, and takes at least a second
+		Sizable:    true, CanSleep: true, Adapters: true, FP8: true,
 		SplitOption: "--tp", ContextOption: "--context-length",
-		// By default its pool for windows holds 80 % as many tokens as the other.
+		// By default its sliding-window KV pool holds 80 % as many tokens as the full-attention pool, so count it as
+		// full.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
 		compose: composeSGLang,
-		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, Requests: countSGLangRequests, Usage: sglangUsage,
-		LoadAdapter: func(ctx context.Context, c *Client, a Loaded) (string, error) {
+		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, CountRequests: countSGLangRequests, Usage: sglangUsage,
+		LoadAdapter: func(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
 			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
 		},
 		UnloadAdapter: func(ctx context.Context, c *Client, id string) error {
 			return c.post(ctx, "/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
 		},
-		adapterPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
-		workMetrics:  []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
-		isModule:     func(word string) bool { return word == "sglang.launch_server" },
-		options:      sglangOptions, prepare: prepareSGLang, address: addressSGLang,
+		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
+		progressMetrics: []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
+		isModule:        func(word string) bool { return word == "sglang.launch_server" },
+		parseOptions:    sglangOptions, prepare: prepareSGLang, setTarget: setSGLangTarget,
 	}
 }
 
@@ -51,40 +52,40 @@ func composeSGLang(c *Command, r Recipe) {
 	if r.Files.Task == modelfile.Embed || strings.HasSuffix(r.Files.Architecture, "Classification") {
 		c.add("--is-embedding")
 	}
-	c.guess(toolParser, r.parser(toolRules, true))
-	c.guess(reasoningParser, r.parser(reasoningRules, true))
+	c.addGuess(toolParser, r.parser(toolRules, true))
+	c.addGuess(reasoningParser, r.parser(reasoningRules, true))
 }
 
 // prepareSGLang passes the key in a file, because every user of the host can read a command line.
 func prepareSGLang(c *Command, s Setup) error {
-	if IsScript(c.Args) || c.user.has("--config") {
+	if IsScript(c.Args) || c.userFlags.has("--config") {
 		return errors.New("SGLang takes only one --config, and gpupool passes its key in that: give its own command with options, without a shell or --config")
 	}
 	keys := `"api-key":` + string(jsonString(s.Key))
-	if !slices.Contains(c.setup.Without, "--admin-api-key") { // From 1.0 on, it neither sleeps nor loads adapters without one.
+	if !slices.Contains(c.setup.RejectedOptions, "--admin-api-key") { // From 1.0 on, it neither sleeps nor loads adapters without one.
 		keys += `,"admin-api-key":` + string(jsonString(s.Key))
 		c.Optional = append(c.Optional, "--admin-api-key")
 	}
 	c.Files = map[string]string{"key.yaml": "{" + keys + "}"}
 	c.Args = append(c.Args, "--config", filepath.Join(c.Dir, "key.yaml"))
-	c.Protected = "/model_info"
+	c.AuthCheckPath = "/model_info"
 	c.add("--port", "$PORT")
 	c.add("--enable-metrics")
 	if !s.FakeGPU {
-		c.offer("--enable-memory-saver")
-		c.offer("--enable-weights-cpu-backup") // without it SGLang wakes with garbage for weights
+		c.addOptional("--enable-memory-saver")
+		c.addOptional("--enable-weights-cpu-backup") // without it SGLang wakes with garbage for weights
 
 		// Otherwise torch_memory_saver frees its pinned copy at each wake (csrc/core.cpp), and a wake on an H100 takes
 		// 4.85 s instead of 0.62 s (its pull request 86).
-		c.setDefault("TMS_RETAIN_CPU_BACKUP", "1")
+		c.setEnvDefault("TMS_RETAIN_CPU_BACKUP", "1")
 	}
 	sizeSGLang(c, s)
 	if !s.LoRA.IsZero() {
 		c.add("--enable-lora")
 		c.add("--max-lora-r|ank", strconv.Itoa(cmp.Or(s.LoRA.Rank, 16)))
 		c.add("--lora-target|-modules", "all")
-		if !c.user.has("--max-device-loras") {
-			c.offer("--max-loras-per|-batch", strconv.Itoa(max(s.LoRA.Slots, 1)+1)) // the base model takes a slot
+		if !c.userFlags.has("--max-device-loras") {
+			c.addOptional("--max-loras-per|-batch", strconv.Itoa(max(s.LoRA.Slots, 1)+1)) // the base model takes a slot
 		}
 	}
 	return nil
@@ -93,42 +94,44 @@ func prepareSGLang(c *Command, s Setup) error {
 // sglangRuntimeMiB is left beside the weights and the KV cache, for activations and CUDA graphs.
 const sglangRuntimeMiB = 2048
 
-// sizeSGLang limits the KV cache by tokens where it can. SGLang's share is one of the memory that is free when it
-// starts, not of the device, so with such a limit the share only has to stay out of the way.
+// sizeSGLang limits the KV cache by tokens where it can, and then sets --mem-fraction-static high enough not to matter.
+// Otherwise it derives the fraction from the budget. SGLang applies the fraction to the memory that is free at start,
+// not to the whole device.
 func sizeSGLang(c *Command, s Setup) {
-	if c.user.has(sglangShare) {
+	if c.userFlags.has(sglangMemFractionFlag) {
 		return
 	}
 	m := s.Memory
-	fixed := c.user.has(sglangTokens) || m.KVTokens > 0 && c.offer(sglangTokens, strconv.Itoa(m.KVTokens))
+	hasTokenLimit := c.userFlags.has(sglangMaxTokensFlag) || m.KVTokens > 0 && c.addOptional(sglangMaxTokensFlag, strconv.Itoa(m.KVTokens))
 	switch {
 	case s.FakeGPU:
-	case fixed:
-		c.add(sglangShare, "0.95")
+	case hasTokenLimit:
+		c.add(sglangMemFractionFlag, "0.95")
 	case m.BudgetMiB > 0 && m.FreeMiB > cudaContextMiB:
-		c.add(sglangShare, formatShare(min(m.BudgetMiB, m.FreeMiB)-cudaContextMiB-sglangRuntimeMiB, m.FreeMiB-cudaContextMiB))
+		c.add(sglangMemFractionFlag, formatShare(min(m.BudgetMiB, m.FreeMiB)-cudaContextMiB-sglangRuntimeMiB, m.FreeMiB-cudaContextMiB))
 	default:
-		c.add(sglangShare, "0.7")
+		c.add(sglangMemFractionFlag, "0.7")
 	}
 }
 
-// inspectSGLang trusts 1.0 and later to release memory with retracted requests in its queue.
+// inspectSGLang reports the engine's abilities. Versions from 1.0 on are assumed to be able to release memory while
+// retracted requests are queued.
 func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
-	var about struct {
+	var info struct {
 		Version string `json:"version"`
 	}
-	if c.getJSON(ctx, "/server_info", &about) != nil {
-		c.getJSON(ctx, "/get_server_info", &about) //nolint:errcheck // no version counts as an old one
+	if c.getJSON(ctx, "/server_info", &info) != nil {
+		c.getJSON(ctx, "/get_server_info", &info) //nolint:errcheck // no version counts as an old one
 	}
 	f := parseFlags(started.Args, sgLang().isProgram)
-	can := Abilities{Version: about.Version, Models: c.models(ctx)}
-	can.Sleeps = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
-	can.Pauses = can.Sleeps && versionAtLeast(about.Version, 1, 0)
-	return can
+	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
+	abilities.Sleeps = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
+	abilities.Pauses = abilities.Sleeps && versionAtLeast(info.Version, 1, 0)
+	return abilities
 }
 
-func sleepSGLang(ctx context.Context, c *Client, can Abilities) error {
-	if can.Pauses {
+func sleepSGLang(ctx context.Context, c *Client, abilities Abilities) error {
+	if abilities.Pauses {
 		if err := c.post(ctx, "/pause_generation", map[string]string{"mode": "retract"}, nil); err != nil {
 			return err
 		}
@@ -136,11 +139,11 @@ func sleepSGLang(ctx context.Context, c *Client, can Abilities) error {
 	return c.post(ctx, "/release_memory_occupation", struct{}{}, nil)
 }
 
-func wakeSGLang(ctx context.Context, c *Client, can Abilities) error {
+func wakeSGLang(ctx context.Context, c *Client, abilities Abilities) error {
 	if err := c.post(ctx, "/resume_memory_occupation", struct{}{}, nil); err != nil {
 		return err
 	}
-	if can.Pauses {
+	if abilities.Pauses {
 		return c.post(ctx, "/continue_generation", struct{}{}, nil)
 	}
 	return Poll(ctx, func() (bool, error) { // old versions respond before they are awake
@@ -159,12 +162,12 @@ func countSGLangRequests(ctx context.Context, c *Client) (int, error) {
 	var current struct {
 		Loads []rank `json:"loads"`
 	}
-	var old []rank
-	if c.getJSON(ctx, "/v1/loads", &current) != nil && c.getJSON(ctx, "/get_load", &old) != nil {
+	var legacy []rank
+	if c.getJSON(ctx, "/v1/loads", &current) != nil && c.getJSON(ctx, "/get_load", &legacy) != nil {
 		return c.sumMetrics(ctx, "sglang:num_running_reqs", "sglang:num_queue_reqs")
 	}
 	n := 0
-	for _, r := range slices.Concat(current.Loads, old) {
+	for _, r := range slices.Concat(current.Loads, legacy) {
 		n += max(r.All, r.Running+r.Waiting)
 	}
 	return n, nil
@@ -178,15 +181,15 @@ func sglangOptions(f flags, _ []string) Options {
 	o := Options{
 		Source:        cmp.Or(f.value("--model|-path"), first(f.positional)),
 		Revision:      f.value("--rev|ision"),
-		Share:         parseShare(f.value(sglangShare)),
-		KVTokens:      int(parseSICount(f.value(sglangTokens))),
+		Share:         parseShare(f.value(sglangMemFractionFlag)),
+		KVTokens:      int(parseSICount(f.value(sglangMaxTokensFlag))),
 		ContextTokens: int(parseSICount(f.value("--context-l|ength"))),
 		Devices:       f.product([]string{"--tp|-size", "--tensor-p|arallel-size"}, []string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
 		Approximate: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
 			"--json-model-override-args") || f.has("--enable-dp-attention"),
-		Tensor: f.above1("--tp|-size", "--tensor-p|arallel-size"), Replicas: f.above1(dataParallel...),
+		Tensor: f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"), Replicas: f.valueIfAboveOne(dataParallel...),
 	}
-	o.Slots = f.slots(defaultPythonSlots, "--max-running|-requests") * max(o.Replicas, 1)
+	o.Slots = f.maxConcurrency(defaultPythonSlots, "--max-running|-requests") * max(o.Replicas, 1)
 	o.readPrecision(f)
 	for _, path := range f.last("--lora-path|s") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(path, "lora_name", "lora_path"))
@@ -194,10 +197,10 @@ func sglangOptions(f flags, _ []string) Options {
 	return o
 }
 
-// addressSGLang names the adapter both ways: old versions read only lora_path, and some APIs only the model.
-func addressSGLang(fields map[string]json.RawMessage, served string, adapter *Loaded) {
+// setSGLangTarget names the adapter both ways: old versions read only lora_path, and some APIs only the model.
+func setSGLangTarget(fields map[string]json.RawMessage, servedName string, adapter *LoadedAdapter) {
 	if adapter != nil {
 		id := cmp.Or(adapter.ID, adapter.Name)
-		fields["model"], fields["lora_path"] = jsonString(served+":"+id), jsonString(id)
+		fields["model"], fields["lora_path"] = jsonString(servedName+":"+id), jsonString(id)
 	}
 }

@@ -15,45 +15,45 @@ import (
 )
 
 //go:embed guard.py
-var guard string
+var authMiddlewareSource string
 
-// Spellings of options that gpupool both reads and sets.
+// Options that gpupool both reads and sets. A "|" marks the shortest accepted abbreviation; see flag.matches.
 const (
-	vllmSleepMode = "--enable-sleep|-mode"
-	vllmShare     = "--gpu-mem|ory-utilization"
-	vllmKVBytes   = "--kv-cache-mem|ory-bytes"
-	vllmName      = "--served|-model-name"
+	vllmSleepModeFlag   = "--enable-sleep|-mode"
+	vllmMemFractionFlag = "--gpu-mem|ory-utilization"
+	vllmKVBytesFlag     = "--kv-cache-mem|ory-bytes"
+	servedNameFlag      = "--served|-model-name"
 )
 
-// vLLM sleeps and reloads through the endpoints of its development mode. Its own key does not cover those, so it gets
-// a middleware that does. Asleep, its weights and adapters are in host memory and its KV cache is gone,
-// except for what it has offloaded (see offload.go).
+// vLLM describes vLLM. Sleep and weight reloads use its development-mode endpoints, which its API key does not protect,
+// so gpupool installs an authentication middleware (guard.py). While it sleeps, its weights and adapters are in host
+// memory and its KV cache is discarded, except for what it has offloaded (see offload.go).
 func vLLM() Kind {
 	return Kind{
-		Name:    "vllm",
-		Program: "vllm",
-		Install: "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
-		Health:  "/health", // also answers 200 while it sleeps
-		Sizable: true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
+		Name:       "vllm",
+		Program:    "vllm",
+		Install:    "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
+		HealthPath: "/health", // also answers 200 while it sleeps
+		Sizable:    true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
 		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
 		KVSetup: vllmKVSetup, compose: composeVLLM,
-		Layout:  modelfile.Mistral, // Only beside these weights does it use Mistral's tokenizer (tokenizers/registry.py).
+		Layout:  modelfile.Mistral, // vLLM uses Mistral's tokenizer only with weights in this layout (tokenizers/registry.py).
 		Inspect: inspectVLLM, Usage: vllmUsage,
 		Sleep: sleepVLLM,
 		Wake:  func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
-		Requests: func(ctx context.Context, c *Client) (int, error) {
+		CountRequests: func(ctx context.Context, c *Client) (int, error) {
 			return c.sumMetrics(ctx, "vllm:num_requests_running", "vllm:num_requests_waiting")
 		},
-		LoadAdapter: func(ctx context.Context, c *Client, a Loaded) (string, error) {
+		LoadAdapter: func(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
 			return a.ID, c.post(ctx, "/v1/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
 		},
 		UnloadAdapter: func(ctx context.Context, c *Client, id string) error {
 			return c.post(ctx, "/v1/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
 		},
-		Reload:      reloadVLLM,
-		workMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
-		isModule:    func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
-		options:     vllmOptions, prepare: prepareVLLM,
+		Reload:          reloadVLLM,
+		progressMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
+		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
+		parseOptions:    vllmOptions, prepare: prepareVLLM,
 	}
 }
 
@@ -69,7 +69,7 @@ func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 }
 
 func composeVLLM(c *Command, r Recipe) {
-	if r.Tight {
+	if r.ContextMayNotFit {
 		r.ContextTokens = -1 // the longest that fits
 	}
 	c.Args = append(c.Args, "serve", r.Path)
@@ -79,27 +79,27 @@ func composeVLLM(c *Command, r Recipe) {
 	}
 	if tools := r.parser(toolRules, false); tools != "" {
 		c.add(autoToolChoice)
-		c.guess(toolParser, tools)
+		c.addGuess(toolParser, tools)
 	}
-	c.guess(reasoningParser, r.parser(reasoningRules, false))
+	c.addGuess(reasoningParser, r.parser(reasoningRules, false))
 }
 
 func prepareVLLM(c *Command, s Setup) error {
 	if IsScript(c.Args) {
 		return errors.New("expected vLLM's own command, got a shell script, to which the options that protect it cannot be added: remove the shell")
 	}
-	c.Files = map[string]string{"gpupool_guard.py": guard}
+	c.Files = map[string]string{"gpupool_guard.py": authMiddlewareSource}
 	path := c.Dir
 	if inherited := program.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
 		path += string(os.PathListSeparator) + inherited
 	}
 	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
 	c.Args = append(c.Args, "--middleware", "gpupool_guard.Guard")
-	c.Protected = "/is_sleeping"
+	c.AuthCheckPath = "/is_sleeping"
 	c.add("--host", "127.0.0.1") // the default is every address
 	c.add("--port", "$PORT")
-	if !s.FakeGPU && !c.user.has("--no-enable-sleep|-mode") {
-		c.offer(vllmSleepMode)
+	if !s.FakeGPU && !c.userFlags.has("--no-enable-sleep|-mode") {
+		c.addOptional(vllmSleepModeFlag)
 		prepareVLLMSleep(c)
 		offloadVLLM(c, freeSharedMemoryMiB())
 	}
@@ -117,39 +117,40 @@ const ExactPinning = "pinned_max_round_threshold_mb"
 
 // prepareVLLMSleep makes a sleep cheaper, and safe for requests in flight.
 func prepareVLLMSleep(c *Command) {
-	c.offer("--sleep-mode-offload-cudagraph") // The graphs would keep 0.5-0.7 GiB of the GPU.
+	c.addOptional("--sleep-mode-offload-cudagraph") // The graphs would keep 0.5-0.7 GiB of the GPU.
 
-	// A sleep clears both halves of the multimodal cache even in mode keep (v1/engine/async_llm.py). A request that is
-	// between them then refers to an image that the engine no longer has, and fails.
-	c.offer("--mm-processor-cache-gb", "0")
+	// A sleep clears the multimodal cache of both the API server and the engine core, even in mode keep
+	// (v1/engine/async_llm.py). A request in transit between the two then refers to an image that the engine no longer
+	// has, and fails.
+	c.addOptional("--mm-processor-cache-gb", "0")
 
 	name := "PYTORCH_CUDA_ALLOC_CONF" // It overrides the newer name.
 	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.Without, ExactPinning) {
+	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.RejectedOptions, ExactPinning) {
 		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+ExactPinning+":1", ","))
 		c.Optional = append(c.Optional, ExactPinning)
 	}
 }
 
-// sizeVLLM fixes the size of the KV cache where it is known. The share is needed either way: vLLM refuses to start
-// unless that much of the device is free (0.92 by default), and without a size it fills its share, which since 0.34
-// is the whole device by default.
+// sizeVLLM sets the size of the KV cache if it is known. --gpu-memory-utilization is needed either way: vLLM refuses to
+// start unless that fraction of the device is free (0.92 by default), and without a KV size it fills the fraction,
+// which since 0.34 is the whole device by default.
 func sizeVLLM(c *Command, s Setup) {
-	if c.user.has(vllmShare, "--device-memory-utilization") { // a size would override it
+	if c.userFlags.has(vllmMemFractionFlag, "--device-memory-utilization") { // a KV size would override the user's fraction
 		return
 	}
 	m := s.Memory
-	fixed := c.user.has(vllmKVBytes) || m.KVMiB > 0 && c.offer(vllmKVBytes, strconv.FormatInt(m.KVMiB<<20, 10))
+	hasKVSize := c.userFlags.has(vllmKVBytesFlag) || m.KVMiB > 0 && c.addOptional(vllmKVBytesFlag, strconv.FormatInt(m.KVMiB<<20, 10))
 	switch {
 	case s.FakeGPU:
 	case m.TotalMiB > 0 && m.BudgetMiB > 0:
-		c.add(vllmShare, formatShare(min(m.BudgetMiB, cmp.Or(m.FreeMiB, m.BudgetMiB))-cudaContextMiB, m.TotalMiB))
-	case fixed:
-		c.add(vllmShare, "0.05")
+		c.add(vllmMemFractionFlag, formatShare(min(m.BudgetMiB, cmp.Or(m.FreeMiB, m.BudgetMiB))-cudaContextMiB, m.TotalMiB))
+	case hasKVSize:
+		c.add(vllmMemFractionFlag, "0.05")
 	default:
-		c.add(vllmShare, "0.7")
+		c.add(vllmMemFractionFlag, "0.7")
 	}
 }
 
@@ -165,25 +166,25 @@ func enableVLLMAdapters(c *Command, lora LoRA) {
 	c.add("--enable-lora")
 	c.add("--max-loras", strconv.Itoa(max(lora.Slots, 1)))
 	c.add("--max-lora-r|ank", strconv.Itoa(RoundRank(cmp.Or(lora.Rank, 16))))
-	if c.user.has("-dp", "--data-parallel-size") && !c.user.has("-asc") { // several API servers cannot load adapters
-		c.offer("--api-server-count", "1")
+	if c.userFlags.has("-dp", "--data-parallel-size") && !c.userFlags.has("-asc") { // several API servers cannot load adapters
+		c.addOptional("--api-server-count", "1")
 	}
 }
 
 // inspectVLLM goes by the version, because vLLM ignores query parameters that it does not know: before 0.17,
 // mode=keep would be accepted and the requests lost.
 func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
-	var about struct {
+	var info struct {
 		Version string `json:"version"`
 	}
-	c.getJSON(ctx, "/version", &about) //nolint:errcheck // no version counts as an old one
+	c.getJSON(ctx, "/version", &info) //nolint:errcheck // no version counts as an old one
 	_, err := isVLLMAsleep(ctx, c)
-	modern := versionAtLeast(about.Version, 0, 17)
-	can := Abilities{Version: about.Version, Models: c.models(ctx)}
-	can.Sleeps = err == nil && !started.user.has("--no-enable-sleep|-mode")
-	can.Pauses = can.Sleeps && modern
-	can.Reloads = err == nil && modern && vllmOptions(started.user, nil).Template != "" && !parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
-	return can
+	modern := versionAtLeast(info.Version, 0, 17)
+	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
+	abilities.Sleeps = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
+	abilities.Pauses = abilities.Sleeps && modern
+	abilities.Reloads = err == nil && modern && vllmOptions(started.userFlags, nil).Template != "" && !parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
+	return abilities
 }
 
 func isVLLMAsleep(ctx context.Context, c *Client) (bool, error) {
@@ -199,14 +200,14 @@ func isVLLMAsleep(ctx context.Context, c *Client) (bool, error) {
 	return *state.Asleep, nil
 }
 
-// switchVLLM sleeps or wakes. Old versions respond before they have done so.
-func switchVLLM(ctx context.Context, c *Client, path string, asleep bool) error {
+// switchVLLM posts a sleep or wake request and polls until it has taken effect, because old versions respond early.
+func switchVLLM(ctx context.Context, c *Client, path string, wantAsleep bool) error {
 	if err := c.post(ctx, path, nil, nil); err != nil {
 		return err
 	}
 	return Poll(ctx, func() (bool, error) {
-		now, err := isVLLMAsleep(ctx, c)
-		return now == asleep, err
+		isAsleep, err := isVLLMAsleep(ctx, c)
+		return isAsleep == wantAsleep, err
 	})
 }
 
@@ -231,15 +232,15 @@ func withVLLMModel(f flags) flags {
 		return f
 	}
 	for i, o := range slices.Backward(f.options) {
-		takes := 1
-		if o.is("--trust-remote-code", "--enforce-eager", "--async-scheduling") || strings.HasPrefix(o.name, "--enable-") ||
+		valueCount := 1
+		if o.matches("--trust-remote-code", "--enforce-eager", "--async-scheduling") || strings.HasPrefix(o.name, "--enable-") ||
 			strings.HasPrefix(o.name, "--disable-") || strings.HasPrefix(o.name, "--no-") {
-			takes = 0
+			valueCount = 0
 		}
-		if len(o.values) == takes+1 && !o.is(vllmName, "--lora-mod|ules", "--api-key") {
+		if len(o.values) == valueCount+1 && !o.matches(servedNameFlag, "--lora-mod|ules", "--api-key") {
 			f.options = slices.Clone(f.options)
-			f.positional = o.values[takes:]
-			f.options[i].values = o.values[:takes]
+			f.positional = o.values[valueCount:]
+			f.options[i].values = o.values[:valueCount]
 			break
 		}
 	}
@@ -251,19 +252,19 @@ func vllmOptions(f flags, _ []string) Options {
 	o := Options{
 		Source:        cmp.Or(f.value("--model"), first(f.positional)),
 		Revision:      f.value("--rev|ision"),
-		Share:         parseShare(f.value(vllmShare)),
-		KVMiB:         (parseCount(f.value(vllmKVBytes)) + 1<<20 - 1) >> 20,
+		Share:         parseShare(f.value(vllmMemFractionFlag)),
+		KVMiB:         (parseCount(f.value(vllmKVBytesFlag)) + 1<<20 - 1) >> 20,
 		ContextTokens: int(parseCount(f.value("--max-model|-len"))),
 		Devices: f.product([]string{"-tp", "--tensor-p|arallel-size"}, []string{"-pp", "--pipeline|-parallel-size"},
 			[]string{"-dp", "--data-parallel-size"}, []string{"-pcp", "--prefill-context-parallel-size"}),
 		Approximate: f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
 			"--num-gpu-blocks|-override", "--hf-overrides", "--offload-group-size") || f.has("-dcp", "--decode-context-parallel-size", "--kv-transfer-config", "--disable-sliding-window"),
-		Tensor: f.above1("-tp", "--tensor-p|arallel-size"), Replicas: f.above1("-dp", "--data-parallel-size"),
+		Tensor: f.valueIfAboveOne("-tp", "--tensor-p|arallel-size"), Replicas: f.valueIfAboveOne("-dp", "--data-parallel-size"),
 		AutoContext: slices.Contains([]string{"auto", "-1"}, f.value("--max-model|-len")),
 		BatchTokens: int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
 		FullWindows: f.has("--disable-hybrid|-kv-cache-manager"),
 	}
-	o.Slots = f.slots(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
+	o.Slots = f.maxConcurrency(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
 	o.readPrecision(f)
 	o.readVLLMOffload(f)
 	for _, module := range f.last("--lora-mod|ules") {
@@ -279,7 +280,7 @@ func vllmOptions(f flags, _ []string) Options {
 
 // vllmTemplate writes a command without its source and served name, with its options in order.
 func vllmTemplate(f flags) string {
-	options := slices.DeleteFunc(slices.Clone(f.options), func(o flag) bool { return o.is("--model", vllmName) })
+	options := slices.DeleteFunc(slices.Clone(f.options), func(o flag) bool { return o.matches("--model", servedNameFlag) })
 	slices.SortStableFunc(options, func(a, b flag) int { return strings.Compare(a.name, b.name) })
 	words := slices.Clone(f.program)
 	for _, o := range options {

@@ -72,7 +72,7 @@ func Find(ctx context.Context, s Source, env []string, log io.Writer) (*Repo, er
 			switch {
 			case f.Type != "file":
 			case strings.HasPrefix(f.blob(), "*"): // The hub masks the checksums of files that it would refuse.
-				return nil, r.gated()
+				return nil, r.gatedError()
 			case !filepath.IsLocal(f.Name) || !objectID().MatchString(f.blob()):
 				return nil, fmt.Errorf("%s: expected a relative name and a hash for each file, got %.80q and %.80q", r.ID, f.Name, f.blob())
 			default:
@@ -86,13 +86,13 @@ func Find(ctx context.Context, s Source, env []string, log io.Writer) (*Repo, er
 var nextPage = lazyregexp.New(`<[^>?]*\?([^>]*)>; *rel="next"`)
 
 // getJSON reads a path of the API below the model, and returns the query of the next page, or "".
-func (r *Repo) getJSON(ctx context.Context, path string, to any) (next string, err error) {
+func (r *Repo) getJSON(ctx context.Context, path string, result any) (next string, err error) {
 	var body bytes.Buffer
 	header, err := r.get(ctx, "/api/models/"+r.ID+path, &body, 0, anyLength)
 	if err != nil {
 		return "", err
 	}
-	if err := json.Unmarshal(body.Bytes(), to); err != nil {
+	if err := json.Unmarshal(body.Bytes(), result); err != nil {
 		return "", fmt.Errorf("expected JSON about %s, so check HF_ENDPOINT and your proxy: %w", r.ID, err)
 	}
 	if link := nextPage().FindStringSubmatch(header.Get("Link")); link != nil {
@@ -114,11 +114,11 @@ func (r *Repo) Head(ctx context.Context, f File, n int64) ([]byte, error) {
 	return head.Bytes(), err
 }
 
-// Missing is how many bytes of some files are not in a cache yet.
-func (r *Repo) Missing(files []File, cache string) (bytes int64) {
+// MissingBytes returns how many bytes of the files are not in the cache yet.
+func (r *Repo) MissingBytes(files []File, cache string) (bytes int64) {
 	for _, f := range files {
 		blob := filepath.Join(RepoDir(cache, r.ID), "blobs", f.blob())
-		bytes += max(f.Size-sizeOf(blob)-sizeOf(blob+partial), 0)
+		bytes += max(f.Size-sizeOf(blob)-sizeOf(blob+partialSuffix), 0)
 	}
 	return bytes
 }
@@ -130,8 +130,8 @@ func sizeOf(path string) int64 {
 	return 0
 }
 
-// partial marks a blob whose download can be resumed.
-const partial = ".incomplete"
+// partialSuffix marks a blob whose download can be resumed.
+const partialSuffix = ".incomplete"
 
 // Download fetches files into a cache, and returns the directory that has them. progress gets a copy of
 // what arrives, from several goroutines.
@@ -143,14 +143,14 @@ func (r *Repo) Download(ctx context.Context, files []File, cache string, progres
 		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
 	}
 	var disk syscall.Statfs_t
-	if missing := float64(r.Missing(files, cache)); syscall.Statfs(repo, &disk) == nil && missing > float64(disk.Bavail)*float64(disk.Bsize) {
+	if missing := float64(r.MissingBytes(files, cache)); syscall.Statfs(repo, &disk) == nil && missing > float64(disk.Bavail)*float64(disk.Bsize) {
 		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, float64(disk.Bavail)*float64(disk.Bsize)/(1<<30), advice)
 	}
 	dir = filepath.Join(repo, "snapshots", r.Commit)
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(4)
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(4)
 	for _, f := range files {
-		all.Go(func() error {
+		group.Go(func() error {
 			blob := filepath.Join(repo, "blobs", f.blob())
 			if err := r.fetch(ctx, f, blob, progress); err != nil {
 				return err
@@ -158,7 +158,7 @@ func (r *Repo) Download(ctx context.Context, files []File, cache string, progres
 			return link(blob, filepath.Join(dir, f.Name))
 		})
 	}
-	if err = all.Wait(); err == nil {
+	if err = group.Wait(); err == nil {
 		err = os.WriteFile(ref, []byte(r.Commit), 0o644) //nolint:gosec // as above
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
@@ -188,30 +188,30 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 	if _, err := os.Stat(blob); err == nil {
 		return nil
 	}
-	out, err := os.OpenFile(blob+partial, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o644) //nolint:gosec // as above
+	out, err := os.OpenFile(blob+partialSuffix, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o644) //nolint:gosec // as above
 	if err != nil {
 		return err
 	}
 	defer out.Close()
-	_ = syscall.Flock(int(out.Fd()), syscall.LOCK_EX) // Without locks, the checksum catches a second download.
+	_ = syscall.Flock(int(out.Fd()), syscall.LOCK_EX) // If locking is unsupported, the checksum detects a concurrent download.
 	if _, err := os.Stat(blob); err == nil {
 		return nil
 	}
-	for range 2 { // What is damaged may be a part from an earlier run.
+	for range 2 { // Retry once from scratch: the resumed part may have been corrupt.
 		sum := sha256.New()
 		if f.LFS.SHA256 == "" { // A small file has the hash of its Git object.
 			sum = sha1.New() //nolint:gosec // Git's choice
 			fmt.Fprintf(sum, "blob %d\x00", f.Size)
 		}
-		have, err := io.Copy(sum, out)
-		if err == nil && have < f.Size {
-			_, err = r.get(ctx, r.path(f), io.MultiWriter(out, sum, progress), have, f.Size)
+		existingBytes, err := io.Copy(sum, out)
+		if err == nil && existingBytes < f.Size {
+			_, err = r.get(ctx, r.path(f), io.MultiWriter(out, sum, progress), existingBytes, f.Size)
 		}
 		if err != nil {
 			return err
 		}
 		if hex.EncodeToString(sum.Sum(nil)) == f.blob() {
-			return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Package fsutil would discard the part that can be resumed.
+			return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Not fsutil's atomic write, which would discard a resumable partial file.
 		}
 		if err := out.Truncate(0); err != nil {
 			return err

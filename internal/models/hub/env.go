@@ -14,19 +14,19 @@ import (
 // resolveDir resolves the first candidate whose variable is set. A candidate is VARIABLE or VARIABLE/SUBPATH.
 func resolveDir(env []string, candidates ...string) string {
 	for _, candidate := range candidates {
-		variable, below, _ := strings.Cut(candidate, "/")
+		variable, subpath, _ := strings.Cut(candidate, "/")
 		dir := os.Expand(program.Getenv(env, variable), func(name string) string { return program.Getenv(env, name) })
 		if rest, ok := strings.CutPrefix(dir, "~/"); ok {
 			dir = filepath.Join(program.Getenv(env, "HOME"), rest)
 		}
 		if dir != "" {
-			return filepath.Join(dir, below)
+			return filepath.Join(dir, subpath)
 		}
 	}
 	return ""
 }
 
-// Cache follows huggingface_hub's constants.py. It returns "" if env names no cache.
+// Cache returns the cache directory, chosen as in huggingface_hub's constants.py, or "" if env names none.
 func Cache(env []string) string {
 	return resolveDir(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub", "HOME/.cache/huggingface/hub")
 }
@@ -42,7 +42,7 @@ func Inherited(env []string) []string {
 	others := []string{"HUGGINGFACE_HUB_CACHE", "LLAMA_CACHE", "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"}
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
-		ofHub := name == "HF_HOME" || name == "HF_ENDPOINT" || strings.HasPrefix(name, "HF_HUB_") || strings.HasPrefix(name, "HF_XET_")
-		return value == "" || !ofHub && !slices.Contains(others, name) || strings.HasSuffix(name, "_TOKEN")
+		isHubVariable := name == "HF_HOME" || name == "HF_ENDPOINT" || strings.HasPrefix(name, "HF_HUB_") || strings.HasPrefix(name, "HF_XET_")
+		return value == "" || !isHubVariable && !slices.Contains(others, name) || strings.HasSuffix(name, "_TOKEN")
 	})
 }

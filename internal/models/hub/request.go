@@ -18,39 +18,40 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// ErrUnreachable means that the hub was not asked or did not answer, so a cached copy is the best there is.
+// ErrUnreachable means that offline mode is on or the hub did not answer. Callers may fall back to a cached copy.
 var ErrUnreachable = errors.New("the hub cannot be reached")
 
-// transient is a failure that another attempt may not meet.
-type transient struct {
+// transientError is a failure that is worth retrying.
+type transientError struct {
 	error
-	offline bool          // no connection was made
-	wait    time.Duration // that the hub asked for
+	offline    bool          // no connection was made
+	retryAfter time.Duration // the delay that the hub requested
 }
 
-func (transient) Unwrap() error { return ErrUnreachable }
+func (transientError) Unwrap() error { return ErrUnreachable }
 
-// A request is given up after maxAttempts that brought no new byte, which is about 40 s of pauses. A hub that has
-// never answered gets fewer, because the machine may be offline and the model cached.
-const maxAttempts, firstAttempts = 10, 4
+// A request fails after maxAttempts without progress, which is about 40 s of backoff. If the hub has never answered,
+// the limit is maxOfflineAttempts, because the machine may be offline and the model cached.
+const maxAttempts, maxOfflineAttempts = 10, 4
 
-// get copies a path of the hub to w, from one offset up to another or to its end. It resumes after any transient failure.
+// get copies the bytes [from, to) of a path on the hub to w. Pass anyLength as to if the size is unknown. It resumes
+// after transient failures.
 func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64) (http.Header, error) {
 	for failures := 1; ; failures++ {
 		header, copied, err := r.attempt(ctx, path, w, from, to)
-		t, again := errors.AsType[transient](err)
-		if !again || ctx.Err() != nil {
+		t, retryable := errors.AsType[transientError](err)
+		if !retryable || ctx.Err() != nil {
 			return header, cmp.Or(ctx.Err(), err)
 		}
-		if buffer, ok := w.(*bytes.Buffer); ok && to == anyLength { // The API's next answer may differ.
+		if buffer, ok := w.(*bytes.Buffer); ok && to == anyLength { // Start over: an API response may differ between attempts.
 			buffer.Reset()
 		} else if copied > 0 {
 			from, failures = from+copied, 1
 		}
-		if failures == maxAttempts || failures >= firstAttempts && r.Commit == "" && t.offline {
+		if failures == maxAttempts || failures >= maxOfflineAttempts && r.Commit == "" && t.offline {
 			return nil, fmt.Errorf("%w; check the network, HTTPS_PROXY and HF_ENDPOINT, and run the same command again, which resumes", err)
 		}
-		pause := max(t.wait, min(time.Second/8<<failures, 8*time.Second))
+		pause := max(t.retryAfter, min(time.Second/8<<failures, 8*time.Second))
 		fmt.Fprintf(r.log, "%s; trying again in %s\n", err, pause)
 		select {
 		case <-ctx.Done():
@@ -59,17 +60,18 @@ func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64
 	}
 }
 
-// watchedBody postpones a deadline at each read, and tells the network's errors from the disk's.
+// watchedBody resets the idle timeout at each read, and marks read errors as transient to distinguish them from disk
+// write errors.
 type watchedBody struct {
 	io.Reader
-	postpone func()
+	resetTimeout func()
 }
 
 func (b watchedBody) Read(p []byte) (int, error) {
-	b.postpone()
+	b.resetTimeout()
 	n, err := b.Reader.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		err = transient{error: fmt.Errorf("the download stopped: %w", err)}
+		err = transientError{error: fmt.Errorf("the download stopped: %w", err)}
 	}
 	return n, err
 }
@@ -78,22 +80,22 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	if slices.Contains([]string{"1", "true", "yes", "on"}, strings.ToLower(program.Getenv(r.env, "HF_HUB_OFFLINE"))) {
 		return nil, 0, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)
 	}
-	idle, _ := time.ParseDuration(program.Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // Anything else means the default.
-	idle = cmp.Or(max(idle, 0), 10*time.Second)
-	if to == anyLength { // The API may think for longer than a file server.
-		idle = max(idle, 20*time.Second)
+	idleTimeout, _ := time.ParseDuration(program.Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // Anything else means the default.
+	idleTimeout = cmp.Or(max(idleTimeout, 0), 10*time.Second)
+	if to == anyLength { // API calls can be slower to respond than file downloads.
+		idleTimeout = max(idleTimeout, 20*time.Second)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	deadline := time.AfterFunc(idle, func() { cancel(fmt.Errorf("no data for %s (HF_HUB_DOWNLOAD_TIMEOUT)", idle)) })
+	deadline := time.AfterFunc(idleTimeout, func() { cancel(fmt.Errorf("no data for %s (HF_HUB_DOWNLOAD_TIMEOUT)", idleTimeout)) })
 	defer deadline.Stop()
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, site(r.env)+path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, endpointURL(r.env)+path, nil)
 	if err != nil {
 		return nil, 0, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
 	}
-	saved, _ := os.ReadFile(resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
-	if token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
+	savedToken, _ := os.ReadFile(resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
+	if token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(savedToken))); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	if from > 0 {
@@ -101,16 +103,16 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return nil, 0, transient{error: fmt.Errorf("%w: %w", ErrUnreachable, err), offline: !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET)}
+		return nil, 0, transientError{error: fmt.Errorf("%w: %w", ErrUnreachable, err), offline: !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET)}
 	}
 	defer resp.Body.Close()
-	body := watchedBody{resp.Body, func() { deadline.Reset(idle) }}
+	body := watchedBody{resp.Body, func() { deadline.Reset(idleTimeout) }}
 	switch resp.StatusCode {
 	case http.StatusPartialContent:
-	case http.StatusOK: // It ignores ranges.
+	case http.StatusOK: // The server ignored Range, so skip to the offset.
 		_, err = io.CopyN(io.Discard, body, from)
 	default:
-		err = r.refusal(resp)
+		err = r.statusError(resp)
 	}
 	if err == nil {
 		copied, err = io.CopyN(w, body, to-from)
@@ -119,38 +121,38 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 		if to == anyLength {
 			return resp.Header, copied, nil
 		}
-		err = transient{error: fmt.Errorf("%s ended after %d of %d bytes", path, from+copied, to)}
+		err = transientError{error: fmt.Errorf("%s ended after %d of %d bytes", path, from+copied, to)}
 	}
 	return resp.Header, copied, err
 }
 
-// anyLength is the end of a response whose size is not known, which is as much as the API may send.
+// anyLength is the end offset for a response of unknown size. It also caps the size of API responses.
 const anyLength = 64<<20 - 1
 
 // waitSeconds finds the seconds of Retry-After, or else those of the hub's RateLimit header.
 var waitSeconds = lazyregexp.New(`(?:^|\bt=)(\d+)`)
 
-func (r *Repo) refusal(resp *http.Response) error {
+func (r *Repo) statusError(resp *http.Response) error {
 	// The hub answers 401 for a model that does not exist, so as not to reveal private ones.
 	switch status, code := resp.StatusCode, resp.Header.Get("X-Error-Code"); {
 	case code == "GatedRepo":
-		return r.gated()
+		return r.gatedError()
 	case code == "RevisionNotFound":
 		return fmt.Errorf("%s has no branch, tag or commit %s: check its spelling, or leave it out", r.ID, r.Revision)
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusNotFound:
-		return fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN", r.ID, site(r.env), resp.Status)
+		return fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN", r.ID, endpointURL(r.env), resp.Status)
 	}
-	t := transient{error: fmt.Errorf("%s answered %s", resp.Request.URL.Host, resp.Status)}
-	asked := resp.Header.Get("Retry-After")
-	if resp.StatusCode == http.StatusTooManyRequests { // Other responses have this header too.
-		asked += " " + resp.Header.Get("Ratelimit")
+	t := transientError{error: fmt.Errorf("%s answered %s", resp.Request.URL.Host, resp.Status)}
+	retryHeaders := resp.Header.Get("Retry-After")
+	if resp.StatusCode == http.StatusTooManyRequests { // RateLimit is on other responses too, but only matters here.
+		retryHeaders += " " + resp.Header.Get("Ratelimit")
 	}
-	if seconds := waitSeconds().FindStringSubmatch(asked); seconds != nil {
-		t.wait, _ = time.ParseDuration(seconds[1] + "s") // An overflow is no wait.
+	if seconds := waitSeconds().FindStringSubmatch(retryHeaders); seconds != nil {
+		t.retryAfter, _ = time.ParseDuration(seconds[1] + "s") // An overflow is no wait.
 	}
 	return t
 }
 
-func (r *Repo) gated() error {
-	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, and run this again after export HF_TOKEN=TOKEN", r.ID, site(r.env))
+func (r *Repo) gatedError() error {
+	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, and run this again after export HF_TOKEN=TOKEN", r.ID, endpointURL(r.env))
 }

@@ -19,26 +19,26 @@ type Source struct {
 }
 
 var (
-	hubSite = lazyregexp.New(`^(hf://|(https?://)?(www\.)?(huggingface|hf)\.co/)`)
-	hubPath = lazyregexp.New(`^(\w[\w.-]*/\w[\w.-]*)` + // the ID, and then the rest of a URL, a file, or tags in either order
+	hubURLPrefix = lazyregexp.New(`^(hf://|(https?://)?(www\.)?(huggingface|hf)\.co/)`)
+	hubPath      = lazyregexp.New(`^(\w[\w.-]*/\w[\w.-]*)` + // the ID, and then the rest of a URL, a file, or tags in either order
 		`(?:/(?:tree|blob|resolve|commit)/(refs/pr/\d+|[\w.%-]+)(?:/([^?#]*?))?|/([^?#]+\.gguf)|(?:@([\w./-]+)|:([^?#@]+))*)/?(?:[?#].*)?$`)
 )
 
 // ParseSource reads OWNER/NAME[@REVISION][:QUANTIZATION], or the URL of a model or of one of its files.
 func ParseSource(text string, env []string) (s Source, ok bool) {
-	part := hubPath().FindStringSubmatch(hubSite().ReplaceAllString(strings.TrimPrefix(text, site(env)+"/"), ""))
+	part := hubPath().FindStringSubmatch(hubURLPrefix().ReplaceAllString(strings.TrimPrefix(text, endpointURL(env)+"/"), ""))
 	if part == nil {
 		return s, false
 	}
-	revision, badRevision := url.PathUnescape(part[2] + part[5])
-	variant, badVariant := url.PathUnescape(part[3] + part[4] + part[6])
+	revision, revisionErr := url.PathUnescape(part[2] + part[5])
+	variant, variantErr := url.PathUnescape(part[3] + part[4] + part[6])
 	// Ollama's tag, and a link to any file of a checkpoint, both mean the model itself.
 	if variant == "latest" || slices.Contains([]string{".safetensors", ".json", ".md"}, filepath.Ext(variant)) {
 		variant = ""
 	}
-	return Source{part[1], revision, variant}, cmp.Or(badRevision, badVariant) == nil && !strings.Contains(revision, "..")
+	return Source{part[1], revision, variant}, cmp.Or(revisionErr, variantErr) == nil && !strings.Contains(revision, "..")
 }
 
-func site(env []string) string {
+func endpointURL(env []string) string {
 	return strings.TrimSuffix(cmp.Or(program.Getenv(env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
 }

@@ -1,6 +1,6 @@
-// Package inspect reads a model's files for the server, in a child process that has the rights of the engine's user.
-// A mount that hangs then costs only that child, and no error can quote a file that the user cannot read.
-// Each call costs one process, which never outlives an upgrade, so its messages need no versions.
+// Package inspect reads a model's files for the server, in a child process that runs as the engine's Unix user. A hung
+// mount then blocks only the child, and no error can quote a file that the user cannot read. Each call starts one
+// short-lived process of the same executable, so the messages need no versioning.
 package inspect
 
 import (
@@ -28,7 +28,7 @@ const Command = "__inspect"
 // timeout ends a child whose files do not respond.
 const timeout = time.Minute
 
-// ErrTimeout means that the files have not been read so far.
+// ErrTimeout means that reading the files did not finish in time.
 var ErrTimeout = errors.New("its files have not responded yet: check the file system that they are on")
 
 // Request says what to inspect. Empty fields are skipped.

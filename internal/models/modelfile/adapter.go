@@ -13,7 +13,7 @@ const adapterConfigName = "adapter_config.json"
 type AdapterInfo struct {
 	Format  string // of its weights; Safetensors and PyTorch are PEFT directories
 	Rank    int    // the largest of any module
-	Warning string // a doubt that is no reason to refuse the adapter
+	Warning string // a possible problem that is not serious enough to reject the adapter
 }
 
 // ReadAdapter describes the adapter at path, a PEFT directory or a GGUF file, and checks that it fits

@@ -15,14 +15,14 @@ import (
 
 var eightBit = lazyregexp.New(`(?i)fp8|bits:8`)
 
-// qwenReranker goes by the name, because the files of these rerankers are those of a chat model.
+// qwenReranker recognises Qwen3 rerankers by their path, because their files look like a chat model's.
 var qwenReranker = lazyregexp.New(`(?i)Qwen3-Reranker[^/]*(/snapshots/\w+)?$`)
 
-// Describe returns what a decoded config.json says about a model, which is all but its files and their sizes.
+// Describe returns the parts of Info that a decoded config.json provides. Paths and weight sizes are left unset.
 func Describe(config map[string]any) Info {
 	c := newConfig(config)
 	return Info{Architecture: c.architecture(), ContextTokens: c.contextTokens(), Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache(),
-		Experts: c.text.count("num_experts", "num_local_experts", "n_routed_experts"), ActiveExperts: c.text.count("num_experts_per_tok"),
+		Experts: c.textModel.count("num_experts", "num_local_experts", "n_routed_experts"), ActiveExperts: c.textModel.count("num_experts_per_tok"),
 		EightBit: eightBit().MatchString(fmt.Sprint(c.root["quantization_config"]))}
 }
 
@@ -85,7 +85,8 @@ func readTensors(files []string) (map[string]tensor, error) {
 	return all, nil
 }
 
-// checkTensors bounds the memory of all tensors of a model, to which those of a file were just added.
+// checkTensors limits the number of a model's tensors and the total length of their names, to bound memory use. added
+// holds the tensors of file, which are already in all. nameBytes is the running total.
 func checkTensors(file string, all, added map[string]tensor, nameBytes *int) error {
 	for name := range added { // order: a sum
 		*nameBytes += len(name)

@@ -9,8 +9,8 @@ import (
 
 // config interprets config.json. The keys and rules are those of vLLM's ModelConfig (vllm/config/model.py).
 type config struct {
-	root object
-	text object // the language model's part of a multimodal configuration, or root
+	root      object
+	textModel object // the language model's part of a multimodal configuration, or root
 }
 
 func newConfig(root object) config {
@@ -40,23 +40,23 @@ func (c config) architecture() string {
 }
 
 func (c config) layers() int64 {
-	return c.text.count("decoder_layers", "num_hidden_layers", "n_layer", "n_layers", "num_layers")
+	return c.textModel.count("decoder_layers", "num_hidden_layers", "n_layer", "n_layers", "num_layers")
 }
 
 func (c config) dtype() string {
-	return cmp.Or(c.root.text("dtype"), c.root.text("torch_dtype"), c.text.text("dtype"), c.text.text("torch_dtype"), "float32")
+	return cmp.Or(c.root.text("dtype"), c.root.text("torch_dtype"), c.textModel.text("dtype"), c.textModel.text("torch_dtype"), "float32")
 }
 
 func (c config) quantized() bool {
-	return c.root.child("quantization_config", "compression_config", "quantization") != nil || c.text.child("quantization_config") != nil
+	return c.root.child("quantization_config", "compression_config", "quantization") != nil || c.textModel.child("quantization_config") != nil
 }
 
 // isEncoder tells whether the model reads its input in one pass and so has no KV cache. Embedding
 // models that are built on a decoder do have one.
 func (c config) isEncoder() bool {
-	kind := c.text.text("model_type")
+	kind := c.textModel.text("model_type")
 	bidirectional := strings.Contains(kind, "bert") || slices.Contains([]string{"mpnet", "electra", "vit", "dinov2", "new", "gte"}, kind)
-	return c.text["is_causal"] == false || c.text["use_bidirectional_attention"] == true || bidirectional && c.text["is_decoder"] != true
+	return c.textModel["is_causal"] == false || c.textModel["use_bidirectional_attention"] == true || bidirectional && c.textModel["is_decoder"] != true
 }
 
 // contextTokens is the default of vLLM's --max-model-len (_get_and_verify_max_len).
@@ -66,15 +66,15 @@ func (c config) contextTokens() int {
 		"max_position_embeddings", "n_positions", "max_seq_len", "seq_length", "max_target_positions",
 		"max_sequence_length", "max_seq_length", "seq_len",
 	} {
-		if n := c.text.count(key); n > 0 && (tokens == 0 || n < tokens) {
+		if n := c.textModel.count(key); n > 0 && (tokens == 0 || n < tokens) {
 			tokens = n
 		}
 	}
-	tokens = cmp.Or(c.text.count("model_max_length"), tokens)
-	rope := c.text.child("rope_scaling", "rope_parameters")
+	tokens = cmp.Or(c.textModel.count("model_max_length"), tokens)
+	rope := c.textModel.child("rope_scaling", "rope_parameters")
 	switch cmp.Or(rope.text("rope_type"), rope.text("type")) {
 	case "su", "longrope":
-		return int(cmp.Or(c.text.count("original_max_position_embeddings"), tokens))
+		return int(cmp.Or(c.textModel.count("original_max_position_embeddings"), tokens))
 	case "llama3":
 		return int(tokens)
 	case "yarn":

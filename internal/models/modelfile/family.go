@@ -15,7 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// setFamily hashes everything that an engine keeps when it reloads weights.
+// setFamily sets info.Family to a hash of everything that an engine keeps when it reloads weights. Models with equal
+// hashes can share an engine.
 func (info *Info) setFamily(config object) error {
 	if info.Quantized || info.Format != Safetensors { // Quantized weights cannot be reloaded, and pickles cannot be compared.
 		return nil

@@ -13,7 +13,7 @@ import (
 // Limits on what a file may claim. They are far above any real model and keep arithmetic from overflowing.
 const (
 	maxJSONBytes  = 32 << 20
-	maxJSONValues = 1 << 19 // Decoded, each takes far more memory than written.
+	maxJSONValues = 1 << 19 // A decoded value takes far more memory than its text.
 	maxNameBytes  = 512
 	maxTensors    = 1 << 19
 	maxShards     = 1 << 12
@@ -22,9 +22,9 @@ const (
 )
 
 // missingError reports an absent file. In the Hugging Face cache it means an unfinished download.
-type missingError struct{ path, what string }
+type missingError struct{ path, detail string }
 
-func (e missingError) Error() string { return e.path + ": " + e.what }
+func (e missingError) Error() string { return e.path + ": " + e.detail }
 func (e missingError) Unwrap() error { return fs.ErrNotExist }
 
 // fileError names the file once, whether or not err does.
@@ -121,7 +121,7 @@ func readOptionalObject(path string) (object, error) {
 	return readObject(path)
 }
 
-// count returns the first of the keys that holds a plausible positive number.
+// count returns the value of the first key that holds a plausible positive number, or 0.
 func (o object) count(keys ...string) int64 {
 	for _, key := range keys {
 		if n, _ := o[key].(float64); n >= 1 && n <= maxDimension {

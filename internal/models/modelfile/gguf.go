@@ -50,13 +50,14 @@ func (h ggufHeader) info(path string) Info {
 	}
 }
 
-// task goes by llama_pooling_type in llama.h, and by the classifier that convert_hf_to_gguf.py gives a reranker.
+// task infers the model's task from its pooling type (llama_pooling_type in llama.h), and from the classifier tensor
+// that convert_hf_to_gguf.py gives a reranker.
 func (h ggufHeader) task() Task {
-	const last, rank = 3, 4
+	const poolingLast, poolingRank = 3, 4
 	switch pooling := h.count("pooling_type"); {
-	case pooling == rank || h.tensors["cls.output.weight"].shape != nil || h.tensors["cls.weight"].shape != nil:
+	case pooling == poolingRank || h.tensors["cls.output.weight"].shape != nil || h.tensors["cls.weight"].shape != nil:
 		return Rerank
-	case pooling == last:
+	case pooling == poolingLast:
 		return EmbedLast
 	case pooling > 0 || h.kvCache().None():
 		return Embed
@@ -69,16 +70,16 @@ func (h ggufHeader) architecture() string { return h.metadata.text("general.arch
 // count returns a setting of the model's architecture.
 func (h ggufHeader) count(key string) int64 { return h.metadata.count(h.architecture() + "." + key) }
 
-// ofLayer returns a setting that may be given for each layer.
-func (h ggufHeader) ofLayer(key string, layer int64) (value int64, listed bool) {
+// layerSetting returns a setting that may be given for each layer.
+func (h ggufHeader) layerSetting(key string, layer int64) (value int64, listed bool) {
 	if list := h.perLayer[h.architecture()+"."+key]; layer < int64(len(list)) {
 		return list[layer], true
 	}
 	return h.count(key), false
 }
 
-// kvCache follows llama.cpp's llama_model::load_hparams, which knows by the architecture how often a layer
-// attends to all tokens. It ignores the window of the others.
+// kvCache follows llama.cpp's llama_model::load_hparams, which hard-codes for some architectures how often a layer has
+// full attention. For other architectures the sliding window is ignored, unless the file states a pattern.
 func (h ggufHeader) kvCache() (cache KVCache) {
 	heads, arch := h.count("attention.head_count"), h.architecture()
 	switch {
@@ -90,13 +91,13 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 	periods := map[string]int64{"gemma2": 2, "gemma3": 6, "gemma3n": 5, "cohere2": 4, "gpt-oss": 2, "exaone4": 4, "olmo2": 4}
 	headDim := h.count("embedding_length") / heads
 	interval := max(h.count("full_attention_interval"), 1)
-	key := cmp.Or(h.count("attention.key_length"), headDim)
-	value := cmp.Or(h.count("attention.value_length"), headDim)
+	keyDim := cmp.Or(h.count("attention.key_length"), headDim)
+	valueDim := cmp.Or(h.count("attention.value_length"), headDim)
 	state, _ := product(h.count("ssm.inner_size"), h.count("ssm.state_size"), 4)
 	for i := range min(h.count("block_count")-h.count("attention.shared_kv_layers"), maxLayers) {
-		kvHeads, perLayer := h.ofLayer("attention.head_count_kv", i)
-		l := cacheLayer{heads: cmp.Or(kvHeads, heads), width: key + value}
-		period, listed := h.ofLayer("attention.sliding_window_pattern", i)
+		kvHeads, perLayer := h.layerSetting("attention.head_count_kv", i)
+		l := cacheLayer{heads: cmp.Or(kvHeads, heads), width: keyDim + valueDim}
+		period, listed := h.layerSetting("attention.sliding_window_pattern", i)
 		sliding := period != 0
 		if !listed {
 			period = cmp.Or(period, periods[arch], 1)
@@ -106,10 +107,10 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 		case perLayer && kvHeads == 0, (i+1)%interval != 0:
 			l = cacheLayer{stateBytes: state}
 		case h.count("attention.key_length_mla") > 0: // The values are a view of the keys.
-			l.width = key
+			l.width = keyDim
 		case sliding:
 			l.window = h.count("attention.sliding_window")
-			l.width = cmp.Or(h.count("attention.key_length_swa"), key) + cmp.Or(h.count("attention.value_length_swa"), value)
+			l.width = cmp.Or(h.count("attention.key_length_swa"), keyDim) + cmp.Or(h.count("attention.value_length_swa"), valueDim)
 		}
 		cache.add(l)
 	}

@@ -13,7 +13,7 @@ import (
 
 // ggufHeader is the start of a GGUF file, as in the GGUF specification of the ggml project.
 type ggufHeader struct {
-	metadata  object             // integers, booleans and short strings; of an array of integers, the largest
+	metadata  object             // integers, booleans and short strings; for a perLayer array, its maximum
 	perLayer  map[string][]int64 // the attention settings that are arrays
 	tensors   map[string]tensor
 	dataBytes int64
@@ -80,7 +80,7 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 	const maxElements = 1 << 22 // ten times the largest vocabulary
 	kind = r.number(4)
 	n := r.count(8, maxElements, "array elements")
-	const maxPerLayer = 16 // settings
+	const maxPerLayerKeys = 16
 	switch width := ggufWidth(kind); {
 	case kind == ggufString:
 		for ; n > 0 && r.err == nil; n-- {
@@ -88,7 +88,7 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 		}
 	case width == 0:
 		r.fail("expected a known type of array, got %d", kind)
-	case n == 0 || n > maxLayers || !strings.Contains(key, ".attention.") || len(h.perLayer) >= maxPerLayer:
+	case n == 0 || n > maxLayers || !strings.Contains(key, ".attention.") || len(h.perLayer) >= maxPerLayerKeys:
 		r.skip(n * int64(width))
 	default:
 		list := make([]int64, n)
@@ -154,7 +154,7 @@ func ggmlBytesPer256(kind uint64) int64 {
 	}[kind]
 }
 
-// text skips a long string, such as a chat template, and returns "" for it.
+// text reads a string. A long one, such as a chat template, is skipped and returned as "".
 func (r *ggufReader) text() string {
 	const longest = 256
 	n := r.count(8, maxFileBytes, "bytes in a string")
@@ -182,7 +182,7 @@ func (r *ggufReader) number(width int) uint64 {
 
 // take returns the next n bytes, which are valid until the next read.
 func (r *ggufReader) take(n int) []byte {
-	b, _ := r.r.Peek(n) // skip meets the same error
+	b, _ := r.r.Peek(n) // skip below reports any error
 	r.skip(int64(n))
 	if r.err != nil {
 		return nil

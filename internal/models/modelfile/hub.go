@@ -36,7 +36,7 @@ func readFromHub(source, revision string, env []string) (Info, error) {
 
 // Cached returns the path of a model or an adapter that is complete in a cache, or "".
 func Cached(s hub.Source, cache string) string {
-	dir, _ := hubSnapshot(s.ID, s.Revision, []string{"HF_HUB_CACHE=" + cache}) // "" has no files.
+	dir, _ := hubSnapshot(s.ID, s.Revision, []string{"HF_HUB_CACHE=" + cache}) // On an error dir is "", and the reads below find nothing.
 	if _, err := ReadAdapter(dir, Info{}); err == nil {
 		return dir
 	}

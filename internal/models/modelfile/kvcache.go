@@ -10,10 +10,10 @@ import (
 // maxLayers is far above any real model, and keeps a damaged configuration from costing time.
 const maxLayers = 1 << 10
 
-// KVCache is what a model's layers keep of a request. An encoder has no layers in it.
+// KVCache describes what a model's layers cache for each request. For an encoder, Layers is empty.
 type KVCache struct {
-	// Unknown says what in the model's files is not understood, or is "". Sizes are then upper bounds
-	// at best, and 0 if even that cannot be said.
+	// Unknown names a feature of the model that is not understood, or is "". If it is set, computed sizes are at best
+	// upper bounds, and 0 if no bound is known.
 	Unknown string
 
 	Layers map[cacheLayer]int64 // how many there are of each kind
@@ -21,7 +21,7 @@ type KVCache struct {
 
 // cacheLayer is a kind of layer: attention over all tokens or over a window, or a recurrent state.
 type cacheLayer struct {
-	heads, width int64 // KV heads, and the elements that each keeps of a token
+	heads, width int64 // KV heads, and elements per head and token
 	window       int64 // tokens; 0 means all
 	stateBytes   int64 // of linear attention, Mamba or cross-attention, whatever the request's length
 	snapshots    int64 // further states that vLLM keeps for its prefix cache (MambaSpec.max_memory_usage_bytes)
@@ -60,8 +60,8 @@ type KVSetup struct {
 	Grouped        bool // vLLM's hybrid KV cache manager
 }
 
-// Bytes is the KV cache that one request of so many tokens needs, summed over the GPUs of a replica.
-// A GPU holds at least one KV head, so latent attention and models with few heads are replicated.
+// Bytes is the KV cache that one request of the given length needs, summed over the GPUs of a replica. A GPU holds at
+// least one KV head, so latent attention and models with few heads are replicated.
 func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 	ranks := int64(max(s.TensorParallel, 1))
 	padding := c.padding(s)
@@ -71,7 +71,7 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 		if l.window > 0 && !s.FullWindows {
 			kept = min(kept, l.window+int64(s.InFlight))
 		}
-		if s.Grouped { // States, and the tokens beside them, are rounded up to pages of hundreds of tokens.
+		if s.Grouped { // Add 15 % for rounding up to pages of hundreds of tokens.
 			state = state * (1 + l.snapshots) * 23 / 20
 		}
 		perToken := float64((l.heads+ranks-1)/ranks*ranks) * float64(l.width) * cmp.Or(s.Bits, 16) / 8

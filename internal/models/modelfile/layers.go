@@ -17,29 +17,29 @@ const (
 	noAttention      = "mlp"
 )
 
-// kvCache lists what each layer keeps. Its rules are checked against vLLM's answers in testdata.
+// kvCache works out what each layer caches. Its rules are checked against vLLM's results in testdata.
 func (c config) kvCache() (cache KVCache) {
 	if c.isEncoder() {
 		return cache
 	}
 	kindOf, unknown := c.layerKinds()
 	cache.Unknown = unknown
-	layers := min(c.layers()-c.text.count("num_kv_shared_layers"), maxLayers)
+	layers := min(c.layers()-c.textModel.count("num_kv_shared_layers"), maxLayers)
 	for i := range layers {
 		l := c.attention(i)
 		switch kind := kindOf(i); kind {
 		case fullAttention, "attention":
-			if head := c.text.count("global_head_dim"); head > 0 { // Gemma 4
-				l.heads = cmp.Or(c.text.count("num_global_key_value_heads"), l.heads)
+			if head := c.textModel.count("global_head_dim"); head > 0 { // Gemma 4
+				l.heads = cmp.Or(c.textModel.count("num_global_key_value_heads"), l.heads)
 				l.width = 2 * head
 			}
 		case slidingAttention:
-			l.window = c.text.count("sliding_window")
+			l.window = c.textModel.count("sliding_window")
 		case chunkedAttention:
-			l.window = c.text.count("attention_chunk_size")
+			l.window = c.textModel.count("attention_chunk_size")
 		case linearAttention, "mamba", "conv":
 			l = cacheLayer{stateBytes: c.stateBytes(), snapshots: 1}
-			if c.text.count("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps one from the prefill.
+			if c.textModel.count("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps one from the prefill.
 				l.snapshots++
 			}
 		case noAttention, "moe":
@@ -49,7 +49,7 @@ func (c config) kvCache() (cache KVCache) {
 		}
 		cache.add(l)
 		if c.root["is_encoder_decoder"] == true { // Cross-attention keeps the encoder's whole output.
-			state, _ := product(c.text.count("max_source_positions"), l.heads, l.width)
+			state, _ := product(c.textModel.count("max_source_positions"), l.heads, l.width)
 			cache.add(cacheLayer{stateBytes: 2 * state})
 		}
 	}
@@ -59,39 +59,39 @@ func (c config) kvCache() (cache KVCache) {
 	return cache
 }
 
-// layerKinds returns the kind of each layer, in whichever way the configuration states that. It also
-// names a setting that shows that the answer may be wrong.
+// layerKinds returns a function that gives each layer's kind, from whichever setting this model uses for that. unknown
+// names an unsupported setting that may make the result wrong, or is "".
 func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
-	t := c.text
-	every := func(n, offset int64, other string) func(int64) string {
+	t := c.textModel
+	fullEvery := func(n, offset int64, other string) func(int64) string {
 		return func(i int64) string { return pick(i%n == offset, fullAttention, other) }
 	}
 	pattern := t.text("hybrid_override_pattern")
 	switch listed := slices.Concat(t.list("layer_types"), t.list("layers_block_type")); {
 	case t["compress_ratios"] != nil:
-		return every(1, 0, ""), "compress_ratios"
+		return fullEvery(1, 0, ""), "compress_ratios"
 	case len(listed) > 0:
 		return func(i int64) string { return fmt.Sprint(listed[i%int64(len(listed))]) }, ""
 	case pattern != "": // Nemotron-H
 		kinds := map[byte]string{'*': fullAttention, 'M': linearAttention, '-': noAttention, 'E': noAttention}
 		return func(i int64) string { return kinds[pattern[i%int64(len(pattern))]] }, ""
 	case t.count("full_attention_interval") > 0: // Qwen3-Next
-		return every(t.count("full_attention_interval"), t.count("full_attention_interval")-1, linearAttention), ""
+		return fullEvery(t.count("full_attention_interval"), t.count("full_attention_interval")-1, linearAttention), ""
 	case t.count("attn_layer_period") > 0: // Jamba
-		return every(t.count("attn_layer_period"), t.count("attn_layer_offset"), linearAttention), ""
+		return fullEvery(t.count("attn_layer_period"), t.count("attn_layer_offset"), linearAttention), ""
 	case t["full_attn_idxs"] != nil: // LFM2
 		return func(i int64) string {
 			return pick(slices.Contains(t.list("full_attn_idxs"), any(float64(i))), fullAttention, noAttention)
 		}, ""
 	case t.count("attention_chunk_size") > 0: // Llama 4
-		return every(4, 3, chunkedAttention), ""
+		return fullEvery(4, 3, chunkedAttention), ""
 	case t.count("sliding_window_pattern") > 0:
-		return every(t.count("sliding_window_pattern"), t.count("sliding_window_pattern")-1, slidingAttention), ""
+		return fullEvery(t.count("sliding_window_pattern"), t.count("sliding_window_pattern")-1, slidingAttention), ""
 	}
 	hints := []string{"mamba", "ssm", "linear_att", "attn_layer", "attn_type", "hybrid", "swa_", "window_pattern", "block_types", "cla_share", "state_size"}
 	for _, key := range slices.Sorted(maps.Keys(t)) {
 		if t[key] != nil && t[key] != false && slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(key, hint) }) {
-			return every(1, 0, ""), fmt.Sprintf("%.40s", key)
+			return fullEvery(1, 0, ""), fmt.Sprintf("%.40s", key)
 		}
 	}
 	sliding := t.count("sliding_window") > 0 && t["use_sliding_window"] != false
@@ -108,13 +108,13 @@ func pick(condition bool, yes, no string) string {
 }
 
 func (c config) heads() int64 {
-	return c.text.count("num_attention_heads", "n_head", "n_heads", "num_heads", "decoder_attention_heads")
+	return c.textModel.count("num_attention_heads", "n_head", "n_heads", "num_heads", "decoder_attention_heads")
 }
 
-// attention is what a layer keeps of each token, if it has attention.
+// attention returns the per-token KV cache shape of a layer, assuming that it has attention.
 func (c config) attention(layer int64) cacheLayer {
-	t, heads := c.text, c.heads()
-	if rank := t.count("kv_lora_rank"); rank > 0 { // Latent attention keeps one vector, and DeepSeek's indexer 8-bit keys.
+	t, heads := c.textModel, c.heads()
+	if rank := t.count("kv_lora_rank"); rank > 0 { // Latent attention caches one vector; DeepSeek's indexer adds 8-bit keys.
 		return cacheLayer{heads: 1, width: rank + t.count("qk_rope_head_dim") + t.count("index_head_dim")/2}
 	}
 	if heads == 0 {
@@ -139,7 +139,7 @@ func (c config) attention(layer int64) cacheLayer {
 
 // stateBytes is the recurrent state of a Gated DeltaNet or Mamba layer, without its small convolution.
 func (c config) stateBytes() int64 {
-	t, elementBytes := c.text, int64(2)
+	t, elementBytes := c.textModel, int64(2)
 	if t["mamba_ssm_dtype"] == "float32" || t["mamba_ssm_cache_dtype"] == "float32" || t["model_type"] == "nemotron_h" {
 		elementBytes = 4
 	}

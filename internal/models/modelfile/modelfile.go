@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// ErrNotLocal reports a Hugging Face model that is not completely downloaded. That is no fault: the
-// engine downloads it when it starts.
+// ErrNotLocal reports a Hugging Face model that is not completely downloaded. This is not fatal: the engine downloads
+// it when it starts.
 var ErrNotLocal = errors.New("not in the local Hugging Face cache")
 
 // Values of Info.Format and AdapterInfo.Format.
@@ -44,12 +44,12 @@ type Info struct {
 
 	// WeightsMiB is the size of the weights once loaded. vLLM loads float32 as 16 bit by default.
 	WeightsMiB int64
-	// ExpertsMiB and EmbeddingsMiB are parts of it, which some options treat differently.
+	// ExpertsMiB and EmbeddingsMiB are parts of WeightsMiB, which some engine options treat differently.
 	ExpertsMiB, EmbeddingsMiB int64
 	Quantized                 bool
 	Layers, Heads             int
 	KV                        KVCache
-	// Experts counts those of one layer, of which each token uses ActiveExperts. A dense model has none.
+	// Experts is the number of experts per layer, of which each token uses ActiveExperts. Both are 0 for a dense model.
 	Experts, ActiveExperts int64
 	// EightBit says that quantized weights have 8 bits rather than fewer.
 	EightBit bool

@@ -217,12 +217,12 @@ func TestRemoteModelIsDescribedLikeALocalOne(t *testing.T) {
 	gguf := modelfiletest.WriteGGUF(t, filepath.Join(t.TempDir(), "m.gguf"), modelfiletest.Tiny())
 	for _, dir := range []string{checkpoint, filepath.Dir(gguf)} {
 		env := hubtest.Serve(t, hubtest.Directory(t, dir))
-		remote, err := ReadOrAsk(t.Context(), "org/m", "", env)
+		remote, err := ReadLocalOrRemote(t.Context(), "org/m", "", env)
 		must(t, err)
-		local, err := ReadOrAsk(t.Context(), dir, "", append(env, "HF_HUB_OFFLINE=1"))
+		local, err := ReadLocalOrRemote(t.Context(), dir, "", append(env, "HF_HUB_OFFLINE=1"))
 		must(t, err)
 		unittest.Equal(t, "KV cache", remote.KV, local.KV)
 	}
-	_, err := ReadOrAsk(t.Context(), "org/m", "", hubtest.Serve(t, hubtest.Repo{"model.safetensors": "x"}))
+	_, err := ReadLocalOrRemote(t.Context(), "org/m", "", hubtest.Serve(t, hubtest.Repo{"model.safetensors": "x"}))
 	wantError(t, err, "has no config.json")
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
-// ReadOrAsk is Read for a model that need not be downloaded. It then asks the hub for the sizes of its files, and
-// for its configuration or its GGUF header.
-func ReadOrAsk(ctx context.Context, source, revision string, env []string) (Info, error) {
+// ReadLocalOrRemote is like Read, but if the model is not downloaded it queries the hub for the file sizes and for
+// config.json or the GGUF header.
+func ReadLocalOrRemote(ctx context.Context, source, revision string, env []string) (Info, error) {
 	info, err := Read(source, revision, env)
 	if !errors.Is(err, ErrNotLocal) {
 		return info, err
@@ -33,18 +33,18 @@ func ReadOrAsk(ctx context.Context, source, revision string, env []string) (Info
 	if err != nil {
 		return info, err
 	}
-	first := chosen.Files[cmp.Or(chosen.GGUF, "config.json")]
-	if first.Name == "" {
+	metadataFile := chosen.Files[cmp.Or(chosen.GGUF, "config.json")]
+	if metadataFile.Name == "" {
 		return info, errors.New(id + " has no config.json")
 	}
-	head, err := repo.Head(ctx, first, 32<<20) // A GGUF header holds the tokenizer.
+	head, err := repo.Head(ctx, metadataFile, 32<<20) // A GGUF header holds the tokenizer.
 	if err != nil {
 		return info, err
 	}
 	if chosen.GGUF != "" {
 		var h ggufHeader
-		h, err = parseGGUF(io.NewSectionReader(bytes.NewReader(head), 0, first.Size))
-		info = h.info(first.Name)
+		h, err = parseGGUF(io.NewSectionReader(bytes.NewReader(head), 0, metadataFile.Size))
+		info = h.info(metadataFile.Name)
 	} else {
 		var config object
 		err = json.Unmarshal(head, &config)
@@ -71,8 +71,8 @@ type Selection struct {
 	LoadedMiB int64
 }
 
-// besideWeights matches configuration, tokenizer and code, and the modules of Sentence Transformers.
-var besideWeights = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\w+|spm|codes|tiktoken|py)$|\.jinja$|^\d+_[^/]+/[^/]+\.(json|safetensors|bin)$`)
+// supportFile matches configuration, tokenizer and code, and the modules of Sentence Transformers.
+var supportFile = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\w+|spm|codes|tiktoken|py)$|\.jinja$|^\d+_[^/]+/[^/]+\.(json|safetensors|bin)$`)
 
 // Select chooses the files to download.
 func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, err error) {
@@ -83,14 +83,14 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 	names := slices.Sorted(maps.Keys(s.Files))
 	var needed []string
 	if repo.Variant == "" {
-		needed, err = s.checkpoint(ctx, repo, names, layout)
+		needed, err = s.checkpointFiles(ctx, repo, names, layout)
 	}
 	var total int64
 	switch {
 	case err != nil:
-	case len(needed) > 0: // An index of other weights would make engines look for those.
-		needed = append(needed, filter(names, func(name string) bool { return besideWeights().MatchString(name) && !isIndex(name) })...)
-		total = -2 * repo.Stats.Parameters["F32"] // They are loaded in 16 bits.
+	case len(needed) > 0: // Skip other index files, or engines would look for the weights that they list.
+		needed = append(needed, filter(names, func(name string) bool { return supportFile().MatchString(name) && !isIndex(name) })...)
+		total = -2 * repo.Stats.Parameters["F32"] // F32 parameters are loaded in 16 bits.
 	case len(ggufModels(names)) == 0 && slices.Contains(names, adapterConfigName) != (layout == PEFT):
 		err = fmt.Errorf(pick(layout == PEFT, "%[1]s is not a LoRA adapter: gpupool models add %[1]s", "%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
 	default:
@@ -108,17 +108,17 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 
 func isIndex(name string) bool { return strings.HasSuffix(name, ".index.json") }
 
-// checkpoint names the weights that are not in GGUF, and their index.
-func (s Selection) checkpoint(ctx context.Context, repo *hub.Repo, names []string, layout Layout) ([]string, error) {
+// checkpointFiles lists the safetensors or PyTorch weight files to download, with their index.
+func (s Selection) checkpointFiles(ctx context.Context, repo *hub.Repo, names []string, layout Layout) ([]string, error) {
 	preferred := filter(names, func(name string) bool {
 		return strings.HasPrefix(name, string(layout)) && filepath.Ext(name) != ".gguf"
 	})
-	safe := filter(preferred, hasWord("safetensors"))
+	safetensors := filter(preferred, hasWord("safetensors"))
 	switch {
 	case layout == PEFT:
 		return prefer(preferred, hasWord("safetensors")), nil
-	case layout == Mistral && len(safe) > 0 && slices.Contains(names, "params.json"):
-		return safe, nil
+	case layout == Mistral && len(safetensors) > 0 && slices.Contains(names, "params.json"):
+		return safetensors, nil
 	}
 	_, weights := matchWeights(names)
 	if len(weights) == 0 || !isIndex(weights[0]) {

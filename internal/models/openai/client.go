@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// holdStatus is how long a stream's status is held back. Until the first keep-alive an error can still
-	// be a status, and common load balancers give up after 30 to 60 s of silence.
-	holdStatus        = 25 * time.Second
-	keepAliveInterval = 15 * time.Second
+	// firstKeepAliveDelay is how long a silent stream's HTTP status is withheld. Until the first keep-alive an error
+	// can still be sent as a status, but common load balancers give up after 30 to 60 s of silence.
+	firstKeepAliveDelay = 25 * time.Second
+	keepAliveInterval   = 15 * time.Second
 
 	writeTimeout = time.Minute // for one write of at most maxWrite bytes
 	maxWrite     = 256 << 10
 
-	// directBytes fit into any socket buffer, so they are written without a handoff to another goroutine.
+	// The first directBytes of a response fit into any socket buffer, so they are written without a separate goroutine.
 	directBytes = 16 << 10
 
 	// A client may fall this many bytes behind before its engine has to wait for it.
@@ -27,7 +27,7 @@ const (
 	maxUnreadOther  = 1 << 20
 )
 
-// position is where in the syntax of server-sent events the bytes sent so far end.
+// position is the state of the server-sent event syntax after the bytes sent so far.
 type position int
 
 const (
@@ -38,43 +38,44 @@ const (
 	notEvents // the response has another format
 )
 
-// client writes a response. It buffers what the client has not read yet, so that a slow reader does not
-// keep its place on the engine.
+// client writes a response to the HTTP client. It buffers what has not been read yet, so that a slow reader does not
+// keep its request running on the engine.
 type client struct {
-	w       http.ResponseWriter
-	r       *http.Request
-	conn    *http.ResponseController
-	dialect dialect
-	behind  *atomic.Int64 // the unread bytes of all clients
+	w         http.ResponseWriter
+	r         *http.Request
+	conn      *http.ResponseController
+	dialect   dialect
+	allUnread *atomic.Int64 // the unread bytes of all clients
 
-	mu       sync.Mutex
-	progress sync.Cond // signalled after each write
-	begun    bool      // the status has been sent
-	at       position
-	unread   []byte
-	total    int
-	writing  bool // a goroutine is in drain
-	err      error
-	lastSend time.Time
-	timer    *time.Timer // of keep-alives; nil while there are none
+	mu         sync.Mutex
+	progress   sync.Cond // signalled after each write
+	headerSent bool
+	pos        position
+	unread     []byte
+	total      int
+	writing    bool // a goroutine is in drain
+	err        error
+	lastSend   time.Time
+	timer      *time.Timer // of keep-alives; nil while there are none
 }
 
-func newClient(w http.ResponseWriter, r *http.Request, behind *atomic.Int64) *client {
-	c := &client{w: w, r: r, conn: http.NewResponseController(w), dialect: dialectOf(r), behind: behind}
+func newClient(w http.ResponseWriter, r *http.Request, allUnread *atomic.Int64) *client {
+	c := &client{w: w, r: r, conn: http.NewResponseController(w), dialect: dialectOf(r), allUnread: allUnread}
 	c.progress.L = &c.mu
 	_ = c.conn.SetWriteDeadline(time.Time{}) // Waiting for an engine may take any time.
 	return c
 }
 
-// keepAlive sends comments while an event stream is silent. If hasEngine is set, they do not begin the
-// stream unless it reports true: a request that may yet be refused should get that as a status.
+// keepAlive sends SSE comments while an event stream is silent. The first comment commits to status 200. If hasEngine
+// is not nil, that waits until it reports true, so that a request that may still be rejected gets a proper error
+// status.
 func (c *client) keepAlive(hasEngine func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.timer != nil {
 		return
 	}
-	c.timer = time.AfterFunc(holdStatus, func() {
+	c.timer = time.AfterFunc(firstKeepAliveDelay, func() {
 		mayBegin := hasEngine == nil || hasEngine()
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -82,7 +83,7 @@ func (c *client) keepAlive(hasEngine func() bool) {
 			return
 		}
 		c.timer.Reset(keepAliveInterval)
-		if (c.begun || mayBegin) && c.at == betweenEvents && time.Since(c.lastSend) >= keepAliveInterval {
+		if (c.headerSent || mayBegin) && c.pos == betweenEvents && time.Since(c.lastSend) >= keepAliveInterval {
 			c.begin(http.StatusOK, http.Header{"Content-Type": {"text/event-stream; charset=utf-8"}})
 			c.enqueue([]byte(": keep-alive\n\n"))
 		}
@@ -97,16 +98,16 @@ func (c *client) stopKeepAlive() (begun bool) {
 		c.timer.Stop()
 		c.timer = nil
 	}
-	return c.begun
+	return c.headerSent
 }
 
-// begin sends the status and an engine's header, unless that has happened. Fields that the server has set
-// win, and cookies and CORS are not the engine's to decide. The caller holds c.mu.
+// begin sends the status and the engine's response header, once. Fields that the server has already set take
+// precedence, and the engine's cookie and CORS fields are dropped. The caller holds c.mu.
 func (c *client) begin(status int, header http.Header) {
-	if c.begun {
+	if c.headerSent {
 		return
 	}
-	c.begun = true
+	c.headerSent = true
 	h := c.w.Header()
 	for name, values := range header { // order: a copy
 		if h[name] == nil && endToEnd(header, name) && name != "Set-Cookie" && !strings.HasPrefix(name, "Access-Control-") {
@@ -116,7 +117,7 @@ func (c *client) begin(status int, header http.Header) {
 	if h["Content-Type"] == nil {
 		h["Content-Type"] = nil // This keeps net/http from guessing one.
 	}
-	if c.at != notEvents {
+	if c.pos != notEvents {
 		delete(h, "Content-Length") // Events may be added.
 	}
 	if h["Content-Length"] == nil {
@@ -125,24 +126,24 @@ func (c *client) begin(status int, header http.Header) {
 	c.w.WriteHeader(status)
 }
 
-// send relays a piece of a response, after which the response stands at a position.
-func (c *client) send(resp *http.Response, piece []byte, at position) error {
+// send relays a piece of a response. pos is the position at the end of the piece.
+func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	limit := maxUnreadEvents
-	if at == notEvents {
+	if pos == notEvents {
 		limit = maxUnreadOther
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for (len(c.unread) > limit || len(c.unread) > 0 && c.behind.Load() > totalUnread) && c.err == nil {
+	for (len(c.unread) > limit || len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread) && c.err == nil {
 		c.progress.Wait()
 	}
-	c.at = at
+	c.pos = pos
 	c.begin(resp.StatusCode, resp.Header)
 	c.enqueue(piece)
 	return c.err
 }
 
-// enqueue has bytes written and flushed. The caller holds c.mu.
+// enqueue queues bytes to be written and flushed. The caller holds c.mu.
 func (c *client) enqueue(b []byte) {
 	if c.err != nil {
 		return
@@ -150,7 +151,7 @@ func (c *client) enqueue(b []byte) {
 	c.unread = append(c.unread, b...)
 	c.total = c.total + len(b)
 	c.lastSend = time.Now()
-	c.behind.Add(int64(len(b)))
+	c.allUnread.Add(int64(len(b)))
 	if c.writing {
 		return
 	}
@@ -177,7 +178,7 @@ func (c *client) drain() {
 			err = c.conn.Flush()
 		}
 		_ = c.conn.SetWriteDeadline(time.Time{})
-		c.behind.Add(-int64(len(batch)))
+		c.allUnread.Add(-int64(len(batch)))
 		c.mu.Lock()
 		if c.unread == nil && cap(batch) <= maxRead {
 			c.unread = batch[:0]
@@ -204,7 +205,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	resp.Header.Set("Content-Length", strconv.Itoa(len(body)))
-	c.at = notEvents
+	c.pos = notEvents
 	c.begin(resp.StatusCode, resp.Header)
 	c.err = c.write(body)
 }
@@ -218,12 +219,12 @@ func (c *client) fail(e *Error) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch c.at {
+	switch c.pos {
 	case notEvents, withinLine:
 		return http.ErrAbortHandler
 	case afterData:
 		c.enqueue([]byte("\n"))
-	case betweenEvents, beforeData: // The error's own name replaces one that was sent.
+	case betweenEvents, beforeData: // The error's event name overrides one that was already sent.
 	}
 	c.enqueue(e.event(c.dialect))
 	return nil
@@ -237,6 +238,6 @@ func (c *client) close() {
 	for c.writing {
 		c.progress.Wait()
 	}
-	c.behind.Add(-int64(len(c.unread)))                       // A write has failed.
+	c.allUnread.Add(-int64(len(c.unread)))                    // Bytes remain only after a failed write.
 	_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // for what net/http writes after the handler
 }

@@ -21,7 +21,7 @@ func TestKeepAlive(t *testing.T) {
 		status    int
 		prefix    string
 	}{
-		{"a short wait", true, holdStatus - time.Second, 429, `{"type":"error"`},
+		{"a short wait", true, firstKeepAliveDelay - time.Second, 429, `{"type":"error"`},
 		{"no GPU", false, 5 * time.Minute, 429, `{"type":"error"`},
 		{"a slow start", true, time.Minute, 200, strings.Repeat(": keep-alive\n\n", 3) + "event: error\ndata: "},
 	} {
@@ -30,7 +30,7 @@ func TestKeepAlive(t *testing.T) {
 			out := newClient(w, httptest.NewRequest(http.MethodPost, "/v1/messages", nil), new(atomic.Int64))
 			out.keepAlive(func() bool { return c.hasEngine })
 			time.Sleep(c.wait)
-			err := out.fail(Refusal(work.CodeBusy, "no GPU", 0))
+			err := out.fail(Refusal(work.CodeQueueFull, "no GPU", 0))
 			out.close()
 			if err != nil || w.Code != c.status || !strings.HasPrefix(w.Body.String(), c.prefix) {
 				t.Errorf("%s: got %d %q, %v", c.name, w.Code, w.Body, err)

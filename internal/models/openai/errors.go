@@ -15,11 +15,11 @@ import (
 
 // Error is an error of the model API. It is written in the form of the API that was called.
 type Error struct {
-	Status  int
-	Param   string
-	Code    string
-	Message string
-	After   time.Duration // when a retry may succeed; 0 if waiting does not help
+	Status     int
+	Param      string
+	Code       string
+	Message    string
+	RetryAfter time.Duration // when a retry may succeed; 0 if waiting does not help
 }
 
 func (e *Error) Error() string { return e.Message }
@@ -95,8 +95,8 @@ func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
 	body := append(e.body(dialectOf(r)), '\n')
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
-	if e.After > 0 {
-		w.Header().Set("Retry-After", strconv.Itoa(int((e.After+time.Second-1)/time.Second)))
+	if e.RetryAfter > 0 {
+		w.Header().Set("Retry-After", strconv.Itoa(int((e.RetryAfter+time.Second-1)/time.Second)))
 	}
 	w.WriteHeader(e.Status)
 	_, _ = w.Write(body) // The client may have left.
@@ -117,8 +117,8 @@ func asError(err error) *Error {
 }
 
 // Refusal translates one of the pool's reason codes to the status and code that SDKs know.
-func Refusal(code work.Code, text string, after time.Duration) *Error {
-	e := &Error{Status: http.StatusServiceUnavailable, Code: string(code), Message: text, After: after}
+func Refusal(code work.Code, text string, retryAfter time.Duration) *Error {
+	e := &Error{Status: http.StatusServiceUnavailable, Code: string(code), Message: text, RetryAfter: retryAfter}
 	switch code {
 	case work.CodeInvalid, work.CodeImpossible, work.CodeConflict:
 		e.Status = http.StatusBadRequest
@@ -128,28 +128,28 @@ func Refusal(code work.Code, text string, after time.Duration) *Error {
 		e.Status, e.Code = http.StatusUnauthorized, "invalid_api_key"
 	case work.CodeForbidden, work.CodeLimit:
 		e.Status = http.StatusForbidden
-	case work.CodeBusy, work.CodeRate:
+	case work.CodeQueueFull, work.CodeRate:
 		e.Status = http.StatusTooManyRequests
 		e.Code = "rate_limit_exceeded"
-		e.After = max(after, time.Second)
+		e.RetryAfter = max(retryAfter, time.Second)
 	}
 	return e
 }
 
 // parseEngineError reads an engine's error, which is in OpenAI's form, in FastAPI's, or plain text.
 func parseEngineError(status int, body []byte) *Error {
-	outer, _ := parseObject(body) // What is not JSON is its own message.
+	outer, _ := parseObject(body) // A body that is not JSON becomes the message.
 	inner, err := parseObject(outer.fields["error"])
 	if err != nil {
 		inner = outer
 	}
 	message := cmp.Or(inner.text("message"), outer.text("error"), outer.text("detail"), string(bytes.TrimSpace(body)), http.StatusText(status))
 	e := &Error{Status: status, Message: message, Param: inner.text("param"), Code: inner.text("code")}
-	said := strings.ToLower(inner.text("type") + " " + message)
-	if strings.Contains(said, "context size has been exceeded") { // The requests in llama.cpp did so together, so this one may be short.
+	errorText := strings.ToLower(inner.text("type") + " " + message)
+	if strings.Contains(errorText, "context size has been exceeded") { // llama.cpp's shared context overflowed; this request itself may be short.
 		return e
 	}
-	if strings.Contains(said, "maximum context length") || strings.Contains(said, "context") && strings.Contains(said, "exceed") && !strings.Contains(said, "deadline") {
+	if strings.Contains(errorText, "maximum context length") || strings.Contains(errorText, "context") && strings.Contains(errorText, "exceed") && !strings.Contains(errorText, "deadline") {
 		e.Code, e.Param = codeContextLength, cmp.Or(e.Param, "messages")
 	}
 	return e

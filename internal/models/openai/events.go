@@ -13,12 +13,12 @@ type eventFilter struct {
 	x              *exchange
 	closeDelimited bool // the response ends with its connection, so a crash looks like its end
 
-	partial   []byte
-	at        position
-	dropBlank bool // the blank line that follows belongs to a dropped event
-	numbering numbering
-	tokens    int // see takeTokens
-	finished  int // tokens of the choices that have ended, which llama.cpp reports one by one
+	partial        []byte
+	pos            position
+	dropBlank      bool // the blank line that follows belongs to a dropped event
+	numbering      numbering
+	tokens         int // see takeTokens
+	finishedTokens int // tokens of the choices that have ended, which llama.cpp reports one by one
 
 	expectsEnd bool // the stream is of an API that marks its end
 	ended      bool
@@ -28,7 +28,7 @@ func (f *eventFilter) filter(out, piece []byte) ([]byte, position) {
 	for len(piece) > 0 {
 		end := lineEnd(piece)
 		if end < 0 {
-			return f.holdPartial(out, piece), f.at
+			return f.holdPartial(out, piece), f.pos
 		}
 		line := piece[:end]
 		piece = piece[end:]
@@ -38,7 +38,7 @@ func (f *eventFilter) filter(out, piece []byte) ([]byte, position) {
 		}
 		out = f.filterLine(out, line)
 	}
-	return out, f.at
+	return out, f.pos
 }
 
 // lineEnd is the length of the first line with its terminator, or -1.
@@ -56,12 +56,12 @@ func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	f.partial = append(f.partial, piece...)
 	start := string(f.partial[:min(len(f.partial), len("data:"))])
 	isField := start == "data:"[:len(start)] || start == "event"[:len(start)] || start == "\r"
-	if isField && f.at != withinLine && len(f.partial) <= maxBuffered {
+	if isField && f.pos != withinLine && len(f.partial) <= maxBuffered {
 		return out
 	}
 	out = append(out, f.partial...)
 	f.partial = nil
-	f.at = withinLine
+	f.pos = withinLine
 	return out
 }
 
@@ -71,25 +71,25 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 	dropBlank := f.dropBlank
 	f.dropBlank = false
 	switch {
-	case f.at == withinLine:
-		f.at = afterData
+	case f.pos == withinLine:
+		f.pos = afterData
 	case len(text) == 0:
-		f.at = betweenEvents
+		f.pos = betweenEvents
 		if dropBlank {
 			return out
 		}
 	case isData:
-		if !f.observe(bytes.TrimSpace(data)) && f.at == betweenEvents {
+		if !f.observe(bytes.TrimSpace(data)) && f.pos == betweenEvents {
 			f.dropBlank = true
 			return out
 		}
 		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) {
 			line = f.numbering.add(line)
 		}
-		f.at, line = afterData, f.x.rename.apply(line, 1)
+		f.pos, line = afterData, f.x.rename.apply(line, 1)
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
-		f.at = max(f.at, beforeData)
+		f.pos = max(f.pos, beforeData)
 	}
 	return append(out, line...)
 }
@@ -123,11 +123,11 @@ type event struct {
 		FinishReason string `json:"finish_reason"`
 	} `json:"choices"`
 	Error *struct{} `json:"error"`
-	counts
-	Message  counts `json:"message"`
+	tokenCounts
+	Message  tokenCounts `json:"message"`
 	Response struct {
 		ID string `json:"id"`
-		counts
+		tokenCounts
 	} `json:"response"`
 }
 
@@ -147,31 +147,32 @@ func (f *eventFilter) observe(data []byte) bool {
 	if err := json.Unmarshal(data, &e); err != nil {
 		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType { // Otherwise the other fields were read.
 			f.ended = f.ended || string(data) == "[DONE]"
-			x.unreported++
+			x.unreportedTokens++
 			return true
 		}
 	}
 	switch {
 	case e.hasToken():
-		x.usage.Tokens++
+		x.usage.OutputTokens++
 		f.tokens++
-		x.unreported++
+		x.unreportedTokens++
 	case e.Type == "" && e.Choices == nil: // In an engine's own format, any event is progress.
-		x.unreported++
+		x.unreportedTokens++
 	}
-	x.usage.count(e.counts)
+	x.usage.count(e.tokenCounts)
 	x.usage.count(e.Message)
-	x.usage.count(e.Response.counts)
+	x.usage.count(e.Response.tokenCounts)
 	x.indexResponseID(e.Response.ID)
 	f.trackEnd(&e)
 	if f.ended && e.Choices != nil {
-		f.finished += e.Timings.Predicted
-		x.usage.Tokens = max(x.usage.Tokens, f.finished)
+		f.finishedTokens += e.Timings.Predicted
+		x.usage.OutputTokens = max(x.usage.OutputTokens, f.finishedTokens)
 	}
 	return !x.hideUsage || e.Usage == nil || len(e.Choices) > 0 || e.Type != "" || e.Error != nil
 }
 
-// trackEnd notes whether the stream has reached its end, since SDKs take any end for a complete response.
+// trackEnd notes whether the stream has sent its final event. SDKs treat any end of a stream as success, so the gateway
+// must detect truncation.
 func (f *eventFilter) trackEnd(e *event) {
 	switch e.Type {
 	case "message_start", "content_block_start": // llama.cpp omits the former if its first token is part of a character.

@@ -19,30 +19,30 @@ import (
 
 // exchange is one request and its response.
 type exchange struct {
-	g        *Gateway
-	r        *http.Request
-	caller   Caller
-	model    *endpoint.Model // nil until the body is read, unless pathName is set
-	pathName string          // of the model, if the URL's path names it
-	path     string          // at the engine, escaped
-	req      request
-	held     int64  // bytes; see hold
-	worker   uint64 // that the request must go to, and later the one that it went to
-	replica  string // the name of the engine on that worker
-	client   *client
-	ticket   *endpoint.Ticket
+	g             *Gateway
+	r             *http.Request
+	caller        Caller
+	model         *endpoint.Model // nil until the body is read, unless pathName is set
+	pathName      string          // of the model, if the URL's path names it
+	path          string          // at the engine, escaped
+	req           request
+	reservedBytes int64  // see reserveMemory
+	worker        uint64 // the required worker, if any; after dispatch, the actual one
+	replica       string // the name of the engine on that worker
+	client        *client
+	ticket        *endpoint.Ticket
 
 	// These depend on the engine that has the request.
 	dialect   engine.Dialect
 	rename    renamer
 	hideUsage bool // the stream's usage event was requested by us, not by the client
 
-	usage      Usage
-	expected   int       // tokens, which count against limits until the usage is known
-	unreported int       // tokens that the scheduler has not been told of
-	reported   time.Time // when it was last told
-	released   bool
-	indexed    bool // the response's ID is in the index of stored responses
+	usage            Usage
+	reservedTokens   int // counted against rate limits until the usage is known
+	unreportedTokens int // not yet reported to the scheduler
+	lastReport       time.Time
+	released         bool
+	indexed          bool // the response's ID is in the index of stored responses
 }
 
 // errEngineLost means that an engine failed before the client got any of its response, so that another
@@ -51,10 +51,10 @@ var errEngineLost = errors.New("the engine is gone")
 
 // proxy gets the request answered and fills in x.usage. It returns http.ErrAbortHandler if the response
 // is incomplete and has no way to say so.
-func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
+func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
-	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFT: m.First, ITL: m.Next}}
-	x.ticket = x.g.Endpoint.Ask(m, ask)
+	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFT: m.TTFTLimit, ITL: m.ITLLimit}}
+	x.ticket = x.g.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.g.memory.unread)
 	defer x.client.close()
 	defer x.release()
@@ -67,11 +67,11 @@ func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
 	if err != nil {
 		err = x.fail(err)
 	}
-	// An engine that was cut short has worked, but has not said how much.
-	if u := &x.usage; u.Prompt == 0 && (u.Tokens > 0 || u.Left && !u.Sent.IsZero() || u.Error == "" && generatesText(x.path)) {
-		u.Prompt = ask.Prompt
-		if u.Left && !x.req.stream && generatesText(x.path) { // It is taken to have kept its SLO.
-			u.Tokens = min(int(time.Since(u.Sent)/max(m.Next, time.Millisecond)), cmp.Or(ask.Answer, x.expected))
+	// Estimate the usage if the engine did work but reported none, as after a disconnect.
+	if u := &x.usage; u.PromptTokens == 0 && (u.OutputTokens > 0 || u.Disconnected && !u.Sent.IsZero() || u.Error == "" && generatesText(x.path)) {
+		u.PromptTokens = arrival.PromptTokens
+		if u.Disconnected && !x.req.stream && generatesText(x.path) { // Assume that it generated at the pace of the SLO.
+			u.OutputTokens = min(int(time.Since(u.Sent)/max(m.ITLLimit, time.Millisecond)), cmp.Or(arrival.MaxTokens, x.reservedTokens))
 		}
 	}
 	return err
@@ -83,7 +83,7 @@ const firstRetryPause = 100 * time.Millisecond
 // tryEngines sends the request to one engine after another. The scheduler limits the attempts.
 func (x *exchange) tryEngines(ctx context.Context) error {
 	for pause := firstRetryPause; ; pause *= 5 {
-		e, err := x.ticket.Engine(ctx)
+		e, err := x.ticket.WaitForEngine(ctx)
 		if err != nil {
 			return err
 		}
@@ -174,11 +174,11 @@ func forwardedHeader(h http.Header) http.Header {
 	return out
 }
 
-// release frees the request's place on its engine, however much the client still has to read.
+// release tells the scheduler that the engine has finished the request, even if the client is still reading.
 func (x *exchange) release() {
 	if !x.released {
 		x.released = true
-		x.ticket.Over()
+		x.ticket.Finish()
 	}
 }
 
@@ -187,7 +187,7 @@ func (x *exchange) fail(err error) error {
 	e := asError(err)
 	if x.r.Context().Err() != nil { // Either the client has left and reads nothing, or the server is stopping.
 		e = Refusal(work.CodeUnavailable, "the server is stopping: retry in a moment", time.Second)
-		x.usage.Left = true
+		x.usage.Disconnected = true
 	}
 	x.usage.Error = e.label()
 	return x.client.fail(e)

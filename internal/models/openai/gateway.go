@@ -22,9 +22,9 @@ import (
 
 // Caller is the authenticated sender of a request.
 type Caller struct {
-	Tenant string  // is charged for the request, and owns the responses that it stores
-	All    bool    // may use every model
-	Weight float64 // the tenant's, for fair turns; 0 means 1
+	Tenant    string  // is charged for the request, and owns the responses that it stores
+	AllModels bool    // may use every model
+	Weight    float64 // the tenant's weight in fair queuing; 0 means 1
 
 	Key, KeyName string // the token or user within the tenant
 
@@ -40,21 +40,21 @@ func (c Caller) Allows(name string, aliases []string) bool {
 
 // scope is the tenant whose models the caller may use; "" means all.
 func (c Caller) scope() string {
-	if c.All {
+	if c.AllModels {
 		return ""
 	}
 	return c.Tenant
 }
 
-// Used receives the usage of each request that was routed to a model.
-type Used interface{ Answered(Usage) }
+// UsageRecorder receives the usage of each request that was routed to a model.
+type UsageRecorder interface{ RecordUsage(Usage) }
 
 // Gateway serves the inference routes.
 type Gateway struct {
 	Endpoint *endpoint.Endpoint
 	Limits   *Limits
-	Used     Used                // may be nil
-	Account  func(Caller, Usage) // like Used, with the caller; may be nil
+	Recorder UsageRecorder       // may be nil
+	Account  func(Caller, Usage) // like Recorder, but also gets the caller; may be nil
 	Log      *slog.Logger
 
 	// Dir holds uploads in transit and the index of stored responses. If it is empty, uploads go to the
@@ -66,8 +66,8 @@ type Gateway struct {
 	stored   storedIndex
 }
 
-// Ask serves one of Routes.
-func (g *Gateway) Ask(w http.ResponseWriter, r *http.Request, c Caller) {
+// ServeInference serves one of Routes.
+func (g *Gateway) ServeInference(w http.ResponseWriter, r *http.Request, c Caller) {
 	path := r.URL.EscapedPath()
 	if strings.HasPrefix(path, versionless) {
 		path = path[len(versionless)-1:]
@@ -75,8 +75,8 @@ func (g *Gateway) Ask(w http.ResponseWriter, r *http.Request, c Caller) {
 	g.serve(w, &exchange{g: g, r: r, caller: c, path: path})
 }
 
-// Engine serves /models/NAME/PATH and /upstream/NAME/PATH, which reach PATH on an engine of that model.
-func (g *Gateway) Engine(w http.ResponseWriter, r *http.Request, c Caller) {
+// ServeUpstream serves /models/NAME/PATH and /upstream/NAME/PATH, which reach PATH on an engine of that model.
+func (g *Gateway) ServeUpstream(w http.ResponseWriter, r *http.Request, c Caller) {
 	x := &exchange{g: g, r: r, caller: c}
 	if err := x.routeByPath(); err != nil {
 		reject(w, r, err)
@@ -91,14 +91,14 @@ func (x *exchange) routeByPath() error {
 	parts := strings.SplitN(x.r.URL.EscapedPath(), "/", 2+maxSegments+1)[2:]
 	for n := 1; n <= min(len(parts), maxSegments) && x.model == nil; n++ {
 		x.pathName, _ = url.PathUnescape(strings.Join(parts[:n], "/")) // net/http has checked the escapes.
-		x.model, x.path = x.g.visible(x.pathName, x.caller), "/"+strings.Join(parts[n:], "/")
+		x.model, x.path = x.g.visibleModel(x.pathName, x.caller), "/"+strings.Join(parts[n:], "/")
 	}
 	if x.model == nil {
 		name, _ := url.PathUnescape(parts[0])
 		return x.g.unknownModel(name, x.caller)
 	}
-	// An engine's metrics show what all tenants do.
-	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.All) {
+	// Metrics reveal all tenants' activity, so they need access to all models.
+	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.AllModels) {
 		return &Error{Status: http.StatusNotFound, Code: "not_found", Message: fmt.Sprintf("%s is not an inference route of %s, and only those are exposed", truncate(x.path), x.model.Engine)}
 	}
 	return nil
@@ -120,28 +120,28 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 
 	defer func() {
 		x.req.close()
-		g.memory.held.Add(-x.held)
+		g.memory.held.Add(-x.reservedBytes)
 	}()
 	if err := x.readRequest(w, admitted); err != nil {
 		reject(w, r, err)
 		return
 	}
-	ask, err := x.prepare()
+	arrival, err := x.prepare()
 	if err == nil {
-		err = admitted.expect(x.expected, time.Now())
+		err = admitted.reserveTokens(x.reservedTokens, time.Now())
 	}
 	if err != nil {
 		x.req.raw, x.req.json = nil, object{} // The client may be slow to read the error.
 		writeError(w, r, asError(err))
 		return
 	}
-	err = x.proxy(w, ask)
-	admitted.settle(x.usage.Prompt+x.usage.Tokens, time.Now())
+	err = x.proxy(w, arrival)
+	admitted.settle(x.usage.PromptTokens+x.usage.OutputTokens, time.Now())
 	if g.Account != nil {
 		g.Account(c, x.usage)
 	}
-	if g.Used != nil {
-		g.Used.Answered(x.usage)
+	if g.Recorder != nil {
+		g.Recorder.RecordUsage(x.usage)
 	}
 	if errors.Is(err, http.ErrAbortHandler) {
 		panic(http.ErrAbortHandler) // Only a broken connection tells this client that the response is incomplete.
@@ -178,8 +178,8 @@ func (g *Gateway) baseOf(name string) *endpoint.Model {
 	return m
 }
 
-// visible returns the model with a name or alias if the caller may use it, or nil.
-func (g *Gateway) visible(name string, c Caller) *endpoint.Model {
+// visibleModel returns the model with a name or alias if the caller may use it, or nil.
+func (g *Gateway) visibleModel(name string, c Caller) *endpoint.Model {
 	if m := g.Endpoint.Catalogue().Find(name, c.scope()); m != nil && c.Allows(m.Name, m.Aliases) {
 		return m
 	}
@@ -188,32 +188,32 @@ func (g *Gateway) visible(name string, c Caller) *endpoint.Model {
 
 func (g *Gateway) findModel(name string, c Caller) (*endpoint.Model, error) {
 	if name == "" {
-		return nil, &Error{Status: http.StatusBadRequest, Param: "model", Code: "missing_model", Message: "the request names no model: " + g.available(c)}
+		return nil, &Error{Status: http.StatusBadRequest, Param: "model", Code: "missing_model", Message: "the request names no model: " + g.availableModelsHint(c)}
 	}
-	if m := g.visible(name, c); m != nil {
+	if m := g.visibleModel(name, c); m != nil {
 		return m, nil
 	}
 	return nil, g.unknownModel(name, c)
 }
 
 func (g *Gateway) unknownModel(name string, c Caller) *Error {
-	if !g.Endpoint.Catalogue().Known() { // Clients retry a 503, but not a 404.
+	if !g.Endpoint.Catalogue().IsLoaded() { // Clients retry a 503, but not a 404.
 		return Refusal(work.CodeUnavailable, "the server is starting and has not loaded its models yet: retry in a moment", time.Second)
 	}
 	name = truncate(name)
-	hint := g.available(c)
-	if near := g.Endpoint.Catalogue().Near(name, c.scope()); len(near) > 0 && len(c.Models) == 0 {
-		hint = "did you mean " + strings.Join(near, " or ") + "?"
+	hint := g.availableModelsHint(c)
+	if similar := g.Endpoint.Catalogue().SimilarNames(name, c.scope()); len(similar) > 0 && len(c.Models) == 0 {
+		hint = "did you mean " + strings.Join(similar, " or ") + "?"
 	}
 	return &Error{Status: http.StatusNotFound, Param: "model", Code: "model_not_found", Message: fmt.Sprintf("there is no model %q: %s", name, hint)}
 }
 
-// available names some of the models that a caller may use.
-func (g *Gateway) available(c Caller) string {
+// availableModelsHint names some of the models that a caller may use.
+func (g *Gateway) availableModelsHint(c Caller) string {
 	const maxNames = 5
 	var names []string
 	for _, m := range g.Endpoint.Catalogue().All {
-		if m.For(c.scope()) && c.Allows(m.Name, m.Aliases) && !m.Unlisted {
+		if m.AllowsTenant(c.scope()) && c.Allows(m.Name, m.Aliases) && !m.Unlisted {
 			names = append(names, m.Name)
 		}
 	}

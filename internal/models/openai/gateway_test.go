@@ -49,7 +49,7 @@ func TestResponsesArePassedThrough(t *testing.T) {
 	close(w.used)
 	tokens := 0
 	for u := range w.used {
-		if tokens += u.Prompt + u.Tokens; u.Tenant != "ann" || u.Model != "small" || u.Error != "" {
+		if tokens += u.PromptTokens + u.OutputTokens; u.Tenant != "ann" || u.Model != "small" || u.Error != "" {
 			t.Errorf("got usage %+v", u)
 		}
 	}
@@ -99,7 +99,7 @@ func TestErrors(t *testing.T) {
 func TestRetryWhileModelsAreLoading(t *testing.T) {
 	g := &openai.Gateway{Endpoint: endpoint.New(endpoint.Options{}), Limits: &openai.Limits{}}
 	w := httptest.NewRecorder()
-	g.Ask(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", strings.NewReader(`{"model":"m"}`)), openai.Caller{})
+	g.ServeInference(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", strings.NewReader(`{"model":"m"}`)), openai.Caller{})
 	if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") != "1" {
 		t.Errorf("got %d %s", w.Code, w.Body)
 	}
@@ -205,7 +205,7 @@ func TestManyAtOnce(t *testing.T) {
 // Rate limits apply to each tenant, with an accurate Retry-After.
 func TestLimits(t *testing.T) {
 	w := start(t, 1, model("m"))
-	w.limits.AtOnce, w.limits.Tokens = 1, 60
+	w.limits.MaxInFlight, w.limits.TokensPerMinute = 1, 60
 	resp := w.open(t.Context(), "/v1/chat/completions", `{"model":"m","stream":true,"user":"hang","max_tokens":3}`)
 	if _, err := bufio.NewReader(resp.Body).ReadString('\n'); err != nil {
 		t.Fatal(err)
@@ -213,14 +213,14 @@ func TestLimits(t *testing.T) {
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != 429 || !strings.Contains(got, "limits.model_requests") {
 		t.Errorf("a second at once: got %d %s", status, got)
 	}
-	w.limits.AtOnce, w.limits.Bytes = 0, 1<<20
+	w.limits.MaxInFlight, w.limits.MaxBodyBytes = 0, 1<<20
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m","user":"`+strings.Repeat("x", 1<<20)+`"}`); status != 429 || !strings.Contains(got, "over 1 MiB together") {
 		t.Errorf("too much to hold: got %d %s", status, got)
 	}
-	w.limits.AtOnce = 1
+	w.limits.MaxInFlight = 1
 	resp.Body.Close()
-	if u := <-w.used; u.Prompt != 11 {
-		t.Errorf("a client that left: %d tokens of its prompt were counted", u.Prompt)
+	if u := <-w.used; u.PromptTokens != 11 {
+		t.Errorf("a client that left: %d tokens of its prompt were counted", u.PromptTokens)
 	}
 	const in = `{"model":"m","max_tokens":113}` // 120 tokens
 	status, got := w.ask("/v1/chat/completions", in)

@@ -113,7 +113,7 @@ func TestKeysHaveTheirOwnModelsAndLimits(t *testing.T) {
 		t.Helper()
 		got := httptest.NewRecorder()
 		c.Tenant = "ann"
-		w.gateway.Ask(got, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/chat/completions", strings.NewReader(body)), c)
+		w.gateway.ServeInference(got, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/chat/completions", strings.NewReader(body)), c)
 		if got.Code != status || !strings.Contains(got.Body.String(), says) {
 			t.Errorf("%+v with %s: got %d %s", c, body, got.Code, got.Body)
 		}

@@ -11,11 +11,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Limits apply to each tenant, across all of its tokens. 0 means no limit.
+// Limits apply to each tenant, across all of its API keys. 0 means no limit.
 type Limits struct {
-	AtOnce int     // requests in flight
-	Tokens float64 // prompt and output tokens per minute
-	Bytes  int     // JSON bodies of the requests in flight; uploads may take diskFactor times as much
+	MaxInFlight     int     // requests in flight
+	TokensPerMinute float64 // prompt and output tokens per minute
+	MaxBodyBytes    int     // JSON bodies of the requests in flight; uploads may take diskFactor times as much
 
 	mu      sync.Mutex
 	tenants map[string]*tenantLoad
@@ -38,17 +38,17 @@ type keyLoad struct {
 
 // tokenBudget is a limit of tokens per minute. Its balance is negative after a request that was larger than what was left.
 type tokenBudget struct {
-	balance  *rate.Limiter
-	expected int // of the requests in flight
-	refusal  string
+	balance      *rate.Limiter
+	reserved     int // tokens reserved by requests in flight
+	errorMessage string
 }
 
 // newBudget returns nil for no limit.
-func newBudget(limit float64, refusal string, args ...any) *tokenBudget {
+func newBudget(limit float64, format string, args ...any) *tokenBudget {
 	if limit < 1 {
 		return nil
 	}
-	return &tokenBudget{balance: perMinute(limit), refusal: fmt.Sprintf(refusal, args...)}
+	return &tokenBudget{balance: perMinute(limit), errorMessage: fmt.Sprintf(format, args...)}
 }
 
 // perMinute returns a bucket that holds one minute's worth, or nil for no limit.
@@ -66,12 +66,12 @@ func waitFor(bucket *rate.Limiter, n float64, now time.Time) time.Duration {
 
 // admission is one request's part of its tenant's load.
 type admission struct {
-	limits       *Limits
-	tenant       string
-	load         *tenantLoad
-	budgets      []*tokenBudget
-	expected     int // tokens
-	memory, disk int
+	limits         *Limits
+	tenant         string
+	load           *tenantLoad
+	budgets        []*tokenBudget
+	reservedTokens int
+	memory, disk   int
 }
 
 // admit counts a request as in flight until it is released, or refuses it.
@@ -84,10 +84,10 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	}
 	load := l.tenants[tenant]
 	if load == nil {
-		load = &tenantLoad{tokens: newBudget(l.Tokens, "tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)", tenant, l.Tokens)}
+		load = &tenantLoad{tokens: newBudget(l.TokensPerMinute, "tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)", tenant, l.TokensPerMinute)}
 		l.tenants[tenant] = load
 	}
-	if l.AtOnce > 0 && load.requests >= l.AtOnce {
+	if l.MaxInFlight > 0 && load.requests >= l.MaxInFlight {
 		return nil, Refusal(work.CodeRate, fmt.Sprintf("tenant %s has %d requests in flight, which is its limit (limits.model_requests): retry when some have finished", tenant, load.requests), time.Second)
 	}
 	key, known := l.keys[c.Key]
@@ -110,42 +110,43 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 // checkBudgets refuses a request if no token is left for it. The caller holds the lock.
 func (a *admission) checkBudgets(now time.Time) error {
 	for _, b := range a.budgets {
-		if b.balance.TokensAt(now) <= float64(b.expected) { // Much of what is expected may soon be returned.
-			return Refusal(work.CodeRate, fmt.Sprintf("%s, with %d reserved for requests in flight", b.refusal, b.expected), waitFor(b.balance, 0, now))
+		if b.balance.TokensAt(now) <= float64(b.reserved) { // The retry delay ignores reservations, which may soon be returned.
+			return Refusal(work.CodeRate, fmt.Sprintf("%s, with %d reserved for requests in flight", b.errorMessage, b.reserved), waitFor(b.balance, 0, now))
 		}
 	}
 	return nil
 }
 
-// expect reserves the tokens that a request may use, until settle. Others may have done so while its body was read.
-func (a *admission) expect(tokens int, now time.Time) error {
+// reserveTokens reserves the tokens that a request may use, until settle. It checks the budgets again, because other
+// requests may have reserved tokens while the body was read.
+func (a *admission) reserveTokens(tokens int, now time.Time) error {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	if err := a.checkBudgets(now); err != nil {
 		return err
 	}
-	a.setExpected(tokens)
+	a.setReserved(tokens)
 	return nil
 }
 
-func (a *admission) setExpected(tokens int) {
+func (a *admission) setReserved(tokens int) {
 	for _, b := range a.budgets {
-		b.expected += tokens - a.expected
+		b.reserved += tokens - a.reservedTokens
 	}
-	a.expected = tokens
+	a.reservedTokens = tokens
 }
 
-// reserve counts n more bytes of the request's body.
-func (a *admission) reserve(n int, onDisk bool) error {
+// reserveBytes counts n more bytes of the request's body.
+func (a *admission) reserveBytes(n int, onDisk bool) error {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	what := "requests"
-	limit := a.limits.Bytes
+	limit := a.limits.MaxBodyBytes
 	total := &a.load.memory
 	own := &a.memory
 	if onDisk {
 		what = "uploads"
-		limit = diskFactor * a.limits.Bytes
+		limit = diskFactor * a.limits.MaxBodyBytes
 		total = &a.load.disk
 		own = &a.disk
 	}
@@ -160,18 +161,18 @@ func (a *admission) reserve(n int, onDisk bool) error {
 func (a *admission) release() {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
-	a.setExpected(0)
+	a.setReserved(0)
 	a.load.requests--
 	a.load.memory -= a.memory
 	a.load.disk -= a.disk
 }
 
-// settle replaces the expected tokens by those used, even if the balances are smaller.
+// settle releases the reservation and charges the tokens actually used, even if that makes a balance negative.
 func (a *admission) settle(tokens int, now time.Time) {
 	const maxMinutes = 24 * 60 // It bounds the loop, whatever an engine reports.
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
-	a.setExpected(0)
+	a.setReserved(0)
 	for _, b := range a.budgets {
 		bucket := b.balance
 		for left := min(tokens, maxMinutes*bucket.Burst()); left > 0; left -= bucket.Burst() { // A bucket gives at most its burst at a time.

@@ -13,7 +13,7 @@ import (
 func TestBurstPassesTokenLimitByAtMostOneRequest(t *testing.T) {
 	const limit, each = 2000, 307 // The engine reports 7 tokens of prompt.
 	w := start(t, 1, model("m"))
-	w.limits.Tokens = limit
+	w.limits.TokensPerMinute = limit
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
 	var admitted atomic.Int64
@@ -48,12 +48,12 @@ func TestRequestThatTimesOutIsCounted(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	body := strings.NewReader(`{"model":"m","user":"never","prompt":"` + strings.Repeat("cat ", 100) + `"}`)
 	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/chat/completions", body)
-	go w.gateway.Ask(httptest.NewRecorder(), r, callerOf(r))
+	go w.gateway.ServeInference(httptest.NewRecorder(), r, callerOf(r))
 	for state := ""; !strings.Contains(state, `"busy":1`); <-w.used {
 		_, state = w.ask("/models/m/state", "")
 	}
 	leave()
-	if u := <-w.used; !u.Left || u.Prompt < 100 {
+	if u := <-w.used; !u.Disconnected || u.PromptTokens < 100 {
 		t.Errorf("got %+v", u)
 	}
 }

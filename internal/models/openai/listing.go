@@ -13,12 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// listing is what an engine says of itself at /v1/models.
+// listing is an engine's response to GET /v1/models.
 type listing struct {
 	names         []string // its base model comes first
 	contextLength int      // tokens; 0 means unknown
 	dialect       engine.Dialect
-	of            *endpoint.Model
+	model         *endpoint.Model
 }
 
 // listings caches the listing of each engine, and keeps the latest one of each model.
@@ -28,7 +28,7 @@ type listings struct {
 	byModel  map[string]*listing
 }
 
-// maxListings bounds the cache, which does not learn when an engine ends.
+// maxListings bounds the cache, since entries are not removed when an engine exits.
 const maxListings = 4096
 
 func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model) *listing {
@@ -38,8 +38,8 @@ func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model
 	if list != nil {
 		return list
 	}
-	list, final := fetchListing(ctx, e)
-	if !final {
+	list, cacheable := fetchListing(ctx, e)
+	if !cacheable {
 		return list
 	}
 	l.mu.Lock()
@@ -47,14 +47,14 @@ func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model
 	if l.byEngine == nil || len(l.byEngine) >= maxListings {
 		l.byEngine, l.byModel = map[string]*listing{}, map[string]*listing{}
 	}
-	list.of = m
+	list.model = m
 	l.byEngine[e.Instance] = list
 	l.byModel[m.Name] = list
 	return list
 }
 
-// fetchListing asks an engine for its listing. final is false if asking again may give a better one.
-func fetchListing(ctx context.Context, e endpoint.Engine) (list *listing, final bool) {
+// fetchListing queries an engine's listing. cacheable is false after a transient failure.
+func fetchListing(ctx context.Context, e endpoint.Engine) (list *listing, cacheable bool) {
 	list = &listing{dialect: engine.DialectOf(e.Kind, "")}
 	resp, err := roundTrip(ctx, e, http.MethodGet, "/v1/models", http.Header{}, payloadOf(nil))
 	if err != nil {
@@ -95,7 +95,7 @@ func (g *Gateway) ContextLength(name string) int {
 	g.listings.mu.Lock()
 	defer g.listings.mu.Unlock()
 	list := g.listings.byModel[m.Name]
-	if list == nil || !slices.Equal(list.of.Command, m.Command) || !slices.Equal(list.of.Env, m.Env) {
+	if list == nil || !slices.Equal(list.model.Command, m.Command) || !slices.Equal(list.model.Env, m.Env) {
 		return 0
 	}
 	return list.contextLength

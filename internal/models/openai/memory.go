@@ -8,35 +8,35 @@ import (
 	"sync/atomic"
 )
 
-// Bounds on the memory that bodies take, for the whole server. What exceeds them is never refused: a
-// request waits on disk, and a response is relayed in pieces at the pace of its client.
+// Server-wide limits on the memory for bodies. Exceeding them rejects nothing: a request is spooled to disk, and a
+// response is relayed in pieces at the pace of its client.
 const (
-	totalHeld   = 64 << 20 // requests and whole responses in memory
-	totalUnread = 64 << 20 // responses that their clients have not read yet
+	maxTotalHeld   = 64 << 20 // requests and whole responses in memory
+	maxTotalUnread = 64 << 20 // responses that their clients have not read yet
 
 	maxHeldBody   = 1 << 20
-	maxHeldFields = 256 // A field takes more memory parsed than written.
+	maxHeldFields = 256 // A parsed field takes more memory than its text.
 )
 
 // bodyMemory is what the bodies of all requests take together.
 type bodyMemory struct {
 	held, unread atomic.Int64
-	parsing      sync.Mutex // Of the bodies on disk, one at a time is in memory.
+	parsing      sync.Mutex // Only one spooled body at a time is loaded for parsing.
 }
 
-// hold books memory for a body of n bytes and its rewritten copy, until the request ends. It reports
-// whether there was that much.
-func (x *exchange) hold(n int64) bool {
-	if x.g.memory.held.Add(2*n) > totalHeld {
+// reserveMemory reserves memory for a body of n bytes and its rewritten copy, until the request ends. It reports false
+// if that would exceed maxTotalHeld.
+func (x *exchange) reserveMemory(n int64) bool {
+	if x.g.memory.held.Add(2*n) > maxTotalHeld {
 		x.g.memory.held.Add(-2 * n)
 		return false
 	}
-	x.held += 2 * n
+	x.reservedBytes += 2 * n
 	return true
 }
 
-// holdResponse reports whether a response of n bytes may be read whole.
-func (x *exchange) holdResponse(n int64) bool { return n <= maxRead || x.hold(n) }
+// reserveForResponse reports whether a response of n bytes may be read whole.
+func (x *exchange) reserveForResponse(n int64) bool { return n <= maxRead || x.reserveMemory(n) }
 
 // readJSON reads a body into memory if it is small, and otherwise into a file.
 func (x *exchange) readJSON(body io.Reader) (err error) {
@@ -45,7 +45,7 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 		length = maxHeldBody
 	}
 	head := &bytes.Buffer{}
-	if length <= maxHeldBody && x.hold(length) {
+	if length <= maxHeldBody && x.reserveMemory(length) {
 		head.Grow(int(max(x.r.ContentLength, 0)) + bytes.MinRead)
 		if n, err := head.ReadFrom(io.LimitReader(body, length+1)); err != nil || n <= length {
 			x.req.raw = head.Bytes()
@@ -58,15 +58,15 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 	return x.uploadError(err)
 }
 
-// spill moves a large body out of memory, for the time that it waits and is answered. Only the fields
-// that are read or changed from here on stay.
+// spill moves a large JSON body to disk for the rest of the request. Only the fields that are still read or rewritten
+// later stay in memory.
 func (x *exchange) spill() (err error) {
 	const maxKept = 16 << 10
 	q := &x.req
 	switch {
 	case q.spool == nil && len(q.json.fields) <= maxHeldFields:
 		return nil
-	case q.json.fields == nil: // It is passed on as it came.
+	case q.json.fields == nil: // Not a JSON object, so it is forwarded unchanged.
 		q.upload = q.spool
 		q.spool = nil
 		q.raw = nil

@@ -16,34 +16,34 @@ type numbering struct {
 }
 
 func (n *numbering) add(event []byte) []byte {
-	before, data, is := bytes.Cut(event, []byte("data: {"))
+	before, data, found := bytes.Cut(event, []byte("data: {"))
 	var x struct {
 		Type     string
 		Sequence *int   `json:"sequence_number"`
 		Output   *int   `json:"output_index"`
-		Of       string `json:"item_id"`
+		ItemID   string `json:"item_id"`
 		Item     struct{ ID string }
 		Response *struct{ Output json.RawMessage }
 	}
-	if !is || json.Unmarshal(append([]byte("{"), data...), &x) != nil || !strings.HasPrefix(x.Type, "response.") || x.Sequence != nil {
+	if !found || json.Unmarshal(append([]byte("{"), data...), &x) != nil || !strings.HasPrefix(x.Type, "response.") || x.Sequence != nil {
 		return event
 	}
-	more := fmt.Sprintf(`"sequence_number":%d,`, n.events)
+	addedFields := fmt.Sprintf(`"sequence_number":%d,`, n.events)
 	n.events++
-	if id := x.Of + x.Item.ID; id != "" && x.Output == nil {
+	if id := x.ItemID + x.Item.ID; id != "" && x.Output == nil {
 		if n.items == nil {
 			n.items = map[string]int{}
 		}
 		if _, known := n.items[id]; !known {
 			n.items[id] = len(n.items)
 		}
-		more += fmt.Sprintf(`"output_index":%d,`, n.items[id])
+		addedFields += fmt.Sprintf(`"output_index":%d,`, n.items[id])
 		if strings.Contains(x.Type, "_part.") || strings.Contains(x.Type, "_text.") { // llama.cpp's items have one part.
-			more += `"content_index":0,`
+			addedFields += `"content_index":0,`
 		}
 	}
 	if x.Response != nil && x.Response.Output == nil { // There is no output yet.
 		data = bytes.Replace(data, []byte(`"response":{`), []byte(`"response":{"output":[],`), 1)
 	}
-	return slices.Concat(before, []byte("data: {"), []byte(more), data)
+	return slices.Concat(before, []byte("data: {"), []byte(addedFields), data)
 }

@@ -24,7 +24,7 @@ func newDecoder(data []byte) *jsontext.Decoder {
 	return jsontext.NewDecoder(bytes.NewBuffer(data), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
-// maxFields bounds the fields of an object, each of which takes more memory parsed than written.
+// maxFields limits the fields of an object, since a parsed field takes more memory than its text.
 const maxFields = 10_000
 
 // parseObject parses an object whose values then alias data. Of duplicate fields the last one counts.
@@ -121,24 +121,24 @@ func (o object) encode() []byte {
 	return out.Bytes()
 }
 
-// writeTo is encode for a writer that keeps its errors.
+// writeTo writes the same as encode to w. It ignores write errors, so w must remember them, as bufio.Writer does.
 func (o object) writeTo(w io.Writer) {
-	unwritten, lead := maps.Clone(o.fields), []byte("{")
+	unwritten, prefix := maps.Clone(o.fields), []byte("{")
 	write := func(names []string) {
 		for _, name := range names {
 			if unwritten[name] == nil {
 				continue
 			}
-			lead, _ = jsontext.AppendQuote(lead, name) // Invalid UTF-8 is replaced.
-			_, _ = w.Write(append(lead, ':'))
+			prefix, _ = jsontext.AppendQuote(prefix, name) // Invalid UTF-8 is replaced.
+			_, _ = w.Write(append(prefix, ':'))
 			_, _ = w.Write(unwritten[name])
-			lead = append(lead[:0], ',')
+			prefix = append(prefix[:0], ',')
 			delete(unwritten, name)
 		}
 	}
 	write(o.order)
 	write(slices.Sorted(maps.Keys(unwritten)))
-	_, _ = w.Write(append(bytes.TrimPrefix(lead, []byte(",")), '}'))
+	_, _ = w.Write(append(bytes.TrimPrefix(prefix, []byte(",")), '}'))
 }
 
 func jsonString(s string) json.RawMessage {

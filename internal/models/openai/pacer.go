@@ -9,32 +9,32 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// maxHeldBytes bounds the memory of one stream's reserve, since events with logprobs are large.
+// maxHeldBytes limits the size of one stream's token buffer, since events with logprobs are large.
 const maxHeldBytes = 256 << 10
 
-// pacer stands between an engine's stream and its client. It passes each piece on at once, unless the
-// scheduler may pause the engine. Then it builds a reserve of tokens, which it spends during the pause.
+// pacer relays an engine's stream to its client. It normally forwards each piece at once. If the scheduler may pause
+// the engine, it slows the stream to build up a buffer of tokens, and sends those during the pause.
 type pacer struct {
 	x    *exchange
 	resp *http.Response
 
-	mu        sync.Mutex // also guards the times in x.usage, which are those at which the client got its tokens
-	held      []piece
-	withToken int // pieces of held
-	bytes     int
-	timer     *time.Timer
-	err       error
+	mu             sync.Mutex // also guards the times in x.usage, which are those at which the client got its tokens
+	held           []piece
+	heldWithTokens int // number of held pieces that contain a token
+	heldBytes      int
+	timer          *time.Timer
+	err            error
 }
 
-// piece is what one read from the engine gave.
+// piece is the result of one read from the engine.
 type piece struct {
 	data   []byte
-	at     position
+	pos    position
 	tokens int
 }
 
-// add takes the next piece. A reserve that is no longer needed is given up only with a new token, because
-// an engine that has just woken must first read its prompts again.
+// add sends or buffers the next piece. When hold turns false, the buffer is flushed only once a new token arrives,
+// because an engine that has just woken must first repeat its prefill.
 func (p *pacer) add(next piece, hold bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -44,8 +44,8 @@ func (p *pacer) add(next piece, hold bool) error {
 	}
 	next.data = bytes.Clone(next.data)
 	p.held = append(p.held, next)
-	p.withToken = p.withToken + min(next.tokens, 1)
-	p.bytes = p.bytes + len(next.data)
+	p.heldWithTokens = p.heldWithTokens + min(next.tokens, 1)
+	p.heldBytes = p.heldBytes + len(next.data)
 	p.release(!hold && next.tokens > 0)
 	return p.err
 }
@@ -65,7 +65,7 @@ func (p *pacer) release(all bool) {
 	}
 	for len(p.held) > 0 {
 		next, u := p.held[0], &p.x.usage
-		if wait := u.stream.ReleaseAt(max(p.withToken, 1)) - time.Since(u.Began); wait > 0 && next.tokens > 0 && !all && p.bytes <= maxHeldBytes {
+		if wait := u.stream.ReleaseAt(max(p.heldWithTokens, 1)) - time.Since(u.Began); wait > 0 && next.tokens > 0 && !all && p.heldBytes <= maxHeldBytes {
 			p.timer = time.AfterFunc(wait, func() {
 				p.mu.Lock()
 				defer p.mu.Unlock()
@@ -75,8 +75,8 @@ func (p *pacer) release(all bool) {
 		}
 		p.held[0] = piece{}
 		p.held = p.held[1:]
-		p.withToken = p.withToken - min(next.tokens, 1)
-		p.bytes = p.bytes - len(next.data)
+		p.heldWithTokens = p.heldWithTokens - min(next.tokens, 1)
+		p.heldBytes = p.heldBytes - len(next.data)
 		p.send(next)
 	}
 }
@@ -86,22 +86,22 @@ func (p *pacer) send(next piece) {
 		p.x.usage.timeToken(now)
 	}
 	if p.err == nil {
-		p.err = p.x.client.send(p.resp, next.data, next.at)
+		p.err = p.x.client.send(p.resp, next.data, next.pos)
 	}
 }
 
-// report tells the scheduler of the stream's progress and of its reserve.
+// report tells the scheduler how many tokens were generated, and how long the buffer would last.
 func (p *pacer) report() {
 	x := p.x
-	if x.unreported == 0 || time.Since(x.reported) < schedule.ReportEvery {
+	if x.unreportedTokens == 0 || time.Since(x.lastReport) < schedule.ReportEvery {
 		return
 	}
-	var reserve time.Duration
+	var buffered time.Duration
 	p.mu.Lock()
-	if u := &x.usage; u.First > 0 {
-		reserve = max(u.stream.StallsAt(p.withToken)-time.Since(u.Began), 1)
+	if u := &x.usage; u.TTFT > 0 {
+		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1)
 	}
 	p.mu.Unlock()
-	x.ticket.Progress(x.unreported, reserve)
-	x.unreported, x.reported = 0, time.Now()
+	x.ticket.Progress(x.unreportedTokens, buffered)
+	x.unreportedTokens, x.lastReport = 0, time.Now()
 }

@@ -65,7 +65,7 @@ func TestPacerBridgesPause(t *testing.T) {
 		if s.generate(1, false); s.behind() {
 			t.Errorf("the client got %q, and the engine wrote %q", s.got.Body, &s.written)
 		}
-		if u := &s.x.usage; !u.Good() || !u.Judged() {
+		if u := &s.x.usage; !u.Good() || !u.CountsTowardSLO() {
 			t.Errorf("the pause showed: %+v", u.stream)
 		}
 	})
@@ -76,7 +76,7 @@ func TestPacerWithoutReserveStalls(t *testing.T) {
 		s := newPacedStream(t)
 		s.generate(100, false)
 		time.Sleep(2 * time.Second)
-		if s.generate(1, false); s.x.usage.Good() || !s.x.usage.Judged() {
+		if s.generate(1, false); s.x.usage.Good() || !s.x.usage.CountsTowardSLO() {
 			t.Errorf("a gap of 2 s counts as good: %+v", s.x.usage.stream)
 		}
 	})

@@ -22,20 +22,20 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Limits of a poll. An engine may be put to sleep while it answers one.
+// Limits for health and metrics requests. The timeout matters because an engine may be put to sleep while it answers.
 const (
 	pollTimeout  = 5 * time.Second
 	maxPollBytes = 4 << 20
 )
 
-// isPoll reports whether a request only asks how an engine is doing.
+// isPoll reports whether the request is a health check or a metrics scrape.
 func (x *exchange) isPoll() bool {
 	names := []string{"metrics", "health", "healthz", "healthcheck", "ping", "ready", "readyz", "live", "livez"}
 	return (x.r.Method == http.MethodGet || x.r.Method == http.MethodHead) && slices.Contains(names, path.Base(x.path))
 }
 
-// poll answers without the scheduler, so that monitoring neither starts a model nor keeps it. A model
-// that is not awake is healthy, since a request would wake it, and has no metrics.
+// poll answers a health or metrics request without the scheduler, so that monitoring neither starts a model nor keeps
+// it awake. A model that is not awake is reported as healthy, since a request would wake it, and has no metrics.
 func (x *exchange) poll(w http.ResponseWriter) {
 	ctx, cancel := context.WithTimeout(x.r.Context(), pollTimeout)
 	defer cancel()
@@ -52,7 +52,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		defer resp.Body.Close()
 		c := newClient(w, x.r, &x.g.memory.unread)
 		defer c.close()
-		c.at = notEvents
+		c.pos = notEvents
 		c.begin(resp.StatusCode, resp.Header)
 		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		_, _ = io.Copy(w, resp.Body) // The poller asks again.
@@ -69,11 +69,11 @@ func (x *exchange) poll(w http.ResponseWriter) {
 // EngineMetrics serves the metrics of all awake engines, labelled with their model and worker. Engines
 // that have none, or do not answer in time, are left out.
 func (g *Gateway) EngineMetrics(w http.ResponseWriter, r *http.Request) {
-	const atOnce = 4
+	const maxConcurrent = 4
 	engines := g.Endpoint.AwakeEngines("")
 	all := make(prometheus.Gatherers, len(engines))
 	var scrapes errgroup.Group
-	scrapes.SetLimit(atOnce)
+	scrapes.SetLimit(maxConcurrent)
 	for i, e := range engines {
 		scrapes.Go(func() error {
 			families := scrape(r.Context(), e)
@@ -100,7 +100,7 @@ func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily) {
 	}
 	served := schedule.ModelOf(e.Name)
 	for name, family := range families { // order: the gatherer sorts them
-		family.Help = &name // Versions word it differently, and the gatherer would drop all but one.
+		family.Help = &name // Help texts differ between engine versions, and the gatherer drops conflicting ones.
 		for _, m := range family.GetMetric() {
 			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &served},
 				&dto.LabelPair{Name: new("gpupool_worker"), Value: new(strconv.FormatUint(e.Worker, 10))})

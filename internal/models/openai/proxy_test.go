@@ -212,7 +212,7 @@ func TestRenamesAcrossPieces(t *testing.T) {
 	if got, err := io.ReadAll(resp.Body); err != nil || string(got) != `{"model":"m","usage":{"total_tokens":4}}` {
 		t.Errorf("got %s, %v", got, err)
 	}
-	if n := (<-w.used).Prompt + (<-w.used).Prompt; n != 4 {
+	if n := (<-w.used).PromptTokens + (<-w.used).PromptTokens; n != 4 {
 		t.Errorf("%d prompt tokens were counted, want 4", n)
 	}
 }

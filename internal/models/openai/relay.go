@@ -28,7 +28,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
 	isDocument := isJSON && mediaType == "application/json" && resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered && !x.req.stream &&
-		x.holdResponse(resp.ContentLength)
+		x.reserveForResponse(resp.ContentLength)
 	switch {
 	case streaming, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
 		return x.relayDocument(resp, streaming)
@@ -104,8 +104,8 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 	defer p.flush() //nolint:errcheck // What is held goes before the error that ends the response.
 	for {
 		n, err := resp.Body.Read(in)
-		var at position
-		out, at = f.filter(out[:0], in[:n])
+		var pos position
+		out, pos = f.filter(out[:0], in[:n])
 		complete := false
 		if errors.Is(err, io.EOF) {
 			out, complete = f.finish(out)
@@ -115,7 +115,7 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 		}
 		if len(out) > 0 || complete {
 			sent = true
-			if err := p.add(piece{out, at, f.takeTokens()}, x.ticket.Held()); err != nil {
+			if err := p.add(piece{out, pos, f.takeTokens()}, x.ticket.ShouldBuffer()); err != nil {
 				return err
 			}
 		}
@@ -136,18 +136,18 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 
 // chunkFilter observes a response that is not an event stream: audio, NDJSON, or a document of unknown length.
 type chunkFilter struct {
-	x      *exchange
-	isJSON bool
-	held   []byte // the possible start of a model field
-	tail   []byte // the end of the response, where its usage is
-	cut    bool   // tail has lost the beginning
+	x         *exchange
+	isJSON    bool
+	held      []byte // the possible start of a model field
+	tail      []byte // the end of the response, where its usage is
+	truncated bool   // tail no longer starts at the beginning of the response
 }
 
 const tailBytes = 64 << 10
 
 func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if len(piece) > 0 {
-		f.x.unreported++
+		f.x.unreportedTokens++
 		f.isJSON = f.isJSON && (f.tail != nil || bytes.ContainsAny(piece[:1], "{[ \t\r\n"))
 	}
 	if !f.isJSON {
@@ -155,10 +155,10 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	}
 	if len(f.tail) > 2*tailBytes {
 		f.tail = append(f.tail[:0], f.tail[len(f.tail)-tailBytes:]...)
-		f.cut = true
+		f.truncated = true
 	}
 	f.tail = append(f.tail, piece...)
-	if !f.cut {
+	if !f.truncated {
 		f.x.indexResponse(f.tail)
 	}
 	out = f.x.rename.apply(append(append(out, f.held...), piece...), -1)
@@ -170,7 +170,7 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 func (*chunkFilter) takeTokens() int { return 0 }
 
 func (f *chunkFilter) finish(out []byte) ([]byte, bool) {
-	if f.isJSON && (f.cut || !f.x.usage.countDocument(f.tail)) {
+	if f.isJSON && (f.truncated || !f.x.usage.countDocument(f.tail)) {
 		f.x.usage.countTail(f.tail)
 	}
 	return append(out, f.held...), true

@@ -48,7 +48,7 @@ func TestUsageAtTheEndOfALongResponse(t *testing.T) {
 		f.filter(nil, []byte(piece))
 	}
 	f.finish(nil)
-	unittest.Equal(t, "prompt tokens", f.x.usage.Prompt, 7)
+	unittest.Equal(t, "prompt tokens", f.x.usage.PromptTokens, 7)
 	unittest.Equal(t, "memory is bounded", len(f.tail) < 2*tailBytes, true)
 }
 
@@ -72,6 +72,6 @@ func TestUnavailableEngineIsListedAgain(t *testing.T) {
 
 func TestStatusOfInternalErrors(t *testing.T) {
 	x := &exchange{g: &Gateway{Log: slog.New(slog.DiscardHandler)}}
-	unittest.Equal(t, "busy", asError(work.Errorf(work.CodeBusy, "busy")).Status, http.StatusTooManyRequests)
+	unittest.Equal(t, "busy", asError(work.Errorf(work.CodeQueueFull, "busy")).Status, http.StatusTooManyRequests)
 	unittest.Equal(t, "full disk", asError(x.uploadError(&fs.PathError{Err: syscall.ENOSPC})).Status, http.StatusServiceUnavailable)
 }

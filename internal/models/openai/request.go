@@ -56,7 +56,7 @@ func (b *bodyReader) Read(p []byte) (n int, err error) {
 	if b.err != nil {
 		return 0, b.err
 	}
-	if b.onDisk { // An upload may take as long as it makes progress. The server lifts the deadline at its end.
+	if b.onDisk { // Extend the deadline at each read, so that only a stalled upload times out.
 		_ = b.conn.SetReadDeadline(time.Now().Add(readTimeout))
 	}
 	n, b.err = b.body.Read(p)
@@ -70,7 +70,7 @@ func (b *bodyReader) Read(p []byte) (n int, err error) {
 	}
 	err = b.checkSize(b.size)
 	if err == nil {
-		err = b.admitted.reserve(n, b.onDisk)
+		err = b.admitted.reserveBytes(n, b.onDisk)
 	}
 	if err != nil {
 		n, b.err = 0, err
@@ -122,48 +122,48 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 func (x *exchange) namesModel() bool { return x.pathName != "" || x.r.URL.Query().Has("model") }
 
 // prepare parses and routes a request that has been read, and returns what the scheduler needs to know of it.
-func (x *exchange) prepare() (ask schedule.Ask, err error) {
+func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	q := &x.req
 	if q.spool != nil {
 		x.g.memory.parsing.Lock()
 		defer x.g.memory.parsing.Unlock()
 		q.raw = make([]byte, q.spool.size)
 		if _, err := q.spool.file.ReadAt(q.raw, 0); err != nil {
-			return ask, x.uploadError(err)
+			return arrival, x.uploadError(err)
 		}
 	}
-	var malformed error
+	var parseErr error
 	if q.raw != nil {
-		malformed = q.parse()
+		parseErr = q.parse()
 	}
-	if malformed != nil {
+	if parseErr != nil {
 		if !x.namesModel() || isResponsesPath(x.path) {
-			return ask, malformed
+			return arrival, parseErr
 		}
 		*q = request{raw: q.raw, spool: q.spool}
 	}
 	if err := x.route(); err != nil {
-		return ask, err
+		return arrival, err
 	}
-	if err := x.checkPresets(malformed); err != nil {
-		return ask, err
+	if err := x.checkPresets(parseErr); err != nil {
+		return arrival, err
 	}
 	m := x.model
-	if m.Unready != "" && (m.Base != "" || !x.g.Endpoint.Ask(m, schedule.Ask{}).HasEngine()) {
-		return ask, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.Unready, time.Second)
+	if m.UnreadyReason != "" && (m.Base != "" || !x.g.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
+		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
 	}
 	q.applyPresets(m, x.pathName)
-	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Key: x.caller.Key, Weight: x.caller.Weight}
-	x.expected = ask.Prompt*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
+	arrival = schedule.RequestArrived{PromptTokens: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Key: x.caller.Key, Weight: x.caller.Weight}
+	x.reservedTokens = arrival.PromptTokens*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
 	if generatesText(x.path) {
-		const unstated = 1024
-		each := q.number("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict")
-		choices := max(q.number("n", "n_cmpl"), 1)
-		ask.Affinity = q.affinityKey(x.caller.Tenant)
-		ask.Answer = each * choices
-		x.expected += cmp.Or(each, unstated) * choices
+		const defaultMaxTokens = 1024
+		maxPerChoice := q.maxNumber("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict")
+		choices := max(q.maxNumber("n", "n_cmpl"), 1)
+		arrival.Affinity = q.affinityKey(x.caller.Tenant)
+		arrival.MaxTokens = maxPerChoice * choices
+		x.reservedTokens += cmp.Or(maxPerChoice, defaultMaxTokens) * choices
 	}
-	return ask, x.spill()
+	return arrival, x.spill()
 }
 
 func (q *request) parse() (err error) {
@@ -173,17 +173,17 @@ func (q *request) parse() (err error) {
 	var options struct{}
 	for _, field := range []struct {
 		name, expected string
-		to             any
+		target         any
 	}{{"model", "a string", &q.model}, {"stream", "true or false", &q.stream}, {"stream_options", "an object", &options}} {
-		if raw := q.json.fields[field.name]; raw != nil && json.Unmarshal(raw, field.to) != nil {
+		if raw := q.json.fields[field.name]; raw != nil && json.Unmarshal(raw, field.target) != nil {
 			return &Error{Status: http.StatusBadRequest, Param: field.name, Code: "invalid_type", Message: fmt.Sprintf("%s: expected %s, got %s", field.name, field.expected, truncate(string(raw)))}
 		}
 	}
 	return nil
 }
 
-// number returns the largest of some fields, or 0. Engines also accept numbers in strings.
-func (q *request) number(names ...string) (largest int) {
+// maxNumber returns the largest value among the named fields, or 0. Engines also accept numbers in strings.
+func (q *request) maxNumber(names ...string) (largest int) {
 	for _, name := range names {
 		if n, _ := strconv.ParseFloat(string(bytes.Trim(q.json.fields[name], `"`)), 64); n > 0 {
 			largest = max(largest, int(min(n, 1<<20)))
@@ -210,8 +210,8 @@ func isBase64(text []byte) bool {
 	return !bytes.ContainsFunc(text, func(r rune) bool { return r == ' ' || r > '~' }) && bytes.Count(text, []byte(`\u`)) < len(text)/16
 }
 
-// affinityKey is equal for all turns of a conversation, or 0. It hashes the text up to the first user
-// message, and no markup: clients move cache_control from turn to turn.
+// affinityKey returns a hash that is the same for all turns of a conversation, or 0 if there is no prompt. It covers
+// the text up to the first user message, but no other fields, because clients move cache_control from turn to turn.
 func (q *request) affinityKey(tenant string) uint64 {
 	const promptPrefix = 256 // bytes of a plain prompt, which has no boundary between turns
 	h, f := fnv.New64a(), q.json.fields
@@ -234,7 +234,7 @@ func (q *request) affinityKey(tenant string) uint64 {
 // writeOpening writes the text of a conversation up to and including its first user message.
 func writeOpening(w io.Writer, messages []byte) {
 	if messages[0] == '"' {
-		_, _ = w.Write(messages) // It is a hash.
+		_, _ = w.Write(messages) // w is a hash, which cannot fail.
 		return
 	}
 	for raw := range elements(messages) {
@@ -256,8 +256,8 @@ func writeOpening(w io.Writer, messages []byte) {
 // lingerTimeout is how long the rest of a rejected body is discarded.
 const lingerTimeout = 5 * time.Second
 
-// reject responds with an error while the client may still be sending. The error leaves at once. The body
-// is then discarded for a while, because many clients read no response until they have sent it all.
+// reject responds with an error while the client may still be sending. The error is flushed at once. The body is then
+// discarded for a while, because many clients read no response until they have sent it all.
 func reject(w http.ResponseWriter, r *http.Request, err error) {
 	const drainedByServer = 256 << 10 // net/http discards this much by itself
 	if r.ContentLength >= 0 && r.ContentLength < drainedByServer {
@@ -265,7 +265,7 @@ func reject(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 	conn := http.NewResponseController(w)
-	_ = conn.EnableFullDuplex() // HTTP/2 always is.
+	_ = conn.EnableFullDuplex() // HTTP/2 is always full duplex.
 	if r.ProtoMajor == 1 {
 		w.Header().Set("Connection", "close")
 	}

@@ -22,7 +22,8 @@ func payloadOf(b []byte) payload {
 	return payload{size: int64(len(b)), open: func() io.Reader { return bytes.NewReader(b) }}
 }
 
-// preset returns the parameters of the requested name, which is the body's or else the path's.
+// preset returns the parameter overrides for the requested model name or alias, taken from the body or else from the
+// URL path.
 func (q *request) preset(m *endpoint.Model, pathName string) map[string]any {
 	if q.model == m.Name || slices.Contains(m.Aliases, q.model) {
 		return m.Presets[q.model]
@@ -30,9 +31,10 @@ func (q *request) preset(m *endpoint.Model, pathName string) map[string]any {
 	return m.Presets[pathName]
 }
 
-// checkPresets refuses a body in which the model's parameters cannot be enforced. Engines read more than
-// JSON: NaN, UTF-16, and forms. malformed is why the body was not parsed, if that was tried.
-func (x *exchange) checkPresets(malformed error) error {
+// checkPresets rejects a body in which the model's parameter overrides cannot be enforced. Such a body could bypass
+// them, because engines accept more than strict JSON: NaN, UTF-16, and forms. parseErr is the error from parsing the
+// body as JSON, if any.
+func (x *exchange) checkPresets(parseErr error) error {
 	q, m := &x.req, x.model
 	if q.json.fields != nil || q.upload == nil && len(q.raw) == 0 {
 		return nil
@@ -41,8 +43,8 @@ func (x *exchange) checkPresets(malformed error) error {
 	for _, path := range paths {
 		name, _, _ := strings.Cut(path, ".")
 		switch {
-		case malformed != nil:
-			return invalid("model %s sets or strips %s, so its requests must be valid JSON: %s", m.Name, path, malformed)
+		case parseErr != nil:
+			return invalid("model %s sets or strips %s, so its requests must be valid JSON: %s", m.Name, path, parseErr)
 		case q.upload.fields == nil || generatesText(x.path):
 			return invalid("model %s sets or strips %s, so expected a JSON object in UTF-8 as the body", m.Name, path)
 		case q.upload.fields[name]:
@@ -89,7 +91,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 	}
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
 	maps.Copy(body.fields, q.json.fields) // The next engine may need other changes.
-	kind.Address(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
+	kind.SetTarget(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
 	x.rename = newRenamer(body.text("model"), q.model)
 	if q.json.fields != nil {
 		x.hideUsage = !list.dialect.StreamsTimings && x.requestUsage(body)

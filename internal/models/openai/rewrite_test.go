@@ -15,7 +15,7 @@ import (
 func TestSpilledBodyIsRewritten(t *testing.T) {
 	x := &exchange{g: &Gateway{Dir: t.TempDir()}, r: &http.Request{ContentLength: -1}, model: &endpoint.Model{}}
 	defer x.req.close()
-	x.g.memory.held.Store(totalHeld)
+	x.g.memory.held.Store(maxTotalHeld)
 	unittest.Contains(t, "read", x.readJSON(strings.NewReader("{}")), "")
 	unittest.Equal(t, "on disk because memory is full", x.req.spool != nil, true)
 	x.req.raw = []byte(`{"model":"m","prompt":"hi"}`)
@@ -33,7 +33,7 @@ func TestSpilledBodyIsRewritten(t *testing.T) {
 func TestBaseModelNeverAnswersForAnAdapter(t *testing.T) {
 	for path, want := range map[string]string{"/v1/embeddings": "with the base model", "/v1/completions": "the body must be a JSON object"} {
 		x := &exchange{path: path, model: &endpoint.Model{}, req: request{raw: []byte("not JSON")}}
-		_, err := x.rewrite(endpoint.Engine{Kind: "llama.cpp", Adapter: &engine.Loaded{}, LoRA: engine.LoRA{Slots: 1}}, &listing{})
+		_, err := x.rewrite(endpoint.Engine{Kind: "llama.cpp", Adapter: &engine.LoadedAdapter{}, LoRA: engine.LoRA{Slots: 1}}, &listing{})
 		unittest.Contains(t, path, err, want)
 	}
 }

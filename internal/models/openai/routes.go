@@ -33,7 +33,7 @@ var (
 	}
 )
 
-// Routes returns the http.ServeMux patterns that Gateway.Ask serves.
+// Routes returns the http.ServeMux patterns that Gateway.ServeInference serves.
 func Routes() []string {
 	patterns := []string{"GET /v1/responses/{id}", "DELETE /v1/responses/{id}", "POST /v1/responses/{id}/cancel", "GET /v1/responses/{id}/input_items"}
 	for _, path := range postRoutes {

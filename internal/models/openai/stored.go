@@ -16,8 +16,8 @@ import (
 	"sync"
 )
 
-// storedResponse says whose a response of /v1/responses is, and where it is. Engines store the responses
-// themselves and know no tenants, so a request reaches only those that the index has for its tenant.
+// storedResponse records which tenant owns a response of /v1/responses, and which engine stores it. Engines know
+// nothing of tenants, so the gateway lets a request refer only to responses indexed under its own tenant.
 type storedResponse struct {
 	ID     string `json:"id"`
 	Tenant string `json:"tenant"`
@@ -27,8 +27,8 @@ type storedResponse struct {
 }
 
 const (
-	storedFile = "model-responses.jsonl"
-	keptStored = 50_000 // The index is cut back to this many when it has twice as many.
+	storedIndexFile = "model-responses.jsonl"
+	storedIndexSize = 50_000 // The index is cut back to this many when it has twice as many.
 )
 
 // storedIndex holds the newest stored responses. It is appended to a file, because engines outlive the
@@ -48,7 +48,7 @@ func (s *storedIndex) load(dir string) error {
 	if dir == "" {
 		return nil
 	}
-	lines, err := os.ReadFile(filepath.Join(dir, storedFile))
+	lines, err := os.ReadFile(filepath.Join(dir, storedIndexFile))
 	for line := range bytes.Lines(lines) {
 		r := &storedResponse{}
 		if json.Unmarshal(line, r) == nil { // A crash may have torn a line.
@@ -76,8 +76,8 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	loadErr := s.load(dir)
 	s.log = append(s.log, r)
 	added, mode := s.log[len(s.log)-1:], os.O_APPEND
-	if len(s.log) >= 2*keptStored {
-		s.log = slices.Clone(s.log[len(s.log)-keptStored:])
+	if len(s.log) >= 2*storedIndexSize {
+		s.log = slices.Clone(s.log[len(s.log)-storedIndexSize:])
 		added, mode = s.log, os.O_TRUNC
 		clear(s.byID)
 	}
@@ -90,7 +90,7 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	if dir == "" {
 		return nil
 	}
-	file, err := os.OpenFile(filepath.Join(dir, storedFile), os.O_WRONLY|os.O_CREATE|mode, 0o600)
+	file, err := os.OpenFile(filepath.Join(dir, storedIndexFile), os.O_WRONLY|os.O_CREATE|mode, 0o600)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (x *exchange) findStored(id string) *storedResponse {
 	return r
 }
 
-// indexResponse indexes the response of which a JSON document, or its beginning, is at hand.
+// indexResponse indexes a response by the ID in its JSON body, which may be incomplete.
 func (x *exchange) indexResponse(document []byte) {
 	if !x.indexed && isResponsesPath(x.path) {
 		o, _ := parseObject(document) // The ID may be there before the document is complete.

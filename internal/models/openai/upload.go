@@ -30,8 +30,8 @@ func newUpload(dir string) (*upload, error) {
 	return &upload{file: file}, os.Remove(file.Name())
 }
 
-// The journal is on the same disk, so a large body must leave it this much. The disk is looked at once
-// for each checkDiskEvery bytes.
+// Uploads share a disk with the server's journal, so they must leave diskReserve bytes free. Free space is checked once
+// per checkDiskEvery bytes written.
 const (
 	diskReserve    = 256 << 20
 	checkDiskEvery = 4 << 20
@@ -89,7 +89,7 @@ func (x *exchange) copyForm(body io.Reader, boundary string) error {
 	}
 	const maxParts, maxPartHeader = 1000, 32 << 10
 	for range maxParts + 1 {
-		limited.N = maxPartHeader // The parser would hold 10 MiB of it.
+		limited.N = maxPartHeader // mime/multipart alone would buffer a header of up to 10 MiB.
 		part, err := in.NextRawPart()
 		if limited.N == 0 {
 			return invalid("the header of a part of a multipart form may have at most %d KiB", maxPartHeader>>10)
@@ -114,14 +114,14 @@ func (x *exchange) copyForm(body io.Reader, boundary string) error {
 func (x *exchange) copyPart(out *multipart.Writer, part *multipart.Part) error {
 	const maxName = 1024
 	u := x.req.upload
-	to, err := out.CreatePart(part.Header)
+	dst, err := out.CreatePart(part.Header)
 	if err != nil {
 		return err
 	}
 	if part.FormName() != "model" {
 		u.hasLoRA = u.hasLoRA || strings.HasPrefix(part.FormName(), "lora")
 		u.fields[strings.Clone(truncate(part.FormName()))] = true
-		_, err = io.Copy(to, part)
+		_, err = io.Copy(dst, part)
 		return err
 	}
 	name, err := io.ReadAll(io.LimitReader(part, maxName+1))
@@ -132,18 +132,18 @@ func (x *exchange) copyPart(out *multipart.Writer, part *multipart.Part) error {
 		return invalid("expected one model field of at most %d bytes in the form", maxName)
 	}
 	u.modelAt, x.req.model = u.size, string(name)
-	if x.model == nil { // A wrong name need not wait for the file that follows.
+	if x.model == nil { // Reject an unknown model now, before the file is uploaded.
 		_, err = x.g.findModel(x.req.model, x.caller)
 	}
 	return err
 }
 
-// uploadError tells a fault of the server's disk from a fault of the request.
+// uploadError converts err to an API error, distinguishing a server disk failure from a malformed request.
 func (x *exchange) uploadError(err error) error {
-	if _, ours := errors.AsType[*Error](err); ours || err == nil {
+	if _, isAPIError := errors.AsType[*Error](err); isAPIError || err == nil {
 		return err
 	}
-	if _, disk := errors.AsType[*fs.PathError](err); disk {
+	if _, isDiskError := errors.AsType[*fs.PathError](err); isDiskError {
 		x.g.Log.Error("cannot store an upload for a model", "err", err)
 		return Refusal(work.CodeUnavailable, "the server cannot store the upload: its log says why", 0)
 	}

@@ -14,58 +14,59 @@ import (
 type Usage struct {
 	Model, Tenant string
 	Error         string // the code of its failure; "" if it succeeded
-	Left          bool   // the client disconnected before the end
+	Disconnected  bool   // the client disconnected before the end
 
-	Prompt, Tokens int
-	Began          time.Time
-	First          time.Duration   // TTFT of a stream; 0 if no token came
-	Gaps           []time.Duration // inter-token latencies of a stream
+	PromptTokens, OutputTokens int
+	Began                      time.Time
+	TTFT                       time.Duration   // of a stream; 0 if no token came
+	Gaps                       []time.Duration // inter-token latencies of a stream
 
 	// When the request was last sent to an engine, and to which. They are zero if it never was.
 	Sent   time.Time
 	Worker uint64
 	Engine string
 
-	// A reader at the pace of the model's SLOs spends OnTime reading tokens and Late waiting for them.
+	// For a client that consumes tokens at exactly the pace of the model's SLOs, Late is the time spent waiting for
+	// overdue tokens, and OnTime is the rest.
 	OnTime, Late time.Duration
 
-	native map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
-	stream slo.Stream     // with the model's SLOs
-	due    time.Time      // of the next token
-	last   time.Time
+	native       map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
+	stream       slo.Stream     // with the model's SLOs
+	nextTokenDue time.Time
+	lastTokenAt  time.Time
 }
 
-// Judged reports whether the request counts as good or bad: it is a stream that its client read to the end,
-// or it failed through no fault of the client.
-func (u *Usage) Judged() bool {
-	serverFaults := []string{typeServer, string(work.CodeUnavailable), Refusal(work.CodeBusy, "", 0).label()}
-	return !u.Left && (u.First > 0 || slices.Contains(serverFaults, u.Error))
+// CountsTowardSLO reports whether the request enters SLO attainment: it is a stream that its client read to the end, or
+// it failed through no fault of the client.
+func (u *Usage) CountsTowardSLO() bool {
+	serverFaults := []string{typeServer, string(work.CodeUnavailable), Refusal(work.CodeQueueFull, "", 0).label()}
+	return !u.Disconnected && (u.TTFT > 0 || slices.Contains(serverFaults, u.Error))
 }
 
 // Good reports whether the request was answered in full, within the model's SLOs and without a stall.
-func (u *Usage) Good() bool { return !u.Left && u.Error == "" && u.stream.Good() }
+func (u *Usage) Good() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
 
 // timeToken records when a token of a stream went to the client.
 func (u *Usage) timeToken(now time.Time) {
 	u.stream.Add(now.Sub(u.Began), 0, 1)
-	if u.First == 0 {
-		u.First = max(now.Sub(u.Began), 1)
-		u.due = u.Began.Add(u.stream.TTFT)
+	if u.TTFT == 0 {
+		u.TTFT = max(now.Sub(u.Began), 1)
+		u.nextTokenDue = u.Began.Add(u.stream.TTFT)
 		u.OnTime = min(now.Sub(u.Began), u.stream.TTFT)
 	} else {
-		u.Gaps = append(u.Gaps, now.Sub(u.last))
+		u.Gaps = append(u.Gaps, now.Sub(u.lastTokenAt))
 	}
-	u.last = now
-	if late := now.Sub(u.due); late > 0 {
+	u.lastTokenAt = now
+	if late := now.Sub(u.nextTokenDue); late > 0 {
 		u.Late += late
-		u.due = now
+		u.nextTokenDue = now
 	}
-	u.due = u.due.Add(u.stream.ITL)
+	u.nextTokenDue = u.nextTokenDue.Add(u.stream.ITL)
 	u.OnTime += u.stream.ITL
 }
 
-// counts are token counts in all the forms in which engines report them.
-type counts struct {
+// tokenCounts decodes token counts in all the forms in which engines report them.
+type tokenCounts struct {
 	Usage *struct {
 		Prompt     int `json:"prompt_tokens"`
 		Completion int `json:"completion_tokens"`
@@ -91,25 +92,25 @@ type counts struct {
 }
 
 // count adopts an engine's own counts, which are better than a count of events.
-func (u *Usage) count(c counts) {
+func (u *Usage) count(c tokenCounts) {
 	native := [2]int{c.Evaluated + c.Meta.Prompt, c.Predicted + c.Meta.Completion}
 	switch {
 	case c.Usage != nil:
 		output := max(c.Usage.Completion, c.Usage.Output)
-		u.Prompt = max(u.Prompt, c.Usage.Prompt, c.Usage.Input+c.Usage.Cached+c.Usage.Caching, c.Usage.Total-output)
+		u.PromptTokens = max(u.PromptTokens, c.Usage.Prompt, c.Usage.Input+c.Usage.Cached+c.Usage.Caching, c.Usage.Total-output)
 		if output > 0 {
-			u.Tokens = output
+			u.OutputTokens = output
 		}
 	case native != [2]int{}:
 		if u.native == nil {
 			u.native = map[int][2]int{}
 		}
-		u.Prompt += native[0] - u.native[c.Index][0]
-		u.Tokens += native[1] - u.native[c.Index][1]
+		u.PromptTokens += native[0] - u.native[c.Index][0]
+		u.OutputTokens += native[1] - u.native[c.Index][1]
 		u.native[c.Index] = native
 	default:
-		u.Prompt = max(u.Prompt, c.Timings.Cached+c.Timings.Prompt)
-		u.Tokens = max(u.Tokens, c.Timings.Predicted)
+		u.PromptTokens = max(u.PromptTokens, c.Timings.Cached+c.Timings.Prompt)
+		u.OutputTokens = max(u.OutputTokens, c.Timings.Predicted)
 	}
 }
 
@@ -129,17 +130,17 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	if err != nil {
 		return false
 	}
-	c := counts{Index: index}
+	c := tokenCounts{Index: index}
 	// Decoding only these fields keeps megabytes of embeddings out of encoding/json.
-	for name, to := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: the iterations are independent
+	for name, target := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: the iterations are independent
 		if raw := o.fields[name]; raw != nil {
-			_ = json.Unmarshal(raw, to) // A field of another type is not a count.
+			_ = json.Unmarshal(raw, target) // A field of another type is not a count.
 		}
 	}
-	before := u.Tokens
+	before := u.OutputTokens
 	u.count(c)
 	if c.Usage != nil && c.Usage.Completion == c.Timings.Predicted { // llama.cpp counts only the first choice. The others are taken to be as long.
-		u.Tokens = max(u.Tokens, before+c.Timings.Predicted*len(slices.Collect(elements(o.fields["choices"]))))
+		u.OutputTokens = max(u.OutputTokens, before+c.Timings.Predicted*len(slices.Collect(elements(o.fields["choices"]))))
 	}
 	return true
 }
@@ -147,7 +148,7 @@ func (u *Usage) countObject(body []byte, index int) bool {
 // countTail counts the last usage field in the end of a response that is too long to keep, or is NDJSON.
 func (u *Usage) countTail(tail []byte) {
 	const field = `"usage":`
-	var c counts
+	var c tokenCounts
 	if i := bytes.LastIndex(tail, []byte(field)); i >= 0 && json.NewDecoder(bytes.NewReader(tail[i+len(field):])).Decode(&c.Usage) == nil {
 		u.count(c)
 	}

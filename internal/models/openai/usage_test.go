@@ -31,8 +31,8 @@ func TestCounts(t *testing.T) {
 				t.Errorf("%s: the client does not get %s", c.name, event)
 			}
 		}
-		if u.Prompt != c.prompt || u.Tokens != c.tokens || x.usage.Prompt != c.prompt || x.usage.Tokens != c.tokens {
-			t.Errorf("%s: got %d and %d tokens, in a stream %d and %d, want %d and %d", c.name, u.Prompt, u.Tokens, x.usage.Prompt, x.usage.Tokens, c.prompt, c.tokens)
+		if u.PromptTokens != c.prompt || u.OutputTokens != c.tokens || x.usage.PromptTokens != c.prompt || x.usage.OutputTokens != c.tokens {
+			t.Errorf("%s: got %d and %d tokens, in a stream %d and %d, want %d and %d", c.name, u.PromptTokens, u.OutputTokens, x.usage.PromptTokens, x.usage.OutputTokens, c.prompt, c.tokens)
 		}
 	}
 }

@@ -53,8 +53,8 @@ func start(t testing.TB, n int, models ...endpoint.Model) *world {
 	return w
 }
 
-// Answered implements openai.Used.
-func (w *world) Answered(u openai.Usage) { w.used <- u }
+// RecordUsage implements openai.Recorder.
+func (w *world) RecordUsage(u openai.Usage) { w.used <- u }
 
 // serve starts an endpoint, as a starting server does.
 func (w *world) serve(models ...endpoint.Model) {
@@ -67,13 +67,13 @@ func (w *world) serve(models ...endpoint.Model) {
 	ended := make(chan struct{})
 	go func() { defer close(ended); e.Run(ctx) }()
 	e.Serve(models)
-	g := &openai.Gateway{Endpoint: e, Limits: w.limits, Used: w, Log: log, Dir: w.dir}
+	g := &openai.Gateway{Endpoint: e, Limits: w.limits, Recorder: w, Log: log, Dir: w.dir}
 	w.gateway = g
 	mux := http.NewServeMux()
 	for _, pattern := range openai.Routes() {
-		mux.HandleFunc(pattern, func(rw http.ResponseWriter, r *http.Request) { g.Ask(rw, r, callerOf(r)) })
+		mux.HandleFunc(pattern, func(rw http.ResponseWriter, r *http.Request) { g.ServeInference(rw, r, callerOf(r)) })
 	}
-	mux.HandleFunc("/models/", func(rw http.ResponseWriter, r *http.Request) { g.Engine(rw, r, callerOf(r)) })
+	mux.HandleFunc("/models/", func(rw http.ResponseWriter, r *http.Request) { g.ServeUpstream(rw, r, callerOf(r)) })
 	srv := httptest.NewUnstartedServer(mux)
 	srv.Config.BaseContext = func(net.Listener) context.Context { return ctx }
 	srv.Start()
@@ -89,7 +89,7 @@ func callerOf(r *http.Request) openai.Caller {
 // model defines a model that the mock engine serves.
 func model(name string) endpoint.Model {
 	spec := apitype.ModelSpec{Name: name, Engine: "command", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}}
-	return endpoint.Model{ModelSpec: spec, Key: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, First: time.Minute, Next: time.Second}
+	return endpoint.Model{ModelSpec: spec, Key: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, TTFTLimit: time.Minute, ITLLimit: time.Second}
 }
 
 // ask makes a request, and returns the status and the body.
@@ -153,12 +153,12 @@ func (t *task) Write(b []byte) (int, error) {
 func (p *pool) update() {
 	runs := 0
 	for _, t := range p.all {
-		if runs++; runs <= p.n && !t.Runs {
-			t.Runs = true
+		if runs++; runs <= p.n && !t.Running {
+			t.Running = true
 			in, out := io.Pipe()
 			t.in = out
 			go func() {
-				worker.Run(worker.Options{Freezes: true, HostMiB: 1 << 20, Grace: 10 * time.Second, Log: io.Discard}, worker.Signals{Leave: t.leave}, in, t)
+				worker.Run(worker.Options{FakeGPUs: true, HostMiB: 1 << 20, Grace: 10 * time.Second, Log: io.Discard}, worker.Signals{Preempted: t.leave}, in, t)
 				in.Close() //nolint:errcheck // nobody writes any more
 				close(t.ended)
 				p.mu.Lock()
@@ -207,7 +207,7 @@ func (p *pool) Submit(_ context.Context, c endpoint.Class) error {
 	return nil
 }
 
-func (p *pool) Starts(work.TaskID) work.Time { return 0 }
+func (p *pool) ExpectedStart(work.TaskID) work.Time { return 0 }
 
 func (p *pool) Cancel(_ context.Context, id work.TaskID) error {
 	if t := p.find(runner.ID{Task: uint64(id)}); t != nil && t.in != nil {
@@ -243,9 +243,9 @@ func (p *pool) Dial(ctx context.Context, _ runner.ID, port int) (net.Conn, error
 // input is a worker's standard input, which Close leaves open.
 type input struct{ io.Writer }
 
-func (input) Close() error              { return nil }
-func (input) Taken() (int64, bool)      { return 0, false }
-func (input) End(context.Context) error { return nil }
+func (input) Close() error                { return nil }
+func (input) BytesWritten() (int64, bool) { return 0, false }
+func (input) End(context.Context) error   { return nil }
 
 func (p *pool) Input(_ context.Context, id runner.ID) (runner.Input, error) {
 	t := p.find(id)

@@ -8,10 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Requests wait in the gateway, not in an engine whose KV cache is full. Here they take fair turns, can go to another
-// replica, and show that the cache is too small.
+// Admission control. When an engine's KV cache is full, requests wait in the gateway instead of inside the engine. In
+// the gateway they are queued fairly, can go to another replica, and reveal that the cache is too small.
 
-// kvTokens is the size of the engine's KV cache. One of unknown size is never full by estimate.
+// kvTokens is the size of the engine's KV cache in tokens. An unknown size counts as unlimited.
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
 	if m.LeftToEngine(e.kvMiB) {
@@ -20,116 +20,119 @@ func (e *engine) kvTokens() int {
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
 
-func (r *request) cacheTokens() int { return r.model.Memory.CacheTokens(r.Prompt + r.tokens) }
+func (r *request) cacheTokens() int { return r.model.Memory.CacheTokens(r.PromptTokens + r.tokens) }
 
-// heldTokens estimates the KV cache that the engine's requests hold.
-func (e *engine) heldTokens() (sum int) {
+// usedKVTokens estimates the KV cache that the engine's requests hold.
+func (e *engine) usedKVTokens() (sum int) {
 	for _, r := range e.requests {
 		sum += r.cacheTokens()
 	}
 	return sum
 }
 
-// cacheFull leaves a tenth for the running requests to grow, or the engine would preempt them.
+// cacheFull reports whether the KV cache can take no more requests. A tenth stays free for running requests to grow, or
+// the engine would preempt them.
 func (e *engine) cacheFull() bool {
-	return e.awaitsRoom || e.model.corrected(e.heldTokens()) > e.kvTokens()/10*9
+	return e.nextWouldOverflow || e.model.calibrateKV(e.usedKVTokens()) > e.kvTokens()/10*9
 }
 
-// wouldOverflow reports whether another request could fail all those of an engine that cannot preempt any. Prompts get a
-// margin for the error of their estimate. Agents allow far longer answers than they get, so those are bounded.
+// wouldOverflow reports whether admitting next could overflow the KV cache of an engine that cannot preempt requests,
+// which would fail all of them. Prompt lengths are estimates, so they get a 50 % margin. MaxTokens is capped, because
+// agents set it far above what they generate.
 func (e *engine) wouldOverflow(next *request) bool {
-	const usualAnswer, longAnswer = 512, 4096
+	const defaultOutputTokens, maxOutputTokens = 512, 4096
 	if !e.model.Memory.Overflows || e.idle() {
 		return false
 	}
 	sum := 0
 	for _, r := range append(slices.Clip(e.requests), next) {
-		sum += r.Prompt*3/2 + max(r.tokens, min(cmp.Or(r.Answer, usualAnswer), longAnswer))
+		sum += r.PromptTokens*3/2 + max(r.tokens, min(cmp.Or(r.MaxTokens, defaultOutputTokens), maxOutputTokens))
 	}
 	return sum > e.kvTokens()
 }
 
-func (e *engine) serves() bool {
-	return e.state == Awake && e.want == Awake && e.usable() && !e.draining
+func (e *engine) isServing() bool {
+	return e.state == Awake && e.desired == Awake && e.usable() && !e.draining
 }
 
-// open reports whether the engine takes another request now.
-func (e *engine) open() bool {
+// canAdmit reports whether the engine takes another request now.
+func (e *engine) canAdmit() bool {
 	n := len(e.requests)
-	return e.serves() && n < cmp.Or(e.model.Parallel, math.MaxInt) && n < cmp.Or(e.limit, math.MaxInt) && !e.cacheFull()
+	return e.isServing() && n < cmp.Or(e.model.Parallel, math.MaxInt) && n < cmp.Or(e.admissionLimit, math.MaxInt) && !e.cacheFull()
 }
 
-// recordUsage corrects the estimate of an engine's load, which knows neither its tokenizer nor the prefixes that
-// requests share. It reports whether requests are queued.
-func (s *Scheduler) recordUsage(ev Usage) bool {
+// recordUsage uses an engine's metrics to adjust its admission limit and to correct the estimate of its KV usage, which
+// knows neither the tokenizer nor shared prefixes. It reports whether the model has queued requests.
+func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	const smallBatch = 8
 	e := s.engine(ev.Worker, ev.Model)
-	if e == nil || !e.serves() {
+	if e == nil || !e.isServing() {
 		return false
 	}
 	m, running := e.model, max(len(e.requests)-ev.Waiting, 0)
-	held := e.heldTokens()
-	if m.Memory.KVBytesPerToken == 0 && e.kvMiB > 0 && ev.KV > 0.25 && held > 0 && running > 0 { // Its files cannot be read, as in an image.
-		m.kvBytes = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(held*running)
-		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // So much is known to hold its context.
+	usedTokens := e.usedKVTokens()
+	if m.Memory.KVBytesPerToken == 0 && e.kvMiB > 0 && ev.KV > 0.25 && usedTokens > 0 && running > 0 { // The model's files are unreadable, so infer the bytes per token.
+		m.kvBytesPerToken = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(usedTokens*running)
+		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
 		m.restoreLearned()
 	}
 	e.reportsFull = ev.KV > 0.8 && ev.Waiting > 0
-	if ev.Waiting == 0 && ev.KV > 0 && held > e.kvTokens()/4 {
-		m.kvError += (min(ev.KV*float64(e.kvTokens())/float64(held), 2) - 1 - m.kvError) / 4
+	if ev.Waiting == 0 && ev.KV > 0 && usedTokens > e.kvTokens()/4 {
+		m.kvError += (min(ev.KV*float64(e.kvTokens())/float64(usedTokens), 2) - 1 - m.kvError) / 4
 	}
 	switch {
-	case m.fast && m.computeShare() > 1 && running > 2*smallBatch && m.Patience == 0: // A larger batch would make all streams late.
-		e.limit = running - running/16
-	case ev.Waiting > 0: // Its own queue need only last until the next reports.
-		e.limit = running + max(2*e.finished, smallBatch)
-	case len(m.queue) > 0 && e.limit > 0:
-		e.limit = running + max(3*e.finished, smallBatch)
+	case m.canOutpaceSLO && m.computeShare() > 1 && running > 2*smallBatch && m.QueueTimeout == 0: // A larger batch would make all streams late.
+		e.admissionLimit = running - running/16
+	case ev.Waiting > 0: // Let the engine queue only enough to last until its next reports.
+		e.admissionLimit = running + max(2*e.finished, smallBatch)
+	case len(m.queue) > 0 && e.admissionLimit > 0:
+		e.admissionLimit = running + max(3*e.finished, smallBatch)
 	default:
-		e.limit = 0
+		e.admissionLimit = 0
 	}
 	e.finished, e.reportsUsage = 0, true
 	return len(m.queue) > 0
 }
 
-// shed refuses the requests that an overloaded model cannot answer in time, so that it can answer the others. A model is
-// overloaded once several requests are queued behind its full engines, one has missed its SLO there, and no more
-// capacity is coming. That is never concluded from estimates alone, nor if the user has chosen how requests wait.
-func (s *Scheduler) shed(m *model) {
-	const burst = 8
-	if len(m.queue) == 0 || m.Patience != 0 || m.Parallel > 0 && !m.EngineLimit || !slices.ContainsFunc(m.engines, (*engine).serves) {
+// shedLoad rejects the requests that an overloaded model cannot answer in time, so that it can answer the others. A
+// model is overloaded once several requests are queued behind its full engines, one of them has missed its SLO, and no
+// more capacity is coming. Nothing is shed unless the engines report their usage, nor if the user has set a queue
+// timeout or a concurrency limit.
+func (s *Scheduler) shedLoad(m *model) {
+	const minQueueToShed = 8
+	if len(m.queue) == 0 || m.QueueTimeout != 0 || m.Parallel > 0 && !m.ParallelFromEngine || !slices.ContainsFunc(m.engines, (*engine).isServing) {
 		return
 	}
-	var ready work.Time
-	onset := m.TTFT
+	var warmedUpAt work.Time
+	waitBeforeShedding := m.TTFT
 	if 2*len(m.queue) < m.requests { // A queue that is shorter than the batch may be a burst that passes.
-		onset *= 3
+		waitBeforeShedding *= 3
 	}
 	for _, e := range m.engines {
-		if !e.ready || e.serves() && !e.reportsUsage {
+		if !e.ready || e.isServing() && !e.reportsUsage {
 			return
 		}
 		start := m.timesOn(e.worker).Start
-		ready = max(ready, e.readyAt.Add(start/2))
+		warmedUpAt = max(warmedUpAt, e.readyAt.Add(start/2))
 		if m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
-			onset = max(onset, m.TTFT+2*start) // A larger cache may yet come.
+			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*start) // The engine may still be restarted with a larger cache.
 		}
 	}
 	for len(m.queue) > 0 {
-		r, wait := m.queue[0], onset
+		r, wait := m.queue[0], waitBeforeShedding
 		if s.now < m.shedsUntil {
 			wait = m.TTFT / 3 // Its prefill and the engine's queue take time too.
-		} else if len(m.queue) < burst {
+		} else if len(m.queue) < minQueueToShed {
 			return
 		}
-		if r.Load || r.arrived < ready { // The backlog of a start says nothing about load.
+		if r.Load || r.arrived < warmedUpAt { // Requests that piled up during a cold start do not indicate overload.
 			return
 		}
-		if !s.reached(r.arrived.Add(wait)) {
+		if !s.dueOrSetTimer(r.arrived.Add(wait)) {
 			return
 		}
 		m.shedsUntil = s.now.Add(m.TTFT)
-		s.refuse(r, work.Reasonf(work.CodeBusy, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
+		s.refuse(r, work.Reasonf(work.CodeQueueFull, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
 			"try again later, raise --copies, or set --wait-timeout to queue instead", m.Name, m.requests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
 }

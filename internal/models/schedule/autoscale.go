@@ -9,40 +9,43 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// class is a set of interchangeable workers, and the state of their autoscaler.
+// class is a set of interchangeable workers, and the state of their autoscaler. The autoscaler counts in slots: a slot
+// is the GPUs that one engine of the class runs on. Each of the class's own workers is one slot, and a worker of a
+// fallback class with more GPUs provides several.
 type class struct {
 	Class
 	workers   []*worker
 	startTime time.Duration // moving average over its models, for those that have not started yet
 
-	models   []*model
-	prompt   int // tokens, as a moving average
-	guestOf  []string
-	uneven   float64 // how far its models' request rates differ beyond chance, from 0 to 1
-	coldDuty float64 // the sum of the duty of those without an engine
-	inFlight float64 // the sum of their mean requests
+	models           []*model
+	meanPromptTokens int // moving average
+	fallbackClasses  []string
+	rateSkew         float64 // how far its models' request rates differ beyond chance, from 0 to 1
+	coldDuty         float64 // total dutyCycle of its models that have no engine
+	inFlight         float64 // total mean requests in flight of its models
 
-	// What sharing has been seen to need: slots, at what load and when.
-	proven struct {
+	// contentionFloor is a minimum number of slots, learned when engines last interfered with each other, with the load
+	// and the time of that observation.
+	contentionFloor struct {
 		slots    int
 		inFlight float64
 		at       work.Time
 	}
-	reviewed    bool // since its loads were estimated, or a model came into use
-	least, most int  // slots, by the last review
+	boundsValid            bool // false after new load estimates, or when a model comes into use
+	lowerBound, upperBound int  // on slots; see updateSlotBounds
 
-	needs   int       // workers, as last requested
-	blocked work.Time // since when the pool has had no GPU for another; 0 if it is not waiting
-	load    movingMean
-	peak    windowMax // slots that were not too many
-	slots   int       // that it needed in the last cycle
+	desiredWorkers int       // as last sent in SetDesiredWorkers
+	blockedSince   work.Time // since when the pool has had no GPU for another worker; 0 if not waiting
+	load           movingMean
+	peak           windowMax // recent maximum of the slots that load justified; delays scale-down
+	desiredSlots   int       // as of the last cycle
 
 	// Set by each cycle.
-	backlog float64 // demands that will be late or have no place, in slots
-	crowded bool    // a cold start waits for another worker
-	starved bool    // a demand has no worker that could serve it
+	backlog       float64 // slots needed by waiting models that will be late or cannot be placed
+	startDeferred bool    // a cold start waits for another worker
+	starved       bool    // a waiting model has no worker that could serve it
 
-	retry         work.Time // no claim before then, because the last one gained it nothing
+	nextClaimAt   work.Time // backoff after failing to take other classes' GPUs; see claim
 	failedClaims  int
 	abortedStarts int // times in a row that a worker was drained before its first request
 }
@@ -56,9 +59,9 @@ func (s *Scheduler) class(name string) *class {
 }
 
 func (c *class) setBlocked(blocked bool, now work.Time) {
-	c.blocked = cmp.Or(c.blocked, now)
+	c.blockedSince = cmp.Or(c.blockedSince, now)
 	if !blocked {
-		c.blocked = 0
+		c.blockedSince = 0
 	}
 }
 
@@ -67,13 +70,13 @@ func (c *class) width() int { return max(c.Milli/1000, 1) }
 
 // uses reports whether a worker's slots count as the class's own.
 func (c *class) uses(w *worker) bool {
-	return w.class == c || c.Milli >= 1000 && len(w.devices) > c.width() && w.Models == nil && slices.Contains(c.guestOf, w.Class)
+	return w.class == c || c.Milli >= 1000 && len(w.devices) > c.width() && w.Models == nil && slices.Contains(c.fallbackClasses, w.Class)
 }
 
-// size counts the workers that stay.
+// size counts the class's schedulable workers.
 func (c *class) size() (n int) {
 	for _, w := range c.workers {
-		if w.stays() {
+		if w.schedulable() {
 			n++
 		}
 	}
@@ -84,76 +87,77 @@ func (c *class) size() (n int) {
 func (c *class) resetLoad(now work.Time) {
 	c.load.mean = min(c.load.mean, float64(c.size())*minUtilisation)
 	c.peak = windowMax{since: now, current: c.size()}
-	c.proven.slots, c.reviewed = 0, false
+	c.contentionFloor.slots, c.boundsValid = 0, false
 }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
 func (s *Scheduler) gpuShare(m *model) float64 {
 	i := slices.IndexFunc(s.workers, m.class.uses)
 	if i < 0 {
-		return 1 / float64(max(m.class.needs, 1)+2) // One worker comes first, to learn how large they are.
+		return 1 / float64(max(m.class.desiredWorkers, 1)+2) // Worker size is still unknown, so start by requesting one.
 	}
-	e := defaultEngine(s.workers[i].whole(), m)
+	e := defaultEngine(s.workers[i].allGPUs(), m)
 	return float64(cmp.Or(e.awakeMiB, e.worker.capacity())) / float64(e.worker.capacity())
 }
 
 const (
-	releaseEarly   = 2 * time.Second // A preempted worker is released this long before its deadline.
-	loadWindow     = 30 * time.Second
-	maxUtilisation = 0.9  // Above this share of busy workers, more are requested.
-	minUtilisation = 0.6  // Below it, some are released,
-	maxLate        = 0.01 // unless more than this share of the requests is late.
+	releaseLeadTime = 2 * time.Second // A preempted worker is released this long before its deadline.
+	loadWindow      = 30 * time.Second
+	maxUtilisation  = 0.9  // Above this share of busy workers, more are requested.
+	minUtilisation  = 0.6  // Below this share, some are released.
+	maxMissRate     = 0.01 // The share of requests that may miss an SLO before GPUs count as overcrowded.
 )
 
-// scale requests workers before requests wait too long, and releases those that have not been needed
-// for Config.Keep. It counts in slots, so a class needs workers only for the load that wider ones do not hold.
+// scale requests workers before requests wait too long, and releases those that have not been needed for
+// Config.WorkerIdleTimeout. Slots borrowed on a fallback class's workers reduce the number of workers requested.
 func (s *Scheduler) scale(c *class) {
-	have, borrowed, busy := 0, 0, 0
+	currentSlots, borrowed, busy := 0, 0, 0
 	for _, w := range s.workers {
-		if w.class == c && !w.stays() && (w.inFlight == 0 || w.deadline != 0 && s.reached(w.deadline.Add(-releaseEarly))) {
+		if w.class == c && !w.schedulable() && (w.inFlight == 0 || w.deadline != 0 && s.dueOrSetTimer(w.deadline.Add(-releaseLeadTime))) {
 			s.release(w)
 		}
-		if !w.stays() || !c.uses(w) {
+		if !w.schedulable() || !c.uses(w) {
 			continue
 		}
 		slots := w.slots(c)
 		if w.class == c {
-			have++
-		} else if w.surplus == 0 {
-			have, borrowed = have+len(slots), borrowed+len(slots)
+			currentSlots++
+		} else if w.surplusSince == 0 {
+			currentSlots, borrowed = currentSlots+len(slots), borrowed+len(slots)
 		}
-		busy += count(slots, func(at slot) bool {
-			return w.class == c && c.width() == 1 && at.contended() || slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.width >= at.width && e.busy() })
+		busy += count(slots, func(gpus slot) bool {
+			return w.class == c && c.width() == 1 && gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.width >= gpus.width && e.busy() })
 		})
 	}
 	c.load.add(s.now, float64(busy)+c.backlog)
-	if !c.reviewed {
-		s.review(c, have)
+	if !c.boundsValid {
+		s.updateSlotBounds(c, currentSlots)
 	}
-	slots := max(c.least, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
-	if c.backlog > 0 && have >= c.slots && (busy >= have && 4*c.backlog >= float64(have) || c.starved || c.crowded) {
-		slots = max(slots, have+1) // The backlog is too large to wait for the mean.
+	slots := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
+	if c.backlog > 0 && currentSlots >= c.desiredSlots && (busy >= currentSlots && 4*c.backlog >= float64(currentSlots) || c.starved || c.startDeferred) {
+		slots = max(slots, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
-	c.peak.add(s.now, s.cfg.Keep, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
-	c.slots = min(max(slots, min(c.slots, c.peak.max())), borrowed+c.most)
-	needs := max(c.slots-borrowed, 0)
-	if s.claim != nil && s.claim.freezes(c) {
-		needs = min(needs, s.claim.ceiling[c])
+	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
+	c.desiredSlots = min(max(slots, min(c.desiredSlots, c.peak.max())), borrowed+c.upperBound)
+	desired := max(c.desiredSlots-borrowed, 0)
+	if s.claim != nil && s.claim.caps(c) {
+		desired = min(desired, s.claim.maxWorkers[c])
 	}
-	if needs != c.needs {
-		c.needs = needs
-		s.emit(Need{c.Name, needs})
+	if desired != c.desiredWorkers {
+		c.desiredWorkers = desired
+		s.emit(SetDesiredWorkers{c.Name, desired})
 	}
-	if needs > 0 {
-		s.reached(s.background.Add(backgroundEvery))
+	if desired > 0 {
+		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
 	}
-	s.shrink(c, have-borrowed-needs)
+	s.shrink(c, currentSlots-borrowed-desired)
 }
 
-// review bounds a class's slots by the models that are in use. They need room for their residue, and one more slot while
-// engines are cramped. They have no use for more workers than replicas.
-func (s *Scheduler) review(c *class, have int) {
-	c.reviewed, c.most = true, 0
+// updateSlotBounds computes a class's bounds from its models in use. The lower bound covers the GPU memory that their
+// engines keep while asleep, and grows by a slot while engines are overcrowded. The upper bound is the sum of their
+// replica limits, plus one during a resize.
+func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
+	c.boundsValid, c.upperBound = true, 0
 	var late, requests float64
 	for _, w := range s.workers {
 		for _, d := range w.devices {
@@ -162,103 +166,105 @@ func (s *Scheduler) review(c *class, have int) {
 			}
 		}
 	}
-	missing := late > 1+maxLate*requests // Among many GPUs, one always has a few late requests.
-	residue := 0.0
-	cramped := false
-	resizes := 0
+	classMissesSLO := late > 1+maxMissRate*requests // Judged class-wide: among many GPUs, one always has a few late requests.
+	slotsForSleeping := 0.0
+	overcrowded := false
+	resizeSlots := 0
 	for _, m := range c.models {
 		if !m.inUse(s.now) {
 			continue
 		}
-		c.most += m.Copies
-		cramped = cramped || m.wantsReplica(s.now)
+		c.upperBound += m.MaxReplicas
+		overcrowded = overcrowded || m.wantsReplica(s.now)
 		for _, e := range m.engines {
-			if e.misfits > 0 && e.starved(s.now, maxLate) || e.replaces != nil {
-				resizes = 1
+			if e.missizedRounds > 0 && e.kvStarved(s.now, maxMissRate) || e.replaces != nil {
+				resizeSlots = 1
 			}
 			if e.resident() {
-				residue += float64(max(e.asleepMiB*residueShare, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
-				cramped = cramped || e.cramped(s.now) && (missing || !e.missing(s.now, maxLate)) || e.misfits > 0 && e.starved(s.now, maxLate)
+				slotsForSleeping += float64(max(e.asleepMiB*sleepMemoryDivisor, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
+				overcrowded = overcrowded || e.overcrowded(s.now) && (classMissesSLO || !e.missesSLO(s.now, maxMissRate)) || e.missizedRounds > 0 && e.kvStarved(s.now, maxMissRate)
 			}
 		}
 	}
-	c.most += resizes
-	vacant := slices.ContainsFunc(s.workers, func(w *worker) bool {
-		return w.stays() && c.uses(w) && slices.ContainsFunc(w.slots(c), func(at slot) bool {
-			return !slices.ContainsFunc(at.occupants(), (*engine).established)
+	c.upperBound += resizeSlots
+	hasEmptySlot := slices.ContainsFunc(s.workers, func(w *worker) bool {
+		return w.schedulable() && c.uses(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
+			return !slices.ContainsFunc(gpus.occupants(), (*engine).established)
 		})
 	})
-	if cramped {
-		c.proven.slots = have
-		if !vacant {
-			c.proven.slots++
+	if overcrowded {
+		c.contentionFloor.slots = currentSlots
+		if !hasEmptySlot {
+			c.contentionFloor.slots++
 		}
-		c.proven.inFlight, c.proven.at = c.inFlight, s.now
-	} else if c.inFlight < c.proven.inFlight/2 || s.now > c.proven.at.Add(time.Hour) {
-		c.proven.slots = 0
+		c.contentionFloor.inFlight, c.contentionFloor.at = c.inFlight, s.now
+	} else if c.inFlight < c.contentionFloor.inFlight/2 || s.now > c.contentionFloor.at.Add(time.Hour) {
+		c.contentionFloor.slots = 0
 	}
-	c.least = max(int(math.Ceil(residue)), c.proven.slots)
+	c.lowerBound = max(int(math.Ceil(slotsForSleeping)), c.contentionFloor.slots)
 }
 
 // minSlots is one for a class that has requests, and at least room for its pinned models.
 func (s *Scheduler) minSlots(c *class) int {
-	least, pinned := 0, 0.0
+	minimum, pinned := 0, 0.0
 	for _, m := range s.active {
 		if m.class == c {
-			least = 1
+			minimum = 1
 			if m.Pinned {
 				pinned += s.gpuShare(m)
 			}
 		}
 	}
-	return max(least, int(math.Ceil(pinned)))
+	return max(minimum, int(math.Ceil(pinned)))
 }
 
 // shrink marks the least contended workers as surplus. Their engines move to other workers in the
 // background, and each is released once no model in use depends on it.
-func (s *Scheduler) shrink(c *class, by int) {
+func (s *Scheduler) shrink(c *class, excess int) {
 	for _, w := range c.workers {
-		if by <= 0 || !w.stays() {
-			w.surplus = 0
-		} else if w.surplus != 0 {
-			by--
+		if excess <= 0 || !w.schedulable() {
+			w.surplusSince = 0
+		} else if w.surplusSince != 0 {
+			excess--
 		}
 	}
-	for ; by > 0; by-- {
-		var least *worker
+	for ; excess > 0; excess-- {
+		var leastLoaded *worker
 		for _, w := range c.workers {
-			if w.stays() && w.surplus == 0 && !w.hasPinned() && s.reached(w.joined.Add(s.cfg.Keep)) && (least == nil || w.pressure() <= least.pressure()) {
-				least = w
+			if w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && s.dueOrSetTimer(w.joined.Add(s.cfg.WorkerIdleTimeout)) && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
+				leastLoaded = w
 			}
 		}
-		if least == nil {
+		if leastLoaded == nil {
 			break
 		}
-		least.surplus = s.now
+		leastLoaded.surplusSince = s.now
 	}
 	for _, w := range c.workers {
-		if w.surplus == 0 {
+		if w.surplusSince == 0 {
 			continue
 		}
-		// Guests that cannot move because the pool is full start again, rather than keep GPUs that nothing uses.
-		unused := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, indispensable(s.now)) })
+		// A multi-GPU worker with an unused GPU is drained after a timeout, even if its engines could not be moved
+		// because the pool is full. Restarting them is better than holding idle GPUs.
+		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, indispensable(s.now)) })
 		if !w.busy() && !slices.ContainsFunc(w.engines, indispensable(s.now)) {
 			s.release(w)
-		} else if unused && len(w.devices) > 1 && s.reached(w.surplus.Add(s.cfg.Keep)) {
+		} else if hasUnusedGPU && len(w.devices) > 1 && s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {
 			w.draining = true
 		}
 	}
 }
 
-// indispensable selects the engines of models in use that have no other engine that stays.
+// indispensable returns a predicate for engines whose model is in use and has no other ready engine on a worker that
+// will be kept.
 func indispensable(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
-		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplus == 0 })
+		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplusSince == 0 })
 	}
 }
 
 func (w *worker) hasPinned() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.want != Cold })
+	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.desired != Cold })
 }
 
 // movingMean is the exponential mean over loadWindow of a value that changes in steps.

@@ -9,25 +9,25 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Background starts are those that no request waits for: prewarming a cold model, adding a replica, and replacing an
-// engine by one on other GPUs or with another KV cache. They use only spare memory, so they never cost another model
-// its engine.
+// Background starts are engine starts that no request waits for: prewarming a cold model, adding a replica, and
+// replacing an engine by one on other GPUs or with another KV cache size. They use only spare memory, so they never
+// stop another model's engine.
 const (
-	backgroundEvery = 10 * time.Second
-	residueShare    = 3 // Sleepers should take at most one part in so many of a GPU.
-	popular         = 3 // recent requests that earn a model an engine while its family has one
+	backgroundInterval = 10 * time.Second
+	sleepMemoryDivisor = 3 // Sleeping engines may together keep 1/sleepMemoryDivisor of a GPU's memory.
+	minPopularRequests = 3 // recent requests at which a model is prewarmed even if it could reload another's engine
 )
 
 // startInBackground gives each GPU at most one background start.
 func (s *Scheduler) startInBackground() {
-	if s.now >= s.background.Add(backgroundEvery) {
-		s.background, s.planned = s.now, nil
+	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
+		s.lastBackgroundRound, s.planned = s.now, nil
 		s.estimateLoads()
 		s.planBackground()
 		s.restartInPlace()
 	}
 	for _, w := range s.workers {
-		s.reached(s.background.Add(backgroundEvery))
+		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
 		if len(s.planned) == 0 && s.prewarmsEarly(w) {
 			s.planBackground()
 			if len(s.planned) == 0 {
@@ -41,14 +41,14 @@ func (s *Scheduler) startInBackground() {
 // quietAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
 // for as long as a start takes, so that a start is rarely in the way of the next request.
 func (w *worker) quietAt() work.Time {
-	return w.lastUsed.Add(min(cmp.Or(w.class.startTime, backgroundEvery), backgroundEvery))
+	return w.lastUsed.Add(min(cmp.Or(w.class.startTime, backgroundInterval), backgroundInterval))
 }
 
-// prewarmsEarly reports whether a worker should not wait for the next round. Engines that start faster
-// than a round, as llama.cpp's do, are prewarmed one after another.
+// prewarmsEarly reports whether a worker should prewarm now instead of at the next backgroundInterval. Engines that
+// start faster than that interval, as llama.cpp's do, are prewarmed back to back.
 func (s *Scheduler) prewarmsEarly(w *worker) bool {
-	fast := w.class.startTime != 0 && w.class.startTime < backgroundEvery
-	return fast && w.prewarmed < w.lastUsed && !w.busy() && s.reached(w.quietAt()) &&
+	fast := w.class.startTime != 0 && w.class.startTime < backgroundInterval
+	return fast && w.prewarmed < w.lastUsed && !w.busy() && s.dueOrSetTimer(w.quietAt()) &&
 		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.settled() })
 }
 
@@ -63,7 +63,7 @@ type candidate struct {
 // planBackground resumes suspended starts, and then plans the most useful new ones that do not affect each other.
 func (s *Scheduler) planBackground() {
 	var all []candidate
-	for _, m := range s.byName {
+	for _, m := range s.sortedModels {
 		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.ready })
 		if i < 0 {
 			all = append(all, s.candidates(m)...)
@@ -73,14 +73,14 @@ func (s *Scheduler) planBackground() {
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		if e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start) && e.settled() { // It keeps being in the way.
+		if e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start) && e.settled() { // Give up a replacement whose start keeps being suspended.
 			e.retired = true
 		} else if e.settled() && (e.worker.quiet(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
 			s.planned = append(s.planned, e)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(b.gain, a.gain) })
-	var forced *engine
+	var toColdMove *engine
 	for _, c := range all {
 		if slices.ContainsFunc(s.planned, func(x *engine) bool {
 			return x.model == c.model || x.overlaps(c.slot) || x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
@@ -89,48 +89,48 @@ func (s *Scheduler) planBackground() {
 		}
 		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsSpare(e) {
 			s.planned = append(s.planned, e)
-		} else if old := c.replaces; forced == nil && old != nil && old.slot != c.slot && old.worthColdMove(s.now, e) {
-			forced = old
+		} else if old := c.replaces; toColdMove == nil && old != nil && old.slot != c.slot && old.worthColdMove(s.now, e) {
+			toColdMove = old
 		}
 	}
-	if forced != nil && len(s.planned) == 0 {
-		forced.retired = true
-		forced.noteReplacement(s.now)
+	if toColdMove != nil && len(s.planned) == 0 {
+		toColdMove.retired = true
+		toColdMove.noteReplacement(s.now)
 	}
 }
 
 // candidates lists the useful background starts of a model.
 func (s *Scheduler) candidates(m *model) (all []candidate) {
-	var olds []candidate // with the crowding of each
+	var existing []candidate // gain holds each engine's current interference
 	for _, e := range m.engines {
 		if e.usable() {
-			olds = append(olds, candidate{e, e.crowding()})
+			existing = append(existing, candidate{e, e.interference()})
 		}
 	}
 	recent := m.rate.recent(s.now)
-	if m.brokenUntil > s.now || olds == nil && (s.cfg.NoPrewarm || m.requests > 0 || m.unloaded || m.TTL > 0 || recent < popular && s.familyIsWarm(m)) {
+	if m.brokenUntil > s.now || existing == nil && (s.cfg.NoPrewarm || m.requests > 0 || m.unloaded || m.TTL > 0 || recent < minPopularRequests && s.familyIsWarm(m)) {
 		return nil
 	}
 	for _, w := range s.workers {
 		if !m.class.uses(w) || !s.accepts(w, m) {
 			continue
 		}
-		for _, at := range w.slots(m.class) {
-			if at.contended() || slices.ContainsFunc(at.occupants(), func(e *engine) bool { return !e.ready }) {
+		for _, gpus := range w.slots(m.class) {
+			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.ready }) {
 				continue
 			}
-			e := defaultEngine(at, m)
-			crowding := e.crowding()
+			e := defaultEngine(gpus, m)
+			interference := e.interference()
 			switch {
-			case w.surplus != 0 || m.runsOn(at, nil):
-			case olds == nil && (recent >= popular || w.quiet(s.now) || e.awakeFootprint() <= at.freeMiB()):
-				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.Demand))/100 - crowding/1000}) // Remembered demand only breaks ties.
+			case w.surplusSince != 0 || m.runsOn(gpus, nil):
+			case existing == nil && (recent >= minPopularRequests || w.quiet(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
+				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000}) // Request counts from earlier runs only break ties.
 			case m.wantsReplica(s.now) && e.hasRoom(s.now):
-				all = append(all, candidate{e, 10 - crowding})
+				all = append(all, candidate{e, 10 - interference})
 			}
-			for _, old := range olds {
-				if gain := s.replacementGain(old.engine, e, old.gain, crowding); gain > 0 {
-					all = append(all, candidate{&engine{model: m, slot: at, replaces: old.engine}, gain})
+			for _, old := range existing {
+				if gain := s.replacementGain(old.engine, e, old.gain, interference); gain > 0 {
+					all = append(all, candidate{&engine{model: m, slot: gpus, replaces: old.engine}, gain})
 				}
 			}
 		}
@@ -138,11 +138,12 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	return all
 }
 
-// wantsReplica reports whether a model may have another replica, and each that it has is full or falls behind.
+// wantsReplica reports whether a model with requests is below its replica limit, and has a replica that is short of KV
+// cache or is busy and missing its SLOs.
 func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
-	return n > 0 && n < m.Copies && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
-		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.duty > busyDuty && e.missing(now, maxLate))
+	return n > 0 && n < m.MaxReplicas && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
+		return e.usable() && (m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.dutyCycle > busyDutyCycle && e.missesSLO(now, maxMissRate))
 	})
 }
 
@@ -160,23 +161,23 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 func (s *Scheduler) fitsSpare(e *engine) bool {
 	w, m := e.worker, e.model
 	e.hostMiB = e.startHostMiB()
-	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.Sleeps && !w.Fake { // It is of use only while it stays awake.
+	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.Sleeps && !w.Fake { // It cannot sleep, so it must fit while awake.
 		return fits && e.hostMiB <= w.host.spareMiB()
 	}
 	for _, d := range e.devices() {
-		residue, own := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
-		var largest, inUse, busy int64
+		asleepMiB, ownWakeMiB := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
+		var largestWakeMiB, interruptingMiB, busyMiB int64
 		for _, x := range d.engines {
-			residue += x.asleepMiB
+			asleepMiB += x.asleepMiB
 			size := x.awakeMiB - x.asleepMiB
-			largest = max(largest, size)
-			if x.model.duty > 0.5 || x.model.Pinned {
-				busy += size
-			} else if e.replaces != nil && x.model.perSecond*m.timesOn(w).Start.Seconds() > 0.3 { // It would interrupt the start.
-				inUse = max(inUse, size)
+			largestWakeMiB = max(largestWakeMiB, size)
+			if x.model.dutyCycle > 0.5 || x.model.Pinned {
+				busyMiB += size
+			} else if e.replaces != nil && x.model.perSecond*m.timesOn(w).Start.Seconds() > 0.3 { // A request for x is likely during the start.
+				interruptingMiB = max(interruptingMiB, size)
 			}
 		}
-		if residue > w.capacity()/residueShare || residue+max(largest, own+busy+inUse) > w.capacity() {
+		if asleepMiB > w.capacity()/sleepMemoryDivisor || asleepMiB+max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB) > w.capacity() {
 			return false
 		}
 	}
@@ -186,16 +187,16 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 	return e.sleepHostMiB() <= w.host.spareMiB()
 }
 
-// advanceBackground makes room for a planned engine from idle ones, and starts it once there is. It reports
-// whether that is still under way.
+// advanceBackground puts idle engines to sleep to free memory for a planned engine, and starts it once it fits. It
+// reports whether the start is still pending.
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
 	old := e.replaces
-	isNew := e.since == 0
-	if e.contended() || m.unloaded || !e.worker.stays() || !isNew && e.want != Asleep {
+	isNew := e.changedAt == 0
+	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.desired != Asleep {
 		return false
 	}
-	if isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) || old == nil && count(m.engines, (*engine).usable) >= m.Copies || old != nil && (!old.usable() || old.model != m)) {
+	if isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) || old == nil && count(m.engines, (*engine).usable) >= m.MaxReplicas || old != nil && (!old.usable() || old.model != m)) {
 		return false
 	}
 	d := demand{model: m, due: s.now.Add(time.Hour), background: true}
@@ -203,11 +204,11 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.stops }) {
 		return false
 	}
-	if p.waits || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.ready }) {
+	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.ready }) {
 		return true
 	}
 	started := s.execute(d, p)
-	m.promised = (slot{})
+	m.reservedSlot = (slot{})
 	if started && isNew && old != nil {
 		old.successor, e.created = e, s.now
 		old.noteReplacement(s.now)

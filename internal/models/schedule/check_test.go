@@ -15,7 +15,7 @@ func (s *Scheduler) check() error {
 		seen[r] = where
 		return nil
 	}
-	for _, m := range s.byName {
+	for _, m := range s.sortedModels {
 		for _, r := range m.queue {
 			if err := place(r, "queued for "+m.Name); err != nil {
 				return err

@@ -14,62 +14,62 @@ type engine struct {
 	name  string // see ModelOf
 	slot
 	Abilities
-	state    State     // as last reported
-	want     State     // as last commanded
-	since    work.Time // when it was last commanded, or completed that change
-	created  work.Time // when it was started in the background
-	readyAt  work.Time // when its start was complete
-	requests []*request
+	state     State     // as last reported
+	desired   State     // as last commanded
+	changedAt work.Time // when it was last commanded, or completed that change
+	created   work.Time // when it was started in the background
+	readyAt   work.Time // when its start was complete
+	requests  []*request
 
-	ready     bool          // its start is complete
-	loading   time.Duration // spent on the start before it was last suspended
-	suspended time.Duration // length of the last suspension of its start
-	loadedMiB int64         // GPU memory that it held then
-	stalled   bool          // its start makes no progress
-	reloading bool
-	coldStart bool // requests waited for its start
-	slept     bool
+	ready          bool          // its start is complete
+	startElapsed   time.Duration // spent on the start before it was last suspended
+	lastSuspension time.Duration // length of the last suspension of its start
+	loadedMiB      int64         // GPU memory held at that suspension
+	stalled        bool          // its start makes no progress
+	reloading      bool
+	coldStart      bool // requests waited for its start
+	hasSlept       bool
 
-	// Its ledger entries. gpuMiB is what it holds or may hold: during a change, the larger state.
+	// The memory accounted to the engine. During a state change, gpuMiB covers the larger of the two states.
 	gpuMiB, hostMiB int64
 	// Its footprints on each device. awakeMiB 0 means that it needs every other engine asleep.
 	awakeMiB, asleepMiB, kvMiB int64
 
-	leastKVMiB int64 // that a replacement could have
+	minKVMiB   int64 // the smallest KV cache that a replacement could have
 	offloadMiB int64 // its prefix cache in host memory
 
 	clock                     clock
-	histories                 int  // KV tokens of the conversations that will return to it
+	historyTokens             int  // KV tokens of cached conversations that are likely to continue
 	stalls                    rate // streams that stalled although it stayed awake
 	overflows                 rate // requests that waited long for its KV cache
-	misfits                   int  // rounds in a row in which that should have had another size
+	missizedRounds            int  // consecutive background rounds in which its KV cache needed a resize
 	reportsUsage, reportsFull bool
-	awaitsRoom                bool // the next request would overflow its KV cache
-	limit                     int  // requests that it can take by its last Usage; 0 means any number
-	finished                  int  // requests since then
+	nextWouldOverflow         bool // the next request would overflow its KV cache
+	admissionLimit            int  // on requests in flight, derived from its last EngineUsage; 0 means none
+	finished                  int  // requests finished since that report
 
 	successor *engine // was started to take over from this one
 	replaces  *engine // it is starting in the background to take over from this engine
 	retired   bool    // it takes no new requests, and stops when it has none
 
-	heldSince work.Time // its streams have been building a reserve since then; 0 if they are not
+	bufferingSince work.Time // since when the gateway buffers its streams for a pause; 0 if it does not
 
 	// Set by each cycle's plan.
-	claimed  bool // a demand counts on its memory
-	draining bool // it takes no new requests until that demand is served
+	claimed  bool // the plan for a waiting model depends on this engine or its memory
+	draining bool // it takes no new requests until that model is served
 }
 
-// settled reports whether the engine is running and in the state that it was told.
-func (e *engine) settled() bool { return e.state == e.want && e.want != Cold }
+// settled reports whether the engine is running and has reached its desired state.
+func (e *engine) settled() bool { return e.state == e.desired && e.desired != Cold }
 
 func (e *engine) idle() bool { return len(e.requests) == 0 }
 
 // usable reports whether the engine can be counted on for future requests.
-func (e *engine) usable() bool { return e.want != Cold && !e.retired && e.worker.stays() }
+func (e *engine) usable() bool { return e.desired != Cold && !e.retired && e.worker.schedulable() }
 
 // busy reports whether the engine serves requests, is getting ready for some, or is pinned.
 func (e *engine) busy() bool {
-	return !e.idle() || e.want == Awake && (e.model.Pinned || e.state != Awake && e.awaited())
+	return !e.idle() || e.desired == Awake && (e.model.Pinned || e.state != Awake && e.awaited())
 }
 
 // awaited reports whether requests depend on this engine becoming awake.
@@ -77,7 +77,7 @@ func (e *engine) awaited() bool {
 	return !e.idle() || e.replaces == nil && !e.retired && (len(e.model.queue) > 0 || e.model.Pinned)
 }
 
-// deadline is when the first of its requests in flight needs it awake. It must have one.
+// deadline is the earliest time at which a request in flight needs the engine awake. The engine must not be idle.
 func (e *engine) deadline() work.Time {
 	t := e.requests[0].neededBy()
 	for _, r := range e.requests[1:] {
@@ -86,9 +86,9 @@ func (e *engine) deadline() work.Time {
 	return t
 }
 
-// book enters a new engine in the ledgers.
-func (e *engine) book() {
-	e.name, e.hostMiB = cmp.Or(e.name, e.worker.freeName(e.model)), e.startHostMiB()
+// register adds a new engine to its GPUs, its worker and its model, so that its memory is accounted for.
+func (e *engine) register() {
+	e.name, e.hostMiB = cmp.Or(e.name, e.worker.unusedEngineName(e.model)), e.startHostMiB()
 	for _, d := range e.devices() {
 		d.engines = append(d.engines, e)
 	}
@@ -108,26 +108,26 @@ func (s *Scheduler) removeEngine(e *engine) {
 	}
 	w.inFlight -= len(e.requests)
 	e.requests = nil
-	e.want = Cold
+	e.desired = Cold
 	e.state = Cold
 }
 
-func (s *Scheduler) command(e *engine, want State, from string) {
+func (s *Scheduler) command(e *engine, desired State, from string) {
 	e.worker.advanceClocks(s.now)
-	e.want, e.since = want, s.now
-	e.draining, e.limit = false, 0
-	s.reached(e.changeDeadline())
-	s.emit(Run{Worker: e.worker.ID, Model: e.name, State: want, Busy: !e.idle(), From: from,
+	e.desired, e.changedAt = desired, s.now
+	e.draining, e.admissionLimit = false, 0
+	s.dueOrSetTimer(e.changeDeadline())
+	s.emit(SetEngineState{Worker: e.worker.ID, Model: e.name, State: desired, Busy: !e.idle(), ReloadFrom: from,
 		Device: e.first, Devices: e.width, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, OffloadMiB: e.offloadMiB})
 }
 
 // wake starts, resumes or wakes an engine. The memory must be free.
 func (s *Scheduler) wake(e *engine, from string) {
 	if !e.ready && e.state == Asleep {
-		e.suspended, e.state = max(s.now.Sub(e.since), time.Second), Cold
+		e.lastSuspension, e.state = max(s.now.Sub(e.changedAt), time.Second), Cold
 	}
 	e.gpuMiB = max(e.gpuMiB, e.awakeFootprint())
-	e.model.promised, e.model.prefetched = slot{}, nil
+	e.model.reservedSlot, e.model.prefetchedOn = slot{}, nil
 	s.command(e, Awake, from)
 }
 
@@ -136,27 +136,27 @@ func (s *Scheduler) sleep(e *engine) {
 	if e.ready {
 		e.hostMiB = e.sleepHostMiB()
 		for _, r := range e.requests {
-			r.turnsWithoutToken++
-			if r.lastToken > e.since {
-				r.turnsWithoutToken = 0
+			r.slicesWithoutToken++
+			if r.lastToken > e.changedAt {
+				r.slicesWithoutToken = 0
 			}
 		}
 	} else {
-		e.loading += s.now.Sub(e.since)
-		if e.progresses() {
-			e.worker.progressed = s.now
+		e.startElapsed += s.now.Sub(e.changedAt)
+		if e.startProgressing() {
+			e.worker.startProgressAt = s.now
 		}
 	}
 	s.command(e, Asleep, "")
 }
 
 func (s *Scheduler) stop(e *engine) {
-	if e.want != Cold {
+	if e.desired != Cold {
 		s.command(e, Cold, "")
 	}
 }
 
-// reload hands an idle engine to another model of its family.
+// reload loads the weights of m into an idle engine of another model with the same Model.Family.
 func (s *Scheduler) reload(e *engine, m *model) {
 	from, name := e.model, e.name
 	from.engines, m.engines = without(from.engines, e), append(m.engines, e)
@@ -164,7 +164,7 @@ func (s *Scheduler) reload(e *engine, m *model) {
 	e.reloading = true
 	e.state = Asleep
 	e.replaces = nil
-	e.name, e.successor = e.worker.freeName(m), nil
+	e.name, e.successor = e.worker.unusedEngineName(m), nil
 	s.wake(e, name)
 }
 
@@ -173,7 +173,7 @@ func (s *Scheduler) reload(e *engine, m *model) {
 func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if (e.retired || !e.ready && !w.stays() && !w.released) && e.idle() {
+			if (e.retired || !e.ready && !w.schedulable() && !w.released) && e.idle() {
 				s.stop(e)
 			}
 		}
@@ -181,7 +181,7 @@ func (s *Scheduler) stopRetired() {
 }
 
 // observe applies a worker's report on one engine.
-func (s *Scheduler) observe(ev Engine) {
+func (s *Scheduler) observe(ev EngineObserved) {
 	w := s.worker(ev.Worker)
 	if w == nil {
 		return
@@ -191,65 +191,65 @@ func (s *Scheduler) observe(ev Engine) {
 	switch {
 	case e == nil:
 		s.adopt(w, ev)
-	case ev.Why != "":
+	case ev.Failure != "":
 		s.fail(e, ev)
-	case ev.State == Cold && e.want == Awake: // The worker restarts it, because its command changed.
+	case ev.State == Cold && e.desired == Awake: // The worker restarts it, because its command changed.
 		e.state = Cold
 		e.ready = false
-		e.slept = false
-		e.since = s.now
+		e.hasSlept = false
+		e.changedAt = s.now
 	case ev.State == Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e)
 		s.removeEngine(e)
-	case ev.State == e.want:
-		if e.state != e.want {
+	case ev.State == e.desired:
+		if e.state != e.desired {
 			s.completeChange(e, ev)
 		}
-		e.measure(ev)
+		e.applyMeasurements(ev)
 	}
 }
 
-// completeChange records that an engine has reached the state that it was told.
-func (s *Scheduler) completeChange(e *engine, ev Engine) {
+// completeChange records that an engine has reached its desired state, and how long that took.
+func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	m, started := e.model, !e.ready && !ev.Suspended
 	if started || e.reloading {
 		e.coldStart = e.awaited()
 		m.lastUsed = s.now
-		e.worker.progressed = s.now
+		e.worker.startProgressAt = s.now
 		e.stalled = false
 		e.readyAt, e.offloadMiB = s.now, ev.OffloadMiB
 	}
 	switch {
 	case ev.Suspended || e.retired:
 	case started && ev.State == Awake:
-		average(&m.times.Start, e.loading+ev.Took)
-		average(&m.class.startTime, e.loading+ev.Took)
+		updateAverage(&m.times.Start, e.startElapsed+ev.Took)
+		updateAverage(&m.class.startTime, e.startElapsed+ev.Took)
 	case e.reloading:
-		average(&m.times.Reload, ev.Took)
+		updateAverage(&m.times.Reload, ev.Took)
 	case ev.State == Awake:
-		average(&m.times.Wake, ev.Took)
-	case e.slept:
-		average(&m.times.Sleep, ev.Took)
+		updateAverage(&m.times.Wake, ev.Took)
+	case e.hasSlept:
+		updateAverage(&m.times.Sleep, ev.Took)
 	default:
-		average(&m.times.FirstSleep, ev.Took)
+		updateAverage(&m.times.FirstSleep, ev.Took)
 	}
 	e.state = ev.State
-	e.since = s.now
+	e.changedAt = s.now
 	e.reloading = false
 	if ev.Suspended {
 		return
 	}
-	e.ready, e.slept = true, e.slept || ev.State == Asleep
+	e.ready, e.hasSlept = true, e.hasSlept || ev.State == Asleep
 	e.Abilities = ev.Abilities
 	if e.worker.Fake {
 		e.Sleeps, e.Pauses = true, true
 	}
 	if ev.State == Awake && !e.retired {
 		m.failures = 0
-		m.abandoned = 0
+		m.abandonedStarts = 0
 		m.attempts = 0
-		m.exclusive = false
-		m.alone = false
+		m.sleepOthers = false
+		m.stopOthers = false
 		delete(e.worker.backoff, m.Name)
 	}
 	if old := e.replaces; old != nil {
@@ -257,24 +257,24 @@ func (s *Scheduler) completeChange(e *engine, ev Engine) {
 	}
 }
 
-// measure corrects a settled engine's ledger entries, and its model's estimates, by a report.
-func (e *engine) measure(ev Engine) {
+// applyMeasurements updates a settled engine's accounted memory, and its model's estimates, from a worker's report.
+func (e *engine) applyMeasurements(ev EngineObserved) {
 	w, learned := e.worker, &e.model.learned
 	if e.retired {
-		learned = new(e.model.learned) // The model has another command now.
+		learned = new(e.model.learned) // Update a throwaway copy: the model's command may have changed.
 	}
 	if w.GPUMiB == 0 {
 		ev.GPUMiB = 0
 	}
-	w.measures = w.measures || ev.GPUMiB > 0
+	w.reportsGPUMemory = w.reportsGPUMemory || ev.GPUMiB > 0
 	switch {
 	case !e.ready:
 		e.gpuMiB = ev.GPUMiB
 		e.loadedMiB = ev.GPUMiB
 		return
 	case e.state == Asleep && ev.GPUMiB > 0:
-		e.asleepMiB, learned.residueMiB = ev.GPUMiB, ev.GPUMiB
-	case e.state == Asleep && w.measures: // It was checkpointed, which leaves nothing.
+		e.asleepMiB, learned.asleepGPUMiB = ev.GPUMiB, ev.GPUMiB
+	case e.state == Asleep && w.reportsGPUMemory: // A CUDA checkpoint frees all its GPU memory.
 		e.asleepMiB = 0
 	case ev.GPUMiB > 0:
 		e.awakeMiB = ev.GPUMiB + learned.marginMiB
@@ -290,44 +290,44 @@ func (e *engine) measure(ev Engine) {
 	switch {
 	case ev.HostMiB == 0:
 	case e.state == Asleep:
-		e.hostMiB, learned.sleeperMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
-	case e.slept: // Its pinned buffers stay booked for the next sleep.
+		e.hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
+	case e.hasSlept: // Its pinned buffers stay booked for the next sleep.
 		e.hostMiB = max(e.hostMiB, ev.HostMiB)
 	default:
 		e.hostMiB, learned.processMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
 	}
 }
 
-// adopt enters an engine that an earlier scheduler started.
-func (s *Scheduler) adopt(w *worker, ev Engine) {
-	m, want := s.models[ModelOf(ev.Model)], cmp.Or(ev.Changes, ev.State)
-	if want == Cold && ev.State == Cold {
+// adopt registers an engine that was started before the server restarted.
+func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
+	m, desired := s.models[ModelOf(ev.Model)], cmp.Or(ev.ChangingTo, ev.State)
+	if desired == Cold && ev.State == Cold {
 		return
 	}
 	unwanted := m == nil || !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
 		m = &model{Model: Model{Name: ev.Model}, class: w.class}
 	}
-	e := &engine{model: m, name: ev.Model, slot: w.whole(), state: Cold, want: ev.State, since: s.now, retired: unwanted, offloadMiB: ev.OffloadMiB}
-	for _, at := range w.slots(m.class) {
-		if at.first == ev.Device && !unwanted {
-			e.slot = at
+	e := &engine{model: m, name: ev.Model, slot: w.allGPUs(), state: Cold, desired: ev.State, changedAt: s.now, retired: unwanted, offloadMiB: ev.OffloadMiB}
+	for _, gpus := range w.slots(m.class) {
+		if gpus.first == ev.Device && !unwanted {
+			e.slot = gpus
 		}
 	}
 	e.setSize(ev.KVMiB)
 	e.kvMiB = ev.KVMiB
-	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.Keep))
-	e.book()
+	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.WorkerIdleTimeout))
+	e.register()
 	if ev.State != Cold {
 		ev.Took = 0
 		s.completeChange(e, ev)
-		e.measure(ev)
+		e.applyMeasurements(ev)
 	}
-	e.want = want
-	if want == Awake && e.state != Awake || e.state == Awake && e.gpuMiB == 0 {
+	e.desired = desired
+	if desired == Awake && e.state != Awake || e.state == Awake && e.gpuMiB == 0 {
 		e.gpuMiB = e.awakeFootprint()
 	}
-	if want == Cold {
+	if desired == Cold {
 		s.command(e, Cold, "")
 	}
 }
@@ -341,10 +341,10 @@ func (e *engine) startHostMiB() int64 {
 func (e *engine) sleepHostMiB() int64 {
 	m := e.model
 	switch {
-	case e.slept || e.worker.Fake:
+	case e.hasSlept || e.worker.Fake:
 		return e.hostMiB
-	case m.sleeperMiB > 0:
-		return max(e.hostMiB, m.sleeperMiB+e.offloadMiB)
+	case m.asleepHostMiB > 0:
+		return max(e.hostMiB, m.asleepHostMiB+e.offloadMiB)
 	case m.Memory.WeightsMiB > 0 && e.RoundsPinned:
 		return e.hostMiB + 2*m.Memory.WeightsMiB
 	case m.Memory.WeightsMiB > 0:

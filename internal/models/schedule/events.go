@@ -15,8 +15,9 @@ type WorkerID = work.TaskID
 // RequestID numbers requests in order of arrival.
 type RequestID uint64
 
-// ModelOf returns the model of an engine's name. An engine is named after its model, and further engines of
-// that model on one worker get a suffix from EngineName. Run, Engine, Stalled and Usage name engines.
+// ModelOf returns the model for an engine name. An engine is named after its model, and further engines of that model
+// on one worker get a suffix from EngineName. The Model fields of SetEngineState, EngineObserved, StartStalled and
+// EngineUsage hold engine names.
 func ModelOf(engine string) string {
 	model, _, _ := strings.Cut(engine, "\t")
 	return model
@@ -47,13 +48,14 @@ type Model struct {
 	Name  string
 	Class Class
 
-	// GuestOf names the other classes whose workers can run the model, and is equal within a class. A model of
-	// whole GPUs uses wider workers like its own. Otherwise it is a guest only while its class gets no GPU.
-	GuestOf []string
+	// FallbackClasses names the other classes whose workers can run the model. It is the same for all models of a
+	// class. A model that needs whole GPUs uses fallback workers with more GPUs at any time. Other fallback workers are
+	// used only while the pool has no GPU for its own class.
+	FallbackClasses []string
 
-	// Program identifies the command. When it changes, running engines finish their requests and are
+	// LaunchFingerprint identifies the command. When it changes, running engines finish their requests and are
 	// replaced, and what was learned from them is forgotten.
-	Program string
+	LaunchFingerprint string
 
 	// Family is equal for models that one engine can serve by reloading weights; "" means none.
 	Family string
@@ -61,20 +63,20 @@ type Model struct {
 	Memory cost.Model
 	Times  cost.Times // estimates, used until the model's own have been measured
 
-	Parallel int  // most requests in flight on one engine; 0 means no limit
-	Copies   int  // most engines awake at a time; 0 means 1
-	Pinned   bool // always awake
+	Parallel    int  // maximum requests in flight on one engine; 0 means no limit
+	MaxReplicas int  // maximum engines awake at a time; 0 means 1
+	Pinned      bool // always awake
 
-	EngineLimit bool // Parallel is the engine's own limit, so waiting for a place never times out
+	ParallelFromEngine bool // Parallel is the engine's own limit, so requests queued behind it do not time out
 
 	TTFT time.Duration // SLO for the first token; default 10 s
 	ITL  time.Duration // SLO for each further token; default 100 ms
 
-	TTL       time.Duration // its engines stop after this long without requests; 0 means never
-	StartWait time.Duration // how long an engine may take to start; default StartWait
-	Patience  time.Duration // how long a request may wait, even for a start; 0 means Config.Patience
+	TTL          time.Duration // its engines stop after this long without requests; 0 means never
+	StartTimeout time.Duration // how long an engine may take to start; 0 means DefaultStartTimeout
+	QueueTimeout time.Duration // how long a request may wait, even for a start; 0 means Config.QueueTimeout
 
-	Demand int64 // requests in earlier runs of the server, which order prewarming
+	PastRequests int64 // requests in earlier runs of the server, which order prewarming
 
 	// External says that a daemon runs its engines, as with docker run, so a start cannot be suspended.
 	External bool
@@ -82,11 +84,11 @@ type Model struct {
 
 // Abilities is what a running engine was found to be able to do.
 type Abilities struct {
-	Sleeps  bool // leave the GPU and keep its process
-	Pauses  bool // do so with requests in flight
-	Reloads bool // load the weights of another model of its family
+	Sleeps  bool // it can free its GPU memory without exiting
+	Pauses  bool // it can sleep with requests in flight
+	Reloads bool // it can load the weights of another model of its family
 
-	RoundsPinned bool // its host copy takes up to twice its weights, since each block is rounded up
+	RoundsPinned bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
 }
 
 // Event is an input of the scheduler.
@@ -94,11 +96,11 @@ type Event interface{ event() }
 
 // The events.
 type (
-	// Models replaces the set of models.
-	Models struct{ All []Model }
+	// ModelsChanged replaces the set of models.
+	ModelsChanged struct{ All []Model }
 
-	// Worker adds a worker, or updates its capacity.
-	Worker struct {
+	// WorkerUpdated adds a worker, or updates its capacity.
+	WorkerUpdated struct {
 		ID    WorkerID
 		Class string
 		Host  string
@@ -106,50 +108,50 @@ type (
 		// Models restricts a worker of an earlier release to the models that it was started for; nil means any.
 		Models []string
 
-		// MemoryLimit is equal for the workers of a host that share one limit on host memory. A pod has its own.
-		MemoryLimit string
-		MachineMiB  int64 // host memory for the engines under all limits of its Host; 0 if unknown
+		// MemoryLimitKey is the same for the workers of a host that share one host memory limit. Each pod has its own.
+		MemoryLimitKey string
+		MachineMiB     int64 // host memory for the engines under all limits of its Host; 0 if unknown
 
 		Devices   int   // its GPUs; 0 means 1
-		HostMiB   int64 // host memory for all engines under its MemoryLimit
+		HostMiB   int64 // host memory for all engines with this MemoryLimitKey
 		DeviceMiB int64 // total memory of each GPU or slice, which engines' share flags refer to
-		GPUMiB    int64 // how much of it engines may book; 0 means unknown, so one is awake at a time
+		GPUMiB    int64 // the part that engines may use; 0 means unknown, so one is awake at a time
 
-		Fake     bool // its GPUs are fake: any engine can be paused, and leaves no residue
+		Fake     bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
 		Suspends bool // it can suspend a start
 
-		Engines []Engine // on a new worker, the engines that an earlier scheduler left there
+		Engines []EngineObserved // on a new worker, the engines that an earlier scheduler left there
 	}
-	// Leave says that a worker was preempted and has to be gone by a time.
-	Leave struct {
-		Worker WorkerID
-		By     work.Time
+	// WorkerPreempted says that a worker must exit by Deadline.
+	WorkerPreempted struct {
+		Worker   WorkerID
+		Deadline work.Time
 	}
-	// Gone says that a worker has ended, with all its engines.
-	Gone struct{ Worker WorkerID }
+	// WorkerExited says that a worker has ended, with all its engines.
+	WorkerExited struct{ Worker WorkerID }
 
-	// Drain asks for a worker to be released once its requests have finished.
-	Drain struct{ Worker WorkerID }
+	// DrainWorker asks for a worker to be released once its requests have finished.
+	DrainWorker struct{ Worker WorkerID }
 
-	// Unload asks for a model's engines to be stopped once their requests have finished.
-	Unload struct{ Model string }
+	// UnloadModel asks for a model's engines to be stopped once their requests have finished.
+	UnloadModel struct{ Model string }
 
-	// Sleep asks for a model's idle engines to sleep, where they can and host memory is free.
-	Sleep struct{ Model string }
+	// SleepModel asks for a model's idle engines to sleep, where they can and host memory is free.
+	SleepModel struct{ Model string }
 
-	// Blocked says whether a class's request for another worker is waiting for lack of GPUs.
-	Blocked struct {
+	// ClassBlocked says whether a class's request for another worker is waiting for lack of GPUs.
+	ClassBlocked struct {
 		Class   string
 		Blocked bool
 	}
 
-	// Engine is the observed state of an engine. Zero measurements mean unknown.
-	Engine struct {
-		Worker  WorkerID
-		Model   string
-		State   State
-		Changes State         // only in Worker.Engines: the state that it is changing to
-		Took    time.Duration // duration of the change that led here
+	// EngineObserved carries the state of an engine as its worker reported it. Zero measurements mean unknown.
+	EngineObserved struct {
+		Worker     WorkerID
+		Model      string
+		State      State
+		ChangingTo State         // set only in WorkerUpdated.Engines
+		Took       time.Duration // duration of the change that led here
 
 		Abilities
 		Suspended bool // it is asleep with its start incomplete
@@ -158,96 +160,96 @@ type (
 		HostMiB int64
 		KVMiB   int64 // as it was sized
 
-		Device     int   // as in the Run that started it
-		OffloadMiB int64 // the part of Run.OffloadMiB that it got: 0 if its version cannot use that safely
+		Device     int   // as in the SetEngineState that started it
+		OffloadMiB int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
 
-		Why         string // it failed, for this reason
+		Failure     string // why it failed; "" if it did not
 		Permanent   bool   // trying again will not help
 		OutOfMemory bool
 		NeedKVMiB   int64 // the KV cache that it said it needs
 	}
 
-	// Ask is a new request. It is repeated if an engine lost the request before its first token; the
+	// RequestArrived is a new request. It is repeated if an engine lost the request before its first token; the
 	// request then keeps its queue position.
-	Ask struct {
-		Request RequestID
-		Model   string
-		Prompt  int // tokens, estimated
-		Answer  int // tokens that the request allows; 0 means that it does not say
+	RequestArrived struct {
+		Request      RequestID
+		Model        string
+		PromptTokens int // estimated
+		MaxTokens    int // limit on output tokens; 0 if the request sets none
 
-		Tenant string  // tenants take fair turns within a model
-		Key    string  // and keys within a tenant
+		Tenant string  // a model's queue is shared fairly among tenants
+		Key    string  // a tenant's share is divided equally among its API keys
 		Weight float64 // the tenant's; 0 means 1
 
 		Affinity uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none
-		Worker   WorkerID // whose replica holds its state and must serve it, as long as that exists; 0 means any
+		Worker   WorkerID // binds it to the replica that stores its state, while that exists; 0 means any
 		Engine   string   // the name of that replica; "" means any on the worker
 
 		// Load marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.
 		Load bool
 	}
-	// Said reports the tokens that a request has produced since the last report.
-	Said struct {
+	// TokensGenerated reports the tokens that a request has produced since the last report.
+	TokensGenerated struct {
 		Request RequestID
 		Tokens  int
 
-		// Reserve is how long its client would not notice a stall if the engine were paused now. It is 0 for
-		// a response that cannot be paced.
-		Reserve time.Duration
+		// Buffered is how long the gateway's buffered tokens would hide a pause of the engine from the client. It is 0
+		// for a response that cannot be paced, such as one that is not streamed.
+		Buffered time.Duration
 	}
-	// Stalled says whether an engine that is starting has stopped making progress.
-	Stalled struct {
+	// StartStalled says whether an engine that is starting has stopped making progress.
+	StartStalled struct {
 		Worker  WorkerID
 		Model   string
 		Stalled bool
 	}
-	// Usage is an awake engine's own account of its load, about once a second while that changes.
-	Usage struct {
+	// EngineUsage carries an awake engine's load metrics. It arrives about once a second while they change.
+	EngineUsage struct {
 		Worker  WorkerID
 		Model   string
 		KV      float64 // share of its KV cache that running requests hold, 0 to 1
 		Waiting int     // requests that it has queued
 	}
-	// Over ends a request: it was answered, it failed, or its client left.
-	Over struct{ Request RequestID }
+	// RequestFinished ends a request: it was answered, it failed, or its client left.
+	RequestFinished struct{ Request RequestID }
 
 	// Tick says that the time returned by Scheduler.Next has come.
 	Tick struct{}
 )
 
-func (Models) event()  {}
-func (Worker) event()  {}
-func (Leave) event()   {}
-func (Gone) event()    {}
-func (Drain) event()   {}
-func (Unload) event()  {}
-func (Sleep) event()   {}
-func (Blocked) event() {}
-func (Engine) event()  {}
-func (Ask) event()     {}
-func (Said) event()    {}
-func (Stalled) event() {}
-func (Usage) event()   {}
-func (Over) event()    {}
-func (Tick) event()    {}
+func (ModelsChanged) event()   {}
+func (WorkerUpdated) event()   {}
+func (WorkerPreempted) event() {}
+func (WorkerExited) event()    {}
+func (DrainWorker) event()     {}
+func (UnloadModel) event()     {}
+func (SleepModel) event()      {}
+func (ClassBlocked) event()    {}
+func (EngineObserved) event()  {}
+func (RequestArrived) event()  {}
+func (TokensGenerated) event() {}
+func (StartStalled) event()    {}
+func (EngineUsage) event()     {}
+func (RequestFinished) event() {}
+func (Tick) event()            {}
 
 // Command is an output of the scheduler.
 type Command interface{ command() }
 
 // The commands.
 type (
-	// Run sets the desired state of an engine. Awake is only asked for once its memory is free.
-	Run struct {
-		Worker WorkerID
-		Model  string
-		State  State
-		GPUMiB int64  // its awake footprint on each device; 0 means that it has the GPU to itself
-		KVMiB  int64  // the KV cache to start it with; 0 leaves that to the engine
-		Busy   bool   // it has requests in flight
-		From   string // the engine that it takes over by reloading weights
+	// SetEngineState sets the desired state of an engine. Awake is only asked for once its memory is free.
+	SetEngineState struct {
+		Worker     WorkerID
+		Model      string
+		State      State
+		GPUMiB     int64  // its awake footprint on each device; 0 means that it has the GPU to itself
+		KVMiB      int64  // the KV cache to start it with; 0 leaves that to the engine
+		Busy       bool   // it has requests in flight
+		ReloadFrom string // the engine that it takes over by reloading weights
 
-		Device, Devices int   // it runs on Devices of the worker's GPUs, from the index Device on
+		Device, Devices int   // index of its first GPU on the worker, and its number of GPUs
 		OffloadMiB      int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
 	}
 	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
@@ -255,36 +257,36 @@ type (
 		Worker WorkerID
 		Model  string
 	}
-	// Send dispatches a request to a worker on which its model is awake.
-	Send struct {
+	// DispatchRequest dispatches a request to a worker on which its model is awake.
+	DispatchRequest struct {
 		Request RequestID
 		Worker  WorkerID
 		Engine  string
 	}
-	// Hold says whether the gateway should hold back a stream's tokens, because its engine may be paused.
-	Hold struct {
+	// SetBuffering says whether the gateway should buffer a stream's tokens, because its engine may be paused.
+	SetBuffering struct {
 		Request RequestID
-		Hold    bool
+		Enabled bool
 	}
-	// Refuse rejects a request, which may be tried again After that long.
-	Refuse struct {
-		Request RequestID
-		Reason  work.Reason
-		After   time.Duration
+	// RejectRequest fails a queued request. The client may try again after RetryAfter.
+	RejectRequest struct {
+		Request    RequestID
+		Reason     work.Reason
+		RetryAfter time.Duration
 	}
-	// Need is the number of workers that a class should have. The pool grants what it can.
-	Need struct {
+	// SetDesiredWorkers sets the number of workers that a class should have. The pool grants what it can.
+	SetDesiredWorkers struct {
 		Class   string
 		Workers int
 	}
-	// Release ends a worker and returns its GPUs to the pool.
-	Release struct{ Worker WorkerID }
+	// ReleaseWorker ends a worker and returns its GPUs to the pool.
+	ReleaseWorker struct{ Worker WorkerID }
 )
 
-func (Run) command()      {}
-func (Prefetch) command() {}
-func (Send) command()     {}
-func (Hold) command()     {}
-func (Refuse) command()   {}
-func (Need) command()     {}
-func (Release) command()  {}
+func (SetEngineState) command()    {}
+func (Prefetch) command()          {}
+func (DispatchRequest) command()   {}
+func (SetBuffering) command()      {}
+func (RejectRequest) command()     {}
+func (SetDesiredWorkers) command() {}
+func (ReleaseWorker) command()     {}

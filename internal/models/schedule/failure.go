@@ -23,14 +23,14 @@ const (
 
 // fail stops an engine that failed. Its model is tried on another worker at once, and on this one
 // after a backoff.
-func (s *Scheduler) fail(e *engine, ev Engine) {
+func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	w, m := e.worker, e.model
-	if e.want != Cold && !e.retired && !(ev.OutOfMemory && m.resizeAfter(e, ev)) {
+	if e.desired != Cold && !e.retired && !(ev.OutOfMemory && m.adjustAfterOOM(e, ev)) {
 		b := w.backoff[m.Name]
 		b.until = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10)))
 		b.count = b.count + 1
 		w.backoff[m.Name] = b
-		m.failures, m.lastFailure = m.failures+1, ev.Why
+		m.failures, m.lastFailure = m.failures+1, ev.Failure
 		if m.failures >= maxFailures || ev.Permanent {
 			m.brokenUntil = b.until
 		}
@@ -46,36 +46,36 @@ func (m *model) brokenReason() work.Reason {
 	return work.Reasonf(work.CodeUnavailable, "model %s does not start: %s", m.Name, m.lastFailure)
 }
 
-// resize is how a model's next engine differs from the estimate after one ran out of memory.
-type resize struct {
+// oomRemedy holds the adjustments to a model's next engine after one ran out of GPU memory.
+type oomRemedy struct {
 	minKVMiB, maxKVMiB int64
-	marginMiB          int64 // booked beyond the measurement, for peaks while it serves
-	exclusive          bool  // it starts with all other engines asleep, and is measured
-	alone              bool  // it starts with all other engines stopped
+	marginMiB          int64 // reserved beyond the measured size, for peaks while serving
+	sleepOthers        bool  // it starts with all other engines asleep, and is measured
+	stopOthers         bool  // it starts with all other engines stopped
 	attempts           int
 }
 
 const (
-	maxResizes = 6
-	marginStep = 1024
+	maxOOMRetries = 6
+	marginStepMiB = 1024
 )
 
-// resizeAfter chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
+// adjustAfterOOM chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
 // left, so that the failure counts.
-func (m *model) resizeAfter(e *engine, ev Engine) bool {
+func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	m.attempts++
-	if m.attempts > maxResizes {
+	if m.attempts > maxOOMRetries {
 		return false
 	}
 	switch {
 	case e.kvMiB > 0 && ev.NeedKVMiB > e.kvMiB && ev.NeedKVMiB > m.minKVMiB:
 		m.minKVMiB, m.maxKVMiB = ev.NeedKVMiB+ev.NeedKVMiB/50+1, 0
 	case e.state == Awake:
-		m.marginMiB += marginStep
+		m.marginMiB += marginStepMiB
 	case e.awakeMiB > 0:
-		m.exclusive = true
-	case !m.alone && len(e.occupants()) > 1:
-		m.exclusive, m.alone = true, true
+		m.sleepOthers = true
+	case !m.stopOthers && len(e.occupants()) > 1:
+		m.sleepOthers, m.stopOthers = true, true
 	case e.kvMiB > m.memory().RequiredKVMiB():
 		m.maxKVMiB = e.kvMiB / 2
 	default:
@@ -84,31 +84,31 @@ func (m *model) resizeAfter(e *engine, ev Engine) bool {
 	return true
 }
 
-// StartWait is how long by default a worker gives an engine to start, which may include a download.
-const StartWait = 30 * time.Minute
+// DefaultStartTimeout is how long by default a worker gives an engine to start, which may include a download.
+const DefaultStartTimeout = 30 * time.Minute
 
-// changeWait is how long any other change may take. Workers give up sooner and report why.
-const changeWait = 3 * time.Minute
+// changeTimeout is how long any other change may take. Workers give up sooner and report why.
+const changeTimeout = 3 * time.Minute
 
 // changeDeadline is when the worker should have reported on the engine's present change.
 func (e *engine) changeDeadline() work.Time {
-	if e.want != Cold && (!e.ready || e.reloading) {
-		return e.since.Add(cmp.Or(e.model.StartWait, StartWait) + changeWait)
+	if e.desired != Cold && (!e.ready || e.reloading) {
+		return e.changedAt.Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
 	}
-	return e.since.Add(changeWait)
+	return e.changedAt.Add(changeTimeout)
 }
 
-// expireChanges gives up on changes that a worker never reported: first on the engine, and on the
-// worker if it does not even stop that.
+// expireChanges handles state changes that a worker has not confirmed in time. The engine is marked as failed and told
+// to stop. If the stop also times out, the worker is released.
 func (s *Scheduler) expireChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
 			switch {
-			case e.settled() || w.released || !s.reached(e.changeDeadline()):
-			case e.want == Cold:
+			case e.settled() || w.released || !s.dueOrSetTimer(e.changeDeadline()):
+			case e.desired == Cold:
 				s.release(w)
 			default:
-				s.fail(e, Engine{Why: fmt.Sprintf("it was not %s after %s", e.want, s.now.Sub(e.since))})
+				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.desired, s.now.Sub(e.changedAt))})
 			}
 		}
 	}

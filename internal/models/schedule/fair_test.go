@@ -20,7 +20,7 @@ type fairEngine struct {
 }
 
 type fairRequest struct {
-	fairShare
+	fairEntry
 	name  string
 	takes time.Duration
 }
@@ -37,16 +37,16 @@ func (e *fairEngine) finishOne() *fairRequest {
 	for len(e.running) < e.places && len(e.queued) > 0 {
 		next := e.queued[0]
 		for _, r := range e.queued {
-			if e.before(r.fairShare, next.fairShare) {
+			if e.before(r.fairEntry, next.fairEntry) {
 				next = r
 			}
 		}
-		e.start(&next.fairShare, e.now)
+		e.start(&next.fairEntry, e.now)
 		e.queued, e.running = without(e.queued, next), append(e.running, next)
 	}
 	first := slices.MinFunc(e.running, func(a, b *fairRequest) int { return int(a.started.Add(a.takes) - b.started.Add(b.takes)) })
 	e.now, e.running = first.started.Add(first.takes), without(e.running, first)
-	e.leave(first.fairShare, e.now)
+	e.leave(first.fairEntry, e.now)
 	return first
 }
 

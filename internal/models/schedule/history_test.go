@@ -19,7 +19,7 @@ import (
 func history(seed uint64, mutate func(*world) bool) *world {
 	const steps = 300
 	rng := rand.New(rand.NewPCG(seed, 18))
-	w := newWorld(Config{Patience: 3 * time.Minute, Keep: time.Minute})
+	w := newWorld(Config{QueueTimeout: 3 * time.Minute, WorkerIdleTimeout: time.Minute})
 	w.setModels(randomModels(rng))
 	for i := range RequestID(steps) {
 		if w.err != nil {
@@ -47,7 +47,7 @@ func history(seed uint64, mutate func(*world) bool) *world {
 // drainUnderLoad checks that a drain ends while requests keep arriving.
 func (w *world) drainUnderLoad(rng *rand.Rand, request RequestID) {
 	id, _ := oneOf(rng, w.workers)
-	w.step(Drain{id})
+	w.step(DrainWorker{id})
 	for began := w.now; w.workers[id] != nil && w.err == nil; request++ {
 		if w.now.Sub(began) > time.Hour { // Even a start that hangs is given up sooner.
 			w.violate("the drain of worker %d never ends", id)
@@ -70,23 +70,23 @@ func (w *world) randomStep(rng *rand.Rand, request RequestID) {
 	case k < 60 && hasWorker:
 		w.removeWorker(id)
 	case k < 62 && hasWorker:
-		w.step(Leave{id, w.now.Add(time.Duration(rng.IntN(60)) * time.Second)})
+		w.step(WorkerPreempted{id, w.now.Add(time.Duration(rng.IntN(60)) * time.Second)})
 	case k < 66 && hasWorker:
 		if name, ok := oneOf(rng, w.workers[id].engines); ok {
-			w.report(Engine{Worker: id, Model: name, State: Cold, Why: "killed", OutOfMemory: rng.IntN(3) == 0})
+			w.report(EngineObserved{Worker: id, Model: name, State: Cold, Failure: "killed", OutOfMemory: rng.IntN(3) == 0})
 		}
 	case k < 67 && len(w.pending) > 0 && w.pending[0].Model != "": // A change hangs.
 		w.pending = w.pending[1:]
 	case k < 68:
 		w.setModels(randomModels(rng))
 	case k < 71:
-		w.step(Blocked{[]string{"a", "b", "two", "four"}[rng.IntN(4)], rng.IntN(3) > 0})
+		w.step(ClassBlocked{[]string{"a", "b", "two", "four"}[rng.IntN(4)], rng.IntN(3) > 0})
 	case k < 74 && hasWorker:
 		name, _ := oneOf(rng, w.workers[id].engines)
-		w.step(Stalled{id, name, rng.IntN(2) == 0})
+		w.step(StartStalled{id, name, rng.IntN(2) == 0})
 	case k < 76 && hasWorker:
 		name, _ := oneOf(rng, w.workers[id].engines)
-		w.step(Usage{id, name, rng.Float64(), rng.IntN(2)})
+		w.step(EngineUsage{id, name, rng.Float64(), rng.IntN(2)})
 	default:
 		w.wait(time.Duration(rng.ExpFloat64() * 5 * float64(time.Second)))
 	}
@@ -122,7 +122,7 @@ func randomModels(rng *rand.Rand) (all []truth) {
 func (w *world) randomWorker(rng *rand.Rand) {
 	w.lastID++
 	class := []string{"a", "a", "a", "b", "two", "four"}[rng.IntN(6)]
-	w.addWorker(Worker{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
+	w.addWorker(WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
 		GPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0, Suspends: rng.IntN(4) > 0})
 }
 
@@ -137,7 +137,7 @@ func (w *world) progress(rng *rand.Rand, oneIn int) {
 			continue
 		}
 		if r.tokens++; rng.IntN(3) > 0 {
-			w.step(Said{id, 1 + rng.IntN(50), time.Duration(rng.IntN(3)*rng.IntN(20)) * time.Second})
+			w.step(TokensGenerated{id, 1 + rng.IntN(50), time.Duration(rng.IntN(3)*rng.IntN(20)) * time.Second})
 		} else {
 			w.over(id)
 		}
@@ -179,9 +179,9 @@ func TestMutations(t *testing.T) {
 	}
 	queued := func(mutate func(*world, *model)) func(*world) bool {
 		return func(w *world) bool {
-			i := slices.IndexFunc(w.s.byName, func(m *model) bool { return len(m.queue) > 0 })
+			i := slices.IndexFunc(w.s.sortedModels, func(m *model) bool { return len(m.queue) > 0 })
 			if i >= 0 {
-				mutate(w, w.s.byName[i])
+				mutate(w, w.s.sortedModels[i])
 			}
 			return i >= 0
 		}
@@ -203,13 +203,13 @@ func TestMutations(t *testing.T) {
 		})},
 		{"a paused stream is not held", "would spend its reserve", engines(func(_ *world, e *engine) bool {
 			for _, r := range e.requests {
-				r.held = true
+				r.buffering = true
 			}
 			return false
 		})},
 		{"a request is dropped", "is nowhere", queued(func(_ *world, m *model) { m.queue = m.queue[1:] })},
 		{"a request is queued twice", "and queued", queued(func(_ *world, m *model) { m.queue = append(m.queue, m.queue[0]) })},
-		{"a request is sent to no engine", "is not awake", queued(func(w *world, m *model) { w.apply(Send{Request: m.queue[0].Request}) })},
+		{"a request is sent to no engine", "is not awake", queued(func(w *world, m *model) { w.apply(DispatchRequest{Request: m.queue[0].Request}) })},
 		{"a model is not scheduled", "has been queued since", queued(func(w *world, m *model) { w.s.active = without(w.s.active, m) })},
 	} {
 		t.Run(x.bug, func(t *testing.T) {

@@ -30,20 +30,20 @@ func (h *host) engines(yield func(*engine) bool) {
 	}
 }
 
-// freeMiB is the host memory that is free now, and once the engines that are stopping are gone.
-func (h *host) freeMiB() (now, soon int64) {
-	now, soon = h.capacityMiB, h.capacityMiB
+// freeMiB returns the host memory that is free now, and what will be free once stopping engines have exited.
+func (h *host) freeMiB() (freeNow, freeSoon int64) {
+	freeNow, freeSoon = h.capacityMiB, h.capacityMiB
 	for e := range h.engines {
-		now -= e.hostMiB
-		if e.want != Cold {
-			soon -= e.hostMiB
+		freeNow -= e.hostMiB
+		if e.desired != Cold {
+			freeSoon -= e.hostMiB
 		}
 	}
 	if h.sharesMachine() {
 		machineNow, machineSoon := h.machine.freeMiB()
-		return min(now, machineNow), min(soon, machineSoon)
+		return min(freeNow, machineNow), min(freeSoon, machineSoon)
 	}
-	return now, soon
+	return freeNow, freeSoon
 }
 
 // spareMiB is the host memory that is left if every engine that can sleep does.
@@ -62,14 +62,14 @@ func (h *host) spareMiB() int64 {
 	return spare
 }
 
-// worth ranks engines for eviction by how often their model is requested. A second replica is worth
+// keepPriority ranks engines for eviction by how often their model is requested. A second replica is worth
 // far less than any model's only one.
-func (e *engine) worth(now work.Time) float64 {
-	worth := e.model.rate.recent(now) + 0.1
+func (e *engine) keepPriority(now work.Time) float64 {
+	priority := e.model.rate.recent(now) + 0.1
 	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.ready }) {
-		worth /= 1e6
+		priority /= 1e6
 	}
-	return worth
+	return priority
 }
 
 // evictable reports whether an engine can be stopped without failing or delaying a request.
@@ -95,7 +95,7 @@ func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) 
 			all = append(all, e)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.worth(now), b.worth(now)) })
+	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.keepPriority(now), b.keepPriority(now)) })
 	for i, e := range all {
 		free += e.hostMiB
 		if free >= mib {
@@ -105,17 +105,17 @@ func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) 
 	return all, false
 }
 
-// hostAnswer is the outcome of asking for host memory.
-type hostAnswer int
+// hostMemoryResult is the outcome of asking for host memory.
+type hostMemoryResult int
 
 const (
-	hostFree    hostAnswer = iota
-	hostFreeing            // it will be free when some engines have stopped
+	hostFree    hostMemoryResult = iota
+	hostFreeing                  // it will be free when some engines have stopped
 	hostFull
 )
 
 // obtainHostMemory stops eligible engines until mib of host memory is free.
-func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) bool) hostAnswer {
+func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) bool) hostMemoryResult {
 	if free, _ := h.freeMiB(); mib <= max(free, 0) {
 		return hostFree
 	}
@@ -129,8 +129,8 @@ func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) 
 	return hostFreeing
 }
 
-// trimHosts stops sleepers on hosts that are overcommitted, because an engine turned out larger than
-// estimated or other programs took memory.
+// trimHosts stops sleeping engines on hosts that are overcommitted, because an engine turned out larger than estimated
+// or other programs took memory.
 func (s *Scheduler) trimHosts() {
 	for _, w := range s.workers {
 		if w.host.workers[0] != w {

@@ -16,11 +16,11 @@ func (s *Scheduler) Memory(name string) (memory cost.Model, failing bool) {
 	return m.memory(), m.failures > 0
 }
 
-// restoreLearned adopts what an earlier scheduler learned about the model. It also books an engine by its
-// estimate if that started before the model's files were there, and nothing has measured it since.
+// restoreLearned restores the memory figures learned before a server restart. It also applies the size estimate to
+// engines that started before the model's files were downloaded and have not been measured since.
 func (m *model) restoreLearned() {
 	m.measuredMiB = cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB)
-	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytes)
+	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytesPerToken)
 	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.BusyTokens)
 	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)
 	m.maxKVMiB = cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)

@@ -8,7 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Ledger is a view of one worker's memory. GPU figures are for one device, and BookedMiB is the fullest's.
+// Ledger is a snapshot of one worker's memory accounting. GPU figures are per device. BookedMiB is the memory allocated
+// on the fullest device.
 type Ledger struct {
 	Worker                         WorkerID
 	CapacityMiB, BookedMiB         int64 // both 0 if the worker's memory is unknown
@@ -21,12 +22,12 @@ type Ledger struct {
 type Entry struct {
 	Model           string
 	Name            string // see ModelOf
-	Device, Devices int    // see Run
+	Device, Devices int    // see SetEngineState
 	OffloadMiB      int64
 	State, Want     State
 	GPUMiB, HostMiB int64
 
-	// What the scheduler has learned or else expects of it.
+	// Measured values, or estimates where nothing has been measured yet.
 	Abilities
 	Times               cost.Times
 	AwakeMiB, AsleepMiB int64
@@ -40,7 +41,7 @@ type Entry struct {
 
 // Ledgers returns the ledgers of all workers. It changes nothing.
 func (s *Scheduler) Ledgers() []Ledger {
-	defer func(next work.Time) { s.next = next }(s.next) // Planning asks for ticks.
+	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that planFor requests.
 	var all []Ledger
 	for _, w := range s.workers {
 		l := Ledger{Worker: w.ID, CapacityMiB: w.GPUMiB, HostCapacityMiB: w.host.capacityMiB}
@@ -50,12 +51,12 @@ func (s *Scheduler) Ledgers() []Ledger {
 		l.DeviceBookedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
 			x := Entry{Model: e.model.Name, Name: e.name, Device: e.first, Devices: e.width, OffloadMiB: e.offloadMiB,
-				State: e.state, Want: e.want, HostMiB: e.hostMiB, Abilities: e.Abilities,
+				State: e.state, Want: e.desired, HostMiB: e.hostMiB, Abilities: e.Abilities,
 				Times: e.model.timesOn(w), AwakeMiB: e.awakeMiB, AsleepMiB: e.asleepMiB, KVTokens: e.model.Memory.Tokens(e.kvMiB)}
 			if w.GPUMiB > 0 {
 				x.GPUMiB = e.gpuMiB
 			}
-			if e.want == Asleep {
+			if e.desired == Asleep {
 				if p := s.planFor(demand{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false); p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {

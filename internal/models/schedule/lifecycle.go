@@ -18,7 +18,8 @@ func (s *Scheduler) unload(m *model) {
 	}
 }
 
-// sleepIdle stops no engine to free host memory.
+// sleepIdle puts a model's idle engines to sleep if enough host memory is free. It never evicts another engine to free
+// some.
 func (s *Scheduler) sleepIdle(m *model) {
 	for _, e := range m.engines {
 		free, _ := e.worker.host.freeMiB()
@@ -34,10 +35,10 @@ func (s *Scheduler) Retiring(name string) bool {
 	return m != nil && slices.ContainsFunc(m.engines, func(e *engine) bool { return e.retired })
 }
 
-func (s *Scheduler) refuseLoads(m *model, why work.Reason) {
+func (s *Scheduler) refuseLoads(m *model, reason work.Reason) {
 	for _, r := range slices.Clone(m.queue) {
 		if r.Load {
-			s.refuse(r, why, 0)
+			s.refuse(r, reason, 0)
 		}
 	}
 }
@@ -55,14 +56,14 @@ func (s *Scheduler) expireIdle() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
-			if m.TTL > 0 && m.requests == 0 && !m.Pinned && e.ready && !e.retired && s.reached(m.lastUsed.Add(m.TTL)) {
+			if m.TTL > 0 && m.requests == 0 && !m.Pinned && e.ready && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
 				s.unload(m)
 			}
 		}
 	}
 }
 
-// releaseVacated returns the GPUs of workers whose last engine was unloaded, without waiting for Config.Keep.
+// releaseVacated releases workers whose last engine was unloaded, without waiting for Config.WorkerIdleTimeout.
 func (s *Scheduler) releaseVacated() {
 	for _, w := range s.workers {
 		if !w.vacated || slices.ContainsFunc(w.engines, func(e *engine) bool { return e.retired }) {
@@ -75,10 +76,10 @@ func (s *Scheduler) releaseVacated() {
 	}
 }
 
-// hasQueue reports whether requests wait that the workers of a class could serve.
+// hasQueue reports whether any queued request could be served by the workers of a class.
 func (s *Scheduler) hasQueue(c *class) bool {
 	return slices.ContainsFunc(s.active, func(m *model) bool {
-		return len(m.queue) > 0 && (m.class == c || slices.Contains(m.GuestOf, c.Name))
+		return len(m.queue) > 0 && (m.class == c || slices.Contains(m.FallbackClasses, c.Name))
 	})
 }
 
@@ -93,15 +94,15 @@ func (s *Scheduler) retireWorker(w *worker) {
 	}
 }
 
-// IdleWorkers lists the workers that have had no request for so long, the least requested first. It
-// returns none while another worker is about to return its GPUs, because those may be enough.
-func (s *Scheduler) IdleWorkers(now work.Time, idle time.Duration) []WorkerID {
+// IdleWorkers lists the workers that have had no request for minIdle, least loaded first. It returns none while another
+// worker is about to return its GPUs, because those may be enough.
+func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) []WorkerID {
 	var all []*worker
 	for _, w := range s.workers {
 		switch {
-		case !w.stays() && w.inFlight == 0:
+		case !w.schedulable() && w.inFlight == 0:
 			return nil
-		case w.stays() && !w.busy() && !w.hasPinned() && w.lastUsed.Add(idle) <= now && !s.hasQueue(w.class):
+		case w.schedulable() && !w.busy() && !w.hasPinned() && w.lastUsed.Add(minIdle) <= now && !s.hasQueue(w.class):
 			all = append(all, w)
 		}
 	}

@@ -23,27 +23,27 @@ func (r rate) recent(now work.Time) float64 {
 
 func (r *rate) add(now work.Time) { r.count, r.last = r.recent(now)+1, now }
 
-// load is what a model's traffic asks of GPUs.
+// load holds a model's traffic statistics.
 type load struct {
 	rate       rate
 	total      int       // requests ever
-	firstUsed  work.Time // since it was last out of use
+	firstUsed  work.Time // start of its current period of use
 	sinceFirst int       // requests since then
 	usedUntil  work.Time // it counts as in use until then
 
-	// Moving averages over its requests: seconds on an awake engine, the same without what busy neighbours took, and
-	// KV tokens times seconds.
+	// served counts finished requests. The other fields are moving averages per request: seconds on an awake engine,
+	// the same if the engine had not shared its GPUs, and KV tokens times seconds.
 	served                             int
 	seconds, soloSeconds, tokenSeconds float64
 
 	// Set by estimateLoads, for each replica.
-	perSecond float64
-	inFlight  float64 // mean requests, on GPUs of its own
-	duty      float64 // share of the time in which it needs its place on the GPU
-	histories int     // KV tokens that conversations will return to
+	perSecond     float64
+	inFlight      float64 // mean concurrent requests if it did not share its GPUs
+	dutyCycle     float64 // share of the time for which it must be awake
+	historyTokens int     // KV tokens of cached conversations that are likely to continue
 }
 
-// inUse reports whether the model's engines are worth their GPUs.
+// inUse reports whether the model has requests, had some recently, or is pinned.
 func (m *model) inUse(now work.Time) bool {
 	return m.requests > 0 || m.Pinned || now < m.usedUntil && !m.unloaded
 }
@@ -52,7 +52,7 @@ func (m *model) inUse(now work.Time) bool {
 func (m *model) recordArrival(now work.Time) {
 	if !m.inUse(now) || m.total == 0 {
 		m.firstUsed, m.sinceFirst = now, 0
-		m.class.reviewed = false
+		m.class.boundsValid = false
 	}
 	m.rate.add(now)
 	m.total++
@@ -67,14 +67,14 @@ func (r *request) recordEnd(now work.Time) {
 	weight, seconds := 1/float64(min(m.served, window)), e.clock.awake-r.clock.awake
 	m.seconds += weight * (seconds - m.seconds)
 	m.soloSeconds += weight * (e.clock.alone - r.clock.alone - m.soloSeconds)
-	m.tokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.Prompt+r.tokens/2)) - m.tokenSeconds)
-	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool { // A cold start passes.
+	m.tokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.tokens/2)) - m.tokenSeconds)
+	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool { // Misses caused by a cold start are transient and do not count.
 		return !x.ready && x.awaited() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
-	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missed && e.since < r.arrived || r.sent > max(r.arrived, e.since).Add(m.TTFT/2)) {
+	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missed && e.changedAt < r.arrived || r.dispatchedAt > max(r.arrived, e.changedAt).Add(m.TTFT/2)) {
 		e.overflows.add(now)
 	}
-	if r.stalled && e.since < r.sent {
+	if r.stalled && e.changedAt < r.dispatchedAt {
 		e.stalls.add(now)
 	}
 	for _, d := range e.devices() {
@@ -85,86 +85,89 @@ func (r *request) recordEnd(now work.Time) {
 	}
 }
 
-// clock counts the seconds that an engine has worked, and its share of the GPUs' time in those.
+// clock counts an engine's busy seconds. awake is wall time, and alone is that time divided by the number of engines
+// computing on the same GPU.
 type clock struct{ awake, alone float64 }
 
-func (e *engine) works() bool { return e.state == Awake && e.want == Awake && !e.idle() }
+func (e *engine) isComputing() bool { return e.state == Awake && e.desired == Awake && !e.idle() }
 
-// advanceClocks brings the clocks of a worker's engines up to now. Call it before one begins or ceases to work.
+// advanceClocks brings the clocks of a worker's engines up to now. Call it before any of them starts or stops
+// computing.
 func (w *worker) advanceClocks(now work.Time) {
-	seconds := now.Sub(w.clocked).Seconds()
-	w.clocked = now
+	seconds := now.Sub(w.clocksAdvancedAt).Seconds()
+	w.clocksAdvancedAt = now
 	for _, e := range w.engines {
-		if e.works() {
+		if e.isComputing() {
 			sharing := 0
 			for _, d := range e.devices() {
-				sharing = max(sharing, count(d.engines, (*engine).works))
+				sharing = max(sharing, count(d.engines, (*engine).isComputing))
 			}
 			e.clock = clock{e.clock.awake + seconds, e.clock.alone + seconds/float64(sharing)}
 		}
 	}
 }
 
-// estimateLoads updates what the slower loops plan with. Request rates shrink towards their class's mean as far as
-// their differences are chance, so that engines are not placed and moved by luck.
+// estimateLoads updates the load estimates used for placement and autoscaling. Each model's request rate is shrunk
+// towards its class's mean to the extent that the differences look like Poisson noise, so that noise does not move
+// engines.
 func (s *Scheduler) estimateLoads() {
 	const baseDuty = 0.04 // Even a model without requests so far is likely to get some.
 	const maxNoise = 0.9  // A model's own rate always counts a little.
 	for _, c := range s.classes {
-		c.models = slices.DeleteFunc(slices.Clone(s.byName), func(m *model) bool { return m.class != c })
-		var mean, squares, meanRate, meanAlone, served float64
+		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
+		var mean, meanSquare, meanRate, meanSoloSeconds, modelsServed float64
 		n := float64(len(c.models))
 		for _, m := range c.models {
-			x := m.rate.recent(s.now)
-			observed := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
-			m.perSecond = x * math.Ln2 / halfLife.Seconds() / observed
-			if long := float64(m.sinceFirst) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); x > 0 {
+			recent := m.rate.recent(s.now)
+			windowCovered := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
+			m.perSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
+			if longTermRate := float64(m.sinceFirst) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
 				// The mean since its first use is more precise, as long as the recent rate differs from it only by chance.
-				z := (long/m.perSecond - 1) * (long/m.perSecond - 1) * x
-				m.perSecond += (long - m.perSecond) / (1 + z/10)
+				zSquared := (longTermRate/m.perSecond - 1) * (longTermRate/m.perSecond - 1) * recent
+				m.perSecond += (longTermRate - m.perSecond) / (1 + zSquared/10)
 			}
-			mean, squares = mean+x/n, squares+x*x/n
+			mean, meanSquare = mean+recent/n, meanSquare+recent*recent/n
 			meanRate += m.perSecond / n
-			meanAlone, served = meanAlone+m.soloSeconds, served+float64(min(m.served, 1))
+			meanSoloSeconds, modelsServed = meanSoloSeconds+m.soloSeconds, modelsServed+float64(min(m.served, 1))
 		}
-		meanAlone = (meanAlone + typicalRequest.Seconds()) / (served + 1)
+		meanSoloSeconds = (meanSoloSeconds + typicalRequestTime.Seconds()) / (modelsServed + 1)
 		noise := 0.0
 		if n >= 4 { // A decayed Poisson count has 0.5 to 1 times its mean as variance.
-			noise = min(0.7*mean/max(squares-mean*mean, 1e-9), maxNoise)
+			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
 		}
-		c.uneven, c.inFlight = 1-noise/maxNoise, 0
-		c.coldDuty, c.reviewed = 0, false
+		c.rateSkew, c.inFlight = 1-noise/maxNoise, 0
+		c.coldDuty, c.boundsValid = 0, false
 		for _, m := range c.models {
 			replicas := max(count(m.engines, (*engine).resident), 1)
 			m.perSecond = (m.perSecond + noise*(meanRate-m.perSecond)) / float64(replicas)
-			m.inFlight = m.perSecond * (m.soloSeconds + (meanAlone-m.soloSeconds)*10/float64(10+m.served))
-			m.duty = baseDuty - math.Expm1(-1.5*m.inFlight-m.perSecond/2)
-			m.histories = m.countHistories(s.now) / replicas
+			m.inFlight = m.perSecond * (m.soloSeconds + (meanSoloSeconds-m.soloSeconds)*10/float64(10+m.served))
+			m.dutyCycle = baseDuty - math.Expm1(-1.5*m.inFlight-m.perSecond/2)
+			m.historyTokens = m.countHistoryTokens(s.now) / replicas
 			c.inFlight += m.inFlight * float64(replicas)
 			if len(m.engines) == 0 && (m.inUse(s.now) || m.total == 0) {
-				c.coldDuty += m.duty
+				c.coldDuty += m.dutyCycle
 			}
 			m.estimateCache(s.now)
 		}
 	}
 }
 
-// estimateCache finds the KV cache that a replica needs. Its requests in flight are taken for a Poisson number, whose
-// mean follows from Little's law, with five standard deviations since lengths vary too.
-// The result rises at once, and halves in 40 minutes of lighter use.
+// estimateCache estimates the KV cache that a replica needs. The number of requests in flight is modelled as Poisson,
+// with its mean from Little's law. Five standard deviations are added, since request lengths vary too. The result rises
+// at once, and halves in 40 minutes of lighter use.
 func (m *model) estimateCache(now work.Time) {
 	if m.served >= 10 && m.seconds > 0 && m.inUse(now) {
 		n := m.perSecond * m.seconds
 		running := int((n + 5*math.Sqrt(n)) * m.tokenSeconds / m.seconds)
-		m.kvTokens = max(m.kvTokens*997/1000, m.corrected(max(running, m.histories*5/4)))
+		m.kvTokens = max(m.kvTokens*997/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
 	}
 }
 
-// corrected converts an estimate of KV tokens by what the model's engines have reported.
-func (m *model) corrected(tokens int) int { return int(float64(tokens) * (1 + m.kvError)) }
+// calibrateKV scales an estimate of KV tokens by the error seen in the engines' metrics.
+func (m *model) calibrateKV(tokens int) int { return int(float64(tokens) * (1 + m.kvError)) }
 
-// neverIdle is the mean number of requests in flight from which an engine hardly ever has none.
-const neverIdle = 1.5
+// alwaysBusyInFlight is the mean number of requests in flight from which an engine hardly ever has none.
+const alwaysBusyInFlight = 1.5
 
-// busyDuty is the duty from which an engine should stay awake beside its neighbours.
-const busyDuty = 0.4
+// busyDutyCycle is the duty cycle above which an engine should stay awake instead of being swapped.
+const busyDutyCycle = 0.4

@@ -7,17 +7,18 @@ import (
 // device is one GPU of a worker, with its memory ledger.
 type device struct {
 	engines        []*engine
-	requests, late rate      // those that ended here, and those of them that missed an SLO
+	requests, late rate      // requests that finished here, and those that missed an SLO
 	scratch        []*engine // see neighbours
 
-	// GPU memory left in this cycle's plan: right now, and once the changes under way are complete.
-	// Demands that wait here subtract their needs, which reserves the memory for them.
+	// GPU memory left in this cycle's plan: right now, and once the state changes under way are complete. The memory
+	// for models that wait for this GPU is subtracted, which reserves it for them.
 	freeNow, freeSoon int64
-	contended         bool // a demand is waiting here
-	pausing           bool // and counts on the memory of a busy engine
+	contended         bool // a model is waiting for this GPU
+	pausing           bool // a waiting model plans to pause a busy engine here
 }
 
-// slot is the adjacent GPUs of a worker on which an engine runs. It holds the same memory on each.
+// slot is the range of a worker's GPUs on which an engine runs: width GPUs from index first. The engine holds the same
+// memory on each.
 type slot struct {
 	worker       *worker
 	first, width int
@@ -32,37 +33,37 @@ func (w *worker) slots(c *class) (all []slot) {
 	return all
 }
 
-func (at slot) devices() []*device { return at.worker.devices[at.first:][:at.width] }
+func (sl slot) devices() []*device { return sl.worker.devices[sl.first:][:sl.width] }
 
-func (at slot) overlaps(other slot) bool {
-	return at.worker == other.worker && at.first < other.first+other.width && other.first < at.first+at.width
+func (sl slot) overlaps(other slot) bool {
+	return sl.worker == other.worker && sl.first < other.first+other.width && other.first < sl.first+sl.width
 }
 
 // occupants returns the engines on any of the slot's GPUs.
-func (at slot) occupants() []*engine {
-	if at.width == 1 {
-		return at.devices()[0].engines
+func (sl slot) occupants() []*engine {
+	if sl.width == 1 {
+		return sl.devices()[0].engines
 	}
-	return slices.DeleteFunc(slices.Clone(at.worker.engines), func(e *engine) bool { return !e.overlaps(at) })
+	return slices.DeleteFunc(slices.Clone(sl.worker.engines), func(e *engine) bool { return !e.overlaps(sl) })
 }
 
 // freeMiB is the memory that this cycle's plan leaves on the slot's fullest GPU, now and later.
-func (at slot) freeMiB() int64 {
-	free := at.worker.capacity()
-	for _, d := range at.devices() {
+func (sl slot) freeMiB() int64 {
+	free := sl.worker.capacity()
+	for _, d := range sl.devices() {
 		free = min(free, d.freeNow, d.freeSoon)
 	}
 	return free
 }
 
-func (at slot) contended() bool {
-	return slices.ContainsFunc(at.devices(), func(d *device) bool { return d.contended })
+func (sl slot) contended() bool {
+	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.contended })
 }
 
 // transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
-func (at slot) transferring(to State) bool {
-	return !at.worker.Fake && slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.ready && e.want == to && e.state != to })
+func (sl slot) transferring(to State) bool {
+	return !sl.worker.Fake && slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.ready && e.desired == to && e.state != to })
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is a single unit, which only an awake
@@ -82,59 +83,59 @@ func (w *worker) resetPlan() {
 	}
 }
 
-// targetMiB is the GPU memory that the engine will hold once it is in the state that it was told.
+// targetMiB is the GPU memory that the engine will hold once it reaches its desired state.
 func (e *engine) targetMiB() int64 {
 	switch {
-	case e.want == Cold:
+	case e.desired == Cold:
 		return 0
-	case e.want == Asleep && e.state != Asleep:
-		return e.restingMiB()
+	case e.desired == Asleep && e.state != Asleep:
+		return e.afterSleepMiB()
 	}
 	return e.gpuMiB
 }
 
-// restingMiB is the GPU memory that the engine is expected to keep if it is told to sleep.
-func (e *engine) restingMiB() int64 {
+// afterSleepMiB is the GPU memory that the engine is expected to keep if it is told to sleep.
+func (e *engine) afterSleepMiB() int64 {
 	if !e.ready {
 		return e.loadedMiB
 	}
 	return min(e.asleepMiB, e.gpuMiB)
 }
 
-// leftMiB is what the engine's fullest GPU has left if each other engine there holds so much.
-func (e *engine) leftMiB(holds func(*engine) int64) int64 {
-	var most int64
+// availableMiB is the memory left for the engine on its fullest GPU, if each other engine x there holds heldMiB(x).
+func (e *engine) availableMiB(heldMiB func(*engine) int64) int64 {
+	var maxUsed int64
 	for _, d := range e.devices() {
 		var sum int64
 		for _, x := range d.engines {
-			if x != e && x.want != Cold {
-				sum += holds(x)
+			if x != e && x.desired != Cold {
+				sum += heldMiB(x)
 			}
 		}
-		most = max(most, sum)
+		maxUsed = max(maxUsed, sum)
 	}
-	return e.worker.capacity() - most
+	return e.worker.capacity() - maxUsed
 }
 
-// awakeFootprint is what the engine needs to be awake. One of unknown size takes all that the other
-// engines leave when they rest.
+// awakeFootprint is the memory per GPU that the engine needs to be awake. If its size is unknown, it takes all that is
+// left with the other engines asleep.
 func (e *engine) awakeFootprint() int64 {
 	if e.awakeMiB > 0 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
-	left := e.leftMiB(func(x *engine) int64 {
-		if (x.Sleeps || !x.ready) && !e.model.alone {
-			return x.restingMiB()
+	left := e.availableMiB(func(x *engine) int64 {
+		if (x.Sleeps || !x.ready) && !e.model.stopOthers {
+			return x.afterSleepMiB()
 		}
 		return 0
 	})
-	return max(left, (e.worker.capacity()+1)/2) // Sleepers are stopped if they leave it less than half.
+	return max(left, (e.worker.capacity()+1)/2) // At least half the GPU, even if sleeping engines must be stopped.
 }
 
 // blockedByPinned reports whether pinned models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
-	return e.awakeFootprint() > e.leftMiB(func(x *engine) int64 {
-		if x.model.Pinned && x.want == Awake && !x.retired {
+	return e.awakeFootprint() > e.availableMiB(func(x *engine) int64 {
+		if x.model.Pinned && x.desired == Awake && !x.retired {
 			return x.gpuMiB
 		}
 		return 0

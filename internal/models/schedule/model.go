@@ -18,37 +18,38 @@ type model struct {
 	requests int        // queued and in flight
 	engines  []*engine
 	load
-	conversations map[uint64]*conversation // by Ask.Affinity
-	shedsUntil    work.Time                // it is overloaded
+	conversations map[uint64]*conversation // by RequestArrived.Affinity
+	shedsUntil    work.Time                // it counts as overloaded until then; see shedLoad
 	fair          fairQueue
 	lastUsed      work.Time // when a request last ended, or an engine completed its start
 	unloaded      bool      // by an operator or by its TTL, and not requested since
 
-	promised   slot // engines there were displaced for this model, so it is served first
-	prefetched *host
+	reservedSlot slot // engines there were displaced for this model, so it is served first
+	prefetchedOn *host
 }
 
-// learned is what a model's engines have shown. It holds for one Program.
+// learned is what has been measured from a model's engines. It is reset when the model's LaunchFingerprint or class
+// changes.
 type learned struct {
-	times       cost.Times    // moving averages; 0 means not seen yet
-	tokenTime   time.Duration // between two tokens of a request
-	prefill     time.Duration // of a recent request,
-	prompt      float64       // and its tokens
-	measuredMiB int64         // see cost.Model.MeasuredMiB
-	residueMiB  int64
-	processMiB  int64   // host memory before the first sleep
-	sleeperMiB  int64   // host memory after it
-	kvTokens    int     // the KV cache that its traffic needs, on each replica
-	kvBytes     int64   // of a token, if only its engines can tell
-	kvError     float64 // by which the engine holds more of it than estimated, as a share
-	fast        bool    // an engine has written tokens at twice the pace of the SLO
-	replaced    backoff // until an engine may be moved or resized again
-	resize              // the reaction to running out of memory
+	times           cost.Times    // moving averages; 0 means not seen yet
+	tokenTime       time.Duration // between two tokens of a request
+	prefill         time.Duration // moving average of the prefill time
+	promptTokens    float64       // moving average of the prompt length
+	measuredMiB     int64         // see cost.Model.MeasuredMiB
+	asleepGPUMiB    int64
+	processMiB      int64   // host memory before the first sleep
+	asleepHostMiB   int64   // host memory after the first sleep
+	kvTokens        int     // the KV cache that its traffic needs, on each replica
+	kvBytesPerToken int64   // inferred from engine metrics when the model's files are unreadable
+	kvError         float64 // relative error of the KV usage estimate; positive if engines use more
+	canOutpaceSLO   bool    // an engine has written tokens at twice the pace of the SLO
+	replaceBackoff  backoff // until an engine may be moved or resized again
+	oomRemedy               // the reaction to running out of memory
 
-	abandoned   int // starts in a row that were stopped while requests waited
-	failures    int // in a row
-	lastFailure string
-	brokenUntil work.Time // until then requests are refused at once
+	abandonedStarts int // starts in a row that were stopped while requests waited
+	failures        int // in a row
+	lastFailure     string
+	brokenUntil     work.Time // until then requests are refused at once
 }
 
 const (
@@ -64,10 +65,10 @@ func (s *Scheduler) setModels(all []Model) {
 	for _, x := range all {
 		x.TTFT = cmp.Or(x.TTFT, defaultTTFT)
 		x.ITL = cmp.Or(x.ITL, defaultITL)
-		x.Copies = max(x.Copies, 1)
-		x.StartWait = cmp.Or(x.StartWait, StartWait)
+		x.MaxReplicas = max(x.MaxReplicas, 1)
+		x.StartTimeout = cmp.Or(x.StartTimeout, DefaultStartTimeout)
 		m := cmp.Or(old[x.Name], &model{conversations: map[uint64]*conversation{}})
-		if m.Program != x.Program || m.Class.Name != x.Class.Name {
+		if m.LaunchFingerprint != x.LaunchFingerprint || m.Class.Name != x.Class.Name {
 			m.learned = learned{}
 			for _, e := range m.engines {
 				e.retired = true
@@ -78,25 +79,25 @@ func (s *Scheduler) setModels(all []Model) {
 		}
 		m.Model, m.class = x, s.class(x.Class.Name)
 		m.restoreLearned()
-		m.class.Class, m.class.guestOf = x.Class, x.GuestOf
+		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
 		s.models[x.Name] = m
 	}
-	for _, m := range s.byName {
+	for _, m := range s.sortedModels {
 		if s.models[m.Name] == nil {
 			s.removeModel(m)
 		}
 	}
-	s.byName = s.byName[:0]
+	s.sortedModels = s.sortedModels[:0]
 	for _, x := range all {
-		s.byName = append(s.byName, s.models[x.Name])
+		s.sortedModels = append(s.sortedModels, s.models[x.Name])
 		s.updateActive(s.models[x.Name])
 	}
-	slices.SortFunc(s.byName, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
-	s.planned = nil // They were sized for the old definitions.
+	slices.SortFunc(s.sortedModels, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
+	s.planned = nil // The planned starts were sized for the old definitions.
 	s.estimateLoads()
 }
 
-// removeModel refuses a model's queued requests. Its engines stop once their own have finished.
+// removeModel rejects a model's queued requests. Its engines stop once their requests in flight have finished.
 func (s *Scheduler) removeModel(m *model) {
 	m.Pinned = false
 	for len(m.queue) > 0 {
@@ -110,11 +111,11 @@ func (s *Scheduler) removeModel(m *model) {
 
 // updateActive keeps a model in s.active exactly while it has requests or is pinned.
 func (s *Scheduler) updateActive(m *model) {
-	switch is, should := slices.Contains(s.active, m), m.requests > 0 || m.Pinned; {
-	case should && !is:
+	switch isActive, shouldBeActive := slices.Contains(s.active, m), m.requests > 0 || m.Pinned; {
+	case shouldBeActive && !isActive:
 		s.active = append(s.active, m)
-	case is && !should:
-		s.active, m.promised = without(s.active, m), slot{}
+	case isActive && !shouldBeActive:
+		s.active, m.reservedSlot = without(s.active, m), slot{}
 	}
 }
 
@@ -128,16 +129,16 @@ func (m *model) memory() cost.Model {
 	return x
 }
 
-// fakeSwitch is what pausing a process is expected to take on fake GPUs.
-const fakeSwitch = 20 * time.Millisecond
+// fakeSwitchTime is what pausing a process is expected to take on fake GPUs.
+const fakeSwitchTime = 20 * time.Millisecond
 
-// timesOn is what the model's changes are expected to take on a worker.
+// timesOn returns the expected start, sleep, wake and reload times of the model on a worker.
 func (m *model) timesOn(w *worker) cost.Times {
 	guess := m.Times
 	if w.Fake && !m.Memory.Sleeps {
-		guess.FirstSleep = fakeSwitch
-		guess.Sleep = fakeSwitch
-		guess.Wake = fakeSwitch
+		guess.FirstSleep = fakeSwitchTime
+		guess.Sleep = fakeSwitchTime
+		guess.Wake = fakeSwitchTime
 	}
 	start := cmp.Or(m.times.Start, m.class.startTime, guess.Start, cost.ColdStart)
 	return cost.Times{
@@ -149,8 +150,8 @@ func (m *model) timesOn(w *worker) cost.Times {
 	}
 }
 
-// average folds a new duration into a moving average.
-func average(mean *time.Duration, took time.Duration) {
+// updateAverage folds a new duration into a moving average.
+func updateAverage(mean *time.Duration, took time.Duration) {
 	if took > 0 {
 		*mean = (3*cmp.Or(*mean, took) + took) / 4
 	}

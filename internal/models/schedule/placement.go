@@ -8,21 +8,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Weights of crowding.
+// Weights for engine.interference, which scores how badly engines on the same GPU would hinder each other.
 const (
 	computeWeight   = 0.4
 	memoryWeight    = 2   // for two engines that just fill a GPU
 	exclusiveWeight = 4   // for two that do not fit together
-	awakeWeight     = 0.3 // a factor on that, if all engines there can be awake together
-	coldWeight      = 10  // in its place, if they cannot even sleep together
-	widthWeight     = 2   // a factor for different widths: the wide engine waits for the slowest of its GPUs
+	awakeWeight     = 0.3 // multiplier if all engines on the GPU can be awake together
+	coldWeight      = 10  // used instead if waking one engine requires stopping another
+	widthWeight     = 2   // multiplier for different GPU counts: a multi-GPU engine waits for its slowest GPU
 
-	tolerableCrowding = 0.5 // Below this crowding an engine has no need to move.
+	tolerableInterference = 0.5 // Below this score an engine need not move.
 )
 
 // resident reports whether the engine is to stay on its GPUs.
 func (e *engine) resident() bool {
-	return e.usable() && (e.successor == nil || e.successor.want == Cold)
+	return e.usable() && (e.successor == nil || e.successor.desired == Cold)
 }
 
 func (e *engine) established() bool { return e.ready && e.resident() }
@@ -38,103 +38,105 @@ func (e *engine) neighbours(d *device) []*engine {
 	return d.scratch
 }
 
-// stake is how much a replica has to lose. That keeps growing once it is never idle, since a pause or a busy neighbour
-// stalls all its streams.
-func (m *model) stake() float64 {
-	return m.duty + 3*max(m.inFlight-neverIdle, 0)
+// sensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps growing
+// with concurrency once the replica is always busy, since a pause or a busy neighbour stalls all its streams.
+func (m *model) sensitivity() float64 {
+	return m.dutyCycle + 3*max(m.inFlight-alwaysBusyInFlight, 0)
 }
 
+// pressure measures a worker's load, as the total sensitivity of its resident engines.
 func (w *worker) pressure() (sum float64) {
 	for _, e := range w.engines {
 		if e.resident() {
-			sum += e.model.stake()
+			sum += e.model.sensitivity()
 		}
 	}
 	return sum
 }
 
-// room returns the memory that a GPU has left with an engine and its neighbours asleep, and what they need of that in order
-// to be awake together. It also reports whether one cannot wake at all unless another is stopped.
-func (e *engine) room(neighbours []*engine) (room, needed int64, cold bool) {
+// room returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they need to
+// be awake together. mustStop reports that one of them cannot wake at all unless another is stopped.
+func (e *engine) room(neighbours []*engine) (room, needed int64, mustStop bool) {
 	var largest int64
 	room = e.worker.capacity()
 	for _, x := range append(neighbours, e) {
-		least, needs := x.sizes()
+		minMiB, neededMiB := x.footprints()
 		room -= x.asleepMiB
-		needed += needs - x.asleepMiB
-		largest = max(largest, least-x.asleepMiB)
+		needed += neededMiB - x.asleepMiB
+		largest = max(largest, minMiB-x.asleepMiB)
 	}
 	return room, needed, largest > room
 }
 
-// crowding is how much an engine and its neighbours are in each other's way, as the share of time in which a neighbour
-// is active, weighted by what that costs. Any two share compute. They also displace each other, the more often the
-// more of the GPU they take together.
-func (e *engine) crowding() (sum float64) {
+// interference scores how much an engine and its neighbours hinder each other: the share of time in which each
+// neighbour is active, weighted by the cost. Any two engines compete for compute. They also force each other to sleep,
+// more often the more GPU memory they need together.
+func (e *engine) interference() (sum float64) {
 	m := e.model
-	_, size := e.sizes()
-	hostFull := e.since == 0 && m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && !slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
+	_, size := e.footprints()
+	hostFull := e.changedAt == 0 && m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && !slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
 	for _, d := range e.devices() {
 		others := e.neighbours(d)
-		room, needed, cold := e.room(others)
+		headroom, needed, mustStop := e.room(others)
 		for _, x := range others {
-			_, other := x.sizes()
-			pair := float64(size-e.asleepMiB+other-x.asleepMiB) / float64(max(room, 1))
-			conflict := memoryWeight * pair * pair
-			if pair > 1 {
+			_, otherSize := x.footprints()
+			pairShare := float64(size-e.asleepMiB+otherSize-x.asleepMiB) / float64(max(headroom, 1))
+			conflict := memoryWeight * pairShare * pairShare
+			if pairShare > 1 {
 				conflict = exclusiveWeight
 			}
-			if needed <= room {
+			if needed <= headroom {
 				conflict *= awakeWeight
-			} else if cold || hostFull {
+			} else if mustStop || hostFull {
 				conflict = coldWeight
 			}
 			if x.width != e.width {
 				conflict *= widthWeight
 			}
-			sum += (computeWeight + conflict) * (m.stake()*x.model.duty + x.model.stake()*m.duty) / float64(min(e.width, x.width))
+			sum += (computeWeight + conflict) * (m.sensitivity()*x.model.dutyCycle + x.model.sensitivity()*m.dutyCycle) / float64(min(e.width, x.width))
 		}
 	}
-	if c := e.worker.class; c != m.class && !e.worker.gathers(m.class) { // Its own models will need it, and have nowhere else to go.
-		sum += 2 * m.duty * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
+	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) { // Penalise borrowing: the worker's own cold models will need it.
+		sum += 2 * m.dutyCycle * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
 	}
-	return sum / (m.duty + m.stake())
+	return sum / (m.dutyCycle + m.sensitivity())
 }
 
-// missing reports whether more than a share of the requests on one of the slot's GPUs have missed an SLO lately.
-func (at slot) missing(now work.Time, share float64) bool {
-	return slices.ContainsFunc(at.devices(), func(d *device) bool { return d.late.recent(now) > 1+share*d.requests.recent(now) })
+// missesSLO reports whether more than the given share of recent requests on one of the slot's GPUs missed an SLO.
+func (sl slot) missesSLO(now work.Time, share float64) bool {
+	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.late.recent(now) > 1+share*d.requests.recent(now) })
 }
 
-// cramped reports whether an engine or its neighbours would be served better apart.
-func (e *engine) cramped(now work.Time) bool {
+// overcrowded reports whether an engine and its neighbours would be served better on separate GPUs.
+func (e *engine) overcrowded(now work.Time) bool {
 	return slices.ContainsFunc(e.devices(), func(d *device) bool {
 		others := e.neighbours(d)
 		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(now) }) {
 			return false
 		}
-		_, _, cold := e.room(others)
-		return e.missing(now, maxLate) || cold || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > neverIdle })
+		_, _, mustStop := e.room(others)
+		return e.missesSLO(now, maxMissRate) || mustStop || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > alwaysBusyInFlight })
 	})
 }
 
 // hasRoom reports whether a further replica would take little from other models.
 func (e *engine) hasRoom(now work.Time) bool {
-	return e.crowding() < tolerableCrowding && !e.cramped(now)
+	return e.interference() < tolerableInterference && !e.overcrowded(now)
 }
 
-// coldStarts returns the new engines that could serve a demand. An engine stays where it starts, so for a while the demand
-// rather waits for a good place, or for a worker that the pool is about to grant, than takes a crowded one that is free.
+// coldStarts returns the candidate new engines for a waiting model. Moving an engine later is expensive, so for a
+// limited time it leaves out GPUs with high interference, and waits for better ones or for a worker that the pool is
+// about to grant.
 func (s *Scheduler) coldStarts(d demand) (all []*engine) {
-	m, least := d.model, math.Inf(1)
+	m, minInterference := d.model, math.Inf(1)
 	for _, w := range s.workers {
-		for _, at := range w.slots(m.class) {
-			if !s.accepts(w, m) || m.runsOn(at, nil) {
+		for _, gpus := range w.slots(m.class) {
+			if !s.accepts(w, m) || m.runsOn(gpus, nil) {
 				continue
 			}
-			if e := defaultEngine(at, m); !e.blockedByPinned() && (!d.replica || e.hasRoom(s.now)) {
+			if e := defaultEngine(gpus, m); !e.blockedByPinned() && (!d.extraReplica || e.hasRoom(s.now)) {
 				all = append(all, e)
-				least = min(least, e.crowding())
+				minInterference = min(minInterference, e.interference())
 			}
 		}
 	}
@@ -142,19 +144,20 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 		return nil
 	}
 	start := m.timesOn(all[0].worker).Start
-	if least > tolerableCrowding && m.class.blocked == 0 && !s.reached(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
-		m.class.crowded = true
+	if minInterference > tolerableInterference && m.class.blockedSince == 0 && !s.dueOrSetTimer(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
+		m.class.startDeferred = true
 		return nil
 	}
 	return slices.DeleteFunc(all, func(e *engine) bool {
-		return e.crowding() > least+tolerableCrowding/12 && !s.reached(d.due.Add(3*start))
+		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(d.due.Add(3*start))
 	})
 }
 
-// gathers reports whether the worker is the one of several wide ones that a class without workers of its own should fill.
-// It is on the host with the most, since its guests need less host memory than wide models.
-func (w *worker) gathers(guests *class) bool {
+// isPackingTarget reports whether w is the worker of its class onto which a borrowing class's models should be packed,
+// when the borrower has no workers and cannot get any. The target is on the host with the most workers, because the
+// borrower's models need less host memory than multi-GPU models do.
+func (w *worker) isPackingTarget(borrower *class) bool {
 	all := w.class.workers
-	return len(all) > 2 && len(guests.workers) == 0 && guests.blocked != 0 &&
+	return len(all) > 2 && len(borrower.workers) == 0 && borrower.blockedSince != 0 &&
 		w == slices.MaxFunc(all, func(a, b *worker) int { return len(a.host.workers) - len(b.host.workers) })
 }

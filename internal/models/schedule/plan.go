@@ -14,10 +14,10 @@ type demand struct {
 	model  *model
 	paused *engine // the engine whose paused requests wait; nil if any engine will do
 	due    work.Time
-	rank   work.Time // its place among the demands
+	rank   work.Time // sort key; see Scheduler.rank
 
-	replica    bool // the model has an awake engine already
-	background bool // no request waits for it
+	extraReplica bool // the model has an awake engine already
+	background   bool // no request waits for it
 }
 
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
@@ -28,24 +28,24 @@ func (d demand) wantsFirstToken() bool { return d.paused == nil || len(d.model.q
 func (s *Scheduler) collectDemands() []demand {
 	all := s.demands[:0]
 	for _, m := range s.active {
-		copies, coming := 0, false
+		replicas, wakePending := 0, false
 		for _, e := range m.engines {
-			paused := e.want == Asleep && !e.idle()
+			paused := e.desired == Asleep && !e.idle()
 			if paused {
 				all = append(all, demand{model: m, paused: e, due: min(e.deadline(), m.queueDeadline())})
-			} else if e.want == Asleep && e.hasBoundRequests() {
+			} else if e.desired == Asleep && e.hasBoundRequests() {
 				all = append(all, demand{model: m, paused: e, due: m.queueDeadline()})
 				paused = true
 			}
-			if e.usable() && e.replaces == nil && (paused || e.want == Awake) {
-				copies, coming = copies+1, coming || e.state != Awake || paused
+			if e.usable() && e.replaces == nil && (paused || e.desired == Awake) {
+				replicas, wakePending = replicas+1, wakePending || e.state != Awake || paused
 			}
 		}
 		switch {
-		case coming || copies >= m.Copies || m.brokenUntil > s.now && len(m.queue) > 0:
+		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0:
 		case len(m.queue) > 0:
-			all = append(all, demand{model: m, due: m.queueDeadline(), replica: copies > 0})
-		case m.Pinned && copies == 0:
+			all = append(all, demand{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
+		case m.Pinned && replicas == 0:
 			all = append(all, demand{model: m, due: s.now})
 		}
 	}
@@ -53,23 +53,23 @@ func (s *Scheduler) collectDemands() []demand {
 		all[i].rank = s.rank(d)
 	}
 	slices.SortStableFunc(all, func(a, b demand) int {
-		return cmp.Or(trueFirst(a.model.promised.worker != nil, b.model.promised.worker != nil), cmp.Compare(a.rank, b.rank))
+		return cmp.Or(trueFirst(a.model.reservedSlot.worker != nil, b.model.reservedSlot.worker != nil), cmp.Compare(a.rank, b.rank))
 	})
 	s.demands = all
 	return all
 }
 
-// rank is a demand's deadline, with two exceptions. One that is late already lets others pass for a while,
-// or each would make the next late too. Cold models that are overdue start in the order of the time that
-// their requests have waited in all.
+// rank is a demand's sort key: its deadline, with two exceptions. A demand that is already late is pushed back by
+// lateYieldTime, or each late demand would make the next one late too. Late cold models are ordered by the total
+// waiting time of their requests.
 func (s *Scheduler) rank(d demand) work.Time {
 	if d.canBeOnTime(s.now) {
 		return d.due
 	}
-	rank := d.due.Add(overdue)
+	rank := d.due.Add(lateYieldTime)
 	if d.paused != nil {
 		for _, r := range d.paused.requests {
-			if r.stallsAt > s.now { // It is late, but need not stall as well.
+			if r.stallsAt > s.now { // The stream is late, but a visible stall can still be avoided.
 				rank = min(rank, r.stallsAt)
 			}
 		}
@@ -88,7 +88,7 @@ func (m *model) queueDeadline() work.Time {
 		return math.MaxInt64
 	}
 	r := m.queue[0]
-	return r.deadline.Add(-min(time.Duration(1.5*float64(m.prefill)*float64(r.Prompt)/max(m.prompt, 1)), m.TTFT/2))
+	return r.deadline.Add(-min(time.Duration(1.5*float64(m.prefill)*float64(r.PromptTokens)/max(m.promptTokens, 1)), m.TTFT/2))
 }
 
 func trueFirst(a, b bool) int {
@@ -108,13 +108,13 @@ type plan struct {
 	needMiB int64 // GPU memory beyond what the engine holds
 	victims []victim
 
-	begins work.Time     // when the victims can be displaced; an estimate if waits is set
-	waits  bool          // the plan waits for an event, not for a time
-	takes  time.Duration // from then until the engine is awake
-	score  time.Duration // the delay to this demand and to others; the lowest wins
+	startAt     work.Time     // when the victims can be displaced; an estimate if awaitsEvent is set
+	awaitsEvent bool          // the plan waits for an event, not for a time
+	duration    time.Duration // from startAt until the engine is awake
+	score       time.Duration // the delay to this demand and to others; the lowest wins
 }
 
-func (p *plan) readyAt() work.Time { return p.begins.Add(p.takes) }
+func (p *plan) readyAt() work.Time { return p.startAt.Add(p.duration) }
 
 // serve carries out as much of the best plan for a demand as is possible now, and records for the
 // autoscaler whether the demand is served in time.
@@ -122,21 +122,21 @@ func (s *Scheduler) serve(d demand) {
 	m := d.model
 	p := s.bestPlan(d)
 	if p == nil {
-		m.promised, m.class.starved = slot{}, m.class.starved || !s.hasPlace(m)
+		m.reservedSlot, m.class.starved = slot{}, m.class.starved || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
 			m.class.backlog += s.gpuShare(m)
 		}
 		return
 	}
-	if !s.execute(d, p) && (p.waits || p.begins > s.now) && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
+	if !s.execute(d, p) && (p.awaitsEvent || p.startAt > s.now) && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
 		m.class.backlog += s.gpuShare(m)
 	}
 }
 
-// worthAnotherWorker reports whether a demand that will be in time should still ask for a free GPU. That
-// pays where it waits for a busy engine, and a cold start elsewhere takes no longer than that engine's turn.
+// worthAnotherWorker reports whether to ask for another worker although the demand will meet its deadline. That pays if
+// the plan waits for a busy engine, and a cold start elsewhere takes no longer than that engine's time slice.
 func (p *plan) worthAnotherWorker(m *model) bool {
-	return m.class.blocked == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillTurn &&
+	return m.class.blockedSince == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillSlice &&
 		slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() })
 }
 
@@ -147,22 +147,22 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 		return s.planFor(d, d.paused, false)
 	}
 	consider := func(p *plan) {
-		if p != nil && p.engine.slot == m.promised {
+		if p != nil && p.engine.slot == m.reservedSlot {
 			p.score -= time.Hour
 		}
 		if p != nil && (best == nil || p.score < best.score) {
 			best = p
 		}
 	}
-	warm := false
+	skipColdStart := false
 	for _, e := range m.engines {
-		if e.usable() && e.want == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
-			// A slow start beside a sleeper would take memory from others for longer than the wait.
-			warm = warm || !e.ready || m.timesOn(e.worker).Start > m.TTFT/2
+		if e.usable() && e.desired == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
+			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
+			skipColdStart = skipColdStart || !e.ready || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.planFor(d, e, false))
 		}
 	}
-	if warm {
+	if skipColdStart {
 		return best
 	}
 	for _, e := range s.coldStarts(d) {
@@ -181,88 +181,89 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 	return best
 }
 
-// hasPlace reports whether some worker can serve a model once the demands before it are served.
-func (s *Scheduler) hasPlace(m *model) bool {
+// isPlaceable reports whether some worker can serve a model once the demands before it are served.
+func (s *Scheduler) isPlaceable(m *model) bool {
 	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
 		slices.ContainsFunc(s.workers, func(w *worker) bool {
-			return s.suits(w, m) && slices.ContainsFunc(w.slots(m.class), func(at slot) bool { return !defaultEngine(at, m).blockedByPinned() })
+			return s.isEligible(w, m) && slices.ContainsFunc(w.slots(m.class), func(gpus slot) bool { return !defaultEngine(gpus, m).blockedByPinned() })
 		})
 }
 
-// suits reports whether a worker is one that a model may run on.
-func (s *Scheduler) suits(w *worker, m *model) bool {
+// isEligible reports whether a worker is one that a model may run on.
+func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
-	return w.stays() && w.canRun(m) && (c.uses(w) || c.blocked != 0 && s.reached(c.blocked.Add(blockedGrace)))
+	return w.schedulable() && w.canRun(m) && (c.uses(w) || c.blockedSince != 0 && s.dueOrSetTimer(c.blockedSince.Add(blockedGrace)))
 }
 
 // runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.
-func (m *model) runsOn(at slot, except *engine) bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e != except && e.usable() && e.overlaps(at) })
+func (m *model) runsOn(gpus slot, except *engine) bool {
+	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e != except && e.usable() && e.overlaps(gpus) })
 }
 
 // accepts reports whether a new engine of a model may be placed on a worker now.
 func (s *Scheduler) accepts(w *worker, m *model) bool {
-	// Two engines under a daemon may have the same container name, and an old worker knows only one for each model.
+	// Allow no second engine of a model if it runs in a container, whose name could clash, or on a worker of an older
+	// release, which supports only one.
 	e := w.engineOf(m.Name)
-	return s.suits(w, m) && (e == nil || (e.want != Cold || e.retired) && w.Models == nil && !m.External) && s.reached(w.backoff[m.Name].until)
+	return s.isEligible(w, m) && (e == nil || (e.desired != Cold || e.retired) && w.Models == nil && !m.External) && s.dueOrSetTimer(w.backoff[m.Name].until)
 }
 
-// canReload reports whether another model's engine may take a demand's weights, now or when it has
-// finished its requests. The demand waits for that only for a part of the time that a start takes.
+// canReload reports whether another model's engine may load the demanded model's weights, now or when it has finished
+// its requests. The demand waits for a busy engine for at most a quarter of the cold start time.
 func (s *Scheduler) canReload(e *engine, d demand) bool {
 	m := d.model
-	if m.Family == "" || e.model.Family != m.Family || !e.Reloads || !e.usable() || e.claimed || e.model.Pinned || m.exclusive || m.Pinned {
+	if m.Family == "" || e.model.Family != m.Family || !e.Reloads || !e.usable() || e.claimed || e.model.Pinned || m.sleepOthers || m.Pinned {
 		return false
 	}
 	if e.settled() && !e.awaited() {
 		return true
 	}
-	return e.want == Awake && !s.reached(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
+	return e.desired == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
 }
 
 // Weights of a plan's score, beside the demand's own delay.
 const (
-	typicalRequest = 3 * time.Second // GPU time of one request, which is also the wait for a busy engine
-	pressureCost   = 5               // starts, for placing a new engine beside one that is always busy
+	typicalRequestTime = 3 * time.Second // GPU time of one request, which is also the wait for a busy engine
+	interferenceCost   = 5               // penalty per unit of engine.interference, in multiples of the start time
 )
 
 // planFor plans to make one engine awake for a demand. It returns nil if there is no memory for it.
 func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	w, m := e.worker, d.model
 	times := m.timesOn(w)
-	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.targetMiB(), 0), begins: s.now}
+	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.targetMiB(), 0), startAt: s.now}
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts double.
-		p.takes = times.Start
-		p.score = times.Start + time.Duration(e.crowding()*pressureCost*float64(times.Start))
-		if w.surplus != 0 || !m.class.uses(w) {
+		p.duration = times.Start
+		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
+		if w.surplusSince != 0 || !m.class.uses(w) {
 			p.score += times.Start
 		}
 	case e.model != m:
 		// The engine's model pays for a reload of its own if it is requested again soon.
-		p.takes, p.score = times.Reload, time.Duration(e.model.duty*float64(times.Reload))
-		if e.want == Asleep {
-			p.takes += times.Wake
+		p.duration, p.score = times.Reload, time.Duration(e.model.dutyCycle*float64(times.Reload))
+		if e.desired == Asleep {
+			p.duration += times.Wake
 		}
 		if e.awaited() {
-			p.begins, p.waits = s.now.Add(typicalRequest), true
+			p.startAt, p.awaitsEvent = s.now.Add(typicalRequestTime), true
 		}
 	case !e.ready:
-		p.takes = max(times.Start-e.loading, times.Start/10)
-		d.due = max(d.due, e.since.Add(m.TTFT)) // A start that is overdue still takes turns with others.
+		p.duration = max(times.Start-e.startElapsed, times.Start/10)
+		d.due = max(d.due, e.changedAt.Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
 	default:
-		p.takes = times.Wake
+		p.duration = times.Wake
 	}
 	if !isNew && !e.settled() {
-		p.begins, p.waits = max(p.begins, e.since.Add(times.Sleep)), true
+		p.startAt, p.awaitsEvent = max(p.startAt, e.changedAt.Add(times.Sleep)), true
 	}
 	if !s.chooseVictims(d, p) {
 		return nil
 	}
 	for _, x := range e.occupants() {
 		if x != e && !x.idle() {
-			p.score += typicalRequest / 2 // They share the GPU's compute.
+			p.score += typicalRequestTime / 2 // They share the GPU's compute.
 		}
 	}
 	p.score += p.readyAt().Sub(s.now)
@@ -277,67 +278,67 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 	m := d.model
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
 	e.claimed = true
-	due := !p.waits && s.reached(p.begins)
+	due := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
 	for _, v := range p.victims {
 		v.claimed = true
-		for _, on := range v.devices() {
-			on.freeSoon += v.freesMiB
-			on.pausing = on.pausing || !v.idle() && !v.drains
+		for _, gpu := range v.devices() {
+			gpu.freeSoon += v.freesMiB
+			gpu.pausing = gpu.pausing || !v.idle() && !v.drains
 		}
 		if due {
-			m.promised = e.slot
+			m.reservedSlot = e.slot
 			s.displaceEngine(v)
-		} else if v.closes != 0 && s.reached(v.closes) {
+		} else if v.drainAt != 0 && s.dueOrSetTimer(v.drainAt) {
 			v.draining = true
 		}
 	}
-	waits := !due || !fits || p.isNew && !s.admitToHost(e)
-	for _, on := range e.devices() {
-		on.freeNow, on.freeSoon = on.freeNow-p.needMiB, on.freeSoon-p.needMiB
-		on.contended = on.contended || waits && !d.background
+	mustWait := !due || !fits || p.isNew && !s.admitToHost(e)
+	for _, gpu := range e.devices() {
+		gpu.freeNow, gpu.freeSoon = gpu.freeNow-p.needMiB, gpu.freeSoon-p.needMiB
+		gpu.contended = gpu.contended || mustWait && !d.background
 	}
-	if waits {
-		if p.isNew && m.prefetched != w.host {
-			m.prefetched = w.host
+	if mustWait {
+		if p.isNew && m.prefetchedOn != w.host {
+			m.prefetchedOn = w.host
 			s.emit(Prefetch{w.ID, m.Name})
 		}
 		return false
 	}
 	if p.isNew {
-		e.book()
+		e.register()
 	}
 	if e.model != m {
 		s.reload(e, m)
 	} else {
 		s.wake(e, "")
 	}
-	e.claimed = false // Later demands may plan for the end of its turn.
+	e.claimed = false // Later demands may plan to displace it when its time slice ends.
 	return true
 }
 
 // admitToHost reports whether a host has memory for one more engine's processes, and frees some if not.
 func (s *Scheduler) admitToHost(added *engine) bool {
 	h := added.worker.host
-	answer := s.obtainHostMemory(h, added.startHostMiB(), func(*engine) bool { return true })
-	if answer != hostFull {
-		return answer == hostFree
+	result := s.obtainHostMemory(h, added.startHostMiB(), func(*engine) bool { return true })
+	if result != hostFull {
+		return result == hostFree
 	}
 	// All engines are in use, so the least requested one finishes its requests and stops. An estimate
 	// never keeps the only engine on a host from starting.
-	var least *engine
+	var leastUsed *engine
 	for e := range h.engines {
-		if e.retired || e.want == Cold {
+		if e.retired || e.desired == Cold {
 			return false
 		}
-		if !e.model.Pinned && (least == nil || e.worth(s.now) < least.worth(s.now)) {
-			least = e
+		if !e.model.Pinned && (leastUsed == nil || e.keepPriority(s.now) < leastUsed.keepPriority(s.now)) {
+			leastUsed = e
 		}
 	}
-	if least != nil && least.ready && s.reached(least.since.Add(typicalRequest)) {
-		least.retired = true
-		if least.idle() {
-			s.stop(least)
+	if leastUsed != nil && leastUsed.ready && s.dueOrSetTimer(leastUsed.changedAt.Add(typicalRequestTime)) {
+		leastUsed.retired = true
+		if leastUsed.idle() {
+			s.stop(leastUsed)
 		}
 	}
-	return least == nil
+	return leastUsed == nil
 }

@@ -8,58 +8,61 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// request is queued in its model, in flight on an engine, or neither while its lost engine is reported.
+// request is an inference request. It is queued or in flight on an engine. After its engine dies it is neither, until
+// the caller retries or finishes it.
 type request struct {
-	Ask
+	RequestArrived
 	model   *model
 	engine  *engine
 	queued  bool
 	arrived work.Time
-	share   fairShare
+	share   fairEntry
 
 	// deadline is when the next token is due. It starts at the TTFT SLO, and each token adds the
 	// inter-token SLO, so a stream that is ahead of its reader can be paused for that long.
 	deadline work.Time
 
-	stallsAt work.Time     // when its reserve runs out; 0 if it cannot be paced
-	held     bool          // the gateway was told to build that reserve
-	sent     work.Time     // to its engine
-	prefill  time.Duration // from then until its first token
-	late     bool          // it has missed a deadline
-	stalled  bool          // its client has waited too long between two tokens
+	stallsAt     work.Time // when the client would see a stall if the engine paused; 0 if it cannot be paced
+	buffering    bool      // the gateway was told to buffer its tokens
+	dispatchedAt work.Time
+	prefill      time.Duration // from dispatch until its first token
+	late         bool          // it has missed a deadline
+	stalled      bool          // its client has waited too long between two tokens
 
 	clock     clock // of its engine, when it was sent
 	overflows bool  // the KV cache had no room for it, or for its history
 
-	tokens            int
-	lastToken         work.Time
-	turnsWithoutToken int // turns in a row that gave it no token
-	lost              int // engines that ended while they had it
+	tokens             int
+	lastToken          work.Time
+	slicesWithoutToken int // consecutive time slices of its engine without a token
+	lostEngines        int // engines that ended while they had it
 }
 
-// A model stays in use for one Config.Keep more than it has had requests, up to so many.
-const maxKeeps = 6
+// After its last request, a model counts as in use for (1 + requests so far) times Config.WorkerIdleTimeout.
+// maxIdleTimeouts caps that factor.
+const maxIdleTimeouts = 6
 
-// maxLost is how many engines may end under one request before the request is taken for the cause.
-const maxLost = 3
+// maxLostEngines is how many engines may die while serving one request before the request is rejected as the likely
+// cause.
+const maxLostEngines = 3
 
 // enqueue queues a request. It reports whether anything is left to plan.
-func (s *Scheduler) enqueue(ev Ask) bool {
-	m, before := s.models[ev.Model], s.requests[ev.Request]
-	if before != nil && before.queued {
+func (s *Scheduler) enqueue(ev RequestArrived) bool {
+	m, previous := s.models[ev.Model], s.requests[ev.Request]
+	if previous != nil && previous.queued {
 		return false
 	}
-	r := &request{Ask: ev, model: m, arrived: s.now, queued: true}
-	if before != nil {
-		s.forget(before)
-		r.arrived, r.lost = before.arrived, before.lost+1
+	r := &request{RequestArrived: ev, model: m, arrived: s.now, queued: true}
+	if previous != nil {
+		s.forget(previous)
+		r.arrived, r.lostEngines = previous.arrived, previous.lostEngines+1
 	}
 	switch {
 	case m == nil:
-		s.emit(Refuse{ev.Request, work.Reasonf(work.CodeNotFound, "there is no model %s", ev.Model), 0})
+		s.emit(RejectRequest{ev.Request, work.Reasonf(work.CodeNotFound, "there is no model %s", ev.Model), 0})
 		return true
-	case r.lost == maxLost:
-		s.emit(Refuse{ev.Request, work.Reasonf(work.CodeUnavailable, "%d engines of model %s ended while they had this request: see gpupool models logs", r.lost, m.Name), 0})
+	case r.lostEngines == maxLostEngines:
+		s.emit(RejectRequest{ev.Request, work.Reasonf(work.CodeUnavailable, "%d engines of model %s ended while they had this request: see gpupool models logs", r.lostEngines, m.Name), 0})
 		return true
 	}
 	r.deadline = r.arrived.Add(m.TTFT)
@@ -68,9 +71,9 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 	m.recordArrival(s.now)
-	m.class.prompt = (15*cmp.Or(m.class.prompt, ev.Prompt) + ev.Prompt) / 16
+	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
-	if ev.Load && before == nil {
+	if ev.Load && previous == nil {
 		s.clearFailures(m)
 	}
 	m.requests++
@@ -79,18 +82,18 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	}
 	r.overflows = slices.ContainsFunc(m.engines, (*engine).cacheFull)
 	s.dispatch(m)
-	return r.engine == nil || len(r.engine.requests) == 1 || before != nil
+	return r.engine == nil || len(r.engine.requests) == 1 || previous != nil
 }
 
-// dispatch sends a model's queued requests to its open engines.
+// dispatch sends a model's queued requests to the engines that can admit them.
 func (s *Scheduler) dispatch(m *model) {
-	for len(m.queue) > 0 && slices.ContainsFunc(m.engines, (*engine).open) {
+	for len(m.queue) > 0 && slices.ContainsFunc(m.engines, (*engine).canAdmit) {
 		r, e := m.nextRequest()
 		if r == nil {
 			return
 		}
-		if e.wouldOverflow(r) { // Smaller requests do not pass it, or it could wait for ever.
-			e.awaitsRoom = true
+		if e.wouldOverflow(r) { // Smaller requests must not overtake r, or it could starve.
+			e.nextWouldOverflow = true
 			continue
 		}
 		w := e.worker
@@ -98,56 +101,56 @@ func (s *Scheduler) dispatch(m *model) {
 		m.queue = without(m.queue, r)
 		m.fair.start(&r.share, s.now)
 		r.queued, r.engine = false, e
-		r.sent, r.clock = s.now, e.clock
+		r.dispatchedAt, r.clock = s.now, e.clock
 		r.late = r.deadline < s.now
 		e.requests = append(e.requests, r)
-		r.overflows = r.overflows || (e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || m.corrected(e.histories) > e.kvTokens()
+		r.overflows = r.overflows || (e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || m.calibrateKV(e.historyTokens) > e.kvTokens()
 		w.inFlight++
 		w.firstServed = cmp.Or(w.firstServed, s.now)
 		m.recordTurn(r, s.now)
-		s.emit(Send{r.Request, w.ID, e.name})
-		s.updateHold(r)
+		s.emit(DispatchRequest{r.Request, w.ID, e.name})
+		s.updateBuffering(r)
 	}
 }
 
-// nextRequest returns the queued request whose turn it is, and its engine. One that waits for a particular
-// replica lets others pass.
-func (m *model) nextRequest() (next *request, on *engine) {
-	open := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool { return !e.open() })
+// nextRequest returns the next queued request in fair order, and its engine. It skips requests that are bound to an
+// unavailable replica.
+func (m *model) nextRequest() (next *request, target *engine) {
+	available := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool { return !e.canAdmit() })
 	for _, r := range m.queue {
 		if next != nil && !m.fair.before(r.share, next.share) {
 			continue
 		}
-		if e := m.chooseReplica(r, open); e != nil {
-			next, on = r, e
+		if e := m.chooseReplica(r, available); e != nil {
+			next, target = r, e
 		}
 	}
-	return next, on
+	return next, target
 }
 
-func (s *Scheduler) recordTokens(ev Said) {
+func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	r := s.requests[ev.Request]
 	if r == nil || ev.Tokens <= 0 {
 		return
 	}
-	if e, m := r.engine, r.model; e != nil && r.tokens > 0 && r.lastToken >= e.since {
+	if e, m := r.engine, r.model; e != nil && r.tokens > 0 && r.lastToken >= e.changedAt {
 		m.tokenTime = (7*cmp.Or(m.tokenTime, defaultTokenTime) + s.now.Sub(r.lastToken)/time.Duration(ev.Tokens)) / 8
-		m.fast = m.fast || m.served > 0 && m.computeShare() < 0.5
+		m.canOutpaceSLO = m.canOutpaceSLO || m.served > 0 && m.computeShare() < 0.5
 	}
 	if r.tokens == 0 && r.engine != nil && r.engine.claimed {
-		s.reached(s.now + 1) // Its turn may have been waiting for this token.
+		s.dueOrSetTimer(s.now + 1) // Replan: a pause of the engine may have been waiting for this token.
 	}
 	if r.tokens == 0 && r.engine != nil {
-		r.prefill = min(s.now.Sub(max(r.sent, r.engine.since)), r.model.TTFT/2)
-		if m := r.model; ev.Reserve > 0 { // Only a stream shows its first token.
+		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.changedAt)), r.model.TTFT/2)
+		if m := r.model; ev.Buffered > 0 { // Only a stream shows its first token.
 			m.prefill += (r.prefill - m.prefill) / 8
-			m.prompt += (float64(r.Prompt) - m.prompt) / 8
+			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
 		}
 	}
 	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(time.Duration(min(ev.Tokens-1, 3))*ReportEvery) < s.now // Of several tokens, the first came earlier.
 	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL)                                                    // A response that is not streamed reports all its tokens at its end.
-	if ev.Reserve > 0 {
-		due, r.stallsAt = r.deadline, s.now.Add(ev.Reserve)
+	if ev.Buffered > 0 {
+		due, r.stallsAt = r.deadline, s.now.Add(ev.Buffered)
 	}
 	r.late = r.late || due < s.now
 	r.tokens, r.lastToken = r.tokens+ev.Tokens, s.now
@@ -169,10 +172,10 @@ func (s *Scheduler) finish(id RequestID) bool {
 func (s *Scheduler) forget(r *request) {
 	m := r.model
 	m.lastUsed = s.now
-	m.usedUntil = s.now.Add(s.cfg.Keep * time.Duration(min(1+m.total, maxKeeps)))
+	m.usedUntil = s.now.Add(s.cfg.WorkerIdleTimeout * time.Duration(min(1+m.total, maxIdleTimeouts)))
 	m.fair.leave(r.share, s.now)
 	for _, e := range m.engines {
-		e.awaitsRoom = false
+		e.nextWouldOverflow = false
 	}
 	if r.queued {
 		m.queue = without(m.queue, r)
@@ -182,7 +185,7 @@ func (s *Scheduler) forget(r *request) {
 		r.recordEnd(s.now)
 		e.requests = without(e.requests, r)
 		if e.idle() {
-			e.limit = 0
+			e.admissionLimit = 0
 		}
 		e.finished++
 		e.worker.inFlight--
@@ -195,9 +198,9 @@ func (s *Scheduler) forget(r *request) {
 	}
 }
 
-func (s *Scheduler) refuse(r *request, why work.Reason, after time.Duration) {
+func (s *Scheduler) refuse(r *request, reason work.Reason, retryAfter time.Duration) {
 	s.forget(r)
-	s.emit(Refuse{r.Request, why, after})
+	s.emit(RejectRequest{r.Request, reason, retryAfter})
 }
 
 // rejectStale refuses the queued requests of a broken model, and those that have waited too long.
@@ -205,22 +208,22 @@ func (s *Scheduler) rejectStale(m *model) {
 	for len(m.queue) > 0 && m.brokenUntil > s.now {
 		s.refuse(m.queue[0], m.brokenReason(), m.brokenUntil.Sub(s.now))
 	}
-	patience, from := cmp.Or(m.Patience, s.cfg.Patience), work.Time(0)
-	if m.EngineLimit && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.serves() && !e.open() }) ||
-		m.fair.lastStart != 0 && !s.reached(m.fair.lastStart.Add(patience))) {
+	timeout, countFrom := cmp.Or(m.QueueTimeout, s.cfg.QueueTimeout), work.Time(0)
+	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.isServing() && !e.canAdmit() }) ||
+		m.fair.lastStart != 0 && !s.dueOrSetTimer(m.fair.lastStart.Add(timeout))) {
 		return // Without the limit these requests would wait inside the engine.
 	}
-	if m.Patience == 0 && len(m.queue) > 0 {
-		from = s.startsProgressed(m)
+	if m.QueueTimeout == 0 && len(m.queue) > 0 {
+		countFrom = s.lastStartProgress(m)
 	}
-	for i := 0; patience > 0 && i < len(m.queue); {
-		r, limit := m.queue[i], patience
+	for i := 0; timeout > 0 && i < len(m.queue); {
+		r, limit := m.queue[i], timeout
 		if r.Load {
-			limit += m.StartWait
+			limit += m.StartTimeout
 		}
 		switch {
-		case s.reached(min(max(r.arrived, from), r.arrived.Add(m.StartWait)).Add(limit)):
-			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), patience)
+		case s.dueOrSetTimer(min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout)).Add(limit)):
+			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), timeout)
 		case r.Load:
 			i++
 		default: // The others arrived later.
@@ -231,12 +234,12 @@ func (s *Scheduler) rejectStale(m *model) {
 
 func (m *model) timeoutReason(waited time.Duration) work.Reason {
 	switch {
-	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.want != Cold }):
+	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.desired != Cold }):
 		return work.Reasonf(work.CodeUnavailable, "model %s has not been ready in %s, and is still starting: try again later, or see its log", m.Name, waited)
 	case m.failures > 0:
 		return m.brokenReason()
 	case m.Parallel > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool { return e.state == Awake && len(e.requests) >= m.Parallel }):
-		return work.Reasonf(work.CodeBusy, "model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies", m.Name, m.Parallel, waited)
+		return work.Reasonf(work.CodeQueueFull, "model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies", m.Name, m.Parallel, waited)
 	}
-	return work.Reasonf(work.CodeBusy, "no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs", m.Name, waited)
+	return work.Reasonf(work.CodeQueueFull, "no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs", m.Name, waited)
 }

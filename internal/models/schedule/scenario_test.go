@@ -72,44 +72,44 @@ func (w *world) directive(d *datadriven.TestData) error {
 		}
 		w.setModels(all)
 	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
-		x := Worker{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
-			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimit: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), Suspends: !o.has("old")}
+		x := WorkerUpdated{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
+			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), Suspends: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
-			x.Engines = append(x.Engines, Engine{Model: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{Model: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
-			x.Engines = append(x.Engines, Engine{Model: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{Model: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
 		}
 		if o.has("only") {
 			x.Models = []string{o["only"]}
 		}
 		w.addWorker(x)
 	case "leave": // ID in=
-		w.step(Leave{WorkerID(id(0)), w.now.Add(o.duration("in", 0))})
+		w.step(WorkerPreempted{WorkerID(id(0)), w.now.Add(o.duration("in", 0))})
 	case "gone": // ID
 		w.removeWorker(WorkerID(id(0)))
 	case "blocked", "granted": // [class=]
-		w.step(Blocked{o["class"], d.Cmd == "blocked"})
+		w.step(ClassBlocked{o["class"], d.Cmd == "blocked"})
 	case "drain": // ID
-		w.step(Drain{WorkerID(id(0))})
+		w.step(DrainWorker{WorkerID(id(0))})
 	case "unload": // MODEL
-		w.step(Unload{args[0]})
+		w.step(UnloadModel{args[0]})
 	case "idle":
 		w.logf("idle workers: %v", w.s.IdleWorkers(w.now, 10*time.Second))
 	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
 			w.clients[RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load"}
-			w.step(Ask{Request: RequestID(id(i)), Model: args[0], Prompt: int(o.number("prompt", 0)), Load: d.Cmd == "load",
+			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), Load: d.Cmd == "load",
 				Affinity: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
 		}
 	case "tokens": // ID COUNT [reserve=DURATION]
 		r := w.clients[RequestID(id(0))]
 		r.tokens, r.paced = r.tokens+int(id(1)), o.has("reserve")
-		w.step(Said{RequestID(id(0)), int(id(1)), o.duration("reserve", 0)})
+		w.step(TokensGenerated{RequestID(id(0)), int(id(1)), o.duration("reserve", 0)})
 	case "usage": // WORKER MODEL kv=PERCENT [waiting=]
-		w.step(Usage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
+		w.step(EngineUsage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
 	case "stalled": // WORKER MODEL
-		w.step(Stalled{WorkerID(id(0)), args[1], true})
+		w.step(StartStalled{WorkerID(id(0)), args[1], true})
 	case "no-prewarming":
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...
@@ -117,7 +117,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 			w.over(RequestID(id(i)))
 		}
 	case "fail": // WORKER MODEL [oom] [kv=GiB] [permanent]
-		w.report(Engine{Worker: WorkerID(id(0)), Model: args[1], State: Cold, Why: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
+		w.report(EngineObserved{Worker: WorkerID(id(0)), Model: args[1], State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
 	case "hang": // No change that is under way is ever reported.
 		w.pending = nil
 	case "ledger":
@@ -155,9 +155,9 @@ func parseModel(words []string) truth {
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
 		Abilities: Abilities{Sleeps: o.has("sleeps") || o.has("pauses"), Pauses: o.has("pauses"), Reloads: o.has("family")}}
-	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, GuestOf: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Program: o["program"],
-		Parallel: int(o.number("parallel", 0)), Copies: int(o.number("copies", 0)), Pinned: o.has("pinned"),
-		TTL: o.duration("ttl", 0), Patience: o.duration("patience", 0), External: o.has("external"), Demand: o.number("demand", 0),
+	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], LaunchFingerprint: o["program"],
+		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), Pinned: o.has("pinned"),
+		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), External: o.has("external"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{Sleeps: m.Sleeps, LimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
 	switch {

@@ -16,38 +16,38 @@ import (
 
 // Config holds the scheduler's settings. Zero values select the defaults.
 type Config struct {
-	// Patience is how long a request may wait for an engine. Time does not count while starts that it waits
-	// for make progress. The default is 5 min, and a negative value means no limit.
-	Patience time.Duration
+	// QueueTimeout is how long a request may wait for an engine. The clock does not run while an engine start that the
+	// request depends on is making progress. The default is 5 min, and a negative value means no limit.
+	QueueTimeout time.Duration
 
-	Keep      time.Duration // how long an unneeded worker is kept at least; default 5 min
-	NoPrewarm bool          // engines start only for requests
+	WorkerIdleTimeout time.Duration // how long an unneeded worker is kept at least; default 5 min
+	NoPrewarm         bool          // engines start only for requests
 }
 
 // Scheduler holds all models, workers and requests.
 type Scheduler struct {
-	cfg  Config
-	now  work.Time
-	next work.Time // when a Tick is wanted; 0 means never
-	out  []Command
+	cfg      Config
+	now      work.Time
+	nextTick work.Time // when a Tick is wanted; 0 means never
+	out      []Command
 
-	classes  []*class  // by name
-	workers  []*worker // by ID
-	models   map[string]*model
-	byName   []*model
-	active   []*model // those that have requests or are pinned
-	requests map[RequestID]*request
+	classes      []*class  // sorted by name
+	workers      []*worker // sorted by ID
+	models       map[string]*model
+	sortedModels []*model
+	active       []*model // those that have requests or are pinned
+	requests     map[RequestID]*request
 
-	claim      *claim    // the class for which other classes' workers are being drained
-	background work.Time // when background starts were last considered
-	planned    []*engine // background starts for which room is being made
-	demands    []demand  // scratch space
+	claim               *claim    // the class for which other classes' workers are being drained
+	lastBackgroundRound work.Time // when background starts were last considered
+	planned             []*engine // background starts for which room is being made
+	demands             []demand  // scratch space
 }
 
 // New returns an empty scheduler.
 func New(cfg Config) *Scheduler {
-	cfg.Patience = cmp.Or(cfg.Patience, 5*time.Minute)
-	cfg.Keep = cmp.Or(cfg.Keep, 5*time.Minute)
+	cfg.QueueTimeout = cmp.Or(cfg.QueueTimeout, 5*time.Minute)
+	cfg.WorkerIdleTimeout = cmp.Or(cfg.WorkerIdleTimeout, 5*time.Minute)
 	return &Scheduler{cfg: cfg, models: map[string]*model{}, requests: map[RequestID]*request{}}
 }
 
@@ -56,42 +56,42 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	s.now, s.out = max(now, s.now), s.out[:0]
 	replan := true
 	switch ev := ev.(type) {
-	case Models:
+	case ModelsChanged:
 		s.setModels(ev.All)
-	case Worker:
+	case WorkerUpdated:
 		s.setWorker(ev)
-	case Leave:
+	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
-			w.deadline = max(ev.By, 1)
+			w.deadline = max(ev.Deadline, 1)
 		}
-	case Gone:
+	case WorkerExited:
 		s.removeWorker(ev.Worker)
-	case Drain:
+	case DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
 			s.retireWorker(w)
 		}
-	case Unload:
+	case UnloadModel:
 		if m := s.models[ev.Model]; m != nil {
 			s.unload(m)
 		}
-	case Sleep:
+	case SleepModel:
 		if m := s.models[ev.Model]; m != nil {
 			s.sleepIdle(m)
 		}
-	case Blocked:
+	case ClassBlocked:
 		s.class(ev.Class).setBlocked(ev.Blocked, s.now)
-	case Engine:
+	case EngineObserved:
 		s.observe(ev)
-	case Stalled:
+	case StartStalled:
 		s.setStalled(ev)
-	case Usage:
+	case EngineUsage:
 		replan = s.recordUsage(ev)
-	case Ask:
+	case RequestArrived:
 		replan = s.enqueue(ev)
-	case Said:
+	case TokensGenerated:
 		s.recordTokens(ev)
 		replan = false
-	case Over:
+	case RequestFinished:
 		replan = s.finish(ev.Request)
 	case Tick:
 	}
@@ -102,12 +102,12 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 }
 
 // Next is when a Tick is wanted if nothing else happens first; 0 means never.
-func (s *Scheduler) Next() work.Time { return s.next }
+func (s *Scheduler) Next() work.Time { return s.nextTick }
 
 // schedule is the scheduling cycle. It plans from the present state alone, so no decision depends on
 // which event led to it.
 func (s *Scheduler) schedule() {
-	s.next = 0
+	s.nextTick = 0
 	s.expireChanges()
 	for _, m := range s.active {
 		s.dispatch(m)
@@ -120,20 +120,20 @@ func (s *Scheduler) schedule() {
 	}
 	for _, c := range s.classes {
 		c.backlog = 0
-		c.starved, c.crowded = false, false
+		c.starved, c.startDeferred = false, false
 	}
 	for _, d := range s.collectDemands() {
 		s.serve(d)
 	}
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
 		s.dispatch(m) // An engine that was draining may be open again.
-		s.shed(m)
+		s.shedLoad(m)
 		s.rejectStale(m)
 	}
 	s.trimHosts()
 	s.startInBackground()
-	s.displace()
-	s.updateHolds()
+	s.advanceClaim()
+	s.updateAllBuffering()
 	for _, c := range s.classes {
 		s.scale(c)
 	}
@@ -141,10 +141,10 @@ func (s *Scheduler) schedule() {
 
 func (s *Scheduler) emit(c Command) { s.out = append(s.out, c) }
 
-// reached reports whether t has come. If not, it asks for a Tick then.
-func (s *Scheduler) reached(t work.Time) bool {
-	if t > s.now && (s.next == 0 || t < s.next) {
-		s.next = t
+// dueOrSetTimer reports whether t has come. If not, it requests a Tick at t.
+func (s *Scheduler) dueOrSetTimer(t work.Time) bool {
+	if t > s.now && (s.nextTick == 0 || t < s.nextTick) {
+		s.nextTick = t
 	}
 	return t <= s.now
 }

@@ -14,15 +14,15 @@ import (
 func startedWorld() *world {
 	w := newWorld(Config{NoPrewarm: true})
 	w.setModels([]truth{parseModel([]string{"m", "sleeps"})})
-	w.addWorker(Worker{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, GPUMiB: 78 << 10})
+	w.addWorker(WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, GPUMiB: 78 << 10})
 	w.ask(1, "m", 0)
 	return w
 }
 
 func TestLateAndRepeatedEventsAreIgnored(t *testing.T) {
 	w := startedWorld()
-	again := Ask{Request: 1, Model: "m"}
-	for _, ev := range []Event{again, again, again, Said{Request: 9, Tokens: 1}, Over{9}, Gone{9}, Engine{Worker: 9}, Engine{Worker: 1, Model: "x", State: Cold}} {
+	again := RequestArrived{Request: 1, Model: "m"}
+	for _, ev := range []Event{again, again, again, TokensGenerated{Request: 9, Tokens: 1}, RequestFinished{9}, WorkerExited{9}, EngineObserved{Worker: 9}, EngineObserved{Worker: 1, Model: "x", State: Cold}} {
 		unittest.Equal(t, fmt.Sprintf("commands after %#v", ev), len(w.s.Step(w.now, ev)), 0)
 	}
 	memory, _ := w.s.Memory("removed")
@@ -34,17 +34,17 @@ func TestSleepOnRequestSparesBusyEngines(t *testing.T) {
 	spent, _ := w.s.Starting(w.now.Add(time.Second), 1, "m")
 	unittest.Equal(t, "time spent starting", spent, time.Second)
 	w.wait(time.Minute)
-	w.step(Sleep{"m"})
+	w.step(SleepModel{"m"})
 	unittest.Equal(t, "busy", w.s.Ledgers()[0].Engines[0].Want, Awake)
 	w.over(1)
-	w.step(Sleep{"m"})
+	w.step(SleepModel{"m"})
 	unittest.Equal(t, "idle", w.s.Ledgers()[0].Engines[0].Want, Asleep)
 	unittest.Contains(t, "invariants", w.err, "")
 }
 
 func TestAdoptedEngineOfRemovedModelIsStopped(t *testing.T) {
 	for _, changes := range []State{"", Cold} {
-		commands := New(Config{}).Step(epoch, Worker{ID: 1, Engines: []Engine{{Model: "removed", State: Awake, Changes: changes}}})
-		unittest.Equal(t, "stopped", slices.Contains(commands, Command(Run{Worker: 1, Model: "removed", State: Cold, Devices: 1})), true)
+		commands := New(Config{}).Step(epoch, WorkerUpdated{ID: 1, Engines: []EngineObserved{{Model: "removed", State: Awake, ChangingTo: changes}}})
+		unittest.Equal(t, "stopped", slices.Contains(commands, Command(SetEngineState{Worker: 1, Model: "removed", State: Cold, Devices: 1})), true)
 	}
 }

@@ -8,60 +8,60 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// victim is an engine that would give up GPU memory for a demand.
+// victim is an engine that would give up GPU memory for a demand, which is a model waiting for an awake engine.
 type victim struct {
 	*engine
 	freesMiB int64
 	stops    bool // it is stopped, not put to sleep
 
-	from     work.Time // when it may be displaced; an estimate if waits is set
-	waits    bool      // it is in the middle of a change, or has requests that it cannot pause
-	drains   bool      // it cannot pause requests, and has to finish them
-	turnEnds work.Time
-	closes   work.Time // it takes no new requests from then on; 0 means never
+	availableAt work.Time // when it may be displaced; an estimate if awaitsEvent is set
+	awaitsEvent bool      // it is in the middle of a change, or has requests that it cannot pause
+	drains      bool      // it cannot pause requests, and has to finish them
+	sliceEndsAt work.Time // end of its guaranteed time slice
+	drainAt     work.Time // it takes no new requests from then on; 0 means never
 
-	takes time.Duration // to leave the GPU
-	harm  time.Duration // expected delay to its own requests
+	evictionTime time.Duration // to sleep or exit
+	delayCost    time.Duration // expected delay to its own requests
 }
 
 // chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
 // can be freed.
 func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 	var longest time.Duration
-	for _, on := range p.engine.devices() {
-		missing := p.needMiB - on.freeSoon
+	for _, gpu := range p.engine.devices() {
+		shortfallMiB := p.needMiB - gpu.freeSoon
 		for _, v := range p.victims {
-			if slices.Contains(v.devices(), on) {
-				missing -= v.freesMiB
+			if slices.Contains(v.devices(), gpu) {
+				shortfallMiB -= v.freesMiB
 			}
 		}
-		if missing <= 0 || p.needMiB == 0 {
+		if shortfallMiB <= 0 || p.needMiB == 0 {
 			continue
 		}
-		chosen := s.victimsOn(on, d, p, missing)
+		chosen := s.victimsOn(gpu, d, p, shortfallMiB)
 		if chosen == nil {
 			return false
 		}
-		var leaving time.Duration
+		var evictionTime time.Duration
 		for _, v := range chosen {
-			p.begins, p.waits = max(p.begins, v.from), p.waits || v.waits
-			p.score, leaving = p.score+v.harm, leaving+v.takes
+			p.startAt, p.awaitsEvent = max(p.startAt, v.availableAt), p.awaitsEvent || v.awaitsEvent
+			p.score, evictionTime = p.score+v.delayCost, evictionTime+v.evictionTime
 			p.victims = append(slices.DeleteFunc(p.victims, func(x victim) bool { return x.engine == v.engine }), v)
 		}
-		longest = max(longest, leaving)
+		longest = max(longest, evictionTime)
 	}
-	p.takes += longest
+	p.duration += longest
 	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) {
-		p.takes += d.model.timesOn(p.engine.worker).Sleep / 2
+		p.duration += d.model.timesOn(p.engine.worker).Sleep / 2
 	}
 	return true
 }
 
-// victimsOn chooses further victims on one GPU, or returns nil. It first tries to spare starts that requests wait for,
-// and stops sleepers only if putting every awake engine to sleep is not enough.
-func (s *Scheduler) victimsOn(on *device, d demand, p *plan, missing int64) []victim {
+// victimsOn chooses further victims on one GPU, or returns nil. It first tries to spare starting engines that requests
+// wait for, and stops engines only if putting every awake one to sleep is not enough.
+func (s *Scheduler) victimsOn(gpu *device, d demand, p *plan, shortfallMiB int64) []victim {
 	var all, starts []victim
-	for _, e := range on.engines {
+	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, d, p); {
 		case !ok || p.displaces(e):
 		case !e.ready && (e.awaited() || e.replaces != nil):
@@ -70,13 +70,13 @@ func (s *Scheduler) victimsOn(on *device, d demand, p *plan, missing int64) []vi
 			all = append(all, v)
 		}
 	}
-	chosen := cheapest(all, missing)
-	if len(starts) > 0 && (len(chosen) == 0 || chosen[len(chosen)-1].from > max(d.due, s.now.Add(2*typicalRequest))) {
+	chosen := cheapest(all, shortfallMiB)
+	if len(starts) > 0 && (len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))) {
 		all = append(all, starts...)
-		chosen = cheapest(all, missing)
+		chosen = cheapest(all, shortfallMiB)
 	}
-	if chosen == nil && !on.contended && !s.startsWillFree(on, p, missing, all) { // Otherwise the memory is only taken for now.
-		chosen = s.withSleepers(on, all, p, missing)
+	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, all) { // Otherwise the shortage is temporary.
+		chosen = s.escalateToStops(gpu, all, p, shortfallMiB)
 	}
 	return chosen
 }
@@ -87,115 +87,119 @@ func (p *plan) displaces(e *engine) bool {
 
 // cheapest picks the victims that can leave soonest and at the least harm, or nil if all of them
 // together do not free enough.
-func cheapest(all []victim, missing int64) []victim {
-	slices.SortStableFunc(all, func(a, b victim) int { return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.harm, b.harm)) })
+func cheapest(all []victim, shortfallMiB int64) []victim {
+	slices.SortStableFunc(all, func(a, b victim) int {
+		return cmp.Or(cmp.Compare(a.availableAt, b.availableAt), cmp.Compare(a.delayCost, b.delayCost))
+	})
 	n := 0
-	for ; missing > 0 && n < len(all); n++ {
-		missing -= all[n].freesMiB
+	for ; shortfallMiB > 0 && n < len(all); n++ {
+		shortfallMiB -= all[n].freesMiB
 	}
-	if missing > 0 {
+	if shortfallMiB > 0 {
 		return nil
 	}
 	chosen := slices.Clone(all[:n])
 	for i := n - 2; i >= 0; i-- { // A large victim may make smaller ones unnecessary.
-		if missing+chosen[i].freesMiB <= 0 {
-			missing += chosen[i].freesMiB
+		if shortfallMiB+chosen[i].freesMiB <= 0 {
+			shortfallMiB += chosen[i].freesMiB
 			chosen = slices.Delete(chosen, i, i+1)
 		}
 	}
 	return chosen
 }
 
-// withSleepers adds to all awake victims the least requested engines, whose residue is in the way and
-// which therefore stop. It returns nil if even that is not enough.
-func (s *Scheduler) withSleepers(on *device, all []victim, p *plan, missing int64) []victim {
-	for _, v := range all {
-		missing -= v.freesMiB
+// escalateToStops is for when putting all candidates to sleep frees too little, because sleeping engines keep some GPU
+// memory. It also marks the least requested engines to be stopped, and returns the victims, or nil if even that is not
+// enough.
+func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, shortfallMiB int64) []victim {
+	for _, v := range candidates {
+		shortfallMiB -= v.freesMiB
 	}
-	for _, v := range p.victims { // One that sleeps for another GPU may have to stop for this one.
-		if !v.stops && slices.Contains(v.devices(), on) {
-			all = append(all, v)
+	for _, v := range p.victims { // A victim put to sleep for another GPU may have to stop for this one.
+		if !v.stops && slices.Contains(v.devices(), gpu) {
+			candidates = append(candidates, v)
 		}
 	}
-	for _, e := range on.engines {
-		if e != p.engine && e.want == Asleep && !e.claimed && e.idle() && !p.displaces(e) {
-			all = append(all, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), from: s.now})
+	for _, e := range gpu.engines {
+		if e != p.engine && e.desired == Asleep && !e.claimed && e.idle() && !p.displaces(e) {
+			candidates = append(candidates, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), availableAt: s.now})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b victim) int {
-		return cmp.Or(trueFirst(!a.awaited(), !b.awaited()), trueFirst(!a.ready, !b.ready), cmp.Compare(a.worth(s.now), b.worth(s.now)))
+	slices.SortStableFunc(candidates, func(a, b victim) int {
+		return cmp.Or(trueFirst(!a.awaited(), !b.awaited()), trueFirst(!a.ready, !b.ready), cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)))
 	})
-	for i := range all {
-		v := &all[i]
-		if v.want == Asleep {
+	for i := range candidates {
+		v := &candidates[i]
+		if v.desired == Asleep {
 			v.freesMiB = 0
 		}
-		if rest := v.targetMiB() - v.freesMiB; missing > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
-			missing = missing - rest
+		if rest := v.targetMiB() - v.freesMiB; shortfallMiB > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
+			shortfallMiB = shortfallMiB - rest
 			v.freesMiB = v.freesMiB + rest
 			v.stops = true
-			v.harm += time.Duration(v.model.duty * float64(v.model.timesOn(v.worker).Start) * 4)
+			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.drains = true
-			v.closes = max(v.turnEnds, 1)
-			v.waits = v.waits || !v.idle()
+			v.drainAt = max(v.sliceEndsAt, 1)
+			v.awaitsEvent = v.awaitsEvent || !v.idle()
 		}
 	}
-	if missing > 0 {
+	if shortfallMiB > 0 {
 		return nil
 	}
-	return slices.DeleteFunc(all, func(v victim) bool { return v.freesMiB == 0 })
+	return slices.DeleteFunc(candidates, func(v victim) bool { return v.freesMiB == 0 })
 }
 
 // stopTime is about how long an engine takes to exit.
 const stopTime = 2 * time.Second
 
-// asVictim says when and at what harm an awake engine could make room for a demand, if it can at all.
+// asVictim computes when and at what cost an awake engine could be displaced for a demand. It reports false if it
+// cannot be.
 func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	// A pinned model yields only to requests that were paused on its worker, which cannot move.
-	if e == p.engine || e.want != Awake || e.claimed || e.model.Pinned && !e.retired && d.paused == nil {
+	if e == p.engine || e.desired != Awake || e.claimed || e.model.Pinned && !e.retired && d.paused == nil {
 		return victim{}, false
 	}
 	if !e.ready {
 		return s.startAsVictim(e, d, p)
 	}
 	times := e.model.timesOn(e.worker)
-	v := victim{engine: e, freesMiB: e.gpuMiB - e.restingMiB(), from: s.now, takes: times.Sleep}
-	back := times.Wake
-	if !e.slept {
-		v.takes = times.FirstSleep
+	v := victim{engine: e, freesMiB: e.gpuMiB - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
+	resumeTime := times.Wake
+	if !e.hasSlept {
+		v.evictionTime = times.FirstSleep
 	}
 	v.stops = !e.Sleeps || !e.hostCanHold(s.now)
 	if v.stops {
 		v.freesMiB = e.gpuMiB
-		v.takes = min(stopTime, times.Start/10)
-		back = times.Start
+		v.evictionTime = min(stopTime, times.Start/10)
+		resumeTime = times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
-	v.harm = time.Duration(e.model.duty * float64(v.takes+back))
+	v.delayCost = time.Duration(e.model.dutyCycle * float64(v.evictionTime+resumeTime))
 	v.drains = v.stops || !e.Pauses || d.model.Pinned || e.model == d.model || e.model.Pinned && d.paused == nil
-	switchTime := min(v.takes, times.Sleep) + min(p.takes, d.model.TTFT/2)
-	if p.isNew && !v.drains && p.takes < d.model.TTFT/2 {
-		switchTime = times.Sleep + times.Wake // A short start is due anyway; only the pause is extra.
+	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, d.model.TTFT/2)
+	if p.isNew && !v.drains && p.duration < d.model.TTFT/2 {
+		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
 	}
-	v.turnEnds = e.turnEnd(s.now, d, switchTime)
+	v.sliceEndsAt = e.sliceEnd(s.now, d, switchTime)
 	if v.drains {
-		v.closes = v.turnEnds
+		v.drainAt = v.sliceEndsAt
 	}
 	if e.idle() && e.settled() {
 		return v, true
 	}
-	v.harm += typicalRequest + back
-	v.waits = !e.settled()
-	if v.waits {
-		v.from = max(v.turnEnds, s.now).Add(times.Wake)
+	v.delayCost += typicalRequestTime + resumeTime
+	v.awaitsEvent = !e.settled()
+	if v.awaitsEvent {
+		v.availableAt = max(v.sliceEndsAt, s.now).Add(times.Wake)
 		return v, true
 	}
 	if v.drains {
-		v.from, v.waits = max(v.turnEnds, s.now).Add(typicalRequest), true
+		v.availableAt, v.awaitsEvent = max(v.sliceEndsAt, s.now).Add(typicalRequestTime), true
 		return v, true
 	}
-	v.timePause(s.now, d, switchTime, v.takes+p.takes)
-	v.harm -= min(e.deadline().Sub(s.now), longestTurn*time.Second) // Requests that are ahead of their readers suffer less.
+	v.schedulePause(s.now, d, switchTime, v.evictionTime+p.duration)
+	v.delayCost -= min(e.deadline().Sub(s.now), maxSliceSeconds*time.Second) // Streams that are ahead of their deadlines suffer less.
 	return v, true
 }
 
@@ -203,8 +207,8 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 // can do that, and continues later. Otherwise it is abandoned.
 func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 	w := e.worker
-	v := victim{engine: e, freesMiB: e.gpuMiB - e.loadedMiB, from: s.now, harm: typicalRequest}
-	v.stops = !w.Suspends || e.model.External || !w.Fake && !w.measures && w.GPUMiB > 0
+	v := victim{engine: e, freesMiB: e.gpuMiB - e.loadedMiB, availableAt: s.now, delayCost: typicalRequestTime}
+	v.stops = !w.Suspends || e.model.External || !w.Fake && !w.reportsGPUMemory && w.GPUMiB > 0
 	if v.stops {
 		v.freesMiB = e.gpuMiB
 	}
@@ -212,20 +216,20 @@ func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 		return v, true
 	}
 	if v.stops {
-		v.waits = !s.mayAbandon(e)
-		if v.waits {
-			v.from = max(e.since.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequest))
+		v.awaitsEvent = !s.mayAbandon(e)
+		if v.awaitsEvent {
+			v.availableAt = max(e.changedAt.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
 		}
 		return v, true
 	}
-	turn := min(max(e.suspended, time.Second), d.model.TTFT/2)
+	slice := min(max(e.lastSuspension, time.Second), d.model.TTFT/2)
 	if d.paused != nil { // These requests were probably paused for this start.
-		turn = d.model.TTFT / 2
+		slice = d.model.TTFT / 2
 	}
 	if !p.engine.ready { // Two starts gain nothing by alternating, unless this one is unusually slow.
-		turn = min(3*p.takes, slowStart)
+		slice = min(3*p.duration, slowStartTime)
 	}
-	v.from = max(s.now, e.since.Add(turn))
+	v.availableAt = max(s.now, e.changedAt.Add(slice))
 	return v, true
 }
 
@@ -241,28 +245,28 @@ func (e *engine) hostCanHold(now work.Time) bool {
 
 // cheaperToStop selects the engines that may be stopped so that this one can sleep.
 func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
-	return func(x *engine) bool { return x != e && (e.awaited() || x.worth(now) < e.worth(now)) }
+	return func(x *engine) bool { return x != e && (e.awaited() || x.keepPriority(now) < e.keepPriority(now)) }
 }
 
-// displaceEngine takes a victim off the GPU. If it must wait for host memory or for a wake, a later
-// cycle does.
+// displaceEngine puts a victim to sleep or stops it. If that must wait for host memory or for another engine's wake, a
+// later cycle retries.
 func (s *Scheduler) displaceEngine(v victim) {
-	answer := hostFree
+	result := hostFree
 	if v.ready && !v.stops {
 		if v.transferring(Awake) {
 			return
 		}
-		answer = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
+		result = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
 	}
 	switch {
-	case v.stops || answer == hostFull && v.idle():
+	case v.stops || result == hostFull && v.idle():
 		if !v.ready && v.awaited() {
-			v.model.abandoned++
+			v.model.abandonedStarts++
 		}
 		s.stop(v.engine)
-	case answer == hostFree:
+	case result == hostFree:
 		s.sleep(v.engine)
-	case answer == hostFull: // Another victim took the memory.
+	case result == hostFull: // Another victim took the memory.
 		v.draining = true
 	}
 }

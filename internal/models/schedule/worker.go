@@ -9,35 +9,35 @@ import (
 
 // worker is a task that holds GPUs and runs engines on them.
 type worker struct {
-	Worker
-	class    *class
-	host     *host
-	devices  []*device
-	engines  []*engine
-	inFlight int                // requests on all its engines
-	measures bool               // it has reported an engine's GPU memory, so 0 means that none is held
-	backoff  map[string]backoff // by model
+	WorkerUpdated
+	class            *class
+	host             *host
+	devices          []*device
+	engines          []*engine
+	inFlight         int                // requests on all its engines
+	reportsGPUMemory bool               // it has reported an engine's GPU memory, so 0 means that none is held
+	backoff          map[string]backoff // by model
 
 	joined, firstServed, lastUsed work.Time
-	clocked                       work.Time // see advanceClocks
-	progressed                    work.Time // when a start here was last known to make progress
+	clocksAdvancedAt              work.Time // see advanceClocks
+	startProgressAt               work.Time // when a start here was last known to make progress
 
-	deadline work.Time // it was preempted and must be gone by then; 0 if not
-	surplus  work.Time // since when it is being emptied because load fell; 0 if not
-	draining bool      // it is released once its requests have finished
-	released bool
-	vacated  bool // an engine here was unloaded, so the worker is released if that was its last
+	deadline     work.Time // it was preempted and must be gone by then; 0 if not
+	surplusSince work.Time // since when it is being emptied because load fell; 0 if not
+	draining     bool      // it is released once its requests have finished
+	released     bool
+	vacated      bool // an engine here was unloaded, so the worker is released if that was its last
 
 	prewarmed work.Time // the beginning of the last quiet period in which nothing was left to prewarm
 }
 
-// stays reports whether a worker may be given new requests and engines.
-func (w *worker) stays() bool { return w.deadline == 0 && !w.draining && !w.released }
+// schedulable reports whether a worker may be given new requests and engines.
+func (w *worker) schedulable() bool { return w.deadline == 0 && !w.draining && !w.released }
 
-func (w *worker) whole() slot { return slot{w, 0, len(w.devices)} }
+func (w *worker) allGPUs() slot { return slot{w, 0, len(w.devices)} }
 
 func (w *worker) busy() bool {
-	return w.whole().contended() || slices.ContainsFunc(w.engines, (*engine).busy)
+	return w.allGPUs().contended() || slices.ContainsFunc(w.engines, (*engine).busy)
 }
 
 // engineOf returns the worker's engine of that name, or nil.
@@ -50,8 +50,8 @@ func (w *worker) engineOf(name string) *engine {
 	return nil
 }
 
-// freeName returns a name for one more engine of a model.
-func (w *worker) freeName(m *model) string {
+// unusedEngineName returns a name for one more engine of a model.
+func (w *worker) unusedEngineName(m *model) string {
 	name := m.Name
 	for n := 2; w.engineOf(name) != nil; n++ {
 		name = EngineName(m.Name, n)
@@ -71,12 +71,12 @@ func (s *Scheduler) worker(id WorkerID) *worker {
 }
 
 // setWorker adds a worker or updates its capacity.
-func (s *Scheduler) setWorker(ev Worker) {
+func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	i, known := s.workerIndex(ev.ID)
 	if !known {
 		h := &host{machine: &host{}}
 		for _, w := range s.workers {
-			if w.Host == ev.Host && w.MemoryLimit == ev.MemoryLimit {
+			if w.Host == ev.Host && w.MemoryLimitKey == ev.MemoryLimitKey {
 				h = w.host
 			} else if w.Host == ev.Host {
 				h.machine = w.host.machine
@@ -94,7 +94,7 @@ func (s *Scheduler) setWorker(ev Worker) {
 	if known {
 		ev.Class, ev.Host = w.Class, w.Host
 	}
-	w.Worker, w.host.capacityMiB = ev, ev.HostMiB
+	w.WorkerUpdated, w.host.capacityMiB = ev, ev.HostMiB
 	w.host.machine.capacityMiB = ev.MachineMiB
 	w.Engines = nil
 	for _, x := range ev.Engines {
@@ -127,7 +127,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 func (s *Scheduler) release(w *worker) {
 	if !w.released {
 		w.released = true
-		s.emit(Release{w.ID})
+		s.emit(ReleaseWorker{w.ID})
 	}
 }
 
@@ -140,5 +140,5 @@ func (s *Scheduler) engine(id WorkerID, name string) *engine {
 }
 
 func (w *worker) canRun(m *model) bool {
-	return (w.class == m.class || slices.Contains(m.GuestOf, w.Class)) && (w.Models == nil || slices.Contains(w.Models, m.Name))
+	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) && (w.Models == nil || slices.Contains(w.Models, m.Name))
 }

@@ -36,7 +36,7 @@ type truth struct {
 }
 
 type testWorker struct {
-	Worker
+	WorkerUpdated
 	engines map[string]*testEngine
 }
 
@@ -64,7 +64,7 @@ type client struct {
 // change is a report that a worker will make. One without a model is the worker's exit.
 type change struct {
 	at work.Time
-	Engine
+	EngineObserved
 }
 
 const (
@@ -91,14 +91,14 @@ func (w *world) setModels(all []truth) {
 	for _, m := range all {
 		w.models[m.Name], models = m, append(models, m.Model)
 	}
-	w.step(Models{models})
+	w.step(ModelsChanged{models})
 }
 
-func (w *world) addWorker(x Worker) {
+func (w *world) addWorker(x WorkerUpdated) {
 	if w.workers[x.ID] == nil {
 		w.workers[x.ID] = &testWorker{engines: map[string]*testEngine{}}
 	}
-	w.workers[x.ID].Worker = x
+	w.workers[x.ID].WorkerUpdated = x
 	for _, e := range x.Engines {
 		w.workers[x.ID].engines[e.Model] = &testEngine{truth: w.models[e.Model], state: e.State, want: e.State, held: e.GPUMiB, at: slot{width: min(max(w.models[e.Model].Class.Milli/1000, 1), max(x.Devices, 1))}}
 	}
@@ -115,7 +115,7 @@ func (w *world) step(ev Event) {
 		w.violate("%w", err)
 	}
 	for id, r := range w.clients { // order: any violation will do
-		if p := w.s.cfg.Patience; r.worker == 0 && !r.patient && p > 0 && w.now > max(r.queued, w.started).Add(p+time.Second) {
+		if p := w.s.cfg.QueueTimeout; r.worker == 0 && !r.patient && p > 0 && w.now > max(r.queued, w.started).Add(p+time.Second) {
 			w.violate("request %d has been queued since %s", id, r.queued.Sub(epoch))
 		}
 		if on := w.workers[r.worker]; on != nil && !r.held && on.engines[r.engine] != nil && on.engines[r.engine].want == Asleep {
@@ -126,7 +126,7 @@ func (w *world) step(ev Event) {
 
 func (w *world) noteStarts() {
 	for _, x := range w.s.workers {
-		if slices.ContainsFunc(x.engines, (*engine).progresses) {
+		if slices.ContainsFunc(x.engines, (*engine).startProgressing) {
 			w.started = w.now
 		}
 	}
@@ -134,11 +134,11 @@ func (w *world) noteStarts() {
 
 func (w *world) apply(c Command) {
 	switch c := c.(type) {
-	case Run:
+	case SetEngineState:
 		w.run(c)
 	case Prefetch:
 		w.logf("> prefetch %s on %d", c.Model, c.Worker)
-	case Send:
+	case DispatchRequest:
 		w.logf("> send %d to %d", c.Request, c.Worker)
 		switch r, on := w.clients[c.Request], w.workers[c.Worker]; {
 		case r == nil || r.worker != 0:
@@ -148,35 +148,35 @@ func (w *world) apply(c Command) {
 		default:
 			r.worker, r.engine = c.Worker, c.Engine
 		}
-	case Hold:
+	case SetBuffering:
 		r := w.clients[c.Request]
-		if r.held = c.Hold; r.paced {
-			w.logf("> hold %d: %t", c.Request, c.Hold)
+		if r.held = c.Enabled; r.paced {
+			w.logf("> hold %d: %t", c.Request, c.Enabled)
 		}
-	case Refuse:
-		w.logf("> refuse %d: %s; retry in %s", c.Request, c.Reason.Msg, c.After.Round(time.Second))
+	case RejectRequest:
+		w.logf("> refuse %d: %s; retry in %s", c.Request, c.Reason.Msg, c.RetryAfter.Round(time.Second))
 		if w.clients[c.Request] == nil {
 			w.violate("request %d was refused after its end", c.Request)
 		}
 		delete(w.clients, c.Request)
-	case Need:
+	case SetDesiredWorkers:
 		w.logf("> need %d workers%s", c.Workers, strings.TrimSuffix(" of class "+c.Class, " of class "))
-	case Release:
+	case ReleaseWorker:
 		w.logf("> release %d", c.Worker)
-		w.pending = append(w.pending, change{w.now, Engine{Worker: c.Worker}})
+		w.pending = append(w.pending, change{w.now, EngineObserved{Worker: c.Worker}})
 	}
 }
 
 // run begins a change of an engine.
-func (w *world) run(c Run) {
+func (w *world) run(c SetEngineState) {
 	on := w.workers[c.Worker]
-	if c.From != "" {
-		if from := on.engines[c.From]; from == nil || w.busy(c.Worker, c.From) || from.Family != w.models[ModelOf(c.Model)].Family {
-			w.violate("%s took the engine of %s, which is not an idle one of its family", c.Model, c.From)
+	if c.ReloadFrom != "" {
+		if from := on.engines[c.ReloadFrom]; from == nil || w.busy(c.Worker, c.ReloadFrom) || from.Family != w.models[ModelOf(c.Model)].Family {
+			w.violate("%s took the engine of %s, which is not an idle one of its family", c.Model, c.ReloadFrom)
 			return
 		}
-		on.engines[c.Model], on.engines[c.From].truth = on.engines[c.From], w.models[ModelOf(c.Model)]
-		delete(on.engines, c.From)
+		on.engines[c.Model], on.engines[c.ReloadFrom].truth = on.engines[c.ReloadFrom], w.models[ModelOf(c.Model)]
+		delete(on.engines, c.ReloadFrom)
 	}
 	e := on.engines[c.Model]
 	if e == nil || e.want == Cold && e.state == Cold {
@@ -190,8 +190,8 @@ func (w *world) run(c Run) {
 	switch busy := w.busy(c.Worker, c.Model); {
 	case c.State == Cold:
 		takes = 100 * time.Millisecond
-	case c.From != "":
-		takes, verb = 5*e.transfer, "reload "+c.From+" as"
+	case c.ReloadFrom != "":
+		takes, verb = 5*e.transfer, "reload "+c.ReloadFrom+" as"
 	case c.State == Awake && e.startLeft > 0:
 		takes, verb = e.startLeft, "start"
 	case c.State == Asleep && e.startLeft > 0:
@@ -222,7 +222,7 @@ func (w *world) run(c Run) {
 		}
 	}
 	w.cancel(c.Worker, c.Model)
-	w.pending = append(w.pending, change{e.ends, Engine{Worker: c.Worker, Model: c.Model, State: c.State, Took: takes}})
+	w.pending = append(w.pending, change{e.ends, EngineObserved{Worker: c.Worker, Model: c.Model, State: c.State, Took: takes}})
 }
 
 func (w *world) cancel(id WorkerID, model string) {
@@ -275,14 +275,14 @@ func (w *world) wait(d time.Duration) {
 		if on := w.workers[x.Worker]; on != nil && x.Model == "" {
 			w.removeWorker(x.Worker)
 		} else if on != nil {
-			w.report(x.Engine)
+			w.report(x.EngineObserved)
 		}
 	}
 	w.now = end
 }
 
 // report completes a change, or makes an engine fail.
-func (w *world) report(ev Engine) {
+func (w *world) report(ev EngineObserved) {
 	on := w.workers[ev.Worker]
 	e := on.engines[ev.Model]
 	switch e.state = ev.State; {
@@ -301,8 +301,8 @@ func (w *world) report(ev Engine) {
 	}
 	ev.Abilities, ev.GPUMiB, ev.HostMiB = e.Abilities, e.held, e.hostMiB+e.offloadMiB
 	ev.OffloadMiB = e.offloadMiB
-	if ev.Why != "" || ev.State == Awake {
-		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.Model, ev.State, ev.Worker, ev.Why), ": "))
+	if ev.Failure != "" || ev.State == Awake {
+		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.Model, ev.State, ev.Worker, ev.Failure), ": "))
 	}
 	var lost []RequestID
 	if ev.State == Cold {
@@ -316,7 +316,7 @@ func (w *world) removeWorker(id WorkerID) {
 	delete(w.workers, id)
 	w.logf("worker %d is gone", id)
 	lost := w.requestsOn(id, "")
-	w.step(Gone{id})
+	w.step(WorkerExited{id})
 	w.lose(lost)
 }
 
@@ -337,17 +337,17 @@ func (w *world) lose(ids []RequestID) {
 			w.over(id)
 		} else {
 			w.logf("request %d is queued again", id)
-			w.step(Ask{Request: id, Model: r.model})
+			w.step(RequestArrived{Request: id, Model: r.model})
 		}
 	}
 }
 
 func (w *world) ask(id RequestID, model string, prompt int) {
 	w.clients[id] = &client{model: model, queued: w.now}
-	w.step(Ask{Request: id, Model: model, Prompt: prompt})
+	w.step(RequestArrived{Request: id, Model: model, PromptTokens: prompt})
 }
 
 func (w *world) over(id RequestID) {
 	delete(w.clients, id)
-	w.step(Over{id})
+	w.step(RequestFinished{id})
 }

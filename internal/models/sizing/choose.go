@@ -7,8 +7,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// sleepersMiB is what a chosen context leaves free: room for four sleepers and for an error of the estimate.
-const sleepersMiB = 5 * cost.ResidueMiB
+// sleepHeadroomMiB is the GPU memory that the chosen context length leaves free: what four sleeping engines keep, plus
+// a margin for estimation error.
+const sleepHeadroomMiB = 5 * cost.ResidueMiB
 
 // Choose completes a recipe with the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful
 // context, and the longest context that leaves other models room to sleep there. Of in.Options only WeightBits is used.
@@ -19,13 +20,13 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		in.Options, in.GPUs = o, r.GPUs
 		m := in.Estimate(deviceMiB)
 		if in.Kind.SharedContext {
-			m.ContextTokens = min(m.ContextTokens, usefulContext)
+			m.ContextTokens = min(m.ContextTokens, minUsefulContext)
 		}
 		if !m.Fits(deviceMiB) && r.GPUs > 0 && 2*max(r.GPUs, o.Devices) <= maxGPUs && in.Files.Heads%(2*r.GPUs) == 0 {
 			continue
 		}
-		r.Tight = !m.Fits(deviceMiB)
-		for in.Kind.CanSleep && !m.Fits(deviceMiB-sleepersMiB) && m.ContextTokens >= 2*usefulContext && o.KVTokens == 0 {
+		r.ContextMayNotFit = !m.Fits(deviceMiB)
+		for in.Kind.CanSleep && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
 			in.Options.ContextTokens = m.ContextTokens / 2
 			m = in.Estimate(deviceMiB)
 		}

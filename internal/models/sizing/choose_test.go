@@ -41,7 +41,7 @@ func TestContextIsUsefulOrLeftToTheEngine(t *testing.T) {
 				served.Options, served.GPUs = in.Kind.Options(in.Kind.Serve(r), nil), r.GPUs
 				m := served.Estimate(deviceMiB)
 				kv := m.Size(deviceMiB, cost.Usable(deviceMiB)).KVMiB
-				if !m.LeftToEngine(kv) && min(m.Tokens(kv), m.ContextTokens) < 8192 || r.Tight && most == 4 {
+				if !m.LeftToEngine(kv) && min(m.Tokens(kv), m.ContextTokens) < 8192 || r.ContextMayNotFit && most == 4 {
 					t.Fatalf("%s, %d MiB on %d of %d GPUs: got %d tokens", name, in.Files.WeightsMiB, r.GPUs, most, m.Tokens(kv))
 				}
 			}

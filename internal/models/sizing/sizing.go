@@ -1,5 +1,5 @@
-// Package sizing makes the first guess of a model's memory, from its files and its engine's options. What
-// its engines show later corrects the guess. Its cost grows with nothing but the kinds of layers.
+// Package sizing estimates a model's GPU memory from its files and its engine's options. Measurements of running
+// engines later correct the estimate. The computation is linear in the number of layer types.
 package sizing
 
 import (
@@ -15,15 +15,15 @@ type Input struct {
 	Kind     engine.Kind
 	Options  engine.Options
 	Files    modelfile.Info // the zero value if they cannot be read
-	GPUs     int            // that it is split over, unless its options say
+	GPUs     int            // number of GPUs to split it over, unless Options.Devices is set
 	Parallel int
 }
 
 // Lengths of contexts, in tokens.
 const (
-	usefulContext  = 8 << 10  // gpupool shortens no context further
-	sharedContext  = 32 << 10 // the least that llama.cpp gets of a longer context, on a crowded GPU
-	unknownContext = 16 << 10 // of a model whose KV cache is unknown; the engine says if it needs more
+	minUsefulContext = 8 << 10  // gpupool shortens no context further
+	minSharedContext = 32 << 10 // llama.cpp's minimum on a crowded GPU, if the model supports as much
+	unknownContext   = 16 << 10 // assumed when the KV cache layout is unknown; the engine reports if it needs more
 )
 
 // Estimate sizes the model for GPUs or slices of deviceMiB. 0 stands for a large GPU.
@@ -42,18 +42,18 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	case o.KVTokens > 0 && m.UserKVMiB == 0:
 		m.ContextTokens, m.ContextBytes = o.KVTokens, in.kvBytes(setup, o.KVTokens)
 		m.UserKVMiB = max(m.ContextMiB(), 1)
-	case in.Kind.SharedContext: // It gains nothing from more than the contexts of its requests.
+	case in.Kind.SharedContext: // llama.cpp: a cache beyond one full context per request is useless.
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
-		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Windows and states do not grow.
+		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Sliding windows and recurrent states have a fixed size.
 		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
-		m.ContextTokens = min(m.ContextTokens, sharedContext)
+		m.ContextTokens = min(m.ContextTokens, minSharedContext)
 	case kv.Unknown != "":
 		m.ContextTokens = min(m.ContextTokens, unknownContext)
 	default:
 		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
-		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > usefulContext {
-			m.ContextTokens = max(m.ContextTokens/2, usefulContext)
+		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > minUsefulContext {
+			m.ContextTokens = max(m.ContextTokens/2, minUsefulContext)
 			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
 		}
 	}
@@ -65,7 +65,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	return m
 }
 
-// LeastKVMiB is a KV cache on each GPU without which the engine certainly does not start, or 0.
+// LeastKVMiB is a lower bound on the KV cache per GPU that the engine needs to start, or 0 if there is none.
 func (in Input) LeastKVMiB() int64 {
 	o := in.Options
 	if in.Files.KV.Unknown != "" || o.AutoContext || !in.Kind.CanSleep {
@@ -88,11 +88,11 @@ func (in Input) kvSetup(deviceMiB int64) (s modelfile.KVSetup) {
 
 // kvBytes is summed over all GPUs. Each data-parallel replica must hold a whole request.
 func (in Input) kvBytes(s modelfile.KVSetup, tokens int) int64 {
-	return int64(float64(in.Files.KV.Bytes(s, tokens)) * float64(max(in.Options.Replicas, 1)) * in.onGPU())
+	return int64(float64(in.Files.KV.Bytes(s, tokens)) * float64(max(in.Options.Replicas, 1)) * in.gpuLayerShare())
 }
 
-// onGPU is the share of the layers that llama.cpp keeps on the GPU.
-func (in Input) onGPU() float64 {
+// gpuLayerShare is the share of the layers that llama.cpp keeps on the GPU.
+func (in Input) gpuLayerShare() float64 {
 	if in.Options.GPULayers == nil {
 		return 1
 	}
@@ -103,18 +103,18 @@ func (in Input) onGPU() float64 {
 // weightsMiB is what the weights take on all GPUs together.
 func (in Input) weightsMiB() int64 {
 	o, f := in.Options, in.Files
-	all, experts := float64(f.WeightsMiB), float64(f.ExpertsMiB)
+	total, experts := float64(f.WeightsMiB), float64(f.ExpertsMiB)
 	switch scale := o.WeightBits / 16; {
 	case scale > 1 && !f.Quantized:
-		all, experts = all*scale, experts*scale
+		total, experts = total*scale, experts*scale
 	case scale > 0 && !f.Quantized: // Embeddings keep their 16 bits.
-		all = (all-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
+		total = (total-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
 		experts = experts * scale
 	}
-	all -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
+	total -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
 	if !in.Kind.SplitsExperts {
 		experts = 0
 	}
-	all = (all-experts)*float64(max(o.Replicas, 1)) + experts
-	return max(int64(all*in.onGPU())-o.OffloadMiB*int64(max(o.Devices, 1)), 1)
+	total = (total-experts)*float64(max(o.Replicas, 1)) + experts
+	return max(int64(total*in.gpuLayerShare())-o.OffloadMiB*int64(max(o.Devices, 1)), 1)
 }

@@ -1,5 +1,5 @@
-// Package slo judges a stream of tokens as its client sees it, and paces tokens that are held back to
-// bridge a pause of their engine. The gateway, the simulator and the load test share it.
+// Package slo checks a token stream against its latency SLOs as the client sees it. It also paces the tokens that the
+// gateway holds in a buffer to hide a pause of their engine. The gateway, the simulator and the load test share it.
 package slo
 
 import "time"
@@ -17,7 +17,7 @@ type Stream struct {
 	late        bool
 }
 
-// Add records n tokens, of which the first reaches the client at a time and the others at an interval.
+// Add records n tokens. The first reaches the client at time at, and the others follow interval apart.
 func (s *Stream) Add(at, interval time.Duration, n int) {
 	if s.Tokens == 0 {
 		s.First, s.Last = at, at
@@ -39,11 +39,11 @@ const (
 	// MaxHeld is the most tokens that are held back. At the default ITL they last for most of a minute.
 	MaxHeld = 512
 
-	// The reserve is spread over this long, and spread again after each token. A stream thus slows down gradually
-	// during a long pause, whose end need not be predicted.
+	// Held tokens are spread over horizon, recomputed after each token. A stream thus slows down gradually during a
+	// long pause, whose end need not be predicted.
 	horizon = 4 * time.Second
 
-	// A held token leaves this long before it would be late or end too long a gap, since timers fire late.
+	// A held token is sent margin before it would miss its deadline or exceed MaxGap, since timers fire late.
 	margin = 250 * time.Millisecond
 )
 
@@ -53,7 +53,7 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 		return s.Last
 	}
 	at := s.Last + min(max(horizon/time.Duration(held), s.ITL), MaxGap-margin)
-	if s.late { // Its deadlines are lost, but it need not stall as well.
+	if s.late { // The SLO is already missed, so only avoid a stall.
 		return at
 	}
 	return max(min(at, s.due()-margin), s.Last)
@@ -62,7 +62,7 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 // StallsAt returns when the gap would exceed MaxGap if the engine produced nothing beyond the held tokens.
 func (s *Stream) StallsAt(held int) time.Duration {
 	future := *s
-	if steady := held - int(horizon/max(s.ITL, 1)); s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin { // These leave at the ITL.
+	if steady := held - int(horizon/max(s.ITL, 1)); s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin { // These tokens are sent one ITL apart.
 		future.Add(future.ReleaseAt(held), s.ITL, steady)
 		held -= steady
 	}

@@ -12,15 +12,15 @@ import (
 
 // adapterSet tracks the LoRA adapters of one engine. They stay loaded while it sleeps.
 type adapterSet struct {
-	loaded  map[string]engine.Loaded // by name; includes those that failed
-	pending map[string]bool          // names that are being loaded or unloaded
-	calls   *sync.WaitGroup          // the requests that do so
-	pathOf  map[string]string        // of every ID that the engine has ever known; "" for its own names
-	static  []engine.Adapter         // loaded by the user's command, and never unloaded
+	loaded  map[string]engine.LoadedAdapter // by name; includes those that failed
+	pending map[string]bool                 // names that are being loaded or unloaded
+	calls   *sync.WaitGroup                 // load and unload calls in flight
+	pathOf  map[string]string               // by every ID ever used in this engine; "" marks an ID that must not be reused
+	static  []engine.Adapter                // loaded by the user's command, and never unloaded
 }
 
 func newAdapterSet(taken []string, static []engine.Adapter) adapterSet {
-	s := adapterSet{loaded: map[string]engine.Loaded{}, pending: map[string]bool{}, pathOf: map[string]string{}, static: static, calls: new(sync.WaitGroup)}
+	s := adapterSet{loaded: map[string]engine.LoadedAdapter{}, pending: map[string]bool{}, pathOf: map[string]string{}, static: static, calls: new(sync.WaitGroup)}
 	for _, name := range taken {
 		s.pathOf[name] = ""
 	}
@@ -28,7 +28,7 @@ func newAdapterSet(taken []string, static []engine.Adapter) adapterSet {
 }
 
 // report lists the wanted adapters whose outcome is known.
-func (s *adapterSet) report(wanted []engine.Adapter) (known []engine.Loaded) {
+func (s *adapterSet) report(wanted []engine.Adapter) (known []engine.LoadedAdapter) {
 	for _, a := range wanted {
 		if l, ok := s.loaded[a.Name]; ok && l.Adapter == a {
 			known = append(known, l)
@@ -40,14 +40,15 @@ func (s *adapterSet) report(wanted []engine.Adapter) (known []engine.Loaded) {
 // forgetFailures lets adapters that failed and are no longer wanted be tried again.
 func (s *adapterSet) forgetFailures(wanted []engine.Adapter) {
 	for name, l := range s.loaded { // order: the iterations are independent
-		if l.Why != "" && !slices.Contains(wanted, l.Adapter) {
+		if l.Failure != "" && !slices.Contains(wanted, l.Adapter) {
 			delete(s.loaded, name)
 		}
 	}
 }
 
-// idFor is the adapter's name, unless that has meant something else to this engine: it would hide the base model, or
-// find prompts that were cached under other weights.
+// idFor returns the ID under which to load an adapter: its name, with a suffix if the engine has used that name for
+// something else. Reusing the name would shadow the base model, or hit prefix cache entries computed with other
+// weights.
 func (s *adapterSet) idFor(a engine.Adapter) string {
 	id := a.Name
 	for n := 2; ; n++ {
@@ -68,7 +69,8 @@ func (s *adapterSet) staticName(path string) (string, bool) {
 	return "", false
 }
 
-// syncAdapters loads and unloads the adapters of an awake engine, all at once but one step at a time for each name.
+// syncAdapters loads and unloads the adapters of an awake engine concurrently, with at most one call in flight per
+// name.
 func (w *worker) syncAdapters(r *replica) {
 	set, p := &r.adapters, r.process
 	for name, l := range set.loaded { // order: the iterations are independent
@@ -76,7 +78,7 @@ func (w *worker) syncAdapters(r *replica) {
 			continue
 		}
 		delete(set.loaded, name)
-		if _, static := set.staticName(l.Path); !static && l.Why == "" && p.kind.UnloadAdapter != nil {
+		if _, static := set.staticName(l.Path); !static && l.Failure == "" && p.kind.UnloadAdapter != nil {
 			w.unloadAdapter(r, l)
 		}
 	}
@@ -86,16 +88,16 @@ func (w *worker) syncAdapters(r *replica) {
 		}
 		switch name, static := set.staticName(a.Path); {
 		case p.kind.LoadAdapter == nil:
-			set.loaded[a.Name] = engine.Loaded{Adapter: a, Why: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name)}
+			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, Failure: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name)}
 		case static && !p.kind.AdaptersAtStart:
-			set.loaded[a.Name] = engine.Loaded{Adapter: a, ID: name}
+			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, ID: name}
 		default:
-			w.loadAdapter(r, engine.Loaded{Adapter: a, ID: set.idFor(a)})
+			w.loadAdapter(r, engine.LoadedAdapter{Adapter: a, ID: set.idFor(a)})
 		}
 	}
 }
 
-func (w *worker) loadAdapter(r *replica, l engine.Loaded) {
+func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 	set, p := r.adapters, r.process
 	set.pending[l.Name] = true
 	set.calls.Go(func() {
@@ -105,7 +107,7 @@ func (w *worker) loadAdapter(r *replica, l engine.Loaded) {
 		w.post(func() {
 			if err != nil {
 				set.pathOf[l.ID] = "" // the engine may have it after all
-				id, l.Why = "", fmt.Sprintf("cannot load the adapter %s: %s", l.Path, err)
+				id, l.Failure = "", fmt.Sprintf("cannot load the adapter %s: %s", l.Path, err)
 			}
 			l.ID = id
 			set.loaded[l.Name] = l
@@ -114,7 +116,7 @@ func (w *worker) loadAdapter(r *replica, l engine.Loaded) {
 	})
 }
 
-func (w *worker) unloadAdapter(r *replica, l engine.Loaded) {
+func (w *worker) unloadAdapter(r *replica, l engine.LoadedAdapter) {
 	set := r.adapters
 	p := r.process
 	model := r.Model

@@ -11,8 +11,8 @@ import (
 
 const visibleDevices = "CUDA_VISIBLE_DEVICES"
 
-// placed returns an engine's part of a list that has an entry for each of the worker's GPUs.
-func placed[T any](all []T, p protocol.Placement) []T {
+// selectDevices takes a list with one entry per GPU of the worker, and returns the entries for the GPUs in p.
+func selectDevices[T any](all []T, p protocol.Placement) []T {
 	if p.Devices == 0 || p.Device+p.Devices > len(all) {
 		return all
 	}
@@ -32,7 +32,7 @@ func deviceEnv(p protocol.Placement) (env []string) {
 		return []string{"CUDA_DEVICE_ORDER=PCI_BUS_ID", visibleDevices + "=" + strings.Join(numbers, ",")}
 	}
 	for _, name := range []string{visibleDevices, "NVIDIA_VISIBLE_DEVICES", program.UUIDsVariable} {
-		env = append(env, name+"="+strings.Join(placed(strings.Split(os.Getenv(name), ","), p), ","))
+		env = append(env, name+"="+strings.Join(selectDevices(strings.Split(os.Getenv(name), ","), p), ","))
 	}
 	return env
 }

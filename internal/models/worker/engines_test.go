@@ -45,7 +45,7 @@ func vllm(t *testing.T, name string) (e protocol.Engine, models string) {
 }
 
 // checkPause swaps an engine out in the middle of a stream, which must end as it does without the swap.
-func checkPause(h *harness, e protocol.Engine, adapter *engine.Loaded, tokens int, whileAsleep func()) {
+func checkPause(h *harness, e protocol.Engine, adapter *engine.LoadedAdapter, tokens int, whileAsleep func()) {
 	h.t.Helper()
 	s := h.move(e, awake)
 	fields := h.prompt(e, s, adapter, tokens)
@@ -87,8 +87,8 @@ func checkAdapters(h *harness, e protocol.Engine) protocol.Status {
 	answers := func() []string {
 		all := []string{h.complete(e, s, nil, 6)}
 		for _, a := range s.Adapters {
-			if a.Why != "" {
-				h.t.Fatal(a.Why)
+			if a.Failure != "" {
+				h.t.Fatal(a.Failure)
 			}
 			all = append(all, h.complete(e, s, &a, 6))
 		}
@@ -121,7 +121,7 @@ func checkKeyRequired(h *harness, s protocol.Status, path string) {
 
 func TestLlamaCPP(t *testing.T) {
 	hosttest.Long(t)
-	h, e := newHarness(t, Options{Freezes: true}), llama(t, "small")
+	h, e := newHarness(t, Options{FakeGPUs: true}), llama(t, "small")
 	s := h.move(e, awake)
 	if !s.Sleeps || !s.Pauses || s.Reloads || s.Version == "" {
 		t.Errorf("got %+v, want a version, and a pause on fake GPUs", s)
@@ -132,7 +132,7 @@ func TestLlamaCPP(t *testing.T) {
 
 func TestLlamaCPPAdapters(t *testing.T) {
 	hosttest.Long(t)
-	h, e := newHarness(t, Options{Freezes: true}), llama(t, "small")
+	h, e := newHarness(t, Options{FakeGPUs: true}), llama(t, "small")
 	if help, _ := exec.Command(e.Command[0], "--help").Output(); !bytes.Contains(help, []byte("--lora")) {
 		var err error
 		if e.Command[0], err = exec.LookPath("llama-server"); err != nil {
@@ -144,11 +144,11 @@ func TestLlamaCPPAdapters(t *testing.T) {
 	e.LoRA = engine.LoRA{Slots: 2, Rank: 4, All: []engine.Adapter{e.Adapters[1], broken, e.Adapters[0]}}
 	s := checkAdapters(h, e)
 	got := h.complete(e, s, nil, 6)
-	defaults, err := (&engine.Client{Base: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key}).Get(t.Context(), "/lora-adapters")
+	defaults, err := (&engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key}).Get(t.Context(), "/lora-adapters")
 	if err != nil || bytes.Count(defaults, []byte(`"scale":0`)) != 2 {
 		t.Errorf("got %s, %v; want no adapter applied by default, as it would be to embeddings", defaults, err)
 	}
-	if a := h.withAdapters(e, broken).Adapters[0]; !strings.Contains(a.Why, broken.Path) {
+	if a := h.withAdapters(e, broken).Adapters[0]; !strings.Contains(a.Failure, broken.Path) {
 		t.Errorf("got %+v, want an error that names the file", a)
 	}
 	e.LoRA, e.Adapters = engine.LoRA{}, nil
@@ -197,7 +197,7 @@ func ggufAdapter(t *testing.T, seed uint64) engine.Adapter {
 // TestRealVLLMPauseAndAdapters takes the path of real GPUs, so the CPU build first rejects --enable-sleep-mode.
 func TestRealVLLMPauseAndAdapters(t *testing.T) {
 	e, models := vllm(t, "instruct")
-	h := newHarness(t, Options{Examine: 5 * time.Minute})
+	h := newHarness(t, Options{HealthInterval: 5 * time.Minute})
 	h.patience = 30 * time.Minute
 	e.LoRA = engine.LoRA{Slots: 2, Rank: 4}
 	e.Adapters = []engine.Adapter{{Name: "one", Path: models + "/adapter1"}, {Name: "two", Path: models + "/adapter2"}}
@@ -207,14 +207,14 @@ func TestRealVLLMPauseAndAdapters(t *testing.T) {
 	}
 	checkKeyRequired(h, s, "/sleep")
 	kind, _ := engine.Find("vllm")
-	for _, adapter := range []*engine.Loaded{nil, &s.Adapters[0]} {
+	for _, adapter := range []*engine.LoadedAdapter{nil, &s.Adapters[0]} {
 		checkPause(h, e, adapter, 100, func() {
-			n, err := kind.Requests(t.Context(), &engine.Client{Base: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key})
+			n, err := kind.CountRequests(t.Context(), &engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key})
 			t.Logf("requests in the sleeping engine: %d, %v", n, err)
 		})
 	}
 	missing := engine.Adapter{Name: "one", Path: models + "/missing"}
-	if a := h.withAdapters(e, missing).Adapters[0]; !strings.Contains(a.Why, missing.Path) {
+	if a := h.withAdapters(e, missing).Adapters[0]; !strings.Contains(a.Failure, missing.Path) {
 		t.Errorf("got %+v, want an error that names the file", a)
 	}
 	h.complete(e, h.withAdapters(e, e.Adapters[1]), &s.Adapters[1], 1) // unloaded, and loaded again
@@ -223,12 +223,12 @@ func TestRealVLLMPauseAndAdapters(t *testing.T) {
 func TestRealVLLMReload(t *testing.T) {
 	a, models := vllm(t, "instruct")
 	b, _ := vllm(t, "pretrained")
-	h := newHarness(t, Options{Examine: 5 * time.Minute})
+	h := newHarness(t, Options{HealthInterval: 5 * time.Minute})
 	h.patience = 30 * time.Minute
 	first := h.move(a, awake)
 	wantA := h.complete(a, first, nil, 16)
 
-	b.From, b.Weights = a.Model, filepath.Join(models, b.Model)
+	b.ReloadFrom, b.Weights = a.Model, filepath.Join(models, b.Model)
 	s := h.move(b, awake)
 	wantB := h.complete(b, s, nil, 16)
 	t.Logf("started in %s: %q; reloaded in %s: %q", first.Took, wantA, s.Took, wantB)
@@ -241,7 +241,7 @@ func TestRealVLLMReload(t *testing.T) {
 	}
 
 	h.move(b, asleep)
-	a.From, a.Weights = b.Model, filepath.Join(models, a.Model)
+	a.ReloadFrom, a.Weights = b.Model, filepath.Join(models, a.Model)
 	s = h.move(a, awake)
 	if got := h.complete(a, s, nil, 16); got != wantA || s.Port != first.Port {
 		t.Errorf("reloaded while asleep: got %q on port %d, want %q on %d", got, s.Port, wantA, first.Port)

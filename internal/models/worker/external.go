@@ -57,7 +57,7 @@ func (p *process) startRelay() error {
 	return nil
 }
 
-// forward ends both directions when either ends.
+// forward proxies a connection to address, until either side closes.
 func forward(client net.Conn, address string) {
 	defer client.Close()
 	upstream, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(context.Background(), "tcp", address)
@@ -78,7 +78,7 @@ func (p *process) runStopCommand() {
 	}
 	pid := strconv.Itoa(p.cmd.Process.Pid)
 	args := expand(expand(p.stopCommand, "PORT", strconv.Itoa(p.port)), "PID", pid)
-	if _, err := p.runBeside(args); err != nil {
+	if _, err := p.runInEngineEnv(args); err != nil {
 		p.output.note("the stop command failed: %s", err)
 	}
 }
@@ -89,7 +89,7 @@ func (p *process) stopContainer() {
 	if p.container == nil {
 		return
 	}
-	client := func(args ...string) (string, error) { return p.runBeside(slices.Concat(p.container.CLI, args)) }
+	client := func(args ...string) (string, error) { return p.runInEngineEnv(slices.Concat(p.container.CLI, args)) }
 	list := []string{"ps", "--format", "{{.ID}} {{.Ports}}"}
 	if p.label != "" {
 		list = append(list, "--all", "--filter", "label="+p.label)
@@ -112,8 +112,8 @@ func (p *process) stopContainer() {
 	}
 }
 
-// runBeside runs a short command in the engine's environment, and returns its standard output.
-func (p *process) runBeside(args []string) (string, error) {
+// runInEngineEnv runs a short command in the engine's environment, and returns its standard output.
+func (p *process) runInEngineEnv(args []string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	var stdout, stderr strings.Builder
@@ -124,7 +124,7 @@ func (p *process) runBeside(args []string) (string, error) {
 		}
 		cmd.Stdout, cmd.Stderr = &stdout, &stderr
 		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("%w: %s", err, quote(strings.TrimSpace(stderr.String())))
+			return fmt.Errorf("%w: %s", err, truncateLine(strings.TrimSpace(stderr.String())))
 		}
 		return nil
 	})

@@ -29,7 +29,7 @@ func TestStopCommandRunsBeforeTheSignal(t *testing.T) {
 	h, e := newHarness(t, Options{}), mock("command", "m")
 	e.StopCommand = []string{"sh", "-c", "kill -9 $PID && echo stopped $PORT >&2; exit 1"}
 	port := h.move(e, awake).Port
-	h.send(protocol.Want{End: true})
+	h.send(protocol.DesiredState{Exit: true})
 	<-h.exited
 	unittest.Contains(t, "log", h.logged(), fmt.Sprint("the stop command failed: exit status 1: stopped ", port))
 }
@@ -39,11 +39,11 @@ func TestDefinitionMistakesArePermanent(t *testing.T) {
 		"exit status 127":            func(e *protocol.Engine) { e.Command = []string{"sh", "-c", "exit 127"} },
 		"/absent returns status 404": func(e *protocol.Engine) { e.Health = "/absent" },
 	} {
-		h, e := newHarness(t, Options{Examine: 100 * time.Millisecond}), mock("command", "m")
+		h, e := newHarness(t, Options{HealthInterval: 100 * time.Millisecond}), mock("command", "m")
 		change(&e)
 		h.want(as(e, awake))
 		s := h.await("m", failed)
-		unittest.Contains(t, "reason", s.Why, want)
+		unittest.Contains(t, "reason", s.Failure, want)
 		unittest.Equal(t, "permanent", s.Permanent, true)
 	}
 }

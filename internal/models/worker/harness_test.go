@@ -49,7 +49,7 @@ func newHarness(t *testing.T, o Options) *harness {
 	})
 	go func() {
 		defer close(h.exited)
-		Run(o, Signals{Leave: h.leave, Woken: h.woken}, in, writerFunc(func(line []byte) {
+		Run(o, Signals{Preempted: h.leave, Continued: h.woken}, in, writerFunc(func(line []byte) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			if _, ok := protocol.ParseUsage(line); ok {
@@ -88,12 +88,12 @@ func (h *harness) report() protocol.Report {
 func (h *harness) want(engines ...protocol.Engine) {
 	h.t.Helper()
 	for i := range engines {
-		engines[i].Asked = h.revision + 1
+		engines[i].StateRevision = h.revision + 1
 	}
-	h.send(protocol.Want{Engines: engines})
+	h.send(protocol.DesiredState{Engines: engines})
 }
 
-func (h *harness) send(w protocol.Want) {
+func (h *harness) send(w protocol.DesiredState) {
 	h.t.Helper()
 	h.revision++
 	w.Revision = h.revision
@@ -132,7 +132,7 @@ func (h *harness) await(model string, wanted func(protocol.Status) bool) (s prot
 		}
 		s = r.Engines[i]
 		if !wanted(s) && failed(s) {
-			h.t.Fatalf("model %s failed: %s", model, s.Why)
+			h.t.Fatalf("model %s failed: %s", model, s.Failure)
 		}
 		return wanted(s)
 	})
@@ -160,11 +160,11 @@ func as(e protocol.Engine, state schedule.State) protocol.Engine {
 }
 
 func at(state schedule.State) func(protocol.Status) bool {
-	return func(s protocol.Status) bool { return s.State == state && s.Changes == "" && s.Why == "" }
+	return func(s protocol.Status) bool { return s.State == state && s.ChangingTo == "" && s.Failure == "" }
 }
 
 func failed(s protocol.Status) bool {
-	return s.State == schedule.Cold && s.Changes == "" && s.Why != ""
+	return s.State == schedule.Cold && s.ChangingTo == "" && s.Failure != ""
 }
 
 // request posts to an engine. The caller closes the body of the response.
@@ -195,7 +195,7 @@ type completion struct {
 }
 
 // prompt is a greedy completion request, addressed as the gateway does.
-func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.Loaded, tokens int) map[string]json.RawMessage {
+func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.LoadedAdapter, tokens int) map[string]json.RawMessage {
 	h.t.Helper()
 	kind, err := engine.Find(e.Kind)
 	if err != nil {
@@ -209,11 +209,11 @@ func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.L
 	if s.StartedAs != "" {
 		served = s.StartedAs
 	}
-	kind.Address(fields, served, adapter, e.LoRA)
+	kind.SetTarget(fields, served, adapter, e.LoRA)
 	return fields
 }
 
-func (h *harness) complete(e protocol.Engine, s protocol.Status, adapter *engine.Loaded, tokens int) string {
+func (h *harness) complete(e protocol.Engine, s protocol.Status, adapter *engine.LoadedAdapter, tokens int) string {
 	h.t.Helper()
 	resp, err := request(h.t.Context(), s, e.Key, "/v1/completions", h.prompt(e, s, adapter, tokens))
 	if err != nil {

@@ -16,7 +16,7 @@ type Device struct {
 	ID       string
 	TotalMiB int64
 	UsedMiB  int64
-	ByPID    map[int]int64 // empty, or in the host's numbers, inside a PID namespace
+	ByPID    map[int]int64 // MiB by process; inside a PID namespace it is empty or has host PIDs
 }
 
 // measureEvery is the interval between measurements, besides those after an engine's start and its first sleep and wake.
@@ -40,18 +40,19 @@ type usage struct {
 	waitsForDisk bool
 }
 
-// measure samples the devices and these engines. Any goroutine may call it. It asks NVML and reads the whole process
-// table, which is too slow for the path of a switch.
+// measure samples the devices and these engines. Any goroutine may call it. It queries NVML and reads the whole process
+// table, which is too slow to do on every sleep and wake.
 func (o *Options) measure(ctx context.Context, processes ...*process) sample {
-	return o.measureKnown(ctx, false, processes)
+	return o.takeSample(ctx, false, processes)
 }
 
-// rescanEvery is how often a settled worker reads the whole process table. That finds only the processes that were
-// started and orphaned between two measurements.
+// rescanEvery is how often the whole process table is read while no engine changes state. A full scan is needed only to
+// find processes that were started and orphaned between two measurements.
 const rescanEvery = 5 * time.Minute
 
-// measureKnown is measure. With known set, it follows each engine's last members instead of reading the process table.
-func (o *Options) measureKnown(ctx context.Context, known bool, processes []*process) sample {
+// takeSample implements measure. With reusePIDs set, it starts from each engine's last known PIDs instead of reading
+// the process table.
+func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*process) sample {
 	s := sample{began: time.Now(), usage: map[*process]usage{}}
 	if o.Devices != nil {
 		var err error
@@ -62,17 +63,17 @@ func (o *Options) measureKnown(ctx context.Context, known bool, processes []*pro
 	if o.HostFree != nil {
 		s.hostFreeMiB = o.HostFree()
 	}
-	groups := sync.OnceValue(proc.Groups)
+	groups := sync.OnceValue(proc.SnapshotGroups)
 	for _, p := range processes {
 		u, hostKiB := usage{deviceMiB: make([]int64, len(s.devices))}, int64(0)
 		cacheKiB := p.command.OffloadMiB << 10 // Every rank maps the whole host cache, which must count only once.
 		var pids []int
-		if last := p.members.Load(); known && last != nil {
+		if last := p.knownPIDs.Load(); reusePIDs && last != nil {
 			pids = proc.WithDescendants(*last)
 		} else {
 			pids = groups()(p.cmd.Process.Pid)
 		}
-		p.members.Store(&pids)
+		p.knownPIDs.Store(&pids)
 		for _, pid := range pids {
 			status := proc.ReadCounters(proc.Path(pid, "status"))
 			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
@@ -90,35 +91,35 @@ func (o *Options) measureKnown(ctx context.Context, known bool, processes []*pro
 	return s
 }
 
-// survey measures all engines in the background.
-func (w *worker) survey() {
-	if w.surveying {
+// measureInBackground measures all engines and applies the result in the worker's loop.
+func (w *worker) measureInBackground() {
+	if w.measuring {
 		return
 	}
-	w.surveying = true
+	w.measuring = true
 	processes, changes := w.processes(), w.changes
-	known := w.isSettled() && time.Since(w.scanned) < rescanEvery
-	if !known {
-		w.scanned = time.Now()
+	reusePIDs := w.isSettled() && time.Since(w.lastFullScan) < rescanEvery
+	if !reusePIDs {
+		w.lastFullScan = time.Now()
 	}
 	go func() {
-		s := w.o.measureKnown(context.Background(), known, processes)
+		s := w.o.takeSample(context.Background(), reusePIDs, processes)
 		w.post(func() {
-			w.surveying = false
+			w.measuring = false
 			w.record(s)
 			for _, r := range w.replicas { // order: the iterations are independent
 				u, measured := s.usage[r.process]
 				if measured {
 					r.watchStart(u, s.began)
 				}
-				if measured && r.Changes == "" && r.changedAt.Before(s.began) && (s.devices != nil || w.o.Devices == nil) {
-					r.GPUMiB, r.HostMiB = u.gpuMiB, steady(r.HostMiB, u.hostMiB)
+				if measured && r.ChangingTo == "" && r.changedAt.Before(s.began) && (s.devices != nil || w.o.Devices == nil) {
+					r.GPUMiB, r.HostMiB = u.gpuMiB, ignoreJitter(r.HostMiB, u.hostMiB)
 				}
 			}
 			if changes == w.changes {
 				w.updateCapacity(s)
 			} else if w.isSettled() {
-				w.survey()
+				w.measureInBackground()
 			}
 		})
 	}()
@@ -126,27 +127,27 @@ func (w *worker) survey() {
 
 // record keeps the newest view of free memory.
 func (w *worker) record(s sample) {
-	if s.began.Before(w.sampled.began) {
+	if s.began.Before(w.lastSample.began) {
 		return
 	}
-	s.hostFreeMiB, s.usage = steady(w.sampled.hostFreeMiB, s.hostFreeMiB), nil
+	s.hostFreeMiB, s.usage = ignoreJitter(w.lastSample.hostFreeMiB, s.hostFreeMiB), nil
 	if s.devices == nil {
-		s.devices = w.sampled.devices
+		s.devices = w.lastSample.devices
 	}
-	w.sampled = s
+	w.lastSample = s
 }
 
-// steady ignores small changes of a figure that always moves a little, so that they do not each cause a report.
-func steady(old, now int64) int64 {
-	if old > 0 && max(now-old, old-now) <= max(old/32, 16) {
+// ignoreJitter returns old if latest differs only slightly from it, so that noise does not trigger a report.
+func ignoreJitter(old, latest int64) int64 {
+	if old > 0 && max(latest-old, old-latest) <= max(old/32, 16) {
 		return old
 	}
-	return now
+	return latest
 }
 
-// updateCapacity sets the capacity to what is free plus what the engines hold. It keeps the last value unless that
-// sum can be trusted: while an engine changes, the two are not of the same moment, and an engine that seems to hold
-// nothing is probably one whose processes NVML reports under other numbers.
+// updateCapacity sets the capacity to free GPU memory plus what the engines hold. It keeps the old value if that sum is
+// unreliable: while an engine changes state, the two terms are inconsistent, and if an engine seems to hold nothing,
+// NVML probably reports it under PIDs of another namespace.
 func (w *worker) updateCapacity(s sample) {
 	if len(s.devices) == 0 || !w.isSettled() {
 		return
@@ -170,7 +171,7 @@ func (w *worker) updateCapacity(s sample) {
 
 // usableMiB is the memory on each device that the engines may use together; 0 means unknown.
 func (w *worker) usableMiB() int64 {
-	if limit := w.limitMiB(); limit > 0 && !w.o.Freezes {
+	if limit := w.limitMiB(); limit > 0 && !w.o.FakeGPUs {
 		return min(limit, cmp.Or(w.capacityMiB, limit))
 	}
 	return w.capacityMiB
@@ -178,17 +179,17 @@ func (w *worker) usableMiB() int64 {
 
 func (w *worker) limitMiB() int64 { return cmp.Or(w.want.LimitMiB, w.o.LimitMiB) }
 
-// An engine of unknown size gets a part of the usable memory, so that it can still wake once others have left their
-// residue on the GPU. If it does not fit in that, it gets nearly all.
+// An engine of unknown size first gets defaultBudgetPercent of the usable memory, so that it can still wake while
+// sleeping engines keep some of the GPU. If it runs out of memory, it is retried with maxBudgetPercent.
 const (
-	modestPercent = 70
-	greedyPercent = 95
+	defaultBudgetPercent = 70
+	maxBudgetPercent     = 95
 )
 
-// memoryFor tells an engine its share of the devices.
-func (w *worker) memoryFor(e protocol.Engine, greedy bool) engine.Memory {
+// memoryFor computes an engine's memory budget on each of its devices.
+func (w *worker) memoryFor(e protocol.Engine, useMaxBudget bool) engine.Memory {
 	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens}
-	for i, d := range placed(w.sampled.devices, e.Placement) {
+	for i, d := range selectDevices(w.lastSample.devices, e.Placement) {
 		if free := max(d.TotalMiB-d.UsedMiB, 1); i == 0 || free < m.FreeMiB {
 			m.FreeMiB = free
 		}
@@ -196,10 +197,10 @@ func (w *worker) memoryFor(e protocol.Engine, greedy bool) engine.Memory {
 	}
 	switch {
 	case m.BudgetMiB > 0:
-	case greedy:
-		m.BudgetMiB = w.usableMiB() * greedyPercent / 100
+	case useMaxBudget:
+		m.BudgetMiB = w.usableMiB() * maxBudgetPercent / 100
 	default:
-		m.BudgetMiB = w.usableMiB() * modestPercent / 100
+		m.BudgetMiB = w.usableMiB() * defaultBudgetPercent / 100
 	}
 	return m
 }

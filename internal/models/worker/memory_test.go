@@ -34,7 +34,7 @@ func TestSleep(t *testing.T) {
 			calls := filepath.Join(t.TempDir(), "calls")
 			o := Options{Devices: devices, Checkpoint: []string{"sh", "-c", `echo "$@" >>"$0"; echo running`, calls}}
 			if strings.Contains(c.env, "keeps") {
-				o.Examine = 2 * time.Second // it waits half of that for the memory
+				o.HealthInterval = 2 * time.Second // it waits half of that for the memory
 			}
 			h, e := newHarness(t, o), mock(c.kind, "m", gpu, c.env)
 			s := h.move(e, awake)
@@ -46,7 +46,7 @@ func TestSleep(t *testing.T) {
 			}
 			h.want(as(e, asleep))
 			s = h.await("m", func(s protocol.Status) bool { return at(asleep)(s) || at(cold)(s) })
-			if (s.State == cold) != c.stopped || s.Asked != h.revision || c.kind != "command" && !c.stopped && s.GPUMiB != mockAsleepMiB {
+			if (s.State == cold) != c.stopped || s.StateRevision != h.revision || c.kind != "command" && !c.stopped && s.GPUMiB != mockAsleepMiB {
 				t.Errorf("told to sleep: got %+v, want %+v", s, c)
 			}
 			b, _ := os.ReadFile(calls)
@@ -101,7 +101,7 @@ func TestCapacity(t *testing.T) {
 		foreign("1000")
 		h.want()
 		h.eventually("the new capacity", func() bool { return h.report().GPUMiB == mockGPUMiB-1000 })
-		h.send(protocol.Want{LimitMiB: 20480})
+		h.send(protocol.DesiredState{LimitMiB: 20480})
 		h.eventually("the share", func() bool { return h.report().GPUMiB == 20480 })
 	}
 }
@@ -126,5 +126,5 @@ func TestRecordKeepsTheNewestSteadyFigures(t *testing.T) {
 	w.record(sample{began: time.Unix(2, 0), hostFreeMiB: 1000, devices: devices})
 	w.record(sample{began: time.Unix(3, 0), hostFreeMiB: 1010})
 	w.record(sample{began: time.Unix(1, 0), hostFreeMiB: 5})
-	unittest.Equal(t, "sample", w.sampled, sample{began: time.Unix(3, 0), hostFreeMiB: 1000, devices: devices})
+	unittest.Equal(t, "sample", w.lastSample, sample{began: time.Unix(3, 0), hostFreeMiB: 1000, devices: devices})
 }

@@ -48,7 +48,7 @@ type output struct {
 
 // clues are lines that may explain a failure.
 type clues struct {
-	exception   string   // the first of Python's
+	exception   string   // the first Python exception
 	errors      []string // the first and the last lines that report an error
 	outOfMemory string
 	needKVMiB   int64
@@ -110,7 +110,7 @@ func (o *output) scan(line string) {
 	if line == "" {
 		return
 	}
-	o.last = quote(line)
+	o.last = truncateLine(line)
 	if !strings.Contains(line, "GET /") {
 		o.lines++
 	}
@@ -120,7 +120,7 @@ func (o *output) scan(line string) {
 		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
 	}
 	if i := strings.Index(line, "Error: "); i >= 0 && o.recent.exception == "" && !strings.Contains(line, "WARNING") {
-		o.recent.exception = quote(line[strings.LastIndexByte(line[:i], ' ')+1:])
+		o.recent.exception = truncateLine(line[strings.LastIndexByte(line[:i], ' ')+1:])
 	}
 	if errorLine().MatchString(line) && !harmlessLine().MatchString(line) {
 		o.recent.errors = keepEnds(o.recent.errors, o.last)
@@ -141,7 +141,7 @@ func keepEnds(list []string, lines ...string) []string {
 	return list
 }
 
-func quote(line string) string {
+func truncateLine(line string) string {
 	return strings.ToValidUTF8(line[:min(len(line), maxQuoteBytes)], "?")
 }
 
@@ -157,15 +157,15 @@ func (o *output) rename(model string) {
 	o.model = model
 }
 
-// noteHealthy ages the clues. One sign of health is not enough to forget them: a dying engine may still give one.
+// noteHealthy ages the clues. It takes two calls to drop them, because a dying engine may still pass one health check.
 func (o *output) noteHealthy() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.recent, o.earlier = clues{}, o.recent
 }
 
-// forget drops the clues, once the engine has shown that it got past them.
-func (o *output) forget() {
+// clearClues drops the clues, once the engine has shown that it got past them.
+func (o *output) clearClues() {
 	o.noteHealthy()
 	o.noteHealthy()
 }

@@ -9,9 +9,9 @@ import (
 	"strconv"
 )
 
-// Engines listen below Linux's ephemeral ports, and above those of gangs. vLLM binds its port up to minutes after it was
-// chosen, and in that time the kernel could give an ephemeral port to any outgoing connection. Some releases of SGLang
-// refuse the ports above the ephemeral ones.
+// Engine ports lie below Linux's ephemeral range, and above the ports assigned to gang-scheduled tasks. vLLM binds its
+// port up to minutes after it was chosen, and in that time the kernel could give an ephemeral port to any outgoing
+// connection. Some releases of SGLang refuse ports above the ephemeral range.
 const firstPort, lastPort = 31000, 32767
 
 // reservePort finds an unused port for an engine. No other worker on the machine chooses the same one until the

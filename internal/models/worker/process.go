@@ -33,18 +33,18 @@ const (
 
 // process is a started engine with all its child processes. Any goroutine may use it.
 type process struct {
-	kind     engine.Kind
-	command  engine.Command
-	health   string
-	port     int
-	reserved io.Closer // keeps other workers off the port
-	client   *engine.Client
-	cmd      *exec.Cmd
-	output   *output
-	exited   chan struct{}         // closed once its first process has exited
-	dir      string                // working directory
-	user     *work.User            // nil is the worker's own
-	members  atomic.Pointer[[]int] // its processes when it was last measured
+	kind            engine.Kind
+	command         engine.Command
+	healthPath      string
+	port            int
+	portReservation io.Closer // keeps other workers off the port
+	client          *engine.Client
+	cmd             *exec.Cmd
+	output          *output
+	exited          chan struct{}         // closed once its first process has exited
+	dir             string                // working directory
+	user            *work.User            // nil is the worker's own
+	knownPIDs       atomic.Pointer[[]int] // its processes when it was last measured
 
 	// See external.go.
 	stopCommand []string
@@ -64,7 +64,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	case e.Key == "":
 		return nil, errors.New("the model has no API key, so every user of the host could reach its engine")
 	}
-	user, env, err := login(e)
+	user, env, err := resolveUser(e)
 	if err != nil {
 		return nil, err
 	}
@@ -81,11 +81,11 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	}
 	dir := filepath.Join(scratchDir(user), "gpupool-engine-"+rand.Text())
 	p := &process{
-		kind: kind, health: cmp.Or(e.Health, kind.Health), port: port, reserved: reservation, exited: make(chan struct{}),
-		client: &engine.Client{Base: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
+		kind: kind, healthPath: cmp.Or(e.Health, kind.HealthPath), port: port, portReservation: reservation, exited: make(chan struct{}),
+		client: &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
 		dir:    e.Dir, user: user, stopCommand: e.StopCommand, container: engine.FindContainer(e.Command),
 	}
-	if user != nil { // It cannot enter the worker's directory.
+	if user != nil { // That user cannot enter the worker's directory.
 		p.dir = cmp.Or(e.Dir, dir)
 	}
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
@@ -102,10 +102,11 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	return p, nil
 }
 
-// scratchDir is the directory that the shim removes when the task ends, even if the worker is killed. A
-// container cannot see that, but its own temporary directory ends with it.
+// scratchDir returns the directory for an engine's temporary files. It prefers the task's scratch directory, which the
+// shim (the task's supervisor) removes even if the worker is killed. In a container that directory is not visible, but
+// the container's own temporary directory is removed with it.
 func scratchDir(user *work.User) string {
-	if user != nil { // Both may be closed to other users.
+	if user != nil { // Other users may have no access to the scratch directory or $TMPDIR.
 		return "/tmp"
 	}
 	dir := os.Getenv(program.ScratchVariable)
@@ -160,14 +161,14 @@ func expand(words []string, name, value string) (expanded []string) {
 
 func (p *process) pids() []int { return proc.Group(p.cmd.Process.Pid) }
 
-// quickPIDs is pids at the cost of the engine's own processes, not of all on the host. It misses only a process that
-// has lost its parent since the engine was last measured.
+// quickPIDs is a cheaper pids that starts from knownPIDs instead of scanning all processes on the host. It misses only
+// a process that was orphaned since the engine was last measured.
 func (p *process) quickPIDs() (all []int) {
-	members := p.members.Load()
-	if members == nil {
+	known := p.knownPIDs.Load()
+	if known == nil {
 		return p.pids()
 	}
-	for _, pid := range *members {
+	for _, pid := range *known {
 		if stat := proc.Stat(pid); len(stat) > 2 && stat[2] == strconv.Itoa(p.cmd.Process.Pid) && !slices.Contains(all, pid) {
 			all = append(append(all, pid), proc.Descendants(pid)...)
 		}
@@ -184,17 +185,17 @@ func (p *process) exitError() error {
 	return err
 }
 
-// stop ends all the engine's processes, and returns once they have released their memory. Without patience, or if
-// they are frozen, they are killed at once.
-func (p *process) stop(patient bool) {
+// stop ends all the engine's processes, and returns once they have released their memory. If graceful is set and they
+// are not frozen by SIGSTOP, they get SIGINT first. Otherwise they are killed at once.
+func (p *process) stop(graceful bool) {
 	group := p.cmd.Process.Pid
 	if p.isExternal() {
 		syscall.Kill(-group, syscall.SIGCONT) //nolint:errcheck // A frozen client could hold its container's lock.
 		p.runStopCommand()
 		p.stopContainer()
-		patient = true // The client may pass the signal on.
+		graceful = true // The container CLI may forward the signal.
 	}
-	if stat := proc.Stat(group); patient && len(stat) > 0 && stat[0] != "T" {
+	if stat := proc.Stat(group); graceful && len(stat) > 0 && stat[0] != "T" {
 		syscall.Kill(-group, syscall.SIGINT) //nolint:errcheck // already gone
 		select {
 		case <-p.exited:
@@ -209,11 +210,11 @@ func (p *process) stop(patient bool) {
 	}
 	syscall.Kill(-group, syscall.SIGKILL) //nolint:errcheck // for systems that do not list processes
 	<-p.exited
-	p.stopContainer() // The client may have been creating it.
+	p.stopContainer() // Again: the container CLI may still have been creating it.
 	p.cleanUp()
 }
 
 func (p *process) cleanUp() {
-	p.reserved.Close()                                                     //nolint:errcheck // nothing was written
+	p.portReservation.Close()                                              //nolint:errcheck // nothing was written
 	people.As(p.user, func() error { return os.RemoveAll(p.command.Dir) }) //nolint:errcheck // a temporary directory
 }

@@ -7,15 +7,16 @@ import (
 )
 
 const (
-	// startStall is how long a start may show no progress before it is reported as stalled. That alone stops nothing.
-	startStall = 20 * time.Second
+	// startStallTimeout is how long a start may show no progress before it is reported as stalled. That alone stops nothing.
+	startStallTimeout = 20 * time.Second
 
-	// A program that only polls for something stays below this share of a core, and grows by less between surveys.
-	startingShare = 0.05
-	noiseMiB      = 8
+	// CPU use (as a share of one core) and memory growth between measurements count as progress only above these
+	// thresholds. A process that merely polls stays below both.
+	minProgressCPUShare = 0.05
+	minProgressMiB      = 8
 )
 
-// startWatch follows the progress of a start from one survey to the next.
+// startWatch tracks the progress of an engine's start from one measurement to the next.
 type startWatch struct {
 	last    usage
 	lines   int
@@ -26,20 +27,20 @@ type startWatch struct {
 // watchStart decides whether a start has stalled. An engine makes progress while it writes output, computes,
 // waits for a disk or takes more memory.
 func (r *replica) watchStart(u usage, now time.Time) {
-	if r.ready || r.Changes != schedule.Awake {
+	if r.ready || r.ChangingTo != schedule.Awake {
 		return
 	}
 	w, lines := &r.attempt.watch, r.process.output.lineCount()
-	computes := float64(u.cpu-w.last.cpu) > startingShare*float64(now.Sub(w.sampled))
+	computes := float64(u.cpu-w.last.cpu) > minProgressCPUShare*float64(now.Sub(w.sampled))
 	if w.sampled.Before(r.attempt.resumed) {
 		w.sampled = r.attempt.resumed
 	}
 	w.idle += now.Sub(w.sampled)
-	if computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+noiseMiB {
+	if computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+minProgressMiB {
 		w.idle = 0
 	}
 	w.last = u
 	w.lines = lines
 	w.sampled = now
-	r.attempt.stalled = w.idle >= startStall
+	r.attempt.stalled = w.idle >= startStallTimeout
 }

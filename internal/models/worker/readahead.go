@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// readAhead returns the size of the weights that an engine's command names. If they fit in cacheMiB, it brings them
-// into the page cache. On a network file system that is most of a start.
+// readAhead returns the size of the weights that an engine's command names. If they fit in cacheMiB, it reads them into
+// the page cache. On a network file system, reading them takes most of the start time.
 func readAhead(e protocol.Engine, cacheMiB int64) (mib int64) {
-	user, env, err := login(e)
+	user, env, err := resolveUser(e)
 	if err != nil {
 		return 0
 	}

@@ -32,8 +32,8 @@ func (p *process) ownsPort() bool {
 	return slices.ContainsFunc(proc.Listening(p.pids()), func(l proc.Listener) bool { return l.Port == p.port })
 }
 
-// checkListener returns an error unless what listens on the engine's port may be sent its key and its
-// prompts. A command may leave the listening to a daemon of root or of its own user, who could read both anyway.
+// checkListener returns an error unless the listener on the engine's port can be trusted with the API key and prompts.
+// Besides the engine itself, that may be a daemon running as root or as the engine's user, who could read both anyway.
 func (p *process) checkListener() error {
 	owners := proc.PortOwners(p.port)
 	// For most of a start nothing listens, and then the process table need not be read at every poll.
@@ -58,8 +58,8 @@ func (p *process) checkHealth(ctx context.Context, timeout time.Duration) error 
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if p.health != "none" {
-		_, err := p.client.Get(ctx, p.health)
+	if p.healthPath != "none" {
+		_, err := p.client.Get(ctx, p.healthPath)
 		return err
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", p.address())
@@ -70,58 +70,58 @@ func (p *process) checkHealth(ctx context.Context, timeout time.Duration) error 
 }
 
 // awaitReady waits until the engine is healthy, checks that it requires its key, and asks what it can do.
-func (p *process) awaitReady(ctx context.Context, patience time.Duration) (can engine.Abilities, err error) {
-	err = p.awaitHealthy(ctx, patience)
+func (p *process) awaitReady(ctx context.Context, misconfigTimeout time.Duration) (abilities engine.Abilities, err error) {
+	err = p.awaitHealthy(ctx, misconfigTimeout)
 	if err == nil && !p.ownsPort() {
 		err = p.startRelay()
 	}
 	if err == nil {
-		err = p.checkProtected(ctx)
+		err = p.checkRequiresKey(ctx)
 	}
 	if err == nil && p.kind.Configure != nil {
 		err = p.kind.Configure(ctx, p.client, p.command)
 	}
 	if err != nil || p.kind.Inspect == nil {
-		return can, err
+		return abilities, err
 	}
 	return p.kind.Inspect(ctx, p.client, p.command), ctx.Err()
 }
 
-// awaitHealthy polls the engine. It gives up early on one that has looked misconfigured at every check for
-// as long as patience.
-func (p *process) awaitHealthy(ctx context.Context, patience time.Duration) error {
-	var unhealthy error
-	suspicions, checked := 0, time.Now()
+// awaitHealthy polls the engine until it is healthy. It gives up early if the engine has looked misconfigured at every
+// check for misconfigTimeout.
+func (p *process) awaitHealthy(ctx context.Context, misconfigTimeout time.Duration) error {
+	var healthErr error
+	misconfigCount, lastCheck := 0, time.Now()
 	err := engine.Poll(ctx, func() (bool, error) {
 		err := p.checkHealth(ctx, probeTimeout)
-		if ctx.Err() == nil || unhealthy == nil {
-			unhealthy = err
+		if ctx.Err() == nil || healthErr == nil {
+			healthErr = err
 		}
 		if err == nil || errors.Is(err, errPortTaken) {
 			return true, err
 		}
-		if time.Since(checked) < patience/2 {
+		if time.Since(lastCheck) < misconfigTimeout/2 {
 			return false, nil
 		}
-		checked = time.Now()
-		suspicions++
-		if mistake := p.findMistake(ctx, err); mistake == nil {
-			suspicions = 0
-		} else if suspicions > 2 {
-			return true, permanentError{mistake}
+		lastCheck = time.Now()
+		misconfigCount++
+		if misconfig := p.detectMisconfiguration(ctx, err); misconfig == nil {
+			misconfigCount = 0
+		} else if misconfigCount > 2 {
+			return true, permanentError{misconfig}
 		}
 		return false, nil
 	})
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("the engine was not ready in time (--start-timeout): %w; %s", unhealthy, p.output.summary())
+		return fmt.Errorf("the engine was not ready in time (--start-timeout): %w; %s", healthErr, p.output.summary())
 	}
 	return err
 }
 
-// findMistake recognises an engine that is up but will never pass its health check.
-func (p *process) findMistake(ctx context.Context, unhealthy error) error {
-	if status, ok := errors.AsType[*engine.StatusError](unhealthy); ok && status.Status == http.StatusNotFound {
-		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none", p.health)
+// detectMisconfiguration recognises an engine that is up but will never pass its health check.
+func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) error {
+	if status, ok := errors.AsType[*engine.StatusError](healthErr); ok && status.Status == http.StatusNotFound {
+		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none", p.healthPath)
 	}
 	if p.kind.Sizable || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
 		return nil
@@ -129,20 +129,20 @@ func (p *process) findMistake(ctx context.Context, unhealthy error) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	for _, l := range proc.Listening(p.pids()) {
-		other := engine.Client{Base: "http://" + net.JoinHostPort(l.IP.String(), strconv.Itoa(l.Port))}
-		if _, err := other.Get(ctx, p.health); err == nil && l.Port != p.port {
+		other := engine.Client{BaseURL: "http://" + net.JoinHostPort(l.IP.String(), strconv.Itoa(l.Port))}
+		if _, err := other.Get(ctx, p.healthPath); err == nil && l.Port != p.port {
 			return fmt.Errorf("the engine listens on port %d, and must listen on $PORT: put '$PORT' in its command", l.Port)
 		}
 	}
 	return nil
 }
 
-func (p *process) checkProtected(ctx context.Context) error {
-	path := p.command.Protected
+func (p *process) checkRequiresKey(ctx context.Context) error {
+	path := p.command.AuthCheckPath
 	if path == "" {
 		return nil
 	}
-	_, err := (&engine.Client{Base: p.client.Base}).Get(ctx, path)
+	_, err := (&engine.Client{BaseURL: p.client.BaseURL}).Get(ctx, path)
 	if refusal, ok := errors.AsType[*engine.StatusError](err); ok && (refusal.Status == http.StatusUnauthorized || refusal.Status == http.StatusForbidden) {
 		return nil
 	}

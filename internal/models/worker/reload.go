@@ -8,21 +8,21 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// canTakeOver reports whether the donor's engine would serve e once it has loaded e's weights. Whether the two models
-// have the same architecture and tokenizer is for the scheduler to know.
+// canTakeOver reports whether the donor's running engine could serve e by loading e's weights. The scheduler has
+// already checked that the two models have the same architecture and tokenizer.
 func canTakeOver(e protocol.Engine, donor *replica) bool {
-	if !donor.ready || !donor.can.Reloads {
+	if !donor.ready || !donor.abilities.Reloads {
 		return false
 	}
-	has, kind := donor.spec, donor.process.kind
-	return sameProcess(has, e) && e.LoRA.IsZero() &&
-		kind.Options(has.Command, has.Env).Template == kind.Options(e.Command, e.Env).Template
+	donorSpec, kind := donor.spec, donor.process.kind
+	return sameProcess(donorSpec, e) && e.LoRA.IsZero() &&
+		kind.Options(donorSpec.Command, donorSpec.Env).Template == kind.Options(e.Command, e.Env).Template
 }
 
-// isPromised reports whether another replica is about to take over this one's engine, which must be left as it is.
-func (w *worker) isPromised(donor *replica) bool {
+// hasPendingTakeover reports whether another replica is about to take over this one's engine, which must be left as it is.
+func (w *worker) hasPendingTakeover(donor *replica) bool {
 	for _, r := range w.replicas { // order: any
-		if r.isDue() && r.want.From == donor.Model && canTakeOver(r.want, donor) {
+		if r.needsStart() && r.want.ReloadFrom == donor.Model && canTakeOver(r.want, donor) {
 			return true
 		}
 	}
@@ -36,12 +36,12 @@ func (w *worker) takeOver(r, donor *replica) {
 	if donor.State == schedule.Asleep {
 		wake = w.waker(donor)
 	}
-	r.run = donor.run
+	r.processState = donor.processState
 	r.Port = donor.Port
 	r.KVMiB = donor.KVMiB
 	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
-	donor.Status = protocol.Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}
-	donor.run = run{}
+	donor.Status = protocol.Status{Model: donor.Model, State: schedule.Cold, StateRevision: donor.want.StateRevision}
+	donor.processState = processState{}
 	p := r.process
 	clear(r.heldMiB) // Other weights may take other memory.
 	r.spec = r.want
@@ -51,14 +51,14 @@ func (w *worker) takeOver(r, donor *replica) {
 	p.output.rename(r.Model)
 	weights := r.spec.Weights
 	w.begin(r, operation{
-		to: schedule.Awake, timeout: cmp.Or(r.want.Start, schedule.StartWait),
+		to: schedule.Awake, timeout: cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout),
 		do: func(ctx context.Context) error {
 			if err := wake(ctx); err != nil {
 				return err
 			}
 			return p.kind.Reload(ctx, p.client, weights)
 		},
-		done: p.output.forget,
+		done: p.output.clearClues,
 		failed: func(err error) {
 			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.Model, weights, donor.Model, err)
 			w.stop(r, nil)

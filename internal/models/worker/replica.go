@@ -17,28 +17,28 @@ import (
 type replica struct {
 	protocol.Status
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
-	run
+	processState
 
-	failedAt  uint64 // the revision at which it failed; 0 if it did not
-	load      usageWatch
-	attempt   attempt
-	cancel    context.CancelFunc // of the change under way
-	onFailure func(error)        // of that change; see operation
-	change    int                // counts changes, so that the result of a superseded one is dropped
-	changedAt time.Time          // when the last one ended
+	failedAt   uint64 // the revision at which it failed; 0 if it did not
+	load       usageWatch
+	attempt    attempt
+	cancel     context.CancelFunc // of the change under way
+	onFailure  func(error)        // of that change; see operation
+	generation int                // counts state changes, so that the result of a superseded one is dropped
+	changedAt  time.Time          // when the last one ended
 }
 
-// run is the state that belongs to an engine's process, and moves with it when another model takes it over.
-type run struct {
-	process *process        // nil while it is cold
-	spec    protocol.Engine // what it serves
-	ready   bool            // its start is complete
-	can     engine.Abilities
+// processState is the state that belongs to an engine's process, and moves with it when another model takes it over.
+type processState struct {
+	process   *process        // nil while it is cold
+	spec      protocol.Engine // what it serves
+	ready     bool            // its start is complete
+	abilities engine.Abilities
 
 	frozen       bool // by SIGSTOP
-	checkpointed bool // and its GPU memory is in host memory
+	checkpointed bool // frozen, with its GPU memory moved to host memory
 	weightsMiB   int64
-	roundsPinned bool
+	roundsPinned bool                     // see schedule.Abilities.RoundsPinned
 	heldMiB      map[schedule.State]int64 // its GPU memory when it last left each state
 	missedChecks int
 	stall        stallWatch
@@ -46,22 +46,22 @@ type run struct {
 	adapters adapterSet
 }
 
-// attempt is what a start remembers over suspensions and second tries.
+// attempt is the state of an engine start that persists across suspensions and retries.
 type attempt struct {
-	spent     time.Duration // before the last suspension
-	resumed   time.Time
-	suspended bool      // at some time
-	greedy    bool      // it ran out of memory with a modest share
-	noOffload bool      // it failed with a prefix cache in host memory
-	without   []string  // see engine.Setup
-	dueAt     time.Time // when it began to wait for a measurement of free memory
-	watch     startWatch
-	stalled   bool
+	spent           time.Duration // before the last suspension
+	resumed         time.Time
+	wasSuspended    bool
+	useMaxBudget    bool      // it ran out of memory with the default budget
+	noOffload       bool      // it failed with a prefix cache in host memory
+	rejectedOptions []string  // see engine.Setup
+	dueAt           time.Time // when it began to wait for a measurement of free memory
+	watch           startWatch
+	stalled         bool
 }
 
 // satisfies reports whether a running engine can stay when e is wanted. Sizes, adapters and the origin of its weights
 // are no reason to restart it.
-func (r *run) satisfies(e protocol.Engine) bool {
+func (r *processState) satisfies(e protocol.Engine) bool {
 	s := r.spec
 	startedAs := r.process.command.Args
 	sameCommand := slices.Equal(s.Command, e.Command) || r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
@@ -74,46 +74,46 @@ func sameProcess(a, b protocol.Engine) bool {
 		slices.Equal(a.Secrets, b.Secrets) && reflect.DeepEqual(a.RunAs, b.RunAs)
 }
 
-func (r *run) reloaded() bool { return r.spec.Weights != "" }
+func (r *processState) reloaded() bool { return r.spec.Weights != "" }
 
 // servesLoRA reports whether the engine was started with what these adapters need. Fewer slots are only slower.
-func (r *run) servesLoRA(lora engine.LoRA) bool {
-	has := r.spec.LoRA
+func (r *processState) servesLoRA(lora engine.LoRA) bool {
+	started := r.spec.LoRA
 	switch {
-	case !r.process.kind.Adapters || reflect.DeepEqual(has, lora):
+	case !r.process.kind.Adapters || reflect.DeepEqual(started, lora):
 		return true
-	case r.process.kind.AdaptersAtStart: // the adapters of its own command must apply again
+	case r.process.kind.AdaptersAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
 		return !lora.IsZero() && !slices.ContainsFunc(lora.All, func(a engine.Adapter) bool {
-			return !slices.ContainsFunc(has.All, func(b engine.Adapter) bool { return a.Path == b.Path })
+			return !slices.ContainsFunc(started.All, func(b engine.Adapter) bool { return a.Path == b.Path })
 		})
 	}
-	return lora.IsZero() || !has.IsZero() && lora.Rank <= has.Rank
+	return lora.IsZero() || !started.IsZero() && lora.Rank <= started.Rank
 }
 
-// isDue reports whether the replica needs an engine now.
-func (r *replica) isDue() bool {
-	return r.process == nil && r.want.State == schedule.Awake && (r.failedAt == 0 || r.want.Asked > r.failedAt)
+// needsStart reports whether the replica needs an engine now.
+func (r *replica) needsStart() bool {
+	return r.process == nil && r.want.State == schedule.Awake && (r.failedAt == 0 || r.want.StateRevision > r.failedAt)
 }
 
 // reconcile begins the change that brings a replica closer to its desired state.
 func (w *worker) reconcile(r *replica) {
 	want := r.want.State
 	switch starting := r.process != nil && !r.ready; {
-	case r.Changes == schedule.Cold:
+	case r.ChangingTo == schedule.Cold:
 		return
 	case r.process == nil:
-		r.Changes = "" // it may have been waiting for Engine.From
-		if r.isDue() {
+		r.ChangingTo = "" // it may have been waiting to take over another engine
+		if r.needsStart() {
 			w.bringUp(r)
 		}
-	case want != schedule.Awake && w.isPromised(r):
+	case want != schedule.Awake && w.hasPendingTakeover(r):
 		return
 	case want == "" || !r.satisfies(r.want):
 		w.stop(r, nil)
 		return
-	case starting && want == schedule.Asleep && r.Changes == schedule.Awake:
+	case starting && want == schedule.Asleep && r.ChangingTo == schedule.Awake:
 		w.suspend(r)
-	case r.Changes != "":
+	case r.ChangingTo != "":
 	case starting && want == schedule.Awake:
 		w.resume(r)
 	case want == schedule.Awake && r.State == schedule.Asleep:
@@ -124,15 +124,15 @@ func (w *worker) reconcile(r *replica) {
 		w.syncAdapters(r)
 		w.checkProgress(r)
 	}
-	if r.Changes == "" || r.Changes == want || want == schedule.Asleep && r.Changes == schedule.Cold {
-		r.Asked = r.want.Asked
+	if r.ChangingTo == "" || r.ChangingTo == want || want == schedule.Asleep && r.ChangingTo == schedule.Cold {
+		r.StateRevision = r.want.StateRevision
 	}
 }
 
 // operation is a change of state that runs beside the worker's loop.
 type operation struct {
 	to      schedule.State
-	routine bool // a switch that the engine has made before, so that its memory need not be measured
+	routine bool // a repeated sleep or wake, whose memory need not be measured again
 	timeout time.Duration
 	do      func(ctx context.Context) error // must not touch the replica
 	done    func()                          // in the loop, after success
@@ -145,13 +145,13 @@ func (w *worker) begin(r *replica, op operation) {
 		r.cancel()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), op.timeout)
-	r.change++
+	r.generation++
 	r.load = usageWatch{}
 	w.changes++
-	r.Changes = op.to
+	r.ChangingTo = op.to
 	r.cancel = cancel
 	r.onFailure = op.failed
-	change := r.change
+	generation := r.generation
 	began := time.Now()
 	p := r.process
 	go func() {
@@ -164,7 +164,7 @@ func (w *worker) begin(r *replica, op operation) {
 		w.post(func() {
 			w.record(s)
 			switch {
-			case r.change != change:
+			case r.generation != generation:
 			case err != nil:
 				w.handleFailure(r, err)
 			default:
@@ -180,7 +180,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 		r.heldMiB[r.State] = r.GPUMiB
 	}
 	r.State = op.to
-	r.Changes = ""
+	r.ChangingTo = ""
 	r.Took = took
 	r.changedAt = time.Now()
 	w.changes++
@@ -191,7 +191,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 	}
 	r.GPUMiB, r.HostMiB = u.gpuMiB, u.hostMiB
 	op.done()
-	w.survey()
+	w.measureInBackground()
 }
 
 // isRoutine reports whether the engine has slept and woken before. Checkpoints are always measured, because each takes
@@ -203,14 +203,14 @@ func (r *replica) isRoutine() bool {
 
 // handleFailure reacts to an error of the change under way, or to the death of the engine.
 func (w *worker) handleFailure(r *replica, err error) {
-	if r.Changes != "" && r.onFailure != nil {
+	if r.ChangingTo != "" && r.onFailure != nil {
 		r.onFailure(err)
 	} else {
 		w.stop(r, err)
 	}
 }
 
-// stop ends an engine. With a cause it has failed, and stays cold until it is asked for again.
+// stop ends an engine. A non-nil cause marks it as failed, and it then stays cold until the server requests it again.
 func (w *worker) stop(r *replica, cause error) {
 	p := r.process
 	revision := max(w.want.Revision, 1)
@@ -223,8 +223,8 @@ func (w *worker) stop(r *replica, cause error) {
 		},
 		done: func() {
 			spec := r.spec
-			r.Status = protocol.Status{Model: r.Model, State: schedule.Cold, Asked: r.Asked, Took: r.Took}
-			r.run = run{}
+			r.Status = protocol.Status{Model: r.Model, State: schedule.Cold, StateRevision: r.StateRevision, Took: r.Took}
+			r.processState = processState{}
 			if cause == nil {
 				r.attempt = attempt{}
 			} else if ready || !w.retryStart(r, spec, p) {
@@ -235,18 +235,18 @@ func (w *worker) stop(r *replica, cause error) {
 	})
 }
 
-// fail records why a replica is cold. The clues are read only after its processes have ended, because an engine may
-// log the cause after it has returned an error.
+// fail records why a replica is cold. c holds the error lines from the engine's output. Collect them only after its
+// processes have ended, because an engine may log the cause after it has returned an error.
 func (r *replica) fail(cause error, c clues, revision uint64) {
-	r.Why = cause.Error()
+	r.Failure = cause.Error()
 	r.failedAt = revision
 	r.attempt = attempt{}
 	_, r.Permanent = errors.AsType[permanentError](cause)
-	inCause, need := engine.OutOfMemory(r.Why)
-	r.OutOfMemory = inCause || c.outOfMemory != ""
+	causeIsOOM, need := engine.OutOfMemory(r.Failure)
+	r.OutOfMemory = causeIsOOM || c.outOfMemory != ""
 	r.NeedKVMiB = cmp.Or(c.needKVMiB, need)
-	if r.OutOfMemory && !inCause {
-		r.Why = "out of GPU memory: " + c.outOfMemory + "; " + r.Why
+	if r.OutOfMemory && !causeIsOOM {
+		r.Failure = "out of GPU memory: " + c.outOfMemory + "; " + r.Failure
 	}
 }
 
@@ -259,10 +259,10 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.OffloadMiB = r.process.command.OffloadMiB
 	}
 	if r.ready {
-		s.Version, s.Reloads = r.can.Version, r.can.Reloads
+		s.Version, s.Reloads = r.abilities.Version, r.abilities.Reloads
 		s.RoundsPinned = r.roundsPinned
-		s.Sleeps = w.o.Freezes || r.can.Sleeps || w.canCheckpoint(r)
-		s.Pauses = w.o.Freezes || r.can.Pauses
+		s.Sleeps = w.o.FakeGPUs || r.abilities.Sleeps || w.canCheckpoint(r)
+		s.Pauses = w.o.FakeGPUs || r.abilities.Pauses
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

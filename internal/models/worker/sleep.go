@@ -14,36 +14,38 @@ import (
 const (
 	switchTimeout = 2 * time.Minute // to sleep or wake
 
-	// smallMiB is the most GPU memory that is checkpointed without asking what it holds.
-	smallMiB = 8 << 10
+	// An engine that holds up to alwaysCheckpointMiB of GPU memory may be checkpointed, whatever the size of its
+	// weights.
+	alwaysCheckpointMiB = 8 << 10
 
-	// residueMiB is about the most that a CUDA context and its graphs hold in an engine that sleeps.
-	residueMiB = 2560
+	// maxAsleepMiB is about the most GPU memory that a sleeping engine keeps, for its CUDA context and graphs.
+	maxAsleepMiB = 2560
 )
 
-// sleep takes an engine off the GPU in the best way that it has, or stops it.
+// sleep frees an engine's GPU memory by the first method that applies: SIGSTOP on fake GPUs, the engine's own sleep
+// mode, or a CUDA checkpoint. Otherwise it stops the engine.
 func (w *worker) sleep(r *replica) {
-	var leave func(context.Context) error
+	var freeGPU func(context.Context) error
 	p := r.process
-	can := r.can
+	abilities := r.abilities
 	routine := r.isRoutine()
 	switch {
-	case w.o.Freezes:
+	case w.o.FakeGPUs:
 		r.frozen = true
-		leave = w.freezer(r).Freeze
-	case can.Sleeps:
-		leave = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, can, routine) }
+		freeGPU = w.freezer(r).Freeze
+	case abilities.Sleeps:
+		freeGPU = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, abilities, routine) }
 	case w.canCheckpoint(r) && !r.want.Busy:
 		r.frozen, r.checkpointed = true, true
-		leave = w.freezer(r).Freeze
+		freeGPU = w.freezer(r).Freeze
 	default:
 		w.stop(r, nil)
 		return
 	}
-	w.beginSleep(r, leave)
+	w.beginSleep(r, freeGPU)
 }
 
-func (w *worker) beginSleep(r *replica, leave func(context.Context) error) {
+func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 	adapterCalls := r.adapters.calls
 	w.begin(r, operation{
 		to: schedule.Asleep, routine: r.isRoutine(), timeout: switchTimeout,
@@ -51,7 +53,7 @@ func (w *worker) beginSleep(r *replica, leave func(context.Context) error) {
 			if adapterCalls != nil { // loading an adapter writes to GPU memory
 				adapterCalls.Wait()
 			}
-			return leave(ctx)
+			return freeGPU(ctx)
 		},
 		done: func() { r.Suspended = !r.ready },
 		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
@@ -62,19 +64,20 @@ func (w *worker) beginSleep(r *replica, leave func(context.Context) error) {
 }
 
 // canCheckpoint reports whether the driver may copy an engine's GPU memory to the host. That is worth it for weights,
-// but not for a KV pool, which takes many seconds each way and as much host memory. Known engines all have one.
+// but not for a KV cache, which takes many seconds each way and as much host memory. vLLM, SGLang and llama.cpp all
+// preallocate a KV cache, so they are excluded.
 func (w *worker) canCheckpoint(r *replica) bool {
 	if w.o.Checkpoint == nil || w.limitMiB() > 0 || r.process.kind.Sizable || r.process.isExternal() {
 		return false
 	}
-	if len(placed(w.sampled.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
+	if len(selectDevices(w.lastSample.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
 		return false
 	}
 	held := r.GPUMiB
 	if held == 0 { // not measured
 		held = r.want.GPUMiB
 	}
-	return held > 0 && held <= max(smallMiB, r.weightsMiB*5/4+residueMiB)
+	return held > 0 && held <= max(alwaysCheckpointMiB, r.weightsMiB*5/4+maxAsleepMiB)
 }
 
 func (w *worker) freezer(r *replica) freeze.Processes {
@@ -88,37 +91,37 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 }
 
 // sleepThroughEngine asks an engine to sleep, and checks the first time that it has freed its memory.
-func (o *Options) sleepThroughEngine(ctx context.Context, p *process, can engine.Abilities, routine bool) error {
-	if !can.Pauses {
+func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, routine bool) error {
+	if !abilities.Pauses {
 		if err := drain(ctx, p); err != nil {
 			return err
 		}
 	}
 	if routine {
-		return p.kind.Sleep(ctx, p.client, can)
+		return p.kind.Sleep(ctx, p.client, abilities)
 	}
 	before := o.measure(ctx, p).usage[p].gpuMiB
-	if err := p.kind.Sleep(ctx, p.client, can); err != nil || before <= residueMiB {
+	if err := p.kind.Sleep(ctx, p.client, abilities); err != nil || before <= maxAsleepMiB {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, o.Examine/2)
+	ctx, cancel := context.WithTimeout(ctx, o.HealthInterval/2)
 	defer cancel()
 	var after int64
 	if engine.Poll(ctx, func() (bool, error) {
 		after = o.measure(context.WithoutCancel(ctx), p).usage[p].gpuMiB
-		return after <= max(before*3/4, residueMiB), nil
+		return after <= max(before*3/4, maxAsleepMiB), nil
 	}) != nil {
 		return fmt.Errorf("it reports that it sleeps, but holds %d MiB of GPU memory after %d MiB before", after, before)
 	}
 	return nil
 }
 
-// drain waits for an engine that would lose its requests by sleeping. The scheduler has seen them end, but the engine
-// may not have noticed yet that a client left. If it cannot count them (vLLM's --disable-log-stats), the scheduler's
-// word is enough.
+// drain waits until an engine has no requests, for engines that would lose them by sleeping. The scheduler has seen
+// them end, but the engine may not have noticed a disconnect yet. If the engine cannot count its requests (vLLM's
+// --disable-log-stats), it is assumed to be idle.
 func drain(ctx context.Context, p *process) error {
 	if engine.Poll(ctx, func() (bool, error) {
-		n, err := p.kind.Requests(ctx, p.client)
+		n, err := p.kind.CountRequests(ctx, p.client)
 		return n == 0 || err != nil, nil
 	}) != nil {
 		return errors.New("it still has requests, and this version would lose them")
@@ -133,22 +136,22 @@ func (w *worker) wake(r *replica) {
 			r.frozen = false
 			r.checkpointed = false
 			r.missedChecks = 0
-			r.process.output.forget()
+			r.process.output.clearClues()
 		},
 	})
 }
 
-// waker returns the function that undoes the way in which a replica sleeps.
+// waker returns the function that wakes a replica, which depends on how it was put to sleep.
 func (w *worker) waker(r *replica) func(context.Context) error {
 	p := r.process
-	can := r.can
+	abilities := r.abilities
 	frozen := r.frozen
 	freezer := w.freezer(r)
 	return func(ctx context.Context) (err error) {
 		if frozen {
 			err = freezer.Thaw(ctx, nil, nil)
 		} else {
-			err = p.kind.Wake(ctx, p.client, can)
+			err = p.kind.Wake(ctx, p.client, abilities)
 		}
 		if err != nil {
 			return fmt.Errorf("the engine did not wake: %w", err)
@@ -157,10 +160,11 @@ func (w *worker) waker(r *replica) func(context.Context) error {
 	}
 }
 
-// refreeze freezes sleepers again after the whole task was parked and continued.
+// refreeze stops frozen engines again after the pool suspended and resumed the whole task, which sends SIGCONT to all
+// its processes.
 func (w *worker) refreeze() {
 	for _, r := range w.replicas { // order: the iterations are independent
-		if r.frozen && r.Changes == "" {
+		if r.frozen && r.ChangingTo == "" {
 			w.beginSleep(r, w.freezer(r).Freeze)
 		}
 	}

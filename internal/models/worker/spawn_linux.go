@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// spawn starts an engine from a thread of people.As, to be killed when that ends. Preemption sends SIGTERM to every
-// process of the task; engines have it blocked, so that they can finish their requests within the grace period.
+// spawn starts an engine. Call it within people.As: the engine is killed when the calling OS thread exits. Preemption
+// sends SIGTERM to every process of the task, so engines start with it blocked and can finish their requests within the
+// grace period.
 func spawn(cmd *exec.Cmd) error {
 	var term unix.Sigset_t
 	term.Val[0] = 1 << (uint(unix.SIGTERM) - 1)

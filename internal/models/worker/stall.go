@@ -12,69 +12,70 @@ import (
 )
 
 const (
-	// A computing engine gets this many times DefaultStall, and only its metrics can show that it is stuck:
-	// a deadlocked collective spins, but so does a long prefill or the rendering of an image.
-	computingStalls = 5
+	// An engine that is using the CPU gets busyStallFactor times DefaultStallTimeout, and only its metrics can show
+	// that it is stuck: a deadlocked collective spins, but so does a long prefill or the rendering of an image.
+	busyStallFactor = 5
 
 	// Health checks use less than this share of a core.
-	computingShare = 0.02
+	minBusyCPUShare = 0.02
 )
 
 // activity is a sample of what an engine is doing.
 type activity struct {
-	silence  time.Duration // Engine.Silence when it was taken
-	work     float64       // changes as the engine processes tokens
-	hasWork  bool
-	cpu      time.Duration
-	knowsCPU bool
+	silence           time.Duration // Engine.Silence when it was taken
+	progress          float64       // changes as the engine processes tokens
+	hasProgressMetric bool
+	cpu               time.Duration
+	knowsCPU          bool
 }
 
-// stallWatch follows an engine through one period without output. All its times are values of Engine.Silence.
+// stallWatch follows an engine through one period without output. Its times are values of protocol.Engine.Silence,
+// which is how long requests have waited since the last output.
 type stallWatch struct {
-	probed         time.Duration
-	last           activity
-	worked, active time.Duration // when its metrics last moved, and when it last used the CPU
+	probedAt                time.Duration
+	last                    activity
+	progressAt, cpuActiveAt time.Duration // when its metrics last moved, and when it last used the CPU
 }
 
-// observe adds a sample. It reports whether the engine is stuck, for a timeout of which 0 is the default.
+// observe adds a sample and reports whether the engine is stuck. A timeout of 0 selects the default rules.
 func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 	last := s.last
 	s.last = a
 	if last.silence == 0 { // There is nothing to compare it with yet.
 		return false
 	}
-	if a.hasWork != last.hasWork || a.work != last.work {
-		s.worked = a.silence
+	if a.hasProgressMetric != last.hasProgressMetric || a.progress != last.progress {
+		s.progressAt = a.silence
 	}
-	if !a.knowsCPU || float64((a.cpu-last.cpu).Abs()) > computingShare*float64(a.silence-last.silence) {
-		s.active = a.silence
+	if !a.knowsCPU || float64((a.cpu-last.cpu).Abs()) > minBusyCPUShare*float64(a.silence-last.silence) {
+		s.cpuActiveAt = a.silence
 	}
-	stuck := a.silence - s.worked
+	stuckFor := a.silence - s.progressAt
 	if timeout > 0 {
-		return stuck >= timeout
+		return stuckFor >= timeout
 	}
-	return min(stuck, a.silence-s.active) >= protocol.DefaultStall || a.hasWork && stuck >= computingStalls*protocol.DefaultStall
+	return min(stuckFor, a.silence-s.cpuActiveAt) >= protocol.DefaultStallTimeout || a.hasProgressMetric && stuckFor >= busyStallFactor*protocol.DefaultStallTimeout
 }
 
 // checkProgress restarts an engine that passes its health checks and serves nothing.
 func (w *worker) checkProgress(r *replica) {
 	silence := r.want.Silence
 	p := r.process
-	change := r.change
-	if silence < r.stall.probed {
+	generation := r.generation
+	if silence < r.stall.probedAt {
 		r.stall = stallWatch{}
 	}
-	if silence == r.stall.probed {
+	if silence == r.stall.probedAt {
 		return
 	}
-	r.stall.probed = silence
-	timeout := min(cmp.Or(r.want.Stall, protocol.DefaultStall)/12, probeTimeout)
+	r.stall.probedAt = silence
+	timeout := min(cmp.Or(r.want.StallTimeout, protocol.DefaultStallTimeout)/12, probeTimeout)
 	go func() {
 		a := p.sampleActivity(max(timeout, time.Second))
 		a.silence = silence
 		w.post(func() {
-			current := r.process == p && r.change == change && r.State == schedule.Awake && silence <= r.stall.probed && silence > r.stall.last.silence
-			if current && r.stall.observe(a, r.want.Stall) {
+			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake && silence <= r.stall.probedAt && silence > r.stall.last.silence
+			if stillValid && r.stall.observe(a, r.want.StallTimeout) {
 				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)", silence))
 			}
 		})
@@ -84,7 +85,7 @@ func (w *worker) checkProgress(r *replica) {
 func (p *process) sampleActivity(timeout time.Duration) (a activity) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	a.work, a.hasWork = p.client.Work(ctx)
+	a.progress, a.hasProgressMetric = p.client.Progress(ctx)
 	for _, pid := range p.pids() {
 		a.cpu += proc.CPUTime(pid)
 		a.knowsCPU = !p.isExternal()

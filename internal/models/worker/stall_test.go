@@ -26,13 +26,13 @@ func TestStallWatch(t *testing.T) {
 		"with its own timeout":      {computes: true, timeout: 30 * time.Second, want: 30 * time.Second},
 	} {
 		var watch stallWatch
-		a := activity{silence: step, hasWork: c.hasWork, knowsCPU: true}
+		a := activity{silence: step, hasProgressMetric: c.hasWork, knowsCPU: true}
 		for ; a.silence < never && !watch.observe(a, c.timeout); a.silence += step {
 			if c.computes {
 				a.cpu += step
 			}
 			if c.works {
-				a.work++
+				a.progress++
 			}
 		}
 		if a.silence != c.want {
@@ -55,7 +55,7 @@ func TestSummaryQuotesTheCause(t *testing.T) {
 
 // A daemon holds the port of a command such as docker run -p.
 func TestDaemonHoldsThePort(t *testing.T) {
-	hosttest.Programs(t, "sleep")
+	hosttest.RequirePrograms(t, "sleep")
 	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "command", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
 	if err != nil {
 		t.Fatal(err)

@@ -12,22 +12,23 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// bringUp gives a cold replica an engine: that of Engine.From if it can, else a new one.
+// bringUp gives a cold replica an engine. It takes over the one named by Engine.ReloadFrom if it can, and otherwise
+// starts a new one.
 func (w *worker) bringUp(r *replica) {
-	r.Why = ""
+	r.Failure = ""
 	r.Permanent = false
 	r.OutOfMemory = false
 	r.NeedKVMiB = 0
 	r.failedAt = 0
-	donor := w.replicas[r.want.From]
+	donor := w.replicas[r.want.ReloadFrom]
 	switch {
 	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake:
 		w.start(r)
-	case donor.Changes == "" && canTakeOver(r.want, donor):
+	case donor.ChangingTo == "" && canTakeOver(r.want, donor):
 		w.takeOver(r, donor)
 	default: // the donor holds this replica's memory until it has finished its change, or has stopped
-		r.Changes = schedule.Awake
-		if donor.Changes != schedule.Cold && !canTakeOver(r.want, donor) {
+		r.ChangingTo = schedule.Awake
+		if donor.ChangingTo != schedule.Cold && !canTakeOver(r.want, donor) {
 			w.stop(donor, nil)
 		}
 	}
@@ -35,17 +36,17 @@ func (w *worker) bringUp(r *replica) {
 
 func (w *worker) start(r *replica) {
 	r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now())
-	if w.sampled.began.Before(w.switchedAt) && w.sampled.began.Before(r.attempt.dueAt) {
-		r.Changes = schedule.Awake // The engine is sized by the free memory, which a switch has changed since it was measured.
-		w.survey()
+	if w.lastSample.began.Before(w.switchedAt) && w.lastSample.began.Before(r.attempt.dueAt) {
+		r.ChangingTo = schedule.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
+		w.measureInBackground()
 		return
 	}
 	e := r.want
 	if r.attempt.noOffload {
 		e.OffloadMiB = 0
 	}
-	without := slices.Concat(w.unsupported[commandKey(e)], r.attempt.without)
-	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.greedy), LoRA: e.LoRA, FakeGPU: w.o.Freezes, Without: without,
+	rejected := slices.Concat(w.unsupported[commandKey(e)], r.attempt.rejectedOptions)
+	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.useMaxBudget), LoRA: e.LoRA, FakeGPU: w.o.FakeGPUs, RejectedOptions: rejected,
 		OffloadMiB: e.OffloadMiB, Version: w.versions[commandKey(e)]})
 	if err != nil {
 		r.fail(err, clues{}, max(w.want.Revision, 1))
@@ -53,10 +54,10 @@ func (w *worker) start(r *replica) {
 		return
 	}
 	e.Weights = ""
-	r.run = run{process: p, spec: e, heldMiB: map[schedule.State]int64{}}
+	r.processState = processState{process: p, spec: e, heldMiB: map[schedule.State]int64{}}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
-	r.roundsPinned = slices.Contains(without, engine.ExactPinning)
+	r.roundsPinned = slices.Contains(rejected, engine.ExactPinning)
 	if r.roundsPinned {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: upgrade vLLM to keep more models asleep")
 	}
@@ -70,7 +71,7 @@ func (w *worker) start(r *replica) {
 		<-p.exited
 		w.post(func() {
 			for _, owner := range w.replicas { // order: one owns it
-				if owner.process == p && owner.Changes != schedule.Cold {
+				if owner.process == p && owner.ChangingTo != schedule.Cold {
 					w.handleFailure(owner, p.exitError())
 				}
 			}
@@ -79,19 +80,20 @@ func (w *worker) start(r *replica) {
 	w.resume(r)
 }
 
-// resume waits for an engine to become ready, for what is left of its time.
+// resume thaws a suspended start if needed, and waits for the engine to become ready within the rest of its start
+// timeout.
 func (w *worker) resume(r *replica) {
 	p, e := r.process, r.spec
-	if r.frozen { // here and not in the operation, where it could overtake the next suspension
+	if r.frozen { // Thaw synchronously, or it could race with the next suspension.
 		w.freezer(r).Thaw(context.Background(), nil, nil) //nolint:errcheck // only restoring a checkpoint can fail
 	}
 	r.attempt.resumed, r.frozen = time.Now(), false
-	var can engine.Abilities
+	var abilities engine.Abilities
 	var weightsMiB int64
 	w.begin(r, operation{
-		to: schedule.Awake, timeout: cmp.Or(e.Start, schedule.StartWait) - r.attempt.spent,
+		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.spent,
 		do: func(ctx context.Context) (err error) {
-			can, err = p.awaitReady(ctx, w.o.Examine/2)
+			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
 			if w.o.Checkpoint != nil {
 				weightsMiB = readAhead(e, -1)
 			}
@@ -100,13 +102,13 @@ func (w *worker) resume(r *replica) {
 		done: func() {
 			r.Took, r.Port = r.Took+r.attempt.spent, p.servingPort()
 			r.ready = true
-			r.can = can
+			r.abilities = abilities
 			r.weightsMiB = weightsMiB
 			r.Suspended = false
 			r.attempt = attempt{}
-			r.adapters = newAdapterSet(can.Models, p.kind.Options(e.Command, e.Env).StaticAdapters)
-			w.versions[commandKey(e)] = can.Version
-			p.output.forget()
+			r.adapters = newAdapterSet(abilities.Models, p.kind.Options(e.Command, e.Env).StaticAdapters)
+			w.versions[commandKey(e)] = abilities.Version
+			p.output.clearClues()
 		},
 	})
 }
@@ -114,13 +116,13 @@ func (w *worker) resume(r *replica) {
 // suspend freezes an engine that is starting. It keeps the GPU memory that it has taken so far.
 func (w *worker) suspend(r *replica) {
 	r.attempt.spent += time.Since(r.attempt.resumed)
-	r.attempt.suspended, r.frozen = true, true
+	r.attempt.wasSuspended, r.frozen = true, true
 	w.beginSleep(r, w.freezer(r).Freeze)
 }
 
 // retryStart reports whether a failed start deserves another try, and prepares that.
 func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
-	next := attempt{greedy: r.attempt.greedy, without: r.attempt.without, noOffload: r.attempt.noOffload}
+	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
 	switch rejected, outOfMemory := p.output.rejectedOptions(), p.output.clues().outOfMemory != ""; {
 	case len(rejected) > 0 && !outOfMemory:
 		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
@@ -128,16 +130,16 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 			if strings.HasPrefix(entry, "--") || entry == engine.ExactPinning {
 				w.unsupported[commandKey(e)] = append(w.unsupported[commandKey(e)], entry)
 			} else { // an adapter's file may be repaired before the next start
-				next.without = append(next.without, entry)
+				next.rejectedOptions = append(next.rejectedOptions, entry)
 			}
 		}
 	case p.command.OffloadMiB > 0:
 		p.output.note("the engine failed with a prefix cache in host memory; starting it without")
 		next.noOffload = true
-	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.greedy && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
-		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.Model, modestPercent, greedyPercent)
-		next.greedy = true
-	case r.attempt.suspended && !outOfMemory: // the engine's own timeouts kept running
+	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
+		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.Model, defaultBudgetPercent, maxBudgetPercent)
+		next.useMaxBudget = true
+	case r.attempt.wasSuspended && !outOfMemory: // the engine's own timeouts kept running
 		w.o.logf("%s: the engine failed after its start was suspended; starting it again", e.Model)
 	default:
 		return false

@@ -27,7 +27,7 @@ type usageWatch struct {
 }
 
 func (r *replica) reportsUsage() bool {
-	return r.State == schedule.Awake && r.Changes == "" && r.process.kind.Usage != nil
+	return r.State == schedule.Awake && r.ChangingTo == "" && r.process.kind.Usage != nil
 }
 
 func (r *replica) isLoadChanging() bool { return r.reportsUsage() && r.load.unchanged < idlePolls }
@@ -39,16 +39,16 @@ func (w *worker) pollUsage(r *replica, out io.Writer) {
 	}
 	r.load.unchanged++
 	r.load.polling = true
-	p, change := r.process, r.change
+	p, generation := r.process, r.generation
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 		defer cancel()
 		u, err := p.kind.Usage(ctx, p.client)
 		w.post(func() {
 			r.load.polling = false
-			now := protocol.Usage{Engine: r.Model, KV: math.Round(u.KV*1000) / 1000, Waiting: u.Waiting, Queries: u.PrefixQueries, Hits: u.PrefixHits}
-			if err == nil && r.change == change && now != r.load.last && json.NewEncoder(out).Encode(now) == nil {
-				r.load = usageWatch{last: now}
+			latest := protocol.Usage{Engine: r.Model, KV: math.Round(u.KV*1000) / 1000, Waiting: u.Waiting, Queries: u.PrefixQueries, Hits: u.PrefixHits}
+			if err == nil && r.generation == generation && latest != r.load.last && json.NewEncoder(out).Encode(latest) == nil {
+				r.load = usageWatch{last: latest}
 			}
 		})
 	}()

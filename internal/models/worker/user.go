@@ -15,14 +15,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// login returns an engine's Unix user, which is nil for the worker's own, and the environment that it inherits.
-func login(e protocol.Engine) (*work.User, []string, error) {
+// resolveUser returns an engine's Unix user, which is nil for the worker's own, and the environment that it inherits.
+func resolveUser(e protocol.Engine) (*work.User, []string, error) {
 	u := e.RunAs
 	if u == nil || int(u.UID) == os.Geteuid() {
 		return nil, os.Environ(), nil
 	}
 	local, err := people.Resolve(u.User)
-	if err != nil && u.Name != "" { // Its UID may be somebody else's by now.
+	if err != nil && u.Name != "" { // The UID may have been reassigned to another user.
 		return nil, nil, err
 	}
 	if !local.OwnsHome() {

@@ -20,7 +20,7 @@ func shellEngine(model, script string) protocol.Engine {
 
 func (h *harness) wantFailure(model, why string) {
 	h.t.Helper()
-	if got := h.await(model, failed).Why; !strings.Contains(got, why) {
+	if got := h.await(model, failed).Failure; !strings.Contains(got, why) {
 		h.t.Errorf("%s: got %q, want %q", model, got, why)
 	}
 }
@@ -39,7 +39,7 @@ func TestEngineGetsOnlyItsOwnSecrets(t *testing.T) {
 }
 
 func TestWorkerUsesOnlyTheRightsOfAnEnginesUser(t *testing.T) {
-	hosttest.Root(t, "running engines as other users")
+	hosttest.RequireRoot(t, "running engines as other users")
 	private := t.TempDir()
 	weights := filepath.Join(private, "model.gguf")
 	if err := os.WriteFile(weights, make([]byte, 1<<20), 0o755); err != nil {

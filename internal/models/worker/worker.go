@@ -2,9 +2,9 @@
 // wakes and stops engines as it is told, and measures their memory. It makes no scheduling decisions, and
 // its cost grows with its own engines only.
 //
-// It is an ordinary task of the tenant "models". On whole GPUs of a server that is root, it is root too, and
-// uses each model's paths and commands with only the rights of that model's Unix user. Elsewhere it runs as the
-// one user of all its engines.
+// It runs as an ordinary task of the tenant "models". If the server runs as root and the worker has whole GPUs, the
+// worker is root too, and accesses each model's paths and commands as that model's Unix user. Otherwise the worker and
+// all its engines run as one user.
 //
 // Its messages are in package protocol, and engine output goes to standard error. The server reaches it
 // through package client, and never imports this one.
@@ -31,85 +31,85 @@ import (
 
 // Options describe where a worker runs.
 type Options struct {
-	// Freezes says that the GPUs are fake, so any engine is paused by SIGSTOP.
-	Freezes bool
+	// FakeGPUs says that the GPUs are emulated, so any engine is paused by SIGSTOP.
+	FakeGPUs bool
 
 	// Checkpoint is the command that moves a process's GPU memory to the host (see package freeze). It is set only
 	// for whole GPUs.
 	Checkpoint []string
 
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
-	LimitMiB int64                                       // the default of Want.LimitMiB
+	LimitMiB int64                                       // the default of DesiredState.LimitMiB
 
 	HostMiB     int64        // see Report
 	MemoryLimit string       // see Report
 	HostFree    func() int64 // measures Report.HostFreeMiB; may be nil
 
-	Examine time.Duration // interval and timeout of health checks; default 20 s
-	Grace   time.Duration // between preemption and SIGKILL
-	Log     io.Writer     // for the engines' output and the worker's own; several goroutines write to it
+	HealthInterval time.Duration // interval and timeout of health checks; default 20 s
+	Grace          time.Duration // between preemption and SIGKILL
+	Log            io.Writer     // for the engines' output and the worker's own; several goroutines write to it
 }
 
 func (o *Options) logf(format string, args ...any) { fmt.Fprintf(o.Log, format+"\n", args...) }
 
 // Signals are the events that reach a worker beside its input.
 type Signals struct {
-	Leave <-chan os.Signal // the task is being preempted
-	Woken <-chan os.Signal // all processes of the task got SIGCONT, including frozen engines
+	Preempted <-chan os.Signal // the task is being preempted
+	Continued <-chan os.Signal // all processes of the task got SIGCONT, including frozen engines
 }
 
 const (
-	defaultExamine  = 20 * time.Second
-	maxMissedChecks = 3
-	stopMargin      = 7 * time.Second // the part of the grace period that is kept for stopping engines
+	defaultHealthInterval = 20 * time.Second
+	maxMissedChecks       = 3
+	stopMargin            = 7 * time.Second // the part of the grace period that is kept for stopping engines
 )
 
 // worker brings its engines to their desired state. One goroutine, the loop in Run, owns all of it. Whatever takes
 // time runs in other goroutines, which hand their results to the loop through post.
 type worker struct {
-	o        Options
-	key      hpke.PrivateKey
-	want     protocol.Want
-	replicas map[string]*replica
-	leave    time.Time
-	scanned  time.Time // see rescanEvery
-	reported protocol.Report
+	o            Options
+	key          hpke.PrivateKey
+	want         protocol.DesiredState
+	replicas     map[string]*replica
+	exitDeadline time.Time // set when the task is preempted
+	lastFullScan time.Time // see rescanEvery
+	lastReport   protocol.Report
 
 	readAhead   map[string]bool     // models whose files have been read since they were listed as cold
 	unsupported map[string][]string // by commandKey: options that the installed engine rejects
 	versions    map[string]string   // by commandKey: see engine.Setup
 	keyOwners   map[string]string   // by API key: the model that it belongs to
 
-	sampled     sample
+	lastSample  sample
 	capacityMiB int64
-	surveying   bool
-	switchedAt  time.Time // when the last change ended that was not measured
-	changes     int       // counts the beginnings and ends of changes, to tell whether one overlapped a survey
+	measuring   bool
+	switchedAt  time.Time // end of the last sleep or wake after which memory was not measured
+	changes     int       // counts starts and ends of state changes, to detect overlap with a measurement
 
 	results chan func()
 	exited  chan struct{}
 }
 
-// Run reads Wants from in and writes Reports to out. It returns, with all engines stopped, when it is told to end,
-// when in ends, or shortly before the grace period is over.
+// Run reads desired states from in and writes reports to out. It returns, with all engines stopped, when it is told to
+// exit, when in ends, or shortly before the grace period is over.
 func Run(o Options, s Signals, in io.Reader, out io.Writer) {
-	o.Examine = cmp.Or(o.Examine, defaultExamine)
+	o.HealthInterval = cmp.Or(o.HealthInterval, defaultHealthInterval)
 	w := &worker{
 		o: o, key: protocol.NewKey(), replicas: map[string]*replica{}, unsupported: map[string][]string{}, keyOwners: map[string]string{},
 		versions: map[string]string{}, results: make(chan func()), exited: make(chan struct{}),
 	}
 	defer close(w.exited)
 	w.record(o.measure(context.Background()))
-	w.updateCapacity(w.sampled)
+	w.updateCapacity(w.lastSample)
 	go w.read(in)
-	examine, measure := time.NewTicker(o.Examine), time.NewTicker(min(measureEvery, o.Examine))
-	defer examine.Stop()
-	defer measure.Stop()
-	ticks := time.Tick(min(pollEvery, o.Examine))
+	healthTicker, measureTicker := time.NewTicker(o.HealthInterval), time.NewTicker(min(measureEvery, o.HealthInterval))
+	defer healthTicker.Stop()
+	defer measureTicker.Stop()
+	ticks := time.Tick(min(pollEvery, o.HealthInterval))
 	var deadline <-chan time.Time
 	for {
 		w.step()
-		if w.want.End && len(w.replicas) == 0 {
+		if w.want.Exit && len(w.replicas) == 0 {
 			return
 		}
 		w.report(out)
@@ -120,14 +120,14 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		select {
 		case apply := <-w.results:
 			apply()
-		case <-s.Leave:
-			s.Leave, w.leave = nil, time.Now().Add(o.Grace)
+		case <-s.Preempted:
+			s.Preempted, w.exitDeadline = nil, time.Now().Add(o.Grace)
 			deadline = time.After(max(o.Grace-stopMargin, o.Grace/2))
 		case <-deadline:
-			w.want.End = true
-		case <-s.Woken:
+			w.want.Exit = true
+		case <-s.Continued:
 			w.refreeze()
-		case <-examine.C:
+		case <-healthTicker.C:
 			w.checkHealth()
 		case <-poll:
 			for _, r := range w.replicas { // order: each is polled alone
@@ -135,35 +135,36 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 					w.pollUsage(r, out)
 				}
 			}
-		case <-measure.C:
+		case <-measureTicker.C:
 			for _, r := range w.replicas { // order: each is polled alone
 				w.pollUsage(r, out)
 			}
-			w.survey()
+			w.measureInBackground()
 		}
 	}
 }
 
-// read passes Wants to the loop. A line that is not JSON is what a client left half-written.
+// read passes desired states to the loop. It skips invalid lines, which a disconnected client may have left
+// half-written.
 func (w *worker) read(in io.Reader) {
 	for lines := bufio.NewReader(in); ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
-			w.post(func() { w.want.End = true })
+			w.post(func() { w.want.Exit = true })
 			return
 		}
-		var want protocol.Want
+		var want protocol.DesiredState
 		if line = bytes.TrimSpace(line); len(line) > 0 && json.Unmarshal(line, &want) != nil {
 			w.o.logf("ignoring a line of input that is not a desired state: %.100q", line)
 			continue
 		}
 		w.post(func() {
 			if want.Revision == 0 { // a request for a report
-				w.reported = protocol.Report{}
+				w.lastReport = protocol.Report{}
 				for _, r := range w.replicas { // order: each is reset alone
 					r.load = usageWatch{}
 				}
-			} else if want.Revision >= w.want.Revision && !w.want.End {
+			} else if want.Revision >= w.want.Revision && !w.want.Exit {
 				w.want = want
 			}
 		})
@@ -183,11 +184,11 @@ func (w *worker) step() {
 	wanted, cold := map[string]protocol.Engine{}, map[string]bool{}
 	for _, e := range w.want.Engines {
 		switch {
-		case w.want.End:
+		case w.want.Exit:
 		case e.State == schedule.Cold:
 			cold[e.Model] = true
 			if !w.readAhead[e.Model] {
-				go readAhead(e, cmp.Or(w.sampled.hostFreeMiB, w.o.HostMiB))
+				go readAhead(e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
 			}
 		default:
 			wanted[e.Model] = e
@@ -222,21 +223,21 @@ func (w *worker) processes() (all []*process) {
 }
 
 func (w *worker) isSettled() bool {
-	return !slices.ContainsFunc(w.sortedReplicas(), func(r *replica) bool { return r.Changes != "" })
+	return !slices.ContainsFunc(w.sortedReplicas(), func(r *replica) bool { return r.ChangingTo != "" })
 }
 
 // checkHealth probes the engines that are awake, and stops those that keep failing.
 func (w *worker) checkHealth() {
 	for _, r := range w.replicas { // order: each is probed alone
-		if r.State != schedule.Awake || r.Changes != "" {
+		if r.State != schedule.Awake || r.ChangingTo != "" {
 			continue
 		}
-		p, change := r.process, r.change
+		p, generation := r.process, r.generation
 		go func() {
-			err := p.checkHealth(context.Background(), w.o.Examine)
+			err := p.checkHealth(context.Background(), w.o.HealthInterval)
 			w.post(func() {
 				switch {
-				case r.change != change || r.process != p:
+				case r.generation != generation || r.process != p:
 				case err == nil:
 					r.missedChecks = 0
 					p.output.noteHealthy()
@@ -253,18 +254,18 @@ func (w *worker) checkHealth() {
 // report writes the observed state, if it is new.
 func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
-		Revision: w.want.Revision, Protocol: protocol.Version, Leave: w.leave, Freezes: w.o.Freezes,
-		HostMiB: w.o.HostMiB, HostFreeMiB: w.sampled.hostFreeMiB, GPUMiB: w.usableMiB(),
+		Revision: w.want.Revision, Protocol: protocol.Version, ExitDeadline: w.exitDeadline, FakeGPUs: w.o.FakeGPUs,
+		HostMiB: w.o.HostMiB, HostFreeMiB: w.lastSample.hostFreeMiB, GPUMiB: w.usableMiB(),
 		MemoryLimit: w.o.MemoryLimit, PublicKey: w.key.PublicKey().Bytes(),
 	}
 	for _, r := range w.sortedReplicas() {
 		report.Engines = append(report.Engines, w.status(r))
 	}
-	if reflect.DeepEqual(report, w.reported) {
+	if reflect.DeepEqual(report, w.lastReport) {
 		return
 	}
 	if err := json.NewEncoder(out).Encode(report); err != nil {
 		w.o.logf("cannot write a report: %s", err)
 	}
-	w.reported = report
+	w.lastReport = report
 }

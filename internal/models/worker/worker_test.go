@@ -34,7 +34,7 @@ func TestSlowStart(t *testing.T) {
 	}
 	suspended := h.move(slow, asleep)
 	h.eventually("the other engine to stop", func() bool { return len(h.report().Engines) == 1 })
-	if pids := proc.Below(os.Getpid()); !suspended.Suspended || suspended.Sleeps || len(pids) != 1 || proc.Stat(pids[0])[0] != "T" {
+	if pids := proc.ScanDescendants(os.Getpid()); !suspended.Suspended || suspended.Sleeps || len(pids) != 1 || proc.Stat(pids[0])[0] != "T" {
 		t.Errorf("got %+v and processes %v, want one frozen process that is not ready", suspended, pids)
 	}
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
@@ -54,14 +54,16 @@ func TestRestart(t *testing.T) {
 		change func()
 		starts int
 	}{
-		{func() { e.GPUMiB, e.KVMiB, e.KVTokens, e.Busy, e.From, e.Start = 9000, 2000, 10, true, "x", time.Hour }, 1},
+		{func() {
+			e.GPUMiB, e.KVMiB, e.KVTokens, e.Busy, e.ReloadFrom, e.StartTimeout = 9000, 2000, 10, true, "x", time.Hour
+		}, 1},
 		{func() { e.LoRA = engine.LoRA{Slots: 8, Rank: 8, All: []engine.Adapter{{Name: "a", Path: "/a"}}} }, 1},
 		{func() { e.LoRA.Rank = 32 }, 2},
 		{func() { e.Command = append(e.Command, "--enforce-eager") }, 3},
 	} {
 		c.change()
 		s := h.move(e, awake)
-		if starts := h.awaitLog("started with", c.starts); starts != c.starts || s.Asked != h.revision || (s.KVMiB == 1000) != (starts == 1) {
+		if starts := h.awaitLog("started with", c.starts); starts != c.starts || s.StateRevision != h.revision || (s.KVMiB == 1000) != (starts == 1) {
 			t.Errorf("change %d: got %d starts and %+v, want %d starts and asked %d", i, starts, s, c.starts, h.revision)
 		}
 	}
@@ -86,9 +88,9 @@ func TestFailures(t *testing.T) {
 		t.Run(c.why, func(t *testing.T) {
 			o, e := Options{}, mock("vllm", "m", "MOCK_FAULT="+c.fault)
 			if c.then == "/hang" {
-				o.Examine = 200 * time.Millisecond
+				o.HealthInterval = 200 * time.Millisecond
 			} else if c.fault == "unhealthy" {
-				e.Start = 50 * time.Millisecond
+				e.StartTimeout = 50 * time.Millisecond
 			}
 			h := newHarness(t, o)
 			h.want(as(e, awake))
@@ -100,11 +102,11 @@ func TestFailures(t *testing.T) {
 				h.poke(h.await("m", func(s protocol.Status) bool { return s.State == awake || failed(s) }), c.then)
 			}
 			s := h.await("m", failed)
-			if !strings.Contains(s.Why, c.why) || s.OutOfMemory != c.outOfMemory || s.NeedKVMiB != c.needKVMiB || s.Asked != h.revision {
+			if !strings.Contains(s.Failure, c.why) || s.OutOfMemory != c.outOfMemory || s.NeedKVMiB != c.needKVMiB || s.StateRevision != h.revision {
 				t.Errorf("got %+v, want %+v", s, c)
 			}
-			e.State, e.Asked = awake, s.Asked
-			h.send(protocol.Want{Engines: []protocol.Engine{e}})
+			e.State, e.StateRevision = awake, s.StateRevision
+			h.send(protocol.DesiredState{Engines: []protocol.Engine{e}})
 			if again := h.await("m", func(protocol.Status) bool { return true }); !failed(again) {
 				t.Errorf("it was restarted without being asked for: %+v", again)
 			}
@@ -136,7 +138,7 @@ func TestOnlyAGuessedParserIsDropped(t *testing.T) {
 	h.move(guessed, awake)
 	h.awaitLog("guessed: gpupool: the engine rejected --tool-call-parser", 1)
 	h.want(as(own, awake))
-	if s := h.await("own", failed); !strings.Contains(s.Why, "exited") {
+	if s := h.await("own", failed); !strings.Contains(s.Failure, "exited") {
 		t.Errorf("got %+v", s)
 	}
 }
@@ -156,7 +158,7 @@ func TestAdapters(t *testing.T) {
 			s := h.withAdapters(e, sql, law, missing)
 			check(s, 0, "base/sql")
 			check(s, 1, "base/law") // although it has the base model's name
-			if a := s.Adapters[2]; a.ID != "" || !strings.Contains(a.Why, "/missing") {
+			if a := s.Adapters[2]; a.ID != "" || !strings.Contains(a.Failure, "/missing") {
 				t.Errorf("got %+v, want an error that names the file", a)
 			}
 			h.move(e, asleep) // lists none, but a sleeping engine is left alone
@@ -182,11 +184,11 @@ func TestSlowAdapter(t *testing.T) {
 	h.want(as(e, awake))
 	h.await("base", func(s protocol.Status) bool { return len(s.Adapters) == 1 })
 	h.want(as(e, asleep))
-	h.await("base", func(s protocol.Status) bool { return s.Changes == asleep })
+	h.await("base", func(s protocol.Status) bool { return s.ChangingTo == asleep })
 	if err := os.WriteFile(slow.Path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s := h.await("base", at(asleep)); len(s.Adapters) != 2 || s.Adapters[0].Why != "" {
+	if s := h.await("base", at(asleep)); len(s.Adapters) != 2 || s.Adapters[0].Failure != "" {
 		t.Errorf("got %+v, want both adapters loaded", s.Adapters)
 	}
 }
@@ -207,9 +209,9 @@ func TestReload(t *testing.T) {
 			h, a, b := newHarness(t, Options{}), mock("vllm", "a", c.env), mock("vllm", "b", c.env)
 			h.complete(a, h.move(a, awake), nil, 1) // fills the prefix cache
 			h.move(a, c.from)
-			b.From, b.Weights = "a", "b"
+			b.ReloadFrom, b.Weights = "a", "b"
 			h.move(b, awake)
-			b.From, b.Weights = "", ""
+			b.ReloadFrom, b.Weights = "", ""
 			h.move(b, asleep)
 			s := h.move(b, awake)
 			got, starts := h.complete(b, s, nil, 1), h.awaitLog("started with", c.starts)
@@ -225,26 +227,26 @@ func TestPreempted(t *testing.T) {
 	h, e := newHarness(t, Options{Grace: time.Hour}), mock("command", "m")
 	s := h.move(e, awake)
 	h.leave <- syscall.SIGTERM
-	h.eventually("a deadline", func() bool { return !h.report().Leave.IsZero() })
+	h.eventually("a deadline", func() bool { return !h.report().ExitDeadline.IsZero() })
 	h.complete(e, s, nil, 1)
-	h.send(protocol.Want{End: true})
+	h.send(protocol.DesiredState{Exit: true})
 	<-h.exited
 
 	h = newHarness(t, Options{Grace: time.Millisecond})
 	h.move(e, awake)
 	h.leave <- syscall.SIGTERM
 	<-h.exited
-	if pids := proc.Below(os.Getpid()); len(pids) > 0 {
+	if pids := proc.ScanDescendants(os.Getpid()); len(pids) > 0 {
 		t.Errorf("processes %v are left", pids)
 	}
 }
 
 // TestRefreeze: a frozen engine is frozen again after the whole task was continued.
 func TestRefreeze(t *testing.T) {
-	h, e := newHarness(t, Options{Freezes: true}), mock("command", "m")
+	h, e := newHarness(t, Options{FakeGPUs: true}), mock("command", "m")
 	h.move(e, awake)
 	h.move(e, asleep)
-	pids := proc.Below(os.Getpid())
+	pids := proc.ScanDescendants(os.Getpid())
 	if len(pids) != 1 || syscall.Kill(pids[0], syscall.SIGCONT) != nil {
 		t.Fatalf("got processes %v, want one that can be continued", pids)
 	}
@@ -322,7 +324,7 @@ func TestFindGPUs(t *testing.T) {
 			value, _, _ := strings.Cut(rest, " ")
 			return value, ok
 		})
-		if got := (found{o.Freezes, o.Devices != nil, o.Checkpoint != nil, o.LimitMiB}); got != want {
+		if got := (found{o.FakeGPUs, o.Devices != nil, o.Checkpoint != nil, o.LimitMiB}); got != want {
 			t.Errorf("%s: got %+v, want %+v", env, got, want)
 		}
 	}

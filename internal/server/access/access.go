@@ -25,7 +25,7 @@ import (
 
 // Access holds the server's authenticators, secret store and audit log.
 type Access struct {
-	Shells *Shells
+	Shells *Shells // cleans up the saved environments of tasks
 
 	config     config.Config
 	log        *slog.Logger
@@ -55,9 +55,9 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 			Issuer:      o.Issuer,
 			Audience:    o.Audience,
 			CA:          o.CA,
-			TenantClaim: o.Tenant,
-			GroupsClaim: o.Groups,
-			NameClaim:   o.Name,
+			TenantClaim: o.TenantClaim,
+			GroupsClaim: o.GroupsClaim,
+			NameClaim:   o.NameClaim,
 			Scopes:      o.Scopes,
 			Groups:      auth.Groups{Admins: o.Admins, Operators: o.Operators, Viewers: o.Viewers},
 		})
@@ -66,7 +66,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 		}
 	}
 	if t := c.Server.TLS; t.Enabled() {
-		minVersion := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.Min]
+		minVersion := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.MinVersion]
 		a.tls, err = auth.NewTLS(auth.TLSOptions{
 			Cert:          t.Cert,
 			Key:           t.Key,
@@ -100,21 +100,21 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	c.Admin = a.admin
 	c.Audit = a.audit
 	c.Secrets = a.secrets
-	c.Limits = api.Limits{PerSecond: cfg.Limits.Calls, Burst: cfg.Limits.Burst, Concurrent: cfg.Limits.Concurrent, FailuresPerMinute: cfg.Limits.Failed}
+	c.Limits = api.Limits{PerSecond: cfg.Limits.CallsPerSecond, Burst: cfg.Limits.Burst, Concurrent: cfg.Limits.Concurrent, FailuresPerMinute: cfg.Limits.AuthFailuresPerMinute}
 	c.Dirs = cfg.Tasks.Dirs
-	c.UploadMiB = int64(cfg.Tasks.Upload)
+	c.UploadMiB = int64(cfg.Tasks.MaxUpload)
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
 	c.PrivateQueue = cfg.Queue.Private
-	c.AsUsers = a.localUsers.ServerUID == 0
+	c.CanRunAsUsers = a.localUsers.ServerUID == 0
 	c.UserTenantLimit = cfg.Auth.Users.LimitGPUs
-	c.DefaultImage = cfg.Kubernetes.Serve && !cfg.Kubernetes.SharedHome || !cfg.Kubernetes.Serve && cfg.Podman.Image != ""
+	c.HasDefaultImage = cfg.Kubernetes.Serve && !cfg.Kubernetes.SharedHome || !cfg.Kubernetes.Serve && cfg.Podman.Image != ""
 	if a.oidc != nil {
 		c.OIDC = a.oidc
 	}
-	if x := cfg.Auth.Certificates; a.tls != nil {
+	if certs := cfg.Auth.Certificates; a.tls != nil {
 		c.Certificate = auth.Certificates{
-			TenantFrom: x.Tenant,
-			Groups:     auth.Groups{Admins: x.Admins, Operators: x.Operators, Viewers: x.Viewers},
+			TenantFrom: certs.TenantFrom,
+			Groups:     auth.Groups{Admins: certs.Admins, Operators: certs.Operators, Viewers: certs.Viewers},
 		}.Identify
 	}
 	return c

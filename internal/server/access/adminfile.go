@@ -24,16 +24,16 @@ type adminFile struct {
 
 	onChange func(hash string) // called with each new hash; may be nil
 
-	mu      sync.Mutex
-	modTime time.Time // of the file when it was last read
-	hash    string
-	old     previousToken
+	mu       sync.Mutex
+	modTime  time.Time // of the file when it was last read
+	hash     string
+	previous previousToken
 }
 
 // previousToken is the content of admin.token.old.
 type previousToken struct {
-	Hash string    `json:"hash"`
-	Ends time.Time `json:"ends"`
+	Hash    string    `json:"hash"`
+	Expires time.Time `json:"ends"`
 }
 
 func openAdminFile(path string) (*adminFile, error) {
@@ -49,15 +49,15 @@ func openAdminFile(path string) (*adminFile, error) {
 	if info, err := os.Stat(path); err == nil {
 		a.modTime = info.ModTime()
 	}
-	if err := a.readOld(); err != nil {
+	if err := a.readPrevious(); err != nil {
 		return nil, err
 	}
 	return a, nil
 }
 
-// readOld loads the previous token's hash, if there is one.
-func (a *adminFile) readOld() error {
-	b, err := os.ReadFile(a.oldPath())
+// readPrevious loads the previous token's hash, if there is one.
+func (a *adminFile) readPrevious() error {
+	b, err := os.ReadFile(a.previousPath())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -66,13 +66,13 @@ func (a *adminFile) readOld() error {
 	}
 	var old previousToken
 	if err := json.Unmarshal(b, &old); err != nil {
-		return fmt.Errorf("%s is damaged: remove it; only a token that was rotated out is lost: %w", a.oldPath(), err)
+		return fmt.Errorf("%s is damaged: remove it; only a token that was rotated out is lost: %w", a.previousPath(), err)
 	}
-	a.old = old
+	a.previous = old
 	return nil
 }
 
-func (a *adminFile) oldPath() string { return a.path + ".old" }
+func (a *adminFile) previousPath() string { return a.path + ".old" }
 
 // token returns the current token.
 func (a *adminFile) token() (string, error) { return datadir.Token(a.path, "admin", api.NewAdminToken) }
@@ -89,18 +89,18 @@ func (a *adminFile) Hashes(now time.Time) []string {
 			a.hash = api.HashToken(strings.TrimSpace(string(b)))
 			a.modTime = info.ModTime()
 			a.notify()
-			_ = a.readOld() // Another server may have rotated the token. On error, only the grace period is lost.
+			_ = a.readPrevious() // Another server may have rotated the token. On error, only the grace period is lost.
 		}
 	}
-	if a.old.Hash != "" && now.Before(a.old.Ends) {
-		return []string{a.hash, a.old.Hash}
+	if a.previous.Hash != "" && now.Before(a.previous.Expires) {
+		return []string{a.hash, a.previous.Hash}
 	}
 	return []string{a.hash}
 }
 
 // Rotate implements api.AdminFile. It stores the old hash first, so that the old token stays valid after a crash
 // at any point.
-func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
+func (a *adminFile) Rotate(oldExpiry time.Time) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fromCredential {
@@ -108,8 +108,8 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 			"the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: replace it there and restart the server",
 			filepath.Base(a.path))
 	}
-	old := previousToken{Hash: a.hash, Ends: oldEnds}
-	err := a.writeOld(old)
+	old := previousToken{Hash: a.hash, Expires: oldExpiry}
+	err := a.writePrevious(old)
 	token := api.NewAdminToken()
 	if err == nil {
 		err = datadir.Write(a.path, []byte(token+"\n"))
@@ -118,7 +118,7 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 		return "", fmt.Errorf("the admin token was not rotated: %w", err)
 	}
 	a.hash = api.HashToken(token)
-	a.old = old
+	a.previous = old
 	a.notify()
 	if info, err := os.Stat(a.path); err == nil {
 		a.modTime = info.ModTime()
@@ -126,20 +126,20 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 	return token, nil
 }
 
-func (a *adminFile) writeOld(old previousToken) error {
+func (a *adminFile) writePrevious(old previousToken) error {
 	b, err := json.Marshal(old)
 	if err != nil {
 		return err
 	}
-	return datadir.Write(a.oldPath(), append(b, '\n'))
+	return datadir.Write(a.previousPath(), append(b, '\n'))
 }
 
-// alsoAccept accepts another token for a while, as if it had been rotated out.
+// alsoAccept accepts another token until its expiry, as if it had been rotated out.
 func (a *adminFile) alsoAccept(old previousToken) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.old = old
-	return a.writeOld(old)
+	a.previous = old
+	return a.writePrevious(old)
 }
 
 // notify calls onChange asynchronously, because the caller holds a.mu.

@@ -23,9 +23,9 @@ const remoteUID = -1
 
 func newConnLimiter() *connLimiter {
 	l := &connLimiter{limit: 1000, open: map[int64]int{}, owner: map[net.Conn]int64{}}
-	var files unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
-		l.limit = int(min(files.Cur/4, 100_000))
+	var fileLimit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &fileLimit); err == nil {
+		l.limit = int(min(fileLimit.Cur/4, 100_000))
 	}
 	return l
 }

@@ -26,15 +26,16 @@ func peerOf(c *net.UnixConn) (p auth.Peer, err error) {
 	controlErr := raw.Control(func(fd uintptr) {
 		var cred *unix.Ucred
 		if cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			p = auth.Peer{UID: cred.Uid, GID: cred.Gid, PID: int(cred.Pid), Confined: confined(cred.Pid)}
+			p = auth.Peer{UID: cred.Uid, GID: cred.Gid, PID: int(cred.Pid), Confined: hasNoNewPrivs(cred.Pid)}
 			p.Groups, err = peerGroups(fd)
 		}
 	})
 	return p, errors.Join(controlErr, err)
 }
 
-// confined reports whether a process has no_new_privs set. It fails closed if the process has exited.
-func confined(pid int32) bool {
+// hasNoNewPrivs reports whether a process has no_new_privs set, and so cannot use sudo. It fails closed: the result is
+// true if the process has exited.
+func hasNoNewPrivs(pid int32) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	return err != nil || !bytes.Contains(b, []byte("\nNoNewPrivs:\t0\n"))
 }
@@ -53,8 +54,8 @@ func peerGroups(fd uintptr) ([]uint32, error) {
 			return nil, errno
 		}
 		groups := make([]uint32, 0, size/4)
-		for at := range size / 4 {
-			groups = append(groups, binary.NativeEndian.Uint32(b[at*4:]))
+		for i := range size / 4 {
+			groups = append(groups, binary.NativeEndian.Uint32(b[i*4:]))
 		}
 		return groups, nil
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// SharedSecrets is like Secrets, but replicates the store to the journal if that is shared.
+// SharedSecrets is like Secrets, but if the journal is shared between servers (Redis), the store is replicated there.
 func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 	store := Secrets(c)
 	files, shared := j.(journal.Files)
@@ -27,7 +27,7 @@ func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 		return store, nil
 	}
 	sealed := sealedFiles{Files: files}
-	if path := c.Journal.EncryptionKey; path != "" {
+	if path := c.Journal.EncryptionKeyFile; path != "" {
 		b, err := os.ReadFile(path)
 		text := strings.TrimSpace(string(b))
 		if err != nil || len(text) < 32 {
@@ -81,12 +81,12 @@ func (a *Access) EnableMirror(j journal.Journal) (err error) {
 	if a.secrets, err = SharedSecrets(a.config, j); a.secrets.Mirror == nil {
 		return err
 	}
-	if a.config.Journal.EncryptionKey == "" {
+	if a.config.Journal.EncryptionKeyFile == "" {
 		a.log.Info("secrets and task environments are stored unencrypted in Redis: set journal.encryption_key_file to encrypt them")
 	}
 	a.Shells.store = a.secrets
 	a.admin.onChange = func(hash string) {
-		if err := a.publishAdmin(context.Background(), hash); err != nil {
+		if err := a.publishAdminHash(context.Background(), hash); err != nil {
 			a.log.Debug("the admin token's hash was not shared", "err", err) // This is expected on a follower.
 		}
 	}
@@ -102,7 +102,7 @@ const sharedAdminFile = "admin-token"
 // matches the lifetime of the sessions that were opened with that token.
 const adoptedTokenTTL = 12 * time.Hour
 
-func (a *Access) publishAdmin(ctx context.Context, hash string) error {
+func (a *Access) publishAdminHash(ctx context.Context, hash string) error {
 	id, err := datadir.Installation(a.config.Server.Data)
 	if err != nil {
 		return err
@@ -127,11 +127,11 @@ func (a *Access) TakeOver(ctx context.Context) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	var last sharedAdmin
-	if id, err := datadir.Installation(a.config.Server.Data); err == nil && json.Unmarshal(b, &last) == nil && last.Installation != id {
-		if err := a.admin.alsoAccept(previousToken{last.Hash, time.Now().Add(adoptedTokenTTL)}); err != nil {
+	var previousLeader sharedAdmin
+	if id, err := datadir.Installation(a.config.Server.Data); err == nil && json.Unmarshal(b, &previousLeader) == nil && previousLeader.Installation != id {
+		if err := a.admin.alsoAccept(previousToken{previousLeader.Hash, time.Now().Add(adoptedTokenTTL)}); err != nil {
 			return err
 		}
 	}
-	return a.publishAdmin(ctx, a.admin.Hashes(time.Now())[0])
+	return a.publishAdminHash(ctx, a.admin.Hashes(time.Now())[0])
 }

@@ -14,19 +14,20 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// keptForRerun is how long the shell of a task that failed or expired is kept for `gpupool task rerun`.
-const keptForRerun = 7 * 24 * time.Hour
+// rerunRetention is how long the environment of a failed or expired task is kept for `gpupool task rerun`.
+const rerunRetention = 7 * 24 * time.Hour
 
-// Shells deletes a task's stored shell (its submitter's directory and environment) once the task has ended and
-// cannot be rerun, because environments contain credentials. It is a loop.Watcher.
+// Shells garbage-collects stored shells. A shell is the working directory and environment that a task was submitted
+// from. It may contain credentials, so it is deleted once the task has ended and cannot be rerun. Shells is a
+// loop.Watcher.
 type Shells struct {
 	store secrets.Store
 	log   *slog.Logger
 
-	mu    sync.Mutex
-	of    map[work.TaskID]shell
-	tasks map[shell]int // reference counts; the tasks of an array share a shell
-	ended []endedTask   // tasks whose shells are kept for a rerun, oldest first
+	mu        sync.Mutex
+	byTask    map[work.TaskID]shellKey
+	refCounts map[shellKey]int // the tasks of an array share a shell
+	ended     []endedTask      // tasks whose shells are kept for a rerun, oldest first
 }
 
 type endedTask struct {
@@ -34,36 +35,36 @@ type endedTask struct {
 	at work.Time
 }
 
-type shell struct{ tenant, name string }
+type shellKey struct{ tenant, name string }
 
 func newShells(store secrets.Store, log *slog.Logger) *Shells {
-	return &Shells{store: store, log: log, of: map[work.TaskID]shell{}, tasks: map[shell]int{}}
+	return &Shells{store: store, log: log, byTask: map[work.TaskID]shellKey{}, refCounts: map[shellKey]int{}}
 }
 
 // Seed counts the references of the recovered tasks, and deletes all other shells.
 func (s *Shells) Seed(e *engine.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	clear(s.of)
-	clear(s.tasks)
+	clear(s.byTask)
+	clear(s.refCounts)
 	s.ended = nil
 	for _, t := range e.Tasks() {
 		switch {
 		case !t.State.Terminal() || t.OnEndPending():
 			s.add(t.ID, t.Spec)
-		case t.Spec.Shell != "" && t.RerunAs == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(keptForRerun):
+		case t.Spec.Shell != "" && t.RerunAs == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
 			s.add(t.ID, t.Spec)
 			s.ended = append(s.ended, endedTask{t.ID, t.Ended})
 		}
 	}
 	slices.SortFunc(s.ended, func(a, b endedTask) int { return cmp.Compare(a.at, b.at) })
-	s.warn(s.store.PruneShells(func(tenant, name string) bool { return s.tasks[shell{tenant, name}] > 0 }))
+	s.warn(s.store.PruneShells(func(tenant, name string) bool { return s.refCounts[shellKey{tenant, name}] > 0 }))
 }
 
 func (s *Shells) add(id work.TaskID, spec *work.Spec) {
-	if x := (shell{spec.Tenant, spec.Shell}); x.name != "" && s.of[id] != x {
-		s.of[id] = x
-		s.tasks[x]++
+	if key := (shellKey{spec.Tenant, spec.Shell}); key.name != "" && s.byTask[id] != key {
+		s.byTask[id] = key
+		s.refCounts[key]++
 	}
 }
 
@@ -72,7 +73,7 @@ func (s *Shells) Commit(c loop.Commit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, ev := range c.Events { // Add first, because an on-end command needs the shell of the task that has just ended.
-		if f, is := ev.Fact.(engine.Submitted); is {
+		if f, ok := ev.Fact.(engine.Submitted); ok {
 			s.add(f.Task, f.Spec)
 		}
 	}
@@ -80,19 +81,19 @@ func (s *Shells) Commit(c loop.Commit) {
 		switch f := ev.Fact.(type) {
 		case engine.Submitted:
 			s.release(f.RerunOf)
-		case engine.Became:
-			if _, has := s.of[f.Task]; has && f.State.Rerunnable(f.Reason.Code) {
+		case engine.StateChanged:
+			if _, has := s.byTask[f.Task]; has && f.State.Rerunnable(f.Reason.Code) {
 				s.ended = append(s.ended, endedTask{f.Task, ev.At})
 			} else if f.State.Terminal() {
 				s.release(f.Task)
 			}
-		case engine.Forgotten:
+		case engine.TasksPurged:
 			for _, id := range f.Tasks {
 				s.release(id)
 			}
 		}
 	}
-	for len(s.ended) > 0 && c.At >= s.ended[0].at.Add(keptForRerun) {
+	for len(s.ended) > 0 && c.At >= s.ended[0].at.Add(rerunRetention) {
 		s.release(s.ended[0].id)
 		s.ended = s.ended[1:]
 	}
@@ -100,15 +101,15 @@ func (s *Shells) Commit(c loop.Commit) {
 
 // release deletes a task's shell, unless another task needs it.
 func (s *Shells) release(id work.TaskID) {
-	x, has := s.of[id]
-	if !has {
+	key, ok := s.byTask[id]
+	if !ok {
 		return
 	}
-	delete(s.of, id)
-	s.tasks[x]--
-	if s.tasks[x] == 0 {
-		delete(s.tasks, x)
-		s.drop(x)
+	delete(s.byTask, id)
+	s.refCounts[key]--
+	if s.refCounts[key] == 0 {
+		delete(s.refCounts, key)
+		s.drop(key)
 	}
 }
 
@@ -119,19 +120,19 @@ func (s *Shells) Published(*loop.View) {}
 func (s *Shells) ReleaseUnused(tenant, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.tasks[shell{tenant, name}] == 0 {
-		s.drop(shell{tenant, name})
+	if s.refCounts[shellKey{tenant, name}] == 0 {
+		s.drop(shellKey{tenant, name})
 	}
 }
 
 // drop deletes a shell, or tries again later if a backup has pinned it. s.mu is held.
-func (s *Shells) drop(x shell) {
-	err := s.store.DeleteShell(x.tenant, x.name)
+func (s *Shells) drop(key shellKey) {
+	err := s.store.DeleteShell(key.tenant, key.name)
 	if !errors.Is(err, secrets.ErrPinned) {
 		s.warn(err)
 		return
 	}
-	time.AfterFunc(time.Second, func() { s.ReleaseUnused(x.tenant, x.name) })
+	time.AfterFunc(time.Second, func() { s.ReleaseUnused(key.tenant, key.name) })
 }
 
 func (s *Shells) warn(err error) {

@@ -13,18 +13,18 @@ import (
 
 // TestShellKeptForRerun: an environment is stored only as long as a task or its rerun may need it.
 func TestShellKeptForRerun(t *testing.T) {
-	failed := engine.Became{Task: 1, State: work.Failed}
+	failed := engine.StateChanged{Task: 1, State: work.Failed}
 	for name, tc := range map[string]struct {
 		facts []engine.Fact
 		later time.Duration
 		kept  bool
 	}{
-		"succeeded":            {facts: []engine.Fact{engine.Became{Task: 1, State: work.Succeeded}}},
-		"cancelled":            {facts: []engine.Fact{engine.Became{Task: 1, State: work.StateCancel}}},
-		"expired":              {facts: []engine.Fact{engine.Became{Task: 1, State: work.Expired}}, kept: true},
+		"succeeded":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Succeeded}}},
+		"cancelled":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.StateCancel}}},
+		"expired":              {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Expired}}, kept: true},
 		"failed yesterday":     {facts: []engine.Fact{failed}, later: 24 * time.Hour, kept: true},
-		"failed a week ago":    {facts: []engine.Fact{failed}, later: keptForRerun},
-		"failed and forgotten": {facts: []engine.Fact{failed, engine.Forgotten{Tasks: []work.TaskID{1}}}},
+		"failed a week ago":    {facts: []engine.Fact{failed}, later: rerunRetention},
+		"failed and forgotten": {facts: []engine.Fact{failed, engine.TasksPurged{Tasks: []work.TaskID{1}}}},
 		"failed and rerun":     {facts: []engine.Fact{failed, engine.Submitted{Task: 2, Spec: &work.Spec{}, RerunOf: 1}}},
 	} {
 		store := secrets.Store{Dir: t.TempDir()}

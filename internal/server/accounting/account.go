@@ -1,9 +1,10 @@
-// Package accounting computes the savings report (docs/savings.md). For each day it records the GPU time that
-// tasks held, the time that static whole-GPU allocation would have held for them, and how much of each was idle.
-// It also tracks loans between pools, estimates savings in shadow mode, and detects thrashing.
+// Package accounting computes the savings report (docs/savings.md). For each day it records the GPU time that tasks
+// held, the time that static whole-GPU allocation would have held for them, and how much of each was idle. It also
+// tracks loans between pools, estimates what a pool would save by sharing GPUs (the shadow estimate), and detects
+// thrashing.
 //
-// Usage is accrued lazily, before each change, and split at midnight then. An account stores at most 400 active
-// days of about 200 bytes each, whatever the number of GPUs or tasks.
+// Usage is accrued lazily, before each change of allocation; an interval that spans midnight is split between its days.
+// An account stores at most 400 active days of about 200 bytes each, whatever the number of GPUs or tasks.
 //
 // Time is in whole milliseconds and GPUs in thousandths, so sums are exact and independent of order. Their product
 // is GPU microseconds; an int64 holds 400 days of 250,000 GPUs.
@@ -39,7 +40,7 @@ type allocation struct {
 }
 
 // isZero reports whether both amounts are zero.
-func (h allocation) isZero() bool { return h == allocation{} }
+func (a allocation) isZero() bool { return a == allocation{} }
 
 // Day is the usage of one UTC day, or the sum of several.
 type Day struct {
@@ -61,7 +62,7 @@ type Day struct {
 type Counts struct {
 	Placed     int   `json:"placed,omitempty"`    // placements from the queue, including after a requeue
 	WaitedMs   int64 `json:"waited_ms,omitempty"` // total queue wait of these placements
-	Woken      int   `json:"woken,omitempty"`     // placements of parked tasks
+	Woken      int   `json:"woken,omitempty"`     // placements of parked (suspended) tasks
 	WokenMs    int64 `json:"woken_ms,omitempty"`  // total wait of these placements
 	Succeeded  int   `json:"succeeded,omitempty"`
 	Failed     int   `json:"failed,omitempty"`
@@ -123,10 +124,10 @@ const DayLength = 24 * time.Hour
 
 const dayMs = int64(DayLength / time.Millisecond)
 
-func ms(t work.Time) int64 { return int64(t) / int64(time.Millisecond) }
+func toMillis(t work.Time) int64 { return int64(t) / int64(time.Millisecond) }
 
 // DayOf returns the number of the UTC day that contains t.
-func DayOf(t work.Time) int { return int(ms(t) / dayMs) }
+func DayOf(t work.Time) int { return int(toMillis(t) / dayMs) }
 
 // Account is the current allocation and the usage history of a pool, or of one tenant in it. The current
 // allocation is not persisted, because it is rebuilt from the leases.
@@ -144,7 +145,7 @@ func (a *Account) isEmpty() bool {
 
 // advance accrues usage at the current allocation up to now.
 func (a *Account) advance(now work.Time) {
-	from, to := ms(a.At), ms(now)
+	from, to := toMillis(a.At), toMillis(now)
 	if to <= from {
 		return
 	}
@@ -188,27 +189,27 @@ func (a *Account) today(now work.Time) *Counts {
 	return &a.ensureDay(DayOf(now)).Counts
 }
 
-// adjust adds h, which may be negative, to the current allocation.
-func (a *Account) adjust(k Kind, h allocation, now work.Time) {
+// adjust adds delta, which may be negative, to the current allocation.
+func (a *Account) adjust(k Kind, delta allocation, now work.Time) {
 	a.advance(now)
-	a.Static[k] += h.Static
-	a.Held[k] += h.Held
+	a.Static[k] += delta.Static
+	a.Held[k] += delta.Held
 }
 
-// reclassify moves h from one kind to another, retroactively from since, because idleness is detected only after a
-// delay.
-func (a *Account) reclassify(h allocation, oldKind, newKind Kind, since, now work.Time) {
-	a.adjust(oldKind, allocation{-h.Static, -h.Held}, now)
-	a.adjust(newKind, h, now)
-	to := ms(now)
-	for from := max(ms(since), to-RetentionDays*dayMs); from < to; {
+// reclassify moves alloc from one kind to another. The change is backdated to since, because idleness is detected only
+// after a delay.
+func (a *Account) reclassify(alloc allocation, oldKind, newKind Kind, since, now work.Time) {
+	a.adjust(oldKind, allocation{-alloc.Static, -alloc.Held}, now)
+	a.adjust(newKind, alloc, now)
+	to := toMillis(now)
+	for from := max(toMillis(since), to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		if i, found := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); found {
 			d := &a.Days[i]
-			d.Static[oldKind] -= h.Static * (end - from)
-			d.Static[newKind] += h.Static * (end - from)
-			d.Held[oldKind] -= h.Held * (end - from)
-			d.Held[newKind] += h.Held * (end - from)
+			d.Static[oldKind] -= alloc.Static * (end - from)
+			d.Static[newKind] += alloc.Static * (end - from)
+			d.Held[oldKind] -= alloc.Held * (end - from)
+			d.Held[newKind] += alloc.Held * (end - from)
 		}
 		from = end
 	}
@@ -216,8 +217,8 @@ func (a *Account) reclassify(h allocation, oldKind, newKind Kind, since, now wor
 
 // daysAsOf returns a copy of the days with usage accrued up to now.
 func (a *Account) daysAsOf(now work.Time) []Day {
-	x := *a
-	x.Days = slices.Clone(a.Days)
-	x.advance(now)
-	return x.Days
+	clone := *a
+	clone.Days = slices.Clone(a.Days)
+	clone.advance(now)
+	return clone.Days
 }

@@ -11,57 +11,58 @@ import (
 // Check verifies the ledger's invariants, for tests and gpupool journal verify. Current allocations and loans must
 // match a recount from the engine. A pool's days must be the sum of its tenants' days, and consistent with their
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
-func (b *Ledger) Check() error {
-	fresh := scanEngine(b.e)
-	for name, p := range b.pools { // order: any violation may be reported
-		q := fresh.pools[name]
+func (lg *Ledger) Check() error {
+	recount := scanEngine(lg.e)
+	for name, p := range lg.pools { // order: any violation may be reported
+		wantPool := recount.pools[name]
 		for _, tenant := range slices.Sorted(maps.Keys(p.Tenants)) {
-			if a, w := p.tenant(tenant), q.tenant(tenant); a.Static != w.Static || a.Held != w.Held {
+			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.Static != want.Static || got.Held != want.Held {
 				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v",
-					name, tenant, a.Held, a.Static, w.Held, w.Static)
+					name, tenant, got.Held, got.Static, want.Held, want.Static)
 			}
 		}
-		if a, w := &p.Total, &q.Total; a.Static != w.Static || a.Held != w.Held || a.InUse != w.InUse {
+		if got, want := &p.Total, &wantPool.Total; got.Static != want.Static || got.Held != want.Held || got.InUse != want.InUse {
 			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
-				name, a.Held, a.InUse, a.Static, w.Held, w.InUse, w.Static)
+				name, got.Held, got.InUse, got.Static, want.Held, want.InUse, want.Static)
 		}
 		for borrower, d := range p.debts { // order: any violation may be reported
-			if w := fresh.debt(name, borrower); d.Milli != w.Milli {
-				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, w.Milli)
+			if want := recount.debt(name, borrower); d.Milli != want.Milli {
+				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, want.Milli)
 			}
 		}
-		if j, w := &p.guard.Detector, &q.guard.Detector; j.Active != w.Active || j.Woken != w.Woken || len(p.guard.Log) > maxMoveRecords {
+		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.Active != want.Active || got.Woken != want.Woken || len(p.guard.Log) > maxMoveRecords {
 			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
-				name, j.Active, j.Woken, w.Active, w.Woken)
+				name, got.Active, got.Woken, want.Active, want.Woken)
 		}
-		if err := b.checkShadow(name, p); err != nil {
+		if err := lg.checkShadow(name, p); err != nil {
 			return fmt.Errorf("the shadow of pool %s: %w", name, err)
 		}
-		if err := p.checkDays(b.e.Now()); err != nil {
+		if err := p.checkDays(lg.e.Now()); err != nil {
 			return fmt.Errorf("pool %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// checkShadow verifies that the shadow totals are the sum over the pool's tasks.
-func (b *Ledger) checkShadow(name string, p *pool) error {
+// checkShadow verifies that the totals of the shadow estimate (what the pool would need in dynamic mode) are the sum
+// over the pool's tasks.
+func (lg *Ledger) checkShadow(name string, p *pool) error {
 	type sums struct{ held, busy, need int }
 	var want sums
-	for id, x := range b.tasks { // order: sums
-		t := b.e.Task(id)
+	for id, ent := range lg.tasks { // order: sums
+		t := lg.e.Task(id)
 		if t.Spec.Pool != name {
 			continue
 		}
-		if x.shadow.Milli > 0 && (t.Lease() == nil || t.State == work.Parked || p.mode == work.Dynamic) {
+		if ent.shadow.Milli > 0 && (t.Lease() == nil || t.State == work.Parked || p.mode == work.Dynamic) {
 			return fmt.Errorf("task %d is %s in a pool that is %s, and is counted", id, t.State, p.mode)
 		}
-		want.held += x.shadow.Held
-		if x.shadow.ParkAt == 0 {
-			want.busy += x.shadow.Milli
+		want.held += ent.shadow.Held
+		if ent.shadow.ParkAt == 0 {
+			want.busy += ent.shadow.Milli
 		}
-		if !p.shadow.isParked(&x.shadow) {
-			want.need += x.shadow.Milli
+		if !p.shadow.isParked(&ent.shadow) {
+			want.need += ent.shadow.Milli
 		}
 	}
 	if got := (sums{p.shadow.HeldNow, p.shadow.BusyNow, p.shadow.NeedNow}); got != want {
@@ -76,9 +77,9 @@ func (p *pool) checkDays(now work.Time) error {
 	sums := map[int]Day{}
 	for _, a := range p.Tenants { // order: sums
 		for _, d := range a.daysAsOf(now) {
-			if x := sums[d.Day]; d.Day >= first {
-				x.Add(d)
-				sums[d.Day] = x
+			if sum := sums[d.Day]; d.Day >= first {
+				sum.Add(d)
+				sums[d.Day] = sum
 			}
 		}
 	}
@@ -87,10 +88,10 @@ func (p *pool) checkDays(now work.Time) error {
 		if d.Day < first {
 			continue
 		}
-		x := sums[d.Day]
+		tenantSum := sums[d.Day]
 		delete(sums, d.Day)
-		if d.Static != x.Static || d.Held != x.Held || d.Counts != x.Counts {
-			return fmt.Errorf("day %d: the tenants add up to %+v, but the pool has %+v", d.Day, x, d)
+		if d.Static != tenantSum.Static || d.Held != tenantSum.Held || d.Counts != tenantSum.Counts {
+			return fmt.Errorf("day %d: the tenants add up to %+v, but the pool has %+v", d.Day, tenantSum, d)
 		}
 		if d.Day <= previous {
 			return fmt.Errorf("day %d is kept after day %d", d.Day, previous)
@@ -116,7 +117,7 @@ func (p *pool) checkDay(d Day) error {
 		return fmt.Errorf("%v was held on GPUs that were in use for %d", d.Held, d.InUse)
 	}
 	for k := range d.Static {
-		if d.Static[k] < 0 || d.Held[k] < 0 || d.Held[k] > d.Static[k] && !p.Grown {
+		if d.Static[k] < 0 || d.Held[k] < 0 || d.Held[k] > d.Static[k] && !p.ExceededStatic {
 			return fmt.Errorf("of kind %d %d was held, and static would have held %d", k, d.Held[k], d.Static[k])
 		}
 	}

@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Debt records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is
-// waiting. That takes the lender's minimum run time, the borrower's grace period and the freeing of the slices;
-// the preemption budget does not apply.
+// Debt records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is waiting.
+// The reclaim waits for the lender's minimum run time, the borrowing task's grace period and the release of its GPUs.
+// The preemption budget does not apply. The JSON keys are persisted; do not rename them.
 type Debt struct {
 	Lender         string        `json:"lender"`
 	Borrower       string        `json:"borrower"`
@@ -32,39 +32,39 @@ func (d Debt) asOf(now work.Time) Debt {
 }
 
 // debt returns the up-to-date record for a pair of pools, and creates it if necessary.
-func (b *Ledger) debt(lender, borrower string) *Debt {
-	p := b.pools[lender]
+func (lg *Ledger) debt(lender, borrower string) *Debt {
+	p := lg.pools[lender]
 	d := p.debts[borrower]
 	if d == nil {
-		d = &Debt{Lender: lender, Borrower: borrower, At: b.e.Now()}
+		d = &Debt{Lender: lender, Borrower: borrower, At: lg.e.Now()}
 		p.debts[borrower] = d
 	}
-	*d = d.asOf(b.e.Now())
+	*d = d.asOf(lg.e.Now())
 	return d
 }
 
 // updateDebts updates the debts, given the milli-GPUs that a task now borrows from each pool.
-func (b *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
+func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
 	closing, _ := f.(engine.Closing)
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
-	for name := range b.pools { // order: the lenders are independent
+	for name := range lg.pools { // order: the lenders are independent
 		before := ent.borrowed[name]
 		after := borrowed[name]
 		reclaimed := closing.Reason.Code == work.Preempted
 		if before == after && (after == 0 || !reclaimed) {
 			continue
 		}
-		d := b.debt(name, t.Spec.Pool)
+		d := lg.debt(name, t.Spec.Pool)
 		d.Milli += after - before
 		switch {
 		case reclaimed:
 			d.Reclaims++
-			ent.reclaimedAt = b.e.Now()
+			ent.reclaimedAt = lg.e.Now()
 		case placed && before == 0:
 			d.Loans++
 		case freed && after == 0 && ent.reclaimedAt != 0:
-			took := b.e.Now().Sub(ent.reclaimedAt)
+			took := lg.e.Now().Sub(ent.reclaimedAt)
 			d.ReclaimTime = d.ReclaimTime + took
 			d.MaxReclaimTime = max(d.MaxReclaimTime, took)
 		}
@@ -73,11 +73,11 @@ func (b *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int
 }
 
 // Debts returns all loans as of now, sorted by lender and borrower.
-func (b *Ledger) Debts() []Debt {
+func (lg *Ledger) Debts() []Debt {
 	var out []Debt
-	for _, p := range b.pools { // order: sorted below
+	for _, p := range lg.pools { // order: sorted below
 		for _, d := range p.debts { // order: sorted below
-			if d := d.asOf(b.e.Now()); d.Milli+d.Loans > 0 || d.GPUMs > 0 {
+			if d := d.asOf(lg.e.Now()); d.Milli+d.Loans > 0 || d.GPUMs > 0 {
 				out = append(out, d)
 			}
 		}

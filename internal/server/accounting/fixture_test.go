@@ -34,7 +34,7 @@ type fixture struct {
 	now work.Time
 	err error // the first error from Check, if t is nil
 
-	fails work.Do // the site fails commands of this kind
+	fails work.Action // the site fails commands of this kind
 }
 
 // noon is 12:00 on day 20,000.
@@ -73,16 +73,16 @@ func (d *fixture) do(ev engine.Event) work.TaskID {
 		d.t.Helper()
 		d.t.Fatalf("%T: %v", ev, out.Err)
 	}
-	due := append([]work.Want(nil), out.Commands...)
+	due := append([]work.Command(nil), out.Commands...)
 	for _, fall := range d.b.Fallbacks() {
 		d.do(fall)
 	}
 	for _, c := range due {
-		if c.Do == d.fails {
+		if c.Action == d.fails {
 			d.do(engine.Failed(c, "it cannot be done"))
 		} else if ev := engine.Done(c, c.GPUIDs); ev != nil {
 			d.do(ev)
-		} else if c.Do == work.Stop {
+		} else if c.Action == work.Stop {
 			d.do(engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 		}
 	}
@@ -141,7 +141,7 @@ func (d *fixture) want(days ...Day) {
 // use reports a utilization sample that ends now.
 func (d *fixture) use(id work.TaskID, took time.Duration, compute float64) {
 	if t := d.e.Task(id); t != nil {
-		d.do(engine.Usage{Samples: []engine.UsageSample{{Owner: work.Owner{Task: id, Epoch: t.Epoch}, For: took, Compute: compute, MemMiB: 2480}}})
+		d.do(engine.Usage{Samples: []engine.UsageSample{{Owner: work.Owner{Task: id, Epoch: t.Epoch}, Period: took, Compute: compute, MemMiB: 2480}}})
 	}
 }
 
@@ -168,13 +168,13 @@ func (d *fixture) randomEvent(r *rand.Rand) {
 		d.do(engine.SetMode{Pool: "main", Mode: work.Modes()[r.IntN(3)], By: "ann"})
 	case 14:
 		if t := d.e.Task(id); t != nil && t.State == work.StateRunning {
-			d.do(engine.ProcessExited{Owner: work.Owner{Task: id, Epoch: t.Program()}})
+			d.do(engine.ProcessExited{Owner: work.Owner{Task: id, Epoch: t.ProcessEpoch()}})
 		}
 	case 15:
 		all := []gpu.HostInfo{host("h0", "0", "1", "2"), host("h1", "3", "4"), host("h2", "5")}
 		d.hosts(all[:1+r.IntN(3)]...)
 	case 16:
-		d.fails = []work.Do{"", "", work.Carve, work.Free, work.Suspend}[r.IntN(5)]
+		d.fails = []work.Action{"", "", work.Carve, work.Free, work.Suspend}[r.IntN(5)]
 	case 17:
 		d.do(engine.SetPools{Pools: []work.Pool{{Name: []string{"main", "lab"}[r.IntN(2)], Hosts: []string{"h0", "h1"}, Mode: work.Dynamic},
 			{Name: "rest", Mode: work.Shadow, BacklogThreshold: 1, BorrowFrom: []string{"main"}}}})

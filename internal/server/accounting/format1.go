@@ -5,52 +5,52 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// format1 is the part of a snapshot that holds statistics. Data format 1 kept some of them with the
-// engine's pools, tasks and leases.
+// format1 decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's pools,
+// tasks and leases; later formats store all of it in Ledger. The JSON keys are persisted; do not rename them.
 type format1 struct {
-	Books State `json:"books"`
-	Lines []struct {
-		Debts  []*Debt `json:"debts"`
-		Shadow *Tally  `json:"shadow"`
-		Guard  *guard  `json:"guard"`
+	Ledger State `json:"books"`
+	Pools  []struct {
+		Debts  []*Debt      `json:"debts"`
+		Shadow *Tally       `json:"shadow"`
+		Guard  *thrashGuard `json:"guard"`
 	} `json:"lines"`
 	Tasks []struct {
-		ID    work.TaskID `json:"id"`
-		Shade shadowUsage `json:"shade"`
+		ID     work.TaskID `json:"id"`
+		Shadow shadowUsage `json:"shade"`
 	} `json:"tasks"`
 	Leases []struct {
-		Task   work.TaskID `json:"task"`
-		Called work.Time   `json:"called"`
+		Task        work.TaskID `json:"task"`
+		ReclaimedAt work.Time   `json:"called"`
 	} `json:"leases"`
 }
 
-// migrate migrates a snapshot of format 1, and leaves a later one as it is.
+// migrate moves format 1's per-pool, per-task and per-lease data into old.Ledger. It does nothing for a later format.
 func (old *format1) migrate(e *engine.Engine) {
-	if len(old.Lines) == 0 || old.Lines[0].Shadow == nil {
+	if len(old.Pools) == 0 || old.Pools[0].Shadow == nil {
 		return
 	}
-	for i := range min(len(old.Books.Pools), len(old.Lines)) {
-		p := &old.Books.Pools[i]
-		line := old.Lines[i]
-		p.Debts = line.Debts
-		p.Shadow = line.Shadow
-		p.Guard = line.Guard
+	for i := range min(len(old.Ledger.Pools), len(old.Pools)) {
+		p := &old.Ledger.Pools[i]
+		oldPool := old.Pools[i]
+		p.Debts = oldPool.Debts
+		p.Shadow = oldPool.Shadow
+		p.Guard = oldPool.Guard
 	}
-	open := map[work.TaskID]*entryState{}
-	for i, x := range old.Books.Open {
-		open[x.Task] = &old.Books.Open[i]
+	entries := map[work.TaskID]*entryState{}
+	for i, x := range old.Ledger.Entries {
+		entries[x.Task] = &old.Ledger.Entries[i]
 	}
 	for _, t := range old.Tasks {
-		if open[t.ID] == nil {
+		if entries[t.ID] == nil {
 			continue
 		}
 		if mode, _ := e.Mode(e.Task(t.ID).Spec.Pool, ""); mode != work.Dynamic { // a dynamic pool keeps no estimate
-			open[t.ID].Shadow = t.Shade
+			entries[t.ID].Shadow = t.Shadow
 		}
 	}
 	for _, l := range old.Leases {
-		if x := open[l.Task]; x != nil {
-			x.ReclaimedAt = max(x.ReclaimedAt, l.Called)
+		if x := entries[l.Task]; x != nil {
+			x.ReclaimedAt = max(x.ReclaimedAt, l.ReclaimedAt)
 		}
 	}
 }

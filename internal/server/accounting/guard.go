@@ -9,28 +9,28 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The guard switches a dynamic pool to static mode if it thrashes: it makes too many moves (parks, wakes, resizes
-// and restarts), too many of them fail, or woken tasks wait too long. Only an operator switches the pool back,
-// because an automatic return would flap.
+// The thrash guard is a circuit breaker. It switches a dynamic (GPU-sharing) pool to static mode if the pool makes too
+// many moves, too many of them fail, or resumed tasks wait too long. A move is a park (suspend), wake (resume), resize
+// or restart of a task. Only an operator switches the pool back, because an automatic return would flap.
 
-// guard is a pool's record of recent moves.
-type guard struct {
+// thrashGuard is a pool's record of recent moves. The JSON keys are persisted; do not rename them.
+type thrashGuard struct {
 	Detector thrashDetector `json:"jitter"`
 	Log      []moveRecord   `json:"notes,omitempty"` // the last moves, oldest first
 }
 
-// moveRecord describes a move or its failure, to explain a fallback.
+// moveRecord describes a move or its failure, to explain a fallback to static mode.
 type moveRecord struct {
-	At   work.Time   `json:"at"`
-	Task work.TaskID `json:"task"`
-	What string      `json:"what"`
-	Why  string      `json:"why,omitempty"`
+	At     work.Time   `json:"at"`
+	Task   work.TaskID `json:"task"`
+	Action string      `json:"what"`
+	Reason string      `json:"why,omitempty"`
 }
 
-func (n moveRecord) String() string {
-	line := fmt.Sprintf("%s task %d %s", n.At.Std().Format("2006-01-02 15:04:05"), n.Task, n.What)
-	if n.Why != "" {
-		line += ": " + n.Why
+func (r moveRecord) String() string {
+	line := fmt.Sprintf("%s task %d %s", r.At.Std().Format("2006-01-02 15:04:05"), r.Task, r.Action)
+	if r.Reason != "" {
+		line += ": " + r.Reason
 	}
 	return line
 }
@@ -40,7 +40,7 @@ const maxMoveRecords = 20
 
 // isResumed reports whether a task is running after having been parked.
 func isResumed(t *engine.Task) bool {
-	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().Runs != 0
+	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().ResumedFromEpoch != 0
 }
 
 // updateTaskCounts updates the detector's counts of active and woken tasks.
@@ -52,10 +52,10 @@ func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 	if isResumed(t) {
 		woken = 1
 	}
-	if j := &p.guard.Detector; active != ent.active || woken != ent.woken {
-		j.advance(now, p.guardLimits().Window)
-		j.Active += active - ent.active
-		j.Woken += woken - ent.woken
+	if detector := &p.guard.Detector; active != ent.active || woken != ent.woken {
+		detector.advance(now, p.guardLimits().Window)
+		detector.Active += active - ent.active
+		detector.Woken += woken - ent.woken
 		ent.active = active
 		ent.woken = woken
 	}
@@ -63,90 +63,92 @@ func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 
 func (p *pool) guardLimits() work.Guard { return guardWithDefaults(p.elastic.Guard) }
 
-// isUserMove reports whether a fact belongs to a park that a user requested, or to the wake after it. The guard
-// judges only the scheduler's moves, or any user could make a pool static.
+// isUserMove reports whether the state change f belongs to a park that a user requested, or to the wake after it, and
+// updates ent.parkedByUser. The guard counts only the scheduler's moves; otherwise any user could force a pool into
+// static mode.
 func (ent *entry) isUserMove(t *engine.Task, f engine.Fact) bool {
 	if s, ok := f.(engine.Suspending); ok {
-		ent.requested = s.By != ""
+		ent.parkedByUser = s.By != ""
 	}
-	requested := ent.requested
+	byUser := ent.parkedByUser
 	if l := t.Lease(); l == nil || t.State == work.StateRunning && l.Parts[0].Phase == engine.PhaseRunning {
-		ent.requested = false
+		ent.parkedByUser = false
 	}
-	return requested
+	return byUser
 }
 
 // observeMove records f if it starts, completes or fails a move.
-func (b *Ledger) observeMove(t *engine.Task, f engine.Fact) {
-	if ent := b.tasks[t.ID]; ent != nil && ent.isUserMove(t, f) {
+func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
+	if ent := lg.tasks[t.ID]; ent != nil && ent.isUserMove(t, f) {
 		return
 	}
 	move := bucket{Moves: 1}
 	switch f := f.(type) {
 	case engine.Suspending:
-		b.recordMove(t, move, "is suspended", f.Reason.Msg)
+		lg.recordMove(t, move, "is suspended", f.Reason.Msg)
 	case engine.Resuming:
-		b.recordMove(t, move, "resumed in place", "")
+		lg.recordMove(t, move, "resumed in place", "")
 	case engine.Placed:
-		if f.Runs != 0 {
-			b.recordMove(t, move, "was woken and has GPUs again", "")
+		if f.ResumedFromEpoch != 0 {
+			lg.recordMove(t, move, "was woken and has GPUs again", "")
 		}
 	case engine.Resizing:
-		b.recordMove(t, move, "is resized", f.Reason.Msg)
+		lg.recordMove(t, move, "is resized", f.Reason.Msg)
 	case engine.MoveFailed:
-		c := bucket{Failed: 1}
-		if f.Move == work.MoveWake && t.Home != nil && t.Lease().Parts[0].Phase == engine.PhaseResuming {
-			c.Failed = 0 // Not a failure: a task tries other GPUs once, and then waits for its own.
+		counts := bucket{Failed: 1}
+		if f.Move == work.MoveWake && t.OriginalSlices != nil && t.Lease().Parts[0].Phase == engine.PhaseResuming {
+			counts.Failed = 0 // Expected: a woken task tries other GPUs once, then waits for its original ones.
 		}
 		if t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseCarving {
-			c.Carves = 1
+			counts.SliceFailures = 1
 		}
-		b.recordMove(t, c, string(f.Move)+" failed", f.Why)
+		lg.recordMove(t, counts, string(f.Move)+" failed", f.Err)
 	case engine.Closing:
-		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil } // A part with an exit had its slices.
+		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil } // A member that has an exit status did get its slices.
 		if f.Reason.Code == work.CarveFailed || f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated) {
-			b.recordMove(t, bucket{Carves: 1}, "could not be given its slices", f.Reason.Msg)
+			lg.recordMove(t, bucket{SliceFailures: 1}, "could not be given its slices", f.Reason.Msg)
 		}
-	case engine.Became:
-		switch ent := b.tasks[t.ID]; {
+	case engine.StateChanged:
+		switch ent := lg.tasks[t.ID]; {
 		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Moved):
-			b.recordMove(t, move, "is restarted", f.Reason.Msg)
+			lg.recordMove(t, move, "is restarted", f.Reason.Msg)
 		case isResumed(t) && ent != nil && ent.woken == 0:
-			b.recordMove(t, bucket{Wakes: 1, Waited: b.e.Now().Sub(t.Queued)}, "", "")
+			lg.recordMove(t, bucket{Wakes: 1, WaitTime: lg.e.Now().Sub(t.Queued)}, "", "")
 		}
 	}
 }
 
-func (b *Ledger) recordMove(t *engine.Task, c bucket, what, why string) {
-	p := b.pools[t.Spec.Pool]
+// recordMove adds counts to the pool's thrash detector, and logs the move unless action is empty.
+func (lg *Ledger) recordMove(t *engine.Task, counts bucket, action, reason string) {
+	p := lg.pools[t.Spec.Pool]
 	g := &p.guard
-	b.movedSinceCheck = true
-	g.Detector.add(b.e.Now(), p.guardLimits().Window, c)
-	if what == "" {
+	lg.movedSinceCheck = true
+	g.Detector.add(lg.e.Now(), p.guardLimits().Window, counts)
+	if action == "" {
 		return
 	}
 	if n := len(g.Log); n >= maxMoveRecords {
 		g.Log = slices.Delete(g.Log, 0, n-maxMoveRecords+1)
 	}
-	g.Log = append(g.Log, moveRecord{b.e.Now(), t.ID, what, why})
+	g.Log = append(g.Log, moveRecord{lg.e.Now(), t.ID, action, reason})
 }
 
 // Fallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
 // task has moved since the last call.
-func (b *Ledger) Fallbacks() (out []engine.Event) {
-	if !b.movedSinceCheck {
+func (lg *Ledger) Fallbacks() (out []engine.Event) {
+	if !lg.movedSinceCheck {
 		return nil
 	}
-	b.movedSinceCheck = false
-	for _, v := range b.e.Pools() {
-		p := b.pools[v.Name]
+	lg.movedSinceCheck = false
+	for _, v := range lg.e.Pools() {
+		p := lg.pools[v.Name]
 		if p.mode != work.Dynamic && !slices.Contains(slices.Collect(maps.Values(p.tenantModes)), work.Dynamic) { // order: any
 			continue
 		}
-		if why := p.guard.Detector.exceededLimit(p.elastic.Guard, b.e.Now()); why != "" {
-			fallback := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByGuard, Reason: why}
-			for _, n := range p.guard.Log {
-				fallback.Log = append(fallback.Log, n.String())
+		if reason := p.guard.Detector.exceededLimit(p.elastic.Guard, lg.e.Now()); reason != "" {
+			fallback := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByGuard, Reason: reason}
+			for _, record := range p.guard.Log {
+				fallback.Log = append(fallback.Log, record.String())
 			}
 			out = append(out, fallback)
 		}

@@ -12,21 +12,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Ledger records GPU usage by pool, tenant and day, next to a static baseline. In the baseline, each member of a
-// task holds whole GPUs until its part is freed, even while it is parked.
+// Ledger records GPU usage by pool, tenant and day, next to a static baseline. In the baseline, each gang member holds
+// whole GPUs until its allocation (an engine.Part) is freed, even while the task is parked (suspended).
 //
-// A task is charged to the pool that it was submitted to, wherever it runs, and moves to another pool only if its
-// own is removed from the configuration. Time on a host that is down counts for neither side.
+// A task is charged to the pool that it was submitted to, wherever it runs, and moves to another pool only if its own
+// is removed from the configuration. Time on a host that is down counts towards neither the usage nor the baseline.
 //
-// The ledger observes the engine's facts; the engine does not depend on it. Each fact costs a walk over its task's
-// leases.
+// The ledger observes the engine's facts (journaled state changes); the engine does not depend on it. Each fact costs a
+// walk over its task's leases.
 type Ledger struct {
 	e           *engine.Engine
 	pools       map[string]*pool
 	tasks       map[work.TaskID]*entry // tasks that hold resources
 	scratchGPUs []int                  // reused by updateAllocation
 
-	movedSinceCheck bool // a task has moved since the guard's limits were last checked
+	movedSinceCheck bool // a task has been parked, woken or resized since Fallbacks last ran
 }
 
 // entry is the accounting state of one task.
@@ -38,113 +38,114 @@ type entry struct {
 	gpus        []int          // the GPU of each of its slices
 	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
 	reclaimedAt work.Time      // when the lender began to reclaim them
-	shadow      shadowUsage
+	shadow      shadowUsage    // its share of the estimate for dynamic mode
 
 	active, woken int  // 1 if counted in the thrash detector's field of the same name
-	requested     bool // a user parked it, and it has not run since
+	parkedByUser  bool // cleared when the task runs again
 }
 
 // NewLedger starts a ledger that observes e. Existing allocations are counted from now.
 func NewLedger(e *engine.Engine) *Ledger {
-	b := scanEngine(e)
-	e.Follow(b.observe)
-	return b
+	lg := scanEngine(e)
+	e.Follow(lg.observe)
+	return lg
 }
 
+// scanEngine builds a ledger from e's current allocations, without subscribing to e.
 func scanEngine(e *engine.Engine) *Ledger {
-	b := &Ledger{e: e, pools: map[string]*pool{}, tasks: map[work.TaskID]*entry{}}
-	b.syncPools()
+	lg := &Ledger{e: e, pools: map[string]*pool{}, tasks: map[work.TaskID]*entry{}}
+	lg.syncPools()
 	for _, t := range e.Tasks() {
-		b.syncTask(t, nil)
+		lg.syncTask(t, nil)
 	}
-	return b
+	return lg
 }
 
 // observe updates the ledger after the engine has applied f.
-func (b *Ledger) observe(f engine.Fact) {
+func (lg *Ledger) observe(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.Submitted, engine.Carved, engine.Started, engine.Exited, engine.Reserved, engine.Renewed, engine.Checkpointed:
 		return // These facts are frequent and change no allocation.
 	case engine.PoolSet, engine.ModeSet:
-		b.syncPools()
+		lg.syncPools()
 	case engine.HostChanged:
-		b.syncHost(f.Host, f)
+		lg.syncHost(f.Host, f)
 	case engine.HostMoved:
-		b.syncHost(f.Host, f)
+		lg.syncHost(f.Host, f)
 	}
-	if t := b.e.Task(engine.TaskOf(f)); t != nil {
-		b.observeMove(t, f)
-		b.syncTask(t, f)
-		b.countEvent(t, f)
+	if t := lg.e.Task(engine.TaskOf(f)); t != nil {
+		lg.observeMove(t, f)
+		lg.syncTask(t, f)
+		lg.countEvent(t, f)
 	}
 }
 
-// syncPools picks up new pools and changed policies. A change resets the pool's shadow estimate and its guard.
-func (b *Ledger) syncPools() {
-	for _, v := range b.e.Pools() {
-		p := b.pools[v.Name]
+// syncPools picks up new pools and changed policies. A change resets the pool's shadow estimate and its thrash guard.
+func (lg *Ledger) syncPools() {
+	for _, v := range lg.e.Pools() {
+		p := lg.pools[v.Name]
 		if p == nil {
-			p = newPool(b.e.Now())
-			b.pools[v.Name] = p
-		} else if v.InForce == p.mode && maps.Equal(v.TenantModes, p.tenantModes) && reflect.DeepEqual(v.Elastic, p.elastic) {
+			p = newPool(lg.e.Now())
+			lg.pools[v.Name] = p
+		} else if v.EffectiveMode == p.mode && maps.Equal(v.TenantModes, p.tenantModes) && reflect.DeepEqual(v.Elastic, p.elastic) {
 			continue
 		}
-		p.mode = v.InForce
+		p.mode = v.EffectiveMode
 		p.tenantModes = v.TenantModes
 		p.elastic = v.Elastic
 		p.shadow = shadow{}
-		p.shadow.reset(b.e.Now())
+		p.shadow.reset(lg.e.Now())
 		p.guard.Log = nil
-		p.guard.Detector.reset(b.e.Now())
-		for id, ent := range b.tasks { // order: the sums commute, and the pending list is sorted
-			if t := b.e.Task(id); t.Spec.Pool == v.Name {
+		p.guard.Detector.reset(lg.e.Now())
+		for id, ent := range lg.tasks { // order: the sums commute, and the pending list is sorted
+			if t := lg.e.Task(id); t.Spec.Pool == v.Name {
 				ent.shadow = shadowUsage{}
-				b.updateShadow(t, p, ent)
+				lg.updateShadow(t, p, ent)
 			}
 		}
 	}
 }
 
-// syncHost updates every task that has a part on the host.
-func (b *Ledger) syncHost(host int, f engine.Fact) {
-	for _, l := range b.e.Leases() {
+// syncHost updates every task that has a member on the host.
+func (lg *Ledger) syncHost(host int, f engine.Fact) {
+	for _, l := range lg.e.Leases() {
 		if slices.ContainsFunc(l.Parts, func(p *engine.Part) bool { return p.Host == host }) {
-			b.syncTask(b.e.Task(l.Task), f)
+			lg.syncTask(lg.e.Task(l.Task), f)
 		}
 	}
 }
 
 // syncTask updates a task's entry from the engine's state.
-func (b *Ledger) syncTask(t *engine.Task, f engine.Fact) {
-	p := b.pools[t.Spec.Pool]
-	ent := b.tasks[t.ID]
+func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
+	p := lg.pools[t.Spec.Pool]
+	ent := lg.tasks[t.ID]
 	if ent != nil && ent.pool != t.Spec.Pool {
-		b.removeFromPool(t, ent)
+		lg.removeFromPool(t, ent)
 		ent = nil
 	}
 	if ent == nil {
-		if !t.Holds() {
+		if !t.HoldsResources() {
 			return
 		}
 		ent = &entry{pool: t.Spec.Pool}
-		b.tasks[t.ID] = ent
+		lg.tasks[t.ID] = ent
 	}
-	b.updateAllocation(t, p, ent, f)
-	b.updateKind(t, p, ent, f)
-	b.updateShadow(t, p, ent)
-	p.updateTaskCounts(t, ent, b.e.Now())
+	lg.updateAllocation(t, p, ent, f)
+	lg.updateKind(t, p, ent, f)
+	lg.updateShadow(t, p, ent)
+	p.updateTaskCounts(t, ent, lg.e.Now())
 	if t.Lease() == nil && ent.isZero() {
-		delete(b.tasks, t.ID)
+		delete(lg.tasks, t.ID)
 	}
 }
 
 // removeFromPool removes a task's allocation from the pool that it was charged to.
-func (b *Ledger) removeFromPool(t *engine.Task, ent *entry) {
-	p, now := b.pools[ent.pool], b.e.Now()
+func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
+	p, now := lg.pools[ent.pool], lg.e.Now()
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, allocation{-ent.Static, -ent.Held}, now) })
 	p.updateOccupancy(ent.gpus, nil)
 	for lender, milli := range ent.borrowed { // order: the lenders are independent
-		b.debt(lender, ent.pool).Milli -= milli
+		lg.debt(lender, ent.pool).Milli -= milli
 	}
 	if ent.shadow.Milli > 0 {
 		p.shadow.advance(now)
@@ -156,20 +157,20 @@ func (b *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 }
 
 // updateAllocation recomputes a task's allocation and applies the difference to the accounts.
-func (b *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
-	var h allocation
+func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+	var alloc allocation
 	var borrowed map[string]int
-	b.scratchGPUs = b.scratchGPUs[:0]
+	lg.scratchGPUs = lg.scratchGPUs[:0]
 	for l := range t.Leases() {
 		for _, part := range l.Parts {
-			host := b.e.Hosts()[part.Host]
+			host := lg.e.Hosts()[part.Host]
 			if part.Phase == engine.PhaseFreed || !host.Up {
 				continue
 			}
-			h.Static += staticMilli(t)
-			h.Held += int64(part.Milli())
+			alloc.Static += staticMilli(t)
+			alloc.Held += int64(part.Milli())
 			for _, s := range part.Slices {
-				b.scratchGPUs = append(b.scratchGPUs, s.GPU)
+				lg.scratchGPUs = append(lg.scratchGPUs, s.GPU)
 			}
 			if host.Pool != t.Spec.Pool && part.Milli() > 0 {
 				if borrowed == nil {
@@ -180,21 +181,21 @@ func (b *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.
 		}
 	}
 	if len(borrowed)+len(ent.borrowed) > 0 {
-		b.updateDebts(t, ent, borrowed, f)
+		lg.updateDebts(t, ent, borrowed, f)
 	}
-	if h == ent.allocation && slices.Equal(b.scratchGPUs, ent.gpus) {
+	if alloc == ent.allocation && slices.Equal(lg.scratchGPUs, ent.gpus) {
 		return
 	}
 	if ent.isZero() {
 		ent.kind = kindOf(t)
 	}
-	now := b.e.Now()
-	delta := allocation{h.Static - ent.Static, h.Held - ent.Held}
+	now := lg.e.Now()
+	delta := allocation{alloc.Static - ent.Static, alloc.Held - ent.Held}
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, delta, now) })
-	p.updateOccupancy(ent.gpus, b.scratchGPUs)
-	p.Grown = p.Grown || h.Held > h.Static
-	ent.allocation = h
-	ent.gpus = append(ent.gpus[:0], b.scratchGPUs...)
+	p.updateOccupancy(ent.gpus, lg.scratchGPUs)
+	p.ExceededStatic = p.ExceededStatic || alloc.Held > alloc.Static
+	ent.allocation = alloc
+	ent.gpus = append(ent.gpus[:0], lg.scratchGPUs...)
 	ent.since = now
 }
 
@@ -205,7 +206,7 @@ func staticMilli(t *engine.Task) int64 { return 1000 * int64(t.Spec.Request.Whol
 // request until it runs, its utilization is unknown.
 func kindOf(t *engine.Task) Kind {
 	switch l := t.Lease(); {
-	case l == nil || t.Awake && l.Parts[0].Phase.Halted():
+	case l == nil || t.WakeRequested && l.Parts[0].Phase.Halted():
 		return Unknown
 	case l.Parts[0].Phase.Halted() || t.Use.Kind == elastic.Idle:
 		return Idle
@@ -215,16 +216,17 @@ func kindOf(t *engine.Task) Kind {
 	return Busy
 }
 
-// updateKind applies a change of kind. Idleness is backdated to its start, but not past the last change of allocation.
-// Other changes apply from now, so the time before a first busy verdict stays unknown.
-func (b *Ledger) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
-	kind, now := kindOf(t), b.e.Now()
+// updateKind reclassifies a task's GPU time as idle, busy or unknown. Idleness is backdated to its start, but not past
+// the last change of allocation. Other changes apply from now, so the time before a task is first measured as busy
+// stays unknown.
+func (lg *Ledger) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+	kind, now := kindOf(t), lg.e.Now()
 	if ent.isZero() || kind == ent.kind {
 		return
 	}
 	since := now
-	if j, judged := f.(engine.UseClassified); judged && kind == Idle {
-		since = min(max(j.Use.Since, ent.since), now)
+	if classified, ok := f.(engine.UseClassified); ok && kind == Idle {
+		since = min(max(classified.Use.Since, ent.since), now)
 	}
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.kind, kind, since, now) })
 	ent.kind = kind
@@ -232,15 +234,15 @@ func (b *Ledger) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) 
 }
 
 // countEvent updates the day's event counters.
-func (b *Ledger) countEvent(t *engine.Task, f engine.Fact) {
+func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	var c Counts
-	now := b.e.Now()
+	now := lg.e.Now()
 	switch f := f.(type) {
 	case engine.Placed:
 		waited := max(now.Sub(t.Queued).Milliseconds(), 0)
 		c.Placed = 1
 		c.WaitedMs = waited
-		if f.Runs != 0 {
+		if f.ResumedFromEpoch != 0 {
 			c = Counts{Woken: 1, WokenMs: waited}
 		}
 	case engine.Suspending, engine.Resizing:
@@ -251,15 +253,15 @@ func (b *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
 			c.Moves = 1
 		}
-	case engine.Became:
+	case engine.StateChanged:
 		c = countState(f)
 	}
 	if c != (Counts{}) {
-		b.pools[t.Spec.Pool].updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.today(now).add(c) })
+		lg.pools[t.Spec.Pool].updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.today(now).add(c) })
 	}
 }
 
-func countState(f engine.Became) (c Counts) {
+func countState(f engine.StateChanged) (c Counts) {
 	switch f.State {
 	case work.Yielding:
 		if f.Reason.Code == work.Preempted || f.Reason.Code == work.Requeued {
@@ -279,28 +281,29 @@ func countState(f engine.Became) (c Counts) {
 
 // State is the ledger's part of a snapshot. Current allocations are rebuilt from the engine.
 type State struct {
-	Pools []poolState  `json:"pools"`          // in the engine's order
-	Open  []entryState `json:"open,omitempty"` // tasks that hold resources, by ID
+	Pools   []poolState  `json:"pools"`          // in the engine's order
+	Entries []entryState `json:"open,omitempty"` // tasks that hold resources, by ID
 }
 
+// entryState is the persistent part of an entry. The JSON keys are persisted; do not rename them.
 type entryState struct {
 	Task        work.TaskID `json:"task"`
 	Since       work.Time   `json:"since"`
 	ReclaimedAt work.Time   `json:"called,omitempty"`
 	Shadow      shadowUsage `json:"shade,omitzero"`
 
-	Requested bool `json:"requested,omitempty"`
+	ParkedByUser bool `json:"requested,omitempty"`
 }
 
 // State returns a deep copy of the persistent state.
-func (b *Ledger) State() State {
+func (lg *Ledger) State() State {
 	var s State
-	for _, v := range b.e.Pools() {
-		s.Pools = append(s.Pools, b.pools[v.Name].state())
+	for _, v := range lg.e.Pools() {
+		s.Pools = append(s.Pools, lg.pools[v.Name].state())
 	}
-	for _, id := range slices.Sorted(maps.Keys(b.tasks)) {
-		ent := b.tasks[id]
-		s.Open = append(s.Open, entryState{id, ent.since, ent.reclaimedAt, ent.shadow, ent.requested})
+	for _, id := range slices.Sorted(maps.Keys(lg.tasks)) {
+		ent := lg.tasks[id]
+		s.Entries = append(s.Entries, entryState{id, ent.since, ent.reclaimedAt, ent.shadow, ent.parkedByUser})
 	}
 	return s
 }
@@ -308,7 +311,7 @@ func (b *Ledger) State() State {
 // AddTo adds the state to the JSON object of an engine snapshot.
 func (s State) AddTo(snapshot []byte) ([]byte, error) {
 	b, err := json.Marshal(struct {
-		Books State `json:"books"`
+		Ledger State `json:"books"`
 	}{s})
 	if err != nil {
 		return nil, err
@@ -318,36 +321,36 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 
 // Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
 // the ledger starts empty.
-func Restore(e *engine.Engine, snapshot []byte) (b *Ledger, err error) {
+func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 	var s format1
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
 	}
 	defer func() { // Corrupt data may refer to tasks or pools that the engine lacks.
 		if r := recover(); r != nil {
-			b = nil
+			lg = nil
 			err = fmt.Errorf("the accounting data in the snapshot is inconsistent with it: %v", r)
 		}
 	}()
 	s.migrate(e)
-	b = NewLedger(e)
-	b.movedSinceCheck = true
-	for i, v := range e.Pools()[:len(s.Books.Pools)] {
-		b.pools[v.Name].restore(s.Books.Pools[i])
+	lg = NewLedger(e)
+	lg.movedSinceCheck = true
+	for i, v := range e.Pools()[:len(s.Ledger.Pools)] {
+		lg.pools[v.Name].restore(s.Ledger.Pools[i])
 	}
-	for _, o := range s.Books.Open {
-		ent := b.tasks[o.Task]
-		ent.since = o.Since
-		ent.reclaimedAt = o.ReclaimedAt
-		ent.shadow = o.Shadow
-		ent.requested = o.Requested
+	for _, saved := range s.Ledger.Entries {
+		ent := lg.tasks[saved.Task]
+		ent.since = saved.Since
+		ent.reclaimedAt = saved.ReclaimedAt
+		ent.shadow = saved.Shadow
+		ent.parkedByUser = saved.ParkedByUser
 	}
-	for id, ent := range b.tasks { // order: the sums commute, and the pending list is sorted
+	for id, ent := range lg.tasks { // order: the sums commute, and the pending list is sorted
 		if ent.shadow.Milli > 0 {
-			b.pools[e.Task(id).Spec.Pool].shadow.add(id, &ent.shadow)
+			lg.pools[e.Task(id).Spec.Pool].shadow.add(id, &ent.shadow)
 		}
 	}
-	return b, nil
+	return lg, nil
 }
 
 // PoolUsage is the usage history of a pool.
@@ -366,18 +369,18 @@ type TenantUsage struct {
 
 // Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
 // the engine's order, and tenants are sorted by name.
-func (b *Ledger) Days(from, to int) []PoolUsage {
-	now := b.e.Now()
+func (lg *Ledger) Days(from, to int) []PoolUsage {
+	now := lg.e.Now()
 	first := max(from, DayOf(now)-RetentionDays+1) // Inactive accounts may still hold expired days.
-	within := func(a *Account) []Day {
+	daysInRange := func(a *Account) []Day {
 		return slices.DeleteFunc(a.daysAsOf(now), func(d Day) bool { return d.Day < first || d.Day > to })
 	}
 	var out []PoolUsage
-	for _, v := range b.e.Pools() {
-		p := b.pools[v.Name]
-		usage := PoolUsage{Pool: v.Name, Began: p.Began, Total: within(&p.Total)}
+	for _, v := range lg.e.Pools() {
+		p := lg.pools[v.Name]
+		usage := PoolUsage{Pool: v.Name, Began: p.Began, Total: daysInRange(&p.Total)}
 		for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
-			if days := within(p.Tenants[name]); len(days) > 0 {
+			if days := daysInRange(p.Tenants[name]); len(days) > 0 {
 				usage.Tenants = append(usage.Tenants, TenantUsage{name, days})
 			}
 		}

@@ -9,14 +9,14 @@ import (
 
 // pool is the accounting state of one pool.
 type pool struct {
-	Began       work.Time // when accounting started
-	Total       Account
-	Tenants     map[string]*Account
-	Grown       bool             // a task has held more than its static allocation
-	slicesOnGPU map[int]int      // number of this pool's slices on each GPU
-	debts       map[string]*Debt // by borrower
-	shadow      shadow
-	guard       guard
+	Began          work.Time // when accounting started
+	Total          Account
+	Tenants        map[string]*Account
+	ExceededStatic bool             // a task has held more than its static allocation
+	slicesOnGPU    map[int]int      // number of this pool's slices on each GPU
+	debts          map[string]*Debt // by borrower
+	shadow         shadow           // estimates the pool's needs in dynamic mode
+	guard          thrashGuard
 
 	mode        work.PoolMode // the effective mode
 	tenantModes map[string]work.PoolMode
@@ -74,14 +74,14 @@ func (p *pool) updateOccupancy(before, after []int) {
 
 // poolState is a pool's part of a snapshot.
 type poolState struct {
-	Began   work.Time     `json:"began"`
-	At      work.Time     `json:"at,omitempty"`
-	Grown   bool          `json:"grown,omitempty"`
-	Days    []Day         `json:"days,omitempty"`
-	Tenants []tenantState `json:"tenants,omitempty"` // by name
-	Debts   []*Debt       `json:"debts,omitempty"`   // by borrower
-	Shadow  *Tally        `json:"shadow,omitempty"`
-	Guard   *guard        `json:"guard,omitempty"`
+	Began          work.Time     `json:"began"`
+	At             work.Time     `json:"at,omitempty"`
+	ExceededStatic bool          `json:"grown,omitempty"`
+	Days           []Day         `json:"days,omitempty"`
+	Tenants        []tenantState `json:"tenants,omitempty"` // by name
+	Debts          []*Debt       `json:"debts,omitempty"`   // by borrower
+	Shadow         *Tally        `json:"shadow,omitempty"`
+	Guard          *thrashGuard  `json:"guard,omitempty"`
 }
 
 // tenantState is a tenant account's part of a snapshot.
@@ -95,10 +95,10 @@ type tenantState struct {
 func (p *pool) state() poolState {
 	tally := p.shadow.Tally
 	tally.Wakes = slices.Clone(tally.Wakes)
-	moves := guard{p.guard.Detector, slices.Clone(p.guard.Log)}
-	moves.Detector.Buckets = slices.Clone(moves.Detector.Buckets)
-	moves.Detector.CarveFailures = slices.Clone(moves.Detector.CarveFailures)
-	s := poolState{Began: p.Began, At: p.Total.At, Grown: p.Grown, Days: slices.Clone(p.Total.Days), Shadow: &tally, Guard: &moves}
+	guardCopy := thrashGuard{p.guard.Detector, slices.Clone(p.guard.Log)}
+	guardCopy.Detector.Buckets = slices.Clone(guardCopy.Detector.Buckets)
+	guardCopy.Detector.SliceFailureTimes = slices.Clone(guardCopy.Detector.SliceFailureTimes)
+	s := poolState{Began: p.Began, At: p.Total.At, ExceededStatic: p.ExceededStatic, Days: slices.Clone(p.Total.Days), Shadow: &tally, Guard: &guardCopy}
 	for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 		if a := p.Tenants[name]; !a.isEmpty() {
 			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days)})
@@ -114,7 +114,7 @@ func (p *pool) state() poolState {
 // restore loads the history from a snapshot. Current allocations must already have been rebuilt.
 func (p *pool) restore(s poolState) {
 	p.Began = s.Began
-	p.Grown = s.Grown
+	p.ExceededStatic = s.ExceededStatic
 	p.Total.At = s.At
 	p.Total.Days = s.Days
 	for _, a := range p.Tenants { // order: the accounts are independent

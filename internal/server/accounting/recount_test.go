@@ -126,7 +126,7 @@ func plainKind(t *engine.Task) Kind {
 	if l := t.Lease(); l != nil {
 		switch l.Parts[0].Phase {
 		case engine.PhaseSuspending, engine.PhaseVacating, engine.PhaseParked:
-			if t.Awake {
+			if t.WakeRequested {
 				return Unknown
 			}
 			return Idle

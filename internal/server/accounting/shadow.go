@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// shadow estimates the GPUs that a static or shadow pool would need in dynamic mode. A task counts at its
-// requested size, except while a dynamic pool would have parked it. Parking takes effect once the task has been
-// idle for the cost of a park and a wake, plus the time to suspend it. The time to resume it is charged at its
-// next park.
+// shadow estimates the GPUs that a pool in static or shadow (dry-run) mode would need in dynamic mode, where idle tasks
+// are parked (suspended) and their GPUs lent. A task counts at its requested size, except while it would be parked. A
+// simulated park takes effect once the task has been idle for as long as a park and a wake take, plus the time to
+// suspend it. The time to resume the task is accounted for by delaying its next park.
 //
 // Static pools keep the estimate too. It is cheap, and shows the savings before any mode is changed.
 type shadow struct {
@@ -40,34 +40,34 @@ func (a pendingPark) compare(b pendingPark) int {
 }
 
 // updateShadow updates a task's contribution to its pool's shadow estimate.
-func (b *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
+func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	counted := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
 	if !counted && ent.shadow.Milli == 0 {
 		return
 	}
-	s, now := &p.shadow, b.e.Now()
+	s, now := &p.shadow, lg.e.Now()
 	s.advance(now)
 	switch tracked := ent.shadow.Milli > 0; {
 	case !counted:
 		s.remove(t.ID, &ent.shadow)
 		return
 	case !tracked:
-		n := b.e.IfDynamic(t)
-		if n == 0 { // The task requests no GPU.
+		milli := lg.e.MilliIfDynamic(t)
+		if milli == 0 { // The task requests no GPU.
 			return
 		}
-		ent.shadow = shadowUsage{Milli: n}
+		ent.shadow = shadowUsage{Milli: milli}
 		for _, part := range t.Lease().Parts {
 			ent.shadow.Held += part.Milli()
 		}
 		s.add(t.ID, &ent.shadow)
 	}
-	switch idle := t.Use.Kind == elastic.Idle && b.e.MayLend(t); {
-	case !idle && ent.shadow.ParkAt == 0 || idle && s.isParked(&ent.shadow):
+	switch idle := t.Use.Kind == elastic.Idle && lg.e.MayLend(t); {
+	case !idle && ent.shadow.ParkAt == 0 || idle && s.isParked(&ent.shadow): // already in the right state
 	case !idle:
 		s.markActive(t.ID, &ent.shadow, t.Use.Kind != elastic.Unknown)
 	default:
-		cost := b.e.ParkPrice(t)
+		cost := lg.e.ParkCost(t)
 		parkAt := t.Use.Since.Add(cost.Total() + cost.Suspend)
 		if ent.shadow.Woken {
 			parkAt = parkAt.Add(cost.Resume)
@@ -146,9 +146,9 @@ func (s *shadow) markActive(id work.TaskID, u *shadowUsage, measured bool) {
 }
 
 func (s *shadow) schedulePark(id work.TaskID, u *shadowUsage) {
-	l := pendingPark{u.ParkAt, id, u}
-	i, _ := slices.BinarySearchFunc(s.pending, l, pendingPark.compare)
-	s.pending = slices.Insert(s.pending, i, l)
+	park := pendingPark{u.ParkAt, id, u}
+	i, _ := slices.BinarySearchFunc(s.pending, park, pendingPark.compare)
+	s.pending = slices.Insert(s.pending, i, park)
 }
 
 func (s *shadow) cancelPark(id work.TaskID, u *shadowUsage) {
@@ -166,25 +166,25 @@ type Shadow struct {
 }
 
 // Shadow returns the estimate for a pool. It fails if the pool is dynamic.
-func (b *Ledger) Shadow(name string) (Shadow, error) {
-	p := b.pools[name]
+func (lg *Ledger) Shadow(name string) (Shadow, error) {
+	p := lg.pools[name]
 	switch {
 	case p == nil:
 		return Shadow{}, work.Errorf(work.CodeNotFound, "pool %q not found", name)
 	case p.mode == work.Dynamic:
 		return Shadow{}, work.Errorf(work.CodeConflict, "pool %s is dynamic: only static and shadow pools have an estimate", name)
 	}
-	now := b.e.Now()
+	now := lg.e.Now()
 	s := shadow{Tally: p.shadow.Tally, pending: slices.Clone(p.shadow.pending)}
 	s.advance(now)
-	return Shadow{s.Estimate(now, b.typicalHostSize(name)), name, p.mode, targetWakeHitRate}, nil
+	return Shadow{s.Estimate(now, lg.typicalHostSize(name)), name, p.mode, targetWakeHitRate}, nil
 }
 
 // typicalHostSize returns the host size, in GPUs, that accounts for the most GPUs of a pool.
-func (b *Ledger) typicalHostSize(pool string) int {
+func (lg *Ledger) typicalHostSize(pool string) int {
 	gpusBySize := map[int]int{}
 	best := 0
-	for _, h := range b.e.Hosts() {
+	for _, h := range lg.e.Hosts() {
 		if n := len(h.GPUs); h.Pool == pool && n > 0 {
 			gpusBySize[n] += n
 			if gpusBySize[n] > gpusBySize[best] || gpusBySize[n] == gpusBySize[best] && n > best {

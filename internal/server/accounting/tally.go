@@ -8,7 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Tally accumulates the shadow estimate for about a week, in bounded memory.
+// Tally accumulates the shadow estimate (the GPUs that a pool would need if it suspended idle tasks) for about a week,
+// in bounded memory. A park is a simulated suspension, and a wake a simulated resumption.
 type Tally struct {
 	Since work.Time `json:"since"` // start of this tally
 	At    work.Time `json:"at"`    // usage is accrued up to here
@@ -19,7 +20,7 @@ type Tally struct {
 	Wakes []int     `json:"wakes,omitempty"` // histogram of the pool's demand at each wake; see bin
 	Peak  float64   `json:"most"`            // peak GPUs in dynamic mode
 
-	Before *Tally `json:"before,omitempty"` // the previous week
+	Previous *Tally `json:"before,omitempty"` // the previous week
 
 	HeldNow int `json:"-"` // current rates, in milli-GPUs
 	NeedNow int `json:"-"`
@@ -36,13 +37,13 @@ func (t *Tally) accrue(now work.Time) {
 	}
 	if t.At.Sub(t.Since) > tallyPeriod {
 		previous := *t
-		previous.Before = nil
-		*t = Tally{Since: t.At, At: t.At, Before: &previous, HeldNow: t.HeldNow, NeedNow: t.NeedNow, BusyNow: t.BusyNow}
+		previous.Previous = nil
+		*t = Tally{Since: t.At, At: t.At, Previous: &previous, HeldNow: t.HeldNow, NeedNow: t.NeedNow, BusyNow: t.BusyNow}
 	}
-	s := now.Sub(t.At).Seconds() / 1000
-	t.Held += s * float64(t.HeldNow)
-	t.Need += s * float64(t.NeedNow)
-	t.Busy += s * float64(t.BusyNow)
+	gpuSecondsPerMilli := now.Sub(t.At).Seconds() / 1000
+	t.Held += gpuSecondsPerMilli * float64(t.HeldNow)
+	t.Need += gpuSecondsPerMilli * float64(t.NeedNow)
+	t.Busy += gpuSecondsPerMilli * float64(t.BusyNow)
 	t.Peak = max(t.Peak, float64(t.NeedNow)/1000)
 	t.At = now
 }
@@ -62,6 +63,7 @@ func (t *Tally) recordWake() {
 // binsPerDoubling is the histogram's resolution. Below twice this value, each GPU count has its own bin.
 const binsPerDoubling = 64
 
+// bin returns the index of a GPU count in the log-linear histogram Tally.Wakes.
 func bin(gpus int) int {
 	b := 0
 	for gpus >= 2*binsPerDoubling {
@@ -100,44 +102,44 @@ type Estimate struct {
 // Estimate summarizes the tally as of now, without modifying it. hostSize, in GPUs, matters because a parked task
 // must resume on the same host.
 func (t *Tally) Estimate(now work.Time, hostSize int) Estimate {
-	x := *t
-	x.Wakes = slices.Clone(t.Wakes)
-	x.accrue(now)
-	x.mergePrevious()
-	e := Estimate{For: now.Sub(x.Since), Peak: x.Peak, Parks: x.Parks}
+	merged := *t
+	merged.Wakes = slices.Clone(t.Wakes)
+	merged.accrue(now)
+	merged.mergePrevious()
+	e := Estimate{For: now.Sub(merged.Since), Peak: merged.Peak, Parks: merged.Parks}
 	if s := e.For.Seconds(); s > 0 {
-		e.Static = x.Held / s
-		e.Mean = x.Need / s
+		e.Static = merged.Held / s
+		e.Mean = merged.Need / s
 	}
-	e.Idle = 1 - x.Busy/max(x.Held, 1e-9)
-	e.IdleIfDynamic = 1 - x.Busy/max(x.Need, 1e-9)
-	if x.Held == 0 {
+	e.Idle = 1 - merged.Busy/max(merged.Held, 1e-9)
+	e.IdleIfDynamic = 1 - merged.Busy/max(merged.Need, 1e-9)
+	if merged.Held == 0 {
 		e.Idle = 0
 		e.IdleIfDynamic = 0
 	}
-	for _, n := range x.Wakes {
+	for _, n := range merged.Wakes {
 		e.Wakes += n
 	}
-	e.GPUs = int(math.Ceil(x.Peak - 1e-9))
+	e.GPUs = int(math.Ceil(merged.Peak - 1e-9))
 	if e.Wakes > 0 {
-		e.GPUs = x.minPoolSize(max(hostSize, 1), e.Wakes)
+		e.GPUs = merged.minPoolSize(max(hostSize, 1), e.Wakes)
 	}
 	return e
 }
 
 // mergePrevious merges the previous week into t.
 func (t *Tally) mergePrevious() {
-	b := t.Before
-	if b == nil {
+	prev := t.Previous
+	if prev == nil {
 		return
 	}
-	t.Since = b.Since
-	t.Held = t.Held + b.Held
-	t.Need = t.Need + b.Need
-	t.Busy = t.Busy + b.Busy
-	t.Parks = t.Parks + b.Parks
-	t.Peak = max(t.Peak, b.Peak)
-	for i, n := range b.Wakes {
+	t.Since = prev.Since
+	t.Held = t.Held + prev.Held
+	t.Need = t.Need + prev.Need
+	t.Busy = t.Busy + prev.Busy
+	t.Parks = t.Parks + prev.Parks
+	t.Peak = max(t.Peak, prev.Peak)
+	for i, n := range prev.Wakes {
 		if i >= len(t.Wakes) {
 			t.Wakes = append(t.Wakes, 0)
 		}
@@ -169,18 +171,18 @@ func (t *Tally) expectedMisses(gpus, hostSize int) (sum float64) {
 			continue
 		}
 		others := binMax(b) - 1
-		full := 0.0
-		for at := 0; at < gpus; {
-			size := min(hostSize, gpus-at)
+		probHostFull := 0.0
+		for counted := 0; counted < gpus; {
+			size := min(hostSize, gpus-counted)
 			hosts := 1
 			if size == hostSize {
-				hosts = (gpus - at) / hostSize
+				hosts = (gpus - counted) / hostSize
 			}
 			share := float64(size) / float64(gpus)
-			full += float64(hosts) * share * binomialTail(size, others, share)
-			at += hosts * size
+			probHostFull += float64(hosts) * share * binomialTail(size, others, share)
+			counted += hosts * size
 		}
-		sum += float64(n) * full
+		sum += float64(n) * probHostFull
 	}
 	return sum
 }

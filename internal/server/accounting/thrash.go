@@ -8,33 +8,34 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// bucket holds the counters for one slice of the guard's sliding window.
+// bucket holds the counters for one interval of thrashDetector's sliding window. A move is a park (suspend), wake
+// (resume), resize or restart of a task. The JSON keys are persisted; do not rename them.
 type bucket struct {
-	Index  int64         `json:"part"` // start time divided by the bucket width
-	Moves  int           `json:"moves,omitempty"`
-	Failed int           `json:"failed,omitempty"` // failed moves
-	Carves int           `json:"-"`                // failed slice creations; an input to add, which stores them separately
-	Wakes  int           `json:"wakes,omitempty"`  // woken tasks that resumed
-	Waited time.Duration `json:"waited,omitempty"` // their total wait
-	Ran    time.Duration `json:"ran,omitempty"`    // total run time of woken tasks
-	Tasks  time.Duration `json:"tasks,omitempty"`  // total time of active tasks
+	Index         int64         `json:"part"` // start time divided by the bucket width
+	Moves         int           `json:"moves,omitempty"`
+	Failed        int           `json:"failed,omitempty"` // failed moves
+	SliceFailures int           `json:"-"`                // failed GPU slice creations; thrashDetector.add stores them separately
+	Wakes         int           `json:"wakes,omitempty"`  // woken tasks that resumed
+	WaitTime      time.Duration `json:"waited,omitempty"` // their total wait
+	RunTime       time.Duration `json:"ran,omitempty"`    // total run time of woken tasks
+	TaskTime      time.Duration `json:"tasks,omitempty"`  // total time of active tasks
 }
 
 func (b *bucket) add(x bucket) {
 	b.Moves += x.Moves
 	b.Failed += x.Failed
 	b.Wakes += x.Wakes
-	b.Waited += x.Waited
-	b.Ran += x.Ran
-	b.Tasks += x.Tasks
+	b.WaitTime += x.WaitTime
+	b.RunTime += x.RunTime
+	b.TaskTime += x.TaskTime
 }
 
 // thrashDetector measures a pool's moves over a sliding window, in bounded memory.
 type thrashDetector struct {
-	Since         work.Time   `json:"since"` // when counting began
-	At            work.Time   `json:"at"`    // task time is accrued up to here
-	Buckets       []bucket    `json:"parts,omitempty"`
-	CarveFailures []work.Time `json:"carves,omitempty"` // times of failed slice creations
+	Since             work.Time   `json:"since"` // when counting began
+	At                work.Time   `json:"at"`    // task time is accrued up to here
+	Buckets           []bucket    `json:"parts,omitempty"`
+	SliceFailureTimes []work.Time `json:"carves,omitempty"` // times of failed slice creations
 
 	Active int `json:"-"` // tasks that have a lease, including parked ones
 	Woken  int `json:"-"` // running tasks that had been parked
@@ -42,8 +43,8 @@ type thrashDetector struct {
 
 const (
 	bucketsPerWindow    = 12 // the window slides by one bucket at a time
-	carveWindow         = 10 * time.Minute
-	maxCarveFailures    = 100 // above the highest configurable limit
+	sliceFailureWindow  = 10 * time.Minute
+	maxSliceFailures    = 100 // above the highest configurable limit
 	minMoves            = 20  // minimum sample for the move rate
 	minMovesForFailures = 10  // minimum sample, in moves, for the failure ratio
 	minWakes            = 20  // minimum sample for the slowdown
@@ -52,11 +53,11 @@ const (
 // guardWithDefaults returns g with defaults for its zero fields.
 func guardWithDefaults(g work.Guard) work.Guard {
 	return work.Guard{
-		Window:      cmp.Or(g.Window, 30*time.Minute),
-		Moves:       cmp.Or(g.Moves, 30),
-		FailedMoves: cmp.Or(g.FailedMoves, 0.2),
-		Carves:      cmp.Or(g.Carves, 10),
-		Slowdown:    cmp.Or(g.Slowdown, 0.5),
+		Window:        cmp.Or(g.Window, 30*time.Minute),
+		Moves:         cmp.Or(g.Moves, 30),
+		FailedMoves:   cmp.Or(g.FailedMoves, 0.2),
+		SliceFailures: cmp.Or(g.SliceFailures, 10),
+		Slowdown:      cmp.Or(g.Slowdown, 0.5),
 	}
 }
 
@@ -72,8 +73,8 @@ func (d *thrashDetector) advance(now work.Time, window time.Duration) {
 	for from < now {
 		c := d.bucketAt(int64(from) / int64(width))
 		to := min(now, work.Time((c.Index+1)*int64(width)))
-		c.Tasks += time.Duration(d.Active) * to.Sub(from)
-		c.Ran += time.Duration(d.Woken) * to.Sub(from)
+		c.TaskTime += time.Duration(d.Active) * to.Sub(from)
+		c.RunTime += time.Duration(d.Woken) * to.Sub(from)
 		from = to
 	}
 	d.At = max(d.At, now)
@@ -94,17 +95,17 @@ func (d *thrashDetector) bucketAt(index int64) *bucket {
 // add records events that occur at now.
 func (d *thrashDetector) add(now work.Time, window time.Duration, x bucket) {
 	d.advance(now, window)
-	if x.Carves > 0 {
-		d.carveFailed(now)
+	if x.SliceFailures > 0 {
+		d.recordSliceFailure(now)
 	}
 	d.bucketAt(int64(now) / int64(window/bucketsPerWindow)).add(x)
 }
 
-func (d *thrashDetector) carveFailed(now work.Time) {
-	for len(d.CarveFailures) > 0 && (d.CarveFailures[0] < now.Add(-carveWindow) || len(d.CarveFailures) >= maxCarveFailures) {
-		d.CarveFailures = d.CarveFailures[1:]
+func (d *thrashDetector) recordSliceFailure(now work.Time) {
+	for len(d.SliceFailureTimes) > 0 && (d.SliceFailureTimes[0] < now.Add(-sliceFailureWindow) || len(d.SliceFailureTimes) >= maxSliceFailures) {
+		d.SliceFailureTimes = d.SliceFailureTimes[1:]
 	}
-	d.CarveFailures = append(d.CarveFailures, now)
+	d.SliceFailureTimes = append(d.SliceFailureTimes, now)
 }
 
 // sum returns the totals of the window that ends at now.
@@ -114,9 +115,9 @@ func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
 			out.add(c)
 		}
 	}
-	since := now.Sub(max(d.At, now.Add(-window)))
-	out.Tasks += time.Duration(d.Active) * since
-	out.Ran += time.Duration(d.Woken) * since
+	unaccrued := now.Sub(max(d.At, now.Add(-window)))
+	out.TaskTime += time.Duration(d.Active) * unaccrued
+	out.RunTime += time.Duration(d.Woken) * unaccrued
 	return out
 }
 
@@ -125,27 +126,27 @@ func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
 func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	g = guardWithDefaults(g)
 	s := d.sum(now, g.Window)
-	carves := 0
-	for _, at := range d.CarveFailures {
-		if at >= now.Add(-carveWindow) {
-			carves++
+	sliceFailures := 0
+	for _, at := range d.SliceFailureTimes {
+		if at >= now.Add(-sliceFailureWindow) {
+			sliceFailures++
 		}
 	}
-	tasks := float64(s.Tasks) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
-	rate := float64(s.Moves) / max(tasks, 1) / g.Window.Hours()
+	meanTasks := float64(s.TaskTime) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
+	rate := float64(s.Moves) / max(meanTasks, 1) / g.Window.Hours()
 	within := " in " + work.FormatDuration(g.Window)
 	switch {
-	case g.Carves > 0 && carves > g.Carves:
-		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d", carves, work.FormatDuration(carveWindow), g.Carves)
+	case g.SliceFailures > 0 && sliceFailures > g.SliceFailures:
+		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d", sliceFailures, work.FormatDuration(sliceFailureWindow), g.SliceFailures)
 	case g.FailedMoves > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.FailedMoves*float64(s.Moves):
 		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.FailedMoves)
 	case g.Moves > 0 && s.Moves >= minMoves && rate > g.Moves:
 		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s",
-			rate, g.Moves, s.Moves, tasks, within)
-	case g.Slowdown > 0 && s.Wakes >= minWakes && float64(s.Waited) > g.Slowdown*float64(s.Ran):
+			rate, g.Moves, s.Moves, meanTasks, within)
+	case g.Slowdown > 0 && s.Wakes >= minWakes && float64(s.WaitTime) > g.Slowdown*float64(s.RunTime):
 		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
-			work.FormatDuration(s.Waited.Round(time.Second)), work.FormatDuration(s.Ran.Round(time.Second)), within,
-			float64(s.Waited)/max(float64(s.Ran), 1), g.Slowdown)
+			work.FormatDuration(s.WaitTime.Round(time.Second)), work.FormatDuration(s.RunTime.Round(time.Second)), within,
+			float64(s.WaitTime)/max(float64(s.RunTime), 1), g.Slowdown)
 	}
 	return ""
 }

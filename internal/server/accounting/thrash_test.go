@@ -28,7 +28,7 @@ func TestGuardLimits(t *testing.T) {
 			now := begin
 			for range n {
 				now = now.Add(step)
-				j.carveFailed(now)
+				j.recordSliceFailure(now)
 			}
 			return now
 		}
@@ -43,13 +43,13 @@ func TestGuardLimits(t *testing.T) {
 		"all idle tasks are parked at once": {100, 0, work.Guard{}, every(100, time.Second, bucket{Moves: 1}), ""},
 		"one task thrashes":                 {1, 0, work.Guard{}, every(20, time.Minute, bucket{Moves: 1}), "40 moves per task per hour, the limit is 30: 20 moves of 1 tasks in 30m"},
 		"the same over an hour each":        {1, 0, work.Guard{}, every(40, 4*time.Minute, bucket{Moves: 1}), ""},
-		"no bound":                          {1, 0, work.NoGuard(), every(500, time.Second, bucket{Moves: 1, Failed: 1, Wakes: 1, Waited: time.Hour}), ""},
+		"no bound":                          {1, 0, work.NoGuard(), every(500, time.Second, bucket{Moves: 1, Failed: 1, Wakes: 1, WaitTime: time.Hour}), ""},
 		"half of the moves fail":            {9, 0, work.Guard{}, every(10, time.Minute, bucket{Moves: 2, Failed: 1}), "10 of 20 moves failed in 30m, the limit is 20 %"},
 		"few moves that fail":               {9, 0, work.Guard{}, every(9, time.Minute, bucket{Moves: 1, Failed: 1}), ""},
 		"carves fail":                       {9, 0, work.Guard{}, carves(11, time.Second), "11 slice creations failed in 10m, the limit is 10"},
 		"carves fail now and then":          {9, 0, work.Guard{}, carves(50, 2*time.Minute), ""},
-		"woken tasks wait":                  {2, 1, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, Waited: 11 * time.Second}), "a ratio of 0.55, the limit is 0.5"},
-		"woken tasks run":                   {2, 2, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, Waited: 11 * time.Second}), ""},
+		"woken tasks wait":                  {2, 1, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, WaitTime: 11 * time.Second}), "a ratio of 0.55, the limit is 0.5"},
+		"woken tasks run":                   {2, 2, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, WaitTime: 11 * time.Second}), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			j := thrashDetector{Active: x.active, Woken: x.woken}
@@ -58,8 +58,8 @@ func TestGuardLimits(t *testing.T) {
 			if got := j.exceededLimit(x.bounds, now); x.want == "" && got != "" || !strings.Contains(got, x.want) {
 				t.Errorf("got %q, want %q", got, x.want)
 			}
-			if len(j.Buckets) > bucketsPerWindow+1 || len(j.CarveFailures) > maxCarveFailures {
-				t.Errorf("%d parts and %d carves are kept", len(j.Buckets), len(j.CarveFailures))
+			if len(j.Buckets) > bucketsPerWindow+1 || len(j.SliceFailureTimes) > maxSliceFailures {
+				t.Errorf("%d parts and %d carves are kept", len(j.Buckets), len(j.SliceFailureTimes))
 			}
 		})
 	}
@@ -78,10 +78,10 @@ func TestAccruedTaskTime(t *testing.T) {
 	}
 	once.advance(now, window)
 	a, b := once.sum(now, window), often.sum(now, window)
-	if a != b || a.Tasks*2 != a.Ran*3 || a.Ran > 2*window || a.Ran < 2*window*11/12 {
+	if a != b || a.TaskTime*2 != a.RunTime*3 || a.RunTime > 2*window || a.RunTime < 2*window*11/12 {
 		t.Errorf("at once %+v, bit by bit %+v", a, b)
 	}
-	if later := once.sum(now.Add(2*window), window); later.Ran != 2*window {
+	if later := once.sum(now.Add(2*window), window); later.RunTime != 2*window {
 		t.Errorf("much later: %+v", later)
 	}
 }
@@ -99,20 +99,20 @@ func TestGuard(t *testing.T) {
 		}
 		return d.e.Pools()[0]
 	}
-	if p := park(9); p.InForce != work.Dynamic || p.Fallbacks != 0 {
-		t.Errorf("nine moves have failed, and it is %s", p.InForce)
+	if p := park(9); p.EffectiveMode != work.Dynamic || p.Fallbacks != 0 {
+		t.Errorf("nine moves have failed, and it is %s", p.EffectiveMode)
 	}
 	p := park(1)
-	if p.InForce != work.Static || p.Fallbacks != 1 || !strings.Contains(p.Unsettled, "9 of 10 moves failed in 30m, the limit is 30 %") || len(p.Change.Log) != 19 {
-		t.Errorf("ten moves have failed, and it is %s: %s\n%s", p.InForce, p.Unsettled, strings.Join(p.Change.Log, "\n"))
+	if p.EffectiveMode != work.Static || p.Fallbacks != 1 || !strings.Contains(p.FallbackReason, "9 of 10 moves failed in 30m, the limit is 30 %") || len(p.Change.Log) != 19 {
+		t.Errorf("ten moves have failed, and it is %s: %s\n%s", p.EffectiveMode, p.FallbackReason, strings.Join(p.Change.Log, "\n"))
 	}
 	d.restart()
-	if again := d.e.Pools()[0]; again.Unsettled != p.Unsettled || again.InForce != work.Static {
-		t.Errorf("after a restart it is %s: %s", again.InForce, again.Unsettled)
+	if again := d.e.Pools()[0]; again.FallbackReason != p.FallbackReason || again.EffectiveMode != work.Static {
+		t.Errorf("after a restart it is %s: %s", again.EffectiveMode, again.FallbackReason)
 	}
 	d.do(engine.SetMode{Pool: "main", Mode: work.Dynamic, By: "ann"})
-	if p := park(9); p.InForce != work.Dynamic || p.Unsettled != "" || p.Fallbacks != 1 {
-		t.Errorf("it was set dynamic again, and is %s: %s", p.InForce, p.Unsettled)
+	if p := park(9); p.EffectiveMode != work.Dynamic || p.FallbackReason != "" || p.Fallbacks != 1 {
+		t.Errorf("it was set dynamic again, and is %s: %s", p.EffectiveMode, p.FallbackReason)
 	}
 }
 
@@ -124,8 +124,8 @@ func TestGuardIgnoresRequestedMoves(t *testing.T) {
 			d.after(time.Second).do(engine.Park{Task: id, By: by})
 			d.after(time.Second).do(engine.Wake{Task: id, By: by})
 		}
-		if p := d.e.Pools()[0]; p.InForce != want {
-			t.Errorf("after 30 parks by %q the pool is %s, want %s: %s", by, p.InForce, want, p.Unsettled)
+		if p := d.e.Pools()[0]; p.EffectiveMode != want {
+			t.Errorf("after 30 parks by %q the pool is %s, want %s: %s", by, p.EffectiveMode, want, p.FallbackReason)
 		}
 	}
 }

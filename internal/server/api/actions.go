@@ -10,17 +10,17 @@ import (
 
 // actionRoutes registers the operations that control an existing task.
 func (s *taskAPI) actionRoutes(tag string) {
-	const one = "/v1/tasks/{id}"
+	const taskPath = "/v1/tasks/{id}"
 	register(s.server, op{
-		id: "resize-task", method: post, path: one + "/resize", tag: tag,
+		id: "resize-task", method: post, path: taskPath + "/resize", tag: tag,
 		summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that",
 	}, s.resizeTask)
 	register(s.server, op{
-		id: "change-task", method: post, path: one + "/change", tag: tag,
+		id: "change-task", method: post, path: taskPath + "/change", tag: tag,
 		summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit",
 	}, s.changeTask)
 	register(s.server, op{
-		id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201,
+		id: "rerun-task", method: post, path: taskPath + "/rerun", tag: tag, status: 201,
 		summary: "Submit an ended task again, or the failed and expired tasks of an array",
 	}, s.rerunTask)
 	for _, a := range []struct {
@@ -38,7 +38,7 @@ func (s *taskAPI) actionRoutes(tag string) {
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
 		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Preempt{Task: id, By: by} }},
 	} {
-		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, summary: a.summary, tag: tag},
+		register(s.server, op{id: a.name + "-task", method: post, path: taskPath + "/" + a.name, summary: a.summary, tag: tag},
 			func(ctx context.Context, in *IDPath) (*response[apitype.Task], error) {
 				return s.applyToTask(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), callerFrom(ctx).String()))
 			})
@@ -50,7 +50,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.TaskChange
 }) (*response[apitype.Task], error) {
-	priority, runs, waits, err := in.Body.Work()
+	priority, maxRuntime, ttl, err := in.Body.Work()
 	if err != nil {
 		return nil, err
 	}
@@ -67,10 +67,10 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		Task:       id,
 		By:         by.String(),
 		Priority:   priority,
-		MaxRuntime: runs,
-		TTL:        waits,
+		MaxRuntime: maxRuntime,
+		TTL:        ttl,
 		Begin:      begin,
-		Operator:   by.seesAll(),
+		Operator:   by.seesAllTenants(),
 	})
 }
 

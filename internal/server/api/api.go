@@ -31,18 +31,18 @@ import (
 
 // Config holds the API's dependencies. Functions and interfaces are required unless they are marked as optional.
 type Config struct {
-	Loop        *loop.Loop
-	Logs        runner.LogReader
-	Reach       runner.Reacher
-	Metrics     http.Handler // serves /metrics
-	Scrapes     Scrapes      // unauthenticated access to /metrics; empty allows none
-	Proxied     bool         // a reverse proxy on this machine may forward requests
-	DefaultPool string       // for submissions without a pool; empty means the first pool
-	Version     string
-	URL         string   // of the web UI, for sign-in links
-	Hardware    string   // a remark for whoami, such as that the GPUs are fake
-	CORSOrigins []string // origins whose pages may call the model API
-	Log         *slog.Logger
+	Loop         *loop.Loop
+	Logs         runner.LogReader
+	TaskIO       runner.Reacher // input, exec, signals and ports of running tasks
+	Metrics      http.Handler   // serves /metrics
+	ScrapePolicy ScrapePolicy   // unauthenticated access to /metrics; empty allows none
+	Proxied      bool           // a reverse proxy on this machine may forward requests
+	DefaultPool  string         // for submissions without a pool; empty means the first pool
+	Version      string
+	URL          string   // of the web UI, for sign-in links
+	Hardware     string   // a remark for whoami, such as that the GPUs are fake
+	CORSOrigins  []string // origins whose pages may call the model API
+	Log          *slog.Logger
 
 	MetricsToken string // hash of the token that can only read /metrics; optional
 
@@ -54,20 +54,20 @@ type Config struct {
 	Secrets        secrets.Store
 	UploadMiB      int64                      // size limit of an uploaded working directory
 	Dirs           []string                   // allowed roots of working directories; empty allows any
-	CheckContainer func(work.Container) error // rejects container options that this site does not allow
+	CheckContainer func(work.Container) error // rejects container options that the runner does not allow
 	Now            func() time.Time           // optional; defaults to time.Now
 
-	Slurm      apitype.SlurmSite // only its aliases
+	Slurm      apitype.SlurmSite // only the alias fields are set; slurmSite fills in the rest
 	SharedHome bool              // tasks run on hosts that share their users and home directories
 
-	PrivateQueue bool                   // users of this machine see only their own tenant's tasks
-	DefaultImage bool                   // tasks that name no image run in a container too
-	CheckWebhook func(url string) error // rejects webhook URLs that are not allowed
+	PrivateQueue    bool                   // users of this machine see only their own tenant's tasks
+	HasDefaultImage bool                   // tasks that name no image run in a container too
+	CheckWebhook    func(url string) error // rejects webhook URLs that are not allowed
 
 	Models          *serving.Serving           // the model gateway
 	CheckDisk       func() error               // fails while the data directory's disk is nearly full
 	ReleaseShell    func(tenant, shell string) // releases the stored environment of a rejected submission
-	AsUsers         bool                       // tasks can run as users of this machine
+	CanRunAsUsers   bool                       // tasks can run as users of this machine
 	PerGPU          work.Request               // default CPU and memory per GPU
 	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
 }
@@ -80,11 +80,11 @@ type Verifier interface {
 }
 
 const (
-	heartbeat       = 15 * time.Second // keepalive interval of event streams
-	writeTimeout    = time.Hour        // per write to a stream; long, because the reader may be a pager
-	responseTimeout = 2 * time.Minute  // for a response that is not a stream, including long polls
-	bodyTimeout     = 30 * time.Second // for reading a request body
-	maxBody         = 1 << 20          // bytes
+	heartbeatInterval = 15 * time.Second // keepalive interval of event streams
+	writeTimeout      = time.Hour        // per write to a stream; long, because the reader may be a pager
+	responseTimeout   = 2 * time.Minute  // for a response that is not a stream, including long polls
+	bodyTimeout       = 30 * time.Second // for reading a request body
+	maxBody           = 1 << 20          // bytes
 )
 
 // server is the core that the handlers of all resources share.
@@ -104,8 +104,8 @@ type server struct {
 // and long polls end when the event loop stops.
 func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
-	s := &server{cfg: cfg, loop: cfg.Loop, log: cfg.Log, api: humago.New(mux, document()), limits: newLimiter(cfg.Limits)}
-	authn := &authenticator{server: s, sessions: sessions{all: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
+	s := &server{cfg: cfg, loop: cfg.Loop, log: cfg.Log, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}
+	authn := &authenticator{server: s, sessions: sessions{byHash: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
 	submit := &submitter{s}
 	pools := &poolAPI{s}
 	tokens := &tokenAPI{s, authn}
@@ -126,16 +126,16 @@ func New(cfg Config) http.Handler {
 	s.serveStatic(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
 	s.serveStatic(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
 	s.serveStatic(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
-	mux.Handle("GET /metrics", authn.guardMetrics(cfg.Metrics))
+	mux.Handle("GET /metrics", authn.authorizeMetrics(cfg.Metrics))
 	return s.recordRequests(authn.authenticate(compress(route(mux))))
 }
 
 // serveStatic serves constant content. It is generated on the first request, because the OpenAPI document is slow
 // to build and rarely needed.
-func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write func() ([]byte, error)) {
-	once := sync.OnceValues(write)
+func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, generate func() ([]byte, error)) {
+	content := sync.OnceValues(generate)
 	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
-		b, err := once()
+		b, err := content()
 		if err != nil {
 			s.log.Error("cannot write a document", "path", path, "err", err)
 			writeError(w, err)
@@ -146,9 +146,9 @@ func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write
 	})
 }
 
-// document returns the OpenAPI document without operations. Huma's documentation page is disabled, because it
-// loads third-party scripts.
-func document() huma.Config {
+// humaConfig returns huma's configuration, with an OpenAPI document that has no operations yet. Huma's documentation
+// page is disabled, because it loads third-party scripts.
+func humaConfig() huma.Config {
 	schemas := huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
 	schemas.RegisterTypeAlias(reflect.TypeFor[huma.ErrorModel](), reflect.TypeFor[apitype.Problem]())
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: readJSON}

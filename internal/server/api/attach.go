@@ -24,7 +24,7 @@ const streamDoc = "Upgrades to a WebSocket. Each message is binary and starts wi
 
 const keepaliveDoc = "Empty text messages are keepalives."
 
-// streamAPI connects clients to the programs of tasks: logs, files, attach, exec, forward and signals.
+// streamAPI connects clients to the processes of tasks: logs, files, attach, exec, port forwarding and signals.
 type streamAPI struct {
 	*server
 	authn     *authenticator
@@ -32,31 +32,31 @@ type streamAPI struct {
 }
 
 func (s *streamAPI) routes() {
-	const tag, one = "tasks", "/v1/tasks/{id}"
+	const tag, taskPath = "tasks", "/v1/tasks/{id}"
 	register(s.server, op{
-		id: "task-logs", method: get, path: one + "/logs", tag: tag, streams: "text/plain",
+		id: "task-logs", method: get, path: taskPath + "/logs", tag: tag, streamType: "text/plain",
 		summary: "Read a task member's output",
 	}, s.taskLogs)
 	register(s.server, op{
-		id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true,
+		id: "attach-task", method: get, path: taskPath + "/attach", tag: tag, webSocket: true,
 		summary: "Attach to a task's retained and live output, and to its input",
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"{\"lost\":true} reports a gap in the output. Viewers can only read.",
 	}, s.attachTask)
 	register(s.server, op{
-		id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, mutates: true,
+		id: "exec-task", method: get, path: taskPath + "/exec", tag: tag, webSocket: true, mutates: true,
 		summary: "Run a command inside a running task, with its GPUs",
 		description: streamDoc + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends.",
 	}, s.execTask)
 	register(s.server, op{
-		id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, mutates: true,
+		id: "forward-task", method: get, path: taskPath + "/forward", tag: tag, webSocket: true, mutates: true,
 		summary:     "Connect to a TCP port that a task listens on",
 		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + keepaliveDoc,
 	}, s.forwardTask)
 	register(s.server, op{
-		id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204,
+		id: "signal-task", method: post, path: taskPath + "/signal", tag: tag, status: 204,
 		summary:     "Send a signal to a task's processes",
 		description: "The processes may handle or ignore it. To stop a task, use cancel-task.",
 	}, s.signalTask)
@@ -83,8 +83,8 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		Follow: true,
 		Tail:   in.Tail,
 	}, foreground: in.Foreground}
-	lr.at = apitype.Place{Epoch: in.Epoch, At: in.At}
-	lr.last = in.Last
+	lr.resumeAt = apitype.Place{Epoch: in.Epoch, At: in.At}
+	lr.tailBytes = in.Last
 	t, err := lr.status(ctx)
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
@@ -102,21 +102,21 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		if input && a.terminal {
 			defer s.terminals.attach(s.loop, work.TaskID(in.ID))()
 		}
-		ctx, end := context.WithCancel(c.ctx)
-		defer end()
+		ctx, cancel := context.WithCancel(c.ctx)
+		defer cancel()
 		go func() {
-			defer end()
+			defer cancel()
 			a.forwardInput(ctx)
 		}()
-		if a.terminal && lr.last > 0 {
+		if a.terminal && lr.tailBytes > 0 {
 			if err := a.replay(ctx, t.Attempt); err != nil {
 				return err
 			}
 		}
 		a.partial = in.Last > 0 || in.Tail > 0 || a.terminal
-		err := lr.each(ctx, nil, func(l runner.Log) error { return a.sendLog(ctx, l) })
-		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // Reconnecting would not help.
-			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n")), c.sendControl(apitype.Note{Lost: true}))
+		err := lr.forEachLog(ctx, nil, func(l runner.Log) error { return a.sendLog(ctx, l) })
+		if apiErr, ok := errors.AsType[*work.Error](err); ok && apiErr.Code == work.CodeConflict { // Reconnecting would not help.
+			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+apiErr.Error()+"\n")), c.sendControl(apitype.Note{Lost: true}))
 		}
 		return err
 	}), nil
@@ -128,28 +128,28 @@ type terminalUsers struct {
 	counts map[work.TaskID]int
 }
 
-// attach counts a client until the returned function is called. The engine is notified of the first and the last
-// client. The lock is held meanwhile, to keep these events in order.
+// attach counts a client until the returned function is called. The engine is notified when the first client attaches
+// and when the last one detaches. The lock is held during the notification, to keep these events in order.
 func (p *terminalUsers) attach(lp *loop.Loop, id work.TaskID) (detach func()) {
-	count := func(delta int) {
+	adjust := func(delta int) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.counts == nil {
 			p.counts = map[work.TaskID]int{}
 		}
-		was := p.counts[id]
+		before := p.counts[id]
 		p.counts[id] += delta
 		if p.counts[id] == 0 {
 			delete(p.counts, id)
 		}
-		if was == 0 || was+delta == 0 {
-			ctx, done := context.WithTimeout(context.Background(), connectTimeout)
-			defer done()
+		if before == 0 || before+delta == 0 {
+			ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
+			defer cancel()
 			lp.Apply(ctx, engine.Attend{Task: id, On: delta > 0}) //nolint:errcheck // The task has ended, or the server is stopping.
 		}
 	}
-	count(1)
-	return func() { count(-1) }
+	adjust(1)
+	return func() { adjust(-1) }
 }
 
 // attachment is a client that reads a task's output, and may write to its input.
@@ -178,14 +178,14 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 			a.conn.Close(websocket.StatusServiceRestart, "")                       //nolint:errcheck // as above
 			return errors.New("the program was restarted")
 		}
-		ctx, end := context.WithCancel(ctx)
-		defer end()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
 		go a.connectInput(ctx, a.member())
 	}
 	next := int64(-1)
 	return eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
 		if at != next {
-			if err := a.seek(next, at); err != nil {
+			if err := a.sendOffset(next, at); err != nil {
 				return err
 			}
 		}
@@ -197,21 +197,21 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 	})
 }
 
-// seek sends the offset of the output that follows, and a notice if output was dropped before it. next is the
-// expected offset, or negative at the start of a log.
-func (a *attachment) seek(next, at int64) error {
+// sendOffset tells the client that the output continues at offset at, and sends a notice if output was dropped before
+// that. next is the expected offset, or negative at the start of a log.
+func (a *attachment) sendOffset(next, at int64) error {
 	if next < 0 {
 		next = 0
-		if a.at.Epoch == a.epoch {
-			next = a.at.At
+		if a.resumeAt.Epoch == a.epoch {
+			next = a.resumeAt.At
 		}
 	}
-	expected := next == 0 && a.partial
-	// A new reader expects only retained output. A recording that begins at an unknown offset is a gap only for a
-	// reader that resumes.
-	lost := next > 0 && at > next || gapNotice(next, at) != "" && !expected && a.foreground
-	if notice := gapNotice(next, at); notice != "" && !expected {
-		// The client counts the notice as output, so it is placed to end where the output goes on.
+	gapExpected := next == 0 && a.partial
+	// Output counts as lost if a reader that has already received some skips ahead, or if a foreground reader, which
+	// expects all output, misses the beginning. Other new readers expect only the retained output.
+	lost := next > 0 && at > next || gapNotice(next, at) != "" && !gapExpected && a.foreground
+	if notice := gapNotice(next, at); notice != "" && !gapExpected {
+		// The client adds the notice's length to its offset, so move the offset back by that length first.
 		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
 			return err
 		}
@@ -224,13 +224,13 @@ func (a *attachment) seek(next, at int64) error {
 
 // connectInput opens an attempt's input once it runs, and sends the client the offset at which to resume.
 func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
-	in, err := a.s.cfg.Reach.Input(ctx, id)
+	in, err := a.s.cfg.TaskIO.Input(ctx, id)
 	if err != nil {
 		return // The program has exited, so its output ends too.
 	}
 	defer in.Close()
-	at, over := in.Taken()
-	if err := a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: at, Ended: over, Terminal: a.terminal}}); err != nil {
+	at, ended := in.BytesWritten()
+	if err := a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: at, Ended: ended, Terminal: a.terminal}}); err != nil {
 		return
 	}
 	a.mu.Lock()
@@ -250,7 +250,7 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		a.closed = true
 		a.ready.Broadcast()
 	})()
-	taken := int64(-1)
+	consumed := int64(-1)
 	for {
 		kind, b, err := a.conn.receive()
 		if err != nil {
@@ -263,32 +263,32 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		for a.stdin == nil && !a.closed {
 			a.ready.Wait()
 		}
-		to, id := a.stdin, a.id
+		stdin, id := a.stdin, a.id
 		a.mu.Unlock()
-		if to == nil {
+		if stdin == nil {
 			return
 		}
-		if taken < 0 {
-			taken, _ = to.Taken()
+		if consumed < 0 {
+			consumed, _ = stdin.BytesWritten()
 		}
 		ended := false
 		switch kind {
 		case apitype.StreamIn:
-			n, err := to.Write(b)
-			taken, ended = taken+int64(n), err != nil
+			n, err := stdin.Write(b)
+			consumed, ended = consumed+int64(n), err != nil
 		case apitype.StreamClose:
-			ended = to.End(ctx) == nil
+			ended = stdin.End(ctx) == nil
 		case apitype.StreamResize:
 			var size apitype.Size
 			if json.Unmarshal(b, &size) == nil {
-				a.s.cfg.Reach.Resize(ctx, id, work.Terminal(size)) //nolint:errcheck // The program has exited.
+				a.s.cfg.TaskIO.Resize(ctx, id, work.Terminal(size)) //nolint:errcheck // The program has exited.
 			}
 			continue
 		}
 		if a.terminal && !ended {
 			continue
 		}
-		if a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: taken, Ended: ended}}) != nil {
+		if a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: consumed, Ended: ended}}) != nil {
 			return
 		}
 	}
@@ -300,32 +300,33 @@ type signalBody struct {
 }
 
 func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, error) {
-	interrupt := in.Body.Signal == "INT" // A kernel survives it, so it wakes a parked task.
-	id, members, err := s.runningProgram(ctx, in.ID, interrupt)
+	interrupt := in.Body.Signal == "INT" // A notebook kernel survives SIGINT, so a parked (suspended) task is woken to receive it.
+	id, members, err := s.runningAttempt(ctx, in.ID, interrupt)
 	if err == nil && interrupt {
 		err = s.wakeFor(ctx, id, "an interrupt")
 	}
 	for i := 0; i < members && err == nil; i++ {
 		id.Member = i
-		if err = s.cfg.Reach.Signal(ctx, id, in.Body.Signal); errors.Is(err, runner.ErrNotRunning) && members > 1 {
+		if err = s.cfg.TaskIO.Signal(ctx, id, in.Body.Signal); errors.Is(err, runner.ErrNotRunning) && members > 1 {
 			err = nil // Other gang members may still run.
 		}
 	}
 	return nil, runnerError(in.ID, err)
 }
 
-// runningProgram returns the runner's ID of a running task, and its number of members.
-func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
-	bound, done := context.WithTimeout(ctx, connectTimeout)
-	defer done()
-	_ = s.waitWhile(bound, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting }) // Errors are reported below.
+// runningAttempt waits briefly for a task to start, and returns the runner's ID of its current attempt and its number
+// of gang members. It fails if the task is not running or the caller may not access it.
+func (s *streamAPI) runningAttempt(ctx context.Context, task uint64, allowParked bool) (id runner.ID, members int, err error) {
+	waitCtx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	_ = s.waitWhile(waitCtx, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting }) // Errors are reported below.
 	t, err := s.taskStatus(ctx, work.TaskID(task))
 	switch {
 	case err != nil:
 		return id, 0, err
 	case t.Spec.External():
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
-	case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
+	case t.State != work.StateRunning && (t.State != work.Parked || !allowParked):
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
 	}
 	return runner.ID{Task: task, Epoch: t.Attempt}, t.Spec.Request.Count(), s.checkTaskAccess(callerFrom(ctx), t)
@@ -339,7 +340,7 @@ func runnerError(task uint64, err error) error {
 	case errors.Is(err, runner.ErrNotRunning):
 		return work.Errorf(work.CodeConflict, "task %d is no longer running", task)
 	}
-	if _, ours := errors.AsType[*work.Error](err); ours {
+	if _, ok := errors.AsType[*work.Error](err); ok {
 		return err
 	}
 	return work.Errorf(work.CodeConflict, "task %d: %s", task, err)

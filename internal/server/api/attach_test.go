@@ -38,8 +38,8 @@ func (x *taking) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (x *taking) Close() error         { return nil }
-func (x *taking) Taken() (int64, bool) { return x.taken, false }
+func (x *taking) Close() error                { return nil }
+func (x *taking) BytesWritten() (int64, bool) { return x.taken, false }
 func (x *taking) End(context.Context) error {
 	x.r.change(x.id, func(m *member) { m.eof = true })
 	return nil
@@ -57,7 +57,7 @@ func (r *members) Signal(_ context.Context, id runner.ID, name string) error {
 
 func (r *members) Exec(ctx context.Context, _ runner.ID, _ runner.Exec) (*runner.Session, error) {
 	if r.beside == nil {
-		return nil, &runner.NotExecuted{Code: 127, Why: "nothing runs here"}
+		return nil, &runner.NotExecutedError{Code: 127, Reason: "nothing runs here"}
 	}
 	return r.beside(ctx), nil
 }

@@ -13,14 +13,14 @@ import (
 	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
-// requestHeader carries the request ID. A client or proxy may set it, and every response has it.
-const requestHeader = "X-Request-Id"
+// requestIDHeader carries the request ID. A client or proxy may set it, and every response has it.
+const requestIDHeader = "X-Request-Id"
 
-var requestID = lazyregexp.New(`^[A-Za-z0-9._-]{1,64}$`)
+var requestIDPattern = lazyregexp.New(`^[A-Za-z0-9._-]{1,64}$`)
 
 // requestIDOf returns the client's request ID if it is valid, and otherwise a new one.
 func requestIDOf(r *http.Request) string {
-	if id := r.Header.Get(requestHeader); requestID().MatchString(id) {
+	if id := r.Header.Get(requestIDHeader); requestIDPattern().MatchString(id) {
 		return id
 	}
 	return randomHex(8)
@@ -41,7 +41,7 @@ type auditAPI struct{ *server }
 
 func (s *auditAPI) routes() {
 	register(s.server, op{
-		id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson",
+		id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streamType: "application/x-ndjson",
 		summary:     "Export the audit log",
 		description: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included.",
 	}, s.getAudit)
@@ -53,9 +53,9 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	Tenant string `query:"tenant" maxLength:"128" doc:"Only requests from this tenant"`
 	By     string `query:"by" maxLength:"256" doc:"Only requests from this token or user ID"`
 }) (*huma.StreamResponse, error) {
-	since, badSince := s.parseTime("since", in.Since)
-	until, badUntil := s.parseTime("until", in.Until)
-	if err := cmp.Or(badSince, badUntil); err != nil {
+	since, sinceErr := s.parseTime("since", in.Since)
+	until, untilErr := s.parseTime("until", in.Until)
+	if err := cmp.Or(sinceErr, untilErr); err != nil {
 		return nil, err
 	}
 	q := audit.Query{Since: since, Until: until, Tenant: in.Tenant, By: in.By}

@@ -35,17 +35,17 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 		return nil, err
 	}
 	s.resolvePool(&spec)
-	from, lasts, err := in.Body.Work()
+	from, duration, err := in.Body.Work()
 	if err != nil {
 		return nil, err
 	}
 	id, err := s.loop.Apply(ctx, engine.Book{
-		Tenant: spec.Tenant,
-		Pool:   spec.Pool,
-		GPUs:   in.Body.GPUs,
-		From:   from,
-		For:    lasts,
-		By:     callerFrom(ctx).String(),
+		Tenant:   spec.Tenant,
+		Pool:     spec.Pool,
+		GPUs:     in.Body.GPUs,
+		From:     from,
+		Duration: duration,
+		By:       callerFrom(ctx).String(),
 	})
 	if err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 // All tenants see a booking, but another tenant cannot cancel it.
 func TestBookings(t *testing.T) {
 	w := start(t, options{})
-	if _, err := w.host.Apply(t.Context(), engine.SetPools{Pools: []work.Pool{{Name: "main", Mode: work.Dynamic, Booking: work.BookingRules{Longest: 8 * time.Hour, Ahead: 48 * time.Hour, Open: 1, Wait: time.Minute}}}}); err != nil {
+	if _, err := w.host.Apply(t.Context(), engine.SetPools{Pools: []work.Pool{{Name: "main", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: 8 * time.Hour, MaxAdvance: 48 * time.Hour, MaxPerTenant: 1, UnusedTimeout: time.Minute}}}}); err != nil {
 		t.Fatal(err)
 	}
 	from := time.Now().Add(24 * time.Hour).Truncate(time.Second)

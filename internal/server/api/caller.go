@@ -46,21 +46,21 @@ func (c caller) String() string {
 	return who
 }
 
-// isLocalShell reports whether the caller is a process on this machine that could use sudo. A browser
-// could not, nor could a task that was submitted with a token.
+// isLocalShell reports whether the caller is a local user's process that is free to use sudo. That excludes browser
+// sessions, and processes with no_new_privs such as tasks that were submitted with a token.
 func (c caller) isLocalShell() bool { return c.User != nil && c.session == "" && !c.Peer.Confined }
 
 // key identifies the caller for rate and session limits.
 func (c caller) key() string { return string(c.Kind) + " " + c.ID + " " + c.Tenant }
 
-// seesAll reports whether the caller sees every tenant.
-func (c caller) seesAll() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
+// seesAllTenants reports whether the caller sees every tenant.
+func (c caller) seesAllTenants() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
 
 // owns reports whether the caller has access to a tenant's resources. Its role may restrict that further.
 func (c caller) owns(tenant string) bool { return c.scope().Includes(tenant) }
 
 func (c caller) scope() query.Scope {
-	return query.Scope{All: c.seesAll(), Tenant: c.Tenant, LocalUser: c.User != nil}
+	return query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil}
 }
 
 func scopeOf(ctx context.Context) query.Scope { return callerFrom(ctx).scope() }
@@ -88,10 +88,10 @@ type authenticator struct {
 	sessions    sessions
 	crossOrigin *http.CrossOriginProtection
 	lastUsed    sync.Map  // when each token was last presented: ID -> work.Time
-	pruned      work.Time // when expired tokens were last dropped
+	prunedAt    work.Time // when expired tokens were last dropped
 }
 
-// authenticate identifies the caller of a guarded path, and applies its rate limits.
+// authenticate identifies the caller and applies its rate limits, if the path requires authentication.
 func (s *authenticator) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !requiresAuth(r.URL.Path) {
@@ -105,7 +105,7 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 			}
 			s.allowOrigin(w.Header(), r, r.Method)
 			adaptModelRequest(r)
-			w = &modelErrors{ResponseWriter: w, r: r}
+			w = &modelErrorWriter{ResponseWriter: w, r: r}
 		}
 		c, err := s.callerOf(r)
 		if err != nil {
@@ -140,7 +140,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	if key := modelAPIKey(r); key != "" {
 		header = "Bearer " + key
 	}
-	if id, is, err := auth.PeerIdentity(r.Context()); is && header == "" {
+	if id, isLocal, err := auth.PeerIdentity(r.Context()); isLocal && header == "" {
 		if err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
 		}
@@ -197,8 +197,8 @@ func (s *authenticator) stillValid(c caller) bool {
 		}
 	}
 	if c.token != "" {
-		again, err := s.tokenCaller(c.ID, c.token)
-		return err == nil && again.Role == c.Role
+		current, err := s.tokenCaller(c.ID, c.token)
+		return err == nil && current.Role == c.Role
 	}
 	if !c.Expires.IsZero() && !s.now().Before(c.Expires) {
 		return false
@@ -216,18 +216,18 @@ func (s *authenticator) localCaller(ctx context.Context, id auth.Identity) (call
 	return caller{Identity: id}, nil
 }
 
-// cancelOnRevoke calls end once a caller is no longer valid. A token may be revoked or expire while its
-// holder follows a stream for days.
-func (s *authenticator) cancelOnRevoke(ctx context.Context, end func(), c caller) {
-	beat := time.NewTicker(heartbeat)
-	defer beat.Stop()
+// cancelOnRevoke calls cancel once a caller is no longer valid. A token may be revoked or expire while its holder
+// follows a stream for days.
+func (s *authenticator) cancelOnRevoke(ctx context.Context, cancel func(), c caller) {
+	ticker := time.NewTicker(heartbeatInterval)
+	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-beat.C:
+		case <-ticker.C:
 			if !s.stillValid(c) {
-				end()
+				cancel()
 				return
 			}
 		}

@@ -15,7 +15,7 @@ func compress(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		c := &compressor{ResponseWriter: w, metrics: r.URL.Path == "/metrics"}
+		c := &compressor{ResponseWriter: w, anyContentType: r.URL.Path == "/metrics"}
 		next.ServeHTTP(c, r)
 		if c.zip != nil { // This is not deferred: after a panic, a truncated response must not appear complete.
 			_ = c.zip.Close() // The client may have disconnected.
@@ -27,7 +27,7 @@ func acceptsGzip(accepted string) bool {
 	for part := range strings.SplitSeq(accepted, ",") {
 		name, quality, _ := strings.Cut(part, ";")
 		if strings.TrimSpace(name) == "gzip" {
-			return strings.TrimRight(strings.TrimSpace(quality), "0.") != "q="
+			return strings.TrimRight(strings.TrimSpace(quality), "0.") != "q=" // q=0, q=0.0 and so on refuse gzip.
 		}
 	}
 	return false
@@ -36,16 +36,16 @@ func acceptsGzip(accepted string) bool {
 // compressor decides whether to compress once the content type is known.
 type compressor struct {
 	http.ResponseWriter
-	metrics     bool // compress any content type
-	wroteHeader bool
-	zip         *gzip.Writer // nil if the response is not compressed
+	anyContentType bool // otherwise only JSON is compressed
+	wroteHeader    bool
+	zip            *gzip.Writer // nil if the response is not compressed
 }
 
-// WriteHeader is http.ResponseWriter's.
+// WriteHeader implements http.ResponseWriter.
 func (c *compressor) WriteHeader(status int) {
 	if !c.wroteHeader {
 		c.wroteHeader = true
-		if status == http.StatusOK && (c.metrics || c.Header().Get("Content-Type") == "application/json") {
+		if status == http.StatusOK && (c.anyContentType || c.Header().Get("Content-Type") == "application/json") {
 			c.Header().Set("Content-Encoding", "gzip")
 			c.Header().Del("Content-Length")
 			c.zip, _ = gzip.NewWriterLevel(c.ResponseWriter, gzip.BestSpeed)

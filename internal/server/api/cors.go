@@ -14,9 +14,9 @@ func isPreflight(r *http.Request) bool {
 	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
 }
 
-// allowOrigin sets the CORS headers and reports true, if the request is from a listed origin and method is
-// one with which pages may call its path. Pages may use and list models, but not manage them. Cookies and
-// client certificates are never allowed, so a page needs a token.
+// allowOrigin reports whether a cross-origin request is allowed, and if so sets the CORS headers. The origin must be
+// listed, and the request must be a GET or an inference request: web pages may list and call models, but not manage
+// them. Cookies and client certificates are never allowed, so a page needs a token.
 func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method string) bool {
 	if len(s.cfg.CORSOrigins) == 0 {
 		return false

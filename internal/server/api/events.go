@@ -30,7 +30,7 @@ type eventAPI struct {
 
 func (s *eventAPI) routes() {
 	register(s.server, op{
-		id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
+		id: "events", method: get, path: "/v1/events", tag: "events", streamType: "text/event-stream",
 		summary:     "Stream events",
 		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained.",
 	}, s.events)
@@ -45,10 +45,10 @@ type eventQuery struct {
 }
 
 // after returns the sequence number to resume after.
-func (q *eventQuery) after(now uint64) (uint64, error) {
+func (q *eventQuery) after(latest uint64) (uint64, error) {
 	text := cmp.Or(q.Last, q.After)
 	if text == "" {
-		return now, nil
+		return latest, nil
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
@@ -68,8 +68,8 @@ func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResp
 		}
 	}
 	return streamTo("text/event-stream", func(w stream) error {
-		t := &eventStream{s: s, c: callerFrom(ctx), task: work.TaskID(in.Task), out: w, seen: after}
-		return t.run(ctx, in.Follow)
+		es := &eventStream{s: s, c: callerFrom(ctx), task: work.TaskID(in.Task), out: w, seen: after}
+		return es.run(ctx, in.Follow)
 	}), nil
 }
 
@@ -86,13 +86,13 @@ type eventStream struct {
 // run sends the retained events and, if follow is set, new ones until the client disconnects, its token is
 // revoked or the loop stops. The client can always reconnect and resume.
 func (es *eventStream) run(ctx context.Context, follow bool) error {
-	keepalive := time.NewTicker(heartbeat)
+	keepalive := time.NewTicker(heartbeatInterval)
 	defer keepalive.Stop()
 	sendEmpty := true
 	for {
 		update := es.s.loop.Watch(es.seen)
 		if update.After > es.seen {
-			es.gap(update.After)
+			es.writeGap(update.After)
 		}
 		for _, ev := range update.Events {
 			es.add(ev)
@@ -122,14 +122,14 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 
 // add buffers an event if it passes the client's filter and permissions.
 func (es *eventStream) add(ev loop.Event) {
-	if es.task > 0 && ev.Task != es.task || !es.c.seesAll() && (ev.Task == 0 || !es.c.owns(ev.Tenant)) {
+	if es.task > 0 && ev.Task != es.task || !es.c.seesAllTenants() && (ev.Task == 0 || !es.c.owns(ev.Tenant)) {
 		return
 	}
 	es.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, es.c), ev.Tenant))
 }
 
-// gap reports that the events up to last are no longer retained.
-func (es *eventStream) gap(last uint64) {
+// writeGap reports that the events up to last are no longer retained.
+func (es *eventStream) writeGap(last uint64) {
 	text := fmt.Sprintf("events %d to %d are no longer retained", es.seen+1, last)
 	es.write(apitype.Event{Seq: last, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
 }
@@ -152,9 +152,10 @@ func (es *eventStream) send() error {
 	return err
 }
 
-// redactFact removes the IDs of victims and preemptors, which may belong to other tenants.
+// redactFact hides the IDs of preemption victims and preemptors in a fact (a journaled state change), because they may
+// belong to other tenants. Callers who see all tenants get the fact unchanged.
 func redactFact(f engine.Fact, c caller) engine.Fact {
-	if c.seesAll() {
+	if c.seesAllTenants() {
 		return f
 	}
 	switch f := f.(type) {
@@ -162,13 +163,13 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 		f.Victims, f.OtherVictims = nil, nil
 		return f
 	case engine.Suspending:
-		f.For = 0
+		f.Preemptor = 0
 		return f
 	case engine.Recalled:
-		f.For = 0
+		f.Preemptor = 0
 		return f
-	case engine.Planned:
-		f.Plan.For = 0
+	case engine.RestartPlanned:
+		f.Plan.Preemptor = 0
 		return f
 	default:
 		return f

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	connectTimeout = 10 * time.Second // for connecting to a program
-	drainTimeout   = 2 * time.Second  // after it exits, for output that its children hold open
+	connectTimeout = 10 * time.Second // for connecting to a task's process
+	drainTimeout   = 2 * time.Second  // after a command exits, for output pipes that its children hold open
 )
 
 type execQuery struct {
@@ -36,97 +36,98 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 	}
 	by := callerFrom(ctx)
 	return s.upgrade(func(c socket) error {
-		x, err := c.readExec()
-		x.LocalUser = by.isLocalShell()
+		request, err := c.readExec()
+		request.LocalUser = by.isLocalShell()
 		if err == nil {
 			err = s.awaitAwake(c.ctx, id, "gpupool exec")
 		}
-		var p *runner.Session
+		var process *runner.Session
 		if err == nil {
-			ctx, end := context.WithCancel(c.ctx) // The command may use this context for its whole run, so it has no deadline.
-			defer end()
-			timeout := time.AfterFunc(connectTimeout, end)
-			p, err = s.cfg.Reach.Exec(ctx, id, x)
+			ctx, cancel := context.WithCancel(c.ctx) // The command may use this context for its whole run, so it has no deadline.
+			defer cancel()
+			timeout := time.AfterFunc(connectTimeout, cancel)
+			process, err = s.cfg.TaskIO.Exec(ctx, id, request)
 			timeout.Stop()
 		}
-		if failure, is := errors.AsType[*runner.NotExecuted](err); is {
-			return c.sendControl(apitype.Note{Why: failure.Why, Exit: &apitype.Exit{Code: failure.Code}})
+		if failure, ok := errors.AsType[*runner.NotExecutedError](err); ok {
+			return c.sendControl(apitype.Note{Why: failure.Reason, Exit: &apitype.Exit{Code: failure.Code}})
 		}
 		if err != nil {
 			return c.sendControl(apitype.Note{Why: runnerError(in.ID, err).Error()})
 		}
-		defer p.Close()
-		return c.relay(p)
+		defer process.Close()
+		return c.relay(process)
 	}), nil
 }
 
-// runningMember is runningProgram for one member.
+// runningMember returns the runner's ID of one gang member of a running or parked (suspended) task.
 func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
-	id, members, err := s.runningProgram(ctx, task, true)
+	id, members, err := s.runningAttempt(ctx, task, true)
 	id.Member = member
 	return id, cmp.Or(err, checkMember(task, member, members))
 }
 
 // readExec reads and validates the first message, which holds the command.
-func (c socket) readExec() (x runner.Exec, err error) {
-	bound, done := context.WithTimeout(c.ctx, bodyTimeout)
-	defer done()
-	b, err := c.Read(bound)
+func (c socket) readExec() (request runner.Exec, err error) {
+	readCtx, cancel := context.WithTimeout(c.ctx, bodyTimeout)
+	defer cancel()
+	b, err := c.Read(readCtx)
 	if err != nil {
-		return x, err
+		return request, err
 	}
 	var in apitype.Exec
 	if err := json.Unmarshal(b, &in); err != nil {
-		return x, work.Errorf(work.CodeInvalid, "invalid exec request: expected JSON such as {\"command\":[\"nvidia-smi\"]}")
+		return request, work.Errorf(work.CodeInvalid, "invalid exec request: expected JSON such as {\"command\":[\"nvidia-smi\"]}")
 	}
-	if err := work.ValidCommand(in.Command, in.Env); err != nil {
-		return x, err
+	if err := work.ValidateCommand(in.Command, in.Env); err != nil {
+		return request, err
 	}
-	x.Command, x.Env = in.Command, in.Env
+	request.Command, request.Env = in.Command, in.Env
 	if in.Size != nil {
-		x.Terminal = work.Terminal(*in.Size)
+		request.Terminal = work.Terminal(*in.Size)
 	}
-	return x, nil
+	return request, nil
 }
 
 // relay copies input and output between a command and the client, and then sends the exit status.
-func (c socket) relay(p *runner.Session) error {
-	defer context.AfterFunc(c.ctx, p.Close)() // This also unblocks a write to a command that does not read its input.
+func (c socket) relay(process *runner.Session) error {
+	defer context.AfterFunc(c.ctx, process.Close)() // This also unblocks a write to a command that does not read its input.
 	disconnected := make(chan struct{})
 	go func() {
 		defer close(disconnected)
-		defer p.Close() // The command gets SIGHUP.
-		c.forwardInput(p)
+		defer process.Close() // The command gets SIGHUP.
+		c.forwardInput(process)
 	}()
 	timer := &sendTimer{lock: make(chan struct{}, 1)}
-	var all sync.WaitGroup
-	for kind, from := range map[byte]io.Reader{apitype.StreamOut: p.Out, apitype.StreamErr: p.Err} {
-		if from != nil {
-			all.Go(func() { io.Copy(channelWriter{c, kind, timer}, from) }) //nolint:errcheck // The command or the connection has ended.
+	var copiers sync.WaitGroup
+	for kind, output := range map[byte]io.Reader{apitype.StreamOut: process.Out, apitype.StreamErr: process.Err} {
+		if output != nil {
+			copiers.Go(func() { io.Copy(channelWriter{c, kind, timer}, output) }) //nolint:errcheck // The command or the connection has ended.
 		}
 	}
-	exit, err := p.Wait()
+	exit, err := process.Wait()
 	if err != nil {
 		return c.sendControl(apitype.Note{Why: err.Error()})
 	}
 	drained := make(chan struct{})
 	go func() {
 		defer close(drained)
-		all.Wait()
+		copiers.Wait()
 	}()
+	// Wait up to drainTimeout for the remaining output, not counting time spent sending to a slow client.
 	for remaining := drainTimeout; remaining > 0; {
-		took, began := timer.elapsed(), time.Now()
+		sendTime, began := timer.elapsed(), time.Now()
 		select {
 		case <-drained:
 			remaining = 0
 		case <-time.After(remaining):
-			took = timer.elapsed() - took
-			remaining -= time.Since(began) - took
+			sendTime = timer.elapsed() - sendTime
+			remaining -= time.Since(began) - sendTime
 		}
 	}
 	err = c.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
 	if err == nil && c.Lively() {
-		p.Close()
+		process.Close()
 		<-disconnected // Let the client close first, or it may lose the last messages.
 	}
 	return err
@@ -138,10 +139,10 @@ type sendTimer struct {
 	total time.Duration
 }
 
-func (p *sendTimer) elapsed() time.Duration {
-	p.lock <- struct{}{}
-	defer func() { <-p.lock }()
-	return p.total
+func (t *sendTimer) elapsed() time.Duration {
+	t.lock <- struct{}{}
+	defer func() { <-t.lock }()
+	return t.total
 }
 
 // channelWriter writes to one channel of a socket.
@@ -159,7 +160,7 @@ func (s channelWriter) Write(b []byte) (int, error) {
 }
 
 // forwardInput forwards the client's input and terminal size to a command.
-func (c socket) forwardInput(p *runner.Session) {
+func (c socket) forwardInput(process *runner.Session) {
 	for {
 		kind, b, err := c.receive()
 		if err != nil {
@@ -167,15 +168,15 @@ func (c socket) forwardInput(p *runner.Session) {
 		}
 		switch kind {
 		case apitype.StreamIn:
-			p.In.Write(b) //nolint:errcheck // A command may close its input and keep running.
+			process.In.Write(b) //nolint:errcheck // A command may close its input and keep running.
 		case apitype.StreamClose:
-			if p.Resize == nil { // A terminal cannot be half-closed.
-				p.In.Close() //nolint:errcheck // as above
+			if process.Resize == nil { // A terminal cannot be half-closed.
+				process.In.Close() //nolint:errcheck // as above
 			}
 		case apitype.StreamResize:
 			var size apitype.Size
-			if p.Resize != nil && json.Unmarshal(b, &size) == nil {
-				p.Resize(work.Terminal(size)) //nolint:errcheck // The command has exited.
+			if process.Resize != nil && json.Unmarshal(b, &size) == nil {
+				process.Resize(work.Terminal(size)) //nolint:errcheck // The command has exited.
 			}
 		}
 	}
@@ -193,26 +194,27 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	bound, done := context.WithTimeout(ctx, connectTimeout)
-	defer done()
-	to, err := s.cfg.Reach.Dial(bound, id, in.Port)
+	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	taskConn, err := s.cfg.TaskIO.Dial(dialCtx, id, in.Port)
 	if err != nil {
 		return nil, runnerError(in.ID, err)
 	}
-	context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // This also covers a failed upgrade.
-	return s.upgrade(func(c socket) error { return apitype.Splice(c.ctx, c.Line, to) }), nil
+	context.AfterFunc(ctx, func() { taskConn.Close() }) //nolint:errcheck // This also covers a failed upgrade.
+	return s.upgrade(func(c socket) error { return apitype.Splice(c.ctx, c.Line, taskConn) }), nil
 }
 
-// wakeFor wakes a task if it is parked, and otherwise restarts its idle time. A forwarded connection needs no such
-// call: the site sees it like any other, and can tell polling from use.
-func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, what string) error {
-	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: what})
+// wakeFor resumes a task if it is parked, and otherwise resets its idle timer. Port forwarding does not call it: the
+// task's host already watches incoming connections, and can distinguish polling from real use.
+func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, cause string) error {
+	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: cause})
 	return err
 }
 
-// awaitAwake is wakeFor, and waits until the task has resumed or ended. Its GPUs may be lent, so the wait has no limit.
-func (s *streamAPI) awaitAwake(ctx context.Context, id runner.ID, what string) error {
-	if err := s.wakeFor(ctx, id, what); err != nil {
+// awaitAwake calls wakeFor, and waits until the task has resumed or ended. The wait has no timeout, because the task's
+// GPUs may be lent to another task.
+func (s *streamAPI) awaitAwake(ctx context.Context, id runner.ID, cause string) error {
+	if err := s.wakeFor(ctx, id, cause); err != nil {
 		return err
 	}
 	return s.waitWhile(ctx, work.TaskID(id.Task), func(t query.TaskStatus) bool { return t.Suspended })

@@ -21,7 +21,7 @@ func (s *streamAPI) fileRoutes() {
 		summary: "Upload a chunk of a gzipped tar archive, in which a task will run",
 	}, s.putUpload)
 	register(s.server, op{
-		id: "task-files", method: get, path: "/v1/tasks/{id}/files", tag: "tasks", streams: "application/x-tar",
+		id: "task-files", method: get, path: "/v1/tasks/{id}/files", tag: "tasks", streamType: "application/x-tar",
 		summary: "Download the files that a task wrote in its own working directory",
 	}, s.taskFiles)
 }
@@ -29,8 +29,8 @@ func (s *streamAPI) fileRoutes() {
 // maxPendingUploads limits a tenant's unused uploads, as a multiple of the upload size limit.
 const maxPendingUploads = 4
 
-// uploadOf qualifies an upload ID with the caller's tenant.
-func uploadOf(c caller, name string) string { return name + "." + c.Tenant }
+// qualifiedUploadName qualifies an upload ID with the caller's tenant.
+func qualifiedUploadName(c caller, name string) string { return name + "." + c.Tenant }
 
 func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	Upload  string `path:"upload" minLength:"20" maxLength:"64" pattern:"^[A-Za-z0-9]+$" patternDescription:"letters and digits" doc:"Random upload ID chosen by the client, later given in the task's shell.upload"`
@@ -52,7 +52,7 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	if err := s.cfg.CheckDisk(); err != nil {
 		return nil, err
 	}
-	return nil, s.cfg.Secrets.WriteUpload(uploadOf(c, in.Upload), in.At, in.RawBody)
+	return nil, s.cfg.Secrets.WriteUpload(qualifiedUploadName(c, in.Upload), in.At, in.RawBody)
 }
 
 func (s *streamAPI) taskFiles(ctx context.Context, in *struct {

@@ -22,32 +22,32 @@ type stringFormat struct{ pattern, description string }
 // patterns, so that clients can validate requests.
 func stringFormats() map[string]stringFormat {
 	const (
-		states = `active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired`
-		short  = `([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}`
-		span   = `([0-9]{1,3}d(` + short + `)?|` + short + `)`
-		size   = `[0-9]{1,6}(\.[0-9]{1,3})? ?([KMGT]i?B?|B)`
-		part   = `0?\.[0-9]{0,5}[1-9]0{0,3}|1/[2-9]|2/[3-9]|3/[4-9]|4/[5-9]|5/[6-9]|6/[7-9]|7/[89]|8/9|[1-9]/[1-9][0-9]{1,2}|1[0-5]/1[6-9]|1[0-9]/[2-9][0-9]|[1-9][0-9]/[1-9][0-9]{2}`
-		whole  = `[1-9]|[1-5][0-9]|6[0-4]`
-		ranged = `[0-9]{1,6}(-[0-9]{1,6})?(:[1-9][0-9]{0,5})?`
-		word   = `[A-Za-z0-9][A-Za-z0-9._+-]*`
-		clock  = `([01][0-9]|2[0-3]):[0-5][0-9]`
-		day    = `(19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))`
-		leap   = `(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29`
-		when   = `(` + day + `|` + leap + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
+		states     = `active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired`
+		goDuration = `([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}`
+		duration   = `([0-9]{1,3}d(` + goDuration + `)?|` + goDuration + `)`
+		size       = `[0-9]{1,6}(\.[0-9]{1,3})? ?([KMGT]i?B?|B)`
+		fraction   = `0?\.[0-9]{0,5}[1-9]0{0,3}|1/[2-9]|2/[3-9]|3/[4-9]|4/[5-9]|5/[6-9]|6/[7-9]|7/[89]|8/9|[1-9]/[1-9][0-9]{1,2}|1[0-5]/1[6-9]|1[0-9]/[2-9][0-9]|[1-9][0-9]/[1-9][0-9]{2}`
+		gpuCount   = `[1-9]|[1-5][0-9]|6[0-4]`
+		indexRange = `[0-9]{1,6}(-[0-9]{1,6})?(:[1-9][0-9]{0,5})?`
+		gpuModel   = `[A-Za-z0-9][A-Za-z0-9._+-]*`
+		clock      = `([01][0-9]|2[0-3]):[0-5][0-9]`
+		day        = `(19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))`
+		leapDay    = `(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29`
+		timestamp  = `(` + day + `|` + leapDay + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
 	)
 	return map[string]stringFormat{
-		"span":          {`^(0|` + span + `)?$`, "a duration such as 30s, 1h30m or 2d"},
-		"span-or-none":  {`^(0|` + span + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
+		"span":          {`^(0|` + duration + `)?$`, "a duration such as 30s, 1h30m or 2d"},
+		"span-or-none":  {`^(0|` + duration + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
 		"span-or-never": {`^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
 		"lease-span":    {`^([1-9][0-9]{0,4}(s|m|h))?$`, "a duration of 1s or more, such as 30s, 10m or 1h"},
 		"size":          {`^(0|` + size + `)?$`, "a number and a unit, such as 512MiB, 20GiB or 80GB"},
-		"gpus":          {`^((0|((` + whole + `)(x|\.\.(` + whole + `))?|` + part + `|[1-7]g\.[0-9]{1,3}gb([+-][a-z0-9.+-]+)?|([1-9][0-9]{0,5}(\.[0-9]{1,3})?|0\.[0-9]{0,2}[1-9]) ?[KMGT]i?B?))(:` + word + `(\|` + word + `)*)?)?$`, "a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB), optionally with a model (2:H100-80GB)"},
-		"share":         {`^(` + whole + `|` + part + `)?$`, "a number of GPUs (2) or a fraction of one (0.5, 1/7)"},
-		"share-or-auto": {`^(` + whole + `|` + part + `|auto)$`, "a number of GPUs (2), a fraction of one (0.5, 1/7), or auto"},
-		"array":         {`^(` + ranged + `(,` + ranged + `)*(%[1-9][0-9]{0,5})?)?$`, "FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%10 for ten at once, or a list such as 1,3,8-10"},
-		"time":          {`^(` + when + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z"},
-		"time-or-ago":   {`^(` + when + `|` + span + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z, or how long ago, such as 24h"},
-		"day":           {`^(` + day + `|` + leap + `)?$`, "a day such as 2026-11-30"},
+		"gpus":          {`^((0|((` + gpuCount + `)(x|\.\.(` + gpuCount + `))?|` + fraction + `|[1-7]g\.[0-9]{1,3}gb([+-][a-z0-9.+-]+)?|([1-9][0-9]{0,5}(\.[0-9]{1,3})?|0\.[0-9]{0,2}[1-9]) ?[KMGT]i?B?))(:` + gpuModel + `(\|` + gpuModel + `)*)?)?$`, "a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB), optionally with a model (2:H100-80GB)"},
+		"share":         {`^(` + gpuCount + `|` + fraction + `)?$`, "a number of GPUs (2) or a fraction of one (0.5, 1/7)"},
+		"share-or-auto": {`^(` + gpuCount + `|` + fraction + `|auto)$`, "a number of GPUs (2), a fraction of one (0.5, 1/7), or auto"},
+		"array":         {`^(` + indexRange + `(,` + indexRange + `)*(%[1-9][0-9]{0,5})?)?$`, "FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%10 for ten at once, or a list such as 1,3,8-10"},
+		"time":          {`^(` + timestamp + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z"},
+		"time-or-ago":   {`^(` + timestamp + `|` + duration + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z, or how long ago, such as 24h"},
+		"day":           {`^(` + day + `|` + leapDay + `)?$`, "a day such as 2026-11-30"},
 		"states":        {`^(` + states + `)(,(` + states + `))*$`, "active, or comma-separated task states"},
 		"cursor":        {`^[0-9]{0,18}$`, "the cursor next from the previous page"},
 		"variable":      {`^[^=\x00]+=[^\x00]*$`, "KEY=VALUE"},
@@ -65,12 +65,12 @@ const maxExactInteger = 1 << 53
 // completeSchemas expands string formats to patterns, bounds integers, and makes optional fields nullable, because
 // some clients send null for them.
 func completeSchemas(doc *huma.OpenAPI) {
-	kind := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
-	kind.Enum = nil // The public types cannot import the list of engines.
+	engineSchema := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
+	engineSchema.Enum = nil // Set here, because package apitype cannot import the list of inference engines.
 	for _, name := range engine.Names() {
-		kind.Enum = append(kind.Enum, name)
+		engineSchema.Enum = append(engineSchema.Enum, name)
 	}
-	known := stringFormats()
+	formats := stringFormats()
 	seen := map[*huma.Schema]bool{}
 	var visit func(s *huma.Schema)
 	visit = func(s *huma.Schema) {
@@ -81,21 +81,21 @@ func completeSchemas(doc *huma.OpenAPI) {
 			return
 		}
 		seen[s] = true
-		if x, is := known[s.Format]; is && s.Type == huma.TypeString {
+		if format, ok := formats[s.Format]; ok && s.Type == huma.TypeString {
 			s.Format = ""
-			s.Pattern = x.pattern
-			s.PatternDescription = x.description
+			s.Pattern = format.pattern
+			s.PatternDescription = format.description
 		}
 		if s.ContentEncoding == "base64" {
 			s.Pattern = `^([A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{2}([A-Za-z0-9+/]{2}|[A-Za-z0-9+/]=|==)$`
 			s.PatternDescription = "base64"
 		}
 		if s.Type == huma.TypeInteger && s.Maximum == nil {
-			most := float64(maxExactInteger)
+			maximum := float64(maxExactInteger)
 			if s.Format == "int32" {
-				most = math.MaxInt32
+				maximum = math.MaxInt32
 			}
-			s.Maximum = &most
+			s.Maximum = &maximum
 		}
 		visit(s.Items)
 		for _, p := range s.Properties {
@@ -133,8 +133,8 @@ func completeSchemas(doc *huma.OpenAPI) {
 // instead of Go types.
 func readJSON(body []byte, v any) error {
 	err := json.Unmarshal(body, v)
-	typeErr, is := errors.AsType[*json.UnmarshalTypeError](err)
-	if !is {
+	typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err)
+	if !ok {
 		return err
 	}
 	if strings.HasPrefix(typeErr.Value, "number") {
@@ -142,10 +142,10 @@ func readJSON(body []byte, v any) error {
 			return readJSON(plain, v)
 		}
 	}
-	return fmt.Errorf("%s: expected %s, got %s", typeErr.Field, kindOf(typeErr.Type), typeErr.Value)
+	return fmt.Errorf("%s: expected %s, got %s", typeErr.Field, describeJSONType(typeErr.Type), typeErr.Value)
 }
 
-func kindOf(t reflect.Type) string {
+func describeJSONType(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:
 		return "a string"
@@ -163,10 +163,10 @@ func kindOf(t reflect.Type) string {
 
 // normalizeIntegers rewrites the integers in a JSON document without a decimal point or exponent.
 func normalizeIntegers(body []byte) (out []byte, changed bool) {
-	var all any
+	var doc any
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
-	if d.Decode(&all) != nil {
+	if d.Decode(&doc) != nil {
 		return nil, false
 	}
 	var normalize func(x any) any
@@ -189,6 +189,6 @@ func normalizeIntegers(body []byte) (out []byte, changed bool) {
 		}
 		return x
 	}
-	out, err := json.Marshal(normalize(all))
+	out, err := json.Marshal(normalize(doc))
 	return out, changed && err == nil
 }

@@ -70,7 +70,7 @@ func TestReadJSON(t *testing.T) {
 }
 
 func TestOldestSessionIsEvicted(t *testing.T) {
-	store, now := sessions{all: map[string]session{}}, time.Now()
+	store, now := sessions{byHash: map[string]session{}}, time.Now()
 	other := store.add(session{caller: tenantCaller("b"), expires: now.Add(time.Second)}, now)
 	tokens := []string{other}
 	for i := range maxSessions + 1 {

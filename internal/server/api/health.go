@@ -10,22 +10,22 @@ import (
 
 // healthRoutes registers cordon, drain and uncordon.
 func (s *poolAPI) healthRoutes(tag string) {
-	for _, x := range []struct {
+	for _, action := range []struct {
 		name, summary string
-		do            gpu.Verdict
+		verdict       gpu.Verdict
 	}{
 		{"cordon", "Mark a GPU unschedulable; running tasks continue", gpu.VerdictCordon},
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, summary: x.summary, tag: tag},
+		register(s.server, op{id: action.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + action.name, summary: action.summary, tag: tag},
 			func(ctx context.Context, in *struct {
 				GPUPath
 				Body *apitype.GPUReason
 			}) (*response[apitype.GPU], error) {
-				ev := engine.SetGPUVerdict{Do: x.do, By: callerFrom(ctx).String()}
+				ev := engine.SetGPUVerdict{Action: action.verdict, By: callerFrom(ctx).String()}
 				if in.Body != nil {
-					ev.Why = in.Body.Reason
+					ev.Reason = in.Body.Reason
 				}
 				return s.setVerdict(ctx, in.GPU, ev)
 			})
@@ -37,6 +37,7 @@ type GPUPath struct {
 	GPU string `path:"gpu" maxLength:"128" doc:"Number or UUID of the GPU" example:"3"`
 }
 
+// setVerdict cordons, drains or uncordons the named GPU, and returns its new state.
 func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.SetGPUVerdict) (*response[apitype.GPU], error) {
 	g, err := s.loop.GPU(scopeOf(ctx), name)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// inferenceOp is the operation of an inference request. There are too many for the audit log, which records
-// only the refused ones.
+// inferenceOp is the operation ID of inference requests. Because of their volume, the audit log records only the
+// rejected ones.
 const inferenceOp = "ask-model"
 
 // inference checks the caller's permission, and hands a request to the gateway.
@@ -24,28 +24,28 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 			writeError(w, err)
 			return
 		}
-		if wrapped, ok := w.(*modelErrors); ok { // An engine's own problem documents pass unchanged.
+		if wrapped, ok := w.(*modelErrorWriter); ok { // An engine's own problem documents pass unchanged.
 			w = wrapped.ResponseWriter
 		}
 		serve(s.cfg.Models.Gateway, w, r, s.gatewayCaller(c))
 	}
 }
 
-// gatewayCaller is a caller with its tenant's weight and its key's limits.
+// gatewayCaller converts c for the model gateway, adding its tenant's fair-share weight and its API key's limits.
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
-	known := s.loop.Auth()
-	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.DefaultTenant, FirstTenant), All: c.seesAll(), Key: c.ID, KeyName: c.Name}
-	from.Weight = known.Tenants[from.Tenant].Weight
+	authState := s.loop.Auth()
+	out := openai.Caller{Tenant: cmp.Or(c.Tenant, c.DefaultTenant, FirstTenant), AllModels: c.seesAllTenants(), Key: c.ID, KeyName: c.Name}
+	out.Weight = authState.Tenants[out.Tenant].Weight
 	if c.Role == work.RoleInference {
-		t, valid := known.Tokens[c.ID]
-		from.Models = t.Models
-		from.RequestsPerMinute = t.RequestsPerMinute
-		from.TokensPerMinute = t.TokensPerMinute
-		if !valid { // It was revoked a moment ago. No model has this name.
-			from.Models = []string{"\x00"}
+		t, valid := authState.Tokens[c.ID]
+		out.Models = t.Models
+		out.RequestsPerMinute = t.RequestsPerMinute
+		out.TokensPerMinute = t.TokensPerMinute
+		if !valid { // The key has just been revoked. Deny all models by allowing only an impossible name.
+			out.Models = []string{"\x00"}
 		}
 	}
-	return from
+	return out
 }
 
 // modelAPIKey returns a token that a client of the model API sent in another way than as a bearer token:
@@ -61,7 +61,8 @@ func modelAPIKey(r *http.Request) string {
 	return password
 }
 
-// adaptModelRequest removes from a request to the model API what the rest of the server would act on.
+// adaptModelRequest strips headers and query parameters that SDKs send to the model API, and that the server's
+// middleware would mishandle.
 func adaptModelRequest(r *http.Request) {
 	if apitype.AsksModel(r.URL.Path) {
 		r.Header.Del("Accept-Encoding") // Compression would hold back a stream.
@@ -71,24 +72,25 @@ func adaptModelRequest(r *http.Request) {
 	}
 }
 
-// modelErrors adds to the server's problem documents the fields that OpenAI's and Anthropic's SDKs read.
-type modelErrors struct {
+// modelErrorWriter rewrites the server's RFC 9457 error responses, adding the fields that OpenAI's and Anthropic's SDKs
+// read.
+type modelErrorWriter struct {
 	http.ResponseWriter
-	r       *http.Request
-	problem bool
+	r         *http.Request
+	isProblem bool
 }
 
-// WriteHeader is http.ResponseWriter's.
-func (m *modelErrors) WriteHeader(status int) {
-	m.problem = m.Header().Get("Content-Type") == "application/problem+json"
-	if m.problem {
+// WriteHeader implements http.ResponseWriter.
+func (m *modelErrorWriter) WriteHeader(status int) {
+	m.isProblem = m.Header().Get("Content-Type") == "application/problem+json"
+	if m.isProblem {
 		m.Header().Del("Content-Length")
 	}
 	m.ResponseWriter.WriteHeader(status)
 }
 
-func (m *modelErrors) Write(b []byte) (int, error) {
-	if !m.problem {
+func (m *modelErrorWriter) Write(b []byte) (int, error) {
+	if !m.isProblem {
 		return m.ResponseWriter.Write(b)
 	}
 	var p struct {
@@ -107,4 +109,4 @@ func (m *modelErrors) Write(b []byte) (int, error) {
 }
 
 // Unwrap lets http.ResponseController reach the connection.
-func (m *modelErrors) Unwrap() http.ResponseWriter { return m.ResponseWriter }
+func (m *modelErrorWriter) Unwrap() http.ResponseWriter { return m.ResponseWriter }

@@ -71,9 +71,9 @@ func FuzzTokenID(f *testing.F) {
 func TestRedactFact(t *testing.T) {
 	for _, tc := range []struct{ full, redacted engine.Fact }{
 		{engine.Reserved{Task: 1, Victims: []work.TaskID{2}}, engine.Reserved{Task: 1}},
-		{engine.Planned{Task: 1, Plan: engine.Plan{For: 2}}, engine.Planned{Task: 1}},
-		{engine.Suspending{For: 2}, engine.Suspending{}},
-		{engine.Recalled{For: 2}, engine.Recalled{}},
+		{engine.RestartPlanned{Task: 1, Plan: engine.RestartPlan{Preemptor: 2}}, engine.RestartPlanned{Task: 1}},
+		{engine.Suspending{Preemptor: 2}, engine.Suspending{}},
+		{engine.Recalled{Preemptor: 2}, engine.Recalled{}},
 	} {
 		if got := redactFact(tc.full, tenantCaller("a")); !reflect.DeepEqual(got, tc.redacted) {
 			t.Errorf("a tenant sees %+v, want %+v", got, tc.redacted)
@@ -86,7 +86,7 @@ func TestRedactFact(t *testing.T) {
 
 func TestRetryAfterRoundsUp(t *testing.T) {
 	for d, want := range map[time.Duration]int{0: 0, time.Millisecond: 1, time.Second: 1, 1001 * time.Millisecond: 2, 40 * time.Second: 40} {
-		if got := seconds(d); got != want {
+		if got := ceilSeconds(d); got != want {
 			t.Errorf("%s: got %d, want %d", d, got, want)
 		}
 	}

@@ -106,19 +106,19 @@ func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 
 // renewLeases reports a result for each lease, so that one lost lease does not fail the others.
 func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*response[apitype.Renewed], error) {
-	refused := make(map[work.TaskID]error, len(in.Body.Leases))
+	errByLease := make(map[work.TaskID]error, len(in.Body.Leases))
 	for _, l := range in.Body.Leases {
 		id := work.TaskID(l.ID)
-		if _, twice := refused[id]; twice {
+		if _, duplicate := errByLease[id]; duplicate {
 			return nil, work.Errorf(work.CodeInvalid, "lease %d is listed twice: list each once, with the epoch that you hold", id)
 		}
-		refused[id] = nil
+		errByLease[id] = nil
 	}
 	reply := s.loop.ApplyAll(ctx, s.loop.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
 	for _, r := range reply.Refused {
-		refused[r.Task] = r.Err
+		errByLease[r.Task] = r.Err
 	}
-	return respond(s.loop.Terms(scopeOf(ctx), in.Body.Leases, refused), reply.Err)
+	return respond(s.loop.RenewalResults(scopeOf(ctx), in.Body.Leases, errByLease), reply.Err)
 }
 
 func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {

@@ -56,7 +56,7 @@ const (
 )
 
 // shouldAudit reports whether to audit a rejected request, and how many were omitted before it.
-func (l *limiter) shouldAudit(c caller, now time.Time) (omitted int, written bool) {
+func (l *limiter) shouldAudit(c caller, now time.Time) (omitted int, record bool) {
 	if c.Kind == "" || c.Role.AtLeast(asOperator) {
 		return 0, true
 	}
@@ -112,18 +112,18 @@ func rateLimited(retry time.Duration, format string, args ...any) error {
 }
 
 // bucketFor returns the bucket of a key, creating it if necessary.
-func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int, now time.Time) *bucket {
-	if b := all[key]; b != nil {
+func bucketFor(buckets map[string]*bucket, key string, perSecond float64, burst int, now time.Time) *bucket {
+	if b := buckets[key]; b != nil {
 		return b
 	}
-	if len(all) >= maxBuckets {
-		for k, b := range all {
+	if len(buckets) >= maxBuckets {
+		for k, b := range buckets {
 			if b.inFlight == 0 && b.tokens.TokensAt(now) >= float64(burst) {
-				delete(all, k)
+				delete(buckets, k)
 			}
 		}
-		if len(all) >= maxBuckets { // Under a flood of addresses, bounded memory matters more than exact limits.
-			clear(all)
+		if len(buckets) >= maxBuckets { // Under a flood of addresses, bounded memory matters more than exact limits.
+			clear(buckets)
 		}
 	}
 	limit := rate.Limit(perSecond)
@@ -131,7 +131,7 @@ func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int,
 		limit = rate.Inf
 	}
 	b := &bucket{tokens: rate.NewLimiter(limit, max(burst, 1))}
-	all[key] = b
+	buckets[key] = b
 	return b
 }
 

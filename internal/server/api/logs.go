@@ -32,8 +32,8 @@ type logReader struct {
 	epoch     uint32 // the attempt opened last, or 0
 	reportGap bool   // report a gap at the start of the log
 
-	at   apitype.Place // where to resume; epoch 0 means the start
-	last int64         // only the last bytes; 0 = all
+	resumeAt  apitype.Place // epoch 0 means the start
+	tailBytes int64         // 0 = all
 
 	foreground bool // the task waits for this reader, which gets the output of every attempt
 }
@@ -45,8 +45,8 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	if err != nil {
 		return nil, err
 	}
-	live, end := context.WithCancel(ctx)
-	r, err := lr.open(live, t)
+	streamCtx, cancel := context.WithCancel(ctx)
+	r, err := lr.open(streamCtx, t)
 	switch {
 	case err != nil || r != nil:
 	case in.Attempt > 0:
@@ -61,23 +61,23 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
-		end()
+		cancel()
 		return nil, err
 	}
 	if r != nil {
-		context.AfterFunc(live, func() { r.Close() }) // The client may disconnect before the stream starts.
+		context.AfterFunc(streamCtx, func() { r.Close() }) // The client may disconnect before the stream starts.
 	}
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
-		defer end()
+		defer cancel()
 		if lr.Follow {
-			go s.authn.cancelOnRevoke(live, end, callerFrom(ctx))
+			go s.authn.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
 		}
-		err := lr.each(live, r, func(l runner.Log) error {
-			whole := lr.reportGap
+		err := lr.forEachLog(streamCtx, r, func(l runner.Log) error {
+			reportGap := lr.reportGap
 			lr.reportGap = true // Tail applies only to the first attempt.
-			return copyLog(w, l, whole)
+			return copyLog(w, l, reportGap)
 		})
-		if live.Err() != nil && ctx.Err() == nil {
+		if streamCtx.Err() != nil && ctx.Err() == nil {
 			err = nil // The caller's token was revoked.
 		}
 		return err
@@ -106,7 +106,7 @@ func checkMember(task uint64, member, members int) error {
 // open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
 // started, so open falls back to earlier ones, unless it is following an unfinished task.
 func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
-	if at := lr.at; at.Epoch > 0 && lr.epoch == 0 { // Finish the log that the client was reading.
+	if at := lr.resumeAt; at.Epoch > 0 && lr.epoch == 0 { // Finish the log that the client was reading.
 		lr.epoch = at.Epoch
 		r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: lr.Follow, From: at.At, Foreground: lr.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -129,12 +129,12 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 	}
 	for epoch := newest; epoch > lr.epoch; epoch-- {
 		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
-		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: lr.Follow, Tail: lr.Tail, Last: lr.last, Foreground: lr.foreground})
+		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: lr.Follow, Tail: lr.Tail, TailBytes: lr.tailBytes, Foreground: lr.foreground})
 		switch {
 		case err == nil:
 			lr.epoch = epoch
 			lr.Tail = 0
-			lr.last = 0
+			lr.tailBytes = 0
 			return r, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, err
@@ -150,11 +150,11 @@ func (lr *logReader) member() runner.ID {
 	return runner.ID{Task: lr.ID, Epoch: lr.epoch, Member: lr.Member}
 }
 
-// each calls show with the open log and, when following, with the log of each later attempt.
-func (lr *logReader) each(ctx context.Context, r runner.Log, show func(runner.Log) error) error {
+// forEachLog calls send with r, unless it is nil, and when following, with the log of each later attempt.
+func (lr *logReader) forEachLog(ctx context.Context, r runner.Log, send func(runner.Log) error) error {
 	for {
 		if r != nil {
-			err := show(r)
+			err := send(r)
 			r.Close()
 			if err != nil {
 				return err
@@ -189,14 +189,14 @@ func gapNotice(from, to int64) string {
 	return fmt.Sprintf("gpupool: %s of earlier output are not retained\n", work.FormatMiB((to-from)>>20+1))
 }
 
-// copyLog copies a log with a notice at each gap. A gap at the start is reported only if whole is set.
-func copyLog(w io.Writer, l runner.Log, whole bool) error {
+// copyLog copies a log with a notice at each gap. A gap at the start is reported only if reportGap is set.
+func copyLog(w io.Writer, l runner.Log, reportGap bool) error {
 	var next int64
 	return eachChunk(l, 32<<10, func(b []byte, at int64, _ bool) error {
-		if whole {
+		if reportGap {
 			fmt.Fprint(w, gapNotice(next, at))
 		}
-		next, whole = at+int64(len(b)), true
+		next, reportGap = at+int64(len(b)), true
 		_, err := w.Write(b)
 		return err
 	})

@@ -9,15 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Scrapes is the policy for reading /metrics without a token.
-type Scrapes string
+// ScrapePolicy is the policy for reading /metrics without a token.
+type ScrapePolicy string
 
 // The scrape policies. The metrics token and the admin token always work. Tenant tokens never do, because metrics
 // cover all tenants.
 const (
-	ScrapesLoopback Scrapes = "loopback" // local clients need no token
-	ScrapesAll      Scrapes = "always"   // no client needs a token
-	ScrapesToken    Scrapes = "never"    // all clients need a token
+	ScrapesLoopback ScrapePolicy = "loopback" // local clients need no token
+	ScrapesAll      ScrapePolicy = "always"   // no client needs a token
+	ScrapesToken    ScrapePolicy = "never"    // all clients need a token
 )
 
 // metricsPrefix marks a token that can only read /metrics, so that scrapers need no admin token.
@@ -26,12 +26,12 @@ const metricsPrefix = "gpm_"
 // NewMetricsToken makes a token for scrapers.
 func NewMetricsToken() string { return metricsPrefix + randomHex(32) }
 
-// guardMetrics authorizes requests for metrics. It does not wait for the event loop.
-func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
+// authorizeMetrics authorizes requests for metrics. It does not wait for the event loop.
+func (s *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
-		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
+		case s.cfg.ScrapePolicy == ScrapesAll || s.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
@@ -52,8 +52,8 @@ func isLocalRequest(r *http.Request, proxied bool) bool {
 			return false
 		}
 	}
-	_, socket := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
-	return (socket || !proxied && r.ProtoAtLeast(1, 1) && isLoopback(r.RemoteAddr)) && isLoopback(r.Host)
+	_, viaUnixSocket := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
+	return (viaUnixSocket || !proxied && r.ProtoAtLeast(1, 1) && isLoopback(r.RemoteAddr)) && isLoopback(r.Host)
 }
 
 func isLoopback(addr string) bool {

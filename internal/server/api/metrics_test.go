@@ -11,7 +11,7 @@ func TestScrapes(t *testing.T) {
 	admin, scraper, tenant := NewAdminToken(), NewMetricsToken(), newSecret("alice")
 	for _, x := range []struct {
 		name, from, host, header, token string
-		scrapes                         Scrapes
+		scrapes                         ScrapePolicy
 		want                            int
 	}{
 		{"this machine", "127.0.0.1:5", "127.0.0.1:8470", "", "", ScrapesLoopback, 200},
@@ -32,7 +32,7 @@ func TestScrapes(t *testing.T) {
 		{"everyone", "10.0.0.7:5", "10.0.0.1:8470", "", "", ScrapesAll, 200},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			s := &authenticator{server: &server{cfg: Config{Admin: adminHash{hash: HashToken(admin)}, MetricsToken: HashToken(scraper), Scrapes: x.scrapes}}}
+			s := &authenticator{server: &server{cfg: Config{Admin: adminHash{hash: HashToken(admin)}, MetricsToken: HashToken(scraper), ScrapePolicy: x.scrapes}}}
 			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody)
 			r.RemoteAddr, r.Host = x.from, x.host
 			if x.header != "" {
@@ -42,7 +42,7 @@ func TestScrapes(t *testing.T) {
 				r.Header.Set("Authorization", "Bearer "+x.token)
 			}
 			rec := httptest.NewRecorder()
-			s.guardMetrics(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(rec, r)
+			s.authorizeMetrics(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(rec, r)
 			if rec.Code != x.want {
 				t.Errorf("status %d, want %d: %s", rec.Code, x.want, rec.Body)
 			}

@@ -21,7 +21,7 @@ type recorder struct {
 	http.ResponseWriter
 	status    int // 0 until the header is written
 	caller    caller
-	request   string // the request ID
+	requestID string // from X-Request-Id, or generated
 	operation string // empty if no route matched
 	code      string // the error code, if it was rejected
 	mutates   bool   // the operation may change state
@@ -51,23 +51,23 @@ func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 func (s *server) recordRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
-		rec := &recorder{ResponseWriter: w, request: requestIDOf(r)}
-		w.Header().Set(requestHeader, rec.request)
+		rec := &recorder{ResponseWriter: w, requestID: requestIDOf(r)}
+		w.Header().Set(requestIDHeader, rec.requestID)
 		setWriteDeadline(rec, start.Add(responseTimeout))
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-store")
 		defer func() {
-			fault := recover()
-			if fault != nil && fault != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
-				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", fault, "stack", string(debug.Stack()))
+			panicValue := recover()
+			if panicValue != nil && panicValue != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
+				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack", string(debug.Stack()))
 				if rec.status == 0 {
 					writeProblem(rec, problem(codeInternal, "the server failed at this; its log says why"))
-					fault = nil
+					panicValue = nil
 				}
 			}
 			s.writeAudit(r, rec, time.Since(start))
-			s.log.Debug("request", "id", rec.request, "method", r.Method, "path", r.URL.Path, "status", rec.status, "took", time.Since(start), "by", rec.caller.String())
-			if fault != nil { // The response has begun, so only an aborted connection can signal the failure.
+			s.log.Debug("request", "id", rec.requestID, "method", r.Method, "path", r.URL.Path, "status", rec.status, "took", time.Since(start), "by", rec.caller.String())
+			if panicValue != nil { // The response has begun, so only an aborted connection can signal the failure.
 				panic(http.ErrAbortHandler)
 			}
 		}()
@@ -107,10 +107,10 @@ type statusCapture struct {
 	status int
 }
 
-// Header is http.ResponseWriter's.
+// Header implements http.ResponseWriter.
 func (r *statusCapture) Header() http.Header { return r.header }
 
-// WriteHeader is http.ResponseWriter's.
+// WriteHeader implements http.ResponseWriter.
 func (r *statusCapture) WriteHeader(status int) { r.status = status }
 
 func (r *statusCapture) Write(b []byte) (int, error) { return len(b), nil }
@@ -156,21 +156,22 @@ func (s stream) flush() error {
 // so that a flood neither fills the disk nor rotates older entries out.
 func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
 	writes := rec.mutates || r.Method != http.MethodGet && r.Method != http.MethodHead
+	// Skip public paths, successful inference requests and reads, and rate-limited unauthenticated requests.
 	if s.cfg.Audit == nil || !requiresAuth(r.URL.Path) && !rec.mutates || rec.operation == inferenceOp && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
 		return
 	}
 	c, omitted := rec.caller, 0
 	if rec.status >= 400 {
-		var written bool
-		omitted, written = s.limits.shouldAudit(c, s.now())
-		if !written {
+		var record bool
+		omitted, record = s.limits.shouldAudit(c, s.now())
+		if !record {
 			return
 		}
 	}
 	e := audit.Entry{
 		Omitted:   omitted,
 		At:        s.now().UTC(),
-		Request:   rec.request,
+		Request:   rec.requestID,
 		Operation: rec.operation,
 		Method:    r.Method,
 		Path:      truncate(r.URL.Path, 512),

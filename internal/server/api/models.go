@@ -23,19 +23,19 @@ type modelAPI struct {
 
 // routes registers the model API, and the operations that manage models.
 func (s *modelAPI) routes(mux *http.ServeMux) {
-	const tag, all, one = "models", "/v1/models", "/v1/models/{model}"
+	const tag, listPath, modelPath = "models", "/v1/models", "/v1/models/{model}"
 	register(s.server, op{
-		id: "list-models", method: get, path: all, tag: tag,
+		id: "list-models", method: get, path: listPath, tag: tag,
 		summary:     "List the models that the caller may use, as OpenAI's API does",
 		description: "Each alias has an entry of its own, and unlisted models have none.",
 	}, s.listModels)
 	register(s.server, op{
-		id: "put-model", method: put, path: all, tag: tag,
+		id: "put-model", method: put, path: listPath, tag: tag,
 		summary:     "Add or replace a model",
 		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.",
 	}, s.putModel)
-	register(s.server, op{id: "get-model", method: get, path: one, summary: "Show a model", tag: tag}, s.getModel)
-	register(s.server, op{id: "delete-model", method: del, path: one, summary: "Remove a model", tag: tag}, s.deleteModel)
+	register(s.server, op{id: "get-model", method: get, path: modelPath, summary: "Show a model", tag: tag}, s.getModel)
+	register(s.server, op{id: "delete-model", method: del, path: modelPath, summary: "Remove a model", tag: tag}, s.deleteModel)
 	register(s.server, op{
 		id: "model-usage", method: get, path: "/v1/model-usage", tag: tag,
 		summary:     "List the use of each model by each key",
@@ -46,7 +46,7 @@ func (s *modelAPI) routes(mux *http.ServeMux) {
 		summary: "Show where the engines of a new model would run",
 	}, s.modelHost)
 	register(s.server, op{
-		id: "model-requests", method: get, path: "/v1/model-requests", tag: tag, streams: "application/x-ndjson",
+		id: "model-requests", method: get, path: "/v1/model-requests", tag: tag, streamType: "application/x-ndjson",
 		summary:     "Export the request log",
 		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own.",
 	}, s.modelRequests)
@@ -55,12 +55,12 @@ func (s *modelAPI) routes(mux *http.ServeMux) {
 		summary: "Show which models were awake on which GPU, and their latest requests",
 	}, s.modelActivity)
 	s.modelOperationRoutes()
-	mux.Handle("GET /metrics/engines", s.authn.guardMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
+	mux.Handle("GET /metrics/engines", s.authn.authorizeMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
-		mux.HandleFunc(pattern, s.inference((*openai.Gateway).Ask))
+		mux.HandleFunc(pattern, s.inference((*openai.Gateway).ServeInference))
 	}
-	mux.HandleFunc("/models/{model}/{rest...}", s.inference((*openai.Gateway).Engine))
-	mux.HandleFunc("/upstream/{model}/{rest...}", s.inference((*openai.Gateway).Engine))
+	mux.HandleFunc("/models/{model}/{rest...}", s.inference((*openai.Gateway).ServeUpstream))
+	mux.HandleFunc("/upstream/{model}/{rest...}", s.inference((*openai.Gateway).ServeUpstream))
 }
 
 // ModelPath names a model.
@@ -68,22 +68,23 @@ type ModelPath struct {
 	Model string `path:"model" maxLength:"256" doc:"Name or alias of the model; a slash in it is written %2F"`
 }
 
-func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
+// visibleModels returns the models that the caller may use, without the fields that its role may not see.
+func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 	m, c := s.cfg.Models, callerFrom(ctx)
 	key := s.gatewayCaller(c)
 	all := slices.DeleteFunc(m.Models(c.Tenant, true), func(x apitype.Model) bool { return !key.Allows(x.ID, x.Aliases) })
 	for i := range all {
-		x := &all[i]
-		x.ContextLength = cmp.Or(x.Spec.ContextLength, m.Gateway.ContextLength(x.ID), x.ContextLength)
-		if !c.seesAll() || !c.Role.AtLeast(asOperator) {
-			x.Spec = nil
+		model := &all[i]
+		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
+		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
+			model.Spec = nil
 		}
-		if c.Role == work.RoleInference { // It may be handed to people outside the tenant.
-			x.Usage = nil
-			x.RunsAs = ""
-			x.Reason = ""
-			x.Copies = []apitype.ModelCopy{}
-			x.Cache = nil
+		if c.Role == work.RoleInference { // An inference key may be shared outside the tenant.
+			model.Usage = nil
+			model.RunsAs = ""
+			model.Reason = ""
+			model.Copies = []apitype.ModelCopy{}
+			model.Cache = nil
 		}
 	}
 	return all
@@ -96,13 +97,13 @@ type ModelListView struct {
 }
 
 func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response[apitype.ModelList], error) {
-	all := s.shownModels(ctx)
+	all := s.visibleModels(ctx)
 	if in.View != "manage" {
 		all = withAliases(slices.DeleteFunc(all, func(m apitype.Model) bool { return m.Unlisted }))
 	}
 	list := apitype.ModelList{Object: "list", Data: all}
 	if c := callerFrom(ctx); c.Role != work.RoleInference {
-		list.GPUs = s.cfg.Models.Ledgers(c.Tenant)
+		list.GPUs = s.cfg.Models.MemoryLedgers(c.Tenant)
 		if in.View == "manage" && c.Role.AtLeast(asOperator) {
 			list.Warnings = s.cfg.Models.Warnings()
 		}
@@ -134,10 +135,11 @@ func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {
 	Pool string `query:"pool" maxLength:"128" doc:"Default: the first"`
 }) (*response[apitype.ModelHost], error) {
-	return respond(s.cfg.Models.Where(in.Pool, callerFrom(ctx).User), nil)
+	return respond(s.cfg.Models.EngineHost(in.Pool, callerFrom(ctx).User), nil)
 }
 
-// withAliases appends an entry for each alias. It has no counters, so that sums over the list stay right.
+// withAliases appends an entry for each alias. Alias entries have no usage counters, so that sums over the list count
+// each model once.
 func withAliases(models []apitype.Model) []apitype.Model {
 	all := models
 	for _, m := range models {
@@ -152,7 +154,7 @@ func withAliases(models []apitype.Model) []apitype.Model {
 }
 
 func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
-	all := s.shownModels(ctx)
+	all := s.visibleModels(ctx)
 	i := slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == in.Model })
 	if i < 0 {
 		i = slices.IndexFunc(all, func(m apitype.Model) bool { return slices.Contains(m.Aliases, in.Model) })

@@ -24,6 +24,7 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 	return respond(out, nil)
 }
 
+// poolShadow returns the estimate of what a pool would allocate in dynamic (GPU-sharing) mode.
 func (s *poolAPI) poolShadow(_ context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 }) (*response[apitype.Shadow], error) {

@@ -23,12 +23,12 @@ type op struct {
 	description      string
 	tag              string
 	status           int    // on success; defaults to 200
-	streams          string // content type, if the response is a stream
-	socket           bool   // it upgrades to a WebSocket
+	streamType       string // content type, if the response is a stream
+	webSocket        bool   // it upgrades to a WebSocket
 	mutates          bool   // it changes something although it is a GET
 }
 
-// register adds an operation to the API and its document.
+// register adds an operation to the API and to the OpenAPI document.
 func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, error)) {
 	h := huma.Operation{
 		OperationID: o.id, Method: o.method, Path: o.path, Summary: o.summary, Tags: []string{o.tag}, DefaultStatus: o.status,
@@ -36,10 +36,10 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	}
 	h.Description = strings.TrimSpace(ruleOf(o.id).describe() + " " + o.description)
 	h.Middlewares = huma.Middlewares{permit(o.id, o.mutates || o.method != get)}
-	if o.streams != "" {
-		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streams: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
+	if o.streamType != "" {
+		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streamType: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
 	}
-	if o.socket {
+	if o.webSocket {
 		h.DefaultStatus = http.StatusSwitchingProtocols
 		h.Responses = map[string]*huma.Response{"101": {Description: "Switching Protocols"}}
 	}
@@ -88,7 +88,7 @@ type NamesQuery struct {
 // first returns the number of the page's first item. The cursor is the number of the previous item.
 func (q PageQuery) first() uint64 {
 	n, err := strconv.ParseUint(q.After, 10, 63)
-	if err != nil { // The format cursor allows only a number or nothing.
+	if err != nil { // After is empty; schema validation rejects any other non-number.
 		return 0
 	}
 	return n + 1

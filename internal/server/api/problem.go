@@ -35,7 +35,7 @@ func statusOf(c work.Code) int {
 		return http.StatusForbidden
 	case work.CodeUnauthed:
 		return http.StatusUnauthorized
-	case work.CodeBusy, work.CodeRate:
+	case work.CodeQueueFull, work.CodeRate:
 		return http.StatusTooManyRequests
 	case work.CodeUnavailable:
 		return http.StatusServiceUnavailable
@@ -58,10 +58,11 @@ func codeOf(status int) work.Code {
 
 // hasCode reports whether err is a work.Error with one of the codes.
 func hasCode(err error, codes ...work.Code) bool {
-	refused, is := errors.AsType[*work.Error](err)
-	return is && slices.Contains(codes, refused.Code)
+	apiErr, ok := errors.AsType[*work.Error](err)
+	return ok && slices.Contains(codes, apiErr.Code)
 }
 
+// problem returns the RFC 9457 problem details for an error code.
 func problem(c work.Code, detail string) *apitype.Problem {
 	status := statusOf(c)
 	return &apitype.Problem{Title: http.StatusText(status), Status: status, Code: string(c), Detail: detail}
@@ -70,10 +71,10 @@ func problem(c work.Code, detail string) *apitype.Problem {
 // problemOf converts an operation's error into its response.
 func (s *server) problemOf(ctx context.Context, err error) error {
 	var p *apitype.Problem
-	refused, ours := errors.AsType[*work.Error](err)
+	apiErr, isAPIErr := errors.AsType[*work.Error](err)
 	switch {
-	case ours:
-		p = toProblem(refused)
+	case isAPIErr:
+		p = toProblem(apiErr)
 	case ctx.Err() != nil: // The client has disconnected or timed out.
 		p = problem(work.CodeUnavailable, "the request was aborted: "+ctx.Err().Error())
 	default:
@@ -86,7 +87,7 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	}
 	recorderOf(ctx).code = p.Code
 	if p.Status == http.StatusServiceUnavailable {
-		p.Retry = seconds(retryAfter)
+		p.Retry = ceilSeconds(retryAfter)
 	}
 	if p.Retry > 0 {
 		return huma.ErrorWithHeaders(p, http.Header{"Retry-After": {strconv.Itoa(p.Retry)}})
@@ -94,21 +95,21 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	return p
 }
 
-// toProblem converts a work.Error. A full queue without a retry delay means that the request can never fit, so that
-// is not reported as 429.
+// toProblem converts a work.Error. CodeBusy without a retry delay means that the request can never fit in the queue, so
+// it is not reported as 429, which would invite a retry.
 func toProblem(e *work.Error) *apitype.Problem {
 	p := problem(e.Code, e.Msg)
 	p.Field = e.Field
-	p.Retry = seconds(e.Retry)
-	if e.Code == work.CodeBusy && e.Retry <= 0 {
+	p.Retry = ceilSeconds(e.Retry)
+	if e.Code == work.CodeQueueFull && e.Retry <= 0 {
 		p.Status = http.StatusUnprocessableEntity
 		p.Title = http.StatusText(p.Status)
 	}
 	return p
 }
 
-// seconds rounds up, because a client that retries early would be rejected again.
-func seconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }
+// ceilSeconds rounds up, because a client that retries early would be rejected again.
+func ceilSeconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }
 
 // humaProblem converts huma's validation errors to our problem type. It omits the values, which may be secrets.
 func humaProblem(_ huma.Context, _ string, v any) (any, error) {
@@ -134,8 +135,8 @@ func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 
 // writeError writes an error response from outside a huma operation.
 func writeError(w http.ResponseWriter, err error) {
-	if refused, ours := errors.AsType[*work.Error](err); ours {
-		writeProblem(w, toProblem(refused))
+	if apiErr, ok := errors.AsType[*work.Error](err); ok {
+		writeProblem(w, toProblem(apiErr))
 		return
 	}
 	writeProblem(w, problem(codeInternal, "internal server error; see the server's log"))

@@ -19,7 +19,7 @@ const maxReplay = 1 << 20 // bytes
 // removed, because the client's terminal would answer them again, as input to the program.
 func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	id := runner.ID{Task: a.ID, Epoch: epoch, Member: a.Member}
-	l, err := a.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Last: min(a.last, maxReplay)})
+	l, err := a.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{TailBytes: min(a.tailBytes, maxReplay)})
 	if err != nil {
 		return nil // There is no output yet.
 	}
@@ -42,8 +42,8 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	if begin < 0 {
 		return nil
 	}
-	a.at = apitype.Place{Epoch: epoch, At: begin + int64(len(history))}
-	a.last = 0
+	a.resumeAt = apitype.Place{Epoch: epoch, At: begin + int64(len(history))}
+	a.tailBytes = 0
 	if begin > 0 { // The output may start inside an escape sequence.
 		history = history[bytes.IndexByte(history, '\n')+1:]
 	}
@@ -52,7 +52,7 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 			return err
 		}
 	}
-	return a.conn.sendControl(apitype.Note{From: &a.at})
+	return a.conn.sendControl(apitype.Note{From: &a.resumeAt})
 }
 
 // withoutQueries removes the escape sequences that make a terminal respond.

@@ -27,7 +27,8 @@ type ReportQuery struct {
 	By   string `query:"by" enum:"pool,tenant,day" default:"pool" doc:"How rows are grouped"`
 }
 
-// dayOr returns the number of a day. Its format allows only valid days or nothing, which means fallback.
+// dayOr parses a date into days since 1970-01-01, or returns fallback if text is empty. Schema validation has already
+// rejected invalid dates.
 func dayOr(text string, fallback int) int {
 	t, err := time.Parse(time.DateOnly, text)
 	if err != nil {
@@ -44,22 +45,22 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	}
 	all, now := s.loop.DailyUsage(from, to)
 	today := accounting.DayOf(now)
-	r := reportBuilder{from: max(from, today-accounting.RetentionDays+1), to: min(to, today), now: now, partial: !callerFrom(ctx).seesAll()}
+	r := reportBuilder{from: max(from, today-accounting.RetentionDays+1), to: min(to, today), now: now, singleTenant: !callerFrom(ctx).seesAllTenants()}
 	for _, p := range all {
-		if p, seen := visible(p, callerFrom(ctx)); seen {
+		if p, ok := visibleUsage(p, callerFrom(ctx)); ok {
 			r.pools = append(r.pools, p)
 		}
 	}
 	out := r.report(in.By)
-	if !r.partial {
+	if !r.singleTenant {
 		out.Models = s.cfg.Models.History.Report(in.From, in.To)
 	}
 	return respond(out, nil)
 }
 
-// visible filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
-func visible(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool) {
-	if c.seesAll() {
+// visibleUsage filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
+func visibleUsage(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool) {
+	if c.seesAllTenants() {
 		return p, true
 	}
 	p.Total = nil
@@ -73,16 +74,16 @@ func visible(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool) {
 
 // reportBuilder builds a report from the pools' daily usage.
 type reportBuilder struct {
-	from, to int // day numbers, inclusive
-	now      work.Time
-	pools    []accounting.PoolUsage
-	partial  bool // pools holds only one tenant's usage
+	from, to     int // day numbers, inclusive
+	now          work.Time
+	pools        []accounting.PoolUsage
+	singleTenant bool // pools holds only one tenant's usage
 }
 
 func dayStart(day int) work.Time { return work.Time(day) * work.Time(accounting.DayLength) }
 
-// span returns the part of a range of days for which the pools have records.
-func (r reportBuilder) span(from, to int, pools ...accounting.PoolUsage) (since, until work.Time) {
+// recordedPeriod returns the part of a range of days for which the pools have records.
+func (r reportBuilder) recordedPeriod(from, to int, pools ...accounting.PoolUsage) (since, until work.Time) {
 	if len(pools) == 0 {
 		return r.now, r.now
 	}
@@ -95,28 +96,28 @@ func (r reportBuilder) span(from, to int, pools ...accounting.PoolUsage) (since,
 }
 
 func (r reportBuilder) report(by string) apitype.Report {
-	since, until := r.span(r.from, r.to, r.pools...)
+	since, until := r.recordedPeriod(r.from, r.to, r.pools...)
 	r.from = min(max(r.from, accounting.DayOf(since)), r.to)
 	out := apitype.Report{
 		By:    by,
 		Since: since.Std(),
 		Until: until.Std(),
-		From:  date(r.from),
-		To:    date(r.to),
+		From:  formatDay(r.from),
+		To:    formatDay(r.to),
 		Rows:  []apitype.ReportRow{},
 	}
-	var all [][]accounting.Day
+	var poolTotals [][]accounting.Day
 	for _, p := range r.pools {
-		all = append(all, p.Total)
+		poolTotals = append(poolTotals, p.Total)
 	}
-	out.Total = row(accounting.Sum(all...), until.Sub(since), !r.partial)
+	out.Total = newReportRow(accounting.Sum(poolTotals...), until.Sub(since), !r.singleTenant)
 	switch by {
 	case "pool":
 		for _, p := range r.pools {
-			from, to := r.span(r.from, r.to, p)
-			x := row(accounting.Sum(p.Total), to.Sub(from), !r.partial)
-			x.Pool = p.Pool
-			out.Rows = append(out.Rows, x)
+			from, to := r.recordedPeriod(r.from, r.to, p)
+			poolRow := newReportRow(accounting.Sum(p.Total), to.Sub(from), !r.singleTenant)
+			poolRow.Pool = p.Pool
+			out.Rows = append(out.Rows, poolRow)
 		}
 	case "tenant":
 		out.Rows = r.byTenant(out.Rows)
@@ -129,19 +130,19 @@ func (r reportBuilder) report(by string) apitype.Report {
 }
 
 func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
-	of := map[string][][]accounting.Day{}
-	in := map[string][]accounting.PoolUsage{}
+	daysByTenant := map[string][][]accounting.Day{}
+	poolsByTenant := map[string][]accounting.PoolUsage{}
 	for _, p := range r.pools {
 		for _, t := range p.Tenants {
-			of[t.Tenant] = append(of[t.Tenant], t.Days)
-			in[t.Tenant] = append(in[t.Tenant], p)
+			daysByTenant[t.Tenant] = append(daysByTenant[t.Tenant], t.Days)
+			poolsByTenant[t.Tenant] = append(poolsByTenant[t.Tenant], p)
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(of)) {
-		from, to := r.span(r.from, r.to, in[name]...)
-		x := row(accounting.Sum(of[name]...), to.Sub(from), false)
-		x.Tenant = name
-		rows = append(rows, x)
+	for _, name := range slices.Sorted(maps.Keys(daysByTenant)) {
+		from, to := r.recordedPeriod(r.from, r.to, poolsByTenant[name]...)
+		tenantRow := newReportRow(accounting.Sum(daysByTenant[name]...), to.Sub(from), false)
+		tenantRow.Tenant = name
+		rows = append(rows, tenantRow)
 	}
 	return rows
 }
@@ -149,34 +150,34 @@ func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
 // byDay appends a row for each day, including days without usage.
 func (r reportBuilder) byDay(rows []apitype.ReportRow, first, last int) []apitype.ReportRow {
 	for day := first; day <= last; day++ {
-		var of [][]accounting.Day
+		var poolDays [][]accounting.Day
 		for _, p := range r.pools {
-			if i, has := slices.BinarySearchFunc(p.Total, day, func(d accounting.Day, n int) int { return d.Day - n }); has {
-				of = append(of, p.Total[i:i+1])
+			if i, found := slices.BinarySearchFunc(p.Total, day, func(d accounting.Day, n int) int { return d.Day - n }); found {
+				poolDays = append(poolDays, p.Total[i:i+1])
 			}
 		}
-		from, to := r.span(day, day, r.pools...)
-		x := row(accounting.Sum(of...), to.Sub(from), !r.partial)
-		x.Day = date(day)
-		rows = append(rows, x)
+		from, to := r.recordedPeriod(day, day, r.pools...)
+		dayRow := newReportRow(accounting.Sum(poolDays...), to.Sub(from), !r.singleTenant)
+		dayRow.Day = formatDay(day)
+		rows = append(rows, dayRow)
 	}
 	return rows
 }
 
-func date(day int) string { return dayStart(day).Std().Format(time.DateOnly) }
+func formatDay(day int) string { return dayStart(day).Std().Format(time.DateOnly) }
 
-// row converts usage summed over a period to hours and means. The number of GPUs in use is known only for whole
+// newReportRow converts usage summed over a period to hours and means. The number of GPUs in use is known only for whole
 // pools.
-func row(d accounting.Day, took time.Duration, wholePools bool) apitype.ReportRow {
+func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apitype.ReportRow {
 	hours := func(amount int64) float64 { return float64(amount) / float64(time.Hour/time.Microsecond) }
 	mean := func(amount int64) float64 {
-		if took <= 0 {
+		if period <= 0 {
 			return 0
 		}
-		return hours(amount) / took.Hours()
+		return hours(amount) / period.Hours()
 	}
-	x := apitype.ReportRow{
-		Hours:         took.Hours(),
+	out := apitype.ReportRow{
+		Hours:         period.Hours(),
 		StaticHours:   hours(d.Static.Sum()),
 		StaticIdle:    hours(d.Static[accounting.Idle]),
 		StaticUnknown: hours(d.Static[accounting.Unknown]),
@@ -198,8 +199,8 @@ func row(d accounting.Day, took time.Duration, wholePools bool) apitype.ReportRo
 		Preempted:     d.Preempted,
 	}
 	if wholePools {
-		x.InUsePeak = new(int(d.PeakInUse))
-		x.InUseMean = new(mean(d.InUse))
+		out.InUsePeak = new(int(d.PeakInUse))
+		out.InUseMean = new(mean(d.InUse))
 	}
-	return x
+	return out
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
-// rerunTask submits an ended task again. The new task runs as the same user as the old one, so
-// the caller must be allowed to exec into it.
+// rerunTask submits an ended task again. The new task runs as the same OS user as the old one, so the caller needs the
+// same access as for exec.
 func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	IDPath
 	TraceHeader
@@ -28,8 +28,9 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
-	out := apitype.Rerun{Of: query.IDs(ev.Of), Left: ev.Left}
-	if _, gone := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); gone != nil {
+	out := apitype.Rerun{Of: query.IDs(ev.Replaces), Left: ev.Omitted}
+	// If the saved working directory and environment (the shell) are gone, the task's owner may supply new ones.
+	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}

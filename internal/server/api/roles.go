@@ -127,7 +127,8 @@ func (r rule) describe() string {
 	return ""
 }
 
-// permit names the operation for the audit log, and refuses callers before their input is read.
+// permit returns a middleware that records the operation ID for the audit log, and rejects unauthorized callers before
+// their input is parsed.
 func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	r := ruleOf(id)
 	return func(ctx huma.Context, next func(huma.Context)) {
@@ -142,10 +143,11 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	}
 }
 
-// authorizeWrite authorizes and audits a read request that turns out to mutate, by the rule of another operation.
-func authorizeWrite(ctx context.Context, like string) error {
+// authorizeWrite is for a read request whose parameters make it a write, such as an attach with input. It marks the
+// request for the audit log, and checks it against the rule of operationID.
+func authorizeWrite(ctx context.Context, operationID string) error {
 	recorderOf(ctx).mutates = true
-	return ruleOf(like).permits(callerFrom(ctx), true)
+	return ruleOf(operationID).permits(callerFrom(ctx), true)
 }
 
 func (r rule) permits(c caller, writes bool) error {
@@ -156,7 +158,7 @@ func (r rule) permits(c caller, writes bool) error {
 		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): sudo usermod -aG gpupool %s, then log in again", describeMinRole(r.minRole), c, c.User.Name)
 	case !c.Role.AtLeast(r.minRole):
 		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", describeMinRole(r.minRole), c)
-	case r.allTenants && !c.seesAll():
+	case r.allTenants && !c.seesAllTenants():
 		return work.Errorf(work.CodeForbidden, "only callers who see all tenants may do that; you are %s", c)
 	case writes && c.readOnly:
 		return work.Errorf(work.CodeForbidden, "this token is read-only; you are %s", c)

@@ -60,7 +60,7 @@ func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Roll
 		Begun:           r.Begun.Std(),
 		Mode:            string(r.Mode),
 		State:           string(r.Outcome),
-		Why:             r.Why,
+		Why:             r.Reason,
 		Until:           query.OptionalTime(r.Until),
 		Ended:           query.OptionalTime(r.Ended),
 		Step:            work.FormatDuration(r.Period),
@@ -74,18 +74,18 @@ func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Roll
 	case r.Running():
 		out.State = "trial"
 	}
-	for i, x := range r.Steps {
+	for i, step := range r.Steps {
 		out.Steps = append(out.Steps, apitype.RolloutStep{
-			Pool:     x.Pool,
-			Tenant:   x.Tenant,
+			Pool:     step.Pool,
+			Tenant:   step.Tenant,
 			State:    r.StepState(i),
-			Baseline: measured(x.Baseline),
-			Trial:    measured(x.Trial),
+			Baseline: sampleToAPI(step.Baseline),
+			Trial:    sampleToAPI(step.Trial),
 		})
 	}
 	return respond(out, nil)
 }
 
-func measured(s rollout.Sample) apitype.Measured {
-	return apitype.Measured{Waits: s.Waits, WaitMeanS: s.MeanWait().Seconds(), Ended: s.Ended, Failed: s.Failed}
+func sampleToAPI(s rollout.Sample) apitype.Measured {
+	return apitype.Measured{Waits: s.WaitCount, WaitMeanS: s.MeanWait().Seconds(), Ended: s.Ended, Failed: s.Failed}
 }

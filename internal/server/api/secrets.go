@@ -8,17 +8,17 @@ import (
 )
 
 func (s *tenantAPI) secretRoutes() {
-	const tag, all = "secrets", "/v1/tenants/{name}/secrets"
+	const tag, secretsPath = "secrets", "/v1/tenants/{name}/secrets"
 	register(s.server, op{
-		id: "list-secrets", method: get, path: all, tag: tag,
+		id: "list-secrets", method: get, path: secretsPath, tag: tag,
 		summary: "List the names of a tenant's secrets; values are never returned",
 	}, s.listSecrets)
 	register(s.server, op{
-		id: "put-secret", method: put, path: all + "/{secret}", tag: tag, status: 204,
+		id: "put-secret", method: put, path: secretsPath + "/{secret}", tag: tag, status: 204,
 		summary: "Store a secret for the tenant's tasks",
 	}, s.putSecret)
 	register(s.server, op{
-		id: "delete-secret", method: del, path: all + "/{secret}", tag: tag, status: 204,
+		id: "delete-secret", method: del, path: secretsPath + "/{secret}", tag: tag, status: 204,
 		summary: "Delete a secret; running tasks keep its value",
 	}, s.deleteSecret)
 }
@@ -67,7 +67,8 @@ func (s *tenantAPI) deleteSecret(ctx context.Context, in *SecretPath) (*struct{}
 	return nil, s.cfg.Secrets.Remove(in.Name, in.Secret)
 }
 
-// ensureModelsTenant lets an operator set the endpoint's secrets before the first model creates its tenant.
+// ensureModelsTenant creates the model gateway's own tenant, so that an operator can store secrets for it before adding
+// the first model. It does nothing for other tenants or callers.
 func (s *tenantAPI) ensureModelsTenant(ctx context.Context, tenant string) error {
 	if tenant != serving.Tenant || s.loop.Auth().HasTenant(tenant) {
 		return nil

@@ -17,8 +17,8 @@ import (
 )
 
 // A browser cannot authenticate by Unix socket. The CLI therefore requests a single-use link, which the web UI
-// exchanges for a session token. A single server keeps both in memory and loses them on restart. A shared journal
-// stores them for all its servers.
+// exchanges for a session token. A single server keeps links and sessions in memory, and loses them on restart. With
+// high availability they are also stored in the shared journal (Redis), so that every server accepts them.
 const (
 	sessionPrefix = "gps_"
 	linkTTL       = 5 * time.Minute // long enough to set up an SSH tunnel
@@ -28,61 +28,62 @@ const (
 
 // sessions holds sign-in links and browser sessions by token hash.
 type sessions struct {
-	mu  sync.Mutex
-	all map[string]session
+	mu     sync.Mutex
+	byHash map[string]session
 }
 
-// sharedSession is a session as it is stored in a shared journal.
+// sharedSession is a session as it is stored in a shared journal. The field names are persisted as JSON keys; do not
+// rename them.
 type sharedSession struct {
 	Identity   auth.Identity
 	TokenHash  string
 	Link       bool
-	Ends, Last time.Time
+	Ends, Last time.Time // session.expires and session.maxExpiry
 }
 
 func sharedSessionName(hash string) string { return "sessions/" + hash }
 
 type session struct {
 	caller
-	link      bool // it can only be exchanged for a session, once
+	isLink    bool // it can only be exchanged for a session, once
 	expires   time.Time
 	maxExpiry time.Time // latest expiry of any session derived from this one
 }
 
 // add stores a session and returns its token.
-func (x *sessions) add(s session, now time.Time) string {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	maps.DeleteFunc(x.all, func(_ string, s session) bool { return !now.Before(s.expires) })
+func (store *sessions) add(s session, now time.Time) string {
+	store.mu.Lock()
+	defer store.mu.Unlock()
+	maps.DeleteFunc(store.byHash, func(_ string, s session) bool { return !now.Before(s.expires) })
 	count, soonest := 0, ""
-	for hash, other := range x.all {
+	for hash, other := range store.byHash {
 		if other.key() != s.key() {
 			continue
 		}
 		count++
-		if soonest == "" || other.expires.Before(x.all[soonest].expires) {
+		if soonest == "" || other.expires.Before(store.byHash[soonest].expires) {
 			soonest = hash
 		}
 	}
 	if count >= maxSessions {
-		delete(x.all, soonest)
+		delete(store.byHash, soonest)
 	}
 	token := sessionPrefix + randomHex(32)
-	x.all[HashToken(token)] = s
+	store.byHash[HashToken(token)] = s
 	return token
 }
 
 // newSession stores a session, also in the shared journal if there is one, and returns its token.
-func (s *authenticator) newSession(ctx context.Context, x session) (string, error) {
+func (s *authenticator) newSession(ctx context.Context, sess session) (string, error) {
 	now := s.now()
 	mirror := s.cfg.Secrets.Mirror
-	token := s.sessions.add(x, now)
+	token := s.sessions.add(sess, now)
 	if mirror == nil {
 		return token, nil
 	}
-	b, err := json.Marshal(sharedSession{x.Identity, x.token, x.link, x.expires, x.maxExpiry})
+	b, err := json.Marshal(sharedSession{sess.Identity, sess.token, sess.isLink, sess.expires, sess.maxExpiry})
 	if err == nil {
-		err = mirror.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, x.expires.Sub(now)))
+		err = mirror.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, sess.expires.Sub(now)))
 	}
 	if err != nil {
 		return "", work.Errorf(work.CodeUnavailable, "cannot store the session: %s", err)
@@ -91,16 +92,16 @@ func (s *authenticator) newSession(ctx context.Context, x session) (string, erro
 }
 
 // findSession finds a session in memory or in the shared journal. It consumes a single-use link.
-func (s *authenticator) findSession(ctx context.Context, hash string) (x session, valid bool, err error) {
-	x, valid = s.sessions.find(hash, s.now())
+func (s *authenticator) findSession(ctx context.Context, hash string) (sess session, valid bool, err error) {
+	sess, valid = s.sessions.find(hash, s.now())
 	mirror := s.cfg.Secrets.Mirror
-	if mirror == nil || valid && !x.link {
-		return x, valid, nil
+	if mirror == nil || valid && !sess.isLink {
+		return sess, valid, nil
 	}
 	var shared sharedSession
 	b, err := mirror.File(ctx, sharedSessionName(hash))
 	if errors.Is(err, fs.ErrNotExist) {
-		return x, false, nil
+		return sess, false, nil
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &shared)
@@ -109,29 +110,29 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (x session
 		err = mirror.RemoveFile(ctx, sharedSessionName(hash), false)
 	}
 	if err != nil {
-		return x, false, fmt.Errorf("cannot look up the session: %w", err)
+		return sess, false, fmt.Errorf("cannot look up the session: %w", err)
 	}
-	x = session{caller{Identity: shared.Identity}, shared.Link, shared.Ends, shared.Last}
+	sess = session{caller{Identity: shared.Identity}, shared.Link, shared.Ends, shared.Last}
 	if shared.TokenHash != "" {
-		if x.caller, err = s.tokenCaller(x.ID, shared.TokenHash); err != nil {
-			return x, false, nil //nolint:nilerr // The session has ended with its token.
+		if sess.caller, err = s.tokenCaller(sess.ID, shared.TokenHash); err != nil {
+			return sess, false, nil //nolint:nilerr // The session has ended with its token.
 		}
 	}
-	if !x.link {
+	if !sess.isLink {
 		s.sessions.mu.Lock()
-		s.sessions.all[hash] = x
+		s.sessions.byHash[hash] = sess
 		s.sessions.mu.Unlock()
 	}
-	return x, s.now().Before(x.expires), nil
+	return sess, s.now().Before(sess.expires), nil
 }
 
 // find returns a session and whether it is valid. It consumes a single-use link.
-func (x *sessions) find(hash string, now time.Time) (session, bool) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	s, known := x.all[hash]
-	if s.link {
-		delete(x.all, hash)
+func (store *sessions) find(hash string, now time.Time) (session, bool) {
+	store.mu.Lock()
+	defer store.mu.Unlock()
+	s, known := store.byHash[hash]
+	if s.isLink {
+		delete(store.byHash, hash)
 	}
 	return s, known && now.Before(s.expires)
 }
@@ -139,19 +140,19 @@ func (x *sessions) find(hash string, now time.Time) (session, bool) {
 // sessionCaller finds the caller by a session token. A sign-in link can only be exchanged for a session.
 func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
-	x, valid, err := s.findSession(r.Context(), hash)
+	sess, valid, err := s.findSession(r.Context(), hash)
 	if err != nil {
 		return caller{}, err
 	}
-	c := x.caller
-	if !valid || x.link && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
+	c := sess.caller
+	if !valid || sess.isLink && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
 		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
 	c.session = hash
-	if x.link {
+	if sess.isLink {
 		c.session = ""
 	}
-	c.viaLink, c.maxExpiry = x.link, x.maxExpiry
+	c.viaLink, c.maxExpiry = sess.isLink, sess.maxExpiry
 	return c, nil
 }
 
@@ -169,26 +170,26 @@ func (s *authenticator) sessionRoutes() {
 }
 
 func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*response[apitype.Session], error) {
-	return respond(s.nextSession(ctx, callerFrom(ctx)))
+	return respond(s.issueLinkOrSession(ctx, callerFrom(ctx)))
 }
 
-// nextSession exchanges a sign-in link for a session. Any other caller gets a new link.
-func (s *authenticator) nextSession(ctx context.Context, c caller) (apitype.Session, error) {
+// issueLinkOrSession exchanges a sign-in link for a session. Any other caller gets a new link.
+func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apitype.Session, error) {
 	now := s.now()
 	if c.Kind == auth.KindOIDC { // OIDC tokens last minutes, and the web UI cannot refresh them.
 		c.Expires = time.Time{}
 	}
-	x := session{caller: c, link: !c.viaLink, maxExpiry: c.maxExpiry}
-	if x.maxExpiry.IsZero() {
-		x.maxExpiry = now.Add(sessionTTL)
+	sess := session{caller: c, isLink: !c.viaLink, maxExpiry: c.maxExpiry}
+	if sess.maxExpiry.IsZero() {
+		sess.maxExpiry = now.Add(sessionTTL)
 	}
-	x.expires = x.maxExpiry
-	if x.link && now.Add(linkTTL).Before(x.maxExpiry) {
-		x.expires = now.Add(linkTTL)
+	sess.expires = sess.maxExpiry
+	if sess.isLink && now.Add(linkTTL).Before(sess.maxExpiry) {
+		sess.expires = now.Add(linkTTL)
 	}
-	x.session, x.viaLink = "", false
-	token, err := s.newSession(ctx, x)
-	return apitype.Session{Token: token, Expires: x.expires.UTC(), URL: s.cfg.URL}, err
+	sess.session, sess.viaLink = "", false
+	token, err := s.newSession(ctx, sess)
+	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: s.cfg.URL}, err
 }
 
 func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apitype.Self], error) {

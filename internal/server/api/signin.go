@@ -23,8 +23,8 @@ type signInProvider interface {
 	Redeem(ctx context.Context, redirect, code, verifier string) (auth.Identity, error)
 }
 
-// The web UI signs in by the authorization code flow with PKCE. The state of a sign-in is in a cookie, so
-// that any server can finish it. It ends in a single-use link, like the one of gpupool open.
+// The web UI signs in by the authorization code flow with PKCE. The flow's state is kept in a cookie, so that any
+// server can handle the callback. The result is a single-use sign-in link, as from `gpupool open`.
 const (
 	signInCookie       = "gpupool-sign-in"
 	signInCallbackPath = "/auth/callback"
@@ -45,8 +45,8 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 		})
 	}
 	handle("GET "+apitype.LoginPath, func(w http.ResponseWriter, r *http.Request, p signInProvider) error {
-		about, err := p.Provider(r.Context())
-		return sendJSON(w, about, err)
+		info, err := p.Provider(r.Context())
+		return sendJSON(w, info, err)
 	})
 	handle("GET /auth/login", beginSignIn)
 	handle("GET "+signInCallbackPath, s.finishSignIn)
@@ -60,7 +60,7 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 		rec.caller = c
 		rec.operation = "open-session"
 		rec.mutates = true
-		session, err := s.nextSession(r.Context(), c)
+		session, err := s.issueLinkOrSession(r.Context(), c)
 		return sendJSON(w, session, err)
 	})
 }
@@ -97,7 +97,7 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
 	http.SetCookie(w, &http.Cookie{Name: signInCookie, Path: signInCallbackPath, MaxAge: -1}) //nolint:gosec // It has no value.
 	link, err := s.redeemSignIn(r, p)
-	if err != nil { // A person reads this, in a browser.
+	if err != nil { // Plain text, because the browser shows this response to the user.
 		status := http.StatusForbidden
 		if s.limits.countAuthFailure(r.RemoteAddr, s.now()) != nil {
 			status = http.StatusTooManyRequests
@@ -114,14 +114,14 @@ func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link ap
 	if cookie, err := r.Cookie(signInCookie); err == nil {
 		pending, _ = url.ParseQuery(cookie.Value) // A malformed cookie fails the state check below.
 	}
-	answer := r.URL.Query()
-	if state := pending.Get("state"); state == "" || subtle.ConstantTimeCompare([]byte(state), []byte(answer.Get("state"))) != 1 {
+	params := r.URL.Query()
+	if state := pending.Get("state"); state == "" || subtle.ConstantTimeCompare([]byte(state), []byte(params.Get("state"))) != 1 {
 		return link, errors.New("it was not begun in this browser, or has expired: open the web UI and sign in again")
 	}
-	if answer.Has("error") {
-		return link, fmt.Errorf("the OIDC provider answered %s: %s", answer.Get("error"), answer.Get("error_description"))
+	if params.Has("error") {
+		return link, fmt.Errorf("the OIDC provider answered %s: %s", params.Get("error"), params.Get("error_description"))
 	}
-	id, err := p.Redeem(r.Context(), pending.Get("redirect"), answer.Get("code"), pending.Get("verifier"))
+	id, err := p.Redeem(r.Context(), pending.Get("redirect"), params.Get("code"), pending.Get("verifier"))
 	if err != nil {
 		return link, err
 	}
@@ -129,5 +129,5 @@ func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link ap
 	if err != nil {
 		return link, err
 	}
-	return s.nextSession(r.Context(), c)
+	return s.issueLinkOrSession(r.Context(), c)
 }

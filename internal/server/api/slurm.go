@@ -8,6 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// slurmSite describes the cluster for the Slurm-compatible commands: its aliases, node types and pools, with the
+// default pool first.
 func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.SlurmSite], error) {
 	out := s.cfg.Slurm
 	out.Pools = []string{}
@@ -16,7 +18,7 @@ func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.Slurm
 		switch {
 		case p.Name == s.cfg.DefaultPool:
 			out.Pools = slices.Insert(out.Pools, 0, p.Name)
-		case p.Place != work.PoolGone:
+		case p.Position != work.PoolRemoved:
 			out.Pools = append(out.Pools, p.Name)
 		}
 	}

@@ -44,14 +44,14 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 			return // Accept has written the response.
 		}
 		conn.SetReadLimit(apitype.StreamLimit + 1)
-		ctx, end := context.WithCancel(r.Context())
-		defer end()
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
 		c := socket{&apitype.Line{Conn: conn}, ctx}
 		go func() {
-			defer end()
+			defer cancel()
 			c.Live(ctx)
 		}()
-		go s.authn.cancelOnRevoke(ctx, end, callerFrom(ctx))
+		go s.authn.cancelOnRevoke(ctx, cancel, callerFrom(ctx))
 		if err := f(c); err != nil {
 			s.log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
 			conn.CloseNow() //nolint:errcheck // The connection may be closed already.
@@ -62,8 +62,8 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 }
 
 // send writes a message. It blocks while the client is not reading.
-func (c socket) send(kind byte, b []byte) error {
-	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{kind}, b...))
+func (c socket) send(channel byte, b []byte) error {
+	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{channel}, b...))
 }
 
 func (c socket) sendControl(n apitype.Note) error {
@@ -75,7 +75,7 @@ func (c socket) sendControl(n apitype.Note) error {
 }
 
 // receive returns the next message.
-func (c socket) receive() (kind byte, b []byte, err error) {
+func (c socket) receive() (channel byte, b []byte, err error) {
 	b, err = c.Read(c.ctx)
 	if err == nil && len(b) == 0 {
 		err = errors.New("an empty message")

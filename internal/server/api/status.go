@@ -16,7 +16,7 @@ func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStat
 	return query.TaskStatus{}, query.TaskNotFound(id)
 }
 
-// await calls ready now and after each fact about a task, until it returns true or an error.
+// await calls ready now and after each state change of a task, until ready returns true or an error.
 func (s *server) await(ctx context.Context, id work.TaskID, ready func(query.TaskStatus) (bool, error)) error {
 	return s.loop.Await(ctx, func(ev loop.Event) (bool, error) {
 		if ev.Fact != nil && ev.Task != id {

@@ -26,20 +26,20 @@ const FirstTenant = "default"
 // submitter validates submissions and fills in their tenant, pool, user and environment.
 type submitter struct{ *server }
 
-// addHostDefaults gives a request the configured CPUs and memory for its GPUs, unless it names its own.
+// addHostDefaults fills in a request's CPUs and host memory from the configured per-GPU defaults, where they are unset.
 func (s *submitter) addHostDefaults(r *work.Request) {
-	each := s.cfg.PerGPU
-	if each.CPUMilli == 0 && each.MemMiB == 0 {
+	perGPU := s.cfg.PerGPU
+	if perGPU.CPUMilli == 0 && perGPU.MemMiB == 0 {
 		return
 	}
-	milli := int64(cmp.Or(1000*r.GPUs+r.Milli, 1000)) // A profile or a memory size counts as a whole GPU, as does none.
-	r.CPUMilli = cmp.Or(r.CPUMilli, (each.CPUMilli*milli+999)/1000)
-	r.MemMiB = cmp.Or(r.MemMiB, (each.MemMiB*milli+999)/1000)
+	milli := int64(cmp.Or(1000*r.GPUs+r.Milli, 1000)) // A request for a MIG profile, a GPU memory size or no GPU counts as one GPU.
+	r.CPUMilli = cmp.Or(r.CPUMilli, (perGPU.CPUMilli*milli+999)/1000)
+	r.MemMiB = cmp.Or(r.MemMiB, (perGPU.MemMiB*milli+999)/1000)
 }
 
 // submitSpec completes and checks a spec, and submits it.
-func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, shell *apitype.Shell) (out query.Submitted, err error) {
-	spec.Key = key
+func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyKey string, shell *apitype.Shell) (out query.Submitted, err error) {
+	spec.Key = idempotencyKey
 	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return out, err
 	}
@@ -58,7 +58,7 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, 
 
 // checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.
 func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
-	if spec.Priority == work.High && !c.seesAll() {
+	if spec.Priority == work.High && !c.seesAllTenants() {
 		err = s.loop.CheckPriority(spec)
 	}
 	if err == nil && spec.Webhook != "" {
@@ -73,12 +73,13 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	return s.cfg.CheckDisk()
 }
 
-// enqueue applies an event that submits a spec. It releases the stored shell if no task can need it.
+// enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeShell) if no task
+// can need it.
 func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
 	out, err := s.loop.Submit(ctx, ev)
-	e, is := errors.AsType[*work.Error](err)
-	rejected := is && e.Code != work.CodeUnavailable // Otherwise the task may have been stored.
-	ended := work.State(out.Task.State).Terminal()   // An idempotent retry can return a task that has ended.
+	apiErr, ok := errors.AsType[*work.Error](err)
+	rejected := ok && apiErr.Code != work.CodeUnavailable // After CodeUnavailable, the task may have been stored.
+	ended := work.State(out.Task.State).Terminal()        // An idempotent retry can return a task that has ended.
 	if spec.Shell != "" && (rejected || ended) {
 		s.cfg.ReleaseShell(spec.Tenant, spec.Shell)
 	}
@@ -93,7 +94,7 @@ func (s *submitter) resolvePool(spec *work.Spec) {
 // resolveTenant fills in a spec's tenant: the caller's own, its default, or the only one.
 func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	c := callerFrom(ctx)
-	if !c.seesAll() {
+	if !c.seesAllTenants() {
 		spec.Tenant = cmp.Or(spec.Tenant, c.Tenant)
 		if spec.Tenant != c.Tenant {
 			return work.Errorf(work.CodeForbidden, "you are %s and cannot submit for tenant %s: omit the tenant", c, spec.Tenant)
@@ -122,11 +123,11 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	return nil
 }
 
-// resolveUser fills in the Unix user of a task: its submitter, else the user for whom its tenant was
-// created. A caller cannot choose it. Without either, the configuration decides.
+// resolveUser fills in the Unix user of a task: its submitter, else the user for whom its tenant was created. A caller
+// cannot choose the user. If neither is known, spec.User stays nil and the runner's configuration applies.
 func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	spec.User = callerFrom(ctx).User
-	if spec.User != nil || !s.cfg.AsUsers {
+	if spec.User != nil || !s.cfg.CanRunAsUsers {
 		return nil
 	}
 	var uid uint32
@@ -149,7 +150,7 @@ func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, requested *
 	}
 	shell := secrets.Shell{Dir: requested.Dir, Environ: requested.Environ}
 	if requested.Upload != "" {
-		shell.Upload = uploadOf(callerFrom(ctx), requested.Upload)
+		shell.Upload = qualifiedUploadName(callerFrom(ctx), requested.Upload)
 	}
 	if requested.Umask != "" {
 		mask, err := strconv.ParseInt(requested.Umask, 8, 32)
@@ -178,7 +179,7 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 	if err := s.cfg.CheckContainer(spec.Container); err != nil {
 		return work.Errorf(work.CodeForbidden, "%s", err)
 	}
-	if spec.Redirected() && s.cfg.DefaultImage {
+	if spec.Redirected() && s.cfg.HasDefaultImage {
 		return work.ErrOutputFileInContainer()
 	}
 	if spec.Dir == "" || spec.Image != "" || len(s.cfg.Dirs) == 0 {
@@ -192,8 +193,8 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s", spec.Dir, strings.Join(s.cfg.Dirs, ", "))
 }
 
-// submitsAs reports whether a caller's own tasks have the tenant and the user of a spec. Only then
-// may it get the caller's environment, which can hold keys.
+// submitsAs reports whether the caller's own submissions would have the same tenant and Unix user as spec. Only then
+// may spec be given the caller's environment, which can contain credentials.
 func (s *submitter) submitsAs(c caller, spec *work.Spec) bool {
 	sameUser := c.User == nil || spec.User != nil && c.User.UID == spec.User.UID
 	return sameUser && cmp.Or(c.Tenant, s.defaultTenant(c)) == spec.Tenant

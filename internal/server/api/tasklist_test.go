@@ -133,7 +133,7 @@ func TestRestrictedHighPriority(t *testing.T) {
 }
 
 func TestOutputFileNeedsAProcess(t *testing.T) {
-	w := start(t, options{change: func(c *api.Config) { c.DefaultImage = true }})
+	w := start(t, options{change: func(c *api.Config) { c.HasDefaultImage = true }})
 	_, err := w.alice.Submit(t.Context(), apitype.TaskSpec{Command: []string{"work"}, OutputFile: "out"}, "")
 	if err == nil || !strings.Contains(err.Error(), "a task in a container cannot have output files") {
 		t.Errorf("got %v, want a rejection", err)

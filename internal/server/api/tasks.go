@@ -100,9 +100,10 @@ func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apityp
 	return respond(out, err)
 }
 
-// workerNamer returns a function that appends to the name of a model worker the models that are awake on it.
+// workerNamer returns a function that extends the name of a model worker (a task that runs inference engines) with the
+// models loaded on its GPUs. Other tasks are left unchanged.
 func (s *taskAPI) workerNamer() func(*apitype.Task) {
-	awake := sync.OnceValue(s.cfg.Models.Awake)
+	awake := sync.OnceValue(s.cfg.Models.AwakeByWorker)
 	return func(t *apitype.Task) {
 		if !t.Redacted && t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
 			t.Name += ": " + strings.Join(awake()[t.ID], ", ")

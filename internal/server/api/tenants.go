@@ -22,18 +22,18 @@ type tenantAPI struct{ *server }
 
 func (s *tenantAPI) routes() {
 	const tag = "tenants"
-	const one = "/v1/tenants/{name}"
+	const tenantPath = "/v1/tenants/{name}"
 	register(s.server, op{
 		id: "list-tenants", method: get, path: "/v1/tenants", tag: tag,
 		summary: "List tenants by name; a tenant sees itself",
 	}, s.listTenants)
-	register(s.server, op{id: "get-tenant", method: get, path: one, summary: "Show a tenant", tag: tag}, s.getTenant)
+	register(s.server, op{id: "get-tenant", method: get, path: tenantPath, summary: "Show a tenant", tag: tag}, s.getTenant)
 	register(s.server, op{
-		id: "put-tenant", method: put, path: one, tag: tag,
+		id: "put-tenant", method: put, path: tenantPath, tag: tag,
 		summary: "Create or update a tenant; its tokens are kept",
 	}, s.putTenant)
 	register(s.server, op{
-		id: "delete-tenant", method: del, path: one, tag: tag, status: 204,
+		id: "delete-tenant", method: del, path: tenantPath, tag: tag, status: 204,
 		summary: "Remove a tenant that has no unfinished tasks",
 	}, s.deleteTenant)
 	s.secretRoutes()
@@ -87,7 +87,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		t.LimitModels = b.Limits.Models
 		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))
 		t.LimitMemMiB = b.Limits.MemoryMiB
-	} else { // A client that does not know these limits must not lift them.
+	} else { // Older clients omit these limits, so keep the current ones.
 		t.LimitModels = old.LimitModels
 		t.LimitCPUMilli = old.LimitCPUMilli
 		t.LimitMemMiB = old.LimitMemMiB
@@ -121,7 +121,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	onKubernetes := l.OnKubernetes()
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
-			if !slices.ContainsFunc(models, func(key string) bool { return work.IsModel(name, key) }) {
+			if !slices.ContainsFunc(models, func(key string) bool { return work.MatchesModel(name, key) }) {
 				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s", t.Name, name, abbreviate(models)))
 			}
 		}
@@ -134,9 +134,9 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 }
 
 func abbreviate(names []string) string {
-	const most = 20
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	const maxNames = 20
+	if len(names) > maxNames {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 	}
 	return cmp.Or(strings.Join(names, ", "), "none")
 }

@@ -49,15 +49,15 @@ func tokenID(token string) string {
 	if rest, ok := strings.CutPrefix(token, namedPrefix); ok {
 		return rest[:max(0, strings.LastIndexByte(rest, '_'))]
 	}
-	return work.AdoptedID(HashToken(token))
+	return work.LegacyTokenID(HashToken(token))
 }
 
 // AdminFile is the admin token that is in a file.
 type AdminFile interface {
 	// Hashes returns the hashes of the tokens that are valid at a time.
 	Hashes(now time.Time) []string
-	// Rotate writes a new token to the file and returns it. The old token stays valid until oldEnds.
-	Rotate(oldEnds time.Time) (string, error)
+	// Rotate writes a new token to the file and returns it. The old token stays valid until oldExpiry.
+	Rotate(oldExpiry time.Time) (string, error)
 }
 
 // errUnknownToken is the same for a wrong ID and a wrong secret, so that IDs cannot be enumerated.
@@ -79,7 +79,7 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 	case containsHash(t.Hashes(now), hash):
 	case t.Expired(now) && containsHash([]string{t.Hash}, hash):
 		return caller{}, unauthenticated("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)", t.ID, t.Expires.Text())
-	case t.Old != "" && containsHash([]string{t.Old}, hash):
+	case t.PreviousHash != "" && containsHash([]string{t.PreviousHash}, hash):
 		return caller{}, unauthenticated("the token %s was rotated, and this is its old value: use the new one", t.ID)
 	default:
 		return caller{}, errUnknownToken

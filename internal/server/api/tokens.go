@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	defaultExpiry  = 90 * 24 * time.Hour
-	defaultOverlap = 24 * time.Hour
-	maxExpiry      = 10 * 365 * 24 * time.Hour
-	idBytes        = 5
-	never          = "never"
-	keepExpired    = 30 * 24 * time.Hour // so that its owner gets "expired" instead of "unknown"
+	defaultExpiry         = 90 * 24 * time.Hour
+	defaultOverlap        = 24 * time.Hour
+	maxExpiry             = 10 * 365 * 24 * time.Hour
+	idBytes               = 5
+	never                 = "never"
+	expiredTokenRetention = 30 * 24 * time.Hour // so that its owner gets "expired" instead of "unknown"
 )
 
 // tokenAPI manages tokens.
@@ -29,18 +29,18 @@ type tokenAPI struct {
 }
 
 func (s *tokenAPI) routes() {
-	const tag, one = "tokens", "/v1/tokens/{id}"
+	const tag, tokenPath = "tokens", "/v1/tokens/{id}"
 	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
 	register(s.server, op{
 		id: "make-token", method: post, path: "/v1/tokens", tag: tag, status: 201,
 		summary: "Create a token, which is returned only once",
 	}, s.makeToken)
 	register(s.server, op{
-		id: "rotate-token", method: post, path: one + "/rotate", tag: tag,
+		id: "rotate-token", method: post, path: tokenPath + "/rotate", tag: tag,
 		summary:     "Rotate a token; the old value stays valid for an overlap period",
 		description: "The ID admin means the admin token in the server's data directory.",
 	}, s.rotateToken)
-	register(s.server, op{id: "revoke-token", method: del, path: one, summary: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
+	register(s.server, op{id: "revoke-token", method: del, path: tokenPath, summary: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
 }
 
 // TokenPath names a token.
@@ -48,7 +48,7 @@ type TokenPath struct {
 	ID string `path:"id" maxLength:"64" doc:"ID of the token"`
 }
 
-func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
+func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 	out := apitype.TokenInfo{
 		ID:       t.ID,
 		Name:     t.Name,
@@ -57,7 +57,7 @@ func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
 		ReadOnly: t.ReadOnly,
 		Created:  t.Created.Std(),
 		Rotated:  query.OptionalTime(t.Rotated),
-		OldUntil: query.OptionalTime(t.OldEnds),
+		OldUntil: query.OptionalTime(t.PreviousExpires),
 		Expires:  query.OptionalTime(t.Expires),
 		Expired:  t.Expired(work.TimeOf(s.now())),
 	}
@@ -76,7 +76,7 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apit
 	after := in.After
 	for _, t := range s.loop.Auth().TokensByAge {
 		if after == "" && len(items) <= in.Limit {
-			items = append(items, s.tokenOf(t))
+			items = append(items, s.tokenInfo(t))
 		}
 		if t.ID == after {
 			after = ""
@@ -86,15 +86,15 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apit
 }
 
 func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*response[apitype.NewToken], error) {
-	made, err := s.issueToken(ctx, in.Body)
-	return created(made, "/v1/tokens/", made.ID), err
+	issued, err := s.issueToken(ctx, in.Body)
+	return created(issued, "/v1/tokens/", issued.ID), err
 }
 
-func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made apitype.NewToken, err error) {
+func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issued apitype.NewToken, err error) {
 	now := s.now()
 	expires, err := parseExpiry("expires_in", spec.ExpiresIn, defaultExpiry, now)
 	if err != nil {
-		return made, err
+		return issued, err
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
@@ -116,7 +116,7 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made
 		t.Tenant = FirstTenant
 	}
 	if err := s.prune(ctx, work.TimeOf(now)); err != nil {
-		return made, err
+		return issued, err
 	}
 	return s.storeWithNewSecret(ctx, t)
 }
@@ -128,23 +128,23 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 	if _, err := s.loop.Apply(ctx, engine.SetToken{Token: t}); err != nil {
 		return apitype.NewToken{}, err
 	}
-	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
+	return apitype.NewToken{TokenInfo: s.tokenInfo(t), Token: secret}, nil
 }
 
-// prune deletes tokens that expired long ago, and bounds the usage records of deleted tokens. It scans all tokens,
-// so it runs at most once a minute. The caller holds tenantMu.
+// prune deletes tokens that expired long ago, and lets the model gateway aggregate the usage records of deleted tokens.
+// It scans all tokens, so it runs at most once a minute. The caller holds tenantMu.
 func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
-	if now.Sub(s.authn.pruned) < time.Minute {
+	if now.Sub(s.authn.prunedAt) < time.Minute {
 		return nil
 	}
-	s.authn.pruned = now
-	if err := s.removeTokens(ctx, func(t work.Token) bool { return t.Expired(now.Add(-keepExpired)) }); err != nil {
+	s.authn.prunedAt = now
+	if err := s.removeTokens(ctx, func(t work.Token) bool { return t.Expired(now.Add(-expiredTokenRetention)) }); err != nil {
 		return err
 	}
-	known := s.loop.Auth()
-	s.cfg.Models.FoldUsage(func(key string) bool {
-		id, err := hex.DecodeString(key) // The other keys are users.
-		_, exists := known.Tokens[key]
+	authState := s.loop.Auth()
+	s.cfg.Models.MergeRevokedUsage(func(key string) bool {
+		id, err := hex.DecodeString(key) // Keys that are not token IDs identify users.
+		_, exists := authState.Tokens[key]
 		return err == nil && len(id) == idBytes && !exists
 	})
 	return nil
@@ -169,20 +169,20 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
 	at := work.TimeOf(now)
-	span := defaultExpiry // By default, the token keeps its original lifetime.
+	lifetime := defaultExpiry // By default, the token keeps its original lifetime.
 	if t.Expires != 0 {
-		span = t.Expires.Sub(max(t.Created, t.Rotated))
+		lifetime = t.Expires.Sub(max(t.Created, t.Rotated))
 	}
 	if t.Expires != 0 || in.Body.ExpiresIn != "" {
-		if t.Expires, err = parseExpiry("expires_in", in.Body.ExpiresIn, span, now); err != nil {
+		if t.Expires, err = parseExpiry("expires_in", in.Body.ExpiresIn, lifetime, now); err != nil {
 			return nil, err
 		}
 	}
-	t.Old = t.Hash
-	t.OldEnds = at.Add(overlap)
+	t.PreviousHash = t.Hash
+	t.PreviousExpires = at.Add(overlap)
 	t.Rotated = at
 	if overlap == 0 {
-		t.Old, t.OldEnds = "", 0
+		t.PreviousHash, t.PreviousExpires = "", 0
 	}
 	return respond(s.storeWithNewSecret(ctx, t))
 }
@@ -241,8 +241,8 @@ func parsePeriod(name, text string, fallback time.Duration) (time.Duration, erro
 }
 
 func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*response[apitype.Token], error) {
-	made, err := s.issueToken(ctx, apitype.TokenSpec{Role: string(asTenant), Tenant: in.Name, ExpiresIn: never})
-	return respond(apitype.Token{Tenant: in.Name, Token: made.Token}, err)
+	issued, err := s.issueToken(ctx, apitype.TokenSpec{Role: string(asTenant), Tenant: in.Name, ExpiresIn: never})
+	return respond(apitype.Token{Tenant: in.Name, Token: issued.Token}, err)
 }
 
 func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struct{}, error) {

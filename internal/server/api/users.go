@@ -21,7 +21,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	t, exists := s.loop.Auth().Tenants[id.DefaultTenant]
 	if !exists {
 		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.cfg.UserTenantLimit}
-	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // It was removed from the configuration before its user's first request.
+	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // The tenant was removed from the configuration before its user's first request.
 		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
 	}
 	switch t.Owner {
@@ -50,11 +50,11 @@ func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatu
 	return t, s.checkTaskAccess(callerFrom(ctx), t)
 }
 
-// checkTaskAccess refuses a caller who would act as another Unix user by entering a task. The members
-// of a group may share a tenant.
+// checkTaskAccess rejects a caller who would gain another Unix user's privileges through exec, attach or similar access
+// to a task. Owning the task's tenant is not enough, because a Unix group may share one tenant.
 func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	u := t.Spec.User
-	if u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant && (c.User == nil || c.User.UID != 0) { // An operator need not be root.
+	if u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
 	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||

@@ -20,7 +20,7 @@ import (
 
 // Local users need no token, get their own tenant, and can run tasks only as themselves.
 func TestPeople(t *testing.T) {
-	w := start(t, options{change: func(c *api.Config) { c.AsUsers, c.UserTenantLimit = true, 3 }})
+	w := start(t, options{change: func(c *api.Config) { c.CanRunAsUsers, c.UserTenantLimit = true, 3 }})
 	user := func(name string, uid uint32, role work.Role) auth.Identity {
 		id := auth.Identity{Kind: auth.KindUser, ID: "uid " + name, Name: name, Role: role, DefaultTenant: name, Owner: "uid " + name,
 			Peer: auth.Peer{UID: uint32(os.Geteuid()), PID: os.Getpid()}, User: &work.User{Name: name, UID: uid, GID: uid}}

@@ -142,7 +142,7 @@ func (w *world) run() {
 		}
 	})
 	w.t.Cleanup(w.stop)
-	cfg := api.Config{Loop: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
+	cfg := api.Config{Loop: h, Logs: w.runs, TaskIO: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
 	cfg.Metrics, cfg.CheckDisk, cfg.ReleaseShell = http.NotFoundHandler(), func() error { return nil }, func(string, string) {}
 	cfg.CheckContainer, cfg.CheckWebhook = func(work.Container) error { return nil }, func(string) error { return nil }
 	requests, err := modelhistory.OpenLog(w.t.TempDir(), log)
@@ -150,7 +150,7 @@ func (w *world) run() {
 		w.t.Fatal(err)
 	}
 	w.t.Cleanup(func() { _ = requests.Close() })
-	cfg.Models = serving.New(serving.Options{Requests: requests, Loop: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
+	cfg.Models = serving.New(serving.Options{Requests: requests, Loop: h, Programs: w.runs, WorkerCommand: []string{"worker"}, Log: log})
 	go cfg.Models.Run(ctx)
 	if w.change != nil {
 		w.change(&cfg)

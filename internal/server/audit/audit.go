@@ -147,7 +147,8 @@ func (l *Log) Close() error {
 	return errors.Join(l.out.Close(), l.lock.Close())
 }
 
-// sync flushes the current file to disk. lumberjack hides its descriptor, but fsync works on any.
+// sync flushes the current file to disk. lumberjack does not expose its descriptor, so this opens the file again; fsync
+// flushes a file through any descriptor.
 func (l *Log) sync() {
 	l.mu.Lock()
 	needed := l.dirty

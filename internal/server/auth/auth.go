@@ -35,7 +35,7 @@ type Identity struct {
 	Peer          Peer
 	User          *work.User // the user that their tasks run as; nil for the server's default
 	DefaultTenant string     // the tenant that their tasks are charged to, even for an admin; may be empty
-	Owner         string     // the UID or GID that owns that tenant, which guards against a reused name
+	Owner         string     // "uid N" or "gid N" of that tenant's owner, to detect a reused user name
 }
 
 // Groups maps external groups to roles. The precedence is admin, operator, tenant, viewer: a caller with a tenant

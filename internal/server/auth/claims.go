@@ -47,8 +47,9 @@ func (c claims) list(path string) (out []string) {
 	return out
 }
 
-// checkAudience accepts a token that was issued for gpupool. Entra ID's access tokens of version 1 name an
-// application by its URI. Keycloak's name the client in azp only, and its own account service as audience.
+// checkAudience accepts a token that was issued for gpupool. Two providers need special cases: Entra ID's v1 access
+// tokens have the audience api://CLIENT, and Keycloak's access tokens have the audience "account" and name the client
+// only in the azp claim.
 func (c claims) checkAudience(audience []string, want string) error {
 	keycloak := c.text("typ") == "Bearer" && c.text("azp") == want &&
 		!slices.ContainsFunc(audience, func(a string) bool { return a != "account" })
@@ -58,31 +59,31 @@ func (c claims) checkAudience(audience []string, want string) error {
 	return fmt.Errorf("expected audience %q, got %q", want, audience)
 }
 
-// grant fills in the role and tenant that the claims give. Keycloak sends a group as /NAME if its mapper is
+// assignRole fills in the role and tenant that the claims give. Keycloak sends a group as /NAME if its mapper is
 // set to full paths.
-func (c claims) grant(id *Identity, o OIDCOptions) (err error) {
+func (c claims) assignRole(id *Identity, o OIDCOptions) (err error) {
 	groups := c.list(o.GroupsClaim)
-	matched := slices.Clone(groups)
+	candidates := slices.Clone(groups)
 	for _, g := range groups {
-		matched = append(matched, strings.TrimPrefix(g, "/"))
+		candidates = append(candidates, strings.TrimPrefix(g, "/"))
 	}
 	tenant := c.text(o.TenantClaim)
 	tenants := c.list(o.TenantClaim)
 	if o.TenantClaim == "email" && fmt.Sprint(c["email_verified"]) == "false" { // Some providers send a string.
 		return errors.New("its email address names the tenant, but is not verified: verify it at your identity provider")
 	}
-	several := tenant == "" && len(tenants) > 1
+	multipleTenants := tenant == "" && len(tenants) > 1
 	switch {
-	case several: // Such a user must not become a viewer of all tenants.
+	case multipleTenants: // Such a user must not become a viewer of all tenants.
 		o.Groups.Viewers = nil
 	case tenant == "" && len(tenants) == 1:
 		tenant = tenants[0]
 	}
-	if id.Role, id.Tenant, err = o.Groups.role(matched, strings.TrimPrefix(tenant, "/")); err == nil {
+	if id.Role, id.Tenant, err = o.Groups.role(candidates, strings.TrimPrefix(tenant, "/")); err == nil {
 		return nil
 	}
 	switch {
-	case several:
+	case multipleTenants:
 		return fmt.Errorf("its claim %s names several tenants, %q, and a user can have only one", o.TenantClaim, tenants)
 	case c.lookup("_claim_names.groups") != nil || c["hasgroups"] != nil:
 		return errors.New("you are in more groups than Entra ID puts into a token: an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")

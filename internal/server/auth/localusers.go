@@ -54,22 +54,22 @@ const OwnerFormat = "uid %d"
 func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
 
 // Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
-func (p LocalUsers) Identify(peer Peer) (Identity, error) {
+func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	if peer.UID == overflowUID {
 		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: connect from outside the container, or use a token")
 	}
 	user, err := people.ByID(peer.UID)
-	if err != nil && peer.UID != p.ServerUID {
+	if err != nil && peer.UID != u.ServerUID {
 		return Identity{}, fmt.Errorf("%w: connect as a user that exists there, or use a token", err)
 	}
 	id := Identity{Kind: KindUser, ID: OwnerOf(peer.UID), Name: user.Name, Role: work.RoleTenant, Peer: peer}
 	switch {
-	case peer.UID == 0 || peer.UID == p.ServerUID || p.isAdmin(peer):
+	case peer.UID == 0 || peer.UID == u.ServerUID || u.isAdmin(peer):
 		id.Role = work.RoleAdmin
-	case p.ServerUID != 0:
-		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", p.ServerUID)
+	case u.ServerUID != 0:
+		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", u.ServerUID)
 	}
-	if p.ServerUID != 0 { // All tasks run as the server's user.
+	if u.ServerUID != 0 { // All tasks run as the server's user.
 		return id, nil
 	}
 	id.User = &work.User{Name: user.Name, UID: peer.UID, GID: peer.GID, Groups: peer.Groups}
@@ -78,7 +78,7 @@ func (p LocalUsers) Identify(peer Peer) (Identity, error) {
 	}
 	id.DefaultTenant = tenantName(user.Name, peer.UID)
 	id.Owner = id.ID
-	if p.ByGroup {
+	if u.ByGroup {
 		group, err := people.GroupName(user.GID)
 		if err != nil {
 			return Identity{}, fmt.Errorf("the tenant of %s is their primary group, and %w", user.Name, err)
@@ -92,11 +92,11 @@ func (p LocalUsers) Identify(peer Peer) (Identity, error) {
 	return id, nil
 }
 
-func (p LocalUsers) isAdmin(peer Peer) bool {
-	if p.Admins == "" || peer.Confined { // Otherwise a stolen tenant token could gain admin rights through a task.
+func (u LocalUsers) isAdmin(peer Peer) bool {
+	if u.Admins == "" || peer.Confined { // Otherwise a stolen tenant token could gain admin rights through a task.
 		return false
 	}
-	gid, err := people.GroupID(p.Admins)
+	gid, err := people.GroupID(u.Admins)
 	return err == nil && (peer.GID == gid || slices.Contains(peer.Groups, gid))
 }
 
@@ -105,7 +105,7 @@ const numericPrefix = "id-"
 
 // tenantName returns a unique tenant name for a user or group.
 func tenantName(name string, id uint32) string {
-	if !work.SecretName(name) || strings.HasPrefix(name, "_") || strings.HasPrefix(name, numericPrefix) {
+	if !work.ValidSecretName(name) || strings.HasPrefix(name, "_") || strings.HasPrefix(name, numericPrefix) {
 		return numericPrefix + strconv.FormatUint(uint64(id), 10)
 	}
 	return name

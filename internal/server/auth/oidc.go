@@ -166,7 +166,7 @@ func (o *OIDC) Verify(ctx context.Context, token string) (Identity, error) {
 		return Identity{}, errors.New("the OIDC token has no subject: expected the claim sub")
 	}
 	id := Identity{Kind: KindOIDC, ID: t.Subject, Name: cmp.Or(c.text(o.opts.NameClaim), c.text("preferred_username")), Expires: t.Expiry}
-	if err := c.grant(&id, o.opts); err != nil {
+	if err := c.assignRole(&id, o.opts); err != nil {
 		return Identity{}, fmt.Errorf("the OIDC token of %s is valid but grants no permissions: %w", t.Subject, err)
 	}
 	return id, nil
@@ -205,6 +205,8 @@ func (k *keySet) cached() (*oidc.StaticKeySet, time.Time) {
 func (k *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
 	keys, fetchedAt := k.cached()
 	payload, err := keys.VerifySignature(ctx, jwt)
+	// If verification failed, wait for a refresh. If the keys are merely stale, refresh them unless a fetch is in
+	// progress.
 	switch {
 	case err != nil:
 		k.fetchMu.Lock()
@@ -217,8 +219,8 @@ func (k *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error
 		keys, _ = k.cached()
 		return keys.VerifySignature(ctx, jwt)
 	}
-	if to, ok := ctx.Value(fetchErrKey{}).(*error); ok && err != nil {
-		*to = fetchErr
+	if errOut, ok := ctx.Value(fetchErrKey{}).(*error); ok && err != nil {
+		*errOut = fetchErr
 	}
 	return payload, err
 }

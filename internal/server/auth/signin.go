@@ -33,7 +33,8 @@ func (o *OIDC) scopes() []string {
 	return []string{"openid", "profile", "email", "offline_access"}
 }
 
-// Browser returns the client for the authorization code flow. It is public, and relies on PKCE.
+// Browser returns the OAuth2 configuration for the authorization code flow. The client is public (it has no secret) and
+// relies on PKCE.
 func (o *OIDC) Browser(ctx context.Context, redirect string) (*oauth2.Config, error) {
 	if _, err := o.discover(ctx); err != nil {
 		return nil, err
@@ -54,9 +55,9 @@ func (o *OIDC) Redeem(ctx context.Context, redirect, code, verifier string) (Ide
 	if err != nil {
 		return Identity{}, fmt.Errorf("the OIDC provider did not accept the sign-in: %w", err)
 	}
-	id, _ := token.Extra("id_token").(string)
-	if id == "" {
+	idToken, _ := token.Extra("id_token").(string)
+	if idToken == "" {
 		return Identity{}, errors.New("the OIDC provider returned no ID token: auth.oidc.scopes must include openid")
 	}
-	return o.Verify(ctx, id)
+	return o.Verify(ctx, idToken)
 }

@@ -27,7 +27,7 @@ const (
 	// JournalName is the file name of the journal export, in an archive and in a before-restore directory.
 	JournalName = "journal.export"
 
-	format = 1
+	archiveFormat = 1
 )
 
 // Manifest describes an archive.
@@ -52,14 +52,14 @@ func stateFiles() []string {
 	}
 }
 
-// archived lists all entries of the data directory that an archive can contain. Others, such as the driver's
+// archivedEntries lists all entries of the data directory that an archive can contain. Others, such as the driver's
 // records, describe the current machine and must not be restored.
-func archived() []string { return append(stateFiles(), secretsDir, runDir, datadir.Output) }
+func archivedEntries() []string { return append(stateFiles(), secretsDir, runDir, datadir.Output) }
 
-// writer adds to an archive.
+// writer adds files to a tar archive.
 type writer struct {
-	tar  *tar.Writer
-	data string
+	tar     *tar.Writer
+	dataDir string
 }
 
 func (w writer) addBytes(name string, b []byte) error {
@@ -72,7 +72,7 @@ func (w writer) addBytes(name string, b []byte) error {
 
 // addTree adds the files at or below a path that keep accepts. Files may vanish and grow meanwhile.
 func (w writer) addTree(root string, keep func(name string, d fs.DirEntry) bool) error {
-	return fs.WalkDir(os.DirFS(w.data), root, func(name string, d fs.DirEntry, err error) error {
+	return fs.WalkDir(os.DirFS(w.dataDir), root, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			return nil
@@ -88,7 +88,7 @@ func (w writer) addTree(root string, keep func(name string, d fs.DirEntry) bool)
 }
 
 func (w writer) addFile(name string) error {
-	f, err := os.Open(filepath.Join(w.data, name))
+	f, err := os.Open(filepath.Join(w.dataDir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -122,30 +122,30 @@ func unpack(from io.Reader, dir string) (m Manifest, err error) {
 	if err != nil || first.Name != manifestName || json.NewDecoder(io.LimitReader(entries, 1<<20)).Decode(&m) != nil {
 		return m, errNotBackup
 	}
-	if m.Format != format {
-		return m, fmt.Errorf("it has format %d, and this gpupool reads %d: use the version that wrote it, or a newer one", m.Format, format)
+	if m.Format != archiveFormat {
+		return m, fmt.Errorf("it has format %d, and this gpupool reads %d: use the version that wrote it, or a newer one", m.Format, archiveFormat)
 	}
 	for {
 		h, err := entries.Next()
 		if err == io.EOF { //nolint:errorlint // Next returns it bare, and wraps none.
 			_, err = io.Copy(io.Discard, io.LimitReader(zipped, 1<<20)) // gzip checks its checksum at the end.
-			return m, damaged(err)
+			return m, wrapDamaged(err)
 		}
 		if err != nil {
-			return m, damaged(err)
+			return m, wrapDamaged(err)
 		}
 		top, _, _ := strings.Cut(h.Name, "/")
-		if h.Typeflag != tar.TypeReg || !fs.ValidPath(h.Name) || h.Name != JournalName && !slices.Contains(archived(), top) {
+		if h.Typeflag != tar.TypeReg || !fs.ValidPath(h.Name) || h.Name != JournalName && !slices.Contains(archivedEntries(), top) {
 			return m, fmt.Errorf("it contains %q, which no backup does", h.Name)
 		}
 		if err := extract(entries, h, filepath.Join(dir, h.Name), top != runDir && top != datadir.Output); err != nil { //nolint:gosec // The name was checked.
-			return m, damaged(err)
+			return m, wrapDamaged(err)
 		}
 	}
 }
 
-// damaged blames the archive for an error, unless the file system has caused it.
-func damaged(err error) error {
+// wrapDamaged reports err as a damaged archive, unless it is nil or comes from the local file system.
+func wrapDamaged(err error) error {
 	if _, local := errors.AsType[*fs.PathError](err); err == nil || local {
 		return err
 	}

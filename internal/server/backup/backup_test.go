@@ -68,7 +68,7 @@ func newInstallation(t *testing.T) *installation {
 	return in
 }
 
-func (in *installation) apply(ev engine.Event) []work.Want {
+func (in *installation) apply(ev engine.Event) []work.Command {
 	in.t.Helper()
 	batch, err := in.writer.Apply(in.t.Context(), 1, ev)
 	must(in.t, err)
@@ -76,7 +76,7 @@ func (in *installation) apply(ev engine.Event) []work.Want {
 	return batch.Commands
 }
 
-func (in *installation) submit() []work.Want {
+func (in *installation) submit() []work.Command {
 	return in.apply(engine.Submit{Spec: work.Spec{Tenant: "ann", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
 }
 
@@ -87,7 +87,7 @@ func (in *installation) export(ctx context.Context) ([]byte, error) {
 }
 
 func (in *installation) source() Source {
-	return Source{Data: in.data, Engine: in.config, Secrets: secrets.Store{Dir: filepath.Join(in.data, secretsDir)}, Journal: in.export}
+	return Source{DataDir: in.data, Engine: in.config, Secrets: secrets.Store{Dir: filepath.Join(in.data, secretsDir)}, Journal: in.export}
 }
 
 // stage takes a backup and stages it in a data directory.
@@ -266,7 +266,7 @@ func TestWriteReportsFailures(t *testing.T) {
 	source.Journal = func(context.Context) ([]byte, error) { return nil, errors.New("injected") }
 	_, err := Write(t.Context(), io.Discard, source)
 	wantError(t, err, "injected")
-	source.Secrets.Dir = filepath.Join(source.Data, "missing", secretsDir)
+	source.Secrets.Dir = filepath.Join(source.DataDir, "missing", secretsDir)
 	_, err = Write(t.Context(), io.Discard, source)
 	wantError(t, err, "cannot use the data directory")
 }

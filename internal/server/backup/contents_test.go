@@ -100,7 +100,7 @@ func TestEveryEntryIsClassified(t *testing.T) {
 	for _, m := range regexp.MustCompile(`(?m)^(?:const |\t)(\w+) += "([^"]+)"`).FindAllStringSubmatch(source.String(), -1) {
 		constants[m[1]] = m[2]
 	}
-	entries := archived()
+	entries := archivedEntries()
 	joined := regexp.MustCompile(`Join\([\w.]*\b[dD]ata(?:Dir)?, (?:"([^"]+)"|(?:\w+\.)?(\w+))`)
 	for _, m := range joined.FindAllStringSubmatch(source.String(), -1) {
 		if name := cmp.Or(m[1], constants[m[2]]); name != "" && m[2] != "name" { // name is a loop variable.

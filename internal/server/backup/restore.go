@@ -23,9 +23,9 @@ import (
 const unfinishedName = "restore-unfinished"
 
 // CheckFinished returns an error if a restore into the data directory was interrupted.
-func CheckFinished(data string) error {
-	if _, err := os.Stat(filepath.Join(data, unfinishedName)); err == nil {
-		return fmt.Errorf("a restore into %s is under way or was interrupted: run gpupool restore again", data)
+func CheckFinished(dataDir string) error {
+	if _, err := os.Stat(filepath.Join(dataDir, unfinishedName)); err == nil {
+		return fmt.Errorf("a restore into %s is under way or was interrupted: run gpupool restore again", dataDir)
 	}
 	return nil
 }
@@ -35,15 +35,15 @@ type Staged struct {
 	Manifest
 	Dir string // the staging directory
 
-	data     string
+	dataDir  string
 	state    *engine.Engine
-	export   []byte   // of its journal
-	replaced []string // the entries of data that Install replaces
+	export   []byte   // the archive's journal export
+	replaced []string // the entries of dataDir that Install replaces
 }
 
 // Stage unpacks an archive, or standard input for "-", and replays its journal. Call Discard to remove the staging
 // directory.
-func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, err error) {
+func Stage(ctx context.Context, file, dataDir string, c engine.Config) (s *Staged, err error) {
 	f := os.Stdin
 	if file != "-" {
 		if f, err = os.Open(file); err != nil {
@@ -51,12 +51,12 @@ func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, 
 		}
 		defer f.Close()
 	}
-	left, _ := fs.Glob(os.DirFS(data), ".restore-*") // Remove the leftovers of interrupted restores.
-	for _, name := range left {
-		_ = os.RemoveAll(filepath.Join(data, name))
+	leftovers, _ := fs.Glob(os.DirFS(dataDir), ".restore-*") // Remove the leftovers of interrupted restores.
+	for _, name := range leftovers {
+		_ = os.RemoveAll(filepath.Join(dataDir, name))
 	}
-	s = &Staged{data: data, replaced: archived()}
-	if s.Dir, err = os.MkdirTemp(data, ".restore-"); err != nil {
+	s = &Staged{dataDir: dataDir, replaced: archivedEntries()}
+	if s.Dir, err = os.MkdirTemp(dataDir, ".restore-"); err != nil {
 		return nil, err
 	}
 	if s.Manifest, err = unpack(bufio.NewReader(f), s.Dir); err == nil {
@@ -79,7 +79,7 @@ func (s *Staged) Discard() { _ = os.RemoveAll(s.Dir) }
 func (s *Staged) CheckMovable() error {
 	for _, name := range s.replaced {
 		// Linux rejects a rename across mounts even if the file is missing. This also detects bind mounts.
-		path := filepath.Join(s.data, name)
+		path := filepath.Join(s.dataDir, name)
 		if info, err := os.Lstat(path); err == nil && info.IsDir() && errors.Is(move(path, s.Dir, ".probe"), syscall.EXDEV) {
 			return fmt.Errorf("nothing was restored, because %s is a mount point and cannot be moved aside: unmount it for the restore", path)
 		}
@@ -89,23 +89,23 @@ func (s *Staged) CheckMovable() error {
 
 // Install moves the staged files into the data directory, and returns the directory that holds the replaced ones.
 // extra names further entries to replace. finish runs before a server may start again.
-func (s *Staged) Install(extra []string, finish func(kept string) error) (kept string, err error) {
-	if kept, err = os.MkdirTemp(s.data, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
+func (s *Staged) Install(extra []string, finish func(oldDir string) error) (kept string, err error) {
+	if kept, err = os.MkdirTemp(s.dataDir, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
 		return "", err
 	}
-	marker := filepath.Join(s.data, unfinishedName)
+	marker := filepath.Join(s.dataDir, unfinishedName)
 	if err := errors.Join(s.chownToServer(s.Dir), datadir.Write(marker, nil)); err != nil {
 		return kept, err
 	}
 	for _, name := range slices.Concat(s.replaced, extra) {
-		if err := move(s.data, kept, name); err != nil {
+		if err := move(s.dataDir, kept, name); err != nil {
 			return kept, err
 		}
-		if err := move(s.Dir, s.data, name); err != nil {
+		if err := move(s.Dir, s.dataDir, name); err != nil {
 			return kept, err
 		}
 	}
-	if err := errors.Join(finish(kept), fsutil.SyncDir(s.data)); err != nil {
+	if err := errors.Join(finish(kept), fsutil.SyncDir(s.dataDir)); err != nil {
 		return kept, err
 	}
 	return kept, os.Remove(marker)
@@ -113,7 +113,7 @@ func (s *Staged) Install(extra []string, finish func(kept string) error) (kept s
 
 // Audit records a finished restore in the audit log.
 func (s *Staged) Audit(file string, o audit.Options) error {
-	dir := filepath.Join(s.data, "audit")
+	dir := filepath.Join(s.dataDir, "audit")
 	log, err := audit.Open(dir, o)
 	if err != nil {
 		return fmt.Errorf("the backup was restored, but the audit log does not say so: %w", err)
@@ -130,13 +130,13 @@ func (s *Staged) Audit(file string, o audit.Options) error {
 	return errors.Join(log.Close(), s.chownToServer(dir))
 }
 
-// SetAside moves the working directories of attempts that the backup does not know out of a directory. A
-// later task with the same ID must not find them.
-func (s *Staged) SetAside(dir, to string) error {
+// SetAside moves from dir to dest the working directories of task attempts that started after the backup, so that a
+// later task with the same ID does not find them.
+func (s *Staged) SetAside(dir, dest string) error {
 	entries, _ := os.ReadDir(dir) // It is missing until a task has run as another user.
 	for _, e := range entries {
 		if !hasRun(s.state, e.Name()) {
-			if err := errors.Join(os.MkdirAll(to, 0o700), move(dir, to, e.Name())); err != nil {
+			if err := errors.Join(os.MkdirAll(dest, 0o700), move(dir, dest, e.Name())); err != nil {
 				return err
 			}
 		}
@@ -144,6 +144,7 @@ func (s *Staged) SetAside(dir, to string) error {
 	return nil
 }
 
+// move renames from/name to to/name. A missing source is not an error.
 func move(from, to, name string) error {
 	if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -153,7 +154,7 @@ func move(from, to, name string) error {
 
 // chownToServer lets root restore for a server that runs as another user.
 func (s *Staged) chownToServer(dir string) error {
-	info, err := os.Stat(s.data)
+	info, err := os.Stat(s.dataDir)
 	if err != nil {
 		return err
 	}

@@ -14,13 +14,14 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// socketName is the socket on which a running server exports its journal, whose file it has locked. It is in the
-// data directory, so that a backup requires the same permissions as reading that directory.
+// socketName is the socket on which a running server exports its journal. A backup cannot read the journal file
+// directly, because the server holds its lock. The socket is in the data directory, so that a backup requires the same
+// permissions as reading that directory.
 const socketName = "backup.sock"
 
 // Serve answers each connection until ctx ends: it calls flush, and sends the export of j unless that is nil.
-func Serve(ctx context.Context, data string, j journal.Journal, flush func()) error {
-	l, err := datadir.Listen(ctx, filepath.Join(data, socketName), 0o600)
+func Serve(ctx context.Context, dataDir string, j journal.Journal, flush func()) error {
+	l, err := datadir.Listen(ctx, filepath.Join(dataDir, socketName), 0o600)
 	if err != nil {
 		return err
 	}
@@ -44,7 +45,8 @@ func Serve(ctx context.Context, data string, j journal.Journal, flush func()) er
 	return nil
 }
 
-// send copies the journal before it writes, because appends wait while the journal is read.
+// send exports the journal from an in-memory copy. Reading the journal blocks appends, so a slow client must not
+// prolong the read.
 func send(ctx context.Context, j journal.Journal, to io.Writer) error {
 	copied := memory.New()
 	err := j.Load(ctx, func(seq uint64, state []byte) error {
@@ -64,8 +66,8 @@ var ErrNoServer = errors.New("no server is running")
 
 // RequestExport makes the running server flush its buffered data, and returns its journal export. The export is empty if the
 // journal is shared.
-func RequestExport(ctx context.Context, data string) ([]byte, error) {
-	c, err := client.BySocket(filepath.Join(data, socketName))(ctx, "unix", "")
+func RequestExport(ctx context.Context, dataDir string) ([]byte, error) {
+	c, err := client.BySocket(filepath.Join(dataDir, socketName))(ctx, "unix", "")
 	if err != nil {
 		return nil, ErrNoServer
 	}

@@ -27,7 +27,7 @@ import (
 
 // Source describes the server to back up.
 type Source struct {
-	Data    string
+	DataDir string
 	Engine  engine.Config
 	Secrets secrets.Store
 	// Journal returns the export of the journal as it is now.
@@ -37,13 +37,13 @@ type Source struct {
 
 // Write writes an archive in which the journal, secrets and stored environments are consistent with each other.
 func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
-	m := Manifest{Format: format, Time: time.Now().UTC()}
+	m := Manifest{Format: archiveFormat, Time: time.Now().UTC()}
 	unpin, err := s.Secrets.PinShells()
 	if err != nil {
 		return m, fmt.Errorf("cannot use the data directory: %w; run this as the server's user, or give --data", err)
 	}
 	defer unpin()
-	export, values, err := s.capture(ctx)
+	export, secretFiles, err := s.capture(ctx)
 	if err != nil {
 		return m, err
 	}
@@ -53,15 +53,15 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	}
 	buffered := bufio.NewWriterSize(to, 1<<20)
 	zipped, _ := gzip.NewWriterLevel(buffered, gzip.BestSpeed) // The level is valid.
-	w := writer{tar.NewWriter(zipped), s.Data}
+	w := writer{tar.NewWriter(zipped), s.DataDir}
 	manifest, _ := json.Marshal(m) // Numbers always encode.
 	err = errors.Join(w.addBytes(manifestName, manifest), w.addBytes(JournalName, export))
-	for name, value := range values {
+	for name, value := range secretFiles {
 		err = errors.Join(err, w.addBytes(name, value))
 	}
 	if err == nil {
 		err = w.addTree(secretsDir, func(name string, d fs.DirEntry) bool {
-			return ctx.Err() == nil && !secrets.IsValue(strings.TrimPrefix(name, secretsDir+"/")) && !strings.HasPrefix(d.Name(), ".new-") || d.IsDir()
+			return ctx.Err() == nil && !secrets.IsSecretPath(strings.TrimPrefix(name, secretsDir+"/")) && !strings.HasPrefix(d.Name(), ".new-") || d.IsDir()
 		})
 	}
 	unpin()
@@ -74,8 +74,8 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	return m, errors.Join(w.tar.Close(), zipped.Close(), buffered.Flush())
 }
 
-// capture reads the journal and the named secrets, which cannot change in between.
-func (s Source) capture(ctx context.Context) (export []byte, values map[string][]byte, err error) {
+// capture reads the journal and the named secrets, and blocks changes to the secrets meanwhile.
+func (s Source) capture(ctx context.Context) (export []byte, secretFiles map[string][]byte, err error) {
 	unpin, err := s.Secrets.PinValues()
 	if err != nil {
 		return nil, nil, err
@@ -89,15 +89,15 @@ func (s Source) capture(ctx context.Context) (export []byte, values map[string][
 			return nil, nil, err
 		}
 	}
-	values = map[string][]byte{}
+	secretFiles = map[string][]byte{}
 	dir := os.DirFS(s.Secrets.Dir)
 	files, _ := fs.Glob(dir, "*/[^.]*") // The pattern is valid.
 	for _, name := range files {
-		if secrets.IsValue(name) && err == nil {
-			values[path.Join(secretsDir, name)], err = fs.ReadFile(dir, name)
+		if secrets.IsSecretPath(name) && err == nil {
+			secretFiles[path.Join(secretsDir, name)], err = fs.ReadFile(dir, name)
 		}
 	}
-	return export, values, err
+	return export, secretFiles, err
 }
 
 func (s Source) addFiles(ctx context.Context, w writer, state *engine.Engine) error {
@@ -134,31 +134,31 @@ func hasRun(e *engine.Engine, name string) bool {
 	return t != nil && (epoch < t.Epoch || epoch == t.Epoch && t.State != work.Starting)
 }
 
-// exported adapts an in-memory export to journal.Journal. It supports only Load and Snapshot.
-type exported struct {
+// exportJournal adapts an in-memory export to journal.Journal. It supports only Load and Snapshot.
+type exportJournal struct {
 	journal.Journal
 	bytes []byte
-	state []byte // a snapshot that has replaced it
+	state []byte // set by Snapshot; then used instead of bytes
 	seq   uint64
 }
 
 // Snapshot implements journal.Journal.
-func (x *exported) Snapshot(_ context.Context, seq uint64, state []byte) error {
+func (x *exportJournal) Snapshot(_ context.Context, seq uint64, state []byte) error {
 	x.seq, x.state = seq, state
 	return nil
 }
 
 // Load implements journal.Journal.
-func (x *exported) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
+func (x *exportJournal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	if x.state != nil {
 		return snapshot(x.seq, x.state)
 	}
 	return portable.Read(ctx, "the journal", bytes.NewReader(x.bytes), snapshot, record)
 }
 
-// replay builds the state of an export, and notes its size in the manifest.
+// replay rebuilds the engine from a journal export, and records its last sequence number and task count in m.
 func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*engine.Engine, error) {
-	w, err := loop.Recover(ctx, c, &exported{bytes: export}, 0)
+	w, err := loop.Recover(ctx, c, &exportJournal{bytes: export}, 0)
 	if err != nil {
 		return nil, err
 	}

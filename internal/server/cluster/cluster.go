@@ -1,5 +1,5 @@
-// Package cluster provides high availability for servers that share a journal. A follower replays the leader's
-// facts, serves reads, forwards writes, and takes over when the leader's lease expires.
+// Package cluster provides high availability for servers that share a journal. A follower replays the leader's journal
+// records, serves reads, forwards writes, and takes over when the leader's lease expires.
 //
 // A follower polls the journal's status twice a second. A forwarded write costs one extra hop.
 package cluster
@@ -25,26 +25,26 @@ type Config struct {
 	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// LeaderOnly is set if only the leader watches the site. Followers then forward log requests, and a server exits
-	// when it loses leadership.
+	// LeaderOnly is set if only the leader watches the site (the machine or Kubernetes cluster that runs the tasks).
+	// Followers then forward log requests, and a server exits when it loses leadership.
 	LeaderOnly bool
 
-	Open          func(context.Context) (*loop.Loop, error)            // recovers the state from the journal
-	FetchSecrets  func(context.Context) error                          // runs first after an election; on error, the server steps down
-	Reconcile     func(*loop.Loop) error                               // runs before the loop starts; on error, the server exits
-	StartServices func(context.Context, *loop.Loop) error              // runs after the loop starts, before requests are served
-	Handler       func(*loop.Loop) http.Handler                        // returns the API and web UI
-	ReportRole    func(leads bool, behind uint64, heard time.Duration) // reports the role and replication lag to metrics
+	Open          func(context.Context) (*loop.Loop, error)                     // recovers the state from the journal
+	FetchSecrets  func(context.Context) error                                   // runs first after an election; on error, the server steps down
+	Reconcile     func(*loop.Loop) error                                        // runs before the loop starts; on error, the server exits
+	StartServices func(context.Context, *loop.Loop) error                       // runs after the loop starts, before requests are served
+	Handler       func(*loop.Loop) http.Handler                                 // returns the API and web UI
+	ReportRole    func(isLeader bool, lagRecords uint64, lagTime time.Duration) // reports the role and replication lag to metrics
 }
 
 // Member is one server of a cluster. It serves HTTP according to its current role.
 type Member struct {
 	Config
 
-	current    atomic.Pointer[http.Handler]
-	leader     atomic.Pointer[string] // its URL; nil while none is known
-	leaderLoop atomic.Pointer[loop.Loop]
-	remoteSite atomic.Bool // tasks run on a site that this server cannot access
+	activeHandler atomic.Pointer[http.Handler]
+	leaderURL     atomic.Pointer[string] // nil while no leader is known
+	leaderLoop    atomic.Pointer[loop.Loop]
+	remoteSite    atomic.Bool // tasks run on a site that this server cannot access
 }
 
 // New returns a member that responds with 503 until Run has loaded the state.
@@ -81,20 +81,20 @@ func (m *Member) Run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		failed := m.lead(ctx, lost)
-		if failed != nil && ctx.Err() == nil {
-			m.Log.Error("this server is stepping down as leader", "err", failed)
+		leadErr := m.lead(ctx, lost)
+		if leadErr != nil && ctx.Err() == nil {
+			m.Log.Error("this server is stepping down as leader", "err", leadErr)
 		}
-		bound, done := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
-		if err := m.Journal.Resign(bound); err != nil {
+		resignCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
+		if err := m.Journal.Resign(resignCtx); err != nil {
 			m.Log.Debug("cannot release the leader lease; it will expire", "err", err)
 		}
-		done()
-		m.leader.Store(nil)
+		cancel()
+		m.leaderURL.Store(nil)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // This is a normal shutdown.
 		}
-		if fatal, is := errors.AsType[*fatalError](failed); is {
+		if fatal, ok := errors.AsType[*fatalError](leadErr); ok {
 			return fatal.error
 		}
 		if m.LeaderOnly {
@@ -103,8 +103,8 @@ func (m *Member) Run(ctx context.Context) error {
 	}
 }
 
-// follow replays the leader's facts until this server is elected. The channel is closed when it loses leadership
-// again.
+// follow replays the leader's journal records until this server is elected. The returned channel is closed when the
+// server loses leadership again.
 func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -112,12 +112,12 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		lost <-chan struct{}
 		err  error
 	}
-	won := make(chan result, 1)
+	election := make(chan result, 1)
 	go func() {
 		for logged := false; ; logged = true {
 			lost, err := m.Journal.Lead(ctx, m.URL)
-			if e, ours := errors.AsType[*journal.Error](err); !ours || e.Code != journal.ErrSite {
-				won <- result{lost, err}
+			if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrSite {
+				election <- result{lost, err}
 				return
 			}
 			if !logged {
@@ -136,23 +136,23 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 			return nil, err
 		}
 		m.ReportRole(false, 0, 0)
-		followed := make(chan error, 1)
+		followDone := make(chan error, 1)
 		followCtx, stop := context.WithCancel(ctx)
-		go func() { followed <- l.Follow(followCtx, m.Journal) }()
+		go func() { followDone <- l.Follow(followCtx, m.Journal) }()
 		go m.pollStatus(followCtx, l, lag)
 		m.serveAs(ctx, l, lag)
 		for waiting := true; waiting; {
 			select {
-			case r := <-won:
+			case r := <-election:
 				stop()
-				err := <-followed
+				err := <-followDone
 				if r.err != nil {
 					err = r.err
 				} else if errors.Is(err, loop.ErrFarBehind) || err == nil {
 					return r.lost, nil
 				}
 				return nil, err
-			case err := <-followed:
+			case err := <-followDone:
 				waiting = false
 				if !errors.Is(err, loop.ErrFarBehind) {
 					stop()
@@ -173,8 +173,8 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 		if err == nil {
 			return l, nil
 		}
-		e, ours := errors.AsType[*journal.Error](err)
-		if !ours || e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || e.Code == journal.ErrCorrupt && pause > time.Second {
+		e, ok := errors.AsType[*journal.Error](err)
+		if !ok || e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || e.Code == journal.ErrCorrupt && pause > time.Second {
 			return nil, err
 		}
 		m.Log.Warn("cannot load the state yet", "err", err)

@@ -198,8 +198,8 @@ func TestFollowerServesOnlyWhenCaughtUp(t *testing.T) {
 		m := startMember(t, nil)
 		m.journal.status.Store(&journal.Status{Leader: "http://leader", Last: 1})
 		settle()
-		if w := m.request("GET", "/v1/tasks"); w.Code != http.StatusServiceUnavailable || m.behind.Load() != 1 || m.leader.Load() == nil {
-			t.Errorf("a lagging follower responds %d, is %d behind and has leader %v", w.Code, m.behind.Load(), m.leader.Load())
+		if w := m.request("GET", "/v1/tasks"); w.Code != http.StatusServiceUnavailable || m.behind.Load() != 1 || m.leaderURL.Load() == nil {
+			t.Errorf("a lagging follower responds %d, is %d behind and has leader %v", w.Code, m.behind.Load(), m.leaderURL.Load())
 		}
 		record, err := engine.Encode(1, engine.TenantSet{Tenant: work.Tenant{Name: "ann"}})
 		if err != nil {
@@ -219,15 +219,15 @@ func TestLeaderReportsPositionOfForwardedWrite(t *testing.T) {
 		m.journal.elect <- nil
 		settle()
 		w := m.request("PUT", "/v1/tenants/ann")
-		if got := w.Header().Get(headerFact); got == "0" || got != w.Body.String() {
-			t.Errorf("%s is %q, want %s", headerFact, got, w.Body)
+		if got := w.Header().Get(headerSeq); got == "0" || got != w.Body.String() {
+			t.Errorf("%s is %q, want %s", headerSeq, got, w.Body)
 		}
 	})
 }
 
 func TestClientCertificateIsRedirected(t *testing.T) {
 	m := New(Config{})
-	m.leader.Store(new("https://leader.invalid"))
+	m.leaderURL.Store(new("https://leader.invalid"))
 	r := httptest.NewRequest(http.MethodPost, "/v1/tasks?a=b", http.NoBody)
 	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{}}}
 	w := httptest.NewRecorder()

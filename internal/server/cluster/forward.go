@@ -25,16 +25,16 @@ import (
 // HTTP headers that the members of a cluster set.
 const (
 	HeaderRole      = "Gpupool-Role"      // "leader" or "follower"
-	headerFact      = "Gpupool-Fact"      // the leader's last sequence number, in the response to a forwarded write
+	headerSeq       = "Gpupool-Fact"      // the leader's last sequence number, in the response to a forwarded write
 	headerForwarded = "Gpupool-Forwarded" // prevents a request from being forwarded twice
 )
 
 // ServeHTTP implements http.Handler.
 func (m *Member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	(*m.current.Load()).ServeHTTP(w, r)
+	(*m.activeHandler.Load()).ServeHTTP(w, r)
 }
 
-func (m *Member) setHandler(h http.Handler) { m.current.Store(&h) }
+func (m *Member) setHandler(h http.Handler) { m.activeHandler.Store(&h) }
 
 // serveAs installs the handler of a follower, or of the leader if lag is nil. Its streams end with ctx.
 func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
@@ -60,12 +60,12 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	proxy := m.proxy(l)
 	m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(HeaderRole, "follower")
-		if since := lag.since(time.Now()); since > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
-			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: try again, use another server, or check its connection to Redis", since.Round(time.Second))).ServeHTTP(w, r)
+		if staleFor := lag.staleness(time.Now()); staleFor > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
+			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: try again, use another server, or check its connection to Redis", staleFor.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
-		seesTasks := !m.LeaderOnly && !m.remoteSite.Load()
-		if followerCanServe(r) && (seesTasks || !strings.HasSuffix(r.URL.Path, "/logs")) {
+		canReadLogs := !m.LeaderOnly && !m.remoteSite.Load()
+		if followerCanServe(r) && (canReadLogs || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)
 			return
 		}
@@ -84,18 +84,18 @@ func followerCanServe(r *http.Request) bool {
 	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))
 }
 
-// seqWriter adds headerFact to a response.
+// seqWriter adds headerSeq to a response.
 type seqWriter struct {
 	http.ResponseWriter
 	loop        *loop.Loop
 	wroteHeader bool
 }
 
-// WriteHeader is http.ResponseWriter's.
+// WriteHeader implements http.ResponseWriter.
 func (s *seqWriter) WriteHeader(status int) {
 	if !s.wroteHeader {
 		s.wroteHeader = true
-		s.Header().Set(headerFact, strconv.FormatUint(s.loop.LastEvent(), 10))
+		s.Header().Set(headerSeq, strconv.FormatUint(s.loop.LastEvent(), 10))
 	}
 	s.ResponseWriter.WriteHeader(status)
 }
@@ -123,7 +123,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 	noTimeout := transport.Clone() // Cold starts of models and long polls need more time.
 	noTimeout.ResponseHeaderTimeout = 0
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		leader := m.leader.Load()
+		leader := m.leaderURL.Load()
 		switch {
 		case r.Header.Get(headerForwarded) != "":
 			unavailable("this server is no longer the leader: try again in a moment").ServeHTTP(w, r)
@@ -132,32 +132,32 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			unavailable("there is no leader: try again in a moment").ServeHTTP(w, r)
 			return
 		}
-		to, err := url.Parse(*leader)
+		target, err := url.Parse(*leader)
 		if err != nil {
 			unavailable("the leader's address is invalid: set journal.advertise on the leader").ServeHTTP(w, r)
 			return
 		}
-		if m.remoteSite.Load() && loopback(to.Hostname()) {
-			unavailable(fmt.Sprintf("the leader is on another machine but advertises %s, which from here is this server: set journal.advertise on the leader to an address that others can reach", to.Host)).ServeHTTP(w, r)
+		if m.remoteSite.Load() && isLoopback(target.Hostname()) {
+			unavailable(fmt.Sprintf("the leader is on another machine but advertises %s, which from here is this server: set journal.advertise on the leader to an address that others can reach", target.Host)).ServeHTTP(w, r)
 			return
 		}
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && r.Header.Get("Authorization") == "" {
 			// A client certificate cannot be forwarded, so redirect the client.
-			there := url.URL{Scheme: to.Scheme, Host: to.Host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
-			http.Redirect(w, r, there.String(), http.StatusTemporaryRedirect)
+			location := url.URL{Scheme: target.Scheme, Host: target.Host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
+			http.Redirect(w, r, location.String(), http.StatusTemporaryRedirect)
 			return
 		}
 		proxy := &httputil.ReverseProxy{
 			FlushInterval: -1, Transport: transport, ErrorLog: slog.NewLogLogger(m.Log.Handler(), slog.LevelDebug),
 			Rewrite: func(r *httputil.ProxyRequest) {
-				r.SetURL(to)
+				r.SetURL(target)
 				r.Out.Host = r.In.Host
 				r.SetXForwarded()
 				r.Out.Header.Set(headerForwarded, m.URL)
 			},
 			ModifyResponse: func(r *http.Response) error {
-				if fact, err := strconv.ParseUint(r.Header.Get(headerFact), 10, 64); err == nil {
-					awaitFact(r.Request.Context(), l, fact)
+				if seq, err := strconv.ParseUint(r.Header.Get(headerSeq), 10, 64); err == nil {
+					awaitSeq(r.Request.Context(), l, seq)
 				}
 				r.Header.Del(HeaderRole) // The follower has set its own.
 				return nil
@@ -173,7 +173,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 	})
 }
 
-func loopback(host string) bool {
+func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()
 }
@@ -196,15 +196,15 @@ const dialTimeout = 3 * time.Second
 // responseTimeout bounds the leader's response to a write.
 const responseTimeout = 30 * time.Second
 
-// awaitFact waits up to catchUpTimeout until the follower has replayed a fact.
-func awaitFact(ctx context.Context, l *loop.Loop, fact uint64) {
-	bound, cancel := context.WithTimeout(ctx, catchUpTimeout)
+// awaitSeq waits up to catchUpTimeout until the follower has replayed the journal record seq.
+func awaitSeq(ctx context.Context, l *loop.Loop, seq uint64) {
+	waitCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	_ = l.Await(bound, func(loop.Event) (bool, error) { return l.LastEvent() >= fact, nil }) // The response is sent anyway.
+	_ = l.Await(waitCtx, func(loop.Event) (bool, error) { return l.LastEvent() >= seq, nil }) // The response is sent anyway.
 }
 
 // unavailable responds with 503 and Retry-After to everything except /healthz.
-func unavailable(why string) http.Handler {
+func unavailable(detail string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/healthz" {
 			fmt.Fprintln(w, "ok")
@@ -214,7 +214,7 @@ func unavailable(why string) http.Handler {
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_ = json.NewEncoder(w).Encode(&apitype.Problem{ // The client may have disconnected.
-			Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable, Code: string(work.CodeUnavailable), Detail: why, Retry: 1,
+			Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable, Code: string(work.CodeUnavailable), Detail: detail, Retry: 1,
 		})
 	})
 }

@@ -46,7 +46,7 @@ func TestForward(t *testing.T) {
 	expect("a read", status, body, http.StatusOK, "local")
 	status, body = ask("POST", "/v1/tasks")
 	expect("a write while nobody leads", status, body, http.StatusServiceUnavailable, "there is no leader")
-	m.leader.Store(&leader.URL)
+	m.leaderURL.Store(&leader.URL)
 	status, body = ask("POST", "/v1/tasks")
 	expect("a write", status, body, http.StatusOK, "leader heard POST from http://me")
 	for _, path := range []string{"/v1/tasks/7/attach", "/v1/tasks/7/exec", "/v1/tasks/7/files", "/v1/leases", "/v1/leases/7"} {

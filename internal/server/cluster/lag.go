@@ -23,16 +23,16 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 		}
 		behind := uint64(0)
 		if err == nil {
-			m.leader.Store(nil)
-			m.remoteSite.Store(s.Elsewhere) // Set this first, because the proxy needs it to interpret a loopback address.
+			m.leaderURL.Store(nil)
+			m.remoteSite.Store(s.SiteMismatch) // Set this first, because the proxy needs it to interpret a loopback address.
 			if s.Leader != "" && !s.Self {
-				m.leader.Store(&s.Leader)
+				m.leaderURL.Store(&s.Leader)
 			}
 			replayed := l.LastEvent()
 			behind = s.Last - min(s.Last, replayed)
 			lag.observe(polledAt, s.Last, replayed)
 		}
-		m.ReportRole(false, behind, lag.since(time.Now()))
+		m.ReportRole(false, behind, lag.staleness(time.Now()))
 		select {
 		case <-ctx.Done():
 			return
@@ -41,8 +41,8 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 	}
 }
 
-// lagTracker tracks the latest time up to which a follower has replayed every fact. Its responses and authentication
-// are as of that time: a token revoked since then still works here.
+// lagTracker tracks the latest time up to which a follower has replayed every journal record. The follower's responses
+// and authentication are as of that time: a token revoked since then still works here.
 type lagTracker struct {
 	syncedAt   atomic.Pointer[time.Time]
 	targetTime time.Time // the time of the poll that returned targetSeq
@@ -68,7 +68,7 @@ func (t *lagTracker) observe(polledAt time.Time, stored, replayed uint64) {
 	}
 }
 
-func (t *lagTracker) since(now time.Time) time.Duration { return now.Sub(*t.syncedAt.Load()) }
+func (t *lagTracker) staleness(now time.Time) time.Duration { return now.Sub(*t.syncedAt.Load()) }
 
 // staleAfter is the lag at which a follower stops serving the API. It allows for a leader election or a Redis
 // failover.

@@ -22,8 +22,8 @@ func TestLagTracker(t *testing.T) {
 		{50, 50, 0},
 	} {
 		now := start.Add(time.Duration(i+1) * time.Second)
-		if k.observe(now, step.stored, step.have); k.since(now) != step.age {
-			t.Errorf("look %d: %s old, want %s", i, k.since(now), step.age)
+		if k.observe(now, step.stored, step.have); k.staleness(now) != step.age {
+			t.Errorf("look %d: %s old, want %s", i, k.staleness(now), step.age)
 		}
 	}
 }

@@ -11,10 +11,10 @@ import (
 
 // TLS is the server's certificate.
 type TLS struct {
-	Cert     string `yaml:"cert" default:"" doc:"PEM file with the server certificate and its chain. Empty: no TLS."`
-	Key      string `yaml:"key" default:"" doc:"PEM file with the private key. Both files are reloaded when they change; if they are invalid, the server warns and keeps the previous ones."`
-	ClientCA string `yaml:"client_ca" default:"" doc:"PEM file with the CAs of client certificates (mutual TLS; see auth.certificates). Empty: client certificates are not requested."`
-	Min      string `yaml:"min" default:"1.2" enum:"1.2,1.3" doc:"Minimum TLS version."`
+	Cert       string `yaml:"cert" default:"" doc:"PEM file with the server certificate and its chain. Empty: no TLS."`
+	Key        string `yaml:"key" default:"" doc:"PEM file with the private key. Both files are reloaded when they change; if they are invalid, the server warns and keeps the previous ones."`
+	ClientCA   string `yaml:"client_ca" default:"" doc:"PEM file with the CAs of client certificates (mutual TLS; see auth.certificates). Empty: client certificates are not requested."`
+	MinVersion string `yaml:"min" default:"1.2" enum:"1.2,1.3" doc:"Minimum TLS version."`
 }
 
 // Enabled reports whether TLS is configured.
@@ -36,12 +36,12 @@ type Users struct {
 
 // OIDC configures the issuer, and maps its claims to roles and tenants.
 type OIDC struct {
-	Issuer   string `yaml:"issuer" default:"" doc:"Issuer URL, as in the iss claim. Empty: OIDC is off."`
-	Audience string `yaml:"audience" default:"gpupool" doc:"Required value of the aud claim. It is also the ID of the public client with which gpupool login and the web UI sign in."`
-	CA       string `yaml:"ca" default:"" doc:"PEM file with the CAs of the issuer's certificate. Empty: the system's."`
-	Tenant   string `yaml:"tenant_claim" default:"gpupool_tenant" doc:"Claim that holds the tenant of users who are neither admins nor operators."`
-	Groups   string `yaml:"groups_claim" default:"groups" doc:"Claim that holds the groups, as a list or separated by spaces. Nested claims are paths, such as realm_access.roles."`
-	Name     string `yaml:"name_claim" default:"email" doc:"Claim that holds a display name."`
+	Issuer      string `yaml:"issuer" default:"" doc:"Issuer URL, as in the iss claim. Empty: OIDC is off."`
+	Audience    string `yaml:"audience" default:"gpupool" doc:"Required value of the aud claim. It is also the ID of the public client with which gpupool login and the web UI sign in."`
+	CA          string `yaml:"ca" default:"" doc:"PEM file with the CAs of the issuer's certificate. Empty: the system's."`
+	TenantClaim string `yaml:"tenant_claim" default:"gpupool_tenant" doc:"Claim that holds the tenant of users who are neither admins nor operators."`
+	GroupsClaim string `yaml:"groups_claim" default:"groups" doc:"Claim that holds the groups, as a list or separated by spaces. Nested claims are paths, such as realm_access.roles."`
+	NameClaim   string `yaml:"name_claim" default:"email" doc:"Claim that holds a display name."`
 
 	Scopes    []string `yaml:"scopes,omitempty" example:"[openid, email, groups, offline_access]" doc:"Scopes that a sign-in requests. Default: openid, profile, email and offline_access."`
 	Admins    []string `yaml:"admins,omitempty" example:"[gpu-admins]" doc:"Groups with the admin role."`
@@ -51,20 +51,20 @@ type OIDC struct {
 
 // Certificates maps client certificates to roles and tenants.
 type Certificates struct {
-	Tenant    string   `yaml:"tenant_from" default:"" enum:",cn,ou,san" doc:"Field that holds the tenant of clients that are neither admins nor operators: cn, ou or san. Empty: none."`
-	Admins    []string `yaml:"admins,omitempty" example:"[\"cn=root.example.org\"]" doc:"Matchers for the admin role."`
-	Operators []string `yaml:"operators,omitempty" example:"[\"ou=operations\"]" doc:"Matchers for the operator role."`
-	Viewers   []string `yaml:"viewers,omitempty" example:"[\"san=grafana.example.org\"]" doc:"Matchers for the viewer role."`
+	TenantFrom string   `yaml:"tenant_from" default:"" enum:",cn,ou,san" doc:"Field that holds the tenant of clients that are neither admins nor operators: cn, ou or san. Empty: none."`
+	Admins     []string `yaml:"admins,omitempty" example:"[\"cn=root.example.org\"]" doc:"Matchers for the admin role."`
+	Operators  []string `yaml:"operators,omitempty" example:"[\"ou=operations\"]" doc:"Matchers for the operator role."`
+	Viewers    []string `yaml:"viewers,omitempty" example:"[\"san=grafana.example.org\"]" doc:"Matchers for the viewer role."`
 }
 
 // Limits are the API's rate and concurrency limits. 0 disables a limit.
 type Limits struct {
-	Calls         float64 `yaml:"calls_per_second" default:"500" range:"0..1000000" doc:"Rate limit per tenant or viewer token, so that a runaway script cannot starve others. Operators and admins are exempt. 0: no limit."`
-	Burst         int     `yaml:"burst" default:"1000" range:"1..1000000" doc:"Burst size of that rate limit."`
-	Concurrent    int     `yaml:"open_calls" default:"256" range:"0..1000000" doc:"Concurrent requests per such token, including long polls and streams. 0: no limit."`
-	ModelRequests int     `yaml:"model_requests" default:"1000" range:"0..1000000" doc:"Concurrent model requests per tenant. 0: no limit."`
-	Tokens        float64 `yaml:"model_tokens" default:"0" range:"0..1000000000" doc:"Prompt and completion tokens per tenant per minute. 0: no limit."`
-	Failed        float64 `yaml:"unknown_per_minute" default:"120" range:"0..1000000" doc:"Rate limit for failed authentications per client address. Authenticated requests are never affected. 0: no limit."`
+	CallsPerSecond        float64 `yaml:"calls_per_second" default:"500" range:"0..1000000" doc:"Rate limit per tenant or viewer token, so that a runaway script cannot starve others. Operators and admins are exempt. 0: no limit."`
+	Burst                 int     `yaml:"burst" default:"1000" range:"1..1000000" doc:"Burst size of that rate limit."`
+	Concurrent            int     `yaml:"open_calls" default:"256" range:"0..1000000" doc:"Concurrent requests per such token, including long polls and streams. 0: no limit."`
+	ModelRequests         int     `yaml:"model_requests" default:"1000" range:"0..1000000" doc:"Concurrent model requests per tenant. 0: no limit."`
+	ModelTokensPerMinute  float64 `yaml:"model_tokens" default:"0" range:"0..1000000000" doc:"Prompt and completion tokens per tenant per minute. 0: no limit."`
+	AuthFailuresPerMinute float64 `yaml:"unknown_per_minute" default:"120" range:"0..1000000" doc:"Rate limit for failed authentications per client address. Authenticated requests are never affected. 0: no limit."`
 }
 
 // Audit configures the audit log.
@@ -76,8 +76,8 @@ type Audit struct {
 
 // Tasks restricts tasks' directories, uploads and webhooks.
 type Tasks struct {
-	Dirs   []string `yaml:"dirs,omitempty" example:"[/home, /data]" doc:"Allowed working directories, including their subdirectories. Empty: any. This is not a sandbox: a process can access whatever its user can."`
-	Upload Size     `yaml:"upload" default:"1GiB" doc:"Maximum size of a directory uploaded with gpupool run --upload. 0 disables uploads."`
+	Dirs      []string `yaml:"dirs,omitempty" example:"[/home, /data]" doc:"Allowed working directories, including their subdirectories. Empty: any. This is not a sandbox: a process can access whatever its user can."`
+	MaxUpload Size     `yaml:"upload" default:"1GiB" doc:"Maximum size of a directory uploaded with gpupool run --upload. 0 disables uploads."`
 
 	Webhooks Webhooks `yaml:"webhooks" doc:"Where the server may send the webhooks of gpupool run --webhook (docs/security.md)."`
 }
@@ -119,14 +119,14 @@ func (a Auth) check() error {
 				"expected an address such as https://login.example.org (http on this machine only), got %q", o.Issuer)
 		case o.Audience == "":
 			return keyErrorf("auth.oidc.audience", "expected a name: without one, tokens issued for other services would be accepted")
-		case len(o.Admins)+len(o.Operators)+len(o.Viewers) == 0 && o.Tenant == "":
+		case len(o.Admins)+len(o.Operators)+len(o.Viewers) == 0 && o.TenantClaim == "":
 			return keyErrorf("auth.oidc", "set a tenant claim or a group with a role: otherwise no token grants any permission")
 		}
 	}
 	c := a.Certificates
-	for _, x := range slices.Concat(c.Admins, c.Operators, c.Viewers) {
-		if field, value, ok := strings.Cut(x, "="); !ok || value == "" || !slices.Contains([]string{"cn", "ou", "san"}, field) {
-			return keyErrorf("auth.certificates", "expected matchers such as cn=NAME, ou=UNIT or san=NAME, got %q", x)
+	for _, matcher := range slices.Concat(c.Admins, c.Operators, c.Viewers) {
+		if field, value, ok := strings.Cut(matcher, "="); !ok || value == "" || !slices.Contains([]string{"cn", "ou", "san"}, field) {
+			return keyErrorf("auth.certificates", "expected matchers such as cn=NAME, ou=UNIT or san=NAME, got %q", matcher)
 		}
 	}
 	return nil

@@ -100,7 +100,7 @@ func sectionSchema(t reflect.Type) schema {
 		keys["(?i)^"+strings.ReplaceAll(yamlKey(f), "_", "[_-]")+"$"] = s
 	}
 	s := schema{"type": []string{"object", "null"}, "patternProperties": keys, "additionalProperties": false}
-	if t == reflect.TypeFor[After]() { // It may be one duration.
+	if t == reflect.TypeFor[IdleTimeouts]() { // It may be one duration.
 		delete(s, "type")
 	}
 	return s

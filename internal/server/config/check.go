@@ -70,11 +70,11 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	return nil
 }
 
-// checkListen refuses an address that no machine could listen on. A port may be a service name.
+// checkListen rejects a malformed listen address. The port may be a service name.
 func (s Server) checkListen() error {
 	_, port, err := net.SplitHostPort(s.Listen)
-	number, notNumber := strconv.Atoi(port)
-	if s.Listen != "" && (err != nil || strings.Contains(s.Listen, "/") || notNumber == nil && (number < 0 || number > 65535)) {
+	number, parseErr := strconv.Atoi(port)
+	if s.Listen != "" && (err != nil || strings.Contains(s.Listen, "/") || parseErr == nil && (number < 0 || number > 65535)) {
 		return keyErrorf("server.listen", "expected HOST:PORT, such as 127.0.0.1:8470 for this machine or :8470 for all, got %q", s.Listen)
 	}
 	return nil
@@ -136,17 +136,17 @@ func (k Kubernetes) check() error {
 	}
 	seen := map[string]bool{}
 	for i, n := range k.Neighbours {
-		at := fmt.Sprintf("kubernetes.neighbours[%d].", i)
+		keyPrefix := fmt.Sprintf("kubernetes.neighbours[%d].", i)
 		switch {
 		case n.Name == "" || strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" || len(n.Name) > 63 || seen[n.Name]:
-			return keyErrorf(at+"name", "expected a unique name of lower-case letters and digits, got %q", n.Name)
+			return keyErrorf(keyPrefix+"name", "expected a unique name of lower-case letters and digits, got %q", n.Name)
 		case n.Kubeconfig == "":
-			return keyErrorf(at+"kubeconfig", "expected the kubeconfig file of cluster %s", n.Name)
+			return keyErrorf(keyPrefix+"kubeconfig", "expected the kubeconfig file of cluster %s", n.Name)
 		case len(n.Namespaces) == 0:
-			return keyErrorf(at+"namespaces", "expected the namespaces whose jobs may run in %s", n.Name)
+			return keyErrorf(keyPrefix+"namespaces", "expected the namespaces whose jobs may run in %s", n.Name)
 		}
 		seen[n.Name] = true
-		if err := walk(&n, at, checkTags); err != nil {
+		if err := walk(&n, keyPrefix, checkTags); err != nil {
 			return err
 		}
 	}
@@ -164,7 +164,7 @@ func (s ScaleOut) check() error {
 }
 
 func (a Allocation) check() error {
-	for _, x := range []struct{ name, got string }{{"smallest_slice", a.Smallest}, {"largest_slice", a.Largest}} {
+	for _, x := range []struct{ name, got string }{{"smallest_slice", a.SmallestSlice}, {"largest_slice", a.LargestSlice}} {
 		if r, err := work.ParseGPUs(x.got); err != nil || r.Milli == 0 && r.GPUs != 1 {
 			return keyErrorf("allocation."+x.name, "expected a fraction such as 1/7 or 0.5, got %q", x.got)
 		}

@@ -63,14 +63,14 @@ type Pool struct {
 	Mode  string   `yaml:"mode" default:"dynamic" enum:"static,shadow,dynamic" doc:"static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would have done. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed."`
 	TTL   PoolTTL  `yaml:"ttl,omitempty" doc:"Queue TTL, or none. Default: queue.ttl."`
 
-	PriorityWeight *float64    `yaml:"priority_weight,omitempty" range:"0..1" doc:"Default: queue.priority_weight."`
-	Capacity       *int        `yaml:"capacity,omitempty" range:"0..1000000" doc:"Default: queue.capacity."`
-	AskForMore     *int        `yaml:"ask_for_more_at,omitempty" range:"0..1000000" doc:"Default: queue.ask_for_more_at."`
-	BackPressure   *Percent    `yaml:"back_pressure_at,omitempty" doc:"Default: queue.back_pressure_at."`
-	PreemptLower   *bool       `yaml:"preempt_lower_priority,omitempty" doc:"Default: queue.preempt_lower_priority."`
-	BorrowFrom     []string    `yaml:"borrow_from,omitempty" doc:"Pools whose idle GPUs it may borrow while more than ask_for_more_at tasks are queued. The lender reclaims them by preemption."`
-	LendGPUs       float64     `yaml:"lend_gpus,omitempty" range:"0..1000000" doc:"Most GPUs lent to other pools. 0: all that are idle and not in reserve_gpus."`
-	TimeLimits     []TimeLimit `yaml:"time_limits,omitempty" doc:"Limits on run time and idle time, which tasks cannot override. Each comes from the first match that sets it."`
+	PriorityWeight   *float64    `yaml:"priority_weight,omitempty" range:"0..1" doc:"Default: queue.priority_weight."`
+	Capacity         *int        `yaml:"capacity,omitempty" range:"0..1000000" doc:"Default: queue.capacity."`
+	BacklogThreshold *int        `yaml:"ask_for_more_at,omitempty" range:"0..1000000" doc:"Default: queue.ask_for_more_at."`
+	BackPressure     *Percent    `yaml:"back_pressure_at,omitempty" doc:"Default: queue.back_pressure_at."`
+	PreemptLower     *bool       `yaml:"preempt_lower_priority,omitempty" doc:"Default: queue.preempt_lower_priority."`
+	BorrowFrom       []string    `yaml:"borrow_from,omitempty" doc:"Pools whose idle GPUs it may borrow while more than ask_for_more_at tasks are queued. The lender reclaims them by preemption."`
+	LendGPUs         float64     `yaml:"lend_gpus,omitempty" range:"0..1000000" doc:"Most GPUs lent to other pools. 0: all that are idle and not in reserve_gpus."`
+	TimeLimits       []TimeLimit `yaml:"time_limits,omitempty" doc:"Limits on run time and idle time, which tasks cannot override. Each comes from the first match that sets it."`
 
 	Trust       bool    `yaml:"trust,omitempty" doc:"Its tenants trust each other: their light tasks may be time-sliced on a GPU without MIG, with no memory isolation."`
 	ReserveGPUs float64 `yaml:"reserve_gpus,omitempty" range:"0..1000000" doc:"GPUs that training leaves free, so that inference and interactive tasks start at once."`
@@ -87,15 +87,15 @@ type TimeLimit struct {
 
 // Queue configures queueing, priority and preemption.
 type Queue struct {
-	TTL            Duration `yaml:"ttl" default:"1h" none:"0s" doc:"Queue TTL: a task that has never run expires after waiting this long behind other tenants. Time behind its own tenant's tasks does not count. 0s or none: no limit."`
-	PriorityWeight float64  `yaml:"priority_weight" default:"0.7" range:"0..1" doc:"Weight of priority against age and fair share, 0 to 1. 0.7 suits pools that mostly train."`
-	Capacity       int      `yaml:"capacity" default:"1000" range:"0..1000000" doc:"Most queued tasks per pool. 0: no limit."`
-	BackPressure   Percent  `yaml:"back_pressure_at" default:"80%" doc:"Fraction of the queue's capacity above which submissions get 429 with Retry-After. The rest is kept for high priority, and for tenants with less than their share of the queue."`
-	AskForMore     int      `yaml:"ask_for_more_at" default:"10" range:"0..1000000" doc:"Queue length above which a pool requests more GPUs (borrow_from, scale_out). A tenant with this many queued tasks cannot submit low-priority ones. 0: never."`
-	MinRuntime     Duration `yaml:"min_runtime" default:"10m" doc:"Minimum run time before a task can be preempted, so that it makes progress between preemptions. It never delays a preemptor for longer than this."`
-	Preemptions    int      `yaml:"preemptions_per_hour" default:"60" range:"0..1000000" doc:"Most preemptions per pool per hour, to prevent thrashing. It delays a preemptor for at most min_runtime, or 10m if that is 0s. 0: no limit."`
-	PreemptLower   bool     `yaml:"preempt_lower_priority" default:"false" doc:"Let a task preempt its own tenant's tasks of lower priority, also at the tenant's quota limit."`
-	ScaleOut       ScaleOut `yaml:"scale_out" doc:"Hooks that request more GPUs from an external autoscaler."`
+	TTL                Duration `yaml:"ttl" default:"1h" none:"0s" doc:"Queue TTL: a task that has never run expires after waiting this long behind other tenants. Time behind its own tenant's tasks does not count. 0s or none: no limit."`
+	PriorityWeight     float64  `yaml:"priority_weight" default:"0.7" range:"0..1" doc:"Weight of priority against age and fair share, 0 to 1. 0.7 suits pools that mostly train."`
+	Capacity           int      `yaml:"capacity" default:"1000" range:"0..1000000" doc:"Most queued tasks per pool. 0: no limit."`
+	BackPressure       Percent  `yaml:"back_pressure_at" default:"80%" doc:"Fraction of the queue's capacity above which submissions get 429 with Retry-After. The rest is kept for high priority, and for tenants with less than their share of the queue."`
+	BacklogThreshold   int      `yaml:"ask_for_more_at" default:"10" range:"0..1000000" doc:"Queue length above which a pool requests more GPUs (borrow_from, scale_out). A tenant with this many queued tasks cannot submit low-priority ones. 0: never."`
+	MinRuntime         Duration `yaml:"min_runtime" default:"10m" doc:"Minimum run time before a task can be preempted, so that it makes progress between preemptions. It never delays a preemptor for longer than this."`
+	PreemptionsPerHour int      `yaml:"preemptions_per_hour" default:"60" range:"0..1000000" doc:"Most preemptions per pool per hour, to prevent thrashing. It delays a preemptor for at most min_runtime, or 10m if that is 0s. 0: no limit."`
+	PreemptLower       bool     `yaml:"preempt_lower_priority" default:"false" doc:"Let a task preempt its own tenant's tasks of lower priority, also at the tenant's quota limit."`
+	ScaleOut           ScaleOut `yaml:"scale_out" doc:"Hooks that request more GPUs from an external autoscaler."`
 
 	Private      bool         `yaml:"private" default:"false" doc:"Show local users only their own tenant's tasks. Otherwise they see the owner, size and position of every unfinished task, but not its name, command or environment."`
 	HighPriority HighPriority `yaml:"high_priority" doc:"Who may give tasks high priority. Admins and operators always may."`
@@ -109,10 +109,10 @@ type HighPriority struct {
 
 // Booking limits advance reservations.
 type Booking struct {
-	Longest Duration `yaml:"longest" default:"24h" doc:"Maximum duration of a booking. 0s disables bookings."`
-	Ahead   Duration `yaml:"ahead" default:"336h" doc:"How far in advance a booking may start."`
-	Open    int      `yaml:"open" default:"3" range:"1..1000" doc:"Most current and future bookings per tenant."`
-	Wait    Duration `yaml:"wait" default:"15m" range:"1m..24h" doc:"Booked GPUs that stay unused for this long are released."`
+	MaxDuration   Duration `yaml:"longest" default:"24h" doc:"Maximum duration of a booking. 0s disables bookings."`
+	MaxAdvance    Duration `yaml:"ahead" default:"336h" doc:"How far in advance a booking may start."`
+	MaxPerTenant  int      `yaml:"open" default:"3" range:"1..1000" doc:"Most current and future bookings per tenant."`
+	UnusedTimeout Duration `yaml:"wait" default:"15m" range:"1m..24h" doc:"Booked GPUs that stay unused for this long are released."`
 }
 
 // ScaleOut configures the hooks that request GPUs from an autoscaler.
@@ -127,31 +127,31 @@ func (s ScaleOut) Enabled() bool { return len(s.Command) > 0 || s.Webhook != "" 
 
 // Allocation configures how tasks are given resources, started and stopped.
 type Allocation struct {
-	Timeout   Duration `yaml:"timeout" default:"30s" range:"100ms..24h" doc:"Timeout from placement to running. The task is then requeued at its old position and tried elsewhere."`
-	Retries   int      `yaml:"retries" default:"5" range:"1..1000" doc:"Consecutive failed allocations before a task backs off (5s, doubling to 10m). A task also fails if this many GPUs break under it in a row."`
-	Grace     Duration `yaml:"grace" default:"10s" doc:"Default grace period between SIGTERM and SIGKILL, in which a task can checkpoint."`
-	MaxGrace  Duration `yaml:"max_grace" default:"10m" doc:"Maximum grace period that a task may request. It bounds how long a preemptor waits."`
-	Topology  []string `yaml:"topology,omitempty" example:"[rack]" doc:"Host labels for topology-aware placement, widest first, such as [zone, rack]. A gang stays within one domain if it can. Empty: rack."`
-	HostShare Percent  `yaml:"gpu_host_share" default:"75%" doc:"Fraction of a host's CPUs and memory that is kept for its GPUs. Tasks without GPUs share the rest, and always one CPU."`
-	CPUs      float64  `yaml:"cpus_per_gpu" default:"0" range:"0..100000" doc:"CPUs for each GPU of a task that names none. A task without GPUs counts as one GPU here. 0: such a task has no CPU limit, and counts against no CPU quota."`
-	Memory    Size     `yaml:"memory_per_gpu" default:"0" doc:"The same for host memory. 0: such a task has no memory limit, but is killed first if it exceeds its share and the host runs short."`
-	Smallest  string   `yaml:"smallest_slice" default:"1/7" doc:"Smallest slice to which a light task is shrunk automatically. 1/7 is the smallest MIG instance."`
-	Largest   string   `yaml:"largest_slice" default:"1/2" doc:"Largest such slice. A task that needs more keeps its whole GPU."`
+	Timeout       Duration `yaml:"timeout" default:"30s" range:"100ms..24h" doc:"Timeout from placement to running. The task is then requeued at its old position and tried elsewhere."`
+	Retries       int      `yaml:"retries" default:"5" range:"1..1000" doc:"Consecutive failed allocations before a task backs off (5s, doubling to 10m). A task also fails if this many GPUs break under it in a row."`
+	Grace         Duration `yaml:"grace" default:"10s" doc:"Default grace period between SIGTERM and SIGKILL, in which a task can checkpoint."`
+	MaxGrace      Duration `yaml:"max_grace" default:"10m" doc:"Maximum grace period that a task may request. It bounds how long a preemptor waits."`
+	Topology      []string `yaml:"topology,omitempty" example:"[rack]" doc:"Host labels for topology-aware placement, widest first, such as [zone, rack]. A gang stays within one domain if it can. Empty: rack."`
+	HostShare     Percent  `yaml:"gpu_host_share" default:"75%" doc:"Fraction of a host's CPUs and memory that is kept for its GPUs. Tasks without GPUs share the rest, and always one CPU."`
+	CPUsPerGPU    float64  `yaml:"cpus_per_gpu" default:"0" range:"0..100000" doc:"CPUs for each GPU of a task that names none. A task without GPUs counts as one GPU here. 0: such a task has no CPU limit, and counts against no CPU quota."`
+	MemoryPerGPU  Size     `yaml:"memory_per_gpu" default:"0" doc:"The same for host memory. 0: such a task has no memory limit, but is killed first if it exceeds its share and the host runs short."`
+	SmallestSlice string   `yaml:"smallest_slice" default:"1/7" doc:"Smallest slice to which a light task is shrunk automatically. 1/7 is the smallest MIG instance."`
+	LargestSlice  string   `yaml:"largest_slice" default:"1/2" doc:"Largest such slice. A task that needs more keeps its whole GPU."`
 }
 
 // Sharing configures GPUs that several tasks share.
 type Sharing struct {
-	Tasks int `yaml:"tasks_per_gpu" default:"4" range:"1..64" doc:"Most tasks that share one GPU. More would slow each other down."`
+	TasksPerGPU int `yaml:"tasks_per_gpu" default:"4" range:"1..64" doc:"Most tasks that share one GPU. More would slow each other down."`
 }
 
 // Alerts are the thresholds of the Prometheus alerts.
 type Alerts struct {
-	Utilisation Percent  `yaml:"utilisation_below" default:"50%" doc:"Alert when a pool's utilisation is below this."`
-	Waiting     int      `yaml:"waiting_above" default:"5" range:"0..1000000" doc:"Alert when a pool has more queued tasks than this."`
-	Waited      Percent  `yaml:"waited_of_ttl_above" default:"50%" doc:"Alert when a queued task has used more than this fraction of its TTL."`
-	Carves      int      `yaml:"carves_failed_above" default:"2" range:"0..1000000" doc:"Alert when more slice creations than this fail in a pool within ten minutes."`
-	Journal     Duration `yaml:"journal_above" default:"100ms" range:"1us..1m" doc:"Alert when the p99 journal commit latency exceeds this. Every write waits for a commit."`
-	Overdue     Duration `yaml:"overdue_above" default:"10m" range:"100ms..24h" doc:"Alert when slices cannot be freed for this long. Freeing is retried with a back-off of up to ten minutes."`
+	Utilisation    Percent  `yaml:"utilisation_below" default:"50%" doc:"Alert when a pool's utilisation is below this."`
+	QueuedTasks    int      `yaml:"waiting_above" default:"5" range:"0..1000000" doc:"Alert when a pool has more queued tasks than this."`
+	TTLUsed        Percent  `yaml:"waited_of_ttl_above" default:"50%" doc:"Alert when a queued task has used more than this fraction of its TTL."`
+	SliceFailures  int      `yaml:"carves_failed_above" default:"2" range:"0..1000000" doc:"Alert when more slice creations than this fail in a pool within ten minutes."`
+	JournalLatency Duration `yaml:"journal_above" default:"100ms" range:"1us..1m" doc:"Alert when the p99 journal commit latency exceeds this. Every write waits for a commit."`
+	FreeOverdue    Duration `yaml:"overdue_above" default:"10m" range:"100ms..24h" doc:"Alert when slices cannot be freed for this long. Freeing is retried with a back-off of up to ten minutes."`
 
 	For string `yaml:"for,omitempty" removed:"true" doc:"Set the duration in the Prometheus rules that gpupool config --rules prints."`
 }

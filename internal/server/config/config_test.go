@@ -71,14 +71,14 @@ func TestDefaults(t *testing.T) {
 		name      string
 		got, want any
 	}{
-		{"low mark", c.Elastic.Low, Percent(0.6)}, {"high mark", c.Elastic.High, Percent(0.9)}, {"idle mark", c.Elastic.Idle, Percent(0.7)},
-		{"smallest slice", c.Allocation.Smallest, "1/7"}, {"largest slice", c.Allocation.Largest, "1/2"},
+		{"low mark", c.Elastic.LowMark, Percent(0.6)}, {"high mark", c.Elastic.HighMark, Percent(0.9)}, {"idle mark", c.Elastic.HysteresisMark, Percent(0.7)},
+		{"smallest slice", c.Allocation.SmallestSlice, "1/7"}, {"largest slice", c.Allocation.LargestSlice, "1/2"},
 		{"allocation timeout", c.Allocation.Timeout, Duration(30 * time.Second)}, {"queue TTL", c.Queue.TTL, Duration(time.Hour)},
-		{"ask for more", c.Queue.AskForMore, 10}, {"back-pressure", c.Queue.BackPressure, Percent(0.8)},
+		{"ask for more", c.Queue.BacklogThreshold, 10}, {"back-pressure", c.Queue.BackPressure, Percent(0.8)},
 		{"queue capacity", c.Queue.Capacity, 1000}, {"shortest run", c.Queue.MinRuntime, Duration(10 * time.Minute)},
-		{"preemptions", c.Queue.Preemptions, 60}, {"scale-out cooldown", c.Queue.ScaleOut.Cooldown, Duration(10 * time.Minute)}, {"no hook", c.Queue.ScaleOut.Enabled(), false},
-		{"sharers", c.Sharing.Tasks, 4}, {"scan", c.Elastic.Scan, Duration(5 * time.Second)},
-		{"alert utilisation", c.Alerts.Utilisation, Percent(0.5)}, {"alert waiting", c.Alerts.Waiting, 5},
+		{"preemptions", c.Queue.PreemptionsPerHour, 60}, {"scale-out cooldown", c.Queue.ScaleOut.Cooldown, Duration(10 * time.Minute)}, {"no hook", c.Queue.ScaleOut.Enabled(), false},
+		{"sharers", c.Sharing.TasksPerGPU, 4}, {"scan", c.Elastic.ScanInterval, Duration(5 * time.Second)},
+		{"alert utilisation", c.Alerts.Utilisation, Percent(0.5)}, {"alert waiting", c.Alerts.QueuedTasks, 5},
 		{"priority weight", c.Queue.PriorityWeight, 0.7}, {"agent CPU", c.Agent.CPU, Percent(0.05)}, {"agent memory", c.Agent.Memory, Size(100)},
 		{"pool size", [2]int{work.PoolSizeLow, work.PoolSizeHigh}, [2]int{8, 16}},
 	} {
@@ -183,11 +183,11 @@ pools:
 		t.Fatal(err)
 	}
 	none, half := 0.0, 0.5
-	idle := work.PoolElastic{Low: 0.6, High: 0.9, Spare: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, Warn: 30 * time.Second, PerHour: 60, PerTask: 2, Smallest: 143, Largest: 500,
-		OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleKeep, work.Inference: work.IdleKeep, work.Interactive: work.IdleKeep},
-		After:  map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 30 * time.Minute, work.Interactive: 30 * time.Minute},
-		Guard:  work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, Carves: 10, Slowdown: 0.5}}
-	book := work.BookingRules{Longest: 24 * time.Hour, Ahead: 14 * 24 * time.Hour, Open: 3, Wait: 15 * time.Minute}
+	idle := work.PoolElastic{LowUtilisation: 0.6, HighUtilisation: 0.9, ShareBelow: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: 30 * time.Second, MaxPoolRestartsPerHour: 60, MaxTaskRestartsPerHour: 2, MinSliceMilli: 143, MaxSliceMilli: 500,
+		OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdleKeep, work.Inference: work.IdleKeep, work.Interactive: work.IdleKeep},
+		IdleTimeout: map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 30 * time.Minute, work.Interactive: 30 * time.Minute},
+		Guard:       work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, SliceFailures: 10, Slowdown: 0.5}}
+	book := work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 14 * 24 * time.Hour, MaxPerTenant: 3, UnusedTimeout: 15 * time.Minute}
 	want := []work.Pool{
 		{Name: "a", Mode: work.Dynamic, TTL: time.Hour, Weight: &none, BorrowFrom: []string{"b"}, ReserveGPUs: 1.5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
 		{Name: "b", Mode: work.Dynamic, TTL: time.Hour, Weight: &half, Capacity: 50, BackPressure: 0.6, BacklogThreshold: 5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
@@ -242,10 +242,10 @@ func TestElastic(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := work.PoolElastic{
-		Low: 0.6, High: 0.9, Spare: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, Warn: time.Minute, PerHour: 5, PerTask: 1, Exempt: []string{"ann", "team=oncall"}, Smallest: 143, Largest: 500,
-		Guard:  work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, Carves: 10, Slowdown: 0.5},
-		OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleShare, work.Inference: work.IdleKeep, work.Interactive: work.IdlePark},
-		After:  map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 3 * time.Minute, work.Interactive: 30 * time.Minute},
+		LowUtilisation: 0.6, HighUtilisation: 0.9, ShareBelow: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: time.Minute, MaxPoolRestartsPerHour: 5, MaxTaskRestartsPerHour: 1, Exempt: []string{"ann", "team=oncall"}, MinSliceMilli: 143, MaxSliceMilli: 500,
+		Guard:       work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, SliceFailures: 10, Slowdown: 0.5},
+		OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdleShare, work.Inference: work.IdleKeep, work.Interactive: work.IdlePark},
+		IdleTimeout: map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 3 * time.Minute, work.Interactive: 30 * time.Minute},
 	}
 	if got := c.WorkPools()[0].Elastic; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

@@ -12,7 +12,7 @@ import (
 type Process struct {
 	Users       map[string]string `yaml:"users,omitempty" example:"{vision: \"2001:2001\", speech: speech}" doc:"User that each tenant's tasks run as, in containers too: a name, or UID:GID. Needs default_user, and a server that runs as root."`
 	DefaultUser string            `yaml:"default_user" default:"" doc:"User that all other tenants' tasks run as. Default: the server's own user (root can read everything on the machine), or the image's user in a container."`
-	Work        string            `yaml:"work_dir" default:"/var/lib/gpupool-work" doc:"Parent of the working directories of tasks that run as another user. Those users need search permission on it."`
+	WorkDir     string            `yaml:"work_dir" default:"/var/lib/gpupool-work" doc:"Parent of the working directories of tasks that run as another user. Those users need search permission on it."`
 
 	VisibleDevices string `yaml:"visible_devices" default:"numbers" enum:"numbers,uuids" doc:"What CUDA_VISIBLE_DEVICES holds, in containers too. DeepSpeed, and vLLM up to 0.23, accept only numbers. UUIDs are used anyway where a number would be ambiguous. GPUPOOL_GPU_UUIDS always has the UUIDs."`
 	Fence          bool   `yaml:"fence" default:"true" doc:"Keep each task from opening other GPUs, with a device cgroup. Needs a server that runs as root."`
@@ -46,8 +46,8 @@ func (c Config) checkContainers() error {
 		return keyErrorf("process.default_user",
 			"expected a user for tenants that are not in process.users, such as nobody; without one, their images could choose another tenant's UID")
 	}
-	if !path.IsAbs(c.Process.Work) {
-		return keyErrorf("process.work_dir", "expected an absolute path, got %q", c.Process.Work)
+	if !path.IsAbs(c.Process.WorkDir) {
+		return keyErrorf("process.work_dir", "expected an absolute path, got %q", c.Process.WorkDir)
 	}
 	for i, p := range c.Podman.Images {
 		if _, err := path.Match(p, ""); err != nil {

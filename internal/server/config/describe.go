@@ -185,7 +185,7 @@ func typeSchema(t reflect.Type) map[string]any {
 	switch t {
 	case reflect.TypeFor[Duration]():
 		return map[string]any{"type": "string", "pattern": durationPattern}
-	case reflect.TypeFor[After]():
+	case reflect.TypeFor[IdleTimeouts]():
 		return map[string]any{"oneOf": []any{typeSchema(reflect.TypeFor[Duration]()), structSchema(t)}}
 	case reflect.TypeFor[Percent]():
 		return map[string]any{"type": "string", "pattern": `^[0-9.]+%$`}

@@ -2,14 +2,14 @@ package config
 
 // Kubernetes configures scheduling on a cluster.
 type Kubernetes struct {
-	Serve        bool   `yaml:"serve" default:"false" doc:"Schedule the GPUs of a cluster instead of this machine's. Its pools allocate GPUs and MIG instances as the cluster advertises them, and apply no back-pressure, because the pods already exist."`
-	Kubeconfig   string `yaml:"kubeconfig" default:"" doc:"Path of the kubeconfig. Empty: $KUBECONFIG or ~/.kube/config, or the in-cluster configuration."`
-	Namespace    string `yaml:"namespace" default:"" doc:"Namespace for the pods of tasks. Empty: the kubeconfig's, or gpupool's own inside the cluster."`
-	Webhook      string `yaml:"webhook" default:"" doc:"HOST:PORT on which a server outside the cluster serves the admission webhook. The API server must be able to reach it. Empty: a free port of the address that routes to the API server."`
-	Image        string `yaml:"image" default:"" doc:"Default image for tasks. Empty: tasks without an image are rejected."`
-	Autoscale    int    `yaml:"autoscale" default:"256" range:"0..1000000" doc:"Most GPUs that queued pods may request from a cluster autoscaler at once, rounded up to a whole gang. 0: queued pods trigger no scale-up."`
-	ExactDevices bool   `yaml:"exact_devices" default:"false" doc:"For clusters whose GPUs all come from NVIDIA's DRA driver: gpupool chooses each whole GPU, not only its node. If the driver creates MIG instances on demand, gpupool then packs them."`
-	SharedHome   bool   `yaml:"shared_home" default:"false" doc:"The nodes share users and home directories: tasks without an image run in the node's file system as the submitting user. Requires a server that runs as root. image then only needs sh and chroot; empty: busybox."`
+	Serve            bool   `yaml:"serve" default:"false" doc:"Schedule the GPUs of a cluster instead of this machine's. Its pools allocate GPUs and MIG instances as the cluster advertises them, and apply no back-pressure, because the pods already exist."`
+	Kubeconfig       string `yaml:"kubeconfig" default:"" doc:"Path of the kubeconfig. Empty: $KUBECONFIG or ~/.kube/config, or the in-cluster configuration."`
+	Namespace        string `yaml:"namespace" default:"" doc:"Namespace for the pods of tasks. Empty: the kubeconfig's, or gpupool's own inside the cluster."`
+	Webhook          string `yaml:"webhook" default:"" doc:"HOST:PORT on which a server outside the cluster serves the admission webhook. The API server must be able to reach it. Empty: a free port of the address that routes to the API server."`
+	Image            string `yaml:"image" default:"" doc:"Default image for tasks. Empty: tasks without an image are rejected."`
+	MaxAutoscaleGPUs int    `yaml:"autoscale" default:"256" range:"0..1000000" doc:"Most GPUs that queued pods may request from a cluster autoscaler at once, rounded up to a whole gang. 0: queued pods trigger no scale-up."`
+	ExactDevices     bool   `yaml:"exact_devices" default:"false" doc:"For clusters whose GPUs all come from NVIDIA's DRA driver: gpupool chooses each whole GPU, not only its node. If the driver creates MIG instances on demand, gpupool then packs them."`
+	SharedHome       bool   `yaml:"shared_home" default:"false" doc:"The nodes share users and home directories: tasks without an image run in the node's file system as the submitting user. Requires a server that runs as root. image then only needs sh and chroot; empty: busybox."`
 
 	PodTemplate  string   `yaml:"pod_template" default:"" doc:"Path of a YAML file with a pod's metadata and spec, into which the pods of model workers are merged: for volumes, Secrets and resources. Its first container is the worker's."`
 	StartTimeout Duration `yaml:"start_timeout" default:"5m" range:"1s..24h" doc:"How long a task may hold GPUs before all its pods run, while other tasks are queued. It is then requeued with back-off, and its next attempt has twice as long. Pods that Kubernetes cannot schedule or create have a tenth of it."`

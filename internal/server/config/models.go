@@ -14,7 +14,7 @@ import (
 func (c Config) checkModels() error {
 	seen := map[string]string{} // maps each name and alias to its model
 	for i, m := range c.Models {
-		at := fmt.Sprintf("models[%d]", i)
+		key := fmt.Sprintf("models[%d]", i)
 		if name := strings.ToLower(m.Engine); slices.Contains(engine.Names(), name) { // Like other enums, it may be in any case.
 			m.Engine = name
 			c.Models[i].Engine = name
@@ -23,21 +23,21 @@ func (c Config) checkModels() error {
 		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
 		switch {
 		case m.Name == "":
-			return keyErrorf(at+".name", "expected the name that requests use")
+			return keyErrorf(key+".name", "expected the name that requests use")
 		case seen[m.Name] == m.Name:
-			return keyErrorf(at+".name", "model %s is named twice", m.Name)
+			return keyErrorf(key+".name", "model %s is named twice", m.Name)
 		case m.Engine != "" && !slices.Contains(engine.Names(), m.Engine):
-			return keyErrorf(at+".engine", "expected %s or command, got %q", strings.Join(engine.Supported(), ", "), m.Engine)
+			return keyErrorf(key+".engine", "expected %s or command, got %q", strings.Join(engine.Supported(), ", "), m.Engine)
 		case (m.Base != "" || m.Adapter != "" || len(m.Command) > 0) && m.CheckForm() != nil:
-			return keyErrorf(at, "%v", m.CheckForm())
+			return keyErrorf(key, "%v", m.CheckForm())
 		case len(m.Command) == 0 && m.Base == "":
-			return keyErrorf(at+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT]", m.Name)
+			return keyErrorf(key+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT]", m.Name)
 		case err != nil || sizeErr != nil:
-			return keyErrorf(at, "%v", cmp.Or(err, sizeErr))
+			return keyErrorf(key, "%v", cmp.Or(err, sizeErr))
 		}
 		for _, name := range append([]string{m.Name}, m.Aliases...) {
 			if other := cmp.Or(seen[name], m.Name); other != m.Name {
-				return keyErrorf(at, "%q is model %s already: give another name or alias", name, other)
+				return keyErrorf(key, "%q is model %s already: give another name or alias", name, other)
 			}
 			seen[name] = m.Name
 		}

@@ -23,20 +23,20 @@ func (c Config) workPool(p Pool) work.Pool {
 	q := c.Queue
 	weight := valueOr(p.PriorityWeight, q.PriorityWeight)
 	out := work.Pool{
-		Name:             p.Name,
-		Hosts:            p.Hosts,
-		Mode:             work.PoolMode(p.Mode),
-		TTL:              time.Duration(q.TTL),
-		Weight:           &weight,
-		Capacity:         valueOr(p.Capacity, q.Capacity),
-		BackPressure:     float64(valueOr(p.BackPressure, q.BackPressure)),
-		BacklogThreshold: valueOr(p.AskForMore, q.AskForMore),
-		BorrowFrom:       p.BorrowFrom,
-		Trust:            p.Trust,
-		ReserveGPUs:      p.ReserveGPUs,
-		LendGPUs:         p.LendGPUs,
-		MinRuntime:       time.Duration(q.MinRuntime),
-		PreemptPerHour:   q.Preemptions,
+		Name:                   p.Name,
+		Hosts:                  p.Hosts,
+		Mode:                   work.PoolMode(p.Mode),
+		TTL:                    time.Duration(q.TTL),
+		Weight:                 &weight,
+		Capacity:               valueOr(p.Capacity, q.Capacity),
+		BackPressure:           float64(valueOr(p.BackPressure, q.BackPressure)),
+		BacklogThreshold:       valueOr(p.BacklogThreshold, q.BacklogThreshold),
+		BorrowFrom:             p.BorrowFrom,
+		CrossTenantTimeSlicing: p.Trust,
+		ReserveGPUs:            p.ReserveGPUs,
+		LendGPUs:               p.LendGPUs,
+		MinRuntime:             time.Duration(q.MinRuntime),
+		PreemptPerHour:         q.PreemptionsPerHour,
 	}
 	out.PreemptLower = valueOr(p.PreemptLower, q.PreemptLower)
 	out.HostShare = float64(c.Allocation.HostShare)
@@ -45,10 +45,10 @@ func (c Config) workPool(p Pool) work.Pool {
 		Tenants:    q.HighPriority.Tenants,
 	}
 	out.Booking = work.BookingRules{
-		Longest: time.Duration(c.Booking.Longest),
-		Ahead:   time.Duration(c.Booking.Ahead),
-		Open:    c.Booking.Open,
-		Wait:    time.Duration(c.Booking.Wait),
+		MaxDuration:   time.Duration(c.Booking.MaxDuration),
+		MaxAdvance:    time.Duration(c.Booking.MaxAdvance),
+		MaxPerTenant:  c.Booking.MaxPerTenant,
+		UnusedTimeout: time.Duration(c.Booking.UnusedTimeout),
 	}
 	for _, x := range p.TimeLimits {
 		out.TimeLimits = append(out.TimeLimits, work.TimeLimit{
@@ -58,8 +58,8 @@ func (c Config) workPool(p Pool) work.Pool {
 			MaxIdle: time.Duration(x.MaxIdle),
 		})
 	}
-	if c.Kubernetes.Serve { // The cluster partitions its GPUs, and rejecting a pod would not remove it.
-		out.AsCut = true
+	if c.Kubernetes.Serve { // Use the cluster's own GPU partitions, and no queue limits: a rejected pod would still exist.
+		out.OnKubernetes = true
 		out.Capacity = 0
 		out.BacklogThreshold = 0
 	}
@@ -67,8 +67,8 @@ func (c Config) workPool(p Pool) work.Pool {
 		out.TTL = time.Duration(max(p.TTL, 0))
 	}
 	out.Elastic = c.Elastic.workElastic()
-	out.Elastic.Smallest = milliGPUs(c.Allocation.Smallest)
-	out.Elastic.Largest = milliGPUs(c.Allocation.Largest)
+	out.Elastic.MinSliceMilli = milliGPUs(c.Allocation.SmallestSlice)
+	out.Elastic.MaxSliceMilli = milliGPUs(c.Allocation.LargestSlice)
 	if q.ScaleOut.Enabled() {
 		out.ScaleOutEvery = time.Duration(q.ScaleOut.Cooldown)
 	}

@@ -5,8 +5,8 @@ import (
 	"reflect"
 )
 
-// isRemoved reports whether a key belongs to an earlier release and has no effect now. It keeps its field, tagged
-// removed, so that old files still load. Its doc tag names the replacement.
+// isRemoved reports whether a key belongs to an earlier release and has no effect now. Such a key keeps its struct
+// field, with the tag "removed", so that old files still load. The field's doc tag names the replacement.
 func isRemoved(f reflect.StructField) bool { return f.Tag.Get("removed") != "" }
 
 // Warnings returns one message for each removed key that the configuration sets.

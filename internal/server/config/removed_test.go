@@ -10,8 +10,8 @@ func TestRemovedKeyWarns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Alerts.Waiting != 7 {
-		t.Errorf("alerts.waiting_above is %d, want 7", c.Alerts.Waiting)
+	if c.Alerts.QueuedTasks != 7 {
+		t.Errorf("alerts.waiting_above is %d, want 7", c.Alerts.QueuedTasks)
 	}
 	if w := c.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0], "alerts.for is no longer used") {
 		t.Errorf("got warnings %q, want one about alerts.for", w)

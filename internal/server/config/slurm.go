@@ -29,16 +29,16 @@ func (s Slurm) Check(pools []work.Pool) error {
 	return nil
 }
 
-func checkSlurmAlias(at string, alias apitype.SlurmAlias, pools []work.Pool) error {
+func checkSlurmAlias(keyPrefix string, alias apitype.SlurmAlias, pools []work.Pool) error {
 	malformed := func(pattern string) bool {
 		_, err := path.Match(pattern, "")
 		return err != nil || pattern == ""
 	}
 	if len(alias.Names) == 0 || slices.ContainsFunc(alias.Names, malformed) {
-		return keyErrorf(at+"names", "expected names or patterns such as [gpu, \"gpu-*\"], got %q", alias.Names)
+		return keyErrorf(keyPrefix+"names", "expected names or patterns such as [gpu, \"gpu-*\"], got %q", alias.Names)
 	}
 	if alias.Pool != "" && !slices.ContainsFunc(pools, func(p work.Pool) bool { return p.Name == alias.Pool }) {
-		return keyErrorf(at+"pool", "pool %q is not among the pools of this file, such as %s", alias.Pool, pools[0].Name)
+		return keyErrorf(keyPrefix+"pool", "pool %q is not among the pools of this file, such as %s", alias.Pool, pools[0].Name)
 	}
 	return nil
 }

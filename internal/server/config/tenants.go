@@ -12,16 +12,16 @@ import (
 
 // Tenant is a tenant's quotas. A limit of 0 means none.
 type Tenant struct {
-	Name       string             `yaml:"name" doc:"Name, or * for the defaults of new tenants."`
-	Guarantee  float64            `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
-	GPUs       float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once."`
-	Models     map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model."`
-	CPUs       float64            `yaml:"limit_cpus,omitempty" range:"0..100000000" doc:"Most CPUs that its tasks request at once."`
-	Memory     Size               `yaml:"limit_memory,omitempty" doc:"Most host memory that its tasks request at once."`
-	Weight     float64            `yaml:"weight,omitempty" range:"0..1000000" doc:"Fair-share weight. Default: 1."`
-	MaxRunning int                `yaml:"max_running,omitempty" range:"0..100000000" doc:"Most running tasks."`
-	MaxWaiting int                `yaml:"max_waiting,omitempty" range:"0..100000000" doc:"Most queued tasks."`
-	Namespaces []string           `yaml:"namespaces,omitempty" doc:"Kubernetes namespaces whose pods belong to this tenant. Any other namespace is the tenant of its own name."`
+	Name        string             `yaml:"name" doc:"Name, or * for the defaults of new tenants."`
+	Guarantee   float64            `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
+	LimitGPUs   float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once."`
+	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model."`
+	LimitCPUs   float64            `yaml:"limit_cpus,omitempty" range:"0..100000000" doc:"Most CPUs that its tasks request at once."`
+	LimitMemory Size               `yaml:"limit_memory,omitempty" doc:"Most host memory that its tasks request at once."`
+	Weight      float64            `yaml:"weight,omitempty" range:"0..1000000" doc:"Fair-share weight. Default: 1."`
+	MaxRunning  int                `yaml:"max_running,omitempty" range:"0..100000000" doc:"Most running tasks."`
+	MaxWaiting  int                `yaml:"max_waiting,omitempty" range:"0..100000000" doc:"Most queued tasks."`
+	Namespaces  []string           `yaml:"namespaces,omitempty" doc:"Kubernetes namespaces whose pods belong to this tenant. Any other namespace is the tenant of its own name."`
 }
 
 const exampleTenant = `# tenants:
@@ -45,10 +45,10 @@ func (c Config) WorkTenants() (out []work.Tenant) {
 		out = append(out, work.Tenant{
 			Name:          t.Name,
 			GuaranteeGPUs: t.Guarantee,
-			LimitGPUs:     t.GPUs,
-			LimitModels:   t.Models,
-			LimitCPUMilli: int64(math.Ceil(t.CPUs * 1000)),
-			LimitMemMiB:   int64(t.Memory),
+			LimitGPUs:     t.LimitGPUs,
+			LimitModels:   t.LimitModels,
+			LimitCPUMilli: int64(math.Ceil(t.LimitCPUs * 1000)),
+			LimitMemMiB:   int64(t.LimitMemory),
 			Weight:        t.Weight,
 			MaxRunning:    t.MaxRunning,
 			MaxWaiting:    t.MaxWaiting,
@@ -64,34 +64,34 @@ func (c Config) checkTenants() error {
 	}
 	validName := regexp.MustCompile(`^(\*|[A-Za-z0-9_][A-Za-z0-9._@-]{0,127})$`)
 	names := map[string]bool{}
-	owners := map[string]string{}
+	tenantByNamespace := map[string]string{}
 	for i, t := range c.Tenants {
-		at := fmt.Sprintf("tenants[%d].", i)
-		if err := walk(&t, at, checkTags); err != nil {
+		keyPrefix := fmt.Sprintf("tenants[%d].", i)
+		if err := walk(&t, keyPrefix, checkTags); err != nil {
 			return err
 		}
 		switch {
 		case !validName.MatchString(t.Name):
-			return keyErrorf(at+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
+			return keyErrorf(keyPrefix+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
 		case names[t.Name]:
-			return keyErrorf(at+"name", "tenant %s is named twice", t.Name)
-		case t.GPUs > 0 && t.Guarantee > t.GPUs:
-			return keyErrorf(at+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.GPUs, t.Guarantee)
+			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
+		case t.LimitGPUs > 0 && t.Guarantee > t.LimitGPUs:
+			return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.Guarantee)
 		case t.Name == work.AnyTenant && len(t.Namespaces) > 0:
-			return keyErrorf(at+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
+			return keyErrorf(keyPrefix+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
 		}
 		names[t.Name] = true
-		for _, model := range slices.Sorted(maps.Keys(t.Models)) {
-			if limit := t.Models[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
-				return keyErrorf(at+"limit_models",
+		for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
+			if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
+				return keyErrorf(keyPrefix+"limit_models",
 					"expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
 			}
 		}
 		for _, namespace := range t.Namespaces {
-			if other := owners[namespace]; other != "" {
-				return keyErrorf(at+"namespaces", "namespace %s already belongs to tenant %s", namespace, other)
+			if other := tenantByNamespace[namespace]; other != "" {
+				return keyErrorf(keyPrefix+"namespaces", "namespace %s already belongs to tenant %s", namespace, other)
 			}
-			owners[namespace] = t.Name
+			tenantByNamespace[namespace] = t.Name
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// PoolTTL is the queue TTL of one pool. Zero means that of the queue, and noTTL no limit.
+// PoolTTL is the queue TTL of one pool. Zero inherits queue.ttl, and noTTL means no limit.
 type PoolTTL Duration
 
 const noTTL PoolTTL = -1
@@ -51,17 +51,17 @@ func (t *PoolTTL) UnmarshalText(b []byte) error {
 	return (*Duration)(t).UnmarshalText(b)
 }
 
-// Percent is a share, 0 to 1, written 60%.
+// Percent is a fraction from 0 to 1, written as a percentage such as 60%.
 type Percent float64
 
 func (p Percent) String() string {
 	return strconv.FormatFloat(math.Round(float64(p)*1e6)/1e4, 'f', -1, 64) + "%"
 }
 
-// MarshalText writes the share.
+// MarshalText writes the percentage.
 func (p Percent) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 
-// UnmarshalText reads a share.
+// UnmarshalText reads a percentage.
 func (p *Percent) UnmarshalText(b []byte) error {
 	s, isPercent := strings.CutSuffix(strings.TrimSpace(string(b)), "%")
 	f, err := input.ParseNumber(s)

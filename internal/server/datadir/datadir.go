@@ -25,13 +25,13 @@ const (
 )
 
 // Make creates the data directory and checks that it is writable.
-func Make(data string) error {
-	if err := os.MkdirAll(data, 0o700); err != nil {
-		return fmt.Errorf("cannot create the data directory %s: %w; give another with --data", data, err)
+func Make(dataDir string) error {
+	if err := os.MkdirAll(dataDir, 0o700); err != nil {
+		return fmt.Errorf("cannot create the data directory %s: %w; give another with --data", dataDir, err)
 	}
-	probe, err := os.CreateTemp(data, ".probe-*")
+	probe, err := os.CreateTemp(dataDir, ".probe-*")
 	if err != nil {
-		return fmt.Errorf("cannot write to the data directory %s: %w; make it writable for this user, or give another with --data", data, err)
+		return fmt.Errorf("cannot write to the data directory %s: %w; make it writable for this user, or give another with --data", dataDir, err)
 	}
 	_ = probe.Close()
 	_ = os.Remove(probe.Name())
@@ -39,8 +39,8 @@ func Make(data string) error {
 }
 
 // Installation returns the data directory's unique ID, which is generated on first use.
-func Installation(data string) (string, error) {
-	return Token(filepath.Join(data, InstallationFile), "installation", rand.Text)
+func Installation(dataDir string) (string, error) {
+	return Token(filepath.Join(dataDir, InstallationFile), "installation", rand.Text)
 }
 
 // Token reads the token at path, or generates and stores one. A credential of the same name takes precedence, and

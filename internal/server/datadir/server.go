@@ -24,8 +24,8 @@ type Server struct {
 
 // Advertise writes server.json, and holds its lock until the returned file is closed. It does not use fsutil, because
 // the file must be locked before it is renamed into place.
-func Advertise(data string, s Server) (*os.File, error) {
-	f, err := os.CreateTemp(data, "."+ServerFile+"-*") // mode 0600
+func Advertise(dataDir string, s Server) (*os.File, error) {
+	f, err := os.CreateTemp(dataDir, "."+ServerFile+"-*") // mode 0600
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func Advertise(data string, s Server) (*os.File, error) {
 		err = json.NewEncoder(f).Encode(s)
 	}
 	if err == nil {
-		err = os.Rename(f.Name(), filepath.Join(data, ServerFile))
+		err = os.Rename(f.Name(), filepath.Join(dataDir, ServerFile))
 	}
 	if err != nil {
 		_ = f.Close()
@@ -47,8 +47,8 @@ func Advertise(data string, s Server) (*os.File, error) {
 }
 
 // Find reads server.json. It returns fs.ErrNotExist if no server has used the directory.
-func Find(data string) (s Server, err error) {
-	f, err := os.Open(filepath.Join(data, ServerFile))
+func Find(dataDir string) (s Server, err error) {
+	f, err := os.Open(filepath.Join(dataDir, ServerFile))
 	if err != nil {
 		return s, err
 	}

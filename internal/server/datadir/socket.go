@@ -21,28 +21,28 @@ const (
 
 // SocketPath returns the default socket path. That is in systemd's runtime directory if there is one, the
 // system-wide path for root without an explicit data directory, and otherwise in the private data directory.
-func SocketPath(data string, explicitData bool) string {
-	if run := os.Getenv("RUNTIME_DIRECTORY"); run != "" && filepath.IsAbs(run) {
-		return filepath.Join(run, Socket)
+func SocketPath(dataDir string, explicitData bool) string {
+	if runtimeDir := os.Getenv("RUNTIME_DIRECTORY"); runtimeDir != "" && filepath.IsAbs(runtimeDir) {
+		return filepath.Join(runtimeDir, Socket)
 	}
 	if os.Geteuid() == 0 && !explicitData && runtime.GOOS == "linux" {
 		return SystemSocket
 	}
-	return filepath.Join(cmp.Or(data, "."), Socket)
+	return filepath.Join(cmp.Or(dataDir, "."), Socket)
 }
 
-// Listen listens on a Unix socket, in place of one that an earlier server left. Closing it does not
-// remove the file, which by then may be the next server's.
+// Listen listens on a Unix socket, after removing any socket file that an earlier server left. Closing the listener
+// does not remove the file, which by then may belong to the next server.
 func Listen(ctx context.Context, path string, mode fs.FileMode) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	at, done, err := client.SocketAt(path)
+	addr, release, err := client.SocketAt(path)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	l, err := new(net.ListenConfig).Listen(ctx, "unix", at)
+	defer release()
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", addr)
 	if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,7 @@ func TestErrorsOmitURLAndAddresses(t *testing.T) {
 		"EOF":                 io.EOF,
 		errRefused.Error():    fmt.Errorf("%s: %w", addr, errRefused),
 	} {
-		if got := describe(&url.Error{Op: "Post", URL: "https://chat/secret", Err: cause}); got.Error() != want {
+		if got := redactError(&url.Error{Op: "Post", URL: "https://chat/secret", Err: cause}); got.Error() != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

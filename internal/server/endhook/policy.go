@@ -33,13 +33,14 @@ var errRefused = errors.New("the server may not call that address: ask an admin 
 // requestTimeout bounds one attempt.
 const requestTimeout = 10 * time.Second
 
-// Check rejects a URL that is known to be refused without resolving its host.
+// Check rejects a URL if the policy forbids it whatever its host resolves to. Resolved addresses are checked later,
+// when connecting.
 func (p Policy) Check(rawURL string) error {
 	u, err := url.Parse(rawURL)
 	if err != nil {
-		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: %s", describe(err))
+		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: %s", redactError(err))
 	}
-	allowed := p.lists(u)
+	allowed := p.isListed(u)
 	if addr, err := netip.ParseAddr(u.Hostname()); err == nil {
 		allowed = allowed || p.allowsAddress(addr)
 	} else {
@@ -52,8 +53,8 @@ func (p Policy) Check(rawURL string) error {
 	return nil
 }
 
-// lists reports whether Allow names the URL's host, alone or with its port.
-func (p Policy) lists(u *url.URL) bool {
+// isListed reports whether Allow names the URL's host, alone or with its port.
+func (p Policy) isListed(u *url.URL) bool {
 	port := u.Port()
 	if port == "" {
 		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
@@ -101,8 +102,8 @@ func isPublic(addr netip.Addr) bool {
 	return !slices.ContainsFunc(special, func(r string) bool { return netip.MustParsePrefix(r).Contains(addr) })
 }
 
-// onOwnNetwork reports whether an address is on a subnet of this machine, or may be. Campus networks
-// often use public addresses internally.
+// onOwnNetwork reports whether an address is on a subnet of this machine, or true if the subnets cannot be listed.
+// Campus networks often use public addresses internally.
 func onOwnNetwork(addr netip.Addr) bool {
 	own, err := net.InterfaceAddrs()
 	return err != nil || slices.ContainsFunc(own, func(a net.Addr) bool {
@@ -120,7 +121,7 @@ func (p Policy) client(u *url.URL) *http.Client {
 	if _, err := netip.ParseAddr(u.Hostname()); err != nil {
 		p.Public = p.allowsPublic(u.Hostname())
 	}
-	if p.lists(u) {
+	if p.isListed(u) {
 		transport.Proxy = http.ProxyFromEnvironment
 	} else {
 		dialer.ControlContext = func(_ context.Context, _, address string, _ syscall.RawConn) error {
@@ -138,8 +139,8 @@ func (p Policy) client(u *url.URL) *http.Client {
 	}
 }
 
-// describe returns the cause of a failed request, without addresses or the URL, which may contain a secret.
-func describe(err error) error {
+// redactError returns the cause of a failed request, without addresses or the URL, which may contain a secret.
+func redactError(err error) error {
 	if errors.Is(err, errRefused) {
 		return errRefused
 	}

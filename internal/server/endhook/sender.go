@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// retryFor is how long a webhook is retried after transient errors.
-	retryFor = 15 * time.Minute
-	// perTenant bounds the concurrent requests of a tenant, so that a slow receiver delays no other tenant.
-	perTenant = 4
+	// retryPeriod is how long a webhook is retried after transient errors.
+	retryPeriod = 15 * time.Minute
+	// maxConcurrentPerTenant bounds the concurrent requests of a tenant, so that a slow receiver delays no other tenant.
+	maxConcurrentPerTenant = 4
 )
 
 // sender delivers the webhooks of ended tasks.
@@ -32,19 +32,19 @@ type sender struct {
 
 	deliveries sync.WaitGroup
 	inFlight   sync.Map                 // IDs of the tasks whose webhooks are being delivered
-	slots      map[string]chan struct{} // by tenant
+	slots      map[string]chan struct{} // a semaphore for each tenant
 }
 
 // Run delivers pending webhooks until ctx ends. Only the leader may run it.
 func Run(ctx context.Context, l *loop.Loop, p Policy) {
 	s := &sender{loop: l, policy: p, slots: map[string]chan struct{}{}}
 	defer s.deliveries.Wait()
-	_ = l.Await(ctx, func(ev loop.Event) (bool, error) { // It ends only with ctx or the host.
-		if ev.Fact == nil {
+	_ = l.Await(ctx, func(ev loop.Event) (bool, error) { // Returns only when ctx ends or the loop stops.
+		if ev.Fact == nil { // The first call, or events were missed: scan all tasks.
 			for _, id := range l.PendingWebhooks() {
 				s.start(ctx, id)
 			}
-		} else if f, is := ev.Fact.(engine.Became); is && f.State.Terminal() {
+		} else if f, ok := ev.Fact.(engine.StateChanged); ok && f.State.Terminal() {
 			s.start(ctx, f.Task)
 		}
 		return false, nil
@@ -63,7 +63,7 @@ func (s *sender) start(ctx context.Context, id work.TaskID) {
 	}
 	s.inFlight.Store(id, true)
 	if s.slots[body.Tenant] == nil {
-		s.slots[body.Tenant] = make(chan struct{}, perTenant)
+		s.slots[body.Tenant] = make(chan struct{}, maxConcurrentPerTenant)
 	}
 	slots := s.slots[body.Tenant]
 	s.deliveries.Go(func() {
@@ -80,25 +80,25 @@ func (s *sender) start(ctx context.Context, id work.TaskID) {
 	})
 }
 
-// deliver retries a webhook for retryFor. That includes the wait for one of the tenant's slots, so
+// deliver retries a webhook for retryPeriod. That includes the wait for one of the tenant's slots, so
 // that a receiver that hangs cannot make pending webhooks pile up.
 func (s *sender) deliver(ctx context.Context, slots chan struct{}, url string, body apitype.TaskEnded) error {
-	ctx, cancel := context.WithTimeout(ctx, retryFor)
+	ctx, cancel := context.WithTimeout(ctx, retryPeriod)
 	defer cancel()
-	last := errors.New("the tenant's other webhooks took too long")
+	lastErr := errors.New("the tenant's other webhooks took too long")
 	_, err := backoff.Retry(ctx, func() (struct{}, error) {
 		select {
 		case slots <- struct{}{}:
-			last = s.policy.post(ctx, url, body)
+			lastErr = s.policy.post(ctx, url, body)
 			<-slots
 		case <-ctx.Done():
 		}
-		return struct{}{}, last
-	}, backoff.WithMaxElapsedTime(retryFor))
+		return struct{}{}, lastErr
+	}, backoff.WithMaxElapsedTime(retryPeriod))
 	if err == nil {
 		return nil
 	}
-	return last
+	return lastErr
 }
 
 // post makes one attempt. An error that a retry would not change is permanent.
@@ -109,7 +109,7 @@ func (p Policy) post(ctx context.Context, url string, body apitype.TaskEnded) er
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(encoded))
 	if err != nil {
-		return backoff.Permanent(describe(err))
+		return backoff.Permanent(redactError(err))
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("User-Agent", "gpupool")
@@ -118,7 +118,7 @@ func (p Policy) post(ctx context.Context, url string, body apitype.TaskEnded) er
 		return backoff.Permanent(errRefused)
 	}
 	if err != nil {
-		return describe(err)
+		return redactError(err)
 	}
 	defer resp.Body.Close()
 	code := resp.StatusCode

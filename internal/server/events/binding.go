@@ -6,7 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// describeBinding describes where a member is after kube-scheduler has, or has not, bound its pod.
+// describeBinding describes whether kube-scheduler has bound a gang member's pod, and to which host.
 func describeBinding(p work.Part) string {
 	switch {
 	case len(p.Slices) > 0:

@@ -1,5 +1,5 @@
-// Package events renders the engine's facts as one-line events for the API, the CLI and the web UI. It removes
-// secrets from them.
+// Package events renders the engine's facts (journaled state changes) as one-line events for the API, the CLI and the
+// web UI. It removes secrets from them.
 package events
 
 import (
@@ -31,7 +31,7 @@ func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
 		f = x
 	case engine.TokenSet:
 		x.Token.Hash = ""
-		x.Token.Old = ""
+		x.Token.PreviousHash = ""
 		f = x
 	case engine.ServedSet: // A model's environment may contain secrets.
 		x.Model = x.Model[:0]
@@ -64,9 +64,9 @@ func Text(f engine.Fact) string {
 		return "checkpointed"
 	case engine.Reserved:
 		return describeReservation(f)
-	case engine.Became:
+	case engine.StateChanged:
 		return withReason("is "+string(f.State), f.Reason)
-	case engine.Forgotten:
+	case engine.TasksPurged:
 		return fmt.Sprintf("%d ended tasks were deleted from the history", len(f.Tasks))
 	}
 	for _, describe := range []func(engine.Fact) string{describeLease, describeMove, describeCluster, rollout.Describe} {
@@ -101,11 +101,11 @@ func describeReservation(f engine.Reserved) string {
 		return "its reservation is released"
 	}
 	text := formatParts(f.Parts) + " reserved for it"
-	if f.At > 0 && f.At < math.MaxInt64 && !f.Guess {
+	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain {
 		text += ", free about " + formatMinute(f.At)
 	}
-	if from := append(append([]work.TaskID{}, f.Victims...), f.OtherVictims...); len(from) > 0 {
-		ids := strings.Trim(fmt.Sprint(from), "[]")
+	if victims := append(append([]work.TaskID{}, f.Victims...), f.OtherVictims...); len(victims) > 0 {
+		ids := strings.Trim(fmt.Sprint(victims), "[]")
 		text += "; preempting task " + strings.ReplaceAll(ids, " ", ", ")
 	}
 	return text
@@ -115,7 +115,7 @@ func describeReservation(f engine.Reserved) string {
 func describeLease(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Placed:
-		if f.Runs != 0 {
+		if f.ResumedFromEpoch != 0 {
 			return "resumes on " + formatParts(f.Parts)
 		}
 		if f.Backfill.For != 0 {
@@ -129,17 +129,17 @@ func describeLease(f engine.Fact) string {
 	case engine.Exited:
 		return memberPrefix(f.Owner) + f.Exit.Reason().Msg
 	case engine.Closing:
-		return withReason("is stopping and will be "+string(f.Then), f.Reason)
+		return withReason("is stopping and will be "+string(f.NextState), f.Reason)
 	case engine.FreeRetry:
-		return memberPrefix(f.Owner) + "its slices could not be freed: " + f.Why + "; retrying at " + f.Until.Text()
-	case engine.Unclear:
-		return memberPrefix(f.Owner) + "its state is unknown: " + f.Why + "; checking again at " + f.Until.Text()
+		return memberPrefix(f.Owner) + "its slices could not be freed: " + f.Err + "; retrying at " + f.RetryAt.Text()
+	case engine.ProcessStateUnknown:
+		return memberPrefix(f.Owner) + "its state is unknown: " + f.Err + "; checking again at " + f.RetryAt.Text()
 	case engine.Rebound:
 		return memberPrefix(f.Owner) + describeBinding(f.Part)
 	case engine.StatusNoted:
 		return f.Status
 	case engine.Progressed:
-		return "is not running yet: " + f.What
+		return "is not running yet: " + f.Message
 	case engine.Freed:
 		return memberPrefix(f.Owner) + "its slices are free"
 	case engine.Recalled:
@@ -154,20 +154,20 @@ func describeLease(f engine.Fact) string {
 func describeCluster(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.PoolSet:
-		if f.Pool.Place == work.PoolGone {
+		if f.Pool.Position == work.PoolRemoved {
 			return fmt.Sprintf("pool %s was removed from the configuration", f.Pool.Name)
 		}
 		return fmt.Sprintf("pool %s is configured, mode %s", f.Pool.Name, f.Pool.Mode)
 	case engine.Booked:
 		b := f.Booking
 		return fmt.Sprintf("%s has booked %s from %s to %s", b.Tenant, work.GPUList(b.GPUs), b.From.Text(), b.To.Text())
-	case engine.BookingSeen:
-		if f.Empty == 0 {
+	case engine.BookingReviewed:
+		if f.UnusedSince == 0 {
 			return fmt.Sprintf("booking %d is in use", f.ID)
 		}
 		return fmt.Sprintf("booking %d is not in use", f.ID)
-	case engine.BookingOver:
-		return fmt.Sprintf("booking %d has ended: %s", f.ID, f.Why)
+	case engine.BookingEnded:
+		return fmt.Sprintf("booking %d has ended: %s", f.ID, f.Reason)
 	case engine.ScaleOutRequested:
 		return fmt.Sprintf("pool %s requested more GPUs: %d queued tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
 	case engine.ModeSet:
@@ -193,7 +193,7 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("host %s with %d GPUs joined pool %s", f.Host.Name, len(f.Host.GPUs), f.Pool)
 	case engine.HostSet:
 		if f.Info.Name == "" {
-			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Why})
+			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Reason})
 		}
 		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks",
 			f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
@@ -203,15 +203,15 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("host %d belongs to pool %s", f.Host, f.Pool)
 	case engine.NodeSetChanged:
 		return fmt.Sprintf("node set %s has %d nodes", f.Name, len(f.Hosts))
-	case engine.HostShares:
+	case engine.HostSharingChanged:
 		return fmt.Sprintf("GPUs of host %d are shared by %s from now on",
 			f.Host, map[bool]string{true: "MPS", false: "time-slicing"}[f.Sharing == gpu.SharingMPS])
 	case engine.GPUChanged:
 		return describeHealth(f)
 	case engine.Faulted:
 		text := fmt.Sprintf("GPU %d reported %s at %s", f.GPU, f.Code, f.At.Text())
-		if f.What != "" {
-			text += ": " + f.What
+		if f.Description != "" {
+			text += ": " + f.Description
 		}
 		if f.Reason != nil {
 			text += "; its task had already ended: " + f.Reason.Msg
@@ -253,15 +253,15 @@ func describeMode(f engine.ModeSet) string {
 
 func describeHealth(f engine.GPUChanged) string {
 	text := fmt.Sprintf("GPU %d is %s", f.GPU, f.Health)
-	if f.Until > 0 && f.Health == gpu.HealthSuspect {
-		text += " until " + f.Until.Text()
+	if f.QuarantinedUntil > 0 && f.Health == gpu.HealthSuspect {
+		text += " until " + f.QuarantinedUntil.Text()
 	}
-	text = withReason(text, work.Reason{Msg: f.Why})
+	text = withReason(text, work.Reason{Msg: f.Reason})
 	if s := f.Operator; s != nil {
-		text += fmt.Sprintf(" (%s, by %s)", s.Do, s.By)
+		text += fmt.Sprintf(" (%s, by %s)", s.Action, s.By)
 	}
 	if s := f.Driver; s != nil {
-		text += fmt.Sprintf(" (%s, by driver %s)", s.Do, s.By)
+		text += fmt.Sprintf(" (%s, by driver %s)", s.Action, s.By)
 		if s.Remedy != "" {
 			text += "; to fix it: " + s.Remedy
 		}
@@ -277,24 +277,24 @@ func memberPrefix(o work.Owner) string {
 	return fmt.Sprintf("member %d: ", o.Member)
 }
 
-func withReason(what string, why work.Reason) string {
-	if why.Msg == "" {
-		return what
+func withReason(text string, reason work.Reason) string {
+	if reason.Msg == "" {
+		return text
 	}
-	return what + ": " + why.Msg
+	return text + ": " + reason.Msg
 }
 
-// formatParts lists the slices of all parts.
+// formatParts lists the GPU slices of all gang members.
 func formatParts(parts []work.Part) string {
 	var all []work.Slice
 	for _, p := range parts {
 		all = append(all, p.Slices...)
 	}
-	return Slices(all)
+	return FormatSlices(all)
 }
 
-// Slices formats a list of GPU slices.
-func Slices(slices []work.Slice) string {
+// FormatSlices formats a list of GPU slices.
+func FormatSlices(slices []work.Slice) string {
 	var out []string
 	for _, s := range slices {
 		out = append(out, s.String())

@@ -10,11 +10,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// describeMove describes a fact about parking, resizing or changing a task, or returns "".
+// describeMove describes a fact (a journaled state change) about suspending, resuming, resizing or changing a task. It
+// returns "" for other facts.
 func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.UseClassified:
-		return Use(f.Use)
+		return DescribeUse(f.Use)
 	case engine.Suspending:
 		return withReason("is being suspended", f.Reason)
 	case engine.Suspended:
@@ -30,12 +31,12 @@ func describeMove(f engine.Fact) string {
 	case engine.Resumed:
 		return "runs again"
 	case engine.MoveFailed:
-		text := string(f.Move) + " failed: " + f.Why
+		text := string(f.Move) + " failed: " + f.Err
 		if f.Move == work.MovePark || f.Move == work.MoveResize {
 			text += "; it keeps running unchanged"
 		}
 		return text
-	case engine.Sized:
+	case engine.SizeSet:
 		text := "requests its original size"
 		if f.Request != nil {
 			text = "requests " + f.Request.String()
@@ -44,7 +45,7 @@ func describeMove(f engine.Fact) string {
 			return text + ", set by " + f.By
 		}
 		return text + "; it is sized automatically"
-	case engine.Changed:
+	case engine.SpecChanged:
 		if f.Request != nil {
 			return "requests " + f.Request.String() + " now, set by " + f.By
 		}
@@ -62,38 +63,38 @@ func describeMove(f engine.Fact) string {
 			return "has " + text + ", because its time limit passed while no server was running"
 		}
 		return "has " + text + ", set by " + f.By
-	case engine.Attended:
+	case engine.TerminalAttached:
 		if f.On {
 			return "a client attached to its terminal"
 		}
 		return "no client is attached to its terminal"
 	case engine.Warned:
 		return "will be preempted at " + f.At.Text() + ": " + f.Reason.Msg
-	case engine.Planned:
+	case engine.RestartPlanned:
 		p := apitype.Plan{
 			Move:   string(f.Plan.Move),
 			At:     f.Plan.At.Std(),
-			For:    uint64(f.Plan.For),
+			For:    uint64(f.Plan.Preemptor),
 			Reason: apitype.Reason{Message: f.Plan.Reason.Msg},
 		}
 		if f.Plan.To != nil {
 			p.To = f.Plan.To.String()
 		}
-		return Plan(p)
-	case engine.Dropped:
-		return "the announced move is cancelled: " + f.Why
+		return DescribePlan(p)
+	case engine.RestartCancelled:
+		return "the announced move is cancelled: " + f.Reason
 	case engine.Resizing:
-		return withReason(memberPrefix(f.Owner)+"is being resized to "+Slices(f.Slices)+" in place", f.Reason)
+		return withReason(memberPrefix(f.Owner)+"is being resized to "+FormatSlices(f.Slices)+" in place", f.Reason)
 	case engine.Resized:
 		return memberPrefix(f.Owner) + "is resized"
-	case engine.Shadowed:
+	case engine.ShadowDecision:
 		return withReason("a dynamic pool would "+string(f.Move)+" it", f.Reason)
 	}
 	return ""
 }
 
-// Use describes a task's GPU utilisation.
-func Use(u elastic.Use) string {
+// DescribeUse describes a task's GPU utilisation.
+func DescribeUse(u elastic.Use) string {
 	since := " since " + formatMinute(u.Since)
 	switch u.Kind {
 	case elastic.Idle:
@@ -111,17 +112,17 @@ func Use(u elastic.Use) string {
 	return "GPU utilisation is unknown"
 }
 
-// Plan describes an announced restart.
-func Plan(p apitype.Plan) string {
+// DescribePlan describes an announced restart.
+func DescribePlan(p apitype.Plan) string {
 	text := "will be restarted"
-	if p.Move == string(work.MoveAway) {
+	if p.Move == string(work.MoveMigrate) {
 		text += " on other GPUs"
 	} else if p.To != "" {
 		text += " with " + strings.ReplaceAll(p.To, "whole GPU", "GPU")
 	}
 	text += " at " + work.TimeOf(p.At).Text()
-	if who := fmt.Sprintf("task %d", p.For); p.For != 0 && !strings.Contains(p.Reason.Message+" ", who+" ") {
-		text += ", to make room for " + who
+	if beneficiary := fmt.Sprintf("task %d", p.For); p.For != 0 && !strings.Contains(p.Reason.Message+" ", beneficiary+" ") {
+		text += ", to make room for " + beneficiary
 	}
 	return withReason(text, work.Reason{Msg: p.Reason.Message})
 }

@@ -35,14 +35,14 @@ func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress
 	return summary, w.Snapshot(ctx)
 }
 
-// verify replays a journal and checks the invariants. The message for a violation begins with outcome.
-func verify(ctx context.Context, cfg engine.Config, j countingJournal, outcome string) (*loop.Writer, error) {
+// verify replays a journal and checks the invariants. The message for a violation begins with errPrefix.
+func verify(ctx context.Context, cfg engine.Config, j countingJournal, errPrefix string) (*loop.Writer, error) {
 	w, err := loop.Recover(ctx, cfg, j, 0)
 	if err != nil {
 		return nil, err
 	}
 	if err := w.Check(); err != nil {
-		return nil, fmt.Errorf("%s its state violates an invariant: %w", outcome, err)
+		return nil, fmt.Errorf("%s its state violates an invariant: %w", errPrefix, err)
 	}
 	j.summary.Tasks = len(w.Engine.Tasks())
 	return w, nil

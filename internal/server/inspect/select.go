@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/events"
 )
 
-// Filter selects facts. The zero value selects all that are stored.
+// Filter selects facts, the state changes that the journal records. The zero value selects all that are stored.
 type Filter struct {
 	Task     uint64
 	From, To uint64 // sequence numbers, inclusive
@@ -20,14 +20,14 @@ type Filter struct {
 	Follow   bool   // go on with new facts until ctx ends; needs a shared journal
 }
 
-// Select shows the facts that match a filter.
+// Select calls show for each fact that matches f.
 func Select(ctx context.Context, cfg engine.Config, j journal.Journal, f Filter, show func(apitype.Event) error) error {
 	shared, isShared := j.(journal.Shared)
 	if f.Follow && !isShared {
 		return errors.New("only a shared journal can be followed: for a single server use gpupool events -f")
 	}
 	s := &selector{Filter: f, cfg: cfg, show: show, tenants: map[work.TaskID]string{}}
-	if err := j.Load(ctx, s.snapshot, s.record); err != nil {
+	if err := j.Load(ctx, s.onSnapshot, s.onRecord); err != nil {
 		return err
 	}
 	for _, ev := range s.tail {
@@ -41,7 +41,7 @@ func Select(ctx context.Context, cfg engine.Config, j journal.Journal, f Filter,
 	s.Tail = 0
 	return shared.Follow(ctx, s.last, func(uint64, []byte) error {
 		return errors.New("the journal was compacted faster than it was read: run the command again")
-	}, s.record)
+	}, s.onRecord)
 }
 
 // selector turns the records of a journal into events.
@@ -54,7 +54,7 @@ type selector struct {
 	last    uint64
 }
 
-func (s *selector) snapshot(seq uint64, state []byte) error {
+func (s *selector) onSnapshot(seq uint64, state []byte) error {
 	e, err := engine.Restore(s.cfg, state)
 	if err != nil {
 		return err
@@ -66,17 +66,17 @@ func (s *selector) snapshot(seq uint64, state []byte) error {
 	return nil
 }
 
-func (s *selector) record(seq uint64, rec []byte) error {
+func (s *selector) onRecord(seq uint64, rec []byte) error {
 	at, f, err := engine.Decode(rec)
 	if err != nil {
 		return fmt.Errorf("record %d: %w", seq, err)
 	}
-	if x, is := f.(engine.Submitted); is {
+	if x, ok := f.(engine.Submitted); ok {
 		s.tenants[x.Task] = x.Spec.Tenant
 	}
 	s.last = seq
 	switch ev := events.Of(seq, at, f, s.tenants[engine.TaskOf(f)]); {
-	case s.Task > 0 && ev.Task != s.Task || seq < s.From || s.To > 0 && seq > s.To:
+	case s.Task > 0 && ev.Task != s.Task || seq < s.From || s.To > 0 && seq > s.To: // filtered out
 	case s.Tail == 0:
 		return s.show(ev)
 	default:

@@ -12,21 +12,21 @@ import (
 // defaultGrace is assumed for a task that sets no grace period.
 const defaultGrace = 10 * time.Second
 
-// applyToTask applies a fact about a task or a whole lease.
+// applyToTask applies a fact (a journaled state change) about a task or its whole lease (its GPU allocation).
 func (c *Change) applyToTask() {
 	t := c.Task
 	switch f := c.Fact.(type) {
 	case engine.Held:
 		t.Held = f.On
-		if !f.On && t.Awaits == 0 {
+		if !f.On && t.PendingDeps == 0 {
 			t.Queued = c.At
 		}
-	case engine.Changed:
-		t.Spec = f.On(t.Spec)
-	case engine.Planned:
-		t.Planned = f.Plan.Move
+	case engine.SpecChanged:
+		t.Spec = f.ApplyTo(t.Spec)
+	case engine.RestartPlanned:
+		t.PlannedMove = f.Plan.Move
 	case engine.Woken:
-		t.Awake = true
+		t.WakeRequested = true
 		if t.Waiting() {
 			t.Queued = c.At
 		}
@@ -36,76 +36,76 @@ func (c *Change) applyToTask() {
 			t.Lease.Resizing = false
 		}
 	case engine.Placed:
-		c.placed(f)
+		c.applyPlaced(f)
 	case engine.Closing:
-		c.closing(f)
-	case engine.Became:
-		c.became(f.State)
+		c.applyClosing(f)
+	case engine.StateChanged:
+		c.applyState(f.State)
 	}
 }
 
-func (c *Change) placed(f engine.Placed) {
+func (c *Change) applyPlaced(f engine.Placed) {
 	t := c.Task
-	c.Lease = &Lease{Epoch: f.Epoch, Since: c.At, Resumes: f.Runs != 0, Parts: make([]Part, len(f.Parts))}
+	c.Lease = &Lease{Epoch: f.Epoch, Since: c.At, Resumes: f.ResumedFromEpoch != 0, Parts: make([]Part, len(f.Parts))}
 	for i, p := range f.Parts {
 		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCarving}
 		if len(p.Slices) == 0 {
 			c.Lease.Parts[i].Phase = engine.PhaseReady
 		}
 	}
-	t.dropLease(t.Lease) // A woken task leaves the lease with which it was parked.
+	t.dropLease(t.Lease) // A resumed task drops the lease under which it was parked (suspended).
 	t.Epoch = f.Epoch
 	t.Lease = c.Lease
 	t.Leases = append(t.Leases, c.Lease)
 }
 
-func (c *Change) closing(f engine.Closing) {
+func (c *Change) applyClosing(f engine.Closing) {
 	t := c.Task
 	c.Lease = t.leaseAt(f.Epoch)
 	if c.Lease == nil {
 		return
 	}
 	c.Lease.Closing = true
-	t.Awake = false
+	t.WakeRequested = false
 	for i := range c.Lease.Parts {
-		c.Lease.Parts[i].Due = c.At.Add(cmp.Or(t.Spec.Grace, defaultGrace))
+		c.Lease.Parts[i].FreeDeadline = c.At.Add(cmp.Or(t.Spec.Grace, defaultGrace))
 	}
 	switch f.Reason.Code {
 	case work.Resized:
-		delete(t.moves, work.MoveAway)
+		delete(t.moveStarts, work.MoveMigrate)
 		c.beginMove(work.MoveRestart)
 	case work.Moved:
-		delete(t.moves, work.MoveRestart)
-		c.beginMove(work.MoveAway)
+		delete(t.moveStarts, work.MoveRestart)
+		c.beginMove(work.MoveMigrate)
 	}
 }
 
-func (c *Change) became(state work.State) {
+func (c *Change) applyState(state work.State) {
 	t := c.Task
 	if t.State == work.StateRunning {
-		t.Ran += c.At.Sub(t.Started)
+		t.PriorRunTime += c.At.Sub(t.Started)
 	}
 	t.State = state
 	switch {
 	case state == work.StateRunning:
 		t.Started = c.At
-		if c.Was.State == work.Starting {
+		if c.Before.State == work.Starting {
 			c.endMove(work.MoveRestart)
-			c.endMove(work.MoveAway)
+			c.endMove(work.MoveMigrate)
 		}
 	case state == work.Queued:
 		t.Queued = c.At
-		t.Awake = false
-		c.leaveLease()
+		t.WakeRequested = false
+		c.detachLease()
 	case state.Terminal():
 		t.Ended = c.At
-		t.Awake = false
-		c.leaveLease()
+		t.WakeRequested = false
+		c.detachLease()
 	}
 }
 
-// leaveLease detaches a task from its lease, which it keeps in Leases until that is freed.
-func (c *Change) leaveLease() {
+// detachLease clears the task's current lease. The lease stays in Task.Leases until all its parts are freed.
+func (c *Change) detachLease() {
 	c.Lease = c.Task.Lease
 	c.Task.Lease = nil
 	if c.Lease != nil && c.Lease.Freed() {
@@ -113,7 +113,7 @@ func (c *Change) leaveLease() {
 	}
 }
 
-// applyToPart applies a fact about one member of a lease.
+// applyToPart applies a fact about a part: one gang member's share of a lease.
 func (c *Change) applyToPart() {
 	t := c.Task
 	switch f := c.Fact.(type) {
@@ -123,13 +123,13 @@ func (c *Change) applyToPart() {
 		}
 	case engine.Exited:
 		if c.findPart(f.Owner) {
-			c.Part.Due = min(c.Part.Due, c.At) // It needs no more grace.
+			c.Part.FreeDeadline = min(c.Part.FreeDeadline, c.At) // The process has exited, so its grace period is over.
 		}
 	case engine.FreeRetry:
 		c.findPart(f.Owner)
 	case engine.Freed:
 		if c.findPart(f.Owner) {
-			c.freed()
+			c.applyFreed()
 		}
 	case engine.Suspending:
 		c.setPhase(f.Owner, engine.PhaseSuspending)
@@ -137,15 +137,15 @@ func (c *Change) applyToPart() {
 		c.beginMove(work.MovePark)
 	case engine.Suspended:
 		if c.setPhase(f.Owner, engine.PhaseVacating) {
-			c.Part.Due = c.At
+			c.Part.FreeDeadline = c.At
 		}
 	case engine.Resuming:
 		c.setPhase(f.Owner, engine.PhaseResuming)
-		t.Awake = false
+		t.WakeRequested = false
 	case engine.Resumed:
 		c.setPhase(f.Owner, engine.PhaseRunning)
-		t.Awake = false
-		delete(t.moves, work.MovePark)
+		t.WakeRequested = false
+		delete(t.moveStarts, work.MovePark)
 		c.endMove(work.MoveWake)
 	case engine.Resizing:
 		if c.findPart(f.Owner) {
@@ -161,14 +161,15 @@ func (c *Change) applyToPart() {
 	}
 }
 
-// freed ends a part. Unless its lease is closing, it completes the parking of the task.
-func (c *Change) freed() {
+// applyFreed records that a part's GPUs were released. If the lease is not closing, they were released to park the
+// task, and the park is now complete.
+func (c *Change) applyFreed() {
 	t := c.Task
 	c.Part.Slices = nil
 	if !c.Lease.Closing {
 		c.Part.Phase = engine.PhaseParked
 		c.endMove(work.MovePark)
-		if t.Awake {
+		if t.WakeRequested {
 			t.Queued = c.At
 		}
 		return
@@ -188,7 +189,7 @@ func (c *Change) findPart(o work.Owner) bool {
 	return c.Part != nil
 }
 
-// setPhase is like find, and also sets the part's phase.
+// setPhase is like findPart, and also sets the part's phase.
 func (c *Change) setPhase(o work.Owner, phase engine.Phase) bool {
 	if c.findPart(o) {
 		c.Part.Phase = phase
@@ -196,18 +197,20 @@ func (c *Change) setPhase(o work.Owner, phase engine.Phase) bool {
 	return c.Part != nil
 }
 
+// beginMove records the start time of a move: a park, wake, resize, restart or migration.
 func (c *Change) beginMove(kind work.MoveKind) {
-	if c.Task.moves == nil {
-		c.Task.moves = map[work.MoveKind]work.Time{}
+	if c.Task.moveStarts == nil {
+		c.Task.moveStarts = map[work.MoveKind]work.Time{}
 	}
-	c.Task.moves[kind] = c.At
+	c.Task.moveStarts[kind] = c.At
 }
 
+// endMove reports a completed move and its duration in c, if its start was recorded.
 func (c *Change) endMove(kind work.MoveKind) {
-	if began, ok := c.Task.moves[kind]; ok {
+	if began, ok := c.Task.moveStarts[kind]; ok {
 		c.Move = kind
-		c.Took = c.At.Sub(began)
-		delete(c.Task.moves, kind)
+		c.MoveDuration = c.At.Sub(began)
+		delete(c.Task.moveStarts, kind)
 	}
 }
 

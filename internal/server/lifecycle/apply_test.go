@@ -13,16 +13,16 @@ func TestProjection(t *testing.T) {
 	owner := work.Owner{Epoch: 1}
 	gpus := []work.Part{{Slices: []work.Slice{{Milli: 1000}}}}
 	placed := engine.Placed{Epoch: 1, Parts: gpus}
-	running := engine.Became{State: work.StateRunning}
+	running := engine.StateChanged{State: work.StateRunning}
 	closing := engine.Closing{Epoch: 1}
 	suspended := engine.Suspended{Owner: owner}
 	freed := engine.Freed{Owner: owner}
 
 	queuedAt := func(t *Task) any { return t.EligibleSince() }
 	phase := func(t *Task) any { return t.Lease.Parts[0].Phase }
-	due := func(t *Task) any { return t.Lease.Parts[0].Due }
+	due := func(t *Task) any { return t.Lease.Parts[0].FreeDeadline }
 	resizing := func(t *Task) any { return t.Lease.Resizing }
-	ran := func(t *Task) any { return t.Ran }
+	ran := func(t *Task) any { return t.PriorRunTime }
 	done := func(t *Task) any { return t.Done() }
 
 	for name, c := range map[string]struct {
@@ -35,14 +35,14 @@ func TestProjection(t *testing.T) {
 		"woken while parking":  {facts{placed, suspended, engine.Woken{}, freed}, queuedAt, work.Time(4)},
 		"placed without GPUs":  {facts{engine.Placed{Parts: []work.Part{{}}}}, phase, engine.PhaseReady},
 		"slices created":       {facts{placed, engine.Carved{Owner: owner}}, phase, engine.PhaseReady},
-		"slices for a resume":  {facts{engine.Placed{Epoch: 1, Runs: 1, Parts: gpus}, engine.Carved{Owner: owner}}, phase, engine.PhaseResuming},
+		"slices for a resume":  {facts{engine.Placed{Epoch: 1, ResumedFromEpoch: 1, Parts: gpus}, engine.Carved{Owner: owner}}, phase, engine.PhaseResuming},
 		"suspended":            {facts{placed, suspended}, due, work.Time(2)},
 		"closing":              {facts{placed, closing}, due, work.Time(2).Add(defaultGrace)},
 		"exited within grace":  {facts{placed, closing, engine.Exited{Owner: owner}}, due, work.Time(3)},
 		"unknown epoch":        {facts{placed, engine.Closing{Epoch: 9}}, due, work.Time(0)},
 		"resize failed":        {facts{placed, engine.Resizing{Owner: owner}, engine.MoveFailed{Move: work.MoveResize}}, resizing, false},
-		"run time":             {facts{placed, running, closing, engine.Became{State: work.Queued}}, ran, time.Duration(2)},
-		"freed before it ends": {facts{placed, closing, freed, engine.Became{State: work.Failed}}, done, true},
+		"run time":             {facts{placed, running, closing, engine.StateChanged{State: work.Queued}}, ran, time.Duration(2)},
+		"freed before it ends": {facts{placed, closing, freed, engine.StateChanged{State: work.Failed}}, done, true},
 	} {
 		task := &Task{Spec: &work.Spec{}, State: work.Queued}
 		for i, f := range c.facts {

@@ -1,5 +1,6 @@
-// Package lifecycle projects the engine's facts onto the state of each task, beside the writer. Metrics and
-// tracing both observe this one projection, and neither rebuilds task state by itself.
+// Package lifecycle keeps a read-only copy of each task's state, built from the engine's facts (journaled state
+// changes) outside the event loop's goroutine. Metrics and tracing both observe this copy, so neither has to rebuild
+// task state itself.
 //
 // It keeps one record for each task that is unfinished or still holds resources. A fact costs a look-up and
 // a walk over the parts of one lease.
@@ -21,21 +22,21 @@ type Task struct {
 	Index  int
 	State  work.State
 	Epoch  uint32
-	Lease  *Lease   // the current one; nil while it is queued and after its end
+	Lease  *Lease   // the current lease; nil if the task is queued or has ended
 	Leases []*Lease // all that are not freed yet, oldest first
 
-	Held    bool
-	Awaits  int           // unfinished dependencies
-	Awake   bool          // it is suspended and has been woken
-	Planned work.MoveKind // the move that was last announced
+	Held          bool
+	PendingDeps   int           // unfinished dependencies
+	WakeRequested bool          // it is parked (suspended) and has been asked to resume
+	PlannedMove   work.MoveKind // the resize or migration that was last announced
 
 	Submitted, Ended work.Time
 	Queued           work.Time     // when it was last queued, released or woken
 	Started          work.Time     // when it last began to run
 	Moved            work.Time     // when it was last suspended or resized
-	Ran              time.Duration // before Started
+	PriorRunTime     time.Duration // before Started
 
-	moves map[work.MoveKind]work.Time // when each move in progress began, unless that was before Seed
+	moveStarts map[work.MoveKind]work.Time // of moves in progress; lacks those that began before Tracker.Seed
 }
 
 // Lease is a task's allocation at one epoch.
@@ -50,19 +51,19 @@ type Lease struct {
 
 // Part is the allocation of one gang member.
 type Part struct {
-	Slices []work.Slice // as they were placed; nil once they are freed
-	Phase  engine.Phase // exact only for carving, parking and freeing
-	Due    work.Time    // when its slices should be free; 0 while they are in use
+	Slices       []work.Slice // as they were placed; nil once they are freed
+	Phase        engine.Phase // tracked only for slice creation, parking and freeing
+	FreeDeadline work.Time    // when its slices should be free; 0 while they are in use
 }
 
 // Waiting reports whether the task needs GPUs: it is queued, or it was parked and has been woken.
 func (t *Task) Waiting() bool {
-	return t.State == work.Queued || t.Awake && t.Lease != nil && t.Lease.Any(engine.PhaseParked)
+	return t.State == work.Queued || t.WakeRequested && t.Lease != nil && t.Lease.HasPartIn(engine.PhaseParked)
 }
 
 // Gated reports whether a queued task is held, or waits for dependencies or its start time.
 func (t *Task) Gated(now work.Time) bool {
-	return t.State == work.Queued && (t.Held || t.Awaits > 0 || t.Spec.Begin > now)
+	return t.State == work.Queued && (t.Held || t.PendingDeps > 0 || t.Spec.Begin > now)
 }
 
 // EligibleSince is when a waiting task became eligible to start.
@@ -71,8 +72,8 @@ func (t *Task) EligibleSince() work.Time { return max(t.Queued, t.Spec.Begin) }
 // Done reports whether the task has ended and holds nothing. The tracker then forgets it.
 func (t *Task) Done() bool { return t.State.Terminal() && len(t.Leases) == 0 }
 
-// Any reports whether a part is in the phase.
-func (l *Lease) Any(phase engine.Phase) bool {
+// HasPartIn reports whether a part is in the phase.
+func (l *Lease) HasPartIn(phase engine.Phase) bool {
 	return slices.ContainsFunc(l.Parts, func(p Part) bool { return p.Phase == phase })
 }
 
@@ -84,33 +85,33 @@ func (l *Lease) Freed() bool {
 // taskOf copies a task from an engine.
 func taskOf(t *engine.Task, now work.Time) *Task {
 	out := &Task{
-		ID:        t.ID,
-		Spec:      t.Spec,
-		Array:     t.Array,
-		Index:     t.Index,
-		State:     t.State,
-		Epoch:     t.Epoch,
-		Held:      t.Held,
-		Awake:     t.Awake,
-		Submitted: t.Submitted,
-		Ended:     t.Ended,
-		Queued:    t.Queued,
-		Started:   t.Started,
-		Moved:     t.Moved,
-		Ran:       t.Ran,
+		ID:            t.ID,
+		Spec:          t.Spec,
+		Array:         t.Array,
+		Index:         t.Index,
+		State:         t.State,
+		Epoch:         t.Epoch,
+		Held:          t.Held,
+		WakeRequested: t.WakeRequested,
+		Submitted:     t.Submitted,
+		Ended:         t.Ended,
+		Queued:        t.Queued,
+		Started:       t.Started,
+		Moved:         t.LastMovedAt,
+		PriorRunTime:  t.PriorRunTime,
 	}
 	if t.Plan != nil {
-		out.Planned = t.Plan.Move
+		out.PlannedMove = t.Plan.Move
 	}
 	for l := range t.Leases() {
-		lease := &Lease{Epoch: l.Epoch, Since: l.Since, Resumes: l.Runs != 0, Resizing: l.Parts[0].To != nil, Closing: l.Closing}
+		lease := &Lease{Epoch: l.Epoch, Since: l.Since, Resumes: l.ResumedFromEpoch != 0, Resizing: l.Parts[0].ResizeTo != nil, Closing: l.Closing}
 		for _, p := range l.Parts {
 			part := Part{Phase: p.Phase}
 			if p.Phase != engine.PhaseFreed {
 				part.Slices = p.Slices
 			}
 			if l.Closing {
-				part.Due = now
+				part.FreeDeadline = now
 			}
 			lease.Parts = append(lease.Parts, part)
 		}

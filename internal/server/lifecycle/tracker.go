@@ -10,16 +10,16 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Change is a fact with its effect on a task. An observer must change nothing in it.
+// Change is a fact (a journaled state change) with its effect on a task. Observers must not modify it.
 type Change struct {
 	loop.Event
-	Task  *Task  // after the fact; nil if the fact is about no tracked task
-	Was   Task   // before the fact; its leases are shared with Task
-	Lease *Lease // that the fact is about, if any
-	Part  *Part  // likewise
+	Task   *Task  // after the fact; nil if the fact is about no tracked task
+	Before Task   // before the fact; its leases are shared with Task
+	Lease  *Lease // the lease that the fact is about, if any
+	Part   *Part  // the gang member's allocation that the fact is about, if any
 
-	Move work.MoveKind // the move that the fact completes, if any
-	Took time.Duration // by that move
+	Move         work.MoveKind // the park, wake, resize or restart that the fact completes, if any
+	MoveDuration time.Duration // set with Move
 }
 
 // Tracker is a loop.Watcher that keeps the state of tasks.
@@ -37,7 +37,7 @@ func NewTracker() *Tracker {
 	return &Tracker{tasks: map[work.TaskID]*Task{}, arrays: map[work.TaskID][]*Task{}, dependents: map[work.TaskID][]*Task{}}
 }
 
-// Observe has f called for every fact, with the tracker locked. The Change is valid only during the call.
+// Observe registers f to be called for every fact, with the tracker locked. The Change is valid only during the call.
 func (tr *Tracker) Observe(f func(*Change)) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -51,7 +51,7 @@ func (tr *Tracker) Read(f func(map[work.TaskID]*Task)) {
 	f(tr.tasks)
 }
 
-// Seed replaces the state with that of an engine whose facts will follow, as after a restart.
+// Seed replaces the tracked tasks with those of e, as after a restart. Later commits must come from the same engine.
 func (tr *Tracker) Seed(e *engine.Engine) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -61,7 +61,7 @@ func (tr *Tracker) Seed(e *engine.Engine) {
 	for _, t := range e.Tasks() {
 		if !t.State.Terminal() {
 			tr.add(taskOf(t, e.Now()))
-		} else if t.Holds() {
+		} else if t.HoldsResources() {
 			tr.tasks[t.ID] = taskOf(t, e.Now())
 		}
 	}
@@ -75,7 +75,7 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	for _, ev := range commit.Events {
-		if f, is := ev.Fact.(engine.Submitted); is {
+		if f, ok := ev.Fact.(engine.Submitted); ok {
 			tr.add(&Task{
 				ID:        f.Task,
 				Spec:      f.Spec,
@@ -100,11 +100,11 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 
 func (tr *Tracker) apply(c *Change) {
 	t := c.Task
-	c.Was = *t
+	c.Before = *t
 	c.applyToTask()
 	c.applyToPart()
-	if t.State.Terminal() && !c.Was.State.Terminal() {
-		tr.ended(t)
+	if t.State.Terminal() && !c.Before.State.Terminal() {
+		tr.onTaskEnded(t)
 	}
 	if t.Done() {
 		delete(tr.tasks, t.ID)
@@ -119,18 +119,19 @@ func (tr *Tracker) add(t *Task) {
 	}
 	seen := map[*Task]bool{t: true}
 	for _, id := range t.Spec.Dependencies() {
-		for _, on := range tr.resolve(t, id) {
-			if on != nil && !on.State.Terminal() && !seen[on] {
-				seen[on] = true
-				t.Awaits++
-				tr.dependents[on.ID] = append(tr.dependents[on.ID], t)
+		for _, dep := range tr.resolveDependency(t, id) {
+			if dep != nil && !dep.State.Terminal() && !seen[dep] {
+				seen[dep] = true
+				t.PendingDeps++
+				tr.dependents[dep.ID] = append(tr.dependents[dep.ID], t)
 			}
 		}
 	}
 }
 
-// resolve returns the tasks that a dependency of t stands for: a task, a whole array, or t's counterpart in one.
-func (tr *Tracker) resolve(t *Task, id work.TaskID) []*Task {
+// resolveDependency returns the tasks that t's dependency on id stands for: a single task, a whole array, or the array
+// element with t's own index (like Slurm's aftercorr).
+func (tr *Tracker) resolveDependency(t *Task, id work.TaskID) []*Task {
 	array := tr.arrays[id]
 	if array == nil {
 		return []*Task{tr.tasks[id]}
@@ -143,17 +144,17 @@ func (tr *Tracker) resolve(t *Task, id work.TaskID) []*Task {
 	return array
 }
 
-// ended takes a task out of its array, and releases its dependents.
-func (tr *Tracker) ended(t *Task) {
-	if left := slices.DeleteFunc(tr.arrays[t.Array], func(x *Task) bool { return x == t }); len(left) > 0 {
-		tr.arrays[t.Array] = left
+// onTaskEnded takes a task out of its array, and releases its dependents.
+func (tr *Tracker) onTaskEnded(t *Task) {
+	if remaining := slices.DeleteFunc(tr.arrays[t.Array], func(x *Task) bool { return x == t }); len(remaining) > 0 {
+		tr.arrays[t.Array] = remaining
 	} else {
 		delete(tr.arrays, t.Array)
 	}
-	for _, x := range tr.dependents[t.ID] {
-		x.Awaits--
-		if x.Awaits == 0 && !x.Held {
-			x.Queued = t.Ended
+	for _, dependent := range tr.dependents[t.ID] {
+		dependent.PendingDeps--
+		if dependent.PendingDeps == 0 && !dependent.Held {
+			dependent.Queued = t.Ended
 		}
 	}
 	delete(tr.dependents, t.ID)

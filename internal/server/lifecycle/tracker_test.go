@@ -18,7 +18,7 @@ func TestMoves(t *testing.T) {
 	var got []string
 	tr.Observe(func(c *Change) {
 		if c.Move != "" {
-			got = append(got, fmt.Sprint(c.Move, " ", c.Took))
+			got = append(got, fmt.Sprint(c.Move, " ", c.MoveDuration))
 		}
 	})
 	at := func(second int, facts ...engine.Fact) {
@@ -27,9 +27,9 @@ func TestMoves(t *testing.T) {
 		}
 	}
 	owner := func(epoch uint32) work.Owner { return work.Owner{Task: 1, Epoch: epoch} }
-	became := func(s work.State) engine.Fact { return engine.Became{Task: 1, State: s} }
+	became := func(s work.State) engine.Fact { return engine.StateChanged{Task: 1, State: s} }
 	placed := func(epoch, runs uint32) engine.Fact {
-		return engine.Placed{Task: 1, Epoch: epoch, Runs: runs, Parts: []work.Part{{Slices: []work.Slice{{Milli: 1000}}}}}
+		return engine.Placed{Task: 1, Epoch: epoch, ResumedFromEpoch: runs, Parts: []work.Part{{Slices: []work.Slice{{Milli: 1000}}}}}
 	}
 	at(1, engine.Submitted{Task: 1, Spec: &work.Spec{}}, placed(1, 0), became(work.Starting), became(work.StateRunning))
 	at(10, engine.Resizing{Owner: owner(1)})

@@ -11,15 +11,15 @@ import (
 
 var errStopped error = work.Errorf(work.CodeUnavailable, "the server is stopping: try again when it is back")
 
-// request is an event on its way to the writer.
+// request is an event queued for the loop's goroutine.
 type request struct {
 	ev        engine.Event
 	reply     chan Reply       // nil if the sender does not wait
 	submitted *query.Submitted // if set, it is filled in before the reply
 }
 
-// Apply passes an event to the engine and waits until its facts are durable. It returns the ID of the task or
-// booking that the event created, if any. Once the event is queued, cancelling ctx has no effect.
+// Apply passes an event to the engine and waits until the resulting state changes are durable. It returns the ID of the
+// task or booking that the event created, if any. Once the event is queued, cancelling ctx has no effect.
 func (l *Loop) Apply(ctx context.Context, ev engine.Event) (work.TaskID, error) {
 	reply := l.wait(l.send(ctx, ev, nil))
 	return reply.Task, reply.Err
@@ -53,7 +53,7 @@ func (l *Loop) Ping(ctx context.Context) error {
 // send queues an event, and returns the channel to pass to wait.
 func (l *Loop) send(ctx context.Context, ev engine.Event, submitted *query.Submitted) chan Reply {
 	reply := make(chan Reply, 1)
-	if l.Follows() {
+	if l.IsFollower() {
 		reply <- Reply{Err: errNotLeader}
 		return reply
 	}

@@ -18,7 +18,7 @@ func TestRunnerFails(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		l := w.start()
 		l.setUp()
-		w.runner.Break(errInjected)
+		w.runner.SetFault(errInjected)
 		id, next := l.submit(spec("1", "10m", "badly")), l.submit(spec("1", "1s"))
 		after(9 * time.Minute)
 		if s := l.state(id); s != work.StateRunning {
@@ -32,7 +32,7 @@ func TestRunnerFails(t *testing.T) {
 				t.Errorf("explain says %q, %v; want why it is not known how it is", x.Reason.Msg, err)
 			}
 		})
-		w.runner.Break(nil)
+		w.runner.SetFault(nil)
 		after(3 * time.Minute)
 		if s := l.state(id); s != work.Failed {
 			t.Errorf("after its end it is %s, want failed: its code was 3", s)
@@ -51,13 +51,13 @@ func TestStopFails(t *testing.T) {
 		w := newWorld(t, "1xH100-80GB")
 		stray := runner.ID{Task: 99, Epoch: 1}
 		w.runner.Start(t.Context(), runner.Spec{ID: stray, Command: []string{"10h"}}) //nolint:errcheck // it cannot fail
-		w.runner.Break(errInjected)
+		w.runner.SetFault(errInjected)
 		l := w.start()
 		l.setUp()
-		w.runner.Break(nil)
+		w.runner.SetFault(nil)
 		id := l.submit(spec("1", "10h"))
 		after(10 * time.Second)
-		w.runner.Break(errInjected)
+		w.runner.SetFault(errInjected)
 		if _, err := l.Apply(t.Context(), engine.Cancel{Task: id, By: "test"}); err != nil {
 			t.Fatal(err)
 		}
@@ -65,7 +65,7 @@ func TestStopFails(t *testing.T) {
 		if s := l.state(id); s != work.StateRunning {
 			t.Errorf("while its program runs it is %s", s)
 		}
-		w.runner.Break(nil)
+		w.runner.SetFault(nil)
 		after(time.Minute)
 		if s := l.state(id); s != work.StateCancel {
 			t.Errorf("a minute after it can be ended it is %s", s)
@@ -94,8 +94,8 @@ func TestExitDuringDowntime(t *testing.T) {
 		l = w.start()
 		after(2 * time.Minute)
 		l.Inspect(func(e *engine.Engine) {
-			if x := e.Task(id); x.State != work.Succeeded || x.Ran.Round(time.Minute) != 2*time.Hour {
-				t.Errorf("it %s after %s, want succeeded after 2h", x.State, x.Ran)
+			if x := e.Task(id); x.State != work.Succeeded || x.PriorRunTime.Round(time.Minute) != 2*time.Hour {
+				t.Errorf("it %s after %s, want succeeded after 2h", x.State, x.PriorRunTime)
 			}
 		})
 		l.checkConsistent()

@@ -15,11 +15,11 @@ var ErrFarBehind = errors.New("this server fell behind the journal and must relo
 
 var errNotLeader = work.Errorf(work.CodeUnavailable, "this server is not the leader: send the request to the leader")
 
-// Follow is the alternative to Start for a follower. It replays the leader's facts until ctx ends or the journal
-// fails. Queries and watches work with a small lag, and Apply fails. A follower neither contacts sites nor writes
-// the journal.
+// Follow is the alternative to Start for a follower. It replays the leader's journal records until ctx ends or the
+// journal fails. Queries and watches work with a small lag, and Apply fails. A follower neither controls tasks nor
+// writes the journal.
 func (l *Loop) Follow(ctx context.Context, from journal.Shared) error {
-	l.follows.Store(true)
+	l.isFollower.Store(true)
 	ctx, l.cancel = context.WithCancel(ctx)
 	l.background.Go(func() { l.publishViews(ctx) })
 	err := from.Follow(ctx, l.LastEvent(), func(uint64, []byte) error { return ErrFarBehind }, l.replayRecord)
@@ -45,5 +45,5 @@ func (l *Loop) replayRecord(seq uint64, rec []byte) error {
 	return nil
 }
 
-// Follows reports whether this loop replays a leader's journal, and so rejects events.
-func (l *Loop) Follows() bool { return l.follows.Load() }
+// IsFollower reports whether this loop replays a leader's journal, and so rejects events.
+func (l *Loop) IsFollower() bool { return l.isFollower.Load() }

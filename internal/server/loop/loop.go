@@ -1,12 +1,14 @@
-// Package loop runs the engine in the server, and is the only way to its state. It has three operations:
+// Package loop is the server's event loop. It runs the scheduling engine, which turns input events into facts
+// (journaled state changes), and is the only way to the engine's state. It has three operations:
 //
 //   - Apply passes an event to the engine, and returns when the resulting facts are durable.
 //   - Queries (package query) return values from the committed state. Auth and View are lock-free snapshots
 //     for authentication and metrics.
 //   - Watch returns the facts after a sequence number.
 //
-// One goroutine writes. All events that arrive during a commit share the next one, and no reply or command
-// leaves before its facts are in the journal. A panic in that goroutine ends the process.
+// A single goroutine modifies the state. Events that arrive during a commit are batched into the next one. No reply,
+// and no command to a site (a backend that runs tasks), is sent before its facts are in the journal. A panic in that
+// goroutine ends the process.
 package loop
 
 import (
@@ -63,7 +65,7 @@ type Loop struct {
 	viewStale atomic.Bool
 	auth      atomic.Pointer[AuthSnapshot]
 
-	follows    atomic.Bool
+	isFollower atomic.Bool
 	background sync.WaitGroup
 	cancel     context.CancelFunc // cancels the context that Start returned
 	failure    atomic.Pointer[work.Error]
@@ -82,16 +84,16 @@ func Open(ctx context.Context, cfg Config) (*Loop, error) {
 		feed: feed{last: w.seq, changed: make(chan struct{})},
 	}
 	l.Reader = query.NewReader(&l.state)
-	l.expose(w)
+	l.setQueryState(w)
 	l.view.Store(l.takeView())
 	l.refreshAuth()
 	return l, nil
 }
 
-// expose makes queries read a writer's state.
-func (l *Loop) expose(w *Writer) {
+// setQueryState makes queries read a writer's state.
+func (l *Loop) setQueryState(w *Writer) {
 	l.state.Engine = w.Engine
-	l.state.Books = w.Books
+	l.state.Ledger = w.Ledger
 	l.state.Rollouts = &w.Rollouts
 }
 
@@ -126,7 +128,7 @@ func (l *Loop) run(ctx context.Context) error {
 		l.post(ctx, engine.SetPools{Pools: l.cfg.Pools})
 	}
 	for name, hosts := range l.orphanedHosts() {
-		l.post(ctx, engine.Inventory{Driver: name, Part: true, Away: hosts})
+		l.post(ctx, engine.Inventory{Driver: name, Partial: true, Unreachable: hosts})
 	}
 	for name, s := range l.cfg.Sites {
 		l.background.Go(s.Watch(ctx, siteReporter{l, ctx, name}))
@@ -187,7 +189,7 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 	if err != nil {
 		l.failure.Store(work.Errorf(work.CodeUnavailable, "%s: the server is stopping, and the request may or may not have been stored", err))
 		l.cancel()
-		l.expose(NewWriter(l.cfg.Engine))
+		l.setQueryState(NewWriter(l.cfg.Engine))
 		l.state.Unlock()
 		return 0, err
 	}
@@ -218,8 +220,8 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 
 // dispatch performs the side effects of a committed batch.
 func (l *Loop) dispatch(ctx context.Context, out Batch) {
-	for _, w := range out.Commands {
-		l.sendCommand(ctx, w)
+	for _, command := range out.Commands {
+		l.sendCommand(ctx, command)
 	}
 	if out.SnapshotErr != nil {
 		l.cfg.Log.Warn("cannot store a snapshot; the journal grows until a retry succeeds", "err", out.SnapshotErr)

@@ -126,7 +126,7 @@ type slowSite struct {
 	gate chan struct{}
 }
 
-func (s slowSite) Want(w work.Want) error {
+func (s slowSite) Want(w work.Command) error {
 	<-s.gate
 	return s.Site.Want(w)
 }
@@ -344,8 +344,8 @@ func TestDriverFaults(t *testing.T) {
 		failing int // minimum number of failed allocations
 	}{
 		{"a carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
-		{"a carve stops half way", func(w *world) { w.driver.HalfCarves(1) }, nil, 1},
-		{"a free stops half way", func(w *world) { w.driver.HalfFrees(2) }, nil, 0},
+		{"a carve stops half way", func(w *world) { w.driver.FailCarvesHalfway(1) }, nil, 1},
+		{"a free stops half way", func(w *world) { w.driver.FailFreesHalfway(2) }, nil, 0},
 		{"the driver hangs", func(w *world) { w.driver.SetDelay(-1) }, func(w *world) { w.driver.SetDelay(0) }, 1},
 		{"the driver is slow", func(w *world) { w.driver.SetDelay(3 * time.Second) }, nil, 0},
 	} {

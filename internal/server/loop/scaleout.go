@@ -7,7 +7,7 @@ import (
 )
 
 // ScaleOut requests more GPUs from an external autoscaler, given the number of queued tasks and the GPUs that they
-// need. New GPUs join through the site's inventory. Errors are only logged.
+// need. New GPUs join when a later inventory reports them. Errors are only logged.
 type ScaleOut interface {
 	Request(ctx context.Context, pool string, waiting int, gpus float64) error
 }

@@ -16,11 +16,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/freeze"
 )
 
-// sendCommand sends the engine's desired state to a site.
-func (l *Loop) sendCommand(ctx context.Context, command work.Want) {
+// sendCommand sends the engine's desired state to a site: the backend, on this machine or on Kubernetes, that allocates
+// GPUs and runs tasks.
+func (l *Loop) sendCommand(ctx context.Context, command work.Command) {
 	s := l.cfg.Sites[command.Site]
-	if s == nil && !command.Do.OfSlices() && len(l.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
-		for _, s = range l.cfg.Sites { // There is exactly one.
+	if s == nil && !command.Action.OfSlices() && len(l.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
+		for _, s = range l.cfg.Sites { // Select the only site.
 		}
 	}
 	if s == nil {
@@ -29,7 +30,7 @@ func (l *Loop) sendCommand(ctx context.Context, command work.Want) {
 		})
 		return
 	}
-	if command.Do == work.Start {
+	if command.Action == work.Start {
 		command.Env = l.traceEnv(command)
 	}
 	if err := s.Want(command); err != nil { // The command is stale, so the engine needs no reply.
@@ -42,9 +43,9 @@ func (l *Loop) sendCommand(ctx context.Context, command work.Want) {
 func (l *Loop) orphanedHosts() map[string][]string {
 	out := map[string][]string{}
 	l.Inspect(func(e *engine.Engine) {
-		for _, x := range e.Hosts() {
-			if site := x.Info.Driver; x.Up && l.cfg.Sites[site] == nil {
-				out[site] = append(out[site], x.Info.Name)
+		for _, host := range e.Hosts() {
+			if site := host.Info.Driver; host.Up && l.cfg.Sites[site] == nil {
+				out[site] = append(out[site], host.Info.Name)
 			}
 		}
 	})
@@ -53,13 +54,13 @@ func (l *Loop) orphanedHosts() map[string][]string {
 
 // traceEnv returns the TRACEPARENT variable that links a program's spans to its task's trace, unless the task sets
 // its own.
-func (l *Loop) traceEnv(w work.Want) []string {
-	trace := w.Spec.Trace
+func (l *Loop) traceEnv(command work.Command) []string {
+	trace := command.Spec.Trace
 	if l.cfg.Trace != nil {
-		trace = l.cfg.Trace(w.Owner.Task, w.Owner.Epoch, trace)
+		trace = l.cfg.Trace(command.Owner.Task, command.Owner.Epoch, trace)
 	}
 	const name = "TRACEPARENT="
-	if trace == "" || slices.ContainsFunc(w.Spec.Env, func(kv string) bool { return strings.HasPrefix(kv, name) }) {
+	if trace == "" || slices.ContainsFunc(command.Spec.Env, func(kv string) bool { return strings.HasPrefix(kv, name) }) {
 		return nil
 	}
 	return []string{name + trace}
@@ -81,11 +82,11 @@ var (
 func (r siteReporter) ReportInventory(inv driver.Inventory) { r.applyReport(Inventory(r.site, inv)) }
 
 // ReportUsage implements site.Reports.
-func (r siteReporter) ReportUsage(samples []driver.Sample, since time.Duration) {
+func (r siteReporter) ReportUsage(samples []driver.Sample, interval time.Duration) {
 	r.loop.samples.Store(r.site, samples)
 	r.loop.state.SetSamples(r.loop.latestSamples())
 	r.loop.viewStale.Store(true)
-	r.applyReport(usageEvent(samples, since))
+	r.applyReport(usageEvent(samples, interval))
 }
 
 // MayPark implements site.ActivityReports.
@@ -105,28 +106,28 @@ func (r siteReporter) ReportPrograms(owners []work.Owner) {
 }
 
 // Done implements site.Reports.
-func (r siteReporter) Done(w work.Want, devices []string) {
-	if ev := engine.Done(w, devices); ev != nil {
+func (r siteReporter) Done(command work.Command, devices []string) {
+	if ev := engine.Done(command, devices); ev != nil {
 		r.loop.post(r.ctx, ev)
 	}
 }
 
 // Progress implements site.Reports.
-func (r siteReporter) Progress(w work.Want, what string) {
-	r.loop.post(r.ctx, engine.Progress{Owner: w.Owner, What: validUTF8(what)})
+func (r siteReporter) Progress(command work.Command, status string) {
+	r.loop.post(r.ctx, engine.Progress{Owner: command.Owner, Message: validUTF8(status)})
 }
 
 // Failed implements site.Reports.
-func (r siteReporter) Failed(w work.Want, err error) {
+func (r siteReporter) Failed(command work.Command, err error) {
 	if r.ctx.Err() != nil {
 		return
 	}
-	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", w.Do, "owner", w.Owner.String(), "err", err)
+	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", command.Action, "owner", command.Owner.String(), "err", err)
 	if errors.Is(err, freeze.ErrCannotMove) {
-		r.loop.post(r.ctx, engine.ResumeRefused{Owner: w.Owner, Err: validUTF8(err.Error())})
+		r.loop.post(r.ctx, engine.ResumeRefused{Owner: command.Owner, Err: validUTF8(err.Error())})
 		return
 	}
-	r.loop.post(r.ctx, engine.Failed(w, validUTF8(err.Error())))
+	r.loop.post(r.ctx, engine.Failed(command, validUTF8(err.Error())))
 }
 
 // applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
@@ -138,8 +139,8 @@ func (r siteReporter) applyReport(ev engine.Event) {
 }
 
 // Ended implements site.Reports. It returns once the exit is durable.
-func (r siteReporter) Ended(o work.Owner, _ int, x work.Exit) error {
-	_, err := r.loop.Apply(r.ctx, engine.ProcessExited{Owner: o, Exit: x})
+func (r siteReporter) Ended(o work.Owner, _ int, exit work.Exit) error {
+	_, err := r.loop.Apply(r.ctx, engine.ProcessExited{Owner: o, Exit: exit})
 	return err
 }
 
@@ -147,10 +148,10 @@ func (r siteReporter) Ended(o work.Owner, _ int, x work.Exit) error {
 func validUTF8(s string) string { return strings.ToValidUTF8(s, "?") }
 
 // usageEvent converts utilisation samples to an event, grouped by task.
-func usageEvent(samples []driver.Sample, took time.Duration) engine.Usage {
+func usageEvent(samples []driver.Sample, interval time.Duration) engine.Usage {
 	var u engine.Usage
 	for _, s := range samples {
-		u.Samples = append(u.Samples, engine.UsageSample{Owner: s.Owner, For: took, Compute: s.Compute, MemMiB: s.MemMiB})
+		u.Samples = append(u.Samples, engine.UsageSample{Owner: s.Owner, Period: interval, Compute: s.Compute, MemMiB: s.MemMiB})
 	}
 	slices.SortStableFunc(u.Samples, func(a, b engine.UsageSample) int {
 		return cmp.Or(cmp.Compare(a.Owner.Task, b.Owner.Task), cmp.Compare(a.Owner.Epoch, b.Owner.Epoch), a.Owner.Member-b.Owner.Member)
@@ -160,7 +161,7 @@ func usageEvent(samples []driver.Sample, took time.Duration) engine.Usage {
 
 // Inventory converts a site's inventory to an event.
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
-	ev := engine.Inventory{Driver: site, Part: inv.Partial, Away: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
+	ev := engine.Inventory{Driver: site, Partial: inv.Partial, Unreachable: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts {
 		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Action, Why: validUTF8(v.Why), Remedy: validUTF8(v.Remedy)})
 	}
@@ -174,7 +175,7 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 		})
 	}
 	for _, p := range inv.Parts {
-		ev.Parts = append(ev.Parts, engine.SeenPart{Host: p.Host, Owner: p.Owner})
+		ev.Parts = append(ev.Parts, engine.ObservedPart{Host: p.Host, Owner: p.Owner})
 	}
 	return ev
 }

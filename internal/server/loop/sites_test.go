@@ -17,10 +17,10 @@ import (
 // recordingSite keeps the last command.
 type recordingSite struct {
 	site.Site
-	last work.Want
+	last work.Command
 }
 
-func (s *recordingSite) Want(w work.Want) error {
+func (s *recordingSite) Want(w work.Command) error {
 	s.last = w
 	return nil
 }
@@ -41,7 +41,7 @@ func TestStartCommand(t *testing.T) {
 	} {
 		s := &recordingSite{}
 		l := &Loop{cfg: Config{Sites: map[string]site.Site{"a": s}, Trace: tc.trace}}
-		l.sendCommand(t.Context(), work.Want{Site: tc.site, Do: work.Start, Spec: &tc.spec})
+		l.sendCommand(t.Context(), work.Command{Site: tc.site, Action: work.Start, Spec: &tc.spec})
 		if s.last.Spec == nil || !slices.Equal(s.last.Env, tc.want) {
 			t.Errorf("%s: the site got %+v, want the environment %v", tc.name, s.last, tc.want)
 		}
@@ -50,7 +50,7 @@ func TestStartCommand(t *testing.T) {
 
 func TestFailureReports(t *testing.T) {
 	l := must(Open(t.Context(), Config{Journal: memory.New(), Log: slog.New(slog.DiscardHandler)}))
-	command := work.Want{Site: "gone", Do: work.Start}
+	command := work.Command{Site: "gone", Action: work.Start}
 	l.sendCommand(t.Context(), command)
 	l.background.Wait()
 	if got, want := (<-l.inbox).ev, engine.Failed(command, "site gone is not served here"); !reflect.DeepEqual(got, want) {

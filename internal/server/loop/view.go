@@ -16,14 +16,14 @@ import (
 type View struct {
 	At       work.Time
 	Hosts    []HostView
-	GPUs     []GPUView // by number
-	Held     []HeldView
+	GPUs     []GPUView  // by number
+	Held     []HeldView // allocated slices, grouped by GPU
 	Pools    []engine.PoolView
 	Expiring []engine.Expiry
 	Tenants  []TenantView
-	Debts    []accounting.Debt
+	Debts    []accounting.Debt // GPUs lent between pools
 	Models   map[string]*gpu.Geometry
-	Samples  [][]driver.Sample // the latest samples of each site
+	Samples  [][]driver.Sample // the latest utilisation samples, by backend
 }
 
 // HostView is a host in a View.
@@ -34,15 +34,15 @@ type HostView struct {
 
 // GPUView is a GPU in a View.
 type GPUView struct {
-	ID, Model   string
-	Host        int // index into View.Hosts
-	Health      gpu.Health
-	Mode        gpu.Mode
-	Mask        gpu.Mask
-	Milli       int         // allocated thousandths of the GPU
-	Operator    gpu.Verdict // set by an operator
-	Driver      gpu.Verdict // reported by the driver
-	First, Held int         // its slices are View.Held[First : First+Held]
+	ID, Model              string
+	Host                   int // index into View.Hosts
+	Health                 gpu.Health
+	Mode                   gpu.Mode
+	Mask                   gpu.Mask
+	Milli                  int         // allocated thousandths of the GPU
+	Operator               gpu.Verdict // set by an operator
+	Driver                 gpu.Verdict // reported by the driver
+	FirstSlice, SliceCount int         // the range of View.Held that holds its slices
 }
 
 // HeldView is an allocated slice in a View.
@@ -101,7 +101,7 @@ func (l *Loop) takeView() *View {
 		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
 	}
 	l.state.Lock()
-	v.Debts = l.state.Books.Debts()
+	v.Debts = l.state.Ledger.Debts()
 	v.copyFrom(l.state.Engine)
 	l.state.Unlock()
 	v.Samples = l.latestSamples()
@@ -116,27 +116,27 @@ func (v *View) copyFrom(e *engine.Engine) {
 		v.Hosts = append(v.Hosts, HostView{h.Info.Name, h.Pool, h.Up && !h.Cordoned})
 	}
 	for _, g := range e.GPUs() {
-		if v.Models[g.Model] == nil && !g.Gone() {
+		if v.Models[g.Model] == nil && !g.Removed() {
 			v.Models[g.Model] = e.Cluster().Geometry(g.Number)
 		}
-		x := GPUView{
-			ID:     g.ID,
-			Model:  g.Model,
-			Host:   g.Host,
-			Health: g.Health,
-			Mode:   g.Mode,
-			Mask:   g.Mask,
-			Milli:  g.Milli,
-			First:  len(v.Held),
-			Held:   len(g.Held),
+		view := GPUView{
+			ID:         g.ID,
+			Model:      g.Model,
+			Host:       g.Host,
+			Health:     g.Health,
+			Mode:       g.Mode,
+			Mask:       g.Mask,
+			Milli:      g.Milli,
+			FirstSlice: len(v.Held),
+			SliceCount: len(g.Held),
 		}
-		if g.Health.Out() {
-			x.Operator, x.Driver = e.VerdictsOn(g.Number)
+		if g.Health.OutOfService() {
+			view.Operator, view.Driver = e.VerdictsOn(g.Number)
 		}
-		v.GPUs = append(v.GPUs, x)
+		v.GPUs = append(v.GPUs, view)
 		for i := range g.Held {
-			x := &g.Held[i]
-			v.Held = append(v.Held, HeldView{x.Owner, x.Slice.Mode, x.Slice.Profile, x.Slice.Milli})
+			held := &g.Held[i]
+			v.Held = append(v.Held, HeldView{held.Owner, held.Slice.Mode, held.Slice.Profile, held.Slice.Milli})
 		}
 	}
 	for _, t := range e.Tenants() {

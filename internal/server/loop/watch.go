@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Event is a committed fact with its metadata.
+// Event is a fact (a state change that the engine has committed to the journal) with its metadata.
 type Event struct {
 	Seq    uint64 // position in the journal; consecutive
 	At     work.Time
@@ -29,7 +29,7 @@ type Update struct {
 	Changed <-chan struct{}
 }
 
-// retainedEvents is how many of the latest events Watch can return at least.
+// retainedEvents is the minimum number of recent events that the feed keeps for Watch.
 const retainedEvents = 8192
 
 // feed holds the latest events. Readers keep their own position, so a slow one cannot delay the writer.
@@ -78,7 +78,7 @@ func (l *Loop) LastEvent() uint64 { return l.Watch(0).Last }
 // Await calls check with each new event, until it returns true or an error. At the start, and after missing
 // events, check gets the zero Event and must query the state. Await fails when ctx ends or the loop stops.
 func (l *Loop) Await(ctx context.Context, check func(Event) (bool, error)) error {
-	// No event follows this position, so the first round resynchronises.
+	// Start beyond the last event, so that the first iteration sees a mismatch and passes the zero Event.
 	for seen := uint64(math.MaxUint64); ; {
 		update := l.Watch(seen)
 		if update.After != seen {

@@ -29,8 +29,8 @@ type AsyncWatcher struct {
 }
 
 // NewAsyncWatcher returns a watcher that buffers until Run or Drain is called.
-func NewAsyncWatcher(to ...Watcher) *AsyncWatcher {
-	return &AsyncWatcher{Watchers: to, wake: make(chan struct{}, 1)}
+func NewAsyncWatcher(watchers ...Watcher) *AsyncWatcher {
+	return &AsyncWatcher{Watchers: watchers, wake: make(chan struct{}, 1)}
 }
 
 // Commit implements Watcher.
@@ -82,9 +82,9 @@ func (a *AsyncWatcher) Drain() {
 // Commit is the durable result of a batch of events.
 type Commit struct {
 	At          work.Time
-	Events      []Event // the facts, in order
+	Events      []Event // the committed state changes (facts), in order
 	Refused     []Refusal
-	Requests    int           // the number of events in the batch
+	Requests    int           // the number of input events in the batch
 	StepTime    time.Duration // time spent in the engine
 	StoreTime   time.Duration // time spent in the journal; 0 if there were no facts
 	SnapshotErr error         // the error of a failed snapshot

@@ -76,7 +76,7 @@ func TestWatcher(t *testing.T) {
 		}
 		after(20 * time.Second) // Enabling MIG takes a while.
 		v := l.View()
-		if len(v.GPUs) != 2 || len(v.Held) != 1 || v.Held[0].Owner.Task != id || v.GPUs[0].Held+v.GPUs[1].Held != 1 ||
+		if len(v.GPUs) != 2 || len(v.Held) != 1 || v.Held[0].Owner.Task != id || v.GPUs[0].SliceCount+v.GPUs[1].SliceCount != 1 ||
 			len(v.Tenants) != 1 || v.Tenants[0].HeldMilli == 0 || v.Tenants[0].LimitGPUs != 3 || len(v.Pools) != 1 || v.Models["H100-80GB"] == nil {
 			t.Errorf("the view is %+v", v)
 		}

@@ -12,11 +12,11 @@ import (
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
-// Writer applies events to an engine and appends the resulting facts to a journal. It is not safe for concurrent
-// use. Loop drives it in real time, and the simulators in virtual time.
+// Writer applies events to an engine and appends the resulting facts (state changes) to a journal. It is not safe for
+// concurrent use. Loop drives it in real time, and the simulators in virtual time.
 type Writer struct {
 	Engine        *engine.Engine
-	Books         *accounting.Ledger // usage accounting; included in snapshots
+	Ledger        *accounting.Ledger // usage accounting; included in snapshots
 	Rollouts      rollout.Controller // included in snapshots
 	journal       journal.Journal    // nil stores nothing
 	snapshotEvery int
@@ -32,14 +32,14 @@ type Writer struct {
 type Reply struct {
 	Task    work.TaskID
 	Err     error
-	Refused []engine.Refusal // for engine.RenewAll
+	Refused []engine.RenewalFailure // for engine.RenewAll
 }
 
 // Batch is the result of a group of events. Its slices are valid until the next Apply.
 type Batch struct {
 	Facts    []engine.Fact
 	First    uint64 // sequence number of the first fact
-	Commands []work.Want
+	Commands []work.Command
 	Replies  []Reply // one for each event, in order
 
 	StepTime, StoreTime time.Duration // time spent in the engine and in the journal
@@ -51,7 +51,7 @@ type Batch struct {
 // NewWriter returns a writer with an empty engine and no journal.
 func NewWriter(cfg engine.Config) *Writer {
 	e := engine.New(cfg)
-	return &Writer{Engine: e, Books: accounting.NewLedger(e)}
+	return &Writer{Engine: e, Ledger: accounting.NewLedger(e)}
 }
 
 // Recover returns a writer with the state stored in a journal. It writes a snapshot every snapshotEvery facts, or
@@ -76,12 +76,12 @@ func Recover(ctx context.Context, cfg engine.Config, j journal.Journal, snapshot
 	return w, nil
 }
 
-// restore loads a snapshot into the engine and the components that follow it.
+// restore loads a snapshot into the engine, the usage ledger and the rollout controller.
 func (w *Writer) restore(cfg engine.Config, snapshot []byte) (err error) {
 	if w.Engine, err = engine.Restore(cfg, snapshot); err != nil {
 		return err
 	}
-	if w.Books, err = accounting.Restore(w.Engine, snapshot); err != nil {
+	if w.Ledger, err = accounting.Restore(w.Engine, snapshot); err != nil {
 		return err
 	}
 	return w.Rollouts.Restore(snapshot)
@@ -90,7 +90,7 @@ func (w *Writer) restore(cfg engine.Config, snapshot []byte) (err error) {
 // replay applies a record from the journal, and returns its fact.
 func (w *Writer) replay(seq uint64, rec []byte) (work.Time, engine.Fact, error) {
 	at, f, err := engine.Decode(rec)
-	if _, foreign := f.(engine.Opaque); err == nil && !foreign {
+	if _, opaque := f.(engine.Opaque); err == nil && !opaque { // Opaque records belong to the rollout, not the engine.
 		err = w.Engine.Replay(at, f)
 	}
 	if err == nil {
@@ -108,11 +108,11 @@ func (w *Writer) Last() uint64 { return w.seq }
 
 // NextDeadline returns when the engine or a rollout next needs a tick.
 func (w *Writer) NextDeadline() (work.Time, bool) {
-	at, due := w.Engine.NextDeadline()
-	if until, running := w.Rollouts.Deadline(); running && (!due || until < at) {
+	at, hasDeadline := w.Engine.NextDeadline()
+	if until, running := w.Rollouts.Deadline(); running && (!hasDeadline || until < at) {
 		return until, true
 	}
-	return at, due
+	return at, hasDeadline
 }
 
 // Apply passes events to the engine and commits their facts atomically. After an error the engine is ahead of the
@@ -142,8 +142,8 @@ func (w *Writer) Decide(now work.Time, evs ...engine.Event) *Batch {
 	b.Replies = b.Replies[:0]
 	for _, ev := range evs {
 		b.Replies = append(b.Replies, w.handle(now, ev))
-		for _, fall := range w.Books.Fallbacks() {
-			w.handle(now, fall)
+		for _, fallback := range w.Ledger.Fallbacks() { // Switch thrashing pools to static mode.
+			w.handle(now, fallback)
 		}
 	}
 	return b
@@ -189,7 +189,7 @@ func (w *Writer) Check() error {
 	if err := w.Engine.Check(); err != nil {
 		return err
 	}
-	return w.Books.Check()
+	return w.Ledger.Check()
 }
 
 // clock returns the current time, or zero in a simulation.
@@ -240,18 +240,18 @@ func (w *Writer) startSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	books := w.Books.State()
-	last := w.Rollouts.Last()
+	ledgerState := w.Ledger.State()
+	lastRollout := w.Rollouts.Last()
 	seq := w.seq
 	done := make(chan error, 1)
 	w.snapshotDone, w.sinceSnapshot = done, 0
 	store := func() {
 		b, err := state.Encode()
 		if err == nil {
-			b, err = books.AddTo(b)
+			b, err = ledgerState.AddTo(b)
 		}
 		if err == nil {
-			b, err = last.AddTo(b)
+			b, err = lastRollout.AddTo(b)
 		}
 		if err == nil {
 			err = w.journal.Snapshot(ctx, seq, b)

@@ -52,7 +52,7 @@ func (m *Metrics) histogram(buckets []float64, name, help string, labels ...stri
 	return v
 }
 
-// desc declares a metric that is computed from the published view at each scrape.
+// desc declares a metric that is computed at each scrape, from the event loop's state snapshot (loop.View).
 func (m *Metrics) desc(kind, name, help string, labels ...string) *prometheus.Desc {
 	m.define(kind, name, help, labels)
 	return prometheus.NewDesc(name, help, labels, nil)

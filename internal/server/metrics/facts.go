@@ -14,7 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Commit implements loop.Watcher. It counts the commit; its facts come through the tracker.
+// Commit implements loop.Watcher. It records the commit's latencies and rejected submissions. Its facts (journaled
+// state changes) are counted by countFact, which the lifecycle tracker calls.
 func (m *Metrics) Commit(c loop.Commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -29,19 +30,20 @@ func (m *Metrics) Commit(c loop.Commit) {
 		m.vecs.snapshotFailures.Inc()
 	}
 	for _, r := range c.Refused {
-		if submit, is := r.Event.(engine.Submit); is {
+		if submit, ok := r.Event.(engine.Submit); ok {
 			m.countRejection(submit.Spec.Pool, r.Err)
 		}
 	}
 }
 
-// countRejection counts a rejected submission. The pool is the caller's text, so it is a label only if it exists.
+// countRejection counts a rejected submission. The pool name is client input, so an unknown pool is labelled "other" to
+// bound cardinality.
 func (m *Metrics) countRejection(pool string, err error) {
 	if !slices.ContainsFunc(m.view.Pools, func(p engine.PoolView) bool { return p.Name == pool }) {
-		pool = other
+		pool = otherLabel
 	}
 	code := work.Code("internal")
-	if e, is := errors.AsType[*work.Error](err); is {
+	if e, ok := errors.AsType[*work.Error](err); ok {
 		code = e.Code
 	}
 	m.vecs.rejected.WithLabelValues(pool, string(code)).Inc()
@@ -74,13 +76,13 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 	case engine.HostMoved:
 		for _, g := range m.view.GPUs {
 			if g.Host == f.Host {
-				v.carveFailed.WithLabelValues(f.Pool, g.Model)
+				v.sliceFailures.WithLabelValues(f.Pool, g.Model) // Export the new pool's series as 0.
 			}
 		}
 	case engine.GPUChanged:
-		if f.Strikes > 0 && f.Until > m.suspectUntil[f.GPU] { // Otherwise the fact repeats a failure.
-			m.suspectUntil[f.GPU] = f.Until
-			v.carveFailed.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU)).Inc()
+		if f.AllocFailures > 0 && f.QuarantinedUntil > m.suspectUntil[f.GPU] { // Only a new failure extends the suspect period.
+			m.suspectUntil[f.GPU] = f.QuarantinedUntil
+			v.sliceFailures.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU)).Inc()
 		}
 	case engine.Faulted:
 		v.faults.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU), f.Code).Inc()
@@ -100,25 +102,25 @@ func (m *Metrics) initPool(pool string) {
 	m.vecs.fallbacks.WithLabelValues(pool)
 	m.vecs.freeRetries.WithLabelValues(pool)
 	m.vecs.scaleOuts.WithLabelValues(pool)
-	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResize, work.MoveRestart, work.MoveAway} {
+	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResize, work.MoveRestart, work.MoveMigrate} {
 		m.vecs.moveFailed.WithLabelValues(pool, string(move))
 		m.vecs.moveDropped.WithLabelValues(pool, string(move))
 	}
-	m.pool(pool)
+	m.ensurePool(pool)
 }
 
-// initGPU notes the model of a GPU, which the view may not have yet, and exports its counter as 0.
+// initGPU records the model of a GPU, which the view may not include yet, and exports its slice failure counter as 0.
 func (m *Metrics) initGPU(n int, pool, model string) {
 	for len(m.gpuModels) <= n {
-		m.gpuModels = append(m.gpuModels, other)
+		m.gpuModels = append(m.gpuModels, otherLabel)
 	}
 	m.gpuModels[n] = model
-	m.vecs.carveFailed.WithLabelValues(pool, model)
+	m.vecs.sliceFailures.WithLabelValues(pool, model)
 }
 
 func (m *Metrics) modelOfGPU(n int) string {
 	if n < 0 || n >= len(m.gpuModels) {
-		return other
+		return otherLabel
 	}
 	return m.gpuModels[n]
 }
@@ -126,7 +128,7 @@ func (m *Metrics) modelOfGPU(n int) string {
 // poolOfGPU is the pool of a GPU in the newest view.
 func (m *Metrics) poolOfGPU(n int) string {
 	if n < 0 || n >= len(m.view.GPUs) {
-		return other
+		return otherLabel
 	}
 	return m.view.Hosts[m.view.GPUs[n].Host].Pool
 }
@@ -135,12 +137,12 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	v, t := &m.vecs, c.Task
 	pool := t.Spec.Pool
 	tenant := m.tenants.value(t.Spec.Tenant)
-	if t.Lease != c.Was.Lease || t.Spec != c.Was.Spec {
-		m.addStatic(&c.Was, -1, c.At)
+	if t.Lease != c.Before.Lease || t.Spec != c.Before.Spec {
+		m.addStatic(&c.Before, -1, c.At)
 		m.addStatic(t, 1, c.At)
 	}
 	if c.Move != "" {
-		v.move.WithLabelValues(pool, string(c.Move)).Observe(c.Took.Seconds())
+		v.move.WithLabelValues(pool, string(c.Move)).Observe(c.MoveDuration.Seconds())
 	}
 	switch f := c.Fact.(type) {
 	case engine.Submitted:
@@ -148,41 +150,41 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 		v.tenantSubmitted.WithLabelValues(tenant).Inc()
 	case engine.Placed:
 		if waited := c.At.Sub(t.EligibleSince()); !c.Lease.Resumes {
-			observe(v.wait.WithLabelValues(pool, t.Spec.Priority.String()), waited, t.ID)
+			observeWithTask(v.wait.WithLabelValues(pool, t.Spec.Priority.String()), waited, t.ID)
 			v.tenantPlaced.WithLabelValues(tenant).Inc()
 			v.tenantWaited.WithLabelValues(tenant).Add(max(0, waited.Seconds()))
 		}
 	case engine.Carved:
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			s := c.Part.Slices[0]
-			v.carve.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())
+			v.sliceCreation.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())
 		}
 	case engine.FreeRetry:
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			v.freeRetries.WithLabelValues(m.poolOfGPU(c.Part.Slices[0].GPU)).Inc()
 		}
-	case engine.Dropped:
-		v.moveDropped.WithLabelValues(pool, string(t.Planned)).Inc()
+	case engine.RestartCancelled:
+		v.moveDropped.WithLabelValues(pool, string(t.PlannedMove)).Inc()
 	case engine.MoveFailed:
 		v.moveFailed.WithLabelValues(pool, string(f.Move)).Inc()
-	case engine.Became:
+	case engine.StateChanged:
 		switch {
-		case f.State == work.StateRunning && c.Was.State == work.Starting:
-			observe(v.start.WithLabelValues(pool), c.At.Sub(t.Lease.Since), t.ID)
+		case f.State == work.StateRunning && c.Before.State == work.Starting:
+			observeWithTask(v.start.WithLabelValues(pool), c.At.Sub(t.Lease.Since), t.ID)
 		case f.State == work.Queued:
 			v.requeued.WithLabelValues(pool, string(f.Reason.Code)).Inc()
 		case f.State.Terminal():
 			v.ended.WithLabelValues(pool, classOf(t.Spec), string(f.State), string(f.Reason.Code)).Inc()
 			v.tenantEnded.WithLabelValues(tenant, string(f.State)).Inc()
 			if t.Started != 0 {
-				observe(v.run.WithLabelValues(pool, classOf(t.Spec)), t.Ran, t.ID)
+				observeWithTask(v.run.WithLabelValues(pool, classOf(t.Spec)), t.PriorRunTime, t.ID)
 			}
 		}
 	}
 }
 
-// observe records a duration with the task's ID as its exemplar, which unlike a label adds no series.
-func observe(o prometheus.Observer, d time.Duration, id work.TaskID) {
+// observeWithTask records a duration with the task's ID as its exemplar, which unlike a label adds no series.
+func observeWithTask(o prometheus.Observer, d time.Duration, id work.TaskID) {
 	exemplar := prometheus.Labels{"task": strconv.FormatUint(uint64(id), 10)}
 	o.(prometheus.ExemplarObserver).ObserveWithExemplar(max(0, d.Seconds()), exemplar) // All histograms support exemplars.
 }
@@ -191,19 +193,20 @@ func observe(o prometheus.Observer, d time.Duration, id work.TaskID) {
 // while parked.
 type staticUse struct {
 	gpus    int
-	seconds float64 // GPU seconds up to at
+	seconds float64 // GPU seconds accrued so far
 	at      work.Time
 }
 
-func (s *staticUse) upTo(at work.Time) {
+func (s *staticUse) accrue(at work.Time) {
 	if at > s.at {
 		s.seconds += float64(s.gpus) * at.Sub(s.at).Seconds()
 		s.at = at
 	}
 }
 
-// pool returns the static use of a pool. From then on, the pool has series.
-func (m *Metrics) pool(name string) *staticUse {
+// ensurePool returns the static usage of a pool, and creates the entry if necessary. Only pools with an entry export
+// queue and savings series.
+func (m *Metrics) ensurePool(name string) *staticUse {
 	if m.pools[name] == nil {
 		m.pools[name] = &staticUse{}
 	}
@@ -213,9 +216,9 @@ func (m *Metrics) pool(name string) *staticUse {
 // addStatic adds a task that has a lease to its pool's static use, or with sign -1 subtracts it.
 func (m *Metrics) addStatic(t *lifecycle.Task, sign int, at work.Time) {
 	if t.Lease != nil {
-		p := m.pool(t.Spec.Pool)
+		p := m.ensurePool(t.Spec.Pool)
 		whole := t.Spec.Request.WholeGPUs()
-		p.upTo(at)
+		p.accrue(at)
 		p.gpus += sign * whole.GPUs * whole.Count()
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Per-GPU series dominate in a large cluster. They bypass the registry, which would validate and sort them at
-// every scrape, and are built here once for each view.
+// Per-GPU series dominate in a large cluster. They bypass the registry, which would validate and sort them at every
+// scrape, and are built here once for each state snapshot (loop.View).
 
 // gpuCache holds the per-GPU metric families of one view.
 type gpuCache struct {
@@ -21,7 +21,7 @@ type gpuCache struct {
 	families []*dto.MetricFamily
 }
 
-func (c *gpuCache) read(v *loop.View, rs []reading) {
+func (c *gpuCache) setView(v *loop.View, rs []reading) {
 	if c.view != v {
 		c.view = v
 		c.readings = rs
@@ -51,7 +51,7 @@ func gpuFamilies() []gpuFamily {
 			}},
 		{"gpupool_gpu_usable", "1 if the GPU is schedulable, 0 if it is suspect, broken or unreachable.", nil,
 			func(v *loop.View, g *loop.GPUView, _ reading) (float64, bool) {
-				return truth(v.Hosts[g.Host].Up && g.Health == gpu.HealthOK), true
+				return boolToFloat(v.Hosts[g.Host].Up && g.Health == gpu.HealthOK), true
 			}},
 		{"gpupool_gpu_utilisation_ratio", "Compute utilisation of a GPU; 0 if unallocated, absent if not measured.", nil,
 			func(_ *loop.View, _ *loop.GPUView, r reading) (float64, bool) { return r.compute, r.compute >= 0 }},
@@ -67,8 +67,8 @@ func (m *Metrics) defineGPUs() {
 // Gather implements prometheus.Gatherer. A follower exports only its process metrics, so that sums across servers
 // count the cluster once.
 func (m *Metrics) Gather() ([]*dto.MetricFamily, error) {
-	if m.follows.Load() {
-		return m.own.Gather()
+	if m.isFollower.Load() {
+		return m.followerRegistry.Gather()
 	}
 	out, err := m.registry.Gather()
 	if err != nil {
@@ -77,7 +77,7 @@ func (m *Metrics) Gather() ([]*dto.MetricFamily, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.gpus.families == nil && m.gpus.view != nil {
-		m.gpus.families = buildGPUs(m.gpus.view, m.gpus.readings, m.opts.GPUs)
+		m.gpus.families = buildGPUs(m.gpus.view, m.gpus.readings, m.opts.MaxGPUs)
 	}
 	out = append(out, m.gpus.families...)
 	slices.SortFunc(out, func(a, b *dto.MetricFamily) int { return strings.Compare(a.GetName(), b.GetName()) })
@@ -91,7 +91,7 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 	labels := make([][]*dto.LabelPair, shown)
 	for i := range labels {
 		g := &v.GPUs[i]
-		labels[i] = pairs(gpuLabels(), strconv.Itoa(i), v.Hosts[g.Host].Name, g.Model, v.Hosts[g.Host].Pool)
+		labels[i] = labelPairs(gpuLabels(), strconv.Itoa(i), v.Hosts[g.Host].Name, g.Model, v.Hosts[g.Host].Pool)
 	}
 	var out []*dto.MetricFamily
 	for _, f := range gpuFamilies() {
@@ -112,12 +112,12 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 			metrics[i].Gauge = &gauges[i]
 			metrics[i].Label = labels[i]
 			if len(f.labels) > 0 {
-				metrics[i].Label = append(slices.Clip(labels[i]), pairs(f.labels, v.GPUs[i].ID)...)
+				metrics[i].Label = append(slices.Clip(labels[i]), labelPairs(f.labels, v.GPUs[i].ID)...)
 			}
 			list = append(list, &metrics[i])
 		}
 		if len(f.labels) == 0 {
-			list = append(list, restOfGPUs(f, v, rs, shown)...)
+			list = append(list, aggregateRemainingGPUs(f, v, rs, shown)...)
 		}
 		if len(list) > 0 {
 			out = append(out, &dto.MetricFamily{Name: &f.name, Help: &f.help, Type: dto.MetricType_GAUGE.Enum(), Metric: list})
@@ -126,13 +126,13 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 	return out
 }
 
-func restOfGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (list []*dto.Metric) {
-	sums := map[kind]float64{}
-	counts := map[kind]float64{}
+func aggregateRemainingGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (list []*dto.Metric) {
+	sums := map[gpuGroup]float64{}
+	counts := map[gpuGroup]float64{}
 	for i := from; i < len(v.GPUs); i++ {
 		g := &v.GPUs[i]
 		if x, known := f.value(v, g, rs[i]); known && g.ID != "" {
-			k := kind{v.Hosts[g.Host].Pool, g.Model}
+			k := gpuGroup{v.Hosts[g.Host].Pool, g.Model}
 			sums[k] += x
 			counts[k]++
 		}
@@ -141,12 +141,12 @@ func restOfGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (list []*dto.
 		if !strings.HasSuffix(f.name, "_bytes") {
 			x /= counts[k]
 		}
-		list = append(list, &dto.Metric{Gauge: &dto.Gauge{Value: &x}, Label: pairs(gpuLabels(), other, other, k.model, k.pool)})
+		list = append(list, &dto.Metric{Gauge: &dto.Gauge{Value: &x}, Label: labelPairs(gpuLabels(), otherLabel, otherLabel, k.model, k.pool)})
 	}
 	return list
 }
 
-func pairs(names []string, values ...string) (out []*dto.LabelPair) {
+func labelPairs(names []string, values ...string) (out []*dto.LabelPair) {
 	for i, v := range values {
 		out = append(out, &dto.LabelPair{Name: &names[i], Value: &v})
 	}

@@ -8,16 +8,16 @@ import (
 
 const mib = 1 << 20
 
-// kind groups the GPUs of one model in one pool.
-type kind struct{ pool, model string }
+// gpuGroup groups the GPUs of one model in one pool.
+type gpuGroup struct{ pool, model string }
 
-// sliceKind groups the slices of one profile.
-type sliceKind struct {
-	kind
+// sliceGroup groups the slices of one profile.
+type sliceGroup struct {
+	gpuGroup
 	profile string
 }
 
-// verdictKey is a health verdict with its source.
+// verdictKey is a health verdict (cordon, drain or broken) with its source.
 type verdictKey struct {
 	by      string // operator or driver
 	verdict gpu.Verdict
@@ -28,17 +28,17 @@ func verdictKeys() []verdictKey {
 	return []verdictKey{{"operator", gpu.VerdictCordon}, {"operator", gpu.VerdictDrain}, {"driver", gpu.VerdictCordon}, {"driver", gpu.VerdictDrain}, {"driver", gpu.VerdictBroken}}
 }
 
-type kindSums struct {
-	states         map[string]int
-	verdicts       map[verdictKey]int
-	held, measured int // thousandths allocated; number of GPUs with samples
-	free           int // whole GPUs
-	idle, stranded int // unallocated thousandths: in total, and on partly allocated GPUs
-	largest        int
-	compute        float64 // sum over the measured GPUs
-	memory, used   int64   // MiB
-	masks          map[gpu.Mask]int
-	profiles       map[string]int
+type groupSums struct {
+	states                   map[string]int
+	verdicts                 map[verdictKey]int
+	heldMilli, measuredGPUs  int // measuredGPUs counts those with samples
+	free                     int // whole GPUs
+	freeMilli, strandedMilli int // stranded: free, but on partly allocated GPUs
+	maxFreeOnHost            int
+	compute                  float64          // sum over the measured GPUs
+	memory, used             int64            // MiB
+	masks                    map[gpu.Mask]int // number of GPUs by their occupied MIG slots
+	profiles                 map[string]int   // number of allocated slices by profile
 }
 
 // reading is the measured usage of one GPU.
@@ -54,25 +54,25 @@ type sliceSums struct {
 }
 
 // readings aggregates a view's samples by GPU and by slice profile.
-func readings(v *loop.View) ([]reading, map[sliceKind]*sliceSums) {
+func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 	type key struct {
 		owner work.Owner
 		gpu   string
 	}
 	samples := map[key]int{} // index in all
-	type flat struct {
+	type sampleSum struct {
 		compute float64
 		memMiB  int64
 		n       int
 	}
-	var all []flat
+	var all []sampleSum
 	for _, ss := range v.Samples {
 		for _, s := range ss {
 			k := key{s.Owner, s.GPUID}
-			i, is := samples[k]
-			if !is { // An owner may hold several slices of a GPU, which are averaged.
+			i, ok := samples[k]
+			if !ok { // An owner may hold several slices of a GPU, which are averaged.
 				i = len(all)
-				samples[k], all = i, append(all, flat{})
+				samples[k], all = i, append(all, sampleSum{})
 			}
 			all[i].n++
 			if s.Compute < 0 || all[i].compute < 0 {
@@ -84,13 +84,13 @@ func readings(v *loop.View) ([]reading, map[sliceKind]*sliceSums) {
 		}
 	}
 	out := make([]reading, len(v.GPUs))
-	bySlice := map[sliceKind]*sliceSums{}
+	bySlice := map[sliceGroup]*sliceSums{}
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		r := &out[i]
-		for _, h := range v.Held[g.First : g.First+g.Held] {
-			k, is := samples[key{h.Owner, g.ID}]
-			if !is || all[k].compute < 0 {
+		for _, h := range v.Held[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+			k, ok := samples[key{h.Owner, g.ID}]
+			if !ok || all[k].compute < 0 {
 				r.compute = -1
 				break
 			}
@@ -98,7 +98,7 @@ func readings(v *loop.View) ([]reading, map[sliceKind]*sliceSums) {
 			compute := x.compute / float64(x.n)
 			r.compute += compute * float64(h.Milli) / 1000
 			r.memMiB += x.memMiB / int64(x.n)
-			c := sliceKind{kind{v.Hosts[g.Host].Pool, g.Model}, profileOf(h.Mode, h.Profile)}
+			c := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(h.Mode, h.Profile)}
 			s := bySlice[c]
 			if s == nil {
 				s = &sliceSums{}
@@ -120,7 +120,7 @@ func stateOf(v *loop.View, g *loop.GPUView) string {
 		return "unreachable"
 	case g.Health != gpu.HealthOK:
 		return string(g.Health)
-	case g.Held == 0:
+	case g.SliceCount == 0:
 		return "free"
 	case g.Milli >= 1000 || g.Mode == gpu.ModeWhole:
 		return "full"
@@ -132,62 +132,62 @@ func gpuStates() []string {
 	return []string{"free", "part", "full", string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken), "unreachable"}
 }
 
-func sumKinds(v *loop.View, rs []reading) map[kind]*kindSums {
-	kinds := map[kind]*kindSums{}
-	type place struct {
-		kind
+func sumGroups(v *loop.View, rs []reading) map[gpuGroup]*groupSums {
+	groups := map[gpuGroup]*groupSums{}
+	type hostGroup struct {
+		gpuGroup
 		host int
 	}
-	freeOn := map[place]int{}
+	freeByHost := map[hostGroup]int{}
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		if g.ID == "" { // The GPU was removed.
 			continue
 		}
-		k := kind{v.Hosts[g.Host].Pool, g.Model}
-		x := kinds[k]
-		if x == nil {
-			x = &kindSums{states: map[string]int{}, verdicts: map[verdictKey]int{}, masks: map[gpu.Mask]int{}, profiles: map[string]int{}}
-			kinds[k] = x
+		k := gpuGroup{v.Hosts[g.Host].Pool, g.Model}
+		sums := groups[k]
+		if sums == nil {
+			sums = &groupSums{states: map[string]int{}, verdicts: map[verdictKey]int{}, masks: map[gpu.Mask]int{}, profiles: map[string]int{}}
+			groups[k] = sums
 		}
 		state := stateOf(v, g)
-		x.states[state]++
-		x.verdicts[verdictKey{"operator", g.Operator}]++
-		x.verdicts[verdictKey{"driver", g.Driver}]++
-		x.held += g.Milli
-		for _, h := range v.Held[g.First : g.First+g.Held] {
-			x.profiles[profileOf(h.Mode, h.Profile)]++
+		sums.states[state]++
+		sums.verdicts[verdictKey{"operator", g.Operator}]++
+		sums.verdicts[verdictKey{"driver", g.Driver}]++
+		sums.heldMilli += g.Milli
+		for _, h := range v.Held[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+			sums.profiles[profileOf(h.Mode, h.Profile)]++
 		}
-		x.measure(v, g, state, rs[i])
+		sums.addGPU(v, g, state, rs[i])
 		if state == "free" {
-			x.free++
-			freeOn[place{k, g.Host}]++
-			x.largest = max(x.largest, freeOn[place{k, g.Host}])
+			sums.free++
+			freeByHost[hostGroup{k, g.Host}]++
+			sums.maxFreeOnHost = max(sums.maxFreeOnHost, freeByHost[hostGroup{k, g.Host}])
 		}
 	}
-	return kinds
+	return groups
 }
 
-// measure adds the capacity and usage of a GPU, if it is schedulable.
-func (x *kindSums) measure(v *loop.View, g *loop.GPUView, state string, r reading) {
+// addGPU adds the capacity and usage of a GPU, if it is schedulable.
+func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r reading) {
 	if state != "free" && state != "part" && state != "full" {
 		return
 	}
-	x.memory += v.Models[g.Model].Model.MemoryMiB
-	x.used += r.memMiB
+	sums.memory += v.Models[g.Model].Model.MemoryMiB
+	sums.used += r.memMiB
 	if r.compute >= 0 {
-		x.compute += r.compute
-		x.measured++
+		sums.compute += r.compute
+		sums.measuredGPUs++
 	}
 	switch state {
 	case "free":
-		x.idle += 1000
-		x.masks[0]++
+		sums.freeMilli += 1000
+		sums.masks[0]++
 	case "part":
-		x.idle += 1000 - g.Milli
-		x.stranded += 1000 - g.Milli
+		sums.freeMilli += 1000 - g.Milli
+		sums.strandedMilli += 1000 - g.Milli
 		if g.Mode == gpu.ModeMIG {
-			x.masks[g.Mask]++
+			sums.masks[g.Mask]++
 		}
 	}
 }
@@ -195,30 +195,30 @@ func (x *kindSums) measure(v *loop.View, g *loop.GPUView, state string, r readin
 func (m *Metrics) collectHardware(s sink) {
 	v := m.view
 	rs, bySlice := readings(v)
-	m.gpus.read(v, rs)
-	for k, x := range sumKinds(v, rs) {
+	m.gpus.setView(v, rs)
+	for k, sums := range sumGroups(v, rs) {
 		for _, state := range gpuStates() {
-			s.gauge(m.state.gpus, float64(x.states[state]), k.pool, k.model, state)
+			s.gauge(m.state.gpus, float64(sums.states[state]), k.pool, k.model, state)
 		}
 		for _, w := range verdictKeys() {
-			s.gauge(m.state.wanted, float64(x.verdicts[w]), k.pool, k.model, w.by, string(w.verdict))
+			s.gauge(m.state.verdicts, float64(sums.verdicts[w]), k.pool, k.model, w.by, string(w.verdict))
 		}
-		s.gauge(m.state.heldGPUs, float64(x.held)/1000, k.pool, k.model)
-		s.gauge(m.state.largest, float64(x.largest), k.pool, k.model)
-		s.gauge(m.state.fragmentation, ratio(float64(x.stranded), float64(x.idle)), k.pool, k.model)
-		s.gauge(m.state.memUsed, float64(x.used)*mib, k.pool, k.model)
-		s.gauge(m.state.mem, float64(x.memory)*mib, k.pool, k.model)
-		if x.measured > 0 {
-			s.gauge(m.state.util, x.compute/float64(x.measured), k.pool, k.model)
+		s.gauge(m.state.heldGPUs, float64(sums.heldMilli)/1000, k.pool, k.model)
+		s.gauge(m.state.maxFreeOnHost, float64(sums.maxFreeOnHost), k.pool, k.model)
+		s.gauge(m.state.fragmentation, ratio(float64(sums.strandedMilli), float64(sums.freeMilli)), k.pool, k.model)
+		s.gauge(m.state.memUsed, float64(sums.used)*mib, k.pool, k.model)
+		s.gauge(m.state.mem, float64(sums.memory)*mib, k.pool, k.model)
+		if sums.measuredGPUs > 0 {
+			s.gauge(m.state.util, sums.compute/float64(sums.measuredGPUs), k.pool, k.model)
 		}
-		for profile, n := range x.profiles {
+		for profile, n := range sums.profiles {
 			s.gauge(m.state.slicesHeld, float64(n), k.pool, k.model, profile)
 		}
-		s.gauge(m.state.placeable, float64(x.free), k.pool, k.model, "whole")
+		s.gauge(m.state.placeable, float64(sums.free), k.pool, k.model, "whole")
 		geo := v.Models[k.model]
 		for i, p := range geo.Model.Profiles {
 			n := 0
-			for mask, gpus := range x.masks {
+			for mask, gpus := range sums.masks {
 				n += gpus * geo.Count(i, mask)
 			}
 			s.gauge(m.state.placeable, float64(n), k.pool, k.model, p.Name)

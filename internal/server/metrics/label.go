@@ -19,7 +19,7 @@ func (b *labelLimiter) value(s string) string {
 	case b.known[s]:
 		return s
 	case len(b.known) >= b.limit:
-		return other
+		return otherLabel
 	case b.known == nil:
 		b.known = map[string]bool{}
 	}

@@ -1,5 +1,5 @@
 // Package metrics exports Prometheus metrics (docs/metrics.md). Counters and histograms come from the event loop's
-// facts, and gauges from its published view.
+// facts (journaled state changes), and gauges from its periodic state snapshot (loop.View).
 //
 // Facts are counted outside the writer's goroutine, and a scrape never takes the engine's lock. A scrape's cost
 // grows with the GPUs and the unfinished tasks. The number of series does not depend on tasks.
@@ -23,10 +23,10 @@ import (
 
 // Options configure Metrics. Zero values select the defaults.
 type Options struct {
-	Version string
-	Tenants int                // maximum number of tenant label values
-	GPUs    int                // maximum number of GPUs with their own series
-	Bounds  map[string]float64 // alert thresholds by name
+	Version         string
+	MaxTenants      int                // maximum number of tenant label values
+	MaxGPUs         int                // maximum number of GPUs with their own series
+	AlertThresholds map[string]float64 // alert thresholds by name
 }
 
 // Default limits on label cardinality.
@@ -35,29 +35,29 @@ const (
 	DefaultGPUs    = 20_000
 )
 
-// other is the label value of all tenants or GPUs beyond the limit.
-const other = "other"
+// otherLabel is the label value of all tenants or GPUs beyond the limit.
+const otherLabel = "other"
 
 // Metrics is a loop.Watcher and an HTTP handler. It has a registry of its own.
 type Metrics struct {
-	opts     Options
-	registry *prometheus.Registry
-	own      *prometheus.Registry // the subset that a follower exports
-	follows  atomic.Bool
-	defs     []Def
-	vecs     vecs
-	state    stateDescs
-	role     roleMetrics
-	models   *modelMetrics
+	opts             Options
+	registry         *prometheus.Registry
+	followerRegistry *prometheus.Registry // the subset that a follower exports
+	isFollower       atomic.Bool
+	defs             []Def
+	vecs             vecs
+	state            stateDescs
+	role             roleMetrics
+	models           *modelMetrics
 
-	dropped atomic.Pointer[func() uint64] // counts dropped spans; nil without tracing
+	droppedSpans atomic.Pointer[func() uint64] // counts dropped spans; nil without tracing
 
-	tasks *lifecycle.Tracker // its lock comes before mu
+	tasks *lifecycle.Tracker // lock order: the tracker's lock, then mu
 
 	mu      sync.Mutex // guards the fields below
 	tenants labelLimiter
 	view    *loop.View
-	gpuTime integrals
+	gpuTime gpuTimeTotals
 	gpus    gpuCache
 
 	committed    work.Time // the engine's clock at the newest commit
@@ -69,11 +69,11 @@ type Metrics struct {
 // New returns metrics that observe a tracker. Register both with a loop.AsyncWatcher, the Metrics first, and seed
 // both before each event loop starts.
 func New(o Options, tasks *lifecycle.Tracker) *Metrics {
-	o.Tenants = cmp.Or(o.Tenants, DefaultTenants)
-	o.GPUs = cmp.Or(o.GPUs, DefaultGPUs)
+	o.MaxTenants = cmp.Or(o.MaxTenants, DefaultTenants)
+	o.MaxGPUs = cmp.Or(o.MaxGPUs, DefaultGPUs)
 	m := &Metrics{
-		opts: o, registry: prometheus.NewRegistry(), own: prometheus.NewRegistry(), tasks: tasks,
-		tenants: labelLimiter{limit: o.Tenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
+		opts: o, registry: prometheus.NewRegistry(), followerRegistry: prometheus.NewRegistry(), tasks: tasks,
+		tenants: labelLimiter{limit: o.MaxTenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
 	}
 	tasks.Observe(m.countFact)
 	m.vecs = m.newVecs()
@@ -83,23 +83,23 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	build := m.gauge("gpupool_build_info", "Always 1; the labels give the gpupool and Go versions.", "version", "goversion")
 	build.WithLabelValues(o.Version, runtime.Version()).Set(1)
 	bound := m.gauge("gpupool_alert_bound", "Alert thresholds, from the alerts and agent sections of the configuration.", "bound")
-	for name, x := range o.Bounds {
+	for name, x := range o.AlertThresholds {
 		bound.WithLabelValues(name).Set(x)
 	}
 	m.counterFunc("gpupool_trace_spans_dropped_total", "Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
-		if dropped := m.dropped.Load(); dropped != nil {
+		if dropped := m.droppedSpans.Load(); dropped != nil {
 			return float64((*dropped)())
 		}
 		return 0
 	})
-	own := []prometheus.Collector{collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})}
-	m.registry.MustRegister(append(own, m)...)
-	m.own.MustRegister(append(own, build, bound, m.role.leader, m.role.records, m.role.seconds)...)
+	processCollectors := []prometheus.Collector{collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})}
+	m.registry.MustRegister(append(processCollectors, m)...)
+	m.followerRegistry.MustRegister(append(processCollectors, build, bound, m.role.leader, m.role.lagRecords, m.role.lagSeconds)...)
 	return m
 }
 
-// Traces registers the counter of dropped spans.
-func (m *Metrics) Traces(dropped func() uint64) { m.dropped.Store(&dropped) }
+// SetDroppedSpansFunc registers the counter of dropped spans.
+func (m *Metrics) SetDroppedSpansFunc(dropped func() uint64) { m.droppedSpans.Store(&dropped) }
 
 // Seed initializes the metrics from a loop that has not started yet. Seed the tracker first.
 func (m *Metrics) Seed(v *loop.View) {
@@ -132,7 +132,7 @@ func (m *Metrics) Seed(v *loop.View) {
 func (m *Metrics) Published(v *loop.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.gpuTime.upTo(m.view, v.At, &m.tenants)
+	m.gpuTime.accrue(m.view, v.At, &m.tenants)
 	m.view = v
 }
 

@@ -128,7 +128,7 @@ func TestDroppedMove(t *testing.T) {
 	w.show(0)
 	w.has(`gpupool_moves_dropped_total{move="resize",pool="p0"} 0`)
 	w.f.Commit(loop.Commit{At: w.now, Events: []loop.Event{
-		{Fact: engine.Planned{Task: id, Plan: engine.Plan{Move: work.MoveResize}}, Task: id}, {Fact: engine.Dropped{Task: id}, Task: id}}})
+		{Fact: engine.RestartPlanned{Task: id, Plan: engine.RestartPlan{Move: work.MoveResize}}, Task: id}, {Fact: engine.RestartCancelled{Task: id}, Task: id}}})
 	w.has(`gpupool_moves_dropped_total{move="resize",pool="p0"} 1`)
 }
 
@@ -137,7 +137,7 @@ func TestOverdue(t *testing.T) {
 	id := w.submit(spec(0, "1"))
 	w.answer(all)
 	w.tell(engine.Cancel{Task: id, By: "ann"})
-	w.answer(func(c work.Want) bool { return c.Do != work.Free })
+	w.answer(func(c work.Command) bool { return c.Action != work.Free })
 	w.tell(engine.FreeFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "in use"})
 	w.show(0)
 	w.has(`gpupool_parts_freeing{pool="p0"} 1`, `gpupool_free_retries_total{pool="p0"} 1`)
@@ -151,7 +151,7 @@ func TestCarveFails(t *testing.T) {
 	id := w.submit(spec(0, "1"))
 	w.tell(engine.CarveFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "no"})
 	w.show(0)
-	w.tell(engine.SetGPUVerdict{GPU: 0, Do: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
+	w.tell(engine.SetGPUVerdict{GPU: 0, Action: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
 	w.tell(engine.SetGPUVerdict{GPU: 0, By: "ann"})
 	w.has(`gpupool_carves_failed_total{model="H100-80GB",pool="p0"} 1`, `gpupool_tasks_requeued_total{pool="p0",reason="carve_failed"} 1`, `gpupool_gpus{model="H100-80GB",pool="p0",state="suspect"} 1`)
 }
@@ -168,7 +168,7 @@ func TestHealth(t *testing.T) {
 	}
 	see()
 	see() // the same fault
-	w.tell(engine.SetGPUVerdict{GPU: 1, Do: gpu.VerdictCordon, By: "ann"})
+	w.tell(engine.SetGPUVerdict{GPU: 1, Action: gpu.VerdictCordon, By: "ann"})
 	see(engine.Verdict{ID: w.e.GPUs()[2].ID, Do: gpu.VerdictDrain, Why: "XID 48"}, engine.Verdict{ID: w.e.GPUs()[1].ID, Do: gpu.VerdictCordon, Why: "XID 63"})
 	w.show(0)
 	of := func(by, verdict string) string {
@@ -199,7 +199,7 @@ func TestModes(t *testing.T) {
 // Tenants and GPUs beyond the label limits are aggregated, and totals are preserved.
 func TestBounds(t *testing.T) {
 	w := newWorld(t, 16, 16, 5)
-	w.m.opts.GPUs, w.m.tenants.limit = 3, 2
+	w.m.opts.MaxGPUs, w.m.tenants.limit = 3, 2
 	for i := range 5 {
 		w.submit(spec(i, "1"))
 	}
@@ -225,7 +225,7 @@ func TestAgreesWithEngine(t *testing.T) {
 			w.now += work.Time(r.IntN(20)) * second
 			w.anything(r)
 			if r.IntN(3) > 0 {
-				w.answer(func(work.Want) bool { return r.IntN(4) > 0 })
+				w.answer(func(work.Command) bool { return r.IntN(4) > 0 })
 			}
 			if i%4 == 0 {
 				w.agrees(w.m, seed)
@@ -316,8 +316,8 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 		}
 		var want work.Time
 		for _, t := range w.e.Tasks() {
-			inLine := t.Spec.Pool == p.Name && (t.State == work.Queued && !t.Held && t.Awaits == 0 ||
-				t.State == work.Parked && t.Awake && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseParked && !t.Lease().Closing)
+			inLine := t.Spec.Pool == p.Name && (t.State == work.Queued && !t.Held && t.PendingDependencies == 0 ||
+				t.State == work.Parked && t.WakeRequested && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseParked && !t.Lease().Closing)
 			if inLine && (want == 0 || t.Queued < want) {
 				want = t.Queued
 			}
@@ -464,7 +464,7 @@ func labelNames(m *dto.Metric) []string {
 
 // Metrics can be seeded from a recovered loop.
 func TestSeeded(t *testing.T) {
-	m := seeded(t, Options{Bounds: map[string]float64{"waiting_above": 5}}, engine.Config{}, memory.New())
+	m := seeded(t, Options{AlertThresholds: map[string]float64{"waiting_above": 5}}, engine.Config{}, memory.New())
 	if got := m.scrape(t, ""); !strings.Contains(got, `gpupool_alert_bound{bound="waiting_above"} 5`) || !strings.Contains(got, "process_cpu_seconds_total") {
 		t.Error("there is no bound, or nothing about the process")
 	}
@@ -472,7 +472,7 @@ func TestSeeded(t *testing.T) {
 	if got := m.scrape(t, ""); !strings.Contains(got, lost+"0\n") {
 		t.Error("without traces spans are lost")
 	}
-	m.Traces(func() uint64 { return 17 })
+	m.SetDroppedSpansFunc(func() uint64 { return 17 })
 	if got := m.scrape(t, ""); !strings.Contains(got, lost+"17\n") {
 		t.Error("lost spans are not counted")
 	}

@@ -9,36 +9,36 @@ import (
 
 // modelMetrics holds the metrics of the model gateway.
 type modelMetrics struct {
-	requests, good, tokens, seconds *prometheus.CounterVec
-	ttft, interToken                *prometheus.HistogramVec
-	states, kvUse, prefixHits, gpus *prometheus.GaugeVec
-	waiting, switches               prometheus.Gauge
+	requests, sloVerdicts, tokens, sloSeconds *prometheus.CounterVec
+	ttft, interToken                          *prometheus.HistogramVec
+	states, kvUse, prefixHits, gpus           *prometheus.GaugeVec
+	waiting, switches                         prometheus.Gauge
 
 	names labelLimiter // limits the model label; guarded by Metrics.mu
 }
 
 func (m *Metrics) newModels() *modelMetrics {
-	wait := []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}
-	gap := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
+	ttftBuckets := []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}
+	interTokenBuckets := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
 	return &modelMetrics{
-		names:      labelLimiter{limit: m.opts.Tenants},
-		requests:   m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
-		good:       m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
-		tokens:     m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
-		seconds:    m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
-		ttft:       m.histogram(wait, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
-		interToken: m.histogram(gap, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
-		states:     m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
-		kvUse:      m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
-		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
-		gpus:       m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
-		waiting:    m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
-		switches:   m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
+		names:       labelLimiter{limit: m.opts.MaxTenants},
+		requests:    m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
+		sloVerdicts: m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
+		tokens:      m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
+		sloSeconds:  m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
+		ttft:        m.histogram(ttftBuckets, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
+		interToken:  m.histogram(interTokenBuckets, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
+		states:      m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
+		kvUse:       m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
+		prefixHits:  m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
+		gpus:        m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
+		waiting:     m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
+		switches:    m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
 }
 
-// Answered implements openai.Used.
-func (m *Metrics) Answered(u openai.Usage) {
+// RecordUsage implements openai.Recorder.
+func (m *Metrics) RecordUsage(u openai.Usage) {
 	x := m.models
 	m.mu.Lock()
 	tenant := m.tenants.value(u.Tenant)
@@ -46,32 +46,32 @@ func (m *Metrics) Answered(u openai.Usage) {
 	m.mu.Unlock()
 	result := "ok"
 	switch {
-	case u.Left:
+	case u.Disconnected:
 		result = "left"
 	case u.Error != "":
 		result = "failed"
 	}
 	x.requests.WithLabelValues(model, tenant, result).Inc()
-	x.tokens.WithLabelValues(model, tenant, "prompt").Add(float64(u.Prompt))
-	x.tokens.WithLabelValues(model, tenant, "answer").Add(float64(u.Tokens))
+	x.tokens.WithLabelValues(model, tenant, "prompt").Add(float64(u.PromptTokens))
+	x.tokens.WithLabelValues(model, tenant, "answer").Add(float64(u.OutputTokens))
 	if u.Good() {
-		x.good.WithLabelValues(model, "good").Inc()
-	} else if u.Judged() {
-		x.good.WithLabelValues(model, "bad").Inc()
+		x.sloVerdicts.WithLabelValues(model, "good").Inc()
+	} else if u.CountsTowardSLO() {
+		x.sloVerdicts.WithLabelValues(model, "bad").Inc()
 	}
-	if u.First == 0 {
+	if u.TTFT == 0 {
 		return
 	}
-	x.ttft.WithLabelValues(model).Observe(u.First.Seconds())
+	x.ttft.WithLabelValues(model).Observe(u.TTFT.Seconds())
 	for _, gap := range u.Gaps {
 		x.interToken.WithLabelValues(model).Observe(gap.Seconds())
 	}
-	x.seconds.WithLabelValues(model, "kept").Add(u.OnTime.Seconds())
-	x.seconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())
+	x.sloSeconds.WithLabelValues(model, "kept").Add(u.OnTime.Seconds())
+	x.sloSeconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())
 }
 
-// Models sets the model gauges from the models' statuses and the number of swaps.
-func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
+// SetModels sets the model gauges from the models' statuses and the number of swaps.
+func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.models.kvUse.Reset()
@@ -92,8 +92,8 @@ func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
 	m.models.switches.Set(float64(switches))
 }
 
-// ModelGPUs sets the GPUs that models hold, and the GPUs that static or dedicated placement would need.
-func (m *Metrics) ModelGPUs(held, static, dedicated float64) {
+// SetModelGPUs sets the GPUs that models hold, and the GPUs that static or dedicated placement would need.
+func (m *Metrics) SetModelGPUs(held, static, dedicated float64) {
 	m.models.gpus.WithLabelValues("held").Set(held)
 	m.models.gpus.WithLabelValues("static").Set(static)
 	m.models.gpus.WithLabelValues("dedicated").Set(dedicated)

@@ -12,11 +12,11 @@ import (
 )
 
 func TestModelSeries(t *testing.T) {
-	m := New(Options{Tenants: 1}, lifecycle.NewTracker())
-	m.Answered(openai.Usage{Model: "a", Tenant: "t", Error: string(work.CodeUnavailable)})
-	m.Answered(openai.Usage{Model: "a", Tenant: "t", Left: true, First: time.Second, Gaps: []time.Duration{1, 2}})
-	m.Answered(openai.Usage{Model: "b", Tenant: "u", Prompt: 7})
-	m.Models(map[string]apitype.Model{"a": {State: "awake", Cache: &apitype.ModelCache{KVUse: 0.5}}, "b": {State: "cold", Waiting: 3}}, 0)
+	m := New(Options{MaxTenants: 1}, lifecycle.NewTracker())
+	m.RecordUsage(openai.Usage{Model: "a", Tenant: "t", Error: string(work.CodeUnavailable)})
+	m.RecordUsage(openai.Usage{Model: "a", Tenant: "t", Disconnected: true, TTFT: time.Second, Gaps: []time.Duration{1, 2}})
+	m.RecordUsage(openai.Usage{Model: "b", Tenant: "u", PromptTokens: 7})
+	m.SetModels(map[string]apitype.Model{"a": {State: "awake", Cache: &apitype.ModelCache{KVUse: 0.5}}, "b": {State: "cold", Waiting: 3}}, 0)
 	got := m.scrape(t, "")
 	for _, want := range []string{
 		`gpupool_model_requests_total{model="a",result="failed",tenant="t"} 1`,

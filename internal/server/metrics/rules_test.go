@@ -20,7 +20,7 @@ const rulesDir = "../../../deploy/prometheus/"
 // promtool runs promtool, or skips the test if it is not installed.
 func promtool(t *testing.T, stdin string, args ...string) {
 	t.Helper()
-	hosttest.Programs(t, "promtool")
+	hosttest.RequirePrograms(t, "promtool")
 	cmd := exec.CommandContext(t.Context(), "promtool", args...)
 	cmd.Stdin = strings.NewReader(stdin)
 	cmd.Dir = rulesDir

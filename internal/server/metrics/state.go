@@ -10,15 +10,15 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// stateDescs are the metrics that are made from the view and the tracker for each scrape.
+// stateDescs describe the metrics that each scrape computes from the state snapshot (loop.View) and the task tracker.
 type stateDescs struct {
-	gpus, wanted, heldGPUs, slicesHeld, placeable, fragmentation, largest *prometheus.Desc
-	util, memUsed, mem, sliceUtil, sliceMem                               *prometheus.Desc
-	queue, back, oldest, ttl                                              *prometheus.Desc
-	mode, fallen, idle, parked                                            *prometheus.Desc
-	lent, lentSeconds, loans, called, returned, longest                   *prometheus.Desc
-	tenantHeld, tenantLimit, tenantGuarantee, tenantWaiting, tenantUsed   *prometheus.Desc
-	static, staticSeconds, heldSeconds, freeing, freeingOldest, viewedAt  *prometheus.Desc
+	gpus, verdicts, heldGPUs, slicesHeld, placeable, fragmentation, maxFreeOnHost *prometheus.Desc
+	util, memUsed, mem, sliceUtil, sliceMem                                       *prometheus.Desc
+	queue, queueGated, queueOldest, queueTTLUsed                                  *prometheus.Desc
+	mode, fallenBack, idle, parked                                                *prometheus.Desc
+	lent, lentSeconds, loans, reclaims, reclaimSeconds, maxReclaimSeconds         *prometheus.Desc
+	tenantHeld, tenantLimit, tenantGuarantee, tenantWaiting, tenantUsed           *prometheus.Desc
+	static, staticSeconds, heldSeconds, freeing, freeingOldest, viewedAt          *prometheus.Desc
 }
 
 func (m *Metrics) newState() stateDescs {
@@ -26,12 +26,12 @@ func (m *Metrics) newState() stateDescs {
 	m.defineGPUs()
 	return stateDescs{
 		gpus:          m.desc(gauge, "gpupool_gpus", "GPUs by state: free, part (partly allocated), full, suspect (a slice creation failed recently), cordoned, draining, drained, broken or unreachable.", "pool", "model", "state"),
-		wanted:        m.desc(gauge, "gpupool_gpu_verdicts", "GPUs marked cordoned, drained or broken, by an operator or by the driver. A GPU may be marked by both.", "pool", "model", "by", "verdict"),
+		verdicts:      m.desc(gauge, "gpupool_gpu_verdicts", "GPUs marked cordoned, drained or broken, by an operator or by the driver. A GPU may be marked by both.", "pool", "model", "by", "verdict"),
 		heldGPUs:      m.desc(gauge, "gpupool_held_gpus", "Allocated GPUs; slices count as fractions.", "pool", "model"),
 		slicesHeld:    m.desc(gauge, "gpupool_slices_held", "Allocated slices by profile: a MIG profile, whole or share.", "pool", "model", "profile"),
 		placeable:     m.desc(gauge, "gpupool_slices_placeable", "Additional slices of this profile that would fit, if no others were placed.", "pool", "model", "profile"),
 		fragmentation: m.desc(gauge, "gpupool_fragmentation_ratio", "Fraction of the free capacity that is on partly allocated GPUs; 0 if nothing is free.", "pool", "model"),
-		largest:       m.desc(gauge, "gpupool_free_gpus_largest_host", "Largest number of free whole GPUs on one host.", "pool", "model"),
+		maxFreeOnHost: m.desc(gauge, "gpupool_free_gpus_largest_host", "Largest number of free whole GPUs on one host.", "pool", "model"),
 
 		util:      m.desc(gauge, "gpupool_pool_utilisation_ratio", "Mean compute utilisation of usable GPUs; unallocated capacity counts as 0, and unmeasured capacity is excluded.", "pool", "model"),
 		memUsed:   m.desc(gauge, "gpupool_pool_memory_used_bytes", "GPU memory in use.", "pool", "model"),
@@ -39,22 +39,22 @@ func (m *Metrics) newState() stateDescs {
 		sliceUtil: m.desc(gauge, "gpupool_slice_utilisation_ratio", "Mean compute utilisation of slices, each relative to its own size.", "pool", "model", "profile"),
 		sliceMem:  m.desc(gauge, "gpupool_slice_memory_used_bytes", "GPU memory in use by slices.", "pool", "model", "profile"),
 
-		queue:  m.desc(gauge, "gpupool_queue_tasks", "Queued tasks that are eligible to start.", "pool", "priority"),
-		back:   m.desc(gauge, "gpupool_queue_held_back_tasks", "Queued tasks that are held or wait for dependencies.", "pool"),
-		oldest: m.desc(gauge, "gpupool_queue_oldest_seconds", "Longest current queue wait; 0 if the queue is empty.", "pool", "priority"),
-		ttl:    m.desc(gauge, "gpupool_queue_oldest_ttl_ratio", "Largest fraction of its TTL that a queued task has used; at 1 it expires.", "pool", "priority"),
+		queue:        m.desc(gauge, "gpupool_queue_tasks", "Queued tasks that are eligible to start.", "pool", "priority"),
+		queueGated:   m.desc(gauge, "gpupool_queue_held_back_tasks", "Queued tasks that are held or wait for dependencies.", "pool"),
+		queueOldest:  m.desc(gauge, "gpupool_queue_oldest_seconds", "Longest current queue wait; 0 if the queue is empty.", "pool", "priority"),
+		queueTTLUsed: m.desc(gauge, "gpupool_queue_oldest_ttl_ratio", "Largest fraction of its TTL that a queued task has used; at 1 it expires.", "pool", "priority"),
 
-		mode:   m.desc(gauge, "gpupool_pool_mode", "1 for the pool's current mode, 0 for the others.", "pool", "mode"),
-		fallen: m.desc(gauge, "gpupool_pool_fallen_back", "1 while a pool is in a more conservative mode than configured, by automatic fallback or by hand.", "pool"),
-		idle:   m.desc(gauge, "gpupool_pool_idle_tasks", "Running tasks whose GPUs are idle.", "pool"),
-		parked: m.desc(gauge, "gpupool_pool_parked_tasks", "Parked tasks.", "pool"),
+		mode:       m.desc(gauge, "gpupool_pool_mode", "1 for the pool's current mode, 0 for the others.", "pool", "mode"),
+		fallenBack: m.desc(gauge, "gpupool_pool_fallen_back", "1 while a pool is in a more conservative mode than configured, by automatic fallback or by hand.", "pool"),
+		idle:       m.desc(gauge, "gpupool_pool_idle_tasks", "Running tasks whose GPUs are idle.", "pool"),
+		parked:     m.desc(gauge, "gpupool_pool_parked_tasks", "Parked tasks.", "pool"),
 
-		lent:        m.desc(gauge, "gpupool_lent_gpus", "GPUs currently lent.", "lender", "borrower"),
-		lentSeconds: m.desc(counter, "gpupool_lent_gpu_seconds_total", "GPU seconds lent since the journal was created.", "lender", "borrower"),
-		loans:       m.desc(counter, "gpupool_loans_total", "Loans since the journal was created.", "lender", "borrower"),
-		called:      m.desc(counter, "gpupool_loans_called_total", "Loans that were reclaimed.", "lender", "borrower"),
-		returned:    m.desc(counter, "gpupool_loan_return_seconds_total", "Total time taken to reclaim loans.", "lender", "borrower"),
-		longest:     m.desc(gauge, "gpupool_loan_return_longest_seconds", "Longest time taken to reclaim a loan.", "lender", "borrower"),
+		lent:              m.desc(gauge, "gpupool_lent_gpus", "GPUs currently lent.", "lender", "borrower"),
+		lentSeconds:       m.desc(counter, "gpupool_lent_gpu_seconds_total", "GPU seconds lent since the journal was created.", "lender", "borrower"),
+		loans:             m.desc(counter, "gpupool_loans_total", "Loans since the journal was created.", "lender", "borrower"),
+		reclaims:          m.desc(counter, "gpupool_loans_called_total", "Loans that were reclaimed.", "lender", "borrower"),
+		reclaimSeconds:    m.desc(counter, "gpupool_loan_return_seconds_total", "Total time taken to reclaim loans.", "lender", "borrower"),
+		maxReclaimSeconds: m.desc(gauge, "gpupool_loan_return_longest_seconds", "Longest time taken to reclaim a loan.", "lender", "borrower"),
 
 		tenantHeld:      m.desc(gauge, "gpupool_tenant_held_gpus", "GPUs allocated to a tenant; slices count as fractions.", "tenant"),
 		tenantLimit:     m.desc(gauge, "gpupool_tenant_limit_gpus", "A tenant's quota limit; absent if it has none.", "tenant"),
@@ -109,9 +109,9 @@ func (m *Metrics) collectPools(s sink) {
 	}
 	for _, p := range m.view.Pools {
 		for _, mode := range work.Modes() {
-			s.gauge(m.state.mode, truth(p.InForce == mode), p.Name, string(mode))
+			s.gauge(m.state.mode, boolToFloat(p.EffectiveMode == mode), p.Name, string(mode))
 		}
-		s.gauge(m.state.fallen, truth(rank[p.InForce] < rank[p.Mode]), p.Name)
+		s.gauge(m.state.fallenBack, boolToFloat(rank[p.EffectiveMode] < rank[p.Mode]), p.Name)
 		s.gauge(m.state.idle, float64(p.Idle), p.Name)
 		s.gauge(m.state.parked, float64(p.Parked), p.Name)
 	}
@@ -119,13 +119,13 @@ func (m *Metrics) collectPools(s sink) {
 		s.gauge(m.state.lent, float64(d.Milli)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.lentSeconds, float64(d.GPUMs)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.loans, float64(d.Loans), d.Lender, d.Borrower)
-		s.counter(m.state.called, float64(d.Reclaims), d.Lender, d.Borrower)
-		s.counter(m.state.returned, d.ReclaimTime.Seconds(), d.Lender, d.Borrower)
-		s.gauge(m.state.longest, d.MaxReclaimTime.Seconds(), d.Lender, d.Borrower)
+		s.counter(m.state.reclaims, float64(d.Reclaims), d.Lender, d.Borrower)
+		s.counter(m.state.reclaimSeconds, d.ReclaimTime.Seconds(), d.Lender, d.Borrower)
+		s.gauge(m.state.maxReclaimSeconds, d.MaxReclaimTime.Seconds(), d.Lender, d.Borrower)
 	}
 }
 
-func truth(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
@@ -144,27 +144,27 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 	oldest := map[queueKey]time.Duration{}
 	ttlUsed := map[queueKey]float64{}
 	for _, t := range tasks {
-		switch l := (queueKey{t.Spec.Pool, t.Spec.Priority}); {
+		switch key := (queueKey{t.Spec.Pool, t.Spec.Priority}); {
 		case t.Gated(m.committed):
-			gated[l.pool]++
+			gated[key.pool]++
 		case t.Waiting():
-			length[l]++
-			oldest[l] = max(oldest[l], now.Sub(t.EligibleSince()))
+			length[key]++
+			oldest[key] = max(oldest[key], now.Sub(t.EligibleSince()))
 			byTenant[m.tenants.value(t.Spec.Tenant)]++
 		}
 	}
 	for _, x := range m.view.Expiring {
-		l := queueKey{x.Pool, x.Priority}
-		ttlUsed[l] = max(ttlUsed[l], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
+		key := queueKey{x.Pool, x.Priority}
+		ttlUsed[key] = max(ttlUsed[key], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
 	}
 	for pool := range m.pools {
 		for _, priority := range []work.Priority{work.Low, work.Normal, work.High} {
-			l := queueKey{pool, priority}
-			s.gauge(m.state.queue, float64(length[l]), pool, priority.String())
-			s.gauge(m.state.oldest, oldest[l].Seconds(), pool, priority.String())
-			s.gauge(m.state.ttl, ttlUsed[l], pool, priority.String())
+			key := queueKey{pool, priority}
+			s.gauge(m.state.queue, float64(length[key]), pool, priority.String())
+			s.gauge(m.state.queueOldest, oldest[key].Seconds(), pool, priority.String())
+			s.gauge(m.state.queueTTLUsed, ttlUsed[key], pool, priority.String())
 		}
-		s.gauge(m.state.back, float64(gated[pool]), pool)
+		s.gauge(m.state.queueGated, float64(gated[pool]), pool)
 	}
 	return byTenant
 }
@@ -184,14 +184,14 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 		x.limit += t.LimitGPUs
 		x.guarantee += t.GuaranteeGPUs
 	}
-	m.gpuTime.upTo(m.view, now, &m.tenants)
+	m.gpuTime.accrue(m.view, now, &m.tenants)
 	used := m.gpuTime.byTenant
 	for name, x := range all {
 		s.gauge(m.state.tenantHeld, x.held, name)
 		s.gauge(m.state.tenantGuarantee, x.guarantee, name)
 		s.gauge(m.state.tenantWaiting, float64(waiting[name]), name)
 		s.counter(m.state.tenantUsed, used[name], name)
-		if x.limit > 0 && name != other {
+		if x.limit > 0 && name != otherLabel {
 			s.gauge(m.state.tenantLimit, x.limit, name)
 		}
 	}
@@ -204,10 +204,10 @@ func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, 
 	for _, t := range tasks {
 		for _, l := range t.Leases {
 			for _, p := range l.Parts {
-				if len(p.Slices) > 0 && p.Due != 0 && p.Due <= now {
+				if len(p.Slices) > 0 && p.FreeDeadline != 0 && p.FreeDeadline <= now {
 					pool := m.poolOfGPU(p.Slices[0].GPU)
 					count[pool]++
-					oldest[pool] = max(oldest[pool], now.Sub(p.Due))
+					oldest[pool] = max(oldest[pool], now.Sub(p.FreeDeadline))
 				}
 			}
 		}
@@ -221,7 +221,7 @@ func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, 
 // collectSavings exports actual GPU usage next to that of static allocation.
 func (m *Metrics) collectSavings(s sink, now work.Time) {
 	for name, p := range m.pools {
-		p.upTo(now)
+		p.accrue(now)
 		s.gauge(m.state.static, float64(p.gpus), name)
 		s.counter(m.state.staticSeconds, p.seconds, name)
 	}
@@ -230,14 +230,14 @@ func (m *Metrics) collectSavings(s sink, now work.Time) {
 	}
 }
 
-// integrals accumulate GPU time over all views, so that allocations between two scrapes count too.
-type integrals struct {
+// gpuTimeTotals accumulates GPU time over all views, so that allocations between two scrapes count too.
+type gpuTimeTotals struct {
 	byPool, byTenant map[string]float64 // allocated GPU seconds, by label value
 	at               work.Time          // counted up to this time; 0 before the first view
 }
 
-// upTo adds a view's allocations for the time since the last call.
-func (g *integrals) upTo(v *loop.View, now work.Time, names *labelLimiter) {
+// accrue adds a view's allocations for the time since the last call.
+func (g *gpuTimeTotals) accrue(v *loop.View, now work.Time, names *labelLimiter) {
 	if g.at == 0 { // The time before the server's start is not counted.
 		g.byPool = map[string]float64{}
 		g.byTenant = map[string]float64{}

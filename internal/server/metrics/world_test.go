@@ -30,7 +30,7 @@ type world struct {
 	e     *engine.Engine
 	now   work.Time
 	seq   uint64
-	out   []work.Want // pending commands
+	out   []work.Command // pending commands
 }
 
 const second = work.Time(time.Second)
@@ -96,7 +96,7 @@ func (w *world) tell(ev engine.Event) {
 }
 
 // answer completes the commands that pick selects, until none is left.
-func (w *world) answer(pick func(work.Want) bool) {
+func (w *world) answer(pick func(work.Command) bool) {
 	for again := true; again; {
 		again = false
 		due := w.out
@@ -109,14 +109,14 @@ func (w *world) answer(pick func(work.Want) bool) {
 			again = true
 			if ev := engine.Done(c, c.GPUIDs); ev != nil {
 				w.tell(ev)
-			} else if c.Do == work.Stop {
+			} else if c.Action == work.Stop {
 				w.tell(engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 			}
 		}
 	}
 }
 
-func all(work.Want) bool { return true }
+func all(work.Command) bool { return true }
 
 // show publishes a view in which every slice has the given utilisation.
 func (w *world) show(compute float64) {
@@ -128,7 +128,7 @@ func (w *world) show(compute float64) {
 	for _, g := range w.e.GPUs() {
 		v.Models[g.Model] = w.e.Cluster().Geometry(g.Number)
 		operator, own := w.e.VerdictsOn(g.Number)
-		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, Mask: g.Mask, Milli: g.Milli, Operator: operator, Driver: own, First: len(v.Held), Held: len(g.Held)})
+		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, Mask: g.Mask, Milli: g.Milli, Operator: operator, Driver: own, FirstSlice: len(v.Held), SliceCount: len(g.Held)})
 		for _, x := range g.Held {
 			v.Held = append(v.Held, loop.HeldView{Owner: x.Owner, Mode: x.Slice.Mode, Profile: x.Slice.Profile, Milli: x.Slice.Milli})
 			samples = append(samples, driver.Sample{GPUID: g.ID, Owner: x.Owner, Compute: compute, MemMiB: 1024})

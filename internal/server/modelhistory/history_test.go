@@ -21,7 +21,7 @@ import (
 
 func report(h *History, model string, state, changes schedule.State) {
 	h.Observe(endpoint.Task{ID: runner.ID{Task: 7}, Devices: []string{"x", "y"}},
-		[]protocol.Status{{Model: model, State: state, Changes: changes, Placement: protocol.Placement{Device: 1, Devices: 1}}})
+		[]protocol.Status{{Model: model, State: state, ChangingTo: changes, Placement: protocol.Placement{Device: 1, Devices: 1}}})
 }
 
 func TestLatencyBreakdown(t *testing.T) {
@@ -42,7 +42,7 @@ func TestLatencyBreakdown(t *testing.T) {
 		cold := openai.Usage{Tenant: "cold", Began: time.Now(), Worker: 7, Engine: "m"}
 		pass(1, schedule.Cold, "")
 		pass(60, schedule.Cold, schedule.Awake)
-		want(openai.Usage{Tenant: "impatient", Began: cold.Began, Left: true}, "1 60 0 0 61")
+		want(openai.Usage{Tenant: "impatient", Began: cold.Began, Disconnected: true}, "1 60 0 0 61")
 		cold.Sent = time.Now()
 		pass(5, schedule.Awake, "")
 		pass(1, schedule.Awake, schedule.Asleep)
@@ -122,8 +122,8 @@ func swapping(t testing.TB, dir string) (*History, func()) {
 		report(h, model, schedule.Awake, "")
 	}
 	return h, func() {
-		h.Add(openai.Caller{Key: "0123456789abcdef", KeyName: "support-bot"}, openai.Usage{Model: model, Tenant: "research", Prompt: 1234, Tokens: 345,
-			Began: time.Now().Add(-4321 * time.Millisecond), First: 1234 * time.Millisecond, Sent: time.Now(), Worker: 7, Engine: model}, model)
+		h.Add(openai.Caller{Key: "0123456789abcdef", KeyName: "support-bot"}, openai.Usage{Model: model, Tenant: "research", PromptTokens: 1234, OutputTokens: 345,
+			Began: time.Now().Add(-4321 * time.Millisecond), TTFT: 1234 * time.Millisecond, Sent: time.Now(), Worker: 7, Engine: model}, model)
 	}
 }
 

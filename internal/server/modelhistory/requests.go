@@ -1,5 +1,6 @@
-// Package modelhistory records the model gateway's requests, the states of its engines, and its daily GPU hours. A
-// request costs one small write and a scan of its model's spans. All memory is bounded.
+// Package modelhistory records the model gateway's requests, the states of its engines, and its daily GPU hours. A span
+// is a period that one engine spent in one state. A request costs one small write and a scan of its model's spans. All
+// memory is bounded.
 package modelhistory
 
 import (
@@ -21,32 +22,32 @@ const (
 )
 
 // OpenLog opens the request log of a data directory. It takes at most 256 MiB, and then drops its oldest file.
-func OpenLog(data string, log *slog.Logger) (*audit.Log, error) {
-	return audit.Open(filepath.Join(data, "requests"), audit.Options{Name: "requests", MaxMiB: 16, Files: 15, Log: log})
+func OpenLog(dataDir string, log *slog.Logger) (*audit.Log, error) {
+	return audit.Open(filepath.Join(dataDir, "requests"), audit.Options{Name: "requests", MaxMiB: 16, Files: 15, Log: log})
 }
 
-// History is safe for concurrent use.
+// History holds recent requests, engine spans and daily savings. It is safe for concurrent use.
 type History struct {
 	requests *audit.Log // may be nil
 	sample   Sampler
 
-	mu      sync.Mutex
-	recent  []apitype.ModelRequest
-	spans   map[string][]*span // by model, oldest first
-	open    map[engineID]*span
-	ledger  ledger
-	file    string // where the ledger is saved
-	sampled time.Time
+	mu        sync.Mutex
+	recent    []apitype.ModelRequest
+	spans     map[string][]*span // by model, oldest first
+	openSpans map[engineID]*span
+	ledger    ledger
+	file      string // where the ledger is saved
+	sampledAt time.Time
 }
 
 // New returns an empty history. The request log may be nil.
 func New(requests *audit.Log, sample Sampler) *History {
 	return &History{
-		requests: requests,
-		sample:   sample,
-		spans:    map[string][]*span{},
-		open:     map[engineID]*span{},
-		ledger:   ledger{LastUsed: map[string]time.Time{}},
+		requests:  requests,
+		sample:    sample,
+		spans:     map[string][]*span{},
+		openSpans: map[engineID]*span{},
+		ledger:    ledger{LastUsed: map[string]time.Time{}},
 	}
 }
 
@@ -60,17 +61,17 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		Key:     c.Key,
 		KeyName: c.KeyName,
 		Status:  cmp.Or(u.Error, "ok"),
-		Prompt:  u.Prompt,
-		Answer:  u.Tokens,
-		TTFTS:   seconds(u.First),
+		Prompt:  u.PromptTokens,
+		Answer:  u.OutputTokens,
+		TTFTS:   seconds(u.TTFT),
 		TotalS:  seconds(now.Sub(u.Began)),
 	}
-	if u.Left {
+	if u.Disconnected {
 		r.Status = "left"
 	}
 	h.mu.Lock()
-	day := h.ledger.day(now)
-	if u.Judged() {
+	day := h.ledger.today(now)
+	if u.CountsTowardSLO() {
 		r.Verdict = "bad"
 		day.Judged++
 	}
@@ -92,13 +93,13 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 // seconds rounds to tenths of a millisecond, which keeps the log's lines short.
 func seconds(d time.Duration) float64 { return float64(d.Microseconds()/100) / 1e4 }
 
-// appendBounded drops the oldest element of a full list.
+// appendBounded appends x, and drops the oldest element if the list would exceed limit.
 func appendBounded[T any](list []T, x T, limit int) []T {
 	return append(list[max(len(list)+1-limit, 0):], x)
 }
 
-// Activity returns the spans of a period up to now, and a tenant's latest requests. The tenant "" sees everything,
-// and any other sees the names of the visible models only.
+// Activity returns the spans of the last period, and a tenant's latest requests. If tenant is empty, it returns
+// everything. Otherwise the names of models that are not in visible are blanked.
 func (h *History) Activity(period time.Duration, tenant string, visible map[string]bool) apitype.ModelActivity {
 	h.mu.Lock()
 	defer h.mu.Unlock()

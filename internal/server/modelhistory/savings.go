@@ -21,9 +21,10 @@ const (
 	sampleEvery = 10 * time.Second
 	saveEvery   = time.Minute
 
-	// inUseFor is how long a model counts in the baselines after its last response. A static deployment would not
-	// be torn down overnight.
-	inUseFor = 24 * time.Hour
+	// inUseWindow is how long after its last response a model still counts in the two baselines that savings are
+	// measured against: static (always loaded, packed by memory) and dedicated (GPUs of its own). It is long because
+	// such deployments would not be torn down overnight.
+	inUseWindow = 24 * time.Hour
 )
 
 // Size is the footprint of one awake replica.
@@ -42,17 +43,17 @@ type ledger struct {
 	changed  bool
 }
 
-// day returns today's record and marks the ledger as changed. If the clock was set back, it returns the latest
+// today returns today's record and marks the ledger as changed. If the clock was set back, it returns the latest
 // record.
-func (b *ledger) day(now time.Time) *apitype.ModelSavings {
-	if today := now.UTC().Format(time.DateOnly); len(b.Days) == 0 || b.Days[len(b.Days)-1].Day < today {
-		b.Days = appendBounded(b.Days, apitype.ModelSavings{Day: today}, accounting.RetentionDays)
+func (l *ledger) today(now time.Time) *apitype.ModelSavings {
+	if today := now.UTC().Format(time.DateOnly); len(l.Days) == 0 || l.Days[len(l.Days)-1].Day < today {
+		l.Days = appendBounded(l.Days, apitype.ModelSavings{Day: today}, accounting.RetentionDays)
 	}
-	b.changed = true
-	return &b.Days[len(b.Days)-1]
+	l.changed = true
+	return &l.Days[len(l.Days)-1]
 }
 
-// Run counts GPU hours until ctx ends, and keeps them in a file unless that is "".
+// Run accrues GPU hours until ctx ends, and saves them to file unless that is empty.
 func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 	h.mu.Lock()
 	data, err := os.ReadFile(file)
@@ -65,7 +66,7 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 		file = ""
 		h.ledger = ledger{LastUsed: map[string]time.Time{}}
 	}
-	h.sampled = time.Now()
+	h.sampledAt = time.Now()
 	h.file = file
 	h.mu.Unlock()
 	for sample, save := time.Tick(sampleEvery), time.Tick(saveEvery); ctx.Err() == nil; {
@@ -103,16 +104,16 @@ func (h *History) Sample() (held, static, dedicated float64) {
 	now := time.Now()
 	replicas := map[string]int{}
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {
-		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(keepSpans) })
+		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(spanRetention) })
 	})
-	for _, s := range h.open { // order: sums
+	for _, s := range h.openSpans { // order: sums
 		if s.State == awake {
 			replicas[s.Model]++
 		}
 	}
 	var inUse []Size
 	for name, last := range h.ledger.LastUsed { // order: pack sorts them
-		if now.Sub(last) > inUseFor {
+		if now.Sub(last) > inUseWindow {
 			delete(h.ledger.LastUsed, name)
 			continue
 		}
@@ -122,19 +123,20 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		dedicated = dedicated + float64(size.GPUs)
 	}
 	static = float64(pack(inUse))
-	if hours := now.Sub(cmp.Or(h.sampled, now)).Hours(); held+dedicated > 0 {
-		add(h.ledger.day(now), apitype.ModelSavings{
+	if hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours(); held+dedicated > 0 {
+		addSavings(h.ledger.today(now), apitype.ModelSavings{
 			Hours:          hours,
 			HeldHours:      held * hours,
 			StaticHours:    static * hours,
 			DedicatedHours: dedicated * hours,
 		})
 	}
-	h.sampled = now
+	h.sampledAt = now
 	return held, static, dedicated
 }
 
-// pack counts the GPUs of first-fit decreasing, where each part of a model is on another GPU.
+// pack returns the number of GPUs that first-fit decreasing bin packing needs, with each shard or replica of a model on
+// a different GPU.
 func pack(all []Size) int {
 	slices.SortFunc(all, func(a, b Size) int { return cmp.Or(b.GPUs-a.GPUs, cmp.Compare(b.Share, a.Share)) })
 	var used []float64
@@ -152,7 +154,7 @@ func pack(all []Size) int {
 	return len(used)
 }
 
-func add(sum *apitype.ModelSavings, x apitype.ModelSavings) {
+func addSavings(sum *apitype.ModelSavings, x apitype.ModelSavings) {
 	sum.Hours += x.Hours
 	sum.HeldHours += x.HeldHours
 	sum.StaticHours += x.StaticHours
@@ -170,7 +172,7 @@ func (h *History) Report(from, to string) (r *apitype.ModelReport) {
 		if from <= d.Day && d.Day <= cmp.Or(to, d.Day) {
 			r = cmp.Or(r, &apitype.ModelReport{})
 			r.Days = append(r.Days, d)
-			add(&r.ModelSavings, d)
+			addSavings(&r.ModelSavings, d)
 		}
 	}
 	if r != nil && r.Judged > 0 {

@@ -12,10 +12,10 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// A model keeps at most maxSpans, until it has had no engine for keepSpans.
+// A model retains at most maxSpans spans. They are deleted once it has had no engine for spanRetention.
 const (
-	maxSpans  = 1000
-	keepSpans = time.Hour
+	maxSpans      = 1000
+	spanRetention = time.Hour
 )
 
 // The states of a span.
@@ -30,12 +30,13 @@ type engineID struct {
 	name   string
 }
 
+// span is a period that one inference engine spent in one state. To is zero while the period lasts.
 type span struct {
 	apitype.ModelSpan
 	engine engineID
 }
 
-// within reports whether the span lasted into a period up to now.
+// within reports whether the span is still open, or ended less than period ago.
 func (s *span) within(period time.Duration) bool { return s.To.IsZero() || time.Since(s.To) < period }
 
 // overlap is how much of an interval lies in the span.
@@ -43,13 +44,14 @@ func (s *span) overlap(from, to time.Time) time.Duration {
 	return max(min(cmp.Or(s.To, to).Sub(from), to.Sub(from))-max(s.From.Sub(from), 0), 0)
 }
 
-// stateOf returns "" for an engine that is cold or stopping.
+// stateOf returns the span state of an engine, taking any transition in progress into account. It returns "" for an
+// engine that is not running or is stopping.
 func stateOf(s protocol.Status) string {
 	switch {
-	case cmp.Or(s.Changes, s.State) == schedule.Cold:
+	case cmp.Or(s.ChangingTo, s.State) == schedule.Cold:
 		return ""
-	case s.Changes != schedule.Awake:
-		return string(cmp.Or(s.Changes, s.State))
+	case s.ChangingTo != schedule.Awake:
+		return string(cmp.Or(s.ChangingTo, s.State))
 	case s.State == schedule.Asleep && !s.Suspended:
 		return waking
 	}
@@ -61,16 +63,16 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	for id, s := range h.open { // order: the spans are independent
-		lasts := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
-		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, lasts) {
+	for id, s := range h.openSpans { // order: the spans are independent
+		unchanged := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
+		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, unchanged) {
 			s.To = now
-			delete(h.open, id)
+			delete(h.openSpans, id)
 		}
 	}
 	for _, e := range engines {
 		s := &span{apitype.ModelSpan{Model: schedule.ModelOf(e.Model), State: stateOf(e), From: now}, engineID{worker.ID.Task, e.Model}}
-		if s.State == "" || h.open[s.engine] != nil {
+		if s.State == "" || h.openSpans[s.engine] != nil {
 			continue
 		}
 		for i, id := range worker.Devices {
@@ -78,7 +80,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 				s.Devices = append(s.Devices, id)
 			}
 		}
-		h.open[s.engine] = s
+		h.openSpans[s.engine] = s
 		h.spans[s.Model] = appendBounded(h.spans[s.Model], s, maxSpans)
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 // stored gives each task a log of 10 MiB and a checkpoint.
 func stored(t *testing.T, tasks ...Task) *Files {
-	f := &Files{Run: t.TempDir(), Work: t.TempDir(), Task: func(id work.TaskID) Task { return tasks[id-1] }}
+	f := &Files{RunDir: t.TempDir(), WorkDir: t.TempDir(), LookupTask: func(id work.TaskID) Task { return tasks[id-1] }}
 	for i := range tasks {
-		log, checkpoint := fmt.Sprintf("%s/%d.1.0/log-0", f.Run, i+1), fmt.Sprintf("%s/%d.1.0/checkpoint", f.Work, i+1)
+		log, checkpoint := fmt.Sprintf("%s/%d.1.0/log-0", f.RunDir, i+1), fmt.Sprintf("%s/%d.1.0/checkpoint", f.WorkDir, i+1)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(log), 0o700), os.WriteFile(log, nil, 0o600), os.Truncate(log, 10<<20), os.MkdirAll(checkpoint, 0o700)); err != nil {
 			t.Fatal(err)
 		}
@@ -34,10 +34,10 @@ func holders(root, file string) (tasks string) {
 
 func TestRemoveForgotten(t *testing.T) {
 	f := stored(t, Task{}, Task{Ended: true}, Task{Forgotten: true}, Task{Forgotten: true})
-	if err := errors.Join(os.WriteFile(f.Run+"/4.1.0/spec.json", nil, 0o600), f.RemoveForgotten()); err != nil {
+	if err := errors.Join(os.WriteFile(f.RunDir+"/4.1.0/spec.json", nil, 0o600), f.RemoveForgotten()); err != nil {
 		t.Fatal(err)
 	}
-	if logs, dirs := holders(f.Run, "log-0"), holders(f.Work, "checkpoint"); logs != "124" || dirs != "124" {
+	if logs, dirs := holders(f.RunDir, "log-0"), holders(f.WorkDir, "checkpoint"); logs != "124" || dirs != "124" {
 		t.Errorf("tasks %s have logs and %s checkpoints; want all but 3", logs, dirs)
 	}
 }
@@ -46,9 +46,9 @@ func TestRelieve(t *testing.T) {
 	small, large := Task{Tenant: "small", Ended: true}, Task{Tenant: "large", Ended: true}
 	for shortMiB, want := range map[int]string{0: "12345", 1: "1245", 11: "125", 64: "2"} {
 		f := stored(t, small, Task{Tenant: "large"}, large, large, large)
-		f.Free = func() int64 { return MinFree + int64(50-10*len(holders(f.Run, "log-0"))-shortMiB)<<20 }
-		if err := f.FreeDiskSpace(); err != nil || holders(f.Run, "log-0") != want || holders(f.Work, "checkpoint") != "12345" {
-			t.Errorf("%d MiB short: tasks %s have logs, %v; want %s, and all checkpoints", shortMiB, holders(f.Run, "log-0"), err, want)
+		f.FreeBytes = func() int64 { return MinFree + int64(50-10*len(holders(f.RunDir, "log-0"))-shortMiB)<<20 }
+		if err := f.FreeDiskSpace(); err != nil || holders(f.RunDir, "log-0") != want || holders(f.WorkDir, "checkpoint") != "12345" {
+			t.Errorf("%d MiB short: tasks %s have logs, %v; want %s, and all checkpoints", shortMiB, holders(f.RunDir, "log-0"), err, want)
 		}
 	}
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Start and Stop travel through the server's loop like the engine's own events. To the engine they
-// are ticks; Decide acts on them.
+// Start and Stop are sent through the server's event loop like the engine's own events. They embed engine.Tick, so the
+// engine only advances its clock; Decide then acts on them.
 type (
-	// Start begins a rollout. Each pool is a step; with tenants, each tenant of the one pool is.
-	// Zero values mean the defaults.
+	// Start begins a rollout. It has one step for each pool or, if Tenants is set, one step for each of those tenants
+	// in a single pool. Zero values mean the defaults.
 	Start struct {
 		engine.Tick
 		Pools           []string
@@ -57,21 +57,21 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 		if err != nil {
 			return Decision{}, err
 		}
-		return Decision{Record: newRecord(kindBegan, began{planned})}, nil
+		return Decision{Record: newRecord(kindBegan, beganRecord{planned})}, nil
 	case Stop:
 		if !r.Running() {
 			return Decision{}, work.Errorf(work.CodeConflict, "no rollout is in progress: gpupool rollout status shows the last one")
 		}
 		if ev.Keep {
-			return Decision{Record: newRecord(kindEnded, ended{Stopped, "stopped by " + ev.By + ", keeping its changes", r.trial(e)})}, nil
+			return Decision{Record: newRecord(kindEnded, endedRecord{Stopped, "stopped by " + ev.By + ", keeping its changes", r.trialSample(e)})}, nil
 		}
 		return r.rollBack(e, "stopped by "+ev.By, ""), nil
 	}
 	if !r.Running() {
 		return Decision{}, nil
 	}
-	if pool, why := r.overruled(e, ev); why != "" {
-		return r.rollBack(e, why, pool), nil
+	if pool, reason := r.externalModeChange(e, ev); reason != "" {
+		return r.rollBack(e, reason, pool), nil
 	}
 	if e.Now() >= r.Until {
 		return r.advance(e), nil
@@ -128,13 +128,13 @@ func (ev Start) plan(e *engine.Engine) (Rollout, error) {
 // planStep checks step i and notes the mode to roll back to.
 func (r *Rollout) planStep(e *engine.Engine, i int) error {
 	s := &r.Steps[i]
-	inForce, override := e.Mode(s.Pool, s.Tenant)
+	effective, override := e.Mode(s.Pool, s.Tenant)
 	switch {
-	case inForce == "":
+	case effective == "":
 		return work.Errorf(work.CodeNotFound, "pool %q not found: gpupool pools lists them", s.Pool)
 	case slices.ContainsFunc(r.Steps[:i], func(x Step) bool { return x.Pool == s.Pool && x.Tenant == s.Tenant }):
 		return work.Errorf(work.CodeInvalid, "%s is named twice", s)
-	case inForce == r.Mode:
+	case effective == r.Mode:
 		return work.Errorf(work.CodeConflict, "%s is already %s", s, r.Mode)
 	case s.Tenant == "" &&
 		slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.Name == s.Pool && len(p.TenantModes) > 0 }):
@@ -145,9 +145,10 @@ func (r *Rollout) planStep(e *engine.Engine, i int) error {
 	return nil
 }
 
-// overruled reports that an operator, the guard or the configuration has set the mode of one of the
-// rollout's pools. That pool keeps the mode that it was just given.
-func (r *Rollout) overruled(e *engine.Engine, ev engine.Event) (pool, why string) {
+// externalModeChange reports whether ev changed the mode of one of the rollout's pools from outside: by an operator, a
+// configuration change, or the guard (the automatic fallback to static mode on thrashing). reason is empty if it did
+// not. The rollback leaves that pool in its new mode.
+func (r *Rollout) externalModeChange(e *engine.Engine, ev engine.Event) (pool, reason string) {
 	for i, s := range r.Steps {
 		switch ev := ev.(type) {
 		case engine.SetMode:
@@ -162,7 +163,7 @@ func (r *Rollout) overruled(e *engine.Engine, ev engine.Event) (pool, why string
 			if i <= r.Current {
 				want = r.Mode
 			}
-			if inForce, override := e.Mode(s.Pool, s.Tenant); override != want || i > r.Current && inForce == r.Mode {
+			if effective, override := e.Mode(s.Pool, s.Tenant); override != want || i > r.Current && effective == r.Mode {
 				return s.Pool, "the configuration of pool " + s.Pool + " sets another mode"
 			}
 		}
@@ -172,39 +173,39 @@ func (r *Rollout) overruled(e *engine.Engine, ev engine.Event) (pool, why string
 
 // advance judges the period that has just ended, and starts the next trial or ends the rollout.
 func (r *Rollout) advance(e *engine.Engine) Decision {
-	trial, next := r.trial(e), r.Current+1
+	trial, next := r.trialSample(e), r.Current+1
 	if r.Current >= 0 {
-		if why := r.regression(r.Steps[r.Current], trial); why != "" {
-			return r.rollBack(e, why, "")
+		if reason := r.regression(r.Steps[r.Current], trial); reason != "" {
+			return r.rollBack(e, reason, "")
 		}
 	}
 	if next == len(r.Steps) {
-		return Decision{Record: newRecord(kindEnded, ended{Passed, fmt.Sprintf("all %d steps passed", next), trial})}
+		return Decision{Record: newRecord(kindEnded, endedRecord{Passed, fmt.Sprintf("all %d steps passed", next), trial})}
 	}
 	s := r.Steps[next]
 	return Decision{
-		Record: newRecord(kindStepped, stepped{next, e.Now().Add(r.Period), r.withQueued(e, s, s.Baseline), trial}),
+		Record: newRecord(kindStepped, steppedRecord{next, e.Now().Add(r.Period), r.withQueued(e, s, s.Baseline), trial}),
 		Events: []engine.Event{s.setMode(r.Mode, fmt.Sprintf("step %d of %d of the rollout started by %s", next+1, len(r.Steps), r.By))},
 	}
 }
 
-// rollBack undoes every step so far, except those of one pool.
-func (r *Rollout) rollBack(e *engine.Engine, why, except string) Decision {
-	d := Decision{Record: newRecord(kindEnded, ended{RolledBack, why, r.trial(e)})}
+// rollBack undoes every step so far, except those of exceptPool.
+func (r *Rollout) rollBack(e *engine.Engine, reason, exceptPool string) Decision {
+	d := Decision{Record: newRecord(kindEnded, endedRecord{RolledBack, reason, r.trialSample(e)})}
 	for _, s := range slices.Backward(r.Steps[:r.Current+1]) {
-		if s.Pool != except {
-			d.Events = append(d.Events, s.setMode(s.Previous, "rolled back: "+why))
+		if s.Pool != exceptPool {
+			d.Events = append(d.Events, s.setMode(s.Previous, "rolled back: "+reason))
 		}
 	}
 	return d
 }
 
-func (s Step) setMode(mode work.PoolMode, why string) engine.Event {
-	return engine.OverrideMode{Pool: s.Pool, Tenant: s.Tenant, Mode: mode, By: byRollout, Reason: why}
+func (s Step) setMode(mode work.PoolMode, reason string) engine.Event {
+	return engine.OverrideMode{Pool: s.Pool, Tenant: s.Tenant, Mode: mode, By: byRollout, Reason: reason}
 }
 
-// trial is the sample of the current step so far.
-func (r *Rollout) trial(e *engine.Engine) Sample {
+// trialSample returns the measurements of the current step since its mode was changed.
+func (r *Rollout) trialSample(e *engine.Engine) Sample {
 	if r.Current < 0 {
 		return Sample{}
 	}
@@ -216,15 +217,15 @@ func (r *Rollout) trial(e *engine.Engine) Sample {
 func (r *Rollout) withQueued(e *engine.Engine, s Step, sample Sample) Sample {
 	for _, t := range e.Tasks() {
 		if t.Eligible() && s.covers(t) {
-			sample.add(Sample{Waits: 1, Waited: r.waited(t, e.Now())})
+			sample.add(Sample{WaitCount: 1, TotalWait: r.waitInPeriod(t, e.Now())})
 		}
 	}
 	return sample
 }
 
-// waited is a task's queue time within the current period. Otherwise a task that stays queued would
+// waitInPeriod is a task's queue time within the current period. Otherwise a task that stays queued would
 // make every period look worse than the one before.
-func (r *Rollout) waited(t *engine.Task, now work.Time) time.Duration {
+func (r *Rollout) waitInPeriod(t *engine.Task, now work.Time) time.Duration {
 	return min(now.Sub(max(t.Queued, r.Until.Add(-r.Period))), r.Period)
 }
 

@@ -10,7 +10,7 @@ import (
 
 func TestRegression(t *testing.T) {
 	r := Rollout{MaxWaitRatio: 1.2, MaxMoreFailures: 0.05}
-	failing, slow := Sample{Ended: 100, Failed: 40}, Sample{Waits: 2, Waited: 200 * time.Second}
+	failing, slow := Sample{Ended: 100, Failed: 40}, Sample{WaitCount: 2, TotalWait: 200 * time.Second}
 	for name, c := range map[string]struct {
 		baseline, trial Sample
 		want            string
@@ -19,8 +19,8 @@ func TestRegression(t *testing.T) {
 		"more failures":              {failing, Sample{Ended: 100, Failed: 46}, "at most 45 % was allowed"},
 		"too few tasks":              {Sample{}, Sample{Ended: 4, Failed: 4}, ""},
 		"just enough tasks":          {Sample{}, Sample{Ended: 5, Failed: 1}, "at most 5 % was allowed"},
-		"waits near the baseline":    {slow, Sample{Waits: 1, Waited: 129 * time.Second}, ""},
-		"longer waits":               {slow, Sample{Waits: 1, Waited: 131 * time.Second}, "at most 2m10s was allowed"},
+		"waits near the baseline":    {slow, Sample{WaitCount: 1, TotalWait: 129 * time.Second}, ""},
+		"longer waits":               {slow, Sample{WaitCount: 1, TotalWait: 131 * time.Second}, "at most 2m10s was allowed"},
 	} {
 		got := r.regression(Step{Pool: "p", Baseline: c.baseline}, c.trial)
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

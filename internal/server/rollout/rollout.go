@@ -2,9 +2,9 @@
 // gets worse. Each step has a baseline period in the old mode and a trial period in the new one. The
 // baseline of a step is measured while the previous step is on trial.
 //
-// A rollout runs outside the scheduling core: it reads the engine's facts, sends it mode changes, and
-// keeps its own records in the same journal, so it survives restarts and failovers. A fact costs one
-// task look-up; the end of a period costs a walk over all tasks.
+// A rollout runs outside the scheduling core: it observes the engine's facts (journaled state changes), sends the
+// engine mode changes, and keeps its own records in the same journal, so it survives restarts and failovers. A fact
+// costs one task look-up; the end of a period costs a walk over all tasks.
 package rollout
 
 import (
@@ -15,20 +15,20 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Rollout is the plan and the progress of one rollout. Its JSON is stored in the journal.
+// Rollout is the plan and the progress of one rollout. Its JSON keys are persisted in the journal; do not rename them.
 type Rollout struct {
 	By              string        `json:"by"`
 	Begun           work.Time     `json:"begun"`
 	Mode            work.PoolMode `json:"mode"`
 	Period          time.Duration `json:"for"`   // length of each baseline and each trial
-	MaxWaitRatio    float64       `json:"waits"` // mean wait on trial over that of the baseline
-	MaxMoreFailures float64       `json:"fails"` // increase of the failure rate, from 0 to 1
+	MaxWaitRatio    float64       `json:"waits"` // limit on the trial's mean wait divided by the baseline's
+	MaxMoreFailures float64       `json:"fails"` // limit on the increase of the failure rate, from 0 to 1
 	Steps           []Step        `json:"steps"`
 	Current         int           `json:"at"`              // index of the step on trial; -1 during the first baseline
 	Until           work.Time     `json:"until,omitempty"` // end of the current period; 0 once the rollout has ended
 	Ended           work.Time     `json:"ended,omitempty"`
 	Outcome         Outcome       `json:"how,omitempty"`
-	Why             string        `json:"why,omitempty"`
+	Reason          string        `json:"why,omitempty"`
 }
 
 // Step is a pool, or one tenant of a pool, whose mode is changed.
@@ -40,12 +40,12 @@ type Step struct {
 	Trial    Sample        `json:"trial,omitzero"`
 }
 
-// Sample is how the tasks of a step were served during one period.
+// Sample holds the queue waits and failures of a step's tasks during one period.
 type Sample struct {
-	Waits  int           `json:"waits,omitempty"`  // tasks that were placed, or still queued at the end
-	Waited time.Duration `json:"waited,omitempty"` // their total queue time within the period
-	Ended  int           `json:"ended,omitempty"`  // not counting cancelled tasks
-	Failed int           `json:"failed,omitempty"` // including expired tasks
+	WaitCount int           `json:"waits,omitempty"`  // tasks that were placed, or still queued at the end
+	TotalWait time.Duration `json:"waited,omitempty"` // their total queue time within the period
+	Ended     int           `json:"ended,omitempty"`  // not counting cancelled tasks
+	Failed    int           `json:"failed,omitempty"` // including expired tasks
 }
 
 // Outcome is how a rollout ended.
@@ -69,13 +69,13 @@ const (
 func (r *Rollout) Running() bool { return r != nil && r.Until != 0 }
 
 // MeanWait is the mean queue time.
-func (s Sample) MeanWait() time.Duration { return s.Waited / time.Duration(max(s.Waits, 1)) }
+func (s Sample) MeanWait() time.Duration { return s.TotalWait / time.Duration(max(s.WaitCount, 1)) }
 
 func (s Sample) failureRate() float64 { return float64(s.Failed) / float64(max(s.Ended, 1)) }
 
 func (s *Sample) add(x Sample) {
-	s.Waits += x.Waits
-	s.Waited += x.Waited
+	s.WaitCount += x.WaitCount
+	s.TotalWait += x.TotalWait
 	s.Ended += x.Ended
 	s.Failed += x.Failed
 }
@@ -87,7 +87,7 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 	switch {
 	case float64(trial.MeanWait()) > maxWait:
 		return fmt.Sprintf("%s: tasks waited %s on average, at most %s was allowed (%g times the %s before, and %s)",
-			s, seconds(trial.MeanWait()), seconds(time.Duration(maxWait)), r.MaxWaitRatio, seconds(s.Baseline.MeanWait()), waitSlack)
+			s, formatSeconds(trial.MeanWait()), formatSeconds(time.Duration(maxWait)), r.MaxWaitRatio, formatSeconds(s.Baseline.MeanWait()), waitSlack)
 	case trial.Ended >= minEnded && trial.failureRate() > maxRate:
 		return fmt.Sprintf("%s: %d of %d tasks that ended failed, at most %.3g %% was allowed (%d of %d before, and %.3g points)",
 			s, trial.Failed, trial.Ended, 100*maxRate, s.Baseline.Failed, s.Baseline.Ended, 100*r.MaxMoreFailures)
@@ -99,10 +99,10 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 func (r *Rollout) Summary(now work.Time) []string {
 	head := fmt.Sprintf("rollout of %s by %s, %s a step, waits at most %g times those before; ",
 		r.Mode, r.By, work.FormatDuration(r.Period), r.MaxWaitRatio)
-	left := seconds(max(r.Until.Sub(now), 0))
+	left := formatSeconds(max(r.Until.Sub(now), 0))
 	switch {
 	case !r.Running():
-		head += fmt.Sprintf("%s: %s", r.Outcome.text(), r.Why)
+		head += fmt.Sprintf("%s: %s", r.Outcome.text(), r.Reason)
 	case r.Current < 0:
 		head += "measuring the baseline for another " + left
 	default:
@@ -141,9 +141,9 @@ func (s Sample) String() string {
 	if s == (Sample{}) {
 		return "nothing"
 	}
-	return fmt.Sprintf("%d tasks waited %s on average, %d of %d failed", s.Waits, seconds(s.MeanWait()), s.Failed, s.Ended)
+	return fmt.Sprintf("%d tasks waited %s on average, %d of %d failed", s.WaitCount, formatSeconds(s.MeanWait()), s.Failed, s.Ended)
 }
 
 func (o Outcome) text() string { return strings.ReplaceAll(string(o), "_", " ") }
 
-func seconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }
+func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }

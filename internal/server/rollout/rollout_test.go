@@ -69,7 +69,7 @@ func (c *cluster) do(ev engine.Event) loop.Reply {
 		c.t.Fatalf("after %T the rollout is %+v, and %+v after a restart", ev, live, recovered)
 	}
 	reply := b.Replies[0]
-	for _, want := range append([]work.Want(nil), b.Commands...) {
+	for _, want := range append([]work.Command(nil), b.Commands...) {
 		if done := engine.Done(want, want.GPUIDs); done != nil {
 			c.do(done)
 		}
@@ -110,8 +110,8 @@ func (c *cluster) submit(tenant, pool string, r work.Request) work.TaskID {
 func (c *cluster) expect(p, q work.PoolMode, summary string) {
 	c.t.Helper()
 	got, pools := strings.Join(c.w.Rollouts.Last().Summary(c.now), "\n"), c.w.Engine.Pools()
-	if pools[0].InForce != p || pools[1].InForce != q || !strings.Contains(got, summary) {
-		c.t.Fatalf("the pools are %s and %s, want %s and %s; want %q in:\n%s", pools[0].InForce, pools[1].InForce, p, q, summary, got)
+	if pools[0].EffectiveMode != p || pools[1].EffectiveMode != q || !strings.Contains(got, summary) {
+		c.t.Fatalf("the pools are %s and %s, want %s and %s; want %q in:\n%s", pools[0].EffectiveMode, pools[1].EffectiveMode, p, q, summary, got)
 	}
 }
 

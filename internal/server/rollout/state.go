@@ -24,24 +24,24 @@ const (
 )
 
 type (
-	began struct {
+	beganRecord struct {
 		Rollout Rollout `json:"rollout"`
 	}
-	stepped struct {
-		Step     int       `json:"step"` // goes on trial
-		Until    work.Time `json:"until"`
-		Baseline Sample    `json:"baseline"`
-		Passed   Sample    `json:"passed,omitzero"` // the trial of the previous step
+	steppedRecord struct {
+		Step          int       `json:"step"` // index of the step whose trial begins
+		Until         work.Time `json:"until"`
+		Baseline      Sample    `json:"baseline"`
+		PreviousTrial Sample    `json:"passed,omitzero"` // final sample of the step that just passed
 	}
-	ended struct {
+	endedRecord struct {
 		Outcome Outcome `json:"how"`
-		Why     string  `json:"why"`
+		Reason  string  `json:"why"`
 		Trial   Sample  `json:"trial,omitzero"`
 	}
 )
 
 func newRecord(kind string, body any) engine.Fact {
-	b, _ := json.Marshal(body) // strings and finite numbers: Start.plan refuses others
+	b, _ := json.Marshal(body) // Cannot fail: Start.plan rejects NaN and infinite values.
 	return engine.Opaque{Name: kind, Body: b}
 }
 
@@ -63,7 +63,8 @@ func (c *Controller) Deadline() (at work.Time, running bool) {
 	return c.rollout.Until, true
 }
 
-// Observe takes a journal record: one of a rollout, or a fact that the engine has already applied.
+// Observe applies a journal record: either the rollout's own, or a fact (a state change) that the engine has already
+// applied.
 func (c *Controller) Observe(e *engine.Engine, at work.Time, f engine.Fact) error {
 	if record, ok := f.(engine.Opaque); ok {
 		if err := c.apply(at, record); err != nil {
@@ -83,7 +84,7 @@ func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 	r := c.rollout
 	switch record.Name {
 	case kindBegan:
-		var f began
+		var f beganRecord
 		if err := json.Unmarshal(record.Body, &f); err != nil {
 			return err
 		}
@@ -92,19 +93,19 @@ func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 		}
 		c.rollout = &f.Rollout
 	case kindStepped:
-		var f stepped
+		var f steppedRecord
 		if err := json.Unmarshal(record.Body, &f); err != nil {
 			return err
 		}
 		if !r.Running() || f.Step != r.Current+1 || f.Step >= len(r.Steps) {
 			return errOutOfOrder
 		}
-		r.closeTrial(f.Passed)
+		r.closeTrial(f.PreviousTrial)
 		r.Current = f.Step
 		r.Until = f.Until
 		r.Steps[f.Step].Baseline = f.Baseline
 	case kindEnded:
-		var f ended
+		var f endedRecord
 		if err := json.Unmarshal(record.Body, &f); err != nil {
 			return err
 		}
@@ -115,7 +116,7 @@ func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 		r.Until = 0
 		r.Ended = at
 		r.Outcome = f.Outcome
-		r.Why = f.Why
+		r.Reason = f.Reason
 	}
 	return nil
 }
@@ -143,10 +144,10 @@ func (r *Rollout) count(e *engine.Engine, at work.Time, f engine.Fact) {
 	var s Sample
 	switch f := f.(type) {
 	case engine.Placed:
-		if f.Runs == 0 { // the wait of a woken task is judged by the pool's guard
-			s = Sample{Waits: 1, Waited: r.waited(t, at)}
+		if f.ResumedFromEpoch == 0 { // Skip resumed tasks; the pool's thrash detector monitors their waits.
+			s = Sample{WaitCount: 1, TotalWait: r.waitInPeriod(t, at)}
 		}
-	case engine.Became:
+	case engine.StateChanged:
 		if f.State.Terminal() && f.State != work.StateCancel {
 			s.Ended = 1
 		}
@@ -166,9 +167,9 @@ func (r *Rollout) count(e *engine.Engine, at work.Time, f engine.Fact) {
 func Describe(f engine.Fact) string {
 	record, ok := f.(engine.Opaque)
 	var body struct {
-		began
-		stepped
-		ended
+		beganRecord
+		steppedRecord
+		endedRecord
 	}
 	if !ok || json.Unmarshal(record.Body, &body) != nil {
 		return ""
@@ -179,7 +180,7 @@ func Describe(f engine.Fact) string {
 	case kindStepped:
 		return fmt.Sprintf("step %d of the rollout is on trial until %s", body.Step+1, body.Until.Text())
 	case kindEnded:
-		return fmt.Sprintf("the rollout has ended, %s: %s", body.Outcome.text(), body.Why)
+		return fmt.Sprintf("the rollout has ended, %s: %s", body.Outcome.text(), body.Reason)
 	}
 	return ""
 }

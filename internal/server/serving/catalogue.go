@@ -14,36 +14,37 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// catalogue caches decoded and described models, so that changing one model does not reprocess the others. The
-// values that it returns are immutable.
+// catalogue caches each model's decoded definition and its description (the properties derived from it, such as its
+// memory needs), so that changing one model does not reprocess the others. The values that it returns are immutable.
 type catalogue struct {
 	mu        sync.Mutex
-	stored    []stored // by name
-	described map[string]*cached
+	stored    []storedModel // sorted by name
+	described map[string]*cacheEntry
 	pass      int // counts the calls of describeAll
 }
 
-// cached is a model's description, with the inputs that it was derived from.
-type cached struct {
-	pass int // the last pass that included it
-	raw  json.RawMessage
-	base *described // of an adapter
-	own  *described
-	err  error
+// cacheEntry is a model's description, with the inputs that it was derived from.
+type cacheEntry struct {
+	pass    int // the last pass that included it
+	raw     json.RawMessage
+	base    *describedModel // the base model, if this is a LoRA adapter
+	partial *describedModel // the result of Serving.describe
+	err     error
 
-	// complete extends own with the parts that depend on other models and on the pool.
-	complete     *described
-	completeBase *described
+	// complete extends partial with the parts that depend on other models and on the pool. The fields after it are the
+	// inputs that it was computed from.
+	complete     *describedModel
+	completeBase *describedModel
 	lora         engine.LoRA
-	fleet        string
+	fleet        string // fingerprint of the pools' GPU models
 }
 
-// all reads the stored models. The caller must not modify them.
-func (s *Serving) all() []stored {
+// storedModels reads the stored models. The caller must not modify them.
+func (s *Serving) storedModels() []storedModel {
 	c := &s.catalogue
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	served := s.Loop.Served()
+	served := s.Loop.ServedModels()
 	same := len(served) == len(c.stored)
 	for i := 0; same && i < len(served); i++ {
 		same = bytes.Equal(served[i].Model, c.stored[i].raw)
@@ -51,7 +52,7 @@ func (s *Serving) all() []stored {
 	if same {
 		return c.stored
 	}
-	all := make([]stored, 0, len(served))
+	all := make([]storedModel, 0, len(served))
 	old := c.stored
 	for _, f := range served {
 		for len(old) > 0 && old[0].Name < f.Name {
@@ -59,8 +60,8 @@ func (s *Serving) all() []stored {
 		}
 		if len(old) > 0 && bytes.Equal(old[0].raw, f.Model) {
 			all = append(all, old[0])
-		} else if k, err := s.decode(f.Model); err == nil {
-			all = append(all, k)
+		} else if def, err := s.decode(f.Model); err == nil {
+			all = append(all, def)
 		}
 	}
 	c.stored = slices.Clip(all)
@@ -69,50 +70,50 @@ func (s *Serving) all() []stored {
 
 // describeAll describes the usable models, and returns an error for each of the others. It does not wait for
 // files.
-func (s *Serving) describeAll(all []stored) (models []*described, unusable map[string]error) {
-	c, fleet := &s.catalogue, s.Loop.Fleet()
+func (s *Serving) describeAll(all []storedModel) (models []*describedModel, unusable map[string]error) {
+	c, fleet := &s.catalogue, s.Loop.FleetFingerprint()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pass++
 	unusable = map[string]error{}
 	loras := map[string]engine.LoRA{}
-	usable := make([]*cached, 0, len(all))
-	for _, adapters := range []bool{false, true} {
+	usable := make([]*cacheEntry, 0, len(all))
+	for _, adapterPass := range []bool{false, true} { // base models first
 		for i := range all {
-			k := &all[i]
-			if (k.Base != "") != adapters {
+			def := &all[i]
+			if (def.Base != "") != adapterPass {
 				continue
 			}
-			var base *described
-			if b := c.described[k.Base]; b != nil && b.pass == c.pass && b.err == nil && b.own.Base == "" {
-				base = b.own
+			var base *describedModel
+			if b := c.described[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
+				base = b.partial
 			}
-			x := s.refresh(c.described[k.Name], k, base)
-			c.described[k.Name], x.pass = x, c.pass
-			if x.err != nil {
-				unusable[k.Name] = x.err
+			entry := s.refresh(c.described[def.Name], def, base)
+			c.described[def.Name], entry.pass = entry, c.pass
+			if entry.err != nil {
+				unusable[def.Name] = entry.err
 				continue
 			}
-			usable = append(usable, x)
-			if adapters {
-				loras[k.Base] = withAdapter(loras[k.Base], x.own, base)
+			usable = append(usable, entry)
+			if adapterPass {
+				loras[def.Base] = withAdapter(loras[def.Base], entry.partial, base)
 			}
 		}
 	}
-	models = make([]*described, len(usable))
-	for i, x := range usable {
-		var base *described
-		if x.base != nil {
-			base = c.described[x.base.Name].complete
+	models = make([]*describedModel, len(usable))
+	for i, entry := range usable {
+		var base *describedModel
+		if entry.base != nil {
+			base = c.described[entry.base.Name].complete
 		}
-		lora := loras[x.own.Name]
-		if x.complete == nil || x.fleet != fleet || x.completeBase != base || x.lora.Rank != lora.Rank || !slices.Equal(x.lora.All, lora.All) {
-			x.complete = s.complete(*x.own, base, lora)
-			x.completeBase = base
-			x.lora = lora
-			x.fleet = fleet
+		lora := loras[entry.partial.Name]
+		if entry.complete == nil || entry.fleet != fleet || entry.completeBase != base || entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All) {
+			entry.complete = s.complete(*entry.partial, base, lora)
+			entry.completeBase = base
+			entry.lora = lora
+			entry.fleet = fleet
 		}
-		models[i] = x.complete
+		models[i] = entry.complete
 	}
 	return models, unusable
 }
@@ -122,38 +123,39 @@ func (c *catalogue) prune() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.described) > len(c.stored) {
-		maps.DeleteFunc(c.described, func(name string, _ *cached) bool {
-			_, found := slices.BinarySearchFunc(c.stored, name, func(k stored, name string) int { return strings.Compare(k.Name, name) })
+		maps.DeleteFunc(c.described, func(name string, _ *cacheEntry) bool {
+			_, found := slices.BinarySearchFunc(c.stored, name, func(def storedModel, name string) int { return strings.Compare(def.Name, name) })
 			return !found
 		})
 	}
 }
 
-// refresh returns a cached description if it still holds, and otherwise a new one.
-func (s *Serving) refresh(x *cached, k *stored, base *described) *cached {
-	if x != nil && k.raw != nil && bytes.Equal(x.raw, k.raw) && x.base == base {
-		if x.own == nil || x.own.reading == nil {
-			return x
+// refresh returns entry if the definition, the base model and the file metadata are unchanged, and otherwise a new
+// description.
+func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *describedModel) *cacheEntry {
+	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
+		if entry.partial == nil || entry.partial.filesRead == nil {
+			return entry
 		}
-		r := s.files.current(x.own.filesKey)
-		if r == x.own.reading && (!errors.Is(x.own.files.err, errReading) || errors.Is(r.result().err, errReading)) {
-			return x
+		r := s.files.current(entry.partial.filesKey)
+		if r == entry.partial.filesRead && (!errors.Is(entry.partial.files.err, errReading) || errors.Is(r.result().err, errReading)) {
+			return entry
 		}
 	}
-	x = &cached{raw: k.raw, base: base}
-	x.own, x.err = s.describe(*k, base)
-	return x
+	entry = &cacheEntry{raw: def.raw, base: base}
+	entry.partial, entry.err = s.describe(*def, base)
+	return entry
 }
 
-// withAdapter prepares the engines of a base model for one more adapter.
-func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
+// withAdapter extends a base model's LoRA settings to cover one more adapter.
+func withAdapter(lora engine.LoRA, adapter, base *describedModel) engine.LoRA {
 	rank := adapter.files.Adapter.Rank
-	if errors.Is(adapter.files.err, errReading) { // It must neither restart the engines nor make their start hang.
+	if errors.Is(adapter.files.err, errReading) { // Until its files are read, do not raise the rank or load it at engine start.
 		rank = 1
 	} else if base.kind.AdaptersAtStart {
 		lora.All = append(lora.All, adapter.AsAdapter())
 	}
-	// The least rank is generous, because a higher one restarts the engines. An unknown rank gets 64.
+	// Allow at least rank 32, because raising the rank later restarts the engines. An unknown rank counts as 64.
 	lora.Slots = cost.AdapterSlots
 	lora.Rank = max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
 	return lora

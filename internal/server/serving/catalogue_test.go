@@ -37,7 +37,9 @@ func vllmModel(t *testing.T, name string, spec modelfiletest.Spec, options ...st
 	return apitype.ModelSpec{Name: name, Command: append([]string{program, "serve", modelfiletest.Write(t, t.TempDir(), spec)}, options...)}
 }
 
-func (s *Serving) described(name string) *described { return s.propose(nil, s.all()).models[name] }
+func (s *Serving) described(name string) *describedModel {
+	return s.propose(nil, s.storedModels()).models[name]
+}
 
 func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
 	s := New(host(t))
@@ -60,7 +62,7 @@ func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
 	} {
 		must(t, s.Put(t.Context(), c.spec, nil))
 		d := *s.described("m")
-		d.lesson = c.lesson
+		d.learnedMemory = c.lesson
 		if d.chooseGPUs(fleet); !slices.Equal(d.Class.Request.Models, c.want) {
 			t.Errorf("%s: got %v, want %v", what, d.Class.Request.Models, c.want)
 		}
@@ -71,23 +73,23 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	o := host(t)
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
-	s.described("m").Learn(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
-	s.storeLesson(t.Context(), <-s.lessons)
+	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
+	s.storeLearned(t.Context(), <-s.memoryUpdates)
 
 	s = New(o)
 	d := s.described("m")
-	if d.Memory.MinKVMiB != 20<<10 || d.Memory.BusyTokens != 200_000 || !strings.Contains(lessonText(d.lesson), "a KV cache of 20.0 GiB") {
+	if d.Memory.MinKVMiB != 20<<10 || d.Memory.BusyTokens != 200_000 || !strings.Contains(learnedText(d.learnedMemory), "a KV cache of 20.0 GiB") {
 		t.Errorf("after a restart: got %+v", d.Memory)
 	}
-	if d.Learn(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.lessons) > 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.memoryUpdates) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
 	}
-	if d.Learn(endpoint.LearnedMemory{BusyTokens: 50_000}); len(s.lessons) == 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{BusyTokens: 50_000}); len(s.memoryUpdates) == 0 {
 		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
 	must(t, s.Put(t.Context(), spec, nil))
-	if got := s.described("m").lesson; got != (endpoint.LearnedMemory{}) {
+	if got := s.described("m").learnedMemory; got != (endpoint.LearnedMemory{}) {
 		t.Errorf("with another command: got %+v", got)
 	}
 }
@@ -105,14 +107,14 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 	s := New(o)
 	must(t, s.applyConfigured(t.Context()))
 	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "new", Command: []string{"sleep"}}, nil))
-	for _, k := range s.all() {
+	for _, k := range s.storedModels() {
 		if k.Key == "" || bytes.Contains(k.raw, []byte(k.Key)) || k.Name == "old" && k.Key != "CLEARTEXT" {
 			t.Errorf("the key %q is stored as %s", k.Key, k.raw)
 		}
 	}
 	for token, same := range map[string]bool{"shared": true, "another": false} {
 		o.Machine.DataDir = dataDir(token)
-		if key := New(o).all()[0].Key; key == "" || (key == s.all()[0].Key) != same {
+		if key := New(o).storedModels()[0].Key; key == "" || (key == s.storedModels()[0].Key) != same {
 			t.Errorf("a server with the admin token %q has the key %q", token, key)
 		}
 	}
@@ -120,7 +122,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 
 func TestAddingAModelDescribesNoOther(t *testing.T) {
 	s := New(host(t))
-	var first *described
+	var first *describedModel
 	for i := range 3 {
 		must(t, s.Put(t.Context(), vllmModel(t, fmt.Sprint("m", i), modelfiletest.Tiny()), nil))
 		if i == 0 {
@@ -137,13 +139,13 @@ func TestFilesThatHangDelayOnlyTheirModel(t *testing.T) {
 		reader, thaw := newFileReader(func() {}), make(chan struct{})
 		var hung *fileRead
 		for i := range 20 {
-			hung = reader.get(fmt.Sprint(i), func() files { <-thaw; return files{} })
+			hung = reader.get(fmt.Sprint(i), func() fileMetadata { <-thaw; return fileMetadata{} })
 		}
-		reader.get("timed out", func() files { return files{err: errReading} })
+		reader.get("timed out", func() fileMetadata { return fileMetadata{err: errReading} })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), filesTimeout)
 		defer cancel()
-		if !reader.get("good", func() files { return files{} }).wait(ctx) || !errors.Is(hung.result().err, errReading) {
+		if !reader.get("good", func() fileMetadata { return fileMetadata{} }).wait(ctx) || !errors.Is(hung.result().err, errReading) {
 			t.Error("a model waited for the files of others")
 		}
 		if synctest.Wait(); reader.current("timed out") != nil {
@@ -174,8 +176,8 @@ func TestCheckStoresNothing(t *testing.T) {
 	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Check(t.Context(), spec, nil))
 	spec.Dir = "/absent"
-	if err := s.Check(t.Context(), spec, nil); err == nil || len(s.all()) > 0 {
-		t.Errorf("got %v and %d models", err, len(s.all()))
+	if err := s.Check(t.Context(), spec, nil); err == nil || len(s.storedModels()) > 0 {
+		t.Errorf("got %v and %d models", err, len(s.storedModels()))
 	}
 }
 
@@ -193,7 +195,7 @@ func BenchmarkAdd(b *testing.B) {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
 			o := host(b)
 			for i := range count {
-				o.Fixed = append(o.Fixed, apitype.ModelSpec{Name: fmt.Sprint("m", i), TTL: "1m", Command: []string{"sleep"}})
+				o.ConfigModels = append(o.ConfigModels, apitype.ModelSpec{Name: fmt.Sprint("m", i), TTL: "1m", Command: []string{"sleep"}})
 			}
 			s := New(o)
 			ctx, stop := context.WithCancel(b.Context())
@@ -201,7 +203,7 @@ func BenchmarkAdd(b *testing.B) {
 			running.Go(func() { s.Run(ctx) })
 			defer running.Wait()
 			defer stop()
-			for !s.endpoint.Catalogue().Known() {
+			for !s.endpoint.Catalogue().IsLoaded() {
 				time.Sleep(time.Millisecond)
 			}
 			for b.Loop() {

@@ -9,20 +9,20 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// filesTimeout is how long the files of a model may take to respond when it is added.
+// filesTimeout limits the time to read and check a model's files when it is added.
 const filesTimeout = 20 * time.Second
 
-// proposal is a change to check. models and unusable cover at least the changed models, their bases and
-// their adapters.
+// proposal is a set of model changes awaiting validation. models and unusable cover at least the changed models, their
+// base models and their LoRA adapters.
 type proposal struct {
-	all      []stored // whose names are taken; a changed model may be there in its old version
-	models   map[string]*described
+	all      []storedModel // for name conflicts; may hold the old version of a changed model
+	models   map[string]*describedModel
 	unusable map[string]error
 }
 
-func (s *Serving) propose(all, affected []stored) proposal {
+func (s *Serving) propose(all, affected []storedModel) proposal {
 	models, unusable := s.describeAll(affected)
-	p := proposal{all, make(map[string]*described, len(models)), unusable}
+	p := proposal{all, make(map[string]*describedModel, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
 	}
@@ -30,11 +30,11 @@ func (s *Serving) propose(all, affected []stored) proposal {
 }
 
 // affectedBy returns a changed model, with its base or its adapters.
-func affectedBy(all []stored, k stored) []stored {
-	k.raw = nil
-	affected := []stored{k}
+func affectedBy(all []storedModel, def storedModel) []storedModel {
+	def.raw = nil
+	affected := []storedModel{def}
 	for i := range all {
-		if x := &all[i]; x.Name != k.Name && (x.Name == k.Base || x.Base == k.Name) {
+		if x := &all[i]; x.Name != def.Name && (x.Name == def.Base || x.Base == def.Name) {
 			affected = append(affected, *x)
 		}
 	}
@@ -43,14 +43,14 @@ func affectedBy(all []stored, k stored) []stored {
 
 // check refuses models of a proposed set that could never serve a request. It waits for their files, and
 // for those of their adapters.
-func (s *Serving) check(ctx context.Context, all, affected []stored, names ...string) error {
+func (s *Serving) check(ctx context.Context, all, affected []storedModel, names ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
 	p, waited := s.propose(all, affected), false
 	for _, d := range p.models {
-		if d.Unready != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
+		if d.UnreadyReason != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
-			if !d.reading.wait(ctx) {
+			if !d.filesRead.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
 			}
 		}
@@ -70,7 +70,7 @@ func (s *Serving) check(ctx context.Context, all, affected []stored, names ...st
 }
 
 // checkFiles refuses a model that would not start on this machine as it is now.
-func (s *Serving) checkFiles(ctx context.Context, d *described) error {
+func (s *Serving) checkFiles(ctx context.Context, d *describedModel) error {
 	result := make(chan error, 1)
 	go func() { result <- cmp.Or(s.checkFit(d), s.checkStart(ctx, d)) }()
 	select {
@@ -82,30 +82,30 @@ func (s *Serving) checkFiles(ctx context.Context, d *described) error {
 }
 
 // checkDefinition runs the checks that need no files, optionally including the model's adapters.
-func (s *Serving) checkDefinition(p proposal, name string, adapters bool) error {
+func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) error {
 	if err := p.unusable[name]; err != nil {
 		return err
 	}
 	m := p.models[name]
-	if adapters {
+	if withAdapters {
 		if err := p.checkAdapters(m); err != nil {
 			return err
 		}
 	}
 	if m.Base == "" {
-		if err := work.ValidCommand(m.stored.Command, m.Env); err != nil {
+		if err := work.ValidateCommand(m.stored.Command, m.Env); err != nil {
 			return err
 		}
 	}
 	names := append([]string{name}, m.Aliases...)
 	for i := range p.all {
 		other := &p.all[i]
-		if other.Fixed && m.stored.Fixed || other.Name == name { // The configuration was checked as a whole.
+		if other.FromConfig && m.stored.FromConfig || other.Name == name { // Conflicts within the configuration file were checked when it was loaded.
 			continue
 		}
-		for _, taken := range names {
-			if taken == other.Name || slices.Contains(other.Aliases, taken) {
-				return work.Errorf(work.CodeConflict, "%q already names model %s: give another name or alias", taken, other.Name)
+		for _, candidate := range names {
+			if candidate == other.Name || slices.Contains(other.Aliases, candidate) {
+				return work.Errorf(work.CodeConflict, "%q already names model %s: give another name or alias", candidate, other.Name)
 			}
 		}
 	}
@@ -114,9 +114,9 @@ func (s *Serving) checkDefinition(p proposal, name string, adapters bool) error 
 	return s.Loop.CheckFeasible(&spec)
 }
 
-// checkAdapters refuses a model that no longer suits its adapters, or that has an alias which would be
-// taken for an adapter and answered by the base model.
-func (p proposal) checkAdapters(m *described) error {
+// checkAdapters rejects a base model that is no longer compatible with its LoRA adapters. It also rejects an alias that
+// has the name of an adapter in the engine's command, if the base model would answer requests for that alias.
+func (p proposal) checkAdapters(m *describedModel) error {
 	for i := range p.all {
 		x := &p.all[i]
 		if x.Base != m.Name || x.Name == m.Name {
@@ -124,7 +124,7 @@ func (p proposal) checkAdapters(m *described) error {
 		}
 		err := p.unusable[x.Name]
 		if adapter := p.models[x.Name]; adapter != nil {
-			err = adapter.files.fault()
+			err = adapter.files.fatalErr()
 		}
 		if err != nil {
 			return work.Errorf(work.CodeConflict, "model %s would not suit its adapter %s, so remove that first: %s", m.Name, x.Name, err)

@@ -8,38 +8,40 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Warnings reports the pools that lack the memory to keep their models asleep, so that swaps become cold starts.
+// Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
+// that swaps become cold starts.
 func (s *Serving) Warnings() (warnings []string) {
-	all, _ := s.describeAll(s.all())
+	all, _ := s.describeAll(s.storedModels())
 	var pools []string
 	for _, d := range all {
 		if !slices.Contains(pools, d.Class.Pool) {
 			pools = append(pools, d.Class.Pool)
-			warnings = append(warnings, s.coldStarts(d.Class.Pool, all)...)
+			warnings = append(warnings, s.coldStartWarnings(d.Class.Pool, all)...)
 		}
 	}
 	return warnings
 }
 
-// coldStarts explains why a pool's models cannot all keep their engines, even with all its GPUs.
-func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) {
-	milli, _, haveMiB := s.Loop.Capacity(pool)
+// coldStartWarnings checks whether all models of a pool can keep an engine running, given all its GPUs. A sleeping
+// engine needs host memory for its weights, and still holds a small fixed amount of GPU memory.
+func (s *Serving) coldStartWarnings(pool string, all []*describedModel) (warnings []string) {
+	milli, _, availableHostMiB := s.Loop.Capacity(pool)
 	gpus := int64(milli / 1000)
-	var hostMiB, engines, leastFreeMiB int64
+	var neededHostMiB, shards, leastFreeMiB int64
 	var awakeGPUs float64
-	var tightest *described
-	counted := map[string]bool{} // A family needs only one engine.
+	var tightest *describedModel
+	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
 	for _, d := range all {
-		if d.Class.Pool != pool || !d.Memory.Sleeps || d.Memory.BaseMiB() == 0 || d.largest.sliceMiB == 0 || counted[cmp.Or(d.Family, d.Name)] {
+		if d.Class.Pool != pool || !d.Memory.Sleeps || d.Memory.BaseMiB() == 0 || d.largestDevice.sliceMiB == 0 || counted[cmp.Or(d.Family, d.Name)] {
 			continue
 		}
 		counted[cmp.Or(d.Family, d.Name)] = true
-		size := d.largest.size(d.Memory)
-		width := int64(max(d.Memory.Devices, 1))
-		usable := cost.Usable(d.largest.totalMiB)
-		hostMiB += size.HostMiB
-		engines += width
-		awakeGPUs += float64(width*size.AwakeMiB) / float64(usable)
+		size := d.largestDevice.size(d.Memory)
+		gpusPerReplica := int64(max(d.Memory.Devices, 1))
+		usable := cost.Usable(d.largestDevice.totalMiB)
+		neededHostMiB += size.HostMiB
+		shards += gpusPerReplica
+		awakeGPUs += float64(gpusPerReplica*size.AwakeMiB) / float64(usable)
 		if free := usable - size.AwakeMiB; tightest == nil || free < leastFreeMiB {
 			tightest, leastFreeMiB = d, free
 		}
@@ -47,14 +49,14 @@ func (s *Serving) coldStarts(pool string, all []*described) (warnings []string) 
 	if gpus == 0 || awakeGPUs <= float64(gpus) { // No model has to sleep.
 		return nil
 	}
-	haveMiB = cmp.Or(s.HostMiB, haveMiB)
-	if haveMiB > 0 && hostMiB > haveMiB {
+	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB)
+	if availableHostMiB > 0 && neededHostMiB > availableHostMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
-			pool, gib(hostMiB), gib(haveMiB)))
+			pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
-	if sleepers := (engines - 1) / gpus; sleepers*cost.ResidueMiB > leastFreeMiB {
+	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.ResidueMiB > leastFreeMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
-			tightest.Name, gib(leastFreeMiB), sleepers, gib(cost.ResidueMiB), tightest.kind.ContextOption))
+			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.ResidueMiB), tightest.kind.ContextOption))
 	}
 	return warnings
 }

@@ -20,7 +20,7 @@ func TestColdStartsAreAnnounced(t *testing.T) {
 		"a long context":     {4, 512, "280K", "Shorten its context (--max-model-len)"},
 	} {
 		o := host(t)
-		o.Pool, o.HostMiB = "main", c.hostGiB<<10
+		o.DefaultPool, o.HostMiB = "main", c.hostGiB<<10
 		s := New(o)
 		for i := range c.models {
 			must(t, s.Put(t.Context(), vllmModel(t, fmt.Sprint(i), modelfiletest.Qwen14B(), "--max-model-len", c.context), nil))

@@ -13,37 +13,37 @@ import (
 
 // Configured returns the models of the configuration file, as last loaded.
 func (s *Serving) Configured() []apitype.ModelSpec {
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	return s.Fixed
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	return s.ConfigModels
 }
 
-// applyConfigured stores the models of the configuration file when the server starts. One that is wrong
-// does not keep the others from being served.
+// applyConfigured stores the models of the configuration file when the server starts. An invalid model is logged and
+// skipped, so that the others are still served.
 func (s *Serving) applyConfigured(ctx context.Context) error {
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	s.leads = true
-	for _, name := range dropped(s.all(), s.Fixed) { // First, because another may have its aliases now.
-		if err := s.forget(ctx, name); err != nil {
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	s.isLeader = true
+	for _, name := range removedFromConfig(s.storedModels(), s.ConfigModels) { // Remove first, because another model may have taken over an alias.
+		if err := s.deleteModel(ctx, name); err != nil {
 			return err
 		}
 	}
-	all := s.all()
-	next := slices.DeleteFunc(slices.Clone(all), func(k stored) bool { return k.Fixed || defines(s.Fixed, k.Name) })
-	updates := []stored{}
+	all := s.storedModels()
+	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(s.ConfigModels, def.Name) })
+	updates := []storedModel{}
 	refuse := func(name string, err error) {
 		s.Log.Error("a model of the configuration cannot be served", "model", name, "err", err)
 	}
-	for _, spec := range basesFirst(s.Fixed) {
-		k, changed, err := s.configure(spec, all)
+	for _, spec := range basesFirst(s.ConfigModels) {
+		def, changed, err := s.configure(spec, all)
 		if err != nil {
 			refuse(spec.Name, err)
 			continue
 		}
-		next = append(next, k)
+		next = append(next, def)
 		if changed {
-			updates = append(updates, k)
+			updates = append(updates, def)
 		}
 	}
 	s.saveValid(ctx, s.propose(next, next), updates, refuse)
@@ -51,19 +51,19 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 }
 
 // saveValid saves the models of a proposal that pass their check, and refuses the others.
-func (s *Serving) saveValid(ctx context.Context, p proposal, updates []stored, refuse func(name string, err error)) {
-	const together = 64 // The journal commits concurrent facts at once.
-	for batch := range slices.Chunk(updates, together) {
-		noTenant := s.EnsureTenant(ctx)
+func (s *Serving) saveValid(ctx context.Context, p proposal, updates []storedModel, refuse func(name string, err error)) {
+	const batchSize = 64 // Concurrent saves share a journal commit.
+	for batch := range slices.Chunk(updates, batchSize) {
+		tenantErr := s.EnsureTenant(ctx)
 		var saves sync.WaitGroup
-		for _, k := range batch {
-			if err := cmp.Or(noTenant, s.checkDefinition(p, k.Name, false)); err != nil {
-				refuse(k.Name, err)
+		for _, def := range batch {
+			if err := cmp.Or(tenantErr, s.checkDefinition(p, def.Name, false)); err != nil {
+				refuse(def.Name, err)
 				continue
 			}
 			saves.Go(func() {
-				if err := s.save(ctx, k); err != nil {
-					refuse(k.Name, err)
+				if err := s.save(ctx, def); err != nil {
+					refuse(def.Name, err)
 				}
 			})
 		}
@@ -71,11 +71,11 @@ func (s *Serving) saveValid(ctx context.Context, p proposal, updates []stored, r
 	}
 }
 
-// sealKeys encrypts the keys that earlier releases stored in clear text. Their engines keep running.
+// sealKeys encrypts the engine API keys that earlier releases stored in clear text. The engines keep running.
 func (s *Serving) sealKeys(ctx context.Context) error {
-	for _, k := range s.all() {
-		if k.SealedKey == nil {
-			if err := s.save(ctx, k); err != nil {
+	for _, def := range s.storedModels() {
+		if def.SealedKey == nil {
+			if err := s.save(ctx, def); err != nil {
 				return err
 			}
 		}
@@ -83,16 +83,16 @@ func (s *Serving) sealKeys(ctx context.Context) error {
 	return nil
 }
 
-// warnOfConfigured logs which models of the configuration file will probably not start. That is no reason
-// to drop them, since it may be put right outside gpupool, as by mounting a disk.
-func (s *Serving) warnOfConfigured(ctx context.Context) {
-	models, _ := s.describeAll(s.all())
+// warnUnstartable logs which models of the configuration file will probably not start. They are kept, because the cause
+// may be fixed outside gpupool, for example by mounting a disk.
+func (s *Serving) warnUnstartable(ctx context.Context) {
+	models, _ := s.describeAll(s.storedModels())
 	for _, d := range models {
-		if !d.stored.Fixed {
+		if !d.stored.FromConfig {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, filesTimeout)
-		if err := s.checkFiles(limited, d); err != nil && ctx.Err() == nil {
+		checkCtx, cancel := context.WithTimeout(ctx, filesTimeout)
+		if err := s.checkFiles(checkCtx, d); err != nil && ctx.Err() == nil {
 			s.Log.Warn("a model will probably not start", "model", d.Name, "err", err)
 		}
 		cancel()
@@ -102,71 +102,71 @@ func (s *Serving) warnOfConfigured(ctx context.Context) {
 // Reload replaces the models of the configuration file. If a new or changed one would not start, nothing
 // changes. A standby server keeps them for when it becomes the leader.
 func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	if !s.leads {
-		s.Fixed = specs
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	if !s.isLeader {
+		s.ConfigModels = specs
 		return nil, nil, nil
 	}
-	all := s.all()
+	all := s.storedModels()
 	updates, err := s.planReload(ctx, all, specs)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.Fixed, removed = specs, dropped(all, specs)
+	s.ConfigModels, removed = specs, removedFromConfig(all, specs)
 	for _, name := range removed {
-		if err := s.forget(ctx, name); err != nil {
+		if err := s.deleteModel(ctx, name); err != nil {
 			return nil, nil, err
 		}
 	}
-	for _, k := range updates {
-		if err := s.save(ctx, k); err != nil {
+	for _, def := range updates {
+		if err := s.save(ctx, def); err != nil {
 			return nil, nil, err
 		}
-		changed = append(changed, k.Name)
+		changed = append(changed, def.Name)
 	}
 	return changed, removed, nil
 }
 
 // planReload returns the models to store, each checked against the set that would result.
-func (s *Serving) planReload(ctx context.Context, all []stored, specs []apitype.ModelSpec) (updates []stored, err error) {
-	next := slices.DeleteFunc(slices.Clone(all), func(k stored) bool { return k.Fixed || defines(specs, k.Name) })
-	gone, names := dropped(all, specs), []string{}
-	for _, k := range next {
-		if slices.Contains(gone, k.Base) {
-			return nil, work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", k.Base, k.Name)
+func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []apitype.ModelSpec) (updates []storedModel, err error) {
+	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(specs, def.Name) })
+	removed, names := removedFromConfig(all, specs), []string{}
+	for _, def := range next {
+		if slices.Contains(removed, def.Base) {
+			return nil, work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", def.Base, def.Name)
 		}
 	}
 	for _, spec := range basesFirst(specs) {
-		k, changed, err := s.configure(spec, all)
+		def, changed, err := s.configure(spec, all)
 		if err != nil {
 			return nil, err
 		}
-		next = append(next, k)
+		next = append(next, def)
 		if changed {
-			updates = append(updates, k)
-			names = append(names, k.Name)
+			updates = append(updates, def)
+			names = append(names, def.Name)
 		}
 	}
 	return updates, s.check(ctx, next, next, names...)
 }
 
 // configure returns the stored form of a configured model, and whether that differs from the present one.
-func (s *Serving) configure(spec apitype.ModelSpec, all []stored) (k stored, changed bool, err error) {
-	user, err := s.Machine.resolveUser(spec.User, &work.User{Name: "root"}) // Whoever writes the file controls the server.
+func (s *Serving) configure(spec apitype.ModelSpec, all []storedModel) (def storedModel, changed bool, err error) {
+	user, err := s.Machine.resolveUser(spec.User, &work.User{Name: "root"}) // The configuration file has root's authority.
 	if err != nil {
-		return k, false, err
+		return def, false, err
 	}
-	old := named(all, spec.Name)
-	k = newStored(spec, user, old)
-	k.Fixed = true
-	if old != nil && old.Fixed && len(old.Diff(spec)) == 0 {
+	old := findByName(all, spec.Name)
+	def = newStored(spec, user, old)
+	def.FromConfig = true
+	if old != nil && old.FromConfig && len(old.Diff(spec)) == 0 {
 		if reflect.DeepEqual(old.User, user) {
 			return *old, false, nil
 		}
-		k.Revision = old.Revision
+		def.Revision = old.Revision
 	}
-	return k, true, nil
+	return def, true, nil
 }
 
 func defines(specs []apitype.ModelSpec, name string) bool {
@@ -178,11 +178,11 @@ func defines(specs []apitype.ModelSpec, name string) bool {
 	return false
 }
 
-// dropped names the configured models that specs no longer has.
-func dropped(all []stored, specs []apitype.ModelSpec) (names []string) {
-	for _, k := range all {
-		if k.Fixed && !defines(specs, k.Name) {
-			names = append(names, k.Name)
+// removedFromConfig names the configured models that specs no longer has.
+func removedFromConfig(all []storedModel, specs []apitype.ModelSpec) (names []string) {
+	for _, def := range all {
+		if def.FromConfig && !defines(specs, def.Name) {
+			names = append(names, def.Name)
 		}
 	}
 	return names

@@ -21,20 +21,20 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// described is a stored model with the properties derived from its command, its files and its engines'
+// describedModel is a stored model with the properties derived from its command, its files and its engines'
 // measurements.
-type described struct {
+type describedModel struct {
 	endpoint.Model
-	stored  stored
-	user    *work.User // of its engines, or of its base's; nil is the default
-	kind    engine.Kind
-	options engine.Options
-	lesson  endpoint.LearnedMemory
-	largest device // the largest GPU or slice that its workers can get
+	stored        storedModel
+	user          *work.User // Unix user of its engines (for an adapter, of its base model's); nil is the default
+	kind          engine.Kind
+	options       engine.Options
+	learnedMemory endpoint.LearnedMemory
+	largestDevice device // the largest GPU or slice that its workers can get
 
-	files    files
-	filesKey string
-	reading  *fileRead // nil if the files cannot be read here
+	files     fileMetadata
+	filesKey  string
+	filesRead *fileRead // nil if the files cannot be read here
 }
 
 func digest(parts ...any) string {
@@ -43,41 +43,41 @@ func digest(parts ...any) string {
 
 // describe derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
-func (s *Serving) describe(k stored, base *described) (d *described, err error) {
-	d = &described{stored: k, Model: endpoint.Model{ModelSpec: k.ModelSpec}}
-	if d.First, d.Next, err = k.Objectives(); err != nil {
+func (s *Serving) describe(def storedModel, base *describedModel) (d *describedModel, err error) {
+	d = &describedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
+	if d.TTFTLimit, d.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
-	if err := k.CheckForm(); err != nil {
-		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", k.Name, err)
+	if err := def.CheckForm(); err != nil {
+		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 	}
-	if k.Base != "" {
+	if def.Base != "" {
 		return d, s.describeAdapter(d, base)
 	}
-	d.Engine, d.Key = cmp.Or(k.Engine, engine.Detect(k.Command)), k.Key
-	if k.Revision == "" { // Earlier releases did not detect engines, and these may still be running.
-		d.Engine = cmp.Or(k.Engine, "command")
+	d.Engine, d.Key = cmp.Or(def.Engine, engine.Detect(def.Command)), def.Key
+	if def.Revision == "" { // Earlier releases did not detect engines, and these may still be running.
+		d.Engine = cmp.Or(def.Engine, "command")
 	}
 	if d.kind, err = engine.Find(d.Engine); err != nil {
 		return nil, work.Errorf(work.CodeInvalid, "%s", err)
 	}
-	if k.FP8 {
-		if d.Command, err = d.kind.WithFP8(k.Command); err != nil {
-			return nil, work.Errorf(work.CodeInvalid, "model %s: %s", k.Name, err)
+	if def.FP8 {
+		if d.Command, err = d.kind.WithFP8(def.Command); err != nil {
+			return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 		}
 	}
-	d.options = d.kind.Options(d.Command, k.Env)
-	if k.Parallel > d.options.Slots && d.kind.SlotsEnv != nil && !d.options.SplitContext {
-		d.Env = append(d.kind.SlotsEnv(k.Parallel), k.Env...)
+	d.options = d.kind.Options(d.Command, def.Env)
+	if def.Parallel > d.options.Slots && d.kind.SlotsEnv != nil && !d.options.SplitContext {
+		d.Env = append(d.kind.SlotsEnv(def.Parallel), def.Env...)
 	}
-	d.Slots, d.Demand = d.options.Slots, s.usage.requests(k.Name)
-	task, err := apitype.TaskSpec{GPUs: cmp.Or(k.GPUs, fmt.Sprint(max(d.options.Devices, 1))), Command: k.Command, Env: k.Env}.Work()
+	d.Slots, d.Demand = d.options.Slots, s.usage.requests(def.Name)
+	task, err := apitype.TaskSpec{GPUs: cmp.Or(def.GPUs, fmt.Sprint(max(d.options.Devices, 1))), Command: def.Command, Env: def.Env}.Work()
 	if err != nil {
 		return nil, err
 	}
-	d.user, d.ReadSecrets = k.User, s.Machine.secretEnv
-	d.Class, d.RunAs = s.share(endpoint.Class{Pool: cmp.Or(k.Pool, s.Pool), Image: k.Image, Request: task.Request, User: k.User, Network: k.Network})
-	for _, text := range k.Volumes {
+	d.user, d.ReadSecrets = def.User, s.Machine.secretEnv
+	d.Class, d.RunAs = s.sharedClass(endpoint.Class{Pool: cmp.Or(def.Pool, s.DefaultPool), Image: def.Image, Request: task.Request, User: def.User, Network: def.Network})
+	for _, text := range def.Volumes {
 		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
 		d.Class.Volumes = append(d.Class.Volumes, volume)
 	}
@@ -85,18 +85,18 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 		return nil, err
 	}
 	d.files.err = modelfile.ErrNotLocal
-	if d.options.Source != "" && s.canRead(d.Class) {
-		s.read(d, d)
+	if d.options.Source != "" && s.canReadFiles(d.Class) {
+		s.loadFileMetadata(d, d)
 	}
-	d.ContextLength = cmp.Or(k.ContextLength, d.contextTokens())
+	d.ContextLength = cmp.Or(def.ContextLength, d.contextTokens())
 	return d, nil
 }
 
-// read fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
+// loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
 // unready. base is the model whose engines serve it.
-func (s *Serving) read(d, base *described) {
+func (s *Serving) loadFileMetadata(d, base *describedModel) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
-	d.reading = s.files.get(d.filesKey, func() (f files) {
+	d.filesRead = s.files.get(d.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{User: s.Machine.userOf(base.user), Dir: base.Dir, Env: s.engineEnv(base.stored),
 			Source: base.options.Source, Revision: base.options.Revision, Adapter: d.Adapter}
 		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
@@ -105,14 +105,14 @@ func (s *Serving) read(d, base *described) {
 		}
 		return f
 	})
-	d.files = d.reading.result()
+	d.files = d.filesRead.result()
 	if errors.Is(d.files.err, errReading) {
-		d.Unready = errReading.Error()
+		d.UnreadyReason = errReading.Error()
 	}
 }
 
 // complete adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
-func (s *Serving) complete(d described, base *described, lora engine.LoRA) *described {
+func (s *Serving) complete(d describedModel, base *describedModel, lora engine.LoRA) *describedModel {
 	if base != nil {
 		d.Class = base.Class
 		d.Seal()
@@ -121,7 +121,8 @@ func (s *Serving) complete(d described, base *described, lora engine.LoRA) *desc
 	d.LoRA = lora
 	s.applyLearned(&d)
 	d.chooseGPUs(s.devices(d.Class))
-	// A reload would leave the old model's adapters on the new weights.
+	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
+	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	if d.files.Family != "" && d.options.Template != "" && d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0 {
 		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
 		d.Weights = d.files.Path
@@ -130,37 +131,38 @@ func (s *Serving) complete(d described, base *described, lora engine.LoRA) *desc
 	return &d
 }
 
-// canRead reports whether the engines of a class see the same files as this server.
-func (o *Options) canRead(c endpoint.Class) bool {
+// canReadFiles reports whether the engines of a worker class (a pool, image and GPU request) see the same files as this
+// server.
+func (o *Options) canReadFiles(c endpoint.Class) bool {
 	return !o.Remote && cmp.Or(c.Image, o.Machine.DefaultImage) == ""
 }
 
 // engineEnv is the part of an engine's environment that says where its Hugging Face cache is.
-func (s *Serving) engineEnv(k stored) []string {
-	home, _ := s.Machine.home(k.User, false)
-	return slices.Concat([]string{"HOME=" + home}, hub.Inherited(os.Environ()), k.Env)
+func (s *Serving) engineEnv(def storedModel) []string {
+	home, _ := s.Machine.home(def.User, false)
+	return slices.Concat([]string{"HOME=" + home}, hub.Inherited(os.Environ()), def.Env)
 }
 
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
-func (d *described) contextTokens() int {
-	if d.kind.SharedContext || d.options.AutoContext { // Without -c it shortens its context to fit.
+func (d *describedModel) contextTokens() int {
+	if d.kind.SharedContext || d.options.AutoContext { // Without a context flag (llama.cpp's -c), the engine shortens its context to fit.
 		return d.options.KVTokens
 	}
 	return cmp.Or(max(d.options.ContextTokens, 0), d.files.ContextTokens)
 }
 
-func (d *described) sizing() sizing.Input {
+func (d *describedModel) sizing() sizing.Input {
 	return sizing.Input{Kind: d.kind, Options: d.options, Files: d.files.Info, GPUs: d.Class.Request.GPUs, Parallel: d.Parallel}
 }
 
 // estimate builds the memory model from the files, the command, the declared size and earlier measurements.
-func (d *described) estimate(v device) cost.Model {
+func (d *describedModel) estimate(v device) cost.Model {
 	m, r := d.sizing().Estimate(v.sliceMiB), d.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
-	m.MeasuredMiB = d.lesson.MeasuredMiB
-	m.MinKVMiB = d.lesson.MinKVMiB
-	m.MaxKVMiB = d.lesson.MaxKVMiB
-	m.BusyTokens = d.lesson.BusyTokens
+	m.MeasuredMiB = d.learnedMemory.MeasuredMiB
+	m.MinKVMiB = d.learnedMemory.MinKVMiB
+	m.MaxKVMiB = d.learnedMemory.MaxKVMiB
+	m.BusyTokens = d.learnedMemory.BusyTokens
 	switch {
 	case d.stored.GPUs == "":
 	case r.Milli > 0:
@@ -174,33 +176,34 @@ func (d *described) estimate(v device) cost.Model {
 }
 
 // describeAdapter fills in an adapter.
-func (s *Serving) describeAdapter(d, base *described) error {
-	k := d.stored
+func (s *Serving) describeAdapter(d, base *describedModel) error {
+	def := d.stored
 	switch {
 	case base == nil:
-		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first", k.Name, k.Base)
+		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first", def.Name, def.Base)
 	case !base.kind.Adapters:
-		able := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
+		supported := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
 		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
-			k.Name, strings.Join(able[:len(able)-1], ", "), able[len(able)-1], base.Name, base.Engine)
+			def.Name, strings.Join(supported[:len(supported)-1], ", "), supported[len(supported)-1], base.Name, base.Engine)
 	}
 	d.files.err = modelfile.ErrNotLocal
-	if s.canRead(base.Class) {
-		s.read(d, base)
+	if s.canReadFiles(base.Class) {
+		s.loadFileMetadata(d, base)
 	}
-	// The engine's name for it cannot be guessed by other tenants, and changes when it is added again.
-	d.AdapterID = "adapter-" + digest(k.Key, k.Revision)
+	// The adapter's name inside the engine must not be guessable by other tenants, and changes when the adapter is
+	// added again.
+	d.AdapterID = "adapter-" + digest(def.Key, def.Revision)
 	d.Engine = base.Engine
 	d.Class = base.Class
-	d.First = base.First
-	d.Next = base.Next
+	d.TTFTLimit = base.TTFTLimit
+	d.ITLLimit = base.ITLLimit
 	d.user = base.user
 	d.ContextLength = cmp.Or(d.ContextLength, base.ContextLength)
 	if len(d.Tenants) == 0 {
 		d.Tenants = base.Tenants
 	}
-	if err := d.files.fault(); err != nil && base.kind.AdaptersAtStart {
-		return work.Errorf(work.CodeInvalid, "adapter %s: %s", k.Name, err) // It would keep the base from starting.
+	if err := d.files.fatalErr(); err != nil && base.kind.AdaptersAtStart {
+		return work.Errorf(work.CodeInvalid, "adapter %s: %s", def.Name, err) // It would keep the base from starting.
 	}
 	return nil
 }

@@ -14,27 +14,29 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// secretFile in the data directory encrypts the engines' API keys in the journal.
+// secretFile, in the data directory, holds the secret that encrypts the inference engines' API keys in the journal.
 const secretFile = "engine-secret"
 
-// keySeal encrypts and decrypts engines' keys.
-type keySeal struct {
+// keyCipher encrypts and decrypts engines' keys.
+type keyCipher struct {
 	secret []byte
 	aead   cipher.AEAD
 }
 
-// EngineSecret reads the secret, or makes it from the admin token. Servers that share a journal share that
-// token, so a new leader can reach the running engines. The file keeps the secret across rotations.
+// EngineSecret reads secretFile, or derives the secret from the admin token. Servers that share a journal share that
+// token, so a new leader can decrypt the keys of the running engines. The file preserves the secret when the token is
+// rotated.
 func EngineSecret(dataDir string, log *slog.Logger) []byte {
-	// Replicas on Kubernetes are handed the token, and have a volume each, whose files could differ.
+	// On Kubernetes, always derive the secret: all replicas get the same token, but each has its own volume, so their
+	// files could differ.
 	if token := datadir.Credential(datadir.AdminToken); token != "" && datadir.Credential(datadir.InstallationFile) != "" {
 		return []byte(hash([]byte("engine keys "), []byte(token)))
 	}
 	path := filepath.Join(dataDir, secretFile)
 	secret, err := os.ReadFile(path)
 	if err != nil {
-		token, noToken := os.ReadFile(filepath.Join(dataDir, datadir.AdminToken))
-		if noToken != nil {
+		token, readErr := os.ReadFile(filepath.Join(dataDir, datadir.AdminToken))
+		if readErr != nil {
 			token = []byte(rand.Text())
 		}
 		secret = []byte(hash([]byte("engine keys "), bytes.TrimSpace(token)))
@@ -47,12 +49,12 @@ func EngineSecret(dataDir string, log *slog.Logger) []byte {
 	return secret
 }
 
-func openSeal(dataDir string, log *slog.Logger) keySeal {
+func newKeyCipher(dataDir string, log *slog.Logger) keyCipher {
 	secret := EngineSecret(dataDir, log)
 	key := sha256.Sum256(secret)
 	block, _ := aes.NewCipher(key[:]) // The key has a valid size.
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
-	return keySeal{secret, aead}
+	return keyCipher{secret, aead}
 }
 
 func hash(a, b []byte) string {
@@ -60,10 +62,11 @@ func hash(a, b []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-func (s keySeal) seal(key string) []byte { return s.aead.Seal(nil, nil, []byte(key), nil) } //nolint:gosec // NewGCMWithRandomNonce draws the nonce.
+func (s keyCipher) seal(key string) []byte { return s.aead.Seal(nil, nil, []byte(key), nil) } //nolint:gosec // NewGCMWithRandomNonce draws the nonce.
 
-// open returns another key if the secret was lost. Engines are then restarted with that.
-func (s keySeal) open(sealed []byte) string {
+// open decrypts a key. If that fails because the secret was lost, it derives a stable replacement key, with which the
+// engines are then restarted.
+func (s keyCipher) open(sealed []byte) string {
 	key, err := s.aead.Open(nil, nil, sealed, nil)
 	if err != nil {
 		return hash(s.secret, sealed)

@@ -19,7 +19,7 @@ func TestReplicasShareEngineKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	leader, follower := openSeal(t.TempDir(), slog.Default()), openSeal(t.TempDir(), slog.Default())
+	leader, follower := newKeyCipher(t.TempDir(), slog.Default()), newKeyCipher(t.TempDir(), slog.Default())
 	if got := follower.open(leader.seal("key")); got != "key" {
 		t.Errorf("after a failover the engine's key is %q, so the engine would be restarted", got)
 	}

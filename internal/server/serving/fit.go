@@ -14,16 +14,16 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// device is a kind of GPU or slice that a class's workers can get. It is zero if none is known.
+// device is a kind of GPU or GPU slice that a model's workers can be allocated. It is zero if none is known.
 type device struct {
 	name               string
-	totalMiB, sliceMiB int64
+	totalMiB, sliceMiB int64 // memory of the whole GPU, and of the worker's part of it
 }
 
-// devices lists the kinds that a class's workers can get, smallest first.
+// devices lists the devices that a worker class (a pool, image and GPU request) can be allocated, smallest first.
 func (s *Serving) devices(c endpoint.Class) (all []device) {
 	for _, m := range s.Loop.CandidateModels(c.Pool, c.Request) {
-		all = append(all, device{m.Key, m.MemoryMiB, sliceOf(m, c.Request)})
+		all = append(all, device{m.Key, m.MemoryMiB, sliceMemoryMiB(m, c.Request)})
 	}
 	slices.SortFunc(all, func(a, b device) int { return cmp.Or(cmp.Compare(a.sliceMiB, b.sliceMiB), cmp.Compare(a.name, b.name)) })
 	return all
@@ -36,17 +36,17 @@ func largest(all []device) device {
 	return all[len(all)-1]
 }
 
-// chooseGPUs sizes the model, and keeps its workers off the kinds of GPUs that are too small for it. Among
-// the others the pool prefers the smallest. The largest always stays, because the estimate may be wrong.
-func (d *described) chooseGPUs(all []device) {
-	most := largest(all)
-	d.largest, d.Memory = most, d.estimate(most)
+// chooseGPUs estimates the model's memory, and excludes the kinds of GPUs that are too small for it. Among the others
+// the pool prefers the smallest. The largest is never excluded, because the estimate may be wrong.
+func (d *describedModel) chooseGPUs(all []device) {
+	biggest := largest(all)
+	d.largestDevice, d.Memory = biggest, d.estimate(biggest)
 	var fitting []string
 	for _, v := range all {
 		m := d.estimate(v)
-		m.MeasuredMiB = 0 // An engine that was measured has run, and need not move.
-		// An engine that gpupool cannot size tries the small ones, until it has run out of memory there.
-		if v.sliceMiB == most.sliceMiB || v.sliceMiB > d.lesson.TooSmallMiB && (!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) {
+		m.MeasuredMiB = 0 // Ignore measurements, so that they never exclude a GPU that the engine has run on.
+		// An engine that gpupool cannot size may use small GPUs until it has run out of memory on one.
+		if v.sliceMiB == biggest.sliceMiB || v.sliceMiB > d.learnedMemory.TooSmallMiB && (!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) {
 			fitting = append(fitting, v.name)
 		}
 	}
@@ -56,8 +56,8 @@ func (d *described) chooseGPUs(all []device) {
 	d.GPUKinds = fitting
 }
 
-// sliceOf is the memory that a request gets of one GPU of a model.
-func sliceOf(m gpu.Model, r work.Request) int64 {
+// sliceMemoryMiB returns the memory that a request gets on one GPU of model m.
+func sliceMemoryMiB(m gpu.Model, r work.Request) int64 {
 	if !r.IsFractional() {
 		return m.MemoryMiB
 	}
@@ -82,12 +82,12 @@ func (v device) String() string {
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
-// contextMiB is the GPU memory of a CUDA context, the minimum for any engine.
-const contextMiB = 512
+// cudaContextMiB is the GPU memory of a CUDA context, the minimum for any engine.
+const cudaContextMiB = 512
 
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
-func (s *Serving) checkFit(d *described) error {
-	if err := d.files.fault(); err != nil {
+func (s *Serving) checkFit(d *describedModel) error {
+	if err := d.files.fatalErr(); err != nil {
 		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)
 	}
 	if d.Base != "" {
@@ -99,40 +99,42 @@ func (s *Serving) checkFit(d *described) error {
 	if o := d.options; o.Tensor > 0 && d.files.Heads%o.Tensor != 0 && !o.Approximate {
 		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them", d.Name, d.files.Heads, o.Tensor)
 	}
-	v := d.largest
-	// llama.cpp moves what does not fit to host memory, and flags such as --quantization shrink a model.
-	if why := d.tooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); why != "" && d.kind.CanSleep && !d.options.Approximate {
-		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, why)
+	v := d.largestDevice
+	// Reject only if the estimate is certain: llama.cpp offloads what does not fit to host memory, and flags such as
+	// --quantization shrink a model.
+	if reason := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); reason != "" && d.kind.CanSleep && !d.options.Approximate {
+		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, reason)
 	}
 	return nil
 }
 
-// tooLarge gives the arithmetic if the model needs more than haveMiB of each device, and else "".
-func (d *described) tooLarge(v device, haveMiB int64, have string) string {
+// explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
+// "". limitText describes haveMiB to the user.
+func (d *describedModel) explainTooLarge(v device, haveMiB int64, limitText string) string {
 	m := d.Memory
 	weights := m.WeightsMiB / int64(max(m.Devices, 1))
 	kv := m.UserKVMiB
 	if kv == 0 {
 		kv = d.sizing().LeastKVMiB()
 	}
-	if v.sliceMiB == 0 || weights == 0 || weights+kv+contextMiB <= haveMiB {
+	if v.sliceMiB == 0 || weights == 0 || weights+kv+cudaContextMiB <= haveMiB {
 		return ""
 	}
 	advice := "split it over more GPUs (" + cmp.Or(d.kind.SplitOption, "--gpus") + ") or use a quantised version"
 	switch {
-	case weights+kv+contextMiB <= v.sliceMiB:
+	case weights+kv+cudaContextMiB <= v.sliceMiB:
 		advice = "raise that flag or leave it out"
-	case weights+kv+contextMiB <= v.totalMiB:
+	case weights+kv+cudaContextMiB <= v.totalMiB:
 		advice = "leave out --gpus, or give a larger size"
 	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "":
 		advice = "shorten its context (" + d.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
-		gib(weights), gib(kv), m.ContextTokens, gib(contextMiB), gib(weights+kv+contextMiB), have, advice)
+		gib(weights), gib(kv), m.ContextTokens, gib(cudaContextMiB), gib(weights+kv+cudaContextMiB), limitText, advice)
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
-func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
+func (s *Serving) fit(d *describedModel, all []*describedModel) *apitype.ModelFit {
 	fit := &apitype.ModelFit{Engine: d.Engine}
 	if d.Base != "" {
 		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.", d.Base)
@@ -141,11 +143,11 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		}
 		return fit
 	}
-	fit.Warnings = append(d.warnings(d.largest, d.largest.size(d.Memory)), s.coldStarts(d.Class.Pool, all)...)
+	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
 	v := cmp.Or(s.devices(d.Class)...) // The pool prefers the smallest.
 	size := v.size(d.Memory)
 	if v.sliceMiB == 0 || size.AwakeMiB == 0 || d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 {
-		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + lessonText(d.lesson)
+		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
 		return fit
 	}
 	fit.AwakeMiB = size.AwakeMiB
@@ -164,36 +166,36 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		fit.HostMiB = size.HostMiB
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
-	d.addNeighbours(fit, v, all)
-	if why := d.files.KV.Unknown; why != "" && d.lesson.MinKVMiB == 0 {
+	d.addColocation(fit, v, all)
+	if why := d.files.KV.Unknown; why != "" && d.learnedMemory.MinKVMiB == 0 {
 		fit.Summary += fmt.Sprintf(" The KV cache that it needs is unknown (its configuration has %s): its engine will say if this is too little.", why)
 	}
-	fit.Summary += lessonText(d.lesson)
+	fit.Summary += learnedText(d.learnedMemory)
 	return fit
 }
 
 // kvText describes the KV cache's share of an awake engine's memory.
-func (d *described) kvText(kvMiB, awakeMiB int64) string {
+func (d *describedModel) kvText(kvMiB, awakeMiB int64) string {
 	tokens := d.Memory.Tokens(kvMiB)
 	switch {
 	case d.Memory.LeftToEngine(kvMiB):
 		return ", within which its engine chooses the context"
-	case tokens == 0 || kvMiB > awakeMiB: // It has none, or keeps a part in host memory.
+	case tokens == 0 || kvMiB > awakeMiB: // The model has no KV cache, or part of it is in host memory.
 		return ""
-	case d.files.KV.Unknown != "" || d.lesson.MinKVMiB > 0:
+	case d.files.KV.Unknown != "" || d.learnedMemory.MinKVMiB > 0:
 		return fmt.Sprintf(", including %s of KV cache", gib(kvMiB))
-	case kvMiB >= d.Memory.ContextMiB(): // With windows, one long request takes less than many short ones.
+	case kvMiB >= d.Memory.ContextMiB(): // With sliding-window attention, one long request needs less cache than many short ones.
 		tokens = max(tokens, d.Memory.ContextTokens)
 	}
 	return fmt.Sprintf(", including %s of KV cache for %d tokens", gib(kvMiB), tokens)
 }
 
-// addNeighbours sorts the other models by whether they can be awake on one GPU with this one.
-func (d *described) addNeighbours(fit *apitype.ModelFit, v device, all []*described) {
+// addColocation partitions the other models by whether they fit on one GPU together with this one.
+func (d *describedModel) addColocation(fit *apitype.ModelFit, v device, all []*describedModel) {
 	for _, other := range all {
 		switch size := v.size(other.Memory).AwakeMiB; {
 		case other == d || other.Base != "":
-		case (d.CanJoin(&other.Model) || other.CanJoin(&d.Model)) && size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
+		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
 			fit.NotBeside = append(fit.NotBeside, other.Name)
@@ -208,15 +210,15 @@ func (d *described) addNeighbours(fit *apitype.ModelFit, v device, all []*descri
 }
 
 // warnings lists likely problems caused by the user's engine flags.
-func (d *described) warnings(v device, size cost.Footprint) (all []string) {
+func (d *describedModel) warnings(v device, size cost.Footprint) (all []string) {
 	m, usable := d.Memory, cost.Usable(v.sliceMiB)
-	if d.files.fault() != nil || d.Unready != "" {
+	if d.files.fatalErr() != nil || d.UnreadyReason != "" {
 		all = append(all, d.files.err.Error())
 	}
-	if why := d.tooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); why != "" {
+	if why := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); why != "" {
 		all = append(all, "by its files it does not fit: "+why)
 	} else if have := int64(m.UserShare * float64(v.sliceMiB)); have > 0 && m.UserKVMiB == 0 {
-		if why := d.tooLarge(v, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserShare, gib(have))); why != "" {
+		if why := d.explainTooLarge(v, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserShare, gib(have))); why != "" {
 			all = append(all, "it will not start: "+why)
 		}
 	}
@@ -232,8 +234,8 @@ func (d *described) warnings(v device, size cost.Footprint) (all []string) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
 	command := strings.Join(d.Command, " ")
-	sleepers := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
-	if d.kind.Program == "" && slices.ContainsFunc(sleepers, func(name string) bool { return strings.Contains(command, name) }) {
+	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
+	if d.kind.Program == "" && slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}
 	return all

@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
 )
 
-// account counts and logs a request that has ended.
-func (s *Serving) account(c openai.Caller, u openai.Usage) {
+// recordRequest counts and logs a request that has ended.
+func (s *Serving) recordRequest(c openai.Caller, u openai.Usage) {
 	s.usage.add(c, u)
 	base := u.Model
 	if m := s.endpoint.Catalogue().Find(base, ""); m != nil {
@@ -20,18 +20,19 @@ func (s *Serving) account(c openai.Caller, u openai.Usage) {
 	s.History.Add(c, u, base)
 }
 
-// sampleGPUs is a modelhistory.Sampler. A model takes its declared size, or else the least that it starts with.
+// sampleGPUs is a modelhistory.Sampler. It counts each model at its declared size or, if its KV cache is elastic, at
+// the minimum memory that it needs to start.
 func (s *Serving) sampleGPUs() (held float64, sizes map[string]modelhistory.Size) {
 	workers, _ := s.pool.Tasks()
 	for _, w := range workers {
 		held += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
 	}
-	s.loading.Lock()
-	defer s.loading.Unlock()
+	s.loadedMu.Lock()
+	defer s.loadedMu.Unlock()
 	sizes = map[string]modelhistory.Size{}
 	for _, d := range s.loaded {
-		m, usable := d.Memory, max(cost.Usable(d.largest.totalMiB), 1)
-		mib := cmp.Or(d.largest.size(m).AwakeMiB, usable)
+		m, usable := d.Memory, max(cost.Usable(d.largestDevice.totalMiB), 1)
+		mib := cmp.Or(d.largestDevice.size(m).AwakeMiB, usable)
 		if m.Share == 1 {
 			mib = usable
 		} else if m.Elastic() {
@@ -44,5 +45,5 @@ func (s *Serving) sampleGPUs() (held float64, sizes map[string]modelhistory.Size
 
 // Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.
 func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
-	return s.History.Activity(period, tenant, visibleTo(tenant, s.all()))
+	return s.History.Activity(period, tenant, visibleTo(tenant, s.storedModels()))
 }

@@ -19,12 +19,13 @@ import (
 
 // Machine is the configuration of the host on which engines run.
 type Machine struct {
-	DefaultUser   *people.Account // of the tenant's tasks; nil is the server's own user
+	DefaultUser   *people.Account // for workers and engines; nil is the server's own user
 	DefaultImage  string          // for tasks without an image
 	Secrets       secrets.Store
 	SwitchesUsers bool // a worker outside a container may be root, and run each engine as its own user
 
-	// These hold the homes that gpupool makes for engines: those of other users, and the server's own.
+	// WorkDir holds the home directories that gpupool creates for engines that run as other users. DataDir holds the
+	// one for the server's own user.
 	WorkDir, DataDir string
 
 	Executable string // gpupool's own; see inspect.Request.Run
@@ -62,26 +63,28 @@ func (m Machine) managedHome(u *work.User) string {
 	return filepath.Join(m.WorkDir, "models", strconv.FormatUint(uint64(u.UID), 10))
 }
 
-// share generalises a class that names an engine's Unix user, so that as many models as possible share its
-// workers. It also returns the user as which those workers must start the engine; nil is the worker's own.
-func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Account) {
+// sharedClass removes the Unix user from a worker class where it can. Models of the same class share workers (the tasks
+// that run their engines), so this lets different users' models share GPUs. runAs is the user as which the worker must
+// then start the engine; nil means the worker's own.
+func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people.Account) {
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
 	}
-	if !o.Machine.SwitchesUsers || !o.canRead(c) {
+	if !o.Machine.SwitchesUsers || !o.canReadFiles(c) {
 		return c, nil
 	}
 	if u := o.Machine.userOf(c.User); u != nil {
 		runAs = &people.Account{User: *u, Home: o.Machine.managedHome(u)}
 	}
-	if !c.Request.IsFractional() { // MPS serves one user at a time, so the driver must know whose a fraction is.
+	if !c.Request.IsFractional() { // MPS serves one user at a time, so fractional workers keep their user.
 		c.User, c.AnyUser = nil, true
 	}
 	return c, runAs
 }
 
-// resolveUser decides the Unix user of a model's engines; nil is the default of the tenant's tasks. caller
-// is nil for a token. Root's models do not inherit root, because sudo is how admins reach the server.
+// resolveUser decides the Unix user of a model's engines; nil means the default user. caller is nil for a request with
+// a token. A model added by root does not run as root unless it asks to, because admins routinely use sudo to reach the
+// server.
 func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error) {
 	if name == "" {
 		if caller != nil && caller.UID == 0 {
@@ -111,15 +114,15 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 }
 
 // runsAs names the Unix user of a model's engines.
-func (s *Serving) runsAs(k stored) string {
-	u := k.User
+func (s *Serving) runsAs(def storedModel) string {
+	u := def.User
 	if u == nil && s.Machine.DefaultUser != nil {
 		u = &s.Machine.DefaultUser.User
 	}
-	switch inImage := s.Remote || cmp.Or(k.Image, s.Machine.DefaultImage) != ""; {
-	case k.Base != "":
+	switch inImage := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != ""; {
+	case def.Base != "":
 		return ""
-	case inImage && (u == nil || u.UID == 0 || s.Remote && k.Image != ""):
+	case inImage && (u == nil || u.UID == 0 || s.Remote && def.Image != ""):
 		return "the user of its image"
 	case u != nil:
 		return cmp.Or(u.Name, "UID "+strconv.FormatUint(uint64(u.UID), 10))
@@ -143,7 +146,7 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 }
 
 // checkStart refuses a model whose engine could not start.
-func (s *Serving) checkStart(ctx context.Context, d *described) error {
+func (s *Serving) checkStart(ctx context.Context, d *describedModel) error {
 	_, err := d.SecretEnv()
 	if err == nil && d.Base == "" {
 		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
@@ -154,7 +157,7 @@ func (s *Serving) checkStart(ctx context.Context, d *described) error {
 	return nil
 }
 
-func checkCommand(d *described) error {
+func checkCommand(d *describedModel) error {
 	if port := d.kind.FixedPort(d.Command); port != "" {
 		return errors.New("its engine must listen on the port that gpupool assigns: replace --port " + port + " with --port '$PORT', in single quotes")
 	}
@@ -168,8 +171,8 @@ func checkCommand(d *described) error {
 }
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
-func (s *Serving) checkPaths(ctx context.Context, d *described) error {
-	if !s.canRead(d.Class) {
+func (s *Serving) checkPaths(ctx context.Context, d *describedModel) error {
+	if !s.canReadFiles(d.Class) {
 		return nil
 	}
 	paths, err := inputFiles(d)
@@ -185,7 +188,7 @@ func (s *Serving) checkPaths(ctx context.Context, d *described) error {
 }
 
 // inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
-func inputFiles(d *described) (paths []string, _ error) {
+func inputFiles(d *describedModel) (paths []string, _ error) {
 	if engine.IsOpaque(d.Command) {
 		return nil, nil
 	}

@@ -61,14 +61,14 @@ func (s *Serving) Unload(name string) error {
 
 // Bounds of the search for a model's output.
 const (
-	logBytes     = 4 << 20 // of each worker
-	endedWorkers = 8
-	tasksScanned = 10_000
+	maxLogBytes     = 4 << 20 // of each worker
+	maxEndedWorkers = 8
+	maxTasksScanned = 10_000
 )
 
-// Logs returns a function that writes the output of a model's engines, worker by worker. It begins with the
-// last lines: 0 means all, and a negative number none.
-func (s *Serving) Logs(name string, lines int, follow bool) (func(context.Context, io.Writer) error, error) {
+// Logs returns a function that writes the output of a model's engines, worker by worker. tailLines limits the past
+// output: 0 means all of it, and a negative number none.
+func (s *Serving) Logs(name string, tailLines int, follow bool) (func(context.Context, io.Writer) error, error) {
 	m, err := s.find(name)
 	if err != nil {
 		return nil, err
@@ -78,10 +78,10 @@ func (s *Serving) Logs(name string, lines int, follow bool) (func(context.Contex
 		var past [][]byte
 		positions := map[runner.ID]int64{}
 		for _, id := range s.pool.recentWorkers() {
-			positions[id] = s.scanLog(ctx, id, runner.LogOptions{Last: logBytes}, model, func(line []byte) { past = append(past, bytes.Clone(line)) })
+			positions[id] = s.scanLog(ctx, id, runner.LogOptions{TailBytes: maxLogBytes}, model, func(line []byte) { past = append(past, bytes.Clone(line)) })
 		}
-		if lines != 0 {
-			past = past[max(len(past)-max(lines, 0), 0):]
+		if tailLines != 0 {
+			past = past[max(len(past)-max(tailLines, 0), 0):]
 		}
 		if _, err := w.Write(bytes.Join(past, nil)); err != nil || !follow {
 			return err
@@ -96,10 +96,10 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var readers sync.WaitGroup
-	var writing sync.Mutex
+	var writeMu sync.Mutex
 	write := func(line []byte) {
-		writing.Lock()
-		defer writing.Unlock()
+		writeMu.Lock()
+		defer writeMu.Unlock()
 		if _, err := w.Write(line); err != nil {
 			cancel()
 		}
@@ -108,7 +108,7 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 	for ctx.Err() == nil {
 		tasks, changed := s.pool.Tasks()
 		for _, t := range tasks {
-			if t.Runs && !followed[t.ID] {
+			if t.Running && !followed[t.ID] {
 				followed[t.ID] = true
 				readers.Go(func() { s.scanLog(ctx, t.ID, runner.LogOptions{Follow: true, From: positions[t.ID]}, model, write) })
 			}
@@ -121,12 +121,12 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 	readers.Wait()
 }
 
-// scanLog passes on the lines of a worker's output that a model's engines wrote, without their names. It returns
-// the position at which it stopped.
+// scanLog calls handle for each line of a worker's log that one of the model's engines wrote, without the engine-name
+// prefix. It returns the position at which it stopped.
 func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, model string, handle func(line []byte)) int64 {
 	position, _ := client.ScanLines(ctx, s.Programs, id, o, func(line []byte, _ bool) { // A log that cannot be read counts as empty.
-		rest, named := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
-		if replica, text, ok := bytes.Cut(rest, []byte(": ")); named && ok && schedule.ModelOf(string(replica)) == "" {
+		rest, hasPrefix := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
+		if replica, text, ok := bytes.Cut(rest, []byte(": ")); hasPrefix && ok && schedule.ModelOf(string(replica)) == "" {
 			handle(text)
 		}
 	})
@@ -134,15 +134,15 @@ func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions
 }
 
 // recentWorkers lists the live workers and the last few that ended, oldest first.
-func (p *pool) recentWorkers() (ids []runner.ID) {
+func (p *workerPool) recentWorkers() (ids []runner.ID) {
 	live, _ := p.Tasks()
 	for _, t := range live {
-		if t.Runs {
+		if t.Running {
 			ids = append(ids, t.ID)
 		}
 	}
-	limit := len(ids) + endedWorkers
-	for _, t := range p.o.Loop.RecentTasks(Tenant, tasksScanned) {
+	limit := len(ids) + maxEndedWorkers
+	for _, t := range p.opts.Loop.RecentTasks(Tenant, maxTasksScanned) {
 		if len(ids) < limit && isWorker(t.Spec) && t.State.Terminal() {
 			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Attempt})
 		}

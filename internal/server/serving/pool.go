@@ -19,42 +19,43 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// label is the task label that holds a worker's class.
-const label = "worker"
+// classLabel is the task label that holds a worker's class: its pool, image, GPU request and user. A worker is a task
+// that holds GPUs and runs inference engines on them.
+const classLabel = "worker"
 
-func isWorker(s *work.Spec) bool { return s.Tenant == Tenant && s.Labels[label] != "" }
+func isWorker(s *work.Spec) bool { return s.Tenant == Tenant && s.Labels[classLabel] != "" }
 
-// grace is the time in which a preempted worker finishes its requests and stops its engines.
-const grace = 30 * time.Second
+// workerGracePeriod is the time in which a preempted worker finishes its requests and stops its engines.
+const workerGracePeriod = 30 * time.Second
 
-// pool implements endpoint.Pool by running workers as tasks.
-type pool struct {
-	o Options
+// workerPool implements endpoint.Pool by running workers as tasks.
+type workerPool struct {
+	opts Options
 
 	mu      sync.Mutex
 	ids     []work.TaskID // workers that are unfinished or have failed recently
 	changed chan struct{}
 }
 
-func newPool(o Options) *pool { return &pool{o: o, changed: make(chan struct{})} }
+func newPool(o Options) *workerPool { return &workerPool{opts: o, changed: make(chan struct{})} }
 
-// follow watches facts until ctx ends. It calls models when the model definitions or the available GPU models may
-// have changed.
-func (p *pool) follow(ctx context.Context, models func()) {
-	_ = p.o.Loop.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only on shutdown.
+// watch tracks workers through the event loop's state changes until ctx ends. It calls reloadModels when the model
+// definitions or the available GPU models may have changed.
+func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
+	_ = p.opts.Loop.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only on shutdown.
 		switch f := ev.Fact.(type) {
-		case nil:
+		case nil: // the first call, or events were missed
 			p.resync()
-			models()
+			reloadModels()
 		case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
-			models()
+			reloadModels()
 		case engine.Submitted:
 			if isWorker(f.Spec) {
 				p.add(f.Task)
 			}
 		default:
 			if ev.Tenant == Tenant {
-				p.update(func() {})
+				p.update(func() {}) // Only wake the waiters.
 			}
 		}
 		return false, nil
@@ -62,9 +63,9 @@ func (p *pool) follow(ctx context.Context, models func()) {
 }
 
 // resync rebuilds the list of workers from the state.
-func (p *pool) resync() {
+func (p *workerPool) resync() {
 	var ids []work.TaskID
-	for _, t := range slices.Backward(p.o.Loop.RecentTasks(Tenant, math.MaxInt)) {
+	for _, t := range slices.Backward(p.opts.Loop.RecentTasks(Tenant, math.MaxInt)) {
 		if isWorker(t.Spec) && !t.State.Terminal() {
 			ids = append(ids, t.ID)
 		}
@@ -73,7 +74,7 @@ func (p *pool) resync() {
 }
 
 // update calls f under the lock, and wakes the goroutines that wait for a change.
-func (p *pool) update(f func()) {
+func (p *workerPool) update(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f()
@@ -82,7 +83,7 @@ func (p *pool) update(f func()) {
 }
 
 // add tracks a worker, unless it is tracked already.
-func (p *pool) add(id work.TaskID) {
+func (p *workerPool) add(id work.TaskID) {
 	p.update(func() {
 		if !slices.Contains(p.ids, id) {
 			p.ids = append(p.ids, id)
@@ -91,39 +92,39 @@ func (p *pool) add(id work.TaskID) {
 }
 
 // Tasks implements endpoint.Pool.
-func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
+func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := work.TimeOf(time.Now())
-	workers := p.o.Loop.Workers(p.ids)
+	workers := p.opts.Loop.Workers(p.ids)
 	p.ids = nil
 	for _, w := range workers {
 		if w.State.Terminal() && (w.State != work.Failed || now.Sub(w.Ended) > time.Hour) {
 			continue
 		}
-		x := endpoint.Task{ID: runner.ID{Task: uint64(w.ID), Epoch: w.Attempt}, Runs: w.State == work.StateRunning, Starting: w.Leased}
-		p.classify(&x, w.Spec)
-		locate(&x, w)
+		task := endpoint.Task{ID: runner.ID{Task: uint64(w.ID), Epoch: w.Attempt}, Running: w.State == work.StateRunning, Starting: w.Leased}
+		p.classify(&task, w.Spec)
+		locate(&task, w)
 		switch w.State {
 		case work.Queued:
-			x.Why = w.Reason
+			task.Reason = w.Reason
 		case work.Failed:
-			x.Why = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
-			x.Failed = w.Ended
+			task.Reason = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
+			task.FailedAt = w.Ended
 		}
 		p.ids = append(p.ids, w.ID)
-		all = append(all, x)
+		all = append(all, task)
 	}
 	return all, p.changed
 }
 
 // classify fills in a worker's class. Up to release 0.4.0 its label also held the secrets and the user of its engines.
-func (p *pool) classify(t *endpoint.Task, s *work.Spec) {
+func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	var c endpoint.Class
-	_ = json.Unmarshal([]byte(s.Labels[label]), &c) // No model has the zero class, so such a worker is released.
-	c, t.RunAs = p.o.share(c)
+	_ = json.Unmarshal([]byte(s.Labels[classLabel]), &c) // A bad label gives a class that no model uses, so the worker is released.
+	c, t.RunAs = p.opts.sharedClass(c)
 	t.Class, t.Secrets = c.String(), s.Secrets
-	t.Dedicated = t.Class != s.Labels[label] || len(s.Secrets) > 0
+	t.Dedicated = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
@@ -136,39 +137,39 @@ func locate(t *endpoint.Task, w query.Worker) {
 		if slice.Share != nil {
 			t.SliceMiB = slice.Share.MemMiB
 		} else if slice.Profile != "" {
-			t.SliceMiB = sliceOf(w.GPU, work.Request{Profile: slice.Profile})
+			t.SliceMiB = sliceMemoryMiB(w.GPU, work.Request{Profile: slice.Profile})
 		}
 	}
 }
 
 // spec returns the task spec of a worker.
-func (p *pool) spec(c endpoint.Class) work.Spec {
+func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	s := work.Spec{
 		Name:    "models",
 		Tenant:  Tenant,
 		Pool:    c.Pool,
 		Class:   work.Inference,
 		Request: c.Request,
-		Command: p.o.Worker,
+		Command: p.opts.WorkerCommand,
 		Secrets: c.Secrets,
 		User:    c.User,
-		Grace:   grace,
+		Grace:   workerGracePeriod,
 		TTL:     -1,
 	}
 	s.Priority = work.Normal
-	if c.AnyUser && p.o.Machine.DefaultUser != nil { // Without one, the task is root anyway.
+	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
-	if p.o.canRead(c) {
+	if p.opts.canReadFiles(c) {
 		s.Env = hub.Inherited(os.Environ())
 	}
-	if p.o.Remote {
+	if p.opts.Remote {
 		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPU, c.HostMiB))
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
 	s.Split = true
-	s.OnIdle, s.Labels = work.IdleKeep, map[string]string{label: c.String()} // The endpoint releases idle workers itself.
+	s.OnIdle, s.Labels = work.IdleKeep, map[string]string{classLabel: c.String()} // The endpoint releases idle workers itself.
 	return s
 }
 
@@ -177,8 +178,8 @@ func containerOf(c endpoint.Class) work.Container {
 }
 
 // Submit implements endpoint.Pool.
-func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
-	id, err := p.o.Loop.Apply(ctx, engine.Submit{Spec: p.spec(c)})
+func (p *workerPool) Submit(ctx context.Context, c endpoint.Class) error {
+	id, err := p.opts.Loop.Apply(ctx, engine.Submit{Spec: p.spec(c)})
 	if err == nil {
 		p.add(id)
 	}
@@ -186,20 +187,20 @@ func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
 }
 
 // Cancel implements endpoint.Pool.
-func (p *pool) Cancel(ctx context.Context, id work.TaskID) error {
-	_, err := p.o.Loop.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
+func (p *workerPool) Cancel(ctx context.Context, id work.TaskID) error {
+	_, err := p.opts.Loop.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
 	return err
 }
 
-// Starts implements endpoint.Pool.
-func (p *pool) Starts(id work.TaskID) work.Time {
-	if spec := p.o.Loop.Status(id).Spec; spec != nil {
-		return p.o.Loop.Starts(spec.Pool)[id].Likely
+// ExpectedStart implements endpoint.Pool.
+func (p *workerPool) ExpectedStart(id work.TaskID) work.Time {
+	if spec := p.opts.Loop.Status(id).Spec; spec != nil {
+		return p.opts.Loop.EstimateStarts(spec.Pool)[id].Likely
 	}
 	return 0
 }
 
-// wanted is endpoint.Options.Wanted.
-func (p *pool) wanted(idle []work.TaskID) (worker, task work.TaskID) {
-	return p.o.Loop.WorkerToRelease(Tenant, idle)
+// workerToRelease returns an idle worker whose GPUs a queued task needs, and that task.
+func (p *workerPool) workerToRelease(idle []work.TaskID) (worker, task work.TaskID) {
+	return p.opts.Loop.WorkerToRelease(Tenant, idle)
 }

@@ -32,7 +32,7 @@ func TestWhichUsersShareWorkers(t *testing.T) {
 		"pods without an image": {Options{Machine: root, Remote: true}, endpoint.Class{Request: whole}, false},
 	} {
 		c.class.User = &work.User{UID: 54321}
-		if got, _ := c.o.share(c.class); (got.User == nil) != c.want {
+		if got, _ := c.o.sharedClass(c.class); (got.User == nil) != c.want {
 			t.Errorf("%s: got %s", name, got)
 		}
 	}
@@ -40,14 +40,14 @@ func TestWhichUsersShareWorkers(t *testing.T) {
 
 func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
 	p := newPool(Options{Machine: Machine{SwitchesUsers: true, DefaultUser: &people.Account{User: work.User{UID: 54321}}}})
-	class, _ := p.o.share(endpoint.Class{Pool: "p", Request: work.Request{GPUs: 1}})
+	class, _ := p.opts.sharedClass(endpoint.Class{Pool: "p", Request: work.Request{GPUs: 1}})
 	var task endpoint.Task
 	for old, uid := range map[string]uint32{
 		`{"pool":"p","request":{"gpus":1}}`: 54321,
 		`{"pool":"p","request":{"gpus":1},"secrets":["S"],"user":{"name":"ann","uid":54322,"gid":1}}`: 54322,
 	} {
 		var spec work.Spec
-		spec.Labels = map[string]string{label: old}
+		spec.Labels = map[string]string{classLabel: old}
 		p.classify(&task, &spec)
 		if task.Class != class.String() || !task.Dedicated || task.RunAs.UID != uid {
 			t.Errorf("%s: got %+v", old, task)
@@ -77,10 +77,10 @@ func (cannedLog) Last() (at int64, stderr bool) { return 0, true }
 func TestRunningWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := servingWith(t, commandModel("m"))
-		s.pool.o.Worker = []string{"1h"}
+		s.pool.opts.WorkerCommand = []string{"1h"}
 		s.Programs = cannedLogs{text: "m: one\nm2: other\nm: two\n"}
 		must(t, s.pool.Submit(t.Context(), endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}))
-		go s.pool.follow(t.Context(), func() {})
+		go s.pool.watch(t.Context(), func() {})
 		time.Sleep(time.Minute)
 		held, _ := s.sampleGPUs()
 		unittest.Equal(t, "GPUs held", held, 1)
@@ -97,13 +97,13 @@ func TestRunningWorker(t *testing.T) {
 		unittest.Equal(t, "last line", logs(1, false), "two\n")
 		unittest.Equal(t, "followed", logs(-1, true), "one\ntwo\n")
 
-		worker, _ := s.pool.wanted([]work.TaskID{1})
+		worker, _ := s.pool.workerToRelease([]work.TaskID{1})
 		unittest.Equal(t, "released with an empty queue", worker, 0)
 		_, err := s.Loop.Apply(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
 		must(t, err)
 		queued, err := s.Loop.Apply(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
 		must(t, err)
-		worker, task := s.pool.wanted([]work.TaskID{99, 1})
+		worker, task := s.pool.workerToRelease([]work.TaskID{99, 1})
 		unittest.Equal(t, "worker and task", []work.TaskID{worker, task}, []work.TaskID{1, queued})
 
 		_, changed := s.pool.Tasks()

@@ -19,27 +19,28 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
 
-// Where a worker's container has gpupool's own files.
+// Paths of gpupool's own files inside a worker's container.
 const (
 	containerDir    = "/.gpupool"
 	ContainerLoader = containerDir + "/ld.so"
 )
 
-// workerRunner gives workers on this machine a lasting home, and gives those in containers gpupool itself.
+// workerRunner starts model workers on this machine. It gives them a persistent home directory, and mounts the gpupool
+// binary into their containers.
 type workerRunner struct {
 	local.Runner
-	machine Machine
-	worker  []string
+	machine       Machine
+	workerCommand []string
 }
 
 // Runner wraps the runner of this machine. Tasks other than workers start unchanged.
-func Runner(next local.Runner, m Machine, worker []string) local.Runner {
-	return workerRunner{next, m, worker}
+func Runner(next local.Runner, m Machine, workerCommand []string) local.Runner {
+	return workerRunner{next, m, workerCommand}
 }
 
 // Start implements runner.Runner.
 func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
-	if s.Tenant != Tenant || !slices.Equal(s.Command, r.worker) {
+	if s.Tenant != Tenant || !slices.Equal(s.Command, r.workerCommand) {
 		return r.Runner.Start(ctx, s)
 	}
 	containers, hasPodman := r.Runner.(*podman.Runner)
@@ -64,8 +65,8 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	return containers.StartWith(ctx, s, append(mounts, work.Volume{Source: home, Target: containerDir + "/home"}))
 }
 
-// MountProgram returns the mounts and the command that run a program of the host in any image. One that is
-// linked dynamically brings its loader and its C library, because the image's may be older or missing.
+// MountProgram returns the mounts and the command that run a host executable in any image. For a dynamically linked
+// executable it also mounts the host's loader and C library, because the image's may be older or missing.
 func MountProgram(path string) (mounts []work.Volume, command []string, err error) {
 	f, err := elf.Open(path)
 	if err != nil {

@@ -1,8 +1,8 @@
-// Package serving runs the model endpoint on this server's pool. It stores and checks the model definitions,
-// and provides the workers as tasks of their own tenant.
+// Package serving connects the model gateway (package endpoint) to the scheduler. It stores and validates the model
+// definitions, and submits the workers, which are the tasks that run inference engines, under a dedicated tenant.
 //
-// Its cost grows with the models and the workers. While a worker idles and tasks are queued, it also scans
-// those and the GPUs once a second.
+// Its cost grows with the models and the workers. While a worker is idle and tasks are queued, it also scans the queue
+// and the GPUs once a second.
 package serving
 
 import (
@@ -26,71 +26,71 @@ import (
 // Tenant owns the workers. Its quotas and secrets are those of the endpoint.
 const Tenant = "models"
 
-// owner prevents a Unix user named "models" from claiming the tenant.
-const owner = "the endpoint for models"
+// tenantOwner prevents a Unix user named "models" from claiming the tenant.
+const tenantOwner = "the endpoint for models"
 
 // Options configure a Serving.
 type Options struct {
-	Loop      *loop.Loop
-	Programs  site.Programs
-	Worker    []string            // command of a worker
-	Pool      string              // the default pool of models
-	Fixed     []apitype.ModelSpec // from the configuration file
-	Remote    bool                // workers run on other machines, so this server cannot read their files
-	HostMiB   int64               // see endpoint.Options
-	NoPrewarm bool                // only requests start engines
-	Machine   Machine
-	Limits    *openai.Limits
-	Used      openai.Used // may be nil
-	Usage     string      // file for the usage totals; "" means none
-	Savings   string      // the same for GPU hours
-	Requests  *audit.Log  // the request log; may be nil
-	Log       *slog.Logger
+	Loop          *loop.Loop
+	Programs      site.Programs       // access to the workers' logs, input and ports
+	WorkerCommand []string            // runs as each worker's task
+	DefaultPool   string              // for models that name none
+	ConfigModels  []apitype.ModelSpec // from the configuration file
+	Remote        bool                // workers run on other machines, so this server cannot read their files
+	HostMiB       int64               // see endpoint.Options
+	NoPrewarm     bool                // only requests start engines
+	Machine       Machine
+	Limits        *openai.Limits
+	Metrics       openai.UsageRecorder // may be nil
+	UsageFile     string               // stores the usage totals; "" means none
+	SavingsFile   string               // stores the GPU hours; "" means none
+	Requests      *audit.Log           // the request log; may be nil
+	Log           *slog.Logger
 }
 
-// Serving is the endpoint of a server.
+// Serving is a server's model gateway, with its model definitions and workers.
 type Serving struct {
 	Options
-	Gateway   *openai.Gateway
-	History   *modelhistory.History
-	endpoint  *endpoint.Endpoint
-	pool      *pool
-	changing  sync.Mutex // guards Fixed, leads and changes of the stored models
-	leads     bool       // Run has begun
-	usage     *usage
-	seal      keySeal
-	ownUser   string // the server's Unix user
-	catalogue catalogue
-	files     *fileReader
-	reread    sync.Map      // models whose files were read again after their download
-	reload    chan struct{} // triggers load
-	lessons   chan memoryUpdate
+	Gateway       *openai.Gateway
+	History       *modelhistory.History
+	endpoint      *endpoint.Endpoint
+	pool          *workerPool
+	changeMu      sync.Mutex // guards ConfigModels, isLeader and changes of the stored models
+	isLeader      bool       // Run has begun
+	usage         *usage
+	keys          keyCipher
+	ownUser       string // the server's Unix user
+	catalogue     catalogue
+	files         *fileReader
+	reread        sync.Map      // models whose files were read again after their download
+	reload        chan struct{} // triggers syncEndpoint
+	memoryUpdates chan memoryUpdate
 
-	loading sync.Mutex
-	loaded  []*described     // as the endpoint has them; nil until it has any set
-	skipped map[string]error // the unusable models, which have been logged
+	loadedMu sync.Mutex
+	loaded   []*describedModel // as last passed to the endpoint; nil before that
+	skipped  map[string]error  // the unusable models, which have been logged
 }
 
 // New returns a model endpoint. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
-	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.Usage, o.Log), seal: openSeal(o.Machine.DataDir, o.Log),
-		ownUser: ownUser(), reload: make(chan struct{}, 1), lessons: make(chan memoryUpdate, 256)}
-	s.catalogue.described = map[string]*cached{}
-	s.files = newFileReader(s.loadSoon)
+	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.UsageFile, o.Log), keys: newKeyCipher(o.Machine.DataDir, o.Log),
+		ownUser: ownUser(), reload: make(chan struct{}, 1), memoryUpdates: make(chan memoryUpdate, 256)}
+	s.catalogue.described = map[string]*cacheEntry{}
+	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{
-		Pool:       s.pool,
-		Programs:   o.Programs,
-		Scheduler:  schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}),
-		Log:        o.Log,
-		HostMiB:    o.HostMiB,
-		Downloaded: s.downloaded,
-		Wanted:     s.pool.wanted,
-		Reported:   s.History.Observe,
+		Pool:            s.pool,
+		Programs:        o.Programs,
+		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}),
+		Log:             o.Log,
+		HostMiB:         o.HostMiB,
+		OnDownloaded:    s.onDownloaded,
+		FindReclaimable: s.pool.workerToRelease,
+		OnReport:        s.History.Observe,
 	})
-	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Used: o.Used, Account: s.account, Log: o.Log}
-	if o.Usage != "" {
-		s.Gateway.Dir = filepath.Dir(o.Usage)
+	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
+	if o.UsageFile != "" {
+		s.Gateway.Dir = filepath.Dir(o.UsageFile)
 	}
 	return s
 }
@@ -100,46 +100,46 @@ func (s *Serving) Run(ctx context.Context) {
 	if err := s.applyConfigured(ctx); err != nil && ctx.Err() == nil {
 		s.Log.Error("the models of the configuration cannot be served", "err", err)
 	}
-	var all sync.WaitGroup
-	all.Go(func() { s.endpoint.Run(ctx) })
-	all.Go(func() { s.History.Run(ctx, s.Savings, s.Log) })
+	var wg sync.WaitGroup
+	wg.Go(func() { s.endpoint.Run(ctx) })
+	wg.Go(func() { s.History.Run(ctx, s.SavingsFile, s.Log) })
 	s.awaitFiles(ctx)
-	s.load()
-	all.Go(func() { s.warnOfConfigured(ctx) })
-	all.Go(func() {
+	s.syncEndpoint()
+	wg.Go(func() { s.warnUnstartable(ctx) })
+	wg.Go(func() {
 		for {
 			select {
 			case <-ctx.Done():
 				return
-			case l := <-s.lessons:
-				s.storeLesson(ctx, l)
+			case update := <-s.memoryUpdates:
+				s.storeLearned(ctx, update)
 			}
 		}
 	})
-	all.Go(func() {
+	wg.Go(func() {
 		for {
 			select {
 			case <-ctx.Done():
 				return
 			case <-s.reload:
 				began := time.Now()
-				s.load()
+				s.syncEndpoint()
 				time.Sleep(min(10*time.Since(began), 100*time.Millisecond)) // Debounce, because file reads finish in bursts.
 			}
 		}
 	})
-	s.pool.follow(ctx, s.loadSoon)
-	all.Wait()
+	s.pool.watch(ctx, s.requestSync)
+	wg.Wait()
 }
 
-// awaitFiles gives the models' files a moment at start-up. Running engines may be replaced if their model
-// is served without its size and its adapters' ranks.
+// awaitFiles waits briefly at start-up for the models' file metadata. Serving a model before its size and its adapters'
+// ranks are known could restart its running engines.
 func (s *Serving) awaitFiles(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	models, _ := s.describeAll(s.all())
+	models, _ := s.describeAll(s.storedModels())
 	for _, d := range models {
-		if d.reading != nil && !d.reading.wait(ctx) {
+		if d.filesRead != nil && !d.filesRead.wait(ctx) {
 			return
 		}
 	}
@@ -152,12 +152,12 @@ func (s *Serving) Close() {
 	s.usage.close()
 }
 
-// load passes the current models to the endpoint, if they have changed.
-func (s *Serving) load() {
-	s.loading.Lock()
-	defer s.loading.Unlock()
-	all, unusable := s.describeAll(s.all())
-	if s.Loop.Err() != nil { // The state was discarded. Serving no models would stop their engines.
+// syncEndpoint passes the current models to the endpoint, if they have changed.
+func (s *Serving) syncEndpoint() {
+	s.loadedMu.Lock()
+	defer s.loadedMu.Unlock()
+	all, unusable := s.describeAll(s.storedModels())
+	if s.Loop.Err() != nil { // A failed commit has emptied the state. Passing that on would stop all engines.
 		return
 	}
 	for name, err := range unusable {
@@ -183,22 +183,22 @@ func (s *Serving) load() {
 	s.endpoint.Serve(models)
 }
 
-func (s *Serving) loadSoon() {
+func (s *Serving) requestSync() {
 	select {
 	case s.reload <- struct{}{}:
 	default:
 	}
 }
 
-// downloaded has a model's files read again, because its engine has fetched them by now.
-func (s *Serving) downloaded(name string) {
-	if _, again := s.reread.LoadOrStore(name, true); again {
+// onDownloaded reads a model's file metadata again, once, after its engine has downloaded the files.
+func (s *Serving) onDownloaded(name string) {
+	if _, alreadyReread := s.reread.LoadOrStore(name, true); alreadyReread {
 		return
 	}
 	go func() {
-		if d := s.propose(nil, s.all()).models[name]; d != nil && d.reading != nil {
-			s.files.refresh(d.filesKey, d.reading)
-			s.loadSoon()
+		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.filesRead != nil {
+			s.files.refresh(d.filesKey, d.filesRead)
+			s.requestSync()
 		}
 	}()
 }

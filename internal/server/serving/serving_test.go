@@ -65,12 +65,12 @@ func TestSettings(t *testing.T) {
 		{model("chat-v2"), model("code", "chat")},
 		{model("chat-v2", "chat"), model("code")},
 	} {
-		o.Fixed = fixed
+		o.ConfigModels = fixed
 		s := New(o)
 		if err := s.applyConfigured(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		all := s.all()
+		all := s.storedModels()
 		if len(all) != 2 || all[0].Name != fixed[0].Name || len(all[0].Aliases) != len(fixed[0].Aliases) || len(all[1].Aliases) != len(fixed[1].Aliases) {
 			t.Errorf("%+v became %+v", fixed, all)
 		}
@@ -80,7 +80,7 @@ func TestSettings(t *testing.T) {
 // TestFailed: the endpoint learns that a worker has failed, and why.
 func TestFailed(t *testing.T) {
 	o := host(t)
-	o.Worker = []string{"1ms", "fail"}
+	o.WorkerCommand = []string{"1ms", "fail"}
 	s := New(o)
 	if err := s.EnsureTenant(t.Context()); err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestFailed(t *testing.T) {
 	}
 	for late := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		all, _ := s.pool.Tasks()
-		if len(all) == 1 && all[0].Failed != 0 && strings.Contains(all[0].Why.Msg, "code 3 (gpupool logs 1)") && !all[0].Runs {
+		if len(all) == 1 && all[0].FailedAt != 0 && strings.Contains(all[0].Reason.Msg, "code 3 (gpupool logs 1)") && !all[0].Running {
 			return
 		}
 		if time.Now().After(late) {

@@ -9,74 +9,75 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Models lists the models that a tenant may use, by name. The tenant "" may use all.
-func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
-	now, _ := s.endpoint.Statuses()
+// Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
+func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
+	statuses, _ := s.endpoint.Statuses()
 	out := []apitype.Model{}
-	all := s.all()
+	all := s.storedModels()
 	visible := visibleTo(tenant, all)
-	for _, k := range all {
-		if !visible[k.Name] {
+	for _, def := range all {
+		if !visible[def.Name] {
 			continue
 		}
-		m := now[k.Name] // A standby server knows no state.
+		m := statuses[def.Name] // Zero on a follower, which runs no engines.
 		m.State = cmp.Or(m.State, string(schedule.Cold))
 		m.Copies = append([]apitype.ModelCopy{}, m.Copies...)
-		m.ID = k.Name
+		m.ID = def.Name
 		m.Object = "model"
-		m.Created = k.Created.Unix()
+		m.Created = def.Created.Unix()
 		m.OwnedBy = "gpupool"
-		m.Aliases = k.Aliases
-		m.Fixed = k.Fixed
-		m.Unlisted = k.Unlisted
-		m.ContextLength = k.ContextLength
-		m.Usage = s.usage.of(k.Name, tenant)
-		if served := s.endpoint.Catalogue().Find(k.Name, ""); served != nil {
+		m.Aliases = def.Aliases
+		m.Fixed = def.FromConfig
+		m.Unlisted = def.Unlisted
+		m.ContextLength = def.ContextLength
+		m.Usage = s.usage.forModel(def.Name, tenant)
+		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
 			m.ContextLength = served.ContextLength
 		}
-		if visible[k.Base] {
-			m.Base = k.Base
+		if visible[def.Base] {
+			m.Base = def.Base
 		}
-		if spec {
-			m.Spec = &k.ModelSpec
-			if k.Command == nil {
+		if includeSpec {
+			m.Spec = &def.ModelSpec
+			if def.Command == nil {
 				m.Spec.Command = []string{}
 			}
-			m.RunsAs = s.runsAs(k)
+			m.RunsAs = s.runsAs(def)
 		}
 		out = append(out, m)
 	}
 	return out
 }
 
-// Statuses returns the state of each model, and how often a GPU went to another model.
+// Statuses returns the state of each model, and the number of model swaps on GPUs.
 func (s *Serving) Statuses() (all map[string]apitype.Model, switches uint64) {
 	return s.endpoint.Statuses()
 }
 
-// Awake names the models that are awake on each worker, by its task.
-func (s *Serving) Awake() map[uint64][]string {
-	now, _ := s.endpoint.Statuses()
+// AwakeByWorker returns the names of the awake models (those with weights on a GPU), by the task ID of their worker.
+func (s *Serving) AwakeByWorker() map[uint64][]string {
+	statuses, _ := s.endpoint.Statuses()
 	out := map[uint64][]string{}
-	for _, name := range slices.Sorted(maps.Keys(now)) {
-		for _, c := range now[name].Copies {
-			if c.State == string(schedule.Awake) {
-				out[c.Task] = append(out[c.Task], name)
+	for _, name := range slices.Sorted(maps.Keys(statuses)) {
+		for _, replica := range statuses[name].Copies {
+			if replica.State == string(schedule.Awake) {
+				out[replica.Task] = append(out[replica.Task], name)
 			}
 		}
 	}
 	return out
 }
 
-// visibleTo is the set of models that a tenant may use. An adapter without tenants has those of its base.
-func visibleTo(tenant string, all []stored) map[string]bool {
+// visibleTo returns the set of models that a tenant may use. A LoRA adapter that lists no tenants inherits those of its
+// base model.
+func visibleTo(tenant string, all []storedModel) map[string]bool {
 	visible := map[string]bool{}
-	for _, k := range all {
-		visible[k.Name] = tenant == "" || len(k.Tenants) == 0 || slices.Contains(k.Tenants, tenant)
+	for _, def := range all {
+		visible[def.Name] = tenant == "" || len(def.Tenants) == 0 || slices.Contains(def.Tenants, tenant)
 	}
-	for _, k := range all {
-		if k.Base != "" && len(k.Tenants) == 0 && tenant != "" {
-			visible[k.Name] = visible[k.Base]
+	for _, def := range all {
+		if def.Base != "" && len(def.Tenants) == 0 && tenant != "" {
+			visible[def.Name] = visible[def.Base]
 		}
 	}
 	return visible
@@ -84,7 +85,7 @@ func visibleTo(tenant string, all []stored) map[string]bool {
 
 // Fit says how a model fits the pool's GPUs. It is nil for a model that cannot be served.
 func (s *Serving) Fit(name string) *apitype.ModelFit {
-	all, _ := s.describeAll(s.all())
+	all, _ := s.describeAll(s.storedModels())
 	for _, d := range all {
 		if d.Name == name {
 			return s.fit(d, all)
@@ -93,9 +94,10 @@ func (s *Serving) Fit(name string) *apitype.ModelFit {
 	return nil
 }
 
-// Ledgers returns the memory ledger of each worker. Models that the tenant may not use have no name.
-func (s *Serving) Ledgers(tenant string) []apitype.ModelGPU {
-	visible, all := visibleTo(tenant, s.all()), s.endpoint.Ledgers()
+// MemoryLedgers returns how each worker's GPU memory is divided among its engines. The names of models that the tenant
+// may not use are blanked.
+func (s *Serving) MemoryLedgers(tenant string) []apitype.ModelGPU {
+	visible, all := visibleTo(tenant, s.storedModels()), s.endpoint.Ledgers()
 	for _, g := range all {
 		for i := range g.Engines {
 			e := &g.Engines[i]

@@ -23,7 +23,7 @@ func adapterModel(t *testing.T, name, base string) apitype.ModelSpec {
 func servingWith(t *testing.T, specs ...apitype.ModelSpec) *Serving {
 	t.Helper()
 	o := host(t)
-	o.Pool = "main"
+	o.DefaultPool = "main"
 	s := New(o)
 	for _, spec := range specs {
 		must(t, s.Put(t.Context(), spec, nil))
@@ -98,9 +98,9 @@ func TestFineTunesFormAFamily(t *testing.T) {
 func TestWhereEnginesRun(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
 	s.Machine.DefaultUser = &people.Account{User: work.User{Name: "engines", UID: 54321}}
-	unittest.Equal(t, "UID", s.Where("", nil).UID, 54321)
+	unittest.Equal(t, "UID", s.EngineHost("", nil).UID, 54321)
 	unittest.Equal(t, "user", s.Models("", true)[0].RunsAs, "engines")
 	s.Remote = true
-	unittest.Equal(t, "host of pods", s.Where("", nil).Hostname, "")
+	unittest.Equal(t, "host of pods", s.EngineHost("", nil).Hostname, "")
 	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "m", Command: []string{"only-in-the-pod"}}, nil))
 }

@@ -13,38 +13,38 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// stored is a model as the journal has it.
-type stored struct {
+// storedModel is a model's definition as it is stored in the journal. The JSON keys are persisted; do not rename them.
+type storedModel struct {
 	apitype.ModelSpec
-	UserName string `json:"user_name,omitempty"` // ModelSpec.User, whose key this record has always used for User
+	UserName string `json:"user_name,omitempty"` // holds ModelSpec.User, whose JSON key is shadowed by User below
 
-	Created   time.Time  `json:"created"`
-	SealedKey []byte     `json:"sealed_key,omitempty"` // the API key of its engines, which outlive the server
-	Key       string     `json:"key,omitempty"`        // the same in clear text, which only earlier releases stored
-	User      *work.User `json:"user,omitempty"`       // their Unix user; nil is the default
-	Fixed     bool       `json:"fixed,omitempty"`      // it is in the configuration
+	Created    time.Time  `json:"created"`
+	SealedKey  []byte     `json:"sealed_key,omitempty"` // the API key of its engines, which outlive the server
+	Key        string     `json:"key,omitempty"`        // the same in clear text, which only earlier releases stored
+	User       *work.User `json:"user,omitempty"`       // their Unix user; nil is the default
+	FromConfig bool       `json:"fixed,omitempty"`      // defined in the configuration file
 
 	// Revision changes whenever the model is added again, so that its files are read again. Models
 	// stored by earlier releases have none.
 	Revision string `json:"revision,omitempty"`
 
-	Learned *learned `json:"learned,omitempty"`
+	Learned *learnedRecord `json:"learned,omitempty"`
 
-	raw json.RawMessage // the record; nil for one that is only proposed
+	raw json.RawMessage // the encoded record; nil if it is not stored yet
 }
 
-func (s *Serving) decode(raw json.RawMessage) (k stored, err error) {
-	if err := json.Unmarshal(raw, &k); err != nil {
-		return k, err
+func (s *Serving) decode(raw json.RawMessage) (def storedModel, err error) {
+	if err := json.Unmarshal(raw, &def); err != nil {
+		return def, err
 	}
-	k.ModelSpec.User, k.raw = k.UserName, raw
-	if k.SealedKey != nil {
-		k.Key = s.seal.open(k.SealedKey)
+	def.ModelSpec.User, def.raw = def.UserName, raw
+	if def.SealedKey != nil {
+		def.Key = s.keys.open(def.SealedKey)
 	}
-	return k, nil
+	return def, nil
 }
 
-func named(all []stored, name string) *stored {
+func findByName(all []storedModel, name string) *storedModel {
 	for i := range all {
 		if all[i].Name == name {
 			return &all[i]
@@ -54,15 +54,15 @@ func named(all []stored, name string) *stored {
 }
 
 // newStored makes the next revision of a model. old is nil for a new one.
-func newStored(spec apitype.ModelSpec, user *work.User, old *stored) stored {
-	k := stored{ModelSpec: spec, Created: time.Now().UTC().Truncate(time.Second), Key: rand.Text(), User: user, Revision: rand.Text()}
+func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) storedModel {
+	def := storedModel{ModelSpec: spec, Created: time.Now().UTC().Truncate(time.Second), Key: rand.Text(), User: user, Revision: rand.Text()}
 	if old != nil {
-		k.Created = old.Created
-		k.Key = old.Key
-		k.SealedKey = old.SealedKey
-		k.Learned = old.Learned
+		def.Created = old.Created
+		def.Key = old.Key
+		def.SealedKey = old.SealedKey
+		def.Learned = old.Learned
 	}
-	return k
+	return def
 }
 
 func configuredError(name string) error {
@@ -71,7 +71,7 @@ func configuredError(name string) error {
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
 func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
-	return s.change(ctx, spec.Name, func(old *stored) (k stored, checkFiles bool, err error) {
+	return s.change(ctx, spec.Name, func(old *storedModel) (def storedModel, checkFiles bool, err error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
 		return newStored(spec, user, old), true, err
 	})
@@ -79,8 +79,8 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 
 // Check returns the error that Put would, and changes nothing.
 func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
-	all := s.all()
-	if old := named(all, spec.Name); old != nil && old.Fixed {
+	all := s.storedModels()
+	if old := findByName(all, spec.Name); old != nil && old.FromConfig {
 		return configuredError(spec.Name)
 	}
 	user, err := s.Machine.resolveUser(spec.User, caller)
@@ -92,26 +92,26 @@ func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *wor
 
 // Update changes some fields of a model. Its Unix user stays unless that field is among them.
 func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate, caller *work.User) error {
-	return s.change(ctx, name, func(old *stored) (k stored, checkFiles bool, err error) {
+	return s.change(ctx, name, func(old *storedModel) (def storedModel, checkFiles bool, err error) {
 		if old == nil {
-			return k, false, unknownModel(name)
+			return def, false, unknownModel(name)
 		}
-		k = *old
-		if k.ModelSpec, err = u.Apply(old.ModelSpec); err != nil {
-			return k, false, err
+		def = *old
+		if def.ModelSpec, err = u.Apply(old.ModelSpec); err != nil {
+			return def, false, err
 		}
-		changed := old.Diff(k.ModelSpec)
+		changed := old.Diff(def.ModelSpec)
 		changesProgram := slices.ContainsFunc(changed, affectsProgram)
 		switch {
 		case slices.Contains(u.Fields, "user"):
-			k.User, err = s.Machine.resolveUser(k.ModelSpec.User, caller)
-		case changesProgram && k.User != nil: // Otherwise any operator could run a command as that user.
-			_, err = s.Machine.resolveUser(k.User.Name, caller)
+			def.User, err = s.Machine.resolveUser(def.ModelSpec.User, caller)
+		case changesProgram && def.User != nil: // Otherwise any operator could run a command as that user.
+			_, err = s.Machine.resolveUser(def.User.Name, caller)
 		}
 		if changesProgram {
-			k.Revision = rand.Text()
+			def.Revision = rand.Text()
 		}
-		return k, changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus"), err
+		return def, changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus"), err
 	})
 }
 
@@ -124,58 +124,59 @@ func affectsProgram(field string) bool {
 	}, field)
 }
 
-// change stores the next version of a model. Its files are checked without a lock, because they may hang, so it
-// starts over if the model was changed meanwhile. The endpoint is updated immediately, because the caller may send
-// a request before the fact has reached Run.
-func (s *Serving) change(ctx context.Context, name string, next func(old *stored) (k stored, checkFiles bool, err error)) error {
+// change validates and stores the version of a model that next returns. File checks may hang, so they run without a
+// lock, and change starts over if the model was modified meanwhile. It then updates the endpoint itself, because the
+// caller may send a request before Run has seen the change.
+func (s *Serving) change(ctx context.Context, name string, next func(old *storedModel) (def storedModel, checkFiles bool, err error)) error {
 	for {
-		all := s.all()
-		old := named(all, name)
-		if old != nil && old.Fixed {
+		all := s.storedModels()
+		old := findByName(all, name)
+		if old != nil && old.FromConfig {
 			return configuredError(name)
 		}
-		k, checkFiles, err := next(old)
+		def, checkFiles, err := next(old)
 		if err == nil && checkFiles {
-			err = s.check(ctx, all, affectedBy(all, k), name)
+			err = s.check(ctx, all, affectedBy(all, def), name)
 		}
 		if err != nil {
 			return err
 		}
-		if current, err := s.commit(ctx, old, k); current {
-			s.load()
+		if upToDate, err := s.commit(ctx, old, def); upToDate {
+			s.syncEndpoint()
 			return err
 		}
 	}
 }
 
-// commit saves a model if old is still its present version, and reports whether that is so.
-func (s *Serving) commit(ctx context.Context, old *stored, k stored) (current bool, err error) {
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	all := s.all()
-	if now := named(all, k.Name); (now == nil) != (old == nil) || now != nil && !bytes.Equal(now.raw, old.raw) {
+// commit validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does nothing
+// and upToDate is false.
+func (s *Serving) commit(ctx context.Context, old *storedModel, def storedModel) (upToDate bool, err error) {
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	all := s.storedModels()
+	if latest := findByName(all, def.Name); (latest == nil) != (old == nil) || latest != nil && !bytes.Equal(latest.raw, old.raw) {
 		return false, nil
 	}
-	if err := s.checkDefinition(s.propose(all, affectedBy(all, k)), k.Name, true); err != nil {
+	if err := s.checkDefinition(s.propose(all, affectedBy(all, def)), def.Name, true); err != nil {
 		return true, err
 	}
-	s.reread.Delete(k.Name)
-	return true, s.save(ctx, k)
+	s.reread.Delete(def.Name)
+	return true, s.save(ctx, def)
 }
 
-func (s *Serving) save(ctx context.Context, k stored) error {
+func (s *Serving) save(ctx context.Context, def storedModel) error {
 	if err := s.EnsureTenant(ctx); err != nil {
 		return err
 	}
-	if k.SealedKey == nil {
-		k.SealedKey = s.seal.seal(k.Key)
+	if def.SealedKey == nil {
+		def.SealedKey = s.keys.seal(def.Key)
 	}
-	k.UserName, k.Key = k.ModelSpec.User, ""
-	b, err := json.Marshal(k)
+	def.UserName, def.Key = def.ModelSpec.User, ""
+	b, err := json.Marshal(def)
 	if err != nil {
 		return err
 	}
-	_, err = s.Loop.Apply(ctx, engine.SetServed{Name: k.Name, Model: b})
+	_, err = s.Loop.Apply(ctx, engine.SetServed{Name: def.Name, Model: b})
 	return err
 }
 
@@ -186,37 +187,37 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 		t = work.Tenant{Name: Tenant, Source: work.FromServer}
 	}
 	switch t.Owner {
-	case owner:
+	case tenantOwner:
 		return nil
 	case "":
 	default:
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): remove that tenant, or assign tenants by group (auth.users.tenant)", Tenant, t.Owner)
 	}
-	t.Owner = owner
+	t.Owner = tenantOwner
 	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
-// Remove forgets a model. Its engines stop once their requests have finished.
+// Remove deletes a model. Its engines stop once their requests have finished.
 func (s *Serving) Remove(ctx context.Context, name string) error {
-	defer s.load()
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	for _, k := range s.all() {
-		if k.Base == name {
-			return work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", name, k.Name)
+	defer s.syncEndpoint()
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	for _, def := range s.storedModels() {
+		if def.Base == name {
+			return work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", name, def.Name)
 		}
-		if k.Name == name && k.Fixed {
+		if def.Name == name && def.FromConfig {
 			return configuredError(name)
 		}
 	}
-	return s.forget(ctx, name)
+	return s.deleteModel(ctx, name)
 }
 
-func (s *Serving) forget(ctx context.Context, name string) error {
+func (s *Serving) deleteModel(ctx context.Context, name string) error {
 	_, err := s.Loop.Apply(ctx, engine.SetServed{Name: name})
 	if err == nil {
-		s.usage.forget(name)
+		s.usage.archiveModel(name)
 	}
 	return err
 }

@@ -42,7 +42,7 @@ func TestUpdateKeepsTheRest(t *testing.T) {
 	if err := s.Update(t.Context(), spec.Name, apitype.ModelUpdate{Fields: []string{"parallel"}, Spec: apitype.ModelSpec{Parallel: 4}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	k := s.all()[0]
+	k := s.storedModels()[0]
 	if changed := k.Diff(spec); !slices.Equal(changed, []string{"parallel"}) {
 		t.Errorf("changed %v", changed)
 	}
@@ -56,14 +56,14 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 		return apitype.ModelSpec{Name: name, Command: []string{program}}
 	}
 	o := host(t)
-	o.Fixed = []apitype.ModelSpec{model("kept", "sleep"), model("old", "sleep")}
+	o.ConfigModels = []apitype.ModelSpec{model("kept", "sleep"), model("old", "sleep")}
 	s := New(o)
 	if err := s.applyConfigured(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	good := []apitype.ModelSpec{model("kept", "sleep"), model("new", "sleep")}
-	if _, _, err := s.Reload(t.Context(), append(good, model("bad", "no-such-engine"))); err == nil || named(s.all(), "new") != nil || named(s.all(), "old") == nil {
-		t.Fatalf("got %v and %+v", err, s.all())
+	if _, _, err := s.Reload(t.Context(), append(good, model("bad", "no-such-engine"))); err == nil || findByName(s.storedModels(), "new") != nil || findByName(s.storedModels(), "old") == nil {
+		t.Fatalf("got %v and %+v", err, s.storedModels())
 	}
 	changed, removed, err := s.Reload(t.Context(), good)
 	if err != nil || !slices.Equal(changed, []string{"new"}) || !slices.Equal(removed, []string{"old"}) {
@@ -96,23 +96,23 @@ func TestPutRefusesConflictsAndMisfits(t *testing.T) {
 
 func TestChangesKeepTheEngineKey(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	first := s.all()[0]
+	first := s.storedModels()[0]
 	update := apitype.ModelUpdate{Fields: []string{"command"}, Spec: commandModel("m", "1")}
 	unittest.Contains(t, "unknown model", s.Update(t.Context(), "absent", update, nil), "not found")
 	must(t, s.Update(t.Context(), "m", update, nil))
-	unittest.Equal(t, "a new command gets a new revision", s.all()[0].Revision != first.Revision, true)
+	unittest.Equal(t, "a new command gets a new revision", s.storedModels()[0].Revision != first.Revision, true)
 	current, err := s.commit(t.Context(), &first, first)
 	must(t, err)
 	unittest.Equal(t, "a change of a stale version is stored", current, false)
 	must(t, s.Put(t.Context(), commandModel("m"), nil))
-	unittest.Equal(t, "key", s.all()[0].Key, first.Key)
+	unittest.Equal(t, "key", s.storedModels()[0].Key, first.Key)
 }
 
 func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	s, base := servingWith(t), vllmModel(t, "base", modelfiletest.Tiny())
 	_, _, err := s.Reload(t.Context(), []apitype.ModelSpec{base})
 	must(t, err)
-	unittest.Equal(t, "models stored by a standby", len(s.all()), 0)
+	unittest.Equal(t, "models stored by a standby", len(s.storedModels()), 0)
 	must(t, s.applyConfigured(t.Context()))
 	for _, err := range []error{s.Put(t.Context(), base, nil), s.Check(t.Context(), base, nil), s.Remove(t.Context(), "base")} {
 		unittest.Contains(t, "change", err, "defined in the server's configuration file")
@@ -124,15 +124,15 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	var log strings.Builder
 	s.Log = slog.New(slog.NewTextHandler(&log, nil))
 	must(t, os.Remove(base.Command[0]))
-	s.warnOfConfigured(t.Context())
+	s.warnUnstartable(t.Context())
 	unittest.Contains(t, "log", &log, `will probably not start" model=base`)
 }
 
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
 	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, TooSmallMiB: 900}} {
-		s.storeLesson(t.Context(), memoryUpdate{"removed", learned{LearnedMemory: l}})
-		s.storeLesson(t.Context(), memoryUpdate{"m", learned{LearnedMemory: l}})
+		s.storeLearned(t.Context(), memoryUpdate{"removed", learnedRecord{LearnedMemory: l}})
+		s.storeLearned(t.Context(), memoryUpdate{"m", learnedRecord{LearnedMemory: l}})
 	}
-	unittest.Equal(t, "stored", s.all()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, TooSmallMiB: 900})
+	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, TooSmallMiB: 900})
 }

@@ -26,9 +26,9 @@ type usage struct {
 	file string // "" disables persistence
 	log  *slog.Logger
 
-	mu    sync.Mutex
-	all   map[string]map[string]tenantUsage
-	dirty bool // there are unsaved changes
+	mu      sync.Mutex
+	byModel map[string]map[string]tenantUsage // then by tenant
+	dirty   bool                              // there are unsaved changes
 }
 
 // tenantUsage is a tenant's total, and its parts by key. Earlier releases stored only the total.
@@ -38,7 +38,7 @@ type tenantUsage struct {
 }
 
 func readUsage(file string, log *slog.Logger) *usage {
-	u := &usage{file: file, log: log, all: map[string]map[string]tenantUsage{}}
+	u := &usage{file: file, log: log, byModel: map[string]map[string]tenantUsage{}}
 	if file == "" {
 		return u
 	}
@@ -52,7 +52,7 @@ func readUsage(file string, log *slog.Logger) *usage {
 		u.file, stored = "", nil
 	}
 	for model, tenants := range stored { // order: the iterations are independent
-		u.all[model] = tenants
+		u.byModel[model] = tenants
 		for name, t := range tenants { // order: as above
 			if t.Keys == nil {
 				tenants[name] = tenantUsage{t.ModelUsage, map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}}
@@ -63,33 +63,33 @@ func readUsage(file string, log *slog.Logger) *usage {
 }
 
 func (u *usage) add(c openai.Caller, x openai.Usage) {
-	one := apitype.ModelUsage{Tenant: x.Tenant, Requests: 1, Prompt: int64(x.Prompt), Answer: int64(x.Tokens)}
+	delta := apitype.ModelUsage{Tenant: x.Tenant, Requests: 1, Prompt: int64(x.PromptTokens), Answer: int64(x.OutputTokens)}
 	if x.Error != "" {
-		one.Failed = 1
+		delta.Failed = 1
 	}
-	if x.Judged() {
-		one.Judged = 1
+	if x.CountsTowardSLO() {
+		delta.Judged = 1
 	}
 	if x.Good() {
-		one.Good = 1
+		delta.Good = 1
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.count(x.Model, apitype.KeyUsage{ModelUsage: one, Key: c.Key, KeyName: c.KeyName})
+	u.count(x.Model, apitype.KeyUsage{ModelUsage: delta, Key: c.Key, KeyName: c.KeyName})
 }
 
 // count adds to the totals of a key and its tenant. The caller holds u.mu.
 func (u *usage) count(model string, x apitype.KeyUsage) {
-	if u.all[model] == nil {
-		u.all[model] = map[string]tenantUsage{}
+	if u.byModel[model] == nil {
+		u.byModel[model] = map[string]tenantUsage{}
 	}
-	t := u.all[model][x.Tenant]
+	t := u.byModel[model][x.Tenant]
 	if t.Keys == nil {
 		t.Keys = map[string]apitype.KeyUsage{}
 	}
 	t.ModelUsage, x.ModelUsage = x.Plus(t.ModelUsage), x.Plus(t.Keys[x.Key].ModelUsage)
 	t.Keys[x.Key] = x
-	u.all[model][x.Tenant] = t
+	u.byModel[model][x.Tenant] = t
 	u.scheduleFlush()
 }
 
@@ -108,7 +108,7 @@ func (u *usage) flush() {
 		return
 	}
 	u.dirty = false
-	b, err := json.Marshal(u.all)
+	b, err := json.Marshal(u.byModel)
 	if err == nil {
 		err = datadir.Write(u.file, b)
 	}
@@ -125,25 +125,26 @@ func (u *usage) close() {
 	u.file = ""
 }
 
-// forget moves the usage of a removed model aside. A new model of its name starts from zero, and the
-// totals of keys and tenants do not shrink.
-func (u *usage) forget(model string) {
+// archiveModel moves the usage of a removed model to the name "MODEL (removed)". A new model of the same name starts
+// from zero, and the totals of keys and tenants do not shrink.
+func (u *usage) archiveModel(model string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, t := range u.all[model] { // order: a sum
+	for _, t := range u.byModel[model] { // order: a sum
 		for _, x := range t.Keys { // order: a sum
 			u.count(model+" (removed)", x)
 		}
 	}
-	delete(u.all, model)
+	delete(u.byModel, model)
 }
 
-// ForgetTenant moves the usage of a removed tenant aside, so that a new one of its name does not see it.
+// ForgetTenant moves the usage of a removed tenant to the name "TENANT (removed)", so that a new tenant of the same
+// name does not see it.
 func (s *Serving) ForgetTenant(name string) {
 	u := s.usage
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for model, tenants := range u.all { // order: a sum
+	for model, tenants := range u.byModel { // order: a sum
 		for _, x := range tenants[name].Keys { // order: a sum
 			x.Tenant += " (removed)"
 			u.count(model, x)
@@ -152,17 +153,17 @@ func (s *Serving) ForgetTenant(name string) {
 	}
 }
 
-// FoldUsage merges the rows of revoked keys into one, except for the 100 most used of each model and tenant.
-func (s *Serving) FoldUsage(gone func(key string) bool) {
-	const kept, others = 100, "(revoked)"
+// MergeRevokedUsage merges the rows of revoked keys into one, except for the 100 most used of each model and tenant.
+func (s *Serving) MergeRevokedUsage(isRevoked func(key string) bool) {
+	const maxRows, mergedKey = 100, "(revoked)"
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
-	for _, tenants := range s.usage.all { // order: the iterations are independent
+	for _, tenants := range s.usage.byModel { // order: the iterations are independent
 		for _, t := range tenants { // order: as above
 			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
-			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !gone(x.Key) })
-			for _, x := range rows[min(kept, len(rows)):] {
-				t.Keys[others] = apitype.KeyUsage{Key: others, ModelUsage: x.Plus(t.Keys[others].ModelUsage)}
+			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !isRevoked(x.Key) })
+			for _, x := range rows[min(maxRows, len(rows)):] {
+				t.Keys[mergedKey] = apitype.KeyUsage{Key: mergedKey, ModelUsage: x.Plus(t.Keys[mergedKey].ModelUsage)}
 				delete(t.Keys, x.Key)
 			}
 		}
@@ -177,7 +178,7 @@ func (s *Serving) UsageByKey() []apitype.KeyUsage {
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
 	all := []apitype.KeyUsage{}
-	for model, tenants := range s.usage.all { // order: sorted below
+	for model, tenants := range s.usage.byModel { // order: sorted below
 		for _, t := range tenants { // order: as above
 			for _, x := range t.Keys { // order: as above
 				x.Model = model
@@ -193,16 +194,16 @@ func (s *Serving) UsageByKey() []apitype.KeyUsage {
 
 // requests counts all requests for a model so far.
 func (u *usage) requests(model string) (n int64) {
-	for _, t := range u.of(model, "") {
+	for _, t := range u.forModel(model, "") {
 		n += t.Requests
 	}
 	return n
 }
 
-func (u *usage) of(model, tenant string) (out []apitype.ModelUsage) {
+func (u *usage) forModel(model, tenant string) (out []apitype.ModelUsage) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, t := range u.all[model] { // order: sorted below
+	for _, t := range u.byModel[model] { // order: sorted below
 		if tenant == "" || t.Tenant == tenant {
 			out = append(out, t.ModelUsage)
 		}

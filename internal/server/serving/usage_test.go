@@ -17,16 +17,16 @@ import (
 func TestUsageSurvivesRestart(t *testing.T) {
 	file, log := filepath.Join(t.TempDir(), "usage.json"), slog.New(slog.DiscardHandler)
 	u := readUsage(file, log)
-	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 3, Tokens: 4})
+	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", PromptTokens: 3, OutputTokens: 4})
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Error: "unavailable"})
 	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "bob"})
 	u.flush()
 	u = readUsage(file, log)
-	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 1, Tokens: 1})
-	if got := u.of("m", "ann"); len(got) != 1 || got[0].Requests != 3 || got[0].Failed != 1 || got[0].Prompt != 4 || got[0].Answer != 5 {
+	u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann", PromptTokens: 1, OutputTokens: 1})
+	if got := u.forModel("m", "ann"); len(got) != 1 || got[0].Requests != 3 || got[0].Failed != 1 || got[0].Prompt != 4 || got[0].Answer != 5 {
 		t.Errorf("got %+v", got)
 	}
-	if got := u.of("m", ""); len(got) != 2 {
+	if got := u.forModel("m", ""); len(got) != 2 {
 		t.Errorf("got %+v", got)
 	}
 	for _, broken := range []string{"{", "", `{"m":3}`} {
@@ -36,7 +36,7 @@ func TestUsageSurvivesRestart(t *testing.T) {
 		u = readUsage(file, log)
 		u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann"})
 		u.flush()
-		if b, err := os.ReadFile(file); err != nil || string(b) != broken || len(u.of("m", "")) != 1 {
+		if b, err := os.ReadFile(file); err != nil || string(b) != broken || len(u.forModel("m", "")) != 1 {
 			t.Errorf("%q became %q (%v)", broken, b, err)
 		}
 	}
@@ -49,13 +49,13 @@ func TestUsageByKeyOutlivesReleasesAndModels(t *testing.T) {
 	}
 	u := readUsage(file, log)
 	for range 2 {
-		u.add(openai.Caller{Key: "k1", KeyName: "wiki"}, openai.Usage{Model: "m", Tenant: "ann", Prompt: 3})
+		u.add(openai.Caller{Key: "k1", KeyName: "wiki"}, openai.Usage{Model: "m", Tenant: "ann", PromptTokens: 3})
 	}
-	u.forget("m")
+	u.archiveModel("m")
 	u.flush()
 	s := &Serving{usage: readUsage(file, log)}
 	got := s.UsageByKey()
-	if len(got) != 2 || got[0].Key != "" || got[0].Prompt != 50 || got[1].KeyName != "wiki" || got[1].Prompt != 6 || got[1].Model != "m (removed)" || s.usage.of("m", "") != nil {
+	if len(got) != 2 || got[0].Key != "" || got[0].Prompt != 50 || got[1].KeyName != "wiki" || got[1].Prompt != 6 || got[1].Model != "m (removed)" || s.usage.forModel("m", "") != nil {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -80,9 +80,9 @@ func TestUsageOfFormerKeysAndTenants(t *testing.T) {
 	for i := range 300 {
 		s.usage.add(openai.Caller{Key: fmt.Sprint([]string{"live", "gone"}[i%2], i)}, openai.Usage{Model: "m", Tenant: "ann"})
 	}
-	s.FoldUsage(func(key string) bool { return strings.HasPrefix(key, "gone") })
+	s.MergeRevokedUsage(func(key string) bool { return strings.HasPrefix(key, "gone") })
 	s.ForgetTenant("ann")
-	if rows := s.UsageByKey(); len(rows) != 251 || rows[0].Requests != 50 || s.usage.requests("m") != 300 || s.usage.of("m", "ann") != nil {
+	if rows := s.UsageByKey(); len(rows) != 251 || rows[0].Requests != 50 || s.usage.requests("m") != 300 || s.usage.forModel("m", "ann") != nil {
 		t.Errorf("got %d rows, the first %+v", len(rows), rows[0])
 	}
 }

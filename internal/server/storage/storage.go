@@ -25,24 +25,24 @@ import (
 
 // Files in the data directory.
 const (
-	JournalFile = "journal.db"
-	SeenFile    = "journal-seen.json" // the last known position of a shared journal
+	JournalFile   = "journal.db"
+	WatermarkFile = "journal-seen.json" // the last known position of a shared journal
 )
 
-// preallocBytes is the disk space preallocated for the journal: enough for two snapshots and the facts between them.
+// preallocBytes is the disk space preallocated for the journal: enough for two snapshots and the records between them.
 const preallocBytes = 32 << 20
 
 // OpenJournal opens the configured journal for a server: Redis, or a file in the data directory.
 func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (journal.Journal, error) {
-	data, c := cfg.Server.Data, cfg.Journal
-	file := filepath.Join(data, JournalFile)
-	seen := filepath.Join(data, SeenFile)
-	if err := backup.CheckFinished(data); err != nil {
+	dataDir, c := cfg.Server.Data, cfg.Journal
+	file := filepath.Join(dataDir, JournalFile)
+	watermark := filepath.Join(dataDir, WatermarkFile)
+	if err := backup.CheckFinished(dataDir); err != nil {
 		return nil, err
 	}
 	if !c.Shared() {
-		if Exists(seen) && !Exists(file) {
-			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", seen)
+		if Exists(watermark) && !Exists(file) {
+			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", watermark)
 		}
 		return bolt.Open(file, bolt.Options{Preallocate: preallocBytes})
 	}
@@ -55,7 +55,7 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	}
 	ro := RedisOptions(c)
 	ro.Site = site
-	ro.WatermarkFile = seen
+	ro.WatermarkFile = watermark
 	ro.Log = log
 	ro.AllowUnreachable = true
 	j, err := redis.Open(ctx, ro)
@@ -75,7 +75,7 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 // RedisOptions converts the configuration of a shared journal.
 func RedisOptions(c config.Journal) redis.Options {
 	return redis.Options{
-		URL: c.URL, PasswordFile: c.PasswordFile, SentinelPasswordFile: c.SentinelPassword, MinReplicas: c.MinReplicas,
+		URL: c.URL, PasswordFile: c.PasswordFile, SentinelPasswordFile: c.SentinelPasswordFile, MinReplicas: c.MinReplicas,
 		Fsync: c.WaitFor == "disk", Lease: time.Duration(c.Lease),
 	}
 }
@@ -106,6 +106,6 @@ func SiteID(c config.Config) (string, error) {
 }
 
 // WorkDirs returns the part of process.work_dir that belongs to the server of a data directory.
-func WorkDirs(root, data string) string {
-	return filepath.Join(root, process.Instance(filepath.Join(data, "run")))
+func WorkDirs(root, dataDir string) string {
+	return filepath.Join(root, process.Instance(filepath.Join(dataDir, "run")))
 }

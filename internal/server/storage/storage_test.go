@@ -16,7 +16,7 @@ func TestOpenJournal(t *testing.T) {
 	for _, tc := range []struct{ file, url, want string }{
 		{"unrelated", "", "<nil>"},
 		{"restore-unfinished", "", "run gpupool restore again"},
-		{SeenFile, "", "belongs to a shared journal"},
+		{WatermarkFile, "", "belongs to a shared journal"},
 		{JournalFile, "redis://[", "has its own journal"}, // The URL is malformed, so nothing can be contacted.
 	} {
 		c := config.Default()

@@ -20,7 +20,7 @@ func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version st
 	if err != nil || collector == "" {
 		return nil, err
 	}
-	requestHeaders, err := headers(cfg.Headers)
+	requestHeaders, err := headers(cfg.HeadersFile)
 	if err != nil {
 		return nil, err
 	}

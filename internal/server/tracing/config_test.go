@@ -37,7 +37,7 @@ func TestEndpointAndHeaders(t *testing.T) {
 		t.Errorf("headers of the file: %v, %v", h, err)
 	}
 	var set config.Tracing
-	set.Endpoint, set.Headers = "http://c", filepath.Join(t.TempDir(), "none")
+	set.Endpoint, set.HeadersFile = "http://c", filepath.Join(t.TempDir(), "none")
 	if _, err := Open(set, nil, "here", "1", nil); err == nil || !strings.Contains(err.Error(), "tracing.headers_file") {
 		t.Errorf("a missing file of headers: %v", err)
 	}

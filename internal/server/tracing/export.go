@@ -58,7 +58,7 @@ func (t *Tracer) nextBatch() (batch []*tracepb.Span, more bool) {
 		batch = append(batch, s)
 	case <-t.closing:
 	}
-	wait := time.NewTimer(t.opts.batch)
+	wait := time.NewTimer(t.opts.batchDelay)
 	defer wait.Stop()
 	for len(batch) < maxBatchSize {
 		select {
@@ -86,7 +86,7 @@ func (t *Tracer) send(client *http.Client, batch []*tracepb.Span) error {
 		return err
 	}
 	try := func() (struct{}, error) { return struct{}{}, t.post(client, body) }
-	_, err = backoff.Retry(t.exportCtx, try, backoff.WithMaxElapsedTime(t.opts.retry))
+	_, err = backoff.Retry(t.exportCtx, try, backoff.WithMaxElapsedTime(t.opts.retryPeriod))
 	return err
 }
 

@@ -13,7 +13,7 @@ import (
 // maxSlicesAttr limits the slices attribute, in bytes.
 const maxSlicesAttr = 512
 
-// observe turns a fact into spans and events of its task's trace.
+// observe turns a fact (a journaled state change) into spans and events of its task's trace.
 func (t *Tracer) observe(c *lifecycle.Change) {
 	if _, ok := c.Fact.(engine.Submitted); ok && t.traces != nil {
 		if tt := t.track(c.Task); tt != nil {
@@ -28,20 +28,20 @@ func (t *Tracer) observe(c *lifecycle.Change) {
 	if tt == nil || c.Task == nil {
 		return
 	}
-	tt.leaseFact(c)
-	tt.moveFact(c.At, c.Fact)
+	tt.onLeaseFact(c)
+	tt.onMoveFact(c.At, c.Fact)
 	tt.annotate(c.At, c.Fact)
 	if c.Task.Done() {
 		delete(t.traces, c.Task.ID)
 	}
 }
 
-// leaseFact handles the facts about a task's state and its leases.
-func (tt *taskTrace) leaseFact(c *lifecycle.Change) {
+// onLeaseFact handles the facts about a task's state and its leases (GPU allocations).
+func (tt *taskTrace) onLeaseFact(c *lifecycle.Change) {
 	at := c.At
 	switch f := c.Fact.(type) {
 	case engine.Placed:
-		tt.placed(at, f)
+		tt.onPlaced(at, f)
 	case engine.Carved:
 		tt.addEvent(at, "slices made", intAttr("gpupool.member", int64(f.Owner.Member)))
 		tt.endCarving(at)
@@ -54,14 +54,14 @@ func (tt *taskTrace) leaseFact(c *lifecycle.Change) {
 		if !f.Exit.OK() && tt.inPhase("run") {
 			tt.current.err = f.Exit.Reason().Msg
 		}
-	case engine.Became:
-		tt.became(at, f, c.Lease)
+	case engine.StateChanged:
+		tt.onStateChange(at, f, c.Lease)
 	case engine.Closing:
-		tt.closing(at, f)
+		tt.onLeaseClosing(at, f)
 	case engine.FreeRetry:
-		tt.addEvent(at, "slices could not be freed", stringAttr("gpupool.reason", f.Why))
-	case engine.Unclear:
-		tt.addEvent(at, "whether it runs is not known", stringAttr("gpupool.reason", f.Why))
+		tt.addEvent(at, "slices could not be freed", stringAttr("gpupool.reason", f.Err))
+	case engine.ProcessStateUnknown:
+		tt.addEvent(at, "whether it runs is not known", stringAttr("gpupool.reason", f.Err))
 	case engine.Freed:
 		if c.Lease != nil && c.Lease.Closing {
 			tt.endFreeing(at, c.Lease)
@@ -71,7 +71,7 @@ func (tt *taskTrace) leaseFact(c *lifecycle.Change) {
 	}
 }
 
-func (tt *taskTrace) placed(at work.Time, f engine.Placed) {
+func (tt *taskTrace) onPlaced(at work.Time, f engine.Placed) {
 	var slices []string
 	length := 0
 	for _, p := range f.Parts {
@@ -88,10 +88,10 @@ func (tt *taskTrace) placed(at work.Time, f engine.Placed) {
 	tt.endCarving(at)
 }
 
-// endCarving begins the next span once all slices are created.
+// endCarving ends the "carve" span, which covers the creation of GPU slices, once all of them exist.
 func (tt *taskTrace) endCarving(at work.Time) {
 	switch lease := tt.task.Lease; {
-	case !tt.inPhase("carve") || lease.Any(engine.PhaseCarving):
+	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCarving):
 	case lease.Resumes:
 		tt.begin(at, "resume")
 	case !tt.spec.External():
@@ -99,8 +99,8 @@ func (tt *taskTrace) endCarving(at work.Time) {
 	}
 }
 
-// became handles a change of state, by which the task may have left a lease.
-func (tt *taskTrace) became(at work.Time, f engine.Became, released *lifecycle.Lease) {
+// onStateChange handles a task's new state. released is the lease that the task gave up with this change, or nil.
+func (tt *taskTrace) onStateChange(at work.Time, f engine.StateChanged, released *lifecycle.Lease) {
 	if released != nil {
 		tt.beginFreeing(at, released)
 		tt.endFreeing(at, released)
@@ -113,7 +113,7 @@ func (tt *taskTrace) became(at work.Time, f engine.Became, released *lifecycle.L
 		if !tt.inPhase("run") {
 			tt.begin(at, "run")
 		}
-	case work.Yielding:
+	case work.Yielding: // being preempted, resized or migrated
 		tt.begin(at, "yield", reasonAttrs(f.Reason)...)
 	case work.Parked:
 		tt.beginParked(at)
@@ -122,16 +122,16 @@ func (tt *taskTrace) became(at work.Time, f engine.Became, released *lifecycle.L
 	}
 }
 
-// closing opens the stop span, and marks the current span as failed if it was cut short.
-func (tt *taskTrace) closing(at work.Time, f engine.Closing) {
-	if tt.inPhase("carve", "start", "resume") && f.Then != work.StateCancel {
+// onLeaseClosing opens the stop span, and marks the current span as failed if it was cut short.
+func (tt *taskTrace) onLeaseClosing(at work.Time, f engine.Closing) {
+	if tt.inPhase("carve", "start", "resume") && f.NextState != work.StateCancel {
 		tt.current.err = f.Reason.Msg
 	}
-	if tt.inPhase("run") && f.Then == work.Failed {
+	if tt.inPhase("run") && f.NextState == work.Failed {
 		tt.current.err = f.Reason.Msg
 	}
 	if !tt.inPhase("yield") {
-		tt.begin(at, "stop", append(reasonAttrs(f.Reason), stringAttr("gpupool.then", string(f.Then)))...)
+		tt.begin(at, "stop", append(reasonAttrs(f.Reason), stringAttr("gpupool.then", string(f.NextState)))...)
 	}
 }
 
@@ -152,8 +152,8 @@ func (tt *taskTrace) endFreeing(at work.Time, lease *lifecycle.Lease) {
 	}
 }
 
-// moveFact handles the facts about tasks that are suspended, woken and resized.
-func (tt *taskTrace) moveFact(at work.Time, fact engine.Fact) {
+// onMoveFact handles the facts about tasks that are suspended, woken and resized.
+func (tt *taskTrace) onMoveFact(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
 	case engine.Suspending:
 		tt.begin(at, "suspend", reasonAttrs(f.Reason)...)
@@ -171,7 +171,7 @@ func (tt *taskTrace) moveFact(at work.Time, fact engine.Fact) {
 			tt.begin(at, "run")
 		}
 	case engine.MoveFailed:
-		tt.moveFailed(at, f)
+		tt.onMoveFailed(at, f)
 	case engine.Resizing:
 		var to []string
 		for _, s := range f.Slices {
@@ -188,27 +188,27 @@ func (tt *taskTrace) moveFact(at work.Time, fact engine.Fact) {
 func (tt *taskTrace) beginParked(at work.Time, attrs ...*commonpb.KeyValue) {
 	switch {
 	case tt.inPhase("parked", "wake"):
-	case tt.task.Awake:
+	case tt.task.WakeRequested:
 		tt.begin(at, "wake", attrs...)
 	default:
 		tt.begin(at, "parked", attrs...)
 	}
 }
 
-func (tt *taskTrace) moveFailed(at work.Time, f engine.MoveFailed) {
-	tt.addEvent(at, "move failed", stringAttr("gpupool.move", string(f.Move)), stringAttr("gpupool.reason", f.Why))
+func (tt *taskTrace) onMoveFailed(at work.Time, f engine.MoveFailed) {
+	tt.addEvent(at, "move failed", stringAttr("gpupool.move", string(f.Move)), stringAttr("gpupool.reason", f.Err))
 	if f.Move == work.MoveResize {
-		tt.endResize(at, f.Why)
+		tt.endResize(at, f.Err)
 	} else if tt.inPhase("suspend", "resume", "carve") {
-		tt.current.err = f.Why
+		tt.current.err = f.Err
 	}
 }
 
-func (tt *taskTrace) endResize(at work.Time, why string) {
+func (tt *taskTrace) endResize(at work.Time, errMsg string) {
 	if tt.resize == nil {
 		return
 	}
-	tt.resize.err = why
+	tt.resize.err = errMsg
 	tt.send(tt.resize, at)
 	tt.resize = nil
 }
@@ -224,17 +224,17 @@ func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.Victims))))
 	case engine.UseClassified:
 		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Use.Kind)))
-	case engine.Sized:
+	case engine.SizeSet:
 		size := tt.spec.Request.String()
 		if f.Request != nil {
 			size = f.Request.String()
 		}
 		tt.addEvent(at, "sized", stringAttr("gpupool.request", size), stringAttr("gpupool.by", f.By))
-	case engine.Planned:
+	case engine.RestartPlanned:
 		tt.addEvent(at, "planned", append(reasonAttrs(f.Plan.Reason), stringAttr("gpupool.move", string(f.Plan.Move)))...)
-	case engine.Dropped:
-		tt.addEvent(at, "plan dropped", stringAttr("gpupool.reason", f.Why))
-	case engine.Shadowed:
+	case engine.RestartCancelled:
+		tt.addEvent(at, "plan dropped", stringAttr("gpupool.reason", f.Reason))
+	case engine.ShadowDecision:
 		tt.addEvent(at, "would be moved", append(reasonAttrs(f.Reason), stringAttr("gpupool.move", string(f.Move)))...)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
-// Start opens the spans of all tracked tasks. Call it when the server becomes leader, before its first fact.
+// Start opens the spans of all tracked tasks. Call it when the server becomes leader, before its first commit.
 func (t *Tracer) Start(now work.Time) {
 	t.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
 		t.traces = map[work.TaskID]*taskTrace{}
@@ -26,7 +26,8 @@ func (t *Tracer) Stop() {
 }
 
 // reopen opens the spans that were open before a restart. A span with an unknown start begins at the task's last
-// move, and an attribute marks that as a lower bound.
+// placement, suspension or resize, and an attribute marks that time as a lower bound. Of the span names, "carve" is GPU
+// slice creation, "yield" is preemption, and "parked" is time spent suspended.
 func (tt *taskTrace) reopen(now work.Time) {
 	t := tt.task
 	tt.root.event(now, "followed again", stringAttr("gpupool.state", string(t.State)))
@@ -42,31 +43,31 @@ func (tt *taskTrace) reopen(now work.Time) {
 	if lease == nil {
 		return
 	}
-	tt.ran[t.Epoch] = t.Started >= lease.Since // The run span has ended, or is reopened below.
-	guess := cmp.Or(max(t.Moved, lease.Since), now)
-	guessed := stringAttr("gpupool.begun", "not before")
+	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since // The run span has ended, or is reopened below.
+	earliestStart := cmp.Or(max(t.Moved, lease.Since), now)
+	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
 	switch {
 	case lease.Closing && t.State != work.Yielding:
-		tt.begin(guess, "stop", guessed)
+		tt.begin(earliestStart, "stop", lowerBoundAttr)
 	case lease.Closing:
-		tt.begin(guess, "yield", guessed)
-	case lease.Any(engine.PhaseCarving):
+		tt.begin(earliestStart, "yield", lowerBoundAttr)
+	case lease.HasPartIn(engine.PhaseCarving):
 		tt.begin(lease.Since, "carve")
-	case lease.Any(engine.PhaseSuspending):
+	case lease.HasPartIn(engine.PhaseSuspending):
 		tt.begin(t.Moved, "suspend")
-	case t.State == work.Parked && lease.Any(engine.PhaseResuming):
-		tt.begin(lease.Since, "resume", guessed)
-	case t.State == work.Parked && t.Awake:
+	case t.State == work.Parked && lease.HasPartIn(engine.PhaseResuming):
+		tt.begin(lease.Since, "resume", lowerBoundAttr)
+	case t.State == work.Parked && t.WakeRequested:
 		tt.begin(t.Queued, "wake")
 	case t.State == work.Parked:
-		tt.begin(guess, "parked", guessed)
+		tt.begin(earliestStart, "parked", lowerBoundAttr)
 	case t.State == work.StateRunning:
-		tt.ran[t.Epoch] = false
+		tt.hasRunSpan[t.Epoch] = false
 		tt.begin(t.Started, "run")
 	case tt.spec.External():
 		tt.begin(lease.Since, "carve")
 	default:
-		tt.begin(lease.Since, "start", guessed)
+		tt.begin(lease.Since, "start", lowerBoundAttr)
 	}
 	if lease.Resizing {
 		tt.resize = tt.newPhase(t.Moved, "resize", t.Moved, nil)

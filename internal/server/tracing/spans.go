@@ -41,11 +41,11 @@ type taskTrace struct {
 	spec   *work.Spec // as of the start of the trace, so that all spans have the same attributes
 	traceContext
 
-	root    phase
-	current *phase            // nil once the task has ended
-	resize  *phase            // an in-place resize, which overlaps the current span
-	freeing map[uint32]*phase // by epoch
-	ran     map[uint32]bool   // epochs that have a run span already
+	root       phase
+	current    *phase            // nil once the task has ended
+	resize     *phase            // an in-place resize, which overlaps the current span
+	freeing    map[uint32]*phase // spans for releasing GPUs, by allocation epoch
+	hasRunSpan map[uint32]bool   // by epoch
 }
 
 // newTaskTrace begins the trace of a task. It returns nil if that is not sampled.
@@ -56,7 +56,7 @@ func (t *Tracer) newTaskTrace(task *lifecycle.Task) *taskTrace {
 		task:         task,
 		spec:         spec,
 		traceContext: t.ids.traceFor(task.ID, spec.Trace),
-		ran:          map[uint32]bool{},
+		hasRunSpan:   map[uint32]bool{},
 		freeing:      map[uint32]*phase{},
 	}
 	if !tt.sampled {
@@ -81,7 +81,7 @@ func (t *Tracer) newTaskTrace(task *lifecycle.Task) *taskTrace {
 	return tt
 }
 
-// track starts a task's trace and registers it for later facts.
+// track starts a task's trace and registers it for later state changes.
 func (t *Tracer) track(task *lifecycle.Task) *taskTrace {
 	tt := t.newTaskTrace(task)
 	if tt != nil {
@@ -99,8 +99,8 @@ func (tt *taskTrace) newPhase(at work.Time, name string, salt work.Time, attrs [
 func (tt *taskTrace) begin(at work.Time, name string, attrs ...*commonpb.KeyValue) {
 	tt.end(at)
 	salt := at
-	if name == "run" && !tt.ran[tt.task.Epoch] { // The first run span must have the ID in the process's traceparent.
-		tt.ran[tt.task.Epoch] = true
+	if name == "run" && !tt.hasRunSpan[tt.task.Epoch] { // The first run span must have the ID in the process's traceparent.
+		tt.hasRunSpan[tt.task.Epoch] = true
 		salt = 0
 	}
 	tt.current = tt.newPhase(at, name, salt, attrs)
@@ -125,13 +125,13 @@ func (tt *taskTrace) addEvent(at work.Time, name string, attrs ...*commonpb.KeyV
 }
 
 // finish ends the root span and the open phases.
-func (tt *taskTrace) finish(at work.Time, state work.State, why work.Reason) {
+func (tt *taskTrace) finish(at work.Time, state work.State, reason work.Reason) {
 	tt.end(at)
 	tt.endResize(at, "")
 	tt.root.attrs = append(tt.root.attrs, stringAttr("gpupool.state", string(state)))
-	tt.root.attrs = append(tt.root.attrs, reasonAttrs(why)...)
+	tt.root.attrs = append(tt.root.attrs, reasonAttrs(reason)...)
 	if state == work.Failed || state == work.Expired {
-		tt.root.err = why.Msg
+		tt.root.err = reason.Msg
 	}
 	tt.root.epoch = tt.task.Epoch
 	tt.send(&tt.root, at)

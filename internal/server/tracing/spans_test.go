@@ -34,7 +34,7 @@ func TestSpansReopenAfterRestart(t *testing.T) {
 		"run 3, resize 4": {State: work.StateRunning, Lease: &lifecycle.Lease{Resizing: true}},
 		"suspend 4":       {State: work.StateRunning, Lease: &lifecycle.Lease{Parts: in(engine.PhaseSuspending)}},
 		"parked 4":        {State: work.Parked, Lease: &lifecycle.Lease{}},
-		"wake 1":          {State: work.Parked, Lease: &lifecycle.Lease{}, Awake: true},
+		"wake 1":          {State: work.Parked, Lease: &lifecycle.Lease{}, WakeRequested: true},
 		"resume 2":        {State: work.Parked, Lease: &lifecycle.Lease{Parts: in(engine.PhaseResuming)}},
 		"stop 4":          {State: work.StateRunning, Lease: &lifecycle.Lease{Closing: true}},
 		"yield 4":         {State: work.Yielding, Lease: &lifecycle.Lease{Closing: true}},
@@ -62,7 +62,7 @@ func TestSpansReopenAfterRestart(t *testing.T) {
 func TestRootSpanOfArrayTask(t *testing.T) {
 	tt := newOfflineTrace(&lifecycle.Task{Array: 5, Index: 3})
 	for range maxEvents + 2 {
-		tt.annotate(1, engine.Sized{Request: &work.Request{GPUs: 2}})
+		tt.annotate(1, engine.SizeSet{Request: &work.Request{GPUs: 2}})
 	}
 	tt.finish(2, work.Succeeded, work.Reason{})
 	span := <-tt.tracer.spans
@@ -78,8 +78,8 @@ func TestRootSpanOfArrayTask(t *testing.T) {
 
 func TestFailedResizeMarksItsSpan(t *testing.T) {
 	tt := newOfflineTrace(&lifecycle.Task{})
-	tt.moveFact(1, engine.Resizing{})
-	tt.moveFact(2, engine.MoveFailed{Move: work.MoveResize, Why: "busy"})
+	tt.onMoveFact(1, engine.Resizing{})
+	tt.onMoveFact(2, engine.MoveFailed{Move: work.MoveResize, Err: "busy"})
 	tt.finish(3, work.Succeeded, work.Reason{})
 	if span := <-tt.tracer.spans; span.GetName() != "resize" || span.GetStatus().GetMessage() != "busy" {
 		t.Errorf("got %v", span)
@@ -91,7 +91,7 @@ func TestPartialSuccessCountsRejectedSpans(t *testing.T) {
 		fmt.Fprint(w, "\x0a\x02\x08\x01") // partial_success { rejected_spans: 1 }
 	}))
 	defer srv.Close()
-	tr := New(Options{Endpoint: srv.URL, Log: slog.New(slog.DiscardHandler), batch: time.Hour, timeout: time.Hour}, lifecycle.NewTracker())
+	tr := New(Options{Endpoint: srv.URL, Log: slog.New(slog.DiscardHandler), batchDelay: time.Hour, timeout: time.Hour}, lifecycle.NewTracker())
 	tr.enqueue(&tracepb.Span{})
 	tr.Close(t.Context())
 	if got := tr.Dropped(); got != 1 {

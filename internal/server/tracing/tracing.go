@@ -1,5 +1,5 @@
-// Package tracing exports one OpenTelemetry trace for each task, with a span for each phase of its lifecycle.
-// Spans are derived from committed facts, so tracing never blocks the scheduler.
+// Package tracing exports one OpenTelemetry trace for each task, with a span for each phase of its lifecycle. Spans are
+// derived from facts (state changes already committed to the journal), so tracing never blocks the scheduler.
 //
 // It keeps a small record for each unfinished, sampled task, and a bounded export queue. Spans that do not fit are
 // dropped and counted.
@@ -27,10 +27,10 @@ type Options struct {
 	Resource     map[string]string // OpenTelemetry resource attributes
 	Log          *slog.Logger
 
-	batch   time.Duration // how long to wait for a batch to fill; default 1 s
-	timeout time.Duration // timeout of one request; default 10 s
-	retry   time.Duration // how long to retry a batch; default 30 s
-	queue   int           // capacity of the export queue, in spans; default 4096
+	batchDelay  time.Duration // how long to wait for a batch to fill; default 1 s
+	timeout     time.Duration // timeout of one request; default 10 s
+	retryPeriod time.Duration // how long to retry a batch; default 30 s
+	queueSize   int           // capacity of the export queue, in spans; default 4096
 }
 
 // Tracer builds and exports spans.
@@ -52,15 +52,15 @@ type Tracer struct {
 
 // New makes a Tracer that observes a tracker between Start and Stop. Close ends it.
 func New(o Options, tasks *lifecycle.Tracker) *Tracer {
-	o.batch = cmp.Or(o.batch, time.Second)
-	o.queue = cmp.Or(o.queue, 4096)
+	o.batchDelay = cmp.Or(o.batchDelay, time.Second)
+	o.queueSize = cmp.Or(o.queueSize, 4096)
 	o.timeout = cmp.Or(o.timeout, 10*time.Second)
-	o.retry = cmp.Or(o.retry, 30*time.Second)
+	o.retryPeriod = cmp.Or(o.retryPeriod, 30*time.Second)
 	t := &Tracer{
 		opts:    o,
 		tasks:   tasks,
 		ids:     idGenerator{o.Installation, o.Sample},
-		spans:   make(chan *tracepb.Span, o.queue),
+		spans:   make(chan *tracepb.Span, o.queueSize),
 		closing: make(chan struct{}),
 		done:    make(chan struct{}),
 	}
@@ -101,10 +101,10 @@ func (t *Tracer) enqueue(s *tracepb.Span) {
 }
 
 // drop counts lost spans, and logs a warning once per outage.
-func (t *Tracer) drop(n int, why string) {
+func (t *Tracer) drop(n int, reason string) {
 	t.dropped.Add(uint64(n))
 	if !t.failing.Swap(true) {
-		t.opts.Log.Warn("traces are incomplete: dropping spans until the collector recovers", "endpoint", t.opts.Endpoint, "why", why)
+		t.opts.Log.Warn("traces are incomplete: dropping spans until the collector recovers", "endpoint", t.opts.Endpoint, "why", reason)
 	}
 }
 

@@ -125,7 +125,7 @@ func follow(t *testing.T, o Options) (*Tracer, *told, *log) {
 	if o.Sample == 0 {
 		o.Sample = 1
 	}
-	o.batch = time.Millisecond
+	o.batchDelay = time.Millisecond
 	tr := New(o, lifecycle.NewTracker())
 	tr.Start(0)
 	return tr, &told{tr}, &said
@@ -138,11 +138,11 @@ func spec(name, trace string) *work.Spec {
 func why(code, msg string) work.Reason { return work.Reason{Code: work.Code(code), Msg: msg} }
 
 func placed(epoch, runs uint32) engine.Placed {
-	return engine.Placed{Task: 1, Epoch: epoch, Runs: runs, Parts: []work.Part{{Slices: []work.Slice{{GPU: 3, Mode: "whole", Milli: 1000}}}}}
+	return engine.Placed{Task: 1, Epoch: epoch, ResumedFromEpoch: runs, Parts: []work.Part{{Slices: []work.Slice{{GPU: 3, Mode: "whole", Milli: 1000}}}}}
 }
 
-func became(s work.State, code string) engine.Became {
-	return engine.Became{Task: 1, State: s, Reason: why(code, "as "+code)}
+func became(s work.State, code string) engine.StateChanged {
+	return engine.StateChanged{Task: 1, State: s, Reason: why(code, "as "+code)}
 }
 
 // lines formats each span as name, start, end, epoch and error.
@@ -184,7 +184,7 @@ func TestLife(t *testing.T) {
 	f.say(100, engine.Submitted{Task: 1, Spec: spec("train", "")})
 	f.say(101, engine.Reserved{Task: 1})
 	f.say(110, placed(1, 0), became(work.Starting, "placed"))
-	f.say(111, engine.Closing{Task: 1, Epoch: 1, Then: work.Queued, Reason: why("carve_failed", "broken")}, became(work.Queued, "carve_failed"))
+	f.say(111, engine.Closing{Task: 1, Epoch: 1, NextState: work.Queued, Reason: why("carve_failed", "broken")}, became(work.Queued, "carve_failed"))
 	f.say(113, engine.Freed{Owner: o(1)})
 	f.say(120, placed(2, 0), became(work.Starting, "placed"))
 	f.say(122, engine.Carved{Owner: o(2)})
@@ -198,14 +198,14 @@ func TestLife(t *testing.T) {
 	f.say(145, placed(3, 2))
 	f.say(146, engine.Carved{Owner: o(3)})
 	f.say(147, engine.Resumed{Owner: o(3)}, became(work.StateRunning, "woken"))
-	f.say(150, became(work.Yielding, "preempted"), engine.Closing{Task: 1, Epoch: 3, Then: work.Queued, Reason: why("preempted", "others first")})
+	f.say(150, became(work.Yielding, "preempted"), engine.Closing{Task: 1, Epoch: 3, NextState: work.Queued, Reason: why("preempted", "others first")})
 	f.say(152, engine.Exited{Owner: o(3), Exit: bad}, became(work.Queued, "preempted"))
 	f.say(153, engine.Freed{Owner: o(3)})
 	f.say(160, placed(4, 0), became(work.Starting, "placed"), engine.Carved{Owner: o(4)})
 	f.say(161, engine.Started{Owner: o(4)}, became(work.StateRunning, "running"))
 	f.say(162, engine.Suspending{Owner: o(4)})
-	f.say(163, engine.MoveFailed{Task: 1, Move: work.MovePark, Why: "it would not stop"}, engine.Resumed{Owner: o(4)})
-	f.say(170, engine.Exited{Owner: o(4), Exit: bad}, engine.Closing{Task: 1, Epoch: 4, Then: work.Failed, Reason: why("exited", "exited with code 3")}, became(work.Failed, "exited"))
+	f.say(163, engine.MoveFailed{Task: 1, Move: work.MovePark, Err: "it would not stop"}, engine.Resumed{Owner: o(4)})
+	f.say(170, engine.Exited{Owner: o(4), Exit: bad}, engine.Closing{Task: 1, Epoch: 4, NextState: work.Failed, Reason: why("exited", "exited with code 3")}, became(work.Failed, "exited"))
 	f.say(172, engine.Freed{Owner: o(4)})
 	tr.Close(t.Context())
 	want := []string{
@@ -272,8 +272,8 @@ func TestParent(t *testing.T) {
 	s := spec("x", "00-"+trace+"-"+parent+"-01")
 	s.Env = []string{"KEY=SECRET"}
 	f.say(1, engine.Submitted{Task: 1, Spec: s}, placed(1, 0), engine.Carved{Owner: work.Owner{Task: 1, Epoch: 1}}, engine.Started{Owner: work.Owner{Task: 1, Epoch: 1}}, became(work.StateRunning, "running"))
-	f.say(2, engine.Closing{Task: 1, Epoch: 1, Then: work.Succeeded}, became(work.Succeeded, "exited"))
-	f.say(3, engine.Submitted{Task: 2, Spec: spec("not sampled", "00-"+trace+"-"+parent+"-00")}, engine.Submitted{Task: 3, Spec: spec("not drawn", "")}, engine.Forgotten{Tasks: []work.TaskID{1, 2, 3}})
+	f.say(2, engine.Closing{Task: 1, Epoch: 1, NextState: work.Succeeded}, became(work.Succeeded, "exited"))
+	f.say(3, engine.Submitted{Task: 2, Spec: spec("not sampled", "00-"+trace+"-"+parent+"-00")}, engine.Submitted{Task: 3, Spec: spec("not drawn", "")}, engine.TasksPurged{Tasks: []work.TaskID{1, 2, 3}})
 	tr.Close(t.Context())
 	c.oneTrace(t)
 	told := tr.Traceparent(1, 1, s.Trace)
@@ -339,9 +339,9 @@ func until(t *testing.T, what string, done func() bool) {
 func TestHangingCollector(t *testing.T) {
 	c := collect(t)
 	c.hang = make(chan struct{})
-	tr, f, said := follow(t, Options{Endpoint: c.URL + "/v1/traces", queue: 10, timeout: time.Second, retry: 100 * time.Millisecond})
+	tr, f, said := follow(t, Options{Endpoint: c.URL + "/v1/traces", queueSize: 10, timeout: time.Second, retryPeriod: 100 * time.Millisecond})
 	for id := range work.TaskID(1000) {
-		f.say(1, engine.Submitted{Task: id, Spec: spec("x", "")}, engine.Became{Task: id, State: work.StateCancel})
+		f.say(1, engine.Submitted{Task: id, Spec: spec("x", "")}, engine.StateChanged{Task: id, State: work.StateCancel})
 	}
 	until(t, "a batch is given up", func() bool { return tr.Dropped() > 1000 && said.count("dropping spans") > 0 })
 	if n := said.count("dropping spans"); n != 1 {
@@ -352,7 +352,7 @@ func TestHangingCollector(t *testing.T) {
 	c.hang = nil
 	c.mu.Unlock()
 	until(t, "it gets spans again", func() bool {
-		f.say(2, engine.Submitted{Task: 5000, Spec: spec("x", "")}, engine.Became{Task: 5000, State: work.StateCancel})
+		f.say(2, engine.Submitted{Task: 5000, Spec: spec("x", "")}, engine.StateChanged{Task: 5000, State: work.StateCancel})
 		return said.count("has recovered") == 1
 	})
 	tr.Close(t.Context())
@@ -368,7 +368,7 @@ func TestClose(t *testing.T) {
 	c := collect(t)
 	c.hang = make(chan struct{})
 	defer close(c.hang)
-	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces", timeout: time.Hour, retry: time.Hour})
+	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces", timeout: time.Hour, retryPeriod: time.Hour})
 	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
@@ -384,7 +384,7 @@ func TestRefused(t *testing.T) {
 		c := collect(t)
 		c.answers = []int{status}
 		tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
-		tr.opts.batch = time.Second // both in one request
+		tr.opts.batchDelay = time.Second // both in one request
 		f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
 		tr.Close(t.Context())
 		if c.asked != want.asked || len(c.spans) != want.spans || int(tr.Dropped()) != 2-want.spans {
@@ -425,7 +425,7 @@ func TestParkedAfterCancelledParking(t *testing.T) {
 	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, placed(1, 0), engine.Carved{Owner: o}, became(work.StateRunning, "running"))
 	f.say(2, engine.Suspending{Owner: o}, engine.Woken{Task: 1}, engine.Resuming{Owner: o}, engine.Resumed{Owner: o})
 	f.say(3, engine.Suspending{Owner: o}, engine.Suspended{Owner: o}, became(work.Parked, "idle"))
-	f.say(9, engine.Closing{Task: 1, Epoch: 1, Then: work.StateCancel})
+	f.say(9, engine.Closing{Task: 1, Epoch: 1, NextState: work.StateCancel})
 	tr.Close(t.Context())
 	if got := c.lines(); !slices.Contains(got, "parked 3-9 epoch 1") {
 		t.Errorf("no span for the second parking in %q", got)

@@ -1,5 +1,5 @@
-// Package activity detects whether a program with idle GPUs is in use, and whether a request is waiting for a
-// parked one.
+// Package activity detects whether a program (a task's process tree) with idle GPUs is in use, and whether a request is
+// waiting for a parked program, which is frozen and has given up its GPUs.
 //
 // It is not a proxy. The kernel accepts connections and queues data for a frozen process, and this package samples
 // the kernel's counters. A request wakes the program, unless it is a periodic poll: then only the receiving
@@ -117,8 +117,8 @@ func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 			return
 		}
 		defer p.paused.Store(false)
-		if p.parkedAt.IsZero() && p.locate() && p.scan() && p.inUse(time.Now(), w.sockets(snapshot{}, p)) {
-			p.Active("") // The engine decided to park it before this activity.
+		if p.parkedAt.IsZero() && p.locate() && p.scan() && p.inUse(time.Now(), w.sockets(socketCache{}, p)) {
+			p.Active("") // Report activity that began after the engine decided to park the program.
 		}
 		err = suspend()
 		switch {
@@ -136,7 +136,7 @@ func (w *Watcher) markParked(p *program) {
 	if !p.sampledAt.IsZero() {
 		p.polls.postpone(p.parkedAt.Sub(p.sampledAt))
 	}
-	p.newInput(w.sockets(snapshot{}, p)) // Record a baseline: a program may ignore its input, so only new input wakes it.
+	p.newInput(w.sockets(socketCache{}, p)) // Record a baseline: a program may ignore its input, so only new input wakes it.
 	if err := p.save(); err != nil {
 		w.log.Warn("cannot store the polls of a parked task; after a restart they wake it once", "err", err)
 	}
@@ -175,26 +175,26 @@ func (w *Watcher) run() {
 		if len(all) == 0 {
 			return
 		}
-		seen := snapshot{}
+		cache := socketCache{}
 		for _, p := range all {
 			if p.mu.TryLock() {
-				w.sample(p, seen, n%int(runningInterval/parkedInterval) == 0)
+				w.sample(p, cache, n%int(runningInterval/parkedInterval) == 0)
 			}
 		}
 	}
 }
 
 // sample checks one locked program for activity, and unlocks it. A running program is skipped unless it is due.
-func (w *Watcher) sample(p *program, seen snapshot, due bool) {
-	var polled []int
+func (w *Watcher) sample(p *program, cache socketCache, due bool) {
+	var polledPIDs []int
 	switch {
 	case p.paused.Load():
 	case p.parkedAt.IsZero():
 		if due {
-			w.sampleRunning(p, seen)
+			w.sampleRunning(p, cache)
 		}
 	case p.wakeReason == "" && len(p.pids) > 0:
-		polled = p.sampleParked(time.Now(), w.sockets(seen, p))
+		polledPIDs = p.sampleParked(time.Now(), w.sockets(cache, p))
 	}
 	finish := func() {
 		defer p.mu.Unlock()
@@ -203,49 +203,49 @@ func (w *Watcher) sample(p *program, seen snapshot, due bool) {
 			p.Active(p.wakeReason)
 		}
 	}
-	if len(polled) == 0 || p.wakeReason != "" {
+	if len(polledPIDs) == 0 || p.wakeReason != "" {
 		finish()
 		return
 	}
 	w.wg.Go(func() {
-		p.answerPolls(w.ctx, polled)
+		p.answerPolls(w.ctx, polledPIDs)
 		finish()
 	})
 }
 
-func (w *Watcher) sampleRunning(p *program, seen snapshot) {
+func (w *Watcher) sampleRunning(p *program, cache socketCache) {
 	switch {
 	case !p.locate():
 	case !p.MayPark():
 		p.reset()
-	case p.scan() && p.inUse(time.Now(), w.sockets(seen, p)):
+	case p.scan() && p.inUse(time.Now(), w.sockets(cache, p)):
 		p.Active("")
 	}
 }
 
-// snapshot caches the sockets of each network namespace for one round of samples.
-type snapshot map[snapshotKey]*sockets
+// socketCache caches the sockets of each network namespace for one round of samples.
+type socketCache map[socketCacheKey]*sockets
 
-type snapshotKey struct {
+type socketCacheKey struct {
 	network string
 	parked  bool
 }
 
 // sockets returns the sockets in a program's network namespace, or none on an error. It bypasses a cache entry
 // that is older than the program's last sample, because counters must not go backwards.
-func (w *Watcher) sockets(seen snapshot, p *program) *sockets {
-	key := snapshotKey{proc.Network(p.root), !p.parkedAt.IsZero()}
-	if s := seen[key]; s != nil && s.at.After(p.sampledAt) {
+func (w *Watcher) sockets(cache socketCache, p *program) *sockets {
+	key := socketCacheKey{proc.NetNamespace(p.rootPID), !p.parkedAt.IsZero()}
+	if s := cache[key]; s != nil && s.at.After(p.sampledAt) {
 		return s
 	}
-	s, err := readSockets(p.root, key.parked)
+	s, err := readSockets(p.rootPID, key.parked)
 	if err != nil {
 		if !p.warned && key.network != "" {
-			w.log.Warn("cannot watch the ports of a task; requests will not wake it when it is parked", "pid", p.root, "err", err)
+			w.log.Warn("cannot watch the ports of a task; requests will not wake it when it is parked", "pid", p.rootPID, "err", err)
 		}
 		p.warned = true
 		return &sockets{}
 	}
-	seen[key] = s
+	cache[key] = s
 	return s
 }

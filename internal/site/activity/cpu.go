@@ -6,9 +6,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// A program is busy if it used busyCPU of CPU time within busyWindow, which is 15 % of a core. Answering an idle
-// JupyterLab tab takes about 1 %. To allow for an overloaded host, it is also busy if one of its processes was
-// runnable for busyRunnable.
+// A task's processes are busy if they used busyCPU of CPU time within busyWindow, which is 15 % of a core. Answering an
+// idle JupyterLab tab takes about 1 %. To allow for an overloaded host, they are also busy if one of them was runnable
+// for busyRunnable.
 const (
 	busyWindow   = 4 * time.Second
 	busyCPU      = 600 * time.Millisecond
@@ -21,7 +21,7 @@ type cpuReading struct {
 	runnable map[int]time.Duration
 }
 
-// cpuMeter holds the readings of the last busyWindow, and one before.
+// cpuMeter holds the readings of the last busyWindow, plus the one reading before it.
 type cpuMeter []cpuReading
 
 // busy takes a reading, and reports whether the processes are CPU-busy.

@@ -14,8 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// readSockets lists the sockets in the network namespace of a process, as ss does. It needs no privileges, except to
-// enter the namespace of a container. For a parked program it reads Unix sockets instead of closed TCP connections.
+// readSockets lists the sockets in the network namespace of a process, as ss(8) does. It needs no privileges, except to
+// enter the namespace of a container. If the task is parked (suspended), it also lists Unix sockets, and omits closed
+// TCP connections.
 func readSockets(pid int, parked bool) (*sockets, error) {
 	fd, err := openDiag(pid)
 	if err != nil {
@@ -67,7 +68,7 @@ func openDiag(pid int) (fd int, err error) {
 	return fd, err
 }
 
-// dump sends a request and passes each record of the answer to add.
+// dump sends a netlink dump request and passes each record of the response to add.
 func dump(fd int, request []byte, add func([]byte)) error {
 	header := unix.NlMsghdr{Len: uint32(unix.SizeofNlMsghdr + len(request)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP}
 	message, err := binary.Append(nil, binary.NativeEndian, header)
@@ -167,20 +168,20 @@ func isPseudoTerminal(st *unix.Stat_t) bool {
 	return st.Mode&unix.S_IFMT == unix.S_IFCHR && unix.Major(st.Rdev) == ptsMajor
 }
 
-// unreadInput is how many bytes wait at the standard input of a process, if that is a terminal or an unnamed pipe.
-// Nothing else is opened, because opening a device or a named pipe has effects.
+// unreadInput returns the number of unread bytes on the standard input of a process, if that is a terminal or an
+// unnamed pipe. Otherwise it returns 0, because opening a device or a named pipe has side effects.
 func unreadInput(pid int) int {
-	path, err := unix.Open(proc.Path(pid, "fd/0"), unix.O_PATH|unix.O_CLOEXEC, 0)
+	pathFD, err := unix.Open(proc.Path(pid, "fd/0"), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0
 	}
-	defer unix.Close(path) //nolint:errcheck // only held
+	defer unix.Close(pathFD) //nolint:errcheck // only held
 	var st unix.Stat_t
 	var fs unix.Statfs_t
-	if unix.Fstat(path, &st) != nil || unix.Fstatfs(path, &fs) != nil || !isPseudoTerminal(&st) && fs.Type != unix.PIPEFS_MAGIC {
+	if unix.Fstat(pathFD, &st) != nil || unix.Fstatfs(pathFD, &fs) != nil || !isPseudoTerminal(&st) && fs.Type != unix.PIPEFS_MAGIC {
 		return 0
 	}
-	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", path), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", pathFD), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0
 	}
@@ -189,7 +190,8 @@ func unreadInput(pid int) int {
 	return int(n)
 }
 
-// lastKeystroke is when a process last read from its terminal, as w(1) finds it. The kernel updates it every 8 s at most.
+// lastKeystroke returns when a process last read from its terminal: the terminal's atime, as in w(1). The kernel
+// updates it at most once every 8 s.
 func lastKeystroke(pid int) time.Time {
 	var st unix.Stat_t
 	if unix.Stat(proc.Path(pid, "fd/0"), &st) != nil || !isPseudoTerminal(&st) {

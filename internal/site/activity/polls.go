@@ -6,15 +6,15 @@ import (
 )
 
 const (
-	sameSize    = 2   // bytes by which the counters and timestamps in one poll vary
-	similarSize = 12  // bytes by which the paths of one client's polls vary
-	browserSize = 400 // bytes; the headers of a browser have more
+	sameSizeTolerance    = 2   // bytes; counters and timestamps change the size of a repeated poll
+	similarSizeTolerance = 12  // bytes; one client's polls differ in their URL paths
+	minBrowserSize       = 400 // bytes; a browser's headers alone are larger
 
-	sameMoment    = 300 * time.Millisecond // within which requests are one burst
-	jitter        = runningInterval + 200*time.Millisecond
-	longestPeriod = 6 * time.Minute  // JupyterLab backs off to five
-	quickRepeat   = 10 * time.Second // the shortest elastic.idle_after
-	maxSeries     = 256
+	burstWindow    = 300 * time.Millisecond // requests closer together than this count as one
+	jitter         = runningInterval + 200*time.Millisecond
+	maxPollPeriod  = 6 * time.Minute  // JupyterLab's polling backs off to five minutes
+	minIdleTimeout = 10 * time.Second // the shortest elastic.idle_after
+	maxSeries      = 256
 )
 
 // series is the history of requests of one size to one port. Size 0 stands for all new connections to the port,
@@ -23,29 +23,30 @@ type series struct {
 	Port    uint16          `json:"port"`
 	Size    int             `json:"size"`
 	Last    time.Time       `json:"last"`
-	Gaps    []time.Duration `json:"gaps,omitempty"`    // the latest ones
+	Gaps    []time.Duration `json:"gaps,omitempty"`    // the most recent intervals between requests
 	Period  time.Duration   `json:"period,omitempty"`  // 0 until a gap has repeated
-	Adopted bool            `json:"adopted,omitempty"` // it is one of the port's periodic connections
+	Adopted bool            `json:"adopted,omitempty"` // assumed to be a poll; see polls.adopt
 }
 
-// periodic reports whether the series has a period and has not missed several in a row.
+// periodic reports whether the series has a period, and had a request within about the last three periods.
 func (s *series) periodic(now time.Time) bool {
 	return s != nil && s.Period > 0 && now.Sub(s.Last) <= 3*s.Period+5*time.Second
 }
 
+// add records a request. The series gets a period once the gap since the previous request matches a recent gap.
 func (s *series) add(now time.Time) {
 	gap := now.Sub(s.Last)
-	if gap < sameMoment {
+	if gap < burstWindow {
 		return
 	}
 	if !s.periodic(now) {
 		s.Period = 0
 	}
-	if gap <= longestPeriod && slices.ContainsFunc(s.Gaps, func(g time.Duration) bool { return (g - gap).Abs() <= jitter+gap/32 }) {
+	if gap <= maxPollPeriod && slices.ContainsFunc(s.Gaps, func(g time.Duration) bool { return (g - gap).Abs() <= jitter+gap/32 }) {
 		s.Period = max(s.Period, gap)
 	}
 	keep := 1
-	if s.Size == 0 { // It mixes the timers of all clients.
+	if s.Size == 0 { // This series mixes all clients' polls, so it needs a longer history.
 		keep = 4
 	}
 	s.Gaps = append(s.Gaps, gap)
@@ -53,13 +54,14 @@ func (s *series) add(now time.Time) {
 	s.Last = now
 }
 
-// polls distinguishes polling from real use. A poll is a request of the same size to the same port at regular
-// intervals, which works for any protocol, including TLS.
+// polls distinguishes background polling from real use, so that polling neither prevents an idle task from being parked
+// (suspended) nor wakes it. A poll is a request of the same size to the same port at regular intervals. This test works
+// for any protocol, including TLS.
 type polls []*series
 
 func (p polls) find(port uint16, size int) *series {
-	tolerance := sameSize
-	if size >= browserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
+	tolerance := sameSizeTolerance
+	if size >= minBrowserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
 		tolerance = 0
 	}
 	for _, s := range p {
@@ -72,14 +74,14 @@ func (p polls) find(port uint16, size int) *series {
 
 func distance(a, b int) int { return max(a-b, b-a) }
 
-// record adds a request to its series. Wakes in quick succession do not establish a period, because they mean that
-// a user parks the program by hand in between.
+// record adds a request to its series. wakes is set if the request wakes the program. Wakes less than minIdleTimeout
+// apart do not establish a period, because a user must have parked the program manually in between.
 func (p *polls) record(now time.Time, r request, wakes bool) {
 	add := func(size int) {
 		switch s := p.find(r.port, size); {
 		case s == nil:
 			p.insert(&series{Port: r.port, Size: size, Last: now})
-		case wakes && now.Sub(s.Last) < quickRepeat:
+		case wakes && now.Sub(s.Last) < minIdleTimeout:
 			s.Last = now
 		default:
 			s.add(now)
@@ -101,11 +103,11 @@ func (p *polls) insert(s *series) {
 	*p = append(*p, s)
 }
 
-// polled reports whether a port is polled with a size for which match holds.
-func (p polls) polled(now time.Time, port uint16, match func(size int) bool) bool {
-	connections := p.find(port, 0).periodic(now)
+// hasPoll reports whether a port is polled with a size for which match holds.
+func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bool {
+	periodicConnections := p.find(port, 0).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
-		return s.Port == port && s.Size > 0 && match(s.Size) && (s.periodic(now) || s.Adopted && connections)
+		return s.Port == port && s.Size > 0 && match(s.Size) && (s.periodic(now) || s.Adopted && periodicConnections)
 	})
 }
 
@@ -114,28 +116,29 @@ func (p polls) isPoll(now time.Time, r request) bool {
 	if r.size == 0 {
 		return p.find(r.port, 0).periodic(now)
 	}
-	return r.pong || p.polled(now, r.port, func(size int) bool {
-		return distance(size, r.size) <= sameSize || min(size, r.size) > 2*pingSize && distance(size, r.size) <= similarSize
+	return r.pong || p.hasPoll(now, r.port, func(size int) bool {
+		return distance(size, r.size) <= sameSizeTolerance || min(size, r.size) > 2*pingSize && distance(size, r.size) <= similarSizeTolerance
 	})
 }
 
-// fromTab reports whether a request may be another one of a browser that polls the port. An idle JupyterLab also saves
-// its layout, and has polls that are too rare to be learned. All carry the same headers, so none is much shorter.
-func (p polls) fromTab(now time.Time, r request) bool {
-	return p.polled(now, r.port, func(size int) bool { return size >= browserSize && (r.size == 0 || r.bytes >= size*3/4) })
+// fromBrowserTab reports whether a request may be background traffic from a browser tab that is known to poll the port.
+// An idle JupyterLab tab also saves its layout, and has polls that are too rare to be learned. All of a tab's requests
+// carry the same headers, so none is much shorter than a known poll.
+func (p polls) fromBrowserTab(now time.Time, r request) bool {
+	return p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize && (r.size == 0 || r.bytes >= size*3/4) })
 }
 
 // isUse reports whether a request to a running program shows that a user is present. It errs towards false,
 // because one false positive in each idle period would prevent parking forever.
 func (p polls) isUse(now time.Time, r request) bool {
-	tabOpen := p.polled(now, r.port, func(size int) bool { return size >= browserSize })
+	tabOpen := p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize })
 	tiny := !r.first && r.size <= pingSize
 	return !tabOpen && !tiny && !p.isPoll(now, r) && !(r.first && p.find(r.port, 0).periodic(now))
 }
 
-// adopt classifies a request to a parked program as one of the port's periodic connections, whose sizes could not
-// be sampled while it ran, and reports whether it did. It accepts every connection during the first period after
-// parking, and later only sizes that it has seen before.
+// adopt marks a request to a parked program as a poll if the port gets new connections periodically, and reports
+// whether it did. While the program ran, those connections closed before their sizes could be sampled, so the sizes are
+// learned now. Any size is accepted during the first period after parking, and later only sizes seen before.
 func (p *polls) adopt(now, parkedAt time.Time, r request) bool {
 	connections := p.find(r.port, 0)
 	s := p.find(r.port, r.size)

@@ -18,24 +18,26 @@ import (
 )
 
 const (
-	longestRequest = 30 * time.Minute // how long an unanswered request counts as use; some never get an answer
-	tabPeriod      = 12 * time.Second // how long a browser request counts as use, to learn its polls before parking
-	thawedInterval = 50 * time.Millisecond
-	thawedLinger   = 150 * time.Millisecond // a thawed process that is quiet for this long has finished
-	blockedAfter   = 2 * time.Second        // one that is quiet for this long with a request pending is blocked on its GPU
+	maxRequestTime   = 30 * time.Minute       // how long an unanswered request counts as use; some never get an answer
+	browserUseWindow = 12 * time.Second       // how long a browser request delays parking, so that its polls are learned
+	thawedInterval   = 50 * time.Millisecond  // sampling interval while processes are thawed
+	thawedLinger     = 150 * time.Millisecond // a thawed process that is quiet for this long has finished
+	blockedAfter     = 2 * time.Second        // a process quiet for this long with a request pending is blocked on its GPU
 )
 
-// program is the state of one watched program.
+// program tracks the activity of one task member's process tree. While it is parked, its processes are frozen and its
+// GPUs are lent to other tasks. They are thawed briefly to answer polls (periodic background requests); any other
+// request wakes the task.
 type program struct {
 	Target
 	paused atomic.Bool // it is being suspended, resumed or stopped, and must be left alone
 	remote atomic.Bool // it does not run on this machine
 
 	mu             sync.Mutex // held during a sample, and while processes are thawed
-	root           int
-	file           string
+	rootPID        int
+	stateFile      string
 	pids           []int
-	holders        map[uint32][]int
+	holders        map[uint32][]int // the pids that have each socket open, by inode
 	traffic        traffic
 	polls          polls
 	cpu            cpuMeter
@@ -55,23 +57,24 @@ type input struct {
 	pid   int
 }
 
-// locate finds the program once it runs.
+// locate looks up the program's root process and state file, and reports whether it has started on this machine.
 func (p *program) locate() bool {
-	if p.root == 0 {
-		p.root, p.file = p.Locate()
-		p.remote.Store(p.root < 0)
+	if p.rootPID == 0 {
+		p.rootPID, p.stateFile = p.Locate()
+		p.remote.Store(p.rootPID < 0)
 	}
-	return p.root > 0
+	return p.rootPID > 0
 }
 
 // scan lists the program's processes and their sockets, and reports whether there are any.
 func (p *program) scan() bool {
-	p.pids = proc.Descendants(p.root)
+	p.pids = proc.Descendants(p.rootPID)
 	p.holders = proc.SocketHolders(p.pids)
 	return len(p.pids) > 0
 }
 
-// reset discards the learned polls. A request that keeps the GPU busy is not a poll, however regular it is.
+// reset discards the learned polls and all other samples. It is called while the program may not be parked, as when its
+// GPU is busy: requests that cause GPU work must not be learned as polls, however regular they are.
 func (p *program) reset() {
 	p.traffic = traffic{}
 	p.polls = nil
@@ -93,15 +96,15 @@ func (p *program) inUse(now time.Time, s *sockets) bool {
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, false) {
 		use := !first && p.polls.isUse(now, r)
 		if !use {
-			r.conn.unanswered = time.Time{}
+			r.conn.pendingSince = time.Time{}
 		}
-		if use && r.size >= browserSize {
+		if use && r.size >= minBrowserSize {
 			p.lastBrowserUse = now
 		}
 		used = used || use
 		p.polls.record(now, r, false)
 	}
-	return !first && used || now.Sub(p.lastBrowserUse) < tabPeriod || p.traffic.unansweredSince(now.Add(-longestRequest))
+	return !first && used || now.Sub(p.lastBrowserUse) < browserUseWindow || p.traffic.unansweredSince(now.Add(-maxRequestTime))
 }
 
 // sampleParked returns the processes of a parked program that have polls to answer. Any other request sets
@@ -110,15 +113,15 @@ func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 	p.sampledAt = now
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, true) {
 		background := p.polls.isPoll(now, r) || p.polls.adopt(now, p.parkedAt, r) ||
-			p.polls.fromTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA)
+			p.polls.fromBrowserTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA)
 		p.polls.record(now, r, !background)
 		if !background {
 			p.wakeReason = fmt.Sprintf("a request to port %d", r.port)
 			continue
 		}
 		polled = append(polled, r.holders...)
-		if r.pending && !r.pong && r.size < requestSize && slices.ContainsFunc(r.holders, usesCUDA) { // However short, it may block.
-			r.conn.unanswered = now
+		if r.pending && !r.pong && r.size < minRequestSize && slices.ContainsFunc(r.holders, usesCUDA) { // Even a short request may block in a CUDA call.
+			r.conn.pendingSince = now
 		}
 	}
 	if reason := p.newInput(s); reason != "" {
@@ -127,7 +130,7 @@ func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 	return polled
 }
 
-func usesCUDA(pid int) bool { return proc.Maps(pid, "/libcuda.so") }
+func usesCUDA(pid int) bool { return proc.HasMapped(pid, "/libcuda.so") }
 
 // newInput describes input on a Unix socket or standard input since the last sample. It returns "" if there is
 // none.
@@ -174,13 +177,13 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 		if !p.scan() {
 			return
 		}
-		s, err := readSockets(p.root, true)
+		s, err := readSockets(p.rootPID, true)
 		if err != nil {
 			return
 		}
 		now := time.Now()
 		polled = p.sampleParked(now, s)
-		if len(polled) > 0 || slices.ContainsFunc(p.pids, func(pid int) bool { return !frozen[pid] && proc.Working(pid) }) {
+		if len(polled) > 0 || slices.ContainsFunc(p.pids, func(pid int) bool { return !frozen[pid] && proc.HasActiveThread(pid) }) {
 			quietSince = now
 		}
 		switch quiet := now.Sub(quietSince); {
@@ -196,7 +199,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 
 // freeze stops the thawed processes of a parked program. If that fails, the program must be woken.
 func (p *program) freeze(ctx context.Context) {
-	all := freeze.Processes{List: func() []int { return proc.Descendants(p.root) }}
+	all := freeze.Processes{List: func() []int { return proc.Descendants(p.rootPID) }}
 	if err := all.Stop(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, freeze.ErrNoProcesses) {
 		p.wakeReason = "a process that cannot be suspended"
 	}
@@ -206,7 +209,7 @@ func (p *program) freeze(ctx context.Context) {
 // markRunning clears the state of a parked program.
 func (p *program) markRunning() {
 	if p.locate() {
-		os.Remove(p.file) //nolint:errcheck // there is none if it was not parked
+		os.Remove(p.stateFile) //nolint:errcheck // there is none if it was not parked
 	}
 	if p.wakeReason != "" {
 		p.polls.postpone(time.Since(p.sampledAt))
@@ -228,13 +231,13 @@ func (p *program) save() error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(p.file, b, 0o600)
+	return os.WriteFile(p.stateFile, b, 0o600)
 }
 
-// restore takes over a program that an earlier server was parking or had parked. That server may have ended while a
-// process was thawed.
+// restore takes over a program that a previous server process was parking or had parked. It freezes the program again,
+// because that server may have exited while a process was thawed.
 func (p *program) restore(ctx context.Context, now time.Time) {
-	b, err := os.ReadFile(p.file)
+	b, err := os.ReadFile(p.stateFile)
 	running := func(pid int) bool { return !proc.Stopped(pid) }
 	if !p.scan() || errors.Is(err, fs.ErrNotExist) && slices.ContainsFunc(p.pids, running) {
 		return
@@ -246,7 +249,7 @@ func (p *program) restore(ctx context.Context, now time.Time) {
 	}
 	p.parkedAt = now
 	p.freeze(ctx)
-	if s, err := readSockets(p.root, true); err == nil {
+	if s, err := readSockets(p.rootPID, true); err == nil {
 		p.traffic.resetToUnread(now, s.tcp, p.holders)
 	}
 }

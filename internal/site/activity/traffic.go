@@ -8,16 +8,16 @@ import (
 )
 
 const (
-	pingSize    = 16               // bytes; a WebSocket ping or a ZeroMQ heartbeat has no more
-	requestSize = 60               // bytes; a shorter message on an open connection may be a keepalive that gets no answer
-	silentFor   = time.Second      // a client that is silent for this long is assumed to wait for a greeting
-	timeWait    = 70 * time.Second // how long a closed connection is tracked; longer than the kernel's TIME_WAIT
+	pingSize       = 16               // bytes; the maximum size of a WebSocket ping or a ZeroMQ heartbeat
+	minRequestSize = 60               // bytes; a shorter message on an open connection may be a keepalive that gets no answer
+	greetingWait   = time.Second      // a new client silent for this long is assumed to wait for the server to speak first
+	timeWait       = 70 * time.Second // how long a closed connection is tracked; longer than the kernel's TIME_WAIT
 )
 
 // request is the data that arrived on one connection between two samples.
 type request struct {
 	port    uint16
-	size    int   // bytes per segment, so that two polls on one connection have the size of one; 0 = none or unknown
+	size    int   // mean bytes per TCP segment, so that two polls in one sample still match; 0 = none or unknown
 	bytes   int   // total size
 	first   bool  // the first request on its connection
 	pong    bool  // the answer to a ping that the program sent
@@ -28,10 +28,10 @@ type request struct {
 
 // connection tracks an inbound TCP connection.
 type connection struct {
-	began, seen              time.Time
-	received, segments, sent int64 // counter values that were already turned into requests
-	counted, closed, pinged  bool
-	unanswered               time.Time // when the request arrived that the program has not answered; zero if there is none
+	firstSeen, lastSeen      time.Time
+	received, segments, sent int64     // counter values that were already turned into requests
+	counted, closed, pinged  bool      // counted: its first request was reported; pinged: a pong is expected
+	pendingSince             time.Time // arrival time of the unanswered request; zero if there is none
 }
 
 type endpoints struct{ local, remote netip.AddrPort }
@@ -41,8 +41,9 @@ type traffic struct {
 	connections map[endpoints]*connection
 }
 
-// update returns the requests since the last call. holders maps the program's socket inodes to pids. Unread data
-// is counted only for a parked program, so that data which arrives just before parking still wakes it.
+// update returns the requests since the last call. holders maps the task's socket inodes to pids. Unread data is not
+// counted until the task reads it or is parked (suspended), so that data which arrives just before parking still wakes
+// the task.
 func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]int, parked bool) (out []request) {
 	if t.connections == nil {
 		t.connections = map[endpoints]*connection{}
@@ -50,7 +51,7 @@ func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]in
 	for key, s := range inbound(all, holders) {
 		c := t.connections[key]
 		if c == nil || s.state != tcpClosed && s.received < c.received || s.state == tcpOpen && c.closed {
-			c = &connection{began: now}
+			c = &connection{firstSeen: now}
 			t.connections[key] = c
 		}
 		if r, arrived := c.update(now, s.tcpSocket, parked); arrived {
@@ -61,37 +62,37 @@ func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]in
 		}
 	}
 	for _, c := range t.connections {
-		if !c.seen.Equal(now) {
+		if !c.lastSeen.Equal(now) {
 			c.closed = true
-			c.unanswered = time.Time{}
+			c.pendingSince = time.Time{}
 		}
 	}
-	maps.DeleteFunc(t.connections, func(_ endpoints, c *connection) bool { return now.Sub(c.seen) > timeWait })
+	maps.DeleteFunc(t.connections, func(_ endpoints, c *connection) bool { return now.Sub(c.lastSeen) > timeWait })
 	return out
 }
 
 // update advances the connection's counters, and returns the request that has arrived since the last sample, if any.
 func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request, arrived bool) {
-	c.seen = now
+	c.lastSeen = now
 	r.first = !c.counted
 	if s.state == tcpClosed {
 		c.counted = true
 		c.closed = true
-		c.unanswered = time.Time{}
+		c.pendingSince = time.Time{}
 		return r, r.first
 	}
 	in, out := s.received-c.received, s.sent-c.sent
 	c.sent = s.sent
 	if out > 0 {
-		c.unanswered = time.Time{}
+		c.pendingSince = time.Time{}
 	}
 	c.pinged = c.pinged || out > 0 && out <= pingSize
 	if !parked && s.unread > 0 {
 		return r, false
 	}
 	if in == 0 {
-		c.segments = s.segments // A retransmission is counted too.
-		arrived = r.first && (s.state == tcpPeerClosed || now.Sub(c.began) >= silentFor)
+		c.segments = s.segments // Skip retransmitted segments, which carry no new bytes.
+		arrived = r.first && (s.state == tcpPeerClosed || now.Sub(c.firstSeen) >= greetingWait)
 		c.counted = c.counted || arrived
 		return r, arrived
 	}
@@ -103,17 +104,17 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	c.counted = true
 	c.pinged = false
 	r.pending = out == 0 || s.unread > 0
-	if r.pending && (r.first || in >= requestSize) {
-		c.unanswered = now
+	if r.pending && (r.first || in >= minRequestSize) {
+		c.pendingSince = now
 	}
 	closing := s.state == tcpPeerClosed && !r.first && in <= pingSize // such as the close frame of a WebSocket
 	return r, !closing
 }
 
-// unansweredSince reports whether a request that arrived at that time or later still waits for its answer.
+// unansweredSince reports whether any request that arrived at or after since is still unanswered.
 func (t *traffic) unansweredSince(since time.Time) bool {
 	for _, c := range t.connections {
-		if !c.unanswered.Before(since) {
+		if !c.pendingSince.Before(since) {
 			return true
 		}
 	}
@@ -167,7 +168,7 @@ func (t *traffic) resetToUnread(now time.Time, all []tcpSocket, holders map[uint
 	t.connections = map[endpoints]*connection{}
 	for key, s := range inbound(all, holders) {
 		if s.inode != 0 {
-			t.connections[key] = &connection{seen: now, counted: true, received: s.received - s.unread, segments: s.segments, sent: s.sent}
+			t.connections[key] = &connection{lastSeen: now, counted: true, received: s.received - s.unread, segments: s.segments, sent: s.sent}
 		}
 	}
 }

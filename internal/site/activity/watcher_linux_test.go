@@ -54,7 +54,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	if _, err := readSockets(os.Getpid(), true); err != nil {
-		hosttest.Optional(t, "sockets cannot be listed: "+err.Error())
+		hosttest.SkipOptional(t, "sockets cannot be listed: "+err.Error())
 	}
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
@@ -96,7 +96,7 @@ func (f *fixture) program() *program { return f.watcher.find(runner.ID{}) }
 
 func (f *fixture) sample() {
 	f.program().mu.Lock()
-	f.watcher.sample(f.program(), snapshot{}, true)
+	f.watcher.sample(f.program(), socketCache{}, true)
 	f.watcher.Wait()
 }
 
@@ -118,7 +118,7 @@ func TestRequestWakesParkedProgram(t *testing.T) {
 		"input":             func(f *fixture) { fmt.Fprintln(f.stdin) },
 		"a request to a Unix socket": func(f *fixture) {
 			if !hasUnixDiag() {
-				hosttest.Optional(f.t, "the kernel module unix_diag")
+				hosttest.SkipOptional(f.t, "the kernel module unix_diag")
 			}
 			f.send(f.unix)
 		},
@@ -186,7 +186,7 @@ func TestPolledProcessIsThawedBriefly(t *testing.T) {
 func TestOnlyTerminalsHaveKeystrokes(t *testing.T) {
 	master, terminal, err := pty.Open()
 	if err != nil {
-		hosttest.Optional(t, "pseudo-terminals")
+		hosttest.SkipOptional(t, "pseudo-terminals")
 	}
 	defer master.Close()
 	defer terminal.Close()

@@ -1,5 +1,5 @@
-// Package driver defines the interface between a site and its GPUs. A driver manages this machine or, in package
-// fake, any number of simulated hosts.
+// Package driver defines the interface between a site (the backend that carries out the scheduler's decisions) and its
+// GPUs. A driver manages this machine or, in package fake, any number of simulated hosts.
 //
 // A slice is a whole GPU, a MIG instance or a share (a fraction under MPS or time-slicing). A part is the set of
 // slices that one member of a task holds, and its owner is that task, epoch and member.
@@ -164,7 +164,7 @@ type Sample struct {
 
 // Stray is a process on a GPU that its task does not hold.
 type Stray struct {
-	Owner work.Owner // that the process was started for
+	Owner work.Owner // the task member that the process belongs to
 	PID   int
 }
 

@@ -2,13 +2,13 @@ package driver
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// maxFreedOwners bounds FreedOwners. That suffices because a stale command is only seconds late, and none survives
-// a restart.
+// maxFreedOwners is the capacity of FreedOwners. Older entries are not needed, because a delayed Carve is only seconds
+// late and does not survive a server restart.
 const maxFreedOwners = 1 << 16
 
-// FreedOwners remembers the owners that were freed last, so that a driver can refuse a Carve that
-// arrives after its Free. It is a ring with hash chains, because in a map of this size the insert
-// and delete of each Free cost a simulation more than the Free itself.
+// FreedOwners is a bounded set of the most recently freed owners (task, epoch and member). It lets a driver reject a
+// delayed allocation (Carve) that arrives after its Free. It is a ring buffer with hash chains, because in the
+// simulator updating a Go map of this size costs more than the Free itself.
 type FreedOwners struct {
 	ring  []freedOwner
 	next  int     // index of the oldest entry, once the ring is full
@@ -53,13 +53,14 @@ func (f *FreedOwners) Add(o work.Owner) {
 	*head = int32(i) + 1
 }
 
-// unlink unlinks the oldest entry, which is the last of its chain.
+// unlink removes the entry with 1-based index i from its hash chain. It must be the oldest entry, and so the last of
+// its chain.
 func (f *FreedOwners) unlink(i int32) {
-	at := &f.heads[hashOf(f.ring[i-1].owner)]
-	for *at != i {
-		at = &f.ring[*at-1].older
+	link := &f.heads[hashOf(f.ring[i-1].owner)]
+	for *link != i {
+		link = &f.ring[*link-1].older
 	}
-	*at = 0
+	*link = 0
 }
 
 // hashOf keeps tasks with close IDs in neighbouring buckets, for the CPU cache.

@@ -22,23 +22,23 @@ var ErrStopping = errors.New("the task is being stopped")
 // Deadlines of the checkpoint command. Driver calls are known to hang (NVIDIA/cuda-checkpoint issues 30
 // and 45).
 const (
-	callDeadline = 45 * time.Second // above the 30 s for which a lock waits for running kernels
-	copyDeadline = 5 * time.Minute  // 192 GiB at a quarter of the published 2.6 GB/s
-	shutdownWait = time.Minute      // for a command that is running when the server stops
-	endingWait   = 3 * time.Second  // for the rollback of a task that is being stopped
+	callDeadline  = 45 * time.Second // above the 30 s for which a lock waits for running kernels
+	copyDeadline  = 5 * time.Minute  // 192 GiB at a quarter of the published 2.6 GB/s
+	shutdownWait  = time.Minute      // for a command that is running when the server stops
+	rollbackGrace = 3 * time.Second  // for the rollback of a task that is being stopped
 )
 
-func (p Processes) runAction(ctx context.Context, pid int, action string, more ...string) error {
+func (p Processes) runAction(ctx context.Context, pid int, action string, extraArgs ...string) error {
 	deadline := callDeadline
 	if action == protocol.Checkpoint || action == protocol.Restore {
 		deadline = copyDeadline
 	}
-	_, err := p.run(ctx, deadline, append([]string{"--action", action, "--pid", strconv.Itoa(pid)}, more...)...)
+	_, err := p.run(ctx, deadline, append([]string{"--action", action, "--pid", strconv.Itoa(pid)}, extraArgs...)...)
 	return err
 }
 
-// stateOf returns a process's checkpoint state. The command fails for a process without CUDA state, which
-// is gpuNone. It is an error if the command cannot run, crashes, refuses or hangs.
+// stateOf returns a process's checkpoint state. The command exits with an error for a process that does not use CUDA;
+// that is reported as gpuNone. stateOf fails if the command cannot run, crashes, refuses or hangs.
 func (p Processes) stateOf(ctx context.Context, pid int) (string, error) {
 	out, err := p.run(ctx, callDeadline, "--get-state", "--pid", strconv.Itoa(pid))
 	if x, exited := errors.AsType[*exec.ExitError](err); exited && !slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
@@ -106,12 +106,12 @@ func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited b
 }
 
 // rollbackContext returns the context in which to undo a failed step. It outlives ctx, but only by
-// endingWait once the task is being stopped.
+// rollbackGrace once the task is being stopped.
 func rollbackContext(ctx context.Context) (context.Context, func()) {
 	rollback, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		if errors.Is(context.Cause(ctx), ErrStopping) {
-			time.AfterFunc(endingWait, func() { cancel(ErrStopping) })
+			time.AfterFunc(rollbackGrace, func() { cancel(ErrStopping) })
 		}
 	})
 	return rollback, func() {

@@ -46,7 +46,7 @@ func (p Processes) Freeze(ctx context.Context) error {
 // Stop sends SIGSTOP until all processes have stopped. It does not touch GPU memory, and does not roll back.
 func (p Processes) Stop(ctx context.Context) error {
 	var err error
-	quietScans := 0 // Two in a row are required, because a process may fork and exit during a scan.
+	quietScans := 0 // Two consecutive scans must find nothing running: a process may fork and exit during one.
 	for range 1000 {
 		running := p.sendStop()
 		quietScans++
@@ -81,19 +81,21 @@ func (p Processes) Undo(ctx context.Context) error {
 // until the next call.
 func (p Processes) sendStop() (running int) {
 	all := p.List()
-	blocked := map[string]bool{}
+	uninterruptible := map[string]bool{}
 	for _, pid := range all {
+		// st[0] is the state from /proc/PID/stat, and st[1] is the parent's PID. T and t mean stopped, Z and X dead,
+		// and D uninterruptible sleep.
 		switch st := proc.Stat(pid); {
 		case len(st) < 2 || slices.Contains([]string{"T", "t", "Z", "X"}, st[0]):
 			continue
 		case st[0] == "D":
-			blocked[strconv.Itoa(pid)] = true
+			uninterruptible[strconv.Itoa(pid)] = true
 		}
 		running++
 		proc.Signal(syscall.SIGSTOP, pid)
 	}
 	for _, pid := range all {
-		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && blocked[st[1]] {
+		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && uninterruptible[st[1]] {
 			proc.Signal(syscall.SIGCONT, pid)
 		}
 	}

@@ -26,7 +26,7 @@ func TestFreezeAndThaw(t *testing.T) {
 			proc.Signal(syscall.SIGCONT, pid)
 			return []int{pid}
 		}
-		for proc.Working(pid) { // However loaded the machine is, let the last signal take effect.
+		for proc.HasActiveThread(pid) { // However loaded the machine is, let the last signal take effect.
 			time.Sleep(time.Millisecond)
 		}
 		return []int{pid}

@@ -21,8 +21,9 @@ func (p Processes) checkpoint(ctx context.Context) error {
 	}
 	running, locked, err := p.cudaProcesses(ctx)
 	if err == nil && p.GPUs > 1 && len(running)+len(locked) > 1 {
-		// NCCL needs a GPU for each rank, and may be linked statically, so this shape is the only evidence.
-		// While one rank is locked, every call on another hangs (NVIDIA/cuda-checkpoint issue 30).
+		// Assume that several CUDA processes on several GPUs use NCCL, which needs one GPU per rank. NCCL may be linked
+		// statically, so it cannot be detected directly. While one rank is locked, every call on another rank hangs
+		// (NVIDIA/cuda-checkpoint issue 30).
 		return fmt.Errorf("it runs %d CUDA processes on %d GPUs, and the driver cannot checkpoint processes that communicate through NCCL; use --on-idle yield",
 			len(running)+len(locked), p.GPUs)
 	}
@@ -42,8 +43,8 @@ func (p Processes) checkpoint(ctx context.Context) error {
 	return errors.Join(err, p.restore(rollback, nil))
 }
 
-// cudaProcesses lists the processes whose GPU memory is still to be moved. A locked one was left so by a
-// server that was killed.
+// cudaProcesses lists the processes whose GPU memory is still to be moved. A process is already locked if an earlier
+// server was killed during a checkpoint.
 func (p Processes) cudaProcesses(ctx context.Context) (running, locked []int, err error) {
 	for _, pid := range p.List() {
 		state, err := p.stateOf(ctx, pid)
@@ -55,21 +56,21 @@ func (p Processes) cudaProcesses(ctx context.Context) (running, locked []int, er
 		case state == protocol.Locked:
 			locked = append(locked, pid)
 		case state != gpuNone && state != protocol.Checkpointed:
-			return running, locked, unusable(pid, state)
+			return running, locked, unexpectedStateError(pid, state)
 		}
 	}
 	return running, locked, nil
 }
 
-func unusable(pid int, state string) error {
+func unexpectedStateError(pid int, state string) error {
 	return fmt.Errorf("the GPU driver reports process %d as %s, not as running, locked or checkpointed: it may be unusable; cancel the task", pid, state)
 }
 
-// restore moves checkpointed memory back to the GPUs and unlocks the processes. moves maps it to other
-// GPUs (driver 580 and later). A process that fails to be restored stays locked: the driver may have broken
-// it, and a retry does not help (NVIDIA/cuda-checkpoint issue 44). If the first process is refused other
-// GPUs, nothing has changed yet, and all are stopped again.
-func (p Processes) restore(ctx context.Context, moves []string) (err error) {
+// restore moves checkpointed memory back to the GPUs and unlocks the processes. remapArgs, from deviceMap, selects
+// other GPUs (driver 580 and later). A process that fails to be restored stays locked: the driver may have broken it,
+// and a retry does not help (NVIDIA/cuda-checkpoint issue 44). If the driver refuses to remap the first process,
+// nothing has changed yet, so all processes are stopped again and ErrCannotMove is returned.
+func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) {
 	if len(p.Checkpoint) == 0 {
 		return nil
 	}
@@ -83,8 +84,8 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 		case state == gpuNone, state == protocol.Running:
 			continue
 		case state == protocol.Checkpointed:
-			if e := p.runAction(ctx, pid, protocol.Restore, moves...); e != nil {
-				if now, _ := p.stateOf(ctx, pid); first && moves != nil && now == protocol.Checkpointed {
+			if e := p.runAction(ctx, pid, protocol.Restore, remapArgs...); e != nil {
+				if stateAfter, _ := p.stateOf(ctx, pid); first && remapArgs != nil && stateAfter == protocol.Checkpointed {
 					p.sendStop()
 					return fmt.Errorf("%w: %w", ErrCannotMove, e)
 				}
@@ -92,7 +93,7 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 				continue
 			}
 		case state != protocol.Locked:
-			err = errors.Join(err, unusable(pid, state))
+			err = errors.Join(err, unexpectedStateError(pid, state))
 			continue
 		}
 		first = false

@@ -112,7 +112,7 @@ func TestRollbackEndsOnlyForAStoppedTask(t *testing.T) {
 			rollback, done := rollbackContext(ctx)
 			defer done()
 			cancel(cause)
-			time.Sleep(2 * endingWait)
+			time.Sleep(2 * rollbackGrace)
 			if got := context.Cause(rollback); !errors.Is(got, want) {
 				t.Errorf("after %v: got %v, want %v", cause, got, want)
 			}

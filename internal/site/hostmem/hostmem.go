@@ -14,7 +14,7 @@ import (
 
 // Available returns how many more MiB a process may allocate, and a sentence that explains the
 // figure. It is the least of what the machine and the process's cgroups have left.
-func Available(root fs.FS, pid int) (mib int64, why string, err error) {
+func Available(root fs.FS, pid int) (mib int64, explanation string, err error) {
 	info, err := readNumbers(root, "proc/meminfo")
 	if err != nil {
 		return 0, "", err
@@ -26,7 +26,7 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 	available /= 1024
 	reserve := reserveMiB(info)
 	mib = available - reserve
-	why = fmt.Sprintf("%d MiB of it is available, of which %d MiB stays free", available, reserve)
+	explanation = fmt.Sprintf("%d MiB of it is available, of which %d MiB stays free", available, reserve)
 	b, err := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid))
 	if err != nil {
 		return 0, "", fmt.Errorf("the cgroup of process %d cannot be read: %w", pid, err)
@@ -36,17 +36,17 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 		for ; more; group = path.Dir(group) {
 			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
 				mib = left
-				why = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
+				explanation = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
 			}
 			more = group != path.Dir(group) // in a container the root has a limit too
 		}
 	}
-	return mib, why, nil
+	return mib, explanation, nil
 }
 
-// Capacity is the host memory, in MiB, that a process and its siblings may use together, however
-// much of it is in use: the machine's less a reserve, or the lowest limit of the process's cgroups.
-// limitID is equal for the processes of a machine that share this limit, and "" for the machine's own.
+// Capacity returns the total host memory, in MiB, that a process may share with the others under the same limit,
+// regardless of current usage. That is the machine's memory minus a reserve, or the process's lowest cgroup limit if
+// that is smaller. limitID identifies the limiting cgroup on this machine, and is "" if there is none.
 func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 	info, err := readNumbers(root, "proc/meminfo")
 	if err != nil {
@@ -67,7 +67,7 @@ func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 	return mib, limitID, nil
 }
 
-// cgroupID identifies a cgroup by its inode, because every container calls its own "/".
+// cgroupID identifies a cgroup by its inode. The path is ambiguous, because every container sees its own cgroup as "/".
 func cgroupID(root fs.FS, group string) string {
 	if info, err := fs.Stat(root, path.Join("sys/fs/cgroup", group)); err == nil {
 		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
@@ -84,13 +84,13 @@ func reserveMiB(meminfo map[string]int64) int64 { return max(meminfo["MemTotal:"
 // counts as free.
 func cgroupAvailable(root fs.FS, group string) (left, limit int64, limited bool) {
 	dir := path.Join("sys/fs/cgroup", group)
-	number := func(name string) (int64, bool) {
+	readInt := func(name string) (int64, bool) {
 		b, err := fs.ReadFile(root, path.Join(dir, name))
-		n, bad := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
-		return n, err == nil && bad == nil
+		n, parseErr := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
+		return n, err == nil && parseErr == nil
 	}
-	limit, limited = number("memory.max") // "max" fails to parse, and means unlimited.
-	used, known := number("memory.current")
+	limit, limited = readInt("memory.max") // "max" fails to parse, and means unlimited.
+	used, known := readInt("memory.current")
 	if !limited || !known {
 		return 0, 0, false
 	}

@@ -38,8 +38,8 @@ func Scaled(t testing.TB, n int) int {
 	return max(1, n*percent/100)
 }
 
-// Target skips a very long test unless it runs under its own make target, which sets GPUPOOL_TARGET.
-func Target(t testing.TB, name string) {
+// RequireMakeTarget skips a very long test unless it runs under its own make target, which sets GPUPOOL_TARGET.
+func RequireMakeTarget(t testing.TB, name string) {
 	t.Helper()
 	if os.Getenv("GPUPOOL_TARGET") != name {
 		t.Skip(skipPrefix + "what takes very long, which is for make " + name)
@@ -56,8 +56,8 @@ func Skip(t testing.TB, reason string) {
 	t.Skip(skipPrefix + reason)
 }
 
-// Programs skips a test unless all programs are in PATH. scripts/setup.sh installs them.
-func Programs(t testing.TB, names ...string) {
+// RequirePrograms skips a test unless all programs are in PATH. scripts/setup.sh installs them.
+func RequirePrograms(t testing.TB, names ...string) {
 	t.Helper()
 	for _, name := range names {
 		if _, err := exec.LookPath(name); err != nil {
@@ -66,39 +66,39 @@ func Programs(t testing.TB, names ...string) {
 	}
 }
 
-// Root skips a test unless it runs as root. action completes the phrase "only root may".
-func Root(t testing.TB, action string) {
+// RequireRoot skips a test unless it runs as root. action completes the phrase "only root may".
+func RequireRoot(t testing.TB, action string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		Skip(t, "only root may "+action)
 	}
 }
 
-// Optional skips a test even with GPUPOOL_TESTS=all.
-func Optional(t testing.TB, reason string) {
+// SkipOptional skips a test even with GPUPOOL_TESTS=all.
+func SkipOptional(t testing.TB, reason string) {
 	t.Helper()
 	t.Skip(skipPrefix + reason)
 }
 
-// Data skips a test if an optional data set, which is not shipped with gpupool, is missing.
-func Data(t testing.TB, path string) {
+// RequireDataset skips a test if an optional data set, which is not shipped with gpupool, is missing.
+func RequireDataset(t testing.TB, path string) {
 	t.Helper()
 	if _, err := os.Stat(path); err != nil {
-		Optional(t, "recorded data that does not come with gpupool ("+strings.TrimLeft(path, "./")+")")
+		SkipOptional(t, "recorded data that does not come with gpupool ("+strings.TrimLeft(path, "./")+")")
 	}
 }
 
 // mockDirs maps each mock's source directory in testdata to its output directory in bin.
 var mockDirs = map[string]string{"nvml": "mock", "cuda": "mock-cuda"}
 
-// Mock builds the mock of an NVIDIA library, "nvml" or "cuda", if it is out of date, and returns its directory.
-func Mock(t testing.TB, name string) string {
+// BuildMock builds the mock of an NVIDIA library, "nvml" or "cuda", if it is out of date, and returns its directory.
+func BuildMock(t testing.TB, name string) string {
 	t.Helper()
 	if runtime.GOOS != "linux" {
 		Skip(t, "the mocks of NVIDIA's libraries are for Linux")
 	}
-	Programs(t, "cc")
-	root := Checkout(t)
+	RequirePrograms(t, "cc")
+	root := RepoRoot(t)
 	out := filepath.Join(root, "bin", mockDirs[name])
 	if output, err := exec.CommandContext(t.Context(), filepath.Join(root, "testdata", name, "build.sh"), out).CombinedOutput(); err != nil {
 		t.Fatalf("the mock of %s cannot be built: %v\n%s", name, err, output)
@@ -106,12 +106,12 @@ func Mock(t testing.TB, name string) string {
 	return out
 }
 
-// Checkout returns the root directory of the repository.
-func Checkout(t testing.TB) string {
+// RepoRoot returns the root directory of the repository.
+func RepoRoot(t testing.TB) string {
 	t.Helper()
 	dir, err := filepath.Abs(".")
 	for err == nil {
-		if _, missing := os.Stat(filepath.Join(dir, "go.mod")); missing == nil {
+		if _, statErr := os.Stat(filepath.Join(dir, "go.mod")); statErr == nil {
 			return dir
 		}
 		if filepath.Dir(dir) == dir {
@@ -133,10 +133,10 @@ var probeNetns = sync.OnceValue(func() string {
 	return cmp.Or(lines[len(lines)-1], err.Error())
 })
 
-// Networks skips a test where no network namespace can be made.
-func Networks(t testing.TB) {
+// RequireNetNamespaces skips a test where no network namespace can be made.
+func RequireNetNamespaces(t testing.TB) {
 	t.Helper()
-	if why := probeNetns(); why != "" {
-		Skip(t, "network namespaces cannot be made: "+why)
+	if reason := probeNetns(); reason != "" {
+		Skip(t, "network namespaces cannot be made: "+reason)
 	}
 }

@@ -20,35 +20,36 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// The pods of other controllers are adopted, never created. They wait at a scheduling gate until the
-// engine has placed them. To start one is to ungate it. To stop one is to evict it, upon which its
-// controller creates another. One that fails keeps its GPUs for its replacement.
+// This file starts adopted pods: pods that another controller, such as a Job, has created. Each becomes a member of a
+// gpupool task, and waits at a scheduling gate until the scheduling engine has placed that task. Starting a member
+// removes the gate. Stopping it evicts the pod, and the controller creates a new one. A failed pod's GPUs stay reserved
+// for its replacement.
 
 // ungateWait is how long a start waits for its pod to be ungated.
 const ungateWait = 5 * time.Second
 
-// startAdopted ungates the pod of a member. If the API server is slow, as in a burst, that goes on in the
-// background while the member reports progress. A start that timed out instead might have ungated its pod
-// all the same, which would then be evicted for having no lease.
+// startAdopted ungates the pod of a member. If that takes longer than ungateWait, as in a burst of pods, it returns nil
+// and continues in the background. Returning a timeout would be unsafe: the pod might have been ungated anyway, and
+// would then be evicted because it has no lease (GPU allocation).
 func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s)
-	start := func() error { return c.startLate(s) }
+	start := func() error { return c.startWhenPodCreated(s) }
 	if !podinfo.IsStaggered(s.Adopted) {
-		pod, err := c.placedPod(ctx, s)
+		pod, err := c.awaitPlacedPod(ctx, s)
 		if pod == nil {
 			return err
 		}
-		start = func() error { return c.ungateAndBind(c.life, s, pod, err == nil) }
+		start = func() error { return c.ungateAndBind(c.lifetimeCtx, s, pod, err == nil) }
 	}
 	result, detached := make(chan error), make(chan struct{})
-	c.wait.Go(func() {
+	c.wg.Go(func() {
 		err := start()
 		select {
 		case result <- err:
 			return
 		case <-detached:
 		}
-		if err != nil && c.life.Err() == nil {
+		if err != nil && c.lifetimeCtx.Err() == nil {
 			c.pods.FailStart(s.ID, err)
 		}
 	})
@@ -61,106 +62,109 @@ func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 	}
 }
 
-// startLate starts a member of a gang whose pods appear one after another. It holds the member's GPUs until there is
-// a pod, or until the member is stopped, which the start timeout sees to.
-func (c *Cluster) startLate(s runner.Spec) error {
-	pod, err := c.pods.AwaitLate(c.life, s.ID)
+// startWhenPodCreated starts a member of a staggered gang, whose pods are created one after another. The member's GPUs
+// stay reserved until its pod exists, or until the member is stopped, for example by the start timeout.
+func (c *Cluster) startWhenPodCreated(s runner.Spec) error {
+	pod, err := c.pods.AwaitPodCreated(c.lifetimeCtx, s.ID)
 	if pod == nil {
 		return err
 	}
-	return c.startInGang(c.life, s, pod)
+	return c.startStaggeredPod(c.lifetimeCtx, s, pod)
 }
 
-// startInGang starts a pod that its task's placement did not know. If it does not fit the member's node, as when an
-// operator has tied it to another pod's, kube-scheduler chooses one: the alternative is to restart the whole gang.
-func (c *Cluster) startInGang(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
-	var misfit error
+// startStaggeredPod starts a pod that may have been created after its task was placed. The pod may not fit the member's
+// node, for example if an operator has tied it to another pod's node. kube-scheduler then chooses the node where that
+// is safe, because failing the start would restart the whole gang.
+func (c *Cluster) startStaggeredPod(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
+	var fitErr error
 	if len(s.Devices) > 0 {
-		misfit = c.nodes.CheckFit(pod, s.Host)
+		fitErr = c.nodes.CheckFit(pod, s.Host)
 	}
-	if misfit != nil && (c.binder.MustPin(pod, s) || c.nodes.OutranksOthers(pod)) {
-		return misfit
+	if fitErr != nil && (c.binder.MustPin(pod, s) || c.nodes.MayPreemptOtherNamespace(pod)) {
+		return fitErr
 	}
 	if err := c.nodes.CheckNoEviction(pod, s); err != nil {
 		return err
 	}
-	return c.ungateAndBind(ctx, s, pod, misfit == nil)
+	return c.ungateAndBind(ctx, s, pod, fitErr == nil)
 }
 
 // ungateAndBind ungates a pod, and directs it to its member's node if it fits there.
 func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *corev1.Pod, fits bool) error {
-	how := podctl.AnyNode
+	steering := podctl.AnyNode
 	if fits && len(s.Devices) > 0 {
-		how = c.steeringFor(ctx, gatedPod, s)
-	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.OutranksOthers(gatedPod) { // Elsewhere it could evict another tenant's pod.
-		how, s.Host = podctl.PinNode, node
+		steering = c.steeringFor(ctx, gatedPod, s)
+	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.MayPreemptOtherNamespace(gatedPod) { // Elsewhere it could evict another tenant's pod.
+		steering, s.Host = podctl.PinNode, node
 	}
-	pod, err := c.binder.Ungate(ctx, gatedPod, s, how)
+	pod, err := c.binder.Ungate(ctx, gatedPod, s, steering)
 	if err != nil {
 		return err
 	}
 	return c.awaitBinding(ctx, s, pod)
 }
 
-// steeringFor chooses how a pod is directed to its node. A pin saves a write to the API server, and confines
-// kube-scheduler's preemption to the node that was checked. But a miss costs the pod, and an autoscaler cannot remove
-// the node of a pinned pod.
+// steeringFor chooses how a pod is directed to its node. Pinning, by required node affinity, takes one API write fewer
+// than nominating, and confines kube-scheduler's preemption to the node that was checked. However, a pinned pod that
+// does not fit must be recreated, and an autoscaler cannot remove the node of a pinned pod.
 func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec) podctl.Steering {
 	switch {
 	case c.binder.MustPin(p, s):
 		return podctl.PinNode
 	case podinfo.HasPreferences(p):
 		return podctl.AnyNode
-	case podinfo.RunsIndefinitely(p):
-	case c.nodes.OutranksOthers(p):
+	case podinfo.RunsIndefinitely(p): // Nominate, so that an autoscaler can still remove the node.
+	case c.nodes.MayPreemptOtherNamespace(p):
 		return podctl.PinNode
-	case s.ID.Epoch == 1 && s.Members == 1 && podinfo.IsPlain(p):
-		if o, err := c.owners.Of(ctx, p, time.Time{}); err == nil && o.Replaceable {
+	case s.ID.Epoch == 1 && s.Members == 1 && podinfo.HasSimpleConstraints(p):
+		if o, err := c.owners.WorkloadOf(ctx, p, time.Time{}); err == nil && o.Replaceable {
 			return podctl.PinNode
 		}
 	}
 	return podctl.NominateNode
 }
 
-// disown takes a running pod out of its task. If its namespace is managed, it then gets a new one.
-func (c *Cluster) disown(ctx context.Context, p *corev1.Pod) error {
-	now := p.DeepCopy()
+// detachFromTask removes a running pod from its task without stopping it. If the pod's namespace is managed, a new task
+// is then created for the pod.
+func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
+	updated := p.DeepCopy()
 	removed := kubeapi.MergePatch{}
-	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationNumbers} {
+	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
 		removed[key] = nil
-		delete(now.Annotations, key)
+		delete(updated.Annotations, key)
 	}
 	err := c.api.PatchPod(ctx, p, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": removed}})
 	if err == nil {
 		c.pods.Observe(p, true)
-		c.updatePod(now, false)
+		c.updatePod(updated, false)
 	}
 	return err
 }
 
-// placedPod returns the gated pod of a member, or an error if its placement has turned out wrong. It returns both if
-// kube-scheduler should find another node, because the rest of its loose gang may be running.
-func (c *Cluster) placedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, error) {
+// awaitPlacedPod waits for the gated pod of a member, and returns an error if the pod no longer fits its placement. It
+// returns both the pod and the error if kube-scheduler should find another node. That applies to loose gangs, whose
+// pods may be independent and whose other members may already be running.
+func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, error) {
 	pod, err := c.pods.AwaitGated(ctx, s.ID)
 	if err != nil {
 		return nil, err
 	}
-	if o := metav1.GetControllerOf(pod); o != nil && c.visits.IsAway(o.UID) {
+	if o := metav1.GetControllerOf(pod); o != nil && c.remoteJobs.IsDispatched(o.UID) {
 		return nil, errors.New("its job runs in a neighbour cluster")
 	}
 	if err := c.checkPlacement(pod, s); err != nil {
-		if o, _ := c.owners.Of(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() && !c.binder.MustPin(pod, s) && !c.nodes.OutranksOthers(pod) {
+		if o, _ := c.owners.WorkloadOf(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() && !c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
 			return pod, err
 		}
-		time.AfterFunc(time.Second, func() { c.pods.Reconsider(pod) }) // by then the task is queued again
+		time.AfterFunc(time.Second, func() { c.pods.RequestReconcile(pod) }) // by then the task is queued again
 		return nil, err
 	}
 	return pod, nil
 }
 
-// checkPlacement checks a pod against what its task was given, perhaps for an earlier pod.
+// checkPlacement checks that a pod fits its member's allocation, which may have been sized for an earlier pod.
 func (c *Cluster) checkPlacement(p *corev1.Pod, s runner.Spec) error {
-	if err := c.nodes.CheckNoEviction(p, s); err != nil || len(s.Devices) == 0 { // without devices it holds quota only
+	if err := c.nodes.CheckNoEviction(p, s); err != nil || len(s.Devices) == 0 { // A member without devices is admitted by quota only, and has no node to check.
 		return err
 	}
 	if l := podinfo.LoadOf(p); l.CPUMilli > s.CPUMilli || l.Bytes > s.MemoryMiB*podinfo.MiB {
@@ -169,52 +173,53 @@ func (c *Cluster) checkPlacement(p *corev1.Pod, s runner.Spec) error {
 	return c.nodes.CheckFit(p, s.Host)
 }
 
-// replace starts a gated pod in the place of a member's failed one. If the node cannot take it, the task is requeued.
-func (c *Cluster) replace(ctx context.Context, s runner.Spec) {
-	c.wait.Go(func() {
-		pod, err := c.placedPod(ctx, s)
+// startReplacement starts a gated pod on the allocation of a member's failed pod. If it does not fit the node, the task
+// is requeued.
+func (c *Cluster) startReplacement(ctx context.Context, s runner.Spec) {
+	c.wg.Go(func() {
+		pod, err := c.awaitPlacedPod(ctx, s)
 		if err == nil {
 			err = c.ungateAndBind(ctx, s, pod, true)
 		}
 		if err == nil || ctx.Err() != nil { // A server that is shutting down reports nothing.
 			return
 		}
-		c.o.Log.Warn("cannot replace a failed pod", "err", err)
-		if kubeapi.HasStatus(err, http.StatusNotFound, http.StatusConflict) { // The new pod is gone too, and the next one gets the place.
+		c.opts.Log.Warn("cannot replace a failed pod", "err", err)
+		if kubeapi.HasStatus(err, http.StatusNotFound, http.StatusConflict) { // The replacement was deleted too. Keep the allocation for the next pod.
 			return
 		}
-		c.pods.Release(s.ID, &runner.Exit{Down: true, Lost: err.Error()})
+		c.pods.Release(s.ID, &runner.Exit{KilledExternally: true, Lost: err.Error()})
 	})
 }
 
 // resumeJob resumes a task's job if gpupool has suspended it.
 func (c *Cluster) resumeJob(task work.TaskID) {
-	o, is := c.evictor.TakeSuspended(task)
-	if !is {
+	job, ok := c.evictor.TakeSuspended(task)
+	if !ok {
 		return
 	}
-	c.wait.Go(func() {
-		if err := c.evictor.Suspend(c.life, o.Path, o.SuspendField, false); err != nil {
-			c.o.Log.Warn("cannot resume a preempted job yet; will retry", "job", o.Path, "err", err)
+	c.wg.Go(func() {
+		if err := c.evictor.Suspend(c.lifetimeCtx, job.Path, job.SuspendField, false); err != nil {
+			c.opts.Log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
 		}
 	})
 }
 
 // markDisrupted keeps a pod's failure, which its node has caused, from counting against its Job.
-func (c *Cluster) markDisrupted(p *corev1.Pod, why string) {
-	c.wait.Go(func() { c.evictor.MarkDisrupted(c.life, p, why) })
+func (c *Cluster) markDisrupted(p *corev1.Pod, reason string) {
+	c.wg.Go(func() { c.evictor.MarkDisrupted(c.lifetimeCtx, p, reason) })
 }
 
 // Recover implements site.Adopter.
 func (c *Cluster) Recover(all []site.Adopted) { c.pods.Restore(all) }
 
 // Intake implements site.Adopter.
-func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ctx, &c.wait) }
+func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ctx, &c.wg) }
 
 func (c *Cluster) intake(q site.Queue) *intake.Intake {
 	return intake.New(intake.Parts{
-		API: c.api, Nodes: c.nodes, Pods: c.pods, Binder: c.binder, Evictor: c.evictor, Owners: c.owners, Visits: c.visits,
-		Exporters: c.exporters, UpdatePod: c.updatePod, Disown: c.disown, Log: c.o.Log, Namespace: c.o.Namespace, Installation: c.o.Installation,
-		NewGPUs: c.o.NewGPUs, StartTimeout: c.o.StartTimeout, WithoutDRA: c.withoutDRA,
+		API: c.api, Nodes: c.nodes, Pods: c.pods, Binder: c.binder, Evictor: c.evictor, Owners: c.owners, RemoteJobs: c.remoteJobs,
+		Exporters: c.exporters, UpdatePod: c.updatePod, DetachFromTask: c.detachFromTask, Log: c.opts.Log, Namespace: c.opts.Namespace, Installation: c.opts.Installation,
+		MaxScaleUpGPUs: c.opts.MaxScaleUpGPUs, StartTimeout: c.opts.StartTimeout, WithoutDRA: c.withoutDRA,
 	}, q)
 }

@@ -25,22 +25,22 @@ import (
 // idleQueue is a queue whose only task is being stopped for idleness.
 type idleQueue struct{ site.Queue }
 
-func (idleQueue) WhyStopping(work.TaskID) (work.Reason, bool) {
+func (idleQueue) StopReason(work.TaskID) (work.Reason, bool) {
 	return work.Reasonf(work.Idle, "its GPU was idle"), false
 }
 
 func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {
 	const path = "/apis/kubeflow.org/v1/namespaces/research/notebooks/lab"
 	var did []string
-	c := newCluster(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	c := newCluster(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		if fmt.Fprint(w, `{"metadata": {"uid": "lab"}}`); r.Method != http.MethodGet {
 			did = append(did, r.Method+" "+r.URL.Path)
 		}
 	}), Options{})
-	c.pods.Open(idleQueue{})
+	c.pods.StartTracking(idleQueue{})
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "lab-0", Namespace: "research", OwnerReferences: controlledBy("kubeflow.org/v1", "Notebook", "lab")}}
 	why, _ := c.pods.WhyStopping(1)
-	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Why: why}))
+	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Reason: why}))
 	if len(did) == 0 || did[0] != "PATCH "+path || strings.Contains(strings.Join(did, " "), "eviction") {
 		t.Errorf("it was stopped by %q", did)
 	}
@@ -51,7 +51,7 @@ func TestForgedOwner(t *testing.T) {
 	yes := true
 	for _, name := range []string{"victim", "../../other/jobs/victim"} {
 		var did []string
-		c := newCluster(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+		c := newCluster(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 			did = append(did, r.Method+" "+r.URL.Path)
 			fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"uid": "another"}, "spec": {"parallelism": 1, "completions": 1}}`)
 		}), Options{})
@@ -70,7 +70,7 @@ func controlledBy(version, kind, name string) []metav1.OwnerReference {
 // TestKeepsUsersSuspension: a job that its user has suspended is not marked as gpupool's, which would resume it later.
 func TestKeepsUsersSuspension(t *testing.T) {
 	var did []string
-	c := newCluster(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	c := newCluster(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		did = append(did, r.Method)
 		fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"uid": "j"}, "spec": {"suspend": true, "parallelism": 2, "completions": 2}}`)
 	}), Options{})
@@ -115,7 +115,7 @@ func TestAdoptedPodIsSteered(t *testing.T) {
 			if c.staggered {
 				f.spec.Adopted += podinfo.MarkStaggered
 			}
-			f.o.Image = ""
+			f.opts.Image = ""
 			unittest.Contains(f.t, "Start", f.start(), c.err)
 			f.expectWrites(c.writes...)
 			unittest.Equal(f.t, "pinned", strings.Contains(f.stub.Body(ungate), "affinity"), c.pinned)
@@ -168,7 +168,7 @@ func TestAdoptedPodLifecycle(t *testing.T) {
 			if status != http.StatusOK {
 				f.stub.Reply("PATCH pods/p", status)
 			}
-			f.replace(f.t.Context(), f.spec)
+			f.startReplacement(f.t.Context(), f.spec)
 			synctest.Wait()
 			unittest.Equal(f.t, "requeued", f.pods.Status(f.spec.ID).Exit != nil, status == http.StatusBadRequest)
 		})

@@ -1,13 +1,13 @@
-// Package kubernetes is a driver and a runner for a Kubernetes cluster: nodes with GPUs are hosts, and programs run in
-// pods. Package local makes a site of the two, as it does on one machine.
+// Package kubernetes runs gpupool's tasks on a Kubernetes cluster. It implements a driver, which reports nodes with
+// GPUs as hosts, and a runner, which runs tasks in pods. Package local combines the two into a site, the backend that
+// executes the scheduling engine's decisions.
 //
-// GPUs are scheduled as the cluster offers them, whole or as MIG instances, by their number on a
-// node. kube-scheduler counts them, and the device plugin chooses which ones a pod gets. With DRA,
-// gpupool can choose them itself (podctl/claims.go). All pods and volumes are watched, since any
-// pod may use GPUs, CPU or memory, and a few kilobytes are kept of each. API calls grow with the
-// pods that start and end, not with those that run. A change of a node's other pods costs one fact
-// in the journal, at most every 5 s. When nodes change, 100 queued tasks a second are compared with
-// all of them.
+// GPUs are scheduled as the cluster offers them, whole or as MIG instances, by count per node. kube-scheduler counts
+// them, and the device plugin chooses which ones a pod gets. With DRA, gpupool can choose them itself
+// (podctl/claims.go). All pods and volumes are watched, since any pod may use GPUs, CPU or memory, and a few kilobytes
+// are cached for each. API calls grow with the pods that start and end, not with those that run. A change in a node's
+// unmanaged pods costs one journal record, at most every 5 s. When nodes change, the eligible nodes of about 100 queued
+// tasks per second are recomputed.
 package kubernetes
 
 import (
@@ -44,30 +44,30 @@ import (
 
 // Options of a Cluster. Zero values mean the defaults.
 type Options struct {
-	Kubeconfig   string        // default: as kubectl finds its cluster, or the pod's own
-	Namespace    string        // of the pods that it makes; default: as kubectl has it, or the pod's own
-	Installation string        // tells its pods from those of another gpupool in the cluster
-	Image        string        // for tasks that name none; if empty, they need Home
-	Home         *Home         // nil unless tasks may run in their node's file system
-	NewGPUs      int           // the most that queued pods may request from a cluster autoscaler
-	ExactDevices bool          // with DRA, gpupool also chooses whole GPUs, and has MIG instances created on demand
-	Tolerate     []string      // keys of taints that do not keep the pool off a node
-	Output       string        // directory for the output of its own pods; "" = it is read from the kubelet only
-	StartTimeout time.Duration // for all pods of a task to run; default 5 minutes
-	Workers      Workers
-	Secrets      func(tenant string, names []string) ([]string, error) // as NAME=VALUE; nil if there are none
-	Neighbours   []multicluster.Neighbour
-	Log          *slog.Logger
+	Kubeconfig     string        // default: kubectl's configuration, or the in-cluster one
+	Namespace      string        // for the pods that gpupool creates; default: kubectl's, or the server pod's
+	Installation   string        // ID that distinguishes gpupool installations in one cluster
+	Image          string        // default image; if empty, tasks without an image need SharedHome
+	SharedHome     *SharedHome   // nil unless tasks may run in their node's file system
+	MaxScaleUpGPUs int           // limit on the GPUs that are requested from a cluster autoscaler
+	ExactDevices   bool          // with DRA, gpupool also chooses whole GPUs, and has MIG instances created on demand
+	Tolerate       []string      // keys of the node taints that managed pods tolerate
+	OutputDir      string        // stores the output of pods that gpupool creates; "" = use the kubelet's logs only
+	StartTimeout   time.Duration // for all pods of a task to run; default 5 minutes
+	Workers        WorkerOptions
+	Secrets        func(tenant string, names []string) ([]string, error) // as NAME=VALUE; nil if there are none
+	Neighbours     []multicluster.Neighbour                              // other clusters that may run queued Jobs
+	Log            *slog.Logger
 }
 
 // Cluster implements driver.Driver, local.Runner and site.Adopter. It feeds the watches to its components, each of
 // which has its own lock, and itself creates and starts pods.
 type Cluster struct {
-	o      Options
-	api    *kubeapi.Client
-	wait   sync.WaitGroup
-	life   context.Context // from Open to Close
-	cancel context.CancelFunc
+	opts        Options
+	api         *kubeapi.Client
+	wg          sync.WaitGroup
+	lifetimeCtx context.Context // from Open to Close
+	cancel      context.CancelFunc
 
 	nodes      *inventory.Inventory
 	pods       *members.Table
@@ -76,7 +76,7 @@ type Cluster struct {
 	owners     *workload.Owners
 	recorders  *podio.Recorders
 	exporters  *utilisation.Exporters
-	visits     *multicluster.Visits
+	remoteJobs *multicluster.RemoteJobs
 	withoutDRA bool // the cluster does not serve resource.k8s.io/v1; set by StartInformers
 }
 
@@ -85,13 +85,13 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	o.StartTimeout = cmp.Or(o.StartTimeout, 5*time.Minute)
-	c := &Cluster{o: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
+	c := &Cluster{opts: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
-	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.replace})
+	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.startReplacement})
 	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
 	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
 	c.exporters = utilisation.New(c.nodes, c.pods)
-	c.visits = multicluster.New(a, c.pods, o.Installation, o.Log)
+	c.remoteJobs = multicluster.New(a, c.pods, o.Installation, o.Log)
 	return c
 }
 
@@ -107,54 +107,54 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 	o.Namespace = cmp.Or(o.Namespace, namespace)
 	c := newCluster(a, o)
 	for _, x := range o.Neighbours {
-		if err := c.visits.AddNeighbour(x); err != nil {
+		if err := c.remoteJobs.AddNeighbour(x); err != nil {
 			return nil, err
 		}
 	}
-	first, done := context.WithTimeout(ctx, initialSyncTimeout)
-	defer done()
-	for _, what := range []string{"nodes", "pods"} { // Otherwise an error would only be in the informer's log.
-		err := kubeapi.Retry(first, func() error { // After a reboot, the API server may start later than gpupool.
-			err := a.Get().Resource(what).Param("limit", "1").Do(first).Error()
+	syncCtx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
+	defer cancel()
+	for _, resource := range []string{"nodes", "pods"} { // Otherwise an error would only be in the informer's log.
+		err := kubeapi.Retry(syncCtx, func() error { // After a reboot, the API server may start later than gpupool.
+			err := a.Get().Resource(resource).Param("limit", "1").Do(syncCtx).Error()
 			if err != nil {
-				c.o.Log.Warn("the Kubernetes API server is not reachable yet", "err", err)
+				c.opts.Log.Warn("the Kubernetes API server is not reachable yet", "err", err)
 			}
 			return err
 		})
 		if err != nil {
-			return nil, fmt.Errorf("the Kubernetes cluster at %s does not allow listing its %s: %w", a.Config.Host, what, err)
+			return nil, fmt.Errorf("the Kubernetes cluster at %s does not allow listing its %s: %w", a.Config.Host, resource, err)
 		}
 	}
-	c.life, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	return c, c.recorders.StoreIn(c.life, &c.wait, o.Output)
+	c.lifetimeCtx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	return c, c.recorders.EnableRecording(c.lifetimeCtx, &c.wg, o.OutputDir)
 }
 
-// StartInformers starts the informers and waits until they have synced. Only the leader calls it, once: a
-// standby would never learn which pods to forget.
+// StartInformers starts the informers and waits until they have synced. Only the leader calls it, once. On a standby,
+// nothing would call Forget, so the records of ended pods would accumulate.
 func (c *Cluster) StartInformers(ctx context.Context) error {
 	a := c.api
-	first, done := context.WithTimeout(ctx, initialSyncTimeout)
-	defer done()
+	syncCtx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
+	defer cancel()
 	inv := c.nodes
-	all := []informer{newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode), newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod)}
-	draErr := c.checkListable(first, a.DRA, "resourceslices")
+	informers := []informer{newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode), newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod)}
+	draErr := c.checkListable(syncCtx, a.DRA, "resourceslices")
 	c.withoutDRA = kubeapi.StatusCode(draErr) == http.StatusNotFound
-	if draErr == nil && c.canList(first, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
+	if draErr == nil && c.canList(syncCtx, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
 		// Slices sync before their nodes, and claims after their pods.
-		all = slices.Insert(all, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
-		all = append(all, newInformer(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.UpdateResourceClaim))
+		informers = slices.Insert(informers, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
+		informers = append(informers, newInformer(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.UpdateResourceClaim))
 	}
-	if c.canList(first, a.Storage, "storageclasses") &&
-		c.canList(first, a.RESTClient, "persistentvolumes") && c.canList(first, a.RESTClient, "persistentvolumeclaims") {
+	if c.canList(syncCtx, a.Storage, "storageclasses") &&
+		c.canList(syncCtx, a.RESTClient, "persistentvolumes") && c.canList(syncCtx, a.RESTClient, "persistentvolumeclaims") {
 		inv.WatchVolumes()
-		all = append(all,
+		informers = append(informers,
 			newInformer(a.Storage, "storageclasses", &storagev1.StorageClass{}, inv.UpdateStorageClass),
 			newInformer(a.RESTClient, "persistentvolumes", &corev1.PersistentVolume{}, inv.UpdateVolume),
 			newInformer(a.RESTClient, "persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, inv.UpdateVolumeClaim))
 	}
-	for _, w := range all {
-		c.wait.Go(func() { w.RunWithContext(c.life) })
-		if !cache.WaitForCacheSync(first.Done(), w.HasSynced) {
+	for _, w := range informers {
+		c.wg.Go(func() { w.RunWithContext(c.lifetimeCtx) })
+		if !cache.WaitForCacheSync(syncCtx.Done(), w.HasSynced) {
 			return fmt.Errorf("the %s of the cluster could not be listed", w.resource)
 		}
 	}
@@ -166,55 +166,54 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 // pod's resources are free by the time that the engine learns of its end.
 func (c *Cluster) updatePod(p *corev1.Pod, gone bool) {
 	var o work.Owner
-	if id, ours := c.pods.ProgramOf(p); ours {
+	if id, ours := c.pods.MemberIDOf(p); ours {
 		o = members.OwnerOfProgram(id)
 		c.recorders.Observe(id, p, gone)
 	}
 	c.nodes.UpdatePod(p, o, gone)
 	c.pods.Observe(p, gone)
-	c.exporters.Observe(c.life, &c.wait, p, gone)
+	c.exporters.Observe(c.lifetimeCtx, &c.wg, p, gone)
 }
 
-func (c *Cluster) canList(ctx context.Context, from *rest.RESTClient, resource string) bool {
-	return c.checkListable(ctx, from, resource) == nil
+func (c *Cluster) canList(ctx context.Context, client *rest.RESTClient, resource string) bool {
+	return c.checkListable(ctx, client, resource) == nil
 }
 
-// checkListable returns an error if the cluster lacks a resource, or if the server may not list it:
-// its RBAC rules may be those of an older version. Any other failure proves neither, and returns
-// nil.
-func (c *Cluster) checkListable(ctx context.Context, from *rest.RESTClient, resource string) error {
-	list := func(of *rest.RESTClient, what string) error {
-		return of.Get().Resource(what).Param("limit", "1").Do(ctx).Error()
+// checkListable returns an error if the cluster lacks a resource, or if the server may not list it, as under the RBAC
+// rules of an older gpupool release. Any other failure is inconclusive, so the result is nil.
+func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, resource string) error {
+	list := func(restClient *rest.RESTClient, name string) error {
+		return restClient.Get().Resource(name).Param("limit", "1").Do(ctx).Error()
 	}
 	var unlistable error
 	kubeapi.Retry(ctx, func() error { //nolint:errcheck // The informer keeps trying.
-		err := list(from, resource)
+		err := list(client, resource)
 		if kubeapi.StatusCode(err) == http.StatusForbidden {
 			if list(c.api.RESTClient, "nodes") != nil {
 				return errors.New("the API server has just started and has not loaded RBAC yet")
 			}
-			err = list(from, resource)
+			err = list(client, resource)
 		}
 		if kubeapi.HasStatus(err, http.StatusForbidden, http.StatusNotFound) {
 			unlistable, err = err, nil
 		}
 		return err
 	})
-	if kubeapi.StatusCode(unlistable) == http.StatusNotFound && from == c.api.DRA {
-		c.o.Log.Info("this cluster does not serve resource.k8s.io/v1 (Kubernetes 1.34): GPUs of a DRA driver are not managed")
+	if kubeapi.StatusCode(unlistable) == http.StatusNotFound && client == c.api.DRA {
+		c.opts.Log.Info("this cluster does not serve resource.k8s.io/v1 (Kubernetes 1.34): GPUs of a DRA driver are not managed")
 	} else if unlistable != nil {
-		c.o.Log.Warn("placing pods without considering this resource kind: apply rights.yaml", "kind", resource, "err", unlistable)
+		c.opts.Log.Warn("placing pods without considering this resource kind: apply rights.yaml", "kind", resource, "err", unlistable)
 	}
 	return unlistable
 }
 
-// Where is the address of the cluster.
-func (c *Cluster) Where() string { return c.api.Config.Host }
+// Address is the address of the cluster.
+func (c *Cluster) Address() string { return c.api.Config.Host }
 
 // Close implements driver.Driver. Pods keep running.
 func (c *Cluster) Close() error {
 	c.cancel()
-	c.wait.Wait()
+	c.wg.Wait()
 	return nil
 }
 
@@ -226,15 +225,15 @@ type informer struct {
 }
 
 // newInformer calls f with the latest state of each object of a resource.
-func newInformer[T runtime.Object](from *rest.RESTClient, resource string, kind T, f func(x T, gone bool)) informer {
+func newInformer[T runtime.Object](client *rest.RESTClient, resource string, kind T, onChange func(x T, gone bool)) informer {
 	deliver := func(x any, gone bool) {
-		if last, is := x.(cache.DeletedFinalStateUnknown); is {
+		if last, ok := x.(cache.DeletedFinalStateUnknown); ok {
 			x = last.Obj
 		}
-		f(x.(T), gone)
+		onChange(x.(T), gone)
 	}
 	_, w := cache.NewInformerWithOptions(cache.InformerOptions{
-		ListerWatcher: cache.NewListWatchFromClient(from, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
+		ListerWatcher: cache.NewListWatchFromClient(client, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
 		Handler: cache.ResourceEventHandlerFuncs{
 			AddFunc: func(x any) { deliver(x, false) }, DeleteFunc: func(x any) { deliver(x, true) },
 			UpdateFunc: func(old, x any) {
@@ -259,7 +258,7 @@ func trimObject(x any) (any, error) {
 		x.Status.Images = nil
 	case *corev1.Pod:
 		if utilisation.IsExporter(x) && podinfo.GPUsOf(x) == nil {
-			return utilisation.Slim(x), nil
+			return utilisation.TrimPod(x), nil
 		}
 		if podinfo.GPUsOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationProgram] == "" {
 			return podinfo.Summary(x), nil

@@ -38,11 +38,11 @@ func TestTransientErrorDoesNotDisableDRA(t *testing.T) {
 		{[]int{http.StatusForbidden, http.StatusForbidden, http.StatusOK}, true}, // it may not see nodes either, yet
 		{[]int{http.StatusForbidden, http.StatusOK, http.StatusForbidden}, false},
 	} {
-		c := &Cluster{api: kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) {
+		c := &Cluster{api: kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(x.says[0])
 			x.says = x.says[1:]
 		})}
-		c.o.Log = slog.New(slog.DiscardHandler)
+		c.opts.Log = slog.New(slog.DiscardHandler)
 		if got := c.canList(t.Context(), c.api.DRA, "resourceslices"); got != x.want || len(x.says) > 0 {
 			t.Errorf("%t, and %v was never heard", got, x.says)
 		}
@@ -52,10 +52,10 @@ func TestTransientErrorDoesNotDisableDRA(t *testing.T) {
 // TestSlowUngate: a start that waits for its turn at the API server does not fail, however long that takes.
 func TestSlowUngate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := kubetest.Answering(t, nil)
+		a := kubetest.NewClient(t, nil)
 		a.Client = &http.Client{Transport: unanswered{}}
 		c := newCluster(a, Options{})
-		c.life, c.cancel = context.WithCancel(t.Context())
+		c.lifetimeCtx, c.cancel = context.WithCancel(t.Context())
 		p := kubetest.Pod("p", 1, 0)
 		p.Name, p.Namespace, p.Spec.SchedulingGates = "p", "a", []corev1.PodSchedulingGate{{Name: podinfo.Gate}}
 		c.updatePod(p, false)
@@ -110,7 +110,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		began := metav1.Now()
 		notebook := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "research", Name: "notebook-0"}, Spec: corev1.PodSpec{NodeName: "one"}, Status: corev1.PodStatus{StartTime: &began}}
 		c := newCluster(nil, Options{})
-		c.life = t.Context()
+		c.lifetimeCtx = t.Context()
 		node := kubetest.Node("one", "")
 		node.Status.Conditions = up.Conditions
 		c.nodes.UpdateNode(node, false)
@@ -150,7 +150,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		looks("without pods", "7.1.0 one/3 -1 -1", "kubectl -n gpu-operator set env pod/nvidia-dcgm-exporter-x7b2p DCGM_EXPORTER_KUBERNETES=true")
 		see(true)
 		looks("it is gone", "", "no dcgm-exporter")
-		c.wait.Wait()
+		c.wg.Wait()
 	})
 }
 
@@ -167,7 +167,7 @@ func TestTrimObjectKeepsOnlyClaimsOfGPUPods(t *testing.T) {
 
 func TestJSONCallSendsAndDecodesBodies(t *testing.T) {
 	var echo []int
-	_, err := (&JSONClient{kubetest.NewStub(t).Client}).Ask(t.Context(), http.MethodPost, "/echo", []int{7}, &echo)
+	_, err := (&JSONClient{kubetest.NewStub(t).Client}).Request(t.Context(), http.MethodPost, "/echo", []int{7}, &echo)
 	kubetest.Must(t, err)
 	unittest.Equal(t, "response", echo, []int{7})
 }

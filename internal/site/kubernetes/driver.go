@@ -10,8 +10,10 @@ import (
 // Observe implements driver.Driver.
 func (c *Cluster) Observe(context.Context) (driver.Inventory, error) { return c.nodes.Observe(), nil }
 
-// Carve implements driver.Driver.
-func (c *Cluster) Carve(_ context.Context, p driver.Part) ([]string, error) { return c.nodes.Carve(p) }
+// Carve implements driver.Driver. It records which GPUs are assigned to a task's member, and partitions nothing.
+func (c *Cluster) Carve(_ context.Context, p driver.Part) ([]string, error) {
+	return c.nodes.AssignDevices(p)
+}
 
 // Free implements driver.Driver.
 func (c *Cluster) Free(_ context.Context, _ string, o work.Owner) error { return c.pods.Free(o) }

@@ -24,28 +24,28 @@ import (
 // capabilities to chroot, to change its user and groups, and to send signals. gpupool's binary on
 // the node then changes to the task's user, which drops them all.
 
-// Home configures tasks that run in their node's file system.
-type Home struct {
-	Program []string                          // reads Pack's output from descriptor 3; further arguments replace the task's command
-	Pack    func(runner.Spec) ([]byte, error) // an error is final
+// SharedHome configures tasks that run in their node's file system.
+type SharedHome struct {
+	Launcher []string                          // command that reads Pack's output from descriptor 3; extra arguments replace the task's command
+	Pack     func(runner.Spec) ([]byte, error) // serializes the task's spec; an error fails the task without a retry
 }
 
 const (
-	homeImage  = "docker.io/library/busybox:stable" // it needs sh, chroot and kill
-	homePacked = "packed"                           // key in the Secret, and the name of its file
-	homeEnter  = `exec chroot /node "$@" 3</gpupool/` + homePacked
-	homeBegin  = "echo $$ >/tmp/pid; " + homeEnter
+	homeImage     = "docker.io/library/busybox:stable" // it needs sh, chroot and kill
+	packedSpecKey = "packed"                           // key in the Secret, and the name of its file
+	chrootScript  = `exec chroot /node "$@" 3</gpupool/` + packedSpecKey
+	startScript   = "echo $$ >/tmp/pid; " + chrootScript // also records the PID, for sending signals
 )
 
-// enter returns a command that starts in the container, and continues in the node's file system as
+// chrootCommand returns a command that starts in the container, and continues in the node's file system as
 // the task's user.
-func (h *Home) enter(how string, command ...string) []string {
-	return append(append([]string{"sh", "-c", how, "sh"}, h.Program...), command...)
+func (h *SharedHome) chrootCommand(script string, command ...string) []string {
+	return append(append([]string{"sh", "-c", script, "sh"}, h.Launcher...), command...)
 }
 
 // usesHostFS reports whether a task runs in its node's file system.
 func (c *Cluster) usesHostFS(s runner.Spec) bool {
-	return c.o.Home != nil && s.Image == "" && s.Adopted == ""
+	return c.opts.SharedHome != nil && s.Image == "" && s.Adopted == ""
 }
 
 // applyHostFS changes a pod to run in its node's file system.
@@ -57,37 +57,38 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	p.Spec.Volumes = []corev1.Volume{
 		{Name: "node", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}},
 		{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}, // so that a killed Slurm job leaves no files
-		{Name: homePacked, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: new(int32(0o400))}}},
+		{Name: packedSpecKey, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: new(int32(0o400))}}},
 	}
-	k := &p.Spec.Containers[0]
-	k.Image = cmp.Or(c.o.Image, homeImage)
-	k.Command = nil
-	k.WorkingDir = ""
-	k.Env = slices.DeleteFunc(k.Env, func(v corev1.EnvVar) bool { return !podio.IsForeground(v) })
-	for _, word := range c.o.Home.enter(homeBegin) {
-		k.Command = append(k.Command, podinfo.EscapeVariables(word))
+	container := &p.Spec.Containers[0]
+	container.Image = cmp.Or(c.opts.Image, homeImage)
+	container.Command = nil
+	container.WorkingDir = ""
+	container.Env = slices.DeleteFunc(container.Env, func(v corev1.EnvVar) bool { return !podio.IsForeground(v) })
+	for _, word := range c.opts.SharedHome.chrootCommand(startScript) {
+		container.Command = append(container.Command, podinfo.EscapeVariables(word))
 	}
-	k.VolumeMounts = []corev1.VolumeMount{
+	container.VolumeMounts = []corev1.VolumeMount{
 		{Name: "node", MountPath: "/node", MountPropagation: new(corev1.MountPropagationHostToContainer)}, // Homes may be mounted later.
-		{Name: homePacked, MountPath: "/gpupool", ReadOnly: true},
+		{Name: packedSpecKey, MountPath: "/gpupool", ReadOnly: true},
 		{Name: "scratch", MountPath: "/node" + program.PodScratch},
 	}
 	if s.Gang.Port != 0 {
 		p.Annotations[podio.AnnotationPort] = strconv.Itoa(s.Gang.Port)
 	}
-	// The profiles would only forbid what the user may do on the node anyway.
-	k.SecurityContext.SeccompProfile.Type, k.SecurityContext.AppArmorProfile = corev1.SeccompProfileTypeUnconfined, &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
-	k.SecurityContext.RunAsUser = new(int64(0))
-	k.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
+	// Seccomp and AppArmor are off: they would only forbid what the user can already do on the node.
+	container.SecurityContext.SeccompProfile.Type, container.SecurityContext.AppArmorProfile = corev1.SeccompProfileTypeUnconfined, &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
+	container.SecurityContext.RunAsUser = new(int64(0))
+	container.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
 }
 
-// createSecret stores what only the task may read. The pod waits for the Secret, and owns it.
-func (c *Cluster) createSecret(ctx context.Context, p *corev1.Pod, packed map[string][]byte) error {
-	x := corev1.Secret{Data: packed, ObjectMeta: metav1.ObjectMeta{
+// createSecret stores a task's confidential data in a Secret that its pod owns. The pod cannot start until the Secret
+// exists.
+func (c *Cluster) createSecret(ctx context.Context, p *corev1.Pod, data map[string][]byte) error {
+	secret := corev1.Secret{Data: data, ObjectMeta: metav1.ObjectMeta{
 		Name: p.Name, Namespace: p.Namespace, OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID}},
 	}}
 	return kubeapi.Retry(ctx, func() error {
-		err := c.api.Post().Namespace(x.Namespace).Resource("secrets").Body(&x).Do(ctx).Error()
+		err := c.api.Post().Namespace(secret.Namespace).Resource("secrets").Body(&secret).Do(ctx).Error()
 		return kubeapi.IgnoreStatus(err, http.StatusConflict)
 	})
 }

@@ -29,7 +29,7 @@ func plane(t *testing.T) *controlplane.Plane {
 	hosttest.Long(t)
 	p, err := controlplane.StartWith(t.Context(), t.TempDir(), controlplane.Options{})
 	if errors.Is(err, controlplane.ErrNotBuilt) {
-		hosttest.Optional(t, "a Kubernetes control plane, which make test-kubernetes builds")
+		hosttest.SkipOptional(t, "a Kubernetes control plane, which make test-kubernetes builds")
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -107,10 +107,10 @@ func TestConforms(t *testing.T) {
 		until(t, "all pods are gone", func() bool { return len(c.pods.List()) == 0 })
 		f := &failingCluster{Cluster: c}
 		return sitetest.Fixture{
-			Site: local.New(c, f, local.Options{PollInterval: 20 * time.Millisecond}), Whole: true, RunCommand: []string{"sleep", "1000"}, FailCommand: []string{"exit", "3"}, Break: f.broken.Store,
-			Mute: func(host string, on bool) { mute(t, c, host, on) },
-			Lose: func(o work.Owner) {
-				id := local.IDOf(work.Want{Owner: o})
+			Site: local.New(c, f, local.Options{PollInterval: 20 * time.Millisecond}), WholeGPUsOnly: true, RunCommand: []string{"sleep", "1000"}, FailCommand: []string{"exit", "3"}, SetRunnerBroken: f.broken.Store,
+			SetUnreachable: func(host string, on bool) { mute(t, c, host, on) },
+			LoseProgram: func(o work.Owner) {
+				id := local.IDOf(work.Command{Owner: o})
 				kubetest.Must(t, c.api.DeletePod(t.Context(), c.podFor(runner.Spec{ID: id}), 0))
 				until(t, "its pod is gone", func() bool { st, err := c.Status(id); return err == nil && st.State == runner.Exited })
 				c.pods.Drop(id) // as after a restart

@@ -19,83 +19,85 @@ import (
 
 // podName is deterministic, so that a retry cannot create a second pod.
 func (c *Cluster) podName(id runner.ID) string {
-	return "gpupool-" + c.o.Installation + "-" + strings.ReplaceAll(id.String(), ".", "-")
+	return "gpupool-" + c.opts.Installation + "-" + strings.ReplaceAll(id.String(), ".", "-")
 }
 
 // podFor builds the pod of a task's member. It is pinned by node affinity, so kube-scheduler still
 // checks that it fits.
 func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	limits := c.nodes.LimitsFor(s.Host, s.Devices).AddedTo(podinfo.Quantities(s.CPUMilli, s.MemoryMiB))
-	no, streams := false, podio.StreamsOf(s)
-	k := corev1.Container{
-		Name: podinfo.ContainerName, Image: cmp.Or(s.Image, c.o.Image), WorkingDir: s.Dir, Resources: corev1.ResourceRequirements{Limits: limits},
+	disabled, streams := false, podio.StreamsOf(s)
+	container := corev1.Container{
+		Name: podinfo.ContainerName, Image: cmp.Or(s.Image, c.opts.Image), WorkingDir: s.Dir, Resources: corev1.ResourceRequirements{Limits: limits},
 		Stdin: streams.Attended(), StdinOnce: streams.Stdin && streams.Terminal == work.Terminal{}, TTY: streams.Terminal != work.Terminal{},
 		VolumeMounts:    []corev1.VolumeMount{{Name: "shm", MountPath: "/dev/shm"}},
-		SecurityContext: &corev1.SecurityContext{AllowPrivilegeEscalation: &no, SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
+		SecurityContext: &corev1.SecurityContext{AllowPrivilegeEscalation: &disabled, SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
 	}
 	for _, word := range s.Command {
-		k.Command = append(k.Command, podinfo.EscapeVariables(word))
+		container.Command = append(container.Command, podinfo.EscapeVariables(word))
 	}
 	env := map[string]string{}
-	for _, kv := range s.WithGang(slices.Concat([]string{"PYTHONUNBUFFERED=1"}, s.Env, s.TaskEnv())) { // the last one wins
+	for _, kv := range s.WithGangEnv(slices.Concat([]string{"PYTHONUNBUFFERED=1"}, s.Env, s.TaskEnv())) { // the last one wins
 		name, value, _ := strings.Cut(kv, "=")
 		env[name] = value
 	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		k.Env = append(k.Env, corev1.EnvVar{Name: name, Value: podinfo.EscapeVariables(env[name])})
+		container.Env = append(container.Env, corev1.EnvVar{Name: name, Value: podinfo.EscapeVariables(env[name])})
 	}
 	p := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: c.podName(s.ID), Namespace: c.o.Namespace, Labels: map[string]string{podinfo.LabelManaged: "true"},
-			Annotations: map[string]string{podinfo.AnnotationProgram: c.o.Installation + "/" + s.ID.String(), podinfo.AnnotationNumbers: inventory.NumbersOf(s.Devices), "gpupool.dev/tenant": s.Tenant, "gpupool.dev/name": s.Name},
+			Name: c.podName(s.ID), Namespace: c.opts.Namespace, Labels: map[string]string{podinfo.LabelManaged: "true"},
+			Annotations: map[string]string{podinfo.AnnotationProgram: c.opts.Installation + "/" + s.ID.String(), podinfo.AnnotationGPUNumbers: inventory.NumbersOf(s.Devices), "gpupool.dev/tenant": s.Tenant, "gpupool.dev/name": s.Name},
 		},
 		Spec: corev1.PodSpec{
-			Containers: []corev1.Container{k}, RestartPolicy: corev1.RestartPolicyNever, Affinity: podinfo.AffinityTo(s.Host), Tolerations: c.nodes.WithTolerations(nil),
-			AutomountServiceAccountToken: &no, EnableServiceLinks: &no,
-			// The runtime's 64 MiB are too few for data loaders and NCCL. The kubelet sizes this by the pod's memory limit, or else the node's memory.
+			Containers: []corev1.Container{container}, RestartPolicy: corev1.RestartPolicyNever, Affinity: podinfo.AffinityTo(s.Host), Tolerations: c.nodes.WithTolerations(nil),
+			AutomountServiceAccountToken: &disabled, EnableServiceLinks: &disabled,
+			// The default /dev/shm of 64 MiB is too small for data loaders and NCCL. The kubelet sizes this volume by
+			// the pod's memory limit, or else by the node's memory.
 			Volumes: []corev1.Volume{{Name: "shm", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}}}},
 		},
 	}
 	if len(c.nodes.ChosenDevices(s)) > 0 {
-		podctl.ClaimLate(p)
+		podctl.UseDeferredClaim(p)
 	}
 	if c.usesHostFS(s) {
 		c.applyHostFS(p, s)
 	}
 	if len(s.Secrets) > 0 && !c.usesHostFS(s) {
-		readSecrets(p, s.Secrets)
+		addSecretEnv(p, s.Secrets)
 	}
 	return p
 }
 
-// readSecrets keeps the values of a task's secrets out of its pod's spec.
-func readSecrets(p *corev1.Pod, secrets []string) {
-	k := &p.Spec.Containers[0]
+// addSecretEnv passes a task's secrets as references to the pod's Secret, which keeps their values out of the pod's
+// spec.
+func addSecretEnv(p *corev1.Pod, secrets []string) {
+	container := &p.Spec.Containers[0]
 	for _, secret := range secrets {
 		name, _ := work.SplitSecret(secret)
 		from := &corev1.SecretKeySelector{LocalObjectReference: corev1.LocalObjectReference{Name: p.Name}, Key: name}
-		k.Env = append(slices.DeleteFunc(k.Env, func(v corev1.EnvVar) bool { return v.Name == name }), corev1.EnvVar{Name: name, ValueFrom: &corev1.EnvVarSource{SecretKeyRef: from}})
+		container.Env = append(slices.DeleteFunc(container.Env, func(v corev1.EnvVar) bool { return v.Name == name }), corev1.EnvVar{Name: name, ValueFrom: &corev1.EnvVarSource{SecretKeyRef: from}})
 	}
 	p.Annotations[podinfo.AnnotationSecrets] = "true"
 }
 
-// podPort is the rendezvous port of a gang whose pods have their own network. It is torch's default.
-const podPort = 29500
+// defaultRendezvousPort is the rendezvous port of a gang whose pods have their own network. It is torch's default.
+const defaultRendezvousPort = 29500
 
-// joinGang fills in what is known of a member's gang before its pods exist. Pods with their own
-// network learn each other's addresses from the wrapper.
-func (c *Cluster) joinGang(s *runner.Spec) {
+// setRendezvous sets a gang's rendezvous port and, with host networking, its peer addresses. Pods with their own
+// network have no addresses yet, and get those of their peers later from the startup script (package wrapper).
+func (c *Cluster) setRendezvous(s *runner.Spec) {
 	if len(s.Gang.Hosts) < 2 || s.Adopted != "" {
 		return
 	}
-	s.Gang.Port = podPort
+	s.Gang.Port = defaultRendezvousPort
 	if !c.usesHostFS(*s) {
 		return
 	}
 	for _, host := range s.Gang.Hosts {
 		s.Gang.Peers = append(s.Gang.Peers, c.nodes.NodeAddress(host))
 	}
-	if port, err := c.recorders.HostPort(s.ID, c.o.Installation); err == nil {
+	if port, err := c.recorders.HostPort(s.ID, c.opts.Installation); err == nil {
 		s.Gang.Port = port
 	}
 }

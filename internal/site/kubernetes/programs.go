@@ -24,7 +24,7 @@ import (
 // ValidateContainer implements local.Runner.
 func (c *Cluster) ValidateContainer(x work.Container) error {
 	switch {
-	case x.Image == "" && c.o.Image == "" && c.o.Home == nil:
+	case x.Image == "" && c.opts.Image == "" && c.opts.SharedHome == nil:
 		return errors.New("tasks run in pods here: give an --image")
 	case len(x.Volumes) > 0:
 		return errors.New("pods cannot mount host directories: omit the volumes, and read data from the cluster's storage; models get theirs from kubernetes.pod_template")
@@ -34,23 +34,23 @@ func (c *Cluster) ValidateContainer(x work.Container) error {
 	return nil
 }
 
-// Start implements runner.Runner. It creates a pod, or ungates an adopted one, and returns once the
-// pod is bound.
+// Start implements runner.Runner. It creates a pod, or ungates an adopted pod (one that another controller created),
+// and returns once the pod is bound.
 func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
-	c.joinGang(&s)
-	if pod, known := c.pods.Begin(s); known {
+	c.setRendezvous(&s)
+	if pod, known := c.pods.Register(s); known {
 		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending || !hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
 			return nil
 		}
-		packed, err := c.secretData(s) // An earlier server may have crashed before it provisioned the pod.
+		secret, err := c.secretData(s) // An earlier server may have crashed before it provisioned the pod.
 		if err == nil {
-			err = c.provision(ctx, pod, s, packed)
+			err = c.provision(ctx, pod, s, secret)
 		}
 		return err
 	}
-	packed, why := c.secretData(s)
-	if why != nil { // A retry would not help.
-		c.pods.Refuse(s.ID, why)
+	secret, specErr := c.secretData(s)
+	if specErr != nil { // A retry would not help.
+		c.pods.FailWithoutPod(s.ID, specErr)
 		return nil
 	}
 	ctx, done := context.WithTimeout(ctx, podinfo.BindTimeout)
@@ -59,7 +59,7 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	if s.Adopted != "" {
 		err = c.startAdopted(ctx, s)
 	} else {
-		err = c.startOwn(ctx, s, packed)
+		err = c.createAndStartPod(ctx, s, secret)
 	}
 	if err != nil {
 		c.pods.Drop(s.ID)
@@ -67,8 +67,8 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	return err
 }
 
-func (c *Cluster) startOwn(ctx context.Context, s runner.Spec, packed map[string][]byte) error {
-	pod, err := c.createPod(ctx, s, packed)
+func (c *Cluster) createAndStartPod(ctx context.Context, s runner.Spec, secret map[string][]byte) error {
+	pod, err := c.createPod(ctx, s, secret)
 	if err == nil {
 		err = c.awaitBinding(ctx, s, pod)
 	}
@@ -78,8 +78,9 @@ func (c *Cluster) startOwn(ctx context.Context, s runner.Spec, packed map[string
 	return err
 }
 
-// createPod creates the pod of a task of gpupool's own, unless its placement has turned out wrong.
-func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[string][]byte) (pod *corev1.Pod, err error) {
+// createPod creates the pod of a task that was submitted to gpupool directly. It fails if the pod no longer fits the
+// chosen node.
+func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[string][]byte) (pod *corev1.Pod, err error) {
 	want := c.podFor(s)
 	if c.isWorker(s) {
 		if err := c.applyWorker(ctx, want, s); err != nil {
@@ -89,7 +90,7 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[strin
 	if c.recorders.Wraps(want.Spec.Containers[0].Image) {
 		wrapper.Wrap(want, s)
 	}
-	if c.isWorker(s) && !hasRelay(want) { // Its input must stay open for the next server.
+	if c.isWorker(s) && !hasRelay(want) { // The worker's stdin must stay open across a server restart.
 		want.Spec.Containers[0].StdinOnce = false
 	}
 	if err := c.nodes.CheckFit(want, s.Host); err != nil {
@@ -99,19 +100,19 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[strin
 	if err != nil {
 		return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 	}
-	if err := c.provision(ctx, pod, s, packed); err != nil { // The pod must not start after the task has been placed again.
+	if err := c.provision(ctx, pod, s, secret); err != nil { // The pod must not start after the task has been placed again.
 		return nil, errors.Join(err, c.api.DeletePod(context.WithoutCancel(ctx), pod, 0))
 	}
 	return pod, nil
 }
 
 // provision creates the claims and the Secret that one of gpupool's own pods waits for.
-func (c *Cluster) provision(ctx context.Context, pod *corev1.Pod, s runner.Spec, packed map[string][]byte) (err error) {
+func (c *Cluster) provision(ctx context.Context, pod *corev1.Pod, s runner.Spec, secret map[string][]byte) (err error) {
 	if len(pod.Status.ResourceClaimStatuses) == 0 {
-		err = c.binder.Pin(ctx, pod, s)
+		err = c.binder.AllocateClaims(ctx, pod, s)
 	}
-	if err == nil && packed != nil {
-		err = c.createSecret(ctx, pod, packed)
+	if err == nil && secret != nil {
+		err = c.createSecret(ctx, pod, secret)
 	}
 	return err
 }
@@ -126,16 +127,16 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 		return nil, err
 	}
 	if c.usesHostFS(s) {
-		packed, err := c.o.Home.Pack(s)
-		return map[string][]byte{homePacked: packed}, err
+		packed, err := c.opts.SharedHome.Pack(s)
+		return map[string][]byte{packedSpecKey: packed}, err
 	}
 	if len(s.Secrets) == 0 {
 		return nil, nil
 	}
-	if c.o.Secrets == nil {
+	if c.opts.Secrets == nil {
 		return nil, errors.New("this server has no secrets")
 	}
-	variables, err := c.o.Secrets(s.Tenant, s.Secrets)
+	variables, err := c.opts.Secrets(s.Tenant, s.Secrets)
 	data := map[string][]byte{}
 	for _, kv := range variables {
 		name, value, _ := strings.Cut(kv, "=")
@@ -144,22 +145,22 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 	return data, err
 }
 
-// awaitBinding waits until kube-scheduler has bound a pinned pod to its node. If it cannot, the pod is
-// removed so that the task is placed again. A pod that nothing would replace waits there instead.
+// awaitBinding waits until kube-scheduler has bound a pinned pod to its node. If that fails, the pod is removed so that
+// the task is placed again. An adopted pod that no controller would recreate is left pending instead.
 func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
 	c.pods.NoteStarted(s.ID, pod)
 	if s.Adopted != "" {
 		if !podinfo.IsPinned(pod) {
 			return nil
 		}
-		if o, err := c.owners.Of(ctx, pod, time.Time{}); err == nil && !o.RecreatesPods() {
+		if o, err := c.owners.WorkloadOf(ctx, pod, time.Time{}); err == nil && !o.RecreatesPods() {
 			return nil
 		}
 	}
-	if c.isBoundInTime(ctx, s) || s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
+	if c.waitUntilBound(ctx, s) || s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
 		return nil
 	}
-	why := c.pods.GiveUp(s.ID)
+	reason := c.pods.AbortBinding(s.ID)
 	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), deleteTimeout)
 	defer done()
 	remove := c.api.DeletePod
@@ -173,16 +174,17 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 	if err != nil {
 		return nil // The pod may still start, which the informer will report.
 	}
-	return fmt.Errorf("kube-scheduler cannot fit pod %s on node %s: %s", pod.Name, s.Host, why)
+	return fmt.Errorf("kube-scheduler cannot fit pod %s on node %s: %s", pod.Name, s.Host, reason)
 }
 
-// isBoundInTime waits for a member's pod to be bound. It gives up if kube-scheduler keeps rejecting the node, and
-// at once if the inventory confirms the reason, such as a cordon. A backlog in kube-scheduler is no rejection.
-func (c *Cluster) isBoundInTime(ctx context.Context, s runner.Spec) bool {
+// waitUntilBound reports whether a member's pod gets bound. It gives up if kube-scheduler keeps rejecting the node, and
+// immediately if the inventory confirms the reason, such as a cordon. It keeps waiting while kube-scheduler has not
+// tried the pod yet.
+func (c *Cluster) waitUntilBound(ctx context.Context, s runner.Spec) bool {
 	for ctx.Err() == nil {
-		tick, done := context.WithTimeout(ctx, time.Second)
-		pod, overdue, err := c.pods.AwaitBound(tick, s.ID)
-		done()
+		pollCtx, cancel := context.WithTimeout(ctx, time.Second)
+		pod, overdue, err := c.pods.AwaitBound(pollCtx, s.ID)
+		cancel()
 		if err == nil {
 			return true
 		}
@@ -199,9 +201,9 @@ const admissionWait = 10 * time.Second
 
 // awaitAdmission returns an error if the kubelet rejects a pod of gpupool's own, and removes that pod.
 func (c *Cluster) awaitAdmission(ctx context.Context, id runner.ID) error {
-	wait, done := context.WithTimeout(ctx, admissionWait)
-	defer done()
-	pod := c.pods.AwaitKubelet(wait, id)
+	waitCtx, cancel := context.WithTimeout(ctx, admissionWait)
+	defer cancel()
+	pod := c.pods.AwaitKubelet(waitCtx, id)
 	if pod == nil || podinfo.NodeFault(pod) == "" {
 		return nil
 	}
@@ -213,17 +215,17 @@ const deleteTimeout = 10 * time.Second
 
 // Stop implements runner.Runner. Kubernetes always sends SIGTERM, whichever signal was requested.
 func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _ string) error {
-	pod, alone, err := c.pods.Stop(id)
+	pod, soleMember, err := c.pods.Stop(id)
 	if pod == nil {
 		return err
 	}
 	seconds := int64((grace + time.Second - 1) / time.Second)
 	if pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		task := work.TaskID(id.Task)
-		why, final := c.pods.WhyStopping(task)
-		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{Task: task, Grace: seconds, Why: why, Alone: alone, Final: final})
-		if why.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
-			return c.disown(ctx, pod) // That withdraws the preemption, which then looks for another victim.
+		reason, final := c.pods.WhyStopping(task)
+		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{Task: task, Grace: seconds, Reason: reason, SoleMember: soleMember, Final: final})
+		if reason.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
+			return c.detachFromTask(ctx, pod) // This cancels the preemption, and the scheduler looks for another victim.
 		}
 		return err
 	}
@@ -244,19 +246,19 @@ func (c *Cluster) List(context.Context) ([]runner.Status, error) { return c.pods
 // Forget implements runner.Runner. A pod is kept for its output until many later ones have ended.
 // Adopted pods are left to their controllers.
 func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
-	pod, began, oldest, err := c.pods.Forget(id)
+	pod, containerCreated, podToPrune, err := c.pods.Forget(id)
 	if pod == nil || pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		return err
 	}
 	if err := c.deleteSecret(ctx, pod); err != nil {
 		return err
 	}
-	if namespace, name, _ := strings.Cut(oldest, "/"); name != "" {
+	if namespace, name, _ := strings.Cut(podToPrune, "/"); name != "" {
 		if err := c.api.DeletePod(ctx, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}}, 0); err != nil {
 			return err
 		}
 	}
-	if !began { // The kubelet would retry it forever.
+	if !containerCreated { // The kubelet would retry it forever.
 		return c.api.DeletePod(ctx, pod, 0)
 	}
 	err = c.api.PatchPod(ctx, pod, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{podinfo.LabelEnded: "true"}}})

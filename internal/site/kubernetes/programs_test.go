@@ -37,7 +37,7 @@ func scenario(t *testing.T, name string, test func(*fixture)) {
 			f := &fixture{t: t, stub: kubetest.NewStub(t)}
 			f.spec = runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Host: "n", Devices: []string{"n/0"}, Members: 1}
 			f.Cluster = newCluster(f.stub.Client, Options{Namespace: "team", Image: "image"})
-			f.life, f.cancel = context.WithCancel(t.Context())
+			f.lifetimeCtx, f.cancel = context.WithCancel(t.Context())
 			defer f.Close()
 			f.nodes.UpdateNode(kubetest.ReadyNode("n"), false)
 			f.stub.Reply("GET replicasets/owner", kubetest.Owner("apps/v1", "ReplicaSet", `"spec": {}`))
@@ -73,7 +73,7 @@ func (f *fixture) expectWrites(want ...string) {
 
 func (f *fixture) addSecret() {
 	f.spec.Secrets = []string{"TOKEN"}
-	f.o.Secrets = func(string, []string) ([]string, error) { return []string{"TOKEN=abc"}, nil }
+	f.opts.Secrets = func(string, []string) ([]string, error) { return []string{"TOKEN=abc"}, nil }
 }
 
 func TestOwnPodLifecycle(t *testing.T) {
@@ -127,14 +127,14 @@ func TestOwnPodLifecycle(t *testing.T) {
 
 func TestOwnPodSpec(t *testing.T) {
 	scenario(t, "gang in the nodes' file systems", func(f *fixture) {
-		f.o.Home = &Home{Pack: func(runner.Spec) ([]byte, error) { return []byte("abc"), nil }}
+		f.opts.SharedHome = &SharedHome{Pack: func(runner.Spec) ([]byte, error) { return []byte("abc"), nil }}
 		f.spec.Gang.Hosts = []string{"n", "m"}
 		p := f.startOwnPod()
 		port, err := f.recorders.HostPort(f.spec.ID, "")
 		kubetest.Must(f.t, err)
 		unittest.Equal(f.t, "port", p.Annotations[podio.AnnotationPort], strconv.Itoa(port))
 		unittest.Contains(f.t, "Secret", f.stub.Body("POST secrets"), `"packed":"YWJj"`)
-		f.o.Home = nil
+		f.opts.SharedHome = nil
 		_, err = f.Exec(f.t.Context(), f.spec.ID, runner.Exec{})
 		unittest.Contains(f.t, "exec after shared_home was disabled", err, "no longer allows")
 	})
@@ -146,8 +146,8 @@ func TestOwnPodSpec(t *testing.T) {
 	scenario(t, "model worker", func(f *fixture) {
 		secret := []byte("first")
 		f.spec.Command = []string{"worker"}
-		f.o.Workers = Workers{
-			Command: f.spec.Command, ServerPod: "server", Installed: []string{"/copy"}, Secret: func() []byte { return secret },
+		f.opts.Workers = WorkerOptions{
+			Command: f.spec.Command, ServerPod: "server", RunCommand: []string{"/copy"}, Secret: func() []byte { return secret },
 			Template: &corev1.Pod{Spec: corev1.PodSpec{ServiceAccountName: "models"}},
 		}
 		f.stub.Reply("GET pods/server", kubetest.MakePod("server").Pod)

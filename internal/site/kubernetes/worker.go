@@ -22,34 +22,35 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Workers says how the pods of model workers differ from those of other tasks.
-type Workers struct {
+// WorkerOptions configures the pods of model workers, the tasks that run inference engines.
+type WorkerOptions struct {
 	Tenant   string
-	Command  []string    // by which, with the tenant, a worker's task is recognised
+	Command  []string    // a task with this Tenant and Command is a worker
 	Template *corev1.Pod // see ReadPodTemplate; nil if there is none
 
 	// A server that runs in a pod gives workers its own binary, and reaches them by their IP addresses.
-	ServerPod string   // that pod's name; "" outside the cluster
-	Dir       string   // where workers have the binary
-	Install   []string // copies it there, when run in the server's image
-	Installed []string // runs the copy as a worker
+	ServerPod      string   // the name of the server's pod; "" outside the cluster
+	BinaryDir      string   // where the binary is mounted in worker pods
+	InstallCommand []string // copies the binary to BinaryDir; runs in the server's image
+	RunCommand     []string // runs the copied binary as a worker
 
-	Secret func() []byte // from which the tokens of relays are derived; the same after a restart or a failover
+	Secret func() []byte // the key for deriving relay tokens; stable across restarts and failovers
 }
 
-const annotationRelay = "gpupool.dev/relay" // the hash of its token, if the pod is reached through package relay
+const annotationRelay = "gpupool.dev/relay" // the hash of the pod's relay token, if it has a relay
 
-// relayToken admits a server to the relay of one pod.
+// relayToken returns the token that authenticates the server to a pod's relay, the TCP proxy inside a worker (package
+// relay).
 func (c *Cluster) relayToken(p *corev1.Pod) string {
-	return relay.Hash("relay " + p.Name + " " + string(c.o.Workers.Secret()))
+	return relay.Hash("relay " + p.Name + " " + string(c.opts.Workers.Secret()))
 }
 
 func (c *Cluster) isWorker(s runner.Spec) bool {
-	w := c.o.Workers
+	w := c.opts.Workers
 	return len(w.Command) > 0 && s.Tenant == w.Tenant && slices.Equal(s.Command, w.Command) && !c.usesHostFS(s)
 }
 
-// ReadPodTemplate reads the pod into which workers are merged. Its first container stands for the worker's.
+// ReadPodTemplate reads the template for worker pods. Its first container configures the worker's container.
 func ReadPodTemplate(file string) (*corev1.Pod, error) {
 	var p corev1.Pod
 	text, err := os.ReadFile(file)
@@ -72,26 +73,26 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 
 // applyWorker completes the pod of a worker.
 func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
-	w := c.o.Workers
+	w := c.opts.Workers
 	if w.ServerPod != "" {
-		server, err := c.api.GetPod(ctx, c.o.Namespace, w.ServerPod)
+		server, err := c.api.GetPod(ctx, c.opts.Namespace, w.ServerPod)
 		if err != nil {
 			return fmt.Errorf("cannot read the server's own pod, whose image has the worker's binary: %w", err)
 		}
-		k, own := &p.Spec.Containers[0], server.Spec.Containers[0]
-		mount := corev1.VolumeMount{Name: "gpupool", MountPath: w.Dir}
+		container, serverContainer := &p.Spec.Containers[0], server.Spec.Containers[0]
+		mount := corev1.VolumeMount{Name: "gpupool", MountPath: w.BinaryDir}
 		p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: mount.Name, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
 		p.Spec.ImagePullSecrets = server.Spec.ImagePullSecrets
 		p.Spec.InitContainers = []corev1.Container{{
-			Name: "gpupool", Image: own.Image, ImagePullPolicy: own.ImagePullPolicy, Command: w.Install,
-			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: k.SecurityContext,
+			Name: "gpupool", Image: serverContainer.Image, ImagePullPolicy: serverContainer.ImagePullPolicy, Command: w.InstallCommand,
+			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: container.SecurityContext,
 		}}
 		hash := relay.Hash(c.relayToken(p))
-		k.VolumeMounts = append(k.VolumeMounts, mount)
-		k.Env = append(k.Env, corev1.EnvVar{Name: relay.Variable, Value: hash})
-		k.Command = w.Installed
-		k.Stdin = false
-		k.StdinOnce = false
+		container.VolumeMounts = append(container.VolumeMounts, mount)
+		container.Env = append(container.Env, corev1.EnvVar{Name: relay.TokenHashEnv, Value: hash})
+		container.Command = w.RunCommand
+		container.Stdin = false
+		container.StdinOnce = false
 		p.Annotations[annotationRelay] = hash
 	}
 	if w.Template != nil {
@@ -104,49 +105,49 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 		}
 		c.nodes.ReserveMemory(r, s.Host, perGPU)
 	}
-	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s) // what the pod takes beyond its task's request is not the engine's to give away
+	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s) // Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
 	return nil
 }
 
 // mergeTemplate overlays the fields that gpupool must set on a pod template.
-func mergeTemplate(p, t *corev1.Pod) {
-	for to, from := range map[*map[string]string]map[string]string{&p.Labels: t.Labels, &p.Annotations: t.Annotations} { // order: the iterations are independent
+func mergeTemplate(p, template *corev1.Pod) {
+	for to, from := range map[*map[string]string]map[string]string{&p.Labels: template.Labels, &p.Annotations: template.Annotations} { // order: the iterations are independent
 		all := map[string]string{}
 		maps.Copy(all, from)
 		maps.Copy(all, *to)
 		*to = all
 	}
-	if len(t.Spec.Containers) == 0 {
-		t.Spec.Containers = make([]corev1.Container, 1)
+	if len(template.Spec.Containers) == 0 {
+		template.Spec.Containers = make([]corev1.Container, 1)
 	}
-	own, s := p.Spec, &t.Spec
-	from, k := own.Containers[0], &s.Containers[0]
-	k.Name = from.Name
-	k.Image = from.Image
-	k.Command = from.Command
-	k.Args = nil
-	k.Stdin = from.Stdin
-	k.StdinOnce = from.StdinOnce
-	k.Env = append(k.Env, from.Env...)
-	k.VolumeMounts = append(k.VolumeMounts, from.VolumeMounts...)
-	k.SecurityContext = cmp.Or(k.SecurityContext, from.SecurityContext)
-	k.Resources.Claims = append(k.Resources.Claims, from.Resources.Claims...)
+	generated, merged := p.Spec, &template.Spec
+	src, dst := generated.Containers[0], &merged.Containers[0]
+	dst.Name = src.Name
+	dst.Image = src.Image
+	dst.Command = src.Command
+	dst.Args = nil
+	dst.Stdin = src.Stdin
+	dst.StdinOnce = src.StdinOnce
+	dst.Env = append(dst.Env, src.Env...)
+	dst.VolumeMounts = append(dst.VolumeMounts, src.VolumeMounts...)
+	dst.SecurityContext = cmp.Or(dst.SecurityContext, src.SecurityContext)
+	dst.Resources.Claims = append(dst.Resources.Claims, src.Resources.Claims...)
 	limits := corev1.ResourceList{}
-	maps.Copy(limits, k.Resources.Limits)
-	maps.Copy(limits, from.Resources.Limits)
-	k.Resources.Limits = limits
-	for i := range own.InitContainers { // so that a namespace's Pod Security level can be met
-		own.InitContainers[i].SecurityContext = k.SecurityContext
+	maps.Copy(limits, dst.Resources.Limits)
+	maps.Copy(limits, src.Resources.Limits)
+	dst.Resources.Limits = limits
+	for i := range generated.InitContainers { // so that a namespace's Pod Security level can be met
+		generated.InitContainers[i].SecurityContext = dst.SecurityContext
 	}
-	s.Affinity, s.RestartPolicy = own.Affinity, own.RestartPolicy
-	s.AutomountServiceAccountToken = cmp.Or(s.AutomountServiceAccountToken, own.AutomountServiceAccountToken)
-	s.EnableServiceLinks = cmp.Or(s.EnableServiceLinks, own.EnableServiceLinks)
-	s.InitContainers = append(own.InitContainers, s.InitContainers...)
-	s.Volumes = append(s.Volumes, own.Volumes...)
-	s.Tolerations = append(s.Tolerations, own.Tolerations...)
-	s.ResourceClaims = append(s.ResourceClaims, own.ResourceClaims...)
-	s.ImagePullSecrets = append(s.ImagePullSecrets, own.ImagePullSecrets...)
-	p.Spec = *s
+	merged.Affinity, merged.RestartPolicy = generated.Affinity, generated.RestartPolicy
+	merged.AutomountServiceAccountToken = cmp.Or(merged.AutomountServiceAccountToken, generated.AutomountServiceAccountToken)
+	merged.EnableServiceLinks = cmp.Or(merged.EnableServiceLinks, generated.EnableServiceLinks)
+	merged.InitContainers = append(generated.InitContainers, merged.InitContainers...)
+	merged.Volumes = append(merged.Volumes, generated.Volumes...)
+	merged.Tolerations = append(merged.Tolerations, generated.Tolerations...)
+	merged.ResourceClaims = append(merged.ResourceClaims, generated.ResourceClaims...)
+	merged.ImagePullSecrets = append(merged.ImagePullSecrets, generated.ImagePullSecrets...)
+	p.Spec = *merged
 }
 
 // dialRelay connects to a port of a worker's pod by the pod's IP address.
@@ -165,11 +166,11 @@ func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net
 	return conn, nil
 }
 
-// relayInput is a worker's standard input. It stays open for the next server.
+// relayInput is a connection to a worker's stdin. Closing it leaves stdin open, so a restarted server can reconnect.
 type relayInput struct{ net.Conn }
 
-// Taken implements runner.Input.
-func (relayInput) Taken() (int64, bool) { return 0, false }
+// BytesWritten implements runner.Input.
+func (relayInput) BytesWritten() (int64, bool) { return 0, false }
 
 // End implements runner.Input.
 func (in relayInput) End(context.Context) error { return in.Close() }

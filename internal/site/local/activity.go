@@ -8,45 +8,46 @@ import (
 	"github.com/gpupool/gpupool/internal/site/activity"
 )
 
-// executeTracked executes a request, and keeps the activity watcher in sync with it.
-func (w *watch) executeTracked(ctx context.Context, x work.Want) (devices []string, err error) {
-	do := func() error {
-		devices, err = w.executor.Do(ctx, x)
+// executeTracked executes a request of the scheduler. It tells the activity watcher, which detects that a task is in
+// use, when the task is suspended, resumed or stopped.
+func (w *watch) executeTracked(ctx context.Context, request work.Command) (devices []string, err error) {
+	execute := func() error {
+		devices, err = w.executor.Do(ctx, request)
 		return err
 	}
-	id := IDOf(x)
-	switch x.Do {
+	id := IDOf(request)
+	switch request.Action {
 	case work.Suspend:
-		err = w.activity.Suspend(id, do)
+		err = w.activity.Suspend(id, execute)
 	case work.Resume:
-		err = w.activity.Resume(id, do)
+		err = w.activity.Resume(id, execute)
 	case work.Stop:
 		w.activity.Release(id)
-		err = do()
+		err = execute()
 	default:
-		err = do()
+		err = execute()
 	}
 	return devices, err
 }
 
-// watchActivity registers a task's main program with the activity watcher. A program without slices may have been
-// parked by an earlier server.
-func (w *watch) watchActivity(x work.Want) {
-	to, listens := w.reports.(site.ActivityReports)
-	if !listens || x.Program != 0 || x.Do == work.Stop {
+// watchActivity registers a task's main process with the activity watcher. If the request names no GPU allocation, an
+// earlier server may have parked (suspended) the task.
+func (w *watch) watchActivity(request work.Command) {
+	reporter, ok := w.reports.(site.ActivityReports)
+	if !ok || request.Program != 0 || request.Action == work.Stop {
 		return
 	}
-	id := IDOf(x)
-	owner := x.Owner
+	id := IDOf(request)
+	owner := request.Owner
 	w.activity.Add(id, activity.Target{
 		Locate: func() (int, string) {
 			st, err := w.executor.Programs.Status(id)
 			if err == nil && st.Supervisor == nil {
 				return -1, ""
 			}
-			return st.Root, st.PollsFile
+			return st.RootPID, st.PollsFile
 		},
-		MayPark: func() bool { return to.MayPark(owner) },
-		Active:  func(waiting string) { to.Active(owner, waiting) },
-	}, x.On == work.Owner{})
+		MayPark: func() bool { return reporter.MayPark(owner) },
+		Active:  func(waiting string) { reporter.Active(owner, waiting) },
+	}, request.RunsOn == work.Owner{})
 }

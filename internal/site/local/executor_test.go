@@ -15,14 +15,14 @@ import (
 
 func TestStaleRequests(t *testing.T) {
 	for name, c := range map[string]struct {
-		first, second work.Want
+		first, second work.Command
 		stale         bool
 	}{
-		"older revision":   {work.Want{Do: work.Resize, Revision: 2}, work.Want{Do: work.Carve, Revision: 1}, true},
-		"carve after free": {work.Want{Do: work.Free}, work.Want{Do: work.Carve, Revision: 1}, true},
-		"start after stop": {work.Want{Do: work.Stop}, work.Want{Do: work.Start, Revision: 1}, true},
-		"watch after stop": {work.Want{Do: work.Stop}, work.Want{Do: work.Watch}, false},
-		"free after stop":  {work.Want{Do: work.Stop, Revision: 2}, work.Want{Do: work.Free, Revision: 1}, false},
+		"older revision":   {work.Command{Action: work.Resize, Revision: 2}, work.Command{Action: work.Carve, Revision: 1}, true},
+		"carve after free": {work.Command{Action: work.Free}, work.Command{Action: work.Carve, Revision: 1}, true},
+		"start after stop": {work.Command{Action: work.Stop}, work.Command{Action: work.Start, Revision: 1}, true},
+		"watch after stop": {work.Command{Action: work.Stop}, work.Command{Action: work.Watch}, false},
+		"free after stop":  {work.Command{Action: work.Stop, Revision: 2}, work.Command{Action: work.Free, Revision: 1}, false},
 	} {
 		var h Executor
 		if err := errors.Join(h.Accept(c.first), h.Accept(c.second)); (err != nil) != c.stale {
@@ -42,7 +42,7 @@ func TestTombstonesAreBounded(t *testing.T) {
 }
 
 func TestWantBeforeWatch(t *testing.T) {
-	if err := New(nil, emptyRunner{}, Options{}).Want(work.Want{}); err == nil {
+	if err := New(nil, emptyRunner{}, Options{}).Want(work.Command{}); err == nil {
 		t.Error("the request was accepted")
 	}
 }
@@ -51,14 +51,14 @@ func TestFailedStartReleasesSlices(t *testing.T) {
 	d, host := fakeHost(t)
 	h := Executor{GPUs: accessDriver{d, errInjected}, Programs: emptyRunner{}}
 	o := work.Owner{Task: 1, Epoch: 1}
-	start := work.Want{Do: work.Start, Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
+	start := work.Command{Action: work.Start, Owner: o, RunsOn: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if err := h.Accept(start); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := h.Do(t.Context(), start); !errors.Is(err, errInjected) {
 		t.Errorf("start: got %v", err)
 	}
-	if _, err := h.Do(t.Context(), work.Want{Do: work.Free, Owner: o, Host: host.Name}); err != nil {
+	if _, err := h.Do(t.Context(), work.Command{Action: work.Free, Owner: o, Host: host.Name}); err != nil {
 		t.Errorf("free: got %v", err)
 	}
 }
@@ -80,7 +80,7 @@ func TestStopAfterExitIsNotASignal(t *testing.T) {
 	exited := runner.Status{Exit: &runner.Exit{}}
 	for unsignalled, atStop := range map[bool]runner.Status{true: exited, false: {State: runner.Running}} {
 		h := Executor{Programs: fixedRunner{status: atStop}}
-		_, err := h.Do(t.Context(), work.Want{Do: work.Stop})
+		_, err := h.Do(t.Context(), work.Command{Action: work.Stop})
 		if got := h.ExitOf(runner.ID{}, exited); err != nil || got.Unsignalled != unsignalled {
 			t.Errorf("stopped in state %+v: got %+v, %v", atStop, got, err)
 		}
@@ -104,7 +104,7 @@ func (r *recoveryRecorder) Ended(_ work.Owner, _ int, exit work.Exit) error {
 func TestExitWhileNoServerRan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, _ := fakeHost(t)
-		w := work.Want{Do: work.Watch, Owner: work.Owner{Task: 1, Epoch: 1}}
+		w := work.Command{Action: work.Watch, Owner: work.Owner{Task: 1, Epoch: 1}}
 		s := New(d, fixedRunner{status: runner.Status{ID: IDOf(w), Exit: &runner.Exit{Ended: time.Now().Add(-time.Hour)}}}, Options{})
 		got := &recoveryRecorder{recorder: recorder{make(chan string, 1)}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -112,7 +112,7 @@ func TestExitWhileNoServerRan(t *testing.T) {
 		wait := s.Watch(ctx, got)
 		err := s.Want(w)
 		wait()
-		if err != nil || got.exit.Ago != time.Hour || !slices.Equal(got.owners, []work.Owner{w.Owner}) {
+		if err != nil || got.exit.ReportDelay != time.Hour || !slices.Equal(got.owners, []work.Owner{w.Owner}) {
 			t.Errorf("got %+v, %v; want its owner, and an exit an hour ago", got, err)
 		}
 	})
@@ -120,8 +120,8 @@ func TestExitWhileNoServerRan(t *testing.T) {
 
 func TestWarningsFollowAWokenProgram(t *testing.T) {
 	var h Executor
-	resume := work.Want{Do: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, On: work.Owner{Task: 1, Epoch: 2}}
-	if err := h.Accept(resume); err != nil || h.programOn(resume.On) != IDOf(resume) {
-		t.Errorf("got %s, %v; want %s", h.programOn(resume.On), err, IDOf(resume))
+	resume := work.Command{Action: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, RunsOn: work.Owner{Task: 1, Epoch: 2}}
+	if err := h.Accept(resume); err != nil || h.mainProgramOn(resume.RunsOn) != IDOf(resume) {
+		t.Errorf("got %s, %v; want %s", h.mainProgramOn(resume.RunsOn), err, IDOf(resume))
 	}
 }

@@ -1,7 +1,9 @@
-// Package local implements a site on top of one GPU driver and one runner.
+// Package local implements a site, the backend that executes the scheduler's requests (work.Command), on top of one GPU
+// driver and one runner.
 //
-// The requests of one owner are executed in order, and different owners proceed concurrently. An owner costs one
-// goroutine while it has requests pending, and one while its program runs.
+// Each request concerns an owner: one member of a task in one allocation. The requests of one owner are executed in
+// order, and different owners proceed concurrently. An owner costs one goroutine while it has requests pending, and one
+// while its program (its command) runs.
 package local
 
 import (
@@ -53,15 +55,15 @@ type watch struct {
 	activity *activity.Watcher
 
 	mu          sync.Mutex
-	queues      map[work.Owner][]work.Want // pending requests; an owner has an entry while its goroutine runs
-	transitions map[work.Owner]transition  // the suspend or resume in progress for each owner
-	awaited     map[runner.ID]bool
-	closed      bool // no new goroutine may start
+	queues      map[work.Owner][]work.Command // pending requests; an owner has an entry while its goroutine runs
+	transitions map[work.Owner]transition     // the suspend or resume in progress for each owner
+	awaited     map[runner.ID]bool            // programs for which awaitExit has a goroutine
+	closed      bool                          // no new goroutine may start
 }
 
 // Watch implements site.Site.
-func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
-	w := &watch{Site: s, ctx: ctx, reports: to, queues: map[work.Owner][]work.Want{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
+func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
+	w := &watch{Site: s, ctx: ctx, reports: reports, queues: map[work.Owner][]work.Command{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
 	s.executor.Reset()
 	s.current.Store(w)
@@ -78,77 +80,77 @@ func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 }
 
 // Want implements site.Site.
-func (s *Site) Want(x work.Want) error {
+func (s *Site) Want(req work.Command) error {
 	w := s.current.Load()
 	if w == nil {
 		return errors.New("the site has not been started")
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err := s.executor.Accept(x); err != nil || w.closed {
+	if err := s.executor.Accept(req); err != nil || w.closed {
 		return err
 	}
-	if waiting, busy := w.queues[x.Owner]; busy {
-		w.queues[x.Owner] = append(waiting, x)
-		w.interruptTransition(x.Owner)
+	if waiting, busy := w.queues[req.Owner]; busy {
+		w.queues[req.Owner] = append(waiting, req)
+		w.interruptTransition(req.Owner)
 		return nil
 	}
-	w.queues[x.Owner] = nil
-	w.wg.Go(func() { w.drainQueue(x) })
+	w.queues[req.Owner] = nil
+	w.wg.Go(func() { w.drainQueue(req) })
 	return nil
 }
 
-// drainQueue executes x, and then the requests that are queued for the same owner.
-func (w *watch) drainQueue(x work.Want) {
+// drainQueue executes req, and then the requests that are queued for the same owner.
+func (w *watch) drainQueue(req work.Command) {
 	for {
-		w.execute(x)
+		w.execute(req)
 		w.mu.Lock()
-		waiting := w.queues[x.Owner]
+		waiting := w.queues[req.Owner]
 		if len(waiting) == 0 {
-			delete(w.queues, x.Owner)
+			delete(w.queues, req.Owner)
 			w.mu.Unlock()
 			return
 		}
-		w.queues[x.Owner] = waiting[1:]
-		x = waiting[0]
+		w.queues[req.Owner] = waiting[1:]
+		req = waiting[0]
 		w.mu.Unlock()
 	}
 }
 
-func (w *watch) execute(x work.Want) {
+func (w *watch) execute(req work.Command) {
 	if w.ctx.Err() != nil {
 		return
 	}
-	if x.Do == work.Watch || x.Do == work.Resume || x.Do == work.Stop {
-		w.awaitExit(x)
+	if req.Action == work.Watch || req.Action == work.Resume || req.Action == work.Stop {
+		w.awaitExit(req)
 	}
-	ctx, done := w.beginTransition(x)
-	devices, err := w.executeTracked(ctx, x)
+	ctx, done := w.beginTransition(req)
+	devices, err := w.executeTracked(ctx, req)
 	done()
 	switch {
 	case w.ctx.Err() != nil:
 	case err != nil:
-		w.reports.Failed(x, err)
-	case x.Do == work.Start:
-		w.wg.Go(func() { w.awaitStart(x) }) // Do not block the queue: the next request may be a stop.
-		w.awaitExit(x)
+		w.reports.Failed(req, err)
+	case req.Action == work.Start:
+		w.wg.Go(func() { w.awaitStart(req) }) // Do not block the queue: the next request may be a stop.
+		w.awaitExit(req)
 	default:
-		w.reports.Done(x, devices)
+		w.reports.Done(req, devices)
 	}
 }
 
 // awaitStart reports progress until a program has left the starting state, and then reports the start as done.
-func (w *watch) awaitStart(x work.Want) {
+func (w *watch) awaitStart(req work.Command) {
 	const progressInterval = 5 * time.Second
 	pause := 5 * time.Millisecond
 	reportedAt := time.Now()
 	for {
-		st, err := w.executor.Programs.Status(IDOf(x))
+		st, err := w.executor.Programs.Status(IDOf(req))
 		if err != nil || st.State != runner.Starting {
 			break
 		}
 		if time.Since(reportedAt) >= progressInterval {
-			w.reports.Progress(x, cmp.Or(st.WaitReason, "creating its container; the image may have to be pulled first"))
+			w.reports.Progress(req, cmp.Or(st.WaitReason, "creating its container; the image may have to be pulled first"))
 			reportedAt = time.Now()
 		}
 		select {
@@ -158,13 +160,13 @@ func (w *watch) awaitStart(x work.Want) {
 		}
 		pause = min(2*pause, time.Second)
 	}
-	w.reports.Done(x, nil)
+	w.reports.Done(req, nil)
 }
 
 // awaitExit reports a program's exit in the background. Repeated calls share one goroutine.
-func (w *watch) awaitExit(x work.Want) {
-	id := IDOf(x)
-	w.watchActivity(x)
+func (w *watch) awaitExit(req work.Command) {
+	id := IDOf(req)
+	w.watchActivity(req)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.awaited[id] {
@@ -180,17 +182,17 @@ func (w *watch) awaitExit(x work.Want) {
 		case w.ctx.Err() != nil:
 			return
 		case err != nil:
-			x.Do = work.Watch
-			w.reports.Failed(x, err)
+			req.Action = work.Watch
+			w.reports.Failed(req, err)
 			return
 		}
 		w.activity.Forget(id)
 		w.executor.MarkExited(id)
 		exit := w.executor.ExitOf(id, st)
 		if e := st.Exit; e != nil && !e.Ended.IsZero() && time.Since(e.Ended) > time.Minute { // It exited while no server was running.
-			exit.Ago = time.Since(e.Ended)
+			exit.ReportDelay = time.Since(e.Ended)
 		}
-		if w.reports.Ended(x.Owner, x.Program, exit) != nil {
+		if w.reports.Ended(req.Owner, req.Program, exit) != nil {
 			return
 		}
 		if err := w.executor.Forget(w.ctx, id); err != nil {
@@ -203,7 +205,7 @@ func (w *watch) awaitExit(x work.Want) {
 func (w *watch) pollGPUs() {
 	tick := time.NewTicker(w.opts.PollInterval)
 	defer tick.Stop()
-	sampled := time.Now().Add(-w.opts.PollInterval)
+	lastSampledAt := time.Now().Add(-w.opts.PollInterval)
 	warned := map[warning]*warningState{}
 	for {
 		inv, err := w.executor.GPUs.Observe(w.ctx)
@@ -219,9 +221,9 @@ func (w *watch) pollGPUs() {
 		if err != nil && w.ctx.Err() == nil {
 			w.opts.Log.Warn("cannot measure GPU utilization", "err", err)
 		}
-		now := time.Now() // Report even without samples, so that stale idle verdicts expire.
-		w.reports.ReportUsage(w.warn(samples, warned), min(now.Sub(sampled), 2*w.opts.PollInterval))
-		sampled = now
+		now := time.Now() // Report even without samples, so that unmeasured tasks stop counting as idle.
+		w.reports.ReportUsage(w.warn(samples, warned), min(now.Sub(lastSampledAt), 2*w.opts.PollInterval))
+		lastSampledAt = now
 		select {
 		case <-w.ctx.Done():
 			return
@@ -236,12 +238,12 @@ const listInterval = time.Minute
 // pollPrograms reports the known programs. It repeats, because an attempt to stop an orphan may have failed.
 func (w *watch) pollPrograms() {
 	for {
-		seen, err := w.executor.Programs.List(w.ctx)
+		statuses, err := w.executor.Programs.List(w.ctx)
 		if err != nil && w.ctx.Err() == nil {
 			w.opts.Log.Error("cannot list running programs; those of earlier leases may be left over", "err", err)
 		}
 		var owners []work.Owner
-		for _, x := range seen {
+		for _, x := range statuses {
 			if x.ID.Program == 0 {
 				owners = append(owners, OwnerOf(x.ID))
 			} else if x.State != runner.Exited {

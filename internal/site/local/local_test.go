@@ -23,10 +23,10 @@ type recorder struct{ results chan string }
 func (h recorder) ReportInventory(driver.Inventory)           {}
 func (h recorder) ReportUsage([]driver.Sample, time.Duration) {}
 func (h recorder) ReportPrograms([]work.Owner)                {}
-func (h recorder) Done(w work.Want, _ []string)               { h.results <- string(w.Do) }
-func (h recorder) Progress(work.Want, string)                 {}
-func (h recorder) Failed(w work.Want, err error) {
-	h.results <- string(w.Do) + " failed: " + err.Error()
+func (h recorder) Done(w work.Command, _ []string)            { h.results <- string(w.Action) }
+func (h recorder) Progress(work.Command, string)              {}
+func (h recorder) Failed(w work.Command, err error) {
+	h.results <- string(w.Action) + " failed: " + err.Error()
 }
 func (h recorder) Ended(work.Owner, int, work.Exit) error {
 	h.results <- "ended"
@@ -80,13 +80,13 @@ func TestAccess(t *testing.T) {
 	seen := &specRecorder{}
 	h := Executor{GPUs: accessDriver{}, Programs: seen}
 	o := work.Owner{Task: 1, Epoch: 2}
-	w := work.Want{Do: work.Start, Host: "one", Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
+	w := work.Command{Action: work.Start, Host: "one", Owner: o, RunsOn: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if _, err := h.Do(t.Context(), w); err != nil || len(seen.seen) != 1 {
 		t.Fatalf("%d programs were started: %v", len(seen.seen), err)
 	}
 	s := seen.seen[0]
-	if !slices.Contains(s.Env, "PIPE=/run/one") || !slices.Equal(s.Nodes, []string{"/dev/nvidia0"}) || !slices.Equal(s.Shared, []string{"/run/1.2.0"}) {
-		t.Errorf("it was started with env %q, nodes %q, paths %q", s.Env, s.Nodes, s.Shared)
+	if !slices.Contains(s.Env, "PIPE=/run/one") || !slices.Equal(s.DeviceNodes, []string{"/dev/nvidia0"}) || !slices.Equal(s.HostMounts, []string{"/run/1.2.0"}) {
+		t.Errorf("it was started with env %q, nodes %q, paths %q", s.Env, s.DeviceNodes, s.HostMounts)
 	}
 	h.GPUs = accessDriver{err: errors.New("injected failure")}
 	if _, err := h.Do(t.Context(), w); err != nil {
@@ -107,11 +107,11 @@ func TestInOrder(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		wait := s.Watch(ctx, to)
 		d.SetDelay(time.Second)
-		share := func(do work.Do, milli int) work.Want {
-			return work.Want{Do: do, Owner: work.Owner{Task: 1, Epoch: 1}, Tenant: "a", Host: host.Name, GPUIDs: []string{host.GPUs[0].ID},
+		share := func(do work.Action, milli int) work.Command {
+			return work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}, Tenant: "a", Host: host.Name, GPUIDs: []string{host.GPUs[0].ID},
 				Slices: []work.Slice{{Mode: gpu.ModeShared, Share: &work.Share{Milli: milli, MemMiB: 1000}, Milli: milli}}}
 		}
-		for _, w := range []work.Want{share(work.Carve, 500), share(work.Resize, 200), share(work.Free, 0)} {
+		for _, w := range []work.Command{share(work.Carve, 500), share(work.Resize, 200), share(work.Free, 0)} {
 			if err := s.Want(w); err != nil {
 				t.Error(err)
 			}
@@ -171,14 +171,14 @@ func TestExitUnderAnotherLeader(t *testing.T) {
 	d, host := fakeHost(t)
 	s := New(d, emptyRunner{}, Options{})
 	o := work.Owner{Task: 1, Epoch: 1}
-	if err := s.executor.Accept(work.Want{Do: work.Start, Owner: o, On: o}); err != nil {
+	if err := s.executor.Accept(work.Command{Action: work.Start, Owner: o, RunsOn: o}); err != nil {
 		t.Fatal(err)
 	}
 	to := recorder{make(chan string, 10)}
 	ctx, stop := context.WithCancel(t.Context())
 	defer s.Watch(ctx, to)()
 	defer stop()
-	if err := s.Want(work.Want{Do: work.Free, Owner: o, Host: host.Name}); err != nil {
+	if err := s.Want(work.Command{Action: work.Free, Owner: o, Host: host.Name}); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-to.results; got != "free" {
@@ -206,7 +206,7 @@ func TestWakeRefused(t *testing.T) {
 	defer s.Watch(ctx, to)()
 	defer stop()
 	program, slices := work.Owner{Task: 1, Epoch: 1}, work.Owner{Task: 1, Epoch: 2}
-	for _, w := range []work.Want{{Do: work.Resume, Owner: program, On: slices}, {Do: work.Free, Owner: slices, Host: host.Name}} {
+	for _, w := range []work.Command{{Action: work.Resume, Owner: program, RunsOn: slices}, {Action: work.Free, Owner: slices, Host: host.Name}} {
 		if err := s.Want(w); err != nil {
 			t.Fatal(err)
 		}
@@ -230,7 +230,7 @@ func TestRequestDuringShutdown(t *testing.T) {
 		stop()
 		for epoch := range uint32(100) {
 			o := work.Owner{Task: 1, Epoch: epoch}
-			if err := s.Want(work.Want{Do: work.Free, Owner: o, Host: host.Name, GPUIDs: []string{host.GPUs[0].ID}}); err != nil {
+			if err := s.Want(work.Command{Action: work.Free, Owner: o, Host: host.Name, GPUIDs: []string{host.GPUs[0].ID}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -245,11 +245,11 @@ func (emptyRunner) List(context.Context) ([]runner.Status, error) { return nil, 
 
 func TestArrayEnvironment(t *testing.T) {
 	env := []string{"A=1", "GPUPOOL_ARRAY_INDEX=forged"}
-	s := specOf(work.Want{Spec: &work.Spec{Env: env}, Array: 12, Index: 3})
+	s := specOf(work.Command{Spec: &work.Spec{Env: env}, Array: 12, Index: 3})
 	if n := len(s.Env); n != 4 || s.Env[2] != "GPUPOOL_ARRAY_ID=12" || s.Env[3] != "GPUPOOL_ARRAY_INDEX=3" {
 		t.Errorf("a task of an array gets %q", s.Env)
 	}
-	if s := specOf(work.Want{Spec: &work.Spec{Env: env}}); len(s.Env) != 2 {
+	if s := specOf(work.Command{Spec: &work.Spec{Env: env}}); len(s.Env) != 2 {
 		t.Errorf("a task of no array gets %q", s.Env)
 	}
 }
@@ -258,7 +258,7 @@ func TestArrayEnvironment(t *testing.T) {
 func TestLateStart(t *testing.T) {
 	seen := &specRecorder{}
 	h := Executor{GPUs: accessDriver{}, Programs: seen}
-	w := work.Want{Do: work.Start, Owner: work.Owner{Task: 1, Epoch: 2}, Revision: 3, Spec: &work.Spec{}}
+	w := work.Command{Action: work.Start, Owner: work.Owner{Task: 1, Epoch: 2}, Revision: 3, Spec: &work.Spec{}}
 	for range 2 {
 		if err := h.Accept(w); err != nil {
 			t.Fatal(err)

@@ -6,14 +6,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// revisionTracker rejects stale requests, by keeping the latest revision for each owner's slices and for each
-// program. It is in memory only. Drivers and runners keep their own durable records of frees and starts.
+// revisionTracker rejects stale requests of the scheduler, by keeping the latest revision for each target. It is in
+// memory only. Drivers and runners keep their own durable records of frees and starts.
 type revisionTracker struct {
 	latest     map[target]targetState
 	tombstones []target // finalized targets, oldest first
 }
 
-// target is the subject of a request.
+// target is what a request acts on: the slices (GPUs or GPU fractions) of a task's member, or a program that runs on
+// them.
 type target struct {
 	owner   work.Owner
 	program int // -1 for the owner's slices
@@ -21,30 +22,30 @@ type target struct {
 
 type targetState struct {
 	revision uint64
-	final    bool // it was stopped or freed, so only a repeat of that or a watch may follow
+	final    bool // stopped or freed; only another stop, free or watch request is accepted
 	exited   bool
 }
 
-// maxTombstones bounds the number of finalized targets. Stale requests are only seconds late, so old entries can
-// go.
+// maxTombstones bounds the number of finalized targets. Stale requests arrive only seconds late, so old entries can
+// safely be dropped.
 const maxTombstones = 1 << 14
 
 // accept records a request, or returns an error if it is stale.
-func (t *revisionTracker) accept(w work.Want) error {
-	key := target{w.Owner, w.Program}
-	final := w.Do == work.Stop
-	if w.Do.OfSlices() {
+func (t *revisionTracker) accept(req work.Command) error {
+	key := target{req.Owner, req.Program}
+	final := req.Action == work.Stop
+	if req.Action.OfSlices() {
 		key.program = -1
-		final = w.Do == work.Free
+		final = req.Action == work.Free
 	}
 	previous := t.latest[key]
 	switch {
-	case w.Revision < previous.revision:
-		return fmt.Errorf("%s %s is stale: it has revision %d, and %d was already accepted", w.Do, w.Owner, w.Revision, previous.revision)
-	case previous.final && !final && w.Do != work.Watch:
-		return fmt.Errorf("%s %s is stale: its target was already stopped or freed", w.Do, w.Owner)
+	case req.Revision < previous.revision:
+		return fmt.Errorf("%s %s is stale: it has revision %d, and %d was already accepted", req.Action, req.Owner, req.Revision, previous.revision)
+	case previous.final && !final && req.Action != work.Watch:
+		return fmt.Errorf("%s %s is stale: its target was already stopped or freed", req.Action, req.Owner)
 	}
-	t.set(key, targetState{w.Revision, previous.final || final, previous.exited})
+	t.set(key, targetState{req.Revision, previous.final || final, previous.exited})
 	return nil
 }
 

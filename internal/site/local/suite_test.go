@@ -48,7 +48,7 @@ func (r *breakableRunner) Stop(ctx context.Context, id runner.ID, grace time.Dur
 
 // lose removes a program and all its state.
 func (r *breakableRunner) lose(t *testing.T, o work.Owner) {
-	id := IDOf(work.Want{Owner: o})
+	id := IDOf(work.Command{Owner: o})
 	_ = r.Stop(t.Context(), id, 0, "") // Wait reports the outcome.
 	_, err := r.Wait(t.Context(), id)
 	if err == nil {
@@ -71,14 +71,14 @@ func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Fixture {
 		t.Fatal(err)
 	}
 	f := &breakableRunner{Runner: r}
-	return sitetest.Fixture{Site: New(d, f, Options{PollInterval: every}), Break: f.broken.Store, Mute: d.SetUnreachable, PartialInventory: d.SetPartial, Lose: func(o work.Owner) { f.lose(t, o) }}
+	return sitetest.Fixture{Site: New(d, f, Options{PollInterval: every}), SetRunnerBroken: f.broken.Store, SetUnreachable: d.SetUnreachable, PartialInventory: d.SetPartial, LoseProgram: func(o work.Owner) { f.lose(t, o) }}
 }
 
 // simulatedFixture returns a site whose programs are timers.
 func simulatedFixture(t *testing.T) sitetest.Fixture {
 	r := programs.New()
 	p := newFixture(t, r, time.Second)
-	p.RunCommand, p.FailCommand, p.Slow = []string{"10h"}, []string{"0s", "badly"}, r.Slow
+	p.RunCommand, p.FailCommand, p.SetStartDelay = []string{"10h"}, []string{"0s", "badly"}, r.SetStartDelay
 	return p
 }
 
@@ -127,11 +127,11 @@ func TestContainersConform(t *testing.T) {
 // mutantSite has a bug in how it accepts requests or in its reports.
 type mutantSite struct {
 	site.Site
-	want    func(*Site, work.Want) error
+	want    func(*Site, work.Command) error
 	reports mutantReports
 }
 
-func (s mutantSite) Want(w work.Want) error {
+func (s mutantSite) Want(w work.Command) error {
 	if s.want != nil {
 		return s.want(s.Site.(*Site), w)
 	}
@@ -147,7 +147,7 @@ func (s mutantSite) Watch(ctx context.Context, to site.Reports) func() {
 type mutantReports struct {
 	site.Reports
 	saw      func(*driver.Inventory)
-	failed   func(site.Reports, work.Want) bool // returns true if it replaced the report
+	failed   func(site.Reports, work.Command) bool // returns true if it replaced the report
 	progress func()
 	ended    func(*work.Owner, *int, *work.Exit)
 }
@@ -159,13 +159,13 @@ func (l mutantReports) ReportInventory(inv driver.Inventory) {
 	l.Reports.ReportInventory(inv)
 }
 
-func (l mutantReports) Failed(w work.Want, err error) {
+func (l mutantReports) Failed(w work.Command, err error) {
 	if l.failed == nil || !l.failed(l.Reports, w) {
 		l.Reports.Failed(w, err)
 	}
 }
 
-func (l mutantReports) Progress(w work.Want, what string) {
+func (l mutantReports) Progress(w work.Command, what string) {
 	if l.progress == nil {
 		l.Reports.Progress(w, what)
 	}
@@ -179,7 +179,7 @@ func (l mutantReports) Ended(o work.Owner, program int, x work.Exit) error {
 }
 
 // acceptStale disables the rejection of stale requests.
-func acceptStale(s *Site, w work.Want) error {
+func acceptStale(s *Site, w work.Command) error {
 	s.executor.mu.Lock()
 	s.executor.revisions = revisionTracker{}
 	s.executor.mu.Unlock()
@@ -188,21 +188,21 @@ func acceptStale(s *Site, w work.Want) error {
 
 // Each conformance check catches a mutation.
 func TestSuiteCatches(t *testing.T) {
-	freed := func(to site.Reports, w work.Want) bool {
-		if w.Do == work.Free {
+	freed := func(to site.Reports, w work.Command) bool {
+		if w.Action == work.Free {
 			to.Done(w, nil)
 		}
-		return w.Do == work.Free
+		return w.Action == work.Free
 	}
 	mutants := map[string]mutantSite{
-		"repeated requests are idempotent": {want: func(s *Site, w work.Want) error {
-			if w.Do == work.Start {
+		"repeated requests are idempotent": {want: func(s *Site, w work.Command) error {
+			if w.Action == work.Start {
 				w.Owner.Epoch += uint32(w.Revision)
 				w.Revision++
 			}
 			return s.Want(w)
 		}},
-		"an unstored exit is reported again": {want: func(s *Site, w work.Want) error {
+		"an unstored exit is reported again": {want: func(s *Site, w work.Command) error {
 			if s.executor.hasExited(w) {
 				s.executor.Programs.Forget(context.Background(), IDOf(w)) //nolint:errcheck // it has ended
 			}
@@ -210,8 +210,8 @@ func TestSuiteCatches(t *testing.T) {
 		}},
 		"stale requests are rejected":    {want: acceptStale},
 		"a stopped program never starts": {want: acceptStale},
-		"a failed stop frees no slices": {reports: mutantReports{failed: func(to site.Reports, w work.Want) bool {
-			return w.Do == work.Stop && to.Ended(w.Owner, 0, work.Exit{Lost: "it does not answer"}) == nil
+		"a failed stop frees no slices": {reports: mutantReports{failed: func(to site.Reports, w work.Command) bool {
+			return w.Action == work.Stop && to.Ended(w.Owner, 0, work.Exit{Lost: "it does not answer"}) == nil
 		}}},
 		"slices are held until they are freed":                {reports: mutantReports{failed: freed}},
 		"an unreachable host keeps its programs":              {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Unreachable = nil }}},

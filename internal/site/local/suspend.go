@@ -13,17 +13,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// suspend suspends a program, and returns the devices that it must resume on.
-func (h *Executor) suspend(ctx context.Context, w work.Want) (pinned []string, err error) {
-	id := IDOf(w)
-	if err := h.Programs.Suspend(ctx, id); err != nil {
+// suspend suspends a task's program (its process tree). It returns the devices that the program must resume on, or nil
+// if any will do.
+func (e *Executor) suspend(ctx context.Context, req work.Command) (pinned []string, err error) {
+	id := IDOf(req)
+	if err := e.Programs.Suspend(ctx, id); err != nil {
 		return nil, err
 	}
-	if err := h.checkReleased(ctx, w); err != nil {
-		return nil, errors.Join(err, h.Programs.Resume(ctx, id, nil, nil))
+	if err := e.checkReleased(ctx, req); err != nil {
+		return nil, errors.Join(err, e.Programs.Resume(ctx, id, nil, nil))
 	}
-	h.unbindSlices(id)
-	return h.pinned(id), nil
+	e.unbindSlices(id)
+	return e.pinnedDevices(id), nil
 }
 
 // The driver may list a process for a moment after its checkpoint.
@@ -34,18 +35,18 @@ const (
 
 // checkReleased fails if processes are still on the GPUs of a suspended program, because the checkpoint command
 // missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
-func (h *Executor) checkReleased(ctx context.Context, w work.Want) error {
-	h.mu.Lock()
-	owner, holds := h.slicesOf[IDOf(w)]
-	h.mu.Unlock()
-	if !holds || h.supervisor(IDOf(w)) == nil {
+func (e *Executor) checkReleased(ctx context.Context, req work.Command) error {
+	e.mu.Lock()
+	owner, holds := e.slicesOf[IDOf(req)]
+	e.mu.Unlock()
+	if !holds || e.supervisor(IDOf(req)) == nil {
 		return nil
 	}
-	if a, _ := h.GPUs.Access(ctx, w.Host, owner); len(a.Nodes) == 0 { // fake GPUs, or not known
+	if a, _ := e.GPUs.Access(ctx, req.Host, owner); len(a.Nodes) == 0 { // fake GPUs, or not known
 		return nil
 	}
 	for attempt := 1; ; attempt++ {
-		samples, _ := h.GPUs.Usage(ctx) // If the driver cannot be queried, assume that the GPUs were released.
+		samples, _ := e.GPUs.Usage(ctx) // If the driver cannot be queried, assume that the GPUs were released.
 		i := slices.IndexFunc(samples, func(s driver.Sample) bool { return s.Owner == owner && s.Procs > 0 })
 		switch {
 		case i < 0:
@@ -57,26 +58,26 @@ func (h *Executor) checkReleased(ctx context.Context, w work.Want) error {
 	}
 }
 
-// resume refuses other GPUs for a pinned program. The engine does not offer them, unless the task was
-// parked by a release that did not report pins.
-func (h *Executor) resume(ctx context.Context, w work.Want) error {
-	id := IDOf(w)
-	if len(w.Was) > 0 && !slices.Equal(w.Was, w.Devices) && h.pinned(id) != nil {
+// resume resumes a program. It refuses different GPUs if the program is pinned to its old ones. The scheduler requests
+// that only for a task that was suspended by an older release, which did not report pinned devices.
+func (e *Executor) resume(ctx context.Context, req work.Command) error {
+	id := IDOf(req)
+	if len(req.PreviousGPUs) > 0 && !slices.Equal(req.PreviousGPUs, req.Devices) && e.pinnedDevices(id) != nil {
 		return freeze.ErrCannotMove
 	}
-	return h.Programs.Resume(ctx, id, w.Was, w.Devices)
+	return e.Programs.Resume(ctx, id, req.PreviousGPUs, req.Devices)
 }
 
-func (h *Executor) pinned(id runner.ID) []string {
-	if s := h.supervisor(id); s != nil {
-		return s.Pinned(id)
+func (e *Executor) pinnedDevices(id runner.ID) []string {
+	if s := e.supervisor(id); s != nil {
+		return s.PinnedDevices(id)
 	}
 	return nil
 }
 
 // supervisor returns nil unless a program is a process of this machine.
-func (h *Executor) supervisor(id runner.ID) runner.Supervisor {
-	st, _ := h.Programs.Status(id) // Supervisor is set even if the program's state is unknown.
+func (e *Executor) supervisor(id runner.ID) runner.Supervisor {
+	st, _ := e.Programs.Status(id) // Supervisor is set even if the program's state is unknown.
 	return st.Supervisor
 }
 
@@ -87,8 +88,8 @@ type transition struct {
 }
 
 // beginTransition returns the context in which to execute x, and a function to call afterwards.
-func (w *watch) beginTransition(x work.Want) (context.Context, func()) {
-	if x.Do != work.Suspend && x.Do != work.Resume {
+func (w *watch) beginTransition(x work.Command) (context.Context, func()) {
+	if x.Action != work.Suspend && x.Action != work.Resume {
 		return w.ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(w.ctx)
@@ -107,8 +108,8 @@ func (w *watch) beginTransition(x work.Want) (context.Context, func()) {
 // interruptTransition cancels an owner's transition if a stop of the same program is queued. The caller must hold
 // w.mu.
 func (w *watch) interruptTransition(o work.Owner) {
-	m, moving := w.transitions[o]
-	if moving && slices.ContainsFunc(w.queues[o], func(x work.Want) bool { return x.Do == work.Stop && x.Program == m.program }) {
-		m.cancel(freeze.ErrStopping)
+	t, inProgress := w.transitions[o]
+	if inProgress && slices.ContainsFunc(w.queues[o], func(x work.Command) bool { return x.Action == work.Stop && x.Program == t.program }) {
+		t.cancel(freeze.ErrStopping)
 	}
 }

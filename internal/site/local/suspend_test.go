@@ -39,8 +39,8 @@ func TestStopInterruptsMoves(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer s.Watch(ctx, to)()
 		defer stop()
-		for _, do := range []work.Do{work.Suspend, work.Resume, work.Stop} {
-			if err := s.Want(work.Want{Do: do, Owner: work.Owner{Task: 1, Epoch: 1}}); err != nil {
+		for _, do := range []work.Action{work.Suspend, work.Resume, work.Stop} {
+			if err := s.Want(work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}}); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -66,18 +66,18 @@ func (r pinning) Status(runner.ID) (runner.Status, error) { return runner.Status
 
 func (pinning) Suspend(context.Context, runner.ID) error                    { return nil }
 func (pinning) Resume(context.Context, runner.ID, []string, []string) error { return nil }
-func (pinning) Pinned(runner.ID) []string                                   { return []string{"GPU-0"} }
+func (pinning) PinnedDevices(runner.ID) []string                            { return []string{"GPU-0"} }
 
 func TestPinned(t *testing.T) {
 	h := Executor{Programs: pinning{}}
 	own := []string{"GPU-0"}
-	if got, err := h.Do(t.Context(), work.Want{Do: work.Suspend}); err != nil || !slices.Equal(got, own) {
+	if got, err := h.Do(t.Context(), work.Command{Action: work.Suspend}); err != nil || !slices.Equal(got, own) {
 		t.Errorf("the suspend reports %v, %v", got, err)
 	}
-	if _, err := h.Do(t.Context(), work.Want{Do: work.Resume, Was: own, Devices: []string{"GPU-1"}}); !errors.Is(err, freeze.ErrCannotMove) {
+	if _, err := h.Do(t.Context(), work.Command{Action: work.Resume, PreviousGPUs: own, Devices: []string{"GPU-1"}}); !errors.Is(err, freeze.ErrCannotMove) {
 		t.Errorf("on another GPU: got %v", err)
 	}
-	if _, err := h.Do(t.Context(), work.Want{Do: work.Resume, Devices: own}); err != nil {
+	if _, err := h.Do(t.Context(), work.Command{Action: work.Resume, Devices: own}); err != nil {
 		t.Errorf("on its own GPU: got %v", err)
 	}
 }
@@ -88,10 +88,10 @@ func TestSuspendThatKeepsTheGPU(t *testing.T) {
 		o := work.Owner{Task: 1, Epoch: 1}
 		for procs, refused := range map[int]bool{1: true, 0: false, -1: false} {
 			h := Executor{GPUs: sampled{accessDriver{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
-			if err := h.Accept(work.Want{Do: work.Watch, Owner: o, On: o}); err != nil {
+			if err := h.Accept(work.Command{Action: work.Watch, Owner: o, RunsOn: o}); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := h.Do(t.Context(), work.Want{Do: work.Suspend, Owner: o}); (err != nil) != refused {
+			if _, err := h.Do(t.Context(), work.Command{Action: work.Suspend, Owner: o}); (err != nil) != refused {
 				t.Errorf("with %d processes on the GPU: got %v", procs, err)
 			}
 		}
@@ -114,7 +114,7 @@ func TestOnlyFractionsCapCompute(t *testing.T) {
 		started := &specRecorder{}
 		h := Executor{GPUs: capping{}, Programs: started}
 		share := work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: 80, MemMiB: 4096}}
-		if _, err := h.Do(t.Context(), work.Want{Do: work.Start, Spec: &work.Spec{Request: request}, Slices: []work.Slice{share}}); err != nil {
+		if _, err := h.Do(t.Context(), work.Command{Action: work.Start, Spec: &work.Spec{Request: request}, Slices: []work.Slice{share}}); err != nil {
 			t.Fatal(err)
 		}
 		if env := started.seen[0].Env; len(env) != want || !strings.Contains(env[want-1], "MEM_LIMIT") {

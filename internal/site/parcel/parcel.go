@@ -69,7 +69,7 @@ func packFile(out *tar.Writer, root *os.Root, name string) error {
 		return err
 	}
 	_, err = io.CopyN(out, f, h.Size)
-	if errors.Is(err, io.EOF) { // A growing file is cut at its earlier size.
+	if errors.Is(err, io.EOF) { // The file has shrunk. If it has grown, only h.Size bytes are copied.
 		err = fmt.Errorf("%s got shorter while it was read: try again", name)
 	}
 	return err
@@ -77,8 +77,8 @@ func packFile(out *tar.Writer, root *os.Root, name string) error {
 
 // UnpackOptions holds the options for extracting an archive. The zero value overwrites existing files.
 type UnpackOptions struct {
-	Latest time.Time              // if set, modification times are capped at this
-	Keep   func(name string) bool // if set, decides whether to keep a file that is newer than the archive's
+	MaxModTime time.Time              // if set, modification times are capped at this
+	KeepNewer  func(name string) bool // if set, decides whether to keep a file that is newer than the archive's
 }
 
 // Unpack extracts an archive into dir, and returns the number of its files and their total size.
@@ -118,7 +118,7 @@ func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error
 		return err
 	}
 	if old, err := root.Lstat(name); err == nil && !old.IsDir() {
-		if u.Keep != nil && old.ModTime().After(h.ModTime) && u.Keep(name) {
+		if u.KeepNewer != nil && old.ModTime().After(h.ModTime) && u.KeepNewer(name) {
 			return nil
 		}
 		if err := root.Remove(name); err != nil { // Never write through an existing link.
@@ -141,8 +141,8 @@ func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error
 		return err
 	}
 	at := h.ModTime
-	if !u.Latest.IsZero() && at.After(u.Latest) {
-		at = u.Latest
+	if !u.MaxModTime.IsZero() && at.After(u.MaxModTime) {
+		at = u.MaxModTime
 	}
 	return root.Chtimes(name, at, at)
 }

@@ -45,7 +45,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	if n, size, err := (parcel.UnpackOptions{Latest: then}).Unpack(&b, there); n != 3 || size != 11 || err != nil {
+	if n, size, err := (parcel.UnpackOptions{MaxModTime: then}).Unpack(&b, there); n != 3 || size != 11 || err != nil {
 		t.Fatalf("%d files of %d bytes: %v", n, size, err)
 	}
 	if info, err := os.Stat(filepath.Join(there, "link")); err != nil || info.Mode().Perm() != 0o755 || read(t, there, names[1]) != "data" {
@@ -68,7 +68,7 @@ func TestKeepsNewerFiles(t *testing.T) {
 	if err := parcel.Pack(&b, from, []string{"a", "b", "gone"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := (parcel.UnpackOptions{Keep: func(string) bool { return true }}).Unpack(&b, to); err != nil {
+	if _, _, err := (parcel.UnpackOptions{KeepNewer: func(string) bool { return true }}).Unpack(&b, to); err != nil {
 		t.Fatal(err)
 	}
 	if a, b := read(t, to, "a"), read(t, to, "b"); a != "mine" || b != "theirs" {

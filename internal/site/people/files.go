@@ -16,7 +16,8 @@ func CanRead(u work.User, path string) bool {
 	return err == nil
 }
 
-// OwnsHome reports whether the user's home directory exists and is theirs. That of a system account often is not.
+// OwnsHome reports whether the user's home directory exists and is owned by the user. That is often false for system
+// accounts.
 func (p Account) OwnsHome() bool {
 	_, err := runAs(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
 	return err == nil

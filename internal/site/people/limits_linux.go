@@ -24,7 +24,7 @@ func LimitsOf(pid int, uid uint32) (map[int]secrets.Limit, error) {
 		return nil, fmt.Errorf("the calling process %d has exited", pid)
 	}
 	out := map[int]secrets.Limit{}
-	for r, line := range slices.Collect(strings.Lines(table))[1:] { // After a heading, the lines are in the order of their numbers.
+	for r, line := range slices.Collect(strings.Lines(table))[1:] { // After the heading, line N describes RLIMIT number N.
 		soft, err1 := parseLimit(line, 26)
 		hard, err2 := parseLimit(line, 47)
 		if err := errors.Join(err1, err2); err != nil {

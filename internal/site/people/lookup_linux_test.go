@@ -65,7 +65,7 @@ esac`
 }
 
 func TestLogins(t *testing.T) {
-	hosttest.Programs(t, "awk")
+	hosttest.RequirePrograms(t, "awk")
 	want, err := exec.Command("awk", "-F:", "$3 >= 1000 && $3 < 65534 { print $1 }", "/etc/passwd").Output()
 	if got := people.Logins(); err != nil || !slices.Equal(got, strings.Fields(string(want))) {
 		t.Errorf("got %q, want %q: %v", got, want, err)

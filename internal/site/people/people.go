@@ -28,8 +28,8 @@ func (p Account) String() string { return fmt.Sprintf("%d:%d", p.UID, p.GID) }
 
 // Parse resolves a user name. It also accepts a numeric UID:GID, which need not be in the user database.
 func Parse(text string) (Account, error) {
-	uid, gid, both := strings.Cut(text, ":")
-	if both {
+	uid, gid, numeric := strings.Cut(text, ":")
+	if numeric {
 		u, err1 := parseID(uid)
 		g, err2 := parseID(gid)
 		if err1 != nil || err2 != nil {
@@ -37,42 +37,42 @@ func Parse(text string) (Account, error) {
 		}
 		return Account{User: work.User{UID: u, GID: g}}, nil
 	}
-	known, err := user.Lookup(text)
+	osUser, err := user.Lookup(text)
 	if err != nil {
-		known, err = getentUser(text)
+		osUser, err = getentUser(text)
 	}
-	if err != nil || known.Username != text {
+	if err != nil || osUser.Username != text {
 		return Account{}, fmt.Errorf("user %q is not known to this system; add it, or give UID:GID in numbers", text)
 	}
-	return fromOSUser(known)
+	return fromOSUser(osUser)
 }
 
 // ByID returns the user with a UID.
 func ByID(uid uint32) (Account, error) {
 	id := strconv.FormatUint(uint64(uid), 10)
-	known, err := user.LookupId(id)
+	osUser, err := user.LookupId(id)
 	if err != nil {
-		known, err = getentUser(id)
+		osUser, err = getentUser(id)
 	}
-	if err != nil || known.Uid != id {
+	if err != nil || osUser.Uid != id {
 		return Account{}, fmt.Errorf("this system has no user with UID %d", uid)
 	}
-	return fromOSUser(known)
+	return fromOSUser(osUser)
 }
 
-func fromOSUser(known *user.User) (Account, error) {
-	p := Account{User: work.User{Name: known.Username}, Home: known.HomeDir}
-	groups, err := known.GroupIds()
+func fromOSUser(osUser *user.User) (Account, error) {
+	p := Account{User: work.User{Name: osUser.Username}, Home: osUser.HomeDir}
+	groups, err := osUser.GroupIds()
 	if err != nil {
-		output, e := runAs(nil, "id", "-G", "--", known.Username)
+		output, e := runAs(nil, "id", "-G", "--", osUser.Username)
 		groups = strings.Fields(output)
 		err = e
 	}
 	if err == nil {
-		p.UID, err = parseID(known.Uid)
+		p.UID, err = parseID(osUser.Uid)
 	}
 	if err == nil {
-		p.GID, err = parseID(known.Gid)
+		p.GID, err = parseID(osUser.Gid)
 	}
 	for _, id := range groups {
 		n, e := parseID(id)
@@ -80,7 +80,7 @@ func fromOSUser(known *user.User) (Account, error) {
 		p.Groups = append(p.Groups, n)
 	}
 	if err != nil {
-		return Account{}, fmt.Errorf("user %q: %w", known.Username, err)
+		return Account{}, fmt.Errorf("user %q: %w", osUser.Username, err)
 	}
 	return p, nil
 }
@@ -134,7 +134,7 @@ func runAs(u *work.User, name string, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	if u != nil && int(u.UID) != os.Geteuid() {
-		cmd.Env = []string{} // The user could read the server's variables.
+		cmd.Env = []string{} // Do not expose the server's environment to the user.
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}}
 	}
 	out, err := cmd.Output()

@@ -26,7 +26,7 @@ func TestParse(t *testing.T) {
 
 // A file below an inaccessible directory is unreadable, whatever its own mode.
 func TestCanRead(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	dir := t.TempDir()
 	for _, d := range []string{dir, filepath.Dir(dir)} {
 		if err := os.Chmod(d, 0o755); err != nil {

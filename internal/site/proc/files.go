@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// Path returns the path of a process's file, such as "status".
+// Path returns the path of a file in /proc/PID, such as "status".
 func Path(pid int, name string) string { return "/proc/" + strconv.Itoa(pid) + "/" + name }
 
-// Read returns a process's file, or "" if the process has exited.
+// Read returns the content of a file in /proc/PID, or "" if the process has exited.
 func Read(pid int, name string) string { return readFile(Path(pid, name)) }
 
-// readFile treats a file that cannot be read as empty: those of the kernel come and go.
+// readFile returns "" if a file cannot be read, because /proc and cgroup files can disappear at any time.
 func readFile(path string) string {
 	b, _ := os.ReadFile(path)
 	return string(b)
@@ -24,7 +24,7 @@ func ReadInt(path string) int {
 	return n
 }
 
-// ReadCounters reads a file of the kernel's whose lines start with a name and a number.
+// ReadCounters parses a file such as /proc/meminfo, whose lines start with a name and a number.
 func ReadCounters(path string) map[string]int64 {
 	counters := map[string]int64{}
 	for line := range strings.Lines(readFile(path)) {
@@ -38,8 +38,8 @@ func ReadCounters(path string) map[string]int64 {
 // HostMemoryMiB returns the size of the host's memory, or 0 where there is no /proc.
 func HostMemoryMiB() int64 { return ReadCounters("/proc/meminfo")["MemTotal:"] >> 10 }
 
-// BootID identifies the period in which pids keep their meaning. It changes with a reboot, and with
-// a restart of the container in which gpupool runs.
+// BootID returns an ID that changes whenever saved PIDs become invalid: at a reboot, and at a restart of the container
+// in which gpupool runs.
 func BootID() string {
 	id := strings.TrimSpace(readFile("/proc/sys/kernel/random/boot_id"))
 	if id == "" {

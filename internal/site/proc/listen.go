@@ -39,7 +39,7 @@ func PortOwners(port int) (uids []int) {
 	return uids
 }
 
-// listeners lists all those of a network namespace.
+// listeners lists the listening TCP sockets of the network namespace that netDir (/proc/PID/net) describes.
 func listeners(netDir string) (out []Listener) {
 	for line := range strings.Lines(readFile(netDir+"/tcp") + readFile(netDir+"/tcp6")) {
 		if l, ok := parseListener(line); ok {
@@ -77,8 +77,8 @@ func parseListener(line string) (l Listener, ok bool) {
 	return l, true
 }
 
-// Network names the network namespace of a process, or returns "" if it has exited.
-func Network(pid int) string {
+// NetNamespace names the network namespace of a process, or returns "" if it has exited.
+func NetNamespace(pid int) string {
 	name, _ := os.Readlink(Path(pid, "ns/net"))
 	return name
 }

@@ -1,5 +1,5 @@
-// Package proc reads processes and their sockets from /proc, and signals them. Where there is no /proc, as
-// on macOS, it finds none. Unless a function says otherwise, a list reads every process of the machine.
+// Package proc reads processes and their sockets from /proc, and signals them. Where there is no /proc, as on macOS, it
+// finds none. Unless noted otherwise, a function that lists processes scans all of /proc.
 package proc
 
 import (
@@ -54,10 +54,10 @@ func StartTime(pid int) (ticks uint64) {
 }
 
 // All lists all processes.
-func All() []int { return numbers(names("/proc")) }
+func All() []int { return parseInts(readDirNames("/proc")) }
 
-// names lists a directory without sorting it. That of a process that has exited is empty.
-func names(dir string) []string {
+// readDirNames lists a directory without sorting it. It returns nil on an error, as when the process has exited.
+func readDirNames(dir string) []string {
 	d, err := os.Open(dir)
 	if err != nil {
 		return nil
@@ -67,8 +67,8 @@ func names(dir string) []string {
 	return names
 }
 
-// numbers returns those of the words that are numbers.
-func numbers(words []string) (out []int) {
+// parseInts parses words as integers, and skips any that are not.
+func parseInts(words []string) (out []int) {
 	for _, word := range words {
 		if n, err := strconv.Atoi(word); err == nil {
 			out = append(out, n)
@@ -77,8 +77,8 @@ func numbers(words []string) (out []int) {
 	return out
 }
 
-// Below lists the living processes below one, parents before their children.
-func Below(root int) []int {
+// ScanDescendants lists the live descendants of root, parents before their children.
+func ScanDescendants(root int) []int {
 	children := map[int][]int{}
 	for _, pid := range All() {
 		if f := Stat(pid); len(f) > 1 && f[0] != "Z" {
@@ -86,15 +86,15 @@ func Below(root int) []int {
 			children[parent] = append(children[parent], pid)
 		}
 	}
-	return below(children, children[root])
+	return walkBreadthFirst(children, children[root])
 }
 
-// Group lists the living processes of a process group, also those whose parent has left them, and what is below them.
-func Group(id int) []int { return Groups()(id) }
+// Group lists the live processes of a process group, including orphans, and their descendants.
+func Group(id int) []int { return SnapshotGroups()(id) }
 
-// Groups lists the processes once, and returns Group for them. A process outside the group costs one getpgid, which is
-// far cheaper than its file in /proc.
-func Groups() func(id int) []int {
+// SnapshotGroups scans the processes once, and returns a function that works like Group on that snapshot. The scan
+// costs one getpgid per process, which is far cheaper than reading its file in /proc.
+func SnapshotGroups() func(id int) []int {
 	groups := map[int][]int{}
 	for _, pid := range All() {
 		if id, err := syscall.Getpgid(pid); err == nil {
@@ -104,37 +104,37 @@ func Groups() func(id int) []int {
 	return func(id int) []int { return WithDescendants(groups[id]) }
 }
 
-// WithDescendants lists the living ones of some processes and of all below them.
+// WithDescendants returns pids and all their descendants, without the processes that have exited.
 func WithDescendants(pids []int) []int {
 	descendants := map[int][]int{}
 	for _, pid := range pids {
 		descendants[pid] = Descendants(pid)
 	}
-	return slices.DeleteFunc(below(descendants, slices.Clone(pids)), func(pid int) bool { return !Alive(pid) })
+	return slices.DeleteFunc(walkBreadthFirst(descendants, slices.Clone(pids)), func(pid int) bool { return !Alive(pid) })
 }
 
-func below(children map[int][]int, next []int) (out []int) {
+func walkBreadthFirst(children map[int][]int, queue []int) (out []int) {
 	seen := map[int]bool{}
-	for len(next) > 0 {
-		pid := next[0]
-		next = next[1:]
+	for len(queue) > 0 {
+		pid := queue[0]
+		queue = queue[1:]
 		if !seen[pid] {
 			seen[pid] = true
 			out = append(out, pid)
-			next = append(next, children[pid]...)
+			queue = append(queue, children[pid]...)
 		}
 	}
 	return out
 }
 
-// OwnKiB returns a process's resident memory without the page cache, which the kernel can drop.
-func OwnKiB(pid int) int64 {
+// ResidentKiB returns a process's resident memory without the page cache, which the kernel can drop.
+func ResidentKiB(pid int) int64 {
 	status := ReadCounters(Path(pid, "status"))
 	return status["RssAnon:"] + status["RssShmem:"]
 }
 
-// Survives reports whether a process catches or ignores a signal.
-func Survives(pid int, sig syscall.Signal) bool {
+// CatchesOrIgnores reports whether a process catches or ignores a signal.
+func CatchesOrIgnores(pid int, sig syscall.Signal) bool {
 	for line := range strings.Lines(Read(pid, "status")) {
 		if f := strings.Fields(line); len(f) == 2 && (f[0] == "SigCgt:" || f[0] == "SigIgn:") {
 			if mask, err := strconv.ParseUint(f[1], 16, 64); err == nil && mask&(1<<(sig-1)) != 0 {

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// Descendants is Below at the cost of the processes that it finds, not of all on the machine. It may miss one that is
+// Descendants is like ScanDescendants, but reads only the processes in root's subtree. It may miss a process that is
 // being forked or reparented at that moment.
 func Descendants(root int) (out []int) {
 	if _, err := os.Stat("/proc/thread-self/children"); err != nil { // a kernel without CONFIG_PROC_CHILDREN
-		return Below(root)
+		return ScanDescendants(root)
 	}
 	for next := []int{root}; len(next) > 0; next = next[1:] {
-		for _, thread := range numbers(names(Path(next[0], "task"))) {
+		for _, thread := range parseInts(readDirNames(Path(next[0], "task"))) {
 			children := Children(next[0], thread)
 			next, out = append(next, children...), append(out, children...)
 		}
@@ -25,7 +25,7 @@ func Descendants(root int) (out []int) {
 
 // Children lists the children of one thread of a process, the oldest first.
 func Children(pid, thread int) []int {
-	return numbers(strings.Fields(Read(pid, "task/"+strconv.Itoa(thread)+"/children")))
+	return parseInts(strings.Fields(Read(pid, "task/"+strconv.Itoa(thread)+"/children")))
 }
 
 // clockTick is the unit of the times in /proc/PID/stat. USER_HZ is 100 on every architecture that has GPUs.
@@ -34,8 +34,8 @@ const clockTick = 10 * time.Millisecond
 // CPUTime is the CPU time of a process and of the children that it has reaped.
 func CPUTime(pid int) (sum time.Duration) {
 	if f := Stat(pid); len(f) > 14 {
-		for _, field := range f[11:15] {
-			ticks, _ := strconv.ParseInt(field, 10, 64) // no number is 0
+		for _, field := range f[11:15] { // utime, stime, cutime and cstime
+			ticks, _ := strconv.ParseInt(field, 10, 64) // An invalid field counts as 0.
 			sum += time.Duration(ticks) * clockTick
 		}
 	}
@@ -44,18 +44,18 @@ func CPUTime(pid int) (sum time.Duration) {
 
 // RunnableTime is how long the main thread of a process has run or waited for a CPU.
 func RunnableTime(pid int) (sum time.Duration) {
-	if f := strings.Fields(Read(pid, "schedstat")); len(f) > 1 { // A kernel without it reports 0.
+	if f := strings.Fields(Read(pid, "schedstat")); len(f) > 1 { // The result is 0 on a kernel without schedstat.
 		for _, field := range f[:2] {
-			ns, _ := strconv.ParseInt(field, 10, 64) // no number is 0
+			ns, _ := strconv.ParseInt(field, 10, 64) // An invalid field counts as 0.
 			sum += time.Duration(ns)
 		}
 	}
 	return sum
 }
 
-// Working reports whether a thread of a process runs, waits for a CPU or waits for a disk.
-func Working(pid int) bool {
-	return slices.ContainsFunc(names(Path(pid, "task")), func(thread string) bool {
+// HasActiveThread reports whether a thread of a process runs, waits for a CPU or waits for a disk.
+func HasActiveThread(pid int) bool {
+	return slices.ContainsFunc(readDirNames(Path(pid, "task")), func(thread string) bool {
 		f := statFields(Read(pid, "task/"+thread+"/stat"))
 		return len(f) > 0 && (f[0] == "R" || f[0] == "D")
 	})
@@ -67,14 +67,14 @@ func Stopped(pid int) bool {
 	return len(f) == 0 || strings.ContainsAny(f[0], "TtZX")
 }
 
-// Maps reports whether a process has mapped a file whose path contains name.
-func Maps(pid int, name string) bool { return strings.Contains(Read(pid, "maps"), name) }
+// HasMapped reports whether a process has mapped a file whose path contains name.
+func HasMapped(pid int, name string) bool { return strings.Contains(Read(pid, "maps"), name) }
 
 // SocketHolders returns the processes that have each socket open, by its inode.
 func SocketHolders(pids []int) map[uint32][]int {
 	holders := map[uint32][]int{}
 	for _, pid := range pids {
-		for _, fd := range names(Path(pid, "fd")) {
+		for _, fd := range readDirNames(Path(pid, "fd")) {
 			target, _ := os.Readlink(Path(pid, "fd/"+fd)) // It may have been closed.
 			number, isSocket := strings.CutPrefix(target, "socket:[")
 			if inode, err := strconv.ParseUint(strings.TrimSuffix(number, "]"), 10, 32); isSocket && err == nil {

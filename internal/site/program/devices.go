@@ -8,8 +8,8 @@ import (
 // UUIDsVariable lists the UUIDs of a task's GPUs or MIG instances, in the order of CUDA_VISIBLE_DEVICES.
 const UUIDsVariable = "GPUPOOL_GPU_UUIDS"
 
-// DeviceEnv returns the variables that name a program's devices. CUDA_VISIBLE_DEVICES has the numbers,
-// or the UUIDs if there are none. DeepSpeed, and vLLM up to 0.23, accept only numbers there.
+// DeviceEnv returns the variables that select a task's GPUs. CUDA_VISIBLE_DEVICES gets the CUDA device numbers, or the
+// UUIDs if numbers is empty. Numbers are preferred, because DeepSpeed, and vLLM up to 0.23, do not accept UUIDs.
 func DeviceEnv(uuids []string, numbers []int) []string {
 	list := strings.Join(uuids, ",")
 	switch {

@@ -37,11 +37,11 @@ func Unsetenv(env []string, names ...string) []string {
 // it when the member has ended, also after SIGKILL or a reboot.
 const ScratchVariable = "GPUPOOL_SCRATCH"
 
-// PodScratch is that directory for a task in a pod that runs in its node's file system.
+// PodScratch is the scratch directory of a task whose Kubernetes pod runs in its node's file system.
 const PodScratch = "/run/gpupool-scratch"
 
-// Foreground is among the variables of a task whose submitter reads its output. The shim then slows the program to
-// that reader's pace, and does not pass the variable on.
+// Foreground is the environment entry that marks a task whose submitter is reading its output. The shim (the task's
+// supervisor process) then throttles the output to that reader's speed, and does not pass the variable on.
 const Foreground = "GPUPOOL_OUTPUT=foreground"
 
 // TerminalNotForwarded marks a task that was submitted from a terminal without -it. The shim prints a hint if such
@@ -58,5 +58,6 @@ func Getenv(env []string, name string) string {
 	return ""
 }
 
-// MailCommand is the subcommand of gpupool slurm that mails a job's end. It does not need the job's directory.
+// MailCommand is the subcommand of `gpupool slurm` that sends the email when a job ends. It does not need the job's
+// working directory.
 const MailCommand = "_mail"

@@ -29,9 +29,9 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 		code, err = checkExecutable(name)
 		return name, code, err
 	}
-	list := Getenv(env, "PATH")
+	pathList := Getenv(env, "PATH")
 	searchPath := func(name string) string {
-		for _, d := range filepath.SplitList(list) {
+		for _, d := range filepath.SplitList(pathList) {
 			p := filepath.Join(d, name)
 			if _, err := checkExecutable(p); filepath.IsAbs(p) && err == nil {
 				return p
@@ -57,7 +57,7 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 	case name == "python" && searchPath("python3") != "":
 		err = fmt.Errorf("python: not found in PATH, but python3 is: type that, or activate your environment before")
 	default:
-		err = fmt.Errorf("%s: not found in PATH %s", name, list)
+		err = fmt.Errorf("%s: not found in PATH %s", name, pathList)
 	}
 	return "", NotFound, err
 }
@@ -69,8 +69,8 @@ var shellBuiltins = []string{"cd", "source", ".", "export", "ulimit", "alias", "
 func Exec(path string, command, env []string) error {
 	head := ReadHead(path)
 	// With "#!/usr/bin/env", the exec would succeed, and env would then fail on a name that ends in CR.
-	if why := ForeignEncoding(head); why != "" {
-		return errors.New("it " + why)
+	if problem := DiagnoseEncoding(head); problem != "" {
+		return errors.New("it " + problem)
 	}
 	err := syscall.Exec(path, command, env)
 	if !errors.Is(err, syscall.ENOEXEC) || head == nil || bytes.Contains(head, []byte{0}) {

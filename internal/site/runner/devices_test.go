@@ -23,10 +23,10 @@ func TestNumbered(t *testing.T) {
 		"an MPS client":        {mps, "[GPU-5] []", "[GPU-5] [0]"},
 		"no numbers are known": {Spec{Devices: []string{"GPU-5"}}, "[GPU-5] []", "[GPU-5] []"},
 	} {
-		if got := fmt.Sprint(c.spec.Numbered(false)); got != c.unfenced {
+		if got := fmt.Sprint(c.spec.CUDADevices(false)); got != c.unfenced {
 			t.Errorf("%s, unfenced: got %s, want %s", name, got, c.unfenced)
 		}
-		if got := fmt.Sprint(c.spec.Numbered(true)); got != c.fenced {
+		if got := fmt.Sprint(c.spec.CUDADevices(true)); got != c.fenced {
 			t.Errorf("%s, fenced: got %s, want %s", name, got, c.fenced)
 		}
 	}
@@ -43,8 +43,8 @@ func TestHasOwnNodes(t *testing.T) {
 		{"/dev/nvidia2" + gpuInstance, true, false},
 		{"/dev/nvidia2" + gpuInstance + computeInstance, true, true},
 	} {
-		s := Spec{Nodes: strings.Fields(c.nodes), GPUs: []driver.Device{{Minor: 2, MIG: c.mig}}}
-		if got := s.HasOwnNodes(); got != c.want {
+		s := Spec{DeviceNodes: strings.Fields(c.nodes), GPUs: []driver.Device{{Minor: 2, MIG: c.mig}}}
+		if got := s.HasOwnDeviceNodes(); got != c.want {
 			t.Errorf("%+v: got %t", c, got)
 		}
 	}

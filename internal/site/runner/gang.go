@@ -20,17 +20,17 @@ type Gang struct {
 	Port  int      `json:"port,omitempty"`  // the rendezvous port on member 0
 }
 
-// ranksVariable marks a single member's PET_NPROC_PER_NODE as gpupool's default, so that a task which is
-// submitted from there does not take it for the user's choice.
+// ranksVariable records that gpupool, not the user, set PET_NPROC_PER_NODE for a single-member task. A task that is
+// submitted from inside that task inherits the value, and must not treat it as the user's choice.
 const ranksVariable = "GPUPOOL_NPROC_PER_NODE"
 
 func defaultRanks(n string) []string {
 	return []string{"PET_NPROC_PER_NODE=" + n, ranksVariable + "=" + n}
 }
 
-// WithGang adds the rendezvous variables of torch.distributed, torchrun and Lightning to env, a list of KEY=VALUE
+// WithGangEnv adds the rendezvous variables of torch.distributed, torchrun and Lightning to env, a list of KEY=VALUE
 // in which later entries win. It does not override the user's values.
-func (s Spec) WithGang(env []string) []string {
+func (s Spec) WithGangEnv(env []string) []string {
 	if inherited := program.Getenv(env, ranksVariable); inherited != "" {
 		env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(defaultRanks(inherited), kv) })
 	}

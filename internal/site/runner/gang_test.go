@@ -32,7 +32,7 @@ func TestWithGang(t *testing.T) {
 			want: "MASTER_ADDR=ib0.a PET_MASTER_ADDR=ib0.a MASTER_PORT=1234 PET_MASTER_PORT=1234 RANK= GPUPOOL_PEERS=10.0.0.1,10.0.0.2",
 		},
 	} {
-		env, got := c.spec.WithGang(strings.Fields(c.own)), map[string]string{}
+		env, got := c.spec.WithGangEnv(strings.Fields(c.own)), map[string]string{}
 		for _, kv := range env {
 			key, _, _ := strings.Cut(kv, "=")
 			got[key] = kv
@@ -65,7 +65,7 @@ func TestGangPort(t *testing.T) {
 }
 
 func TestTorchrunUsesAllGPUsOfOneMember(t *testing.T) {
-	with := func(gpus int, env ...string) []string { return Spec{Devices: make([]string, gpus)}.WithGang(env) }
+	with := func(gpus int, env ...string) []string { return Spec{Devices: make([]string, gpus)}.WithGangEnv(env) }
 	for want, env := range map[string][]string{
 		"4": with(4),
 		"3": with(4, "PET_NPROC_PER_NODE=3"),

@@ -1,4 +1,5 @@
-// Package runner defines the interface for running the members of tasks, as processes, containers or pods.
+// Package runner defines the interface for running the members of tasks, as processes, containers or pods. A member is
+// one instance of a task's command; a distributed task has several. Its slices are its GPUs or GPU fractions.
 //
 // A member with a given ID starts at most once, across repeated calls and crashes, and its exit is kept until
 // Forget. The cost of a call does not depend on the number of members, except for List.
@@ -54,30 +55,30 @@ func IDsIn(dir string) (ids []ID, err error) {
 // Spec describes a program and its devices. The runner adds the task's GPUPOOL_ variables and the ones from
 // program.DeviceEnv, which hide every GPU if Devices is empty.
 type Spec struct {
-	ID         ID         `json:"id"`
-	Tenant     string     `json:"tenant"`
-	Name       string     `json:"name,omitempty"`
-	Pool       string     `json:"pool"`
-	Host       string     `json:"host"`
-	Command    []string   `json:"command"`
-	Dir        string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
-	Env        []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
-	Secrets    []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
-	User       *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
-	Adopted    string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
-	Shell      string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
-	Devices    []string   `json:"devices,omitempty"`
-	Nodes      []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
-	Shared     []string   `json:"shared,omitempty"` // host paths to mount at the same location
-	Slices     string     `json:"slices,omitempty"` // human-readable description of its slices
-	Fractional bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
+	ID          ID         `json:"id"`
+	Tenant      string     `json:"tenant"`
+	Name        string     `json:"name,omitempty"`
+	Pool        string     `json:"pool"`
+	Host        string     `json:"host"`
+	Command     []string   `json:"command"`
+	Dir         string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
+	Env         []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
+	Secrets     []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
+	User        *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
+	Adopted     string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
+	Shell       string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
+	Devices     []string   `json:"devices,omitempty"`
+	DeviceNodes []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
+	HostMounts  []string   `json:"shared,omitempty"` // host paths to mount at the same location
+	Slices      string     `json:"slices,omitempty"` // human-readable description of its slices
+	Fractional  bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
 
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
 
-	Leader bool `json:"leader,omitempty"` // send the stop signal only to the first process
+	SignalLeaderOnly bool `json:"leader,omitempty"` // send the stop signal only to the first process
 
-	Gang Gang `json:"gang,omitzero"` // see WithGang
+	Gang Gang `json:"gang,omitzero"` // see WithGangEnv
 
 	Scripts []work.Script `json:"scripts,omitempty"` // digests at submission, to warn about later changes
 
@@ -88,7 +89,7 @@ type Spec struct {
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
 	MemoryMiB int64 `json:"memory_mib,omitempty"` // limit, swap included; 0 = none
 
-	MemoryShare int64 `json:"memory_share_mib,omitempty"` // see work.Want
+	MemoryShare int64 `json:"memory_share_mib,omitempty"` // in MiB; see work.Command
 
 	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
@@ -122,12 +123,12 @@ const (
 
 // Exit is how a member ended.
 type Exit struct {
-	Code   int       `json:"code"`             // of the program; 128 + the signal's number when Signal is set
-	Signal string    `json:"signal,omitempty"` // "SIGKILL"
-	OOM    bool      `json:"oom,omitempty"`    // killed for its memory limit
-	Lost   string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
-	Down   bool      `json:"down,omitempty"`   // ended by a shutdown or crash of its machine
-	Ended  time.Time `json:"ended"`
+	Code             int       `json:"code"`             // of the program; 128 + the signal's number when Signal is set
+	Signal           string    `json:"signal,omitempty"` // "SIGKILL"
+	OOM              bool      `json:"oom,omitempty"`    // killed for its memory limit
+	Lost             string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
+	KilledExternally bool      `json:"down,omitempty"`   // ended by a machine shutdown or crash, or by a pod disruption
+	Ended            time.Time `json:"ended"`
 
 	Used *work.Usage `json:"used,omitempty"` // nil if it was not measured
 }
@@ -142,7 +143,7 @@ type Status struct {
 	WaitReason string // why it is still Starting, if known
 
 	Supervisor Supervisor // nil unless it runs on this machine; Wait and List leave it out
-	Root       int        // with a Supervisor, once it runs: the process that all of its processes descend from
+	RootPID    int        // with a Supervisor, once it runs: the process that all of its processes descend from
 	PollsFile  string     // with a Supervisor: a file for package activity, removed when the member is forgotten
 }
 
@@ -191,18 +192,18 @@ type Suspender interface {
 // Supervisor is implemented by runners of local processes. It is returned in Status, so that it stays reachable
 // when the runner is wrapped.
 type Supervisor interface {
-	// Pinned returns the devices that a suspended member must resume on, or nil if any will do.
-	Pinned(id ID) []string
+	// PinnedDevices returns the devices that a suspended member must resume on, or nil if any will do.
+	PinnedDevices(id ID) []string
 	// Warn adds a line to the standard error of a running member.
 	Warn(ctx context.Context, id ID, text string) error
 }
 
 // LogOptions selects a part of a member's output.
 type LogOptions struct {
-	Follow bool  // stream until the member exits
-	Tail   int   // only the last lines; 0 = all
-	From   int64 // start at this byte offset in the whole output
-	Last   int64 // only the last bytes; 0 = all
+	Follow    bool  // stream until the member exits
+	Tail      int   // only the last lines; 0 = all
+	From      int64 // start at this byte offset in the whole output
+	TailBytes int64 // only the last bytes; 0 = all
 
 	Foreground bool // a member that was started with program.Foreground waits for this reader
 }
@@ -227,7 +228,7 @@ type Log interface {
 	// Last returns the offset of the last Read in the whole output, and whether it was standard error. Dropped
 	// output shows as a gap in the offsets. After io.EOF, an offset beyond the bytes read means that the output
 	// ends with a gap.
-	Last() (at int64, stderr bool)
+	Last() (offset int64, stderr bool)
 }
 
 // Reacher is implemented by runners that support attach, exec and port forwarding. Its methods return
@@ -243,7 +244,7 @@ type Reacher interface {
 	Signal(ctx context.Context, id ID, name string) error
 
 	// Exec runs a command with the user, environment and devices of a member. The command ends with the member,
-	// and gets SIGHUP when the session is closed. If it cannot be executed, the error is a *NotExecuted.
+	// and gets SIGHUP when the session is closed. If it cannot be executed, the error is a *NotExecutedError.
 	Exec(ctx context.Context, id ID, x Exec) (*Session, error)
 
 	// Dial connects to a TCP port on which the member listens. It rejects the ports of other processes.
@@ -256,9 +257,9 @@ var ErrNotRunning = errors.New("it does not run")
 // Input writes to a member's standard input. A terminal accepts concurrent writers, and a pipe one at a time.
 type Input interface {
 	io.WriteCloser // Close detaches without sending EOF.
-	// Taken returns the number of bytes that earlier connections wrote to the pipe, and whether the pipe is
+	// BytesWritten returns the number of bytes that earlier connections wrote to the pipe, and whether the pipe is
 	// closed.
-	Taken() (n int64, ended bool)
+	BytesWritten() (n int64, ended bool)
 	// End sends EOF to the program.
 	End(ctx context.Context) error
 }
@@ -280,10 +281,10 @@ type Session struct {
 	Close    func()
 }
 
-// NotExecuted is the error for a command that could not be executed. Code is the exit code that a shell would use.
-type NotExecuted struct {
-	Code int    `json:"code"`
-	Why  string `json:"why"`
+// NotExecutedError is the error for a command that could not be executed. Code is the exit code that a shell would use.
+type NotExecutedError struct {
+	Code   int    `json:"code"`
+	Reason string `json:"why"`
 }
 
-func (e *NotExecuted) Error() string { return e.Why }
+func (e *NotExecutedError) Error() string { return e.Reason }

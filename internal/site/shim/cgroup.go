@@ -61,13 +61,14 @@ func pidLimit() int {
 	return limit
 }
 
-// setUpFence denies the member other tasks' GPUs, and returns its device cgroup. If that fails, the member runs unfenced.
+// setUpFence blocks the member's access to other tasks' GPUs with a device cgroup (the fence), and returns that cgroup.
+// On failure it logs a warning and returns nil, and the member runs unrestricted.
 func (s *shim) setUpFence() *fence.Group {
 	f := s.launch.Fence
 	if f == nil || !f.V1 && s.cgroup == nil {
 		return nil
 	}
-	deny, err := fence.OtherGPUs(f.Root, s.launch.Spec.Nodes)
+	deny, err := fence.OtherGPUs(f.Root, s.launch.Spec.DeviceNodes)
 	if err == nil {
 		err = f.Deny(deny)
 	}
@@ -78,25 +79,28 @@ func (s *shim) setUpFence() *fence.Group {
 	return &f.Group
 }
 
-// deviceEnv returns the variables that name a member's GPUs. fenced says that it can open no others.
+// deviceEnv returns the variables that name a member's GPUs. fenced is set if the member cannot open any other GPU,
+// which changes how CUDA numbers them.
 func deviceEnv(l protocol.Launch, fenced bool) []string {
 	s := l.Spec
 	if l.UUIDs {
 		return program.DeviceEnv(s.Devices, nil)
 	}
-	return program.DeviceEnv(s.Numbered(fenced))
+	return program.DeviceEnv(s.CUDADevices(fenced))
 }
 
-// memoryCheckInterval is how often a shim compares its task's memory with the entitlement.
+// memoryCheckInterval is how often the task's host memory use is compared with its entitlement: the share of host
+// memory that it was allocated (see protocol.EntitledMiB).
 const memoryCheckInterval = 2 * time.Second
 
 func setOOMScoreAdj(pid, adj int) {
 	_ = os.WriteFile(proc.Path(pid, "oom_score_adj"), []byte(strconv.Itoa(adj)), 0o600) // The process may have ended.
 }
 
-// rankForOOM makes the task the first victim while it is over its entitlement. The kernel compares single
-// processes, so the initial adjustment does not catch a task that spreads its memory over many.
-func (s *shim) rankForOOM() {
+// updateOOMScore makes the task the OOM killer's first choice while its total memory exceeds its entitlement. The
+// kernel scores each process separately, so the initial oom_score_adj does not catch a task that spreads its memory
+// over many processes.
+func (s *shim) updateOOMScore() {
 	root := os.Getpid()
 	if s.launch.Container != nil {
 		root = proc.ReadInt(s.launch.Container.PIDFile)
@@ -108,7 +112,7 @@ func (s *shim) rankForOOM() {
 	if !known {
 		var kib int64
 		for _, pid := range proc.Descendants(root) {
-			kib += proc.OwnKiB(pid)
+			kib += proc.ResidentKiB(pid)
 		}
 		usedMiB = kib >> 10
 	}

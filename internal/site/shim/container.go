@@ -25,13 +25,14 @@ func (s *shim) launchContainer(std *streams) (pid int, err error) {
 	if c.Refused != "" {
 		return 0, errors.New(c.Refused)
 	}
-	values, err := s.launch.Secrets.Env(spec.Tenant, spec.Secrets)
+	secretEnv, err := s.launch.Secrets.Env(spec.Tenant, spec.Secrets)
 	if err != nil {
 		return 0, err
 	}
 	_ = os.Remove(c.PIDFile) // Usually there is none.
-	s.env = protocol.ProgramEnv(spec, []string{"HOME=" + c.Home}, append(values, deviceEnv(s.launch, spec.HasOwnNodes())...))
-	// The environment travels in the CDI spec, which only the server's user can read and which goes with the container.
+	s.env = protocol.ProgramEnv(spec, []string{"HOME=" + c.Home}, append(secretEnv, deviceEnv(s.launch, spec.HasOwnDeviceNodes())...))
+	// Pass the environment, which holds secrets, in the CDI spec. Only the server's user can read that file, and it is
+	// removed with the container.
 	edits := &c.Devices.Devices[0].Edits
 	edits.Env = append(edits.Env, s.env...)
 	if err := c.Devices.Write(c.CDI); err != nil {
@@ -57,7 +58,7 @@ func (s *shim) runtimeCommand(args []string, std *streams) *exec.Cmd {
 // containerInit returns the pid of the container's init, or 0 if that does not run. It must be a
 // descendant of the shim, because the pid in the file may have been reused.
 func (s *shim) containerInit() int {
-	if pid := proc.ReadInt(s.launch.Container.PIDFile); pid > 0 && slices.Contains(proc.Below(os.Getpid()), pid) {
+	if pid := proc.ReadInt(s.launch.Container.PIDFile); pid > 0 && slices.Contains(proc.ScanDescendants(os.Getpid()), pid) {
 		return pid
 	}
 	return 0
@@ -69,9 +70,9 @@ func (s *shim) runtimeExitedEarly(exit runner.Exit) bool {
 	return s.containerInit() != 0 || exit.Code == 0 && proc.ReadInt(s.launch.Container.PIDFile) == 0
 }
 
-// signalContainer signals every process in the container except its init, which would forward the signal
-// to the first of them again. SIGKILL goes to the init, and the kernel then kills all the others.
-// It reports false if the program is about to start, and the caller should try again.
+// signalContainer signals every process in the container except its init, which would forward the signal so that the
+// main process got it twice. SIGKILL goes only to the init, and the kernel then kills the rest. It returns false if the
+// task's program has not started yet, in which case the caller should retry.
 func (s *shim) signalContainer(sig syscall.Signal) bool {
 	recorded := proc.ReadInt(s.launch.Container.PIDFile)
 	if recorded == 0 { // The container is being created.
@@ -86,7 +87,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 	case init == 0 && sig != syscall.SIGKILL && !s.reaped && syscall.Kill(recorded, 0) == nil:
 		return false // The init is being reparented, and is not a descendant for a moment.
 	case init == 0: // The container has exited, and the runtime cleans up.
-		if sig == syscall.SIGKILL && !s.stop.Kill.IsZero() && time.Since(s.stop.Kill) > protocol.RemoveTimeout {
+		if sig == syscall.SIGKILL && !s.stop.KillAt.IsZero() && time.Since(s.stop.KillAt) > protocol.RemoveTimeout {
 			s.signalRuntime(sig)
 		}
 		return true
@@ -94,7 +95,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 		proc.Signal(sig, init)
 		return true
 	}
-	inside := proc.Below(init)
+	inside := proc.ScanDescendants(init)
 	if s.leaderOnly(sig) {
 		inside = inside[:min(1, len(inside))] // Parents come first.
 	}
@@ -112,7 +113,7 @@ func (s *shim) signalRuntime(sig syscall.Signal) {
 func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	c := s.launch.Container
 	switch created := proc.ReadInt(c.PIDFile) != 0; {
-	case !created && !s.stop.Kill.IsZero() && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
+	case !created && !s.stop.KillAt.IsZero() && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
 		*exit = protocol.Terminated()
 	case !created && exit.Code == program.NotExecutable && strings.Contains(stderr, "workdir "):
 		s.log.Printf("the working directory %s does not exist in the image: give another --dir", s.launch.Spec.Dir)

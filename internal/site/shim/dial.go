@@ -23,7 +23,7 @@ func (s *shim) dial(port int) (*os.File, error) {
 			return nil, fmt.Errorf("its container is not running")
 		}
 	}
-	pids := proc.Below(root)
+	pids := proc.ScanDescendants(root)
 	if len(pids) == 0 {
 		return nil, fmt.Errorf("it has no running process that could listen on port %d", port)
 	}

@@ -21,17 +21,19 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// entry adds the shim's methods to an Entry.
+// entry describes how to set up and execute a task's program. It is a local type so that it can have methods.
 type entry protocol.Entry
 
-// enterCommand is the subcommand that sets up a program and executes it. No member's directory has this name.
+// enterCommand is the shim's subcommand that sets up a task's program and executes it. It cannot be confused with the
+// shim's usual argument, the path of a state directory.
 const enterCommand = "enter"
 
-// setupWait is how long the shim waits for a program to be executed. A setup that takes longer, as on a mount that
-// hangs, counts as the running program: it waits as it would in a shell, and a cancellation or a time limit ends it.
+// setupWait is how long the shim waits for the setup to reach exec. If it takes longer, as on a hung mount, the program
+// is treated as running. It keeps waiting as it would in a shell, until a cancellation or a time limit ends it.
 const setupWait = 10 * time.Second
 
-// launchViaEnter starts the program through the subcommand "enter". cmd has its streams and attributes.
+// launchViaEnter starts the program by re-executing this binary with the subcommand "enter". cmd must already have its
+// standard streams and process attributes.
 func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	entryR, entryW, err1 := os.Pipe()
 	failureR, failureW, err2 := os.Pipe() // It is closed without data when the program is executed.
@@ -54,8 +56,8 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if len(b) == 0 && err == nil {
 		return cmd.Process.Pid, nil
 	}
-	failure := &runner.NotExecuted{Code: program.NotExecutable, Why: fmt.Sprintf("%s did not start: %v", e.Command[0], err)}
-	_ = json.Unmarshal(b, failure) // A process that was killed has reported nothing.
+	failure := &runner.NotExecutedError{Code: program.NotExecutable, Reason: fmt.Sprintf("%s did not start: %v", e.Command[0], err)}
+	_ = json.Unmarshal(b, failure) // Keep the default if the process was killed before it reported.
 	_ = cmd.Wait()
 	return 0, failure
 }
@@ -67,21 +69,21 @@ func enterMain() int {
 	if err == nil {
 		err = e.enter(true)
 	}
-	failure := runner.NotExecuted{Code: exitCodeOf(err), Why: err.Error()}
+	failure := runner.NotExecutedError{Code: exitCodeOf(err), Reason: err.Error()}
 	if json.NewEncoder(os.NewFile(4, "failure")).Encode(failure) != nil { // The shim has stopped waiting.
 		fmt.Fprintln(os.Stderr, "gpupool:", err)
 	}
 	return failure.Code
 }
 
-// readEntry reads descriptor 3, and keeps the program from inheriting it and all later ones.
+// readEntry decodes the entry from descriptor 3, and marks all descriptors from 3 up close-on-exec.
 func readEntry() (e entry, err error) {
 	closeOnExec()
 	err = json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
 	return e, err
 }
 
-// enter confines this process, makes it the task's user and executes the program. It returns only on an error.
+// enter confines this process, switches to the task's user and executes the program. It returns only on an error.
 func (e entry) enter(underShim bool) error {
 	if err := e.enterFence(); err != nil {
 		return fmt.Errorf("cannot enter the task's device cgroup: %w", err)
@@ -101,7 +103,7 @@ func (e entry) enter(underShim bool) error {
 			noNewPrivileges()
 		}
 		if underShim {
-			dieWithShim() // The change of user has cleared that setting.
+			dieWithShim() // Changing the user clears the parent-death signal.
 		}
 	}
 	if e.Umask != nil {
@@ -118,7 +120,7 @@ func (e entry) enter(underShim bool) error {
 	}
 	path, code, err := program.Find(e.Command[0], e.Dir, e.Env)
 	if err != nil {
-		return &runner.NotExecuted{Code: code, Why: err.Error()}
+		return &runner.NotExecutedError{Code: code, Reason: err.Error()}
 	}
 	if err := people.SetLateLimits(e.Limits); err != nil {
 		return err
@@ -135,14 +137,15 @@ func isMissing(dir string) bool {
 		missing <- errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir()
 	}()
 	select {
-	case is := <-missing:
-		return is
+	case result := <-missing:
+		return result
 	case <-time.After(setupWait / 2):
 		return false
 	}
 }
 
-// enterFence confines this thread, which executes the program.
+// enterFence restricts the GPUs that this thread, and so the program that it executes, can use. It drops CAP_SYS_ADMIN
+// if requested, and joins the task's v1 device cgroup (the fence) if there is one.
 func (e entry) enterFence() error {
 	if e.NoSysAdmin {
 		if err := dropSysAdmin(); err != nil {
@@ -155,38 +158,38 @@ func (e entry) enterFence() error {
 	return nil
 }
 
-// dropPrivileges makes this process the user's, for good.
+// dropPrivileges permanently switches this process to the user's groups, GID and UID.
 func dropPrivileges(u people.Account) error {
 	groups := make([]int, len(u.Groups))
 	for i, g := range u.Groups {
 		groups[i] = int(g)
 	}
-	// All three are called, in this order. After a failure the caller exits.
+	// All three calls run, in this order, even if one fails. That is safe because the caller exits on an error.
 	if err := cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
 		return fmt.Errorf("the task could not become user %s: %w", u, err)
 	}
 	return nil
 }
 
-// changeDir enters the working directory. It checks Dirs only afterwards, from inside, so that the
-// directory cannot be replaced in between.
+// changeDir enters the working directory. It checks the directory against the allowed roots only afterwards, so that it
+// cannot be swapped between the check and its use.
 func (e entry) changeDir() error {
 	switch err := os.Chdir(e.Dir); {
-	case err != nil && slices.Index(e.Command, program.MailCommand) == 2: // The job may have removed its directory.
+	case err != nil && slices.Index(e.Command, program.MailCommand) == 2: // A job's final mail is sent even if its directory is gone.
 		return os.Chdir("/")
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("the working directory %s is not accessible to user %d: give another --dir", e.Dir, os.Getuid())
 	case err != nil:
 		return fmt.Errorf("the working directory %s does not exist on this host: give another --dir", e.Dir)
-	case len(e.Dirs) == 0:
+	case len(e.AllowedDirs) == 0:
 		return nil
 	}
-	at, err := syscall.Getwd()
+	cwd, err := syscall.Getwd()
 	if err != nil {
 		return fmt.Errorf("the working directory %s cannot be resolved: %w", e.Dir, err)
 	}
-	if program.Within(e.Dirs, at) {
+	if program.Within(e.AllowedDirs, cwd) {
 		return nil
 	}
-	return fmt.Errorf("the working directory %s is not one that tasks may have here: expected it in or below %s", e.Dir, strings.Join(e.Dirs, ", "))
+	return fmt.Errorf("the working directory %s is not one that tasks may have here: expected it in or below %s", e.Dir, strings.Join(e.AllowedDirs, ", "))
 }

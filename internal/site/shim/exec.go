@@ -22,14 +22,15 @@ import (
 // hangUpGrace is the time between SIGHUP and SIGKILL for a command whose caller has disconnected.
 const hangUpGrace = 10 * time.Second
 
-// execVariable has a random value by which all processes of one command are found.
+// execVariable is an environment variable that is set to a random value for each command, so that all of the command's
+// processes can be found.
 const execVariable = "GPUPOOL_EXEC"
 
 // execProcess is a command that runs inside the member, as with gpupool exec.
 type execProcess struct {
 	runner.Exec
 	*streams
-	mark    string   // the value of execVariable
+	marker  string   // the value of execVariable
 	envFile *os.File // for the runtime; nil outside a container
 	pid     int      // of the command, or in a container of the runtime
 }
@@ -40,7 +41,7 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	if err != nil {
 		return err
 	}
-	p := &execProcess{Exec: x, streams: std, mark: rand.Text()}
+	p := &execProcess{Exec: x, streams: std, marker: rand.Text()}
 	exited := make(chan runner.Exit, 1)
 	s.inLoop(func() {
 		p.pid, err = s.startExec(p)
@@ -72,13 +73,13 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	return nil
 }
 
-// hangUp signals a command as a terminal does when it is closed. SIGKILL spares what the command has
-// left running on purpose, as with nohup.
+// hangUp signals a command whose caller has disconnected. SIGHUP goes to all of its processes. SIGKILL goes only to its
+// process group, or in a container to its topmost processes, to spare those that it left running on purpose.
 func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 	if s.execs[p.pid] != nil && s.launch.Container == nil { // Once it is reaped, its pid may be reused.
 		proc.Signal(sig, -p.pid)
 	}
-	all := proc.WithEnv(execVariable, p.mark)
+	all := proc.WithEnv(execVariable, p.marker)
 	for _, pid := range all {
 		st := proc.Stat(pid)
 		isRoot := len(st) > 1 && !slices.ContainsFunc(all, func(parent int) bool { return st[1] == strconv.Itoa(parent) })
@@ -94,7 +95,7 @@ func (s *shim) startExec(p *execProcess) (pid int, err error) {
 	if st := proc.Stat(s.pid); s.reaped || len(st) > 0 && st[0] == "T" {
 		return 0, errors.New("the task is parked or stopping: try again when it runs")
 	}
-	env := slices.Concat(s.env, p.Env, []string{execVariable + "=" + p.mark})
+	env := slices.Concat(s.env, p.Env, []string{execVariable + "=" + p.marker})
 	c := s.launch.Container
 	if c == nil {
 		e := s.entry

@@ -150,7 +150,7 @@ func (m *member) start() *member {
 
 func (m *member) stop(grace time.Duration, signal string) {
 	m.t.Helper()
-	request := protocol.StopRequest{Kill: time.Now().Add(grace), Signal: signal}
+	request := protocol.StopRequest{KillAt: time.Now().Add(grace), Signal: signal}
 	must(m.t, m.dir.WriteVolatile(protocol.FileStop, request), m.cmd.Process.Signal(syscall.SIGUSR1))
 }
 

@@ -21,7 +21,8 @@ func homeMain(command []string) int {
 	return exitCodeOf(err)
 }
 
-// enterHome returns only on an error.
+// enterHome reads the entry, adapts it to this node and executes the program as the task's user. It returns only on an
+// error.
 func enterHome(command []string) error {
 	e, err := readEntry()
 	if err != nil {
@@ -30,7 +31,7 @@ func enterHome(command []string) error {
 	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: a process that can write the entry could do more.
 		return protocol.ErrNoRoot
 	}
-	if e.User.Name != "" { // The server's numbers may belong to another user or group on this node.
+	if e.User.Name != "" { // The server's numeric IDs may mean another user or group on this node.
 		local, err := people.Resolve(e.User.User)
 		if err != nil {
 			return err

@@ -16,7 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// launchProgram starts the member's program, and records its pid. The loop in wait reaps it.
+// launchProgram starts the task's command, as a process or in a container, and records its pid. The main loop,
+// shim.wait, reaps it.
 func (s *shim) launchProgram(std *streams) (err error) {
 	if s.launch.Container != nil {
 		s.pid, err = s.launchContainer(std)
@@ -27,16 +28,16 @@ func (s *shim) launchProgram(std *streams) (err error) {
 	if err != nil {
 		return err
 	}
-	state := protocol.ProgramState{PID: s.pid, Since: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}
+	state := protocol.ProgramState{PID: s.pid, StartTicks: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}
 	if err := s.dir.WriteVolatile(protocol.FileState, state); err != nil {
-		fmt.Fprintln(os.Stderr, "state:", err) // The program runs all the same, but its pid cannot be shown.
+		fmt.Fprintln(os.Stderr, "state:", err) // Not fatal: the program runs, but its pid cannot be shown.
 	}
 	return nil
 }
 
 // exitCodeOf returns what a shell would exit with if it failed to launch a program with that error.
 func exitCodeOf(err error) int {
-	if failure, ok := errors.AsType[*runner.NotExecuted](err); ok {
+	if failure, ok := errors.AsType[*runner.NotExecutedError](err); ok {
 		return failure.Code
 	}
 	return program.NotExecutable
@@ -45,18 +46,18 @@ func exitCodeOf(err error) int {
 func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	l := s.launch
 	spec := s.launch.Spec
-	// Secrets are read only here, so that they are nowhere but in the program's environment.
+	// Read the secrets at the last moment, so that they are copied only into the program's environment.
 	shell, err1 := l.Secrets.Shell(spec.Tenant, spec.Shell)
-	values, err2 := l.Secrets.Env(spec.Tenant, spec.Secrets)
+	secretEnv, err2 := l.Secrets.Env(spec.Tenant, spec.Secrets)
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
 	e := entry{
-		Command: spec.Command, Dir: cmp.Or(spec.Dir, shell.Dir), Dirs: l.Dirs, User: l.User,
+		Command: spec.Command, Dir: cmp.Or(spec.Dir, shell.Dir), AllowedDirs: l.AllowedDirs, User: l.User,
 		Umask: shell.Umask, Limits: shell.Limits, LocalUser: shell.Limits != nil, Cores: l.Cores, OOMScoreAdj: l.OOMScoreAdj,
 	}
 	if e.Dir == "" {
-		e.Dirs = nil
+		e.AllowedDirs = nil
 		if e.Dir, err = s.prepareWorkDir(shell.Upload); err != nil {
 			return 0, err
 		}
@@ -67,7 +68,7 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	e.Env = protocol.ProgramEnv(spec, inherited, append(values, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
+	e.Env = protocol.ProgramEnv(spec, inherited, append(secretEnv, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
 	s.env = e.Env
 	s.entry = e
 	e.Batch = protocol.BatchSetupOf(spec)

@@ -76,9 +76,9 @@ func TestLaunch(t *testing.T) {
 			},
 			output: "step 5",
 		},
-		"allowed directory": {script: "pwd", setUp: func(m *member) { m.Spec.Dir, m.Dirs = "/usr/bin", []string{"/usr"} }, output: "/usr/bin\n"},
+		"allowed directory": {script: "pwd", setUp: func(m *member) { m.Spec.Dir, m.AllowedDirs = "/usr/bin", []string{"/usr"} }, output: "/usr/bin\n"},
 		"forbidden directory": {
-			setUp: func(m *member) { m.Spec.Dir, m.Dirs = "/", []string{"/usr"} },
+			setUp: func(m *member) { m.Spec.Dir, m.AllowedDirs = "/", []string{"/usr"} },
 			code:  126, output: "gpupool: the working directory / is not one that tasks may have here: expected it in or below /usr\n",
 		},
 		"missing directory": {
@@ -179,7 +179,7 @@ func TestUploadAndPack(t *testing.T) {
 }
 
 func TestRunsAsUser(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	t.Parallel()
 	for name, terminal := range map[string]work.Terminal{"pipes": {}, "terminal": {Cols: 80, Rows: 24}} {
 		t.Run(name, func(t *testing.T) {
@@ -189,11 +189,11 @@ func TestRunsAsUser(t *testing.T) {
 			m.User = &people.Account{User: work.User{UID: 2001, GID: 3001, Groups: []uint32{4001}}, Home: shared + "/none"}
 			m.Spec.Terminal = terminal
 			m.Spec.ID.Epoch = 2
-			m.Work = shared + "/7.2.0"
+			m.WorkDir = shared + "/7.2.0"
 			writeFile(t, shared+"/7.1.0/file", "This directory has another owner, and must not be reused.")
 			m.upload("input", "")
 			m.start().wait()
-			expect(t, "output", strings.TrimSpace(readLog(t, m.dir)), "2001 3001 4001 2001 2001 NoNewPrivs: 1 "+m.Work)
+			expect(t, "output", strings.TrimSpace(readLog(t, m.dir)), "2001 3001 4001 2001 2001 NoNewPrivs: 1 "+m.WorkDir)
 		})
 	}
 }
@@ -210,7 +210,7 @@ func TestHomeCommand(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name == "exec" {
-				hosttest.Root(t, "become another user")
+				hosttest.RequireRoot(t, "become another user")
 			}
 			r, w, err := os.Pipe()
 			must(t, err)

@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// mpsDeadline bounds the conversation with the MPS daemon before one signal.
+// mpsDeadline limits the total time spent on MPS control commands before a signal is sent.
 const mpsDeadline = 5 * time.Second
 
 // terminateMPSClients ends the GPU work of the member's processes that sig is about to kill. A client that
@@ -28,16 +28,16 @@ func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.S
 	if mps == nil || s.mpsTerminated {
 		return
 	}
-	s.mpsTerminated = sig == syscall.SIGKILL // which is repeated until nothing is left
-	doomed := slices.DeleteFunc(recipients(sig), func(pid int) bool { return proc.Survives(pid, sig) })
-	if len(doomed) == 0 {
+	s.mpsTerminated = sig == syscall.SIGKILL // SIGKILL is sent repeatedly; terminate the clients only once.
+	victims := slices.DeleteFunc(recipients(sig), func(pid int) bool { return proc.CatchesOrIgnores(pid, sig) })
+	if len(victims) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), mpsDeadline)
 	defer cancel()
 	for _, server := range queryMPS(ctx, mps, "get_server_list") {
 		for _, client := range queryMPS(ctx, mps, fmt.Sprint("get_client_list ", server)) {
-			if slices.Contains(doomed, client) {
+			if slices.Contains(victims, client) {
 				queryMPS(ctx, mps, fmt.Sprint("terminate_client ", server, " ", client))
 			}
 		}
@@ -48,7 +48,7 @@ func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.S
 func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	switch {
 	case !s.leaderOnly(sig):
-		return proc.Below(os.Getpid())
+		return proc.ScanDescendants(os.Getpid())
 	case s.launch.Container == nil:
 		return []int{s.pid}
 	}
@@ -61,7 +61,7 @@ func (s *shim) signalRecipients(sig syscall.Signal) []int {
 	if s.launch.Container != nil {
 		return s.stopRecipients(sig)
 	}
-	return slices.DeleteFunc(proc.Below(os.Getpid()), func(pid int) bool {
+	return slices.DeleteFunc(proc.ScanDescendants(os.Getpid()), func(pid int) bool {
 		group, err := syscall.Getpgid(pid)
 		return err != nil || group != s.pid
 	})

@@ -11,18 +11,18 @@ import (
 // hintOnRead prints a hint about -it if a task that was submitted from a terminal reads its unconnected standard
 // input. To detect the read, it replaces /dev/null with an empty file. Call done after the program has exited.
 func (s *shim) hintOnRead(std *streams) (done func()) {
-	if std.program[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
+	if std.programEnds[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}
 	}
-	theirs, ours, err := emptyInput()
+	programEnd, shimEnd, err := emptyInput()
 	if err != nil {
 		return func() {} // It runs with /dev/null, and without the hint.
 	}
-	std.program[0] = theirs
+	std.programEnds[0] = programEnd
 	ended := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		defer ours.Close()
+		defer shimEnd.Close()
 		tick := time.NewTicker(500 * time.Millisecond)
 		defer tick.Stop()
 		for last := false; !last; {
@@ -31,7 +31,7 @@ func (s *shim) hintOnRead(std *streams) (done func()) {
 				last = true
 			case <-tick.C:
 			}
-			if wasRead(ours) {
+			if wasRead(shimEnd) {
 				s.log.Printf("the program read its standard input, which is not connected to your terminal; to type into it, use gpupool run -it")
 				return
 			}

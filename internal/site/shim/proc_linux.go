@@ -61,28 +61,29 @@ func dieWithShim() {
 // selfPath names this binary, even if an upgrade has replaced it or the task's user cannot reach its directory.
 func selfPath() string { return "/proc/self/exe" }
 
-// emptyInput opens an empty file twice. Reading it sets its access time, which reading /dev/null or a pipe does not.
-func emptyInput() (theirs, ours *os.File, err error) {
+// emptyInput returns two handles to an empty in-memory file, for use as standard input. Reading it updates its access
+// time, unlike reading /dev/null or a pipe, so wasRead can detect the read.
+func emptyInput() (programEnd, shimEnd *os.File, err error) {
 	fd, err := unix.MemfdCreate("no-input", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, nil, err
 	}
-	ours = os.NewFile(uintptr(fd), "no-input")
+	shimEnd = os.NewFile(uintptr(fd), "no-input")
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
 	_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW)
 	if err == nil {
 		err = unix.Utimes(path, make([]unix.Timeval, 2))
 	}
 	if err == nil {
-		theirs, err = os.Open(path)
+		programEnd, err = os.Open(path)
 	}
 	if err != nil {
-		closeAll(ours)
+		closeAll(shimEnd)
 	}
-	return theirs, ours, err
+	return programEnd, shimEnd, err
 }
 
-// wasRead reports whether a file of emptyInput has been read.
+// wasRead reports whether a file returned by emptyInput has been read.
 func wasRead(f *os.File) bool {
 	var st unix.Stat_t
 	return unix.Fstat(int(f.Fd()), &st) == nil && st.Atim.Sec != 0

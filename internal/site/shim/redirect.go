@@ -17,11 +17,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// batchSetup adds the shim's methods to a BatchSetup.
+// batchSetup holds a batch job's output files and script digests. It is a local type so that it can have methods.
 type batchSetup protocol.BatchSetup
 
-// apply redirects this process's output and warns of changed scripts. The task's log says where the
-// output went, and has the warnings too.
+// apply redirects this process's output, and warns about scripts that changed since submission. The warnings are
+// printed before and after the redirection, so that both the task's log and the output file get them.
 func (b batchSetup) apply() error {
 	var warnings strings.Builder
 	for _, script := range b.Scripts {
@@ -42,7 +42,7 @@ func (b batchSetup) apply() error {
 	return err
 }
 
-// redirect points descriptors at the file that a pattern names, if there is one.
+// redirect points descriptors at the file that pattern names. It does nothing if pattern is empty.
 func (b batchSetup) redirect(what, pattern string, descriptors ...int) error {
 	if pattern == "" {
 		return nil
@@ -72,7 +72,7 @@ func (b batchSetup) open(pattern string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	flags := syscall.O_NOCTTY | syscall.O_NONBLOCK // A FIFO without a reader would hang the start, for which the GPU would be blamed.
+	flags := syscall.O_NOCTTY | syscall.O_NONBLOCK // Otherwise a FIFO without a reader would hang the start, which looks like a GPU fault.
 	if !b.Append && !b.shared(pattern, path) {
 		flags |= os.O_TRUNC
 	}
@@ -94,8 +94,8 @@ func (b batchSetup) shared(pattern, path string) bool {
 	return b.Gang && sameAs(member) || b.InArray && sameAs(sibling)
 }
 
-// scriptChanged reports whether a script differs from its digest. One that is gone or unreadable is
-// left to the program, which has a better message.
+// scriptChanged reports whether a script differs from its digest. It returns false for a missing or unreadable script,
+// because running it gives a better error message.
 func scriptChanged(script work.Script) bool {
 	f, err := os.OpenFile(script.Path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {

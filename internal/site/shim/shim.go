@@ -2,8 +2,8 @@
 // outlives the server, captures the program's output, reaps all its descendants and records how it
 // ended. There is one shim for each member, and site/shim/protocol is all that it shares with the server.
 //
-// The shim runs as the server's user, which is root on a shared machine. So does "shutdown", which
-// systemd calls. The other subcommands start as that user, and then become the task's user for good:
+// The shim runs as the server's user, which is root on a shared machine. So does the subcommand "shutdown", which
+// systemd calls. The other subcommands start as that user, and then permanently switch to the task's user:
 //
 //	enter         sets up the program and executes it (enter.go)
 //	home          does the same in a pod that shares the user's home directory (home.go)
@@ -80,9 +80,9 @@ type shim struct {
 	entry  entry    // how it was set up, unless it runs in a container
 	cgroup *cgroup.Group
 
-	// The rest belongs to the loop in wait. Other goroutines reach it through inLoop.
+	// The fields below are owned by the main loop, shim.wait. Other goroutines access them through inLoop.
 	calls           chan func()
-	execs           map[int]chan<- runner.Exit // the commands of OpExec that run, by pid
+	execs           map[int]chan<- runner.Exit // running gpupool exec commands, by pid
 	stop            protocol.StopRequest       // zero until the member is to be stopped
 	lastSignal      syscall.Signal             // the stop signal that was sent last
 	killTimer       <-chan time.Time
@@ -101,10 +101,10 @@ func (s *shim) notifyReady() {
 	_ = s.ready.Close()
 }
 
-// run claims the member, runs it and records its exit. It does nothing if another shim has or had it.
+// run claims the member, runs it and records its exit. It does nothing if the member is already locked or claimed.
 func (s *shim) run() error {
-	// These are caught and dropped, and not ignored: the program would inherit that, and one of them may
-	// be its signal to checkpoint.
+	// Catch and discard these signals instead of ignoring them. The program would inherit SIG_IGN, and may need one of
+	// them as its checkpoint signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGPIPE, syscall.SIGUSR2)
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGTERM)
@@ -162,10 +162,10 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	}
 	defer std.close()
 	if std.in != nil {
-		s.stdin = &inputSink{to: std.in, terminal: std.terminal}
+		s.stdin = &inputSink{file: std.in, terminal: std.terminal}
 	}
 	if err := s.listen(); err != nil {
-		fmt.Fprintln(os.Stderr, "socket:", err) // The program runs all the same, but cannot be attached to.
+		fmt.Fprintln(os.Stderr, "socket:", err) // Not fatal: the program runs, but cannot be attached to.
 	}
 	defer s.hintOnRead(std)()
 	if err := s.launchProgram(std); err != nil {
@@ -174,7 +174,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	stderrTail := s.captureOutput(std)
 	s.notifyReady()
 	exit = s.wait(signals, reapChildren())
-	if exit.Code != 0 && s.stop.Kill.IsZero() {
+	if exit.Code != 0 && s.stop.KillAt.IsZero() {
 		s.shuttingDown = receivesSIGTERM(signals)
 	}
 	return s.completeExit(exit, stderrTail), nil
@@ -192,7 +192,7 @@ func (s *shim) completeExit(exit runner.Exit, stderrTail func() string) runner.E
 	if exit.OOM && s.launch.Spec.MemoryMiB == 0 {
 		s.log.Printf("the host ran out of memory, and the kernel killed this task: reserve what it needs with --memory")
 	}
-	exit.Down = s.shuttingDown
+	exit.KilledExternally = s.shuttingDown
 	return exit
 }
 

@@ -13,17 +13,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// shutdownCommand is the subcommand that calls Shutdown. The unit gpupool-tasks.service names it.
+// shutdownCommand is the subcommand that calls Shutdown. The systemd unit gpupool-tasks.service runs it.
 const shutdownCommand = "shutdown"
 
-// defaultGrace is the grace period at shutdown of a member whose launch names none.
+// defaultGrace is the grace period at host shutdown for a task that does not set one.
 const defaultGrace = 10 * time.Second
 
 // shutdownMargin is the time beyond its grace period that a member gets to be killed and cleaned up.
 const shutdownMargin = time.Minute
 
-// Shutdown preempts all members under a runner's directory, and returns how many once they have ended.
-// Each gets its signal and its grace period, and the next server requeues it. No server may be running.
+// Shutdown preempts all task members under a runner's directory by signalling their shims (supervisor processes). It
+// waits until they have ended, and returns their number. Each gets its stop signal and its grace period, and is
+// requeued when the server next starts. The server must not be running.
 func Shutdown(ctx context.Context, root string) (int, error) {
 	ids, err := runner.IDsIn(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -38,7 +39,7 @@ func Shutdown(ctx context.Context, root string) (int, error) {
 			continue
 		}
 		var l protocol.Launch
-		_ = dir.Read(protocol.FileSpec, &l) // The shim has its own copy.
+		_ = dir.Read(protocol.FileSpec, &l) // Only the grace period is needed; on error, assume the default.
 		running = append(running, id)
 		longest = max(longest, l.Spec.Grace)
 		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {

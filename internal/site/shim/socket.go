@@ -17,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// inputTimeout is how long a sender of input has to reconnect. After that the program reads the end of its input.
+// inputTimeout is how long a client that sends standard input has to reconnect. After that the program reads EOF.
 const inputTimeout = 10 * time.Minute
 
 // requestTimeout is how long the server has to send its request after it has connected.
@@ -46,7 +46,7 @@ func (s *shim) listen() error {
 	return nil
 }
 
-// serve answers one request. The caller sends an error as a refusal.
+// serve handles one request. If it returns an error, the caller sends it in Response.Refused.
 func (s *shim) serve(c *net.UnixConn) error {
 	_ = c.SetReadDeadline(time.Now().Add(requestTimeout)) // It fails only if the read does too.
 	in := bufio.NewReader(c)
@@ -56,7 +56,7 @@ func (s *shim) serve(c *net.UnixConn) error {
 		return err
 	}
 	switch req.Op {
-	case protocol.OpEnd:
+	case protocol.OpWait:
 		<-disconnected(in)
 		return nil
 	case protocol.OpFollow:
@@ -70,7 +70,7 @@ func (s *shim) serve(c *net.UnixConn) error {
 		if s.stdin == nil || !s.stdin.terminal {
 			return errors.New("it has no terminal")
 		}
-		err = protocol.Resize(s.stdin.to, req.Terminal)
+		err = protocol.Resize(s.stdin.file, req.Terminal)
 	case protocol.OpSignal:
 		err = s.signal(req.Signal)
 	case protocol.OpWarn:
@@ -94,14 +94,14 @@ func (s *shim) serve(c *net.UnixConn) error {
 	return err
 }
 
-// inLoop calls f in the loop that waits for the member, and returns when it has finished.
+// inLoop runs f on the shim's main loop (shim.wait), and returns when f has finished.
 func (s *shim) inLoop(f func()) {
 	done := make(chan struct{})
 	s.calls <- func() { defer close(done); f() }
 	<-done
 }
 
-// disconnected discards what a connection sends, and closes the channel at its end.
+// disconnected returns a channel that is closed when c reaches EOF or fails. It discards all data read from c.
 func disconnected(c io.Reader) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
@@ -153,13 +153,13 @@ func (s *shim) signal(name string) error {
 // terminal, but only the latest to a pipe.
 type inputSink struct {
 	terminal bool
-	to       *os.File
+	file     *os.File
 
-	from atomic.Pointer[net.UnixConn] // the latest connection
+	latestConn atomic.Pointer[net.UnixConn] // the latest connection
 
-	mu    sync.Mutex // held while a connection writes to the pipe
-	taken int64      // bytes written to the pipe
-	ended bool
+	mu      sync.Mutex // held while a connection writes to the pipe
+	written int64      // bytes written to the pipe
+	ended   bool
 }
 
 // forwardInput serves OpInput. It counts the bytes written to a pipe, so that a sender can resume after a broken
@@ -171,26 +171,26 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 		return errors.New("it was started without standard input")
 	case in.terminal:
 		protocol.Respond(c, protocol.Response{})
-		_, _ = io.Copy(in.to, from) // It ends with the connection or the terminal.
+		_, _ = io.Copy(in.file, from) // It ends with the connection or the terminal.
 		return nil
 	}
-	if before := in.from.Swap(c); before != nil {
+	if before := in.latestConn.Swap(c); before != nil {
 		_ = before.CloseRead() // Its sender may have vanished. What it has sent is still forwarded.
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	protocol.Respond(c, protocol.Response{Taken: in.taken, Closed: in.ended})
+	protocol.Respond(c, protocol.Response{BytesReceived: in.written, Closed: in.ended})
 	buf := make([]byte, 32<<10)
 	for !in.ended {
 		n, err := from.Read(buf)
 		if n > 0 {
-			done, broken := in.to.Write(buf[:n])
-			in.taken += int64(done)
-			in.ended = broken != nil // The program has closed its input.
+			written, writeErr := in.file.Write(buf[:n])
+			in.written += int64(written)
+			in.ended = writeErr != nil // The program has closed its input.
 		}
 		if err != nil {
 			time.AfterFunc(inputTimeout, func() {
-				if in.from.Load() == c { // The sender has not reconnected.
+				if in.latestConn.Load() == c { // The sender has not reconnected.
 					_ = in.closePipe()
 				}
 			})
@@ -208,6 +208,6 @@ func (in *inputSink) closePipe() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.ended = true
-	closeAll(in.to)
+	closeAll(in.file)
 	return nil
 }

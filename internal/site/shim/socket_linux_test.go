@@ -48,11 +48,11 @@ func TestInputResumes(t *testing.T) {
 	input := protocol.Request{Op: protocol.OpInput}
 	fmt.Fprint(m.call(input), "one ") // This connection stays open, like that of a vanished client.
 	second := m.call(input)
-	expect(t, "second connection", second.Response, protocol.Response{Taken: 4})
+	expect(t, "second connection", second.Response, protocol.Response{BytesReceived: 4})
 	fmt.Fprint(second, "two")
 	must(t, second.CloseWrite())
 	m.call(protocol.Request{Op: protocol.OpCloseInput})
-	expect(t, "third connection", m.call(input).Response, protocol.Response{Taken: 7, Closed: true})
+	expect(t, "third connection", m.call(input).Response, protocol.Response{BytesReceived: 7, Closed: true})
 	m.awaitOutput("one two EOF")
 }
 

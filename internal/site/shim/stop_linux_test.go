@@ -62,7 +62,7 @@ func TestOnlyLeaderGetsStopSignal(t *testing.T) {
 	const script = `exec 2>/dev/null; trap 'sleep 0.02; kill $!; wait $!; echo child $?; exit 0' USR1
 sh -c 'echo up; exec sleep 1000' & wait`
 	forEachKind(t, script, func(_ *testing.T, m *member) {
-		m.Spec.Leader = true
+		m.Spec.SignalLeaderOnly = true
 		m.start().awaitOutput("up")
 		m.stop(time.Hour, "USR1")
 		m.expectExit(0, "up\nchild 143\n")
@@ -121,7 +121,7 @@ func TestShutdown(t *testing.T) {
 	}
 	m.awaitOutput("saving")
 	m.stop(time.Hour, "")
-	expect(t, "down", m.wait().Down, true)
+	expect(t, "down", m.wait().KilledExternally, true)
 
 	for dir, want := range map[string]string{
 		root:                          "tasks preempted for the shutdown: 0",
@@ -188,7 +188,7 @@ func TestContainerExit(t *testing.T) {
 		},
 	} {
 		m := newMember(t, "").inContainer()
-		m.Container.Killed = []string{"echo", "true"}
+		m.Container.InspectOOM = []string{"echo", "true"}
 		writeFile(t, m.Container.PIDFile, strconv.Itoa(1<<30))
 		s := &shim{dir: m.dir, launch: m.Launch, log: tasklog.NewWriter(string(m.dir), 1<<20, 1)}
 		expect(t, name, s.completeExit(c.exit, func() string { return c.stderr }), c.want)
@@ -215,7 +215,7 @@ func TestOOMScoreFollowsMemoryUse(t *testing.T) {
 	score := proc.Path(child.Process.Pid, "oom_score_adj")
 	for _, step := range []struct{ usedMiB, want int }{{64, proc.ReadInt(score)}, {65, 1000}, {10, 999}} {
 		writeFile(t, s.launch.Cgroup+"/memory.stat", fmt.Sprint("anon ", step.usedMiB<<20))
-		s.rankForOOM()
+		s.updateOOMScore()
 		expect(t, fmt.Sprint("score at ", step.usedMiB, " MiB"), proc.ReadInt(score), step.want)
 	}
 }

@@ -19,14 +19,14 @@ import (
 
 // streams holds both ends of a program's standard streams.
 type streams struct {
-	program  [3]*os.File // its standard input (nil = /dev/null), output and error
-	terminal bool        // all three are one terminal
-	in       *os.File    // nil if it has no input
-	out, err *os.File    // err is nil if both go to out, which keeps the order of writes
+	programEnds [3]*os.File // its standard input (nil = /dev/null), output and error
+	terminal    bool        // all three are one terminal
+	in          *os.File    // nil if it has no input
+	out, err    *os.File    // err is nil if both go to out, which keeps the order of writes
 }
 
-// newStreams creates pipes, or a terminal if size is not zero. They belong to u, unless that is nil,
-// because a program may reopen them, as /dev/stderr or by the terminal's name.
+// newStreams creates pipes, or a terminal if size is not zero. If u is not nil, it becomes their owner, because the
+// program may reopen them as /dev/stderr or by the terminal's name.
 func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *streams, err error) {
 	x = &streams{}
 	if size != (work.Terminal{}) {
@@ -43,16 +43,16 @@ func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *st
 
 func (x *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
 	if stdin {
-		x.program[0], x.in, err = os.Pipe()
+		x.programEnds[0], x.in, err = os.Pipe()
 	}
 	if err == nil {
-		x.out, x.program[1], err = os.Pipe()
+		x.out, x.programEnds[1], err = os.Pipe()
 	}
-	x.program[2] = x.program[1]
+	x.programEnds[2] = x.programEnds[1]
 	if err == nil && split {
-		x.err, x.program[2], err = os.Pipe()
+		x.err, x.programEnds[2], err = os.Pipe()
 	}
-	for _, f := range x.program {
+	for _, f := range x.programEnds {
 		if err == nil && f != nil && u != nil {
 			err = f.Chown(int(u.UID), int(u.GID))
 		}
@@ -66,13 +66,14 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
 	}
 	defer master.Close()
 	x.terminal = true
-	x.program = [3]*os.File{tty, tty, tty}
+	x.programEnds = [3]*os.File{tty, tty, tty}
 	if u != nil {
 		if err := tty.Chown(int(u.UID), -1); err != nil { // The group stays tty, or the user's group could write to it.
 			return err
 		}
 	}
-	// The library leaves the master blocking, so that closing it would not interrupt a read.
+	// Package pty leaves the master in blocking mode, in which Close does not interrupt a Read. Use a non-blocking
+	// duplicate instead.
 	fd, err := unix.FcntlInt(master.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
 		err = unix.SetNonblock(fd, true)
@@ -86,11 +87,11 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
 }
 
 // closeProgramEnds closes the shim's copies of what the program has inherited.
-func (x *streams) closeProgramEnds() { closeAll(x.program[:]...) }
+func (x *streams) closeProgramEnds() { closeAll(x.programEnds[:]...) }
 
 func (x *streams) close() { closeAll(x.in, x.out, x.err) }
 
-// closeAll closes files that buffer nothing. They may be nil, or closed already.
+// closeAll closes files and ignores errors. The files may be nil or already closed.
 func closeAll(files ...*os.File) {
 	for _, f := range files {
 		_ = f.Close()
@@ -99,10 +100,10 @@ func closeAll(files ...*os.File) {
 
 // attach gives a command the streams, and returns it.
 func (x *streams) attach(cmd *exec.Cmd) *exec.Cmd {
-	if x.program[0] != nil {
-		cmd.Stdin = x.program[0]
+	if x.programEnds[0] != nil {
+		cmd.Stdin = x.programEnds[0]
 	}
-	cmd.Stdout, cmd.Stderr = x.program[1], x.program[2]
+	cmd.Stdout, cmd.Stderr = x.programEnds[1], x.programEnds[2]
 	if x.terminal {
 		a := cmd.SysProcAttr
 		a.Setpgid = false
@@ -132,8 +133,8 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 	}()
 	return func() string {
 		for range 20 {
-			// What is left in the pipes fits into the log. The call waits for a write in progress, so the time that
-			// a slow disk takes does not count.
+			// Stop waiting for the log's reader: the little that remains in the pipes fits into the log. Pace also
+			// blocks while a write is in progress, so a slow disk does not use up the 2 s that this loop allows.
 			s.log.Pace(false)
 			select {
 			case <-done:
@@ -141,6 +142,6 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 			case <-time.After(100 * time.Millisecond):
 			}
 		}
-		return "" // The member has passed a descriptor to a process outside it.
+		return "" // No EOF: a process outside the task still has the pipe open.
 	}
 }

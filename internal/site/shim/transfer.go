@@ -15,7 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// runTransfer is the subcommands "pack" and "unpack".
+// runTransfer implements the subcommands "unpack", which extracts an upload from standard input into a task's working
+// directory, and "pack", which writes an archive of the task's new files to standard output.
 func runTransfer(subcommand, argument string) error {
 	var t protocol.Transfer
 	if err := json.Unmarshal([]byte(argument), &t); err != nil {
@@ -30,14 +31,14 @@ func runTransfer(subcommand, argument string) error {
 	if subcommand == protocol.UnpackCommand {
 		archive, err := gzip.NewReader(os.Stdin)
 		if err == nil {
-			_, _, err = parcel.UnpackOptions{Latest: t.Time}.Unpack(archive, t.Dir)
+			_, _, err = parcel.UnpackOptions{MaxModTime: t.Time}.Unpack(archive, t.Dir)
 		}
 		return err
 	}
 	written, err := parcel.ListFiles(t.Dir, func(path string, info fs.FileInfo) bool {
 		// A file that the task copied may have kept an older mtime, so its ctime counts too.
 		var st unix.Stat_t
-		return info.ModTime().After(t.Time) || !t.Made.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(t.Made)
+		return info.ModTime().After(t.Time) || !t.UnpackedAt.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(t.UnpackedAt)
 	})
 	if err != nil {
 		return err
@@ -56,12 +57,13 @@ func (s *shim) unpack(upload, dir string) error {
 	}
 	defer f.Close()
 	shim := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
-	c := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-clockLag)}
+	c := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-uploadBackdate)}
 	if err := c.Run(context.Background(), shim, protocol.UnpackCommand, f, nil); err != nil {
 		return fmt.Errorf("cannot unpack the uploaded directory: %w", err)
 	}
 	return nil
 }
 
-// clockLag dates unpacked files before the task's start, so that they are not mistaken for its output.
-const clockLag = 10 * time.Second
+// uploadBackdate is how far before the task's start unpacked files are dated at the latest, so that they are not
+// mistaken for its output.
+const uploadBackdate = 10 * time.Second

@@ -69,7 +69,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 		case sig := <-signals:
 			s.handleSignal(sig)
 		case <-memoryCheck:
-			s.rankForOOM()
+			s.updateOOMScore()
 		case <-s.signalTimer:
 			s.sendStopSignal()
 		case <-s.killTimer:
@@ -86,7 +86,8 @@ func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
 	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
 		exit = protocol.Terminated()
 	}
-	// The timer catches what forks meanwhile. A search for each child that exits would take quadratic time.
+	// Repeat the kill on a timer to catch processes forked in the meantime. Rescanning after each child's exit would
+	// take quadratic time.
 	s.kill()
 	s.killTimer = time.After(10 * time.Millisecond)
 	return exit
@@ -100,14 +101,14 @@ func (s *shim) handleSignal(sig os.Signal) {
 		s.sendStopSignal()
 	case sig == syscall.SIGTERM && !s.shuttingDown:
 		s.shuttingDown = true
-		s.stop = protocol.StopRequest{Kill: time.Now().Add(cmp.Or(spec.Grace, defaultGrace)), Signal: spec.Signal}
+		s.stop = protocol.StopRequest{KillAt: time.Now().Add(cmp.Or(spec.Grace, defaultGrace)), Signal: spec.Signal}
 		s.sendStopSignal()
 	}
 }
 
 // sendStopSignal carries out s.stop: it sends the signal once, and arranges SIGKILL after the grace period.
 func (s *shim) sendStopSignal() {
-	s.killTimer = time.After(time.Until(s.stop.Kill))
+	s.killTimer = time.After(time.Until(s.stop.KillAt))
 	sig, err := protocol.ParseSignal(s.stop.Signal)
 	if err != nil { // A newer server knows more signals.
 		sig = syscall.SIGTERM
@@ -144,11 +145,11 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 		return true
 	}
 	proc.Signal(sig, -s.pid)
-	if !hasChildren() { // That is the usual end of a task, which need not read all of /proc.
+	if !hasChildren() { // The common case: skip the scan of /proc.
 		return true
 	}
-	find := proc.Below
-	if sig == syscall.SIGKILL { // It is repeated until nothing is left, so the cheaper search may miss one.
+	find := proc.ScanDescendants
+	if sig == syscall.SIGKILL { // SIGKILL is repeated, so a cheaper search that can miss a process suffices.
 		find = s.descendants
 	}
 	for _, pid := range find(os.Getpid()) {
@@ -161,16 +162,16 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 
 // leaderOnly reports whether a signal goes only to the program's first process, which then stops the others.
 func (s *shim) leaderOnly(sig syscall.Signal) bool {
-	return s.launch.Spec.Leader && sig != syscall.SIGKILL && sig != syscall.SIGCONT
+	return s.launch.Spec.SignalLeaderOnly && sig != syscall.SIGKILL && sig != syscall.SIGCONT
 }
 
-// childrenUsage returns what the children that were reaped have used.
+// childrenUsage returns the CPU time and peak memory of the reaped children.
 func childrenUsage() *work.Usage {
 	var ru syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_CHILDREN, &ru) != nil {
 		return nil
 	}
-	if runtime.GOOS == "darwin" { // It counts bytes.
+	if runtime.GOOS == "darwin" { // macOS reports bytes instead of KiB.
 		ru.Maxrss >>= 10
 	}
 	return &work.Usage{UserCPU: time.Duration(ru.Utime.Nano()), SystemCPU: time.Duration(ru.Stime.Nano()), MaxRSSKiB: ru.Maxrss}

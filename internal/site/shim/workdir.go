@@ -14,15 +14,16 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// prepareWorkDir returns the member's default working directory. It is that of the last attempt on this
-// machine, so that a checkpoint in it is found again, or else a new one with the task's upload.
+// prepareWorkDir returns the member's default working directory. It reuses the directory of the last attempt on this
+// machine, so that the task finds its checkpoints. Otherwise it creates one and unpacks the task's uploaded files into
+// it.
 func (s *shim) prepareWorkDir(upload string) (string, error) {
 	dirOf := func(id runner.ID) string {
 		return protocol.DirOf(filepath.Dir(string(s.dir)), id).Path(protocol.DirWork)
 	}
 	dir := s.dir.Path(protocol.DirWork)
 	if s.launch.User != nil {
-		dir = s.launch.Work
+		dir = s.launch.WorkDir
 		dirOf = func(id runner.ID) string { return filepath.Join(filepath.Dir(dir), id.String()) }
 		if err := os.MkdirAll(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // Users pass through it, and cannot list it.
 			return "", fmt.Errorf("cannot create process.work_dir: %w", err)
@@ -46,13 +47,13 @@ func (s *shim) createWorkDir(dir, upload string) error {
 	if err := s.unpack(upload, fresh); err != nil {
 		return err
 	}
-	if err := os.WriteFile(s.dir.Path(protocol.FileMade), nil, 0o600); err != nil {
+	if err := os.WriteFile(s.dir.Path(protocol.FileWorkDirCreated), nil, 0o600); err != nil {
 		return err
 	}
 	return os.Rename(fresh, dir)
 }
 
-// makeUserDir creates an empty directory that only the task's user can enter, in place of any that is left.
+// makeUserDir creates an empty directory that only the task's user can enter, replacing any existing one.
 func (s *shim) makeUserDir(dir string) error {
 	err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700))
 	if u := s.launch.User; err == nil && u != nil {
@@ -61,46 +62,48 @@ func (s *shim) makeUserDir(dir string) error {
 	return err
 }
 
-// reuseWorkDir renames the working directory of the latest earlier attempt to dir. It skips one of another
-// user, which belongs to a task that had the same ID before the server's data was reset.
-func (s *shim) reuseWorkDir(dir string, of func(runner.ID) string) bool {
+// reuseWorkDir renames the working directory of the most recent earlier attempt to dir, and reports whether it did. It
+// skips a directory owned by another user, which belongs to a task that had the same ID before the server's data was
+// reset.
+func (s *shim) reuseWorkDir(dir string, dirOf func(runner.ID) string) bool {
 	for id := s.launch.Spec.ID; id.Epoch > 1; {
 		id.Epoch--
-		info, err := os.Lstat(of(id))
+		info, err := os.Lstat(dirOf(id))
 		if err != nil || !info.IsDir() {
 			continue
 		}
-		if st, is := info.Sys().(*syscall.Stat_t); s.launch.User != nil && (!is || st.Uid != s.launch.User.UID) {
+		if st, ok := info.Sys().(*syscall.Stat_t); s.launch.User != nil && (!ok || st.Uid != s.launch.User.UID) {
 			continue
 		}
-		return os.Rename(of(id), dir) == nil
+		return os.Rename(dirOf(id), dir) == nil
 	}
 	return false
 }
 
-// withRuntimeDir creates the runtime directory for a member that needs one, and names it in an inherited
-// environment. A Slurm job keeps its script there, and a model worker the files of its engines. A task from
-// a login session gets it in place of the session's, which logind removes at logout with the session bus in it.
+// withRuntimeDir creates a private runtime directory if the member needs one, and returns env with variables that point
+// to it. A Slurm job keeps its script there, and a model worker its engines' files. For a task submitted from a login
+// session it replaces XDG_RUNTIME_DIR, and the session's D-Bus address is dropped, because logind removes both at
+// logout.
 func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	dir := s.launch.RuntimeDir(s.dir)
 	command := s.launch.Spec.Command
-	var own []string
+	var added []string
 	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" || len(command) > 1 && command[1] == "__worker" {
-		own = append(own, program.ScratchVariable+"="+dir)
+		added = append(added, program.ScratchVariable+"="+dir)
 	}
 	env = slices.DeleteFunc(env, func(kv string) bool {
 		name, value, _ := strings.Cut(kv, "=")
 		switch name {
 		case "XDG_RUNTIME_DIR":
-			if strings.HasPrefix(value, "/run/user/") || strings.HasSuffix(value, ".run") { // The latter is another task's.
-				own = append(own, name+"="+dir)
+			if strings.HasPrefix(value, "/run/user/") || strings.HasSuffix(value, ".run") { // A .run directory belongs to another task.
+				added = append(added, name+"="+dir)
 			}
 		case "DBUS_SESSION_BUS_ADDRESS":
 			return strings.HasPrefix(value, "unix:path=/run/user/")
 		}
 		return name == "XDG_SESSION_ID" || name == program.ScratchVariable
 	})
-	if len(own) == 0 {
+	if len(added) == 0 {
 		return env, nil
 	}
 	err := os.MkdirAll(filepath.Dir(dir), 0o711) //nolint:gosec // Users pass through it, and cannot list it.
@@ -110,5 +113,5 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot create the task's runtime directory: %w", err)
 	}
-	return append(env, own...), nil
+	return append(env, added...), nil
 }

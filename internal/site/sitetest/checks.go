@@ -18,7 +18,7 @@ func checkIdempotence(h *harness) {
 
 // checkStaleRequests replays requests after they have been superseded.
 func checkStaleRequests(h *harness) {
-	if h.Whole {
+	if h.WholeGPUsOnly {
 		checkStaleRequestsWholeGPUs(h)
 		return
 	}
@@ -30,14 +30,14 @@ func checkStaleRequests(h *harness) {
 	resume := h.programRequest(work.Resume, o, nil)
 	h.expectDone(carve, start, large, small, pause, resume)
 	h.expectStale(large, pause, start)
-	h.expectCapacity(other, 800) // The smaller size holds.
+	h.expectCapacity(other, 800) // The stale resize to 600 had no effect.
 	h.stop(o)
 	h.expectStale(carve, start, large, small, resume)
 	h.expectSlices(o, false, "after they were freed")
 }
 
-// checkStaleRequestsWholeGPUs is the variant for sites that cannot resize or suspend. A suspend must fail
-// harmlessly.
+// checkStaleRequestsWholeGPUs is the variant for sites (execution backends) that cannot resize or suspend. A suspend
+// must fail harmlessly.
 func checkStaleRequestsWholeGPUs(h *harness) {
 	o := h.newOwner()
 	carve := h.sliceRequest(work.Carve, o, 0)
@@ -64,11 +64,11 @@ func checkStopBeforeStart(h *harness) {
 
 func checkErrorsFreeNothing(h *harness) {
 	o := h.launch(700, h.RunCommand)
-	h.Break(true)
+	h.SetRunnerBroken(true)
 	h.expectFailed("the runner is broken", h.programRequest(work.Stop, o, nil))
 	h.expectFailed("its program may run", h.sliceRequest(work.Free, o, 0))
 	h.expectFailed("the GPU is in use", h.sliceRequest(work.Carve, h.newOwner(), 700))
-	h.Break(false)
+	h.SetRunnerBroken(false)
 	h.expectNoExit("and runs")
 	h.stop(o)
 }
@@ -88,12 +88,12 @@ func checkSlicesHeldUntilFreed(h *harness) {
 func checkUnreachableHost(h *harness) {
 	o := h.launch(500, h.RunCommand)
 	host := h.hosts[0].Name
-	h.Mute(host, true)
+	h.SetUnreachable(host, true)
 	h.nextInventory() // This inventory may have been taken before the host fell silent.
 	inv := h.nextInventory()
-	answers := slices.ContainsFunc(inv.Hosts, func(info gpu.HostInfo) bool { return info.Name == host })
-	h.require(!answers && slices.Contains(inv.Unreachable, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, answers, inv.Unreachable)
-	h.Mute(host, false)
+	reachable := slices.ContainsFunc(inv.Hosts, func(info gpu.HostInfo) bool { return info.Name == host })
+	h.require(!reachable && slices.Contains(inv.Unreachable, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, reachable, inv.Unreachable)
+	h.SetUnreachable(host, false)
 	h.expectSlices(o, true, "when their host answers again")
 	h.expectNoExit("and only its host did not answer")
 	h.stop(o)
@@ -110,7 +110,7 @@ func checkPartialInventory(h *harness) {
 func checkLostProgram(h *harness) {
 	o := h.launch(500, h.RunCommand)
 	h.unwatch()
-	h.Lose(o)
+	h.LoseProgram(o)
 	h.watch()
 	h.expectDone(h.programRequest(work.Watch, o, nil))
 	x := h.awaitExit(o, 0)
@@ -118,8 +118,9 @@ func checkLostProgram(h *harness) {
 	h.free(o)
 }
 
-// checkUnstoredExit runs a program while the journal is unavailable, so the next leader repeats the start. If that
-// start failed, the task would run twice.
+// checkUnstoredExit lets a program exit while the journal is unavailable, so the next leader repeats the start request.
+// The site must accept it and report the original exit; if the request failed, the task would be retried and so run
+// twice.
 func checkUnstoredExit(h *harness) {
 	h.recorder.rejectExits.Store(true)
 	o := h.launch(500, h.FailCommand)
@@ -140,8 +141,8 @@ func checkResumeOnNewSlices(h *harness) {
 	h.expectDone(h.programRequest(work.Suspend, o, nil), h.sliceRequest(work.Free, o, 0), h.sliceRequest(work.Carve, later, 300))
 	resume := h.programRequest(work.Resume, o, nil)
 	stop := h.programRequest(work.Stop, o, nil)
-	resume.On = later
-	stop.On = later
+	resume.RunsOn = later
+	stop.RunsOn = later
 	h.expectDone(resume)
 	h.expectFailed("the program uses it now", h.sliceRequest(work.Free, later, 0))
 	h.expectDone(stop)
@@ -153,22 +154,22 @@ func checkResumeOnNewSlices(h *harness) {
 // checkAuxiliaryPrograms runs two programs on one lease. Freeing its slices must stop them.
 func checkAuxiliaryPrograms(h *harness) {
 	o := h.newOwner()
-	one := h.programRequest(work.Start, o, h.FailCommand)
-	two := h.programRequest(work.Start, o, h.RunCommand)
-	one.Program = 1
-	two.Program = 2
+	failing := h.programRequest(work.Start, o, h.FailCommand)
+	longRunning := h.programRequest(work.Start, o, h.RunCommand)
+	failing.Program = 1
+	longRunning.Program = 2
 	h.expectDone(h.sliceRequest(work.Carve, o, 500))
-	if !h.Whole { // Two cannot have one whole GPU at the same time.
-		h.expectDone(two)
+	if !h.WholeGPUsOnly { // Two programs cannot use one whole GPU at the same time.
+		h.expectDone(longRunning)
 	}
-	h.expectDone(one)
+	h.expectDone(failing)
 	x := h.awaitExit(o, 1)
 	h.require(x.Code == 3, "the first ended with %+v; want code 3", x)
 	for _, x := range h.recorder.snapshot() {
 		h.require(x.kind != "ended" || x.want.Program == 1, "the second ended with the first")
 	}
-	if h.Whole {
-		h.expectDone(two)
+	if h.WholeGPUsOnly {
+		h.expectDone(longRunning)
 	}
 	h.free(o)
 	h.awaitExit(o, 2)
@@ -177,15 +178,15 @@ func checkAuxiliaryPrograms(h *harness) {
 // checkSlowStart requires progress reports during a slow start, because the engine times out after 30 s of
 // silence.
 func checkSlowStart(h *harness) {
-	h.Slow(40 * time.Second)
-	defer h.Slow(0)
+	h.SetStartDelay(40 * time.Second)
+	defer h.SetStartDelay(0)
 	o := h.newOwner()
 	start := h.programRequest(work.Start, o, h.RunCommand)
 	h.expectDone(h.sliceRequest(work.Carve, o, 500))
 	last := time.Now()
 	h.expectDone(start)
 	for _, x := range h.recorder.snapshot() {
-		if x.want.Do == work.Start {
+		if x.want.Action == work.Start {
 			h.require(x.at.Sub(last) <= 10*time.Second, "its start was silent for %s", x.at.Sub(last))
 			last = x.at
 		}

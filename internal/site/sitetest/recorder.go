@@ -12,11 +12,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// report is one call of site.Reports.
+// report records one call of site.Reports, through which a site (an execution backend) reports to the server.
 type report struct {
 	kind string // inventory, done, failed, progress, ended
 	at   time.Time
-	want work.Want
+	want work.Command
 	err  error
 	exit work.Exit
 	inv  driver.Inventory
@@ -55,7 +55,7 @@ func (h *harness) awaitReport(from int, what string, match func(report) bool) re
 	for {
 		h.recorder.mu.Lock()
 		all := h.recorder.all
-		news := h.recorder.changed
+		changed := h.recorder.changed
 		h.recorder.mu.Unlock()
 		for ; from < len(all); from++ {
 			if match(all[from]) {
@@ -63,7 +63,7 @@ func (h *harness) awaitReport(from int, what string, match func(report) bool) re
 			}
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-ctx.Done():
 			h.require(false, "no %s was reported within %s: %v", what, reportTimeout, ctx.Err())
 		}
@@ -80,17 +80,19 @@ func (r *recorder) ReportUsage([]driver.Sample, time.Duration) {}
 func (r *recorder) ReportPrograms([]work.Owner) {}
 
 // Done implements site.Reports.
-func (r *recorder) Done(w work.Want, _ []string) { r.add(report{kind: "done", want: w}) }
+func (r *recorder) Done(w work.Command, _ []string) { r.add(report{kind: "done", want: w}) }
 
 // Progress implements site.Reports.
-func (r *recorder) Progress(w work.Want, _ string) { r.add(report{kind: "progress", want: w}) }
+func (r *recorder) Progress(w work.Command, _ string) { r.add(report{kind: "progress", want: w}) }
 
 // Failed implements site.Reports.
-func (r *recorder) Failed(w work.Want, err error) { r.add(report{kind: "failed", want: w, err: err}) }
+func (r *recorder) Failed(w work.Command, err error) {
+	r.add(report{kind: "failed", want: w, err: err})
+}
 
 // Ended implements site.Reports.
 func (r *recorder) Ended(o work.Owner, program int, x work.Exit) error {
-	r.add(report{kind: "ended", want: work.Want{Owner: o, Program: program}, exit: x})
+	r.add(report{kind: "ended", want: work.Command{Owner: o, Program: program}, exit: x})
 	if r.rejectExits.Load() {
 		return errors.New("the journal is unavailable")
 	}

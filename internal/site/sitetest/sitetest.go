@@ -1,4 +1,5 @@
-// Package sitetest is the conformance suite that every site passes.
+// Package sitetest is the conformance suite for sites: the backends, local or Kubernetes, that allocate GPU slices and
+// run tasks' programs on the scheduler's requests (work.Command).
 //
 // It makes a few slices and runs a few programs, in real time or in a synctest bubble; its own cost
 // does not matter.
@@ -20,16 +21,16 @@ import (
 // Fixture is a site under test, with hooks for fault injection. It must have two hosts, each with an unpartitioned
 // GPU. Checks that need a nil hook are skipped.
 type Fixture struct {
-	Site        site.Site
-	RunCommand  []string // a command that runs until it is stopped
-	FailCommand []string // a command that exits immediately with code 3
-	Whole       bool     // the site supports only whole GPUs, and cannot suspend
+	Site          site.Site
+	RunCommand    []string // a command that runs until it is stopped
+	FailCommand   []string // a command that exits immediately with code 3
+	WholeGPUsOnly bool     // the site supports only whole GPUs, and cannot suspend
 
-	Break            func(on bool)              // makes querying and stopping programs fail
-	Lose             func(o work.Owner)         // removes a program and all its state
-	Mute             func(host string, on bool) // makes a host unreachable
+	SetRunnerBroken  func(on bool)              // makes querying and stopping programs fail
+	LoseProgram      func(o work.Owner)         // removes a program and all its state
+	SetUnreachable   func(host string, on bool) // makes a host unreachable
 	PartialInventory func(on bool)              // makes the inventory partial
-	Slow             func(t time.Duration)      // delays starts
+	SetStartDelay    func(t time.Duration)      // delays starts
 }
 
 // Check is one conformance test. It returns an error instead of failing a test, so that mutation tests can show
@@ -43,20 +44,20 @@ type Check struct {
 // Checks returns all conformance tests.
 func Checks() []Check {
 	always := func(Fixture) bool { return true }
-	suspends := func(p Fixture) bool { return !p.Whole }
+	suspends := func(p Fixture) bool { return !p.WholeGPUsOnly }
 	return []Check{
 		{"repeated requests are idempotent", always, withHarness(checkIdempotence)},
 		{"stale requests are rejected", always, withHarness(checkStaleRequests)},
 		{"a stopped program never starts", always, withHarness(checkStopBeforeStart)},
-		{"a failed stop frees no slices", func(p Fixture) bool { return p.Break != nil }, withHarness(checkErrorsFreeNothing)},
+		{"a failed stop frees no slices", func(p Fixture) bool { return p.SetRunnerBroken != nil }, withHarness(checkErrorsFreeNothing)},
 		{"slices are held until they are freed", suspends, withHarness(checkSlicesHeldUntilFreed)},
-		{"an unreachable host keeps its programs", func(p Fixture) bool { return p.Mute != nil }, withHarness(checkUnreachableHost)},
+		{"an unreachable host keeps its programs", func(p Fixture) bool { return p.SetUnreachable != nil }, withHarness(checkUnreachableHost)},
 		{"a partial inventory is marked", func(p Fixture) bool { return p.PartialInventory != nil }, withHarness(checkPartialInventory)},
-		{"a missing program is reported as lost", func(p Fixture) bool { return p.Lose != nil }, withHarness(checkLostProgram)},
+		{"a missing program is reported as lost", func(p Fixture) bool { return p.LoseProgram != nil }, withHarness(checkLostProgram)},
 		{"an unstored exit is reported again", always, withHarness(checkUnstoredExit)},
 		{"a program keeps its identity when its slices change", suspends, withHarness(checkResumeOnNewSlices)},
 		{"auxiliary programs share a lease", always, withHarness(checkAuxiliaryPrograms)},
-		{"a slow start reports progress", func(p Fixture) bool { return p.Slow != nil }, withHarness(checkSlowStart)},
+		{"a slow start reports progress", func(p Fixture) bool { return p.SetStartDelay != nil }, withHarness(checkSlowStart)},
 	}
 }
 
@@ -89,7 +90,7 @@ type harness struct {
 	recorder *recorder
 	hosts    []gpu.HostInfo
 	revision uint64
-	next     work.TaskID
+	lastTask work.TaskID
 }
 
 // violation is the panic value that aborts a check.
@@ -102,7 +103,7 @@ func withHarness(check func(*harness)) func(context.Context, Fixture) error {
 		h.watch()
 		defer func() {
 			r := recover()
-			if v, broken := r.(violation); broken {
+			if v, ok := r.(violation); ok {
 				err = v.error
 			} else if r != nil {
 				panic(r)
@@ -135,58 +136,58 @@ func (h *harness) watch() {
 }
 
 func (h *harness) newOwner() work.Owner {
-	h.next++
-	return work.Owner{Task: h.next, Epoch: 1}
+	h.lastTask++
+	return work.Owner{Task: h.lastTask, Epoch: 1}
 }
 
 // sliceRequest builds a request for a share of the first GPU, or for all of it if the site has only whole GPUs.
-func (h *harness) sliceRequest(do work.Do, o work.Owner, milli int) work.Want {
+func (h *harness) sliceRequest(do work.Action, o work.Owner, milli int) work.Command {
 	h.revision++
 	host := h.hosts[0]
 	slice := work.Slice{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: 1000}}
-	if h.Whole {
+	if h.WholeGPUsOnly {
 		slice = work.Slice{Mode: gpu.ModeWhole, Milli: 1000}
 	}
-	return work.Want{Do: do, Revision: h.revision, Site: host.Driver, Host: host.Name, Owner: o, Tenant: "a", GPUIDs: []string{host.GPUs[0].ID},
+	return work.Command{Action: do, Revision: h.revision, Site: host.Driver, Host: host.Name, Owner: o, Tenant: "a", GPUIDs: []string{host.GPUs[0].ID},
 		Slices: []work.Slice{slice}}
 }
 
 // programRequest builds a request for a program on an owner's slices.
-func (h *harness) programRequest(do work.Do, o work.Owner, command []string) work.Want {
+func (h *harness) programRequest(do work.Action, o work.Owner, command []string) work.Command {
 	w := h.sliceRequest(do, o, 500)
-	w.On = o
+	w.RunsOn = o
 	w.Devices = []string{h.hosts[0].GPUs[0].ID}
 	w.Spec = &work.Spec{Tenant: "a", Pool: "p", Command: command}
 	return w
 }
 
 // expectDone sends requests that must succeed.
-func (h *harness) expectDone(all ...work.Want) {
+func (h *harness) expectDone(all ...work.Command) {
 	for _, w := range all {
 		x := h.send(w)
-		h.require(x.kind == "done", "%s %s: want it done, and it is %q: %v", w.Do, w.Owner, x.kind, x.err)
+		h.require(x.kind == "done", "%s %s: want it done, and it is %q: %v", w.Action, w.Owner, x.kind, x.err)
 	}
 }
 
 // expectFailed sends a request that must be accepted and then fail.
-func (h *harness) expectFailed(why string, w work.Want) {
+func (h *harness) expectFailed(reason string, w work.Command) {
 	x := h.send(w)
-	h.require(x.kind == "failed", "%s %s was %s; want it to fail, as %s", w.Do, w.Owner, x.kind, why)
+	h.require(x.kind == "failed", "%s %s was %s; want it to fail, as %s", w.Action, w.Owner, x.kind, reason)
 }
 
 // expectStale sends requests that must be rejected as stale.
-func (h *harness) expectStale(all ...work.Want) {
+func (h *harness) expectStale(all ...work.Command) {
 	for _, w := range all {
-		h.require(h.Site.Want(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale", w.Do, w.Owner, w.Revision)
+		h.require(h.Site.Want(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale", w.Action, w.Owner, w.Revision)
 	}
 }
 
-func (h *harness) send(w work.Want) report {
+func (h *harness) send(w work.Command) report {
 	from := h.recorder.count()
 	err := h.Site.Want(w)
-	h.require(err == nil, "%s %s was rejected: %v", w.Do, w.Owner, err)
-	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", w.Do, w.Owner), func(x report) bool {
-		return x.kind != "progress" && x.want.Do == w.Do && x.want.Owner == w.Owner && x.want.Program == w.Program
+	h.require(err == nil, "%s %s was rejected: %v", w.Action, w.Owner, err)
+	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", w.Action, w.Owner), func(x report) bool {
+		return x.kind != "progress" && x.want.Action == w.Action && x.want.Owner == w.Owner && x.want.Program == w.Program
 	})
 }
 
@@ -230,8 +231,8 @@ func (h *harness) expectCapacity(o work.Owner, milli int) {
 }
 
 // expectNoExit requires that no program has been reported as ended.
-func (h *harness) expectNoExit(truth string) {
+func (h *harness) expectNoExit(detail string) {
 	for _, x := range h.recorder.snapshot() {
-		h.require(x.kind != "ended", "%s is reported as exited, %s", x.want.Owner, truth)
+		h.require(x.kind != "ended", "%s is reported as exited, %s", x.want.Owner, detail)
 	}
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Archive stores the output of members that run elsewhere, such as in pods, in the files that a
-// shim would write. Its size is bounded, because it shares a volume with the journal.
+// Archive stores the output of task members that run elsewhere, such as in pods, in the same format as local logs. Its
+// size is bounded, because it shares a volume with the journal.
 type Archive struct {
 	root  string
-	limit int64 // bytes in all; a member keeps at most a quarter
+	limit int64 // total bytes; one member may use at most a quarter
 
 	mu       sync.Mutex
 	open     map[runner.ID]*Recording
@@ -29,9 +29,9 @@ type Archive struct {
 }
 
 const (
-	archiveParts = 256      // files of which a full archive consists
-	memberCost   = 16 << 10 // bytes that a member's directory and partly filled blocks take
-	fileComplete = "complete"
+	archiveSegments = 256      // the number of segment files in a full archive
+	memberOverhead  = 16 << 10 // bytes that a member's directory and partly filled blocks take
+	fileComplete    = "complete"
 )
 
 // OpenArchive opens the archive in a directory, which is created with the first recording.
@@ -41,14 +41,14 @@ func OpenArchive(root string, limit int64) (*Archive, error) {
 		return nil, fmt.Errorf("cannot read the directory of task output: %w", err)
 	}
 	a := &Archive{root: root, limit: limit, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
-	changed := map[runner.ID]time.Time{}
+	modTime := map[runner.ID]time.Time{}
 	for _, id := range ids {
 		if info, err := os.Lstat(a.dir(id)); err == nil {
 			a.measure(id)
-			a.finished, changed[id] = append(a.finished, id), info.ModTime()
+			a.finished, modTime[id] = append(a.finished, id), info.ModTime()
 		}
 	}
-	slices.SortFunc(a.finished, func(x, y runner.ID) int { return cmp.Or(changed[x].Compare(changed[y]), cmp.Compare(x.Task, y.Task)) })
+	slices.SortFunc(a.finished, func(x, y runner.ID) int { return cmp.Or(modTime[x].Compare(modTime[y]), cmp.Compare(x.Task, y.Task)) })
 	return a, nil
 }
 
@@ -73,7 +73,7 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
-	r.out = NewWriter(a.dir(id), a.limit/archiveParts, archiveParts/4-1)
+	r.out = NewWriter(a.dir(id), a.limit/archiveSegments, archiveSegments/4-1)
 	r.out.offset = a.measure(id)
 	a.open[id] = r
 	a.finished = slices.DeleteFunc(a.finished, func(x runner.ID) bool { return x == id })
@@ -105,7 +105,7 @@ func (r *Recording) StartAt(offset int64) {
 	r.out.offset = offset
 }
 
-// Pace is Writer.Pace.
+// Pace sets whether writes wait for a foreground reader; see Writer.Pace.
 func (r *Recording) Pace(on bool) { r.out.Pace(on) }
 
 // MarkGap records that an unknown amount of output is missing, as a gap of one byte.
@@ -117,11 +117,11 @@ func (r *Recording) MarkGap() {
 	w.rotate()
 }
 
-// Close ends a recording. One that is not complete can be continued, also by another server.
+// Close ends a recording. Unless complete is set, Record can continue it later, even in another server process.
 func (r *Recording) Close(complete bool) {
 	r.out.Close()
 	if complete {
-		_ = os.WriteFile(filepath.Join(r.out.dir, fileComplete), nil, 0o600) // without it, the recording is checked once more
+		_ = os.WriteFile(filepath.Join(r.out.dir, fileComplete), nil, 0o600) // On error, the recording just counts as incomplete.
 	}
 	a := r.archive
 	a.mu.Lock()
@@ -134,8 +134,8 @@ func (r *Recording) Close(complete bool) {
 
 // measure updates the size of a member, and returns the offset of the end of its output.
 func (a *Archive) measure(id runner.ID) (end int64) {
-	parts, _ := segments(a.dir(id)) // what cannot be listed cannot be removed either
-	a.sizes[id] = memberCost
+	parts, _ := segments(a.dir(id)) // On error, count no segments: trim could not remove them anyway.
+	a.sizes[id] = memberOverhead
 	for _, p := range parts {
 		if info, err := os.Stat(p.path); err == nil {
 			a.sizes[id] += info.Size()
@@ -148,17 +148,17 @@ func (a *Archive) measure(id runner.ID) (end int64) {
 	return end
 }
 
-// trim keeps the archive within its limit after a member has grown. The oldest finished members go
-// first, while those take more than half. Then the largest members lose their oldest output.
+// trim keeps the archive within its limit after a member's log has grown. While finished members use more than half of
+// the limit, it deletes their logs, oldest first. Then it deletes the oldest segments of the largest logs.
 func (a *Archive) trim(grown runner.ID) {
 	a.measure(grown)
 	for {
-		var total, ofOpen int64
+		var total, openBytes int64
 		largest := grown
 		for id, size := range a.sizes { // order: any of the largest will do
 			total += size
 			if a.open[id] != nil {
-				ofOpen += size
+				openBytes += size
 			}
 			if size > a.sizes[largest] {
 				largest = id
@@ -167,8 +167,8 @@ func (a *Archive) trim(grown runner.ID) {
 		if total <= a.limit {
 			return
 		}
-		if total-ofOpen > a.limit/2 {
-			_ = os.RemoveAll(a.dir(a.finished[0])) // the next server tries again
+		if total-openBytes > a.limit/2 {
+			_ = os.RemoveAll(a.dir(a.finished[0])) // On error, it is counted again after a restart.
 			delete(a.sizes, a.finished[0])
 			a.finished = a.finished[1:]
 			continue

@@ -10,9 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// A foreground reader holds a shared flock on the segment that it reads, and a paced writer begins the next segment
-// only when that reader is in the newest quarter of the log. The older segments cover what is still on its way to the
-// client, which may ask for it again after a broken connection. The kernel releases the lock of a server that is killed.
+// Pacing is back-pressure that keeps log rotation from deleting output before a foreground reader (an attached client)
+// has seen it. That reader holds a shared flock on the segment that it is reading, and a paced writer starts the next
+// segment only once the reader is in the newest quarter of the log. The older segments hold output that may still be in
+// transit, which the client can request again after a broken connection. If the reading server is killed, the kernel
+// releases its lock.
 
 // readerTimeout is how long a paced writer waits for a foreground reader to connect or reconnect.
 const readerTimeout = 30 * time.Second
@@ -28,21 +30,21 @@ func (w *Writer) Pace(on bool) {
 func (w *Writer) mustWait() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.paced && !w.lost && w.offset-w.begin >= w.size
+	return w.paced && !w.lastWriteFailed && w.offset-w.begin >= w.segmentSize
 }
 
 // awaitReader returns when the next write cannot delete output that a foreground reader needs, or there is no such reader.
 func (w *Writer) awaitReader() {
-	seen := time.Now()
+	readerLastSeen := time.Now()
 	for pause := time.Millisecond; w.mustWait(); pause = min(pause*5/4, 100*time.Millisecond) {
 		all, _ := segments(w.dir) // If it fails, the reader counts as absent.
 		slowest := slices.IndexFunc(all, segment.inUse)
 		if slowest >= 0 {
-			seen, w.readerGone = time.Now(), false
-		} else if time.Since(seen) >= readerTimeout {
+			readerLastSeen, w.readerGone = time.Now(), false
+		} else if time.Since(readerLastSeen) >= readerTimeout {
 			w.readerGone = true
 		}
-		if w.readerGone || slowest >= max(0, len(all)-1-w.keep/4) {
+		if w.readerGone || slowest >= max(0, len(all)-1-w.keepSegments/4) {
 			return
 		}
 		time.Sleep(pause)

@@ -32,9 +32,9 @@ func Open(ctx context.Context, dir string, o runner.LogOptions, wait WaitFunc) (
 			return nil, err
 		}
 	}
-	if o.Last > 0 && len(all) > 0 {
+	if o.TailBytes > 0 && len(all) > 0 {
 		last := all[len(all)-1]
-		l.offset = max(l.offset, last.begin+last.size()-o.Last)
+		l.offset = max(l.offset, last.begin+last.size()-o.TailBytes)
 	}
 	l.ctx, l.cancel = context.WithCancel(ctx)
 	context.AfterFunc(l.ctx, l.release)
@@ -48,12 +48,12 @@ type reader struct {
 	dir    string
 	wait   WaitFunc
 
-	foreground bool // see Pace
+	foreground bool // the writer waits for this reader; see Writer.Pace
 
 	mu     sync.Mutex // guards the files
 	offset int64      // of the next byte
 	file   *os.File
-	marks  *os.File // nil if the segment has none
+	marks  *os.File // lists the segment's standard error ranges; nil if there is no such file
 	begin  int64    // the offset of file's first byte
 
 	last   int64 // the offset of the bytes that were read last
@@ -127,12 +127,12 @@ func (l *reader) openNext() (bool, error) {
 	if err != nil || len(all) == 0 {
 		return false, err
 	}
-	l.alignFormat1(all)
+	l.alignLegacySegments(all)
 	i := len(all) - 1
 	for i > 0 && all[i].begin > l.offset {
 		i--
 	}
-	if i < len(all)-1 && all[i].begin+all[i].size() <= l.offset { // What followed it could not be stored.
+	if i < len(all)-1 && all[i].begin+all[i].size() <= l.offset { // The offset is in a gap of lost output, so skip to the next segment.
 		i++
 	}
 	p := all[i]
@@ -147,9 +147,9 @@ func (l *reader) openNext() (bool, error) {
 		return false, err
 	}
 	if l.foreground {
-		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // Without the lock the writer goes on, and a gap is reported.
+		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // On error the writer does not wait, and lost output shows as a gap.
 	}
-	if p.begin > l.offset { // The segment may be empty, and then only Last shows the gap.
+	if p.begin > l.offset { // Let Last reveal the gap even if the new segment is empty.
 		l.last = p.begin
 	}
 	l.closeFiles()
@@ -186,7 +186,7 @@ func (l *reader) readMark(i int) mark {
 
 // tail returns the offset of the last lines of a log. It reads backwards, and only as far as it must.
 func tail(all []segment, lines int) (at int64, err error) {
-	text := false
+	foundEnd := false
 	for _, p := range slices.Backward(all) {
 		f, err := os.Open(p.path)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -196,8 +196,8 @@ func tail(all []segment, lines int) (at int64, err error) {
 			return 0, err
 		}
 		end, err := f.Seek(0, io.SeekEnd)
-		if !text && end > 0 {
-			text = true
+		if !foundEnd && end > 0 {
+			foundEnd = true
 			end-- // A final newline does not begin a line.
 		}
 		var from int64
@@ -212,7 +212,8 @@ func tail(all []segment, lines int) (at int64, err error) {
 	return at, nil
 }
 
-// scanBack returns where in a file the last lines before end begin, and how many of them it lacks.
+// scanBack searches backwards from end for the given number of lines. It returns the offset at which they begin, and
+// how many are still missing if it reaches the start of the file first.
 func scanBack(f io.ReaderAt, end int64, lines int) (from int64, left int, err error) {
 	var block [32 << 10]byte
 	for end > 0 {

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// The files' names are these words, a dash, and the offset at which the segment begins.
+// A segment's files are named PREFIX-OFFSET, where OFFSET is the position of its first byte in the whole output.
 const (
 	fileLog   = "log"
 	fileMarks = "err"
@@ -20,11 +20,11 @@ const (
 // fileSpare is an empty file that can become a segment when a full disk allows no new file.
 const fileSpare = ".spare"
 
-// segment is one file of output, with its file of marks.
+// segment is one file of output. Its marks file lists the byte ranges that are standard error.
 type segment struct {
 	path, marks string
 	begin       int64       // the offset of its first byte
-	format1     fs.FileInfo // nil unless a shim of 0.1.0 wrote it
+	legacyInfo  fs.FileInfo // set only for a file in the format of release 0.1.0
 }
 
 func segmentAt(dir string, offset int64) segment {
@@ -45,15 +45,15 @@ func (s segment) size() int64 {
 
 // Size returns the bytes of output that are stored in a directory.
 func Size(dir string) (sum int64) {
-	all, _ := segments(dir) // What cannot be listed cannot be discarded either.
+	all, _ := segments(dir) // On error, report 0: Discard could not free anything either.
 	for _, s := range all {
 		sum += s.size()
 	}
 	return sum
 }
 
-// Discard deletes the output of a member that has ended, unless a foreground reader still needs it. An empty segment
-// stays at its end, so that readers find a gap and not an empty log.
+// Discard deletes the output of a task member that has ended, unless an attached client is still reading it. It leaves
+// an empty segment at the final offset, so that readers see missing output rather than an empty log.
 func Discard(dir string) error {
 	all, err := segments(dir)
 	if len(all) == 0 || slices.ContainsFunc(all, segment.inUse) {
@@ -66,7 +66,7 @@ func Discard(dir string) error {
 	}
 	for _, s := range all {
 		if s.path != end.path {
-			_ = s.remove() // Of the last one, only the marks are left.
+			_ = s.remove() // The last segment's log file was renamed, so that removal fails.
 		}
 	}
 	return nil
@@ -79,14 +79,14 @@ func segments(dir string) (out []segment, err error) {
 		return nil, err
 	}
 	for _, e := range entries {
-		if at, is := strings.CutPrefix(e.Name(), fileLog+"-"); is {
-			if n, err := strconv.ParseInt(at, 10, 64); err == nil {
+		if offset, ok := strings.CutPrefix(e.Name(), fileLog+"-"); ok {
+			if n, err := strconv.ParseInt(offset, 10, 64); err == nil {
 				out = append(out, segmentAt(dir, n))
 			}
 		}
 	}
 	if len(out) == 0 {
-		return format1Segments(dir, entries), nil
+		return legacySegments(dir, entries), nil
 	}
 	slices.SortFunc(out, func(a, b segment) int { return cmp.Compare(a.begin, b.begin) })
 	return out, nil
@@ -100,9 +100,10 @@ func LastFile(dir string) string {
 	return ""
 }
 
-// format1Segments lists the log files of a shim of 0.1.0, the oldest first. It writes to the file log, and
-// renames that to log-TIMESTAMP when it is full. So offsets count from the oldest file that is left.
-func format1Segments(dir string, entries []fs.DirEntry) (parts []segment) {
+// legacySegments lists log files in the format of release 0.1.0, oldest first. That release writes to the file "log",
+// and renames it to log-TIMESTAMP when it is full. The names hold no offsets, so offsets are counted from the oldest
+// remaining file.
+func legacySegments(dir string, entries []fs.DirEntry) (parts []segment) {
 	var names []string
 	for _, e := range entries { // sorted by name, and so by time
 		if strings.HasPrefix(e.Name(), fileLog+"-") {
@@ -112,25 +113,25 @@ func format1Segments(dir string, entries []fs.DirEntry) (parts []segment) {
 	at := int64(0)
 	for _, name := range append(names, fileLog) {
 		if info, err := os.Stat(filepath.Join(dir, name)); err == nil {
-			parts = append(parts, segment{path: filepath.Join(dir, name), begin: at, format1: info})
+			parts = append(parts, segment{path: filepath.Join(dir, name), begin: at, legacyInfo: info})
 			at += info.Size()
 		}
 	}
 	return parts
 }
 
-// alignFormat1 keeps the reader's position valid after the shim has deleted old files, which moves
-// the positions of the others. The open file is the fixed point.
-func (l *reader) alignFormat1(parts []segment) {
-	if l.file == nil || parts[0].format1 == nil {
+// alignLegacySegments keeps the reader's position valid in a 0.1.0 log, where deleting an old file changes the computed
+// offsets of the rest. It shifts the segments so that the reader's open file keeps its offset.
+func (l *reader) alignLegacySegments(parts []segment) {
+	if l.file == nil || parts[0].legacyInfo == nil {
 		return
 	}
 	open, err := l.file.Stat()
 	if err != nil {
 		return
 	}
-	shift := l.begin + open.Size() // it was deleted too: go on with the oldest that is left
-	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.format1, open) }); i >= 0 {
+	shift := l.begin + open.Size() // If the open file was deleted too, continue with the oldest remaining one.
+	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.legacyInfo, open) }); i >= 0 {
 		shift = l.begin - parts[i].begin
 	}
 	for i := range parts {

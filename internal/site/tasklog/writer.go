@@ -1,9 +1,9 @@
-// Package tasklog stores a member's standard output and standard error in the order of writing, in
-// segments of bounded size. The file log-N begins with byte N of the output, and err-N lists its ranges
-// that are standard error. Readers also accept the files of 0.1.0, whose shims outlive an upgrade.
+// Package tasklog stores a task member's standard output and standard error in the order of writing, in segments of
+// bounded size. The file log-N begins with byte N of the output, and err-N lists the ranges of it that are standard
+// error (marks). Readers also accept the format of release 0.1.0, because tasks keep running across an upgrade.
 //
-// A shim writes the log of a local process, and the server that of a pod (Archive). The server reads
-// both. All of that runs as the server's user: a task's user cannot open these files.
+// The log of a local process is written by its shim (supervisor process), and the log of a pod by the server (see
+// Archive). The server reads both. Both run as the server's user, so a task's user cannot open these files.
 package tasklog
 
 import (
@@ -17,28 +17,29 @@ import (
 
 // Writer appends to a log, and deletes its oldest segments. It is safe for concurrent use.
 type Writer struct {
-	dir  string
-	size int64 // at which a segment is full
-	keep int   // how many full segments are kept
+	dir          string
+	segmentSize  int64 // bytes
+	keepSegments int   // how many full segments are kept
 
 	pacing     sync.Mutex // held by a Stream while it waits for the reader and writes
-	readerGone bool       // the last wait for a reader was in vain; guarded by pacing
+	readerGone bool       // the last wait for a reader timed out; guarded by pacing
 
-	mu          sync.Mutex
-	subscribers map[chan struct{}]bool
-	log, marks  *os.File // of the current segment; nil before the first write, and after one that failed
-	begin       int64    // the offset of the current segment
-	offset      int64    // the offset of the next byte
-	lastMark    mark
-	markCount   int64 // in the current segment
-	lost        bool  // the last write was not stored in full
-	paced       bool  // see Pace
+	mu              sync.Mutex
+	subscribers     map[chan struct{}]bool
+	log, marks      *os.File // of the current segment; nil before the first write, and after one that failed
+	begin           int64    // the offset of the current segment
+	offset          int64    // the offset of the next byte
+	lastMark        mark
+	markCount       int64 // in the current segment
+	lastWriteFailed bool  // the last write was not stored in full
+	paced           bool  // writes wait for an attached client to catch up; see Pace
 }
 
-// NewWriter returns a Writer that begins a segment every size bytes, and keeps that many earlier ones.
+// NewWriter returns a Writer that starts a new segment every size bytes, and retains keep full segments besides the
+// current one.
 func NewWriter(dir string, size int64, keep int) *Writer {
-	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600) // Only a gap at the very end needs it.
-	return &Writer{dir: dir, size: size, keep: keep, subscribers: map[chan struct{}]bool{}}
+	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600) // Best effort: Close needs it only if the last write failed.
+	return &Writer{dir: dir, segmentSize: size, keepSegments: keep, subscribers: map[chan struct{}]bool{}}
 }
 
 // mark is a range of offsets that is standard error. It is stored as two little-endian 64-bit numbers.
@@ -59,16 +60,16 @@ func (w *Writer) writePaced(b []byte, stderr bool) (rotated bool) {
 	return w.write(b, stderr)
 }
 
-// write reports whether the current segment was full.
+// write appends b and notifies subscribers. It reports whether the current segment was full, which causes a rotation.
 func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	rotated = w.offset-w.begin >= w.size
+	rotated = w.offset-w.begin >= w.segmentSize
 	if w.log == nil || rotated {
 		w.rotate()
 	}
 	stored := w.store(b, stderr)
-	if w.lost = stored < len(b); w.lost && w.log != nil { // A segment has no holes, so the next write begins another.
+	if w.lastWriteFailed = stored < len(b); w.lastWriteFailed && w.log != nil { // A segment has no holes, so the next write begins another.
 		w.closeFiles()
 		w.log = nil
 		if w.offset == w.begin && stored == 0 { // Empty segments would push out those with output.
@@ -96,7 +97,7 @@ func (w *Writer) store(b []byte, stderr bool) int {
 			return 0
 		}
 	}
-	n, _ := w.log.Write(b) // A nil file takes nothing.
+	n, _ := w.log.Write(b) // If w.log is nil, n is 0.
 	return n
 }
 
@@ -132,8 +133,8 @@ func (w *Writer) endMark(to int64) error {
 	return err
 }
 
-// rotate begins a segment and deletes the oldest. If it fails, the current one grows on. The file of
-// marks is created first, because a reader looks for it only once.
+// rotate starts a new segment and deletes the oldest ones. If it fails, the current segment keeps growing. The marks
+// file is created first, because a reader looks for it only once.
 func (w *Writer) rotate() {
 	next := segmentAt(w.dir, w.offset)
 	marks, err := os.OpenFile(next.marks, os.O_CREATE|os.O_WRONLY, 0o600)
@@ -148,20 +149,21 @@ func (w *Writer) rotate() {
 	w.closeFiles()
 	w.log, w.marks, w.begin, w.markCount = log, marks, w.offset, 0
 	all, _ := segments(w.dir) // What is not deleted now is deleted at the next rotation.
-	for _, old := range all[:max(0, len(all)-1-w.keep)] {
+	for _, old := range all[:max(0, len(all)-1-w.keepSegments)] {
 		_ = old.remove()
 	}
 }
 
 func (w *Writer) closeFiles() { _, _ = w.log.Close(), w.marks.Close() }
 
-// Close closes the current segment. If the end of the output was lost, an empty segment records where it was.
+// Close closes the current segment. If the last write failed, it leaves an empty segment at the final offset, so that
+// readers can tell that output is missing.
 func (w *Writer) Close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.closeFiles()
 	spare := filepath.Join(w.dir, fileSpare)
-	if w.lost {
+	if w.lastWriteFailed {
 		_ = os.Rename(spare, segmentAt(w.dir, w.offset).path)
 	}
 	_ = os.Remove(spare)

@@ -17,8 +17,8 @@ func Equal[T any](t testing.TB, name string, got, want T) {
 	}
 }
 
-// Contains fails a test unless a value, such as an error, prints with want in it. If want is empty, the value must be
-// nil or empty.
+// Contains fails a test unless fmt.Sprint(got) contains want. If want is empty, got must be nil or print as an empty
+// string.
 func Contains(t testing.TB, name string, got any, want string) {
 	t.Helper()
 	text := ""

@@ -20,7 +20,8 @@ func isDependencyRefusal(err error) bool {
 	return ok && refused.Field == work.FieldDependencies
 }
 
-// setDependencies translates --dependency. Only singleton, after and array elements need API calls.
+// setDependencies translates --dependency into spec. It calls the API only for the types "singleton" and "after", and
+// for references to array elements.
 func (c *invocation) setDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec, text string) error {
 	if strings.Contains(text, "?") {
 		return fmt.Errorf("%salternatives with ? are not supported: use afterany, and test the outcome in the script", dependencyProblem)

@@ -23,16 +23,16 @@ type field[T any] struct {
 	value  func(T) string
 }
 
-// constant is the value of a field that gpupool has no counterpart for.
+// constant returns a value function that ignores the row, for Slurm fields that gpupool has no counterpart for.
 func constant[T any](value string) func(T) string { return func(T) string { return value } }
 
 // column is a field in a format.
 type column[T any] struct {
 	field[T]
-	width  int // 0 means no padding or truncation
-	fit    bool
-	right  bool
-	suffix string
+	width      int // 0 means no padding or truncation
+	autoWidth  bool
+	alignRight bool
+	suffix     string
 }
 
 // format is a parsed --format or --Format.
@@ -67,7 +67,7 @@ func parseLetterFormat[T any](text string, fields []field[T]) (format[T], error)
 	for _, part := range parts[1:] {
 		var c column[T]
 		rest := part
-		rest, c.fit = strings.CutPrefix(rest, "#")
+		rest, c.autoWidth = strings.CutPrefix(rest, "#")
 		rest = c.parseWidth(rest)
 		i := slices.IndexFunc(fields, func(f field[T]) bool { return rest != "" && f.letter == rest[0] })
 		if i < 0 {
@@ -106,7 +106,7 @@ const maxWidth = 4096
 
 // parseWidth reads [.][WIDTH] and returns the rest.
 func (c *column[T]) parseWidth(text string) string {
-	text, c.right = strings.CutPrefix(text, ".")
+	text, c.alignRight = strings.CutPrefix(text, ".")
 	text = strings.TrimPrefix(text, "-") // Left alignment is the default.
 	rest := strings.TrimLeft(text, "0123456789")
 	width, _ := strconv.Atoi(strings.TrimSuffix(text, rest))
@@ -116,7 +116,7 @@ func (c *column[T]) parseWidth(text string) string {
 
 func (f format[T]) print(to io.Writer, rows []T, header bool) error {
 	for i := range f.columns {
-		if c := &f.columns[i]; c.fit {
+		if c := &f.columns[i]; c.autoWidth {
 			c.width = len(c.header)
 			for _, row := range rows {
 				c.width = max(c.width, len(c.value(row)))
@@ -127,7 +127,7 @@ func (f format[T]) print(to io.Writer, rows []T, header bool) error {
 	line := func(text func(column[T]) string) {
 		fmt.Fprint(w, f.prefix)
 		for _, c := range f.columns {
-			fmt.Fprint(w, pad(text(c), c.width, c.right)+c.suffix)
+			fmt.Fprint(w, pad(text(c), c.width, c.alignRight)+c.suffix)
 		}
 		fmt.Fprintln(w)
 	}
@@ -155,7 +155,8 @@ func pad(text string, width int, right bool) string {
 	}
 }
 
-// printable keeps names and comments from breaking a line or controlling the terminal.
+// printable replaces control characters with '?', so that job names and comments cannot break a line or control the
+// terminal.
 func printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {

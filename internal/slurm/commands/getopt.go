@@ -10,10 +10,10 @@ import (
 
 // option is one entry of a command's option table.
 type option struct {
-	short    string
-	names    []string // the canonical name first
-	value    bool
-	optional bool // the value may be omitted, and must be attached if it is given
+	short      string
+	names      []string // the canonical name first
+	takesValue bool
+	optional   bool // the value may be omitted, and must be attached if it is given
 }
 
 // optionTable parses command lines as getopt_long does, which pflag does not: long options may be
@@ -27,7 +27,7 @@ func newOptionTable(spec string) optionTable {
 	for word := range strings.FieldsSeq(spec) {
 		var o option
 		word, o.optional = strings.CutSuffix(word, "?")
-		word, o.value = strings.CutSuffix(word, "=")
+		word, o.takesValue = strings.CutSuffix(word, "=")
 		if short, long, ok := strings.Cut(word, ","); ok {
 			o.short, word = short, long
 		}
@@ -72,9 +72,9 @@ func (t optionTable) parseLong(word string, rest []string) (job.Options, []strin
 	switch {
 	case err != nil:
 		return nil, nil, err
-	case attached && !o.value:
+	case attached && !o.takesValue:
 		return nil, nil, fmt.Errorf("option '--%s' doesn't allow an argument", o.names[0])
-	case attached || !o.value || o.optional:
+	case attached || !o.takesValue || o.optional:
 		return job.Options{{Name: o.names[0], Value: value}}, rest, nil
 	case len(rest) == 0:
 		return nil, nil, fmt.Errorf("option '--%s' requires an argument", o.names[0])
@@ -112,7 +112,7 @@ func (t optionTable) parseShort(letters string, rest []string) (job.Options, []s
 		}
 		o, attached := t[at], letters[i+1:]
 		switch {
-		case !o.value:
+		case !o.takesValue:
 			opts = append(opts, job.Option{Name: o.names[0]})
 		case attached != "" || o.optional:
 			return append(opts, job.Option{Name: o.names[0], Value: attached}), rest, nil
@@ -138,7 +138,7 @@ func (t optionTable) help() string {
 		}
 		if o.optional {
 			value = "[=VALUE]"
-		} else if o.value {
+		} else if o.takesValue {
 			value = "=VALUE"
 		}
 		fmt.Fprintf(&b, "  %s --%s%s\n", short, o.names[0], value)

@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
-// Install links the commands' names in dir to this binary, and returns the links. It changes nothing if
-// dir or PATH has another program of such a name, because that would replace or hide a real Slurm.
+// Install creates symlinks to this binary in dir, named sbatch, srun and so on, and returns their paths. It changes
+// nothing if dir or PATH has another program of such a name, because a link would replace or hide a real Slurm.
 func Install(dir string) ([]string, error) {
 	self, err := os.Executable()
 	if err != nil {

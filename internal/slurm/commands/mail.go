@@ -33,7 +33,7 @@ func (c *invocation) setMail(s *submission, opts job.Options) error {
 		err = fmt.Errorf("--mail-user=%q is not an address", to)
 	}
 	if err != nil {
-		c.WarnOf(opts, err.Error(), "mail-type")
+		c.WarnIgnored(opts, err.Error(), "mail-type")
 		s.job.Options = append(s.job.Options, job.Option{Name: "mail-type", Value: "none"})
 		return nil
 	}
@@ -46,7 +46,7 @@ func (c *invocation) setMail(s *submission, opts job.Options) error {
 	return nil
 }
 
-// submitArrayMail submits the task that mails the end of a whole array.
+// submitArrayMail submits a task that waits for a whole array to end, and then sends its summary mail.
 func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskSpec, array uint64) error {
 	id := strconv.FormatUint(array, 10)
 	_, err := api.Submit(ctx, apitype.TaskSpec{
@@ -56,7 +56,8 @@ func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskS
 	return err
 }
 
-// mailEnd reports the end of the array that args names, or else of the task whose on-end command it is.
+// mailEnd sends the end-of-job mail. If args holds an array's ID, the mail summarises that array. Otherwise mailEnd is
+// running as a task's on-end hook, and reports on the task in GPUPOOL_ENDED_TASK.
 func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	j, err1 := job.FromEnvironment()
 	refs, err2 := parseJobRefs([]string{append(args, os.Getenv("GPUPOOL_ENDED_TASK"))[0]})
@@ -64,12 +65,13 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return err
 	}
-	jobs, err := console.Patiently(ctx, func() ([]record, error) { return listJobs(ctx, api, client.TaskQuery{}, refs) })
+	jobs, err := console.RetryWhileUnavailable(ctx, func() ([]record, error) { return listJobs(ctx, api, client.TaskQuery{}, refs) })
 	jobs = slices.DeleteFunc(jobs, func(j record) bool { return len(args) == 0 && j.ID != refs[0].id })
 	if len(jobs) == 0 {
 		return cmp.Or(err, errors.New("the job is no longer retained"))
 	}
-	// The first failure stands for an array. As in Slurm, a cancelled job has ended and not failed.
+	// For an array, report its first failed task, or else its first cancelled (CA) one, or else its first. As in Slurm,
+	// a cancelled job counts as ended, like a completed (CD) one, and not as failed.
 	failed := slices.IndexFunc(jobs, func(j record) bool { return j.state().code != "CD" && j.state().code != "CA" })
 	shown := jobs[max(failed, slices.IndexFunc(jobs, func(j record) bool { return j.state().code != "CD" && failed < 0 }), 0)]
 	var event string

@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// allocationOptions are the options that sbatch, srun and salloc share.
+// allocationOptions are the options that sbatch, srun and salloc share. Each word is [SHORT,]NAME[|ALIAS], followed by
+// = if it requires a value or =? if the value is optional (see newOptionTable).
 const allocationOptions = `J,job-name= p,partition= q,qos= nice=? t,time= b,begin= d,dependency= H,hold
 	gres= G,gpus= gpus-per-node= gpus-per-task= N,nodes= n,ntasks= ntasks-per-node|tasks-per-node= ntasks-per-gpu=
 	c,cpus-per-task= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu=
@@ -111,8 +112,8 @@ func (c *invocation) checkOptions(opts job.Options) error {
 		if advice := unsupportedAdvice(s.Name); advice != "" {
 			return fmt.Errorf("--%s is not supported: %s", s.Name, advice)
 		}
-		if why := noEffectReason(s.Name); why != "" {
-			c.Warnf("--%s has no effect: %s", s.Name, why)
+		if reason := noEffectReason(s.Name); reason != "" {
+			c.Warnf("--%s has no effect: %s", s.Name, reason)
 		}
 	}
 	if mode := opts.Get("open-mode"); opts.Has("open-mode") && mode != "append" && mode != "truncate" {
@@ -138,7 +139,7 @@ func environmentOptions(prefix string, table optionTable) job.Options {
 			continue
 		}
 		off := value == "0" || strings.EqualFold(value, "no")
-		if table[i].value && value != "" || !table[i].value && !off {
+		if table[i].takesValue && value != "" || !table[i].takesValue && !off {
 			opts = append(opts, job.Option{Name: name, Value: value})
 		}
 	}

@@ -56,7 +56,7 @@ func splitJobLists(lists ...string) []string {
 	})
 }
 
-// jobsOption parses every occurrence of --jobs, and further lists.
+// jobsOption parses the job IDs of every --jobs option, and those in more.
 func jobsOption(opts job.Options, more ...string) ([]jobRef, error) {
 	return parseJobRefs(splitJobLists(append(opts.List("jobs"), more...)...))
 }
@@ -79,7 +79,7 @@ func listJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs 
 }
 
 func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs []jobRef) ([]record, error) {
-	const maxIDs = 500 // Beyond that, filtering here is simpler than a URL of any length.
+	const maxIDs = 500 // With more IDs the URL gets too long, so filter on the client only.
 	if len(refs) <= maxIDs {
 		for _, ref := range refs {
 			q.IDs = append(q.IDs, ref.id)

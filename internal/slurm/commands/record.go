@@ -23,7 +23,7 @@ const null = "(null)"
 // record is a task in Slurm's terms: one line of a listing.
 type record struct {
 	*apitype.Task
-	indices   []string // of all array tasks that the line stands for, if they are collapsed
+	indices   []string // the array indices that a collapsed line covers; otherwise nil
 	batchStep bool     // the line is sacct's JOB.batch
 }
 
@@ -81,7 +81,7 @@ func (j record) reason() string {
 	switch code := work.Code(j.Reason.Code); {
 	case j.Held:
 		return "JobHeldUser"
-	case code == work.WaitAfter:
+	case code == work.WaitDependencies:
 		return "Dependency"
 	case code == work.WaitBegin:
 		return "BeginTime"
@@ -165,7 +165,8 @@ func (j record) uid() string {
 	return "N/A"
 }
 
-// supervisorArgs returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
+// supervisorArgs returns the arguments of the wrapper command that runs a Slurm job (job.SupervisorCommand), or nil if
+// the task did not come from sbatch or srun.
 func (j record) supervisorArgs() []string {
 	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == job.SupervisorCommand {
 		return j.Command[3:]
@@ -178,7 +179,7 @@ func (j record) isMail() bool {
 	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == job.MailCommand
 }
 
-func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.AfterFailed) }
+func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.DependencyFailed) }
 
 func (j record) isBatch() bool {
 	args := j.supervisorArgs()
@@ -283,7 +284,7 @@ func (j record) dependency() string {
 			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", []string{"afterok", "afterany", "afternotok", "aftercorr"}[i], id))
 		}
 	}
-	if items == nil || j.State != string(work.Queued) || !j.Held && j.Reason.Code != string(work.WaitAfter) {
+	if items == nil || j.State != string(work.Queued) || !j.Held && j.Reason.Code != string(work.WaitDependencies) {
 		return null
 	}
 	return strings.Join(items, ",")

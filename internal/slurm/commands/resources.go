@@ -47,7 +47,7 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	if memory.Name == "mem-per-gpu" && l.GPUs == 0 {
 		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
 	}
-	if mib >= 1e6 { // The API takes six digits, and rounds up to whole MiB again.
+	if mib >= 1e6 { // The API accepts at most six digits. It rounds GiB back up to whole MiB.
 		s.spec.Memory = fmt.Sprintf("%.3fGiB", float64(mib*1000/1024)/1000)
 	} else if mib > 0 {
 		s.spec.Memory = fmt.Sprintf("%dMiB", mib)
@@ -60,7 +60,7 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 func (s *submission) requestLayout() (err error) {
 	r, l := s.job.Request, s.job.Layout
 	gpuType := r.GPUType
-	if gpuType == "" && s.narrowed {
+	if gpuType == "" && s.filteredByGPU {
 		var models []string
 		for _, n := range s.nodes {
 			models = append(models, n.Model)
@@ -79,8 +79,9 @@ func (s *submission) requestLayout() (err error) {
 		s.spec.Members = l.Nodes
 		s.spec.Spread = len(s.site.Pools) > 0 // An older server refuses the field.
 	}
-	// CPUs are a limit as well as a reservation. A GPU job that asks for none is not throttled to one
-	// core, but a job without GPUs takes its core, or any number of them would start at once.
+	// In gpupool, a CPU request is a limit as well as a reservation. So a GPU job that asks for no CPUs gets no
+	// request, instead of being throttled to Slurm's default of one core. A job without GPUs must reserve that core, or
+	// any number of such jobs would start at once.
 	if l.GPUs == 0 || l.CPUs > 1 || r.CPUsPerTask > 0 || r.CPUsPerGPU > 0 {
 		s.spec.CPUs = float64(l.CPUs)
 	}
@@ -120,8 +121,9 @@ func fits(l job.Layout, n apitype.NodeType, memoryMiB int64) bool {
 	return l.GPUs <= n.GPUs && l.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
 }
 
-// takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node
-// type that can hold the job. If there are too few such hosts, the job's nodes divide them.
+// takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node type that can hold
+// the job, and reports whether it did. If there are fewer such hosts than the job has nodes, several of its nodes share
+// a host equally.
 func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
 		return l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB || n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
@@ -136,13 +138,13 @@ func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int6
 		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
-	sharing := job.CeilDiv(l.Nodes, len(node.Hosts))
+	nodesPerHost := job.CeilDiv(l.Nodes, len(node.Hosts))
 	s.nodes = []apitype.NodeType{node}
-	s.narrowed = true
+	s.filteredByGPU = true
 	s.job.StepGPUs = l.GPUs
-	l.GPUs = max(l.GPUs, node.GPUs/sharing)
-	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/sharing))
-	if sharing > 1 {
+	l.GPUs = max(l.GPUs, node.GPUs/nodesPerHost)
+	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
+	if nodesPerHost > 1 {
 		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
 	}
 	return true

@@ -103,8 +103,8 @@ func (j record) accountingNodeList() string {
 // inferHosts fills in the hosts of ended jobs. The server does not retain them, so that works only in a pool of
 // one host.
 func inferHosts(ctx context.Context, api *client.Client, jobs []record) error {
-	forgotten := func(j record) bool { return j.startTime() != nil && len(j.Members) == 0 }
-	if !slices.ContainsFunc(jobs, forgotten) {
+	hostsUnknown := func(j record) bool { return j.startTime() != nil && len(j.Members) == 0 }
+	if !slices.ContainsFunc(jobs, hostsUnknown) {
 		return nil
 	}
 	hosts := map[string][]apitype.Member{}
@@ -115,14 +115,15 @@ func inferHosts(ctx context.Context, api *client.Client, jobs []record) error {
 		hosts[host.Pool] = append(hosts[host.Pool], apitype.Member{Host: host.Name})
 	}
 	for _, j := range jobs {
-		if forgotten(j) && len(hosts[j.Pool]) == 1 {
+		if hostsUnknown(j) && len(hosts[j.Pool]) == 1 {
 			j.Members = hosts[j.Pool]
 		}
 	}
 	return nil
 }
 
-// accountingState is RUNNING for every job that has started and not ended. submitit takes SUSPENDED for an end.
+// accountingState is like state, but reports SUSPENDED and COMPLETING as RUNNING, because the Python library submitit
+// treats a SUSPENDED job as finished.
 func (j record) accountingState() jobState {
 	if state := j.state(); state.code != "S" && state.code != "CG" {
 		return state
@@ -143,7 +144,8 @@ func (j record) accountingStateText() string {
 	return state.name
 }
 
-// accountingExitCode shows the signal that stopped a job only for its step.
+// accountingExitCode returns sacct's ExitCode. For a cancelled or timed-out job, the signal appears only on the line of
+// its batch step, and the job's own line shows 0:0.
 func (j record) accountingExitCode() string {
 	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO") {
 		return "0:0"
@@ -196,7 +198,7 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 		}
 		return nil
 	}
-	c.WarnOf(opts, "only a job's last attempt is recorded", "duplicates")
+	c.WarnIgnored(opts, "only a job's last attempt is recorded", "duplicates")
 	columns, err1 := accountingColumns(opts)
 	filter, err2 := newJobFilter(opts)
 	refs, err3 := jobsOption(opts)

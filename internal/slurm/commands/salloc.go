@@ -48,7 +48,7 @@ func (c *invocation) salloc(ctx context.Context, given job.Options, command []st
 
 // allocateDetached implements --no-shell: it returns once the job runs.
 func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s *submission) error {
-	waiting, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	waitCtx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	task, err := api.Submit(ctx, s.spec, "")
 	id := task.ID
@@ -56,11 +56,11 @@ func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s
 		fmt.Fprintf(c.Err, "salloc: Pending job allocation %d\n", id)
 	}
 	for err == nil && !task.Terminal() && task.Started == nil {
-		if !console.Sleep(waiting, 200*time.Millisecond) {
+		if !console.Sleep(waitCtx, 200*time.Millisecond) {
 			_, err := api.Cancel(ctx, id)
 			return cmp.Or(err, console.Failf("Job allocation %d has been revoked.", id))
 		}
-		task, err = console.Patiently(ctx, func() (apitype.Task, error) { return api.Task(ctx, id) })
+		task, err = console.RetryWhileUnavailable(ctx, func() (apitype.Task, error) { return api.Task(ctx, id) })
 	}
 	if err == nil && task.Terminal() {
 		return console.Failf("Job allocation %d has been revoked: %s", id, task.Reason.Message)

@@ -18,8 +18,9 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// The first argument of a batch job's supervisor records the script's origin, for listings. The path is part of
-// the same word, because the task runs a copy and does not depend on the file.
+// The first argument of a batch job's supervisor (package stepd) records where the script came from, for squeue and
+// scontrol. The path is joined to the prefix instead of being a separate argument, because it is only informational:
+// the task runs a copy of the script.
 const (
 	scriptArgument = "--script="
 	wrapArgument   = "--wrap="
@@ -33,22 +34,22 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 	table := newOptionTable(sbatchOptions)
 	var inScript job.Options
 	if !given.Has("wrap") {
-		var skipped int
-		inScript, skipped, err = directives(script, table)
+		var ignoredLine int
+		inScript, ignoredLine, err = directives(script, table)
 		if err != nil {
 			return err
 		}
-		if skipped > 0 {
-			c.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", skipped)
+		if ignoredLine > 0 {
+			c.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", ignoredLine)
 		}
 	}
 	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given)
 	if err := c.checkOptions(opts); err != nil {
 		return err
 	}
-	c.WarnOf(inScript, "it belongs on the command line", "wrap")
+	c.WarnIgnored(inScript, "it belongs on the command line", "wrap")
 	if opts.Get("kill-on-invalid-dep") == "no" {
-		c.WarnOf(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
+		c.WarnIgnored(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
 	}
 	s, api, err := c.prepare(ctx, opts, name, args)
 	if err != nil {
@@ -154,8 +155,8 @@ func (c *invocation) printSubmitted(task apitype.Task, j job.Job) {
 
 // hintNoGPU warns an interactive user that a job gets no GPU. On clusters without GRES, every job sees all GPUs.
 func (c *invocation) hintNoGPU(j job.Job) {
-	asked := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
-	if j.Layout.GPUs == 0 && !asked && isTerminal(c.Err) {
+	hasGPUOption := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
+	if j.Layout.GPUs == 0 && !hasGPUOption && isTerminal(c.Err) {
 		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.Name)
 	}
 }
@@ -163,7 +164,7 @@ func (c *invocation) hintNoGPU(j job.Job) {
 // waitForJob waits for a job or a whole array, and exits with the highest exit code.
 func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
 	tasks, err := api.WaitTasks(ctx, id)
-	for console.IsAway(err) && console.Sleep(ctx, time.Second) {
+	for console.IsUnavailable(err) && console.Sleep(ctx, time.Second) {
 		tasks, err = api.WaitTasks(ctx, id) // Jobs outlive a restart of the server.
 	}
 	if err != nil {

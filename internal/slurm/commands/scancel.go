@@ -47,7 +47,7 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 	if sig == syscall.SIGKILL && opts.Last("batch", "full").Name == "" {
 		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
 	}
-	to := map[string]job.Audience{"": job.ToSteps, "batch": job.ToShell, "full": job.ToAll}[opts.Last("batch", "full").Name]
+	to := map[string]job.SignalTarget{"": job.ToSteps, "batch": job.ToShell, "full": job.ToAll}[opts.Last("batch", "full").Name]
 	err = c.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
 	for _, ref := range refs {
 		if !slices.ContainsFunc(active, ref.matches) && !opts.Has("quiet") {
@@ -65,15 +65,15 @@ const (
 
 // wholeArrays returns the arrays of which all active tasks are selected, so that one call cancels each.
 func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
-	left := map[uint64]int{}
+	unselected := map[uint64]int{}
 	for _, j := range active {
-		left[j.Array]++
+		unselected[j.Array]++
 	}
 	for _, j := range selected {
-		left[j.Array]--
+		unselected[j.Array]--
 	}
 	whole := map[uint64]bool{}
-	for array, n := range left {
+	for array, n := range unselected {
 		listedWhole := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.id == array && r.indices == nil })
 		whole[array] = array != 0 && n == 0 && listedWhole
 	}
@@ -107,7 +107,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 	return cmp.Or(c.forEachJob(pending, killFailure, cancel), c.forEachJob(running, killFailure, cancel))
 }
 
-func signalJob(ctx context.Context, api *client.Client, j record, to job.Audience, sig syscall.Signal) error {
+func signalJob(ctx context.Context, api *client.Client, j record, to job.SignalTarget, sig syscall.Signal) error {
 	switch {
 	case j.State == string(work.Queued) && j.Array != 0:
 		return nil // A signal for an array applies only to its running tasks.
@@ -117,7 +117,8 @@ func signalJob(ctx context.Context, api *client.Client, j record, to job.Audienc
 		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))
 	}
 	for node := range j.nodes() {
-		// A signal that ends the job also ends the command that sent it, before that has answered.
+		// A fatal signal also kills the helper that delivers it before the helper can reply, so ignore the error if the
+		// job is ending.
 		if err := stepd.SignalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
 			return err
 		}
@@ -132,7 +133,7 @@ func isEnding(ctx context.Context, api *client.Client, id uint64) bool {
 
 // forEachJob calls do for several jobs at a time, so that the server can commit them together. It reports
 // each failure with a format that takes the job's ID and the error.
-func (c *invocation) forEachJob(jobs []record, failure string, do func(record) error) error {
+func (c *invocation) forEachJob(jobs []record, failureFormat string, do func(record) error) error {
 	errs := make([]error, len(jobs))
 	slots := make(chan struct{}, 16)
 	var all sync.WaitGroup
@@ -151,7 +152,7 @@ func (c *invocation) forEachJob(jobs []record, failure string, do func(record) e
 	code := 0
 	for i, err := range errs {
 		if err != nil {
-			c.Errorf(failure, jobs[i].jobID(), err)
+			c.Errorf(failureFormat, jobs[i].jobID(), err)
 			code = 1
 		}
 	}

@@ -42,8 +42,8 @@ func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []stri
 			return err
 		})
 	case "requeue":
-		// A job that requeues itself gets SIGTERM, perhaps before the answer, and submitit takes any
-		// exit code but 0 for a failure.
+		// A job that requeues itself gets SIGTERM, possibly before the server responds. Ignore the signal, because
+		// submitit treats any non-zero exit code of scontrol as a failure.
 		if job.InsideJob() {
 			signal.Ignore(syscall.SIGTERM)
 		}
@@ -155,19 +155,20 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 		}
 	}
 	return c.changeJobs(ctx, jobs, func(api *client.Client, j record) error {
-		to := change
+		jobChange := change
 		if extension != 0 {
 			if j.timeLimit() == 0 || j.timeLimit()+extension <= 0 {
 				return errors.New("it has no time limit that can be changed by that much")
 			}
-			to.MaxRuntime = (j.timeLimit() + extension).String()
+			jobChange.MaxRuntime = (j.timeLimit() + extension).String()
 		}
-		_, err := api.Change(ctx, j.ID, to)
+		_, err := api.Change(ctx, j.ID, jobChange)
 		return err
 	})
 }
 
-// parseNewLimit reads a time limit in the API's form, or with a sign, a difference to the current one.
+// parseNewLimit parses the value of TimeLimit=. It returns an absolute limit in the API's format or, if text starts
+// with + or -, the difference from the current limit.
 func parseNewLimit(text string) (limit string, difference time.Duration, ok bool) {
 	if job.HasAnyPrefix(text, "+", "-") {
 		difference, ok = job.ParseTimeLimit(text[1:])

@@ -22,31 +22,31 @@ const maxScript = 400 << 10
 
 // checkScript rejects the batch scripts that Slurm's sbatch rejects.
 func checkScript(script []byte) error {
-	var why string
-	switch foreign := program.ForeignEncoding(script); {
+	var problem string
+	switch foreign := program.DiagnoseEncoding(script); {
 	case len(bytes.TrimSpace(script)) == 0:
-		why = "Batch script is empty!"
+		problem = "Batch script is empty!"
 	case len(script) > maxScript:
-		why = fmt.Sprintf("Batch script is larger than %d KiB: move its data into a file", maxScript>>10)
+		problem = fmt.Sprintf("Batch script is larger than %d KiB: move its data into a file", maxScript>>10)
 	case foreign != "":
-		why = "Batch script " + foreign
+		problem = "Batch script " + foreign
 	case !bytes.HasPrefix(script, []byte("#!")):
-		why = "This does not look like a batch script. The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
+		problem = "This does not look like a batch script. The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
 	case bytes.Contains(script, []byte{0}):
-		why = "Batch script contains NUL characters: expected a text file"
+		problem = "Batch script contains NUL characters: expected a text file"
 	case bytes.Contains(script, []byte("\r\n")):
-		why = `Batch script contains DOS line breaks (\r\n) instead of expected UNIX line breaks (\n): convert it with dos2unix`
+		problem = `Batch script contains DOS line breaks (\r\n) instead of expected UNIX line breaks (\n): convert it with dos2unix`
 	case bytes.Contains(script, []byte("\r"+directivePrefix)):
-		why = `Batch script contains CR line breaks (\r) instead of expected UNIX line breaks (\n): convert it with mac2unix`
+		problem = `Batch script contains CR line breaks (\r) instead of expected UNIX line breaks (\n): convert it with mac2unix`
 	default:
 		return nil
 	}
-	return errors.New(why)
+	return errors.New(problem)
 }
 
-// directives returns the options of a script's #SBATCH lines. As in Slurm, only unindented lines before
-// the first command count. skipped is the number of the first other such line, or 0.
-func directives(script []byte, table optionTable) (opts job.Options, skipped int, err error) {
+// directives returns the options of a script's #SBATCH lines. As in Slurm, only unindented lines before the first
+// command count. ignoredLine is the line number of the first #SBATCH line that does not count, or 0.
+func directives(script []byte, table optionTable) (opts job.Options, ignoredLine int, err error) {
 	inHeader, number := true, 0
 	for line := range strings.Lines(string(script)) {
 		number++
@@ -63,11 +63,11 @@ func directives(script []byte, table optionTable) (opts job.Options, skipped int
 				return nil, 0, console.BadOption("line %d of the script: %s", number, err)
 			}
 			opts = append(opts, parsed...)
-		case isDirective && skipped == 0:
-			skipped = number
+		case isDirective && ignoredLine == 0:
+			ignoredLine = number
 		}
 	}
-	return opts, skipped, nil
+	return opts, ignoredLine, nil
 }
 
 func parseDirective(text string, table optionTable) (job.Options, error) {

@@ -34,10 +34,10 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 		return nil
 	case "config":
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
-			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
+			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", slurmVersion)
 		return nil
 	case "job", "jobid", "node", "partition":
-	case "re", "reservation":
+	case "re", "reservation": // "re" is "res" with its s trimmed
 		return errors.New("reservations are bookings here: gpupool book lists them")
 	default:
 		return fmt.Errorf("invalid entity %q for keyword show: expected job, node, partition, hostnames, hostlist or config", given)

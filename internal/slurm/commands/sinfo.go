@@ -141,8 +141,9 @@ func (g nodeGroup) cpuStates() string {
 	return g.usage(func(n node) (int, int) { return n.usedCPUs(), n.totalCPUs() })
 }
 
-// summingLetters are the fields that sum up a group. Nodes share a line if they agree in all other fields.
-const summingLetters = "DNFAC"
+// aggregateLetters are the format letters of the fields that aggregate over a group. Nodes share a line if they agree
+// in all other fields.
+const aggregateLetters = "DNFAC"
 
 func sinfoFields() []field[nodeGroup] {
 	first := func(value func(node) any) func(nodeGroup) string {
@@ -236,7 +237,7 @@ func groupNodes(nodes []node, f format[nodeGroup], separately bool) []nodeGroup 
 	for _, n := range nodes {
 		var values []string
 		for _, c := range f.columns {
-			if strings.IndexByte(summingLetters, c.letter) < 0 {
+			if strings.IndexByte(aggregateLetters, c.letter) < 0 {
 				values = append(values, c.value(nodeGroup{n}))
 			}
 		}

@@ -19,8 +19,9 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// fetchSite fetches the pools, node types and aliases that a job's options refer to. The result is empty if no
-// option needs them, or if the server is too old. Names are then sent unchanged.
+// fetchSite fetches the description of the cluster (the "site") that a job's options are resolved against: its pools,
+// node types, and the admin's aliases for Slurm names. The result is empty if no option needs it, or if the server is
+// too old. Names are then sent unchanged.
 func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
 	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		return apitype.SlurmSite{}, nil
@@ -64,15 +65,15 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
 	if len(s.site.Pools) == 0 {
-		c.WarnOf(opts, "the server is older than this command; restart it", "constraint", "exclusive")
+		c.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
 		return nil
 	}
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
 	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
-	if r.GPUType == "" && partition.Model != "" && !s.narrow(partition.Model) {
+	if r.GPUType == "" && partition.Model != "" && !s.filterByGPU(partition.Model) {
 		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
 	}
-	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.narrow(r.GPUType) {
+	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.filterByGPU(r.GPUType) {
 		r.GPUType = ""
 	}
 	return c.applyConstraint(s, terms)
@@ -124,7 +125,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		for _, feature := range features {
 			if alias, mapped := findAlias(s.site.Constraints, feature); mapped {
 				models = append(models, alias.Model)
-			} else if feature != "" && slices.ContainsFunc(inPool, func(n apitype.NodeType) bool { return describesGPU(feature, n) }) {
+			} else if feature != "" && slices.ContainsFunc(inPool, func(n apitype.NodeType) bool { return matchesGPU(feature, n) }) {
 				models = append(models, feature)
 			}
 		}
@@ -132,27 +133,28 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		case models == nil:
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodes) == 0:
-		case !s.narrow(models...):
+		case !s.filterByGPU(models...):
 			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", console.ImpossibleRequest, term, advice)
 		}
 	}
 	return nil
 }
 
-// narrow keeps the node types whose GPU one of the names describes. If there are none, it keeps all.
-func (s *submission) narrow(names ...string) bool {
+// filterByGPU keeps the node types whose GPU matches one of the names. If none matches, it changes nothing and returns
+// false.
+func (s *submission) filterByGPU(names ...string) bool {
 	kept := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
-		return !slices.ContainsFunc(names, func(name string) bool { return describesGPU(name, n) })
+		return !slices.ContainsFunc(names, func(name string) bool { return matchesGPU(name, n) })
 	})
 	if len(kept) > 0 {
-		s.nodes, s.narrowed = kept, true
+		s.nodes, s.filteredByGPU = kept, true
 	}
 	return len(kept) > 0
 }
 
-// describesGPU reports whether a name that a Slurm site might choose fits a node's GPUs, such as h100,
+// matchesGPU reports whether a name that a Slurm site might choose fits a node's GPUs, such as h100,
 // nvidia_h100_80gb_hbm3, a100-80, volta32gb or 80gb.
-func describesGPU(name string, n apitype.NodeType) bool {
+func matchesGPU(name string, n apitype.NodeType) bool {
 	if n.GPUs == 0 || strings.EqualFold(name, n.Model) {
 		return n.GPUs > 0
 	}
@@ -193,9 +195,9 @@ func (c *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
 		hosts = append(hosts, n.Hosts...)
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return !slices.Contains(wanted, host) }) {
-		c.WarnOf(opts, "the scheduler chooses the nodes", "nodelist")
+		c.WarnIgnored(opts, "the scheduler chooses the nodes", "nodelist")
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(excluded, host) }) {
-		c.WarnOf(opts, "the scheduler chooses the nodes", "exclude")
+		c.WarnIgnored(opts, "the scheduler chooses the nodes", "exclude")
 	}
 }

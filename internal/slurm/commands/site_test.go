@@ -111,7 +111,7 @@ func TestGPUNames(t *testing.T) {
 		{testNodes("", "A10G", "", 1, 1, 23028), "a10g", "a10"},
 	} {
 		for name := range strings.FieldsSeq(x.is + " " + x.isnt) {
-			if want := slices.Contains(strings.Fields(x.is), name); describesGPU(name, x.node) != want {
+			if want := slices.Contains(strings.Fields(x.is), name); matchesGPU(name, x.node) != want {
 				t.Errorf("%s describes %s: got %v", name, x.node.Model, !want)
 			}
 		}

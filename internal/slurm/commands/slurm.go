@@ -1,9 +1,9 @@
 // Package commands implements Slurm's user commands as clients of gpupool's HTTP API (docs/slurm.md).
 // They run as the user who calls them.
 //
-// A job is an ordinary task whose program is this binary, as the supervisor of package stepd. So the
-// server knows nothing of Slurm but the admin's aliases (site.go). A submission is at most two API
-// calls, and a listing is one call per page of tasks.
+// A job is an ordinary task that runs this binary as a supervisor (package stepd). The server's only knowledge of Slurm
+// is the admin's aliases for partitions, GPU types and constraints (site.go). A submission is at most two API calls,
+// and a listing is one call per page of tasks.
 //
 // Formats, messages and exit codes follow the manual pages and the observed behaviour of Slurm 22.05.
 package commands
@@ -27,8 +27,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
-// release is the version of Slurm that the commands imitate.
-const release = "22.05.8"
+// slurmVersion is the version of Slurm that the commands imitate.
+const slurmVersion = "22.05.8"
 
 // CLI holds the dependencies that gpupool's own command line provides.
 type CLI struct {
@@ -152,7 +152,7 @@ func (c *invocation) dispatch(ctx context.Context, args []string) error {
 			command.Summary, c.Name, strings.TrimSpace(c.Name+" [OPTION...] "+command.operands), table.help())
 		return nil
 	case opts.Has("version"):
-		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", release, c.cli.Version)
+		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", slurmVersion, c.cli.Version)
 		return nil
 	case len(operands) > 0 && command.operands == "":
 		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.Name)

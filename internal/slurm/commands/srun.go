@@ -25,7 +25,7 @@ func (c *invocation) srun(ctx context.Context, given job.Options, command []stri
 	if err := c.checkOptions(opts); err != nil {
 		return err
 	}
-	c.WarnOf(opts, "srun waits for all of its tasks", "wait")
+	c.WarnIgnored(opts, "srun waits for all of its tasks", "wait")
 	switch id := opts.Get("jobid"); {
 	case job.InsideJob() && (id == "" || id == os.Getenv("SLURM_JOB_ID")):
 		return c.inJob().RunStep(ctx, opts, command)
@@ -48,7 +48,7 @@ func (c *invocation) srunJob(ctx context.Context, opts job.Options, command []st
 	return cmp.Or(s.explainRefusal("Unable to allocate resources: ", err), console.ExitWith(code))
 }
 
-// prepareAttached translates a job of srun or salloc.
+// prepareAttached translates a job of srun or salloc into a task spec.
 func (c *invocation) prepareAttached(ctx context.Context, opts job.Options, name string, command []string) (*submission, *client.Client, error) {
 	s, api, err := c.prepare(ctx, opts, name, command)
 	if err != nil {

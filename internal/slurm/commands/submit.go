@@ -33,9 +33,9 @@ type submission struct {
 	spec apitype.TaskSpec
 	job  job.Job
 
-	site     apitype.SlurmSite
-	nodes    []apitype.NodeType // that the job may run on; nil if they are not known
-	narrowed bool               // nodes was selected by GPU model
+	site          apitype.SlurmSite  // the cluster's pools, node types and aliases
+	nodes         []apitype.NodeType // node types that the job may run on; nil if unknown
+	filteredByGPU bool               // nodes has been filtered by GPU model
 }
 
 // prepare connects to the server and translates a job.
@@ -49,7 +49,8 @@ func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName 
 		return nil, nil, err
 	}
 	s, err := c.newSubmission(site, opts, defaultName, args)
-	// On another host there is no socket, and the nodes of a job reach each other through the server.
+	// The nodes of a job reach each other through the server. Other hosts cannot use its Unix socket, so they need a
+	// saved login.
 	if err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1 && api.Here() && !c.cli.HasLogin() {
 		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
 	}
@@ -149,23 +150,23 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 	return nil
 }
 
-// attachEnvironment adds the exported variables, the job's description and its script to the task. They
-// travel as the task's shell, which only the task itself can read and which is stored once for an array.
+// attachEnvironment adds the exported variables, the job's description and its script to the task. They are sent in
+// TaskSpec.Shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
-	env := job.ExportedEnvironment(job.OutsideJob(os.Environ()), s.job.Options.Get("export"))
+	env := job.ExportedEnvironment(job.WithoutJobVariables(os.Environ()), s.job.Options.Get("export"))
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" }) // It may be too long for one variable.
 	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
 	if err != nil {
 		return err
 	}
-	mask := syscall.Umask(0o077) // There is no call that only reads it.
+	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
 	s.spec.Shell = &apitype.Shell{Dir: s.spec.Dir, Environ: []byte(strings.Join(append(env, encoded...), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
 	return nil
 }
 
-// explainRefusal puts Slurm's phrase before the server's refusal. It returns other errors as they are.
+// explainRefusal prefixes an API error with Slurm's wording for it. It returns other errors unchanged.
 func (s *submission) explainRefusal(prefix string, err error) error {
 	refused, ok := errors.AsType[*client.Error](err)
 	if !ok {

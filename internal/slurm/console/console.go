@@ -29,11 +29,11 @@ func (c *Console) Warnf(format string, args ...any) {
 	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
 
-// WarnOf warns that each of the named options has no effect, if it was given.
-func (c *Console) WarnOf(opts interface{ Has(string) bool }, why string, names ...string) {
+// WarnIgnored warns that each of the named options has no effect, if it was given.
+func (c *Console) WarnIgnored(opts interface{ Has(string) bool }, reason string, names ...string) {
 	for _, name := range names {
 		if opts.Has(name) {
-			c.Warnf("--%s has no effect: %s", name, why)
+			c.Warnf("--%s has no effect: %s", name, reason)
 		}
 	}
 }
@@ -43,8 +43,8 @@ func (c *Console) Report(err error) int {
 	if err == nil {
 		return 0
 	}
-	exit, coded := errors.AsType[*exitError](err)
-	if !coded {
+	exit, ok := errors.AsType[*exitError](err)
+	if !ok {
 		exit = &exitError{1, err.Error()}
 	}
 	if exit.message != "" {

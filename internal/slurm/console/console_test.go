@@ -35,7 +35,7 @@ func TestReport(t *testing.T) {
 func TestWarnsOnlyOfGivenOptions(t *testing.T) {
 	var stderr strings.Builder
 	c := Console{Name: "srun", Err: &stderr}
-	c.WarnOf(url.Values{"hold": nil}, "this is a step", "begin", "hold")
+	c.WarnIgnored(url.Values{"hold": nil}, "this is a step", "begin", "hold")
 	if want := "srun: warning: --hold has no effect: this is a step\n"; stderr.String() != want {
 		t.Errorf("got %q, want %q", &stderr, want)
 	}
@@ -45,7 +45,7 @@ func TestRetriesOnlyWhileUnavailable(t *testing.T) {
 	for code, want := range map[client.Code]int{client.CodeUnreachable: 61, "unavailable": 61, "not_found": 1} {
 		synctest.Test(t, func(t *testing.T) {
 			calls := 0
-			_, err := Patiently(t.Context(), func() (int, error) {
+			_, err := RetryWhileUnavailable(t.Context(), func() (int, error) {
 				calls++
 				return 0, &client.Error{Code: code}
 			})

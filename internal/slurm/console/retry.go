@@ -11,25 +11,25 @@ import (
 
 // HasCode reports whether err is an API error with that code.
 func HasCode(err error, code client.Code) bool {
-	refused, ok := errors.AsType[*client.Error](err)
-	return ok && refused.Code == code
+	apiErr, ok := errors.AsType[*client.Error](err)
+	return ok && apiErr.Code == code
 }
 
-// IsAway reports whether a call failed because the server is temporarily unavailable.
-func IsAway(err error) bool {
+// IsUnavailable reports whether a call failed because the server is temporarily unavailable.
+func IsUnavailable(err error) bool {
 	return HasCode(err, client.CodeUnreachable) || HasCode(err, work.CodeUnavailable)
 }
 
-// Patiently retries a call for up to a minute while the server is unavailable, which covers a restart.
-func Patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
+// RetryWhileUnavailable retries a call for up to a minute while the server is unavailable, which covers a restart.
+func RetryWhileUnavailable[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	result, err := call()
-	for left := 60; left > 0 && IsAway(err) && Sleep(ctx, time.Second); left-- {
+	for left := 60; left > 0 && IsUnavailable(err) && Sleep(ctx, time.Second); left-- {
 		result, err = call()
 	}
 	return result, err
 }
 
-// Sleep reports whether d passed before ctx ended.
+// Sleep waits for d, and returns false if ctx ended first.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):

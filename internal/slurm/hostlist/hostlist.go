@@ -110,15 +110,15 @@ func CompressRanges(numbers []string) string {
 	return strings.Join(ranges, ",")
 }
 
-// DistinctNames gives each node a name of its own that leads to its host, because scripts select nodes
-// by name and also connect to them. The first node on a host keeps the host's name. The others get
-// spellings of its address, which getaddrinfo takes without any configuration.
+// DistinctNames gives each node of a job a unique name that resolves to its host. Several nodes (gang members) may
+// share a host, and scripts both select nodes by name and connect to them. The first node on a host keeps the host's
+// name. The others get alternative spellings of its IP address, which getaddrinfo resolves without any configuration.
 func DistinctNames(hosts, addresses []string) []string {
 	names := slices.Clone(hosts)
-	earlier := map[string]int{}
+	nodesOnHost := map[string]int{}
 	for node, host := range hosts {
-		n := earlier[host]
-		earlier[host]++
+		n := nodesOnHost[host]
+		nodesOnHost[host]++
 		address, err := netip.ParseAddr(addresses[node])
 		switch b := address.AsSlice(); {
 		case n == 0 || err != nil:

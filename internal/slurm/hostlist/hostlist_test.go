@@ -38,7 +38,7 @@ func TestNodeNamesResolve(t *testing.T) {
 	}
 	addresses[len(addresses)-1] = "127.0.0.2"
 	resolve := "import socket, sys; print(*(socket.getaddrinfo(n, 1, flags=socket.AI_NUMERICHOST)[0][4][0] for n in sys.argv[1:]))"
-	hosttest.Programs(t, "python3")
+	hosttest.RequirePrograms(t, "python3")
 	out, err := exec.CommandContext(t.Context(), "python3", append([]string{"-c", resolve}, names...)...).Output()
 	if got := strings.Fields(string(out)); err != nil || !slices.Equal(got, addresses) {
 		t.Errorf("%q resolve to %q, want %q: %v", names, got, addresses, err)

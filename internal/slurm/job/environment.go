@@ -11,32 +11,33 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// InsideJob reports whether this process belongs to a job, and not to a task that was started from one.
+// InsideJob reports whether this process belongs to a Slurm job. It is false in a separate gpupool task that only
+// inherited a job's environment.
 func InsideJob() bool {
 	return os.Getenv(StateVariable) != "" && os.Getenv("SLURM_JOB_ID") == os.Getenv("GPUPOOL_TASK")
 }
 
-// OutsideJob removes the variables of the surrounding Slurm job, if there is one, from an environment
+// WithoutJobVariables removes the variables of the surrounding Slurm job, if there is one, from an environment
 // that a new task is to inherit.
-func OutsideJob(env []string) []string {
-	state := program.Getenv(env, StateVariable)
-	if state == "" && program.Getenv(env, Variable) == "" {
+func WithoutJobVariables(env []string) []string {
+	stateDir := program.Getenv(env, StateVariable)
+	if stateDir == "" && program.Getenv(env, Variable) == "" {
 		return env
 	}
-	var outside []string
+	var kept []string
 	for _, entry := range env {
 		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
-			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path), func(dir string) bool { return dir == state }), ":")
+			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path), func(dir string) bool { return dir == stateDir }), ":")
 		}
 		if !HasAnyPrefix(entry, "SLURM_", "SLURMD_", privatePrefix, program.ScratchVariable+"=") {
-			outside = append(outside, entry)
+			kept = append(kept, entry)
 		}
 	}
-	return outside
+	return kept
 }
 
-// ExportedEnvironment applies --export. Without ALL, what a login would set is kept, as are the variables
-// by which the commands find the server.
+// ExportedEnvironment applies --export. Without ALL, it keeps the named variables, those that a login would set, and
+// those that the Slurm commands need to find the server.
 func ExportedEnvironment(env []string, export string) []string {
 	all := export == ""
 	var named []string
@@ -80,9 +81,8 @@ func splitUnquoted(list string) []string {
 	return append(items, item.String())
 }
 
-// GangVariables names the variables with which gpupool sets up torch.distributed for a gang. Under Slurm
-// they are the script's to set: Lightning would take RANK over SLURM_PROCID, and submitit refuses to
-// overwrite them.
+// GangVariables names the variables with which gpupool sets up torch.distributed for a multi-node task. In a Slurm job
+// only the script should set them: Lightning would prefer RANK to SLURM_PROCID, and submitit refuses to overwrite them.
 func GangVariables(env []string) []string {
 	names := []string{"MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}
 	for _, entry := range env {

@@ -55,8 +55,8 @@ type Job struct {
 
 // Encode returns the variables that carry a job and its script.
 func (j Job) Encode(script []byte) ([]string, error) {
-	described, err := json.Marshal(j)
-	env := []string{Variable + "=" + string(described)}
+	encoded, err := json.Marshal(j)
+	env := []string{Variable + "=" + string(encoded)}
 	for piece := range slices.Chunk(script, 90<<10) { // Linux limits one variable to 128 KiB.
 		env = append(env, fmt.Sprintf("%s%d=%s", ScriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
 	}

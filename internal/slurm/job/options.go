@@ -14,7 +14,8 @@ type Option struct {
 // Options are in ascending order of precedence.
 type Options []Option
 
-// Last returns the one that wins among options that override each other, or the zero Option.
+// Last returns the last given of the named options, which overrides the others. It returns the zero Option if none was
+// given.
 func (o Options) Last(names ...string) Option {
 	for _, s := range slices.Backward(o) {
 		if slices.Contains(names, s.Name) {
@@ -58,5 +59,5 @@ func WantsMail(opts Options, events ...string) bool {
 	return slices.ContainsFunc(MailTypes(opts), func(t string) bool { return slices.Contains(events, t) })
 }
 
-// MailsWholeArray reports whether one mail stands for all tasks of an array.
+// MailsWholeArray reports whether one mail is sent for the whole array instead of one for each task.
 func MailsWholeArray(opts Options) bool { return opts.Has("array") && !WantsMail(opts, "ARRAY_TASKS") }

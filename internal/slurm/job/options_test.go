@@ -103,7 +103,7 @@ func TestExportedEnvironment(t *testing.T) {
 func TestOutsideJob(t *testing.T) {
 	const env = "SLURM_QOS=low PATH=/state:/bin A=1"
 	for in, want := range map[string]string{env: env, StateVariable + "=/state " + env: "PATH=/bin A=1"} {
-		if got := strings.Join(OutsideJob(strings.Fields(in)), " "); got != want {
+		if got := strings.Join(WithoutJobVariables(strings.Fields(in)), " "); got != want {
 			t.Errorf("%q: got %q, want %q", in, got, want)
 		}
 	}

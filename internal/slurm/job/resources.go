@@ -42,7 +42,7 @@ func ParseResources(opts Options) (Resources, error) {
 		}
 		text := opts.Get(count.name)
 		if count.name == "nodes" {
-			text, _, _ = strings.Cut(text, "-") // The minimum of a range satisfies it.
+			text, _, _ = strings.Cut(text, "-") // For a range MIN-MAX, use MIN.
 		}
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 1 || n > MaxCount {

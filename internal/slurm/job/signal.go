@@ -11,14 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/console"
 )
 
-// Audience selects processes of a job.
-type Audience string
+// SignalTarget selects which of a job's processes receive a signal.
+type SignalTarget string
 
-// The audiences of scancel and of --signal.
+// The targets of scancel and of --signal.
 const (
-	ToSteps Audience = "steps" // what srun started
-	ToShell Audience = "shell" // only the batch shell
-	ToAll   Audience = "all"
+	ToSteps SignalTarget = "steps" // what srun started
+	ToShell SignalTarget = "shell" // only the batch shell
+	ToAll   SignalTarget = "all"
 )
 
 // ParseSignal reads a number, or a name with or without SIG.
@@ -33,8 +33,8 @@ func ParseSignal(text string) (syscall.Signal, bool) {
 // TimeSignal is the value of --signal: a warning before the time limit.
 type TimeSignal struct {
 	Signal syscall.Signal
-	To     Audience
-	Lead   time.Duration
+	To     SignalTarget
+	Lead   time.Duration // how long before the limit
 }
 
 // ParseTimeSignal reads [B:]SIGNAL[@SECONDS].

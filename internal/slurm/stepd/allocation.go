@@ -41,12 +41,14 @@ func currentAllocation() (*allocation, error) {
 	return a, nil
 }
 
-// makeStateDir creates the job's directory on this node. It lies in the task's scratch directory, which is
-// removed however the job ends. Only under an older server does the job have to clean up itself.
+// makeStateDir creates the job's state directory on this node, inside the task's scratch directory, which gpupool
+// removes however the job ends. An older server provides no scratch directory; a temporary one is then used, and
+// cleanUp removes it.
 func (a *allocation) makeStateDir() (cleanUp func(), err error) {
 	if scratch := os.Getenv(program.ScratchVariable); scratch != "" {
 		a.stateDir = filepath.Join(scratch, "slurm")
-		// Only the runner may create the scratch directory: one made here would be shared by all jobs of a node.
+		// Mkdir, not MkdirAll: a scratch directory created here instead of by gpupool's task runner would be shared by
+		// all jobs of the node.
 		if err := os.Mkdir(a.stateDir, 0o700); err == nil || errors.Is(err, fs.ErrExist) {
 			return func() {}, nil
 		}
@@ -58,10 +60,10 @@ func (a *allocation) makeStateDir() (cleanUp func(), err error) {
 // environment returns the environment of the job's script. Later entries win.
 func (a *allocation) environment() []string {
 	env := os.Environ()
-	forGang := job.GangVariables(env)
+	gangVariables := job.GangVariables(env)
 	env = slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		setByRunner := name == "PET_NPROC_PER_NODE" || a.Layout.Nodes > 1 && slices.Contains(forGang, name)
+		setByRunner := name == "PET_NPROC_PER_NODE" || a.Layout.Nodes > 1 && slices.Contains(gangVariables, name)
 		return strings.HasPrefix(name, job.ScriptVariable) || setByRunner && !slices.Contains(a.Exported, name)
 	})
 	// set skips empty and zero values, which stand for options that were not given.
@@ -122,7 +124,7 @@ func (a *allocation) arrayEnvironment() []string {
 	}
 }
 
-// variableOf returns the name, after SLURM_, of the variable that repeats an option.
+// variableOf returns the name of an option's environment variable, without the prefix SLURM_.
 func variableOf(option string) string { return strings.ToUpper(strings.ReplaceAll(option, "-", "_")) }
 
 func (a *allocation) patternValues(node int) job.PatternValues {
@@ -132,7 +134,7 @@ func (a *allocation) patternValues(node int) job.PatternValues {
 
 // currentNodeNames names the nodes of the job that this process belongs to.
 func currentNodeNames(count int) []string {
-	// The first node has chosen them for all, so that a change in the DNS cannot split the job.
+	// Prefer the names that the first node chose, so that all nodes agree even if DNS changes.
 	if names, _ := hostlist.Expand(os.Getenv(job.NodesVariable)); len(names) == count {
 		return names
 	}
@@ -167,8 +169,8 @@ func shortName(node string) string {
 	return short
 }
 
-// withCommandsOnPath makes sure that a job finds these commands, and not none or a real Slurm's. If they
-// are not installed, it links them in dir and puts that first on PATH.
+// withCommandsOnPath makes sure that srun and the other Slurm commands resolve to gpupool's inside the job. If they are
+// missing or belong to a real Slurm, it creates links in dir and puts dir first on PATH.
 func (c *Program) withCommandsOnPath(env []string, dir string) []string {
 	self, err := os.Executable()
 	if err != nil {

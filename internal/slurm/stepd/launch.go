@@ -73,7 +73,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 	if err != nil {
 		return status{}, err
 	}
-	ended, err := runAll(ctx, len(steps), s.killOnBadExit(), func(ctx context.Context, i int) (status, error) {
+	result, err := runAll(ctx, len(steps), s.killOnBadExit(), func(ctx context.Context, i int) (status, error) {
 		if s.reserved[i].node == s.node {
 			return c.runNodeStep(ctx, steps[i], inputs[i])
 		}
@@ -85,7 +85,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 	for _, p := range s.reserved {
 		closeAll(p.locks)
 	}
-	return ended, err
+	return result, err
 }
 
 func truncateOutputs(steps []nodeStep) error {
@@ -132,14 +132,14 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return status{}, err
 	}
-	// The description precedes the input. Kubernetes would put variables into a command line, where other
-	// users could read them.
+	// Send the step's description on standard input, ahead of the user's input. Environment variables are not safe for
+	// this: on Kubernetes they would be put into a command line, which other users can read.
 	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(encoded), encoded)), cmp.Or[io.Reader](in, strings.NewReader("")))
 	run := apitype.Exec{Command: []string{self, "slurm", job.StepCommand, strconv.Itoa(step.Number)}}
 	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
 	switch {
 	case ctx.Err() != nil:
-		// A container runtime does not end a command whose caller has gone.
+		// A container runtime does not kill an exec'd command when its caller disconnects.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
 		_ = SignalNode(ctx, api, id, node, toStep(step.Number), syscall.SIGKILL) // The job may be ending too.
@@ -158,7 +158,8 @@ func isNodeVariable(entry string) bool {
 // lengthDigits is the width of the length that precedes the description of a remote step.
 const lengthDigits = 8
 
-// RunRemoteStep is the other end of execNodeStep.
+// RunRemoteStep runs on the target node of execNodeStep. It reads the step's description from standard input and runs
+// its tasks.
 func (c *Program) RunRemoteStep(ctx context.Context) error {
 	var step nodeStep
 	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
@@ -169,11 +170,11 @@ func (c *Program) RunRemoteStep(ctx context.Context) error {
 		return errors.New("the step's description is not in the input: use srun")
 	}
 	step.Env = append(step.Env, slices.DeleteFunc(os.Environ(), func(entry string) bool { return !isNodeVariable(entry) })...)
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // srun has gone
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // SIGHUP means that srun disconnected
 	defer stop()
 	setProcessName(launcherName)
-	ended, err := c.runNodeStep(ctx, step, c.In)
-	return cmp.Or(err, console.ExitWith(ended.code))
+	result, err := c.runNodeStep(ctx, step, c.In)
+	return cmp.Or(err, console.ExitWith(result.code))
 }
 
 // runNodeStep runs a step's tasks on this node.
@@ -185,14 +186,14 @@ func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) 
 	}
 	return runAll(ctx, len(step.Tasks), step.KillOnBadExit, func(ctx context.Context, i int) (status, error) {
 		task := step.Tasks[i]
-		ended, err := c.runTask(ctx, step, task, inputs[i])
-		if ended.signal != 0 {
-			name := ended.signal.String()
+		result, err := c.runTask(ctx, step, task, inputs[i])
+		if result.signal != 0 {
+			name := result.signal.String()
 			c.Errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
-		} else if ended.code != 0 {
-			c.Errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, ended.code)
+		} else if result.code != 0 {
+			c.Errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, result.code)
 		}
-		return ended, err
+		return result, err
 	})
 }
 
@@ -211,7 +212,7 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 	cmd.Stdin = in
 	cmd.WaitDelay = time.Second
 	cmd.Cancel = func() error {
-		proc.Signal(syscall.SIGKILL, append(proc.Below(cmd.Process.Pid), cmd.Process.Pid)...)
+		proc.Signal(syscall.SIGKILL, append(proc.ScanDescendants(cmd.Process.Pid), cmd.Process.Pid)...)
 		return nil
 	}
 	finish, err := c.connectStreams(cmd, task, step.Label)

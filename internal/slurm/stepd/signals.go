@@ -19,8 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// The supervisor and srun take these process names. A signal for a job goes to their descendants, and
-// not to them, so that no program gets it twice.
+// The supervisor and srun set these process names, so that they can be found in /proc. A signal for a job is sent only
+// to their descendants: they would forward it, and a program would get it twice.
 const (
 	supervisorName = "gpupool-job"
 	launcherName   = "gpupool-step"
@@ -31,40 +31,42 @@ func setProcessName(name string) {
 }
 
 // toStep selects the tasks of one step, on a node other than srun's.
-func toStep(number int) job.Audience {
-	return job.Audience(job.StepCommand + " " + strconv.Itoa(number))
+func toStep(number int) job.SignalTarget {
+	return job.SignalTarget(job.StepCommand + " " + strconv.Itoa(number))
 }
 
-// inThisMember reports whether a process belongs to the same member of the same task as this one.
-// Pods have no GPUPOOL_DIR, which tells apart the tasks of two servers on one machine.
+// inThisMember reports whether a process belongs to the same job, attempt and node (gang member) as this process, by
+// comparing their environments. GPUPOOL_DIR distinguishes the tasks of two servers on one machine, but is not enough
+// alone, because it is unset in pods.
 func inThisMember(pid int) bool {
 	env := proc.Environ(pid)
 	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return program.Getenv(env, name) != os.Getenv(name) })
 }
 
-// processes lists the audience's processes on the node that this process belongs to.
-func processes(to job.Audience) []int {
-	var pids, own []int
+// processes lists the PIDs that a signal target selects on this node of the job.
+func processes(to job.SignalTarget) []int {
+	var pids, supervisors []int
 	for _, pid := range proc.All() {
 		name := strings.TrimSpace(proc.Read(pid, "comm"))
 		if name != supervisorName && name != launcherName || !inThisMember(pid) {
 			continue
 		}
-		own = append(own, pid)
-		below := proc.Below(pid)
+		supervisors = append(supervisors, pid)
+		descendants := proc.ScanDescendants(pid)
 		switch {
 		case to == job.ToAll || to == job.ToSteps && name == launcherName || isRemoteStep(pid, to):
-			pids = append(pids, below...)
-		case to == job.ToShell && name == supervisorName && len(below) > 0:
-			pids = append(pids, below[0])
+			pids = append(pids, descendants...)
+		case to == job.ToShell && name == supervisorName && len(descendants) > 0:
+			pids = append(pids, descendants[0])
 		}
 	}
 	slices.Sort(pids)
-	// A shell may replace itself with its last command. If that is srun, it passes the signal on.
-	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(own, pid) })
+	// Exclude the supervisor and srun, except for ToShell: the shell may have exec'd srun as its last command, and srun
+	// then forwards the signal.
+	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(supervisors, pid) })
 }
 
-func isRemoteStep(pid int, step job.Audience) bool {
+func isRemoteStep(pid int, step job.SignalTarget) bool {
 	_, args, _ := strings.Cut(proc.Read(pid, "cmdline"), "\x00slurm\x00")
 	return strings.ReplaceAll(args, "\x00", " ") == string(step)+" "
 }
@@ -76,9 +78,9 @@ func catchSignals() chan os.Signal {
 	return signals
 }
 
-// SignalNode signals processes on a node of a job. The API's own signal call cannot select an audience,
-// so this runs job.SignalCommand there.
-func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to job.Audience, sig syscall.Signal) error {
+// SignalNode signals processes on a node of a job. The API's own signal call cannot select a job.SignalTarget, so this
+// runs job.SignalCommand on the node.
+func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to job.SignalTarget, sig syscall.Signal) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -92,7 +94,7 @@ func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to
 	return err
 }
 
-// SignalLocal is the other end of SignalNode.
+// SignalLocal implements job.SignalCommand, which SignalNode runs on the target node.
 func SignalLocal(args []string) error {
 	if len(args) != 2 {
 		return errors.New("expected an audience and a signal")
@@ -101,6 +103,6 @@ func SignalLocal(args []string) error {
 	if !ok {
 		return fmt.Errorf("unknown signal %q", args[1])
 	}
-	proc.Signal(sig, processes(job.Audience(args[0]))...)
+	proc.Signal(sig, processes(job.SignalTarget(args[0]))...)
 	return nil
 }

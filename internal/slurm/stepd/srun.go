@@ -25,9 +25,9 @@ func (c *Program) RunStep(ctx context.Context, opts job.Options, command []strin
 }
 
 func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
-	c.WarnOf(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
+	c.WarnIgnored(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
 	if memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu"); memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
-		c.WarnOf(opts, "steps share the job's memory limit", memory.Name)
+		c.WarnIgnored(opts, "steps share the job's memory limit", memory.Name)
 	}
 	step, err := a.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))
 	if err != nil {
@@ -37,8 +37,8 @@ func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options,
 	defer cancel()
 	step.onReserved = func() { go c.forwardSignals(ctx, step, catchSignals()) }
 	setProcessName(launcherName)
-	ended, err := c.runStep(ctx, step)
-	return cmp.Or(err, console.ExitWith(ended.code))
+	result, err := c.runStep(ctx, step)
+	return cmp.Or(err, console.ExitWith(result.code))
 }
 
 // forwardSignals passes signals that were sent to srun on to its tasks.
@@ -48,17 +48,17 @@ func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os
 		if s.opts.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 			continue // The terminal has sent it to the program as well.
 		}
-		proc.Signal(sig, proc.Below(os.Getpid())...)
-		for _, place := range s.reserved {
-			if place.node == s.node {
+		proc.Signal(sig, proc.ScanDescendants(os.Getpid())...)
+		for _, reservation := range s.reserved {
+			if reservation.node == s.node {
 				continue
 			}
 			api, err := c.Connect()
 			if err == nil {
-				err = SignalNode(ctx, api, s.id, place.node, toStep(s.number), sig)
+				err = SignalNode(ctx, api, s.id, reservation.node, toStep(s.number), sig)
 			}
 			if err != nil && ctx.Err() == nil {
-				c.Errorf("cannot signal the tasks on %s: %s", s.hosts[place.node], err)
+				c.Errorf("cannot signal the tasks on %s: %s", s.hosts[reservation.node], err)
 			}
 		}
 	}
@@ -72,7 +72,8 @@ func JoinArguments(opts job.Options, command []string) ([]string, error) {
 	return append([]string{self, "slurm", job.JoinCommand, string(encoded)}, command...), cmp.Or(err1, err2, err3)
 }
 
-// Join is the other end of JoinArguments. It starts with the task's environment, not with the job's.
+// Join implements the command that JoinArguments builds: it runs a step inside a job of salloc. It starts with the
+// gpupool task's environment, so it rebuilds the SLURM_* variables.
 func (c *Program) Join(ctx context.Context, args []string) error {
 	var opts job.Options
 	if len(args) < 2 || json.Unmarshal([]byte(args[0]), &opts) != nil {

@@ -119,8 +119,8 @@ func (a *allocation) candidateNodes(opts job.Options) ([]int, error) {
 	return nodes, nil
 }
 
-// reserve numbers the step, and waits until other steps have left it enough CPUs and GPUs. Each CPU and
-// GPU of the job is a lock file, so a step that is killed frees its share.
+// reserve assigns the step's number, and waits until enough of the job's CPUs and GPUs are free. Each CPU and GPU is
+// represented by a lock file, so a step that is killed releases its share.
 func (s *step) reserve(ctx context.Context) error {
 	if err := os.MkdirAll(s.stateDir, 0o700); err != nil { // On the job's other hosts it does not exist yet.
 		return err
@@ -175,8 +175,8 @@ func (s *step) tryReserve() (bool, error) {
 	return false, nil
 }
 
-// idleFirst orders the candidate nodes. A step sees all GPUs of its node unless it asks for some, so
-// two steps must not share a node while another is idle.
+// idleFirst returns the candidate nodes, those without a running step first. A step that requests no GPUs sees all GPUs
+// of its node, so two steps must not share a node while another node is idle.
 func (s *step) idleFirst() []int {
 	if len(s.candidates) == s.layout.Nodes {
 		return s.candidates

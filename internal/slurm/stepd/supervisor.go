@@ -2,8 +2,8 @@
 // the job's nodes, and the steps that srun starts. The supervisor sets the SLURM_* variables, opens
 // the output files, runs the script and passes signals on.
 //
-// All of it runs as the job's user, below the task's shim or in its pod. It reads the job as package
-// job defines it, and reaches the job's other nodes through the server's exec call.
+// All of it runs as the job's user, under the task's shim (gpupool's per-task parent process) or in its pod. It reads
+// the job as package job defines it, and reaches the job's other nodes through the server's exec call.
 package stepd
 
 import (
@@ -31,11 +31,11 @@ import (
 // Program implements the commands that run inside a job.
 type Program struct {
 	*console.Console
-	Commands []string // the names under which the job must find it on PATH
+	Commands []string // Slurm command names, such as srun, to put on the job's PATH
 }
 
-// supervisor is the program of a job's task, on each of its nodes. On the first node it runs the batch
-// script or srun's command; on the others it keeps the node allocated for steps.
+// supervisor is the main process of a job on each of its nodes. On the first node it runs the batch script or srun's
+// command; on the others it keeps the node allocated for steps.
 type supervisor struct {
 	*Program
 	*allocation
@@ -58,7 +58,7 @@ func statusOf(state *os.ProcessState) status {
 	return status{code: state.ExitCode()}
 }
 
-// Supervise is the program of a job's task. args are those after job.SupervisorCommand.
+// Supervise is the entry point of a job's main process. args are the arguments after job.SupervisorCommand.
 func (c *Program) Supervise(ctx context.Context, args []string) error {
 	signals := catchSignals()
 	a, err := currentAllocation()
@@ -92,17 +92,18 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 		name = launcherName
 		run, err = s.prepareStep(args)
 	}
-	var ended status
+	var result status
 	if err == nil {
 		setProcessName(name)
-		ended, err = s.watch(ctx, run, signals)
+		result, err = s.watch(ctx, run, signals)
 	}
 	cleanUp()
-	if ended.signal != 0 {
-		// The task should end as its program did, and Go cannot die of every signal without a stack trace.
-		_ = syscall.Exec("/bin/sh", []string{"sh", "-c", fmt.Sprintf("ulimit -c 0; kill -%d $$; exit %d", ended.signal, ended.code)}, nil)
+	if result.signal != 0 {
+		// Die of the same signal as the job's program. A shell does that, because the Go runtime prints a stack trace
+		// for some signals.
+		_ = syscall.Exec("/bin/sh", []string{"sh", "-c", fmt.Sprintf("ulimit -c 0; kill -%d $$; exit %d", result.signal, result.code)}, nil)
 	}
-	return cmp.Or(err, console.ExitWith(ended.code))
+	return cmp.Or(err, console.ExitWith(result.code))
 }
 
 // prepareStep sets up a job of srun, which consists of one step.
@@ -137,22 +138,23 @@ func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []st
 	// Naming the interpreter works where the temporary directory is mounted noexec.
 	command := slices.Concat(interpreter(script), []string{path}, args)
 	return func(context.Context) (status, error) {
-		ended, err := s.runProgram(command[0], command)
+		result, err := s.runProgram(command[0], command)
 		if err != nil {
 			return status{}, console.Exitf(2, "cannot run the script's interpreter: %s", err)
 		}
-		return ended, nil
+		return result, nil
 	}, nil
 }
 
-// countRestarts returns how many earlier attempts ran. Without an answer from the server it counts
-// those that failed to start as well, so that a script never takes a restart for its first run.
+// countRestarts returns how many earlier attempts ran. If the server is unreachable, it uses the epoch (the number of
+// allocations so far), which also counts attempts that failed to start. Overcounting is safer than letting a script
+// mistake a restart for its first run.
 func (s *supervisor) countRestarts(ctx context.Context) int {
 	epoch, _ := strconv.Atoi(os.Getenv("GPUPOOL_EPOCH"))
 	if epoch <= 1 {
 		return 0
 	}
-	task, err := console.Patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
+	task, err := console.RetryWhileUnavailable(ctx, func() (apitype.Task, error) { return s.task(ctx) })
 	if err != nil {
 		return epoch - 1
 	}
@@ -195,11 +197,11 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 	if warning, err := job.ParseTimeSignal(s.Options.Get("signal")); err == nil {
 		go s.warnBeforeLimit(ctx, warning)
 	}
-	var ended status
+	var result status
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		ended, err = run(ctx)
+		result, err = run(ctx)
 		done <- err
 	}()
 	var stopping []int
@@ -210,7 +212,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 			for slices.ContainsFunc(stopping, proc.Alive) {
 				time.Sleep(20 * time.Millisecond)
 			}
-			return ended, err
+			return result, err
 		case received := <-signals:
 			switch sig, _ := received.(syscall.Signal); {
 			case sig == syscall.SIGTERM:

@@ -111,7 +111,7 @@ func startKeycloak(t *testing.T, server string) string {
 
 // newBrowser starts a Chromium without cookies, and returns a function that performs actions in it.
 func newBrowser(t *testing.T) func(...chromedp.Action[chromedp.Void]) {
-	hosttest.Programs(t, "chromium")
+	hosttest.RequirePrograms(t, "chromium")
 	allocator, stop := chromedp.NewExecAllocator(t.Context(), append(chromedp.DefaultExecAllocatorOptions[:], chromedp.NoSandbox, chromedp.DisableGPU, chromedp.WSURLReadTimeout(5*time.Minute))...)
 	t.Cleanup(stop)
 	ctx, closeTab := chromedp.NewContext(allocator)
@@ -125,7 +125,7 @@ func newBrowser(t *testing.T) func(...chromedp.Action[chromedp.Void]) {
 }
 
 func TestKeycloak(t *testing.T) {
-	hosttest.Target(t, "test-login")
+	hosttest.RequireMakeTarget(t, "test-login")
 	addr := fmt.Sprint("127.0.0.1:", redistest.FreePort(t))
 	config := filepath.Join(t.TempDir(), "gpupool.yaml")
 	harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, "auth: {oidc: {issuer: %q, groups_claim: realm_access.roles, admins: [gpu-admins]}}", startKeycloak(t, "http://"+addr)), 0o600))

@@ -74,7 +74,7 @@ func TestKubernetesGrows(t *testing.T) {
 // TestUpstreamKarpenter runs Karpenter with its kwok provider. It adds a node for a Job, then those that a gang
 // lacks, and removes them all afterwards.
 func TestUpstreamKarpenter(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	c := newCluster(t, 0)
 	c.Ready(c.ctx)
@@ -102,7 +102,7 @@ func TestUpstreamKarpenter(t *testing.T) {
 
 func (c *realCluster) startKarpenter() {
 	const data = "../../../testdata/kubernetes/karpenter"
-	built, err := controlplane.Built()
+	built, err := controlplane.SourceBuildDir()
 	harness.Must(c.T, err)
 	harness.Must(c.T, c.Apply(c.ctx, os.DirFS(built), "karpenter.yaml"))
 	c.until("its kinds are served", func() bool {

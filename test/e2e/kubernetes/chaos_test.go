@@ -77,14 +77,14 @@ func (u *jobGenerator) chaos() {
 			time.Sleep(down)
 			c.setNodeReady(victim, "True")
 		default:
-			c.Down(victim, syscall.SIGKILL)
+			c.StopComponent(victim, syscall.SIGKILL)
 			time.Sleep(down)
-			harness.Must(t, c.Up(c.ctx, victim))
+			harness.Must(t, c.StartComponent(c.ctx, victim))
 		}
 	}
 	// After evictions the Job controller may make no pod for ten minutes. A new one does not wait.
-	c.Down(controlplane.Controller, syscall.SIGKILL)
-	harness.Must(t, c.Up(c.ctx, controlplane.Controller))
+	c.StopComponent(controlplane.Controller, syscall.SIGKILL)
+	harness.Must(t, c.StartComponent(c.ctx, controlplane.Controller))
 	pool := c.Ready(c.ctx)
 	close(over)
 	defer time.AfterFunc(3*time.Minute, c.logState).Stop()

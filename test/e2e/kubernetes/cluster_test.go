@@ -41,7 +41,7 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 	t.Helper()
 	hosttest.Long(t)
 	if version == controlplane.Source && controlplane.DefaultVersion() != version {
-		hosttest.Optional(t, "Kubernetes "+version+", which make test-kubernetes-source builds")
+		hosttest.SkipOptional(t, "Kubernetes "+version+", which make test-kubernetes-source builds")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
@@ -55,7 +55,7 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 			"name": fmt.Sprintf("node-%d", i), "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}}))
 	}
-	account, err := p.As(ctx, "gpupool", "gpupool")
+	account, err := p.ServiceAccountKubeconfig(ctx, "gpupool", "gpupool")
 	harness.Must(t, err)
 	settings := filepath.Join(t.TempDir(), "gpupool.yaml")
 	harness.Must(t, os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600))
@@ -290,14 +290,14 @@ func TestKubernetesStrict(t *testing.T) {
 	} {
 		harness.Must(t, c.Create(c.ctx, x))
 	}
-	account, err := c.As(c.ctx, "research", "bob")
+	account, err := c.ServiceAccountKubeconfig(c.ctx, "research", "bob")
 	harness.Must(t, err)
 	bob, err := kubernetes.NewJSONClient(account)
 	harness.Must(t, err)
 	try := func(metadata, spec object) (code int, held bool) {
 		metadata["name"] = "try"
 		var made seenPod
-		code, _ = bob.Ask(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", object{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}, &made)
+		code, _ = bob.Request(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", object{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}, &made)
 		return code, len(made.Spec.SchedulingGates) > 0
 	}
 	for _, x := range []object{
@@ -345,7 +345,7 @@ func TestKubernetesExplainsQueuedPods(t *testing.T) {
 // and dcgm-exporter.
 func (c *realCluster) checkDoctor() {
 	c.T.Helper()
-	account, err := c.As(c.ctx, "gpupool", "gpupool")
+	account, err := c.ServiceAccountKubeconfig(c.ctx, "gpupool", "gpupool")
 	harness.Must(c.T, err)
 	for kubeconfig, inside := range map[string]bool{c.Kubeconfig: false, account: true} {
 		api, err := kubernetes.NewJSONClient(kubeconfig)
@@ -361,7 +361,7 @@ func TestKubernetesRun(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	pool := c.Ready(c.ctx)
-	harness.Must(t, c.Write("hello from a pod"))
+	harness.Must(t, c.AppendPodLog("hello from a pod"))
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "2", Image: "busybox", Command: []string{"exit", "3"}}, "")
 	harness.Must(t, err)
 	c.until("it has ended", func() bool {

@@ -69,7 +69,7 @@ func TestKubernetesOnDemand(t *testing.T) {
 	c.byLimit("research", "left", "nvidia.com/gpu", "20GB")
 	c.until("it waits", func() bool { return c.task(pool, "Pod/left").State == "queued" })
 	c.StopWith(syscall.SIGKILL)
-	_, _, err = kubernetes.Leave(c.ctx, c.Kubeconfig)
+	_, _, err = kubernetes.ReleaseCluster(c.ctx, c.Kubeconfig)
 	harness.Must(t, err)
 	c.finish("research", "large")
 	c.awaitDevice("research", "left", "gpu-0-mig-1g20gb-15-0")

@@ -26,7 +26,7 @@ func TestKubernetesDRA(t *testing.T) {
 	for _, name := range []string{"one", "two"} {
 		has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
 		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
-		harness.Must(t, c.Publish(c.ctx, name, 8))
+		harness.Must(t, c.PublishResourceSlice(c.ctx, name, 8))
 	}
 
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))

@@ -82,16 +82,16 @@ func (r *drawnRun) run(breaksWatches bool) {
 	r.observe(25 * time.Second)
 	if breaksWatches { // A new API server has none of the events that the stopped server has missed, so that must relist.
 		// The controllers' pod creations would hang in the stopped webhook, and starve the API server as it starts.
-		r.Down(controlplane.Controller, syscall.SIGKILL)
+		r.StopComponent(controlplane.Controller, syscall.SIGKILL)
 		r.Signal(syscall.SIGSTOP)
-		r.Down(controlplane.APIServer, syscall.SIGKILL)
-		harness.Must(r.T, r.Up(r.ctx, controlplane.APIServer))
+		r.StopComponent(controlplane.APIServer, syscall.SIGKILL)
+		harness.Must(r.T, r.StartComponent(r.ctx, controlplane.APIServer))
 	}
 	r.observe(0)
 	r.each(r.strike)
 	if breaksWatches {
 		r.Signal(syscall.SIGCONT)
-		harness.Must(r.T, r.Up(r.ctx, controlplane.Controller))
+		harness.Must(r.T, r.StartComponent(r.ctx, controlplane.Controller))
 	}
 	// The pod garbage collector takes up to a minute, and the healthy pods must still be running when it is done.
 	r.observe(75 * time.Second)

@@ -26,7 +26,7 @@ func TestKubernetesKinds(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	files := os.DirFS("../../../testdata/kubernetes")
-	harness.Must(t, c.Up(c.ctx, controlplane.Operators))
+	harness.Must(t, c.StartComponent(c.ctx, controlplane.Operators))
 	pool := c.Ready(c.ctx)
 	c.manageNamespace("research")
 	c.manageNamespace("product")

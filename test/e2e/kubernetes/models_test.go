@@ -86,7 +86,7 @@ func TestKubernetesModels(t *testing.T) {
 
 // TestUpstreamAPIServerRestart kills the API server while a model streams, and starts it again.
 func TestUpstreamAPIServerRestart(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1})
 	pool := c.install("{}")
@@ -101,8 +101,8 @@ func TestUpstreamAPIServerRestart(t *testing.T) {
 	if first, err := events.ReadString('\n'); !strings.Contains(first, "begun") {
 		c.T.Fatalf("the stream begins with %q: %v", first, err)
 	}
-	c.Down(controlplane.APIServer, syscall.SIGKILL)
-	harness.Must(c.T, c.Up(c.ctx, controlplane.APIServer))
+	c.StopComponent(controlplane.APIServer, syscall.SIGKILL)
+	harness.Must(c.T, c.StartComponent(c.ctx, controlplane.APIServer))
 	harness.Must(c.T, os.WriteFile(script+".end", nil, 0o644))
 	if rest, err := io.ReadAll(events); !strings.Contains(string(rest), "ended") || !strings.Contains(string(rest), "[DONE]") {
 		c.T.Errorf("the stream ends with %q: %v", rest[max(0, len(rest)-300):], err)
@@ -113,7 +113,7 @@ func TestUpstreamAPIServerRestart(t *testing.T) {
 // TestUpstreamLlamaServer: llama.cpp's real server answers from a pod. Its image lacks gpupool, its model is on a volume
 // of the pod template, and it starts only if it has a Kubernetes Secret and one of gpupool's.
 func TestUpstreamLlamaServer(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	engine, model := hosttest.LanguageModel(t)
 	sources, err := filepath.Abs("../../../testdata/llamacpp")

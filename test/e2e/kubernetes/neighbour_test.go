@@ -68,7 +68,7 @@ func (w *partitionProxy) carry(from, to net.Conn) {
 // connectNeighbour lets the Jobs of the namespace research run in another cluster, through a proxy.
 func (c *realCluster) connectNeighbour(from *realCluster) *partitionProxy {
 	harness.Must(c.T, from.Apply(from.ctx, install.Objects, "visitors.yaml"))
-	file, err := from.As(from.ctx, "visitors", "visitor")
+	file, err := from.ServiceAccountKubeconfig(from.ctx, "visitors", "visitor")
 	harness.Must(c.T, err)
 	text, err := os.ReadFile(file)
 	harness.Must(c.T, err)

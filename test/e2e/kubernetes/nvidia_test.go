@@ -67,7 +67,7 @@ func layouts() []layout {
 // must list what the node has, and run a pod on it with the isolation that it really gets. With GPUPOOL_RECORD=1 it
 // rewrites testdata/kubernetes/nodes, which TestRecordedNodes reads.
 func TestUpstreamNVIDIA(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{GPUs: 1})
 	pool := c.install("{}")
@@ -110,9 +110,9 @@ func TestUpstreamNVIDIA(t *testing.T) {
 
 // startNVIDIA gives node2 a layout, as a node that has just joined.
 func (c *nodeCluster) startNVIDIA(l layout) (stop func()) {
-	built, err := controlplane.Built()
+	built, err := controlplane.SourceBuildDir()
 	harness.Must(c.T, err)
-	mock, dir := hosttest.Mock(c.T, "nvml"), filepath.Join(c.real.Scratch, l.name)
+	mock, dir := hosttest.BuildMock(c.T, "nvml"), filepath.Join(c.real.Scratch, l.name)
 	harness.Must(c.T, os.Mkdir(dir, 0o755))
 	run := fmt.Sprintf(`export LD_LIBRARY_PATH=%s MOCK_NVML_STATE=%s/state PATH=%[2]s:$PATH
 mkdir -p /run/mps/nvidia.com/gpu/pipe /run/mps/shm

@@ -33,13 +33,13 @@ const startTimeout = 2 * time.Minute
 // half. Both must finish without gpupool, with it, when each team is guaranteed too little for its workload, and when the
 // second reclaims its guarantee. With gpupool, neither may hold a part of its GPUs.
 func TestUpstreamOperators(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	c := newCluster(t, 0)
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	t.Cleanup(cancel)
 	c.ctx = ctx
-	harness.Must(t, c.Up(c.ctx, controlplane.Upstream)) // first, because it installs the CRD of RayJobs
-	harness.Must(t, c.Up(c.ctx, controlplane.Operators))
+	harness.Must(t, c.StartComponent(c.ctx, controlplane.Upstream)) // first, because it installs the CRD of RayJobs
+	harness.Must(t, c.StartComponent(c.ctx, controlplane.Operators))
 	c.restartWith(fmt.Sprintf("kubernetes: {start_timeout: %s}", startTimeout))
 	pool := c.Ready(c.ctx)
 	for _, kind := range []operatorKind{

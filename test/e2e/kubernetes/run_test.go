@@ -57,7 +57,7 @@ func newLabCluster(t *testing.T) *labCluster {
 	harness.Must(t, c.Apply(c.ctx, install.Objects, "rights.yaml", "gate.yaml"))
 	c.kubectl("-n", "gpupool", "create", "role", "homes", "--verb=create,delete", "--resource=secrets")
 	c.kubectl("-n", "gpupool", "create", "rolebinding", "homes", "--role=homes", "--serviceaccount=gpupool:gpupool")
-	account, err := c.As(c.ctx, "gpupool", "gpupool")
+	account, err := c.ServiceAccountKubeconfig(c.ctx, "gpupool", "gpupool")
 	harness.Must(t, err)
 	kubeconfig, err := os.ReadFile(account)
 	harness.Must(t, err)

@@ -20,7 +20,7 @@ type slurmServers struct {
 
 // TestSlurmOnTwoServers runs Slurm's commands on two real kubelets with shared homes.
 func TestSlurmOnTwoServers(t *testing.T) {
-	hosttest.Target(t, "test-slurm-nodes")
+	hosttest.RequireMakeTarget(t, "test-slurm-nodes")
 	python := filepath.Dir(hosttest.Torch(t))
 	c := slurmServers{newLabCluster(t), python}
 	c.setUp()

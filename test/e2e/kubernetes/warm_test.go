@@ -28,7 +28,7 @@ fcntl.flock(alive, fcntl.LOCK_SH)
 
 // TestUpstreamModelsStayWarm swaps twelve models of two widths on two kubelets with two GPUs each.
 func TestUpstreamModelsStayWarm(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	c := guideCluster{newNodeCluster(t, nodetest.Options{Nodes: 2, GPUs: 2})}
 	script, values := filepath.Join(c.real.Scratch, "engine.py"), filepath.Join(t.TempDir(), "values.json")
@@ -98,7 +98,7 @@ func TestUpstreamModelsStayWarm(t *testing.T) {
 // TestUpstreamModelsOutliveOutsideServer kills a server that runs outside the cluster, and so reaches its workers through
 // the API server.
 func TestUpstreamModelsOutliveOutsideServer(t *testing.T) {
-	hosttest.Target(t, "test-operators")
+	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	c := newLabCluster(t)
 	c.killServer()

@@ -17,7 +17,7 @@ import (
 func TestClientExample(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	hosttest.Programs(t, "go")
+	hosttest.RequirePrograms(t, "go")
 	root, err := filepath.Abs("../../..")
 	if err != nil {
 		t.Fatal(err)

@@ -107,7 +107,7 @@ func newRound(t *testing.T, seed int) *round {
 
 // holdMemory is a command that holds as many MiB of its GPU as each line of its input says, and prints ok or oom.
 func (r *round) holdMemory() string {
-	return fmt.Sprintf("%s %s/gpu-process ${GPUPOOL_GPU_UUIDS:-0} | cut -d' ' -f1", strings.Join(r.server.Env, " "), hosttest.Mock(r.t, "nvml"))
+	return fmt.Sprintf("%s %s/gpu-process ${GPUPOOL_GPU_UUIDS:-0} | cut -d' ' -f1", strings.Join(r.server.Env, " "), hosttest.BuildMock(r.t, "nvml"))
 }
 
 // newJob draws a job, and runs it in a shell. Its script's $0 is a directory.

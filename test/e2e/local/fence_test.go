@@ -29,7 +29,7 @@ func fenceableGPUs(t testing.TB, n int) (env []string, fenced bool) {
 		return env, false
 	}
 	root := t.TempDir()
-	harness.Must(t, os.Symlink(filepath.Join(hosttest.Mock(t, "nvml"), "root", "proc"), filepath.Join(root, "proc")))
+	harness.Must(t, os.Symlink(filepath.Join(hosttest.BuildMock(t, "nvml"), "root", "proc"), filepath.Join(root, "proc")))
 	harness.Must(t, os.Mkdir(filepath.Join(root, "dev"), 0o755))
 	minors := map[string]uint32{"nvidiactl": 255, "nvidia-uvm": 254}
 	for i := range n {
@@ -49,7 +49,7 @@ func TestTasksAreFenced(t *testing.T) {
 	hosttest.Long(t)
 	env, fenced := fenceableGPUs(t, 2)
 	if !fenced {
-		hosttest.Optional(t, "device nodes and v1 device cgroups cannot be made")
+		hosttest.SkipOptional(t, "device nodes and v1 device cgroups cannot be made")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

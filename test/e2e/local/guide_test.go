@@ -19,7 +19,7 @@ import (
 func TestGuide(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	hosttest.Programs(t, "curl")
+	hosttest.RequirePrograms(t, "curl")
 	s := harness.Serve(t, "2xH100-80GB")
 
 	home := t.TempDir()

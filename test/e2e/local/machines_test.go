@@ -123,7 +123,7 @@ func newMockMachine(t *testing.T, kind machineKind) *mockMachine {
 		config = append(config, fmt.Sprintf("process %d 0 - - 300 0 graphics", desktop.Process.Pid))
 	}
 	dir, env := harness.MockGPUs(t, config...)
-	nvml, cuda := hosttest.Mock(t, "nvml"), hosttest.Mock(t, "cuda")
+	nvml, cuda := hosttest.BuildMock(t, "nvml"), hosttest.BuildMock(t, "cuda")
 	if kind.oldCUDA {
 		cuda = filepath.Join(cuda, "old")
 	}

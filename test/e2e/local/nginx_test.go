@@ -23,7 +23,7 @@ import (
 // listens on a Unix socket behind one.
 func startNginx(t *testing.T, s *harness.Server, location string) (url string) {
 	const nginx = "/usr/sbin/nginx"
-	hosttest.Programs(t, nginx)
+	hosttest.RequirePrograms(t, nginx)
 	dir := t.TempDir()
 	config := "daemon off; master_process off; pid pid; events {} http { access_log off;"
 	for _, module := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {

@@ -14,7 +14,7 @@ import (
 func TestTutorial(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	hosttest.Programs(t, "curl")
+	hosttest.RequirePrograms(t, "curl")
 	engine, _ := hosttest.LanguageModel(t)
 	page, err := os.ReadFile("../../../docs/tutorial.md")
 	harness.Must(t, err)

@@ -28,8 +28,8 @@ func inSandbox(t *testing.T) (inside bool) {
 	if os.Getenv(insideEnv) != "" {
 		return true
 	}
-	hosttest.Root(t, "make users")
-	hosttest.Programs(t, "unshare", "useradd", "groupadd", "su", "setsid", "setpriv")
+	hosttest.RequireRoot(t, "make users")
+	hosttest.RequirePrograms(t, "unshare", "useradd", "groupadd", "su", "setsid", "setpriv")
 	if _, err := os.Stat("/usr/bin/python3"); err != nil {
 		hosttest.Skip(t, "a python3 for all users is not installed")
 	}

@@ -47,7 +47,7 @@ type gpuHost struct {
 func newGPUHost(t *testing.T, gpus int, version string) *gpuHost {
 	t.Helper()
 	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
-	lib := hosttest.Mock(t, "nvml")
+	lib := hosttest.BuildMock(t, "nvml")
 	bin := filepath.Join(filepath.Dir(lib), "mock-vllm")
 	if out, err := exec.CommandContext(t.Context(), "../../../testdata/vllm/build.sh", bin).CombinedOutput(); err != nil {
 		t.Fatalf("building the vLLM stand-in: %v\n%s", err, out)

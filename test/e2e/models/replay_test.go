@@ -110,7 +110,7 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 // newTimedServer has stand-ins that take real engines' times.
 func newTimedServer(t *testing.T, gpus int) *modelServer {
 	t.Helper()
-	hosttest.Target(t, "check-headline")
+	hosttest.RequireMakeTarget(t, "check-headline")
 	s := newModelServer(t, gpus, vllmTakesAll)
 	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=972800",
 		"STANDIN_START_TIME="+cmp.Or(os.Getenv("HEADLINE_START"), "10s"))
@@ -134,7 +134,7 @@ func (s *modelServer) wantAgreement(models, gpus int, duration string) {
 // TestHeadlineSwitchOverhead compares requests that need a switch with requests that do not. The stand-ins switch in no
 // time, so the difference is gpupool's.
 func TestHeadlineSwitchOverhead(t *testing.T) {
-	hosttest.Target(t, "check-headline")
+	hosttest.RequireMakeTarget(t, "check-headline")
 	for range 2000 {
 		other := exec.CommandContext(t.Context(), "sleep", "3600")
 		harness.Must(t, other.Start())

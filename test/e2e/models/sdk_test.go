@@ -82,7 +82,7 @@ func checkPages(ctx context.Context, t *testing.T, s *harness.Server, listed *ht
 	browser, err := exec.LookPath("chromium")
 	if err != nil {
 		browser = "google-chrome"
-		hosttest.Programs(t, browser)
+		hosttest.RequirePrograms(t, browser)
 	}
 	results := make(chan string, 2)
 	baseURL := s.WaitURL(ctx) + "/v1"

@@ -43,7 +43,7 @@ func TestWideAndSmallModelsShareGPUs(t *testing.T) {
 // addProbe adds and loads a model whose engine first logs the output of a script. It returns that, and the worker.
 func addProbe(t *testing.T, s *harness.Server, name, script string, flags ...string) (output string, worker uint64) {
 	t.Helper()
-	hosttest.Programs(t, "/usr/bin/python3")
+	hosttest.RequirePrograms(t, "/usr/bin/python3")
 	script = "echo probe $(" + script + "); exec /usr/bin/python3 -m http.server --bind 127.0.0.1 $PORT"
 	s.MustRun(append(append([]string{"models", "add", name, "--health", "none"}, flags...), "--", "/bin/sh", "-c", script)...)
 	s.MustRun("models", "load", name)
@@ -94,7 +94,7 @@ func TestModelsWithOtherSecretsShareAWorker(t *testing.T) {
 }
 
 func TestModelsOfTwoUsersShareAWorker(t *testing.T) {
-	hosttest.Root(t, "running engines as other users")
+	hosttest.RequireRoot(t, "running engines as other users")
 	t.Parallel()
 	s := serveWithSecret(t, "54321:54321")
 	about, first := addProbe(t, s, "default", "id -u; echo $$", "--secret", "TOKEN")

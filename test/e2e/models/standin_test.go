@@ -165,7 +165,7 @@ func TestStandInKeepsItsHostCacheOnlyIfAsked(t *testing.T) {
 	e := h.mustStartStandIn(h.writeModel("base", spec), "--kv-offloading-size", "4")
 	vllm, err := engine.Find("vllm")
 	harness.Must(t, err)
-	client := &engine.Client{Base: e.url, Key: e.key}
+	client := &engine.Client{BaseURL: e.url, Key: e.key}
 	wakeAndAsk := func(want engine.Usage) {
 		t.Helper()
 		e.post("/wake_up", nil)

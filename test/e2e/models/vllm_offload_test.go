@@ -27,7 +27,7 @@ func TestHostCacheOutlivesSleeps(t *testing.T) {
 	t.Parallel()
 	var shm syscall.Statfs_t
 	if syscall.Statfs("/dev/shm", &shm) != nil || float64(shm.Bavail)*float64(shm.Bsize) < 4<<30 {
-		hosttest.Optional(t, "4 GiB free in /dev/shm")
+		hosttest.SkipOptional(t, "4 GiB free in /dev/shm")
 	}
 	for _, c := range []struct {
 		name, version, shmMiB string

@@ -45,7 +45,7 @@ type monitoredServer struct {
 func TestAlertsAndDashboards(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
+	hosttest.RequirePrograms(t, "prometheus", "prometheus-alertmanager")
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	s := newMonitoredServer(t, "2x4xH100-80GB")
@@ -91,7 +91,7 @@ func newMonitoredServer(t *testing.T, shape string) *monitoredServer {
 func TestModelAlertsAndDashboards(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
+	hosttest.RequirePrograms(t, "prometheus", "prometheus-alertmanager")
 	program, file := hosttest.LanguageModel(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()

@@ -187,7 +187,7 @@ c.JupyterHub.bind_url, c.JupyterHub.hub_bind_url, c.ConfigurableHTTPProxy.api_ur
 // TestRecipeJupyterHub: two users share one GPU. The second is queued until the first is idle.
 func TestRecipeJupyterHub(t *testing.T) {
 	l := newJupyterLab(t)
-	hosttest.Programs(t, "node")
+	hosttest.RequirePrograms(t, "node")
 	l.write(".jupyter/jupyter_server_config.json", strings.Replace(jupyterConfig, `"port": 0, `, "", 1))
 	l.setLoad(0.9)
 	freeAddr := func() string { return fmt.Sprint("127.0.0.1:", redistest.FreePort(t)) }
@@ -238,7 +238,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 // TestRecipeSSH: the GPU variables reach a shell over ssh, whose keepalives do not keep the GPU.
 func TestRecipeSSH(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Programs(t, "ssh", "ssh-keygen", "/usr/sbin/sshd")
+	hosttest.RequirePrograms(t, "ssh", "ssh-keygen", "/usr/sbin/sshd")
 	t.Parallel()
 	l := newIdleLab(t, "1xH100-80GB", "")
 	if os.Geteuid() == 0 {

@@ -201,7 +201,7 @@ func (l *idleLab) get(c *http.Client, url string) {
 // serveHTTP starts task 1, a plain HTTP server, and returns its URL.
 func (l *idleLab) serveHTTP() string {
 	l.T.Helper()
-	hosttest.Programs(l.T, "python3")
+	hosttest.RequirePrograms(l.T, "python3")
 	script, err := filepath.Abs("testdata/notebook/server.py")
 	harness.Must(l.T, err)
 	l.run("gpupool run -d --class interactive --on-idle park --grace 1s python3 " + strconv.Quote(script))
@@ -334,7 +334,7 @@ func TestCPUWorkIsNotParked(t *testing.T) {
 // TestRequestWakesContainer: a container has a network of its own, in which its port is watched.
 func TestRequestWakesContainer(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Root(t, "enter the network of a container")
+	hosttest.RequireRoot(t, "enter the network of a container")
 	t.Parallel()
 	pod := podmantest.New(t)
 	l := newIdleLab(t, "1xH100-80GB", fmt.Sprintf("server: {runner: podman}\npodman: {command: [%s], pull: never}\n", strings.Join(pod.Command, ", ")))

@@ -42,7 +42,7 @@ func (w *rayEnv) unblock(tenant string) {
 
 // Two clusters are each guaranteed one of two GPUs. The first borrows both until the second needs its own.
 func TestRayGuarantees(t *testing.T) {
-	hosttest.Target(t, "test-ray")
+	hosttest.RequireMakeTarget(t, "test-ray")
 	config := filepath.Join(t.TempDir(), "gpupool.yaml")
 	if err := os.WriteFile(config, []byte("queue: {min_runtime: 0s}\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ func TestRayGuarantees(t *testing.T) {
 
 // TestRayKilled kills each component of a cluster in turn. No process or GPU may leak.
 func TestRayKilled(t *testing.T) {
-	hosttest.Target(t, "test-ray")
+	hosttest.RequireMakeTarget(t, "test-ray")
 	kill := func(word string) func(*rayEnv) {
 		return func(w *rayEnv) {
 			for _, p := range rayProcesses(w.Data, word) {
@@ -128,9 +128,9 @@ func TestRayKilled(t *testing.T) {
 // TestRayCutOff takes the loopback interface down for a minute. The script may fail, but no process or GPU may
 // leak.
 func TestRayCutOff(t *testing.T) {
-	hosttest.Target(t, "test-ray")
-	hosttest.Networks(t)
-	hosttest.Programs(t, "ip", "nsenter")
+	hosttest.RequireMakeTarget(t, "test-ray")
+	hosttest.RequireNetNamespaces(t)
+	hosttest.RequirePrograms(t, "ip", "nsenter")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB", Wrapper: []string{"unshare", "--net", "sh", "-c", `ip link set lo up; exec "$@"`, "sh"}}, 10*time.Minute)
 	ended, output := w.run(strings.Replace(blockingScript, "TASKS", "1", 1), "--max=1")
 	w.awaitLines("default-began", 1)

@@ -20,7 +20,7 @@ import (
 func (w *rayEnv) useVirtualenv(packages ...string) {
 	t := w.T
 	t.Helper()
-	hosttest.Programs(t, "python3")
+	hosttest.RequirePrograms(t, "python3")
 	dir := t.TempDir()
 	if out, err := exec.CommandContext(t.Context(), "python3", "-m", "venv", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -35,7 +35,7 @@ func (w *rayEnv) useVirtualenv(packages ...string) {
 
 // With the oldest supported Ray, a task runs, and runs again after a preemption.
 func TestRayOldest(t *testing.T) {
-	hosttest.Target(t, "test-ray")
+	hosttest.RequireMakeTarget(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
 	w.useVirtualenv("ray==2.10.0", "setuptools<80")
 	ended, output := w.run(strings.Replace(blockingScript, "TASKS", "2", 1), "--grace=5s")
@@ -53,7 +53,7 @@ func TestRayOldest(t *testing.T) {
 
 // A Ray Serve application works as a model behind the endpoint, as in docs/ray.md.
 func TestRayServes(t *testing.T) {
-	hosttest.Target(t, "test-ray")
+	hosttest.RequireMakeTarget(t, "test-ray")
 	engine, file := hosttest.LanguageModel(t)
 	w := newRay(t, &harness.Server{GPUs: "1xH100-80GB"}, 10*time.Minute)
 	w.useVirtualenv("ray[serve]==2.61.0")
@@ -101,7 +101,7 @@ func TestRayServes(t *testing.T) {
 // TestRayLibraries uses Ray's own libraries as its documentation does: Tune with fractions of a GPU, Data with an
 // actor on one, Train with two workers that come as a gang.
 func TestRayLibraries(t *testing.T) {
-	hosttest.Target(t, "test-ray")
+	hosttest.RequireMakeTarget(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 20*time.Minute)
 	w.useVirtualenv("ray[data,train,tune]==2.61.0")
 	for _, x := range []struct{ name, script, want string }{

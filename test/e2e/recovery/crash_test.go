@@ -274,7 +274,7 @@ func (c *crash) checkJournal(ctx context.Context, live map[uint64]apitype.Task) 
 			accepted[f.Task]++
 		case engine.Started:
 			started[f.Owner]++
-		case engine.Became:
+		case engine.StateChanged:
 			if f.State.Terminal() {
 				ended[f.Task]++
 			}

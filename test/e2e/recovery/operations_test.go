@@ -102,7 +102,7 @@ gpupool journal --facts | tee -a facts | grep succeeded; ! grep hidden facts`,
 // Redis.
 func TestOperations(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Programs(t, "redis-server", "redis-cli", "curl", "bash", "setsid")
+	hosttest.RequirePrograms(t, "redis-server", "redis-cli", "curl", "bash", "setsid")
 	page, err := os.ReadFile("../../../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)

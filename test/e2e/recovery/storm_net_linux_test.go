@@ -29,8 +29,8 @@ const stormSubnet = "10.231.0."
 
 func newNetwork(t *testing.T) *network {
 	t.Helper()
-	hosttest.Networks(t)
-	hosttest.Programs(t, "ip", "nsenter", "redis-server", "redis-sentinel", "redis-cli")
+	hosttest.RequireNetNamespaces(t)
+	hosttest.RequirePrograms(t, "ip", "nsenter", "redis-server", "redis-sentinel", "redis-cli")
 	n := &network{t: t, prefix: fmt.Sprintf("gps%d", os.Getpid())}
 	if out, err := exec.Command("ip", "netns", "add", n.hub()).CombinedOutput(); err != nil {
 		t.Fatalf("ip netns add: %v\n%s", err, out)

@@ -98,7 +98,7 @@ func (l *slurmLab) testRealSlurm(ctx context.Context, t *testing.T) {
 }
 
 func (l *slurmLab) testVersusSlurm(ctx context.Context, t *testing.T) {
-	hosttest.Root(t, "match the user names that Slurm printed")
+	hosttest.RequireRoot(t, "match the user names that Slurm printed")
 	l.runCases(ctx, t, "versus.txtar")
 }
 

@@ -23,7 +23,7 @@ type modelHost struct {
 func newModelHost(t *testing.T, gpus int) modelHost {
 	t.Helper()
 	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
-	lib := hosttest.Mock(t, "nvml")
+	lib := hosttest.BuildMock(t, "nvml")
 	bin := filepath.Join(filepath.Dir(lib), "mock-vllm")
 	runIn(t, ".", "../../../testdata/vllm/build.sh", bin)
 	in := newInstallation(t, t.TempDir())

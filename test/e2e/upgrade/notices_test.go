@@ -13,7 +13,7 @@ import (
 )
 
 func runNotices(t *testing.T, dir, pkg string) harness.Result {
-	cmd := exec.CommandContext(t.Context(), filepath.Join(hosttest.Checkout(t), "scripts", "notices.sh"), pkg)
+	cmd := exec.CommandContext(t.Context(), filepath.Join(hosttest.RepoRoot(t), "scripts", "notices.sh"), pkg)
 	cmd.Dir = dir
 	return harness.Run(cmd)
 }
@@ -26,7 +26,7 @@ func TestNoticesCoverEveryLinkedModule(t *testing.T) {
 	if len(info.Deps) == 0 {
 		t.Fatal("the binary records no modules")
 	}
-	notices := runNotices(t, hosttest.Checkout(t), "./cmd/gpupool").OK(t)
+	notices := runNotices(t, hosttest.RepoRoot(t), "./cmd/gpupool").OK(t)
 	for _, module := range info.Deps {
 		if !strings.Contains(notices, "\n"+module.Path+" "+module.Version+": ") {
 			t.Errorf("there is no notice for %s %s", module.Path, module.Version)
@@ -78,7 +78,7 @@ func TestReleaseRecipesShipNotices(t *testing.T) {
 		"deploy/package/nfpm.yaml":     "src: ${DIR}/THIRD_PARTY_NOTICES",
 		"deploy/package/Containerfile": "COPY LICENSE THIRD_PARTY_NOTICES ",
 	} {
-		recipe, err := os.ReadFile(filepath.Join(hosttest.Checkout(t), file))
+		recipe, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), file))
 		harness.Must(t, err)
 		if !strings.Contains(string(recipe), want) {
 			t.Errorf("%s lacks %s", file, want)

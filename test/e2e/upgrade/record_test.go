@@ -22,7 +22,7 @@ var recordCommit = flag.String("release", "", "record this commit in testdata/re
 // TestRecordRelease writes a release's directory in testdata/releases, with that release's own code.
 func TestRecordRelease(t *testing.T) {
 	if *recordCommit == "" {
-		hosttest.Optional(t, "a release to record (-release COMMIT)")
+		hosttest.SkipOptional(t, "a release to record (-release COMMIT)")
 	}
 	tree, exe := buildRelease(t, *recordCommit)
 	out := orFatal(filepath.Abs(filepath.Join(releasesDir, *recordCommit)))(t)

@@ -35,9 +35,9 @@ func eachRelease(t *testing.T, test func(t *testing.T, commit string)) {
 // buildRelease builds a release from the git history. It returns the source tree and the binary.
 func buildRelease(t *testing.T, commit string) (tree, exe string) {
 	t.Helper()
-	hosttest.Programs(t, "git", "tar")
+	hosttest.RequirePrograms(t, "git", "tar")
 	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
-		hosttest.Optional(t, "the git history with the earlier releases (a tarball or a shallow clone lacks it)")
+		hosttest.SkipOptional(t, "the git history with the earlier releases (a tarball or a shallow clone lacks it)")
 	}
 	tree = t.TempDir()
 	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, "gpupool")

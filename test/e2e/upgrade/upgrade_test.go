@@ -145,7 +145,7 @@ func keyOf(answers map[string]string, value string) string {
 // that release's example configuration.
 func TestStoredData(t *testing.T) {
 	t.Parallel()
-	hosttest.Programs(t, "tar")
+	hosttest.RequirePrograms(t, "tar")
 	eachRelease(t, func(t *testing.T, commit string) {
 		release := orFatal(filepath.Abs(filepath.Join(releasesDir, commit)))(t)
 		var before contents

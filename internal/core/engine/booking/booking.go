@@ -18,33 +18,33 @@ type (
 		Booking work.Booking `json:"booking"`
 	}
 
-	// BookingSeen records a review of a booking. Its fields are those of Entry.
-	BookingSeen struct {
-		ID       uint64    `json:"id"`
-		ReviewAt work.Time `json:"look"`
-		Empty    work.Time `json:"empty,omitempty"`
+	// BookingReviewed records a review of a booking. Its fields are those of Entry.
+	BookingReviewed struct {
+		ID          uint64    `json:"id"`
+		ReviewAt    work.Time `json:"look"`
+		UnusedSince work.Time `json:"empty,omitempty"`
 	}
 
-	// BookingOver states that a booking has ended, and why.
-	BookingOver struct {
-		ID  uint64 `json:"id"`
-		Why string `json:"why"`
+	// BookingEnded states that a booking has ended, and why.
+	BookingEnded struct {
+		ID     uint64 `json:"id"`
+		Reason string `json:"why"`
 	}
 )
 
-// Kind names the fact in the journal and in the event stream.
-func (Booked) Kind() string      { return "booking.set" }
-func (BookingSeen) Kind() string { return "booking.seen" } // see Booked.Kind
-func (BookingOver) Kind() string { return "booking.over" } // see Booked.Kind
+// Kind names the fact (state change) in the journal and in the event stream.
+func (Booked) Kind() string          { return "booking.set" }
+func (BookingReviewed) Kind() string { return "booking.seen" } // see Booked.Kind
+func (BookingEnded) Kind() string    { return "booking.over" } // see Booked.Kind
 
 // Notice is how long before a booking starts the tasks on its GPUs are warned.
 const Notice = time.Hour
 
-// Entry is a booking that has not ended.
+// Entry is a booking that has not ended. The JSON keys are persisted; do not rename them.
 type Entry struct {
 	work.Booking
-	ReviewAt work.Time `json:"look"`            // when it is next reviewed
-	Empty    work.Time `json:"empty,omitempty"` // since when its tenant has not used all of it, or 0
+	ReviewAt    work.Time `json:"look"`            // when it is next reviewed
+	UnusedSince work.Time `json:"empty,omitempty"` // since when some of its GPUs have been unused, or 0
 }
 
 // Entries is the calendar's part of a snapshot.
@@ -71,17 +71,17 @@ func (c *Calendar) Apply(now work.Time, f any) {
 	case Booked:
 		b := c.Get(f.Booking.ID)
 		if b == nil {
-			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), Empty: f.Booking.From}
+			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), UnusedSince: f.Booking.From}
 			c.state = Entries{append(c.state.Bookings, b), f.Booking.ID}
 		}
 		b.Booking = f.Booking
 		c.setTimer(b)
-	case BookingSeen:
+	case BookingReviewed:
 		b := c.Get(f.ID)
 		b.ReviewAt = f.ReviewAt
-		b.Empty = f.Empty
+		b.UnusedSince = f.UnusedSince
 		c.setTimer(b)
-	case BookingOver:
+	case BookingEnded:
 		c.state.Bookings = slices.DeleteFunc(c.state.Bookings, func(b *Entry) bool { return b.ID == f.ID })
 	}
 }
@@ -106,19 +106,19 @@ func (c *Calendar) Get(id uint64) *Entry {
 
 // GPUs lists the GPUs of a booking that are still in its pool: hosts can be removed or moved.
 func (c *Calendar) GPUs(b *Entry) []int {
-	gone := func(n int) bool {
-		return n >= len(c.cluster.GPUs) || c.cluster.GPUs[n].Gone() || c.cluster.Hosts[c.cluster.GPUs[n].Host].Pool != b.Pool
+	removed := func(n int) bool {
+		return n >= len(c.cluster.GPUs) || c.cluster.GPUs[n].Removed() || c.cluster.Hosts[c.cluster.GPUs[n].Host].Pool != b.Pool
 	}
-	if !slices.ContainsFunc(b.GPUs, gone) {
+	if !slices.ContainsFunc(b.GPUs, removed) {
 		return b.GPUs
 	}
-	return slices.DeleteFunc(slices.Clone(b.GPUs), gone)
+	return slices.DeleteFunc(slices.Clone(b.GPUs), removed)
 }
 
 // Snapshot returns the bookings, which are valid until the next Apply.
 func (c *Calendar) Snapshot() Entries { return c.state }
 
-// Restore takes over the bookings of a snapshot.
+// Restore loads the bookings of a snapshot and sets their timers.
 func (c *Calendar) Restore(s Entries) {
 	c.state = s
 	for _, b := range c.All() {

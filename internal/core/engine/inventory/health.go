@@ -10,13 +10,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A GPU's health has three independent sources: an operator, its driver, and the engine's own
-// quarantine. None can lift another's verdict, and the most severe wins (docs/adr/013-health.md).
+// A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
+// a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
+// (docs/adr/013-health.md).
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {
-	Do     gpu.Verdict `json:"do"`
-	Why    string      `json:"why,omitempty"`
+	Action gpu.Verdict `json:"do"`
+	Reason string      `json:"why,omitempty"`
 	By     string      `json:"by"`             // the operator, or the driver
 	Remedy string      `json:"mend,omitempty"` // the command that fixes the GPU once it is empty
 	At     work.Time   `json:"at"`
@@ -28,7 +29,7 @@ func (x GPUChanged) Verdict() *VerdictRecord {
 		if s == nil {
 			return 0
 		}
-		return slices.Index(gpu.Verdicts(), s.Do)
+		return slices.Index(gpu.Verdicts(), s.Action)
 	}
 	if severity(x.Operator) > severity(x.Driver) {
 		return x.Operator
@@ -40,30 +41,31 @@ func (x GPUChanged) Verdict() *VerdictRecord {
 func (x GPUChanged) health(empty bool) (gpu.Health, string) {
 	if v := x.Verdict(); v != nil {
 		switch {
-		case v.Do == gpu.VerdictBroken:
-			return gpu.HealthBroken, v.Why
-		case v.Do == gpu.VerdictCordon:
-			return gpu.HealthCordoned, v.Why
+		case v.Action == gpu.VerdictBroken:
+			return gpu.HealthBroken, v.Reason
+		case v.Action == gpu.VerdictCordon:
+			return gpu.HealthCordoned, v.Reason
 		case empty:
-			return gpu.HealthDrained, v.Why
+			return gpu.HealthDrained, v.Reason
 		}
-		return gpu.HealthDraining, v.Why
+		return gpu.HealthDraining, v.Reason
 	}
-	if x.Until > 0 {
+	if x.QuarantinedUntil > 0 {
 		return gpu.HealthSuspect, x.QuarantineReason
 	}
 	return gpu.HealthOK, ""
 }
 
-// Health returns what is wrong with a GPU, which is the zero value if nothing is.
+// Health returns a GPU's latest health record, or the zero value if it has no problems.
 func (inv *Inventory) Health(n int) GPUChanged { return inv.health[n] }
 
-// Updated returns the fact that states a GPU's health after update has changed its sources.
+// Updated applies update to a copy of a GPU's health record and recomputes its health. It stores nothing: the caller
+// emits the result as a state change.
 func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUChanged)) GPUChanged {
 	x, g := inv.health[n], inv.cluster.GPUs[n]
 	update(&x)
 	x.GPU = n
-	x.Health, x.Why = x.health(len(g.Held) == 0)
+	x.Health, x.Reason = x.health(len(g.Held) == 0)
 	if x.Health != g.Health {
 		x.Since = now
 	}
@@ -72,12 +74,12 @@ func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUChanged)) GP
 
 func (inv *Inventory) applyHealth(f GPUChanged) {
 	if f.Health == gpu.HealthSuspect {
-		f.QuarantineReason = f.Why
+		f.QuarantineReason = f.Reason
 	}
 	inv.storeHealth(f)
-	inv.cluster.SetHealth(f.GPU, f.Health, f.Why)
-	if f.Until > 0 {
-		inv.timers.Add(f.Until, timer.GPU, work.Owner{Member: f.GPU})
+	inv.cluster.SetHealth(f.GPU, f.Health, f.Reason)
+	if f.QuarantinedUntil > 0 {
+		inv.timers.Add(f.QuarantinedUntil, timer.QuarantineEnd, work.Owner{Member: f.GPU})
 	}
 	inv.MarkDirty(f.GPU)
 }
@@ -91,10 +93,10 @@ func (inv *Inventory) storeHealth(x GPUChanged) {
 	}
 }
 
-// ClearStrikes resets a GPU's count of failures after slices were created on it.
-func (inv *Inventory) ClearStrikes(n int) {
-	if x, is := inv.health[n]; is {
-		x.Strikes = 0
+// ClearAllocFailures resets a GPU's count of failures after slices were created on it.
+func (inv *Inventory) ClearAllocFailures(n int) {
+	if x, ok := inv.health[n]; ok {
+		x.AllocFailures = 0
 		inv.storeHealth(x)
 	}
 }
@@ -102,10 +104,10 @@ func (inv *Inventory) ClearStrikes(n int) {
 // MarkDirty queues a GPU whose leases must be reconciled with its health in this Step.
 func (inv *Inventory) MarkDirty(n int) { inv.dirty = append(inv.dirty, n) }
 
-// MarkDirtyIfOut calls MarkDirty for the slices' GPUs that are out of service.
-func (inv *Inventory) MarkDirtyIfOut(all []work.Slice) {
+// MarkDirtyIfOutOfService calls MarkDirty for the slices' GPUs that are out of service.
+func (inv *Inventory) MarkDirtyIfOutOfService(all []work.Slice) {
 	for _, s := range all {
-		if inv.cluster.GPUs[s.GPU].Health.Out() {
+		if inv.cluster.GPUs[s.GPU].Health.OutOfService() {
 			inv.MarkDirty(s.GPU)
 		}
 	}
@@ -133,7 +135,7 @@ type GPUHealth struct {
 // Report describes the health of a GPU for users.
 func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
-	h := GPUHealth{Health: g.Health, Why: g.Why, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
+	h := GPUHealth{Health: g.Health, Why: g.HealthReason, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
 	if x.Driver != nil {
 		h.By = "driver " + x.Driver.By
 		h.Remedy = x.Driver.Remedy
@@ -144,8 +146,8 @@ func (inv *Inventory) Report(n int) GPUHealth {
 	return h
 }
 
-// WhyOut says who took a GPU out of service, and why.
-func (inv *Inventory) WhyOut(n int) string {
+// OutOfServiceReason says who took a GPU out of service, and why.
+func (inv *Inventory) OutOfServiceReason(n int) string {
 	v := inv.health[n].Verdict()
 	if v == nil {
 		return "no reason recorded"
@@ -154,30 +156,30 @@ func (inv *Inventory) WhyOut(n int) string {
 	if v == inv.health[n].Operator {
 		by = v.By
 	}
-	if v.Why == "" {
+	if v.Reason == "" {
 		return by + " gave no reason"
 	}
-	return by + ": " + v.Why
+	return by + ": " + v.Reason
 }
 
 // UnavailableNote is a suffix for explanations that counts a pool's quarantined and cordoned GPUs.
 func (inv *Inventory) UnavailableNote(pool string) string {
-	n, out := 0, 0
+	quarantined, cordoned := 0, 0
 	for g := range inv.health { // order: it only counts
 		switch x := inv.cluster.GPUs[g]; {
 		case inv.cluster.Hosts[x.Host].Pool != pool:
 		case x.Health == gpu.HealthSuspect:
-			n++
-		case x.Health.Out() && x.Health != gpu.HealthBroken:
-			out++
+			quarantined++
+		case x.Health.OutOfService() && x.Health != gpu.HealthBroken:
+			cordoned++
 		}
 	}
 	note := ""
-	if n > 0 {
-		note = "; " + strconv.Itoa(n) + " GPU(s) are quarantined after failures (gpupool gpus)"
+	if quarantined > 0 {
+		note = "; " + strconv.Itoa(quarantined) + " GPU(s) are quarantined after failures (gpupool gpus)"
 	}
-	if out > 0 {
-		note += "; " + strconv.Itoa(out) + " GPU(s) are cordoned or drained (gpupool gpus)"
+	if cordoned > 0 {
+		note += "; " + strconv.Itoa(cordoned) + " GPU(s) are cordoned or drained (gpupool gpus)"
 	}
 	return note
 }
@@ -185,8 +187,8 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 // Check verifies that each GPU's health is what its sources imply.
 func (inv *Inventory) Check() error {
 	for _, g := range inv.cluster.GPUs {
-		if health, why := inv.health[g.Number].health(len(g.Held) == 0); !g.Gone() && (g.Health != health || g.Why != why) {
-			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.Why, health, why)
+		if health, reason := inv.health[g.Number].health(len(g.Held) == 0); !g.Removed() && (g.Health != health || g.HealthReason != reason) {
+			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.HealthReason, health, reason)
 		}
 	}
 	return nil

@@ -1,5 +1,6 @@
-// Package inventory owns the hardware: hosts, GPU models, GPU health and faults. It keeps the
-// placement index in step with them. A fact costs time in proportion to the GPUs of one host.
+// Package inventory owns the hardware: hosts, GPU models, GPU health and faults. It keeps the placement index
+// consistent with them. It changes by applying facts (journaled state changes), each in time proportional to the GPUs
+// of one host.
 package inventory
 
 import (
@@ -14,18 +15,18 @@ import (
 
 // Inventory is the known hardware. Hosts and GPUs are identified by their numbers in the cluster.
 type Inventory struct {
-	cluster *placement.Cluster
-	timers  *timer.Heap
-	models  []gpu.Model // reported by drivers
-	health  map[int]GPUChanged
-	faults  map[int]GPUFaults
-	away    map[int]work.Time // since when a host is not up
-	dirty   []int             // see MarkDirty
+	cluster   *placement.Cluster
+	timers    *timer.Heap
+	models    []gpu.Model // reported by drivers
+	health    map[int]GPUChanged
+	faults    map[int]GPUFaults
+	downSince map[int]work.Time // by host; only hosts that are down
+	dirty     []int             // see MarkDirty
 }
 
 // New returns an empty inventory that maintains the hosts and GPUs of c.
 func New(c *placement.Cluster, timers *timer.Heap) *Inventory {
-	return &Inventory{cluster: c, timers: timers, health: map[int]GPUChanged{}, faults: map[int]GPUFaults{}, away: map[int]work.Time{}}
+	return &Inventory{cluster: c, timers: timers, health: map[int]GPUChanged{}, faults: map[int]GPUFaults{}, downSince: map[int]work.Time{}}
 }
 
 // Apply applies one of this package's facts.
@@ -40,13 +41,13 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 		inv.applyHostSet(f)
 	case HostChanged:
 		inv.cluster.SetUsable(f.Host, f.Up, false)
-		delete(inv.away, f.Host)
+		delete(inv.downSince, f.Host)
 		if !f.Up {
-			inv.away[f.Host] = now
+			inv.downSince[f.Host] = now
 		}
 	case HostMoved:
 		inv.cluster.SetPool(f.Host, f.Pool)
-	case HostShares:
+	case HostSharingChanged:
 		inv.cluster.Hosts[f.Host].Info.Sharing = f.Sharing
 	case NodeSetChanged:
 		inv.cluster.NodeSets[f.Name] = f.Hosts
@@ -56,7 +57,7 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 	case GPUChanged:
 		inv.applyHealth(f)
 	case Faulted:
-		inv.faults[f.GPU] = GPUFaults{f.GPU, inv.faults[f.GPU].Count + 1, f.Seen()}
+		inv.faults[f.GPU] = GPUFaults{f.GPU, inv.faults[f.GPU].Count + 1, f.Record()}
 	}
 }
 
@@ -71,7 +72,7 @@ func (inv *Inventory) applyHostSet(f HostSet) {
 		}
 	}
 	if f.Info.Name == "" {
-		delete(inv.away, f.Host)
+		delete(inv.downSince, f.Host)
 	}
 	inv.cluster.SetHost(f.Host, f.Info, f.Pool, f.GPUs)
 }
@@ -79,10 +80,10 @@ func (inv *Inventory) applyHostSet(f HostSet) {
 // Faults returns the faults that were reported on a GPU.
 func (inv *Inventory) Faults(n int) GPUFaults { return inv.faults[n] }
 
-// AwaySince reports since when a host has not been up, if it is not.
-func (inv *Inventory) AwaySince(host int) (work.Time, bool) {
-	at, away := inv.away[host]
-	return at, away
+// DownSince returns when a host went down, and false if it has not.
+func (inv *Inventory) DownSince(host int) (work.Time, bool) {
+	since, down := inv.downSince[host]
+	return since, down
 }
 
 // Devices is the part of a snapshot that describes GPU models, unhealthy GPUs, faults and node sets.
@@ -96,21 +97,21 @@ type Devices struct {
 
 // Host is a host in a snapshot.
 type Host struct {
-	Info gpu.HostInfo `json:"info"`
-	Pool string       `json:"pool"`
-	Up   bool         `json:"up"`
-	GPUs []int        `json:"numbers,omitempty"` // of its GPUs
-	Away work.Time    `json:"away,omitempty"`    // since when it is not up
+	Info      gpu.HostInfo `json:"info"`
+	Pool      string       `json:"pool"`
+	Up        bool         `json:"up"`
+	GPUs      []int        `json:"numbers,omitempty"` // GPU numbers
+	DownSince work.Time    `json:"away,omitempty"`    // 0 if it is up
 }
 
 // SnapshotDevices returns the devices, which are valid until the next Apply.
 func (inv *Inventory) SnapshotDevices() Devices {
 	d := Devices{Models: inv.models, NodeSets: inv.cluster.NodeSets}
 	for _, g := range inv.cluster.GPUs {
-		if x, known := inv.health[g.Number]; known && !g.Gone() {
+		if x, known := inv.health[g.Number]; known && !g.Removed() {
 			d.GPUs = append(d.GPUs, x)
 		}
-		if f, known := inv.faults[g.Number]; known && !g.Gone() {
+		if f, known := inv.faults[g.Number]; known && !g.Removed() {
 			d.Faults = append(d.Faults, f)
 		}
 	}
@@ -120,18 +121,18 @@ func (inv *Inventory) SnapshotDevices() Devices {
 // SnapshotHosts copies the hosts.
 func (inv *Inventory) SnapshotHosts() (out []Host) {
 	for _, h := range inv.cluster.Hosts {
-		out = append(out, Host{h.Info, h.Pool, h.Up, h.GPUs, inv.away[h.Number]})
+		out = append(out, Host{h.Info, h.Pool, h.Up, h.GPUs, inv.downSince[h.Number]})
 	}
 	return out
 }
 
-// Restore takes over the hardware of a snapshot, whose models must have been applied.
+// Restore loads the hardware of a snapshot. Apply the snapshot's GPU models first.
 func (inv *Inventory) Restore(hosts []Host, d Devices) {
 	for i, h := range hosts {
 		inv.cluster.SetHost(i, h.Info, h.Pool, h.GPUs)
 		inv.cluster.SetUsable(i, h.Up, false)
 		if !h.Up && h.Info.Name != "" {
-			inv.away[i] = h.Away
+			inv.downSince[i] = h.DownSince
 		}
 	}
 	maps.Copy(inv.cluster.NodeSets, d.NodeSets)
@@ -157,11 +158,11 @@ type (
 
 	// HostSet replaces a host's description and GPU numbers. An empty name removes the host.
 	HostSet struct {
-		Host int          `json:"host"`
-		Info gpu.HostInfo `json:"info"`
-		Pool string       `json:"pool,omitempty"`
-		GPUs []int        `json:"gpus,omitempty"`
-		Why  string       `json:"why,omitempty"`
+		Host   int          `json:"host"`
+		Info   gpu.HostInfo `json:"info"`
+		Pool   string       `json:"pool,omitempty"`
+		GPUs   []int        `json:"gpus,omitempty"`
+		Reason string       `json:"why,omitempty"`
 	}
 
 	// HostChanged states whether a host can be used.
@@ -179,21 +180,21 @@ type (
 
 	// GPUChanged states the health of a GPU.
 	GPUChanged struct {
-		GPU     int        `json:"gpu"`
-		Health  gpu.Health `json:"health"`
-		Strikes int        `json:"strikes,omitempty"` // consecutive failures to create slices
-		Crashes int        `json:"crashes,omitempty"` // quarantines for tasks that fail only on this GPU
-		Until   work.Time  `json:"until,omitempty"`   // the end of its quarantine
-		Why     string     `json:"why,omitempty"`     // of its health
+		GPU              int        `json:"gpu"`
+		Health           gpu.Health `json:"health"`
+		AllocFailures    int        `json:"strikes,omitempty"` // consecutive failures to create slices
+		Crashes          int        `json:"crashes,omitempty"` // quarantines for tasks that fail only on this GPU
+		QuarantinedUntil work.Time  `json:"until,omitempty"`   // 0 if it is not quarantined
+		Reason           string     `json:"why,omitempty"`     // explains Health
 
-		QuarantineReason string         `json:"doubt,omitempty"` // the reason for the quarantine
+		QuarantineReason string         `json:"doubt,omitempty"` // kept even while a verdict overrides Reason
 		Operator         *VerdictRecord `json:"operator,omitempty"`
 		Driver           *VerdictRecord `json:"driver,omitempty"`
-		Since            work.Time      `json:"since,omitempty"` // of its health; 0 = not known
+		Since            work.Time      `json:"since,omitempty"` // when Health last changed; 0 if unknown
 	}
 
-	// HostShares states how a host shares GPUs; see gpu.HostInfo.Sharing.
-	HostShares struct {
+	// HostSharingChanged states how a host shares GPUs; see gpu.HostInfo.Sharing.
+	HostSharingChanged struct {
 		Host    int    `json:"host"`
 		Sharing string `json:"sharing,omitempty"`
 	}
@@ -204,54 +205,54 @@ type (
 		Hosts []string `json:"hosts,omitempty"`
 	}
 
-	// Faulted states a fault of a program that the hardware reported.
+	// Faulted records a GPU error that a task's process caused.
 	Faulted struct {
-		GPU    int          `json:"gpu"`
-		At     work.Time    `json:"at"` // with GPU, identifies the fault
-		Code   string       `json:"code"`
-		What   string       `json:"what,omitempty"`
-		Owner  work.Owner   `json:"owner,omitzero"`   // whose slice was hit; zero = not known
-		Reason *work.Reason `json:"reason,omitempty"` // why the task ended, if it had ended already
+		GPU         int          `json:"gpu"`
+		At          work.Time    `json:"at"` // with GPU, identifies the fault
+		Code        string       `json:"code"`
+		Description string       `json:"what,omitempty"`
+		Owner       work.Owner   `json:"owner,omitzero"`   // whose slice was hit; zero = not known
+		Reason      *work.Reason `json:"reason,omitempty"` // why the task ended, if it had ended already
 	}
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (ModelLearned) Kind() string   { return "model.learned" }
-func (HostJoined) Kind() string     { return "host.joined" }  // see ModelLearned.Kind
-func (HostSet) Kind() string        { return "host.set" }     // see ModelLearned.Kind
-func (HostChanged) Kind() string    { return "host.changed" } // see ModelLearned.Kind
-func (HostMoved) Kind() string      { return "host.moved" }   // see ModelLearned.Kind
-func (GPUChanged) Kind() string     { return "gpu.changed" }  // see ModelLearned.Kind
-func (HostShares) Kind() string     { return "host.shares" }  // see ModelLearned.Kind
-func (NodeSetChanged) Kind() string { return "host.nodeset" } // see ModelLearned.Kind
-func (Faulted) Kind() string        { return "gpu.faulted" }  // see ModelLearned.Kind
+func (ModelLearned) Kind() string       { return "model.learned" }
+func (HostJoined) Kind() string         { return "host.joined" }  // see ModelLearned.Kind
+func (HostSet) Kind() string            { return "host.set" }     // see ModelLearned.Kind
+func (HostChanged) Kind() string        { return "host.changed" } // see ModelLearned.Kind
+func (HostMoved) Kind() string          { return "host.moved" }   // see ModelLearned.Kind
+func (GPUChanged) Kind() string         { return "gpu.changed" }  // see ModelLearned.Kind
+func (HostSharingChanged) Kind() string { return "host.shares" }  // see ModelLearned.Kind
+func (NodeSetChanged) Kind() string     { return "host.nodeset" } // see ModelLearned.Kind
+func (Faulted) Kind() string            { return "gpu.faulted" }  // see ModelLearned.Kind
 
-// FaultSeen is a recorded fault of a program.
-type FaultSeen struct {
-	At    work.Time   `json:"at"`
-	GPU   int         `json:"gpu"`
-	Task  work.TaskID `json:"task,omitempty"` // 0 = not known
-	Epoch uint32      `json:"epoch,omitempty"`
-	Code  string      `json:"code"`
-	What  string      `json:"what,omitempty"`
+// FaultRecord is a stored GPU error that a task's process caused.
+type FaultRecord struct {
+	At          work.Time   `json:"at"`
+	GPU         int         `json:"gpu"`
+	Task        work.TaskID `json:"task,omitempty"` // 0 = not known
+	Epoch       uint32      `json:"epoch,omitempty"`
+	Code        string      `json:"code"`
+	Description string      `json:"what,omitempty"`
 }
 
 // String describes the fault.
-func (f FaultSeen) String() string {
-	if f.What == "" {
+func (f FaultRecord) String() string {
+	if f.Description == "" {
 		return f.Code
 	}
-	return f.Code + " (" + f.What + ")"
+	return f.Code + " (" + f.Description + ")"
 }
 
-// Seen is the fault as it is recorded.
-func (f Faulted) Seen() FaultSeen {
-	return FaultSeen{At: f.At, GPU: f.GPU, Task: f.Owner.Task, Epoch: f.Owner.Epoch, Code: f.Code, What: f.What}
+// Record converts the fault to its stored form.
+func (f Faulted) Record() FaultRecord {
+	return FaultRecord{At: f.At, GPU: f.GPU, Task: f.Owner.Task, Epoch: f.Owner.Epoch, Code: f.Code, Description: f.Description}
 }
 
-// GPUFaults is how many faults were reported of a GPU, and the last.
+// GPUFaults holds the number of faults reported on a GPU, and the latest one.
 type GPUFaults struct {
-	GPU   int       `json:"gpu"`
-	Count int       `json:"count"`
-	Last  FaultSeen `json:"last"`
+	GPU   int         `json:"gpu"`
+	Count int         `json:"count"`
+	Last  FaultRecord `json:"last"`
 }

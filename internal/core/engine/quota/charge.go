@@ -21,24 +21,25 @@ type Charge struct {
 // holding is a tenant's allocations in one pool.
 type holding struct {
 	resources
-	gpus         map[int]gpuUse
-	shared, lent int // the remainders of the GPUs on which it has a share, and of the others on which it has a claim
+	gpus                              map[int]gpuUse
+	sharedRemainder, claimedRemainder int // Thousandths that the tenant blocks without holding them: on GPUs where it has a share, and on other GPUs where it has a claim.
 }
 
-// gpuUse is a tenant's allocations on one GPU. A claim is a parked task's right to return, or a booking.
+// gpuUse is a tenant's allocations on one GPU: their total size, and the number of non-MIG shares and of claims. A
+// claim is a booking, or a parked task's right to get the GPU back.
 type gpuUse struct{ milli, shares, claims int }
 
 // add counts a slice (sign 1) or removes it (sign -1). A slice without a size is a claim on the whole GPU.
 func (h *holding) add(s work.Slice, sign int) {
 	use := h.gpus[s.GPU]
-	h.countRest(use, -1)
+	h.countRemainder(use, -1)
 	use.milli += sign * s.Milli
 	if s.Mode == gpu.ModeShared {
 		use.shares += sign
 	} else if s.Milli == 0 {
 		use.claims += sign
 	}
-	h.countRest(use, 1)
+	h.countRemainder(use, 1)
 	if use == (gpuUse{}) {
 		delete(h.gpus, s.GPU)
 	} else {
@@ -46,11 +47,11 @@ func (h *holding) add(s work.Slice, sign int) {
 	}
 }
 
-func (h *holding) countRest(use gpuUse, sign int) {
+func (h *holding) countRemainder(use gpuUse, sign int) {
 	if rest := sign * max(1000-use.milli, 0); use.shares > 0 {
-		h.shared += rest
+		h.sharedRemainder += rest
 	} else if use.claims > 0 {
-		h.lent += rest
+		h.claimedRemainder += rest
 	}
 }
 
@@ -61,12 +62,12 @@ func (q *Ledger) Charged(tenant string) (sum Charge) {
 		return sum
 	}
 	for pool, h := range u.pools { // order: sums of whole numbers
-		cpu, memory := q.cluster.InGPUs(pool, h.cpu, h.mem)
+		cpu, memory := q.cluster.GPUEquivalent(pool, h.cpu, h.mem)
 		sum.Closed += int(h.milli)
-		if h.shared > 0 && !q.cluster.Trusted(pool) {
-			sum.Closed += h.shared
+		if h.sharedRemainder > 0 && !q.cluster.Trusted(pool) {
+			sum.Closed += h.sharedRemainder
 		}
-		sum.Claimed += h.lent
+		sum.Claimed += h.claimedRemainder
 		sum.Touched += 1000 * len(h.gpus)
 		sum.CPU += cpu
 		sum.Memory += memory
@@ -77,43 +78,45 @@ func (q *Ledger) Charged(tenant string) (sum Charge) {
 
 // Demand returns the minimum charge for a task's resources in a pool.
 func (q *Ledger) Demand(pool string, need Usage) Charge {
-	cpu, memory := q.cluster.InGPUs(pool, need.CPUMilli, need.MemMiB)
+	cpu, memory := q.cluster.GPUEquivalent(pool, need.CPUMilli, need.MemMiB)
 	return Charge{Closed: need.Milli, CPU: cpu, Memory: memory}
 }
 
 // WithinGuarantee reports whether a tenant stays within its guaranteed quota after adding need. Only the resources
 // in need are checked.
 func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
-	has := q.Charged(tenant)
-	more := q.Demand(pool, need)
-	most := q.Guarantee(tenant)
-	return more.Closed > 0 && has.Closed+more.Closed <= most && !exceeds(has.CPU, more.CPU, most) && !exceeds(has.Memory, more.Memory, most)
+	current := q.Charged(tenant)
+	added := q.Demand(pool, need)
+	guarantee := q.Guarantee(tenant)
+	return added.Closed > 0 && current.Closed+added.Closed <= guarantee && !exceeds(current.CPU, added.CPU, guarantee) && !exceeds(current.Memory, added.Memory, guarantee)
 }
 
-// MayLose reports whether a tenant stays above its guaranteed quota until the last of these victims leaves, so
-// that two tenants never preempt each other in turn. kept selects the measure of the charge that the preemptor
-// competes for. The last victim may take the tenant below its guarantee only if overdraw is set.
-func (q *Ledger) MayLose(tenant string, victims [][]work.Part, kept func(has Charge, slack int) int, overdraw bool) bool {
+// MayPreempt reports whether a tenant's guaranteed quota allows preempting all of these victims, each given as its
+// allocations. The tenant must still be above its guarantee before the last victim goes, so that two tenants never
+// preempt each other in a loop. It may end up below its guarantee only if allowBelow is set. measure picks the part of
+// the charge that the preemptor competes for; slack is what rounds the guarantee up to whole GPUs.
+func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(charge Charge, slack int) int, allowBelow bool) bool {
 	guarantee := q.Guarantee(tenant)
 	excess := func() int {
-		return max(q.Usage(tenant).Milli, kept(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
+		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
 	}
-	defer q.Suppose(tenant, slices.Concat(victims...), -1)()
-	return (overdraw || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
-		defer q.Suppose(tenant, last, 1)()
+	defer q.Assume(tenant, slices.Concat(victims...), -1)()
+	return (allowBelow || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
+		defer q.Assume(tenant, last, 1)()
 		return excess() > 0
 	})
 }
 
-// Suppose temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
-func (q *Ledger) Suppose(tenant string, parts []work.Part, sign int) (undo func()) {
+// Assume temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
+func (q *Ledger) Assume(tenant string, parts []work.Part, sign int) (undo func()) {
 	for _, p := range parts {
 		if q.cluster.Hosts[p.Host].Up {
 			q.Charge(tenant, p, sign)
 		}
 	}
-	return func() { q.Suppose(tenant, parts, -sign) }
+	return func() { q.Assume(tenant, parts, -sign) }
 }
 
-// roundUp rounds a quota up to whole GPUs, because even the smallest share closes one.
+// roundUp rounds a quota up to whole GPUs, because even the smallest share makes a whole GPU unavailable to other
+// tenants.
 func roundUp(milli int) int { return (milli + 999) / 1000 * 1000 }

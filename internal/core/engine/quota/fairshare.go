@@ -24,13 +24,13 @@ type Shares struct {
 
 // account is one tenant's current and past usage of a pool.
 type account struct {
-	weight        int64 // caches Shares.weight
-	held          resources
-	shared        int       // see holding
-	waiting       int       // queued tasks, including held ones
-	dominantShare float64   // the largest fraction of any resource that it holds
-	decayed       float64   // the exponentially weighted mean of dominantShare
-	at            work.Time // up to which decayed is computed
+	weight          int64 // caches Shares.weight
+	held            resources
+	sharedRemainder int       // thousandths of its shared GPUs that it does not hold itself
+	waiting         int       // queued tasks, including held ones
+	dominantShare   float64   // the largest fraction of any resource that it holds
+	decayed         float64   // the exponentially weighted mean of dominantShare
+	at              work.Time // the time at which decayed was last updated
 }
 
 // resources are thousandths of GPUs, thousandths of cores, and MiB.
@@ -43,8 +43,8 @@ func (a *account) decayedAt(now work.Time) float64 {
 	if now <= a.at {
 		return a.decayed
 	}
-	left := math.Exp2(-float64(now-a.at) / float64(halfLife))
-	return a.decayed*left + a.dominantShare*(1-left)
+	decay := math.Exp2(-float64(now-a.at) / float64(halfLife))
+	return a.decayed*decay + a.dominantShare*(1-decay)
 }
 
 // AddPool starts the accounting of a new pool.
@@ -107,7 +107,7 @@ func (s *Shares) Refresh(now work.Time, tenant string) {
 	s.update(tenant, func(a *account) {
 		h := s.ledger.usage[tenant].pools[s.pool]
 		a.held = h.resources
-		a.shared = h.shared
+		a.sharedRemainder = h.sharedRemainder
 		milli, cpu, mem := s.ledger.cluster.Capacity(s.pool)
 		share := max(fraction(h.milli, int64(milli)), fraction(h.cpu, cpu), fraction(h.mem, mem))
 		s.total.setShare(now, s.total.dominantShare+share-a.dominantShare)
@@ -121,26 +121,26 @@ func (a *account) setShare(now work.Time, share float64) {
 	a.dominantShare = share
 }
 
-func fraction(x, of int64) float64 {
-	if of <= 0 {
+func fraction(x, total int64) float64 {
+	if total <= 0 {
 		return 0
 	}
-	return float64(x) / float64(of)
+	return float64(x) / float64(total)
 }
 
-// FairShare returns an active tenant's decayed usage, entitlement and current standing, as fractions of the pool.
-// taken is its charge, or its part of all tenants' decayed usage if that is more. Decayed usage alone would take hours
-// to show that a tenant has filled a quiet pool.
-func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, taken float64) {
-	const least = 1e-9 // Below this, the total is rounding error.
+// FairShare returns an active tenant's decayed usage, its fair share, and its effective usage, as fractions of the
+// pool. Effective usage is the larger of what it occupies now and its fraction of all tenants' decayed usage. Decayed
+// usage alone would take hours to show that a tenant has filled a quiet pool.
+func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effective float64) {
+	const epsilon = 1e-9 // Below this, the total is rounding error.
 	a := s.accounts[tenant]
 	used = a.decayedAt(now)
-	taken = max(a.dominantShare, used/max(s.total.decayedAt(now), least))
-	if a.shared > 0 && !s.ledger.cluster.Trusted(s.pool) {
-		all, _, _ := s.ledger.cluster.Capacity(s.pool)
-		taken = max(taken, fraction(a.held.milli+int64(a.shared), int64(all)))
+	effective = max(a.dominantShare, used/max(s.total.decayedAt(now), epsilon))
+	if a.sharedRemainder > 0 && !s.ledger.cluster.Trusted(s.pool) {
+		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
+		effective = max(effective, fraction(a.held.milli+int64(a.sharedRemainder), int64(capacity)))
 	}
-	return used, fraction(a.weight, s.weights), taken
+	return used, fraction(a.weight, s.weights), effective
 }
 
 // Waiting counts a tenant's queued tasks.

@@ -7,15 +7,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Guarantee is a tenant's guaranteed quota. If the guarantees of all tenants add up to more than
-// the cluster has, all are reduced in proportion.
+// Guarantee is a tenant's guaranteed quota, in thousandths of a GPU. If the guarantees of all tenants add up to more
+// than the cluster has, all are reduced in proportion.
 func (q *Ledger) Guarantee(tenant string) int {
 	if q.guaranteed == 0 || q.tenants[tenant] == nil {
 		return 0
 	}
-	if !q.scaled {
+	if !q.scaleValid {
 		q.scale = min(float64(q.capacity())/float64(q.guaranteed), 1)
-		q.scaled = true
+		q.scaleValid = true
 	}
 	return int(q.tenants[tenant].GuaranteeGPUs * 1000 * q.scale)
 }
@@ -33,7 +33,7 @@ func (q *Ledger) capacity() (sum int) {
 }
 
 // InvalidateGuarantees must be called when tenants or the capacity of pools change.
-func (q *Ledger) InvalidateGuarantees() { q.scaled = false }
+func (q *Ledger) InvalidateGuarantees() { q.scaleValid = false }
 
 // Headroom is how much more a tenant can take within its guaranteed quota. It is negative if the tenant is borrowing.
 func (q *Ledger) Headroom(tenant string) int { return q.Guarantee(tenant) - q.Charged(tenant).Closed }
@@ -46,10 +46,11 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
-// Pins is the capacity that preemption cannot reclaim: bookings and the allocations of non-preemptible tasks.
+// Pins tracks pinned capacity, which is capacity that preemption cannot reclaim: bookings and the allocations of
+// non-preemptible tasks.
 type Pins struct {
 	ledger    *Ledger
-	held      [3]map[string]int // for each of GPUs, CPU and memory: by tenant, as in Charge
+	held      [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
 	gpus      map[string]int    // by tenant: the GPUs of which it pins any part
 	tenantsOn map[int][]string  // by GPU: the tenants that pin a part of it
 	whole     map[int]string    // by GPU: the tenant that pins all of it
@@ -62,7 +63,7 @@ func (q *Ledger) NewPins() *Pins {
 	return &Pins{ledger: q, held: [3]map[string]int{{}, {}, {}}, gpus: map[string]int{}, tenantsOn: map[int][]string{}, whole: map[int]string{}}
 }
 
-// Add pins a part for a tenant. Add bookings first, so that a task inside one is not counted again.
+// Add pins an allocation for a tenant. Add bookings first, so that a task running on booked GPUs is not counted twice.
 func (p *Pins) Add(tenant string, part work.Part) {
 	adds, part := p.uncovered(tenant, part)
 	for resource, milli := range adds {
@@ -80,11 +81,11 @@ func (p *Pins) Add(tenant string, part work.Part) {
 	}
 }
 
-// Covers reports whether a tenant can pin a GPU at no cost to any guarantee: all of it is pinned already, by the tenant
-// itself or from the capacity that is guaranteed to no one.
+// Covers reports whether a tenant can pin a GPU without affecting any guarantee, because the whole GPU is already
+// pinned by that tenant or by a tenant that has no guaranteed quota.
 func (p *Pins) Covers(tenant string, gpu int) bool {
-	by, pinned := p.whole[gpu]
-	return pinned && (by == tenant || p.ledger.Guarantee(by) == 0)
+	owner, pinned := p.whole[gpu]
+	return pinned && (owner == tenant || p.ledger.Guarantee(owner) == 0)
 }
 
 // uncovered returns what pinning a part adds to each resource, and the part without its covered slices.
@@ -92,7 +93,7 @@ func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Par
 	part.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
 	adds[0] = part.Milli()
 	if h := p.ledger.cluster.Hosts[part.Host]; len(h.GPUs) > 0 {
-		adds[1], adds[2] = p.ledger.cluster.InGPUs(h.Pool, part.CPUMilli, part.MemMiB)
+		adds[1], adds[2] = p.ledger.cluster.GPUEquivalent(h.Pool, part.CPUMilli, part.MemMiB)
 	}
 	return adds, part
 }
@@ -100,11 +101,11 @@ func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Par
 // Pinned reports whether any part of a GPU is pinned.
 func (p *Pins) Pinned(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
 
-// WhyNot explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin its
-// own guaranteed quota plus the unguaranteed capacity. missing is GPU capacity that cannot serve guarantees.
-func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
+// WhyCannotPin explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin
+// its own guaranteed quota plus the unguaranteed capacity. unavailable is GPU capacity that cannot serve guarantees.
+func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) string {
 	var needs [3]int
-	touched := map[int]bool{}
+	newGPUs := map[int]bool{}
 	for _, part := range parts {
 		adds, part := p.uncovered(tenant, part)
 		for resource, milli := range adds {
@@ -112,51 +113,52 @@ func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
 		}
 		for _, s := range part.Slices {
 			if !slices.Contains(p.tenantsOn[s.GPU], tenant) {
-				touched[s.GPU] = true
+				newGPUs[s.GPU] = true
 			}
 		}
 	}
-	own, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
-	for resource, what := range []string{"", "the CPUs of ", "the memory of "} {
+	guarantee, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
+	for resource, label := range []string{"", "the CPUs of ", "the memory of "} {
 		held, need := p.held[resource], needs[resource]
-		if need == 0 || held[tenant]+need <= own || p.owed(tenant, nil, 1) == 0 {
+		if need == 0 || held[tenant]+need <= guarantee || p.guaranteedToOthers(tenant, nil, 1) == 0 {
 			continue
 		}
-		all, pinned := capacity, 0
+		total, pinned := capacity, 0
 		if resource == 0 {
-			all -= missing
+			total -= unavailable
 		}
 		for _, milli := range held { // order: a sum of whole numbers
 			pinned += milli
 		}
-		if owed := p.owed(tenant, held, 1); pinned+need+owed > all {
+		if owed := p.guaranteedToOthers(tenant, held, 1); pinned+need+owed > total {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
-				what, gpus(need), gpus(max(all-pinned-owed, 0)), gpus(all), gpus(pinned), gpus(owed))
+				label, gpus(need), gpus(max(total-pinned-owed, 0)), gpus(total), gpus(pinned), gpus(owed))
 		}
 	}
-	if len(touched) == 0 || 1000*(p.gpus[tenant]+len(touched)) <= own {
+	if len(newGPUs) == 0 || 1000*(p.gpus[tenant]+len(newGPUs)) <= guarantee {
 		return ""
 	}
-	return p.whyNotWhole(tenant, touched, capacity-missing)
+	return p.whyTooFewWholeGPUs(tenant, newGPUs, capacity-unavailable)
 }
 
-// whyNotWhole counts whole GPUs. A slice pins little, but keeps its GPU from being reclaimed whole.
-func (p *Pins) whyNotWhole(tenant string, touched map[int]bool, all int) string {
+// whyTooFewWholeGPUs repeats the check in whole GPUs, because even a small pinned slice keeps its GPU from being
+// reclaimed whole. pinnedGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
+func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total int) string {
 	whole := map[string]int{}      // A tenant's slices do not count, because they may be on GPUs that others pin too.
 	for gpu := range p.tenantsOn { // order: a set, and sums of whole numbers
-		touched[gpu] = true
+		pinnedGPUs[gpu] = true
 		whole[p.whole[gpu]] += 1000
 	}
-	left, owed := max(all-1000*len(touched)-p.unplaced, 0), p.owed(tenant, whole, 1000)
+	left, owed := max(total-1000*len(pinnedGPUs)-p.unplaced, 0), p.guaranteedToOthers(tenant, whole, 1000)
 	if left >= owed {
 		return ""
 	}
-	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants", gpus(left), gpus(all), gpus(owed))
+	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants", gpus(left), gpus(total), gpus(owed))
 }
 
-// owed sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
+// guaranteedToOthers sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
 // unit.
-func (p *Pins) owed(except string, held map[string]int, unit int) (sum int) {
+func (p *Pins) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
 	for name := range p.ledger.tenants { // order: a sum of whole numbers
 		if name != except {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit

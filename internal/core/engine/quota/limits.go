@@ -14,7 +14,8 @@ import (
 const (
 	// maxGPUs keeps a limit, in thousandths, far from overflow.
 	maxGPUs = 1_000_000
-	// maxOnEnd is how many on-end commands of one tenant run at once. Cancelling an array can make 10,000 due together.
+	// maxOnEnd limits how many on-end commands (hooks that run after a task ends) one tenant runs at once. Cancelling
+	// an array can trigger 10,000 of them together.
 	maxOnEnd = 4
 )
 
@@ -36,28 +37,28 @@ func Validate(t work.Tenant) error {
 	return nil
 }
 
-// Limited reports whether a tenant has any limit on its running tasks.
-func (q *Ledger) Limited(tenant string) bool {
-	x := q.tenants[tenant]
-	return x != nil && (x.LimitGPUs > 0 || x.MaxRunning > 0 || x.LimitCPUMilli > 0 || x.LimitMemMiB > 0 || len(x.LimitModels) > 0)
+// HasLimits reports whether a tenant has any limit on its running tasks.
+func (q *Ledger) HasLimits(tenant string) bool {
+	limits := q.tenants[tenant]
+	return limits != nil && (limits.LimitGPUs > 0 || limits.MaxRunning > 0 || limits.LimitCPUMilli > 0 || limits.LimitMemMiB > 0 || len(limits.LimitModels) > 0)
 }
 
 // WhyOverLimit returns the limit that a tenant would exceed by adding need. The code is empty if there is none.
 func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
-	x := q.tenants[tenant]
-	if x == nil {
+	limits := q.tenants[tenant]
+	if limits == nil {
 		return work.Reason{}
 	}
 	switch use := q.Usage(tenant); {
-	case x.LimitGPUs > 0 && float64(use.Milli+need.Milli) > x.LimitGPUs*1000:
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more", tenant, gpus(use.Milli), x.LimitGPUs, gpus(need.Milli))
-	case exceeds(use.CPUMilli, need.CPUMilli, x.LimitCPUMilli):
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more", tenant, cores(use.CPUMilli), cores(x.LimitCPUMilli), cores(need.CPUMilli))
-	case exceeds(use.MemMiB, need.MemMiB, x.LimitMemMiB):
+	case limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
+		return work.Reasonf(work.WaitLimit, "tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more", tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
+	case exceeds(use.CPUMilli, need.CPUMilli, limits.LimitCPUMilli):
+		return work.Reasonf(work.WaitLimit, "tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more", tenant, cores(use.CPUMilli), cores(limits.LimitCPUMilli), cores(need.CPUMilli))
+	case exceeds(use.MemMiB, need.MemMiB, limits.LimitMemMiB):
 		return work.Reasonf(work.WaitLimit, "tenant %s uses %s of memory of its quota limit of %s; this task needs %s more",
-			tenant, work.FormatMiB(use.MemMiB), work.FormatMiB(x.LimitMemMiB), work.FormatMiB(need.MemMiB))
-	case exceeds(use.Running, need.Running, x.MaxRunning):
-		return work.Reasonf(work.WaitLimit, "tenant %s has %d running tasks, and its limit is %d", tenant, use.Running, x.MaxRunning)
+			tenant, work.FormatMiB(use.MemMiB), work.FormatMiB(limits.LimitMemMiB), work.FormatMiB(need.MemMiB))
+	case exceeds(use.Running, need.Running, limits.MaxRunning):
+		return work.Reasonf(work.WaitLimit, "tenant %s has %d running tasks, and its limit is %d", tenant, use.Running, limits.MaxRunning)
 	case exceeds(use.OnEnd, need.OnEnd, maxOnEnd):
 		return work.Reasonf(work.WaitLimit, "tenant %s has %d on-end commands running, and at most %d run at once", tenant, use.OnEnd, maxOnEnd)
 	}
@@ -71,12 +72,12 @@ func exceeds[N int | int64](used, need, limit N) bool {
 // WhyOverModelLimit returns the limit that a tenant would exceed by adding milli of the GPU model with this key,
 // if any.
 func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
-	x := q.tenants[tenant]
-	if x == nil || len(x.LimitModels) == 0 {
+	limits := q.tenants[tenant]
+	if limits == nil || len(limits.LimitModels) == 0 {
 		return work.Reason{}
 	}
-	for _, name := range slices.Sorted(maps.Keys(x.LimitModels)) {
-		if held, limit := q.HeldOfModel(tenant, name), x.LimitModels[name]; work.IsModel(name, key) && float64(held+milli) > limit*1000 {
+	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
+		if held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]; work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
 			return work.Reasonf(work.WaitLimit, "tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more", tenant, gpus(held), name, limit, gpus(milli))
 		}
 	}
@@ -97,33 +98,34 @@ func (q *Ledger) ExhaustedModels(tenant string, milli int) placement.ModelSet {
 	return out
 }
 
-// WhyPartsOverLimit checks the GPUs of a placement, which can be more than its request implies: a slice is rounded up
-// to a MIG profile, a share closes its GPU, and the slices of a gang may be on several models.
+// WhyPartsOverLimit checks a concrete placement against the tenant's limits. It can cost more than its request implies:
+// a fraction is rounded up to a MIG profile, a share makes its whole GPU unavailable to other tenants, and the slices
+// of a gang may be on several models.
 func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason {
-	if !q.Limited(tenant) {
+	if !q.HasLimits(tenant) {
 		return work.Reason{}
 	}
-	why, before := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)}), q.Charged(tenant).Claimed
+	reason, before := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)}), q.Charged(tenant).Claimed
 	for i, p := range parts {
-		if why.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
-			why = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
+		if reason.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
+			reason = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
 		}
-		defer q.Suppose(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
+		defer q.Assume(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
 	}
-	if after := q.Charged(tenant).Claimed; why.Code == "" && after > max(before, q.Usage(tenant).Milli) {
-		_, why = q.OffLimits(tenant, 0)
+	if after := q.Charged(tenant).Claimed; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
+		_, reason = q.OverLimitGPUs(tenant, 0)
 	}
-	return why
+	return reason
 }
 
-// OffLimits lists the GPUs on which adding milli would take a tenant's charge over a limit, and the reason. GPUs
+// OverLimitGPUs lists the GPUs on which adding milli would take a tenant's charge over a limit, and the reason. GPUs
 // that are already charged in full remain available. It scans all GPUs for each limit.
-func (q *Ledger) OffLimits(tenant string, milli int) (off []int, why work.Reason) {
+func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reason work.Reason) {
 	check := func(model string, limit float64) {
-		var others []int
+		var notFullyCharged []int
 		claimed := 0
 		for _, g := range q.cluster.GPUs {
-			if model != "" && !work.IsModel(model, g.Model) || g.Gone() {
+			if model != "" && !work.MatchesModel(model, g.Model) || g.Removed() {
 				continue
 			}
 			use := q.useOf(tenant, g.Number)
@@ -131,23 +133,23 @@ func (q *Ledger) OffLimits(tenant string, milli int) (off []int, why work.Reason
 				claimed += 1000
 			} else {
 				claimed += use.milli
-				others = append(others, g.Number)
+				notFullyCharged = append(notFullyCharged, g.Number)
 			}
 		}
-		if most := int(limit * 1000); claimed+milli > most && (milli > 0 || claimed > roundUp(most)) {
-			off = append(off, others...)
-			why = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
+		if limitMilli := int(limit * 1000); claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
+			forbidden = append(forbidden, notFullyCharged...)
+			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
 				tenant, gpus(claimed+milli), limit)
 		}
 	}
-	x := q.tenants[tenant]
-	for _, model := range slices.Sorted(maps.Keys(x.LimitModels)) {
-		check(model, x.LimitModels[model])
+	limits := q.tenants[tenant]
+	for _, model := range slices.Sorted(maps.Keys(limits.LimitModels)) {
+		check(model, limits.LimitModels[model])
 	}
-	if x.LimitGPUs > 0 {
-		check("", x.LimitGPUs)
+	if limits.LimitGPUs > 0 {
+		check("", limits.LimitGPUs)
 	}
-	return off, why
+	return forbidden, reason
 }
 
 func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
@@ -160,25 +162,26 @@ func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
 // HeldOn is how much of a GPU an active tenant holds.
 func (q *Ledger) HeldOn(tenant string, gpu int) int { return q.useOf(tenant, gpu).milli }
 
-// WhyStrands rejects a GPU task with which a tenant would hold the CPU or memory of more GPUs than its limit, and
-// so strand those GPUs. An explicit limit on CPUs or memory replaces this rule.
-func (q *Ledger) WhyStrands(tenant string, has, need Charge) work.Reason {
-	x := q.tenants[tenant]
-	why := func(what string, has, need int, ownLimit int64) work.Reason {
-		if ownLimit > 0 || !exceeds(has, need, roundUp(int(x.LimitGPUs*1000))) {
+// WhyStrandsGPUs blocks a GPU task if its tenant would then hold the CPU or memory that goes with more GPUs than its
+// quota limit, leaving those GPUs unusable. An explicit limit on CPUs or memory replaces this rule.
+func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason {
+	limits := q.tenants[tenant]
+	check := func(resource string, used, need int, explicitLimit int64) work.Reason {
+		if explicitLimit > 0 || !exceeds(used, need, roundUp(int(limits.LimitGPUs*1000))) {
 			return work.Reason{}
 		}
-		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs", tenant, x.LimitGPUs, what, gpus(has+need))
+		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs", tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
 	if need.Closed == 0 {
 		return work.Reason{}
 	}
-	return cmp.Or(why("CPUs", has.CPU, need.CPU, x.LimitCPUMilli), why("host memory", has.Memory, need.Memory, x.LimitMemMiB))
+	return cmp.Or(check("CPUs", current.CPU, need.CPU, limits.LimitCPUMilli), check("host memory", current.Memory, need.Memory, limits.LimitMemMiB))
 }
 
 // CheckSize rejects a task that would exceed a limit even if its tenant held nothing else. models are the keys of the
-// GPU models that could serve it, and closes is placement.Cluster.MinClosed.
-func (q *Ledger) CheckSize(tenant, pool string, need Usage, closes int, models []string) error {
+// GPU models that could serve it. sharedGPUs is how many GPUs its shares make unavailable to other tenants
+// (placement.Cluster.MinSharedGPUs).
+func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, models []string) error {
 	x := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
 		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit", tenant, limit, needs)
@@ -186,26 +189,26 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, closes int, models [
 	switch {
 	case x.LimitGPUs > 0 && float64(need.Milli) > x.LimitGPUs*1000:
 		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
-	case exceeds(0, 1000*closes, roundUp(int(x.LimitGPUs*1000))):
-		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(closes, ", because a GPU that is shared without MIG counts whole"))
+	case exceeds(0, 1000*sharedGPUs, roundUp(int(x.LimitGPUs*1000))):
+		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(sharedGPUs, ", because a GPU that is shared without MIG counts whole"))
 	case exceeds(0, need.CPUMilli, x.LimitCPUMilli):
 		return refuse(fmt.Sprintf("%g CPUs", cores(x.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
 	case exceeds(0, need.MemMiB, x.LimitMemMiB):
 		return refuse(work.FormatMiB(x.LimitMemMiB)+" of memory", work.FormatMiB(need.MemMiB))
 	}
-	if why := q.WhyStrands(tenant, Charge{}, q.Demand(pool, need)); why.Code != "" {
-		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", why.Msg)
+	if reason := q.WhyStrandsGPUs(tenant, Charge{}, q.Demand(pool, need)); reason.Code != "" {
+		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
 	}
 	var limits []string
 	for _, key := range models {
-		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*closes-999)) // Limits are rounded up for shares.
+		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*sharedGPUs-999)) // Limits are rounded up for shares.
 		if name == "" {
 			return nil
 		}
 		limits = append(limits, fmt.Sprintf("%g %s GPUs", x.LimitModels[name], name))
 	}
 	if len(limits) > 0 {
-		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(max(need.Milli, 1000*closes))))
+		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(max(need.Milli, 1000*sharedGPUs))))
 	}
 	return nil
 }
@@ -219,7 +222,7 @@ func (q *Ledger) MayEverUse(tenant, key string, milli int) bool {
 func (q *Ledger) modelLimitBelow(tenant, key string, milli int) string {
 	limits := q.tenants[tenant].LimitModels
 	for _, name := range slices.Sorted(maps.Keys(limits)) {
-		if work.IsModel(name, key) && float64(milli) > limits[name]*1000 {
+		if work.MatchesModel(name, key) && float64(milli) > limits[name]*1000 {
 			return name
 		}
 	}

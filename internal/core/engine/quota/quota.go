@@ -1,8 +1,8 @@
 // Package quota tracks each tenant's usage, limits, guaranteed quota and fair share. Policies query it and never
 // read a tenant's quota fields directly.
 //
-// GPUs are counted in thousandths ("milli"). A charge costs time in proportion to its tenant's pools. Only a
-// change of tenants or capacity scans all tenants.
+// GPUs are counted in thousandths ("milli"). Computing a tenant's Charge takes time proportional to the number of pools
+// that it uses. Only a change of tenants or capacity scans all tenants.
 package quota
 
 import (
@@ -19,8 +19,8 @@ import (
 type (
 	// TenantSet creates or replaces a tenant.
 	TenantSet struct {
-		Tenant work.Tenant `json:"tenant"`
-		Kept   bool        `json:"kept,omitempty"` // its tokens stay; without it, Tenant.Tokens replaces its legacy tokens
+		Tenant     work.Tenant `json:"tenant"`
+		KeepTokens bool        `json:"kept,omitempty"` // if false, Tenant.Tokens replaces the tenant's legacy tokens
 	}
 
 	// DefaultsSet replaces the quotas that new tenants get.
@@ -34,7 +34,7 @@ type (
 	}
 )
 
-// Kind names the fact in the journal and in the event stream.
+// Kind names the fact (state change) in the journal and in the event stream.
 func (TenantSet) Kind() string     { return "tenant.set" }
 func (DefaultsSet) Kind() string   { return "tenant.defaults" } // see TenantSet.Kind
 func (TenantRemoved) Kind() string { return "tenant.removed" }  // see TenantSet.Kind
@@ -54,10 +54,10 @@ func (u Usage) Plus(o Usage) Usage {
 	return Usage{u.Milli + o.Milli, u.CPUMilli + o.CPUMilli, u.MemMiB + o.MemMiB, u.Waiting + o.Waiting, u.Running + o.Running, u.OnEnd + o.OnEnd}
 }
 
-// tenantUsage is a tenant's usage, and its GPUs by placement.Cluster.BoardOf.
+// tenantUsage is a tenant's total usage, with breakdowns by GPU model and by pool.
 type tenantUsage struct {
 	Usage
-	byModel []int
+	byModel []int // thousandths, indexed by placement.Cluster.BaseModelOf
 	pools   map[string]*holding
 }
 
@@ -73,7 +73,7 @@ type Ledger struct {
 
 	guaranteed int     // the sum of the guaranteed quotas as they were set
 	scale      float64 // applied to every guaranteed quota; below 1 if they exceed the cluster
-	scaled     bool    // scale is up to date
+	scaleValid bool    // see InvalidateGuarantees
 }
 
 // New returns a ledger without tenants. It reads the capacity of pools from c.
@@ -114,7 +114,7 @@ func (q *Ledger) Apply(f any) {
 	}
 }
 
-// TenantOf is the tenant of a Kubernetes namespace: the one that lists it, or else the one of its name.
+// TenantOf returns the tenant that lists a Kubernetes namespace, or else the tenant with the namespace's name.
 func (q *Ledger) TenantOf(namespace string) string {
 	return cmp.Or(q.byNamespace[namespace], namespace)
 }
@@ -122,7 +122,8 @@ func (q *Ledger) TenantOf(namespace string) string {
 // Defaults is the quotas that new tenants get.
 func (q *Ledger) Defaults() work.Tenant { return q.defaults }
 
-// WithDefaults fills in the quotas that a new tenant leaves unset. If it sets none, it goes on following the defaults.
+// WithDefaults fills in the quotas that a new tenant leaves unset. A tenant that sets none is marked to follow later
+// changes to the defaults.
 func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 	d := q.defaults
 	if t.Source != "" || d.Name == "" {
@@ -173,7 +174,7 @@ func (q *Ledger) AddUsage(tenant string, delta Usage) {
 	u.Usage = u.Plus(delta)
 }
 
-// Charge adds a part to a tenant's usage (sign 1), or removes it (sign -1).
+// Charge adds an allocation to a tenant's usage (sign 1), or removes it (sign -1).
 func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
 	u := q.usageOf(tenant)
 	delta := Usage{Milli: sign * p.Milli(), CPUMilli: int64(sign) * p.CPUMilli, MemMiB: int64(sign) * p.MemMiB}
@@ -187,7 +188,7 @@ func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
 	h.resources = resources{h.milli + int64(delta.Milli), h.cpu + delta.CPUMilli, h.mem + delta.MemMiB}
 	for _, s := range p.Slices {
 		h.add(s, sign)
-		model := q.cluster.BoardOf(s.GPU)
+		model := q.cluster.BaseModelOf(s.GPU)
 		for len(u.byModel) <= model {
 			u.byModel = append(u.byModel, 0)
 		}
@@ -204,11 +205,11 @@ func (q *Ledger) usageOf(tenant string) *tenantUsage {
 	return u
 }
 
-// HeldOfModel is how much a tenant holds of the GPUs that a name stands for (work.IsModel).
+// HeldOfModel is how much a tenant holds of the GPU model or family with this name (work.MatchesModel).
 func (q *Ledger) HeldOfModel(tenant, name string) (milli int) {
 	if u := q.usage[tenant]; u != nil {
 		for model, held := range u.byModel {
-			if held != 0 && work.IsModel(name, q.cluster.Models()[model].Model.Key) {
+			if held != 0 && work.MatchesModel(name, q.cluster.Models()[model].Model.Key) {
 				milli += held
 			}
 		}

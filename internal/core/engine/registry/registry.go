@@ -1,5 +1,5 @@
-// Package registry stores API tokens and model definitions, so that every server of a journal has
-// the same ones. Neither affects scheduling, and no cost depends on the size of the cluster.
+// Package registry stores API tokens and the definitions of served models. They are journaled, so that all servers that
+// share a journal agree on them. Neither affects scheduling, and no cost depends on the size of the cluster.
 package registry
 
 import (
@@ -29,7 +29,7 @@ type (
 	}
 )
 
-// Kind names the fact in the journal and in the event stream.
+// Kind names the fact (state change) in the journal and in the event stream.
 func (TokenSet) Kind() string     { return "token.set" }
 func (TokenRemoved) Kind() string { return "token.removed" } // see TokenSet.Kind
 func (ServedSet) Kind() string    { return "served.set" }    // see TokenSet.Kind
@@ -65,11 +65,11 @@ func (r *Registry) Apply(f any) {
 	}
 }
 
-// AdoptTokens replaces a tenant's legacy tokens, which older releases stored as bare hashes.
-func (r *Registry) AdoptTokens(tenant string, hashes []string) {
+// SetLegacyTokens replaces a tenant's legacy tokens, which older releases stored as bare hashes.
+func (r *Registry) SetLegacyTokens(tenant string, hashes []string) {
 	maps.DeleteFunc(r.tokens, func(_ string, t work.Token) bool { return t.Tenant == tenant && t.Created == 0 })
 	for _, h := range hashes {
-		id := work.AdoptedID(h)
+		id := work.LegacyTokenID(h)
 		r.tokens[id] = work.Token{ID: id, Role: work.RoleTenant, Tenant: tenant, Hash: h}
 	}
 }

@@ -15,23 +15,23 @@ type Kind int8
 
 // The kinds of timers. Owner identifies the task, lease or member unless noted.
 const (
-	TTL       Kind = iota // a queued task may have used up its TTL
-	Alloc                 // a lease has not started in time
-	Lease                 // an external client has not renewed its lease
-	Retry                 // a failed command to a site is retried
-	RunLimit              // a task has reached its time limit
-	Review                // a reservation is recomputed
-	Preempt               // a queued task may search for victims again
-	Idle                  // an idle task may be worth parking
-	Resize                // a pool's tasks are considered for resizing; Owner.Member is the pool's number
-	Plan                  // an announced restart is due
-	GPU                   // a GPU's quarantine ends; Owner.Member is the GPU
-	Warn                  // a task is warned of its time limit
-	Booking               // a booking is reviewed; Owner.Task is its ID
-	Backoff               // a task whose allocations failed may be placed again
-	Settled               // the settling period after recovery ends
-	TTLClocks             // the TTL stopwatches are updated
-	Begin                 // a task's start time has come
+	TTL               Kind = iota // a queued task may have used up its TTL
+	Alloc                         // a lease has not started in time
+	Lease                         // an external client has not renewed its lease
+	Retry                         // a failed command to a driver or runner is retried
+	RunLimit                      // a task has reached its time limit
+	ReservationReview             // a reservation is recomputed
+	Preempt                       // a queued task may search for victims again
+	Idle                          // an idle task may be worth parking
+	Resize                        // a pool's tasks are considered for resizing; Owner.Member is the pool's number
+	PlannedRestart                // an announced restart is due
+	QuarantineEnd                 // a GPU's quarantine ends; Owner.Member is the GPU
+	Warn                          // a task is warned of its time limit
+	Booking                       // a booking is reviewed; Owner.Task is its ID
+	Backoff                       // a task whose allocations failed may be placed again
+	RecoveryGraceEnd              // deadlines are enforced again after a server restart
+	TTLClocks                     // the TTL stopwatches are updated
+	Begin                         // a task's start time has come
 )
 
 // Timer is a deadline.
@@ -41,7 +41,8 @@ type Timer struct {
 	Owner work.Owner
 }
 
-// Compare is a total order, so equal sets of timers fire alike whatever order they were added in.
+// Compare defines a total order, so the order in which timers fire does not depend on the order in which they were
+// added.
 func (t Timer) Compare(u Timer) int {
 	if t.At != u.At {
 		return cmp.Compare(t.At, u.At)

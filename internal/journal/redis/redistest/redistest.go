@@ -34,7 +34,7 @@ type Server struct {
 // "requirepass", "secret").
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
-	hosttest.Programs(t, "redis-server", "redis-cli")
+	hosttest.RequirePrograms(t, "redis-server", "redis-cli")
 	dir, err := os.MkdirTemp("", "redis-") //nolint:usetesting // t.TempDir is too long a path for a socket
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func Start(t testing.TB, settings ...string) *Server {
 // restarts. The UDP port of the same number serves as a lock against tests in other processes.
 func FreePort(t testing.TB) int {
 	t.Helper()
-	const first, count = 30000, 2768 // above the ports of gangs and of the test control plane
+	const first, count = 30000, 2768 // above the port ranges used for gang rendezvous and by the test control plane
 	loopback := net.IPv4(127, 0, 0, 1)
 	for _, i := range rand.Perm(count) {
 		port := first + i

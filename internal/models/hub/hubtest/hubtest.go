@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// Commit is the only one, to which every revision leads.
+// Commit is the mock's only commit. Every revision resolves to it.
 const Commit = "0123456789012345678901234567890123456789"
 
 // Repo serves the content of files, by their names, under any ID.
@@ -63,9 +63,9 @@ func Directory(t testing.TB, dir string) Repo {
 	files := Repo{}
 	entries, err := os.ReadDir(dir)
 	for _, entry := range entries {
-		text, unreadable := os.ReadFile(filepath.Join(dir, entry.Name()))
+		text, readErr := os.ReadFile(filepath.Join(dir, entry.Name()))
 		files[entry.Name()] = string(text)
-		err = cmp.Or(err, unreadable)
+		err = cmp.Or(err, readErr)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -1,5 +1,5 @@
-// Package modelfiletest writes models and LoRA adapters for tests. The files have real headers and
-// real sizes, but their weights are holes, so a model of 28 GiB takes milliseconds and no disk space.
+// Package modelfiletest writes models and LoRA adapters for tests. The files have real headers and real sizes, but are
+// sparse, so a model of 28 GiB takes milliseconds and no disk space.
 package modelfiletest
 
 import (

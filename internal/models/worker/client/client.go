@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Programs reaches running workers.
+// Programs gives access to a running worker process: its output, its input and its ports.
 type Programs interface {
 	Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error)
 	Input(ctx context.Context, id runner.ID) (runner.Input, error)
@@ -33,32 +33,32 @@ type Conn struct {
 	programs Programs
 	id       runner.ID
 	log      *slog.Logger
-	usage    func(protocol.Usage)
+	onUsage  func(protocol.Usage)
 	stop     context.CancelFunc
-	wants    chan protocol.Want // holds the newest Want until it is transmitted
+	pending  chan protocol.DesiredState // holds the newest desired state until it is transmitted
 }
 
-// Connect follows a worker until ctx ends or the connection is closed. It calls handle with each report,
-// beginning with the latest, and usage with each new Usage.
-func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, handle func(protocol.Report), usage func(protocol.Usage)) *Conn {
-	c := &Conn{programs: p, id: id, log: log, usage: usage, wants: make(chan protocol.Want, 1)}
+// Connect follows a worker until ctx ends or the connection is closed. It calls onReport with each report, beginning
+// with the latest, and onUsage with each new Usage.
+func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, onReport func(protocol.Report), onUsage func(protocol.Usage)) *Conn {
+	c := &Conn{programs: p, id: id, log: log, onUsage: onUsage, pending: make(chan protocol.DesiredState, 1)}
 	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
 	ctx, c.stop = context.WithCancel(ctx)
-	go c.receive(ctx, handle)
+	go c.receive(ctx, onReport)
 	go c.transmit(ctx)
 	return c
 }
 
 // Send queues the desired state without waiting. Calls must not overlap.
-func (c *Conn) Send(w protocol.Want) {
+func (c *Conn) Send(w protocol.DesiredState) {
 	select {
-	case <-c.wants: // It is superseded.
+	case <-c.pending: // It is superseded.
 	default:
 	}
-	c.wants <- w
+	c.pending <- w
 }
 
-// Close leaves the worker running.
+// Close closes the connection. The worker keeps running.
 func (c *Conn) Close() {
 	c.stop()
 	c.HTTP.CloseIdleConnections()
@@ -105,13 +105,13 @@ func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Repor
 			if r, ok := protocol.ParseReport(line); ok && !stderr {
 				handle(r)
 			} else if u, ok := protocol.ParseUsage(line); ok && !stderr && o.Follow {
-				c.usage(u)
+				c.onUsage(u)
 			}
 		})
 	}
 	if *from < 0 {
 		var last *protocol.Report
-		end, err := reports(runner.LogOptions{Last: tailBytes}, func(r protocol.Report) { last = &r })
+		end, err := reports(runner.LogOptions{TailBytes: tailBytes}, func(r protocol.Report) { last = &r })
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
@@ -134,7 +134,7 @@ func ScanLines(ctx context.Context, p Programs, id runner.ID, o runner.LogOption
 		return next, err
 	}
 	defer output.Close()
-	partial := map[bool][]byte{} // by stream
+	partial := map[bool][]byte{} // incomplete lines; the key is true for stderr
 	for buffer := make([]byte, 64<<10); ; {
 		n, err := output.Read(buffer)
 		if err != nil {
@@ -153,7 +153,8 @@ func ScanLines(ctx context.Context, p Programs, id runner.ID, o runner.LogOption
 	}
 }
 
-// keepAlive is how often a worker is shown that its endpoint exists. It exits after long without one.
+// keepAlive is the interval at which the desired state is resent. A worker exits after a long time without a connected
+// server.
 const keepAlive = time.Minute
 
 // transmit sends the newest desired state, and repeats it on each new connection, because the old one
@@ -182,7 +183,7 @@ func (c *Conn) transmit(ctx context.Context) {
 		line = slices.Concat([]byte("\n"), newest) // A pod's input can lose a line without an error.
 		select {
 		case <-ctx.Done():
-		case w := <-c.wants:
+		case w := <-c.pending:
 			if b, err := json.Marshal(w); err == nil {
 				b = append(b, '\n')
 				newest, line = b, b

@@ -1,6 +1,6 @@
-// Package protocol defines the messages between the server and a model worker. Each is a line of JSON: the
-// server writes a [Want] to the worker's standard input, and the worker writes a [Report] to its standard
-// output. The shim keeps both streams, so a restarted server finds its engines alive.
+// Package protocol defines the messages between the server and a model worker. Each is a line of JSON: the server
+// writes a [DesiredState] to the worker's standard input, and the worker writes a [Report] to its standard output. The
+// shim, which supervises the worker's process, keeps both streams open, so a restarted server finds its engines alive.
 //
 // A client that connects begins with an empty line, which ends any half-written line and asks for a
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
@@ -25,18 +25,18 @@ import (
 // engine on all their GPUs, with their own secrets and Unix user.
 const Version = 2
 
-// DefaultStall is how long an engine may leave requests without output while it is not computing.
-const DefaultStall = time.Minute
+// DefaultStallTimeout is how long an engine may leave requests without output while it is not computing.
+const DefaultStallTimeout = time.Minute
 
-// Want is the desired state of a worker. An engine that is not listed is stopped. One that is listed
-// as cold starts next, so its files are read ahead.
+// DesiredState lists what a worker should run. An engine that is not listed is stopped. An engine listed as cold will
+// start next, so its files are read ahead.
 //
 // The scheduler keeps the memory ledger: it asks for an engine to be awake only after the engines
 // that make room for it have reported. So the worker begins every change at once, in parallel.
-type Want struct {
+type DesiredState struct {
 	Revision uint64   `json:"revision"` // older revisions are ignored
 	Engines  []Engine `json:"engines"`
-	End      bool     `json:"end,omitempty"` // stop all engines and exit
+	Exit     bool     `json:"end,omitempty"` // stop all engines and exit
 
 	// LimitMiB is the memory on each device that the task was granted, if it has only a share of its GPUs. It caps
 	// Report.GPUMiB, and engines of unknown size. 0 means whole devices.
@@ -78,23 +78,23 @@ type Engine struct {
 	LoRA     engine.LoRA      `json:"lora,omitzero"`
 	Adapters []engine.Adapter `json:"adapters,omitempty"`
 
-	// From names a model on this worker whose idle engine, awake or asleep, this model takes over by
-	// loading Weights into it. From then has no engine. If that is not possible the model starts cold.
-	// Key is then the key of Status.StartedAs.
-	From    string `json:"from,omitempty"`
-	Weights string `json:"weights,omitempty"`
+	// ReloadFrom names an idle engine on this worker, awake or asleep, that this model takes over by loading Weights
+	// into it. The previous model loses the engine. If the takeover is not possible, this model starts cold. Either
+	// way, Key is the key of the model in Status.StartedAs.
+	ReloadFrom string `json:"from,omitempty"`
+	Weights    string `json:"weights,omitempty"`
 
-	Start time.Duration `json:"start,omitempty"` // time allowed to become ready, suspensions excluded; 0 is schedule.StartWait
+	StartTimeout time.Duration `json:"start,omitempty"` // excludes suspensions; 0 is schedule.DefaultStartTimeout
 
-	// Silence is how long requests have waited for the engine since its last output. It grows in steps, at
-	// each of which the worker looks for other signs of progress. Stall is how long there may be none; 0 is
-	// DefaultStall, with more for an engine that is computing.
-	Silence time.Duration `json:"silence,omitempty"`
-	Stall   time.Duration `json:"stall,omitempty"`
+	// Silence is how long requests have waited for the engine since its last output. It grows in steps, and at each
+	// step the worker looks for other signs of progress. StallTimeout is how long the engine may show none; 0 is
+	// DefaultStallTimeout, extended for an engine that is using the CPU.
+	Silence      time.Duration `json:"silence,omitempty"`
+	StallTimeout time.Duration `json:"stall,omitempty"`
 
-	// Asked is the revision in which State was last requested. A failed engine stays cold until this increases, so
+	// StateRevision is the revision in which State was last requested. A failed engine stays cold until this increases, so
 	// that a broken model is not restarted in a loop.
-	Asked uint64 `json:"asked,omitempty"`
+	StateRevision uint64 `json:"asked,omitempty"`
 
 	Placement
 
@@ -123,10 +123,10 @@ func (e Engine) External() bool {
 // Report is the observed state of a worker. It is written whenever something changed, and in answer
 // to an empty line. Revision must stay the first field: readers find reports by it.
 type Report struct {
-	Revision uint64    `json:"revision"` // the newest Want that was applied
-	Protocol int       `json:"protocol,omitempty"`
-	Engines  []Status  `json:"engines"`
-	Leave    time.Time `json:"leave,omitzero"` // the worker was preempted and must be gone by then
+	Revision     uint64    `json:"revision"` // of the newest DesiredState that was applied
+	Protocol     int       `json:"protocol,omitempty"`
+	Engines      []Status  `json:"engines"`
+	ExitDeadline time.Time `json:"leave,omitzero"` // set if the worker was preempted
 
 	// HostMiB is the host memory that all engines under MemoryLimit may use together. It does not shrink as
 	// engines use it. HostFreeMiB is what is available right now; 0 means unknown.
@@ -137,8 +137,8 @@ type Report struct {
 	// own, on the fullest device. It is 0 if that is unknown, as on fake GPUs.
 	GPUMiB int64 `json:"gpu_mib"`
 
-	// Freezes says that the GPUs are fake, so any engine is paused by stopping its processes.
-	Freezes bool `json:"freezes"`
+	// FakeGPUs says that the GPUs are emulated, so any engine is paused by SIGSTOP.
+	FakeGPUs bool `json:"freezes"`
 
 	// MemoryLimit identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
 	MemoryLimit string `json:"memory_limit,omitempty"`
@@ -169,13 +169,13 @@ func ParseReport(line []byte) (r Report, ok bool) {
 
 // Status is the observed state of one engine.
 type Status struct {
-	Model   string         `json:"model"`
-	State   schedule.State `json:"state"`            // during a change, the state that it left
-	Changes schedule.State `json:"changes,omitzero"` // the state that it is changing to
-	Asked   uint64         `json:"asked,omitempty"`  // Engine.Asked of the Want that the worker last acted on
-	Why     string         `json:"why,omitempty"`    // it failed, for this reason
-	Port    int            `json:"port,omitempty"`   // in the task's own network
-	Took    time.Duration  `json:"took,omitempty"`   // duration of its last change
+	Model         string         `json:"model"`
+	State         schedule.State `json:"state"`            // during a change, the state that it left
+	ChangingTo    schedule.State `json:"changes,omitzero"` // "" if no change is under way
+	StateRevision uint64         `json:"asked,omitempty"`  // the Engine.StateRevision that the worker last acted on
+	Failure       string         `json:"why,omitempty"`    // why it failed; "" if it did not
+	Port          int            `json:"port,omitempty"`   // in the task's own network
+	Took          time.Duration  `json:"took,omitempty"`   // duration of its last change
 
 	// Measured in the present state, and again from time to time; 0 means unknown.
 	GPUMiB  int64 `json:"gpu_mib,omitempty"` // on the device where it holds most
@@ -187,9 +187,9 @@ type Status struct {
 
 	// The capabilities of the running engine, which are detected once it is ready.
 	Version string `json:"version,omitempty"`
-	Sleeps  bool   `json:"sleeps,omitempty"`  // leave the GPU and keep its process
-	Pauses  bool   `json:"pauses,omitempty"`  // do so with requests in flight, and finish them later
-	Reloads bool   `json:"reloads,omitempty"` // take other weights (Engine.From)
+	Sleeps  bool   `json:"sleeps,omitempty"`  // it can free its GPU memory without exiting
+	Pauses  bool   `json:"pauses,omitempty"`  // it can sleep with requests in flight, and finish them later
+	Reloads bool   `json:"reloads,omitempty"` // it can load other weights (Engine.ReloadFrom)
 
 	RoundsPinned bool `json:"rounds_pinned,omitempty"` // see schedule.Abilities
 
@@ -197,17 +197,17 @@ type Status struct {
 	// reload became a cold start, because the engine then requires that model's key all the same.
 	StartedAs string `json:"started_as,omitempty"`
 
-	// Permanent says that Why is a mistake in the model's definition, so that another try would not help.
+	// Permanent says that the failure is caused by the model's definition, so a retry would not help.
 	Permanent bool `json:"permanent,omitempty"`
 
-	// OutOfMemory says that Why is a lack of GPU memory. NeedKVMiB is set if the engine said how large
-	// a KV cache it needs.
+	// OutOfMemory says that the engine failed for lack of GPU memory. NeedKVMiB is set if the engine said how large a
+	// KV cache it needs.
 	OutOfMemory bool  `json:"out_of_memory,omitempty"`
 	NeedKVMiB   int64 `json:"need_kv_mib,omitempty"`
 
-	// Adapters lists those of Engine.Adapters that are loaded or failed to load. One that failed is
-	// tried again after it has been absent from a Want.
-	Adapters []engine.Loaded `json:"adapters,omitempty"`
+	// Adapters lists those of Engine.Adapters that are loaded or failed to load. A failed adapter is retried only after
+	// a DesiredState has omitted it.
+	Adapters []engine.LoadedAdapter `json:"adapters,omitempty"`
 
 	Placement
 	OffloadMiB int64 `json:"offload_mib,omitempty"` // the part of Engine.OffloadMiB that it got

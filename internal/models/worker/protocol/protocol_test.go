@@ -40,9 +40,9 @@ func TestEncodedForm(t *testing.T) {
 		message any
 		newest  bool
 	}{
-		{want0, &Want{}, false}, {report0, &Report{}, false},
-		{want1, &Want{}, false}, {report1, &Report{}, false},
-		{want2, &Want{}, true}, {report2, &Report{}, true},
+		{want0, &DesiredState{}, false}, {report0, &Report{}, false},
+		{want1, &DesiredState{}, false}, {report1, &Report{}, false},
+		{want2, &DesiredState{}, true}, {report2, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {

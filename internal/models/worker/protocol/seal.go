@@ -12,8 +12,9 @@ func NewKey() hpke.PrivateKey {
 	return key
 }
 
-// Seal encrypts variables for the worker that reported a public key, or returns nil if that is invalid. A Want crosses
-// the pod network in clear text, whereas the key comes through the Kubernetes API server.
+// Seal encrypts environment variables with a worker's public key, or returns nil if the key is invalid. Encryption is
+// needed because a DesiredState crosses the pod network in clear text. The key can be trusted because it comes through
+// the Kubernetes API server.
 func Seal(publicKey []byte, env []string) (sealed []byte) {
 	if key, err := hpke.DHKEM(ecdh.P256()).NewPublicKey(publicKey); err == nil {
 		sealed, _ = hpke.Seal(key, hpke.HKDFSHA256(), hpke.AES256GCM(), nil, []byte(strings.Join(env, "\x00"))) // The key is valid.

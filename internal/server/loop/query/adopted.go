@@ -12,7 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// The queries in this file implement the read methods of site.Queue and site.Follower.
+// The queries in this file implement the read methods of site.Queue and site.Follower. The Kubernetes backend uses them
+// for adopted tasks, which represent pods that gpupool did not create.
 
 // Adopted lists the unfinished tasks of external workloads, such as Kubernetes pods.
 func (r Reader) Adopted() (out []site.Adopted) {
@@ -33,11 +34,11 @@ func (r Reader) Adopted() (out []site.Adopted) {
 		}
 		a.Request = t.Spec.Request
 		a.Tenant = t.Spec.Tenant
-		a.Loose = t.Spec.Loose
+		a.Loose = t.Spec.InferredGang
 		a.Stopped = t.Held && t.Spec.Hold
-		if x := t.Lease(); x != nil {
-			a.Idle = a.Idle || x.Reason.Code == work.Idle
-			for _, p := range x.Parts {
+		if lease := t.Lease(); lease != nil {
+			a.Idle = a.Idle || lease.Reason.Code == work.Idle
+			for _, p := range lease.Parts {
 				a.Parts = append(a.Parts, st.sitePart(t, p))
 			}
 		}
@@ -46,6 +47,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 	return out
 }
 
+// sitePart converts one gang member's allocation for the backend.
 func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
 	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Ungated: p.Phase == engine.PhaseRunning}
 	out.Done = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
@@ -55,19 +57,19 @@ func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
 	return out
 }
 
-// WhyStopping returns why a task is being stopped. final is set if a time limit or idle policy ends it for good.
-func (r Reader) WhyStopping(id work.TaskID) (why work.Reason, final bool) {
+// StopReason returns why a task is being stopped. final is set if a time limit or idle policy ends it for good.
+func (r Reader) StopReason(id work.TaskID) (why work.Reason, final bool) {
 	st := r.lock()
 	defer st.Unlock()
 	if t := st.Task(id); t != nil && t.Lease() != nil {
 		why = t.Lease().Reason
-		final = t.Lease().Then.Terminal() && (why.Code == work.RunLimit || why.Code == work.Idle)
+		final = t.Lease().NextState.Terminal() && (why.Code == work.RunLimit || why.Code == work.Idle)
 	}
 	return why, final
 }
 
-// Why describes the position, reason and expected start of the listed tasks that are queued.
-func (r Reader) Why(ids []work.TaskID) map[work.TaskID]string {
+// PendingReasons describes the position, reason and expected start of the listed tasks that are queued.
+func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 	out := map[work.TaskID]string{}
 	st := r.lock()
 	defer st.Unlock()
@@ -75,12 +77,12 @@ func (r Reader) Why(ids []work.TaskID) map[work.TaskID]string {
 		if t := st.Task(id); t == nil || t.State != work.Queued {
 			continue
 		}
-		x, err := st.Explain(id)
+		explanation, err := st.Explain(id)
 		if err != nil {
 			continue
 		}
-		text := fmt.Sprintf("queued as task %d, with %d ahead of it: %s", id, x.Ahead, x.Reason.Msg)
-		if at := x.Start.Likely; at != 0 && at != math.MaxInt64 {
+		text := fmt.Sprintf("queued as task %d, with %d ahead of it: %s", id, explanation.Ahead, explanation.Reason.Msg)
+		if at := explanation.Start.Likely; at != 0 && at != math.MaxInt64 {
 			text += "; expected to start at " + at.Std().Format("15:04 MST on 2 January")
 		}
 		out[id] = text
@@ -101,11 +103,11 @@ func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 }
 
 // BoundParts returns the allocation of each listed member whose attempt is still current.
-func (r Reader) BoundParts(all []site.Binding) map[work.Owner]site.Part {
+func (r Reader) BoundParts(bindings []site.Binding) map[work.Owner]site.Part {
 	out := map[work.Owner]site.Part{}
 	st := r.lock()
 	defer st.Unlock()
-	for _, b := range all {
+	for _, b := range bindings {
 		if t := st.Task(b.Owner.Task); t != nil && t.Lease() != nil && t.Epoch == b.Owner.Epoch && b.Owner.Member < len(t.Lease().Parts) {
 			out[b.Owner] = st.sitePart(t, t.Lease().Parts[b.Owner.Member])
 		}
@@ -120,8 +122,8 @@ func (r Reader) TenantOf(namespace string) string {
 	return st.TenantOf(namespace)
 }
 
-// Lacks reports whether a task is queued for a reason that more hosts would resolve.
-func (r Reader) Lacks(id work.TaskID) bool {
-	capacity := []work.Code{work.WaitGPUs, work.WaitHost, work.WaitTurn, work.WaitCapacity, work.WaitReserved, work.WaitGuarantee}
-	return slices.Contains(capacity, r.whyQueued(id).Code)
+// NeedsCapacity reports whether a task is queued for a reason that more hosts would resolve.
+func (r Reader) NeedsCapacity(id work.TaskID) bool {
+	capacityCodes := []work.Code{work.WaitGPUs, work.WaitHost, work.WaitTurn, work.WaitCapacity, work.WaitReserved, work.WaitGuarantee}
+	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
 }

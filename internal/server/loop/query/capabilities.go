@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/placement"
 )
 
-// capabilities lists a GPU's features. If its driver does not probe them, as the fake one does not, they are
-// derived from the model and the host.
+// capabilities lists a GPU's features. If its driver does not probe them (the fake driver does not), they are derived
+// from the model and the host. Each field caps.NoX holds the reason why feature X is unavailable, or is empty.
 func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	info := c.Info(n)
 	host := c.Hosts[c.GPUs[n].Host]
@@ -18,10 +18,10 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	out := apitype.GPUCapabilities{MIGMode: string(caps.MIG)}
 	switch {
 	case caps.MIG != "":
-	case !c.Board(n).Model.HasMIG():
+	case !c.BaseGeometry(n).Model.HasMIG():
 		out.MIGMode = "none"
 		caps.NoMIGChange = "this model has no MIG"
-	case c.Board(n).Model.BaseKey != "":
+	case c.BaseGeometry(n).Model.BaseKey != "":
 		out.MIGMode = "on"
 		caps.NoMIGChange = "the cluster manages its MIG layout"
 		caps.NoWhole = "the cluster has partitioned it"
@@ -45,21 +45,21 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 			out.NVLinkPeers = append(out.NVLinkPeers, host.GPUs[i])
 		}
 	}
-	noPeers := ""
+	noNVLink := ""
 	if len(out.NVLinkPeers) == 0 {
-		noPeers = cmp.Or(caps.NoNVLink, "its driver reports no peers")
+		noNVLink = cmp.Or(caps.NoNVLink, "its driver reports no peers")
 	}
-	has := func(whyNot string) apitype.Capability {
-		return apitype.Capability{Available: whyNot == "", Why: whyNot}
+	capability := func(unavailableReason string) apitype.Capability {
+		return apitype.Capability{Available: unavailableReason == "", Why: unavailableReason}
 	}
-	out.MIGChange = has(caps.NoMIGChange)
-	out.Whole = has(caps.NoWhole)
-	out.MultiGPU = has(caps.NoMultiGPU)
-	out.MPS = has(caps.NoMPS)
-	out.Checkpoint = has(caps.NoCheckpoint)
-	out.NVLink = has(noPeers)
-	out.MemoryQuery = has(caps.NoMemoryQuery)
-	out.ProcessQuery = has(caps.NoProcessQuery)
-	out.Utilization = has(caps.NoUtilization)
+	out.MIGChange = capability(caps.NoMIGChange)
+	out.Whole = capability(caps.NoWhole)
+	out.MultiGPU = capability(caps.NoMultiGPU)
+	out.MPS = capability(caps.NoMPS)
+	out.Checkpoint = capability(caps.NoCheckpoint)
+	out.NVLink = capability(noNVLink)
+	out.MemoryQuery = capability(caps.NoMemoryQuery)
+	out.ProcessQuery = capability(caps.NoProcessQuery)
+	out.Utilization = capability(caps.NoUtilization)
 	return out
 }

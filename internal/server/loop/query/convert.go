@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/events"
 )
 
-func (st *State) task(t *engine.Task) apitype.Task {
+func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 	out := apitype.Task{
 		ID:         uint64(t.ID),
 		Name:       t.Spec.Name,
@@ -25,7 +25,7 @@ func (st *State) task(t *engine.Task) apitype.Task {
 		Class:      string(t.Spec.Class),
 		Request:    t.Spec.Request.String(),
 		Gang:       t.Spec.Request.Members,
-		CPUs:       cores(t.Spec.Request.CPUMilli),
+		CPUs:       fromMilli(t.Spec.Request.CPUMilli),
 		MemoryMiB:  t.Spec.Request.MemMiB,
 		Command:    slices.Clone(t.Spec.Command),
 		OnTerminal: t.Spec.Terminal != work.Terminal{},
@@ -33,29 +33,29 @@ func (st *State) task(t *engine.Task) apitype.Task {
 		Volumes:    volumesOf(t.Spec.Volumes),
 		Network:    t.Spec.Network,
 		State:      string(t.State),
-		Reason:     reason(t.Reason),
+		Reason:     reasonToAPI(t.Reason),
 		Submitted:  t.Submitted.Std(),
 		Started:    OptionalTime(t.Started),
 		Ended:      OptionalTime(t.Ended),
 		Epoch:      t.Epoch,
-		Failures:   t.Failures,
+		Failures:   t.AllocFailures,
 		Preempted:  t.Preempted,
-		Exit:       exit(t.Exit),
+		Exit:       exitToAPI(t.Exit),
 		Retried:    t.Retried,
 		Drained:    t.Drained,
 		Faults:     t.Faults,
-		LastFault:  st.fault(t.Fault, Scope{All: true}),
+		LastFault:  st.faultToAPI(t.Fault, Scope{All: true}),
 	}
 	st.addSchedule(&out, t)
 	st.addElastic(&out, t)
 	if l := t.Lease(); l != nil {
-		out.Members = st.members(l)
+		out.Members = st.membersToAPI(l)
 		out.Enforcement = string(l.Enforcement())
 	}
 	return out
 }
 
-func (st *State) members(l *engine.Lease) []apitype.Member {
+func (st *State) membersToAPI(l *engine.Lease) []apitype.Member {
 	out := make([]apitype.Member, 0, len(l.Parts))
 	for i, p := range l.Parts {
 		owner := work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i}
@@ -63,29 +63,29 @@ func (st *State) members(l *engine.Lease) []apitype.Member {
 			Member:      i,
 			Host:        st.Hosts()[p.Host].Info.Name,
 			Phase:       string(p.Phase),
-			Exit:        exit(p.Exit),
+			Exit:        exitToAPI(p.Exit),
 			Slices:      []apitype.Slice{},
 			Enforcement: string(p.Enforcement()),
 		}
 		for k, x := range p.Slices {
-			m.Slices = append(m.Slices, st.slice(owner, x, device(p, k)))
+			m.Slices = append(m.Slices, st.sliceToAPI(owner, x, deviceName(p, k)))
 		}
 		out = append(out, m)
 	}
 	return out
 }
 
-// device returns the device name of a part's k-th slice, or "" if it has not been created yet.
-func device(p *engine.Part, k int) string {
+// deviceName returns the device name of a gang member's k-th GPU slice, or "" if it has not been created yet.
+func deviceName(p *engine.Part, k int) string {
 	if k < 0 || k >= len(p.Devices) {
 		return ""
 	}
 	return p.Devices[k]
 }
 
-func (st *State) slice(o work.Owner, s work.Slice, device string) apitype.Slice {
+func (st *State) sliceToAPI(o work.Owner, s work.Slice, device string) apitype.Slice {
 	g := st.GPUs()[s.GPU]
-	model := st.Cluster().Board(s.GPU).Model
+	model := st.Cluster().BaseGeometry(s.GPU).Model
 	out := apitype.Slice{GPU: s.GPU, GPUID: g.ID, Mode: string(s.Mode), Profile: s.Profile, Start: s.Start, Milli: s.Milli,
 		MemoryMiB: model.MemoryMiB, Device: device, Text: s.String()}
 	switch s.Mode {
@@ -103,11 +103,11 @@ func (st *State) slice(o work.Owner, s work.Slice, device string) apitype.Slice 
 	return out
 }
 
-func reason(r work.Reason) apitype.Reason {
+func reasonToAPI(r work.Reason) apitype.Reason {
 	return apitype.Reason{Code: string(r.Code), Message: r.Msg, By: r.Canceller()}
 }
 
-func exit(e *work.Exit) *apitype.Exit {
+func exitToAPI(e *work.Exit) *apitype.Exit {
 	if e == nil {
 		return nil
 	}
@@ -122,7 +122,7 @@ func OptionalTime(t work.Time) *time.Time {
 	return new(t.Std())
 }
 
-func cores(milli int64) float64 { return float64(milli) / 1000 }
+func fromMilli(milli int64) float64 { return float64(milli) / 1000 }
 
 func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 	for _, v := range volumes {
@@ -131,7 +131,7 @@ func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 	return out
 }
 
-func setExpectedStart(t *apitype.Task, at engine.Start) {
+func setExpectedStart(t *apitype.Task, at engine.StartEstimate) {
 	t.ExpectedStart = knownTime(at.Likely)
 	t.ExpectedStartLate = knownTime(at.Late)
 }
@@ -166,13 +166,13 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.TimeoutRequeues = s.TimeoutRequeues
 	out.TimedOut = t.TimedOut
 	out.Restarts = t.Preempted + t.Retried + t.TimedOut + t.Drained + t.Interrupted
-	out.Consumed = consumed(t.Consumed())
+	out.Consumed = consumedToAPI(t.Consumed())
 	out.RunSeconds = t.RunTime(st.wallClock()).Round(time.Millisecond).Seconds()
 	out.OutputFile = s.OutputFile
 	out.ErrorFile = s.ErrorFile
 	out.Dir = s.Dir
 	out.OnEnd = slices.Clone(s.OnEnd)
-	out.OnEndAs = uint64(t.OnEndAs)
+	out.OnEndAs = uint64(t.OnEndTask)
 	out.OnEndOf = uint64(t.OnEndOf)
 	out.Webhook = webhookOf(t)
 	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
@@ -181,7 +181,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	}
 }
 
-func consumed(u *work.Usage) *apitype.Consumed {
+func consumedToAPI(u *work.Usage) *apitype.Consumed {
 	if u == nil {
 		return nil
 	}
@@ -238,10 +238,10 @@ func formatDuration(d time.Duration) string {
 	return work.FormatDuration(d.Round(time.Second))
 }
 
-// forecastOf is the run time that was predicted at a task's submission, or nil if there was no evidence for it.
+// forecastOf returns the run time that was predicted at a task's submission, or nil if there was no data to base it on.
 func forecastOf(t *engine.Task) *apitype.Forecast {
 	f := t.Prediction
-	if !f.Evident() {
+	if !f.HasEvidence() {
 		return nil
 	}
 	return &apitype.Forecast{P50: formatDuration(f.P50), P90: formatDuration(f.P90), Basis: string(f.Basis), Samples: f.Samples}
@@ -255,17 +255,17 @@ func knownTime(t work.Time) *time.Time {
 	return OptionalTime(t)
 }
 
-// addElastic adds a task's idle and resize policies, its utilisation and its planned move.
+// addElastic adds a task's idle and resize policies, its utilisation, and any planned resize or migration.
 func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
-	x := t.Spec.Elastic
-	out.OnIdle = string(x.OnIdle)
-	out.OnResize = string(x.OnResize)
-	out.Signal = x.Signal
-	out.NoShare = x.NoShare
-	out.NoPreempt = x.NoPreempt
-	out.Labels = maps.Clone(x.Labels)
-	out.MinGPUs = cores(int64(x.MinMilli))
-	out.MaxGPUs = cores(int64(x.MaxMilli))
+	policy := t.Spec.Elastic
+	out.OnIdle = string(policy.OnIdle)
+	out.OnResize = string(policy.OnResize)
+	out.Signal = policy.Signal
+	out.NoShare = policy.NoShare
+	out.NoPreempt = policy.NoPreempt
+	out.Labels = maps.Clone(policy.Labels)
+	out.MinGPUs = fromMilli(int64(policy.MinMilli))
+	out.MaxGPUs = fromMilli(int64(policy.MaxMilli))
 	if t.State.Terminal() {
 		return
 	}
@@ -279,20 +279,20 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 			Since:     t.Use.Since.Std(),
 			Compute:   t.Use.Compute,
 			MemoryMiB: t.Use.MemMiB,
-			Text:      events.Use(t.Use),
+			Text:      events.DescribeUse(t.Use),
 		}
 	}
 	if t.Plan != nil {
-		out.Plan = st.plan(t)
+		out.Plan = st.planToAPI(t)
 	}
 }
 
-// plan describes a planned resize or migration. It names the preemptor only if that belongs to the same tenant.
-func (st *State) plan(t *engine.Task) *apitype.Plan {
+// planToAPI describes a planned resize or migration. It names the preemptor only if that belongs to the same tenant.
+func (st *State) planToAPI(t *engine.Task) *apitype.Plan {
 	p := t.Plan
-	out := &apitype.Plan{Move: string(p.Move), At: p.At.Std(), Reason: reason(p.Reason)}
+	out := &apitype.Plan{Move: string(p.Move), At: p.At.Std(), Reason: reasonToAPI(p.Reason)}
 	switch {
-	case p.Move == work.MoveAway: // The size does not change.
+	case p.Move == work.MoveMigrate: // The size does not change.
 	case p.To != nil:
 		out.To = p.To.String()
 	case t.Spec.Request.GPUs > 0 && t.Spec.MaxMilli > 1000*t.Spec.Request.GPUs: // The size depends on the GPUs that are free then.
@@ -300,9 +300,9 @@ func (st *State) plan(t *engine.Task) *apitype.Plan {
 	default:
 		out.To = t.Spec.Request.String()
 	}
-	if w := st.Task(p.For); w != nil && w.Spec.Tenant == t.Spec.Tenant {
-		out.For = uint64(w.ID)
+	if preemptor := st.Task(p.Preemptor); preemptor != nil && preemptor.Spec.Tenant == t.Spec.Tenant {
+		out.For = uint64(preemptor.ID)
 	}
-	out.Text = events.Plan(*out)
+	out.Text = events.DescribePlan(*out)
 	return out
 }

@@ -30,20 +30,20 @@ func TestPlanShown(t *testing.T) {
 	}
 	spec := work.Spec{Tenant: "alice", Pool: "main", Request: work.Request{GPUs: 2}, Elastic: work.Elastic{OnResize: work.ResizeRestart, MinMilli: 1000, MaxMilli: 8000}}
 	for _, x := range []struct {
-		plan engine.Plan
+		plan engine.RestartPlan
 		to   string
 		own  bool
 	}{
-		{engine.Plan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, For: waits[0]}, "1 whole GPU", true},
-		{engine.Plan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, For: waits[1]}, "1 whole GPU", false},
-		{engine.Plan{Move: work.MoveRestart}, "2 to 8 whole GPUs", false},
-		{engine.Plan{Move: work.MoveAway, To: &work.Request{GPUs: 1}, For: waits[1]}, "", false},
+		{engine.RestartPlan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[0]}, "1 whole GPU", true},
+		{engine.RestartPlan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "1 whole GPU", false},
+		{engine.RestartPlan{Move: work.MoveRestart}, "2 to 8 whole GPUs", false},
+		{engine.RestartPlan{Move: work.MoveMigrate, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "", false},
 	} {
 		x.plan.At, x.plan.Reason = now, work.Reasonf(work.Resized, "why")
 		task := *e.Task(waits[0]) // A copy keeps the link to its pool.
 		task.ID, task.Spec, task.State, task.Plan = 9, &spec, work.StateRunning, &x.plan
 		task.Use = elastic.Use{Kind: elastic.Light, Since: now, Compute: 0.3, MemMiB: 5}
-		got := (&State{Engine: e}).task(&task)
+		got := (&State{Engine: e}).taskToAPI(&task)
 		p := got.Plan
 		if p == nil || p.Move != string(x.plan.Move) || !p.At.Equal(now.Std()) || p.To != x.to || (p.For != 0) != x.own || p.Reason.Message != "why" {
 			t.Errorf("%+v is shown as %+v", x.plan, p)
@@ -54,7 +54,7 @@ func TestPlanShown(t *testing.T) {
 	}
 	ended := *e.Task(waits[0])
 	ended.Spec, ended.State, ended.Size, ended.Use = &spec, work.Succeeded, &work.Request{GPUs: 1}, elastic.Use{Kind: elastic.Hot}
-	if got := (&State{Engine: e}).task(&ended); got.Usage != nil || got.Resized != "" {
+	if got := (&State{Engine: e}).taskToAPI(&ended); got.Usage != nil || got.Resized != "" {
 		t.Errorf("one that has ended is shown as %+v", got)
 	}
 }
@@ -62,11 +62,11 @@ func TestPlanShown(t *testing.T) {
 func TestExpectedStart(t *testing.T) {
 	at := work.TimeOf(time.Date(2026, 12, 2, 14, 20, 0, 0, time.UTC))
 	var x apitype.Task
-	setExpectedStart(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // An infinite time means unknown.
+	setExpectedStart(&x, engine.StartEstimate{Likely: at, Late: 1<<63 - 1}) // An infinite time means unknown.
 	if x.ExpectedStart == nil || !x.ExpectedStart.Equal(at.Std()) || x.ExpectedStartLate != nil {
 		t.Errorf("got %v and %v", x.ExpectedStart, x.ExpectedStartLate)
 	}
-	if setExpectedStart(&x, engine.Start{}); x.ExpectedStart != nil {
+	if setExpectedStart(&x, engine.StartEstimate{}); x.ExpectedStart != nil {
 		t.Errorf("what is not known is shown as %v", x.ExpectedStart)
 	}
 }

@@ -18,14 +18,14 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if _, err := st.findTask(scope, id); err != nil {
 		return out, err
 	}
-	x, err := st.Explain(id)
+	explained, err := st.Explain(id)
 	if err != nil {
 		return out, err
 	}
-	out = apitype.Explanation{Task: st.task(x.Task), Code: string(x.Reason.Code), Message: x.Reason.Msg, Ahead: x.Ahead}
-	out.Task.Reason = reason(x.Reason)
-	out.Task.Borrowed = st.Borrowed(x.Task)
-	if l := x.Task.Lease(); l != nil {
+	out = apitype.Explanation{Task: st.taskToAPI(explained.Task), Code: string(explained.Reason.Code), Message: explained.Reason.Msg, Ahead: explained.Ahead}
+	out.Task.Reason = reasonToAPI(explained.Reason)
+	out.Task.Borrowed = st.DescribeBorrowing(explained.Task)
+	if l := explained.Task.Lease(); l != nil {
 		for i, m := range out.Task.Members {
 			if p := l.Parts[i]; p.QuotaMilli > 0 {
 				where := "kube-scheduler has not bound its pod yet"
@@ -35,44 +35,44 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s", i, float64(p.QuotaMilli)/1000, where))
 				continue
 			}
-			what := events.Slices(l.Parts[i].Slices)
-			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s", i, what, m.Host, l.Since.Text(), m.Phase))
-			if why := l.Parts[i].Why; why != "" {
+			sliceList := events.FormatSlices(l.Parts[i].Slices)
+			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s", i, sliceList, m.Host, l.Since.Text(), m.Phase))
+			if why := l.Parts[i].LastError; why != "" {
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d: its slices could not be freed yet: %s", i, why))
 			}
 		}
 	}
-	st.addQueueDetails(&out, x)
-	if x.Task.Array != 0 {
-		out.Array = st.arrayProgress(x.Task)
+	st.addQueueDetails(&out, explained)
+	if explained.Task.Array != 0 {
+		out.Array = st.arrayProgress(explained.Task)
 	}
-	if m := st.MaxRun(x.Task); m > 0 && !x.Task.State.Terminal() {
-		left := m - x.Task.LimitUsed(st.Now())
+	if limit := st.MaxRun(explained.Task); limit > 0 && !explained.Task.State.Terminal() {
+		left := limit - explained.Task.LimitUsed(st.Now())
 		out.RunLeft = work.FormatDuration(max(left, 0).Round(time.Second))
 	}
-	if x.Pool != "" {
-		out.Detail = append(out.Detail, x.Pool)
+	if explained.PoolFallback != "" {
+		out.Detail = append(out.Detail, explained.PoolFallback)
 	}
-	if x.Faults != "" {
-		out.Detail = append(out.Detail, x.Faults)
+	if explained.Faults != "" {
+		out.Detail = append(out.Detail, explained.Faults)
 	}
-	if n := x.Task.Drained; n > 0 {
+	if n := explained.Task.Drained; n > 0 {
 		out.Detail = append(out.Detail, fmt.Sprintf("%d attempt(s) ended because a GPU was drained or failed", n))
 	}
-	if x.Task.Failures > 0 {
-		out.Detail = append(out.Detail, fmt.Sprintf("allocation or start failed %d time(s) so far", x.Task.Failures))
+	if explained.Task.AllocFailures > 0 {
+		out.Detail = append(out.Detail, fmt.Sprintf("allocation or start failed %d time(s) so far", explained.Task.AllocFailures))
 	}
 	return out, nil
 }
 
 // addQueueDetails adds the details that only a queued task has.
-func (st *State) addQueueDetails(out *apitype.Explanation, x engine.Explanation) {
-	if x.Task.State != work.Queued {
+func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Explanation) {
+	if explained.Task.State != work.Queued {
 		return
 	}
-	setExpectedStart(&out.Task, x.Start)
-	out.Sooner = slices.Clone(x.Sooner)
-	if r := st.Reservation(x.Task); r != nil {
+	setExpectedStart(&out.Task, explained.Start)
+	out.Sooner = slices.Clone(explained.Suggestions)
+	if r := st.Reservation(explained.Task); r != nil {
 		out.Reservation = &apitype.Reservation{At: knownTime(r.ExpectedAt(st.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.OtherVictims)}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {
@@ -86,20 +86,20 @@ func (st *State) addQueueDetails(out *apitype.Explanation, x engine.Explanation)
 func (st *State) arrayProgress(t *engine.Task) *apitype.Progress {
 	out := &apitype.Progress{Size: t.Spec.Array.Size()}
 	for i := range out.Size {
-		x := st.Task(t.Array + work.TaskID(i))
+		element := st.Task(t.Array + work.TaskID(i))
 		switch {
-		case x == nil:
-		case x.State == work.Succeeded:
+		case element == nil:
+		case element.State == work.Succeeded:
 			out.Succeeded++
-		case x.State == work.Expired:
+		case element.State == work.Expired:
 			out.Failed++
 			out.Expired++
-		case x.State == work.StateCancel:
+		case element.State == work.StateCancel:
 			out.Failed++
 			out.Cancelled++
-		case x.State.Terminal():
+		case element.State.Terminal():
 			out.Failed++
-		case x.Lease() != nil:
+		case element.Lease() != nil:
 			out.Running++
 		default:
 			out.Waiting++

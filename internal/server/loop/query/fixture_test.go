@@ -40,7 +40,7 @@ type fixture struct {
 func newFixture(t *testing.T, hosts ...gpu.HostInfo) *fixture {
 	e := engine.New(engine.Config{Models: []*gpu.Geometry{h100()}})
 	f := &fixture{t: t, now: work.TimeOf(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC))}
-	f.Reader = NewReader(&State{Engine: e, Books: accounting.NewLedger(e), Rollouts: &rollout.Controller{}})
+	f.Reader = NewReader(&State{Engine: e, Ledger: accounting.NewLedger(e), Rollouts: &rollout.Controller{}})
 	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic})
 	f.apply(engine.SetTenant{Tenant: work.Tenant{Name: "ann"}})
 	f.apply(engine.SetTenant{Tenant: work.Tenant{Name: "bob"}})

@@ -22,10 +22,10 @@ func (r Reader) Hosts(first uint64, limit int) (hosts []apitype.Host, last int) 
 	st := r.lock()
 	defer st.Unlock()
 	for _, h := range Skip(st.Hosts(), first) {
-		if h.Gone() {
+		if h.Removed() {
 			continue
 		}
-		hosts = append(hosts, st.host(h.Number))
+		hosts = append(hosts, st.hostToAPI(h.Number))
 		if len(hosts) > limit {
 			break
 		}
@@ -47,8 +47,8 @@ func (r Reader) GPUs(scope Scope, f GPUFilter, first uint64, limit int) (gpus []
 	defer st.Unlock()
 	for _, g := range Skip(st.GPUs(), first) {
 		h := st.Hosts()[g.Host]
-		if !g.Gone() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, string(g.Health)) {
-			gpus = append(gpus, st.gpu(g.Number, scope))
+		if !g.Removed() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, string(g.Health)) {
+			gpus = append(gpus, st.gpuToAPI(g.Number, scope))
 		}
 		if len(gpus) > limit {
 			break
@@ -63,11 +63,11 @@ func matches(filter, value string) bool { return filter == "" || filter == value
 func (r Reader) GPU(scope Scope, name string) (apitype.GPU, error) {
 	st := r.lock()
 	defer st.Unlock()
-	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(st.GPUs()) && !st.GPUs()[n].Gone() {
-		return st.gpu(n, scope), nil
+	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(st.GPUs()) && !st.GPUs()[n].Removed() {
+		return st.gpuToAPI(n, scope), nil
 	}
 	if g := st.Cluster().GPUByID(name); g != nil {
-		return st.gpu(g.Number, scope), nil
+		return st.gpuToAPI(g.Number, scope), nil
 	}
 	return apitype.GPU{}, work.Errorf(work.CodeNotFound, "unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
 }
@@ -77,22 +77,22 @@ func (r Reader) GPUModels() (models []string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, g := range st.GPUs() {
-		if !g.Gone() && !slices.Contains(models, g.Model) {
+		if !g.Removed() && !slices.Contains(models, g.Model) {
 			models = append(models, g.Model)
 		}
 	}
 	return models
 }
 
-func (st *State) host(n int) apitype.Host {
+func (st *State) hostToAPI(n int) apitype.Host {
 	h := st.Hosts()[n]
 	out := apitype.Host{
 		Name:          h.Info.Name,
 		Driver:        h.Info.Driver,
 		Pool:          h.Pool,
 		Up:            h.Up,
-		CPUs:          cores(h.Info.CPUMilli),
-		FreeCPUs:      cores(max(h.CPUMilli, 0)),
+		CPUs:          fromMilli(h.Info.CPUMilli),
+		FreeCPUs:      fromMilli(max(h.CPUMilli, 0)),
 		MemoryMiB:     h.Info.MemMiB,
 		FreeMemoryMiB: max(h.MemMiB, 0),
 		GPUs:          append([]int{}, h.GPUs...),
@@ -108,11 +108,11 @@ func (st *State) host(n int) apitype.Host {
 	return out
 }
 
-// gpu converts a GPU. Slices outside the scope appear only as taken.
-func (st *State) gpu(n int, scope Scope) apitype.GPU {
+// gpuToAPI converts a GPU. Slices of tenants outside the scope are shown as occupied, without their tasks.
+func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 	g := st.GPUs()[n]
 	h := st.Hosts()[g.Host]
-	model := st.Cluster().Board(g.Number).Model
+	model := st.Cluster().BaseGeometry(g.Number).Model
 	out := apitype.GPU{
 		GPU:       g.Number,
 		ID:        g.ID,
@@ -120,7 +120,7 @@ func (st *State) gpu(n int, scope Scope) apitype.GPU {
 		Host:      h.Info.Name,
 		Pool:      h.Pool,
 		Health:    string(g.Health),
-		Why:       g.Why,
+		Why:       g.HealthReason,
 		Mode:      string(g.Mode),
 		Units:     model.Units,
 		Taken:     []int{},
@@ -137,7 +137,7 @@ func (st *State) gpu(n int, scope Scope) apitype.GPU {
 	out.Replica = h.Info.Sharing == gpu.SharingReplicas
 	st.addHealth(&out, n, scope)
 	for _, held := range g.Held {
-		out.Holders = append(out.Holders, st.holding(held.Owner, held.Slice, scope))
+		out.Holders = append(out.Holders, st.holdingToAPI(held.Owner, held.Slice, scope))
 	}
 	return out
 }
@@ -145,10 +145,10 @@ func (st *State) gpu(n int, scope Scope) apitype.GPU {
 // phaseTaken replaces the phase of another tenant's slice.
 const phaseTaken = "taken"
 
-func (st *State) holding(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
+func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
 	t := st.Task(o.Task)
 	if t == nil || !scope.Includes(t.Spec.Tenant) {
-		out := apitype.Holding{Phase: phaseTaken, Slice: st.slice(o, s, "")}
+		out := apitype.Holding{Phase: phaseTaken, Slice: st.sliceToAPI(o, s, "")}
 		out.Slice.Use = nil
 		if scope.seesOwner(t) {
 			out.Tenant = t.Spec.Tenant
@@ -159,48 +159,49 @@ func (st *State) holding(o work.Owner, s work.Slice, scope Scope) apitype.Holdin
 	if l := t.Lease(); l != nil && l.Epoch == o.Epoch {
 		p := l.Parts[o.Member]
 		phase = string(p.Phase)
-		dev = device(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
+		dev = deviceName(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
 	}
-	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Spec.Tenant, Name: t.Spec.Name, Phase: phase, Slice: st.slice(o, s, dev)}
+	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Spec.Tenant, Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
 }
 
-// addHealth adds the operator's and the driver's verdicts on a GPU, and its reported faults.
+// addHealth adds a GPU's reported faults, and the verdicts (cordon, drain or broken) that an operator or the driver has
+// set.
 func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	h := st.HealthOf(n)
 	out.HealthBy, out.Mend = h.By, h.Remedy
 	if !scope.All && h.Operator != nil && h.By == h.Operator.By {
-		out.HealthBy = someOperator
+		out.HealthBy = redactedOperator
 	}
 	if h.Health != gpu.HealthOK {
 		out.HealthSince = OptionalTime(h.Since)
 	}
-	out.Operator = verdict(h.Operator)
-	out.Driver = verdict(h.Driver)
+	out.Operator = verdictToAPI(h.Operator)
+	out.Driver = verdictToAPI(h.Driver)
 	if out.Operator != nil && !scope.All {
-		out.Operator.By = someOperator
+		out.Operator.By = redactedOperator
 	}
 	if f := st.FaultsOf(n); f.Count > 0 {
 		out.Faults = f.Count
-		out.LastFault = st.fault(&f.Last, scope)
+		out.LastFault = st.faultToAPI(&f.Last, scope)
 	}
 }
 
-// someOperator replaces an operator's name in responses to tenants.
-const someOperator = "an operator"
+// redactedOperator replaces an operator's name in responses to tenants.
+const redactedOperator = "an operator"
 
-func verdict(s *engine.VerdictRecord) *apitype.Verdict {
+func verdictToAPI(s *engine.VerdictRecord) *apitype.Verdict {
 	if s == nil {
 		return nil
 	}
-	return &apitype.Verdict{Do: string(s.Do), Why: s.Why, By: s.By, At: s.At.Std()}
+	return &apitype.Verdict{Do: string(s.Action), Why: s.Reason, By: s.By, At: s.At.Std()}
 }
 
-// fault converts a GPU fault. It names the affected task only if that is in scope.
-func (st *State) fault(f *engine.FaultSeen, scope Scope) *apitype.GPUFault {
+// faultToAPI converts a GPU fault. It names the affected task only if that is in scope.
+func (st *State) faultToAPI(f *engine.FaultRecord, scope Scope) *apitype.GPUFault {
 	if f == nil {
 		return nil
 	}
-	out := &apitype.GPUFault{At: f.At.Std(), GPU: f.GPU, Code: f.Code, What: f.What}
+	out := &apitype.GPUFault{At: f.At.Std(), GPU: f.GPU, Code: f.Code, What: f.Description}
 	if t := st.Task(f.Task); t != nil && scope.Includes(t.Spec.Tenant) {
 		out.Task = uint64(f.Task)
 	}
@@ -213,13 +214,13 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, h := range st.Hosts() {
-		if h.Gone() {
+		if h.Removed() {
 			continue
 		}
 		counts := map[string]int{}
 		boards := map[string]gpu.Model{}
 		for _, n := range h.GPUs {
-			board := st.Cluster().Board(n).Model
+			board := st.Cluster().BaseGeometry(n).Model
 			counts[board.Key]++
 			boards[board.Key] = board
 		}
@@ -228,7 +229,7 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 		}
 		for _, model := range slices.Sorted(maps.Keys(counts)) {
 			cpus := int(h.Info.CPUMilli/1000) * max(counts[model], 1) / max(len(h.GPUs), 1)
-			if onKubernetes { // Other pods come and go, and a job that asked for every core would never start.
+			if onKubernetes { // Leave a core for other pods; a job that requested every core would never start.
 				cpus = max(cpus-1, 1)
 			}
 			i := slices.IndexFunc(types, func(t apitype.NodeType) bool { return t.Pool == h.Pool && t.Model == model && t.GPUs == counts[model] })

@@ -27,7 +27,7 @@ func TestInventory(t *testing.T) {
 	f.expect(`["H100-80GB"],["p"],1,-1`, f.GPUModels(), m.Pools, len(m.Models), m.GPUs[0].Host)
 	types := f.NodeTypes()
 	f.expect(`2,["b","c"],16,["d"]`, len(types), types[0].Hosts, types[0].CPUs, types[1].Hosts)
-	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic, AsCut: true})
+	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic, OnKubernetes: true})
 	f.expect(`15`, f.NodeTypes()[0].CPUs)
 }
 
@@ -37,10 +37,10 @@ func TestGPUVisibility(t *testing.T) {
 	owner := work.Owner{Task: f.submit("1g.10gb", work.Spec{User: &work.User{Name: "ann", UID: 1000}}), Epoch: 1}
 	f.state.SetSamples([][]driver.Sample{{{Owner: owner, GPUID: "a0", Compute: 0.5}}})
 	f.apply(engine.Inventory{
-		Driver: "fake", Hosts: []gpu.HostInfo{host}, Parts: []engine.SeenPart{{Host: "a", Owner: owner}},
+		Driver: "fake", Hosts: []gpu.HostInfo{host}, Parts: []engine.ObservedPart{{Host: "a", Owner: owner}},
 		Faults: []engine.Fault{{ID: "a0", At: f.now, Owner: owner, Code: "xid-13"}},
 	})
-	f.apply(engine.SetGPUVerdict{Do: gpu.VerdictCordon, By: "root"})
+	f.apply(engine.SetGPUVerdict{Action: gpu.VerdictCordon, By: "root"})
 	for scope, want := range map[Scope]string{
 		admin:    `"running","ann",1,"root","root",["ann"],true`,
 		ann:      `"running","ann",1,"an operator","an operator",["ann"],true`,
@@ -71,7 +71,7 @@ func TestPools(t *testing.T) {
 		work.Pool{Name: "p", Mode: work.Dynamic, TTL: time.Hour, LendGPUs: 1},
 		work.Pool{Name: "q", Mode: work.Dynamic, Hosts: []string{"none"}, BacklogThreshold: 1, BorrowFrom: []string{"p"}},
 	)
-	f.apply(engine.SetGPUVerdict{GPU: 2, Do: gpu.VerdictCordon, By: "root"})
+	f.apply(engine.SetGPUVerdict{GPU: 2, Action: gpu.VerdictCordon, By: "root"})
 	for range 2 { // A pool borrows only when it has a backlog.
 		f.submit("1", work.Spec{Pool: "q"})
 	}
@@ -84,7 +84,7 @@ func TestPools(t *testing.T) {
 	f.expect(`"root","","static"`, f.Pools(admin)[0].ModeBy, f.Pools(ann)[0].ModeBy, must(f.Shadow("p")).Mode)
 
 	addModes(&p, engine.PoolView{TenantModes: map[string]work.PoolMode{"ann": work.Static, "bob": work.Static}}, ann)
-	f.expect(`{"ann":"static"},2`, p.TenantModes, loan(accounting.Debt{Reclaims: 2, ReclaimTime: 4 * time.Second}).MeanS)
+	f.expect(`{"ann":"static"},2`, p.TenantModes, loanToAPI(accounting.Debt{Reclaims: 2, ReclaimTime: 4 * time.Second}).MeanS)
 }
 
 func TestTenantsAndBookings(t *testing.T) {
@@ -97,7 +97,7 @@ func TestTenantsAndBookings(t *testing.T) {
 	next := f.Tenants(admin, "ann")
 	f.expect(`1,"bob",null`, len(next), next[0].Name, next[0].Limits)
 
-	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{Longest: time.Hour, Ahead: 9 * time.Hour, Open: 1, Wait: time.Minute}})
-	id := uint64(f.apply(engine.Book{Tenant: "bob", Pool: "p", GPUs: 1, From: f.now.Add(time.Hour), For: time.Hour, By: "bob"}))
+	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 9 * time.Hour, MaxPerTenant: 1, UnusedTimeout: time.Minute}})
+	id := uint64(f.apply(engine.Book{Tenant: "bob", Pool: "p", GPUs: 1, From: f.now.Add(time.Hour), Duration: time.Hour, By: "bob"}))
 	f.expect(`"2026-01-01T02:00:00Z","not_found"`, must(f.Booking(bob, id)).To, code(f.Booking(ann, id)))
 }

@@ -11,8 +11,9 @@ import (
 // maxQueuedChecked bounds the queued tasks that WorkerToRelease checks. It runs every second while a worker idles.
 const maxQueuedChecked = 200
 
-// WorkerToRelease returns one of a tenant's idle model workers whose GPUs a queued task needs, and that task.
-// It returns zeros if there is none. Workers within the tenant's guaranteed quota stay warm.
+// WorkerToRelease returns one of a tenant's idle model workers (tasks that run inference engines) whose GPUs a queued
+// task needs, and that task. It returns zeros if there is none. Workers within the tenant's guaranteed quota are never
+// released.
 func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task work.TaskID) {
 	st := r.lock()
 	defer st.Unlock()
@@ -21,21 +22,21 @@ func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task
 		queued += pool.Waiting
 	}
 	quota, _ := st.Tenant(tenant)
-	spare := st.HeldMilli(tenant) - int(quota.GuaranteeGPUs*1000)
-	if queued == 0 || spare <= 0 {
+	overGuaranteeMilli := st.HeldMilli(tenant) - int(quota.GuaranteeGPUs*1000)
+	if queued == 0 || overGuaranteeMilli <= 0 {
 		return 0, 0
 	}
-	workers := st.idleWorkers(idle, spare)
-	var tried []string
+	workers := st.idleWorkers(idle, overGuaranteeMilli)
+	var triedShapes []string
 	left := min(queued, maxQueuedChecked)
 	for t := range st.TasksBefore(st.LastTask() + 1) {
 		if !t.Eligible() {
 			continue
 		}
-		if shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String(); t.Spec.Tenant != tenant && !slices.Contains(tried, shape) {
-			tried = append(tried, shape)
-			worker = st.workerFor(t, workers)
-			if worker != 0 && waitsForGPUs(st.Why(t).Code) {
+		if shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String(); t.Spec.Tenant != tenant && !slices.Contains(triedShapes, shape) {
+			triedShapes = append(triedShapes, shape)
+			worker = st.blockingWorker(t, workers)
+			if worker != 0 && waitsForGPUs(st.StateReason(t).Code) {
 				return worker, t.ID
 			}
 		}
@@ -55,7 +56,7 @@ type idleWorker struct {
 	part work.Part
 }
 
-// idleWorkers keeps as many of the idle workers as hold no more than spareMilli together.
+// idleWorkers selects workers from ids whose allocations add up to at most spareMilli milli-GPUs.
 func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorker) {
 	for _, id := range ids {
 		t := st.Task(id)
@@ -70,13 +71,13 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 	return all
 }
 
-// workerFor returns an idle worker that is in a task's way, if releasing idle workers would free enough
-// GPUs for it. Otherwise a model would lose its warm engines for nothing.
-func (st *State) workerFor(t *engine.Task, workers []idleWorker) work.TaskID {
+// blockingWorker returns an idle worker that holds GPUs that t needs. It returns 0 if t would not fit even with all
+// idle workers released, so that a model does not lose its warm engines for nothing.
+func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskID {
 	r, c := t.Spec.Request, st.Cluster()
 	models := c.Candidates(t.Spec.Pool, r)
 	perMember := max(r.GPUs, 1)
-	suits := func(n int) bool {
+	suitable := func(n int) bool {
 		host := st.Hosts()[st.GPUs()[n].Host]
 		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(models, c.ModelOf(n)) &&
 			(len(r.Hosts) == 0 || slices.Contains(r.Hosts, host.Info.Name))
@@ -88,21 +89,21 @@ func (st *State) workerFor(t *engine.Task, workers []idleWorker) work.TaskID {
 		}
 	}
 	// A fraction may fit where only some of a GPU's slices are idle.
-	freed := func(n int) bool {
+	wouldBeFree := func(n int) bool {
 		return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsFractional() && idleSlices[n] > 0
 	}
-	onHost, members := map[int]int{}, 0
+	freeByHost, placeableMembers := map[int]int{}, 0
 	for n, g := range st.GPUs() {
-		if !g.Gone() && freed(n) && suits(n) {
-			onHost[g.Host]++
-			if onHost[g.Host]%perMember == 0 {
-				members++
+		if !g.Removed() && wouldBeFree(n) && suitable(n) {
+			freeByHost[g.Host]++
+			if freeByHost[g.Host]%perMember == 0 {
+				placeableMembers++
 			}
 		}
 	}
 	for _, w := range workers {
-		inTheWay := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return freed(s.GPU) && suits(s.GPU) })
-		if inTheWay && members >= r.Count() && onHost[w.part.Host] >= perMember {
+		blocks := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return wouldBeFree(s.GPU) && suitable(s.GPU) })
+		if blocks && placeableMembers >= r.Count() && freeByHost[w.part.Host] >= perMember {
 			return w.id
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Lease returns an external lease.
+// Lease returns an external lease: GPUs granted to a process that gpupool does not run.
 func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
 	st := r.lock()
 	defer st.Unlock()
@@ -16,9 +16,9 @@ func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
 	if err != nil || !t.Spec.External() {
 		return apitype.Lease{}, LeaseNotFound(id)
 	}
-	out := st.lease(t)
+	out := st.leaseToAPI(t)
 	if t.State == work.Queued {
-		out.Reason = reason(st.Why(t))
+		out.Reason = reasonToAPI(st.StateReason(t))
 	}
 	return out, nil
 }
@@ -36,7 +36,7 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	defer st.Unlock()
 	for t := range st.TasksAfter(idBefore(first)) {
 		if t.Spec.External() && scope.Includes(t.Spec.Tenant) && wanted[t.State] {
-			leases = append(leases, st.lease(t))
+			leases = append(leases, st.leaseToAPI(t))
 		}
 		if len(leases) > limit {
 			break
@@ -45,7 +45,7 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	return leases
 }
 
-func (st *State) lease(t *engine.Task) apitype.Lease {
+func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	out := apitype.Lease{
 		ID:        uint64(t.ID),
 		Name:      t.Spec.Name,
@@ -53,21 +53,21 @@ func (st *State) lease(t *engine.Task) apitype.Lease {
 		Pool:      t.Spec.Pool,
 		Request:   t.Spec.Request.String(),
 		State:     string(t.State),
-		Reason:    reason(t.Reason),
+		Reason:    reasonToAPI(t.Reason),
 		Epoch:     t.Epoch,
 		Devices:   []string{},
-		GivesBack: t.Spec.GivesBack,
+		GivesBack: t.Spec.Revocable,
 		First:     uint64(t.Array),
 	}
 	l := t.Lease()
 	if l == nil {
 		return out
 	}
-	out.Members = st.members(l)
+	out.Members = st.membersToAPI(l)
 	out.Enforcement = string(l.Enforcement())
 	out.Recalled = l.Recalled
 	if t.State == work.StateRunning && !l.Closing {
-		out.Expires = OptionalTime(l.Until())
+		out.Expires = OptionalTime(l.ExpiresAt())
 		for _, p := range l.Parts {
 			out.Devices = append(out.Devices, p.Devices...)
 		}
@@ -87,38 +87,38 @@ func (r Reader) PlanRenewal(scope Scope, leases []apitype.Held) (ev engine.Renew
 	return ev
 }
 
-// Terms returns the result of a renewal for each lease, given the engine's rejections.
-func (r Reader) Terms(scope Scope, leases []apitype.Held, rejected map[work.TaskID]error) (out apitype.Renewed) {
+// RenewalResults returns the result of a renewal for each lease, given the engine's rejections.
+func (r Reader) RenewalResults(scope Scope, leases []apitype.Held, rejected map[work.TaskID]error) (out apitype.Renewed) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, l := range leases {
-		out.Leases = append(out.Leases, st.term(scope, l, rejected[work.TaskID(l.ID)]))
+		out.Leases = append(out.Leases, st.renewalResult(scope, l, rejected[work.TaskID(l.ID)]))
 	}
 	return out
 }
 
-// term returns a lease's expiry after a renewal, or the reason why it was not renewed.
-func (st *State) term(scope Scope, h apitype.Held, rejection error) apitype.Term {
+// renewalResult returns a lease's expiry after a renewal, or the reason why it was not renewed.
+func (st *State) renewalResult(scope Scope, h apitype.Held, rejection error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
 	t, err := st.findTask(scope, work.TaskID(h.ID))
-	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
+	if err == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
-		out.Expires = OptionalTime(l.Until())
-		if by, why, recalled := st.PreemptionNotice(l); recalled {
-			out.Expires = OptionalTime(by)
+		out.Expires = OptionalTime(l.ExpiresAt())
+		if deadline, cause, preempted := st.PreemptionNotice(l); preempted {
+			out.Expires = OptionalTime(deadline)
 			out.Recalled = true
-			out.Reason = new(reason(why))
+			out.Reason = new(reasonToAPI(cause))
 		}
 		return out
 	}
 	if err != nil {
 		rejection = LeaseNotFound(work.TaskID(h.ID))
 	}
-	why, known := errors.AsType[*work.Error](rejection)
-	if !known { // It ended after the renewal.
-		out.Reason = new(reason(t.Reason))
+	apiErr, rejected := errors.AsType[*work.Error](rejection)
+	if !rejected { // The renewal succeeded, but the lease has ended since.
+		out.Reason = new(reasonToAPI(t.Reason))
 		return out
 	}
-	out.Reason = &apitype.Reason{Code: string(why.Code), Message: why.Msg}
+	out.Reason = &apitype.Reason{Code: string(apiErr.Code), Message: apiErr.Msg}
 	return out
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// mapBuilder builds the map for one caller. Each name is listed once, and referred to by its index.
+// mapBuilder builds the web UI's GPU map for one caller. Each name is listed once, and referred to by its index.
 type mapBuilder struct {
 	*State
 	scope                  Scope
@@ -29,35 +29,35 @@ func (r Reader) Map(scope Scope) apitype.Map {
 		GPUs:    []apitype.MapGPU{},
 	}
 	for _, h := range b.Hosts() {
-		if h.Gone() {
+		if h.Removed() {
 			b.out.Hosts = append(b.out.Hosts, apitype.MapHost{})
 			continue
 		}
 		b.out.Hosts = append(b.out.Hosts, apitype.MapHost{Name: h.Info.Name, Pool: intern(b.pools, &b.out.Pools, h.Pool), Up: h.Up})
 	}
 	for _, g := range b.GPUs() {
-		if g.Gone() {
+		if g.Removed() {
 			b.out.GPUs = append(b.out.GPUs, apitype.MapGPU{Host: -1, Slices: [][]int64{}})
 			continue
 		}
-		x := apitype.MapGPU{Host: g.Host, Model: b.model(g.Number, g.Model), Slices: [][]int64{}}
+		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}}
 		if g.Health != gpu.HealthOK {
 			x.Health = string(g.Health)
 		}
 		for _, held := range g.Held {
-			x.Slices = append(x.Slices, b.slice(g.ID, held.Owner, held.Slice))
+			x.Slices = append(x.Slices, b.encodeSlice(g.ID, held.Owner, held.Slice))
 		}
 		b.out.GPUs = append(b.out.GPUs, x)
 	}
 	return b.out
 }
 
-// model returns the index of a GPU's model, adding the model if it is new.
-func (b *mapBuilder) model(number int, name string) int {
+// modelIndex returns the index of a GPU's model, adding the model if it is new.
+func (b *mapBuilder) modelIndex(number int, name string) int {
 	if i, known := b.models[name]; known {
 		return i
 	}
-	m := b.Cluster().Board(number).Model
+	m := b.Cluster().BaseGeometry(number).Model
 	x := apitype.MapModel{Name: name, Units: m.Units, MemoryMiB: m.MemoryMiB, Profiles: []apitype.MapProfile{}}
 	for _, p := range m.Profiles {
 		x.Profiles = append(x.Profiles, apitype.MapProfile{Name: p.Name, Units: p.Units})
@@ -67,16 +67,16 @@ func (b *mapBuilder) model(number int, name string) int {
 	return b.models[name]
 }
 
-// slice encodes one slice. The task and utilisation of other tenants' slices are omitted.
-func (b *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
-	row := apitype.MapSlice{Start: s.Start, Units: b.units(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
+// encodeSlice encodes one slice. The task and utilisation of other tenants' slices are omitted.
+func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int64 {
+	row := apitype.MapSlice{Start: s.Start, Units: b.migUnits(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := b.Task(o.Task)
 	if t != nil && b.scope.Includes(t.Spec.Tenant) {
 		row.Task = uint64(o.Task)
 		row.Epoch = o.Epoch
 		row.Member = o.Member
 		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Spec.Tenant)
-		if u, known := (*b.samples.Load())[sliceKey{o, id}]; known && u.Compute >= 0 {
+		if u, known := (*b.samples.Load())[sliceKey{o, gpuID}]; known && u.Compute >= 0 {
 			row.Use = int(math.Round(100 * u.Compute))
 		}
 	} else if b.scope.seesOwner(t) {
@@ -85,11 +85,11 @@ func (b *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
 	return row.Numbers()
 }
 
-func (b *mapBuilder) units(s work.Slice) int {
+func (b *mapBuilder) migUnits(s work.Slice) int {
 	if s.Mode != gpu.ModeMIG {
 		return 0
 	}
-	p, _ := b.Cluster().Board(s.GPU).Model.Profile(s.Profile)
+	p, _ := b.Cluster().BaseGeometry(s.GPU).Model.Profile(s.Profile)
 	return p.Units
 }
 

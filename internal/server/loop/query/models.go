@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// Served lists the stored model definitions by name.
-func (r Reader) Served() []engine.ServedSet {
+// ServedModels lists the stored model definitions by name.
+func (r Reader) ServedModels() []engine.ServedSet {
 	st := r.lock()
 	defer st.Unlock()
 	return st.Served()
@@ -20,7 +20,7 @@ func (r Reader) Served() []engine.ServedSet {
 func (r Reader) CheckFeasible(spec *work.Spec) error {
 	st := r.lock()
 	defer st.Unlock()
-	return st.Possible(spec)
+	return st.CheckFeasible(spec)
 }
 
 // Capacity returns a pool's total GPUs and CPUs in thousandths, and its host memory.
@@ -40,8 +40,8 @@ func (r Reader) CandidateModels(pool string, request work.Request) (models []gpu
 	return models
 }
 
-// Fleet returns a fingerprint that changes when a pool gains or loses a GPU model.
-func (r Reader) Fleet() (fingerprint string) {
+// FleetFingerprint returns a fingerprint that changes when a pool gains or loses a GPU model.
+func (r Reader) FleetFingerprint() (fingerprint string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, p := range st.Pools() {
@@ -86,7 +86,7 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 		}
 		w := Worker{TaskStatus: statusOf(t), Reason: t.Reason, Ended: t.Ended}
 		if t.State == work.Queued {
-			w.Reason = st.Why(t)
+			w.Reason = st.StateReason(t)
 		}
 		if l := t.Lease(); l != nil && len(l.Parts) > 0 {
 			w.Part = st.sitePart(t, l.Parts[0])

@@ -18,11 +18,11 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	defer st.Unlock()
 	var out []apitype.Pool
 	index := map[string]int{}
-	gone := map[string]bool{}
+	removed := map[string]bool{}
 	for i, p := range st.Pools() {
 		index[p.Name] = i
-		gone[p.Name] = p.Place == work.PoolGone
-		x := apitype.Pool{Name: p.Name, Mode: string(p.InForce), Waiting: p.Waiting, Idle: p.Idle, Parked: p.Parked, Capacity: p.Capacity,
+		removed[p.Name] = p.Position == work.PoolRemoved
+		x := apitype.Pool{Name: p.Name, Mode: string(p.EffectiveMode), Waiting: p.Waiting, Idle: p.Idle, Parked: p.Parked, Capacity: p.Capacity,
 			BorrowFrom: slices.Clone(p.BorrowFrom), Reserve: p.ReserveGPUs, LendGPUs: p.LendGPUs}
 		x.Throttled = st.Throttled(p.Name)
 		x.NormalUpTo, x.LowUpTo = admissionLimits(p.Pool)
@@ -33,9 +33,9 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
-	for _, d := range st.Books.Debts() {
+	for _, d := range st.Ledger.Debts() {
 		if i, ok := index[d.Lender]; ok {
-			out[i].Lent = append(out[i].Lent, loan(d))
+			out[i].Lent = append(out[i].Lent, loanToAPI(d))
 		}
 	}
 	milli := make([]int, len(out))
@@ -53,7 +53,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			switch {
 			case !usable:
 				out[i].Unusable++
-				if g.Health.Out() && g.Health != gpu.HealthBroken {
+				if g.Health.OutOfService() && g.Health != gpu.HealthBroken {
 					out[i].Cordoned++
 				}
 			case len(g.Held) == 0:
@@ -77,7 +77,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			p.Warning = fmt.Sprintf("it has %d GPUs; %d to %d are recommended when an admin divides hosts into pools, but any size works", p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
 		}
 	}
-	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return gone[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
+	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return removed[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
 }
 
 // admissionLimits returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
@@ -92,7 +92,7 @@ func admissionLimits(p work.Pool) (normal, low *int) {
 	return normal, low
 }
 
-func loan(d accounting.Debt) apitype.Loan {
+func loanToAPI(d accounting.Debt) apitype.Loan {
 	x := apitype.Loan{
 		Borrower: d.Borrower,
 		GPUs:     float64(d.Milli) / 1000,
@@ -110,19 +110,19 @@ func loan(d accounting.Debt) apitype.Loan {
 // addModes adds a pool's mode overrides. A tenant sees only its own.
 func addModes(out *apitype.Pool, p engine.PoolView, scope Scope) {
 	out.Fallbacks = p.Fallbacks
-	out.Fallback = p.Unsettled
+	out.Fallback = p.FallbackReason
 	out.TenantModes = map[string]string{}
 	for tenant, mode := range p.TenantModes {
 		if scope.Includes(tenant) {
 			out.TenantModes[tenant] = string(mode)
 		}
 	}
-	if x := p.Change; x != nil {
-		out.ModeSince = new(x.At.Std())
+	if change := p.Change; change != nil {
+		out.ModeSince = new(change.At.Std())
 		if scope.All {
-			out.ModeBy = x.By
-			out.ModeWhy = x.Reason
-			out.ModeLog = x.Log
+			out.ModeBy = change.By
+			out.ModeWhy = change.Reason
+			out.ModeLog = change.Log
 		}
 	}
 }
@@ -135,29 +135,29 @@ func (r Reader) Shadow(pool string) (*apitype.Shadow, error) {
 }
 
 func (st *State) shadow(pool string) (*apitype.Shadow, error) {
-	x, err := st.Books.Shadow(pool)
+	est, err := st.Ledger.Shadow(pool)
 	if err != nil {
 		return nil, err
 	}
 	out := apitype.Shadow{
 		Pool:       pool,
-		Mode:       string(x.Mode),
-		TellsMoves: x.Mode == work.Shadow,
-		Since:      st.Now().Add(-x.For).Std(),
-		GPUs:       x.Static,
-		Needed:     x.GPUs,
-		Mean:       x.Mean,
-		Most:       x.Peak,
-		Parks:      x.Parks,
-		Wakes:      x.Wakes,
-		Idle:       x.Idle,
-		IdleIf:     x.IdleIfDynamic,
+		Mode:       string(est.Mode),
+		TellsMoves: est.Mode == work.Shadow,
+		Since:      st.Now().Add(-est.For).Std(),
+		GPUs:       est.Static,
+		Needed:     est.GPUs,
+		Mean:       est.Mean,
+		Most:       est.Peak,
+		Parks:      est.Parks,
+		Wakes:      est.Wakes,
+		Idle:       est.Idle,
+		IdleIf:     est.IdleIfDynamic,
 	}
-	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", x.Mode, x.Static, x.GPUs)
-	if x.Wakes > 0 {
-		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*x.WakeHitRate, x.Wakes)
+	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", est.Mode, est.Static, est.GPUs)
+	if est.Wakes > 0 {
+		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*est.WakeHitRate, est.Wakes)
 	}
-	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", x.Mean, x.Parks+x.Wakes, 100*x.Idle, 100*x.IdleIfDynamic)
+	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", est.Mean, est.Parks+est.Wakes, 100*est.Idle, 100*est.IdleIfDynamic)
 	return &out, nil
 }
 
@@ -190,7 +190,7 @@ func (r Reader) OnKubernetes() bool {
 func (r Reader) DailyUsage(from, to int) ([]accounting.PoolUsage, work.Time) {
 	st := r.lock()
 	defer st.Unlock()
-	return st.Books.Days(from, to), st.Now()
+	return st.Ledger.Days(from, to), st.Now()
 }
 
 // Rollout returns the running rollout, or else the last one, or nil.

@@ -19,11 +19,11 @@ import (
 
 // State is the live state. Only the event loop holds one; other packages get a Reader.
 type State struct {
-	// The loop holds the mutex from the first event of a batch until its facts are durable. Queries need
+	// The loop holds the mutex from the first event of a batch until the batch is in the journal. Queries need
 	// exclusive access too, because some of them try out placements.
 	sync.Mutex
 	*engine.Engine
-	Books    *accounting.Ledger
+	Ledger   *accounting.Ledger
 	Rollouts *rollout.Controller
 
 	samples atomic.Pointer[map[sliceKey]apitype.Use]

@@ -49,12 +49,12 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, first uint64, limit int) []apit
 func (r Reader) findTasks(scope Scope, f TaskFilter, first uint64, limit int) []apitype.Task {
 	wanted := parseStates(f.State)
 	// A filter by name would reveal the names of other tenants' tasks.
-	others := f.Everyone && f.Name == "" && scope.LocalUser
+	showOtherTenants := f.Everyone && f.Name == "" && scope.LocalUser
 	st := r.lock()
 	defer st.Unlock()
 	var found []*engine.Task
 	for t := range st.afterCursor(f, first) {
-		if (scope.Includes(t.Spec.Tenant) || others && !t.State.Terminal()) && f.matches(t, wanted) {
+		if (scope.Includes(t.Spec.Tenant) || showOtherTenants && !t.State.Terminal()) && f.matches(t, wanted) {
 			found = append(found, t)
 		}
 		if len(found) > limit {
@@ -79,12 +79,13 @@ func (st *State) afterCursor(f TaskFilter, first uint64) iter.Seq[*engine.Task] 
 
 func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
 
-// taskList converts tasks with their queue positions, and with the reasons that cost no placement search.
+// taskList converts tasks and adds their queue positions. It fills in only those pending reasons that need no placement
+// search.
 func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 	out := make([]apitype.Task, len(tasks))
 	positions := map[string]map[work.TaskID]int{}
 	for i, t := range tasks {
-		out[i] = st.task(t)
+		out[i] = st.taskToAPI(t)
 		switch pool := t.Spec.Pool; {
 		case t.Eligible():
 			if positions[pool] == nil {
@@ -92,15 +93,15 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 			}
 			out[i].Position = positions[pool][t.ID]
 			if why := st.WhyBlocked(t); why.Code != "" {
-				out[i].Reason = reason(why)
+				out[i].Reason = reasonToAPI(why)
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
 		case t.State != work.Queued:
 		case t.Held || t.Deferred || i < maxExplained:
-			out[i].Reason = reason(st.Why(t))
+			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
-			out[i].Reason = apitype.Reason{Code: string(work.WaitAfter), Message: "it depends on other tasks; show the task to see which"}
+			out[i].Reason = apitype.Reason{Code: string(work.WaitDependencies), Message: "it depends on other tasks; show the task to see which"}
 		}
 	}
 	return out
@@ -170,10 +171,10 @@ func parseStates(filter []string) map[work.State]bool {
 	return out
 }
 
-// addForecasts adds the expected start to the eligible tasks, and a detailed reason to the first of them.
-// It takes the lock for each costly step, so that commits can proceed in between.
+// addForecasts adds the expected start to the eligible tasks, and a detailed reason to the first maxExplained of them.
+// It takes the lock separately for each costly step, so that commits can proceed in between.
 func (r Reader) addForecasts(tasks []apitype.Task) {
-	starts := map[string]map[work.TaskID]engine.Start{}
+	starts := map[string]map[work.TaskID]engine.StartEstimate{}
 	eligible := 0
 	for i := range tasks {
 		t := &tasks[i]
@@ -183,11 +184,11 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 		eligible++
 		if eligible <= maxExplained {
 			if why := r.whyQueued(work.TaskID(t.ID)); why.Code != "" {
-				t.Reason = reason(why)
+				t.Reason = reasonToAPI(why)
 			}
 		}
 		if _, done := starts[t.Pool]; !done {
-			starts[t.Pool] = r.Starts(t.Pool)
+			starts[t.Pool] = r.EstimateStarts(t.Pool)
 		}
 		setExpectedStart(t, starts[t.Pool][work.TaskID(t.ID)])
 	}
@@ -198,14 +199,14 @@ func (r Reader) whyQueued(id work.TaskID) work.Reason {
 	st := r.lock()
 	defer st.Unlock()
 	if t := st.Task(id); t != nil && t.State == work.Queued {
-		return st.Why(t)
+		return st.StateReason(t)
 	}
 	return work.Reason{}
 }
 
-// Starts estimates when the queued tasks of a pool will start.
-func (r Reader) Starts(pool string) map[work.TaskID]engine.Start {
+// EstimateStarts estimates when the queued tasks of a pool will start.
+func (r Reader) EstimateStarts(pool string) map[work.TaskID]engine.StartEstimate {
 	st := r.lock()
 	defer st.Unlock()
-	return st.Starts(pool)
+	return st.EstimateStarts(pool)
 }

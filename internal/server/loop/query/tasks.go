@@ -14,7 +14,7 @@ type TaskStatus struct {
 	Spec      *work.Spec // immutable; nil if the task is unknown
 	Forgotten bool       // it has ended and is no longer retained
 	State     work.State
-	Epoch     uint32
+	Epoch     uint32 // increases with each new allocation
 	Attempt   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
 	HasRun    bool
 	Suspended bool
@@ -38,7 +38,7 @@ func (r Reader) Status(id work.TaskID) TaskStatus {
 func statusOf(t *engine.Task) TaskStatus {
 	l := t.Lease()
 	out := TaskStatus{
-		ID: t.ID, Spec: t.Spec, State: t.State, Epoch: t.Epoch, Attempt: t.Program(),
+		ID: t.ID, Spec: t.Spec, State: t.State, Epoch: t.Epoch, Attempt: t.ProcessEpoch(),
 		HasRun: t.Started != 0, Suspended: t.Suspended(), Leased: l != nil,
 	}
 	if l != nil && !l.Closing {
@@ -71,7 +71,7 @@ func (r Reader) Task(scope Scope, id work.TaskID) (apitype.Task, error) {
 	}
 	out := st.taskWithReason(t)
 	if t.Eligible() {
-		setExpectedStart(&out, st.Starts(t.Spec.Pool)[id])
+		setExpectedStart(&out, st.EstimateStarts(t.Spec.Pool)[id])
 	}
 	return out, nil
 }
@@ -91,7 +91,7 @@ func (st *State) Submitted(id work.TaskID) Submitted {
 	}
 	out := Submitted{Task: st.submittedTask(t)}
 	if t.Spec.External() {
-		out.Lease = st.lease(t)
+		out.Lease = st.leaseToAPI(t)
 		out.Lease.Reason = out.Task.Reason
 	}
 	return out
@@ -105,20 +105,20 @@ func (st *State) submittedTask(first *engine.Task) apitype.Task {
 		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
 			break
 		}
-		if why := st.Borrowed(t); why != "" {
+		if why := st.DescribeBorrowing(t); why != "" {
 			out.Borrowed = fmt.Sprintf("index %d: %s", t.Index, why)
 		}
 	}
 	return out
 }
 
-// taskWithReason shows a task with the reason why it is queued.
+// taskWithReason converts a task, and adds the reason why it is queued.
 func (st *State) taskWithReason(t *engine.Task) apitype.Task {
-	out := st.task(t)
+	out := st.taskToAPI(t)
 	if t.State == work.Queued {
-		out.Reason = reason(st.Why(t))
+		out.Reason = reasonToAPI(st.StateReason(t))
 	}
-	out.Borrowed = st.Borrowed(t)
+	out.Borrowed = st.DescribeBorrowing(t)
 	return out
 }
 

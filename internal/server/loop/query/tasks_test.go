@@ -34,7 +34,7 @@ func TestTaskLifecycle(t *testing.T) {
 	f.exit(first, work.Exit{Code: 3, Used: &work.Usage{UserCPU: time.Second, GPUSampled: 4 * time.Second, GPUBusy: time.Second}})
 	ended := must(f.Task(ann, first))
 	f.expect(`"failed",3,1,0.25`, ended.State, ended.Exit.Code, ended.Consumed.UserCPUSeconds, ended.Consumed.GPUUtilization)
-	f.expect(`[1]`, must(f.PlanRerun(first, false)).Of)
+	f.expect(`[1]`, must(f.PlanRerun(first, false)).Replaces)
 	f.expect(`"running"`, running.Members[0].Phase) // An earlier result does not change.
 	f.expect(`"250ms"`, formatDuration(250*time.Millisecond))
 }
@@ -107,9 +107,9 @@ func TestExplain(t *testing.T) {
 
 	task := f.state.Task(running)
 	task.Drained = 1
-	task.Failures = 2
+	task.AllocFailures = 2
 	part := task.Lease().Parts[0]
-	part.Why = "busy"
+	part.LastError = "busy"
 	expectDetails := func(wants ...string) {
 		t.Helper()
 		x := must(f.Explain(ann, running))
@@ -143,11 +143,11 @@ func TestLeases(t *testing.T) {
 
 	renew := []apitype.Held{{ID: 1, Epoch: 1}}
 	f.expect(`1,0`, len(f.PlanRenewal(ann, renew).Leases), len(f.PlanRenewal(bob, renew).Leases))
-	f.expect(`"2026-01-01T00:01:00Z","not_found"`, f.Terms(ann, renew, nil).Leases[0].Expires, f.Terms(bob, renew, nil).Leases[0].Reason.Code)
-	f.apply(engine.SetGPUVerdict{Do: gpu.VerdictDrain, By: "root"})
-	f.expect(`true`, f.Terms(ann, renew, nil).Leases[0].Recalled)
+	f.expect(`"2026-01-01T00:01:00Z","not_found"`, f.RenewalResults(ann, renew, nil).Leases[0].Expires, f.RenewalResults(bob, renew, nil).Leases[0].Reason.Code)
+	f.apply(engine.SetGPUVerdict{Action: gpu.VerdictDrain, By: "root"})
+	f.expect(`true`, f.RenewalResults(ann, renew, nil).Leases[0].Recalled)
 	f.apply(engine.Release{Task: 1, Epoch: 1})
-	f.expect(`true`, *f.Terms(ann, renew, nil).Leases[0].Reason == must(f.Lease(ann, 1)).Reason)
+	f.expect(`true`, *f.RenewalResults(ann, renew, nil).Leases[0].Reason == must(f.Lease(ann, 1)).Reason)
 }
 
 func TestWebhook(t *testing.T) {
@@ -167,8 +167,8 @@ func TestAdopted(t *testing.T) {
 	f.submit("1", work.Spec{Hold: true})
 	all := f.Adopted()
 	f.expect(`2,"a","pod-2"`, len(all), all[0].Parts[0].Host, all[1].Name)
-	f.expect(`false,true`, f.Lacks(running), f.Lacks(queued))
-	why := f.Why([]work.TaskID{running, queued, 9})
+	f.expect(`false,true`, f.NeedsCapacity(running), f.NeedsCapacity(queued))
+	why := f.PendingReasons([]work.TaskID{running, queued, 9})
 	f.expect(`1,true`, len(why), strings.Contains(why[queued], "expected to start at"))
 	current := work.Owner{Task: running, Epoch: 1}
 	parts := f.BoundParts([]site.Binding{{Owner: current}, {Owner: work.Owner{Task: running, Epoch: 2}}})
@@ -179,7 +179,7 @@ func TestAdopted(t *testing.T) {
 	f.expect(`"ann",2000`, tenant, milli)
 	f.now = f.now.Add(time.Hour)
 	f.apply(engine.Tick{})
-	reason, final := f.WhyStopping(running)
+	reason, final := f.StopReason(running)
 	f.expect(`true,true`, reason.Code == work.RunLimit, final)
 }
 

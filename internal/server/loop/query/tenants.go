@@ -55,9 +55,9 @@ func (st *State) resourcesOf(t work.Tenant) (limits, held *apitype.Resources) {
 		return nil, nil
 	}
 	use := st.Usage(t.Name)
-	held = &apitype.Resources{Models: map[string]float64{}, CPUs: cores(use.CPUMilli), MemoryMiB: use.MemMiB}
+	held = &apitype.Resources{Models: map[string]float64{}, CPUs: fromMilli(use.CPUMilli), MemoryMiB: use.MemMiB}
 	for name := range t.LimitModels {
 		held.Models[name] = float64(st.HeldOfModel(t.Name, name)) / 1000
 	}
-	return &apitype.Resources{Models: maps.Clone(t.LimitModels), CPUs: cores(t.LimitCPUMilli), MemoryMiB: t.LimitMemMiB}, held
+	return &apitype.Resources{Models: maps.Clone(t.LimitModels), CPUs: fromMilli(t.LimitCPUMilli), MemoryMiB: t.LimitMemMiB}, held
 }

@@ -28,7 +28,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
-// defaultLockTimeout is how long a lock waits for running kernels. An idle process has none.
+// defaultLockTimeout is how long the lock action waits for running CUDA kernels. An idle process has none.
 const defaultLockTimeout = 30 * time.Second
 
 // refusal is the reason that an action was not attempted.
@@ -77,10 +77,10 @@ func runIn(root fs.FS, args []string, out, errs io.Writer) int {
 type command struct {
 	action      string
 	pid         int
-	lockTimeout time.Duration // of a lock
-	pairs       []gpuPair     // of a restore
+	lockTimeout time.Duration // for the lock action
+	pairs       []gpuPair     // --device-map, for the restore action
 	heldMiB     int64         // GPU memory of the process; negative if unknown
-	root        fs.FS         // of the file system
+	root        fs.FS         // the file system that holds /proc and /sys
 }
 
 func parse(args []string) (c command, err error) {
@@ -143,7 +143,8 @@ func (c command) run() (output string, err error) {
 	}
 }
 
-// restore initializes CUDA first, because otherwise the driver needs persistence mode.
+// restore moves the process's memory back to its GPUs. It initializes CUDA first, because otherwise the driver needs
+// persistence mode.
 func (c command) restore(lib *library, v cudaVersion) error {
 	if len(c.pairs) > 0 && v < versionDeviceMap {
 		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s", c.pid, versionDeviceMap, v)
@@ -163,8 +164,8 @@ func (c command) restore(lib *library, v cudaVersion) error {
 	return lib.copyError(c, lib.Restore(int32(c.pid), args))
 }
 
-// completeDeviceMap extends a map to a permutation of all GPUs, which the driver requires. A GPU
-// that is already a target gets the start of the chain that leads to it.
+// completeDeviceMap extends pairs to a permutation of all GPUs, which the driver requires. An unmentioned GPU maps to
+// itself. A GPU that is only a target maps to the start of the chain that leads to it: A=B,B=C is completed by C=A.
 func completeDeviceMap(pairs []gpuPair, all []uuid) []gpuPair {
 	out := slices.Clone(pairs)
 	for _, u := range all {
@@ -197,12 +198,12 @@ func (c command) checkFits(lib *library) error {
 		}
 		qualifier = "up to "
 	}
-	available, why, err := hostmem.Available(c.root, c.pid)
+	available, limitDetail, err := hostmem.Available(c.root, c.pid)
 	if err != nil {
 		return refusal(err.Error())
 	}
 	if held > available {
-		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, qualifier, held, why, held-available)
+		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, qualifier, held, limitDetail, held-available)
 	}
 	return nil
 }
@@ -240,7 +241,7 @@ func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
 		case name == "CUDA_MPS_PIPE_DIRECTORY":
 			return nil, refuse("process %d shares its GPU through MPS: the driver checkpoints only processes that have whole GPUs", pid)
 		case value == "":
-		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil: // the latter may have numbers
+		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil: // Prefer the UUIDs; CUDA_VISIBLE_DEVICES may hold indexes.
 			devices = strings.Split(value, ",")
 		}
 	}

@@ -103,7 +103,7 @@ func (r result) String() string {
 	return cmp.Or(known[r], fmt.Sprintf("CUDA error %d", int32(r)))
 }
 
-// actionError converts the result of an action.
+// actionError converts an action's CUresult to an error, or nil on success.
 func actionError(c command, r result) error {
 	switch {
 	case r == success:
@@ -114,16 +114,16 @@ func actionError(c command, r result) error {
 	return fmt.Errorf("%s of process %d failed: %s", c.action, c.pid, r)
 }
 
-// copyError converts the result of a checkpoint or restore. If one fails, the driver may have
-// broken the process.
+// copyError is actionError for a checkpoint or restore. A failure of either can leave the process unusable, so the
+// error also says whether the process must be killed.
 func (l *library) copyError(c command, r result) error {
 	err := actionError(c, r)
 	if err == nil {
 		return nil
 	}
 	var s state
-	switch now := l.State(int32(c.pid), &s); {
-	case now == success && s == stateFailed:
+	switch queryResult := l.State(int32(c.pid), &s); {
+	case queryResult == success && s == stateFailed:
 		return fmt.Errorf("%w. The driver marked the process as failed: it cannot be used any more and must be ended", err)
 	case len(c.pairs) > 0 && s == stateCheckpointed: // It can still be restored on its old GPUs.
 	case c.action == protocol.Restore:
@@ -132,7 +132,8 @@ func (l *library) copyError(c command, r result) error {
 	return err
 }
 
-// stateOf returns the state of a process. An error that is not a refusal means that it uses no GPU.
+// stateOf returns the checkpoint state of a process. An error that is not of type refusal means that the process uses
+// no GPU.
 func (l *library) stateOf(pid int) (string, error) {
 	var s state
 	switch r := l.State(int32(pid), &s); r {

@@ -63,7 +63,7 @@ type machine struct {
 }
 
 func newMachine(t *testing.T) *machine {
-	lib := hosttest.Mock(t, "cuda")
+	lib := hosttest.BuildMock(t, "cuda")
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func TestRefusals(t *testing.T) {
 	m := newMachine(t)
 	whole, mig, mps := m.program("CUDA_VISIBLE_DEVICES="+gpuA), m.program("CUDA_VISIBLE_DEVICES=MIG-1"), m.program("CUDA_MPS_PIPE_DIRECTORY=/x")
 	other, unnamed := m.program("CUDA_VISIBLE_DEVICES=GPU-gone"), m.program("CUDA_VISIBLE_DEVICES=")
-	lib := hosttest.Mock(t, "cuda")
+	lib := hosttest.BuildMock(t, "cuda")
 	const huge = gpuA + " 16\n" + gpuB + " 1000000000\n"
 	for name, c := range map[string]struct {
 		lib     string
@@ -264,7 +264,7 @@ func (m *member) expectStates(stopped bool, states ...string) {
 		if _, printed := m.run("--get-state", "--pid", strconv.Itoa(pid)); printed != states[i] {
 			m.Errorf("program %c is %q to the driver, want %q", 'a'+i, printed, states[i])
 		}
-		for stopped && proc.Working(pid) { // SIGSTOP takes effect only once the process is scheduled.
+		for stopped && proc.HasActiveThread(pid) { // SIGSTOP takes effect only once the process is scheduled.
 			time.Sleep(time.Millisecond)
 		}
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))

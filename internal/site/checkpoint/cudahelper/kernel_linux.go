@@ -46,19 +46,20 @@ type computeCalls struct {
 	Launch func(function uintptr, gridX, gridY, gridZ, blockX, blockY, blockZ, shared uint32, stream uintptr, params **uint64, extra uintptr) result `c:"cuLaunchKernel"`
 }
 
-// kernel is the state of protocol.KernelFlag.
+// kernel is the state of the GPU self-test that gpupool doctor --run starts (see protocol.KernelFlag).
 type kernel struct {
 	cu       computeCalls
 	result   protocol.KernelResult
 	function uintptr
-	words    uint64 // their address on the GPU
+	buffer   uint64 // GPU address of kernelWords 32-bit words
 }
 
-// runKernels implements protocol.KernelFlag. It returns only after an error.
+// runKernels runs the test kernel once, and again on each SIGUSR1, and prints each result as JSON. If trialMiB is not
+// 0, it first tries to allocate that much, to test the memory cap. It returns only after an error.
 func runKernels(trialMiB uint64, out io.Writer) error {
 	runtime.LockOSThread() // A CUDA context is current on one thread.
-	again := make(chan os.Signal, 1)
-	signal.Notify(again, syscall.SIGUSR1)
+	rerun := make(chan os.Signal, 1)
+	signal.Notify(rerun, syscall.SIGUSR1)
 	k := &kernel{}
 	if err := bindLibrary(&k.cu); err != nil {
 		return err
@@ -66,23 +67,25 @@ func runKernels(trialMiB uint64, out io.Writer) error {
 	if err := k.setUp(trialMiB); err != nil {
 		return err
 	}
-	for ; ; <-again {
+	for ; ; <-rerun {
 		if err := k.run(); err != nil {
 			return err
 		}
-		_ = json.NewEncoder(out).Encode(k.result) // The reader has a deadline.
+		_ = json.NewEncoder(out).Encode(k.result) // If this fails, the reader times out.
 	}
 }
 
-// check returns the first failure of some calls. None of them may need the output of an earlier one.
-func check(doing string, results ...result) error {
+// check returns an error for the first failed result. All the calls have already run, as its arguments, so none of them
+// may depend on the output of an earlier one.
+func check(action string, results ...result) error {
 	if r := cmp.Or(results...); r != success {
-		return fmt.Errorf("cannot %s: %s", doing, r)
+		return fmt.Errorf("cannot %s: %s", action, r)
 	}
 	return nil
 }
 
-// setUp creates no context unless CUDA sees only the task's own device.
+// setUp compiles the kernel and allocates its buffer. It fails before creating a CUDA context unless the only visible
+// device is the one granted to the task.
 func (k *kernel) setUp(trialMiB uint64) error {
 	var count int32
 	var id uuid
@@ -102,28 +105,29 @@ func (k *kernel) setUp(trialMiB uint64) error {
 	if err := check("compile the kernel", k.cu.SetCurrent(primary), k.cu.Load(&module, kernelPTX)); err != nil {
 		return err
 	}
-	switch k.cu.Alloc(&k.words, trialMiB<<20) { // A size of 0 is invalid, and other errors come again below.
+	switch k.cu.Alloc(&k.buffer, trialMiB<<20) { // Other errors are ignored: size 0 means no trial, and real failures recur below.
 	case success:
-		k.cu.Free(k.words)
+		k.cu.Free(k.buffer)
 	case outOfMemory:
 		k.result.Capped = true
 	}
-	if err := check("allocate memory", k.cu.Alloc(&k.words, 4*kernelWords)); err != nil {
+	if err := check("allocate memory", k.cu.Alloc(&k.buffer, 4*kernelWords)); err != nil {
 		return err
 	}
-	return check("prepare the kernel", k.cu.Fill(k.words, 0, kernelWords), k.cu.Function(&k.function, module, "add_index"))
+	return check("prepare the kernel", k.cu.Fill(k.buffer, 0, kernelWords), k.cu.Function(&k.function, module, "add_index"))
 }
 
-// run launches the kernel, and checks every word. The values depend on all earlier runs, so lost memory shows.
+// run launches the kernel, and checks every word of the buffer. The values accumulate over all runs, so this detects
+// memory that was lost between runs.
 func (k *kernel) run() error {
 	k.result.Runs++
-	if err := check("launch the kernel", k.cu.Launch(k.function, kernelWords/blockThreads, 1, 1, blockThreads, 1, 1, 0, 0, new(&k.words), 0)); err != nil {
+	if err := check("launch the kernel", k.cu.Launch(k.function, kernelWords/blockThreads, 1, 1, blockThreads, 1, 1, 0, 0, new(&k.buffer), 0)); err != nil {
 		return err
 	}
 	const chunkWords = 1 << 20
 	chunk := make([]uint32, chunkWords)
 	for first := uint32(0); first < kernelWords; first += chunkWords {
-		if err := check("read the result", k.cu.Copy(&chunk[0], k.words+4*uint64(first), 4*chunkWords)); err != nil { // It waits for the kernel.
+		if err := check("read the result", k.cu.Copy(&chunk[0], k.buffer+4*uint64(first), 4*chunkWords)); err != nil { // It waits for the kernel.
 			return err
 		}
 		for i, got := range chunk {

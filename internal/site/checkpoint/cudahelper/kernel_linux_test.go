@@ -30,7 +30,7 @@ func TestKernelAssembles(t *testing.T) {
 // with NVIDIA's cuda.h.
 func TestCallsMatchHeader(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.Programs(t, "cc")
+	hosttest.RequirePrograms(t, "cc")
 	header, err := exec.CommandContext(t.Context(), "cc", "-E", "-P", filepath.Join(hosttest.CUDA(t), "cuda_runtime", "include", "cuda.h")).Output()
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ func open() (*library, cudaVersion, error) {
 	if lib.Version == nil {
 		return nil, 0, err
 	}
-	// An old driver also lacks functions, but its version makes the better message.
+	// Check the version before returning err: for an old driver it gives a clearer message than a missing symbol.
 	var v cudaVersion
 	if r := lib.Version(&v); r != success {
 		return nil, 0, refuse("libcuda.so.1 does not report its version: %s", r)

@@ -1,17 +1,18 @@
 package protocol
 
-// KernelFlag makes the helper the task of gpupool doctor --run. It holds KernelMiB on its GPU, runs a kernel over them at
-// once and after each SIGUSR1, and prints a KernelResult each time. Its one argument is a number of MiB that it tries
-// to allocate first, to test a memory cap, or 0.
+// KernelFlag makes the checkpoint helper run the GPU self-test of gpupool doctor --run. The helper allocates KernelMiB
+// on its GPU, runs a CUDA kernel over that memory at start-up and after each SIGUSR1, and prints a KernelResult each
+// time. The flag's argument is a size in MiB to try allocating first, to test a memory cap; 0 skips that trial.
 const KernelFlag = "--kernel"
 
-// KernelMiB fits into a quarter of every supported GPU.
+// KernelMiB is the GPU memory that the self-test allocates. It fits into a quarter of every supported GPU.
 const KernelMiB = 256
 
-// KernelResult is a line of JSON. It names no UUID, so that it can go into a report.
+// KernelResult is one line of the self-test's JSON output. It contains no GPU UUID, so that it can be shared in a
+// report.
 type KernelResult struct {
 	Error  string `json:"error,omitempty"`
-	Runs   uint32 `json:"runs"` // of the kernel in this process
+	Runs   uint32 `json:"runs"` // how many times this process has run the kernel
 	SMs    int32  `json:"sms"`
 	Capped bool   `json:"capped"` // the trial allocation was refused
 }

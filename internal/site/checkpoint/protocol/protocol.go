@@ -3,12 +3,12 @@
 //	COMMAND --get-state --pid N        prints the state of a process
 //	COMMAND --action ACTION --pid N    with --timeout MS for a lock, --device-map OLD=NEW,... for a restore
 //
-// It is that of NVIDIA's cuda-checkpoint, which elastic.gpu_checkpoint may name in place of package
-// cudahelper. Only the latter has --probe and --held-mib. Both sides run as the server's user.
+// This is the command line of NVIDIA's cuda-checkpoint, so the setting elastic.gpu_checkpoint can select that tool
+// instead of our own (package cudahelper). Only ours has --probe and --held-mib. The command runs as the server's user.
 //
-// Nothing here may change. NVIDIA's tool defines it, and a server of any release, from 0.2.0 on, runs
-// the binary at its own path, which an upgrade may have replaced. A parked process also outlives an
-// upgrade, but its state is kept by the GPU driver, so a later release only has to ask for it.
+// Do not change this protocol. NVIDIA's tool defines it, and servers since 0.2.0 run the helper from their own
+// executable's path, so after an upgrade an old server may call a new helper. A checkpointed process also outlives an
+// upgrade, but the GPU driver keeps its state, so a later release only has to query it.
 package protocol
 
 // The actions, in the order in which a process goes through them.
@@ -28,10 +28,10 @@ const (
 
 // The exit codes other than 0.
 const (
-	// ExitFailed means that the action failed or, of --get-state, that the process uses no GPU.
+	// ExitFailed means that the action failed. For --get-state it means that the process uses no GPU.
 	ExitFailed = 1
 	// ExitUsage means invalid arguments. A Go program also exits with it when a library crashes.
 	ExitUsage = 2
-	// ExitRefused means that it cannot be done on this machine, or to this process (EX_UNAVAILABLE).
+	// ExitRefused means that the action is not possible on this machine or for this process (EX_UNAVAILABLE).
 	ExitRefused = 69
 )

@@ -54,8 +54,8 @@ func Checks() []Check {
 
 func checkCarve(fx *fixture) {
 	parts := []driver.Part{
-		fx.part(fx.owner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.owner(), 1, share(300, 1000), whole()),
-		fx.part(fx.owner(), 1, share(700, 1000)), // on the same GPU as the first share
+		fx.part(fx.newOwner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.newOwner(), 1, share(300, 1000), whole()),
+		fx.part(fx.newOwner(), 1, share(700, 1000)), // on the same GPU as the first share
 	}
 	seen := map[string]bool{}
 	for _, p := range parts {
@@ -68,11 +68,11 @@ func checkCarve(fx *fixture) {
 }
 
 func checkIdempotence(fx *fixture) {
-	p := fx.part(fx.owner(), 0, fx.smallMIG(0), fx.smallMIG(0))
+	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), fx.smallMIG(0))
 	fx.expectDevices(p, fx.carve(p))
 	fx.free(p, p)
 	fx.expectObserved()
-	q := fx.part(fx.owner(), 0, whole(), whole()) // The GPUs are free again.
+	q := fx.part(fx.newOwner(), 0, whole(), whole()) // The GPUs are free again.
 	fx.carve(q)
 	fx.free(q)
 }
@@ -86,10 +86,10 @@ func checkInvalidRequests(fx *fixture) {
 	fx.carve(partitioned)
 	fx.carve(busy)
 	fx.carve(shared)
-	elsewhere := fx.partOnGPU(0, 1, whole())
-	elsewhere.Host = fx.hosts[1].Name
-	nowhere := fx.partOnGPU(0, 1, whole())
-	nowhere.Slices[0].GPUID = "GPU-none"
+	wrongHost := fx.partOnGPU(0, 1, whole())
+	wrongHost.Host = fx.hosts[1].Name
+	unknownGPU := fx.partOnGPU(0, 1, whole())
+	unknownGPU.Slices[0].GPUID = "GPU-none"
 	refused := func(what string, p driver.Part, want ...driver.Code) {
 		fx.caseName = what
 		fx.expectRefusal(p, want...)
@@ -106,37 +106,37 @@ func checkInvalidRequests(fx *fixture) {
 	refused("a share of a GPU that has instances", fx.partOnGPU(0, 0, share(100, 100)), driver.ErrMode)
 	refused("more shares than a GPU has compute", fx.partOnGPU(1, 1, share(500, 100)), driver.ErrOverlap)
 	refused("more shares than a GPU has memory", fx.partOnGPU(1, 1, share(100, fx.model.MemoryMiB)), driver.ErrOverlap)
-	refused("a GPU of another host", elsewhere, driver.ErrNoDevice)
-	refused("an unknown GPU", nowhere, driver.ErrNoDevice)
+	refused("a GPU of another host", wrongHost, driver.ErrNoDevice)
+	refused("an unknown GPU", unknownGPU, driver.ErrNoDevice)
 }
 
 // checkAtomicCarve requests two slices, of which the second overlaps another part.
 func checkAtomicCarve(fx *fixture) {
-	block := fx.partOnGPU(0, 1, fx.smallMIG(0))
-	fx.carve(block)
-	fx.expectRefusal(fx.part(fx.owner(), 0, fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
-	fx.expectObserved(block)
+	blocker := fx.partOnGPU(0, 1, fx.smallMIG(0))
+	fx.carve(blocker)
+	fx.expectRefusal(fx.part(fx.newOwner(), 0, fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
+	fx.expectObserved(blocker)
 	first := fx.partOnGPU(0, 0, fx.smallMIG(0)) // where the first slice would have been
 	fx.carve(first)
-	fx.free(first, block)
+	fx.free(first, blocker)
 }
 
 // checkDeviceOrder learns the device of each GPU, then requests both in reverse order.
 func checkDeviceOrder(fx *fixture) {
-	var alone []string
+	var devices []string
 	for i := range 2 {
 		p := fx.partOnGPU(0, i, whole())
-		alone = append(alone, fx.carve(p)...)
+		devices = append(devices, fx.carve(p)...)
 		fx.free(p)
 	}
-	p := fx.part(fx.owner(), 0, whole(), whole())
+	p := fx.part(fx.newOwner(), 0, whole(), whole())
 	slices.Reverse(p.Slices)
-	slices.Reverse(alone)
-	fx.expectDevices(p, alone)
+	slices.Reverse(devices)
+	fx.expectDevices(p, devices)
 	fx.free(p)
 }
 
-// checkSlicesOnOneGPU puts several slices of one part on one GPU. If they overlap, the first must not be left.
+// checkSlicesOnOneGPU requests several slices of one GPU in one call. If any overlap, none may remain allocated.
 func checkSlicesOnOneGPU(fx *fixture) {
 	fx.expectRefusal(fx.partOnGPU(0, 0, fx.smallMIG(1), fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
 	fx.expectObserved()
@@ -157,7 +157,7 @@ func checkOwnerReuse(fx *fixture) {
 }
 
 func checkObserve(fx *fixture) {
-	p := fx.part(fx.owner(), 0, whole(), whole())
+	p := fx.part(fx.newOwner(), 0, whole(), whole())
 	q := fx.partOnGPU(1, 0, fx.smallMIG(0))
 	fx.carve(p)
 	fx.carve(q)
@@ -168,7 +168,7 @@ func checkObserve(fx *fixture) {
 }
 
 func checkUsage(fx *fixture) {
-	p := fx.part(fx.owner(), 0, fx.smallMIG(0), whole())
+	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), whole())
 	fx.carve(p)
 	for _, s := range fx.expectSamples(2) {
 		fx.require(s.Owner == p.Owner && s.Compute <= 1 && s.MemMiB <= fx.model.MemoryMiB && !s.At.IsZero() && s.GPUID != "", "sample %+v cannot be", s)
@@ -182,11 +182,11 @@ func checkCancellation(fx *fixture) {
 	ctx, cancel := context.WithCancel(fx.ctx)
 	cancel()
 	p := fx.partOnGPU(0, 0, whole())
-	_, carve := fx.d.Carve(ctx, p)
-	free := fx.d.Free(ctx, p.Host, fx.owner())
-	_, observe := fx.d.Observe(ctx)
-	_, usage := fx.d.Usage(ctx)
-	for call, err := range map[string]error{"carve": carve, "free": free, "observe": observe, "usage": usage} {
+	_, carveErr := fx.d.Carve(ctx, p)
+	freeErr := fx.d.Free(ctx, p.Host, fx.newOwner())
+	_, observeErr := fx.d.Observe(ctx)
+	_, usageErr := fx.d.Usage(ctx)
+	for call, err := range map[string]error{"carve": carveErr, "free": freeErr, "observe": observeErr, "usage": usageErr} {
 		fx.require(errors.Is(err, context.Canceled), "a cancelled %s returned %v", call, err)
 	}
 	fx.free(p)

@@ -18,7 +18,7 @@ type fixture struct {
 	d        driver.Driver
 	hosts    []gpu.HostInfo
 	model    gpu.Model
-	next     work.TaskID
+	lastTask work.TaskID
 	caseName string // the case that is being checked, for the error
 }
 
@@ -55,9 +55,9 @@ func (fx *fixture) require(ok bool, format string, args ...any) {
 	}
 }
 
-func (fx *fixture) owner() work.Owner {
-	fx.next++
-	return work.Owner{Task: fx.next, Epoch: 1}
+func (fx *fixture) newOwner() work.Owner {
+	fx.lastTask++
+	return work.Owner{Task: fx.lastTask, Epoch: 1}
 }
 
 func whole() work.Slice { return work.Slice{Mode: gpu.ModeWhole, Milli: 1000} }
@@ -86,14 +86,14 @@ func (fx *fixture) part(o work.Owner, host int, slices ...work.Slice) driver.Par
 
 // partOnGPU returns a request by a new owner for slices of one GPU.
 func (fx *fixture) partOnGPU(host, index int, slices ...work.Slice) driver.Part {
-	p := fx.part(fx.owner(), host)
+	p := fx.part(fx.newOwner(), host)
 	for _, s := range slices {
 		p.Slices = append(p.Slices, driver.Slice{GPUID: fx.hosts[host].GPUs[index].ID, Slice: s})
 	}
 	return p
 }
 
-// carve returns one device for each slice.
+// carve allocates p's slices, requires success, and returns one device for each slice.
 func (fx *fixture) carve(p driver.Part) []string {
 	devices, err := fx.d.Carve(fx.ctx, p)
 	fx.require(err == nil && len(devices) == len(p.Slices), "carving %+v gave %v, %v", p, devices, err)

@@ -12,7 +12,7 @@ import (
 // Injector makes the GPUs of a driver unhealthy.
 type Injector struct {
 	Verdict func(id string, v gpu.Verdict) // gpu.VerdictNone repairs the GPU
-	Fault   func(id string, o work.Owner)  // reports a fault of a program on its slice
+	Fault   func(id string, o work.Owner)  // injects an application fault on the owner's slice
 }
 
 // HealthChecks lists the rules for reporting unhealthy GPUs.
@@ -43,7 +43,7 @@ func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
 	expect(gpu.VerdictNone)
 }
 
-// checkFaults injects two faults on one GPU. The first must not change when the second comes.
+// checkFaults injects two faults on one GPU. The report of the first must not change after the second is injected.
 func (inject Injector) checkFaults(fx *fixture) {
 	p := fx.partOnGPU(0, 0, whole())
 	fx.carve(p)
@@ -63,22 +63,22 @@ func (inject Injector) checkFaults(fx *fixture) {
 // observeHealth validates the verdicts and faults, and returns them by GPU.
 func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.Fault) {
 	inv := fx.observe()
-	here := map[string]bool{}
+	listed := map[string]bool{}
 	last := map[string]time.Time{}
 	verdicts := map[string]gpu.Verdict{}
 	faults := map[string][]driver.Fault{}
 	for _, h := range inv.Hosts {
 		for _, g := range h.GPUs {
-			here[g.ID] = true
+			listed[g.ID] = true
 		}
 	}
 	for _, v := range inv.Verdicts {
-		fx.require(here[v.GPUID] && verdicts[v.GPUID] == gpu.VerdictNone && v.Why != "" && v.Action != gpu.VerdictNone && slices.Contains(gpu.Verdicts(), v.Action),
+		fx.require(listed[v.GPUID] && verdicts[v.GPUID] == gpu.VerdictNone && v.Why != "" && v.Action != gpu.VerdictNone && slices.Contains(gpu.Verdicts(), v.Action),
 			"verdict %+v: want at most one for each listed GPU, with a valid action and a reason", v)
 		verdicts[v.GPUID] = v.Action
 	}
 	for _, f := range inv.Faults {
-		fx.require(here[f.GPUID] && f.Code != "" && f.At.After(last[f.GPUID]),
+		fx.require(listed[f.GPUID] && f.Code != "" && f.At.After(last[f.GPUID]),
 			"fault %+v: want a listed GPU, a code, and a time after the previous fault's %v", f, last[f.GPUID])
 		last[f.GPUID] = f.At
 		faults[f.GPUID] = append(faults[f.GPUID], f)

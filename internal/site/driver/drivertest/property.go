@@ -20,23 +20,23 @@ type ledger struct {
 	freed   []driver.Part
 }
 
-// legal reports whether a part fits alongside the existing ones.
+// legal reports whether a part (one task member's GPU slices) fits alongside the existing parts.
 func (l *ledger) legal(p driver.Part) bool {
-	for _, at := range p.Slices {
-		var placed []gpu.Placed
+	for _, requested := range p.Slices {
+		var placed []gpu.MIGInstance
 		n := 0
 		wholes := 0
 		milli := 0
 		mem := int64(0)
 		for _, q := range append(slices.Clone(l.parts), p) {
 			for _, s := range q.Slices {
-				if s.GPUID != at.GPUID {
+				if s.GPUID != requested.GPUID {
 					continue
 				}
 				n++
 				switch s.Mode {
 				case gpu.ModeMIG:
-					placed = append(placed, gpu.Placed{Profile: s.Profile, Start: s.Start})
+					placed = append(placed, gpu.MIGInstance{Profile: s.Profile, Start: s.Start})
 				case gpu.ModeShared:
 					milli += s.Share.Milli
 					mem += s.Share.MemMiB
@@ -45,10 +45,10 @@ func (l *ledger) legal(p driver.Part) bool {
 				}
 			}
 		}
-		switch { // one mode for each GPU
+		switch { // All slices of a GPU must have the same mode.
 		case wholes > 0 && n > 1, len(placed) > 0 && n > len(placed):
 			return false
-		case l.geo.Legal(placed) != "", milli > 1000, mem > l.model.MemoryMiB:
+		case l.geo.LayoutViolation(placed) != "", milli > 1000, mem > l.model.MemoryMiB:
 			return false
 		}
 	}
@@ -58,7 +58,7 @@ func (l *ledger) legal(p driver.Part) bool {
 // randomPart draws a part of one to three slices on the GPUs of one host.
 func (fx *fixture) randomPart(rng *rand.Rand) driver.Part {
 	host := fx.hosts[rng.IntN(2)]
-	p := driver.Part{Owner: fx.owner(), Tenant: "a", Host: host.Name}
+	p := driver.Part{Owner: fx.newOwner(), Tenant: "a", Host: host.Name}
 	for range 1 + rng.IntN(3) {
 		var s work.Slice
 		switch rng.IntN(10) {

@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// expectFits carves a slice on the first GPU of the second host, and frees it again.
+// expectFits requires that a slice can be allocated on the first GPU of the second host, and frees it again.
 func (fx *fixture) expectFits(s work.Slice) {
 	p := fx.partOnGPU(1, 0, s)
 	fx.carve(p)
@@ -23,7 +23,7 @@ func (fx *fixture) expectFree(milli int, mem int64) {
 
 // checkResize resizes a share on a GPU that has another owner too.
 func checkResize(fx *fixture) {
-	all := fx.model.MemoryMiB
+	totalMiB := fx.model.MemoryMiB
 	mine := fx.partOnGPU(1, 0, share(200, 2000))
 	other := fx.partOnGPU(1, 0, share(300, 1000))
 	devices := fx.carve(mine)
@@ -36,13 +36,13 @@ func checkResize(fx *fixture) {
 	}
 	for _, s := range []work.Slice{share(600, 5000), share(100, 5000), share(100, 10), share(650, 10)} {
 		resize(s)
-		fx.expectFree(700-s.Milli, all-1000-s.Share.MemMiB)
+		fx.expectFree(700-s.Milli, totalMiB-1000-s.Share.MemMiB)
 	}
 	fx.free(other)
 	resize(whole()) // It is now the only owner.
 	fx.expectRefusal(fx.partOnGPU(1, 0, share(1, 1)), driver.ErrOverlap)
 	resize(share(400, 1000))
-	fx.expectFree(600, all-1000)
+	fx.expectFree(600, totalMiB-1000)
 	fx.free(mine)
 	fx.expectRefusal(fx.part(mine.Owner, 1, share(500, 1000)), driver.ErrFreed)
 	fx.expectFits(whole())
@@ -80,15 +80,15 @@ func checkInvalidResize(fx *fixture) {
 
 // checkAtomicResize resizes two slices, of which the second does not fit. The first must be rolled back.
 func checkAtomicResize(fx *fixture) {
-	p := fx.part(fx.owner(), 1, share(300, 1000), share(300, 1000))
-	block := fx.part(fx.owner(), 1, share(100, 1000), share(600, 1000))
+	p := fx.part(fx.newOwner(), 1, share(300, 1000), share(300, 1000))
+	blocker := fx.part(fx.newOwner(), 1, share(100, 1000), share(600, 1000))
 	fx.carve(p)
-	fx.carve(block)
+	fx.carve(blocker)
 	fx.expectRefusal(fx.part(p.Owner, 1, share(800, 2000), share(800, 2000)), driver.ErrOverlap)
 	fx.expectFree(600, fx.model.MemoryMiB-2000)
 	fx.carve(fx.part(p.Owner, 1, share(800, 2000), share(400, 1000)))
 	fx.expectFree(100, fx.model.MemoryMiB-3000)
 	fx.expectSamples(4)
-	fx.free(p, block)
+	fx.free(p, blocker)
 	fx.expectFits(whole())
 }

@@ -14,11 +14,11 @@ type Board struct {
 	geo          *gpu.Geometry
 	host         string
 	mig          bool
-	lost         string // why the GPU does not respond; empty if it does
+	lostReason   string // why the GPU does not respond; empty if it does
 	gis          []*instance
 	shares       []share
 	whole        *holder // nil, or &wholeStorage
-	wholeStorage holder
+	wholeStorage holder  // backs whole, to avoid a heap allocation
 	nextGI       int
 }
 
@@ -34,7 +34,7 @@ type instance struct {
 	id      int
 	profile int
 	start   int
-	ci      bool
+	hasCI   bool
 }
 
 type share struct {
@@ -45,8 +45,8 @@ type share struct {
 
 // checkAlive returns ErrLost if the GPU is lost.
 func (b *Board) checkAlive() error {
-	if b.lost != "" {
-		return driver.Errorf(driver.ErrLost, "the GPU does not answer: %s", b.lost)
+	if b.lostReason != "" {
+		return driver.Errorf(driver.ErrLost, "the GPU does not answer: %s", b.lostReason)
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ func (b *Board) checkAlive() error {
 // SetMIG switches MIG mode. The board must be empty.
 func (b *Board) SetMIG(on bool) error {
 	switch {
-	case b.lost != "":
+	case b.lostReason != "":
 		return b.checkAlive()
 	case !b.geo.Model.HasMIG():
 		return driver.Errorf(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
@@ -81,7 +81,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 	if start < 0 || start >= b.geo.Model.Units || b.geo.Starts(i, 0)&(1<<start) == 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
-	compute, same := p.Compute, 1
+	compute, sameProfile := p.Compute, 1
 	for _, g := range b.gis {
 		q := b.geo.Model.Profiles[g.profile]
 		if q.Mask(g.start)&p.Mask(start) != 0 {
@@ -89,10 +89,10 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		}
 		compute += q.Compute
 		if g.profile == i {
-			same++
+			sameProfile++
 		}
 	}
-	if compute > b.geo.Model.Slices || same > p.Max {
+	if compute > b.geo.Model.Slices || sameProfile > p.Max {
 		return 0, driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
 	}
 	b.nextGI++
@@ -118,10 +118,10 @@ func (b *Board) CreateCI(gi int) error {
 	if err != nil {
 		return err
 	}
-	if g.ci {
+	if g.hasCI {
 		return driver.Errorf(driver.ErrOverlap, "GPU instance %d has its compute instance already", gi)
 	}
-	g.ci = true
+	g.hasCI = true
 	return nil
 }
 
@@ -131,22 +131,22 @@ func (b *Board) DestroyCI(gi int) error {
 	switch {
 	case err != nil:
 		return err
-	case !g.ci:
+	case !g.hasCI:
 		return driver.Errorf(driver.ErrNoDevice, "GPU instance %d has no compute instance", gi)
 	case g.procs > 0:
 		return driver.Errorf(driver.ErrInUse, "%d processes use GPU instance %d", g.procs, gi)
 	}
-	g.ci = false
+	g.hasCI = false
 	return nil
 }
 
-// DestroyGI destroys a GPU instance. It may hold no compute instance.
+// DestroyGI destroys a GPU instance. Its compute instance must be destroyed first.
 func (b *Board) DestroyGI(gi int) error {
 	g, err := b.gi(gi)
 	switch {
 	case err != nil:
 		return err
-	case g.ci:
+	case g.hasCI:
 		return driver.Errorf(driver.ErrInUse, "GPU instance %d still has its compute instance", gi)
 	}
 	b.gis = slices.DeleteFunc(b.gis, func(x *instance) bool { return x == g })
@@ -156,7 +156,7 @@ func (b *Board) DestroyGI(gi int) error {
 // takeWhole gives the whole board to one owner.
 func (b *Board) takeWhole(o work.Owner) error {
 	switch {
-	case b.lost != "":
+	case b.lostReason != "":
 		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
@@ -176,7 +176,7 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 		milli, mem = milli+x.milli, mem+x.memMiB
 	}
 	switch {
-	case b.lost != "":
+	case b.lostReason != "":
 		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
@@ -216,7 +216,7 @@ func (b *Board) free(o work.Owner) error {
 			i++
 			continue
 		}
-		if g.ci {
+		if g.hasCI {
 			if err := b.DestroyCI(g.id); err != nil {
 				return err
 			}

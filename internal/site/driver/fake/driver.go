@@ -22,7 +22,7 @@ type Options struct {
 	Load  func(driver.Part) Load // default LoadOf
 }
 
-// Load is the simulated utilization of a part.
+// Load is the simulated utilization of a part: the GPU slices that one member of a task holds.
 type Load struct {
 	Compute float64 // mean share of the part's compute in use, 0 to 1
 	Memory  float64 // share of the part's memory in use, 0 to 1
@@ -47,17 +47,17 @@ type Driver struct {
 
 // faults holds the injected faults.
 type faults struct {
-	carveErr    driver.Code
-	carveFails  int
-	halfCarves  int
-	halfFrees   int
-	removed     map[string]bool // by host
-	unreachable map[string]bool // by host
-	partial     bool            // Observe returns only the first host
-	delay       time.Duration   // added to each call; if negative, calls hang until their context ends
-	verdicts    map[string]driver.Verdict
-	reported    map[string][]driver.Fault // by GPU, the oldest first
-	sharing     string                    // the sharing mode of every host
+	carveErr             driver.Code
+	carveFails           int
+	partialCarveFailures int
+	partialFreeFailures  int
+	removed              map[string]bool // by host
+	unreachable          map[string]bool // by host
+	partial              bool            // Observe returns only the first host
+	delay                time.Duration   // added to each call; if negative, calls hang until their context ends
+	verdicts             map[string]driver.Verdict
+	reported             map[string][]driver.Fault // by GPU, the oldest first
+	sharing              string                    // the sharing mode of every host
 }
 
 // New returns a driver with no allocations.
@@ -125,14 +125,14 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 }
 
 func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
-	known := d.hw.parts[p.Owner]
-	if known == nil && d.faults.carveFails > 0 {
+	existing := d.hw.parts[p.Owner]
+	if existing == nil && d.faults.carveFails > 0 {
 		d.faults.carveFails--
 		return nil, 0, driver.Errorf(d.faults.carveErr, "injected failure")
 	}
-	half := known == nil && d.faults.halfCarves > 0 && len(p.Slices) > 0
-	if half {
-		d.faults.halfCarves--
+	failHalfway := existing == nil && d.faults.partialCarveFailures > 0 && len(p.Slices) > 0
+	if failHalfway {
+		d.faults.partialCarveFailures--
 		p.Slices = p.Slices[:(len(p.Slices)+1)/2]
 	}
 	took, err := d.hw.Carve(p)
@@ -144,8 +144,8 @@ func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 		x.carved = &carved{Part: p}
 	}
 	x.carved.Slices = slices.Clone(p.Slices) // A resize changes them.
-	if half {
-		x.unclear = true
+	if failHalfway {
+		x.partiallyApplied = true
 		return nil, 0, driver.Errorf(driver.ErrUnclear, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
 	}
 	if x.carved.devices == nil {
@@ -183,13 +183,13 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 
 func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 	p := d.hw.parts[o]
-	if p != nil && d.faults.halfFrees > 0 {
-		d.faults.halfFrees--
-		p.unclear = true // A repeated Carve must not report success.
+	if p != nil && d.faults.partialFreeFailures > 0 {
+		d.faults.partialFreeFailures--
+		p.partiallyApplied = true // A repeated Carve must not report success.
 		for _, b := range p.boards {
 			for _, g := range b.gis {
 				if g.owner == o && g.procs == 0 {
-					g.ci = false // The GPU instance remains.
+					g.hasCI = false // The GPU instance remains.
 				}
 			}
 		}
@@ -198,8 +198,8 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 	return d.hw.Free(host, o)
 }
 
-// Access implements driver.Driver. Fake GPUs need no device nodes. An unknown owner is no error,
-// because another server may have carved its part.
+// Access implements driver.Driver. Fake GPUs need no device nodes. An unknown owner is not an error, because another
+// server process may have allocated its slices.
 func (d *Driver) Access(_ context.Context, _ string, o work.Owner) (driver.Access, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -277,7 +277,7 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 			if s.Share != nil {
 				x.ShareMiB = s.Share.MemMiB
 			}
-			if b := d.hw.boards[s.GPUID]; b.lost == "" { // The usage of a lost GPU stays unknown.
+			if b := d.hw.boards[s.GPUID]; b.lostReason == "" { // The usage of a lost GPU stays unknown.
 				wobble := 1 + 0.2*math.Sin(float64(now.Unix())/7+float64(o.Task))
 				x.Compute = min(max(load.Compute*wobble, 0), 1)
 				limit := memoryOf(b, s)

@@ -315,14 +315,14 @@ func TestFaults(t *testing.T) {
 		t.Errorf("without, it returned %v with %d parts", err, standing())
 	}
 
-	d.HalfCarves(1)
+	d.FailCarvesHalfway(1)
 	p = part(owner(2), d, migSlice, migSlice, migSlice, migSlice)
 	for range 2 { // until it is freed
 		if _, err := d.Carve(ctx, p); !is(err, driver.ErrUnclear) || standing() != 1 {
 			t.Errorf("half way, a carve returned %v with %d parts", err, standing())
 		}
 	}
-	d.HalfFrees(1)
+	d.FailFreesHalfway(1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrUnclear) || standing() != 1 {
 		t.Errorf("half way, a free returned %v with %d parts", err, standing())
 	}

@@ -47,10 +47,10 @@ type faultFileDriver struct {
 
 // faultConfig is a parsed fault file.
 type faultConfig struct {
-	carve, free, mps bool
-	lose             []string
-	verdicts         []driver.Verdict
-	xids             []xidLine
+	failCarve, failFree, mps bool
+	lose                     []string
+	verdicts                 []driver.Verdict
+	xids                     []xidLine
 }
 
 // xidLine is a parsed "xid GPU-ID CODE" line.
@@ -63,12 +63,12 @@ func (f *faultFileDriver) reload() faultConfig {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var config faultConfig
-	var changed time.Time
+	var modTime time.Time
 	file, err := os.Open(f.path)
 	if err == nil {
 		defer file.Close()
 		if info, e := file.Stat(); e == nil {
-			changed = info.ModTime()
+			modTime = info.ModTime()
 		}
 		config, err = f.parse(file)
 	}
@@ -90,12 +90,12 @@ func (f *faultFileDriver) reload() faultConfig {
 		}
 	}
 	f.lost = config.lose
-	f.applyHealth(config, changed)
+	f.applyHealth(config, modTime)
 	return config
 }
 
 // applyHealth applies the file's verdicts, new XIDs and sharing mode.
-func (f *faultFileDriver) applyHealth(config faultConfig, changed time.Time) {
+func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 	for _, v := range f.verdicts {
 		f.SetVerdict(driver.Verdict{GPUID: v.GPUID})
 	}
@@ -109,7 +109,7 @@ func (f *faultFileDriver) applyHealth(config faultConfig, changed time.Time) {
 			known = slices.Delete(known, i, i+1)
 			continue
 		}
-		f.Fault(driver.Fault{GPUID: x.id, At: changed, Code: fmt.Sprint("XID ", x.code), Description: describeXID(x.code), Owner: f.soleOwner(x.id)})
+		f.Fault(driver.Fault{GPUID: x.id, At: modTime, Code: fmt.Sprint("XID ", x.code), Description: describeXID(x.code), Owner: f.soleOwner(x.id)})
 	}
 	f.xids = config.xids
 	if config.mps {
@@ -150,9 +150,9 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 		switch w := strings.Fields(text); {
 		case len(w) == 0:
 		case len(w) == 1 && w[0] == "carve":
-			config.carve = true
+			config.failCarve = true
 		case len(w) == 1 && w[0] == "free":
-			config.free = true
+			config.failFree = true
 		case len(w) == 2 && w[0] == "lose" && f.hasGPU(w[1]):
 			config.lose = append(config.lose, w[1])
 		case len(w) == 1 && w[0] == "mps":
@@ -204,7 +204,7 @@ func (f *faultFileDriver) Observe(ctx context.Context) (driver.Inventory, error)
 
 // Carve implements driver.Driver.
 func (f *faultFileDriver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
-	if f.reload().carve {
+	if f.reload().failCarve {
 		return nil, f.injectedError("made")
 	}
 	return f.Driver.Carve(ctx, p)
@@ -212,7 +212,7 @@ func (f *faultFileDriver) Carve(ctx context.Context, p driver.Part) ([]string, e
 
 // Free implements driver.Driver.
 func (f *faultFileDriver) Free(ctx context.Context, host string, o work.Owner) error {
-	if f.reload().free {
+	if f.reload().failFree {
 		return f.injectedError("freed")
 	}
 	return f.Driver.Free(ctx, host, o)

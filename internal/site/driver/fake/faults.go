@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// FailCarves makes the next n Carve calls for new owners fail with code, without side effects.
+// FailCarves makes the next n new allocations (Carve calls) fail with code, without side effects.
 func (d *Driver) FailCarves(n int, code driver.Code) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -16,36 +16,36 @@ func (d *Driver) FailCarves(n int, code driver.Code) {
 	d.faults.carveErr = code
 }
 
-// HalfCarves makes the next n Carve calls fail halfway with ErrUnclear. Some slices remain until Free.
-func (d *Driver) HalfCarves(n int) {
+// FailCarvesHalfway makes the next n Carve calls fail halfway with ErrUnclear. Some slices remain until Free.
+func (d *Driver) FailCarvesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.halfCarves = n
+	d.faults.partialCarveFailures = n
 }
 
-// HalfFrees makes the next n Free calls fail with ErrUnclear after destroying only the compute instances.
-func (d *Driver) HalfFrees(n int) {
+// FailFreesHalfway makes the next n Free calls fail with ErrUnclear after destroying only the compute instances.
+func (d *Driver) FailFreesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.halfFrees = n
+	d.faults.partialFreeFailures = n
 }
 
 // LoseGPU makes a GPU unresponsive. An empty reason restores it, without its allocations.
-func (d *Driver) LoseGPU(id, why string) {
+func (d *Driver) LoseGPU(id, reason string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	b := d.hw.boards[id]
-	if why == "" {
+	if reason == "" {
 		*b = Board{geo: b.geo, host: b.host}
 		d.forgetParts(func(p *part) bool { return slices.Contains(p.boards, b) })
 	}
-	b.lost = why
+	b.lostReason = reason
 }
 
-// forgetParts removes the matching parts from all of their GPUs.
-func (d *Driver) forgetParts(gone func(*part) bool) {
+// forgetParts removes the matching allocations from all of their GPUs.
+func (d *Driver) forgetParts(matches func(*part) bool) {
 	for o, p := range d.hw.parts {
-		if gone(p) {
+		if matches(p) {
 			for _, b := range p.boards {
 				b.setProcesses(o, 0) // a program that lost one of its GPUs dies
 				b.free(o)            //nolint:errcheck // no process holds it
@@ -56,10 +56,10 @@ func (d *Driver) forgetParts(gone func(*part) bool) {
 }
 
 // SetUnreachable sets whether a host is unreachable. Observe still reports that it exists.
-func (d *Driver) SetUnreachable(name string, mute bool) {
+func (d *Driver) SetUnreachable(name string, unreachable bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.unreachable[name] = mute
+	d.faults.unreachable[name] = unreachable
 }
 
 // SetPartial sets whether Observe returns a partial inventory.

@@ -43,10 +43,10 @@ type Hardware struct {
 
 // part records the GPUs of an allocation. It is small because the simulator creates millions.
 type part struct {
-	boards  []*Board  // inline for each slice, in order
-	inline  [1]*Board // backs boards for a single slice, to avoid an allocation
-	unclear bool      // a Carve or Free failed halfway
-	carved  *carved   // set by Driver; nil in the simulator
+	boards           []*Board  // the GPU of each slice, in order
+	inline           [1]*Board // backs boards for a single slice, to avoid an allocation
+	partiallyApplied bool      // a Carve or Free failed halfway
+	carved           *carved   // set by Driver; nil in the simulator
 }
 
 // carved is the request and the result of Driver.Carve.
@@ -87,7 +87,7 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 // Carve allocates or resizes a part as driver.Driver specifies, and returns the simulated latency.
 func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 	if old := h.parts[p.Owner]; old != nil {
-		if old.unclear {
+		if old.partiallyApplied {
 			return 0, driver.Errorf(driver.ErrUnclear, "an earlier call for %s failed halfway: free it first", p.Owner)
 		}
 		return h.resize(old, &p)
@@ -95,8 +95,8 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 	if h.freed.Has(p.Owner) {
 		return 0, driver.Errorf(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
 	}
-	made := &part{}
-	made.boards = made.inline[:0]
+	created := &part{}
+	created.boards = created.inline[:0]
 	var took time.Duration
 	for i := range p.Slices {
 		s := &p.Slices[i]
@@ -106,15 +106,15 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 			d, err = h.carve(b, p.Owner, s)
 		}
 		if err != nil {
-			for _, b := range made.boards {
+			for _, b := range created.boards {
 				b.free(p.Owner) //nolint:errcheck // It has no processes yet.
 			}
 			return 0, err
 		}
-		made.boards = append(made.boards, b)
+		created.boards = append(created.boards, b)
 		took = max(took, d) // GPUs are prepared in parallel.
 	}
-	h.parts[p.Owner] = made
+	h.parts[p.Owner] = created
 	return took, nil
 }
 
@@ -129,12 +129,12 @@ func (h *Hardware) boardOf(host, id string) (*Board, error) {
 // carve allocates one slice, switching the MIG mode of an empty GPU if necessary.
 func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration, error) {
 	var took time.Duration
-	if wants := s.Mode == gpu.ModeMIG; wants != b.mig && b.empty() && b.geo.Model.HasMIG() {
-		if err := b.SetMIG(wants); err != nil {
+	if wantMIG := s.Mode == gpu.ModeMIG; wantMIG != b.mig && b.empty() && b.geo.Model.HasMIG() {
+		if err := b.SetMIG(wantMIG); err != nil {
 			return 0, err
 		}
 		took = h.times.SetMIG
-		if b.geo.Model.SlowMode {
+		if b.geo.Model.MIGChangeNeedsReset {
 			took = h.times.SetMIGSlow
 		}
 	}
@@ -166,7 +166,7 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	}
 	var took time.Duration
 	for _, b := range p.boards {
-		if b.lost != "" {
+		if b.lostReason != "" {
 			continue // Recovering the GPU takes a reset, which destroys its instances.
 		}
 		if err := b.free(o); err != nil {

@@ -21,16 +21,16 @@ func (d *Driver) Fault(f driver.Fault) {
 }
 
 // SetSharing sets the sharing mode of all hosts: gpu.SharingMPS, or "" for time-slicing.
-func (d *Driver) SetSharing(how string) {
+func (d *Driver) SetSharing(mode string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.sharing = how
+	d.faults.sharing = mode
 }
 
 // appendHealth adds a GPU's verdict and faults to an inventory.
 func (d *Driver) appendHealth(inv *driver.Inventory, id string) {
-	if why := d.hw.boards[id].lost; why != "" {
-		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Action: gpu.VerdictBroken, Why: why})
+	if reason := d.hw.boards[id].lostReason; reason != "" {
+		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Action: gpu.VerdictBroken, Why: reason})
 	} else if v := d.faults.verdicts[id]; v.Action != gpu.VerdictNone {
 		inv.Verdicts = append(inv.Verdicts, v)
 	}

@@ -27,8 +27,8 @@ const (
 func ParseHosts(shape string) ([]gpu.HostInfo, error) {
 	var out []gpu.HostInfo
 	total := 0
-	for one := range strings.SplitSeq(shape, ",") {
-		hosts, gpus, model, err := parseShape(strings.TrimSpace(one))
+	for item := range strings.SplitSeq(shape, ",") {
+		hosts, gpus, model, err := parseShape(strings.TrimSpace(item))
 		if err != nil {
 			return nil, err
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// maxOverrun is how many times its memory share a fake task can use.
+// maxOverrun limits the MEMORY column: a fake task can use up to this multiple of its allocated GPU memory.
 const maxOverrun = 10
 
 // loadOverrides is a parsed load file.
@@ -31,7 +31,7 @@ type loadOverrides struct {
 func LoadFile(path string, onError func(error)) func(driver.Part) Load {
 	var mu sync.Mutex
 	var size int64
-	var changed time.Time
+	var modTime time.Time
 	var current loadOverrides
 	return func(p driver.Part) Load {
 		mu.Lock()
@@ -41,8 +41,8 @@ func LoadFile(path string, onError func(error)) func(driver.Part) Load {
 			current, size = loadOverrides{}, 0
 			return LoadOf(p)
 		}
-		if info.Size() != size || !info.ModTime().Equal(changed) {
-			size, changed = info.Size(), info.ModTime()
+		if info.Size() != size || !info.ModTime().Equal(modTime) {
+			size, modTime = info.Size(), info.ModTime()
 			if next, err := readLoadFile(path); err != nil {
 				onError(err)
 			} else {

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// resize atomically resizes an existing part and returns the simulated latency. Its GPUs and MIG instances cannot
-// change.
+// resize atomically resizes an existing part (one task member's GPU slices) and returns the simulated latency. The
+// part's GPUs and MIG instances cannot change.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(old.boards), len(p.Slices))
@@ -41,11 +41,11 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 		}
 		if revert != nil {
 			undo = append(undo, revert)
-			each := h.times.Share
+			latency := h.times.Share
 			if want[0].Mode == gpu.ModeWhole {
-				each = h.times.Whole
+				latency = h.times.Whole
 			}
-			took = max(took, each)
+			took = max(took, latency)
 		}
 	}
 	return took, nil
@@ -55,9 +55,9 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 // the change, or nil if nothing changed.
 func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err error) {
 	var held []holder
-	same := true
+	unchanged := true
 	visit := func(u holder, matches func(*driver.Slice) bool) {
-		same = same && len(held) < len(want) && matches(want[len(held)])
+		unchanged = unchanged && len(held) < len(want) && matches(want[len(held)])
 		held = append(held, u)
 	}
 	hasMIG := false
@@ -80,9 +80,9 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 		}
 	}
 	switch {
-	case same && len(held) == len(want):
+	case unchanged && len(held) == len(want):
 		return nil, nil
-	case b.lost != "":
+	case b.lostReason != "":
 		return nil, b.checkAlive()
 	case len(held) != len(want): // The board was modified directly.
 		return nil, driver.Errorf(driver.ErrUnclear, "%s holds %d slices of the GPU where %d were made: free it", o, len(held), len(want))

@@ -138,7 +138,7 @@ func TestCarveAfterPartialFree(t *testing.T) {
 	if _, err := d.Carve(ctx, p); err != nil {
 		t.Fatal(err)
 	}
-	d.HalfFrees(1)
+	d.FailFreesHalfway(1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrUnclear) {
 		t.Fatal(err)
 	}

@@ -17,14 +17,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// partVar is the environment variable that attributes a process on a shared GPU to its part.
+// partVar is the environment variable that attributes a process on a shared GPU to its part (the allocation of one task
+// member).
 const partVar = "GPUPOOL_PART"
 
 // wslNode is the one device through which WSL2 reaches all GPUs.
 const wslNode = "/dev/dxg"
 
-// Access implements driver.Driver. A device node that is missing is left out: CUDA creates its nodes
-// itself, so only a container would miss it.
+// Access implements driver.Driver. A missing device node is omitted rather than reported as an error: on the host CUDA
+// creates the nodes itself, so only a container needs them in advance.
 func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.Access, error) {
 	var a driver.Access
 	release, err := d.lockPart(ctx, host, o, nil)
@@ -82,8 +83,8 @@ func (d *Driver) device(ctx context.Context, r *partRecord, p *sliceRecord) (dri
 	return device, nil
 }
 
-// pciIndex returns a GPU's position in PCI bus order, or -1 while a GPU is lost or unidentified: CUDA
-// may or may not count that one. d.mu is held.
+// pciIndex returns a GPU's position in PCI bus order. It returns -1 while any GPU is lost or unidentified, because CUDA
+// may or may not count such a GPU. d.mu is held.
 func (d *Driver) pciIndex(c *card) int {
 	index, present := 0, 0
 	for _, other := range d.cards {
@@ -132,8 +133,8 @@ func (d *Driver) nodesOf(p *sliceRecord, minor int) []deviceNode {
 
 const modprobeTimeout = 10 * time.Second
 
-// ensureNode reports whether a device node exists, after trying to create it. The kernel driver creates
-// none; NVIDIA's libraries call nvidia-modprobe in the same way.
+// ensureNode creates a missing device node with nvidia-modprobe, as NVIDIA's libraries do, and reports whether the node
+// exists. The kernel driver does not create device nodes itself.
 func (d *Driver) ensureNode(ctx context.Context, n deviceNode) bool {
 	if exists(d.opts.Root, n.path) || n.modprobe == nil {
 		return exists(d.opts.Root, n.path)

@@ -11,14 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// The first driver branches with a feature.
+// The oldest NVIDIA driver branches that support each feature.
 const (
-	// checkpointDriver can checkpoint a process that may open only some of the GPUs. The calls came with 570,
-	// where that fails (NVIDIA/cuda-checkpoint, issues 12, 18 and 24).
-	checkpointDriver = 580
-	// multiInstanceDriver lets one process use several MIG instances (MIG user guide, "Device
+	// minCheckpointDriver can checkpoint a process that has access to only some of the GPUs. Driver 570 introduced the
+	// checkpoint calls, but fails for such a process (NVIDIA/cuda-checkpoint, issues 12, 18 and 24).
+	minCheckpointDriver = 580
+	// minMultiInstanceDriver lets one process use several MIG instances (MIG user guide, "Device
 	// enumeration").
-	multiInstanceDriver = 570
+	minMultiInstanceDriver = 570
 )
 
 const (
@@ -29,11 +29,11 @@ const (
 
 // capabilities derives a GPU's capabilities from the last known state of all GPUs. d.mu is held.
 func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
-	caps := gpu.Capabilities{NoMPS: d.mps.missing, NoMemoryQuery: c.info.NoMemory}
+	caps := gpu.Capabilities{NoMPS: d.mps.unavailableReason, NoMemoryQuery: c.info.MemoryError}
 	if state := c.state; state != nil {
-		caps.NoMemoryQuery = state.NoMemory
-		caps.NoProcessQuery = state.NoProcs
-		caps.NoUtilization = state.NoUse
+		caps.NoMemoryQuery = state.MemoryUsageError
+		caps.NoProcessQuery = state.ProcsError
+		caps.NoUtilization = state.UtilizationError
 	}
 	if d.opts.DCGM != "" {
 		caps.NoUtilization = ""
@@ -52,7 +52,8 @@ func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
 	return caps
 }
 
-// migMode returns the MIG mode of a GPU, and why gpupool cannot change it. d.mu is held.
+// migMode returns the MIG mode of a GPU, and the reason why gpupool cannot change it, or "" if there is none. d.mu is
+// held.
 func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 	if c.state == nil {
 		return "", ""
@@ -73,7 +74,7 @@ func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 		return mode, whyUnprivileged
 	case c.staticLayout:
 		return mode, whyStaticLayout
-	case c.Model.SlowMode:
+	case c.Model.MIGChangeNeedsReset:
 		return mode, "on Ampere, changing the MIG mode needs a GPU reset, which gpupool never does"
 	case !c.Model.HasMIG() && mode == gpu.MIGOff:
 		return mode, "the driver lists no usable MIG profiles while MIG is off"
@@ -92,16 +93,17 @@ func (d *Driver) unprivileged(c *card) bool {
 
 // fixedInMIG reports whether a GPU is in MIG mode and must stay so. d.mu is held.
 func (d *Driver) fixedInMIG(c *card, now time.Time) bool {
-	mode, why := d.migMode(c, now)
-	return mode == gpu.MIGOn && why != ""
+	mode, reason := d.migMode(c, now)
+	return mode == gpu.MIGOn && reason != ""
 }
 
-// limitToInstances fills in the capabilities of a GPU that is fixed in MIG mode. An instance stands
-// in for a whole GPU only as far as the machine has nothing better, because a task should rather wait
-// for a real GPU than run on a seventh of one, or on several without NCCL. d.mu is held.
+// limitToInstances fills in the capabilities of a GPU that cannot leave MIG mode. A smaller instance may serve a
+// whole-GPU request only if the machine has no whole GPU or full-size instance: waiting is better than running on a
+// seventh of a GPU. Likewise, since NCCL does not support MIG, full-size instances serve multi-GPU tasks only if fewer
+// than two GPUs can run without MIG. d.mu is held.
 func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time) {
 	caps.NoMPS = "MIG is on, so fractions are MIG instances"
-	if d.usesLayout(c) {
+	if d.usesStaticLayout(c) {
 		caps.Layout = c.layout()
 	}
 	undivided, fullSize := 0, 0
@@ -114,7 +116,7 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 			fullSize++
 		}
 	}
-	largest, usable := c.Model.Limited(caps.Limits(c.Model)).Largest()
+	largest, usable := c.Model.WithLimits(caps.Limits(c.Model)).Largest()
 	switch {
 	case !usable:
 		caps.NoWhole = "MIG is on and it has no usable instance; " + caps.NoMIGChange
@@ -124,8 +126,8 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	switch {
 	case !d.hasFullSize(c):
 		caps.NoMultiGPU = "MIG is on, and its instances are smaller than the GPU"
-	case d.driverBefore(multiInstanceDriver):
-		caps.NoMultiGPU = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", multiInstanceDriver)
+	case d.driverBefore(minMultiInstanceDriver):
+		caps.NoMultiGPU = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", minMultiInstanceDriver)
 	case undivided > 1:
 		caps.NoMultiGPU = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
 	}
@@ -134,7 +136,7 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 // hasFullSize reports whether a GPU in MIG mode can provide an instance of its full size. d.mu is held.
 func (d *Driver) hasFullSize(c *card) bool {
 	full, ok := c.Model.Largest()
-	return ok && (!d.usesLayout(c) || c.layout().Has(full.Name, full.Starts[0]))
+	return ok && (!d.usesStaticLayout(c) || c.layout().Has(full.Name, full.Starts[0]))
 }
 
 func (d *Driver) whyNoCheckpoint(c *card, caps gpu.Capabilities) string {
@@ -145,8 +147,8 @@ func (d *Driver) whyNoCheckpoint(c *card, caps gpu.Capabilities) string {
 		return "its memory is the host's, so a checkpoint would free none"
 	case d.wsl:
 		return whyWSL
-	case !d.opts.OwnCheckpoint && d.driverBefore(checkpointDriver):
-		return fmt.Sprintf("CUDA checkpointing needs driver %d or later, and this is %s", checkpointDriver, d.version.Driver)
+	case !d.opts.OwnCheckpoint && d.driverBefore(minCheckpointDriver):
+		return fmt.Sprintf("CUDA checkpointing needs driver %d or later, and this is %s", minCheckpointDriver, d.version.Driver)
 	}
 	return d.opts.NoCheckpoint
 }
@@ -158,9 +160,9 @@ func (d *Driver) driverBefore(branch int) bool {
 	return err == nil && n < branch
 }
 
-// migFailure is a MIG call that failed on a GPU of a model. It applies to all GPUs of the model: the
-// cause is usually the machine's (a monitoring daemon, a hypervisor), and GPUs with different
-// capabilities cannot serve one task together.
+// migFailure records a failed MIG call. It applies to all GPUs of the same model, because the cause is usually
+// machine-wide (a monitoring daemon, a hypervisor), and GPUs with different capabilities cannot serve one task
+// together.
 type migFailure struct {
 	reason  string
 	create  bool // an instance could not be created; otherwise the mode could not be changed
@@ -168,14 +170,15 @@ type migFailure struct {
 	backoff time.Duration
 }
 
-// After a failure the MIG mode counts as fixed for a time that doubles between these bounds.
+// After a failure, the MIG mode is treated as unchangeable for a period that backs off exponentially between these
+// bounds.
 const (
 	minMIGBackoff = time.Minute
 	maxMIGBackoff = time.Hour
 )
 
-// noteMIGFailure turns a failed MIG call into a capability, so that the next attempt is planned
-// without it. A GPU that is lost is a matter of health instead.
+// noteMIGFailure records a failed MIG call, which restricts the reported capabilities so that the scheduler does not
+// plan the same call again. It ignores a lost GPU, which the health checks report.
 func (d *Driver) noteMIGFailure(c *card, f migFailure, err error) {
 	if isNVMLError(err, protocol.GPULost) {
 		return

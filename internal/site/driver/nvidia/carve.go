@@ -13,7 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// lockPart locks an owner, its current GPUs and the GPUs of the requested slices, and returns the unlock function.
+// lockPart locks a part (the GPU slices of one task member, its owner): the owner, its current GPUs and the GPUs of the
+// requested slices. It returns the unlock function.
 func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, requested []driver.Slice) (func(), error) {
 	if err := d.checkCall(ctx, host); err != nil {
 		return nil, err
@@ -37,8 +38,8 @@ func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, reques
 	return func() { unlockGPUs(); unlockOwner() }, nil
 }
 
-// Carve implements driver.Driver. It writes the plan to disk before touching the hardware, and rolls back if a
-// step fails.
+// Carve implements driver.Driver: it allocates p's slices. It writes the plan to disk before touching the hardware, and
+// rolls back if a step fails.
 func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	devices, err := d.carvePart(ctx, p)
 	if err == nil {
@@ -184,7 +185,7 @@ func (d *Driver) createSlices(ctx context.Context, r *partRecord, plans map[stri
 			err = d.createSlice(ctx, r, p, plans[p.GPUID])
 		}
 		if err != nil {
-			if _, lost := errors.AsType[*noResponseError](err); !lost && !p.Resolved {
+			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.Resolved {
 				p.GI, p.Resolved = -1, true
 			}
 			for j := i + 1; j < len(r.Slices); j++ {

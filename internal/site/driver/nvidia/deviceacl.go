@@ -91,7 +91,7 @@ func writeModprobeConfig(root string) error {
 	text := "# Written by gpupool, as nvidia.lock is set. It removes this file when that is not set any more.\n" +
 		"options nvidia " + options + "options nvidia-current " + options // Debian's name for the module
 	name := hostPath(root, modprobeConfig)
-	if was, err := os.ReadFile(name); err == nil && string(was) == text {
+	if existing, err := os.ReadFile(name); err == nil && string(existing) == text {
 		return nil
 	}
 	err := os.MkdirAll(filepath.Dir(name), 0o755) //nolint:gosec // the usual mode in /etc

@@ -16,7 +16,7 @@ import (
 // TestDeviceACLs checks that users can open exactly the GPUs that they hold, even after a restart or after NVIDIA's
 // tools reset the permissions. Disabling the option restores access for all.
 func TestDeviceACLs(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	s, o := newSim("H100-80GB", 2), options(t, "one")
 	o.Root = reachable(t, fakeTree(t))
 	o.Lock, o.RunsAs = true, func(string) *work.User { return &work.User{UID: 3009, GID: 3009} }

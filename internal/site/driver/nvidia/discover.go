@@ -36,11 +36,11 @@ func (d *Driver) discover(ctx context.Context) error {
 		d.cards[k.UUID] = &card{gpuRecord: k, absent: true}
 	}
 	for i := range d.gpuCount {
-		if failed := d.addGPU(ctx, i); failed != nil {
-			d.opts.Log.Error("cannot identify a GPU", "index", i, "err", failed)
-			err = failed
-			if !isNVMLError(failed, protocol.GPULost) {
-				d.health.unidentified = failed
+		if addErr := d.addGPU(ctx, i); addErr != nil {
+			d.opts.Log.Error("cannot identify a GPU", "index", i, "err", addErr)
+			err = addErr
+			if !isNVMLError(addErr, protocol.GPULost) {
+				d.health.identifyErr = addErr
 			}
 		}
 	}
@@ -87,21 +87,21 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 	return nil
 }
 
-// learnGeometry sets the model of a GPU. Where NVML gives no usable MIG profiles, the built-in table
-// stands in until it does.
+// learnGeometry sets a GPU's model, including its MIG geometry (profiles and placements). The built-in table is the
+// fallback until NVML reports usable MIG profiles.
 func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	if c.absent {
 		c.geometry = gpu.NewGeometry(c.Model)
 		return
 	}
 	resp := d.listProfiles(ctx, c)
-	if _, inTable := builtinModel(c.info); c.info.NoMemory != "" && !inTable && len(resp.Profiles) > 0 { // the host's memory was assumed
+	if _, inTable := builtinModel(c.info); c.info.MemoryError != "" && !inTable && len(resp.Profiles) > 0 { // Replace addGPU's guess (the host's memory) with the largest profile's.
 		c.info.MemoryMiB = slices.MaxFunc(resp.Profiles, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) }).MemoryMiB
 	}
 	m, fromNVML, err := modelOf(c.info, resp.Profiles)
 	if err != nil {
 		d.opts.Log.Warn("the driver's MIG profiles are inconsistent and are ignored", "gpu", c.UUID, "err", err)
-		m, fromNVML, _ = modelOf(c.info, nil) // without profiles there is nothing to be inconsistent
+		m, fromNVML, _ = modelOf(c.info, nil) // This cannot fail without profiles.
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -121,8 +121,8 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 			c.disabledReason = "its MIG profiles differ from those of GPU " + other.UUID + ", which has the same name and memory"
 		}
 	}
-	if why := diffFromBuiltin(m); fromNVML && why != "" {
-		d.opts.Log.Warn("the driver's MIG profiles differ from the built-in table, and are used", "model", m.Key, "difference", why)
+	if difference := diffFromBuiltin(m); fromNVML && difference != "" {
+		d.opts.Log.Warn("the driver's MIG profiles differ from the built-in table, and are used", "model", m.Key, "difference", difference)
 	}
 	c.Model = m
 	c.GeometryFromNVML = fromNVML
@@ -187,7 +187,8 @@ func (d *Driver) claimGPUs(ctx context.Context) error {
 	return d.saveMachine()
 }
 
-// readInitialState reads a GPU's state and detects a static MIG layout.
+// readInitialState reads a GPU's state and detects a static MIG layout: one in which gpupool created none of the
+// instances.
 func (d *Driver) readInitialState(ctx context.Context, c *card) error {
 	state, err := d.queryState(ctx, c)
 	if err != nil {
@@ -200,7 +201,7 @@ func (d *Driver) readInitialState(ctx context.Context, c *card) error {
 	return nil
 }
 
-// destroyIdleInstances removes the instances that others created on an adopted GPU, unless they are in use.
+// destroyIdleInstances implements --adopt: it destroys the GPU's unused MIG instances that are not allocated to a task.
 func (d *Driver) destroyIdleInstances(ctx context.Context, c *card) {
 	state, err := d.queryState(ctx, c)
 	if err != nil {

@@ -9,11 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// A desktop's programs open a compute context to encode or decode video, or for Vulkan, and nvidia-smi shows them
-// with type C+G. They are always there, so they must not keep a workstation's GPU out of the pool.
+// Desktop applications open a compute context for video encoding, decoding or Vulkan, and nvidia-smi shows them with
+// type C+G. They run all the time, so they must not keep a workstation's GPU out of the pool.
 const (
-	desktopMiB    = 1024 // the most that such a program holds; a renderer or a game takes more
-	negligibleMiB = 32   // less than a CUDA context, so a process of any type runs no kernels with it
+	maxDesktopMiB = 1024 // GPU memory of a desktop application; a renderer or a game uses more
+	negligibleMiB = 32   // less than a CUDA context needs, so such a process cannot be running kernels
 )
 
 // commLength is how much of a program's name the kernel keeps in /proc/PID/comm.
@@ -29,7 +29,7 @@ func isIgnored(p protocol.Process, patterns []string) bool {
 		byArgv0, _ := path.Match(pattern, path.Base(argv0))
 		return byComm || byArgv0 || len(comm) == commLength && strings.HasPrefix(pattern, comm)
 	}
-	desktop := p.Graphics && p.UsedMiB <= desktopMiB || p.UsedMiB > 0 && p.UsedMiB < negligibleMiB
+	desktop := p.Graphics && p.UsedMiB <= maxDesktopMiB || p.UsedMiB > 0 && p.UsedMiB < negligibleMiB
 	return (desktop || slices.ContainsFunc(patterns, matches)) && !startedByUs(p.PID)
 }
 

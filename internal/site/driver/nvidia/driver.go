@@ -50,7 +50,7 @@ type Options struct {
 type Driver struct {
 	opts   Options
 	nvml   nvmlClient
-	parts  partTable
+	parts  partTable  // the allocations, one part per task member
 	locks  keyedMutex // keyed by owner ("owner 17.1.0") or GPU UUID
 	bootID string
 	mps    *mpsManager
@@ -68,9 +68,9 @@ type Driver struct {
 	cards  map[string]*card // by UUID, one for each of host.GPUs
 	health health
 
-	migDenied   bool                  // NVML has refused a MIG call for lack of privileges
-	migFailures map[string]migFailure // by model key
-	announced   map[string]gpu.Model  // as last reported, by key
+	migDenied      bool                  // NVML has refused a MIG call for lack of privileges
+	migFailures    map[string]migFailure // by model key
+	reportedModels map[string]gpu.Model  // as last reported, by key
 }
 
 // machineRecord is the content of machine.json. It keeps the reported hardware stable across restarts, because the
@@ -82,7 +82,7 @@ type machineRecord struct {
 	GPUs     []gpuRecord `json:"gpus"`
 }
 
-// gpuRecord is the persistent record of a discovered GPU.
+// gpuRecord is the persistent record of a discovered GPU. The JSON keys are persisted; do not rename them.
 type gpuRecord struct {
 	UUID             string    `json:"uuid"`
 	Name             string    `json:"name"`
@@ -143,7 +143,7 @@ func (o Options) newHelper() (nvmlClient, error) {
 func newDriver(o Options, lib nvmlClient) *Driver {
 	wsl := exists(o.Root, wslNode) && !exists(o.Root, "/dev/nvidiactl")
 	o.MPS.Off = o.MPS.Off || wsl
-	return &Driver{opts: o, nvml: lib, wsl: wsl, cards: map[string]*card{}, migFailures: map[string]migFailure{}, announced: map[string]gpu.Model{}}
+	return &Driver{opts: o, nvml: lib, wsl: wsl, cards: map[string]*card{}, migFailures: map[string]migFailure{}, reportedModels: map[string]gpu.Model{}}
 }
 
 // open is New with a given NVML client, which tests replace.

@@ -186,8 +186,8 @@ func TestUsageFallbacks(t *testing.T) {
 	}{
 		{protocol.GPUState{UsedMiB: 900, Procs: process(700)}, 700, 900, 1},
 		{protocol.GPUState{UsedMiB: 900, Procs: process(-1)}, 900, 900, 1},
-		{protocol.GPUState{UsedMiB: -1, Procs: process(700), NoMemory: "unsupported"}, 700, 700, 1},
-		{protocol.GPUState{UsedMiB: 900, NoProcs: "unsupported"}, 900, 900, -1},
+		{protocol.GPUState{UsedMiB: -1, Procs: process(700), MemoryUsageError: "unsupported"}, 700, 700, 1},
+		{protocol.GPUState{UsedMiB: 900, ProcsError: "unsupported"}, 900, 900, -1},
 	} {
 		s.gpus[0].GPUState, s.gpus[1].GPUState = tc.state, tc.state
 		got, err := d.Usage(t.Context())

@@ -17,8 +17,8 @@ func driverError(prefix string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if lost, ok := errors.AsType[*noResponseError](err); ok {
-		return driver.Errorf(driver.ErrUnclear, "%s: %s", prefix, lost)
+	if noResponse, ok := errors.AsType[*noResponseError](err); ok {
+		return driver.Errorf(driver.ErrUnclear, "%s: %s", prefix, noResponse)
 	}
 	nvmlErr, ok := errors.AsType[*protocol.Error](err)
 	if !ok {

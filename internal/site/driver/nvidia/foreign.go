@@ -18,10 +18,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// A GPU is cordoned while a process that gpupool did not start runs on it, with that process as the reason.
-// Tasks that are on the GPU keep running.
+// A GPU is cordoned while a foreign process, one that gpupool did not start, runs on it. Tasks that are already on the
+// GPU keep running.
 
-// foreignCooldown is how long the cordon outlasts such a process, because most are restarted at once.
+// foreignCooldown is how long the cordon remains after a foreign process exits, because most are restarted at once.
 const foreignCooldown = time.Minute
 
 // checkForeignProcesses returns the reason to cordon a GPU for processes that do not belong there, or "".
@@ -30,7 +30,8 @@ func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now 
 	unallocated := len(o.parts) == 0
 	strays := o.strays(procs)
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
-		// A process may exit between these checks, so they are ordered: running, exiting, gone.
+		// The order of these checks (running, exiting, gone) matters: a process that exits between two of them is
+		// caught by the later one.
 		return isStray(strays, p) || !unallocated && startedByUs(p.PID) || exiting(p.PID) || !unallocated && processStartTime(p.PID) == 0
 	})
 	switch {
@@ -67,8 +68,8 @@ func allProcs(state *protocol.GPUState) []protocol.Process {
 	return procs
 }
 
-// strays returns the processes of tasks that have no slice on this GPU. That is possible only for tasks without
-// device isolation.
+// strays returns the processes of gpupool tasks that use this GPU without an allocation on it. That is possible only
+// for tasks without device isolation.
 func (o occupancy) strays(procs []protocol.Process) (strays []driver.Stray) {
 	for _, p := range procs {
 		owner, ours := ownerOfProcess(p.PID)
@@ -97,16 +98,18 @@ func startedByUs(pid int) bool {
 	return ours
 }
 
-// ownerOfProcess returns the owner that a process, or its nearest ancestor, was started for. A task that was
-// parked holds its slices under a later epoch. Tasks without GPUs and commands under a lease have no
-// partVar, or that of the task that took the lease.
+// ownerOfProcess returns the task, epoch and member for which gpupool started a process or its nearest such ancestor.
+// The epoch may be outdated: a task that was parked and resumed holds its slices under a later one. GPUPOOL_TASK takes
+// precedence over partVar, because tasks without GPUs and commands run under a lease either lack partVar or inherit it
+// from the task that took the lease.
 func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 	for ; pid > 1; pid = parentPID(pid) {
 		name := processEnv(pid, partVar)
 		if task := processEnv(pid, "GPUPOOL_TASK"); task != "" {
 			name = task + "." + processEnv(pid, "GPUPOOL_EPOCH") + "." + cmp.Or(processEnv(pid, "GPUPOOL_MEMBER"), "0")
 		}
-		// A program can overwrite its environment, as setproctitle does, but it always descends from its shim.
+		// A process can overwrite its environment, as setproctitle does, but it always descends from its shim
+		// (gpupool's supervisor process), whose command line names the owner.
 		if _, dir, isShim := strings.Cut(proc.Read(pid, "cmdline"), "\x00__shim\x00"); isShim {
 			name = filepath.Base(dir)
 		}

@@ -128,7 +128,7 @@ func startProcess(t *testing.T, c *exec.Cmd, env ...string) (*exec.Cmd, io.Close
 
 // TestOwnProgramSurvives: a program that a task's user started by hand keeps the GPU out of the pool, and is never killed.
 func TestOwnProgramSurvives(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	m := newMock(t, "gpu 1 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	d := m.open(m.options("one"))
 	p := partOf(d, 1, d.whole(0))
@@ -163,8 +163,8 @@ func TestOwnerByDescent(t *testing.T) {
 	shim, end := startProcess(t, exec.Command("sh", "-c", "env -i cat; true", "__shim", "/data/run/7.2.1"))
 	defer shim.Wait() //nolint:errcheck // It ends with its input.
 	defer end.Close()
-	waitFor(t, "the program runs", func() bool { return len(proc.Below(shim.Process.Pid)) == 1 })
-	if got, ours := ownerOfProcess(proc.Below(shim.Process.Pid)[0]); !ours || got != (work.Owner{Task: 7, Epoch: 2, Member: 1}) {
+	waitFor(t, "the program runs", func() bool { return len(proc.ScanDescendants(shim.Process.Pid)) == 1 })
+	if got, ours := ownerOfProcess(proc.ScanDescendants(shim.Process.Pid)[0]); !ours || got != (work.Owner{Task: 7, Epoch: 2, Member: 1}) {
 		t.Errorf("the owner is %v, %t", got, ours)
 	}
 }

@@ -57,7 +57,8 @@ func (d *Driver) free(ctx context.Context, r *partRecord) error {
 	return nil
 }
 
-// tearDown destroys a part's MIG instances in reverse order. It destroys nothing while any slice is in use.
+// tearDown destroys the MIG instances of a part (one task member's allocation) in reverse order. It destroys nothing
+// while any slice is in use.
 func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 	states := map[string]*protocol.GPUState{}
 	for _, id := range r.gpuIDs() {

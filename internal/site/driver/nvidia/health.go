@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// health holds the XID errors since the last reboot. It is stored in health.json, because NVML reports an XID only
-// once and its verdict must survive a server restart.
+// health holds the XID errors since the last reboot. It is stored in health.json, because NVML reports an XID only once
+// and its verdict must survive a server restart. The JSON keys are persisted; do not rename them.
 type health struct {
 	file   string
 	Boot   string               `json:"boot"`
@@ -22,7 +22,7 @@ type health struct {
 	faults map[string][]driver.Fault
 	Counts map[int]int `json:"seen"` // by XID
 
-	unidentified error // why a GPU that NVML counts could not be identified at the start, unless it is lost
+	identifyErr error // why a GPU could not be identified at start-up; not set for a lost GPU
 }
 
 // activeXID is an XID that makes a GPU unhealthy.
@@ -33,7 +33,7 @@ type activeXID struct {
 
 const (
 	faultRetention = time.Hour
-	// xidSettleTime is how long after an XID a recovery action of "none" is not yet trusted.
+	// xidSettleTime is how long to wait after an XID before trusting NVML's report that no recovery action is needed.
 	xidSettleTime = time.Minute
 	// slowdownThreshold is how long a hardware slowdown must last to cordon a GPU.
 	slowdownThreshold = 30 * time.Second
@@ -114,8 +114,8 @@ func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
 // diagnose returns a GPU's verdict, and whether its active XID has been resolved. Driver.mu is held.
 func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool) {
 	diag.GPUID = c.UUID
-	if c.absent && h.unidentified != nil {
-		diag.escalate(gpu.VerdictCordon, "it could not be identified: "+h.unidentified.Error(), "check nvidia-smi, then restart gpupool")
+	if c.absent && h.identifyErr != nil {
+		diag.escalate(gpu.VerdictCordon, "it could not be identified: "+h.identifyErr.Error(), "check nvidia-smi, then restart gpupool")
 		return diag, false
 	}
 	if c.absent {
@@ -137,8 +137,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	case c.queryError != "" && c.lost: // nvidia-smi cannot reach it either, so a reset is not possible.
 		diag.escalate(gpu.VerdictBroken, "it does not respond: "+c.queryError, c.repairAdvice(remedyReboot))
 	case c.queryFailures >= maxQueryFailures || c.queryError != "" && c.state == nil:
-		// NVML blocks for minutes while a process pins host memory, and fails after a driver upgrade. CUDA programs
-		// run on through both.
+		// Only cordon the GPU: NVML can block for minutes while a process pins host memory, and fails after a driver
+		// upgrade, but running CUDA programs are unaffected in both cases.
 		diag.escalate(gpu.VerdictCordon, "it does not respond: "+c.queryError, "check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
 	if state := c.state; state != nil {

@@ -62,14 +62,14 @@ func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Respons
 			return protocol.Response{}, err
 		}
 		resp, err := s.call(ctx, r, h.timeoutFor(r.Op))
-		lost, ok := errors.AsType[*noResponseError](err)
+		noResponse, ok := errors.AsType[*noResponseError](err)
 		switch {
 		case err == nil && resp.Err != nil:
 			return protocol.Response{}, resp.Err
 		case err == nil:
 			h.resetBackoff()
 			return resp, nil
-		case !ok || lost.hung || protocol.Mutates(r.Op) || retried:
+		case !ok || noResponse.hung || protocol.Mutates(r.Op) || retried:
 			return protocol.Response{}, err
 		}
 	}
@@ -123,16 +123,16 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 func (h *helper) awaitRestart(ctx context.Context, old *session, d time.Duration) error {
 	timer := time.NewTimer(max(d, h.opts.Timeout))
 	defer timer.Stop()
-	gone := make(<-chan struct{})
-	start := make(<-chan time.Time)
+	exited := make(<-chan struct{})
+	backoffElapsed := make(<-chan time.Time)
 	if old != nil && !old.reaped() {
-		gone = old.exited
+		exited = old.exited
 	} else {
-		start = time.After(d)
+		backoffElapsed = time.After(d)
 	}
 	select {
-	case <-start:
-	case <-gone:
+	case <-backoffElapsed:
+	case <-exited:
 	case <-timer.C:
 		return &noResponseError{op: "a call", reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine"}
 	case <-ctx.Done():
@@ -202,8 +202,8 @@ func startSession(o Options) (*session, error) {
 	s.cmd.Stdout = s.output
 	s.cmd.Stderr = s.output
 	s.cmd.WaitDelay = time.Second
-	// Its own process group keeps the terminal's signals from the helper, which ends with its input.
-	// Pdeathsig would follow the thread that started it, which may end long before the server does.
+	// A separate process group shields the helper from terminal signals. It exits when its standard input closes.
+	// Pdeathsig is unsuitable: it fires when the parent thread exits, which may be long before the server does.
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	s.stdin, err = s.cmd.StdinPipe()
 	if err == nil {
@@ -238,14 +238,14 @@ func (s *session) readResponses(responses *os.File) {
 		s.kill(err.Error())
 	}
 	_ = s.stdin.Close()
-	why := "it exited"
+	reason := "it exited"
 	if err = s.cmd.Wait(); err != nil {
-		why += " with " + err.Error()
+		reason += " with " + err.Error()
 	}
 	if output := s.output.String(); output != "" {
-		why += ": " + output
+		reason += ": " + output
 	}
-	s.finish(why)
+	s.finish(reason)
 	close(s.exited)
 }
 
@@ -269,17 +269,17 @@ func (s *session) endReason() string {
 }
 
 // finish fails all pending and future calls. Only the first reason is kept.
-func (s *session) finish(why string) {
+func (s *session) finish(reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
-		s.reason, s.pending = why, nil
+		s.reason, s.pending = reason, nil
 		close(s.done)
 	}
 }
 
-func (s *session) kill(why string) {
-	s.finish(why)
+func (s *session) kill(reason string) {
+	s.finish(reason)
 	_ = s.cmd.Process.Kill() // It may have exited already.
 }
 
@@ -305,9 +305,9 @@ func (s *session) call(ctx context.Context, r protocol.Request, timeout time.Dur
 	case resp := <-response:
 		return resp, nil
 	case <-time.After(timeout):
-		why := fmt.Sprintf("the call did not return within %s", timeout)
-		s.kill(fmt.Sprintf("%s: %s of GPU %s", why, r.Op, r.GPU))
-		return protocol.Response{}, &noResponseError{op: r.Op, gpu: r.GPU, hung: true, reason: why}
+		reason := fmt.Sprintf("the call did not return within %s", timeout)
+		s.kill(fmt.Sprintf("%s: %s of GPU %s", reason, r.Op, r.GPU))
+		return protocol.Response{}, &noResponseError{op: r.Op, gpu: r.GPU, hung: true, reason: reason}
 	case <-s.done:
 		select { // Prefer a response that arrived just before the exit.
 		case resp := <-response:

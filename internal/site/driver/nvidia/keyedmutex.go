@@ -33,15 +33,15 @@ func (l *keyedMutex) lockOne(ctx context.Context, name string) error {
 		if l.held == nil {
 			l.held = map[string]chan struct{}{}
 		}
-		free := l.held[name]
-		if free == nil {
+		released := l.held[name]
+		if released == nil {
 			l.held[name] = make(chan struct{})
 			l.mu.Unlock()
 			return nil
 		}
 		l.mu.Unlock()
 		select {
-		case <-free:
+		case <-released:
 		case <-ctx.Done():
 			return ctx.Err()
 		}

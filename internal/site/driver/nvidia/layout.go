@@ -14,17 +14,17 @@ import (
 // started, or if gpupool may not create any. Tasks then borrow the instances that exist, and none is
 // ever created or destroyed.
 
-// usesLayout reports whether a GPU in MIG mode is limited to its existing instances. d.mu is held.
-func (d *Driver) usesLayout(c *card) bool {
+// usesStaticLayout reports whether a GPU in MIG mode is limited to its existing instances. d.mu is held.
+func (d *Driver) usesStaticLayout(c *card) bool {
 	return c.staticLayout || d.unprivileged(c) || !c.Model.HasMIG()
 }
 
 // layout lists the usable instances, as of the last query. d.mu is held.
 func (c *card) layout() gpu.Layout {
-	var placed []gpu.Placed
+	var placed []gpu.MIGInstance
 	for _, g := range c.state.GIs {
 		if p, ok := profileByID(c.Model, g.Profile); ok && g.Usable() {
-			placed = append(placed, gpu.Placed{Profile: p.Name, Start: g.Start})
+			placed = append(placed, gpu.MIGInstance{Profile: p.Name, Start: g.Start})
 		}
 	}
 	return gpu.LayoutOf(placed)
@@ -77,7 +77,7 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 	p := sliceRecord{Slice: s}
 	caps := d.capabilities(plan.card, time.Now())
 	limits := caps.Limits(plan.card.Model)
-	if largest, ok := plan.card.Model.Limited(limits).Largest(); ok && s.Mode == gpu.ModeWhole && limits.MIG == gpu.MIGOn {
+	if largest, ok := plan.card.Model.WithLimits(limits).Largest(); ok && s.Mode == gpu.ModeWhole && limits.MIG == gpu.MIGOn {
 		p.Mode = gpu.ModeMIG
 		p.Profile = largest.Name
 		p.Start = largest.Starts[0]

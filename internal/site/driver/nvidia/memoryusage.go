@@ -68,7 +68,7 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 	return slices.DeleteFunc(devices, func(d DeviceMemory) bool { return d.TotalMiB <= 0 }), nil
 }
 
-// deviceMemory adds up the processes where the driver does not report the memory in use.
+// deviceMemory builds a DeviceMemory. If usedMiB is unknown (negative), it uses the sum over the processes.
 func deviceMemory(id string, totalMiB, usedMiB int64, procs []protocol.Process) DeviceMemory {
 	d := DeviceMemory{ID: id, TotalMiB: totalMiB, UsedMiB: max(usedMiB, 0), ByPID: map[int]int64{}}
 	for _, p := range procs {

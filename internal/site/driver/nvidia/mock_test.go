@@ -26,7 +26,7 @@ type mock struct {
 // newMock takes lines of the mock's configuration, such as "gpu 2 H100-80GB".
 func newMock(t testing.TB, config ...string) *mock {
 	t.Helper()
-	m := &mock{t: t, dir: t.TempDir(), lib: filepath.Join(hosttest.Mock(t, "nvml"), "libnvidia-ml.so.1")}
+	m := &mock{t: t, dir: t.TempDir(), lib: filepath.Join(hosttest.BuildMock(t, "nvml"), "libnvidia-ml.so.1")}
 	m.config = strings.Join(config, "\n")
 	m.write("config", m.config)
 	return m

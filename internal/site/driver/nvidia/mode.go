@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// setMode brings a GPU into the MIG mode that a slice needs. If that fails, the mode is reported as
-// fixed from then on, so the next attempt is planned for the mode that the GPU is in.
+// setMode enables or disables MIG on a GPU. If that fails, the mode is reported as unchangeable for a back-off period,
+// so that the scheduler plans its next attempt for the GPU's current mode.
 func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	if plan.state.MIG == mig || !plan.card.info.HasMIG {
 		return nil
@@ -21,7 +21,7 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	if mig {
 		verb, flag = "enable", 1
 	}
-	if plan.card.Model.SlowMode {
+	if plan.card.Model.MIGChangeNeedsReset {
 		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
 			verb, plan.card.UUID, plan.card.Model.Arch, plan.card.info.Index, flag)
 	}
@@ -32,18 +32,18 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 		if mig {
 			plan.card.migLastUsed = time.Now()
 		}
-		return d.modeChanged(ctx, plan.card, mig)
+		return d.refreshAfterModeChange(ctx, plan.card, mig)
 	}
-	why := err.Error()
+	reason := err.Error()
 	switch {
 	case isNVMLError(err, protocol.InUse):
-		why = "another program has the GPU open, such as DCGM or a desktop (gpupool doctor lists them)"
+		reason = "another program has the GPU open, such as DCGM or a desktop (gpupool doctor lists them)"
 	case isNVMLError(err, protocol.ResetRequired):
-		why = "on this machine that needs a GPU reset, which gpupool never does"
+		reason = "on this machine that needs a GPU reset, which gpupool never does"
 	}
-	d.noteMIGFailure(plan.card, migFailure{reason: "changing the MIG mode failed: " + why}, err)
+	d.noteMIGFailure(plan.card, migFailure{reason: "changing the MIG mode failed: " + reason}, err)
 	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
-		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, plan.card.UUID, why)
+		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, plan.card.UUID, reason)
 	}
 	return err
 }
@@ -51,8 +51,9 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 // migLinger is how long MIG stays on after the last slice, so that a series of small tasks changes the mode once.
 const migLinger = time.Minute
 
-// restoreMode disables MIG on an empty GPU where gpupool enabled it, and returns the GPU's state. A monitoring agent
-// that opens the GPU later would prevent that, and so block tasks that need several GPUs.
+// restoreMode disables MIG on a GPU where gpupool enabled it, once the GPU has been empty for migLinger, and returns
+// the GPU's state. It does not wait until a task needs that: by then a monitoring agent may have opened the GPU, which
+// prevents the change and so blocks multi-GPU tasks.
 func (d *Driver) restoreMode(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
 	plan := &gpuPlan{card: c, state: state}
 	switch {
@@ -72,8 +73,8 @@ func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error 
 	id := plan.card.UUID
 	_, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: mig})
 	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) { // the mode is now pending, and would change at the next reset
-		if _, undo := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: plan.state.MIG}); undo != nil {
-			d.opts.Log.Warn("cannot revert a pending MIG mode", "gpu", id, "err", undo)
+		if _, revertErr := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: plan.state.MIG}); revertErr != nil {
+			d.opts.Log.Warn("cannot revert a pending MIG mode", "gpu", id, "err", revertErr)
 		}
 	}
 	if err != nil {
@@ -92,8 +93,8 @@ func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error 
 	return nil
 }
 
-// modeChanged runs the queries that work in only one mode: MIG profiles with MIG on, NVLink peers with MIG off.
-func (d *Driver) modeChanged(ctx context.Context, c *card, mig bool) error {
+// refreshAfterModeChange runs the queries that work in only one mode: MIG profiles with MIG on, NVLink peers with MIG off.
+func (d *Driver) refreshAfterModeChange(ctx context.Context, c *card, mig bool) error {
 	if !mig {
 		d.learnPeers(ctx, c)
 		return nil
@@ -108,8 +109,8 @@ func (d *Driver) modeChanged(ctx context.Context, c *card, mig bool) error {
 	return nil
 }
 
-// checkProfile refuses an instance that was planned from the built-in table, if the profiles that the
-// driver has listed since do not allow it.
+// checkProfile checks a planned MIG instance against the GPU's current profiles. The plan may rest on the built-in
+// table, while NVML reported different profiles once MIG was enabled.
 func (plan *gpuPlan) checkProfile(p *sliceRecord) error {
 	if !p.isMIG() {
 		return nil

@@ -26,9 +26,9 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 		m.Arch = known.Arch
 		m.SMs = known.SMs
 		m.MinDriver = known.MinDriver
-		m.SlowMode = known.SlowMode
+		m.MIGChangeNeedsReset = known.MIGChangeNeedsReset
 	}
-	m.SlowMode = m.SlowMode || m.Arch == "Ampere"
+	m.MIGChangeNeedsReset = m.MIGChangeNeedsReset || m.Arch == "Ampere"
 	if !g.HasMIG {
 		return m, true, m.Validate()
 	}
@@ -60,8 +60,8 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 	return m, fromNVML, m.Validate()
 }
 
-// withDefaultPlacements gives profiles the placements that the boards in NVIDIA's MIG user guide have: memory
-// comes in a power of two of equal units, and an instance starts at a multiple of its size.
+// withDefaultPlacements adds placements by the rule that the GPUs in NVIDIA's MIG user guide follow: memory is divided
+// into 2^n equal units, and an instance starts at a multiple of its size.
 func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 	ps = slices.Clone(ps)
 	full := slices.MaxFunc(ps, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) })
@@ -76,7 +76,7 @@ func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 }
 
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
-	q := gpu.Profile{Name: profileName(g, p), ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
+	q := gpu.Profile{Name: profileName(g, p), ID: p.ID, Compute: p.Compute, Max: p.MaxInstances, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
 	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}

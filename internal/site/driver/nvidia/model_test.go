@@ -24,8 +24,8 @@ func TestModelFromNodeLabels(t *testing.T) {
 
 func TestUnknownModelWithoutPlacements(t *testing.T) {
 	m, fromNVML, err := modelOf(protocol.GPUInfo{Name: "X1", MemoryMiB: 24576, HasMIG: true}, []protocol.Profile{
-		{Name: "MIG half", ID: 5, Compute: 2, Max: 2, MemoryMiB: 12000},
-		{ID: 0, Compute: 4, Max: 1, MemoryMiB: 24000},
+		{Name: "MIG half", ID: 5, Compute: 2, MaxInstances: 2, MemoryMiB: 12000},
+		{ID: 0, Compute: 4, MaxInstances: 1, MemoryMiB: 24000},
 	})
 	if half, _ := m.Profile("half"); err != nil || fromNVML || !slices.Equal(half.Starts, []int{0, 2}) {
 		t.Errorf("got %+v, %t, %v", m, fromNVML, err)

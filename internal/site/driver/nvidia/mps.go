@@ -25,18 +25,18 @@ type MPS struct {
 	Off     bool   // use time-slicing even if MPS is available
 	Program string // default nvidia-cuda-mps-control, from PATH
 	Dir     string // for pipes and logs, searchable by all users; default below Options.Dir
-	// PrivateShm gives each daemon a /dev/shm of its own, where all clients run in containers. Otherwise
-	// daemons use the host's, which containers that are clients must then mount.
+	// PrivateShm gives each daemon its own /dev/shm. Set it only if all MPS clients run in containers. Otherwise
+	// daemons use the host's /dev/shm, which client containers must then mount.
 	PrivateShm bool
 }
 
 // mpsManager manages one MPS control daemon for each shared GPU. Like their clients, they outlive the server.
 type mpsManager struct {
-	program    string // empty if MPS is unavailable
-	missing    string // why it is unavailable
-	dir        string
-	privateShm bool // MPS.PrivateShm
-	log        *slog.Logger
+	program           string // empty if MPS is unavailable
+	unavailableReason string // why MPS is unavailable
+	dir               string
+	privateShm        bool // MPS.PrivateShm
+	log               *slog.Logger
 
 	mu      sync.Mutex
 	running map[string]mpsDaemon // by GPU
@@ -63,9 +63,9 @@ func openMPS(o MPS, dir string, log *slog.Logger) (*mpsManager, error) {
 	o.Program = cmp.Or(o.Program, "nvidia-cuda-mps-control")
 	switch path, err := exec.LookPath(o.Program); {
 	case o.Off:
-		m.missing = "nvidia.sharing is time-slices"
+		m.unavailableReason = "nvidia.sharing is time-slices"
 	case err != nil:
-		m.missing = filepath.Base(o.Program) + " is not installed"
+		m.unavailableReason = filepath.Base(o.Program) + " is not installed"
 		log.Info("fractional GPUs are time-sliced, without MPS's limits on memory and compute", "why", err)
 	default:
 		m.program = path
@@ -159,8 +159,8 @@ func (m *mpsManager) ensureRunning(ctx context.Context, gpuID string) error {
 	return m.awaitReady(ctx, p)
 }
 
-// command returns the daemon's command, and the directory that it will see as /dev/shm. shm is that of its
-// predecessor, which running containers have mounted.
+// command returns the daemon's command, and the directory that the daemon will see as /dev/shm. If shm is not empty, it
+// is the previous daemon's directory, and is reused because running containers have mounted it.
 func (m *mpsManager) command(shm string) (*exec.Cmd, string, error) {
 	if !m.privateShm {
 		return exec.Command(m.program, "-f"), "", nil //nolint:noctx // it outlives the call, and this process
@@ -182,8 +182,8 @@ func (m *mpsManager) command(shm string) (*exec.Cmd, string, error) {
 // shmVar records a daemon's private /dev/shm in its environment, for findOrphan.
 const shmVar = "GPUPOOL_MPS_SHM"
 
-// findOrphan finds a daemon that was started just before the server crashed. It goes by the process table,
-// because version 535 writes no pid file in the foreground.
+// findOrphan finds an unrecorded daemon, started just before the server crashed. It scans the process table, because
+// the daemon of driver 535 writes no pid file when it runs in the foreground.
 func (m *mpsManager) findOrphan(gpuID string) (mpsDaemon, bool) {
 	for _, pid := range proc.All() {
 		if !strings.HasSuffix(proc.Read(pid, "cmdline"), filepath.Base(m.program)+"\x00-f\x00") {
@@ -263,8 +263,8 @@ func (m *mpsManager) stop(gpuID string) {
 	}
 }
 
-// grant adds a part's MPS settings to a. A process can connect to only one daemon, so a part with shares on
-// several GPUs is time-sliced instead.
+// grant adds to a the MPS settings of a part (one task member's allocation). A process can connect to only one daemon,
+// so a part with shares on several GPUs is time-sliced instead.
 func (m *mpsManager) grant(a *driver.Access, r *partRecord) {
 	if !m.enabled() || r.TimeSliced || len(r.gpuIDs()) != 1 {
 		return

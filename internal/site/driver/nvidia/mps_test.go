@@ -64,8 +64,8 @@ func TestRealMPS(t *testing.T) {
 
 // TestMPSPrivateShm: where all clients are containers, they get the daemon's /dev/shm, which is not the host's.
 func TestMPSPrivateShm(t *testing.T) {
-	hosttest.Root(t, "give a daemon a mount namespace")
-	hosttest.Networks(t)
+	hosttest.RequireRoot(t, "give a daemon a mount namespace")
+	hosttest.RequireNetNamespaces(t)
 	o := mpsOptions(t)
 	o.Root, o.MPS.PrivateShm = fakeTree(t), true
 	d := openSim(t, newSim("H100-80GB", 1), o)

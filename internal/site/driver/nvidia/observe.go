@@ -24,13 +24,13 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	if err != nil && ctx.Err() == nil {
 		d.opts.Log.Warn("cannot read XID events", "err", err)
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, k := range d.hostGPUs() {
 		if c := d.card(k.UUID); !c.absent {
-			all.Go(func() { d.pollGPU(ctx, c) })
+			wg.Go(func() { d.pollGPU(ctx, c) })
 		}
 	}
-	all.Wait()
+	wg.Wait()
 	if err := ctx.Err(); err != nil {
 		return driver.Inventory{}, err
 	}
@@ -61,15 +61,15 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 	if ctx.Err() != nil {
 		return
 	}
-	why := ""
+	cordonReason := ""
 	if err == nil {
 		if c.state != nil && c.state.MIG != state.MIG { // an administrator changed it
-			if err := d.modeChanged(ctx, c, state.MIG); err != nil {
+			if err := d.refreshAfterModeChange(ctx, c, state.MIG); err != nil {
 				d.opts.Log.Error("cannot follow a change of MIG mode", "gpu", c.UUID, "err", err)
 			}
 		}
 		state = d.restoreMode(ctx, c, state)
-		why = d.reconcile(ctx, c, state)
+		cordonReason = d.reconcile(ctx, c, state)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -78,7 +78,7 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 		c.queryError = err.Error()
 		c.lost = isNVMLError(err, protocol.GPULost)
 		c.queryFailures++
-		if c.lost { // That error comes at once, so there is no need to back off.
+		if c.lost { // Queries of a lost GPU fail immediately, so there is no need to back off.
 			c.queryFailures = max(c.queryFailures, maxQueryFailures)
 		} else if c.queryFailures >= maxQueryFailures {
 			c.nextQuery = now.Add(queryBackoff)
@@ -89,7 +89,7 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 	c.queryError = ""
 	c.nextQuery = time.Time{}
 	c.state = state
-	c.cordonReason = why
+	c.cordonReason = cordonReason
 	if state.Clocks&slowdownMask == 0 {
 		c.slowdownSince = time.Time{}
 	} else if c.slowdownSince.IsZero() {
@@ -97,8 +97,8 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 	}
 }
 
-// reconcile drops parts whose instances are gone and restarts a dead MPS daemon. It returns the reason to cordon the
-// GPU, or "". The GPU's lock is held.
+// reconcile drops the allocations (parts) whose MIG instances are gone, and restarts a dead MPS daemon. It returns the
+// reason to cordon the GPU, or "". The GPU's lock is held.
 func (d *Driver) reconcile(ctx context.Context, c *card, state *protocol.GPUState) (cordonReason string) {
 	id := c.UUID
 	for _, r := range d.parts.onGPU(id).parts {
@@ -128,14 +128,14 @@ func (d *Driver) reconcile(ctx context.Context, c *card, state *protocol.GPUStat
 	return cordonReason
 }
 
-// checkInstances returns the reason to cordon a GPU on which MIG instances have appeared while gpupool
+// checkInstances returns a reason to cordon the GPU if something else has created MIG instances on it while gpupool
 // manages it, or "".
 func (d *Driver) checkInstances(c *card, state *protocol.GPUState) string {
 	foreign := d.parts.onGPU(c.UUID).countForeign(state)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.staticLayout = c.staticLayout && foreign > 0
-	if foreign == 0 || state.Unprivileged || d.usesLayout(c) {
+	if foreign == 0 || state.Unprivileged || d.usesStaticLayout(c) {
 		return ""
 	}
 	return fmt.Sprintf("it has MIG instances that gpupool did not make (%d): destroy them, or restart gpupool to use them as they are", foreign)
@@ -159,7 +159,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		caps := d.capabilities(c, now)
 		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: k.UUID, Model: c.Model.Key, NVLink: domains[k.UUID], Capabilities: caps})
 		if !slices.ContainsFunc(inv.Models, func(m gpu.Model) bool { return m.Key == c.Model.Key }) {
-			inv.Models = append(inv.Models, d.announce(c.Model.Key, parts))
+			inv.Models = append(inv.Models, d.modelToReport(c.Model.Key, parts))
 		}
 		diag, resolved := d.health.diagnose(c, now)
 		if c.cordonReason != "" {
@@ -203,17 +203,17 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	return inv, nil
 }
 
-// announce returns the model to report for a key. The scheduler takes no new geometry while tasks run on
-// the model, so the last one is repeated until they have ended. d.mu is held.
-func (d *Driver) announce(key string, parts []*partRecord) gpu.Model {
-	last, announced := d.announced[key]
+// modelToReport returns the GPU model to report for a key. The scheduler does not accept a new MIG geometry while tasks
+// run on GPUs of that model, so the previously reported model is returned until they have ended. d.mu is held.
+func (d *Driver) modelToReport(key string, parts []*partRecord) gpu.Model {
+	last, announced := d.reportedModels[key]
 	for _, r := range parts {
 		if announced && slices.ContainsFunc(r.gpuIDs(), func(id string) bool { return d.cards[id] != nil && d.cards[id].Model.Key == key }) {
 			return last
 		}
 	}
-	d.announced[key] = d.modelByKey(key)
-	return d.announced[key]
+	d.reportedModels[key] = d.modelByKey(key)
+	return d.reportedModels[key]
 }
 
 // modelByKey returns the model with a key, preferring a geometry that comes from NVML. d.mu is held.

@@ -16,8 +16,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// partTable holds the record of each part. A change becomes visible only once it is on disk. Callers clone a
-// record before they modify it. Its lock may be taken under Driver.mu.
+// partTable holds the record of each part: the GPU slices allocated to one task member, its owner. A change becomes
+// visible only once it is on disk. Callers clone a record before they modify it. The table's lock may be taken while
+// Driver.mu is held.
 type partTable struct {
 	dir string // Options.Dir
 
@@ -51,7 +52,7 @@ func (t *partTable) put(r *partRecord) error {
 	return nil
 }
 
-// remove deletes a record. A part that has been reported as free must not come back after a crash.
+// remove deletes a record and syncs its directory, so that a freed part cannot reappear after a crash.
 func (t *partTable) remove(o work.Owner) error {
 	name := recordFile(t.dir, o)
 	err := os.Remove(name)
@@ -103,7 +104,7 @@ func (t *partTable) onGPU(gpuID string) occupancy {
 	return o
 }
 
-// occupancy is a snapshot of the parts on one GPU. It stays true while that GPU's lock is held.
+// occupancy is a snapshot of the parts on one GPU. It remains valid while that GPU's lock is held.
 type occupancy struct {
 	gpuID  string
 	parts  []*partRecord // sorted by owner
@@ -142,7 +143,7 @@ func (o occupancy) hasOwnInstance() bool {
 
 func (p ownedSlice) usesMPS() bool { return p.Mode == gpu.ModeShared && !p.part.TimeSliced }
 
-// needsMPS reports whether a share is a client of the GPU's MPS daemon, where there is one.
+// needsMPS reports whether any share on the GPU should use MPS. It does not check that MPS is available.
 func (o occupancy) needsMPS() bool { return slices.ContainsFunc(o.slices, ownedSlice.usesMPS) }
 
 // mpsServesOtherUser reports whether another Unix user shares the GPU through MPS. MPS serves one user at

@@ -13,7 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// gpuPlan tracks the capacity of one GPU while a part is planned, from NVML's state and the other parts' records.
+// gpuPlan tracks the capacity of one GPU while a new part (one task member's GPU slices) is planned. It is built from
+// NVML's state and the other parts' records.
 type gpuPlan struct {
 	card        *card
 	state       *protocol.GPUState
@@ -22,10 +23,10 @@ type gpuPlan struct {
 	sharedMilli int   // total compute of the shares
 	sharedMiB   int64 // total memory of the shares
 	shares      int
-	planned     []gpu.Placed           // this part's instances
+	planned     []gpu.MIGInstance      // this part's instances
 	existing    []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
-	borrowed []int // IDs of the allocated instances of a static layout
+	borrowed []int // IDs of the pre-existing instances (see layout.go) that tasks hold
 }
 
 // newGPUPlans queries the GPUs of a part and returns their plans by UUID. The owner's current slices count as free.
@@ -143,7 +144,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
 	p := m.Profiles[i]
-	compute, same := p.Compute, 1
+	compute, sameProfile := p.Compute, 1
 	addNeighbor := func(name string, id, start, units int) error {
 		if start < s.Start+p.Units && s.Start < start+units {
 			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
@@ -152,7 +153,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 			compute += q.Compute
 		}
 		if id == p.ID {
-			same++
+			sameProfile++
 		}
 		return nil
 	}
@@ -167,10 +168,10 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 			return err
 		}
 	}
-	if compute > m.Slices || same > p.Max {
+	if compute > m.Slices || sameProfile > p.Max {
 		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
-	plan.planned = append(plan.planned, gpu.Placed{Profile: p.Name, Start: s.Start})
+	plan.planned = append(plan.planned, gpu.MIGInstance{Profile: p.Name, Start: s.Start})
 	return nil
 }
 

@@ -270,7 +270,7 @@ func TestModels(t *testing.T) {
 		}
 	}
 	h100 := protocol.GPUInfo{Name: "NVIDIA H100 80GB HBM3", MemoryMiB: 81559, HasMIG: true}
-	good := protocol.Profile{ID: 19, Compute: 1, Max: 7, MemoryMiB: 9984, Placements: []protocol.Placement{{Start: 0, Size: 1}, {Start: 1, Size: 1}}}
+	good := protocol.Profile{ID: 19, Compute: 1, MaxInstances: 7, MemoryMiB: 9984, Placements: []protocol.Placement{{Start: 0, Size: 1}, {Start: 1, Size: 1}}}
 	m, _, err := modelOf(h100, []protocol.Profile{good})
 	if err != nil || m.Profiles[0].Name != "1g.10gb" {
 		t.Errorf("an older driver's profile is %+v, %v", m, err)

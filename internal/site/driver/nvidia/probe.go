@@ -22,7 +22,7 @@ type ProbedGPU struct {
 	Name, UUID      string
 	Model           gpu.Model
 	HasMIG          bool
-	MIG, MIGPending bool   // in force, and after the next reset
+	MIG, MIGPending bool   // the current MIG mode, and the mode after the next reset
 	Instances       int    // GPU instances that exist
 	Recovery        string // NVML's recovery action, such as none or drain_and_reset; empty if not reported
 	Fabric          string // why it has not joined its NVLink fabric; "" if it has, or has none

@@ -53,7 +53,7 @@ func procValue(root, file, key string) (string, error) {
 // lacksSysAdmin reports whether this process is known to lack CAP_SYS_ADMIN, which a change of MIG mode needs.
 func lacksSysAdmin(root string) bool {
 	const capSysAdmin = 21
-	hex, _ := procValue(root, "/proc/self/status", "CapEff:") // without it nothing is known
+	hex, _ := procValue(root, "/proc/self/status", "CapEff:") // On error, the parse below fails and the result is false.
 	caps, err := strconv.ParseUint(hex, 16, 64)
 	return err == nil && caps>>capSysAdmin&1 == 0
 }

@@ -15,10 +15,10 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 	}
 	state := resp.State
 	if d.wsl { // NVML cannot list processes under WSL2 (CUDA on WSL user guide).
-		state.Procs, state.NoProcs = nil, whyWSL
+		state.Procs, state.ProcsError = nil, whyWSL
 	}
 	dropIgnoredProcesses(state, d.opts.Ignore)
-	if state.NoMemory != "" && state.NoProcs == "" {
+	if state.MemoryUsageError != "" && state.ProcsError == "" {
 		state.UsedMiB = totalUsedMiB(state.Procs)
 	}
 	d.mu.Lock()
@@ -27,12 +27,12 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 	return state, nil
 }
 
-// findInstance returns the MIG instance of a slice, or nil. If its IDs were never recorded, as after a crash, that is the
-// instance at the planned placement, unless it predates the plan.
+// findInstance returns the MIG instance of a slice, or nil. If the instance's IDs were never recorded, as after a
+// crash, it returns the instance at the planned placement, unless that existed before the plan was made.
 func (r *partRecord) findInstance(p *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
 	for i := range state.GIs {
 		g := &state.GIs[i]
-		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID { // see locateInstances
+		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID { // A borrowed instance's Start may be inferred (see locateInstances).
 			continue
 		}
 		if p.Resolved && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 || slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {

@@ -123,16 +123,16 @@ func writeRawQueries(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 	}
 	for _, a := range answers {
 		call := strings.TrimSuffix(a.Call, "_v2")
-		if !succeeded[call] && !followsFromMode(a, c.state.MIG) {
-			succeeded[call] = true // one line is enough
+		if !succeeded[call] && !causedByMIGMode(a, c.state.MIG) {
+			succeeded[call] = true // Write only one fail line per function.
 			fmt.Fprintf(b, "fail %s %s 0 %d\n", call, returnName(a.Code), c.info.Index)
 		}
 	}
 }
 
-// followsFromMode reports whether a failure is due to the MIG mode. The mock derives those itself, and
-// a fail line would outlast a change of the mode.
-func followsFromMode(a protocol.RawQuery, mig bool) bool {
+// causedByMIGMode reports whether a query failed because of the current MIG mode. Such failures get no fail line: the
+// mock simulates them itself, and a fail line would still apply after the mode changes.
+func causedByMIGMode(a protocol.RawQuery, mig bool) bool {
 	if mig {
 		return slices.Contains([]string{"nvmlDeviceGetUtilizationRates", "nvmlDeviceGetRemappedRows", "nvmlDeviceGetP2PStatus"}, a.Call) ||
 			a.Code == protocol.NoPermission && (strings.HasPrefix(a.Call, "nvmlDeviceGetMemoryInfo") || a.Call == "nvmlDeviceGetComputeRunningProcesses")

@@ -125,7 +125,7 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		return out, nil
 	case protocol.OpProfiles:
 		for _, p := range g.model.Profiles {
-			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
+			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, MaxInstances: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
 			for _, st := range p.Starts {
 				if g.alwaysListPlacements || g.MIG {
 					x.Placements = append(x.Placements, protocol.Placement{Start: st, Size: p.Units})
@@ -172,12 +172,12 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 		case i < 0 || g.model.Profiles[i].Units != r.Size || !slices.Contains(g.model.Profiles[i].Starts, r.Start):
 			return out, nvmlError(r.Op, protocol.InvalidArgument)
 		}
-		var placed []gpu.Placed
+		var placed []gpu.MIGInstance
 		for _, x := range append(slices.Clone(g.GIs), protocol.GPUInstance{Profile: r.Profile, Start: r.Start}) {
 			j := slices.IndexFunc(g.model.Profiles, func(p gpu.Profile) bool { return p.ID == x.Profile })
-			placed = append(placed, gpu.Placed{Profile: g.model.Profiles[j].Name, Start: x.Start})
+			placed = append(placed, gpu.MIGInstance{Profile: g.model.Profiles[j].Name, Start: x.Start})
 		}
-		if gpu.NewGeometry(g.model).Legal(placed) != "" {
+		if gpu.NewGeometry(g.model).LayoutViolation(placed) != "" {
 			return out, nvmlError(r.Op, protocol.InsufficientResources)
 		}
 		g.nextGI++

@@ -15,7 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// partState is the lifecycle state of a part.
+// partState is the lifecycle state of a part: the GPU slices allocated to one task member. The values are persisted; do
+// not change them.
 type partState string
 
 const (
@@ -24,7 +25,8 @@ const (
 	partFreeing  partState = "freeing"  // stored before anything is destroyed
 )
 
-// partRecord is the write-ahead record of a part. Recovery compares it with NVML's state.
+// partRecord is the write-ahead record of a part. Recovery compares it with NVML's state. Its JSON keys, and those of
+// sliceRecord, are persisted; do not rename them.
 type partRecord struct {
 	Owner      work.Owner    `json:"owner"`
 	Tenant     string        `json:"tenant"`
@@ -50,7 +52,7 @@ type sliceRecord struct {
 	CI        int    `json:"ci,omitempty"`
 	UUID      string `json:"uuid,omitempty"`
 	Whole     bool   `json:"whole,omitempty"`    // a whole GPU was requested, and this is its largest instance
-	Borrowed  bool   `json:"borrowed,omitempty"` // the instance belongs to a static layout, and outlives the part
+	Borrowed  bool   `json:"borrowed,omitempty"` // the instance already existed (see layout.go), and Free leaves it
 }
 
 // requested returns the slice as it was passed to Carve.
@@ -109,7 +111,7 @@ func removeTempFiles(dir string) error {
 		return err
 	}
 	defer d.Close()
-	if alone := syscall.Flock(int(d.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil; !alone {
+	if locked := syscall.Flock(int(d.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil; !locked {
 		return nil
 	}
 	names, err := filepath.Glob(filepath.Join(dir, ".*.json-*"))

@@ -47,7 +47,7 @@ func TestSymbolsOfRealLibraries(t *testing.T) {
 func TestRealLibraryWithoutGPU(t *testing.T) {
 	hosttest.Long(t)
 	if exists("", "/proc/driver/nvidia/version") {
-		hosttest.Optional(t, "this machine has an NVIDIA driver")
+		hosttest.SkipOptional(t, "this machine has an NVIDIA driver")
 	}
 	for _, branch := range []string{"535", "550"} {
 		o := options(t, "one")

@@ -20,11 +20,11 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	fromDCGM := readDCGM(ctx, d.opts.DCGM, d.opts.Log)
 	gpus := d.hostGPUs()
 	byGPU := make([][]driver.Sample, len(gpus))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, k := range gpus {
-		all.Go(func() { byGPU[i] = d.sampleGPU(ctx, d.card(k.UUID), fromDCGM) })
+		wg.Go(func() { byGPU[i] = d.sampleGPU(ctx, d.card(k.UUID), fromDCGM) })
 	}
-	all.Wait()
+	wg.Wait()
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 	defer release()
 	held := d.parts.onGPU(id)
 	if len(held.parts) == 0 {
-		return held.sampleUnheld(c)
+		return held.sampleUnallocated(c)
 	}
 	var state *protocol.GPUState
 	if !c.absent && !time.Now().Before(c.nextQuery) {
@@ -76,9 +76,9 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 	return out
 }
 
-// sampleUnheld reports the strays on a GPU that no task holds, as of the last Observe, in a sample without
-// an owner.
-func (o occupancy) sampleUnheld(c *card) []driver.Sample {
+// sampleUnallocated handles a GPU that no task holds. If the last Observe found strays on it (processes of tasks that
+// use a GPU they were not allocated), it returns one ownerless sample that lists them.
+func (o occupancy) sampleUnallocated(c *card) []driver.Sample {
 	if c.state == nil {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (o occupancy) measure(s *driver.Sample, p ownedSlice, state *protocol.GPUSt
 		o.measureShare(s, p, state, utilization(protocol.WholeGPU))
 	case gpu.ModeFree:
 	}
-	if state.NoProcs == "" {
+	if state.ProcsError == "" {
 		return
 	}
 	s.Procs = -1
@@ -129,8 +129,8 @@ func (o occupancy) measure(s *driver.Sample, p ownedSlice, state *protocol.GPUSt
 	}
 }
 
-// discountStrays takes other tasks' processes out of the sample of an exclusive slice. Its compute cannot
-// be split between them.
+// discountStrays removes other tasks' processes from the sample of an exclusive slice. Utilization cannot be attributed
+// to individual processes, so it becomes unknown.
 func (o occupancy) discountStrays(s *driver.Sample, procs []protocol.Process) {
 	s.Strays = o.strays(procs)
 	if len(s.Strays) > 0 {
@@ -170,8 +170,8 @@ func totalUsedMiB(procs []protocol.Process) (sum int64) {
 	return sum
 }
 
-// procsOf filters a GPU's processes by owner. If that is the only holder, processes that gpupool did not start
-// count too, because the client of a lease starts its own.
+// procsOf returns the processes on the GPU that belong to holder. If the GPU has no other holder, processes that
+// gpupool did not start count too, because an external program that leases GPUs starts its own processes.
 func (o occupancy) procsOf(holder work.Owner, all []protocol.Process) (out []protocol.Process) {
 	if len(o.parts) <= 1 {
 		return withoutStrays(holder, all)

@@ -30,9 +30,9 @@ func (p *Plane) Call(ctx context.Context, method, path string, body any) ([]byte
 			return nil, err
 		}
 	}
-	for again := false; ; again = true {
+	for isRetry := false; ; isRetry = true {
 		out, code, err := p.callOnce(ctx, method, path, in)
-		if again && method == http.MethodPost && code == http.StatusConflict { // The first attempt has created it.
+		if isRetry && method == http.MethodPost && code == http.StatusConflict { // The first attempt has created it.
 			return out, nil
 		}
 		if code != 0 && code < http.StatusInternalServerError {
@@ -63,18 +63,18 @@ func (p *Plane) send(ctx context.Context, method, url string, body []byte) (*htt
 
 // callOnce makes one request to the API server. code is 0 if there was no response.
 func (p *Plane) callOnce(ctx context.Context, method, path string, body []byte) (out []byte, code int, err error) {
-	answer, err := p.send(ctx, method, "https://"+p.Address()+path, body)
+	resp, err := p.send(ctx, method, "https://"+p.Address()+path, body)
 	if err != nil {
 		return nil, 0, err
 	}
-	defer answer.Body.Close()
-	if out, err = io.ReadAll(answer.Body); err != nil {
+	defer resp.Body.Close()
+	if out, err = io.ReadAll(resp.Body); err != nil {
 		return nil, 0, err
 	}
-	if answer.StatusCode >= http.StatusBadRequest {
-		err = fmt.Errorf("%s %s: %s: %s", method, path, answer.Status, out)
+	if resp.StatusCode >= http.StatusBadRequest {
+		err = fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, out)
 	}
-	return out, answer.StatusCode, err
+	return out, resp.StatusCode, err
 }
 
 func newHTTPClient(dial func(ctx context.Context, addr string) (net.Conn, error)) *http.Client {
@@ -86,9 +86,9 @@ func newHTTPClient(dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // Apply creates the objects in YAML files, as kubectl create does.
-func (p *Plane) Apply(ctx context.Context, in fs.FS, files ...string) error {
+func (p *Plane) Apply(ctx context.Context, fsys fs.FS, files ...string) error {
 	for _, file := range files {
-		text, err := fs.ReadFile(in, file)
+		text, err := fs.ReadFile(fsys, file)
 		if err != nil {
 			return err
 		}
@@ -108,9 +108,9 @@ func (p *Plane) Apply(ctx context.Context, in fs.FS, files ...string) error {
 	return nil
 }
 
-// Watch calls f for each change of the objects at a path, until f has seen enough. Existing objects
-// come first, and again when the API server ends a watch, as it does with one that lags.
-func (p *Plane) Watch(ctx context.Context, path string, f func(object json.RawMessage) (enough bool, err error)) error {
+// Watch calls f for each change of the objects at a path, until f returns true or an error. Existing objects are
+// delivered first, and again whenever the API server ends the watch, as it does if the client lags.
+func (p *Plane) Watch(ctx context.Context, path string, f func(object json.RawMessage) (done bool, err error)) error {
 	for {
 		if err := p.watch(ctx, path, f); ctx.Err() != nil || !errors.Is(err, io.EOF) {
 			return err
@@ -118,17 +118,17 @@ func (p *Plane) Watch(ctx context.Context, path string, f func(object json.RawMe
 	}
 }
 
-func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMessage) (enough bool, err error)) error {
+func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMessage) (done bool, err error)) error {
 	query := "?watch=true"
 	if strings.Contains(path, "?") {
 		query = "&watch=true"
 	}
-	answer, err := p.send(ctx, http.MethodGet, "https://"+p.Address()+path+query, nil)
+	resp, err := p.send(ctx, http.MethodGet, "https://"+p.Address()+path+query, nil)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	for d := json.NewDecoder(answer.Body); ; {
+	defer resp.Body.Close()
+	for d := json.NewDecoder(resp.Body); ; {
 		var change struct {
 			Type   string
 			Object json.RawMessage
@@ -140,7 +140,7 @@ func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMe
 		if err != nil {
 			return fmt.Errorf("what becomes of %s is not told any more: %w", path, errors.Join(ctx.Err(), err))
 		}
-		if enough, err := f(change.Object); enough || err != nil {
+		if done, err := f(change.Object); done || err != nil {
 			return err
 		}
 	}
@@ -153,7 +153,7 @@ func (p *Plane) Create(ctx context.Context, x map[string]any) error {
 	if !strings.Contains(version, "/") {
 		path = "/api/" + version
 	}
-	if m, is := x["metadata"].(map[string]any); is && m["namespace"] != nil {
+	if m, ok := x["metadata"].(map[string]any); ok && m["namespace"] != nil {
 		path += "/namespaces/" + fmt.Sprint(m["namespace"])
 	}
 	plural, _ := meta.UnsafeGuessKindToResource(schema.GroupVersionKind{Kind: kind})
@@ -161,20 +161,20 @@ func (p *Plane) Create(ctx context.Context, x map[string]any) error {
 	return err
 }
 
-// As writes a kubeconfig for a service account, and returns its path.
-func (p *Plane) As(ctx context.Context, namespace, account string) (string, error) {
+// ServiceAccountKubeconfig writes a kubeconfig for a service account, and returns its path.
+func (p *Plane) ServiceAccountKubeconfig(ctx context.Context, namespace, account string) (string, error) {
 	text, err := p.Call(ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/serviceaccounts/"+account+"/token", map[string]any{
 		"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": map[string]any{},
 	})
 	if err != nil {
 		return "", err
 	}
-	var answer struct{ Status struct{ Token string } }
-	if err := json.Unmarshal(text, &answer); err != nil {
+	var resp struct{ Status struct{ Token string } }
+	if err := json.Unmarshal(text, &resp); err != nil {
 		return "", err
 	}
 	file := p.file(account + ".kubeconfig")
-	return file, os.WriteFile(file, []byte(p.kubeconfig(answer.Status.Token, namespace)), 0o600)
+	return file, os.WriteFile(file, []byte(p.kubeconfig(resp.Status.Token, namespace)), 0o600)
 }
 
 // kubeconfig returns the configuration of a client that authenticates with a token.
@@ -188,8 +188,8 @@ current-context: lab
 `, p.ports[APIServer], token, namespace)
 }
 
-// Publish creates the ResourceSlice that NVIDIA's DRA driver would publish for a simulated node.
-func (p *Plane) Publish(ctx context.Context, node string, gpus int) error {
+// PublishResourceSlice creates the ResourceSlice that NVIDIA's DRA driver would publish for a simulated node.
+func (p *Plane) PublishResourceSlice(ctx context.Context, node string, gpus int) error {
 	type object = map[string]any
 	devices := make([]object, gpus)
 	for i := range devices {

@@ -46,15 +46,15 @@ const (
 	Scheduler  = "kube-scheduler"
 	Controller = "kube-controller-manager"
 	Kwok       = "kwok"
-	Operators  = "operators" // of JobSet, Trainer and KubeRay: only Up starts them
-	Upstream   = "upstream"  // Kubeflow's training and MPI operators, and LeaderWorkerSet; as Kueue
-	Kueue      = "kueue"     // built only on request, and started only by Up
+	Operators  = "operators" // JobSet, Trainer and KubeRay; not started by default
+	Upstream   = "upstream"  // Kubeflow's training and MPI operators, and LeaderWorkerSet; optional, like Kueue
+	Kueue      = "kueue"     // built only on request, and not started by default
 	kueueHook  = "kueue-webhook"
 )
 
 // Plane is a running control plane.
 type Plane struct {
-	Kubeconfig string // of its admin
+	Kubeconfig string // path of the admin's kubeconfig
 	Version    string // Oldest, Newest or Source
 
 	options   Options
@@ -63,7 +63,7 @@ type Plane struct {
 	token     string
 	http      *http.Client
 	ports     map[string]int
-	portLocks []*net.UDPConn // see reserve
+	portLocks []*net.UDPConn // see reservePort
 	running   map[string]*exec.Cmd
 }
 
@@ -85,7 +85,7 @@ func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 		dir: dir, token: rand.Text(), http: newHTTPClient(o.Dial), ports: map[string]int{}, running: map[string]*exec.Cmd{},
 	}
 	var err error
-	if p.bin, err = Built(); err != nil {
+	if p.bin, err = SourceBuildDir(); err != nil {
 		return nil, err
 	}
 	if p.kubeBin, err = Binaries(p.Version); err != nil {
@@ -99,7 +99,7 @@ func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 		if name == Kwok && o.NoKwok {
 			continue
 		}
-		if err := p.Up(ctx, name); err != nil {
+		if err := p.StartComponent(ctx, name); err != nil {
 			p.Stop()
 			return nil, err
 		}
@@ -122,7 +122,7 @@ func (p *Plane) awaitPath(ctx context.Context, path string) error {
 // prepare writes the files that the programs share, and finds their ports.
 func (p *Plane) prepare() error {
 	for _, name := range []string{Etcd, "peer", APIServer, Scheduler, Controller, Kwok, Operators, Upstream, Kueue, kueueHook} {
-		if err := p.reserve(name); err != nil {
+		if err := p.reservePort(name); err != nil {
 			return err
 		}
 	}
@@ -154,8 +154,8 @@ func (p *Plane) prepare() error {
 	return nil
 }
 
-// Up starts one of the programs, perhaps again, and waits until it serves.
-func (p *Plane) Up(ctx context.Context, name string) error {
+// StartComponent starts or restarts one of the programs, and waits until it is ready.
+func (p *Plane) StartComponent(ctx context.Context, name string) error {
 	log, err := os.OpenFile(p.file(name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func (p *Plane) Up(ctx context.Context, name string) error {
 		}
 	}
 	if name == Kueue { // Kueue reads its certificate from a fixed path, so it gets a private mount.
-		args = append([]string{"--mount", "--map-root-user", "sh", "-c", kueueEtc, "sh", program}, args...)
+		args = append([]string{"--mount", "--map-root-user", "sh", "-c", kueueLaunchScript, "sh", program}, args...)
 		program = "unshare"
 	}
 	argv := slices.Concat(p.options.Enter, []string{program}, args)
@@ -189,9 +189,9 @@ func (p *Plane) Address() string { return fmt.Sprintf("127.0.0.1:%d", p.ports[AP
 func (p *Plane) file(name string) string { return filepath.Join(p.dir, name) }
 
 func (p *Plane) args(name string) []string {
-	here := func(name string) string { return fmt.Sprintf("http://127.0.0.1:%d", p.ports[name]) }
+	localURL := func(name string) string { return fmt.Sprintf("http://127.0.0.1:%d", p.ports[name]) }
 	port := fmt.Sprintf("--secure-port=%d", p.ports[name])
-	client := []string{
+	commonFlags := []string{
 		"--kubeconfig=kubeconfig", "--authentication-kubeconfig=kubeconfig", "--authorization-kubeconfig=kubeconfig",
 		"--leader-elect=false", "--bind-address=127.0.0.1", port, "--kube-api-qps=2000", "--kube-api-burst=4000",
 	}
@@ -199,18 +199,18 @@ func (p *Plane) args(name string) []string {
 	case Etcd:
 		return []string{
 			"--name=lab", "--data-dir=etcd", "--unsafe-no-fsync", "--log-level=warn", "--quota-backend-bytes=8589934592",
-			"--listen-client-urls=" + here(Etcd), "--advertise-client-urls=" + here(Etcd),
-			"--listen-peer-urls=" + here("peer"), "--initial-advertise-peer-urls=" + here("peer"), "--initial-cluster=lab=" + here("peer"),
+			"--listen-client-urls=" + localURL(Etcd), "--advertise-client-urls=" + localURL(Etcd),
+			"--listen-peer-urls=" + localURL("peer"), "--initial-advertise-peer-urls=" + localURL("peer"), "--initial-cluster=lab=" + localURL("peer"),
 		}
 	case APIServer:
 		return []string{
-			"--etcd-servers=" + here(Etcd), "--cert-dir=apiserver", "--bind-address=127.0.0.1", port, "--advertise-address=127.0.0.1",
+			"--etcd-servers=" + localURL(Etcd), "--cert-dir=apiserver", "--bind-address=127.0.0.1", port, "--advertise-address=127.0.0.1",
 			"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--allow-privileged=true", "--authorization-mode=RBAC",
 			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub",
 			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
 		}
 	case Controller: // Simulated nodes need no node lifecycle controller.
-		return append(client, "--service-account-private-key-file=sa.key", "--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
+		return append(commonFlags, "--service-account-private-key-file=sa.key", "--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
 			"--flex-volume-plugin-dir=flex")
 	case Kwok:
 		return []string{
@@ -224,11 +224,11 @@ func (p *Plane) args(name string) []string {
 	case Kueue:
 		return []string{"--config=kueue.yaml", "--feature-gates=VisibilityOnDemand=false"}
 	}
-	return client
+	return commonFlags
 }
 
-// kueueEtc gives Kueue the apiserver's certificate.
-const kueueEtc = `mkdir -p hook && cp apiserver/apiserver.crt hook/tls.crt && cp apiserver/apiserver.key hook/tls.key &&
+// kueueLaunchScript mounts the apiserver's certificate where Kueue expects its own, and then runs Kueue.
+const kueueLaunchScript = `mkdir -p hook && cp apiserver/apiserver.crt hook/tls.crt && cp apiserver/apiserver.key hook/tls.key &&
 mount -t tmpfs none /etc && mkdir -p /etc/kueue/metrics && cp -r hook /etc/kueue/metrics/certs && exec "$@"`
 
 // kueueConfig is Kueue's default configuration, with local addresses and no client rate limit.
@@ -250,7 +250,7 @@ func (p *Plane) HasKueue() bool {
 	return err == nil
 }
 
-// InstallKueue creates Kueue's CRDs, and its webhook for the pods of one namespace. Up starts it.
+// InstallKueue creates Kueue's CRDs, and its webhook for the pods of one namespace. Call StartComponent to run Kueue.
 func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 	if err := p.Apply(ctx, os.DirFS(p.bin), "kueue.yaml"); err != nil {
 		return err
@@ -265,15 +265,15 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 		return err
 	}
 	type object = map[string]any
-	hook := func(kind, path string, on ...string) error {
+	createWebhook := func(kind, path string, operations ...string) error {
 		return p.Create(ctx, object{"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": object{"name": "kueue"}, "webhooks": []object{{
 			"name": "pod.kb.io", "admissionReviewVersions": []string{"v1"}, "sideEffects": "None", "failurePolicy": "Fail",
 			"clientConfig":      object{"url": fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[kueueHook], path), "caBundle": ca},
 			"namespaceSelector": object{"matchLabels": object{"kubernetes.io/metadata.name": namespace}},
-			"rules":             []object{{"apiGroups": []string{""}, "apiVersions": []string{"v1"}, "operations": on, "resources": []string{"pods"}}},
+			"rules":             []object{{"apiGroups": []string{""}, "apiVersions": []string{"v1"}, "operations": operations, "resources": []string{"pods"}}},
 		}}})
 	}
-	return errors.Join(hook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), hook("ValidatingWebhookConfiguration", "/validate--v1-pod", "CREATE", "UPDATE"))
+	return errors.Join(createWebhook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), createWebhook("ValidatingWebhookConfiguration", "/validate--v1-pod", "CREATE", "UPDATE"))
 }
 
 // startWait bounds the start of one program, and allows for a busy machine.
@@ -293,11 +293,11 @@ func (p *Plane) awaitReady(ctx context.Context, name string) error {
 		url = fmt.Sprintf("http://127.0.0.1:%d/healthz", p.ports[name])
 	}
 	err := wait.PollUntilContextTimeout(ctx, pollInterval, startWait, true, func(ctx context.Context) (bool, error) {
-		answer, err := p.send(ctx, http.MethodGet, url, nil)
+		resp, err := p.send(ctx, http.MethodGet, url, nil)
 		if err == nil {
-			answer.Body.Close()
+			resp.Body.Close()
 		}
-		return err == nil && answer.StatusCode == http.StatusOK, nil
+		return err == nil && resp.StatusCode == http.StatusOK, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%s does not serve: %w; it said last:\n%s", name, err, Tail(p.file(name+".log")))
@@ -317,8 +317,8 @@ func LastLines(text []byte, n int) string {
 	return string(bytes.Join(lines[max(0, len(lines)-n):], []byte("\n")))
 }
 
-// Write appends a line to the log that all simulated pods share.
-func (p *Plane) Write(line string) error {
+// AppendPodLog appends a line to the log that all simulated pods share.
+func (p *Plane) AppendPodLog(line string) error {
 	f, err := os.OpenFile(p.file("pod.log"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -328,17 +328,17 @@ func (p *Plane) Write(line string) error {
 	return err
 }
 
-// Down ends one of the programs by a signal.
-func (p *Plane) Down(name string, by syscall.Signal) {
+// StopComponent ends one of the programs by a signal.
+func (p *Plane) StopComponent(name string, sig syscall.Signal) {
 	if cmd := p.running[name]; cmd != nil {
-		cmd.Process.Signal(by) //nolint:errcheck // it has ended
-		cmd.Wait()             //nolint:errcheck // by a signal
+		cmd.Process.Signal(sig) //nolint:errcheck // it has ended
+		cmd.Wait()              //nolint:errcheck // by a signal
 		delete(p.running, name)
 	}
 }
 
-// CPU is the processor time that one of the programs has used, or 0 if that is not known.
-func (p *Plane) CPU(name string) (used time.Duration) {
+// CPUTime is the processor time that one of the programs has used, or 0 if that is not known.
+func (p *Plane) CPUTime(name string) (used time.Duration) {
 	if cmd := p.running[name]; cmd != nil {
 		if f := proc.Stat(cmd.Process.Pid); len(f) > 12 {
 			for _, ticks := range f[11:13] { // utime and stime, in hundredths of a second
@@ -354,7 +354,7 @@ func (p *Plane) CPU(name string) (used time.Duration) {
 func (p *Plane) Stop() {
 	all := []string{Etcd, APIServer, Scheduler, Controller, Kwok, Operators, Upstream, Kueue}
 	for _, name := range slices.Backward(all) {
-		p.Down(name, syscall.SIGKILL)
+		p.StopComponent(name, syscall.SIGKILL)
 	}
 	for _, lock := range p.portLocks {
 		lock.Close() //nolint:errcheck // never used

@@ -6,11 +6,12 @@ import (
 	"net"
 )
 
-// Ports are below the ephemeral range, where any connection could take one while its program is down.
+// Ports are chosen below the ephemeral range. Otherwise an outgoing connection could take a component's port while it
+// is stopped.
 const firstPort, lastPort = 20000, 29999
 
-// reserve finds a free TCP port. It holds the same UDP port until Stop, as a lock against other control planes.
-func (p *Plane) reserve(name string) (err error) {
+// reservePort finds a free TCP port. It holds the same UDP port until Stop, as a lock against other control planes.
+func (p *Plane) reservePort(name string) (err error) {
 	for range 100 {
 		ip, port := net.IPv4(127, 0, 0, 1), firstPort+rand.N(lastPort-firstPort+1)
 		var lock *net.UDPConn

@@ -21,11 +21,11 @@ func DefaultVersion() string { return cmp.Or(os.Getenv("GPUPOOL_KUBERNETES"), Ne
 // ErrNotBuilt means that a program of the control plane is not installed.
 var ErrNotBuilt = errors.New("the Kubernetes control plane is not installed: make test-kubernetes does that, once")
 
-// Built returns the directory of the programs that are built from source.
-func Built() (string, error) { return Installed("controlplane", "built") }
+// SourceBuildDir returns the directory of the programs that are built from source.
+func SourceBuildDir() (string, error) { return InstallDir("controlplane", "built") }
 
-// Installed returns the directory dir of gpupool's cache, provided that it contains file.
-func Installed(dir, file string) (string, error) {
+// InstallDir returns the directory dir of gpupool's cache, provided that it contains file.
+func InstallDir(dir, file string) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
@@ -41,9 +41,9 @@ func Installed(dir, file string) (string, error) {
 func Binaries(version string) (string, error) {
 	switch version {
 	case Source:
-		return Installed("controlplane", Controller)
+		return InstallDir("controlplane", Controller)
 	case Oldest, Newest:
-		return Installed(filepath.Join("kubernetes", version, "bin"), Controller)
+		return InstallDir(filepath.Join("kubernetes", version, "bin"), Controller)
 	}
 	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s", version, Oldest, Newest, Source)
 }

@@ -16,18 +16,19 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// Cluster autoscalers add nodes for pods that are marked unschedulable, and ignore gated ones. So each queued pod that
-// lacks only GPUs gets a placeholder with that mark. No scheduler binds a placeholder, so it holds nothing and is
-// harmless without an autoscaler. An autoscaler first fits placeholders on the free GPUs, and adds nodes for the rest.
+// Cluster autoscalers add nodes for pods that are marked unschedulable, and ignore gated pods. So for each queued pod
+// that waits only for GPUs, gpupool creates a placeholder pod and marks it unschedulable. No scheduler binds a
+// placeholder, so it uses no resources and is harmless without an autoscaler. An autoscaler first fits placeholders on
+// the free GPUs, and adds nodes for the rest.
 
-// placeholdersPerResync bounds the time for which their creation holds up the queue.
+// placeholdersPerResync limits the placeholders that one resync creates, because no pod is queued meanwhile.
 const placeholdersPerResync = 32
 
 // syncPlaceholders creates the placeholder pods that are needed, and deletes the others.
 func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	want := in.wantedPlaceholders(queued)
-	none := len(want) == 0
-	if none && in.placeholdersSynced {
+	noneWanted := len(want) == 0
+	if noneWanted && in.placeholdersSynced {
 		return
 	}
 	var have corev1.PodList
@@ -57,16 +58,16 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		}
 		err = cmp.Or(err, e)
 	}
-	in.placeholdersSynced = none && err == nil
+	in.placeholdersSynced = noneWanted && err == nil
 	if err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
 	}
 }
 
-// queuedGang is gated pods that would start together.
+// queuedGang is a set of gated pods that must start together.
 type queuedGang struct {
 	group *group
-	task  work.TaskID // 0 if the engine has rejected them
+	task  work.TaskID // 0 if the scheduler rejected the submission
 	pods  []*corev1.Pod
 }
 
@@ -79,13 +80,13 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 				all = append(all, queuedGang{g, k.Task, pods})
 			}
 		}
-		if !g.refused.IsZero() {
-			for pods := range slices.Chunk(g.free, max(g.Gang.Size, 1)) {
+		if !g.rejectedAt.IsZero() {
+			for pods := range slices.Chunk(g.unassigned, max(g.Gang.Size, 1)) {
 				all = append(all, queuedGang{g, 0, pods})
 			}
 		}
 	}
-	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" }) // It ran before its namespace was managed.
+	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" }) // Skip pods that were already running when their namespace became managed.
 	slices.SortStableFunc(all, func(a, b queuedGang) int {
 		return cmp.Compare(cmp.Or(a.task, math.MaxInt64), cmp.Or(b.task, math.MaxInt64))
 	})
@@ -93,29 +94,30 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 }
 
 // wantedPlaceholders returns the placeholder pods by name: for whole gangs within their tenants' quota limits, until
-// NewGPUs is reached.
+// MaxScaleUpGPUs is reached.
 func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
-	out, left := map[string]*corev1.Pod{}, in.NewGPUs*1000
+	out, remainingMilli := map[string]*corev1.Pod{}, in.MaxScaleUpGPUs*1000
 	requestedMilli := map[string]int{} // by tenant
-	for _, x := range queued {
-		if left <= 0 {
+	for _, gang := range queued {
+		if remainingMilli <= 0 {
 			break
 		}
-		pods, milli := x.pods, 0
-		for x.group.Gang.Staggered && len(pods) < min(x.group.Gang.Size, in.NewGPUs) { // Its other pods are created only once the first has started.
-			like := *pods[0]
-			like.UID += types.UID(fmt.Sprint("-", len(pods)))
-			pods = append(slices.Clip(pods), &like)
+		pods, milli := gang.pods, 0
+		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) { // A staggered gang's other pods do not exist yet, so copies of the first stand in.
+			clone := *pods[0]
+			clone.UID += types.UID(fmt.Sprint("-", len(pods)))
+			pods = append(slices.Clip(pods), &clone)
 		}
 		for _, p := range pods {
 			milli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
 		tenant, headroom := in.q.Headroom(pods[0].Namespace)
-		if requestedMilli[tenant]+milli > headroom || (x.task != 0 || !x.group.large) && !in.q.Lacks(x.task) {
+		// Skip a gang that would exceed its quota limit, or that more GPUs would not help.
+		if requestedMilli[tenant]+milli > headroom || (gang.task != 0 || !gang.group.exceedsCluster) && !in.q.NeedsCapacity(gang.task) {
 			continue
 		}
 		requestedMilli[tenant] += milli
-		left -= milli
+		remainingMilli -= milli
 		for _, p := range pods {
 			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)
 			out[placeholder.Name] = placeholder

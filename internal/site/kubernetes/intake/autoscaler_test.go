@@ -23,7 +23,7 @@ import (
 // quotaQueue is a queue whose first six tasks are blocked by their tenant's quota limit.
 type quotaQueue struct{ site.Queue }
 
-func (quotaQueue) Lacks(id work.TaskID) bool { return id > 6 }
+func (quotaQueue) NeedsCapacity(id work.TaskID) bool { return id > 6 }
 
 func (quotaQueue) Headroom(string) (string, int) { return "a", 3000 }
 
@@ -31,7 +31,7 @@ func (quotaQueue) Headroom(string) (string, int) { return "a", 3000 }
 // earlier release's placeholder is replaced, and that a rejected one does not hold up the rest.
 func TestPlaceholders(t *testing.T) {
 	var did []string
-	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	in := newTestIntake(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		switch r.Method {
 		case http.MethodGet:
@@ -52,7 +52,7 @@ func TestPlaceholders(t *testing.T) {
 			did = append(did, "create "+p.Name)
 		}
 	}), quotaQueue{})
-	in.NewGPUs, in.groups["a"] = 100, &group{}
+	in.MaxScaleUpGPUs, in.groups["a"] = 100, &group{}
 	for i := range 10 {
 		uid := types.UID(fmt.Sprint(i))
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: uid}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Resources: corev1.ResourceRequirements{

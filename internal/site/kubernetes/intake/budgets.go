@@ -13,10 +13,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// followBudgets reports the tasks that PodDisruptionBudgets protect from preemption. A budget's allowed
+// syncDisruptionBudgets reports the tasks that PodDisruptionBudgets protect from preemption. A budget's allowed
 // disruptions go to its newest pods, and the rest are protected. A job that can be suspended needs no eviction,
 // and so is not protected.
-func (in *Intake) followBudgets(ctx context.Context) {
+func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 	var list struct {
 		Items []struct {
 			Metadata metav1.ObjectMeta
@@ -24,12 +24,12 @@ func (in *Intake) followBudgets(ctx context.Context) {
 			Status   struct{ DisruptionsAllowed int }
 		}
 	}
-	if time.Since(in.budgetsRead) < time.Second {
+	if time.Since(in.pdbsReadAt) < time.Second {
 		return
 	}
-	read := in.list(ctx, "/apis/policy/v1/poddisruptionbudgets?resourceVersion=0", &list)
-	in.budgetsRead = time.Now()
-	if !read {
+	ok := in.list(ctx, "/apis/policy/v1/poddisruptionbudgets?resourceVersion=0", &list)
+	in.pdbsReadAt = time.Now()
+	if !ok {
 		return
 	}
 	running, protected := in.Pods.Started(), map[work.TaskID]bool{}
@@ -42,7 +42,8 @@ func (in *Intake) followBudgets(ctx context.Context) {
 				continue
 			}
 			allowed--
-			if g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]; allowed < 0 && g != nil && (g.SuspendField == nil || g.Gang.Guessed && len(g.tasks) > 1) {
+			// A Job that was split into several tasks is also protected, because its pods are evicted individually.
+			if g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]; allowed < 0 && g != nil && (g.SuspendField == nil || g.Gang.MaybeIndependent && len(g.tasks) > 1) {
 				protected[o.Task] = true
 			}
 		}

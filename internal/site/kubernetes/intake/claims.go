@@ -24,42 +24,42 @@ func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, 
 	}
 	all := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
 	for _, k := range p.Spec.ResourceClaims {
-		x := in.readClaim(ctx, p.Namespace, k)
-		if x.Err != nil {
-			return p, x.Err
+		claimed := in.readClaim(ctx, p.Namespace, k)
+		if claimed.Err != nil {
+			return p, claimed.Err
 		}
-		for r, n := range x.GPUs { // order: sums
+		for r, n := range claimed.GPUs { // order: sums
 			all.GPUs[r] += n
 		}
-		all.Opaque = all.Opaque || x.Opaque
+		all.Opaque = all.Opaque || claimed.Opaque
 	}
 	return in.Pods.SetClaimed(p, all), nil
 }
 
 // readClaim reads a claim or a template, once for all pods that name it. A named claim may be shared
 // by pods. Each of them is charged in full, because any may be the last to hold it.
-func (in *Intake) readClaim(ctx context.Context, namespace string, k corev1.PodResourceClaim) (out podinfo.ClaimedGPUs) {
+func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim corev1.PodResourceClaim) (out podinfo.ClaimedGPUs) {
 	kind := "ResourceClaim"
-	name := *cmp.Or(k.ResourceClaimName, k.ResourceClaimTemplateName, new(""))
-	if k.ResourceClaimName == nil {
+	name := *cmp.Or(podClaim.ResourceClaimName, podClaim.ResourceClaimTemplateName, new(""))
+	if podClaim.ResourceClaimName == nil {
 		kind = "ResourceClaimTemplate"
 	}
 	key := namespace + "/" + kind + "/" + name
-	if x, known := in.templates[key]; known || in.WithoutDRA {
+	if x, known := in.claimCache[key]; known || in.WithoutDRA {
 		return x
 	}
 	get := in.API.DRA.Get().Namespace(namespace).Resource(strings.ToLower(kind) + "s").Name(name)
 	var err error
-	switch of, late := podctl.LateClaim(name); {
-	case k.ResourceClaimName != nil:
+	switch deviceClaim, deferred := podctl.ParseDeferredClaim(name); {
+	case podClaim.ResourceClaimName != nil:
 		var x resourcev1.ResourceClaim
 		if err = get.Do(ctx).Into(&x); err == nil {
 			err = in.resolveClasses(ctx, x.Spec.Devices.Requests)
 		}
 		out = in.Nodes.GPUsOfClaim(x.Spec.Devices)
 		out.Opaque = len(out.GPUs) > 0
-	case late:
-		out = in.Nodes.GPUsOfClaim(of)
+	case deferred: // The template does not exist: its name encodes the request.
+		out = in.Nodes.GPUsOfClaim(deviceClaim)
 	default:
 		var x resourcev1.ResourceClaimTemplate
 		if err = get.Do(ctx).Into(&x); err == nil {
@@ -71,7 +71,7 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, k corev1.PodR
 		out.Err = fmt.Errorf("its %s %s cannot be read: %w", kind, name, err)
 		in.Log.Warn("cannot queue gated pods yet", "namespace", namespace, "err", out.Err)
 	}
-	in.templates[key] = out
+	in.claimCache[key] = out
 	return out
 }
 

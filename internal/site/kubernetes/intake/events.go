@@ -12,16 +12,16 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// Each tick explains at most explainAtOnce new tasks and as many older ones, and each task at most
-// once in explainEvery. An explanation costs the cluster one event for each pod.
+// An explanation is a Kubernetes event that says why a pod is still queued. To limit the API writes, each tick explains
+// at most maxExplainedPerTick new tasks and as many older ones, and each task at most once per explainEvery.
 const (
-	explainTick   = 500 * time.Millisecond
-	explainAtOnce = 5
-	explainEvery  = time.Minute
+	explainTick         = 500 * time.Millisecond
+	maxExplainedPerTick = 5
+	explainEvery        = time.Minute
 )
 
-// dueForExplanation returns the tasks to explain next: first those that never were, the newest first because their
-// users may be looking; then those that were explained longest ago.
+// dueForExplanation returns the tasks to explain next. Tasks that were never explained come first, newest first,
+// because their users may be watching. Those that were explained longest ago follow.
 func (in *Intake) dueForExplanation() (due []*podTask) {
 	stale := time.Now().Add(-explainEvery)
 	for _, g := range in.groups { // order: they are sorted
@@ -33,7 +33,7 @@ func (in *Intake) dueForExplanation() (due []*podTask) {
 				return cmp.Or(a.explainedAt.Compare(b.explainedAt), cmp.Compare(b.Task, a.Task))
 			})
 			due = slices.Insert(due, at, k)
-			due = due[:min(len(due), explainAtOnce)]
+			due = due[:min(len(due), maxExplainedPerTick)]
 		}
 	}
 	return due
@@ -49,11 +49,11 @@ func (in *Intake) explain(tasks []*podTask) {
 		ids[i] = k.Task
 		k.explainedAt = time.Now()
 	}
-	why := in.q.Why(ids)
+	reasons := in.q.PendingReasons(ids)
 	for _, k := range tasks {
 		pods, _ := in.Pods.GatedPodsOf(k.TaskPods)
 		for _, p := range pods {
-			if text := why[k.Task]; text != "" {
+			if text := reasons[k.Task]; text != "" {
 				in.recordEvent(p, text)
 			}
 		}
@@ -72,16 +72,16 @@ const repeatEventsEvery = 45 * time.Minute
 const maxPendingEvents = 1000
 
 // recordEvent queues an event for a gated pod, unless it repeats the last one.
-func (in *Intake) recordEvent(p *corev1.Pod, what string) {
-	if in.lastEvent[p.UID] != what && in.queueEvent(p, what) {
-		in.lastEvent[p.UID] = what
+func (in *Intake) recordEvent(p *corev1.Pod, message string) {
+	if in.lastEvent[p.UID] != message && in.queueEvent(p, message) {
+		in.lastEvent[p.UID] = message
 	}
 }
 
-// queueEvent reports false if too many events wait. Any goroutine may call it.
-func (in *Intake) queueEvent(p *corev1.Pod, what string) bool {
+// queueEvent queues an event for sending, and returns false if the buffer is full. Any goroutine may call it.
+func (in *Intake) queueEvent(p *corev1.Pod, message string) bool {
 	select {
-	case in.events <- podEvent{p, what}:
+	case in.events <- podEvent{p, message}:
 		return true
 	default:
 		return false

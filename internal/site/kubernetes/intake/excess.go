@@ -8,12 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// excessGraceSeconds is Kubernetes' default. The pod's own grace period is its tenant's to choose.
+// excessGraceSeconds is Kubernetes' default grace period. The pod's own is ignored, because its tenant could set it
+// arbitrarily high.
 const excessGraceSeconds = corev1.DefaultTerminationGracePeriodSeconds
 
 // evictExcess evicts pods whose claims hold more GPUs than their tasks were admitted for.
 func (in *Intake) evictExcess(ctx context.Context) {
-	pods := in.Pods.Exceeding(in.Nodes.AllocatedMilli())
+	pods := in.Pods.OverAllocated(in.Nodes.AllocatedMilli())
 	for _, p := range pods {
 		if err := in.Evictor.Evict(ctx, p, excessGraceSeconds); err != nil {
 			in.Log.Warn("cannot evict a pod that holds more GPUs than it was admitted for", "pod", p.Namespace+"/"+p.Name, "err", err)

@@ -49,7 +49,7 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 		q.specs = append(q.specs, s)
 		id := work.TaskID(len(q.specs))
 		q.tasks = append(q.tasks, site.Adopted{
-			Task: id, Name: s.Adopted, Members: s.Request.Members, Request: s.Request, Queued: true, Loose: s.Loose, Tenant: s.Tenant,
+			Task: id, Name: s.Adopted, Members: s.Request.Members, Request: s.Request, Queued: true, Loose: s.InferredGang, Tenant: s.Tenant,
 		})
 		out = append(out, site.Submitted{Task: id})
 	}
@@ -76,8 +76,8 @@ func (q *recordingQueue) Amend(_ context.Context, _ work.TaskID, r work.Request)
 }
 
 func (q *recordingQueue) Rebind(_ context.Context, all []site.Binding) map[work.Owner]site.Part {
-	if b := all[0]; b.Keep != nil {
-		q.record("trim to %d", *b.Keep)
+	if b := all[0]; b.KeepGPUs != nil {
+		q.record("trim to %d", *b.KeepGPUs)
 	} else {
 		q.record("rebind to %q", b.Host)
 	}
@@ -94,19 +94,19 @@ func (q *recordingQueue) NoteStatus(_ context.Context, all []site.Status) {
 }
 
 func (q *recordingQueue) StartOverdue(_ context.Context, x site.Overdue) {
-	q.record("overdue: %s", x.Why)
+	q.record("overdue: %s", x.Reason)
 }
 
-func (q *recordingQueue) Why([]work.TaskID) map[work.TaskID]string {
+func (q *recordingQueue) PendingReasons([]work.TaskID) map[work.TaskID]string {
 	return map[work.TaskID]string{1: "is queued"}
 }
 
 func (q *recordingQueue) Protect(_ context.Context, tasks map[work.TaskID]bool) { q.protected = tasks }
 func (q *recordingQueue) Adopted() []site.Adopted                               { return slices.Clone(q.tasks) }
-func (*recordingQueue) Lacks(work.TaskID) bool                                  { return true }
+func (*recordingQueue) NeedsCapacity(work.TaskID) bool                          { return true }
 func (*recordingQueue) Headroom(namespace string) (string, int)                 { return namespace, math.MaxInt }
 func (*recordingQueue) TenantOf(namespace string) string                        { return namespace }
-func (*recordingQueue) WhyStopping(work.TaskID) (work.Reason, bool)             { return work.Reason{}, false }
+func (*recordingQueue) StopReason(work.TaskID) (work.Reason, bool)              { return work.Reason{}, false }
 
 // fixture is an intake on a cluster with the node "n". All its pods have one owner.
 type fixture struct {
@@ -147,7 +147,7 @@ func scenario(t *testing.T, name string, o owner, test func(*fixture)) {
 			f.Intake = newTestIntake(f.api.Client, f.queue)
 			f.Exporters = utilisation.New(f.Nodes, f.Pods)
 			f.Nodes.UpdateNode(kubetest.ReadyNode("n"), false)
-			f.Pods.Open(f.queue)
+			f.Pods.StartTracking(f.queue)
 			f.api.Reply("GET gpupool", "{}") // The scheduling gate is installed.
 			f.api.Reply("GET pods", "{}")
 			f.setOwner(o)
@@ -200,7 +200,7 @@ func (f *fixture) start(names ...string) {
 	task := &f.queue.tasks[0]
 	task.Queued, task.Epoch = false, 1
 	for i, name := range names {
-		f.Pods.Begin(runner.Spec{ID: runner.ID{Task: 1, Epoch: 1, Member: i}, Adopted: task.Name, Host: "n", Devices: []string{"n/0"}})
+		f.Pods.Register(runner.Spec{ID: runner.ID{Task: 1, Epoch: 1, Member: i}, Adopted: task.Name, Host: "n", Devices: []string{"n/0"}})
 		f.observe(f.member(name, i).RunningOn("n"))
 	}
 	f.resyncAfter(0)

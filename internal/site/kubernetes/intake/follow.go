@@ -8,46 +8,48 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// After a pod is ungated, the intake reports its binding, its errors and the loss of its node to the engine.
+// After a pod is ungated, the intake reports its binding, its errors and the loss of its node to the scheduling engine.
 
-// followBindings moves the leases of misplaced members to where their pods are.
-func (in *Intake) followBindings(ctx context.Context) {
-	all, pods := in.Pods.Misplaced()
-	if len(all) == 0 {
+// syncBindings handles pods that kube-scheduler did not bind to the node that gpupool chose. It moves their GPU
+// allocations to the actual nodes.
+func (in *Intake) syncBindings(ctx context.Context) {
+	bindings, pods := in.Pods.ReleaseMisplaced()
+	if len(bindings) == 0 {
 		return
 	}
-	in.Pods.Rebind(in.q.Rebind(ctx, all))
+	in.Pods.Rebind(in.q.Rebind(ctx, bindings))
 	for _, p := range pods {
-		if p.Spec.NodeName == "" && p.Status.NominatedNodeName != "" { // kube-scheduler would keep the node free for it
+		if p.Spec.NodeName == "" && p.Status.NominatedNodeName != "" { // Clear the nomination, or kube-scheduler keeps reserving that node.
 			in.Binder.Nominate(ctx, p, "")
 		}
 	}
 }
 
-// trimGang releases the GPUs of a gang's members that have ended, and those that a small pod was given because
-// another pod of its gang is larger.
-func (in *Intake) trimGang(ctx context.Context, k *podTask) {
-	all := in.Pods.Trim(k.TaskPods)
-	if len(all) > 0 {
-		in.Pods.Rebind(in.q.Rebind(ctx, all))
+// trimGang releases a gang's surplus GPUs: those of members that have ended, and those beyond a pod's request. The
+// latter exist because every member is allocated as much as the gang's largest pod.
+func (in *Intake) trimGang(ctx context.Context, task *podTask) {
+	bindings := in.Pods.Trim(task.TaskPods)
+	if len(bindings) > 0 {
+		in.Pods.Rebind(in.q.Rebind(ctx, bindings))
 	}
 }
 
-// reportStatus tells the engine which running tasks are in trouble, and which no longer are.
+// reportStatus sends the engine a status message for each stalled task, and clears the message of tasks that have
+// recovered.
 func (in *Intake) reportStatus(ctx context.Context) {
-	troubled := in.Pods.StallReasons()
-	var all []site.Status
-	for task, s := range in.troubled { // order: the iterations are independent
-		if _, still := troubled[task]; !still {
-			all = append(all, site.Status{Task: task, Epoch: s.Epoch})
+	stalled := in.Pods.StallReasons()
+	var statuses []site.Status
+	for task, s := range in.stalled { // order: the iterations are independent
+		if _, still := stalled[task]; !still {
+			statuses = append(statuses, site.Status{Task: task, Epoch: s.Epoch})
 		}
 	}
-	for _, s := range troubled { // order: as above
-		all = append(all, s)
+	for _, s := range stalled { // order: as above
+		statuses = append(statuses, s)
 	}
-	in.troubled = troubled
-	if len(all) > 0 {
-		in.q.NoteStatus(ctx, all)
+	in.stalled = stalled
+	if len(statuses) > 0 {
+		in.q.NoteStatus(ctx, statuses)
 	}
 }
 
@@ -58,7 +60,7 @@ func (in *Intake) reportStatus(ctx context.Context) {
 func (in *Intake) endStranded(ctx context.Context) {
 	pods := in.Pods.Stranded()
 	for _, p := range pods {
-		o, err := in.Owners.Of(ctx, p, time.Time{})
+		o, err := in.Owners.WorkloadOf(ctx, p, time.Time{})
 		switch {
 		case err != nil:
 		case o.IgnoresDisruptions || p.Annotations[podinfo.AnnotationAdopted] == "":

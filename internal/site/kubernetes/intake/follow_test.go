@@ -61,7 +61,7 @@ func TestDisruptionBudgets(t *testing.T) {
 func TestPodsAreHandedBack(t *testing.T) {
 	scenario(t, "the namespace loses its label", replicaSet(2), func(f *fixture) {
 		f.api.Reply("GET namespaces", `{"items": [{"metadata": {"name": "team"}}]}`)
-		f.Disown = func(_ context.Context, p *corev1.Pod) error {
+		f.DetachFromTask = func(_ context.Context, p *corev1.Pod) error {
 			f.queue.record("disown %s", p.Name)
 			return nil
 		}
@@ -69,10 +69,10 @@ func TestPodsAreHandedBack(t *testing.T) {
 		f.create("queued")
 		f.resyncAfter(0)
 		f.api.Reply("GET namespaces", http.StatusForbidden)
-		f.followNamespaces(f.t.Context())
+		f.syncNamespaces(f.t.Context())
 		f.expect("submit 1 pods")
 		f.api.Reply("GET namespaces", "{}")
-		f.followNamespaces(f.t.Context())
+		f.syncNamespaces(f.t.Context())
 		f.expect("disown running", "hold true", "cancel")
 		f.expectWrites("PATCH pods/queued")
 	})

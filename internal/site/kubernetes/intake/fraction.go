@@ -7,15 +7,16 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// resizeFraction has a gated pod recreated that waits for one size of device while another that would hold it is free.
-// Only admission can change a pod's resources. It takes one pod at a time, because only one device may be free.
+// resizeFraction evicts a gated fractional-GPU pod that waits for one device size while another sufficient size is
+// free. Only admission can change a pod's resources, so the pod must be recreated to request the free device. At most
+// one pod is evicted per call, because only one device may be free.
 func (in *Intake) resizeFraction(ctx context.Context, queued []queuedGang) {
-	for _, x := range queued {
-		p := x.pods[0]
-		if len(x.pods) > 1 || !x.group.Replaceable || p.Annotations[webhook.AnnotationAnySize] == "" {
+	for _, gang := range queued {
+		p := gang.pods[0]
+		if len(gang.pods) > 1 || !gang.group.Replaceable || p.Annotations[webhook.AnnotationAnySize] == "" {
 			continue
 		}
-		if device, free := webhook.DeviceFor(p, in.annotations); free && podinfo.GPUsOf(p)[device] == 0 && (x.task == 0 || in.q.Lacks(x.task)) {
+		if device, free := webhook.DeviceFor(p, in.annotations); free && podinfo.GPUsOf(p)[device] == 0 && (gang.task == 0 || in.q.NeedsCapacity(gang.task)) {
 			in.recordEvent(p, "is recreated, so that it can use a free "+string(device))
 			in.Evictor.Evict(ctx, p, 0) //nolint:errcheck // the next resync tries again
 			return

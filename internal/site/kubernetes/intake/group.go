@@ -21,27 +21,28 @@ import (
 )
 
 // group is a set of interchangeable pods: they belong to one gang of a workload, and have the same GPU request and
-// scheduling policy. Its name is stored with its tasks, as "UID TERMS PATH".
+// scheduling policy. Its name is persisted with its tasks, as "UID KEY PATH": the workload's UID, a key for the request
+// and policy (see groupName), and the workload's API path. workload.Gang defines the kinds of gang.
 type group struct {
 	workload.Workload
-	sample *corev1.Pod   // any of its pods, by which its owners are read again; nil after a restart
-	free   []*corev1.Pod // gated, and in no task
-	large  bool          // no existing node could ever hold one
-	tasks  []*podTask
+	samplePod      *corev1.Pod   // any pod of the group, for reading its owners again; nil after a restart
+	unassigned     []*corev1.Pod // gated pods that belong to no task yet
+	exceedsCluster bool          // the last submission could never fit on the existing nodes
+	tasks          []*podTask
 
-	arrived time.Time // when its latest pod was added
-	refused time.Time // when the engine last rejected its submission
-	singly  bool      // its free pods are queued one by one, because they cannot be placed together
-	shrunk  bool      // its free pods are all that its owner will create, though fewer than its gang
+	lastArrival      time.Time // when its latest pod was added
+	rejectedAt       time.Time // when the engine last rejected its submission
+	submitSingly     bool      // queue the unassigned pods one by one, because they cannot be placed together
+	submitUndersized bool      // queue the unassigned pods although they are fewer than the gang size
 
-	outlook *outlook  // as read in this reconciliation
-	settled time.Time // since when it has had exactly the pods that its owner wants
+	ownerStatus         *ownerStatus // cached for one reconciliation
+	atDesiredCountSince time.Time    // zero unless exactly the desired number of pods exists
 }
 
 const (
 	// ownerMaxAge is how old an owner's spec may be when it is applied to a new pod.
 	ownerMaxAge = 2 * time.Second
-	// cohortWait is how long after its latest pod a cohort counts as complete.
+	// cohortWait is how long after its latest pod a cohort, a gang of unknown size, is considered complete.
 	cohortWait = 2 * time.Second
 )
 
@@ -54,21 +55,22 @@ func (in *Intake) group(name string) *group {
 	return in.groups[name]
 }
 
-// scope names the pods that workload.Gang.Wanted counts. During a rollout, they are in several groups.
+// scope returns a key for the set of pods that workload.Gang.Wanted counts. During a rollout, that set spans several
+// groups.
 func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Unit, "/", w.Gang.Name) }
 
 // groupName identifies a pod's group. A replacement pod with another request or policy gets a new group, and so
 // queues again.
 func groupName(w workload.Workload, p *corev1.Pod) string {
-	g, terms := w.Gang, podinfo.RequestKey(p)
+	g, requestKey := w.Gang, podinfo.RequestKey(p)
 	if g.Uneven() {
-		terms = "uneven"
+		requestKey = "uneven"
 	}
 	if part := g.Unit + g.Name; part != "" {
-		terms += "/" + part
+		requestKey += "/" + part
 	}
-	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" { // its next pod may be another step, which must queue like any other
-		terms += "/" + string(p.UID)
+	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" { // A group per pod: the owner's next pod may be unrelated, and must queue normally.
+		requestKey += "/" + string(p.UID)
 	}
 	templates := []corev1.PodTemplateSpec{{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}
 	if len(g.Roles) > 1 {
@@ -80,7 +82,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	var policy strings.Builder
 	for i := range templates {
 		policy.WriteString(templates[i].Spec.PriorityClassName)
-		for _, key := range []string{podinfo.AnnotationPool, podinfo.AnnotationPriority, podinfo.AnnotationClass, podinfo.AnnotationOnIdle, podinfo.AnnotationYields} {
+		for _, key := range []string{podinfo.AnnotationPool, podinfo.AnnotationPriority, podinfo.AnnotationClass, podinfo.AnnotationOnIdle, podinfo.AnnotationPreemptible} {
 			if value := templates[i].Annotations[key]; value != "" {
 				policy.WriteString(key + "=" + value)
 			}
@@ -90,37 +92,37 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 		fmt.Fprint(&policy, g.Size)
 	}
 	if policy.Len() > 0 {
-		terms += fmt.Sprintf("#%.4x", sha256.Sum256([]byte(policy.String())))
+		requestKey += fmt.Sprintf("#%.4x", sha256.Sum256([]byte(policy.String())))
 	}
 	if g.Staggered {
-		return string(w.UID) + " " + terms + podinfo.MarkStaggered + w.Path
+		return string(w.UID) + " " + requestKey + podinfo.MarkStaggered + w.Path
 	}
-	return string(w.UID) + " " + terms + " " + w.Path
+	return string(w.UID) + " " + requestKey + " " + w.Path
 }
 
-// recoveredName returns the name that earlier releases gave a pod's group, if a task from the journal still waits
+// legacyGroupName returns the name that earlier releases gave a pod's group, if a task from the journal still waits
 // for the pod under it. That task keeps its queue position through an upgrade.
-func (in *Intake) recoveredName(w workload.Workload, p *corev1.Pod) string {
+func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 	name := string(w.UID) + " " + podinfo.RequestKey(p) + " " + w.Path
-	places, g := 0, in.groups[name]
+	slots, g := 0, in.groups[name]
 	if g == nil {
 		return ""
 	}
 	for _, k := range g.tasks {
-		if _, vacant := in.Pods.Places(k.TaskPods); vacant && k.submitted.IsZero() && k.Queued && k.Members == w.Gang.Size {
-			places += k.Members
+		if _, vacant := in.Pods.Slots(k.TaskPods); vacant && k.submitted.IsZero() && k.Queued && k.Members == w.Gang.Size {
+			slots += k.Members
 		}
 	}
-	if len(g.free) >= places {
+	if len(g.unassigned) >= slots {
 		return ""
 	}
 	return name
 }
 
-// workloadOf reads a pod's owners, unless that was done since a time.
+// workloadOf returns a pod's workload. Owners that were cached before since are read again.
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
-	w, err := in.Owners.Of(ctx, p, since)
-	if len(in.split) > 0 && in.split[scope(w)] {
+	w, err := in.Owners.WorkloadOf(ctx, p, since)
+	if len(in.splitScopes) > 0 && in.splitScopes[scope(w)] {
 		w.Gang = w.Gang.Split()
 	}
 	return w, err
@@ -133,7 +135,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		return in.groupOf[p.UID]
 	}
 	p, err := in.countClaims(ctx, p)
-	if err != nil { // the log has it once for all such pods
+	if err != nil { // readClaim has already logged the error.
 		in.recordEvent(p, "is waiting, because "+err.Error())
 		return ""
 	}
@@ -141,8 +143,8 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because it claims no GPUs")
 		return ""
 	}
-	if why := in.Nodes.WhyBlocked(p); why != "" { // the next resync looks again
-		in.recordEvent(p, "is not queued yet, because "+why)
+	if reason := in.Nodes.WhyBlocked(p); reason != "" { // the next resync looks again
+		in.recordEvent(p, "is not queued yet, because "+reason)
 		return ""
 	}
 	w, err := in.workloadOf(ctx, p, time.Now().Add(-ownerMaxAge))
@@ -155,7 +157,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.recordEvent(p, "is never preempted, and no GPUs are held for its replacement, because gpupool may not read its owner "+w.Unreadable+
 			": allow get in the ClusterRole gpupool. If it needs other pods to run, set the annotation "+workload.AnnotationGang)
 	}
-	name := in.recoveredName(w, p)
+	name := in.legacyGroupName(w, p)
 	if p.Spec.NodeName != "" { // It runs already, so it waits for no other pod.
 		w.Gang.Staggered, name = false, ""
 	}
@@ -164,59 +166,59 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	}
 	g := in.group(name)
 	g.Workload = w
-	g.sample = p
-	g.arrived = time.Now()
-	g.free = append(g.free, p)
+	g.samplePod = p
+	g.lastArrival = time.Now()
+	g.unassigned = append(g.unassigned, p)
 	in.groupOf[p.UID] = name
 	in.scopeOf[p.UID] = scope(w)
 	return name
 }
 
-// nextSize is the number of members of a group's next task, or 0 if its free pods must wait for more.
+// nextSize returns the number of members of a group's next task, or 0 if its unassigned pods must wait for more.
 func (in *Intake) nextSize(name string, g *group) int {
-	size, free := g.Gang.Size, len(g.free)
+	size, unassigned := g.Gang.Size, len(g.unassigned)
 	switch {
-	case free == 0:
+	case unassigned == 0:
 		return 0
-	case g.singly, g.Gang.Guessed && len(g.tasks) > 0, g.free[0].Spec.NodeName != "":
+	case g.submitSingly, g.Gang.MaybeIndependent && len(g.tasks) > 0, g.unassigned[0].Spec.NodeName != "":
 		return 1
-	case g.Gang.Cohort && time.Since(g.arrived) < cohortWait:
+	case g.Gang.Cohort && time.Since(g.lastArrival) < cohortWait:
 		return 0
 	case g.Gang.Cohort:
-		return free
+		return unassigned
 	case g.Gang.Elastic, !g.Gang.Declared && size > 1 && len(g.tasks) > 0: // Pods that the existing tasks cover do not count again.
-		size = max(1, size-in.placesIn(g))
+		size = max(1, size-in.countSlots(g))
 	}
 	switch {
-	case free >= size || podinfo.IsStaggered(name) && !g.shrunk:
+	case unassigned >= size || podinfo.IsStaggered(name) && !g.submitUndersized:
 		return size
-	case g.shrunk:
-		return free
+	case g.submitUndersized:
+		return unassigned
 	}
 	return 0
 }
 
-// placesIn counts the places in a group's tasks.
-func (in *Intake) placesIn(g *group) (n int) {
+// countSlots counts the members of a group's tasks that have not succeeded yet, with or without a pod.
+func (in *Intake) countSlots(g *group) (n int) {
 	for _, k := range g.tasks {
-		places, _ := in.Pods.Places(k.TaskPods)
-		n += places
+		slots, _ := in.Pods.Slots(k.TaskPods)
+		n += slots
 	}
 	return n
 }
 
-// submitGroups gives the free pods of groups to their incomplete tasks, and submits tasks for the rest.
+// submitGroups gives the unassigned pods of groups to their incomplete tasks, and submits tasks for the rest.
 func (in *Intake) submitGroups(ctx context.Context, names []string) {
 	var created []*podTask
 	var specs []work.Spec
 	for _, name := range names {
 		g := in.groups[name]
-		delete(in.settling, name)
+		delete(in.submitNextTick, name)
 		if g == nil {
 			continue
 		}
 		in.fillVacancies(ctx, g)
-		if in.Visits.IsAway(g.UID) || time.Since(g.refused) < in.retryPause {
+		if in.RemoteJobs.IsDispatched(g.UID) || time.Since(g.rejectedAt) < in.retryPause {
 			continue
 		}
 		for {
@@ -228,9 +230,9 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 			specs = append(specs, s)
 			g.tasks = append(g.tasks, k)
 		}
-		g.singly, g.shrunk = false, false
-		if g.Gang.Cohort && len(g.free) > 0 {
-			in.settling[name] = true
+		g.submitSingly, g.submitUndersized = false, false
+		if g.Gang.Cohort && len(g.unassigned) > 0 {
+			in.submitNextTick[name] = true
 		}
 	}
 	if len(created) == 0 {
@@ -249,95 +251,97 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		}
 	}
 	created = slices.DeleteFunc(created, func(k *podTask) bool { return k.Task == 0 })
-	created = created[max(0, len(created)-explainAtOnce+in.explainedNew):]
+	// Tell the newest tasks' pods why they are queued, within this tick's budget of events.
+	created = created[max(0, len(created)-maxExplainedPerTick+in.explainedNew):]
 	in.explainedNew += len(created)
 	in.explain(created)
 }
 
-// nextTask takes the pods of a group's next task from its free ones. It returns nil if there is none.
+// nextTask builds a group's next task from its unassigned pods. It returns nil if no task can be formed yet.
 func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 	size := in.nextSize(name, g)
-	isVacating := func(k *podTask) bool { return in.Pods.IsVacating(k.TaskPods) }
-	if size == 0 || g.Gang.Size > 1 && slices.ContainsFunc(g.tasks, isVacating) { // the free pod may be the replacement
+	isVacating := func(k *podTask) bool { return in.Pods.HasTerminatingPod(k.TaskPods) }
+	if size == 0 || g.Gang.Size > 1 && slices.ContainsFunc(g.tasks, isVacating) { // An unassigned pod may be the replacement of a terminating one.
 		return nil, work.Spec{}
 	}
-	pods := g.free[:min(size, len(g.free))]
-	b := in.Nodes.BasisOf(pods)
-	s, err := in.taskOf(name, g.Workload, size, pods...)
+	pods := g.unassigned[:min(size, len(g.unassigned))]
+	b := in.Nodes.RequestInputsOf(pods)
+	s, err := in.taskSpecFor(name, g.Workload, size, pods...)
 	if err != nil {
-		in.refuse(pods, err)
+		in.recordRejection(pods, err)
 		return nil, s
 	}
 	s.Hold = in.Evictor.TakeStopped(g.UID)
-	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.Loose}, pods), basis: b, submitted: time.Now()}
-	g.free = g.free[len(pods):]
+	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.InferredGang}, pods), requestInputs: b, submitted: time.Now()}
+	g.unassigned = g.unassigned[len(pods):]
 	return k, s
 }
 
-// recordSubmission notes a new task, or tells its pods why it was rejected. The next resync tries those again.
-func (in *Intake) recordSubmission(k *podTask, err error) {
-	g := in.groups[k.Name]
-	refused, is := errors.AsType[*work.Error](err)
-	g.large = is && refused.Code == work.CodeImpossible
-	tooLarge := k.Members > 1 && is && (g.large || refused.Code == work.CodeLimit)
-	g.refused = time.Time{}
+// recordSubmission registers an accepted task. If the task was rejected, it splits the gang or records the error on the
+// pods, and they are submitted again later.
+func (in *Intake) recordSubmission(task *podTask, err error) {
+	g := in.groups[task.Name]
+	rejection, ok := errors.AsType[*work.Error](err)
+	g.exceedsCluster = ok && rejection.Code == work.CodeImpossible
+	tooLarge := task.Members > 1 && ok && (g.exceedsCluster || rejection.Code == work.CodeLimit)
+	g.rejectedAt = time.Time{}
 	if err == nil {
-		k.nextDispatch = time.Now().Add(localWait)
-		in.Pods.Add(k.TaskPods)
+		task.nextDispatch = time.Now().Add(localWait)
+		in.Pods.Add(task.TaskPods)
 		return
 	}
-	pods, _ := in.Pods.GatedPodsOf(k.TaskPods)
+	pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 	switch {
-	case tooLarge && g.Gang.Uneven(): // the request was for more than its pods need
-		in.split[scope(g.Workload)] = true
+	case tooLarge && g.Gang.Uneven(): // Every member was sized as the largest pod. Retry with one gang per pod size.
+		in.splitScopes[scope(g.Workload)] = true
 		for _, p := range pods {
 			delete(in.groupOf, p.UID)
 			in.Pods.Regroup(p)
 		}
-	case tooLarge && g.Gang.Loose(): // that they belong together was only a guess
-		g.free = append(g.free, pods...)
-		g.singly = true
-		in.settling[k.Name] = true
+	case tooLarge && g.Gang.Loose(): // The pods may be independent. Retry them one by one.
+		g.unassigned = append(g.unassigned, pods...)
+		g.submitSingly = true
+		in.submitNextTick[task.Name] = true
 	default:
-		g.free = append(g.free, pods...)
-		g.refused = time.Now()
-		in.retryPause += time.Duration(len(pods)) * refusedPause
-		in.refuse(pods, err)
+		g.unassigned = append(g.unassigned, pods...)
+		g.rejectedAt = time.Now()
+		in.retryPause += time.Duration(len(pods)) * retryPausePerPod
+		in.recordRejection(pods, err)
 	}
 }
 
-func (in *Intake) refuse(pods []*corev1.Pod, err error) {
+func (in *Intake) recordRejection(pods []*corev1.Pod, err error) {
 	for _, p := range pods {
 		in.recordEvent(p, "cannot be queued: "+err.Error())
 	}
 }
 
-// fillVacancies gives the free pods of a group to its tasks that lack some. In a rollout of gangs, the newest task
-// comes first: the vacancies of older ones are about to be given up.
+// fillVacancies gives the unassigned pods of a group to its tasks that lack pods. In a rollout of gangs, the newest
+// task is filled first, because the older tasks are about to end.
 func (in *Intake) fillVacancies(ctx context.Context, g *group) {
-	g.free = slices.DeleteFunc(g.free, func(p *corev1.Pod) bool { return !in.Pods.IsGated(p.UID) })
-	slices.SortFunc(g.free, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
+	g.unassigned = slices.DeleteFunc(g.unassigned, func(p *corev1.Pod) bool { return !in.Pods.IsGated(p.UID) })
+	slices.SortFunc(g.unassigned, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
 	tasks := g.tasks
 	if g.Gang.Staggered {
 		tasks = slices.SortedFunc(slices.Values(tasks), func(a, b *podTask) int { return cmp.Compare(b.Task, a.Task) })
 	}
-	var whole []*podTask
+	var complete []*podTask
 	for _, k := range tasks {
-		if len(g.free) > 0 || k.Loose {
-			g.free = in.Pods.Fill(ctx, k.TaskPods, g.free)
+		if len(g.unassigned) > 0 || k.Loose {
+			g.unassigned = in.Pods.Fill(ctx, k.TaskPods, g.unassigned)
 		}
 		if k.incompleteSince.IsZero() {
 			continue
 		}
-		_, vacant := in.Pods.Places(k.TaskPods)
+		_, vacant := in.Pods.Slots(k.TaskPods)
 		if _, enough := in.Pods.GatedPodsOf(k.TaskPods); enough || !vacant {
-			whole = append(whole, k)
+			complete = append(complete, k)
 		}
 	}
-	if in.Visits.IsAway(g.UID) { // Its tasks stay on hold until the job returns.
+	if in.RemoteJobs.IsDispatched(g.UID) { // The job runs in another cluster, so its tasks stay on hold.
 		return
 	}
-	for _, k := range whole {
+	for _, k := range complete {
 		in.refreshRequest(ctx, g.Gang, k)
 		if in.q.Hold(ctx, k.Task, false) == nil || !k.Queued {
 			k.incompleteSince, k.held = time.Time{}, false

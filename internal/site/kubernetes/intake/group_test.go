@@ -26,7 +26,7 @@ func TestGangFormation(t *testing.T) {
 	})
 	scenario(t, "a plain Job stops waiting", job(3), func(f *fixture) {
 		f.create("a", "b")
-		f.resyncAfter(looseWait + 1)
+		f.resyncAfter(looseGangWait + 1)
 		f.expect("submit 2 pods")
 	})
 	scenario(t, "the rest has completed", job(2).with(`"status": {"succeeded": 1}`), func(f *fixture) {
@@ -59,7 +59,7 @@ func TestGangFormation(t *testing.T) {
 	})
 	scenario(t, "a plain Job that can never fit together is broken up", job(2), func(f *fixture) {
 		f.observe(f.pod("a").Requests(8, 0).Gated(), f.pod("b").Requests(8, 0).Gated())
-		f.resyncAfter(looseWait + 1)
+		f.resyncAfter(looseGangWait + 1)
 		f.expect("submit 2 pods", "cancel", "submit 1 pods", "submit 1 pods")
 	})
 	scenario(t, "a declared gang shrinks to its owner's replicas", replicaSet(1), func(f *fixture) {
@@ -97,7 +97,7 @@ func TestTaskOfPod(t *testing.T) {
 		f.observe(f.pod("a").Gated().With(func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(3600)) }))
 		f.resyncAfter(cohortWait)
 		unittest.Equal(f.t, "class", f.queue.specs[0].Class, work.Interactive)
-		unittest.Equal(f.t, "grace period", f.queue.specs[0].Grace, longestGrace)
+		unittest.Equal(f.t, "grace period", f.queue.specs[0].Grace, maxGracePeriod)
 	})
 	scenario(t, "unreadable owner", job(1), func(f *fixture) {
 		f.api.Reply("GET jobs/owner", http.StatusForbidden)

@@ -1,6 +1,6 @@
-// Package intake turns gated pods into tasks of the engine, and keeps the two in step: gangs, replacement pods,
-// start timeouts, events, and requests to a cluster autoscaler.
-// Every five seconds it compares all its pods with their tasks.
+// Package intake turns gated pods into tasks of gpupool's scheduling engine, and keeps the two in sync. It handles
+// gangs, replacement pods, start timeouts, events, and requests to a cluster autoscaler. Every five seconds a resync
+// compares all pods with their tasks.
 package intake
 
 import (
@@ -32,33 +32,33 @@ import (
 // podTask is the intake's state for one task.
 type podTask struct {
 	*members.TaskPods
-	incompleteSince time.Time // since when a pod is missing; zero: none is
-	held            bool      // it is on hold meanwhile
-	explainedAt     time.Time // when its pods were last told why they are queued
+	incompleteSince time.Time // zero unless a pod is missing
+	held            bool      // the intake has put the task on hold
+	explainedAt     time.Time // when the reason for queueing was last recorded on its pods
 	submitted       time.Time // zero if it was recovered from the journal
 
-	basis inventory.Basis // of its request
+	requestInputs inventory.RequestInputs // detects that the resource request is stale
 
-	nextDispatch  time.Time     // when a neighbour cluster may be tried for it
-	dispatchPause time.Duration // between two such tries
+	nextDispatch    time.Time     // when the task may next be offered to another cluster
+	dispatchBackoff time.Duration // the interval between offers
 }
 
 // Parts are the intake's dependencies and options.
 type Parts struct {
-	API       *kubeapi.Client
-	Nodes     *inventory.Inventory
-	Pods      *members.Table
-	Binder    *podctl.Binder
-	Evictor   *podctl.Evictor
-	Owners    *workload.Owners
-	Visits    *multicluster.Visits
-	Exporters *utilisation.Exporters
-	UpdatePod func(p *corev1.Pod, gone bool)           // feeds all components, as the watch does
-	Disown    func(context.Context, *corev1.Pod) error // takes a running pod out of its task
-	Log       *slog.Logger
+	API            *kubeapi.Client
+	Nodes          *inventory.Inventory
+	Pods           *members.Table
+	Binder         *podctl.Binder
+	Evictor        *podctl.Evictor
+	Owners         *workload.Owners
+	RemoteJobs     *multicluster.RemoteJobs
+	Exporters      *utilisation.Exporters
+	UpdatePod      func(p *corev1.Pod, gone bool)           // feeds all components, as the watch does
+	DetachFromTask func(context.Context, *corev1.Pod) error // takes a running pod out of its task
+	Log            *slog.Logger
 
 	Namespace, Installation string
-	NewGPUs                 int           // that queued pods may ask a cluster autoscaler for
+	MaxScaleUpGPUs          int           // limit on the GPUs that are requested from a cluster autoscaler
 	StartTimeout            time.Duration // for all pods of a task to run
 	WithoutDRA              bool          // the cluster does not serve resource.k8s.io/v1
 }
@@ -68,41 +68,41 @@ type Parts struct {
 type Intake struct {
 	Parts
 	q                  site.Queue
-	groups             map[string]*group
-	groupOf            map[types.UID]string
-	scopeOf            map[types.UID]string // of present pods whose owners have been read
-	settling           map[string]bool      // groups whose cohort may still grow
-	split              map[string]bool      // scopes of uneven gangs that cannot be placed as one task
+	groups             map[string]*group    // sets of interchangeable pods, by name
+	groupOf            map[types.UID]string // each gated pod's group name
+	scopeOf            map[types.UID]string // the replica count that each pod belongs to; see scope
+	submitNextTick     map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
+	splitScopes        map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
 	lastEvent          map[types.UID]string // the text of each gated pod's last event
 	events             chan podEvent        // waiting to be sent
 	explainedNew       int                  // tasks that were explained on arrival since the last tick
 	annotations        map[string]string    // what was last written on the server's ServiceAccount, by annotation
 	placeholdersSynced bool                 // no placeholder pod is left
 	retryPause         time.Duration        // between two submissions of a rejected group
-	round              int                  // counts resyncs
-	readsLeft          int                  // of the owners of incomplete gangs, until the next resync
+	resyncCount        int                  // spreads periodic work over several resyncs
+	ownerReadsLeft     int                  // this resync's remaining budget; see readsPerResync
 
-	templates   map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
-	nodeSets    map[string][]string            // those that the latest requests name; see defineNodeSets
-	budgetsRead time.Time
-	unlabelled  map[string]bool             // namespaces that were managed, and whether they have lost their label
-	troubled    map[work.TaskID]site.Status // as last reported
+	claimCache map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
+	nodeSets   map[string][]string            // node lists not yet sent to the engine; see defineNodeSets
+	pdbsReadAt time.Time
+	unlabelled map[string]bool             // namespaces that were managed, and whether they have lost their label
+	stalled    map[work.TaskID]site.Status // as last reported
 }
 
 // New returns an intake that submits to a queue.
 func New(parts Parts, q site.Queue) *Intake {
 	return &Intake{
 		Parts: parts, q: q, groups: map[string]*group{}, groupOf: map[types.UID]string{}, lastEvent: map[types.UID]string{},
-		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{}, unlabelled: map[string]bool{},
-		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, templates: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
+		scopeOf: map[types.UID]string{}, submitNextTick: map[string]bool{}, splitScopes: map[string]bool{}, unlabelled: map[string]bool{},
+		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, claimCache: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
 	}
 }
 
 const (
 	// readsPerResync bounds the owners of incomplete gangs, and the pods, that one resync reads from the API server.
 	readsPerResync = 20
-	// refusedPause is added to Intake.retryPause for each rejected pod, so that retries cost little however many there are.
-	refusedPause = 5 * time.Millisecond
+	// retryPausePerPod is added to Intake.retryPause for each rejected pod, so that retries cost little however many there are.
+	retryPausePerPod = 5 * time.Millisecond
 	// resyncEvery is how often all pods are compared with all tasks.
 	resyncEvery = 5 * time.Second
 	// replacementWait is how long a task waits for a pod that its controller has not created yet.
@@ -111,42 +111,42 @@ const (
 	jobReplacementWait = 15 * time.Minute
 )
 
-// Run queues pods until ctx ends. Its other goroutines are counted in wait.
-func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
-	if in.Visits.Start(ctx, wait, func(p *corev1.Pod, what string) { in.queueEvent(p, what) }) != nil {
+// Run queues pods until ctx ends. It adds its background goroutines to wg.
+func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
+	if in.RemoteJobs.Start(ctx, wg, func(p *corev1.Pod, message string) { in.queueEvent(p, message) }) != nil {
 		return // ctx has ended
 	}
-	known := map[string]bool{}
-	for _, pods := range in.Pods.Open(in.q) {
+	knownJobPaths := map[string]bool{}
+	for _, pods := range in.Pods.StartTracking(in.q) {
 		g, k := in.group(pods.Name), &podTask{TaskPods: pods}
 		if k.Queued && !k.Stopped { // The previous server may have put it on hold.
 			k.incompleteSince = time.Now()
 		}
 		g.tasks = append(g.tasks, k)
-		known[g.Path] = true
+		knownJobPaths[g.Path] = true
 	}
 	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
-		if _, err := in.Evictor.ResumeAll(ctx, path, known); err != nil {
+		if _, err := in.Evictor.ResumeAll(ctx, path, knownJobPaths); err != nil {
 			in.Log.Warn("jobs suspended by another gpupool installation may stay suspended", "kind", path, "err", err)
 		}
 	}
-	wait.Go(func() { in.sendEvents(ctx) })
+	wg.Go(func() { in.sendEvents(ctx) })
 	in.publish(ctx)
 	tick, resynced := time.NewTicker(explainTick), time.Now()
 	defer tick.Stop()
 	for ctx.Err() == nil {
-		x := in.Pods.TakeChanges()
-		if x.Misplaced {
-			in.followBindings(ctx)
+		changes := in.Pods.TakeChanges()
+		if changes.Misplaced {
+			in.syncBindings(ctx)
 		}
-		in.admitArrivals(ctx, x.Arrived)
-		in.handleDepartures(ctx, x.Departed)
-		if len(x.Arrived)+len(x.Departed) > 0 {
+		in.admitArrivals(ctx, changes.Arrived)
+		in.handleDepartures(ctx, changes.Departed)
+		if len(changes.Arrived)+len(changes.Departed) > 0 {
 			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-x.Next:
+		case <-changes.Next:
 		case <-tick.C:
 			if time.Since(resynced) >= resyncEvery {
 				in.publish(ctx)
@@ -158,7 +158,7 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 				resynced = time.Now()
 			}
 			in.explainedNew = 0
-			in.submitGroups(ctx, slices.Sorted(maps.Keys(in.settling)))
+			in.submitGroups(ctx, slices.Sorted(maps.Keys(in.submitNextTick)))
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())
 			}
@@ -167,23 +167,24 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 }
 
 // admitArrivals queues newly gated pods, the oldest first.
-func (in *Intake) admitArrivals(ctx context.Context, fresh []*corev1.Pod) {
-	slices.SortStableFunc(fresh, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
+func (in *Intake) admitArrivals(ctx context.Context, pods []*corev1.Pod) {
+	slices.SortStableFunc(pods, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
 	var groups []string
 	seen := map[string]bool{"": true}
-	for _, p := range fresh {
+	for _, p := range pods {
 		if name := in.assignGroup(ctx, p); !seen[name] {
 			groups = append(groups, name)
 			seen[name] = true
 		}
 	}
 	if len(groups) > 0 {
-		in.followBudgets(ctx)
+		in.syncDisruptionBudgets(ctx)
 	}
 	in.submitGroups(ctx, groups)
 }
 
-// handleDepartures reconciles the tasks of pods that are gone at once, since others may wait for their GPUs.
+// handleDepartures reconciles the tasks of deleted or failed pods without waiting for a resync, since other tasks may
+// be waiting for their GPUs.
 func (in *Intake) handleDepartures(ctx context.Context, gone []*corev1.Pod) {
 	groups := map[string]bool{}
 	for _, p := range gone {
@@ -197,13 +198,13 @@ func (in *Intake) handleDepartures(ctx context.Context, gone []*corev1.Pod) {
 }
 
 // ungateUnqueued ungates a pod without queueing it.
-func (in *Intake) ungateUnqueued(ctx context.Context, p *corev1.Pod, why string) {
-	if o := metav1.GetControllerOf(p); o != nil && in.Visits.IsAway(o.UID) { // It is ungated when its job returns.
+func (in *Intake) ungateUnqueued(ctx context.Context, p *corev1.Pod, message string) {
+	if o := metav1.GetControllerOf(p); o != nil && in.RemoteJobs.IsDispatched(o.UID) { // The job runs in another cluster, so its local pods stay gated.
 		return
 	}
 	err := in.Binder.RemoveGate(ctx, p)
 	if err == nil {
-		in.recordEvent(p, why)
+		in.recordEvent(p, message)
 	} else if kubeapi.StatusCode(err) != http.StatusNotFound {
 		in.Log.Warn("cannot ungate a pod yet", "pod", p.Namespace+"/"+p.Name, "err", err)
 	}

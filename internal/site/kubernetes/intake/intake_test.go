@@ -40,7 +40,7 @@ func TestRun(t *testing.T) {
 		f.queue.tasks = []site.Adopted{{Task: 1, Name: name, Members: 1, Queued: true, Request: work.Request{GPUs: 1, Members: 1}}}
 		f.Pods.Restore(f.queue.tasks)
 		f.Pods.Observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "low").Pod, false)
-		f.NewGPUs = 1
+		f.MaxScaleUpGPUs = 1
 		f.runFor(resyncEvery)
 		f.expect("hold false")
 		f.expectWrites(strings.Repeat("PATCH serviceaccounts/gpupool, ", 4) + "POST events, POST pods, PATCH pods/gpupool-room-a/status")
@@ -52,7 +52,7 @@ func TestEventsAreRepeatedBeforeTheyExpire(t *testing.T) {
 		f.create("a")
 		f.expectEvent("is queued")
 		unittest.Equal(f.t, "due at once", len(f.dueForExplanation()), 0)
-		f.round = int(repeatEventsEvery/resyncEvery) - 2
+		f.resyncCount = int(repeatEventsEvery/resyncEvery) - 2
 		for _, want := range []string{"", "is queued"} {
 			f.resyncAfter(explainEvery)
 			f.explain(f.dueForExplanation())
@@ -64,7 +64,7 @@ func TestEventsAreRepeatedBeforeTheyExpire(t *testing.T) {
 func TestPlaceholdersForRejectedPods(t *testing.T) {
 	scenario(t, "an existing placeholder is kept", replicaSet(3), func(f *fixture) {
 		f.queue.maxMembers = 0
-		f.NewGPUs = 2
+		f.MaxScaleUpGPUs = 2
 		f.observe(f.pod("a").Gated(), f.pod("b").Gated(), f.pod("c").Gated())
 		existing := kubetest.PodBuilder{Pod: f.Nodes.PlaceholderFor(f.pod("a").Pod, "")}.Unschedulable().Pod
 		f.api.Reply("GET pods", corev1.PodList{Items: []corev1.Pod{*existing}})
@@ -91,7 +91,7 @@ func TestDispatchToNeighbour(t *testing.T) {
 	kubeconfig := kubetest.Kubeconfig(t, http.NotFound)
 	for from, want := range map[string][]string{"team": {"hold true"}, "other": nil} {
 		scenario(t, "for Jobs of "+from, job(1), func(f *fixture) {
-			kubetest.Must(f.t, f.Visits.AddNeighbour(multicluster.Neighbour{Name: "east", Kubeconfig: kubeconfig, From: []string{from}}))
+			kubetest.Must(f.t, f.RemoteJobs.AddNeighbour(multicluster.Neighbour{Name: "east", Kubeconfig: kubeconfig, From: []string{from}}))
 			f.create("a")
 			f.dispatchToNeighbours(f.t.Context())
 			f.expect("submit 1 pods")
@@ -99,7 +99,7 @@ func TestDispatchToNeighbour(t *testing.T) {
 			f.dispatchToNeighbours(f.t.Context())
 			f.resyncAfter(0)
 			f.expect(want...)
-			unittest.Equal(f.t, "away", f.Visits.IsAway("owner"), want != nil)
+			unittest.Equal(f.t, "away", f.RemoteJobs.IsDispatched("owner"), want != nil)
 		})
 	}
 }

@@ -9,20 +9,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/multicluster"
 )
 
-// A job is queued locally for localWait before it is first offered to a neighbour. The pause
-// between later offers doubles from firstPause to longestPause.
+// A neighbour is another cluster that may run this cluster's queued Jobs. A Job is queued locally for localWait before
+// it is first offered to one. The interval between later offers doubles from minDispatchBackoff to maxDispatchBackoff.
 const (
-	localWait    = 10 * time.Second
-	firstPause   = 30 * time.Second
-	longestPause = 10 * time.Minute
+	localWait          = 10 * time.Second
+	minDispatchBackoff = 30 * time.Second
+	maxDispatchBackoff = 10 * time.Minute
 )
 
 // dispatchToNeighbours offers the longest-queued eligible Job to each available neighbour.
 func (in *Intake) dispatchToNeighbours(ctx context.Context) {
-	for _, n := range in.Visits.Available() {
+	for _, n := range in.RemoteJobs.Available() {
 		var next *podTask
 		for _, g := range in.groups { // order: the oldest task is taken
-			if g.SuspendField == nil || !slices.ContainsFunc(n.From, func(space string) bool { return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+space+"/jobs/") }) {
+			if g.SuspendField == nil || !slices.ContainsFunc(n.From, func(namespace string) bool {
+				return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
+			}) {
 				continue
 			}
 			for _, k := range g.tasks {
@@ -32,26 +34,26 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 			}
 		}
 		if next != nil {
-			next.dispatchPause = min(max(2*next.dispatchPause, firstPause), longestPause)
-			next.nextDispatch = time.Now().Add(next.dispatchPause)
+			next.dispatchBackoff = min(max(2*next.dispatchBackoff, minDispatchBackoff), maxDispatchBackoff)
+			next.nextDispatch = time.Now().Add(next.dispatchBackoff)
 			in.dispatch(ctx, n, next)
 		}
 	}
 }
 
 // dispatch puts a task on hold and sends its Job to a neighbour, unless it depends on this cluster.
-func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, k *podTask) {
-	stays, err := in.Visits.Send(ctx, to.Name, in.groups[k.Name].Path, func() bool {
-		if in.q.Hold(ctx, k.Task, true) != nil { // it has just started
+func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task *podTask) {
+	localOnly, err := in.RemoteJobs.Send(ctx, to.Name, in.groups[task.Name].Path, func() bool {
+		if in.q.Hold(ctx, task.Task, true) != nil { // The task has just started locally.
 			return false
 		}
-		k.held, k.incompleteSince = true, time.Now()
+		task.held, task.incompleteSince = true, time.Now()
 		return true
 	})
 	if err != nil {
-		in.Log.Warn("cannot send a queued job to a neighbour cluster yet", "task", k.Task, "err", err)
+		in.Log.Warn("cannot send a queued job to a neighbour cluster yet", "task", task.Task, "err", err)
 	}
-	if stays {
-		k.nextDispatch = time.Now().Add(24 * time.Hour)
+	if localOnly {
+		task.nextDispatch = time.Now().Add(24 * time.Hour)
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// followNamespaces reacts to changes of a namespace's label or tenant. It never stops a pod for that: a running
-// pod leaves its task, and gets a new one if its namespace is still managed.
-func (in *Intake) followNamespaces(ctx context.Context) {
-	gated := in.Pods.AllGated() // A later pod may be of a namespace that was labelled after the list.
+// syncNamespaces reacts to changes of a namespace's label or tenant. It never stops a pod: a running pod is detached
+// from its task, and gets a new task if its namespace is still managed.
+func (in *Intake) syncNamespaces(ctx context.Context) {
+	gated := in.Pods.AllGated() // Read first: a newer pod may be in a namespace that was labelled after the list below.
 	var list corev1.NamespaceList
 	if !in.list(ctx, "/api/v1/namespaces?labelSelector="+podinfo.LabelManaged+"%3Dtrue", &list) {
 		return
@@ -36,32 +36,32 @@ func (in *Intake) followNamespaces(ctx context.Context) {
 	running := in.Pods.Started()
 	for _, g := range in.groups { // order: the iterations are independent
 		for _, k := range g.tasks {
-			if g.sample == nil || k.Tenant == "" {
+			if g.samplePod == nil || k.Tenant == "" {
 				continue
 			}
-			if name := g.sample.Namespace; in.unlabelled[name] || managed[name] && tenants[name] != k.Tenant {
-				in.dissolve(ctx, k, running)
+			if name := g.samplePod.Namespace; in.unlabelled[name] || managed[name] && tenants[name] != k.Tenant {
+				in.cancelKeepingPods(ctx, k, running)
 			}
 		}
 	}
 }
 
-// dissolve ends a task without stopping its pods.
-func (in *Intake) dissolve(ctx context.Context, k *podTask, running map[work.Owner]*corev1.Pod) {
-	if in.q.Hold(ctx, k.Task, true) != nil { // Only a queued task can be held.
-		for i := range k.Members {
-			if p := running[work.Owner{Task: k.Task, Epoch: k.Epoch, Member: i}]; p != nil && in.Disown(ctx, p) != nil {
+// cancelKeepingPods ends a task without stopping its pods.
+func (in *Intake) cancelKeepingPods(ctx context.Context, task *podTask, running map[work.Owner]*corev1.Pod) {
+	if in.q.Hold(ctx, task.Task, true) != nil { // Only a queued task can be held.
+		for i := range task.Members {
+			if p := running[work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}]; p != nil && in.DetachFromTask(ctx, p) != nil {
 				return
 			}
 		}
-		if _, occupied, _ := in.Pods.VacanciesOf(ctx, k.TaskPods); occupied || k.Queued {
+		if _, occupied, _ := in.Pods.VacanciesOf(ctx, task.TaskPods); occupied || task.Queued {
 			return
 		}
 	}
-	in.q.Cancel(ctx, k.Task) //nolint:errcheck // The next resync tries again.
+	in.q.Cancel(ctx, task.Task) //nolint:errcheck // The next resync tries again.
 }
 
-// list reports false if a collection cannot be read, as under the RBAC rules of an older release.
+// list decodes the collection at path. It returns false if that fails, as under the RBAC rules of an older release.
 func (in *Intake) list(ctx context.Context, path string, into any) bool {
 	ctx, cancel := context.WithTimeout(ctx, resyncEvery)
 	defer cancel()

@@ -7,20 +7,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// A task that holds GPUs without running in full is requeued, as with Kueue's waitForPodsReady. A slow start, such
-// as the pull of a large image, eventually succeeds: the timeout doubles at each attempt, and does not apply while
-// the queue is empty.
+// A task that holds GPUs while some of its pods do not start is requeued, as with Kueue's waitForPodsReady. A slow
+// start, such as the pull of a large image, eventually succeeds: the timeout doubles at each attempt, and does not
+// apply while the queue is empty.
 
-// requeueOverdue reports the tasks whose start has timed out. Those whose pods nothing would recreate are left alone.
+// requeueOverdue asks the scheduler to requeue the tasks whose start has timed out. It skips tasks whose pods no
+// controller would recreate.
 func (in *Intake) requeueOverdue(ctx context.Context) {
 	var all []site.Overdue
-	unplaced := in.unplacedParts()
+	unplaced := in.unitsWithUnplacedGang()
 	for _, g := range in.groups { // order: the iterations are independent
 		for _, k := range g.tasks {
 			if k.Queued || !g.RecreatesPods() {
 				continue
 			}
-			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, g.Gang.Partial && unplaced[g.unit()]); x.Why != "" {
+			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, g.Gang.NeedsOtherGang && unplaced[g.unit()]); x.Reason != "" {
 				all = append(all, x)
 			}
 		}
@@ -30,13 +31,15 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 	}
 }
 
+// unit returns a key for the group's unit: the gangs of a workload that must run at the same time, such as one stage of
+// a JobSet.
 func (g *group) unit() string { return string(g.UID) + "/" + g.Gang.Unit }
 
-// unplacedParts are the units of workloads that consist of several gangs, of which one has no GPUs.
-func (in *Intake) unplacedParts() map[string]bool {
+// unitsWithUnplacedGang returns the units that consist of several gangs, at least one of which has not been placed.
+func (in *Intake) unitsWithUnplacedGang() map[string]bool {
 	units := map[string]bool{}
 	for _, g := range in.groups { // order: a set
-		if g.Gang.Partial && !slices.ContainsFunc(g.tasks, func(k *podTask) bool { return !k.Queued }) {
+		if g.Gang.NeedsOtherGang && !slices.ContainsFunc(g.tasks, func(k *podTask) bool { return !k.Queued }) {
 			units[g.unit()] = true
 		}
 	}

@@ -11,12 +11,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// annotationUnmeasured tells doctor why the server cannot measure some GPUs. Only the server can
-// find that out.
+// annotationUnmeasured tells `gpupool doctor` why the utilisation of some GPUs is unknown. Only the server can find
+// that out, because it scrapes the exporters.
 const annotationUnmeasured = "gpupool.dev/unmeasured"
 
-// publish writes the cluster's MIG profiles and claimed resources on the server's ServiceAccount.
-// Admission needs them, because a pod's requests cannot be changed after its creation.
+// publish annotates the server's ServiceAccount with the cluster's MIG profiles, its free GPU resources, and the
+// resources that become DRA claims. The admission webhook or policy needs them, because a pod's requests cannot be
+// changed after its creation.
 func (in *Intake) publish(ctx context.Context) {
 	text := in.Nodes.ClaimedResources()
 	if err := in.annotate(ctx, webhook.AnnotationClaimed, text); err != nil && text != "" {
@@ -28,15 +29,15 @@ func (in *Intake) publish(ctx context.Context) {
 	}
 	in.annotate(ctx, webhook.AnnotationFree, in.Nodes.FreeResources()) //nolint:errcheck // it fails as the above does
 	text = in.Exporters.Unmeasured()
-	if why, _, _ := strings.Cut(text, "\n"); why != "" && text != in.annotations[annotationUnmeasured] {
-		in.Log.Warn("GPU utilisation is unknown for some GPUs", "why", why)
+	if reason, _, _ := strings.Cut(text, "\n"); reason != "" && text != in.annotations[annotationUnmeasured] {
+		in.Log.Warn("GPU utilisation is unknown for some GPUs", "why", reason)
 	}
 	in.annotate(ctx, annotationUnmeasured, text) //nolint:errcheck // the log has it, too
 }
 
 // annotate sets an annotation of the server's ServiceAccount, unless it has that value already.
 func (in *Intake) annotate(ctx context.Context, annotation, text string) error {
-	if was, is := in.annotations[annotation]; is && was == text {
+	if previous, ok := in.annotations[annotation]; ok && previous == text {
 		return nil
 	}
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, annotation, text)

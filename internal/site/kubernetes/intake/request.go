@@ -17,17 +17,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// Every GPU pod becomes a member of a task. Its request names GPUs and the nodes that may serve
-// them. Where gpupool cannot name those, the request is for quota only: the pod is ungated once its
-// tenant's limit allows, and kube-scheduler chooses its node and its devices.
+// Every GPU pod becomes a member of a task. The task's request specifies the GPUs and the eligible nodes. Where gpupool
+// cannot express those, the request is for quota only: the pod is ungated once its tenant's limit allows, and
+// kube-scheduler chooses its node and its devices.
 
-// longestGrace is the longest grace period that a preemptor waits for.
-const longestGrace = 10 * time.Minute
+// maxGracePeriod is the longest grace period that a preemptor waits for.
+const maxGracePeriod = 10 * time.Minute
 
-// taskOf is the task for a gang of some size, of which some pods exist.
-func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*corev1.Pod) (s work.Spec, err error) {
+// taskSpecFor builds the task spec for a gang of size members. pods are those that exist so far.
+func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods ...*corev1.Pod) (s work.Spec, err error) {
 	p := slices.MaxFunc(pods, func(a, b *corev1.Pod) int { return cmp.Compare(podinfo.PriorityOf(a), podinfo.PriorityOf(b)) })
-	annotation := func(key string) (value string) { // of a gang's templates, any one may have it
+	annotation := func(key string) (value string) { // The first value on any of the gang's pods or templates.
 		for _, x := range pods {
 			value = cmp.Or(value, x.Annotations[key])
 		}
@@ -38,7 +38,7 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 	}
 	s = work.Spec{
 		Name: w.Name, Command: []string{w.Name}, Adopted: name, Tenant: p.Namespace, Pool: annotation(podinfo.AnnotationPool),
-		Class: work.Class(annotation(podinfo.AnnotationClass)), TTL: -1, Loose: size > 1 && w.Gang.Loose(),
+		Class: work.Class(annotation(podinfo.AnnotationClass)), TTL: -1, InferredGang: size > 1 && w.Gang.Loose(),
 	}
 	if s.Request, err = in.gangRequest(w.Gang, size, pods); err != nil {
 		return s, err
@@ -48,20 +48,20 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 	}
 	s.OnIdle = work.IdleAction(annotation(podinfo.AnnotationOnIdle))
 	s.Image = p.Spec.Containers[0].Image
-	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // it may hold no GPUs that could be measured
+	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
 		s.OnIdle = ""
 	}
 	s.Rank, s.Preempts = podinfo.PriorityOf(p), in.Nodes.PreemptionPolicy(p)
-	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationYields) == "false"
+	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
-		s.Grace = min(time.Duration(*seconds)*time.Second, longestGrace)
+		s.Grace = min(time.Duration(*seconds)*time.Second, maxGracePeriod)
 	}
 	s.Priority, err = work.ParsePriority(annotation(podinfo.AnnotationPriority))
 	return s, err
 }
 
-// gangRequest is the request for a gang. The members of a task are alike, so each gets what the largest pod needs,
-// also if only its template exists so far. trimGang gives the surplus of GPUs back.
+// gangRequest returns the resource request of a gang. All members of a task share one request, so it is sized for the
+// largest pod, including pods that exist only as templates so far. trimGang releases the surplus GPUs later.
 func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (work.Request, error) {
 	pods = slices.Clone(pods)
 	slices.SortStableFunc(pods, func(a, b *corev1.Pod) int {
@@ -83,25 +83,25 @@ func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (wo
 	return r, nil
 }
 
-// requestFor is the request of some pods, of which the first asks for the most GPUs. A node set that it
-// names is noted for defineNodeSets.
+// requestFor returns the resource request for pods. pods[0] must request the most GPUs. A long list of eligible nodes
+// is replaced by a named node set, which defineNodeSets must send to the scheduling engine.
 func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	nodes := inventory.Eligibility{All: true}
-	opaque := false
-	claimed := false
+	quotaOnly := false
+	usesClaims := false
 	for _, p := range pods {
-		_, x := in.Pods.GatedPod(p.UID)
-		opaque, claimed = opaque || x.Opaque, claimed || len(x.GPUs) > 0
-		nodes = nodes.And(in.Nodes.EligibleNodes(p, len(x.GPUs) > 0))
+		_, claims := in.Pods.GatedPod(p.UID)
+		quotaOnly, usesClaims = quotaOnly || claims.Opaque, usesClaims || len(claims.GPUs) > 0
+		nodes = nodes.Intersect(in.Nodes.EligibleNodes(p, len(claims.GPUs) > 0))
 	}
 	r, placeable, err := in.Nodes.GPURequest(pods[0], nodes)
 	if err != nil {
 		return r, err
 	}
-	asked, _ := podinfo.GPUsOf(pods[0]).Only()
-	mustPin := claimed && (r.IsFractional() || in.Nodes.ChoosesDevices()) || r.IsFractional() && asked == podinfo.ResourceGPU // see podctl.Binder.MustPin
-	opaque = opaque || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != ""
-	if !placeable || opaque || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
+	requested, _ := podinfo.GPUsOf(pods[0]).Only()
+	mustPin := usesClaims && (r.IsFractional() || in.Nodes.ChoosesDevices()) || r.IsFractional() && requested == podinfo.ResourceGPU // see podctl.Binder.MustPin
+	quotaOnly = quotaOnly || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != ""
+	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
 	r.Members, r.Hosts = len(pods), nodes.Names
@@ -127,34 +127,34 @@ func (in *Intake) defineNodeSets(ctx context.Context) error {
 	return in.q.SetNodeSets(ctx, sets)
 }
 
-// refreshesPerResync is about how many tasks learn of changed nodes in one resync.
+// refreshesPerResync is roughly how many tasks have their eligible nodes recomputed in one resync.
 const refreshesPerResync = 500
 
 // refreshRequest updates the request of a queued task after its pods were replaced, their volumes were bound, or nodes
 // joined or left. The task keeps its queue position.
-func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, k *podTask) {
-	pods, ready := in.Pods.GatedPodsOf(k.TaskPods)
-	due := (in.round+int(k.Task))%(1+in.Pods.CountGated()/refreshesPerResync) == 0
+func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *podTask) {
+	pods, ready := in.Pods.GatedPodsOf(task.TaskPods)
+	due := (in.resyncCount+int(task.Task))%(1+in.Pods.CountGated()/refreshesPerResync) == 0
 	if !ready {
 		return
 	}
-	b := in.Nodes.BasisOf(pods)
-	followsPods := podinfo.DependsOnOtherPods(pods[0]) || podinfo.PriorityOf(pods[0]) > 0 // The basis covers only nodes.
-	if b == k.basis && !followsPods || b.Pods == k.basis.Pods && !due {
+	inputs := in.Nodes.RequestInputsOf(pods)
+	dependsOnOtherPods := podinfo.DependsOnOtherPods(pods[0]) || podinfo.PriorityOf(pods[0]) > 0 // inputs does not track other pods.
+	if inputs == task.requestInputs && !dependsOnOtherPods || inputs.Pods == task.requestInputs.Pods && !due {
 		return
 	}
-	r, err := in.gangRequest(g, k.Members, pods)
+	r, err := in.gangRequest(g, task.Members, pods)
 	if err != nil {
-		in.q.Cancel(ctx, k.Task) //nolint:errcheck // or next time; then its pods are told what is wrong
+		in.q.Cancel(ctx, task.Task) //nolint:errcheck // or next time; then its pods are told what is wrong
 		return
 	}
-	if r.QuotaMilli > 0 && k.Request.QuotaMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) { // its MIG instances may be back soon
+	if r.QuotaMilli > 0 && task.Request.QuotaMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) { // its MIG instances may be back soon
 		return
 	}
 	if in.defineNodeSets(ctx) != nil {
 		return
 	}
-	if reflect.DeepEqual(r, k.Request) || in.q.Amend(ctx, k.Task, r) == nil { // otherwise it has just started
-		k.basis, k.Request = b, r
+	if reflect.DeepEqual(r, task.Request) || in.q.Amend(ctx, task.Task, r) == nil { // Amend fails if the task has just started.
+		task.requestInputs, task.Request = inputs, r
 	}
 }

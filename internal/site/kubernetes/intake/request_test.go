@@ -24,7 +24,7 @@ import (
 // A missing template is cached too, and a claim for other devices needs no DRA node.
 func TestClaimTemplateIsReadOnce(t *testing.T) {
 	asked := 0
-	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	in := newTestIntake(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		if strings.HasSuffix(r.URL.Path, "/deviceclasses/net") {
 			fmt.Fprint(w, `{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass"}`)

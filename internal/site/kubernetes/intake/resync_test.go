@@ -52,7 +52,7 @@ func TestBarePodDeletedAfterPlacement(t *testing.T) {
 		k := in.queued(site.Adopted{Task: 1, Name: "u 1 ", Queued: true}, p)
 		in.Pods.Add(k.TaskPods)
 		in.Pods.Observe(p, true)
-		in.Pods.Begin(runner.Spec{ID: id})
+		in.Pods.Register(runner.Spec{ID: id})
 		in.group(k.Name).tasks = []*podTask{k}
 		begins := make(chan error, 1)
 		go func() {
@@ -70,8 +70,8 @@ func TestBarePodDeletedAfterPlacement(t *testing.T) {
 
 func TestPodDeletedWhileWatchIsBroken(t *testing.T) {
 	s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "u 1 "}
-	in := newTestIntake(kubetest.Answering(t, http.NotFound), startingQueue{})
-	in.Pods.Begin(s)
+	in := newTestIntake(kubetest.NewClient(t, http.NotFound), startingQueue{})
+	in.Pods.Register(s)
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a", Name: "b", UID: "c", Annotations: map[string]string{podinfo.AnnotationProgram: "/1.1.0"}}}
 	in.Pods.NoteStarted(s.ID, p)
 	for range 2 {
@@ -106,12 +106,12 @@ func (e *fullQueue) Submit(_ context.Context, all []work.Spec) []site.Submitted 
 	return out
 }
 
-func (*fullQueue) Why([]work.TaskID) map[work.TaskID]string { return nil }
+func (*fullQueue) PendingReasons([]work.TaskID) map[work.TaskID]string { return nil }
 
 // The owner is read once for all its pods, and rejected pods are retried with a backoff.
 func TestResyncIsCheapForLargeOwners(t *testing.T) {
 	asked, q := 0, &fullQueue{}
-	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	in := newTestIntake(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/deployments/a") {
 			asked++
 			http.NotFound(w, r)
@@ -122,7 +122,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 		running[i].Parts = []site.Part{{Ungated: true}}
 	}
 	in.Pods.Restore(running)
-	for _, k := range in.Pods.Open(q) {
+	for _, k := range in.Pods.StartTracking(q) {
 		g := in.group(k.Name)
 		g.tasks = append(g.tasks, &podTask{TaskPods: k})
 	}
@@ -142,7 +142,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: types.UID(fmt.Sprint(i))}, Spec: one}
 		in.queued(site.Adopted{}, p)
 		in.groupOf[p.UID] = name
-		in.group(name).free = append(in.group(name).free, p)
+		in.group(name).unassigned = append(in.group(name).unassigned, p)
 	}
 	in.groups[name].Gang.Size = 1
 	for range 10 {
@@ -151,7 +151,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 	if q.submitted != tasksOfOne {
 		t.Errorf("those that were refused are tried again %d times at once", q.submitted-tasksOfOne)
 	}
-	in.groups[name].refused = time.Now().Add(-tasksOfOne * refusedPause)
+	in.groups[name].rejectedAt = time.Now().Add(-tasksOfOne * retryPausePerPod)
 	if in.resync(t.Context()); q.submitted != 2*tasksOfOne {
 		t.Errorf("they are not tried again: %d", q.submitted)
 	}
@@ -163,7 +163,7 @@ func newTestIntake(a *kubeapi.Client, q site.Queue) *Intake {
 	pods := members.NewTable("", "gpupool", nodes, members.Callbacks{TaskEnded: func(work.TaskID) {}})
 	return New(Parts{
 		API: a, Nodes: nodes, Pods: pods, Binder: podctl.NewBinder(a, nodes, "", log), Evictor: podctl.NewEvictor(a, owners, log), Owners: owners,
-		Visits: multicluster.New(a, pods, "", log), UpdatePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,
+		RemoteJobs: multicluster.New(a, pods, "", log), UpdatePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,
 	}, q)
 }
 
@@ -178,7 +178,7 @@ func (in *Intake) queued(a site.Adopted, pods ...*corev1.Pod) *podTask {
 }
 
 func TestAnnotationIsRetriedAfterTransientError(t *testing.T) {
-	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) {
+	in := newTestIntake(kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 	}), nil)
 	for range 2 {

@@ -19,14 +19,14 @@ import (
 func (inv *Inventory) ClaimedResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	plugin := map[string]bool{}
+	leftToPlugin := map[string]bool{}
 	for _, n := range inv.byName { // order: a set
 		for r := range podinfo.GPUsIn(n.Status.Capacity) { // order: as above
-			plugin[string(r)] = plugin[string(r)] || n.original == nil
+			leftToPlugin[string(r)] = leftToPlugin[string(r)] || n.rawDRANode == nil
 		}
 	}
-	plugin[string(podinfo.ResourceGPU)] = !inv.exactDevices
-	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(plugin)), func(r string) bool { return plugin[r] }), ",")
+	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.exactDevices
+	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] }), ",")
 }
 
 // MIGProfiles is the value of webhook.AnnotationInstances: the profiles that nodes offer as
@@ -34,18 +34,18 @@ func (inv *Inventory) ClaimedResources() string {
 func (inv *Inventory) MIGProfiles() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	type kind struct {
+	type profileSize struct {
 		gpu.Profile
 		milli int
 	}
-	all := map[string]kind{}
+	all := map[string]profileSize{}
 	for _, n := range inv.byName { // order: the least of all counts
 		for _, m := range n.models { // order: as above
 			if slices.Equal(resourcesOf(n, m), []corev1.ResourceName{podinfo.ResourceGPU}) {
 				continue
 			}
 			for _, p := range m.Profiles {
-				x := kind{p, m.Milli(p)}
+				x := profileSize{p, m.Milli(p)}
 				if o, seen := all[p.Name]; seen {
 					x.MemoryMiB, x.milli = min(x.MemoryMiB, o.MemoryMiB), min(x.milli, o.milli)
 				}

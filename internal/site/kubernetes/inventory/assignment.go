@@ -12,15 +12,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Assignment is the node and the devices of one member.
+// Assignment is the node and the devices that the scheduling engine gave to one member (pod) of a task. A work.Owner
+// identifies the member.
 type Assignment struct {
 	Host   string
-	GPUs   []string      // none while it holds quota only
-	budget *podinfo.Load // of an adopted pod, which may grow beyond it in place
+	GPUs   []string      // empty if the member is admitted by quota only
+	budget *podinfo.Load // the allocated CPU and memory; an in-place resize may exceed it
 }
 
-// Carve assigns GPUs to a member. kube-scheduler counts them only once its pod is bound.
-func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
+// AssignDevices validates and records the GPUs of a member, and returns their device IDs. kube-scheduler counts them
+// only once the pod is bound.
+func (inv *Inventory) AssignDevices(p driver.Part) ([]string, error) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[p.Host]
@@ -48,26 +50,26 @@ func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 }
 
 // Assign replaces a member's assignment.
-func (inv *Inventory) Assign(o work.Owner, p Assignment) {
+func (inv *Inventory) Assign(o work.Owner, assignment Assignment) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	inv.assignLocked(o, p)
+	inv.assignLocked(o, assignment)
 }
 
 // AssignIfUnknown recovers an assignment from a running pod after a restart.
-func (inv *Inventory) AssignIfUnknown(o work.Owner, p Assignment) {
+func (inv *Inventory) AssignIfUnknown(o work.Owner, assignment Assignment) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	if _, known := inv.assignments[o]; !known {
-		inv.assignLocked(o, p)
+		inv.assignLocked(o, assignment)
 	}
 }
 
-func (inv *Inventory) assignLocked(o work.Owner, p Assignment) {
-	p.budget = inv.assignments[o].budget
+func (inv *Inventory) assignLocked(o work.Owner, assignment Assignment) {
+	assignment.budget = inv.assignments[o].budget
 	inv.unassignLocked(o)
-	inv.assignments[o] = p
-	for _, id := range p.GPUs {
+	inv.assignments[o] = assignment
+	for _, id := range assignment.GPUs {
 		inv.holder[id] = o
 	}
 }
@@ -92,10 +94,10 @@ func (inv *Inventory) unassignLocked(o work.Owner) {
 func (inv *Inventory) SetBudget(o work.Owner, s runner.Spec) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	p := inv.assignments[o]
-	p.Host = s.Host
-	p.budget = &podinfo.Load{CPUMilli: s.CPUMilli, Bytes: s.MemoryMiB * podinfo.MiB}
-	inv.assignments[o] = p
+	assignment := inv.assignments[o]
+	assignment.Host = s.Host
+	assignment.budget = &podinfo.Load{CPUMilli: s.CPUMilli, Bytes: s.MemoryMiB * podinfo.MiB}
+	inv.assignments[o] = assignment
 }
 
 // Assignments returns a copy of all assignments.
@@ -117,7 +119,7 @@ func (inv *Inventory) holdsDevices(o work.Owner, node string) bool {
 	return p.Host == node && len(p.GPUs) > 0
 }
 
-// DevicesOf names the devices of some slices.
+// DevicesOf returns the device IDs of slices, which are whole GPUs or MIG instances.
 func DevicesOf(all []driver.Slice) (names []string) {
 	for _, s := range all {
 		names = append(names, deviceOf(s))
@@ -125,7 +127,7 @@ func DevicesOf(all []driver.Slice) (names []string) {
 	return names
 }
 
-// NumbersOf returns the value of podinfo.AnnotationNumbers for some devices.
+// NumbersOf strips the node name from device IDs and joins them, as the value of podinfo.AnnotationGPUNumbers.
 func NumbersOf(ids []string) string {
 	out := make([]string, len(ids))
 	for i, id := range ids {

@@ -15,28 +15,29 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A node's GPUs are read from NVIDIA's GPU feature discovery (GFD) and DRA driver. The built-in table only adds
-// the placements of MIG instances. A board that it lacks gets a generic geometry.
+// A node's GPUs are read from NVIDIA's GPU feature discovery (GFD) and DRA driver. gpupool's built-in table of GPU
+// models only adds the valid placements of MIG instances. A board (physical GPU) that is not in the table gets a
+// generic MIG geometry.
 
 // GFD labels each resource with its name and a suffix (internal/lm/resource.go of NVIDIA/k8s-device-plugin).
 const (
 	labelMemory = "nvidia.com/gpu.memory"
-	labelCount  = "nvidia.com/gpu.count" // of its GPUs, whole or partitioned
+	labelCount  = "nvidia.com/gpu.count" // the node's physical GPUs, whole or partitioned
 )
 
-// advertised holds GFD's labels for one resource of a node.
-type advertised struct {
+// gfdLabels holds GFD's labels for one resource of a node.
+type gfdLabels struct {
 	board    string
 	profile  string // "" for a whole GPU
 	memMiB   int64  // of the GPU or the instance; 0 if it is not known
-	replicas int    // how often the device plugin offers each
+	replicas int    // replicas per device, with time-slicing or MPS
 	mps      bool   // the replicas are MPS clients, each limited to its share of the memory
 }
 
-func advertisedBy(n *corev1.Node, r corev1.ResourceName) advertised {
+func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 	label := func(suffix string) string { return n.Labels[string(r)+"."+suffix] }
 	product, shared := strings.CutSuffix(label("product"), "-SHARED")
-	a := advertised{memMiB: max(podinfo.ParseCount(label("memory")), 0), replicas: int(podinfo.ParseCount(label("replicas"))), mps: label("sharing-strategy") == "mps"}
+	a := gfdLabels{memMiB: max(podinfo.ParseCount(label("memory")), 0), replicas: int(podinfo.ParseCount(label("replicas"))), mps: label("sharing-strategy") == "mps"}
 	a.board, a.profile, _ = strings.Cut(product, productMIG)
 	if a.profile != "" {
 		a.profile = podinfo.ProfileOf(podinfo.ResourceMIG + corev1.ResourceName(a.profile))
@@ -53,11 +54,11 @@ func advertisedBy(n *corev1.Node, r corev1.ResourceName) advertised {
 // gpusIn returns the models of a node's whole and MIG-partitioned GPUs. Nodes report only instance counts, so the
 // layouts are inferred. Each replica counts as a separate GPU or instance.
 func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
-	a := advertisedBy(n, podinfo.ResourceGPU)
+	a := gfdLabelsOf(n, podinfo.ResourceGPU)
 	units := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
-	if a.profile != "" { // the strategy "single"
+	if a.profile != "" { // the device plugin's MIG strategy "single"
 		board := withProfiles(boardOfInstance(a.board, a.profile), map[string]int64{a.profile: a.memMiB})
-		return nil, partitioned(board, map[string]int{a.profile: units}, 0, a.replicas > 1)
+		return nil, inferLayouts(board, map[string]int{a.profile: units}, 0, a.replicas > 1)
 	}
 	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
 	memory := map[string]int64{}
@@ -65,10 +66,10 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	replicated := map[string]int{}
 	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // order: the iterations are independent
 		profile := podinfo.ProfileOf(r)
-		if profile == "" || strings.HasSuffix(string(r), ".shared") { // those are admitted by quota alone
+		if profile == "" || strings.HasSuffix(string(r), ".shared") { // Pods that request a .shared resource are admitted by quota alone.
 			continue
 		}
-		x := advertisedBy(n, r)
+		x := gfdLabelsOf(n, r)
 		memory[profile] = x.memMiB
 		if x.replicas > 1 {
 			replicated[profile] = k
@@ -79,7 +80,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	if len(memory) > 0 {
 		board := withProfiles(m, memory)
 		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - units/max(a.replicas, 1)
-		mig = append(partitioned(board, instances, min(boards, maxBoards), false), partitioned(board, replicated, 0, true)...)
+		mig = append(inferLayouts(board, instances, min(boards, maxBoards), false), inferLayouts(board, replicated, 0, true)...)
 	}
 	if a.mps && a.replicas > 1 {
 		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, a.replicas), Arch: m.Arch, MemoryMiB: a.memMiB}
@@ -90,19 +91,19 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 // maxBoards caps an implausible nvidia.com/gpu.count label.
 const maxBoards = 64
 
-// partitioned distributes instances over approximately that number of boards.
-func partitioned(board gpu.Model, instances map[string]int, boards int, replicas bool) []gpu.Model {
+// inferLayouts distributes MIG instances, counted by profile, over approximately the given number of boards.
+func inferLayouts(board gpu.Model, instances map[string]int, boards int, replicated bool) []gpu.Model {
 	layouts, _ := board.StaticLayouts(instances, boards) // An unknown profile yields no boards.
 	for i := range layouts {
-		layouts[i].Replica = replicas
-		if replicas {
+		layouts[i].Replica = replicated
+		if replicated {
 			layouts[i].Key += "-SHARED"
 		}
 	}
 	return layouts
 }
 
-// boardOfInstance is the model of a GPU whose own memory is not advertised.
+// boardOfInstance infers a GPU's model from a MIG profile, for nodes that do not advertise the whole GPU's memory.
 func boardOfInstance(product, profile string) gpu.Model {
 	if m, known := nvidia.ModelWithProfile(product, profile); known {
 		return m
@@ -118,7 +119,7 @@ func withProfiles(m gpu.Model, memory map[string]int64) gpu.Model {
 	}
 	m.Profiles = slices.Clone(m.Profiles)
 	for i, p := range m.Profiles {
-		// The engine accepts a changed model only while no task runs on it, so rounding is left alone.
+		// Ignore differences of up to 1%: the scheduler accepts a changed GPU model only while no task runs on it.
 		if reportedMiB := memory[p.Name]; reportedMiB > 0 && math.Abs(float64(reportedMiB-p.MemoryMiB)) > 0.01*float64(reportedMiB) {
 			m.Profiles[i].MemoryMiB = reportedMiB
 		}
@@ -160,16 +161,17 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	return m
 }
 
-// withPlacements gives a board of generic geometry the places at which its DRA driver creates instances on demand.
-func withPlacements(m gpu.Model, all []device) gpu.Model {
-	if len(m.Profiles) == 0 || m.Profiles[0].Confidence != (gpu.Confidence{}) || all[len(all)-1].start < 0 {
+// withPlacements replaces a generic geometry's MIG placements with those at which the DRA driver creates instances on
+// demand.
+func withPlacements(m gpu.Model, devices []device) gpu.Model {
+	if len(m.Profiles) == 0 || m.Profiles[0].Confidence != (gpu.Confidence{}) || devices[len(devices)-1].start < 0 {
 		return m
 	}
 	m.Units = 0
 	for i := range m.Profiles {
 		p := &m.Profiles[i]
 		p.Starts = nil
-		for _, d := range all {
+		for _, d := range devices {
 			if d.profile == p.Name {
 				p.Starts, p.Units, m.Units = append(p.Starts, d.start), d.units, max(m.Units, d.start+d.units)
 			}
@@ -185,7 +187,8 @@ func withPlacements(m gpu.Model, all []device) gpu.Model {
 	return m
 }
 
-// podCapabilities disables parking and repartitioning, which no GPU in a cluster supports.
+// podCapabilities disables parking (suspending a task to host memory) and MIG repartitioning, which gpupool does not
+// support on Kubernetes.
 func podCapabilities() gpu.Capabilities {
 	return gpu.Capabilities{NoCheckpoint: "pods cannot be parked", NoMIGChange: "the cluster manages its MIG layout"}
 }

@@ -21,25 +21,25 @@ import (
 
 // allocation is the devices of a ResourceClaim, and the pods that it is reserved for.
 type allocation struct {
-	namespace string
-	devices   []string
-	pods      []resourcev1.ResourceClaimConsumerReference
-	byLimit   bool // kube-scheduler created it for a limit of nvidia.com/gpu, which is counted instead
+	namespace            string
+	devices              []string
+	pods                 []resourcev1.ResourceClaimConsumerReference
+	fromExtendedResource bool // kube-scheduler created it for a limit of nvidia.com/gpu, which is counted instead
 }
 
 // UpdateResourceClaim records which devices a claim has.
-func (inv *Inventory) UpdateResourceClaim(k *resourcev1.ResourceClaim, gone bool) {
+func (inv *Inventory) UpdateResourceClaim(claim *resourcev1.ResourceClaim, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	name := k.Namespace + "/" + k.Name
-	inv.claimsSeen.Store(max(inv.claimsSeen.Load(), podinfo.ParseCount(k.ResourceVersion)))
-	for _, of := range inv.allocated { // order: the iterations are independent
-		delete(of, name)
+	name := claim.Namespace + "/" + claim.Name
+	inv.claimsSeen.Store(max(inv.claimsSeen.Load(), podinfo.ParseCount(claim.ResourceVersion)))
+	for _, nodeClaims := range inv.allocated { // order: the iterations are independent
+		delete(nodeClaims, name)
 	}
-	if gone || k.Status.Allocation == nil {
+	if gone || claim.Status.Allocation == nil {
 		return
 	}
-	for _, d := range k.Status.Allocation.Devices.Results {
+	for _, d := range claim.Status.Allocation.Devices.Results {
 		if d.Driver != podinfo.ClassGPU || d.AdminAccess != nil && *d.AdminAccess { // Admin access does not consume a device.
 			continue
 		}
@@ -48,7 +48,7 @@ func (inv *Inventory) UpdateResourceClaim(k *resourcev1.ResourceClaim, gone bool
 		}
 		a := inv.allocated[d.Pool][name]
 		if a == nil {
-			a = &allocation{namespace: k.Namespace, pods: k.Status.ReservedFor, byLimit: k.Annotations[resourcev1.ExtendedResourceClaimAnnotation] != ""}
+			a = &allocation{namespace: claim.Namespace, pods: claim.Status.ReservedFor, fromExtendedResource: claim.Annotations[resourcev1.ExtendedResourceClaimAnnotation] != ""}
 			inv.allocated[d.Pool][name] = a
 		}
 		a.devices = append(a.devices, d.Device)
@@ -56,18 +56,19 @@ func (inv *Inventory) UpdateResourceClaim(k *resourcev1.ResourceClaim, gone bool
 }
 
 // HasSeen reports whether the watch has delivered a claim's version, and so all changes of claims before it.
-func (inv *Inventory) HasSeen(k *resourcev1.ResourceClaim) bool {
-	return inv.claimsSeen.Load() >= podinfo.ParseCount(k.ResourceVersion)
+func (inv *Inventory) HasSeen(claim *resourcev1.ResourceClaim) bool {
+	return inv.claimsSeen.Load() >= podinfo.ParseCount(claim.ResourceVersion)
 }
 
 // UsesDRA reports whether a node's GPUs are in ResourceSlices.
 func (inv *Inventory) UsesDRA(node string) bool {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	return inv.published[node] != nil
+	return inv.draPools[node] != nil
 }
 
-// isAccounted reports whether the engine accounts for a claim's devices on a node, or is about to.
+// isAccounted reports whether gpupool's scheduler already counts a claim's devices on a node as used. That includes the
+// claims of managed pods that are gated or have just ended.
 func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 	return slices.ContainsFunc(a.pods, func(r resourcev1.ResourceClaimConsumerReference) bool {
 		o, managed := inv.managed[r.UID]
@@ -75,17 +76,17 @@ func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 	})
 }
 
-// GPUsOfClaim counts the GPUs of a claim. Where its requests leave that open it counts the most: the
-// largest alternative, a whole GPU for an unknown MIG profile, and a whole node for "all".
-func (inv *Inventory) GPUsOfClaim(of resourcev1.DeviceClaim) podinfo.ClaimedGPUs {
+// GPUsOfClaim counts the GPUs of a claim. For an ambiguous request it returns an upper bound: the largest alternative,
+// a whole GPU for an unknown MIG profile, and a whole node for "all".
+func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedGPUs {
 	out := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
-	for _, r := range of.Requests {
+	for _, r := range claim.Requests {
 		if resource := ResourceFor(r); resource != "" {
 			out.GPUs[resource] += int(min(r.Exactly.Count, work.MaxGPUsPerMember))
-			out.Opaque = out.Opaque || len(of.Constraints) > 0
+			out.Opaque = out.Opaque || len(claim.Constraints) > 0
 			continue
 		}
-		choices, most := r.FirstAvailable, 0
+		choices, maxCount := r.FirstAvailable, 0
 		if x := r.Exactly; x != nil && (x.AdminAccess == nil || !*x.AdminAccess) { // Admin access does not consume a device.
 			choices = []resourcev1.DeviceSubRequest{{DeviceClassName: x.DeviceClassName, AllocationMode: x.AllocationMode, Count: x.Count}}
 		}
@@ -93,31 +94,31 @@ func (inv *Inventory) GPUsOfClaim(of resourcev1.DeviceClaim) podinfo.ClaimedGPUs
 			switch {
 			case x.DeviceClassName != podinfo.ClassGPU && x.DeviceClassName != podinfo.ClassMIG:
 			case x.AllocationMode == resourcev1.DeviceAllocationModeAll:
-				most = max(most, inv.mostGPUsOnNode())
+				maxCount = max(maxCount, inv.maxGPUsPerNode())
 			default:
-				most = max(most, int(min(x.Count, work.MaxGPUsPerMember)))
+				maxCount = max(maxCount, int(min(x.Count, work.MaxGPUsPerMember)))
 			}
 		}
-		if most > 0 {
-			out.GPUs[podinfo.ResourceGPU] += most
+		if maxCount > 0 {
+			out.GPUs[podinfo.ResourceGPU] += maxCount
 			out.Opaque = true
 		}
 	}
 	return out
 }
 
-func (inv *Inventory) mostGPUsOnNode() int {
+func (inv *Inventory) maxGPUsPerNode() int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	most := 1
+	maxCount := 1
 	for _, n := range inv.byName { // order: a maximum
-		most = max(most, len(n.host.GPUs))
+		maxCount = max(maxCount, len(n.host.GPUs))
 	}
-	return most
+	return maxCount
 }
 
-// byProfile matches the selector with which NVIDIA's guides choose a MIG profile.
-var byProfile = lazyregexp.New(`^\s*device\.attributes\[['"]gpu\.nvidia\.com['"]\]\.profile\s*==\s*['"]([\w.+-]+)['"]\s*$`)
+// profileSelector matches the selector with which NVIDIA's guides choose a MIG profile.
+var profileSelector = lazyregexp.New(`^\s*device\.attributes\[['"]gpu\.nvidia\.com['"]\]\.profile\s*==\s*['"]([\w.+-]+)['"]\s*$`)
 
 // ResourceFor returns the extended resource that is equivalent to a device request, or "" if there
 // is none.
@@ -127,7 +128,7 @@ func ResourceFor(r resourcev1.DeviceRequest) corev1.ResourceName {
 	case x.DeviceClassName == podinfo.ClassGPU && len(x.Selectors) == 0:
 		return podinfo.ResourceGPU
 	case x.DeviceClassName == podinfo.ClassMIG && len(x.Selectors) == 1 && x.Selectors[0].CEL != nil:
-		if m := byProfile().FindStringSubmatch(x.Selectors[0].CEL.Expression); m != nil {
+		if m := profileSelector().FindStringSubmatch(x.Selectors[0].CEL.Expression); m != nil {
 			return podinfo.ResourceOf(m[1])
 		}
 	}
@@ -140,19 +141,19 @@ func ResourceFor(r resourcev1.DeviceRequest) corev1.ResourceName {
 // smallestInstanceMilli is a lower bound for the share of a GPU that a MIG instance takes.
 const smallestInstanceMilli = 125
 
-// AllocatedMilli is the least that the claims of each pod hold, in thousandths of GPUs.
+// AllocatedMilli returns a lower bound on the GPUs that each pod's claims hold, in thousandths of a GPU.
 func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	held := map[types.UID]int{}
-	for node, p := range inv.published { // order: sums
+	for node, p := range inv.draPools { // order: sums
 		for _, a := range inv.allocated[node] { // order: sums
-			if a.byLimit { // kube-scheduler made it from the pod's limits, and may add devices for init containers
+			if a.fromExtendedResource { // kube-scheduler made it from the pod's limits, and may add devices for init containers
 				continue
 			}
 			milli := 0
 			for _, d := range a.devices {
-				if at, known := p.footprints[d]; at.whole {
+				if fp, known := p.footprints[d]; fp.whole {
 					milli += 1000
 				} else if known {
 					milli += smallestInstanceMilli
@@ -171,11 +172,11 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if n := inv.byName[s.Host]; n == nil || n.original == nil {
+	if n := inv.byName[s.Host]; n == nil || n.rawDRANode == nil {
 		return nil
 	}
 	for _, id := range s.Devices {
-		if name := inv.published[s.Host].names[id]; name != "" {
+		if name := inv.draPools[s.Host].names[id]; name != "" {
 			names = append(names, name)
 		}
 	}
@@ -187,15 +188,15 @@ func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 func (inv *Inventory) CheckUnallocated(node string, devices []string, pod types.UID) error {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	p := inv.published[node]
+	p := inv.draPools[node]
 	for name, a := range inv.allocated[node] { // order: any one is enough
 		if p == nil || len(a.pods) == 1 && a.pods[0].UID == pod {
 			continue
 		}
-		for _, has := range a.devices {
-			x := p.footprints[has]
+		for _, allocatedDevice := range a.devices {
+			x := p.footprints[allocatedDevice]
 			if slices.ContainsFunc(devices, func(d string) bool { return p.footprints[d].draGPU == x.draGPU && p.footprints[d].mask&x.mask != 0 }) {
-				return fmt.Errorf("the ResourceClaim %s has %s on node %s", name, has, node)
+				return fmt.Errorf("the ResourceClaim %s has %s on node %s", name, allocatedDevice, node)
 			}
 		}
 	}
@@ -208,12 +209,12 @@ type PodClaim struct {
 	Pod             types.UID
 }
 
-// ClaimsOfSinglePods returns all such claims, in no order.
+// ClaimsOfSinglePods returns the allocated claims that are reserved for exactly one pod, unordered.
 func (inv *Inventory) ClaimsOfSinglePods() (all []PodClaim) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for _, of := range inv.allocated { // order: the result is unordered
-		for name, a := range of { // order: as above
+	for _, nodeClaims := range inv.allocated { // order: the result is unordered
+		for name, a := range nodeClaims { // order: as above
 			if len(a.pods) == 1 {
 				all = append(all, PodClaim{a.namespace, path.Base(name), a.pods[0].UID})
 			}

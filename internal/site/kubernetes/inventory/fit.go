@@ -30,8 +30,8 @@ func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 	}
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	_, lacks := inv.volumes.constraints(p)
-	return lacks
+	_, notReadyReason := inv.volumes.constraints(p)
+	return notReadyReason
 }
 
 // Eligibility is the set of nodes that have a pod's kind of GPU and match its selectors, tolerations, volumes and
@@ -46,15 +46,15 @@ type Eligibility struct {
 const maxEligibilities = 1000
 
 // EligibleNodes evaluates a pod against every node, once for all pods with the same constraints.
-// claimed says that the pod gets its GPUs through ResourceClaims.
-func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
+// usesClaims is true if the pod gets its GPUs through ResourceClaims.
+func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	tied, _ := inv.volumes.constraints(p)
+	localVolumes, _ := inv.volumes.constraints(p)
 	requested, _ := podinfo.GPUsOf(p).Only()
 	required, other := podinfo.RequiredNodeAffinity(p), podinfo.OtherRequests(p)
 	avoided := inv.avoidedDomains(p)
-	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, tied, requested, claimed, other, p.Spec.Tolerations, avoided}) // strings and plain structs
+	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided}) // strings and plain structs
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}
@@ -65,9 +65,9 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 			continue
 		}
 		// Claims need a DRA node. On such a node, a resource limit can request only whole GPUs.
-		serves := claimed == (n.original != nil) || !claimed && requested == podinfo.ResourceGPU
-		serves = serves && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
-		if fits, err := selector.Match(n.Node); err == nil && fits && serves && shortResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(tied, n.Node) {
+		usable := usesClaims == (n.rawDRANode != nil) || !usesClaims && requested == podinfo.ResourceGPU
+		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
+		if fits, err := selector.Match(n.Node); err == nil && fits && usable && insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
 			e.Names = append(e.Names, name)
 		} else {
 			e.All = false
@@ -91,8 +91,8 @@ func (n *node) awaitsPlugin(r corev1.ResourceName) bool {
 	return had && len(n.host.GPUs) == 0
 }
 
-// And returns the nodes that both allow.
-func (e Eligibility) And(o Eligibility) Eligibility {
+// Intersect returns the nodes that both allow.
+func (e Eligibility) Intersect(o Eligibility) Eligibility {
 	switch {
 	case o.All || o.Key == e.Key:
 		return e
@@ -117,11 +117,11 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if n == nil {
 		return errors.New("there is no node " + node)
 	}
-	if why := inv.whyRepelled(n.Node, p.Spec.Tolerations); why != "" {
-		return fmt.Errorf("node %s accepts no pods: %s", node, why)
+	if reason := inv.untoleratedReason(n.Node, p.Spec.Tolerations); reason != "" {
+		return fmt.Errorf("node %s accepts no pods: %s", node, reason)
 	}
-	tied, _ := inv.volumes.constraints(p)
-	if wanted, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !wanted || !inv.volumes.reachableFrom(tied, n.Node) {
+	localVolumes, _ := inv.volumes.constraints(p)
+	if matches, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !matches || !inv.volumes.reachableFrom(localVolumes, n.Node) {
 		return fmt.Errorf("pod %s or its volumes cannot be placed on node %s", p.Name, node)
 	}
 	needs := podinfo.LoadOf(p)
@@ -136,16 +136,16 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	return nil
 }
 
-// OutranksOthers reports whether kube-scheduler could evict, for this pod, one that gpupool has placed for another
-// namespace. It knows nothing of guarantees.
-func (inv *Inventory) OutranksOthers(p *corev1.Pod) bool {
+// MayPreemptOtherNamespace reports whether kube-scheduler could preempt, on behalf of p, a pod that gpupool has placed
+// in another namespace. That matters because kube-scheduler ignores gpupool's guaranteed quotas.
+func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	priority := podinfo.PriorityOf(p)
 	if priority <= inv.lowestPriority || !podinfo.MayPreempt(p) {
 		return false
 	}
-	for _, all := range inv.residents { // order: any one is enough
+	for _, all := range inv.boundPods { // order: any one is enough
 		for _, r := range all { // order: as above
 			if r.owner != (work.Owner{}) && r.priority < priority && !strings.HasPrefix(r.name, p.Namespace+"/") {
 				return true
@@ -155,10 +155,11 @@ func (inv *Inventory) OutranksOthers(p *corev1.Pod) bool {
 	return false
 }
 
-// CheckNoEviction returns an error if kube-scheduler might make room for a pod at another namespace's cost: on its
-// node, or on any if it holds quota only. kube-scheduler does not preempt for DRA devices.
+// CheckNoEviction returns an error if kube-scheduler might preempt another namespace's pod to place p. The pod must fit
+// its assigned node or, if it is admitted by quota only, any eligible node. kube-scheduler does not preempt for DRA
+// devices.
 func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) {
-	if !inv.OutranksOthers(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
+	if !inv.MayPreemptOtherNamespace(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
 		return nil
 	}
 	nodes := []string{s.Host}
@@ -174,18 +175,19 @@ func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) 
 	return err
 }
 
-// checkOtherResources returns an error if a node is short of something that a placed pod of another namespace uses.
+// checkOtherResources returns an error if p needs a resource other than CPU, memory and GPUs that is exhausted on a
+// node, and that a managed pod of another namespace is using.
 func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	n, residents := inv.byName[node], inv.residents[node]
+	n, residents := inv.byName[node], inv.boundPods[node]
 	if n == nil {
 		return nil
 	}
-	short := shortResource(podinfo.OtherRequests(p), n.Node, residents)
+	exhausted := insufficientResource(podinfo.OtherRequests(p), n.Node, residents)
 	for _, r := range residents { // order: any one is enough
-		if short != "" && r.other[short] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
-			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", short, p.Name, node)
+		if exhausted != "" && r.other[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
+			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", exhausted, p.Name, node)
 		}
 	}
 	return nil

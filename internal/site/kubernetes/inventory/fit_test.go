@@ -28,7 +28,7 @@ func TestCordonedNodesAndUnhealthyGPUsDoNotFit(t *testing.T) {
 	n = n.DeepCopy()
 	n.Status.Allocatable = kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 7})
 	c.UpdateNode(n, false)
-	if v := c.verdicts(c.byName["n"]); len(v) != 1 || !strings.Contains(v[0].Why, "offers 7 of 8") {
+	if v := c.cordonVerdicts(c.byName["n"]); len(v) != 1 || !strings.Contains(v[0].Why, "offers 7 of 8") {
 		t.Errorf("with a dead GPU under a pod: %+v", v)
 	}
 	c.UpdatePod(running, owner, true)

@@ -1,5 +1,5 @@
-// Package inventory caches a cluster's nodes with their GPUs, MIG instances, DRA devices and volumes, the pods'
-// usage of them, and the engine's assignments. It decides where a pod fits, and calls no API server.
+// Package inventory caches a cluster's nodes with their GPUs, MIG instances, DRA devices and volumes, the pods' usage
+// of them, and the assignments of gpupool's scheduling engine. It decides where a pod fits, and calls no API server.
 package inventory
 
 import (
@@ -29,45 +29,45 @@ type Inventory struct {
 
 	claimsSeen atomic.Int64 // the newest resource version that the watch of claims has delivered
 
-	mu          sync.Mutex
-	byName      map[string]*node
-	migNodes    int                    // nodes with MIG instances
-	changes     int                    // counts the changes that can make other nodes eligible for a pod
-	eligible    map[string]Eligibility // a cache, cleared by each such change
-	volumes     volumes
-	published   map[string]*published             // GPUs in ResourceSlices, by node
-	allocated   map[string]map[string]*allocation // allocated ResourceClaims, by node and claim
-	residents   map[string]map[types.UID]resident // pods that use resources, by node
-	managed     map[types.UID]work.Owner          // gpupool's pods; the zero Owner while one is gated, or has ended
-	tolerant    map[types.UID][]corev1.Toleration // of managed pods with non-default tolerations
-	assignments map[work.Owner]Assignment         // the engine's assignments
-	holder      map[string]work.Owner             // by device
+	mu                sync.Mutex
+	byName            map[string]*node
+	migNodes          int                    // nodes with MIG instances
+	generation        int                    // counts the changes that can make other nodes eligible for a pod
+	eligible          map[string]Eligibility // a cache, cleared by each such change
+	volumes           volumes
+	draPools          map[string]*draPool               // GPUs in ResourceSlices, by node
+	allocated         map[string]map[string]*allocation // allocated ResourceClaims, by node and claim
+	boundPods         map[string]map[types.UID]boundPod // pods that use resources, by node
+	managed           map[types.UID]work.Owner          // each managed pod's task member; zero while the pod is gated, or has ended
+	customTolerations map[types.UID][]corev1.Toleration // of managed pods with non-default tolerations
+	assignments       map[work.Owner]Assignment         // the engine's assignments
+	holder            map[string]work.Owner             // the member that each device ID is assigned to
 
-	lowestPriority int32 // no pod of gpupool's has had a lower one, and it is at most 0
+	lowestPriority int32 // the lowest priority seen on a managed pod; at most 0
 }
 
-// New returns an empty inventory. namespace is gpupool's own, and tolerate lists the keys of taints that do
-// not keep it off a node. With exactDevices gpupool also chooses the whole GPUs that DRA offers.
+// New returns an empty inventory. namespace is gpupool's own, and tolerate lists the keys of the taints that managed
+// pods tolerate. With exactDevices gpupool also chooses the whole GPUs that DRA offers.
 func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
 	return &Inventory{
 		namespace: namespace, tolerate: tolerate, exactDevices: exactDevices,
-		byName: map[string]*node{}, published: map[string]*published{}, allocated: map[string]map[string]*allocation{},
-		residents: map[string]map[types.UID]resident{}, managed: map[types.UID]work.Owner{},
-		assignments: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, tolerant: map[types.UID][]corev1.Toleration{},
+		byName: map[string]*node{}, draPools: map[string]*draPool{}, allocated: map[string]map[string]*allocation{},
+		boundPods: map[string]map[types.UID]boundPod{}, managed: map[types.UID]work.Owner{},
+		assignments: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, customTolerations: map[types.UID][]corev1.Toleration{},
 	}
 }
 
 // ChoosesDevices reports whether gpupool also chooses the whole GPUs that DRA offers.
 func (inv *Inventory) ChoosesDevices() bool { return inv.exactDevices }
 
-// node is a Kubernetes node, and the host that it is to the engine.
+// node is a Kubernetes node together with its description as a host for the engine.
 type node struct {
 	*corev1.Node
 
-	original *corev1.Node // without the GPUs from ResourceSlices; nil if it uses the device plugin
-	host     gpu.HostInfo
-	models   map[string]gpu.Model // of its GPUs
-	hasMIG   bool                 // some of its GPUs are partitioned
+	rawDRANode *corev1.Node // the node before GPUs from ResourceSlices were added; nil with the device plugin
+	host       gpu.HostInfo
+	models     map[string]gpu.Model // of its GPUs
+	hasMIG     bool                 // some of its GPUs are partitioned
 }
 
 // Observe lists the nodes with GPUs as hosts.
@@ -75,34 +75,35 @@ func (inv *Inventory) Observe() driver.Inventory {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	var out driver.Inventory
-	ours := map[string]bool{}
+	hasAssignedGPUs := map[string]bool{}
 	for _, p := range inv.assignments { // order: a set
-		ours[p.Host] = ours[p.Host] || len(p.GPUs) > 0
+		hasAssignedGPUs[p.Host] = hasAssignedGPUs[p.Host] || len(p.GPUs) > 0
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
 		n := inv.byName[name]
 		switch {
-		case len(n.host.GPUs) == 0 && !ours[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
-			// Only kube-scheduler can place its GPUs. It is a host without any, as a task for quota alone needs one.
-		case len(n.host.GPUs) == 0 && !ours[name] && !hadGPUs(n.Node):
+		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
+			// Only kube-scheduler can place pods on this node's GPUs. Report it as a host without GPUs, because a task
+			// that is admitted by quota alone still needs a host.
+		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && !hadGPUs(n.Node):
 			continue
 		case !isReady(n.Node), len(n.host.GPUs) == 0: // A restarted kubelet reports no GPUs while its pods keep running.
 			out.Unreachable = append(out.Unreachable, name)
 			continue
 		}
 		h := n.host
-		_, has := inv.freeLoad(n)
-		h.CPUMilli, h.MemMiB = has.CPUMilli, has.Bytes/podinfo.MiB
+		_, capacity := inv.freeLoad(n)
+		h.CPUMilli, h.MemMiB = capacity.CPUMilli, capacity.Bytes/podinfo.MiB
 		out.Hosts = append(out.Hosts, h)
 		for _, key := range slices.Sorted(maps.Keys(n.models)) {
 			m := n.models[key]
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
-			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB { // drivers differ, and the least is safe
+			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB { // A MIG profile's memory varies by driver version; the smallest is safe.
 				out.Models[i] = m
 			}
 		}
-		out.Verdicts = append(out.Verdicts, inv.verdicts(n)...)
+		out.Verdicts = append(out.Verdicts, inv.cordonVerdicts(n)...)
 	}
 	for o, p := range inv.assignments { // order: the result is unordered
 		out.Parts = append(out.Parts, driver.ObservedPart{Host: p.Host, Owner: o})
@@ -129,7 +130,7 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	delete(inv.byName, n.Name)
 	if !gone {
 		updated = nodeOf(n)
-		if p := inv.published[n.Name]; p != nil && len(updated.host.GPUs) == 0 {
+		if p := inv.draPools[n.Name]; p != nil && len(updated.host.GPUs) == 0 {
 			p.addTo(updated)
 		}
 		inv.byName[n.Name] = updated
@@ -140,29 +141,29 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	if updated.hasMIG {
 		inv.migNodes++
 	}
-	had := podinfo.GPUsIn(old.Status.Capacity)
-	has := podinfo.GPUsIn(updated.Status.Capacity)
-	if !maps.Equal(had, has) || (old.original == nil) != (updated.original == nil) || has != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
-		inv.changes++
+	oldGPUs := podinfo.GPUsIn(old.Status.Capacity)
+	newGPUs := podinfo.GPUsIn(updated.Status.Capacity)
+	if !maps.Equal(oldGPUs, newGPUs) || (old.rawDRANode == nil) != (updated.rawDRANode == nil) || newGPUs != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
+		inv.generation++
 		clear(inv.eligible)
 	}
 }
 
-const replicasMayRepeat = "it is a replica, and two of those may be the same GPU"
+const replicaNoMultiGPUReason = "it is a replica, and two of those may be the same GPU"
 
 // nodeOf describes a node. It lists all GPUs in its capacity, including those that are not
 // allocatable now.
 func nodeOf(n *corev1.Node) *node {
 	h := gpu.HostInfo{Name: n.Name, Labels: map[string]string{}}
-	for key, as := range map[string]string{corev1.LabelTopologyZone: "zone", "rack": "rack", "topology.kubernetes.io/rack": "rack"} { // order: one of them is set
+	for key, hostLabel := range map[string]string{corev1.LabelTopologyZone: "zone", "rack": "rack", "topology.kubernetes.io/rack": "rack"} { // order: one of them is set
 		if v := n.Labels[key]; v != "" {
-			h.Labels[as] = v
+			h.Labels[hostLabel] = v
 		}
 	}
 	whole, mig := gpusIn(n)
 	capabilities := podCapabilities()
-	if advertisedBy(n, podinfo.ResourceGPU).replicas > 1 {
-		h.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
+	if gfdLabelsOf(n, podinfo.ResourceGPU).replicas > 1 {
+		h.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicaNoMultiGPUReason
 	}
 	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.Replica }) {
 		h.Sharing = gpu.SharingReplicas
@@ -180,7 +181,7 @@ func nodeOf(n *corev1.Node) *node {
 	return x
 }
 
-// DeviceID names a GPU by its node and its number there, or an instance of one.
+// DeviceID returns the ID of a GPU or MIG instance, from its node and its node-local identifier.
 func DeviceID(node, number string) string { return node + "/" + number }
 
 func isReady(n *corev1.Node) bool {
@@ -219,12 +220,12 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 	return names
 }
 
-// verdicts cordons the GPUs that the engine cannot use: all GPUs of an unschedulable node, and otherwise as many
-// as other pods use or the device plugin has withdrawn. Kubernetes reports only their number, so idle GPUs are
-// cordoned first.
-func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
+// cordonVerdicts lists the GPUs that the engine must cordon: all GPUs of an unschedulable node, and otherwise as many
+// as unmanaged pods use or the device plugin has withdrawn. Kubernetes reports only how many are affected, so idle GPUs
+// are cordoned first.
+func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	nodeReason, deviceReasons := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
-	missing, why := inv.unavailable(n)
+	missing, missingReason := inv.unavailable(n)
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
 		reason, exact := deviceReasons[g.ID]
@@ -241,7 +242,7 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
 			if free := inv.countIdle(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
 				missing[r] -= free
-				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: why})
+				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: missingReason})
 				break
 			}
 		}
@@ -249,24 +250,24 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 	// A device that fails under a pod must not go to the next task when that pod ends.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)
 	for _, id := range busy[:max(0, min(unhealthy, missing[podinfo.ResourceGPU], len(busy)))] {
-		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Why: why})
+		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Why: missingReason})
 	}
 	return out
 }
 
 // unavailable returns how much of each of a node's GPU resources the engine cannot use, and why.
-func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, why string) {
+func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason string) {
 	missing = podinfo.GPUCounts{}
 	for _, r := range slices.Sorted(maps.Keys(podinfo.GPUsIn(n.Status.Capacity))) {
-		has := podinfo.Amount(n.Status.Capacity, r)
-		now := podinfo.Amount(n.Status.Allocatable, r)
-		missing[r] = has - now
-		if has > now {
-			why = fmt.Sprintf("the node offers %d of %d %s", now, has, r)
+		capacity := podinfo.Amount(n.Status.Capacity, r)
+		allocatable := podinfo.Amount(n.Status.Allocatable, r)
+		missing[r] = capacity - allocatable
+		if capacity > allocatable {
+			reason = fmt.Sprintf("the node offers %d of %d %s", allocatable, capacity, r)
 		}
 	}
-	var foreign []string
-	for _, x := range inv.residents[n.Name] { // order: sums, and the least text
+	var podReasons []string
+	for _, x := range inv.boundPods[n.Name] { // order: sums, and the least text
 		if x.gpus == nil || inv.holdsDevices(x.owner, n.Name) {
 			continue
 		}
@@ -274,27 +275,27 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, why strin
 			missing[r] += k
 		}
 		if x.owner == (work.Owner{}) {
-			foreign = append(foreign, "pod "+x.name+" uses it, and is not managed by gpupool")
+			podReasons = append(podReasons, "pod "+x.name+" uses it, and is not managed by gpupool")
 		} else {
-			foreign = append(foreign, "pod "+x.name+" uses it, and was placed by kube-scheduler")
+			podReasons = append(podReasons, "pod "+x.name+" uses it, and was placed by kube-scheduler")
 		}
 	}
-	if len(foreign) > 0 {
-		why = cmp.Or(why, slices.Min(foreign))
+	if len(podReasons) > 0 {
+		reason = cmp.Or(reason, slices.Min(podReasons))
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
-		a, p := inv.allocated[n.Name][name], inv.published[n.Name]
-		if p == nil || a.byLimit || inv.isAccounted(a, n.Name) {
+		a, p := inv.allocated[n.Name][name], inv.draPools[n.Name]
+		if p == nil || a.fromExtendedResource || inv.isAccounted(a, n.Name) {
 			continue
 		}
 		for _, d := range a.devices {
-			if at, known := p.footprints[d]; known && (!at.exact || n.original == nil) {
+			if fp, known := p.footprints[d]; known && (!fp.exact || n.rawDRANode == nil) {
 				missing[podinfo.ResourceGPU]++
-				why = cmp.Or(why, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
+				reason = cmp.Or(reason, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}
 		}
 	}
-	return missing, why
+	return missing, reason
 }
 
 // NodeAddress returns a node's internal IP address, else its external one, else its name.

@@ -58,7 +58,7 @@ func TestCarve(t *testing.T) {
 	inv := inventoryOf(kubetest.ReadyNode("n"), migNode("m", false))
 	whole, instance := work.Slice{Mode: gpu.ModeWhole}, work.Slice{Mode: gpu.ModeMIG, Profile: "1g.10gb", Start: 2}
 	carve := func(task work.TaskID, id string, s work.Slice) string {
-		devices, err := inv.Carve(driver.Part{Host: path.Dir(id), Owner: work.Owner{Task: task}, Slices: []driver.Slice{{GPUID: id, Slice: s}}})
+		devices, err := inv.AssignDevices(driver.Part{Host: path.Dir(id), Owner: work.Owner{Task: task}, Slices: []driver.Slice{{GPUID: id, Slice: s}}})
 		return fmt.Sprint(devices, err)
 	}
 	unittest.Contains(t, "whole", carve(1, "n/0", whole), "[n/0]")

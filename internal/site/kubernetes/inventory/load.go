@@ -14,15 +14,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// shortResource names a resource of which a node has too little left beside some pods, or returns
-// "".
-func shortResource(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]resident) corev1.ResourceName {
+// insufficientResource returns a wanted resource of which a node has too little left after the requests of pods, or "".
+func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types.UID]boundPod) corev1.ResourceName {
 	for _, r := range slices.Sorted(maps.Keys(wanted)) {
 		free := n.Status.Allocatable.Name(r, "").Value()
 		if strings.HasPrefix(string(r), podinfo.HostPortPrefix) {
 			free = 1
 		}
-		for _, x := range beside { // order: a sum
+		for _, x := range pods { // order: a sum
 			free -= x.other[r]
 		}
 		if wanted[r] > free {
@@ -32,8 +31,8 @@ func shortResource(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]
 	return ""
 }
 
-// resident is a pod on a node.
-type resident struct {
+// boundPod is the resource usage of a pod that is bound to a node.
+type boundPod struct {
 	podinfo.Load
 	gpus     podinfo.GPUCounts
 	other    podinfo.Amounts // its other requests
@@ -43,56 +42,57 @@ type resident struct {
 	owner    work.Owner  // zero: it is not gpupool's
 }
 
-// UpdatePod records a pod's resource usage on its node. o is its member, if it has one.
+// UpdatePod records a pod's resource usage on its node. o identifies the task member that the pod runs, and is zero if
+// there is none.
 func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	ours := o != work.Owner{}
+	isMember := o != work.Owner{}
 	switch {
-	case gone || !ours && !podinfo.IsGated(p):
+	case gone || !isMember && !podinfo.IsGated(p):
 		delete(inv.managed, p.UID)
 	case podinfo.IsTerminal(p): // its claims are about to be released
 		inv.managed[p.UID] = work.Owner{}
 	default:
 		inv.managed[p.UID] = o
 	}
-	delete(inv.tolerant, p.UID)
-	if _, managed := inv.managed[p.UID]; managed && !podinfo.IsTerminal(p) && slices.ContainsFunc(p.Spec.Tolerations, inv.isOwnToleration) {
-		inv.tolerant[p.UID] = p.Spec.Tolerations
+	delete(inv.customTolerations, p.UID)
+	if _, managed := inv.managed[p.UID]; managed && !podinfo.IsTerminal(p) && slices.ContainsFunc(p.Spec.Tolerations, inv.isCustomToleration) {
+		inv.customTolerations[p.UID] = p.Spec.Tolerations
 	}
 	node := p.Spec.NodeName
 	if node == "" {
 		return
 	}
-	r := resident{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o, pod: p}
-	if ours {
+	r := boundPod{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o, pod: p}
+	if isMember {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}
-	if !ours && p.Spec.Priority != nil && *p.Spec.Priority < 0 { // kube-scheduler preempts it for any other pod
+	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 { // kube-scheduler preempts it for any other pod
 		r.Load = podinfo.Load{}
 	}
 	if gone || podinfo.IsTerminal(p) || r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil {
-		delete(inv.residents[node], p.UID)
-		if len(inv.residents[node]) == 0 {
-			delete(inv.residents, node)
+		delete(inv.boundPods[node], p.UID)
+		if len(inv.boundPods[node]) == 0 {
+			delete(inv.boundPods, node)
 		}
 		return
 	}
 	if r.gpus != nil {
 		r.name = p.Namespace + "/" + p.Name
 	}
-	if inv.residents[node] == nil {
-		inv.residents[node] = map[types.UID]resident{}
+	if inv.boundPods[node] == nil {
+		inv.boundPods[node] = map[types.UID]boundPod{}
 	}
-	inv.residents[node][p.UID] = r
+	inv.boundPods[node][p.UID] = r
 }
 
-// freeLoad returns a node's free CPU and memory, and the capacity to report to the engine, which also includes the
-// usage of the engine's own tasks. The caller holds the lock.
+// freeLoad returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That capacity is
+// the free amount plus the usage of the engine's own tasks. The caller holds the lock.
 func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
 	var leased podinfo.Load
-	for _, r := range inv.residents[n.Name] { // order: sums
+	for _, r := range inv.boundPods[n.Name] { // order: sums
 		free.CPUMilli -= r.CPUMilli
 		free.Bytes -= r.Bytes
 		p, assigned := inv.assignments[r.owner]
@@ -109,12 +109,14 @@ func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 		podinfo.Load{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), Bytes: max(0, free.Bytes+leased.Bytes)}
 }
 
-// workerMemoryPercent of its GPUs' share of the node's memory goes to a worker. The rest is left for DaemonSets.
+// workerMemoryPercent is how much a model worker requests of its share of the node's memory, which is proportional to
+// its GPUs. The rest is left for DaemonSets.
 const workerMemoryPercent = 75
 
-// ReserveMemory sizes a worker's host memory for its sleeping models. The limit is the most that they can use,
-// capped by the node's memory. The request is only its GPUs' share, capped by the free memory, so that the node's
-// other GPUs stay usable. The model scheduler stops sleeping engines when other pods need the rest.
+// ReserveMemory sizes a worker's host memory, which holds the weights of sleeping models. The limit is the most that
+// those models can use, capped by the node's memory. The request is only the worker's share, capped by the free memory,
+// so that the node's other GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need
+// the rest.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
 	milli := int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
 	inv.mu.Lock()
@@ -123,11 +125,11 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string,
 	if n == nil || len(n.host.GPUs) == 0 {
 		return
 	}
-	all := n.Status.Allocatable.Memory().Value() / podinfo.MiB
-	share := all * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
+	nodeMiB := n.Status.Allocatable.Memory().Value() / podinfo.MiB
+	share := nodeMiB * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
 	free, _ := inv.freeLoad(n)
 	if share > 0 {
-		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(min(max(share, mibPerGPU*milli/1000), all)*podinfo.MiB, resource.BinarySI)
+		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(min(max(share, mibPerGPU*milli/1000), nodeMiB)*podinfo.MiB, resource.BinarySI)
 		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(min(share, free.Bytes/podinfo.MiB)*podinfo.MiB, resource.BinarySI)}
 		maps.Copy(requests, r.Requests)
 		r.Requests = requests

@@ -17,12 +17,12 @@ import (
 // productMIG separates the GPU's name from the profile in the product label.
 const productMIG = "-MIG-"
 
-// resourcesOf lists the resources as which a node offers one of its GPUs.
+// resourcesOf lists the resource names under which a node offers a GPU of model m.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
-	if !m.ExternallyPartitioned() || n.original == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
+	if !m.ExternallyPartitioned() || n.rawDRANode == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}
-	if m.BaseKey == "" {
+	if m.BaseKey == "" { // The GPU has no fixed MIG layout, so it is also available whole.
 		out = append(out, podinfo.ResourceGPU)
 	}
 	for _, p := range m.Profiles {
@@ -31,7 +31,7 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 	return out
 }
 
-// sliceExists reports whether a GPU of a model offers a slice.
+// sliceExists reports whether a GPU of model m offers slice s, which is the whole GPU or a MIG instance.
 func sliceExists(m gpu.Model, s work.Slice) bool {
 	if s.Mode == gpu.ModeWhole {
 		return m.BaseKey == ""
@@ -76,9 +76,9 @@ func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.GPUCounts
 	out := podinfo.GPUCounts{}
 	for _, id := range devices {
 		r := podinfo.ResourceGPU
-		if at := strings.Split(id, "/"); len(at) == 4 {
-			if n := inv.byName[host]; n != nil && podinfo.Amount(n.Status.Capacity, podinfo.ResourceOf(at[2])) > 0 {
-				r = podinfo.ResourceOf(at[2])
+		if parts := strings.Split(id, "/"); len(parts) == 4 {
+			if n := inv.byName[host]; n != nil && podinfo.Amount(n.Status.Capacity, podinfo.ResourceOf(parts[2])) > 0 {
+				r = podinfo.ResourceOf(parts[2])
 			}
 		}
 		out[r]++
@@ -103,8 +103,8 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 	return len(seen)
 }
 
-// modelsOffering reports whether some nodes offer whole GPUs as a resource, and returns the partitioned
-// models that they offer as it, the smallest first.
+// modelsOffering looks up what resource r stands for on the eligible nodes. whole is true if it can be a whole GPU. mig
+// lists the MIG-partitioned GPU models whose instances are offered as r, smallest first.
 func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole bool, mig []gpu.Model) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -131,7 +131,8 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 	return whole, mig
 }
 
-// FreeResources is the value of webhook.AnnotationFree. Without MIG it is empty, since there is nothing to choose.
+// FreeResources lists the GPU resources that are free on some node, as the value of webhook.AnnotationFree. Without MIG
+// it is empty, since admission has no device size to choose.
 func (inv *Inventory) FreeResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -150,10 +151,10 @@ func (inv *Inventory) FreeResources() string {
 	return strings.Join(slices.Compact(all), ",")
 }
 
-// GPUOf is the GPU that a device is, or is an instance of (deviceOf).
+// GPUOf returns the ID of the physical GPU for a device ID from deviceOf.
 func GPUOf(device string) string {
-	if at := strings.Split(device, "/"); len(at) == 4 {
-		return DeviceID(at[0], at[1])
+	if parts := strings.Split(device, "/"); len(parts) == 4 {
+		return DeviceID(parts[0], parts[1])
 	}
 	return device
 }

@@ -51,7 +51,7 @@ func TestUnavailableInstancesCordonTheirGPUs(t *testing.T) {
 	c := New("", nil, false)
 	out := func() string {
 		var ids []string
-		for _, v := range c.verdicts(n) {
+		for _, v := range c.cordonVerdicts(n) {
 			ids = append(ids, v.GPUID)
 		}
 		return strings.Join(ids, " ")
@@ -59,7 +59,7 @@ func TestUnavailableInstancesCordonTheirGPUs(t *testing.T) {
 	if got := out(); got != "" {
 		t.Errorf("nothing is taken, and the pool cannot have %s", got)
 	}
-	c.residents["n"] = map[types.UID]resident{"a": {gpus: podinfo.GPUCounts{kind: 2}, name: "default/theirs"}}
+	c.boundPods["n"] = map[types.UID]boundPod{"a": {gpus: podinfo.GPUCounts{kind: 2}, name: "default/theirs"}}
 	if got := out(); got != "n/mig-1" {
 		t.Errorf("with two taken the pool cannot have %q", got)
 	}
@@ -69,10 +69,10 @@ func TestUnavailableInstancesCordonTheirGPUs(t *testing.T) {
 	if got := out(); got != "n/mig-1 n/mig-0" {
 		t.Errorf("with one idle there the pool cannot have %q", got)
 	}
-	clear(c.residents)
+	clear(c.boundPods)
 	n.Status.Allocatable = maps.Clone(all)
 	n.Status.Allocatable[kind] = resource.MustParse("13")
-	if v := c.verdicts(n); len(v) != 1 || !strings.Contains(v[0].Why, "offers 13 of 14") {
+	if v := c.cordonVerdicts(n); len(v) != 1 || !strings.Contains(v[0].Why, "offers 13 of 14") {
 		t.Errorf("with an unhealthy instance: %+v", v)
 	}
 }

@@ -9,22 +9,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// PlaceholderFor returns a pod that needs the same of a node as p, and that no scheduler binds. It meets the
-// restricted Pod Security Standard.
+// PlaceholderFor returns a pod with the same node requirements as p, to make a cluster autoscaler add a node. No
+// scheduler binds the placeholder. It meets the restricted Pod Security Standard.
 func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1.Pod {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	where := podinfo.RequiredNodeAffinity(p).DeepCopy()
-	if where == nil {
-		where = &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{}}}
+	selector := podinfo.RequiredNodeAffinity(p).DeepCopy()
+	if selector == nil {
+		selector = &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{}}}
 	}
-	inv.volumes.narrow(where, p)
-	if len(where.NodeSelectorTerms) == 1 && where.NodeSelectorTerms[0].Size() == 0 { // An empty term matches no node.
-		where = nil
+	inv.volumes.narrow(selector, p)
+	if len(selector.NodeSelectorTerms) == 1 && selector.NodeSelectorTerms[0].Size() == 0 { // An empty term matches no node.
+		selector = nil
 	}
-	needs := resource.PodRequests(p, resource.PodResourcesOptions{})
+	requests := resource.PodRequests(p, resource.PodResourcesOptions{})
 	for r, n := range podinfo.GPUsOf(p) { // order: the iterations are independent
-		needs[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI) // Claimed GPUs are not among its requests.
+		requests[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI) // Claimed GPUs are not among its requests.
 	}
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: podinfo.PlaceholderPrefix + string(p.UID), Namespace: inv.namespace, Labels: map[string]string{podinfo.LabelPlaceholder: installation}},
@@ -32,9 +32,9 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 			SchedulerName: podinfo.PlaceholderScheduler,
 			NodeSelector:  p.Spec.NodeSelector,
 			Tolerations:   inv.WithTolerations(p.Spec.Tolerations),
-			Affinity:      &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: where}},
+			Affinity:      &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: selector}},
 			Containers: []corev1.Container{{
-				Name: podinfo.ContainerName, Image: podinfo.PlaceholderImage, Resources: corev1.ResourceRequirements{Limits: needs},
+				Name: podinfo.ContainerName, Image: podinfo.PlaceholderImage, Resources: corev1.ResourceRequirements{Limits: requests},
 				SecurityContext: &corev1.SecurityContext{
 					RunAsNonRoot: new(true), AllowPrivilegeEscalation: new(false),
 					Capabilities:   &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}},

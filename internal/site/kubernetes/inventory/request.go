@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// PreemptionPolicy lets a pod preempt within its tenant where it would without gpupool. A pod whose PriorityClass
-// outranks none follows its pool's policy.
+// PreemptionPolicy lets a pod preempt lower-priority tasks of its tenant, as it could without gpupool. For a pod with
+// the lowest priority seen so far it returns "", which selects the pool's policy.
 func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -26,13 +26,15 @@ func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
 	return ""
 }
 
-// GPURequest translates a pod's GPUs into a request for some nodes. placeable is false if the engine
-// has no form for them, or if none of those nodes has them.
+// GPURequest translates a pod's GPU limits into a scheduler request for the eligible nodes. placeable is false if a
+// work.Request cannot express the limits, or if no eligible node has such GPUs.
 func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Request, placeable bool, err error) {
 	resource, n := podinfo.GPUsOf(p).Only()
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
 	whole, mig := inv.modelsOffering(resource, nodes)
 	switch profile := podinfo.ProfileOf(resource); {
+	// Not placeable: no single GPU resource, a .shared resource, no eligible node, a MIG profile that no node offers,
+	// or more than one MIG instance.
 	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(mig) == 0), !whole && len(mig) > 0 && n > 1:
 		return r, false, nil
 	case n > 1 && inv.hasOnlyReplicas(nodes): // The device plugin decides whether a pod may have several.
@@ -64,10 +66,10 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	return r, true, nil
 }
 
-// QuotaFor is the most that some GPUs and MIG instances can amount to, in thousandths of GPUs.
-func (inv *Inventory) QuotaFor(a podinfo.GPUCounts) (milli int) {
-	for r, n := range a { // order: a sum
-		each := 0
+// QuotaFor returns an upper bound on the quota that GPUs and MIG instances use, in thousandths of a GPU.
+func (inv *Inventory) QuotaFor(counts podinfo.GPUCounts) (milli int) {
+	for r, n := range counts { // order: a sum
+		milliPerDevice := 0
 		if profile := strings.TrimSuffix(podinfo.ProfileOf(r), "+shared"); profile != "" {
 			_, models := inv.modelsOffering(r, Eligibility{All: true})
 			if len(models) == 0 {
@@ -75,34 +77,34 @@ func (inv *Inventory) QuotaFor(a podinfo.GPUCounts) (milli int) {
 			}
 			for _, m := range models {
 				if p, has := m.Profile(profile); has {
-					each = max(each, m.Milli(p))
+					milliPerDevice = max(milliPerDevice, m.Milli(p))
 				}
 			}
 		}
-		if each == 0 {
-			each = 1000
+		if milliPerDevice == 0 {
+			milliPerDevice = 1000
 		}
-		milli += n * each
+		milli += n * milliPerDevice
 	}
 	return milli
 }
 
-// Basis identifies the inputs from which a task's request was computed.
-type Basis struct {
-	Pods  string // their UIDs, and the volumes that tie them to nodes
-	nodes int    // Inventory.changes
+// RequestInputs identifies the inputs from which a task's request was computed.
+type RequestInputs struct {
+	Pods           string // the pods' UIDs, and their volumes with node affinity
+	nodeGeneration int    // Inventory.generation
 }
 
-// BasisOf returns the current basis for some pods. Their request is stale once it changes.
-func (inv *Inventory) BasisOf(pods []*corev1.Pod) Basis {
+// RequestInputsOf returns the current inputs for pods. Their request is stale once the result changes.
+func (inv *Inventory) RequestInputsOf(pods []*corev1.Pod) RequestInputs {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	var all []string
 	for _, p := range pods {
-		tied, _ := inv.volumes.constraints(p)
-		all = append(append(all, string(p.UID)), tied...)
+		localVolumes, _ := inv.volumes.constraints(p)
+		all = append(append(all, string(p.UID)), localVolumes...)
 	}
-	return Basis{strings.Join(all, " "), inv.changes}
+	return RequestInputs{strings.Join(all, " "), inv.generation}
 }
 
 // AnyAwaitsPlugin reports whether a node that suits a pod lacks its GPUs only until the device plugin is back.
@@ -119,8 +121,8 @@ func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
 	return false
 }
 
-// RequestOnNode is the request that a bound pod would have had on its node, or nil if the engine has no
-// form for it. The devices of claims are not the engine's to choose afterwards.
+// RequestOnNode returns the request that a bound pod would have had on its node. It returns nil if a work.Request
+// cannot express that, or if the pod has ResourceClaims, whose devices are already chosen.
 func (inv *Inventory) RequestOnNode(p *corev1.Pod, members int) *work.Request {
 	r, placeable, err := inv.GPURequest(p, Eligibility{Names: []string{p.Spec.NodeName}})
 	if err != nil || !placeable || len(p.Spec.ResourceClaims) > 0 {

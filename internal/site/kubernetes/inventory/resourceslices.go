@@ -20,15 +20,15 @@ import (
 
 // device is the cached part of a published device. A node publishes hundreds, of several kilobytes each.
 type device struct {
-	name    string // gpu-3, or gpu-3-mig-1g10gb-19-4
-	gpu     string // UUID of the GPU that it is, or is a part of
-	product string
-	memMiB  int64
-	profile string // "" = a whole GPU
-	start   int    // of an instance that is made on demand; else -1
-	units   int    // the memory slices that such an instance takes
-	shares  int    // claims that may have a whole GPU at once, with the driver's ConsumableShares; else 0
-	taint   string // why it is not offered; "" = it is
+	name              string // gpu-3, or gpu-3-mig-1g10gb-19-4
+	gpu               string // UUID of the physical GPU
+	product           string
+	memMiB            int64
+	profile           string // "" = a whole GPU
+	start             int    // first memory slice of an on-demand MIG instance; else -1
+	units             int    // the memory slices that such an instance takes
+	shares            int    // claims that may have a whole GPU at once, with the driver's ConsumableShares; else 0
+	unavailableReason string // "" if the device is available
 }
 
 // maxShares bounds the replicas that stand for one shared GPU.
@@ -36,20 +36,20 @@ const maxShares = 64
 
 func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 	for _, d := range s.Spec.Devices {
-		text := func(name resourcev1.QualifiedName) string { return *cmp.Or(d.Attributes[name].StringValue, new("")) }
-		if text("type") != "gpu" && text("profile") == "" {
+		attribute := func(name resourcev1.QualifiedName) string { return *cmp.Or(d.Attributes[name].StringValue, new("")) }
+		if attribute("type") != "gpu" && attribute("profile") == "" {
 			continue
 		}
 		memory := d.Capacity["memory"].Value
 		x := device{
-			name: d.Name, gpu: cmp.Or(text("parentUUID"), text("uuid"), d.Name), product: text("productName"),
-			memMiB: memory.Value() >> 20, profile: text("profile"), start: -1,
+			name: d.Name, gpu: cmp.Or(attribute("parentUUID"), attribute("uuid"), d.Name), product: attribute("productName"),
+			memMiB: memory.Value() >> 20, profile: attribute("profile"), start: -1,
 		}
 		if shares := d.Capacity["shares"].Value; x.profile == "" && *cmp.Or(d.AllowMultipleAllocations, new(false)) {
 			x.shares = int(min(shares.Value(), maxShares))
 		}
-		for _, uses := range d.ConsumesCounters {
-			for counter := range uses.Counters { // order: the least counts
+		for _, consumption := range d.ConsumesCounters {
+			for counter := range consumption.Counters { // order: the least counts
 				if n, err := strconv.Atoi(strings.TrimPrefix(counter, "memory-slice-")); err == nil {
 					x.units++
 					if x.start < 0 || n < x.start {
@@ -60,7 +60,7 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 		}
 		for _, t := range d.Taints {
 			if t.Effect != resourcev1.DeviceTaintEffectNone {
-				x.taint = "the device " + d.Name + " has the taint " + t.Key
+				x.unavailableReason = "the device " + d.Name + " has the taint " + t.Key
 			}
 		}
 		out = append(out, x)
@@ -68,12 +68,12 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 	return out
 }
 
-// published are the GPUs of a node in ResourceSlices.
-type published struct {
+// draPool holds the GPUs that one node publishes in ResourceSlices.
+type draPool struct {
 	slices     map[string]resourceSlice
 	gpus       []*draGPU
 	footprints map[string]footprint // by the names of devices
-	names      map[string]string    // the driver's names of the devices that gpupool chooses, by deviceOf
+	names      map[string]string    // device ID (see deviceOf) to DRA device name, for devices that gpupool chooses
 }
 
 type resourceSlice struct {
@@ -83,11 +83,11 @@ type resourceSlice struct {
 
 // draGPU is a GPU in a ResourceSlice.
 type draGPU struct {
-	id    string
-	model gpu.Model
-	share bool   // it is one of several replicas of a GPU
-	exact bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
-	taint string // as of a device
+	id                string
+	model             gpu.Model
+	isReplica         bool   // it is one of several replicas of a GPU
+	exact             bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
+	unavailableReason string // "" if all its devices are available
 }
 
 // footprint is the part of a GPU that a device occupies.
@@ -108,10 +108,10 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 		return
 	}
 	name := *s.Spec.NodeName
-	p := inv.published[name]
+	p := inv.draPools[name]
 	if p == nil {
-		p = &published{slices: map[string]resourceSlice{}}
-		inv.published[name] = p
+		p = &draPool{slices: map[string]resourceSlice{}}
+		inv.draPools[name] = p
 	}
 	p.slices[s.Name] = (resourceSlice{s.Spec.Pool, devicesIn(s)})
 	if gone {
@@ -120,36 +120,36 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
 	p.rebuild(name, inv.exactDevices)
 	if n := inv.byName[name]; n != nil {
-		inv.setNode(cmp.Or(n.original, n.Node), false)
+		inv.setNode(cmp.Or(n.rawDRANode, n.Node), false)
 	} else if len(p.slices) == 0 {
-		delete(inv.published, name)
+		delete(inv.draPools, name)
 	}
 }
 
 // rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
 // slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
-func (p *published) rebuild(node string, exact bool) {
-	var last resourcev1.ResourcePool
+func (p *draPool) rebuild(node string, exact bool) {
+	var newest resourcev1.ResourcePool
 	var devices []device
-	var read int64
+	var sliceCount int64
 	for _, s := range p.slices { // order: sums
-		if read == 0 || s.pool.Generation > last.Generation {
-			last = s.pool
+		if sliceCount == 0 || s.pool.Generation > newest.Generation {
+			newest = s.pool
 			devices = nil
-			read = 0
+			sliceCount = 0
 		}
-		if s.pool.Generation == last.Generation {
+		if s.pool.Generation == newest.Generation {
 			devices = append(devices, s.devices...)
-			read = read + 1
+			sliceCount = sliceCount + 1
 		}
 	}
 	switch {
-	case read == 0:
-		for _, k := range p.gpus {
-			k.taint = "the DRA driver on its node publishes no devices"
+	case sliceCount == 0:
+		for _, g := range p.gpus {
+			g.unavailableReason = "the DRA driver on its node publishes no devices"
 		}
 		return
-	case read < last.ResourceSliceCount:
+	case sliceCount < newest.ResourceSliceCount:
 		return
 	}
 	slices.SortFunc(devices, func(a, b device) int { return cmp.Compare(a.name, b.name) })
@@ -160,14 +160,14 @@ func (p *published) rebuild(node string, exact bool) {
 	p.gpus = nil
 	p.footprints = map[string]footprint{}
 	p.names = map[string]string{}
-	counted := 0
+	nextIndex := 0
 	for _, d := range devices {
-		if d != byGPU[d.gpu][0] {
+		if d != byGPU[d.gpu][0] { // Handle each GPU once, at its first device.
 			continue
 		}
 		if d.shares > 1 { // as with the device plugin's time-slicing, each share counts as a GPU
 			for range d.shares {
-				p.add(&draGPU{id: DeviceID(node, "share-"+strconv.Itoa(len(p.gpus))), share: true}, byGPU[d.gpu][:1])
+				p.add(&draGPU{id: DeviceID(node, "share-"+strconv.Itoa(len(p.gpus))), isReplica: true}, byGPU[d.gpu][:1])
 			}
 			continue
 		}
@@ -175,7 +175,7 @@ func (p *published) rebuild(node string, exact bool) {
 		if d.profile != "" {
 			number = "mig-" + number
 		} else if !exact {
-			number, counted = strconv.Itoa(counted), counted+1
+			number, nextIndex = strconv.Itoa(nextIndex), nextIndex+1
 		}
 		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, byGPU[d.gpu])
 	}
@@ -183,42 +183,43 @@ func (p *published) rebuild(node string, exact bool) {
 
 // add records a GPU with its devices, of which the whole GPU, if offered, is the first. A GPU whose
 // instances are not understood is left to kube-scheduler.
-func (p *published) add(k *draGPU, all []device) {
-	k.model = modelOf(all, k.exact)
-	if k.model.Key == "" {
+func (p *draPool) add(g *draGPU, devices []device) {
+	g.model = modelOf(devices, g.exact)
+	if g.model.Key == "" {
 		return
 	}
-	p.gpus = append(p.gpus, k)
+	p.gpus = append(p.gpus, g)
 	seen := map[string]int{}
-	for _, d := range all {
-		at := footprint{draGPU: k, mask: wholeMask, whole: d.profile == ""}
-		switch profile, known := k.model.Profile(d.profile); {
-		case d.profile == "" && k.exact:
-			at.deviceID = k.id
-		case known && k.model.ExternallyPartitioned():
-			if !k.model.OnDemand { // Static instances never overlap, so any placement will do.
+	for _, d := range devices {
+		fp := footprint{draGPU: g, mask: wholeMask, whole: d.profile == ""}
+		switch profile, known := g.model.Profile(d.profile); {
+		case d.profile == "" && g.exact:
+			fp.deviceID = g.id
+		case known && g.model.ExternallyPartitioned():
+			if !g.model.OnDemand { // Static instances never overlap, so any placement will do.
 				d.start = profile.Starts[seen[d.profile]]
 				seen[d.profile]++
 			}
 			if slices.Contains(profile.Starts, d.start) {
-				at.mask = profile.Mask(d.start)
-				at.deviceID = fmt.Sprintf("%s/%s/%d", k.id, d.profile, d.start)
+				fp.mask = profile.Mask(d.start)
+				fp.deviceID = fmt.Sprintf("%s/%s/%d", g.id, d.profile, d.start)
 			}
 		}
-		p.footprints[d.name] = at
-		if at.deviceID != "" {
-			p.names[at.deviceID] = d.name
+		p.footprints[d.name] = fp
+		if fp.deviceID != "" {
+			p.names[fp.deviceID] = d.name
 		}
-		k.taint = cmp.Or(k.taint, d.taint)
+		g.unavailableReason = cmp.Or(g.unavailableReason, d.unavailableReason)
 	}
 }
 
-// modelOf is the model of a GPU with these devices. It has no key if it is not known.
-func modelOf(all []device, exact bool) gpu.Model {
-	first := all[0]
+// modelOf returns the model of the GPU that has these devices. The result's Key is empty if the model cannot be
+// determined.
+func modelOf(devices []device, exact bool) gpu.Model {
+	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""
 	memory := map[string]int64{}
-	for _, d := range all {
+	for _, d := range devices {
 		if d.profile != "" {
 			memory[d.profile] = d.memMiB
 		}
@@ -227,68 +228,68 @@ func modelOf(all []device, exact bool) gpu.Model {
 		m = boardOfInstance(first.product, first.profile)
 	}
 	if len(memory) > 0 {
-		m = withPlacements(withProfiles(m, memory), all)
+		m = withPlacements(withProfiles(m, memory), devices)
 	}
-	made, can := m.PartitionedOnDemand(whole, func(profile string, start int) bool {
-		return slices.ContainsFunc(all, func(d device) bool { return d.profile == profile && d.start == start })
+	onDemand, ok := m.PartitionedOnDemand(whole, func(profile string, start int) bool {
+		return slices.ContainsFunc(devices, func(d device) bool { return d.profile == profile && d.start == start })
 	})
 	switch {
-	case can && exact && len(made.Profiles) > 0:
-		return made
+	case ok && exact && len(onDemand.Profiles) > 0:
+		return onDemand
 	case whole:
 		return nvidia.ModelNamed(first.product, first.memMiB)
 	}
 	instances := map[string]int{}
-	for _, d := range all {
+	for _, d := range devices {
 		instances[d.profile]++
 	}
-	if cut, _ := m.StaticLayouts(instances, 1); len(cut) == 1 && first.start < 0 {
-		return cut[0]
+	if layouts, _ := m.StaticLayouts(instances, 1); len(layouts) == 1 && first.start < 0 {
+		return layouts[0]
 	}
 	return gpu.Model{}
 }
 
 // addTo adds the published GPUs to a node, as if a device plugin had reported them.
-func (p *published) addTo(n *node) {
-	with := *n.Node
-	n.original, n.Node = n.Node, &with
-	has, offers := podinfo.GPUCounts{}, podinfo.GPUCounts{}
-	for _, k := range p.gpus {
-		can := podCapabilities()
-		if k.share {
-			n.host.Sharing, can.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
+func (p *draPool) addTo(n *node) {
+	augmented := *n.Node
+	n.rawDRANode, n.Node = n.Node, &augmented
+	capacity, allocatable := podinfo.GPUCounts{}, podinfo.GPUCounts{}
+	for _, g := range p.gpus {
+		capabilities := podCapabilities()
+		if g.isReplica {
+			n.host.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicaNoMultiGPUReason
 		}
-		n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: k.id, Model: k.model.Key, Capabilities: can})
-		n.models[k.model.Key] = k.model
-		for _, r := range resourcesOf(n, k.model) {
-			has[r]++
-			if k.exact || k.taint == "" { // see exactGPUs
-				offers[r]++
+		n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: g.id, Model: g.model.Key, Capabilities: capabilities})
+		n.models[g.model.Key] = g.model
+		for _, r := range resourcesOf(n, g.model) {
+			capacity[r]++
+			if g.exact || g.unavailableReason == "" { // see exactGPUs
+				allocatable[r]++
 			}
 		}
 	}
-	with.Status.Capacity = has.AddedTo(with.Status.Capacity)
-	with.Status.Allocatable = offers.AddedTo(with.Status.Allocatable)
+	augmented.Status.Capacity = capacity.AddedTo(augmented.Status.Capacity)
+	augmented.Status.Allocatable = allocatable.AddedTo(augmented.Status.Allocatable)
 }
 
 // exactGPUs maps each GPU of a node whose devices gpupool chooses to the reason that it is
 // unavailable, or to "". The caller holds the lock.
 func (inv *Inventory) exactGPUs(n *node) map[string]string {
-	p := inv.published[n.Name]
-	if n.original == nil || len(p.names) == 0 {
+	p := inv.draPools[n.Name]
+	if n.rawDRANode == nil || len(p.names) == 0 {
 		return nil
 	}
 	out := map[string]string{}
-	for _, k := range p.gpus {
-		if k.exact {
-			out[k.id] = k.taint
+	for _, g := range p.gpus {
+		if g.exact {
+			out[g.id] = g.unavailableReason
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if at, known := p.footprints[d]; known && at.exact && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(at.deviceID)) {
-				out[at.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
+			if fp, known := p.footprints[d]; known && fp.exact && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
+				out[fp.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}
 		}
 	}

@@ -62,8 +62,8 @@ func TestResourceSliceUpdates(t *testing.T) {
 		if got != x.want || slices.ContainsFunc(slices.Sorted(maps.Keys(n.models)), func(key string) bool { return key != "H100-80GB" }) {
 			t.Errorf("%s: %s of %v, wanted %s", x.name, got, slices.Sorted(maps.Keys(n.models)), x.want)
 		}
-		if x.want == "3 2" && (c.published["n"].footprints["mig-of-gpu-2"].mask != wholeMask || c.published["n"].footprints["mig-of-another"].draGPU != nil) {
-			t.Errorf("%s: %v hold whole GPUs", x.name, c.published["n"].footprints)
+		if x.want == "3 2" && (c.draPools["n"].footprints["mig-of-gpu-2"].mask != wholeMask || c.draPools["n"].footprints["mig-of-another"].draGPU != nil) {
+			t.Errorf("%s: %v hold whole GPUs", x.name, c.draPools["n"].footprints)
 		}
 	}
 }
@@ -134,7 +134,7 @@ func TestModelOf(t *testing.T) {
 
 // Kubernetes does not check the allocations that gpupool writes.
 func TestOverlappingDevicesAreNotAllocated(t *testing.T) {
-	p := &published{slices: map[string]resourceSlice{"a": {devices: slices.Concat(onDemand("gpu-0"), onDemand("gpu-1"))}}}
+	p := &draPool{slices: map[string]resourceSlice{"a": {devices: slices.Concat(onDemand("gpu-0"), onDemand("gpu-1"))}}}
 	p.rebuild("n", true)
 	for _, x := range []struct {
 		has, wants string
@@ -149,7 +149,7 @@ func TestOverlappingDevicesAreNotAllocated(t *testing.T) {
 		{"gpu-0-mig-1g.10gb+me-6", "gpu-0-mig-1g.10gb-6", false},
 	} {
 		a := &allocation{devices: []string{x.has}, pods: []resourcev1.ResourceClaimConsumerReference{{UID: "first"}}}
-		c := &Inventory{published: map[string]*published{"n": p}, allocated: map[string]map[string]*allocation{"n": {"a/b": a}}}
+		c := &Inventory{draPools: map[string]*draPool{"n": p}, allocated: map[string]map[string]*allocation{"n": {"a/b": a}}}
 		if err := c.CheckUnallocated("n", []string{x.wants}, "second"); (err == nil) != x.free {
 			t.Errorf("%s beside %s: %v", x.wants, x.has, err)
 		}

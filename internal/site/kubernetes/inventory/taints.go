@@ -9,30 +9,31 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A tainted node is cordoned for the engine unless one of the managed pods tolerates its taints. The other pods'
-// requests leave it out. A node that is cordoned or reports a condition stays cordoned, and pods keep waiting for it.
+// gpupool's scheduler treats a tainted node as cordoned, unless some managed pod tolerates the taints. Pods that do not
+// tolerate them exclude the node from their eligible nodes. A Kubernetes cordon or a node-condition taint is treated as
+// temporary: the node is cordoned but stays eligible, so pods keep waiting for it.
 
 // whyUnschedulable returns the reason that no managed pod can be placed on a node, or "".
 func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
-	why := inv.whyRepelled(n, nil)
-	if why == "" || n.Spec.Unschedulable {
-		return why
+	reason := inv.untoleratedReason(n, nil)
+	if reason == "" || n.Spec.Unschedulable {
+		return reason
 	}
-	for _, tolerations := range inv.tolerant { // order: any one is enough
-		if inv.whyRepelled(n, tolerations) == "" {
+	for _, tolerations := range inv.customTolerations { // order: any one is enough
+		if inv.untoleratedReason(n, tolerations) == "" {
 			return ""
 		}
 	}
-	return why
+	return reason
 }
 
-// whyRepelled returns the cordon or taint that keeps a pod with these tolerations off a node, or "".
-func (inv *Inventory) whyRepelled(n *corev1.Node, tolerations []corev1.Toleration) string {
+// untoleratedReason returns the cordon or taint that keeps a pod with these tolerations off a node, or "".
+func (inv *Inventory) untoleratedReason(n *corev1.Node, tolerations []corev1.Toleration) string {
 	if n.Spec.Unschedulable {
 		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
 	}
 	for _, t := range n.Spec.Taints {
-		if isCondition(t.Key) && !inv.tolerates(nil, t) {
+		if isConditionTaint(t.Key) && !inv.tolerates(nil, t) {
 			return "the node has the taint " + t.ToString()
 		}
 		if !inv.tolerates(tolerations, t) {
@@ -42,15 +43,18 @@ func (inv *Inventory) whyRepelled(n *corev1.Node, tolerations []corev1.Toleratio
 	return ""
 }
 
-// isExcluded reports whether a pod's request leaves a node out for its taints. That includes a cordoned node on which
-// the pod may run, as a DaemonSet's may: if no other is left, kube-scheduler places it.
+// isExcluded reports whether a node's taints remove it from a pod's eligible nodes. A cordoned node is also removed if
+// the pod tolerates the cordon, as DaemonSet pods do. If no eligible node remains, the pod is then left to
+// kube-scheduler, which can use the cordoned node.
 func (inv *Inventory) isExcluded(n *corev1.Node, tolerations []corev1.Toleration) bool {
 	cordon := corev1.Taint{Key: corev1.TaintNodeUnschedulable, Effect: corev1.TaintEffectNoSchedule}
 	return n.Spec.Unschedulable && inv.tolerates(tolerations, cordon) ||
-		slices.ContainsFunc(n.Spec.Taints, func(t corev1.Taint) bool { return !isCondition(t.Key) && !inv.tolerates(tolerations, t) })
+		slices.ContainsFunc(n.Spec.Taints, func(t corev1.Taint) bool { return !isConditionTaint(t.Key) && !inv.tolerates(tolerations, t) })
 }
 
-func isCondition(taintKey string) bool { return strings.HasPrefix(taintKey, "node.kubernetes.io/") }
+func isConditionTaint(taintKey string) bool {
+	return strings.HasPrefix(taintKey, "node.kubernetes.io/")
+}
 
 func (inv *Inventory) tolerates(tolerations []corev1.Toleration, t corev1.Taint) bool {
 	return t.Effect == corev1.TaintEffectPreferNoSchedule || slices.ContainsFunc(inv.WithTolerations(tolerations), func(x corev1.Toleration) bool {
@@ -58,20 +62,20 @@ func (inv *Inventory) tolerates(tolerations []corev1.Toleration, t corev1.Taint)
 	})
 }
 
-// isOwnToleration reports whether a toleration goes beyond the defaults of managed pods.
-func (inv *Inventory) isOwnToleration(x corev1.Toleration) bool {
-	return !isCondition(x.Key) && !inv.tolerates(nil, corev1.Taint{Key: x.Key})
+// isCustomToleration reports whether a toleration goes beyond the defaults of managed pods.
+func (inv *Inventory) isCustomToleration(x corev1.Toleration) bool {
+	return !isConditionTaint(x.Key) && !inv.tolerates(nil, corev1.Taint{Key: x.Key})
 }
 
-// ToleratesMore reports whether taints are tolerated beyond those for which the gate adds tolerations.
-func (inv *Inventory) ToleratesMore() bool { return len(inv.tolerate) > 0 }
+// HasExtraTolerations reports whether kubernetes.tolerate configures tolerations beyond those that admission adds.
+func (inv *Inventory) HasExtraTolerations() bool { return len(inv.tolerate) > 0 }
 
 // WithTolerations adds tolerations for the taints that keep other pods off the pool's nodes.
-func (inv *Inventory) WithTolerations(has []corev1.Toleration) []corev1.Toleration {
+func (inv *Inventory) WithTolerations(tolerations []corev1.Toleration) []corev1.Toleration {
 	for _, key := range append([]string{string(podinfo.ResourceGPU), podinfo.LabelManaged}, inv.tolerate...) {
-		if t := (corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists}); key != "" && !slices.Contains(has, t) {
-			has = append(slices.Clip(has), t)
+		if t := (corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists}); key != "" && !slices.Contains(tolerations, t) {
+			tolerations = append(slices.Clip(tolerations), t)
 		}
 	}
-	return has
+	return tolerations
 }

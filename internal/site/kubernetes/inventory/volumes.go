@@ -9,11 +9,11 @@ import (
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 )
 
-// volumes knows from which nodes a pod can reach its data: a local disk is on one, and a cloud's
-// disk in one zone. The maps are nil if the server may not see volumes.
+// volumes tracks which nodes can mount each volume: a local disk is tied to one node, and a cloud disk to one zone. The
+// maps are nil if the server has no permission to list volumes.
 type volumes struct {
 	claims           map[string]volumeClaim     // by namespace and name
-	affinity         map[string]*volumeAffinity // by the volume's name; nil = from anywhere
+	affinity         map[string]*volumeAffinity // by volume name; nil if any node can mount it
 	waitsForConsumer map[string]bool            // by StorageClass: volumes are provisioned where their first pod runs
 }
 
@@ -44,14 +44,14 @@ func (inv *Inventory) UpdateStorageClass(x *storagev1.StorageClass, gone bool) {
 }
 
 // UpdateVolumeClaim records the latest state of a PersistentVolumeClaim.
-func (inv *Inventory) UpdateVolumeClaim(k *corev1.PersistentVolumeClaim, gone bool) {
+func (inv *Inventory) UpdateVolumeClaim(claim *corev1.PersistentVolumeClaim, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	name := k.Namespace + "/" + k.Name
+	name := claim.Namespace + "/" + claim.Name
 	delete(inv.volumes.claims, name)
-	if !gone && k.DeletionTimestamp == nil {
-		class := cmp.Or(k.Annotations[corev1.BetaStorageClassAnnotation], *cmp.Or(k.Spec.StorageClassName, new("")))
-		inv.volumes.claims[name] = volumeClaim{k.Spec.VolumeName, class}
+	if !gone && claim.DeletionTimestamp == nil {
+		class := cmp.Or(claim.Annotations[corev1.BetaStorageClassAnnotation], *cmp.Or(claim.Spec.StorageClassName, new("")))
+		inv.volumes.claims[name] = volumeClaim{claim.Spec.VolumeName, class}
 	}
 }
 
@@ -69,44 +69,44 @@ func (inv *Inventory) UpdateVolume(x *corev1.PersistentVolume, gone bool) {
 	}
 }
 
-// constraints names the volumes that tie a pod to some nodes, and says which claim is not ready
-// yet, if any.
-func (v *volumes) constraints(p *corev1.Pod) (tied []string, lacks string) {
+// constraints returns the pod's volumes that have a node affinity. notReadyReason is set if one of its claims is
+// missing or unbound.
+func (v *volumes) constraints(p *corev1.Pod) (localVolumes []string, notReadyReason string) {
 	for _, x := range p.Spec.Volumes {
 		if x.PersistentVolumeClaim == nil || v.claims == nil {
 			continue
 		}
 		name := x.PersistentVolumeClaim.ClaimName
-		k, there := v.claims[p.Namespace+"/"+name]
-		switch from, known := v.affinity[k.volume]; {
-		case !there:
-			lacks = "its PersistentVolumeClaim " + name + " does not exist"
-		case !known && (k.volume != "" || !v.waitsForConsumer[k.class]):
-			lacks = "its PersistentVolumeClaim " + name + " is not bound yet"
-		case from != nil:
-			tied = append(tied, k.volume)
+		claim, exists := v.claims[p.Namespace+"/"+name]
+		switch affinity, known := v.affinity[claim.volume]; {
+		case !exists:
+			notReadyReason = "its PersistentVolumeClaim " + name + " does not exist"
+		case !known && (claim.volume != "" || !v.waitsForConsumer[claim.class]):
+			notReadyReason = "its PersistentVolumeClaim " + name + " is not bound yet"
+		case affinity != nil:
+			localVolumes = append(localVolumes, claim.volume)
 		}
 	}
-	return tied, lacks
+	return localVolumes, notReadyReason
 }
 
 // reachableFrom reports whether a node can use all of these volumes.
-func (v *volumes) reachableFrom(tied []string, n *corev1.Node) bool {
-	return !slices.ContainsFunc(tied, func(name string) bool {
-		can, _ := v.affinity[name].Match(n) // a term that cannot be read matches nothing
-		return !can
+func (v *volumes) reachableFrom(names []string, n *corev1.Node) bool {
+	return !slices.ContainsFunc(names, func(name string) bool {
+		matches, _ := v.affinity[name].Match(n) // a term that cannot be read matches nothing
+		return !matches
 	})
 }
 
-// narrow restricts a selector to the nodes that can use a pod's volumes. Of several zones it takes
-// the first.
-func (v *volumes) narrow(where *corev1.NodeSelector, p *corev1.Pod) {
-	tied, _ := v.constraints(p)
-	for _, name := range tied {
-		for i := range where.NodeSelectorTerms {
-			if t, from := &where.NodeSelectorTerms[i], v.affinity[name].terms; len(from) > 0 {
-				t.MatchExpressions = append(t.MatchExpressions, from[0].MatchExpressions...)
-				t.MatchFields = append(t.MatchFields, from[0].MatchFields...)
+// narrow restricts a selector to the nodes that can use a pod's volumes. If a volume has several affinity terms, such
+// as one per zone, only the first is used.
+func (v *volumes) narrow(selector *corev1.NodeSelector, p *corev1.Pod) {
+	localVolumes, _ := v.constraints(p)
+	for _, name := range localVolumes {
+		for i := range selector.NodeSelectorTerms {
+			if t, volumeTerms := &selector.NodeSelectorTerms[i], v.affinity[name].terms; len(volumeTerms) > 0 {
+				t.MatchExpressions = append(t.MatchExpressions, volumeTerms[0].MatchExpressions...)
+				t.MatchFields = append(t.MatchFields, volumeTerms[0].MatchFields...)
 			}
 		}
 	}

@@ -41,8 +41,8 @@ const (
 	callBurst      = 2000
 )
 
-// Connect finds the cluster as kubectl does: by the file given, else $KUBECONFIG or ~/.kube/config; inside a pod by its
-// service account.
+// Connect returns a client and its default namespace. It finds the cluster as kubectl does: by the given file, else
+// $KUBECONFIG or ~/.kube/config, or inside a pod by the service account.
 func Connect(kubeconfig string) (*Client, string, error) {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = kubeconfig
@@ -71,14 +71,14 @@ func Connect(kubeconfig string) (*Client, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	more := rest.CopyConfig(c)
-	more.APIPath, more.GroupVersion = "/apis", &resourcev1.SchemeGroupVersion
-	dra, err := rest.RESTClientFor(more)
+	groupConfig := rest.CopyConfig(c)
+	groupConfig.APIPath, groupConfig.GroupVersion = "/apis", &resourcev1.SchemeGroupVersion
+	dra, err := rest.RESTClientFor(groupConfig)
 	if err != nil {
 		return nil, "", err
 	}
-	more.GroupVersion = &storagev1.SchemeGroupVersion
-	storage, err := rest.RESTClientFor(more)
+	groupConfig.GroupVersion = &storagev1.SchemeGroupVersion
+	storage, err := rest.RESTClientFor(groupConfig)
 	return &Client{client, dra, storage, c, runtime.NewParameterCodec(scheme)}, namespace, err
 }
 
@@ -90,15 +90,15 @@ func (a *Client) GetJSON(ctx context.Context, path string) ([]byte, error) {
 // CreatePod creates a pod, or returns the existing one of that name.
 func (a *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
 	p, err := a.ownedByInstallation(ctx, p)
-	var made corev1.Pod
+	var created corev1.Pod
 	if err != nil {
-		return &made, err
+		return &created, err
 	}
-	err = a.Post().Namespace(p.Namespace).Resource("pods").Body(p).Do(ctx).Into(&made)
+	err = a.Post().Namespace(p.Namespace).Resource("pods").Body(p).Do(ctx).Into(&created)
 	if apierrors.IsAlreadyExists(err) {
 		return a.GetPod(ctx, p.Namespace, p.Name)
 	}
-	return &made, err
+	return &created, err
 }
 
 // ownedByInstallation makes gpupool's ServiceAccount an owner of a pod in its namespace. Kubernetes
@@ -172,7 +172,8 @@ func IgnoreStatus(err error, codes ...int32) error {
 // AdmissionAPI is the path of webhooks and admission policies.
 const AdmissionAPI = "/apis/admissionregistration.k8s.io/v1"
 
-// PolicyBinding gates pods in place of the webhook, where the cluster has it.
+// PolicyBinding is the API path of the admission policy binding that gates pods instead of the webhook, in clusters
+// that support it.
 const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 
 // GateRemoved reports whether neither the webhook nor the policy is installed. Any error other

@@ -14,11 +14,11 @@ func ReferenceTo(p *corev1.Pod) corev1.ObjectReference {
 }
 
 // RecordEvent records an event on an object.
-func (a *Client) RecordEvent(ctx context.Context, on corev1.ObjectReference, what string) error {
+func (a *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, message string) error {
 	now := metav1.NewTime(time.Now())
-	return a.Post().Namespace(on.Namespace).Resource("events").Body(&corev1.Event{
-		ObjectMeta:     metav1.ObjectMeta{GenerateName: on.Name + ".", Namespace: on.Namespace},
-		InvolvedObject: on,
-		Reason:         "GPUPool", Message: what, Type: corev1.EventTypeNormal, Source: corev1.EventSource{Component: "gpupool"}, FirstTimestamp: now, LastTimestamp: now, Count: 1,
+	return a.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
+		ObjectMeta:     metav1.ObjectMeta{GenerateName: object.Name + ".", Namespace: object.Namespace},
+		InvolvedObject: object,
+		Reason:         "GPUPool", Message: message, Type: corev1.EventTypeNormal, Source: corev1.EventSource{Component: "gpupool"}, FirstTimestamp: now, LastTimestamp: now, Count: 1,
 	}).Do(ctx).Error()
 }

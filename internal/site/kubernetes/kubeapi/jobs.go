@@ -44,18 +44,18 @@ func (a *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, e
 	if err != nil {
 		return nil, err
 	}
-	var made batchv1.Job
-	return &made, json.Unmarshal(text, &made)
+	var created batchv1.Job
+	return &created, json.Unmarshal(text, &created)
 }
 
 // PatchJob applies a merge patch to a Job. It fails if another Job has taken its name.
-func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, what MergePatch) error {
-	meta, _ := what["metadata"].(MergePatch) // it may have none yet
+func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, patch MergePatch) error {
+	meta, _ := patch["metadata"].(MergePatch) // it may have none yet
 	if meta == nil {
 		meta = MergePatch{}
 	}
-	meta["uid"], what["metadata"] = j.UID, meta
-	body, err := json.Marshal(what)
+	meta["uid"], patch["metadata"] = j.UID, meta
+	body, err := json.Marshal(patch)
 	if err != nil {
 		return err
 	}

@@ -23,8 +23,8 @@ func Retry(ctx context.Context, call func() error) error {
 	}
 }
 
-// IsTransient reports whether a retry may help. That includes RBAC denials, because an API server
-// that has just started denies everything in the same words until it has loaded its roles.
+// IsTransient reports whether a retry may help. That includes RBAC denials, because an API server that has just started
+// returns the same denial for every request until it has loaded its roles.
 func IsTransient(err error) bool {
 	switch c := StatusCode(err); c {
 	case 0, http.StatusTooManyRequests:

@@ -70,7 +70,8 @@ func Owner(version, kind, fields string) string {
 	return fmt.Sprintf(`{"apiVersion": %q, "kind": %q, "metadata": {"name": "owner", "uid": "owner"}, %s}`, version, kind, fields)
 }
 
-// Member makes the pod a member of task 1, in epoch 1, of the installation "".
+// Member annotates the pod as a member of gpupool task 1, in its first allocation (epoch 1), with an empty installation
+// ID.
 func (b PodBuilder) Member(index int) PodBuilder {
 	return b.Annotation(podinfo.AnnotationProgram, fmt.Sprint("/1.1.", index))
 }

@@ -20,10 +20,10 @@ import (
 
 // Node returns a node with 8 GPUs and 64 CPUs.
 func Node(name, zone string) *corev1.Node {
-	has := Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 8, corev1.ResourceCPU: 64})
+	capacity := Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 8, corev1.ResourceCPU: 64})
 	return &corev1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{"zone": zone}},
-		Status:     corev1.NodeStatus{Capacity: has, Allocatable: has},
+		Status:     corev1.NodeStatus{Capacity: capacity, Allocatable: capacity},
 	}
 }
 
@@ -46,23 +46,24 @@ func Must(t testing.TB, err error) {
 }
 
 // Resources converts counts to quantities.
-func Resources(of map[corev1.ResourceName]int64) corev1.ResourceList {
+func Resources(counts map[corev1.ResourceName]int64) corev1.ResourceList {
 	out := corev1.ResourceList{}
-	for r, n := range of {
+	for r, n := range counts {
 		out[r] = *resource.NewQuantity(n, resource.DecimalSI)
 	}
 	return out
 }
 
-// Answering returns a client of an API server that f stands in for. With nil, the test must set the client's transport.
-func Answering(t *testing.T, f http.HandlerFunc) *kubeapi.Client {
+// NewClient returns a client of a fake API server that is served by f. If f is nil, the test must set the client's
+// transport.
+func NewClient(t *testing.T, f http.HandlerFunc) *kubeapi.Client {
 	t.Helper()
 	a, _, err := kubeapi.Connect(Kubeconfig(t, f))
 	Must(t, err)
 	return a
 }
 
-// Kubeconfig starts such an API server, and returns the path of a kubeconfig file for it.
+// Kubeconfig starts a fake API server that is served by f, and returns the path of a kubeconfig file for it.
 func Kubeconfig(t *testing.T, f http.HandlerFunc) string {
 	t.Helper()
 	url := "http://127.0.0.1:1"

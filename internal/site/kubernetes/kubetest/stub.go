@@ -30,7 +30,7 @@ type Stub struct {
 // NewStub returns a stub that has no objects and accepts every write.
 func NewStub(t *testing.T) *Stub {
 	t.Helper()
-	s := &Stub{Client: Answering(t, nil), replies: map[string]any{"GET v1": "{}"}, bodies: map[string]string{}}
+	s := &Stub{Client: NewClient(t, nil), replies: map[string]any{"GET v1": "{}"}, bodies: map[string]string{}}
 	config := rest.CopyConfig(s.Config)
 	config.Transport = s
 	config.ContentType = "application/json"
@@ -61,7 +61,7 @@ func (s *Stub) TakeWrites() string {
 	return strings.Join(writes, ", ")
 }
 
-// Body returns the body of the last such call.
+// Body returns the request body of the last write that matches call, which has the same form as in Reply.
 func (s *Stub) Body(call string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,7 +19,7 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	if !gone && podinfo.IsForeign(p) {
 		t.foreign[p.UID] = p
 	}
-	if !gone && podinfo.IsGated(p) || t.foreign[p.UID] != nil && t.managed[p.Namespace] {
+	if !gone && podinfo.IsGated(p) || t.foreign[p.UID] != nil && t.managedNamespaces[p.Namespace] {
 		if t.live[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
 			return true
 		}
@@ -48,7 +48,7 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 func (t *Table) SetManaged(namespaces map[string]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.managed = namespaces
+	t.managedNamespaces = namespaces
 	for _, p := range slices.Collect(maps.Values(t.foreign)) {
 		t.update(p, false)
 	}
@@ -58,7 +58,7 @@ func (t *Table) SetManaged(namespaces map[string]bool) {
 func (t *Table) IsManaged(namespace string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.managed[namespace]
+	return t.managedNamespaces[namespace]
 }
 
 // updatePresence tracks the live pods of controllers. The intake compares their number with the desired replicas.
@@ -90,7 +90,7 @@ func (t *Table) noteDeparted(p *corev1.Pod) {
 	}
 }
 
-// notify wakes the intake, and members that wait for their pods.
+// notify wakes the intake (the loop that turns gated pods into tasks), and members that wait for their pods.
 func (t *Table) notify() {
 	close(t.changed)
 	t.changed = make(chan struct{})
@@ -104,8 +104,8 @@ type Changes struct {
 	Next      <-chan struct{} // closed at the next change
 }
 
-// Open starts to collect changes for the intake, with all gated pods as arrivals. It returns the recovered tasks.
-func (t *Table) Open(q site.Queue) []*TaskPods {
+// StartTracking starts to collect changes for the intake, with all gated pods as arrivals. It returns the recovered tasks.
+func (t *Table) StartTracking(q site.Queue) []*TaskPods {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.queue, t.pending.Arrived = q, slices.Collect(maps.Values(t.gated))
@@ -128,8 +128,8 @@ func (t *Table) Regroup(p *corev1.Pod) {
 	t.noteArrived(p)
 }
 
-// Reconsider makes the intake reconcile a pod's group without waiting for a resync.
-func (t *Table) Reconsider(p *corev1.Pod) {
+// RequestReconcile makes the intake reconcile a pod's group without waiting for a resync.
+func (t *Table) RequestReconcile(p *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.noteDeparted(p)

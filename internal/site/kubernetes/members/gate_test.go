@@ -45,14 +45,14 @@ func TestAwaitGated(t *testing.T) {
 	f := newFixture(3)
 	p := kubetest.MakePod("p").Gated()
 	f.see(p).Fill(t.Context(), f.task, []*corev1.Pod{p.Pod})
-	f.Refuse(memberID(2), errors.New("refused"))
+	f.FailWithoutPod(memberID(2), errors.New("refused"))
 	for i, want := range []string{"", "has not created a replacement", "was stopped"} {
 		_, err := f.AwaitGated(cancelled(t), memberID(i))
 		unittest.Contains(t, fmt.Sprint("member ", i), err, want)
 	}
 	f.Abandon(f.task)
-	_, err := f.AwaitLate(cancelled(t), memberID(1))
+	_, err := f.AwaitPodCreated(cancelled(t), memberID(1))
 	unittest.Contains(t, "abandoned", err, "no longer creates")
-	_, err = f.AwaitLate(cancelled(t), memberID(2))
+	_, err = f.AwaitPodCreated(cancelled(t), memberID(2))
 	unittest.Contains(t, "ended", err, "")
 }

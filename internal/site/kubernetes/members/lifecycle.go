@@ -13,15 +13,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Begin registers a member before its pod is created, so that an immediate exit is not missed. For a member that
-// is already registered it returns the pod, if any.
-func (t *Table) Begin(s runner.Spec) (pod *corev1.Pod, known bool) {
+// Register records a task's member before its pod is created, so that an immediate exit is not missed. For a member
+// that is already registered it returns the pod, if any.
+func (t *Table) Register(s runner.Spec) (pod *corev1.Pod, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.members[s.ID]; m != nil {
 		return m.pod, true
 	}
-	t.members[s.ID] = &member{spec: s, since: time.Now(), updated: make(chan struct{})}
+	t.members[s.ID] = &member{spec: s, startedAt: time.Now(), updated: make(chan struct{})}
 	return nil, false
 }
 
@@ -34,10 +34,10 @@ func (t *Table) withMember(id runner.ID, f func(*member)) {
 	}
 }
 
-// Refuse ends a member for which no pod can be made.
-func (t *Table) Refuse(id runner.ID, why error) {
+// FailWithoutPod ends a member whose pod cannot be created, with the shell's exit code for "cannot execute".
+func (t *Table) FailWithoutPod(id runner.ID, cause error) {
 	t.withMember(id, func(m *member) {
-		m.refused, m.exit = why.Error(), &runner.Exit{Code: 126, Ended: time.Now()}
+		m.startFailure, m.exit = cause.Error(), &runner.Exit{Code: 126, Ended: time.Now()}
 		m.notify()
 	})
 }
@@ -51,7 +51,7 @@ func (t *Table) Drop(id runner.ID) {
 func (t *Table) FailStart(id runner.ID, err error) {
 	t.withMember(id, func(m *member) {
 		if m.exit == nil {
-			t.end(id, m, &runner.Exit{Down: true, Lost: err.Error(), Ended: time.Now()})
+			t.end(id, m, &runner.Exit{KilledExternally: true, Lost: err.Error(), Ended: time.Now()})
 		}
 	})
 }
@@ -62,19 +62,19 @@ func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 	t.withMember(id, func(m *member) {
 		if m.pod == nil || m.pod.UID != pod.UID {
 			t.update(pod, false)
-			m.unseen = 1
+			m.resyncsUnobserved = 1
 		}
 	})
 }
 
-// GiveUp marks a member as stopped before its unbound pod is removed, and returns the reason that the pod was
+// AbortBinding marks a member as stopped before its unbound pod is removed, and returns the reason that the pod was
 // pending.
-func (t *Table) GiveUp(id runner.ID) (why string) {
+func (t *Table) AbortBinding(id runner.ID) (reason string) {
 	t.withMember(id, func(m *member) {
-		why = m.waitReason()
+		reason = m.waitReason()
 		t.markStopped(id, m)
 	})
-	return cmp.Or(why, "it has not responded yet")
+	return cmp.Or(reason, "it has not responded yet")
 }
 
 // markStopped records a stop request, and frees the pod's slot in its task. The caller holds the lock.
@@ -86,8 +86,8 @@ func (t *Table) markStopped(id runner.ID, m *member) {
 }
 
 // Stop records a stop request, and returns the pod to delete or evict, or nil if the member has already ended.
-// alone is true if the task has no other member.
-func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
+// soleMember is true if the task has no other member.
+func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]
@@ -95,8 +95,8 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 		return nil, false, nil
 	}
 	t.markStopped(id, m)
-	t.endVacant(id, m)
-	if m.awaited {
+	t.endIfPodMissing(id, m)
+	if m.awaitingCreation {
 		t.end(id, m, &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()})
 		t.notify()
 	}
@@ -109,15 +109,15 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 	return m.pod, m.spec.Members == 1, nil
 }
 
-// WhyStopping returns the engine's reason for stopping a task. Until the intake runs, it falls back to the state
-// that was passed to Restore.
-func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
+// WhyStopping returns the scheduler's reason for stopping a task. final is true if the task must not restart. Before
+// StartTracking has provided the queue, it falls back to the state that was passed to Restore.
+func (t *Table) WhyStopping(task work.TaskID) (reason work.Reason, final bool) {
 	t.mu.Lock()
 	q, k := t.queue, t.tasks[task]
 	t.mu.Unlock()
 	switch {
 	case q != nil:
-		return q.WhyStopping(task)
+		return q.StopReason(task)
 	case k != nil && k.Idle:
 		return work.Reason{Code: work.Idle}, false
 	}
@@ -127,9 +127,9 @@ func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
 // maxEndedPods is how many pods that have ended are kept for their output.
 const maxEndedPods = 1000
 
-// Forget drops a member that has ended, and returns its pod, if any. began is true if its container was created.
-// oldest is the NAMESPACE/NAME of a pod to delete because maxEndedPods has been reached, or "".
-func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, began bool, oldest string, err error) {
+// Forget drops a member that has ended, and returns its pod, if any. podToPrune is the NAMESPACE/NAME of the oldest
+// ended pod if maxEndedPods has been reached, or "". The caller must delete that pod.
+func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, containerCreated bool, podToPrune string, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]
@@ -143,14 +143,14 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, began bool, oldest string
 		return nil, false, "", fmt.Errorf("pod %s is still running and cannot be removed", m.pod.Name)
 	}
 	if len(t.ended) >= maxEndedPods {
-		oldest = t.ended[0]
+		podToPrune = t.ended[0]
 	}
-	began = m.exit.Code != exitCannotStart
+	containerCreated = m.exit.Code != exitCannotStart
 	delete(t.members, id)
-	if !began { // The reason stands in for its output.
-		t.members[id] = &member{refused: m.waitReason(), exit: m.exit, updated: make(chan struct{})}
+	if !containerCreated { // Keep the failure reason, which is shown instead of the logs.
+		t.members[id] = &member{startFailure: m.waitReason(), exit: m.exit, updated: make(chan struct{})}
 	}
-	return m.pod, began, oldest, nil
+	return m.pod, containerCreated, podToPrune, nil
 }
 
 // Free releases a member's devices, unless its pod still has them.

@@ -37,10 +37,10 @@ func newFixture(size int) *fixture {
 		Replacement: func(context.Context, runner.Spec) { f.reactions = append(f.reactions, "replacement") },
 	})
 	f.nodes.UpdateNode(kubetest.ReadyNode("n"), false)
-	f.Open(struct{ site.Queue }{})
+	f.StartTracking(struct{ site.Queue }{})
 	f.Add(f.task)
 	for i := range size {
-		f.Begin(runner.Spec{ID: memberID(i), Adopted: "group", Host: "n", Devices: []string{fmt.Sprint("n/", i)}, Members: size})
+		f.Register(runner.Spec{ID: memberID(i), Adopted: "group", Host: "n", Devices: []string{fmt.Sprint("n/", i)}, Members: size})
 	}
 	return f
 }
@@ -56,7 +56,7 @@ func ownPod() kubetest.PodBuilder { return kubetest.MakePod("p0").Member(0) }
 // see reports pods to the table, and makes the first pod of each member its pod in the task.
 func (f *fixture) see(pods ...kubetest.PodBuilder) *fixture {
 	for _, b := range pods {
-		if id, ours := f.ProgramOf(b.Pod); ours && f.members[id] != nil && f.members[id].pod == nil {
+		if id, ours := f.MemberIDOf(b.Pod); ours && f.members[id] != nil && f.members[id].pod == nil {
 			f.task.pods[id.Member] = b.Pod.UID
 		}
 		f.Observe(b.Pod, false)
@@ -81,7 +81,7 @@ func cancelled(t *testing.T) context.Context {
 }
 
 func TestFreeRefusesWhilePodRuns(t *testing.T) {
-	f := newFixture(1).see(ownPod().RunningOn("n").Annotation(podinfo.AnnotationNumbers, "2,3"))
+	f := newFixture(1).see(ownPod().RunningOn("n").Annotation(podinfo.AnnotationGPUNumbers, "2,3"))
 	owner := OwnerOfProgram(memberID(0))
 	unittest.Contains(t, "Free", f.Free(owner), "pod p0 still has the GPUs")
 	unittest.Equal(t, "GPUs while it runs", f.nodes.Assignments()[owner].GPUs, []string{"n/2", "n/3"})
@@ -104,7 +104,7 @@ func TestExits(t *testing.T) {
 		"own, failed":      {pod: ownPod().Exited(3), want: &runner.Exit{Code: 3}},
 		"own, init failed": {pod: ownPod().Exited(3).With(failInit), want: &runner.Exit{Code: 3, Lost: "its init container task exited with code 3"}},
 		"own, no image":    {pod: ownPod().Waiting("ImagePullBackOff", ""), want: &runner.Exit{Code: 125}},
-		"own, rejected":    {pod: ownPod().Failed("OutOfcpu"), want: &runner.Exit{Down: true, Lost: rejected}},
+		"own, rejected":    {pod: ownPod().Failed("OutOfcpu"), want: &runner.Exit{KilledExternally: true, Lost: rejected}},
 		"own, deleted":     {pod: ownPod(), deleted: true, want: &runner.Exit{Lost: "its pod was deleted"}},
 		"own, stopped":     {pod: ownPod(), stopped: true, deleted: true, want: terminated},
 		"bare, rejected":   {pod: ownPod().Adopted(0).Failed("OutOfcpu"), want: &runner.Exit{Lost: rejected}},
@@ -116,7 +116,7 @@ func TestExits(t *testing.T) {
 	} {
 		f := newFixture(1)
 		if c.stopped {
-			f.GiveUp(memberID(0))
+			f.AbortBinding(memberID(0))
 		}
 		f.Observe(c.pod.BoundTo("n").Pod, c.deleted)
 		unittest.Equal(t, name, f.exit(0), c.want)
@@ -126,17 +126,17 @@ func TestExits(t *testing.T) {
 
 func TestGangEndsWithItsLastMember(t *testing.T) {
 	f := newFixture(2).see(jobPod(0).Exited(0))
-	places, _ := f.Places(f.task)
+	places, _ := f.Slots(f.task)
 	unittest.Equal(t, "places", places, 1)
 	unittest.Equal(t, "after one exit", f.reactions, nil)
 	f.FailStart(memberID(1), errors.New("timeout"))
-	unittest.Equal(t, "exit", f.exit(1), &runner.Exit{Down: true, Lost: "timeout"})
+	unittest.Equal(t, "exit", f.exit(1), &runner.Exit{KilledExternally: true, Lost: "timeout"})
 	unittest.Equal(t, "after both", f.reactions, []string{"task ended"})
 }
 
 func TestStop(t *testing.T) {
 	f := newFixture(4).see(jobPod(0).RunningOn("n"), jobPod(1).Exited(7))
-	f.members[memberID(3)].awaited = true
+	f.members[memberID(3)].awaitingCreation = true
 	for i, want := range []struct {
 		hasPod bool
 		err    string
@@ -159,7 +159,7 @@ func TestStop(t *testing.T) {
 
 func TestBeginIsIdempotent(t *testing.T) {
 	p := ownPod()
-	pod, known := newFixture(1).see(p).Begin(runner.Spec{ID: memberID(0)})
+	pod, known := newFixture(1).see(p).Register(runner.Spec{ID: memberID(0)})
 	if !known || pod != p.Pod {
 		t.Errorf("got %v, %t; want the existing pod", pod, known)
 	}
@@ -184,7 +184,7 @@ func TestForget(t *testing.T) {
 	kubetest.Must(t, err)
 	unittest.Equal(t, "output", why, "InvalidImageName: bad tag")
 
-	f.Refuse(memberID(1), errors.New("no image"))
+	f.FailWithoutPod(memberID(1), errors.New("no image"))
 	_, _, _, err = f.Forget(memberID(1))
 	kubetest.Must(t, err)
 	unittest.Equal(t, "members left", len(f.List()), 1)

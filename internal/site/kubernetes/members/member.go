@@ -16,25 +16,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// member is a started member of a task: its pod, and how it ended.
+// member tracks one started member (pod slot) of a task: its current pod, and how it ended. The pod is either created
+// by gpupool or adopted from another controller, such as a Job.
 type member struct {
-	pod     *corev1.Pod   // nil while it is being created, or if there never was one
-	exit    *runner.Exit  // nil while it may still run
-	stopped bool          // Stop was called
-	unseen  int           // 1 + the resyncs since its pod was started; 0 once the informer has delivered the pod
-	refused string        // why there never was a pod
-	updated chan struct{} // closed and replaced at each change
+	pod               *corev1.Pod   // nil while it is being created, or if there never was one
+	exit              *runner.Exit  // nil while it may still run
+	stopped           bool          // Stop was called
+	resyncsUnobserved int           // 1 + the resyncs since its pod was started; 0 once the informer has delivered the pod
+	startFailure      string        // why there never was a pod
+	updated           chan struct{} // closed and replaced at each change
 
-	spec        runner.Spec  // kept for starting a replacement pod
-	vacantSince time.Time    // zero while it has a pod
-	lastExit    *runner.Exit // of the pod that left, if known
+	spec            runner.Spec  // kept for starting a replacement pod
+	podMissingSince time.Time    // zero unless the member is waiting for a replacement pod
+	lastExit        *runner.Exit // of the previous pod, if known
 
-	awaited bool      // its pod is created only once others of its gang run
-	since   time.Time // when its start, or that of its latest pod, began
+	awaitingCreation bool      // its pod is created only once others of its gang run
+	startedAt        time.Time // when the member or its latest pod began to start
 
-	replacement types.UID // the last pod that was started in its place
-	// unschedulableSince is when kube-scheduler first rejected its pod, or zero. The pod's own condition
-	// has been false since it was gated.
+	replacement types.UID // the last replacement pod that was started
+	// unschedulableSince is when kube-scheduler first rejected the pod, or zero. The timestamp of the PodScheduled
+	// condition cannot be used, because that condition has been false since the pod was gated.
 	unschedulableSince time.Time
 }
 
@@ -46,7 +47,7 @@ func (m *member) notify() {
 
 // deviceIDs returns the devices that a pinned pod was assigned.
 func deviceIDs(p *corev1.Pod) (out []string) {
-	for text := range strings.SplitSeq(p.Annotations[podinfo.AnnotationNumbers], ",") {
+	for text := range strings.SplitSeq(p.Annotations[podinfo.AnnotationGPUNumbers], ",") {
 		if text != "" {
 			out = append(out, inventory.DeviceID(p.Spec.NodeName, text))
 		}
@@ -57,36 +58,37 @@ func deviceIDs(p *corev1.Pod) (out []string) {
 // exitOf returns how a pod has ended, or nil. A disruption requeues its task. One of gpupool's own
 // pods that cannot start counts as ended, while an adopted one is left to its controller.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
-	x := runner.Exit{Ended: time.Now(), Down: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
+	exit := runner.Exit{Ended: time.Now(), KilledExternally: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
 		if t := s.State.Terminated; t != nil {
-			x.Ended = cmp.Or(t.FinishedAt.Time, x.Ended)
-			if x.Code == 0 {
-				x.Code, x.OOM = int(t.ExitCode), t.Reason == "OOMKilled"
+			exit.Ended = cmp.Or(t.FinishedAt.Time, exit.Ended)
+			if exit.Code == 0 {
+				exit.Code, exit.OOM = int(t.ExitCode), t.Reason == "OOMKilled"
 			}
 		} else if w := s.State.Waiting; w != nil && !adopted && podinfo.IsStartError(w.Reason) && !awaitsSecret(p, w) {
-			x.Code = exitCannotStart
-			return &x
+			exit.Code = exitCannotStart
+			return &exit
 		}
 	}
 	switch p.Status.Phase {
 	case corev1.PodSucceeded:
-		return &x
+		return &exit
 	case corev1.PodFailed:
-		if why := podinfo.NodeFault(p); why != "" {
-			x.Down, x.Lost = true, why
-		} else if code, what := podinfo.FailedInit(p); code != 0 && !x.Down {
-			x.Code, x.Lost = code, what
-		} else if x.Code == 0 {
-			x.Lost = strings.TrimSpace("the cluster terminated its pod: " + p.Status.Reason + " " + p.Status.Message)
+		if reason := podinfo.NodeFault(p); reason != "" {
+			exit.KilledExternally, exit.Lost = true, reason
+		} else if code, message := podinfo.FailedInit(p); code != 0 && !exit.KilledExternally {
+			exit.Code, exit.Lost = code, message
+		} else if exit.Code == 0 {
+			exit.Lost = strings.TrimSpace("the cluster terminated its pod: " + p.Status.Reason + " " + p.Status.Message)
 		}
-		return &x
+		return &exit
 	case corev1.PodPending, corev1.PodRunning, corev1.PodUnknown:
 	}
 	return nil
 }
 
-// awaitsSecret reports whether the kubelet has only been quicker than the creation of the pod's Secret. It tries again.
+// awaitsSecret reports whether a container is waiting only because the pod's Secret has not been created yet. The
+// kubelet retries.
 func awaitsSecret(p *corev1.Pod, w *corev1.ContainerStateWaiting) bool {
 	return p.Annotations[podinfo.AnnotationSecrets] != "" && strings.Contains(w.Message, `secret "`+p.Name+`" not found`)
 }
@@ -98,7 +100,7 @@ const exitCannotStart = 125
 // waitReason returns Kubernetes' message about why a member's pod is not running, or "".
 func (m *member) waitReason() string {
 	if m.pod == nil {
-		return m.refused
+		return m.startFailure
 	}
 	if text := podinfo.CrashLoop(m.pod); text != "" {
 		return text
@@ -124,7 +126,7 @@ func (m *member) state() runner.State {
 	switch {
 	case m.exit != nil:
 		return runner.Exited
-	case !m.vacantSince.IsZero(): // It waits for a replacement pod.
+	case !m.podMissingSince.IsZero(): // It waits for a replacement pod.
 		return runner.Running
 	case m.pod != nil && m.pod.Status.Phase == corev1.PodRunning:
 		return runner.Running
@@ -135,29 +137,30 @@ func (m *member) state() runner.State {
 // adoptedExit turns the exit of an adopted pod into that of its member. The member ends with its
 // pod if that has succeeded, was stopped, or has no controller. Otherwise it keeps its GPUs for the
 // next pod, and the result is nil.
-func (m *member) adoptedExit(x *runner.Exit, gone bool) *runner.Exit {
+func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	owner := metav1.GetControllerOf(m.pod)
 	switch {
-	case x == nil && !gone:
+	case podExit == nil && !gone:
 		return nil
-	case x != nil && x.Code == 0 && x.Lost == "" && !gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && !(m.stopped && podinfo.DeletedBefore(m.pod, x.Ended)):
-		return x
+	// The pod completed its work, as opposed to exiting with code 0 because it was stopped.
+	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" && !gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && !(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)):
+		return podExit
 	case m.stopped: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
-		return &runner.Exit{Code: 143, Signal: "SIGTERM", Down: m.pod.Spec.NodeName == "", Ended: time.Now()}
+		return &runner.Exit{Code: 143, Signal: "SIGTERM", KilledExternally: m.pod.Spec.NodeName == "", Ended: time.Now()}
 	case owner == nil:
-		if x != nil && podinfo.NodeFault(m.pod) != "" { // there will be no other pod to requeue it for
-			x.Down = false
+		if podExit != nil && podinfo.NodeFault(m.pod) != "" { // Do not requeue the task: no controller will recreate the pod.
+			podExit.KilledExternally = false
 		}
-		return x
-	case m.vacantSince.IsZero():
-		m.vacantSince, m.lastExit = time.Now(), x
+		return podExit
+	case m.podMissingSince.IsZero():
+		m.podMissingSince, m.lastExit = time.Now(), podExit
 	}
 	return nil
 }
 
-// isMisplaced reports whether an adopted pod's binding differs from its lease, which must then be moved.
+// isMisplaced reports whether an adopted pod's binding differs from its GPU allocation, which must then be moved.
 func (m *member) isMisplaced() bool {
-	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.vacantSince.IsZero() || podinfo.IsPinned(m.pod) {
+	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.podMissingSince.IsZero() || podinfo.IsPinned(m.pod) {
 		return false
 	}
 	if node := m.pod.Spec.NodeName; node != "" {

@@ -42,7 +42,7 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 			p.Status.Conditions = []corev1.PodCondition{{Type: corev1.DisruptionTarget, Status: corev1.ConditionTrue}}
 		}
 		c.update(p, false)
-		if x := c.members[id].exit; x == nil || (x.Lost != "") != tc.lost || x.Down != tc.down {
+		if x := c.members[id].exit; x == nil || (x.Lost != "") != tc.lost || x.KilledExternally != tc.down {
 			t.Errorf("%s: got exit %+v, want lost %v and down %v", name, x, tc.lost, tc.down)
 		}
 	}

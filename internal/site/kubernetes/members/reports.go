@@ -15,25 +15,25 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Unseen returns up to most pods that were created or ungated at least two resyncs ago, and that the informer has
-// not delivered since. Each resync calls it once.
-func (t *Table) Unseen(most int) (pods []*corev1.Pod) {
+// UnobservedPods returns up to limit pods that were created or ungated at least two resyncs ago, and that the informer
+// has not delivered since. Each resync calls it once.
+func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // order: the others come next time
-		if m.unseen == 0 || m.pod == nil || m.exit != nil {
+		if m.resyncsUnobserved == 0 || m.pod == nil || m.exit != nil {
 			continue
 		}
-		m.unseen++
-		if m.unseen > 2 && len(pods) < most {
+		m.resyncsUnobserved++
+		if m.resyncsUnobserved > 2 && len(pods) < limit {
 			pods = append(pods, m.pod)
 		}
 	}
 	return pods
 }
 
-// Misplaced returns the actual bindings of pods that did not get their assigned nodes, and releases their devices.
-func (t *Table) Misplaced() (all []site.Binding, pods []*corev1.Pod) {
+// ReleaseMisplaced returns the actual bindings of pods that did not get their assigned nodes, and releases their devices.
+func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // order: the engine releases all of them before it allocates
@@ -44,14 +44,14 @@ func (t *Table) Misplaced() (all []site.Binding, pods []*corev1.Pod) {
 		if k := t.tasks[b.Owner.Task]; k != nil && k.Request.QuotaMilli > 0 && b.Host != "" {
 			b.Request = t.nodes.RequestOnNode(m.pod, k.Members)
 		}
-		all = append(all, b)
+		bindings = append(bindings, b)
 		pods = append(pods, m.pod)
-		t.nodes.Assign(b.Owner, inventory.Assignment{Host: m.spec.Host}) // the engine may give its devices away before it answers
+		t.nodes.Assign(b.Owner, inventory.Assignment{Host: m.spec.Host}) // Release now: the scheduler may reassign the devices before it replies.
 	}
-	return all, pods
+	return bindings, pods
 }
 
-// Rebind records the members' new resources after the engine has moved their leases.
+// Rebind records the members' new resources after the scheduling engine has moved their allocations.
 func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -68,58 +68,58 @@ func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 }
 
 // Trim releases the surplus GPUs of a gang's members, and returns how many each trimmed member keeps.
-func (t *Table) Trim(k *TaskPods) []site.Binding {
-	var all []site.Binding
+func (t *Table) Trim(task *TaskPods) []site.Binding {
+	var bindings []site.Binding
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i, p := range k.Parts {
-		o, keep := work.Owner{Task: k.Task, Epoch: k.Epoch, Member: i}, len(p.Slices)
+	for i, p := range task.Parts {
+		o, keep := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}, len(p.Slices)
 		if m := t.members[programOfOwner(o)]; p.Done {
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
 			keep = cmp.Or(podinfo.GPUsOf(m.pod)[podinfo.ResourceGPU], keep)
 		}
 		if keep < len(p.Slices) {
-			all = append(all, site.Binding{Owner: o, Keep: &keep})
-			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: inventory.DevicesOf(p.Slices[:keep])}) // the engine may give the others away before it answers
+			bindings = append(bindings, site.Binding{Owner: o, KeepGPUs: &keep})
+			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: inventory.DevicesOf(p.Slices[:keep])}) // Release now: the scheduler may reassign the surplus before it replies.
 		}
 	}
-	return all
+	return bindings
 }
 
 // StallReasons returns a status message for each task that has a stalled member.
 func (t *Table) StallReasons() map[work.TaskID]site.Status {
-	troubled, first := map[work.TaskID]site.Status{}, map[work.TaskID]int{}
+	stalled, lowestMember := map[work.TaskID]site.Status{}, map[work.TaskID]int{}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // order: the lowest member counts
 		task := work.TaskID(id.Task)
-		if was, known := first[task]; m.exit != nil || m.stopped || m.pod == nil || known && was < id.Member {
+		if lowest, known := lowestMember[task]; m.exit != nil || m.stopped || m.pod == nil || known && lowest < id.Member {
 			continue
 		}
-		if text := t.troubleOf(m); text != "" {
-			troubled[task] = site.Status{Task: task, Epoch: id.Epoch, Text: "pod " + m.pod.Name + ": " + text}
-			first[task] = id.Member
+		if text := t.stallReasonOf(m); text != "" {
+			stalled[task] = site.Status{Task: task, Epoch: id.Epoch, Text: "pod " + m.pod.Name + ": " + text}
+			lowestMember[task] = id.Member
 		}
 	}
-	return troubled
+	return stalled
 }
 
-// troubleOf explains why a member that may hold GPUs is not running, or returns "".
-func (t *Table) troubleOf(m *member) string {
+// stallReasonOf explains why a member that may hold GPUs is not running, or returns "".
+func (t *Table) stallReasonOf(m *member) string {
 	p := m.pod
 	switch {
-	case !m.vacantSince.IsZero() && m.lastExit != nil && m.lastExit.Lost != "":
+	case !m.podMissingSince.IsZero() && m.lastExit != nil && m.lastExit.Lost != "":
 		return m.lastExit.Lost + "; its GPUs are held for a replacement"
-	case !m.vacantSince.IsZero() && m.lastExit != nil:
+	case !m.podMissingSince.IsZero() && m.lastExit != nil:
 		return fmt.Sprintf("it exited with code %d; its GPUs are held for a replacement", m.lastExit.Code)
-	case !m.vacantSince.IsZero():
+	case !m.podMissingSince.IsZero():
 		return "it was deleted; its GPUs are held for a replacement"
 	case p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName):
 		return "its node " + p.Spec.NodeName + " is unreachable; Kubernetes evicts it when its toleration for that ends"
 	case podinfo.CrashLoop(p) != "":
 		return podinfo.CrashLoop(p)
-	case p.Status.Phase == corev1.PodPending: // a replacement, as the engine ignores this until the task runs
+	case p.Status.Phase == corev1.PodPending: // Matters only for replacements: the status is ignored until the task runs.
 		return m.waitReason()
 	}
 	return ""
@@ -131,15 +131,16 @@ func (t *Table) Stranded() []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // order: the iterations are independent
-		if p := m.pod; p != nil && m.exit == nil && m.vacantSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
+		if p := m.pod; p != nil && m.exit == nil && m.podMissingSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
 	}
 	return pods
 }
 
-// Exceeding returns the pods whose claims hold more thousandths of GPUs than their tasks were admitted for.
-func (t *Table) Exceeding(held map[types.UID]int) []*corev1.Pod {
+// OverAllocated returns the pods whose claims hold more GPUs than their tasks were admitted for. heldMilli is in
+// thousandths of a GPU.
+func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +149,7 @@ func (t *Table) Exceeding(held map[types.UID]int) []*corev1.Pod {
 		if k == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
 		}
-		if held[p.UID] > max(k.Request.QuotaMilli, 1000*k.Request.GPUs, 1000) {
+		if heldMilli[p.UID] > max(k.Request.QuotaMilli, 1000*k.Request.GPUs, 1000) {
 			pods = append(pods, p)
 		}
 	}
@@ -164,46 +165,46 @@ const (
 
 // Overdue checks a placed task against its start timeout. The result has a reason if the task must be requeued.
 // incomplete is true if the task depends on another gang that is still queued.
-func (t *Table) Overdue(k *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
+func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	x, holdsGPUs := site.Overdue{Task: k.Task, Epoch: k.Epoch}, false
-	backedOffTimeout := timeout << min(max(k.Epoch, 1)-1, maxDoublings)
-	for i := range k.pods {
-		m := t.members[k.program(i)]
+	result, holdsGPUs := site.Overdue{Task: task.Task, Epoch: task.Epoch}, false
+	backedOffTimeout := timeout << min(max(task.Epoch, 1)-1, maxDoublings)
+	for i := range task.pods {
+		m := t.members[task.memberID(i)]
 		if m == nil || m.exit != nil || m.stopped {
 			continue
 		}
-		if k.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
+		if task.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning { // A loose gang's pods may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
-		if k.Members == 1 && k.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.AvoidsForOthers(m.pod, m.spec.Host) {
-			return site.Overdue{Task: k.Task, Epoch: k.Epoch, Always: true, Why: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
+		if task.Members == 1 && task.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
+			return site.Overdue{Task: task.Task, Epoch: task.Epoch, Always: true, Reason: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
 		}
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
-		pending := m.vacantSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
-		waited := time.Since(m.since)
+		pending := m.podMissingSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
+		waited := time.Since(m.startedAt)
 		switch limit := timeout / stuckDivisor; {
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
-			x.Why = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
-			x.Always = k.Members > 1
-		case x.Why != "":
+			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
+			result.Always = task.Members > 1
+		case result.Reason != "":
 		case pending && waited > backedOffTimeout:
-			x.Why = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(backedOffTimeout))
-		case m.awaited && waited > backedOffTimeout:
-			x.Why = "not all pods of its gang exist after " + work.FormatDuration(backedOffTimeout)
-		case incomplete && !m.since.IsZero() && waited > timeout:
-			x.Why = "its other pods are still queued after " + work.FormatDuration(timeout)
-			x.Always = true
+			result.Reason = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(backedOffTimeout))
+		case m.awaitingCreation && waited > backedOffTimeout:
+			result.Reason = "not all pods of its gang exist after " + work.FormatDuration(backedOffTimeout)
+		case incomplete && !m.startedAt.IsZero() && waited > timeout:
+			result.Reason = "its other pods are still queued after " + work.FormatDuration(timeout)
+			result.Always = true
 		}
 	}
 	if !holdsGPUs {
-		x.Why = ""
+		result.Reason = ""
 	}
-	return x
+	return result
 }
 
-// OwnerOfProgram converts a runner's name of a member to the engine's.
+// OwnerOfProgram converts a member's runner.ID to the work.Owner by which the scheduling engine identifies it.
 func OwnerOfProgram(id runner.ID) work.Owner {
 	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
 }

@@ -21,7 +21,7 @@ func TestUnseen(t *testing.T) {
 	p := jobPod(0).Pod
 	f.NoteStarted(memberID(0), p)
 	for i, want := range [][]*corev1.Pod{nil, {p}, {p}} {
-		unittest.Equal(t, fmt.Sprint("resync ", i), f.Unseen(10), want)
+		unittest.Equal(t, fmt.Sprint("resync ", i), f.UnobservedPods(10), want)
 	}
 }
 
@@ -30,10 +30,10 @@ func TestLeaseFollowsMisplacedPod(t *testing.T) {
 	f.task.Request.QuotaMilli = 1000
 	owner := OwnerOfProgram(memberID(0))
 	unittest.Equal(t, "the intake is notified", f.TakeChanges().Misplaced, true)
-	bindings, _ := f.Misplaced()
+	bindings, _ := f.ReleaseMisplaced()
 	unittest.Equal(t, "bindings", bindings, []site.Binding{{Owner: owner, Host: "other", Request: &work.Request{GPUs: 1, Members: 4}}})
 	f.Rebind(map[work.Owner]site.Part{owner: {Host: "other", Slices: make([]driver.Slice, 1)}})
-	bindings, _ = f.Misplaced()
+	bindings, _ = f.ReleaseMisplaced()
 	unittest.Equal(t, "bindings after Rebind", bindings, nil)
 }
 
@@ -42,8 +42,8 @@ func TestTrim(t *testing.T) {
 	two := make([]driver.Slice, 2)
 	f.task.Parts = []site.Part{{Host: "n", Slices: two}, {Host: "n", Slices: two}, {Host: "n", Slices: two, Done: true}}
 	unittest.Equal(t, "bindings", f.Trim(f.task), []site.Binding{
-		{Owner: OwnerOfProgram(memberID(1)), Keep: new(1)},
-		{Owner: OwnerOfProgram(memberID(2)), Keep: new(0)},
+		{Owner: OwnerOfProgram(memberID(1)), KeepGPUs: new(1)},
+		{Owner: OwnerOfProgram(memberID(2)), KeepGPUs: new(0)},
 	})
 }
 
@@ -75,7 +75,7 @@ func TestStranded(t *testing.T) {
 func TestExceeding(t *testing.T) {
 	greedy := jobPod(0).ClaimTemplate("t")
 	f := newFixture(3).see(greedy, jobPod(1).ClaimTemplate("t"), jobPod(2).ClaimTemplate("t").Terminating())
-	unittest.Equal(t, "exceeding", f.Exceeding(map[types.UID]int{"p0": 2000, "p1": 1000, "p2": 2000}), []*corev1.Pod{greedy.Pod})
+	unittest.Equal(t, "exceeding", f.OverAllocated(map[types.UID]int{"p0": 2000, "p1": 1000, "p2": 2000}), []*corev1.Pod{greedy.Pod})
 }
 
 func TestOverdue(t *testing.T) {
@@ -89,7 +89,7 @@ func TestOverdue(t *testing.T) {
 		"in time":              {pod: jobPod(0), wait: timeout},
 		"slow":                 {pod: jobPod(0), wait: timeout + 1, want: "pod p0 has not started after 10m"},
 		"stuck":                {pod: jobPod(0).Unschedulable(), wait: 2 * time.Minute, want: "no node fits"},
-		"stopped":              {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.GiveUp(memberID(0)) }},
+		"stopped":              {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.AbortBinding(memberID(0)) }},
 		"loose gang that runs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.see(jobPod(1).RunningOn("n")).task.Loose = true }},
 		"holds no GPUs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) {
 			f.Rebind(map[work.Owner]site.Part{OwnerOfProgram(memberID(0)): {}, OwnerOfProgram(memberID(1)): {}})
@@ -101,7 +101,7 @@ func TestOverdue(t *testing.T) {
 				c.change(f)
 			}
 			time.Sleep(c.wait)
-			unittest.Contains(t, name, f.Overdue(f.task, timeout, false).Why, c.want)
+			unittest.Contains(t, name, f.Overdue(f.task, timeout, false).Reason, c.want)
 		})
 	}
 }

@@ -34,7 +34,7 @@ func (t *Table) await(ctx context.Context, id runner.ID, satisfied func(*member)
 func (t *Table) AwaitBound(ctx context.Context, id runner.ID) (pod *corev1.Pod, rejected bool, err error) {
 	_, err = t.await(ctx, id, func(m *member) bool {
 		pod, rejected = m.pod, m.isRejected()
-		return m.exit != nil || !m.vacantSince.IsZero() || pod != nil && pod.Spec.NodeName != ""
+		return m.exit != nil || !m.podMissingSince.IsZero() || pod != nil && pod.Spec.NodeName != ""
 	})
 	return pod, rejected, err
 }
@@ -59,9 +59,9 @@ func (t *Table) AwaitExit(ctx context.Context, id runner.ID) (runner.Status, err
 	return statusOf(id, m), nil
 }
 
-// AwaitOutput waits until a member has started, if its output is followed. It returns why the member
-// has no container, if that is so.
-func (t *Table) AwaitOutput(ctx context.Context, id runner.ID, follow bool) (why string, err error) {
+// AwaitOutput waits until a member has started, if follow is set. If the member ended without a container, it returns
+// the reason.
+func (t *Table) AwaitOutput(ctx context.Context, id runner.ID, follow bool) (startFailure string, err error) {
 	m, err := t.await(ctx, id, func(m *member) bool { return !follow || m.state() != runner.Starting })
 	if err != nil {
 		return "", err
@@ -69,9 +69,9 @@ func (t *Table) AwaitOutput(ctx context.Context, id runner.ID, follow bool) (why
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m != nil && m.exit != nil && (m.pod == nil || m.exit.Code == exitCannotStart) {
-		why = m.waitReason()
+		startFailure = m.waitReason()
 	}
-	return why, nil
+	return startFailure, nil
 }
 
 // AwaitGated waits for the pod of a member: after an eviction, its controller takes a while to create another.
@@ -102,13 +102,13 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 	}
 }
 
-// AwaitLate is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
+// AwaitPodCreated is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
 // no error if the member has ended meanwhile.
-func (t *Table) AwaitLate(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
-	t.withMember(id, func(m *member) { m.awaited = true })
+func (t *Table) AwaitPodCreated(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
+	t.withMember(id, func(m *member) { m.awaitingCreation = true })
 	pod, err := t.AwaitGated(ctx, id)
 	ended := true
-	t.withMember(id, func(m *member) { m.awaited, ended = false, m.exit != nil })
+	t.withMember(id, func(m *member) { m.awaitingCreation, ended = false, m.exit != nil })
 	if ended {
 		return nil, nil
 	}
@@ -144,11 +144,11 @@ func statusOf(id runner.ID, m *member) runner.Status {
 	return st
 }
 
-// Running returns the pod of a program that runs.
+// Running returns the pod of a running member, or runner.ErrNotRunning.
 func (t *Table) Running(id runner.ID) (*corev1.Pod, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[id]; m != nil && m.pod != nil && m.vacantSince.IsZero() && m.state() == runner.Running {
+	if m := t.members[id]; m != nil && m.pod != nil && m.podMissingSince.IsZero() && m.state() == runner.Running {
 		return m.pod, nil
 	}
 	return nil, runner.ErrNotRunning
@@ -160,7 +160,7 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	defer t.mu.Unlock()
 	out := map[work.Owner]*corev1.Pod{}
 	for id, m := range t.members { // order: the result is a map
-		if m.exit == nil && m.pod != nil && m.vacantSince.IsZero() && m.pod.Status.StartTime != nil {
+		if m.exit == nil && m.pod != nil && m.podMissingSince.IsZero() && m.pod.Status.StartTime != nil {
 			out[OwnerOfProgram(id)] = m.pod
 		}
 	}

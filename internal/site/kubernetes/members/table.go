@@ -1,5 +1,6 @@
-// Package members tracks each pod from the scheduling gate to its end: which task it belongs to, which member it
-// is, and how that member has exited. It calls no API server.
+// Package members tracks each pod from the scheduling gate to its end: which task it belongs to, which member (pod
+// slot) of the task it is, and how that member has exited. A pod is either created by gpupool or adopted from another
+// controller, such as a Job. The package calls no API server.
 package members
 
 import (
@@ -21,26 +22,26 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Table tracks gated pods, their tasks, and the pod of each member that the engine has started. One lock guards
-// all three, because ungating moves a pod to a member atomically. The informer, the runner and the intake share
-// it.
+// Table tracks gated pods, their tasks, and the pod of each member that the scheduler has started. One lock guards all
+// three, because ungating moves a pod to a member atomically. The informer, the runner and the intake (the loop that
+// turns gated pods into tasks) share the table.
 // Lock order: Table, then Inventory.
 type Table struct {
 	installation, namespace string
 	nodes                   *inventory.Inventory
-	on                      Callbacks
+	callbacks               Callbacks
 
-	mu      sync.Mutex
-	listed  bool                                 // the first list of pods is complete
-	gated   map[types.UID]*corev1.Pod            // waiting to be placed
-	claimed map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
-	live    map[types.UID]bool                   // pods that are gated or members, and not deleted
-	present map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
-	foreign map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
-	managed map[string]bool                      // namespaces
-	tasks   map[work.TaskID]*TaskPods
-	members map[runner.ID]*member
-	ended   []string // ended pods that are kept for their output, the oldest first
+	mu                sync.Mutex
+	listed            bool                                 // the first list of pods is complete
+	gated             map[types.UID]*corev1.Pod            // waiting to be placed
+	claimed           map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
+	live              map[types.UID]bool                   // pods that are gated or members, and not deleted
+	present           map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
+	foreign           map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
+	managedNamespaces map[string]bool                      // see SetManaged
+	tasks             map[work.TaskID]*TaskPods
+	members           map[runner.ID]*member
+	ended             []string // ended pods that are kept for their output, the oldest first
 
 	queue   site.Queue // nil until the intake runs
 	pending Changes
@@ -51,13 +52,13 @@ type Table struct {
 type Callbacks struct {
 	TaskEnded   func(work.TaskID)                  // none of the task's members runs any more
 	NodeFault   func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
-	Replacement func(context.Context, runner.Spec) // a gated pod is to start in the place of a member's failed one
+	Replacement func(context.Context, runner.Spec) // a gated pod should start as the replacement of a member's failed pod
 }
 
-// NewTable returns an empty table for an installation whose own pods are in a namespace.
-func NewTable(installation, namespace string, nodes *inventory.Inventory, on Callbacks) *Table {
+// NewTable returns an empty table. namespace is where this gpupool installation creates its own pods.
+func NewTable(installation, namespace string, nodes *inventory.Inventory, callbacks Callbacks) *Table {
 	return &Table{
-		installation: installation, namespace: namespace, nodes: nodes, on: on, changed: make(chan struct{}),
+		installation: installation, namespace: namespace, nodes: nodes, callbacks: callbacks, changed: make(chan struct{}),
 		foreign: map[types.UID]*corev1.Pod{}, gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},
 		present: map[string]map[types.UID]*corev1.Pod{}, tasks: map[work.TaskID]*TaskPods{}, members: map[runner.ID]*member{},
 	}
@@ -80,7 +81,7 @@ func (t *Table) Observe(p *corev1.Pod, gone bool) {
 
 // update records the latest state of a pod. The caller holds the lock.
 func (t *Table) update(p *corev1.Pod, gone bool) {
-	id, ours := t.ProgramOf(p)
+	id, ours := t.MemberIDOf(p)
 	switch stillGated := t.updateGate(p, gone, ours); {
 	case stillGated, !ours:
 	case p.Labels[podinfo.LabelEnded] != "" && p.Namespace == t.namespace: // In other namespaces the label is not gpupool's.
@@ -102,30 +103,30 @@ func (t *Table) updateEnded(id runner.ID, name string, gone bool) {
 
 func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
-	m, x := t.members[id], exitOf(p, adopted)
+	m, exit := t.members[id], exitOf(p, adopted)
 	switch {
-	case m == nil && (gone || x != nil && t.listed): // it was forgotten
+	case m == nil && (gone || exit != nil && t.listed): // A late event for a member that Forget has dropped.
 		return
 	case m == nil:
-		m = &member{updated: make(chan struct{}), since: time.Now()}
+		m = &member{updated: make(chan struct{}), startedAt: time.Now()}
 		t.members[id] = m
 	case m.exit != nil: // An exit is final.
 		return
-	case m.pod != nil && m.pod.UID != p.UID && (m.vacantSince.IsZero() || gone || x != nil): // This is an earlier pod of the member.
+	case m.pod != nil && m.pod.UID != p.UID && (m.podMissingSince.IsZero() || gone || exit != nil): // This is an earlier pod of the member.
 		return
 	}
 	if m.pod == nil || m.pod.UID != p.UID {
-		m.vacantSince, m.since = time.Time{}, time.Now()
+		m.podMissingSince, m.startedAt = time.Time{}, time.Now()
 	}
-	m.pod, m.unseen = p, 0
-	if x != nil && x.Code == 0 && !x.Down && !m.stopped && podinfo.DeletedBefore(p, x.Ended) {
-		x.Lost = cmp.Or(x.Lost, "its pod was deleted") // exit code 0 after SIGTERM is not success
+	m.pod, m.resyncsUnobserved = p, 0
+	if exit != nil && exit.Code == 0 && !exit.KilledExternally && !m.stopped && podinfo.DeletedBefore(p, exit.Ended) {
+		exit.Lost = cmp.Or(exit.Lost, "its pod was deleted") // exit code 0 after SIGTERM is not success
 	}
 	if adopted {
-		x = t.updateAdoptedMember(id, m, x, gone)
+		exit = t.updateAdoptedMember(id, m, exit, gone)
 	}
-	m.exit = x
-	if x == nil && gone && (!adopted || m.vacantSince.IsZero()) {
+	m.exit = exit
+	if exit == nil && gone && (!adopted || m.podMissingSince.IsZero()) {
 		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
 		if m.stopped {
 			m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
@@ -140,32 +141,32 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	m.notify()
 }
 
-// updateAdoptedMember returns the exit of an adopted member, or nil while its pod runs or will be replaced. It
-// notifies the intake of vacancies and misplaced pods.
-func (t *Table) updateAdoptedMember(id runner.ID, m *member, x *runner.Exit, gone bool) *runner.Exit {
-	p, present := m.pod, m.vacantSince.IsZero()
+// updateAdoptedMember returns the exit of an adopted member, or nil while its pod runs or will be replaced. It notifies
+// the intake if the pod is gone, or did not get its assigned node.
+func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, gone bool) *runner.Exit {
+	p, hadPod := m.pod, m.podMissingSince.IsZero()
 	if !podinfo.CannotBind(p) {
 		m.unschedulableSince = time.Time{}
 	} else if m.unschedulableSince.IsZero() {
 		m.unschedulableSince = time.Now()
 	}
-	x = m.adoptedExit(x, gone)
+	exit = m.adoptedExit(exit, gone)
 	switch {
-	case present && !m.vacantSince.IsZero():
-		if why := podinfo.NodeFault(p); why != "" && !gone && !podinfo.IsDisrupted(p) {
-			t.on.NodeFault(p, why)
+	case hadPod && !m.podMissingSince.IsZero():
+		if reason := podinfo.NodeFault(p); reason != "" && !gone && !podinfo.IsDisrupted(p) {
+			t.callbacks.NodeFault(p, reason)
 		}
 		t.vacate(work.TaskID(id.Task), id.Member, p.UID)
 		t.noteDeparted(p)
-	case x == nil && m.isMisplaced():
+	case exit == nil && m.isMisplaced():
 		t.pending.Misplaced = true
 		t.notify()
 	}
-	return x
+	return exit
 }
 
-// ProgramOf returns the member that a pod runs, if the pod belongs to this installation.
-func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
+// MemberIDOf returns the member that a pod runs, if the pod belongs to this installation.
+func (t *Table) MemberIDOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	installation, text, _ := strings.Cut(p.Annotations[podinfo.AnnotationProgram], "/")
 	if installation != t.installation || text == "" {
 		return id, false
@@ -174,24 +175,25 @@ func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	return id, n >= 3
 }
 
-// endVacant ends a member that is waiting for a replacement pod. The caller holds the lock.
-func (t *Table) endVacant(id runner.ID, m *member) {
-	if m.exit == nil && !m.vacantSince.IsZero() {
+// endIfPodMissing ends a member that is waiting for a replacement pod. The caller holds the lock.
+func (t *Table) endIfPodMissing(id runner.ID, m *member) {
+	if m.exit == nil && !m.podMissingSince.IsZero() {
 		t.end(id, m, cmp.Or(m.lastExit, &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}))
 	}
 }
 
 // end sets the exit of a member that has no pod. The caller holds the lock.
-func (t *Table) end(id runner.ID, m *member, x *runner.Exit) {
-	if !m.stopped && t.gangContinuesWithout(id) { // Any other exit would end or requeue the whole task.
-		x = &runner.Exit{Ended: time.Now()}
+func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
+	if !m.stopped && t.gangContinuesWithout(id) { // Report success, because a failure would end or requeue the whole task.
+		exit = &runner.Exit{Ended: time.Now()}
 	}
-	m.exit = x
+	m.exit = exit
 	m.notify()
 	t.memberEnded(id, m)
 }
 
-// gangContinuesWithout reports whether a member's gang is loose, and has another pod that has been started.
+// gangContinuesWithout reports whether a member's gang is loose (its pods may be independent) and has another started
+// pod.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	k := t.tasks[work.TaskID(id.Task)]
 	if k == nil || !k.Loose {
@@ -199,18 +201,18 @@ func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	}
 	other := id
 	for other.Member = range k.Members {
-		if m := t.members[other]; other != id && m != nil && m.exit == nil && m.vacantSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp == nil {
+		if m := t.members[other]; other != id && m != nil && m.exit == nil && m.podMissingSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp == nil {
 			return true
 		}
 	}
 	return false
 }
 
-// memberEnded retires a member that has succeeded, and calls TaskEnded after the last one. The caller holds the
-// lock.
+// memberEnded marks a member that has succeeded as needing no replacement pod, and calls TaskEnded once all members
+// have ended. The caller holds the lock.
 func (t *Table) memberEnded(id runner.ID, m *member) {
-	if x := m.exit; x.Code == 0 && x.Lost == "" && !x.Down {
-		t.retire(id)
+	if x := m.exit; x.Code == 0 && x.Lost == "" && !x.KilledExternally {
+		t.markSucceeded(id)
 	}
 	task := work.TaskID(id.Task)
 	if k := t.tasks[task]; k != nil {
@@ -220,5 +222,5 @@ func (t *Table) memberEnded(id runner.ID, m *member) {
 			}
 		}
 	}
-	t.on.TaskEnded(task)
+	t.callbacks.TaskEnded(task)
 }

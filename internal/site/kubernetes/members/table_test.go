@@ -29,12 +29,12 @@ func TestEndedLabelIsIgnoredInOtherNamespaces(t *testing.T) {
 
 func TestNoReplacementOnCordonedNode(t *testing.T) {
 	n := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}, Spec: corev1.NodeSpec{Unschedulable: true}}
-	m := &member{spec: runner.Spec{Host: "n", Devices: []string{"n/0"}}, vacantSince: time.Now(), lastExit: &runner.Exit{Code: 1}, updated: make(chan struct{})}
+	m := &member{spec: runner.Spec{Host: "n", Devices: []string{"n/0"}}, podMissingSince: time.Now(), lastExit: &runner.Exit{Code: 1}, updated: make(chan struct{})}
 	c := newTable("")
 	c.nodes.UpdateNode(n, false)
 	c.members[runner.ID{Task: 1, Epoch: 1}] = m
-	c.replace(t.Context(), &TaskPods{Adopted: site.Adopted{Task: 1, Epoch: 1}, pods: []types.UID{"next"}}, 0)
-	if m.exit == nil || !m.exit.Down {
+	c.startReplacement(t.Context(), &TaskPods{Adopted: site.Adopted{Task: 1, Epoch: 1}, pods: []types.UID{"next"}}, 0)
+	if m.exit == nil || !m.exit.KilledExternally {
 		t.Errorf("it ends as %+v", m.exit)
 	}
 }
@@ -45,7 +45,7 @@ func TestRestoreTwiceKeepsVacancy(t *testing.T) {
 	for range 2 {
 		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Ungated: true}}}})
 	}
-	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.vacantSince.IsZero() {
+	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.podMissingSince.IsZero() {
 		t.Errorf("its place is %+v", m)
 	}
 }
@@ -90,7 +90,7 @@ func TestNodeFault(t *testing.T) {
 		"its own exit code":  {corev1.PodStatus{ContainerStatuses: died("Error")}, false},
 	} {
 		x.status.Phase = corev1.PodFailed
-		if exit := exitOf(&corev1.Pod{Status: x.status}, true); exit.Down != x.nodes {
+		if exit := exitOf(&corev1.Pod{Status: x.status}, true); exit.KilledExternally != x.nodes {
 			t.Errorf("%s: %+v", name, exit)
 		}
 	}

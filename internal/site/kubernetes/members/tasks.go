@@ -17,11 +17,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TaskPods is an adopted task and the pods that are its members. Only the intake changes Adopted, through Update.
+// TaskPods maps the members of an adopted task, whose pods another controller creates, to those pods. Each member has
+// one pod slot, and an empty slot is a vacancy. Only package intake changes the Adopted field, through Table.Update.
 type TaskPods struct {
 	site.Adopted
-	pods      []types.UID    // by member; "" = there is none now
-	retired   map[int]uint32 // members that have succeeded, with the epoch; they get no other pod
+	pods      []types.UID    // by member index; "" is an empty slot
+	succeeded map[int]uint32 // member index to the epoch (allocation number) in which it succeeded
 	abandoned bool           // its controller creates no more pods
 }
 
@@ -34,11 +35,11 @@ func NewTaskPods(a site.Adopted, pods []*corev1.Pod) *TaskPods {
 	return k
 }
 
-func (k *TaskPods) program(member int) runner.ID {
+func (k *TaskPods) memberID(member int) runner.ID {
 	return runner.ID{Task: uint64(k.Task), Epoch: k.Epoch, Member: member}
 }
 
-// Restore loads the adopted tasks of the journal.
+// Restore loads the adopted tasks that were recovered from the journal after a restart.
 func (t *Table) Restore(all []site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -46,12 +47,12 @@ func (t *Table) Restore(all []site.Adopted) {
 		k := NewTaskPods(a, nil)
 		t.tasks[a.Task] = k
 		for i, p := range a.Parts {
-			s := runner.Spec{ID: k.program(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
+			s := runner.Spec{ID: k.memberID(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
 			s.CPUMilli = a.Request.CPUMilli
 			s.MemoryMiB = a.Request.MemMiB
 			s.Members = a.Members
 			if p.Done {
-				t.retire(s.ID)
+				t.markSucceeded(s.ID)
 			}
 			t.nodes.Assign(OwnerOfProgram(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
 			t.nodes.SetBudget(OwnerOfProgram(s.ID), s)
@@ -59,7 +60,7 @@ func (t *Table) Restore(all []site.Adopted) {
 				k.pods[i] = m.pod.UID
 				m.spec = s
 			} else if m == nil && p.Ungated { // Its pod disappeared while the server was down.
-				t.members[s.ID] = &member{spec: s, vacantSince: time.Now(), updated: make(chan struct{})}
+				t.members[s.ID] = &member{spec: s, podMissingSince: time.Now(), updated: make(chan struct{})}
 			}
 		}
 	}
@@ -74,11 +75,11 @@ func (t *Table) Add(k *TaskPods) {
 }
 
 // Update records a task's latest state in the engine.
-func (t *Table) Update(k *TaskPods, a site.Adopted) {
+func (t *Table) Update(task *TaskPods, latest site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k.Adopted = a
-	maps.DeleteFunc(k.retired, func(_ int, epoch uint32) bool { return a.Queued || a.Epoch > epoch })
+	task.Adopted = latest
+	maps.DeleteFunc(task.succeeded, func(_ int, epoch uint32) bool { return latest.Queued || latest.Epoch > epoch })
 }
 
 // Remove drops a task that has ended, and returns its pods that are still gated.
@@ -114,11 +115,11 @@ func (t *Table) gatedPodsLocked(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 	return pods, len(pods) == len(k.pods) || len(pods) > 0 && podinfo.IsStaggered(k.Name)
 }
 
-// Places counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
-func (t *Table) Places(k *TaskPods) (n int, vacant bool) {
+// Slots counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
+func (t *Table) Slots(k *TaskPods) (n int, vacant bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return k.Members - len(k.retired), slices.Contains(k.pods, "")
+	return k.Members - len(k.succeeded), slices.Contains(k.pods, "")
 }
 
 // VacateUngated frees the slots of a queued task whose pods are no longer gated.
@@ -132,13 +133,13 @@ func (t *Table) VacateUngated(k *TaskPods) {
 	}
 }
 
-// IsVacating reports whether a pod of a gang is terminating, and so will leave its place to another.
-func (t *Table) IsVacating(k *TaskPods) bool {
+// HasTerminatingPod reports whether a pod of a gang is terminating, so that its slot will soon need a replacement.
+func (t *Table) HasTerminatingPod(k *TaskPods) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range k.pods {
-		m := t.members[k.program(i)]
-		if k.Members > 1 && m != nil && m.exit == nil && !m.stopped && m.vacantSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp != nil {
+		m := t.members[k.memberID(i)]
+		if k.Members > 1 && m != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp != nil {
 			return true
 		}
 	}
@@ -146,141 +147,142 @@ func (t *Table) IsVacating(k *TaskPods) bool {
 }
 
 // Fill gives gated pods to the members of a task that lack one, and returns the pods that are left.
-func (t *Table) Fill(ctx context.Context, k *TaskPods, free []*corev1.Pod) []*corev1.Pod {
+func (t *Table) Fill(ctx context.Context, task *TaskPods, unassigned []*corev1.Pod) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range k.pods {
-		if at := t.podForVacancy(k, i, free); at >= 0 {
-			k.pods[i] = free[at].UID
-			free[at] = free[0]
-			free = free[1:]
-			t.replace(ctx, k, i)
+	for i := range task.pods {
+		if index := t.podForVacancy(task, i, unassigned); index >= 0 {
+			task.pods[i] = unassigned[index].UID
+			unassigned[index] = unassigned[0]
+			unassigned = unassigned[1:]
+			t.startReplacement(ctx, task, i)
 			t.notify()
 		}
-		if _, retired := k.retired[i]; retired && t.gated[k.pods[i]] != nil { // Its loose gang runs on without it.
-			free = append(free, t.gated[k.pods[i]])
-			k.pods[i] = ""
+		if _, succeeded := task.succeeded[i]; succeeded && t.gated[task.pods[i]] != nil { // The member has ended while its gang keeps running, so hand its pod back.
+			unassigned = append(unassigned, t.gated[task.pods[i]])
+			task.pods[i] = ""
 		}
 	}
-	return free
+	return unassigned
 }
 
-// podForVacancy returns the index of the pod that takes a member's place, or -1. The caller holds the lock.
-func (t *Table) podForVacancy(k *TaskPods, i int, free []*corev1.Pod) int {
-	if _, retired := k.retired[i]; retired || len(free) == 0 || t.live[k.pods[i]] { // An empty slot is never live, nor is a deleted pod's.
+// podForVacancy returns the index of the unassigned pod that should fill slot i, or -1. The caller holds the lock.
+func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) int {
+	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.live[task.pods[i]] { // t.live is false for an empty slot and for a deleted pod.
 		return -1
 	}
-	m := t.members[k.program(i)]
+	m := t.members[task.memberID(i)]
 	if m == nil || m.exit != nil || m.stopped || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
 		return 0
 	}
-	return slices.IndexFunc(free, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // The lease may have been trimmed to the old pod's request.
+	return slices.IndexFunc(unassigned, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // The lease may have been trimmed to the old pod's request.
 }
 
-// replace has a new pod started in the place of a member's failed one. If the node caused the failure, the task is
-// requeued instead. The caller holds the lock.
-func (t *Table) replace(ctx context.Context, k *TaskPods, i int) {
-	id := k.program(i)
+// startReplacement starts the pod in slot i on the allocation of the member's failed pod. If the allocation cannot be
+// reused, as after a node failure, the task is requeued instead. The caller holds the lock.
+func (t *Table) startReplacement(ctx context.Context, task *TaskPods, i int) {
+	id := task.memberID(i)
 	m := t.members[id]
-	if m == nil || m.exit != nil || m.vacantSince.IsZero() || m.replacement == k.pods[i] {
+	if m == nil || m.exit != nil || m.podMissingSince.IsZero() || m.replacement == task.pods[i] {
 		return
 	}
-	m.replacement = k.pods[i]
-	if why := t.whyNotInPlace(k, m); why != "" {
-		m.lastExit = &runner.Exit{Down: true, Lost: why, Ended: time.Now()}
-		t.endVacant(id, m)
+	m.replacement = task.pods[i]
+	if reason := t.whyLeaseNotReusable(task, m); reason != "" {
+		m.lastExit = &runner.Exit{KilledExternally: true, Lost: reason, Ended: time.Now()}
+		t.endIfPodMissing(id, m)
 		return
 	}
-	t.on.Replacement(ctx, m.spec)
+	t.callbacks.Replacement(ctx, m.spec)
 }
 
-// whyNotInPlace returns the reason that a replacement pod cannot reuse its member's lease, or "".
-func (t *Table) whyNotInPlace(k *TaskPods, m *member) string {
+// whyLeaseNotReusable returns the reason that a replacement pod cannot reuse its member's lease (GPU allocation), or
+// "".
+func (t *Table) whyLeaseNotReusable(task *TaskPods, m *member) string {
 	switch {
 	case m.pod != nil && podinfo.NodeFault(m.pod) != "":
 		return podinfo.NodeFault(m.pod)
-	case len(m.spec.Devices) == 0 && k.Request.QuotaMilli == 0: // its charge may be too small for another pod
+	case len(m.spec.Devices) == 0 && task.Request.QuotaMilli == 0: // The quota that the member still holds may not cover another pod.
 		return "its pod was replaced before it had GPUs"
-	case k.Request.QuotaMilli == 0 && !t.nodes.AcceptsPods(m.spec.Host):
+	case task.Request.QuotaMilli == 0 && !t.nodes.AcceptsPods(m.spec.Host):
 		return "its node no longer accepts pods"
 	}
 	return ""
 }
 
-// vacate frees a pod's place in its task for the next pod, which may arrive at once.
+// vacate frees a pod's slot in its task for the replacement, which may arrive immediately.
 func (t *Table) vacate(task work.TaskID, member int, pod types.UID) {
 	if k := t.tasks[task]; k != nil && member < len(k.pods) && k.pods[member] == pod {
 		k.pods[member] = ""
 	}
 }
 
-// retire closes a member's place until its task is requeued: the member has succeeded, and its gang may run on.
-func (t *Table) retire(id runner.ID) {
+// markSucceeded records that a member has succeeded. It gets no further pod unless its task is requeued.
+func (t *Table) markSucceeded(id runner.ID) {
 	if k := t.tasks[work.TaskID(id.Task)]; k != nil {
-		if k.retired == nil {
-			k.retired = map[int]uint32{}
+		if k.succeeded == nil {
+			k.succeeded = map[int]uint32{}
 		}
-		k.retired[id.Member] = id.Epoch
+		k.succeeded[id.Member] = id.Epoch
 	}
 }
 
 // Vacancy is a member of a placed task that has no pod.
 type Vacancy struct {
-	Since     time.Time
-	Unstarted bool // it has had none since the task was placed
-	Awaited   bool // its pod is created only once others run
-	Crashed   bool // it failed through no fault of its node
-	Failed    bool // its last pod failed, and was not deleted
+	Since            time.Time
+	Unstarted        bool // the member has had no pod since the task was placed
+	AwaitingCreation bool // its pod is created only once others run
+	Crashed          bool // Failed, and the node was not the cause
+	Failed           bool // its last pod failed, and was not deleted
 }
 
 // VacanciesOf lists the vacancies of a placed task, and reports whether any member has a pod. sample is one of
 // the pods that its members have or had.
-func (t *Table) VacanciesOf(ctx context.Context, k *TaskPods) (vacant map[runner.ID]Vacancy, occupied bool, sample *corev1.Pod) {
+func (t *Table) VacanciesOf(ctx context.Context, task *TaskPods) (vacant map[runner.ID]Vacancy, anyMemberHasPod bool, sample *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range k.pods {
-		id := k.program(i)
+	for i := range task.pods {
+		id := task.memberID(i)
 		m := t.members[id]
 		if m == nil || m.exit != nil {
 			continue
 		}
 		sample = cmp.Or(sample, m.pod)
-		if t.gated[k.pods[i]] != nil { // it may have arrived before the intake knew of this epoch
-			t.replace(ctx, k, i)
+		if t.gated[task.pods[i]] != nil { // The replacement may have arrived before Update recorded this epoch.
+			t.startReplacement(ctx, task, i)
 		}
-		if t.gated[k.pods[i]] != nil || m.vacantSince.IsZero() && m.pod != nil {
-			occupied = true
+		if t.gated[task.pods[i]] != nil || m.podMissingSince.IsZero() && m.pod != nil {
+			anyMemberHasPod = true
 			continue
 		}
-		v := Vacancy{Since: m.vacantSince, Unstarted: m.vacantSince.IsZero(), Awaited: m.awaited}
+		v := Vacancy{Since: m.podMissingSince, Unstarted: m.podMissingSince.IsZero(), AwaitingCreation: m.awaitingCreation}
 		v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended)
 		if v.Unstarted {
-			v.Since = m.since
+			v.Since = m.startedAt
 		}
-		v.Crashed = v.Failed && !m.lastExit.Down
+		v.Crashed = v.Failed && !m.lastExit.KilledExternally
 		if vacant == nil {
 			vacant = map[runner.ID]Vacancy{}
 		}
-		k.pods[i] = ""
+		task.pods[i] = ""
 		vacant[id] = v
 	}
-	return vacant, occupied, sample
+	return vacant, anyMemberHasPod, sample
 }
 
-// Release ends a member that has no pod, with an exit, or else as its last pod did.
-func (t *Table) Release(id runner.ID, x *runner.Exit) {
+// Release ends a member that has no pod. If exit is nil, the exit of the member's last pod is used.
+func (t *Table) Release(id runner.ID, exit *runner.Exit) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]
 	if m == nil || m.exit != nil {
 		return
 	}
-	if x != nil {
-		x.Ended, m.lastExit = time.Now(), x
+	if exit != nil {
+		exit.Ended, m.lastExit = time.Now(), exit
 	}
-	if m.awaited {
-		m.vacantSince = time.Now()
+	if m.awaitingCreation {
+		m.podMissingSince = time.Now()
 	}
-	t.endVacant(id, m)
+	t.endIfPodMissing(id, m)
 	t.notify()
 }

@@ -51,7 +51,7 @@ func TestNodeFaultRequeuesOnlyStrictGangs(t *testing.T) {
 		f.see(jobPod(0).RunningOn("n"), jobPod(1).BoundTo("n").Failed("OutOfcpu"), next)
 		left := f.Fill(t.Context(), f.task, []*corev1.Pod{next.Pod})
 		unittest.Equal(t, "reactions", f.reactions, []string{"node fault"})
-		unittest.Equal(t, "the task is requeued", f.exit(1).Down, !loose)
+		unittest.Equal(t, "the task is requeued", f.exit(1).KilledExternally, !loose)
 		unittest.Equal(t, "the new pod queues alone", len(left) == 1, loose)
 	}
 }
@@ -59,22 +59,22 @@ func TestNodeFaultRequeuesOnlyStrictGangs(t *testing.T) {
 func TestVacancies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(5).see(jobPod(0).RunningOn("n"), jobPod(1).Exited(1), jobPod(2).Exited(0))
-		f.members[memberID(4)].awaited = true
+		f.members[memberID(4)].awaitingCreation = true
 		vacant, occupied, _ := f.VacanciesOf(t.Context(), f.task)
 		unittest.Equal(t, "occupied", occupied, true)
 		unittest.Equal(t, "vacancies", vacant, map[runner.ID]Vacancy{
 			memberID(1): {Since: time.Now(), Failed: true, Crashed: true},
 			memberID(3): {Since: time.Now(), Unstarted: true},
-			memberID(4): {Since: time.Now(), Unstarted: true, Awaited: true},
+			memberID(4): {Since: time.Now(), Unstarted: true, AwaitingCreation: true},
 		})
 		f.Release(memberID(1), nil)
 		f.Release(memberID(4), &runner.Exit{Code: 9})
 		f.Release(memberID(5), &runner.Exit{})
 		unittest.Equal(t, "exits", []*runner.Exit{f.exit(1), f.exit(4)}, []*runner.Exit{{Code: 1}, {Code: 9}})
 
-		unittest.Equal(t, "vacating while it runs", f.IsVacating(f.task), false)
+		unittest.Equal(t, "vacating while it runs", f.HasTerminatingPod(f.task), false)
 		f.see(jobPod(0).RunningOn("n").Terminating())
-		unittest.Equal(t, "vacating once deleted", f.IsVacating(f.task), true)
+		unittest.Equal(t, "vacating once deleted", f.HasTerminatingPod(f.task), true)
 	})
 }
 
@@ -90,8 +90,8 @@ func TestQueuedTaskLosesDeletedPod(t *testing.T) {
 func TestRestoreFindsRunningPods(t *testing.T) {
 	f := newFixture(0).see(jobPod(0).RunningOn("n"))
 	f.Restore([]site.Adopted{{Task: 1, Epoch: 1, Members: 2, Parts: []site.Part{{Host: "n", Ungated: true}, {Done: true}}}})
-	task := f.Open(nil)[0]
-	places, _ := f.Places(task)
+	task := f.StartTracking(nil)[0]
+	places, _ := f.Slots(task)
 	unittest.Equal(t, "places", places, 1)
 	unittest.Equal(t, "the task's pods", task.pods, []types.UID{"p0", ""})
 }

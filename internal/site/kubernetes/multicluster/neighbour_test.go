@@ -25,10 +25,12 @@ func TestLocalDependency(t *testing.T) {
 		"variables from a": func(p *corev1.PodTemplateSpec) {
 			p.Spec.Containers = []corev1.Container{{Env: []corev1.EnvVar{{ValueFrom: &corev1.EnvVarSource{SecretKeyRef: &corev1.SecretKeySelector{}}}}}}
 		},
-		"the service peers":   func(p *corev1.PodTemplateSpec) { p.Spec.Subdomain = "peers" },
-		"account trainer":     func(p *corev1.PodTemplateSpec) { p.Spec.ServiceAccountName = "trainer" },
-		"a node selector":     func(p *corev1.PodTemplateSpec) { p.Spec.NodeSelector = map[string]string{"disk": "fast"} },
-		"gpupool.dev/yields":  func(p *corev1.PodTemplateSpec) { p.Annotations = map[string]string{podinfo.AnnotationYields: "false"} },
+		"the service peers": func(p *corev1.PodTemplateSpec) { p.Spec.Subdomain = "peers" },
+		"account trainer":   func(p *corev1.PodTemplateSpec) { p.Spec.ServiceAccountName = "trainer" },
+		"a node selector":   func(p *corev1.PodTemplateSpec) { p.Spec.NodeSelector = map[string]string{"disk": "fast"} },
+		"gpupool.dev/yields": func(p *corev1.PodTemplateSpec) {
+			p.Annotations = map[string]string{podinfo.AnnotationPreemptible: "false"}
+		},
 		"an image pull secre": func(p *corev1.PodTemplateSpec) { p.Spec.ImagePullSecrets = []corev1.LocalObjectReference{{Name: "x"}} },
 	} {
 		var p corev1.PodTemplateSpec
@@ -44,7 +46,7 @@ func TestLeaseExpired(t *testing.T) {
 	heard, grace := time.Now(), int64(60)
 	j := &batchv1.Job{ObjectMeta: metav1.ObjectMeta{Name: "a"}}
 	j.Spec.Template.Spec.TerminationGracePeriodSeconds = &grace
-	v := &visit{job: j}
+	v := &dispatch{job: j}
 	if !v.leaseExpired(heard) {
 		t.Error("a copy that was never resumed keeps the Job away")
 	}

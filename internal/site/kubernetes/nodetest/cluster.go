@@ -48,11 +48,11 @@ type Options struct {
 	Version string // of the control plane; default controlplane.DefaultVersion()
 	Nodes   int    // default 2
 	GPUs    int    // on each node; default 4
-	Binary  string // the program in the gpupool images
+	Binary  string // path of the gpupool binary that the gpupool images run
 	Kubelet string // additional top-level keys of the KubeletConfiguration, as YAML
 
 	// Mounts are directories of this machine that every container sees at the same path, as if its image had them.
-	// Those below /usr are left out, since the image Python has them.
+	// Directories under /usr are skipped, since the Python image already has the machine's /usr.
 	Mounts []string
 }
 
@@ -92,7 +92,7 @@ func Start(t testing.TB, o Options) *Cluster {
 		links[fmt.Sprint("mount", i)] = mount
 	}
 	c.must(os.Mkdir(filepath.Join(dir, "links"), 0o700))
-	for name, target := range links { // a node has these in /run
+	for name, target := range links { // Nodes see these links under /run.
 		c.must(os.Symlink(target, filepath.Join(dir, "links", name)))
 	}
 	c.must(os.WriteFile(filepath.Join(dir, "node.sh"), []byte(nodeScript), 0o600))
@@ -120,18 +120,18 @@ func requireHost(t testing.TB, version string) map[string]string {
 	}
 	kubernetes, err := controlplane.Binaries(version)
 	SkipUnlessInstalled(t, err)
-	hosttest.Root(t, "run a kubelet")
-	hosttest.Networks(t)
-	hosttest.Programs(t, "bash", "ip", "nsenter", "flock", "setsid")
+	hosttest.RequireRoot(t, "run a kubelet")
+	hosttest.RequireNetNamespaces(t)
+	hosttest.RequirePrograms(t, "bash", "ip", "nsenter", "flock", "setsid")
 	probe, err := os.MkdirTemp("/sys/fs/cgroup/pids", "gpupool-probe-") //nolint:usetesting // it is a cgroup
 	if err != nil {
 		hosttest.Skip(t, "real Kubernetes nodes need writable cgroup v1 hierarchies")
 	}
-	debian, missing := controlplane.Installed("kubernetes/debian", "usr/bin/containerd")
+	debian, installErr := controlplane.InstallDir("kubernetes/debian", "usr/bin/containerd")
 	if err := os.Remove(probe); err != nil {
 		t.Fatal(err)
 	}
-	if missing != nil {
+	if installErr != nil {
 		hosttest.Skip(t, "containerd is not unpacked (scripts/controlplane.sh, on Debian or Ubuntu)")
 	}
 	return map[string]string{"kubernetes": kubernetes, "debian": debian}
@@ -141,7 +141,7 @@ func requireHost(t testing.TB, version string) map[string]string {
 func SkipUnlessInstalled(t testing.TB, err error) {
 	t.Helper()
 	if errors.Is(err, controlplane.ErrNotBuilt) {
-		skip := hosttest.Optional
+		skip := hosttest.SkipOptional
 		if os.Getenv("GPUPOOL_TARGET") == "test-kubernetes" {
 			skip = hosttest.Skip
 		}
@@ -155,7 +155,7 @@ func SkipUnlessInstalled(t testing.TB, err error) {
 // Tool returns the path of "kubectl" or "helm".
 func Tool(t testing.TB, name string) string {
 	t.Helper()
-	dir, err := controlplane.Installed("kubernetes/tools/bin", name)
+	dir, err := controlplane.InstallDir("kubernetes/tools/bin", name)
 	SkipUnlessInstalled(t, err)
 	return filepath.Join(dir, name)
 }

@@ -8,7 +8,7 @@ import (
 	"net"
 )
 
-// serviceAddress is that of the Service "kubernetes".
+// serviceAddress is the cluster IP and port of the Service "kubernetes".
 const serviceAddress = "10.0.0.1:443"
 
 func (c *Cluster) networkNamespace() string { return fmt.Sprintf("/proc/%d/ns/net", c.network.pid) }
@@ -18,8 +18,8 @@ func (c *Cluster) Enter() []string { return []string{"nsenter", "--net=" + c.net
 
 // Dial connects to the IP address and TCP port of a pod, a node or the control plane.
 func (c *Cluster) Dial(ctx context.Context, addr string) (conn net.Conn, err error) {
-	entered := c.inNetwork(func() { conn, err = new(net.Dialer).DialContext(ctx, "tcp4", addr) })
-	return conn, errors.Join(err, entered)
+	netnsErr := c.inNetwork(func() { conn, err = new(net.Dialer).DialContext(ctx, "tcp4", addr) })
+	return conn, errors.Join(err, netnsErr)
 }
 
 // Forward returns a loopback address that leads into the cluster. It calls target for each connection, from any goroutine.

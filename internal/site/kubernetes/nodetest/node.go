@@ -194,7 +194,8 @@ func (n *Node) StartPlugin() {
 	n.WaitAllocatable(healthy)
 }
 
-// Rejoin makes the node join the cluster anew, with no device plugin and no memory of the resources of earlier ones.
+// Rejoin deletes the Node object and lets the kubelet register again, without a device plugin or any previously
+// registered resources.
 func (n *Node) Rejoin() {
 	n.StopPlugin()
 	n.StopKubelet()

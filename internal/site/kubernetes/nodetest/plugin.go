@@ -63,7 +63,7 @@ func register(ctx context.Context, dir string, h2c *http.Protocols) error {
 		return new(net.Dialer).DialContext(ctx, "unix", dir+"/kubelet.sock")
 	}}
 	defer transport.CloseIdleConnections()
-	body := grpcFrame(field(1, "v1beta1") + field(2, "gpu.sock") + field(3, "nvidia.com/gpu"))
+	body := grpcFrame(encodeField(1, "v1beta1") + encodeField(2, "gpu.sock") + encodeField(3, "nvidia.com/gpu"))
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/v1beta1.Registration/Register", bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -104,9 +104,9 @@ func (p *plugin) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Grpc-Message", "the device plugin refuses")
 			return
 		}
-		for _, container := range fields(request[grpcHeaderSize:]) {
-			env := field(1, "NVIDIA_VISIBLE_DEVICES") + field(2, strings.Join(fields([]byte(container)), ","))
-			reply.WriteString(field(1, field(1, env)))
+		for _, container := range decodeRepeated(request[grpcHeaderSize:]) {
+			env := encodeField(1, "NVIDIA_VISIBLE_DEVICES") + encodeField(2, strings.Join(decodeRepeated([]byte(container)), ","))
+			reply.WriteString(encodeField(1, encodeField(1, env)))
 		}
 	}
 	w.Write(grpcFrame(reply.String())) //nolint:errcheck // the kubelet may have been killed
@@ -122,7 +122,7 @@ func (p *plugin) listAndWatch(ctx context.Context, w http.ResponseWriter) {
 			if p.unhealthy[id] {
 				health = "Unhealthy"
 			}
-			list.WriteString(field(1, field(1, id)+field(2, health)))
+			list.WriteString(encodeField(1, encodeField(1, id)+encodeField(2, health)))
 		}
 		changed := p.changed
 		p.mu.Unlock()
@@ -143,13 +143,13 @@ func grpcFrame(message string) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
 }
 
-// field encodes a protobuf field that is a string or a message.
-func field(number protowire.Number, value string) string {
+// encodeField encodes a protobuf field that is a string or a message.
+func encodeField(number protowire.Number, value string) string {
 	return string(protowire.AppendString(protowire.AppendTag(nil, number, protowire.BytesType), value))
 }
 
-// fields decodes a protobuf message that consists of one repeated string or message.
-func fields(message []byte) (values []string) {
+// decodeRepeated decodes a protobuf message that consists of one repeated string or message.
+func decodeRepeated(message []byte) (values []string) {
 	for {
 		_, _, tagSize := protowire.ConsumeTag(message)
 		if tagSize < 0 {

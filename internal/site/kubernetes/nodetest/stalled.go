@@ -13,9 +13,9 @@ import (
 // stallLimit is how long a kubelet gets to remove a deleted pod whose containers have all ended.
 const stallLimit = 30 * time.Second
 
-// removeStalledPods force-deletes pods that only wait for their kubelet's cleanup. On a busy machine with
-// Kubernetes 1.32, such a pod has been seen to stay for minutes and block a drain. Pods with a finalizer or a container that
-// may still run are left alone, since gpupool could be the cause of those.
+// removeStalledPods force-deletes pods that only wait for their kubelet's cleanup. On a busy machine with Kubernetes
+// 1.32, such a pod can stay for minutes and block a drain. Pods with a finalizer or a container that may still run are
+// left alone, since deleting them could hide a bug in gpupool.
 func (c *Cluster) removeStalledPods(ctx context.Context) {
 	var pods corev1.PodList
 	text, err := c.Call(ctx, http.MethodGet, "/api/v1/pods?fieldSelector=status.phase!%3DRunning,status.phase!%3DPending", nil)

@@ -23,7 +23,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Binder ungates pods, and directs kube-scheduler to the node and the DRA devices (claims.go) that the
+// Binder ungates pods, and directs kube-scheduler to the node and the DRA devices (claims.go) that gpupool's scheduling
 // engine chose. It never binds a pod itself, so kube-scheduler's filters always apply.
 type Binder struct {
 	api          *kubeapi.Client
@@ -31,7 +31,7 @@ type Binder struct {
 	installation string
 	log          *slog.Logger
 
-	slots chan struct{} // one for each pod that is being ungated
+	slots chan struct{} // semaphore for concurrent Ungate calls
 	busy  sync.Map      // UIDs of pods that are being ungated, or whose devices are being released
 }
 
@@ -44,7 +44,7 @@ func NewBinder(a *kubeapi.Client, nodes *inventory.Inventory, installation strin
 // otherwise all time out half done.
 const maxUngating = 32
 
-// nominateWait bounds a nomination, without which a pod still starts.
+// nominateWait is the timeout for setting nominatedNodeName. The pod starts even if that fails.
 const nominateWait = 5 * time.Second
 
 // IsBusy reports whether any pod is being ungated.
@@ -55,26 +55,26 @@ type Steering int
 
 // The ways of steering, the weakest first.
 const (
-	AnyNode      Steering = iota // not at all
+	AnyNode      Steering = iota // kube-scheduler chooses freely
 	NominateNode                 // kube-scheduler tries that node first, and then all others
 	PinNode                      // by a required node affinity; if the node turns out wrong, the pod must be evicted
 )
 
-// MustPin reports whether no other node will do for a pod.
+// MustPin reports whether a pod must run on exactly its assigned node.
 func (b *Binder) MustPin(p *corev1.Pod, s runner.Spec) bool {
 	if len(s.Devices) == 0 {
 		return false
 	}
-	asked, _ := podinfo.GPUsOf(p).Only()
-	disguisedMIG := asked == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0] // elsewhere that name may mean a whole GPU
-	if r, _ := work.ParseGPUs(p.Annotations[podinfo.AnnotationGPUs]); asked == podinfo.ResourceGPU && r.GPUMemMiB > 0 {
+	requested, _ := podinfo.GPUsOf(p).Only()
+	migOfferedAsGPU := requested == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0] // On another node, nvidia.com/gpu may mean a whole GPU.
+	if r, _ := work.ParseGPUs(p.Annotations[podinfo.AnnotationGPUs]); requested == podinfo.ResourceGPU && r.GPUMemMiB > 0 {
 		return true // Another node's GPUs may be too small.
 	}
-	return disguisedMIG || podinfo.HasClaimTemplate(p) && len(b.inventory.ChosenDevices(s)) > 0
+	return migOfferedAsGPU || podinfo.HasClaimTemplate(p) && len(b.inventory.ChosenDevices(s)) > 0
 }
 
 // Ungate removes the scheduling gate of a member's pod, and steers the pod to its node.
-func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how Steering) (*corev1.Pod, error) {
+func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, steering Steering) (*corev1.Pod, error) {
 	select {
 	case b.slots <- struct{}{}:
 		defer func() { <-b.slots }()
@@ -87,25 +87,25 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how S
 		}
 		defer b.busy.Delete(p.UID)
 	}
-	if err := b.Pin(ctx, p, s); err != nil {
+	if err := b.AllocateClaims(ctx, p, s); err != nil {
 		return nil, err
 	}
 	spec := b.ungatePatch(p)
-	notes := map[string]string{podinfo.AnnotationProgram: b.installation + "/" + s.ID.String(), podinfo.AnnotationAdopted: s.Adopted}
-	if how == PinNode {
-		spec["affinity"], notes[podinfo.AnnotationNumbers] = narrowToNode(p.Spec.Affinity, s.Host), inventory.NumbersOf(s.Devices)
+	annotations := map[string]string{podinfo.AnnotationProgram: b.installation + "/" + s.ID.String(), podinfo.AnnotationAdopted: s.Adopted}
+	if steering == PinNode {
+		spec["affinity"], annotations[podinfo.AnnotationGPUNumbers] = narrowToNode(p.Spec.Affinity, s.Host), inventory.NumbersOf(s.Devices)
 	}
-	patch, err := json.Marshal(kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": notes}, "spec": spec})
+	patch, err := json.Marshal(kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": annotations}, "spec": spec})
 	if err != nil {
 		return nil, err
 	}
-	nominates := how == NominateNode
+	nominates := steering == NominateNode
 	if nominates {
 		b.Nominate(ctx, p, s.Host)
 	}
-	var now corev1.Pod
+	var updated corev1.Pod
 	err = kubeapi.Retry(ctx, func() error {
-		return b.api.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(patch).Do(ctx).Into(&now)
+		return b.api.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(patch).Do(ctx).Into(&updated)
 	})
 	if err != nil {
 		if nominates {
@@ -113,11 +113,11 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how S
 		}
 		return nil, fmt.Errorf("cannot ungate pod %s/%s: %w", p.Namespace, p.Name, err)
 	}
-	return &now, nil
+	return &updated, nil
 }
 
-// Nominate sets or clears the node that kube-scheduler tries first, and keeps free for the pod. A
-// failure is only logged, because the lease follows the pod wherever it is bound.
+// Nominate sets or clears the node that kube-scheduler tries first, and keeps free for the pod. A failure is only
+// logged, because gpupool moves the GPU allocation to whichever node the pod is bound to.
 func (b *Binder) Nominate(ctx context.Context, p *corev1.Pod, node string) {
 	ctx, done := context.WithTimeout(ctx, nominateWait)
 	defer done()
@@ -129,23 +129,24 @@ func (b *Binder) Nominate(ctx context.Context, p *corev1.Pod, node string) {
 // ungatePatch is the patch of a pod's spec that removes the scheduling gate.
 func (b *Binder) ungatePatch(p *corev1.Pod) map[string]any {
 	spec := map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": podinfo.Gate}}}
-	if b.inventory.ToleratesMore() && podinfo.GPUsOf(p) != nil {
+	if b.inventory.HasExtraTolerations() && podinfo.GPUsOf(p) != nil {
 		spec["tolerations"] = b.inventory.WithTolerations(p.Spec.Tolerations)
 	}
 	return spec
 }
 
-// narrowToNode narrows a pod's affinity to one node. A gated pod may gain such terms, but not lose any.
+// narrowToNode narrows a pod's affinity to one node. Kubernetes allows adding requirements to a gated pod, but not
+// removing any.
 func narrowToNode(a *corev1.Affinity, node string) *corev1.Affinity {
-	here := podinfo.AffinityTo(node)
+	pinned := podinfo.AffinityTo(node)
 	if a == nil {
-		return here
+		return pinned
 	}
 	a = a.DeepCopy()
-	required := here.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+	required := pinned.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
 	switch n := a.NodeAffinity; {
 	case n == nil:
-		a.NodeAffinity = here.NodeAffinity
+		a.NodeAffinity = pinned.NodeAffinity
 	case n.RequiredDuringSchedulingIgnoredDuringExecution == nil:
 		n.RequiredDuringSchedulingIgnoredDuringExecution = required
 	default:
@@ -159,13 +160,13 @@ func narrowToNode(a *corev1.Affinity, node string) *corev1.Affinity {
 
 // RemoveAllGates ungates all gated pods, and returns their number.
 func (b *Binder) RemoveAllGates(ctx context.Context) (n int, err error) {
-	for next := "first"; next != ""; {
+	for continueToken := "first"; continueToken != ""; {
 		var l corev1.PodList
-		ask := b.api.Get().Resource("pods").Param("labelSelector", podinfo.LabelManaged+"=true").Param("limit", "500")
-		if next != "first" {
-			ask.Param("continue", next)
+		request := b.api.Get().Resource("pods").Param("labelSelector", podinfo.LabelManaged+"=true").Param("limit", "500")
+		if continueToken != "first" {
+			request.Param("continue", continueToken)
 		}
-		if err := ask.Do(ctx).Into(&l); err != nil {
+		if err := request.Do(ctx).Into(&l); err != nil {
 			return n, err
 		}
 		for i := range l.Items {
@@ -175,11 +176,11 @@ func (b *Binder) RemoveAllGates(ctx context.Context) (n int, err error) {
 			switch e := b.RemoveGate(ctx, &l.Items[i]); {
 			case e == nil:
 				n++
-			case kubeapi.StatusCode(e) != http.StatusNotFound: // The other pods are still ungated.
+			case kubeapi.StatusCode(e) != http.StatusNotFound: // Keep the error, and continue with the other pods.
 				err = e
 			}
 		}
-		next = l.Continue
+		continueToken = l.Continue
 	}
 	return n, err
 }

@@ -56,7 +56,7 @@ func TestUngate(t *testing.T) {
 
 func TestRemoveAllGatesCreatesLateClaims(t *testing.T) {
 	b, api, _ := draBinder(t)
-	gated := kubetest.MakePod("p").Gated().ClaimTemplate(lateTemplate + "1.mig-1g.10gb").ClaimTemplate("own").Pod
+	gated := kubetest.MakePod("p").Gated().ClaimTemplate(deferredTemplatePrefix + "1.mig-1g.10gb").ClaimTemplate("own").Pod
 	gated.Spec.ResourceClaims = append(gated.Spec.ResourceClaims, corev1.PodResourceClaim{ResourceClaimName: new("shared")})
 	api.Reply("GET pods", corev1.PodList{Items: []corev1.Pod{*gated, *kubetest.MakePod("running").Pod}})
 	n, err := b.RemoveAllGates(t.Context())
@@ -86,14 +86,14 @@ func TestPinReplacesStaleAllocation(t *testing.T) {
 			}
 			p.Pod.Status.ResourceClaimStatuses = []corev1.PodResourceClaimStatus{{Name: "gpu", ResourceClaimName: new("claim")}}
 			claim := kubetest.AllocatedClaim("p", "n", c.allocated)
-			claim.Spec.Devices, _ = LateClaim(lateTemplate + c.request)
+			claim.Spec.Devices, _ = ParseDeferredClaim(deferredTemplatePrefix + c.request)
 			api.Reply("GET pods/p", p.Pod)
 			api.Reply("GET resourceclaims/claim", claim)
-			unittest.Contains(t, name, b.Pin(t.Context(), p.Pod, s), c.err)
+			unittest.Contains(t, name, b.AllocateClaims(t.Context(), p.Pod, s), c.err)
 			unittest.Equal(t, name, api.TakeWrites(), c.writes)
 
 			b.inventory.UpdateResourceClaim(claim, false)
-			b.Unpin(t.Context(), func(types.UID) bool { return true })
+			b.ReleaseStaleClaims(t.Context(), func(types.UID) bool { return true })
 			unittest.Equal(t, name+": released by Unpin", api.TakeWrites() == putStatus, c.gated)
 		})
 	}

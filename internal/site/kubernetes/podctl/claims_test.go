@@ -44,7 +44,7 @@ func TestLateWatch(t *testing.T) {
 // TestForgedClaim: a tenant who makes a pod's claim beforehand gets no more than it waited for.
 func TestForgedClaim(t *testing.T) {
 	for count, taken := range map[int]bool{1: true, 8: false} {
-		a := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+		a := kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			if r.Method == http.MethodPost {
 				w.WriteHeader(http.StatusConflict)
@@ -53,7 +53,7 @@ func TestForgedClaim(t *testing.T) {
 			fmt.Fprintf(w, `{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": {"devices": {"requests": [
 				{"name": "gpu", "exactly": {"deviceClassName": "gpu.nvidia.com", "allocationMode": "ExactCount", "count": %d}}]}}}`, count)
 		})
-		of, _ := LateClaim(lateTemplate + "1.gpu")
+		of, _ := ParseDeferredClaim(deferredTemplatePrefix + "1.gpu")
 		if _, err := createClaim(t.Context(), a, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a"}}, 0, of); (err == nil) != taken {
 			t.Errorf("a claim for %d GPUs is there: %v", count, err)
 		}

@@ -40,74 +40,76 @@ func NewEvictor(a *kubeapi.Client, owners *workload.Owners, log *slog.Logger) *E
 
 // Eviction is why and how a task's pod must end.
 type Eviction struct {
-	Task  work.TaskID
-	Grace int64 // in seconds
-	Why   work.Reason
-	Alone bool // the task has no other member
-	Final bool // it must not just start again
+	Task       work.TaskID
+	Grace      int64 // in seconds
+	Reason     work.Reason
+	SoleMember bool // the task has no other member
+	Final      bool // the workload must not restart automatically, as after a time limit
 }
 
 // Preempt ends a pod and records why. A job is suspended as a whole if it can be, because its
 // controller backs off after each eviction. An idle notebook is stopped: its user is away, so its next
 // pod would only take GPUs again.
-func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, x Eviction) error {
-	o, err := e.owners.Of(ctx, p, time.Now().Add(-time.Second))
-	did, first := "", true
-	dispensable := x.Alone && (o.Gang.Elastic || o.Gang.Guessed && o.IgnoresDisruptions)
-	if o.Gang.Loose() && (x.Why.Code == "" || x.Why.Code == work.HostLost) { // Only this pod is affected.
-		dispensable = true
+func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction) error {
+	job, err := e.owners.WorkloadOf(ctx, p, time.Now().Add(-time.Second))
+	action, firstForTask := "", true
+	// The rest of the job can keep running if its gang is elastic, or if its pods may be independent (see
+	// workload.Gang).
+	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && job.IgnoresDisruptions)
+	if job.Gang.Loose() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) { // Only this pod is affected.
+		evictPodOnly = true
 	}
-	if o.Gang.Guessed && p.DeletionTimestamp != nil && !x.Final { // A suspension would only hit its Job's healthy pods.
+	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.Final { // A suspension would only hit its Job's healthy pods.
 		return nil
 	}
-	switch suspends := o.SuspendField != nil && !dispensable; {
+	switch suspends := job.SuspendField != nil && !evictPodOnly; {
 	case err != nil:
-	case suspends && x.Final: // Without gpupool's annotation, only its user resumes it.
-		did, err = "suspended", e.patch(ctx, o.Path, workload.SuspendPatch(o.SuspendField, true, false))
+	case suspends && eviction.Final: // Without gpupool's annotation, only its user resumes it.
+		action, err = "suspended", e.patch(ctx, job.Path, workload.SuspendPatch(job.SuspendField, true, false))
 		if err == nil {
-			err = e.clearStartTime(ctx, o.Path)
+			err = e.clearStartTime(ctx, job.Path)
 		}
-	case suspends && o.State == workload.Active: // a user's own suspension must stay
-		first = e.noteSuspended(x.Task, o)
-		did, err = "suspended", e.Suspend(ctx, o.Path, o.SuspendField, true)
-	case o.IsNotebook() && x.Why.Code == work.Idle:
-		x.Why.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
-		did, err = "stopped", e.stopNotebook(ctx, o)
+	case suspends && job.State == workload.Active: // If the user has suspended the job, gpupool must not resume it later.
+		firstForTask = e.noteSuspended(eviction.Task, job)
+		action, err = "suspended", e.Suspend(ctx, job.Path, job.SuspendField, true)
+	case job.IsNotebook() && eviction.Reason.Code == work.Idle:
+		eviction.Reason.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
+		action, err = "stopped", e.stopNotebook(ctx, job)
 	}
 	if err != nil {
-		if c := kubeapi.StatusCode(err); c == 0 || c >= http.StatusInternalServerError { // the engine asks again
+		if c := kubeapi.StatusCode(err); c == 0 || c >= http.StatusInternalServerError { // The scheduler retries the stop.
 			return err
 		}
 		e.log.Info("evicting a pod, because its job cannot be suspended", "pod", p.Namespace+"/"+p.Name, "err", err)
 	}
-	if err != nil || did == "" {
-		did = "evicted"
-		if x.Final && o.RecreatesPods() {
+	if err != nil || action == "" {
+		action = "evicted"
+		if eviction.Final && job.RecreatesPods() {
 			e.mu.Lock()
-			e.stopped[x.Task] = o.UID
+			e.stopped[eviction.Task] = job.UID
 			e.mu.Unlock()
 		}
-		if err := e.Evict(ctx, p, x.Grace); err != nil {
+		if err := e.Evict(ctx, p, eviction.Grace); err != nil {
 			return err
 		}
 	}
-	if x.Why.Msg != "" {
-		e.Record(ctx, kubeapi.ReferenceTo(p), did+" by gpupool: "+x.Why.Msg)
-		if first && o.Path != "" {
-			e.Record(ctx, o.Ref, did+" by gpupool: "+x.Why.Msg)
+	if eviction.Reason.Msg != "" {
+		e.Record(ctx, kubeapi.ReferenceTo(p), action+" by gpupool: "+eviction.Reason.Msg)
+		if firstForTask && job.Path != "" {
+			e.Record(ctx, job.Ref, action+" by gpupool: "+eviction.Reason.Msg)
 		}
 	}
 	return nil
 }
 
 // Record records an event on an object, and only logs a failure.
-func (e *Evictor) Record(ctx context.Context, on corev1.ObjectReference, what string) {
-	if err := e.api.RecordEvent(ctx, on, what); err != nil {
-		e.log.Debug("cannot record an event", "object", on.Namespace+"/"+on.Name, "err", err)
+func (e *Evictor) Record(ctx context.Context, object corev1.ObjectReference, message string) {
+	if err := e.api.RecordEvent(ctx, object, message); err != nil {
+		e.log.Debug("cannot record an event", "object", object.Namespace+"/"+object.Name, "err", err)
 	}
 }
 
-// noteSuspended reports whether the task's job was not noted before.
+// noteSuspended records the job to resume for a task. It returns true on the first call for that task.
 func (e *Evictor) noteSuspended(task work.TaskID, o workload.Workload) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -116,21 +118,21 @@ func (e *Evictor) noteSuspended(task work.TaskID, o workload.Workload) bool {
 	return !known
 }
 
-// TakeSuspended returns the job that was suspended for a task, once.
+// TakeSuspended removes and returns the job that was suspended for a task.
 func (e *Evictor) TakeSuspended(task work.TaskID) (workload.Workload, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	o, is := e.suspended[task]
+	o, ok := e.suspended[task]
 	delete(e.suspended, task)
-	return o, is
+	return o, ok
 }
 
-// TakeStopped reports, once for each, whether a task of an owner was stopped for good.
+// TakeStopped reports whether a task of owner was stopped permanently, and removes one such record.
 func (e *Evictor) TakeStopped(owner types.UID) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for task, of := range e.stopped { // order: any will do
-		if of == owner {
+	for task, taskOwner := range e.stopped { // order: any will do
+		if taskOwner == owner {
 			delete(e.stopped, task)
 			return true
 		}
@@ -140,13 +142,13 @@ func (e *Evictor) TakeStopped(owner types.UID) bool {
 
 // Suspend suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
 // period, and counts no failure.
-func (e *Evictor) Suspend(ctx context.Context, path string, field []string, on bool) error {
-	if !on {
+func (e *Evictor) Suspend(ctx context.Context, path string, field []string, suspend bool) error {
+	if !suspend {
 		if err := e.clearStartTime(ctx, path); err != nil {
 			return err
 		}
 	}
-	return e.patch(ctx, path, workload.SuspendPatch(field, on, on))
+	return e.patch(ctx, path, workload.SuspendPatch(field, suspend, suspend))
 }
 
 // clearStartTime prepares a suspended Job for its resumption, as Kueue does. Early releases of Kubernetes 1.32 to 1.34
@@ -185,10 +187,10 @@ func (e *Evictor) Evict(ctx context.Context, p *corev1.Pod, seconds int64) error
 
 // MarkDisrupted marks a Job's pod that failed through its node's fault as disrupted, so that the Job's
 // podFailurePolicy ignores the failure. The Job controller waits up to a second before it counts one.
-func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, why string) {
-	o, err := e.owners.Of(ctx, p, time.Time{})
+func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, message string) {
+	o, err := e.owners.WorkloadOf(ctx, p, time.Time{})
 	if err == nil && o.IgnoresDisruptions {
-		err = e.patchStatus(ctx, p, kubeapi.MergePatch{"conditions": disruption("NodeFailure", why)})
+		err = e.patchStatus(ctx, p, kubeapi.MergePatch{"conditions": disruption("NodeFailure", message)})
 	}
 	if err != nil {
 		e.log.Warn("a node's failure may count against a Job's backoffLimit", "pod", p.Namespace+"/"+p.Name, "err", err)
@@ -198,8 +200,8 @@ func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, why string) 
 // MarkFailed ends a terminating pod whose kubelet cannot confirm that, as the pod garbage collector
 // does once a node is deleted. The pod object stays until the kubelet or that collector removes it.
 func (e *Evictor) MarkFailed(ctx context.Context, p *corev1.Pod) error {
-	why := "its node " + p.Spec.NodeName + " is unreachable"
-	return e.patchStatus(ctx, p, kubeapi.MergePatch{"phase": corev1.PodFailed, "reason": podinfo.ReasonNodeLost, "message": why, "conditions": disruption(podinfo.ReasonNodeLost, why)})
+	message := "its node " + p.Spec.NodeName + " is unreachable"
+	return e.patchStatus(ctx, p, kubeapi.MergePatch{"phase": corev1.PodFailed, "reason": podinfo.ReasonNodeLost, "message": message, "conditions": disruption(podinfo.ReasonNodeLost, message)})
 }
 
 func disruption(reason, message string) []kubeapi.MergePatch {
@@ -235,11 +237,11 @@ func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]
 		if m.Annotations[workload.AnnotationSuspended] == "" || except[job] {
 			continue
 		}
-		switch failed := e.Suspend(ctx, job, field, false); {
-		case failed == nil:
+		switch resumeErr := e.Suspend(ctx, job, field, false); {
+		case resumeErr == nil:
 			n++
-		case kubeapi.StatusCode(failed) != http.StatusNotFound: // The other jobs are still resumed.
-			err = errors.Join(err, failed)
+		case kubeapi.StatusCode(resumeErr) != http.StatusNotFound: // Keep the error, and continue with the other jobs.
+			err = errors.Join(err, resumeErr)
 		}
 	}
 	return n, err

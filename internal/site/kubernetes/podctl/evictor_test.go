@@ -18,7 +18,7 @@ import (
 )
 
 func TestResumeAllContinuesAfterErrors(t *testing.T) {
-	e := NewEvictor(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	e := NewEvictor(kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		switch name := path.Base(r.URL.Path); name {
 		case "jobs":
 			list := []string{}
@@ -52,7 +52,7 @@ func TestWritesToPlainJob(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			writes := make(chan string, 10)
-			api := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+			api := kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 				switch name := path.Base(r.URL.Path); {
 				case r.Method != http.MethodGet:
 					writes <- name
@@ -70,7 +70,7 @@ func TestWritesToPlainJob(t *testing.T) {
 				p.DeletionTimestamp = new(metav1.Now())
 			}
 			e := NewEvictor(api, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
-			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Why: work.Reason{Code: c.why}, Final: c.final}))
+			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Reason: work.Reason{Code: c.why}, Final: c.final}))
 			if job, ok := e.TakeSuspended(1); ok {
 				kubetest.Must(t, e.Suspend(t.Context(), job.Path, job.SuspendField, false))
 			}

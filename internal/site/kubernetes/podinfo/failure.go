@@ -11,10 +11,9 @@ import (
 // ReasonNodeLost is the status reason of a pod that podctl's MarkFailed has ended.
 const ReasonNodeLost = "NodeLost"
 
-// NodeFault says how a failed pod's node caused the failure, or "" if it did not. The reasons are
-// those of the kubelet's admission handlers (pkg/kubelet/lifecycle/predicate.go and
-// pkg/kubelet/cm/admission/errors.go). A rejection that would repeat on every node, such as
-// SysctlForbidden, is the user's.
+// NodeFault returns how a failed pod's node caused the failure, or "" if it did not. The reasons are those of the
+// kubelet's admission handlers (pkg/kubelet/lifecycle/predicate.go and pkg/kubelet/cm/admission/errors.go). A rejection
+// that would repeat on every node, such as SysctlForbidden, is a user error and not a node fault.
 func NodeFault(p *corev1.Pod) string {
 	if p.Status.Phase != corev1.PodFailed {
 		return ""
@@ -38,7 +37,7 @@ func NodeFault(p *corev1.Pod) string {
 }
 
 // FailedInit returns the exit code of a pod's failed init container and a message that names it, or 0.
-func FailedInit(p *corev1.Pod) (code int, what string) {
+func FailedInit(p *corev1.Pod) (code int, message string) {
 	for i, s := range p.Status.InitContainerStatuses {
 		sidecar := i < len(p.Spec.InitContainers) && p.Spec.InitContainers[i].RestartPolicy != nil
 		if t := s.State.Terminated; t != nil && t.ExitCode != 0 && !sidecar {

@@ -15,13 +15,15 @@ type Load struct{ CPUMilli, Bytes int64 }
 // MiB is in bytes.
 const MiB = 1 << 20
 
-// LoadOf counts as the scheduler does: with init containers, sidecars and overhead.
+// LoadOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars and
+// overhead.
 func LoadOf(p *corev1.Pod) Load {
 	r := resource.PodRequests(p, resource.PodResourcesOptions{})
 	return Load{r.Cpu().MilliValue(), r.Memory().Value()}
 }
 
-// Amounts are resources other than CPU, memory and GPUs. A host port is one of which each node has 1.
+// Amounts holds quantities of resources other than CPU, memory and GPUs. Each host port is modelled as a resource with
+// a capacity of 1 per node.
 type Amounts map[corev1.ResourceName]int64
 
 // HostPortPrefix begins the names under which host ports are counted like resources.
@@ -70,6 +72,6 @@ func Summary(p *corev1.Pod) *corev1.Pod {
 	out.Spec.NodeName = p.Spec.NodeName
 	out.Spec.Priority = p.Spec.Priority
 	out.Status.Phase = p.Status.Phase
-	out.Spec.Overhead = resource.PodRequests(p, resource.PodResourcesOptions{})
+	out.Spec.Overhead = resource.PodRequests(p, resource.PodResourcesOptions{}) // The summary has no containers, so Overhead carries the total.
 	return out
 }

@@ -8,23 +8,23 @@ import (
 
 // Annotations that users set on GPU pods.
 const (
-	AnnotationGPUs     = "gpupool.dev/gpus" // less than a whole GPU, such as "1/7" or "20GiB"
-	AnnotationPool     = "gpupool.dev/pool"
-	AnnotationPriority = "gpupool.dev/priority" // high, normal or low
-	AnnotationClass    = "gpupool.dev/class"    // training, inference or interactive
-	AnnotationOnIdle   = "gpupool.dev/on-idle"  // keep, yield or stop
-	AnnotationYields   = "gpupool.dev/yields"   // "false": it is never preempted, and so never borrows
+	AnnotationGPUs        = "gpupool.dev/gpus" // less than a whole GPU, such as "1/7" or "20GiB"
+	AnnotationPool        = "gpupool.dev/pool"
+	AnnotationPriority    = "gpupool.dev/priority" // high, normal or low
+	AnnotationClass       = "gpupool.dev/class"    // training, inference or interactive
+	AnnotationOnIdle      = "gpupool.dev/on-idle"  // keep, yield or stop
+	AnnotationPreemptible = "gpupool.dev/yields"   // "false": the pod is never preempted, and so never borrows quota
 )
 
 // Labels and annotations that gpupool sets.
 const (
-	LabelManaged      = "gpupool.dev/managed" // also the key of the taint that reserves nodes for gpupool
-	LabelEnded        = "gpupool.dev/over"    // its end is in the journal, and it is kept for its output
-	AnnotationProgram = "gpupool.dev/program" // INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
-	AnnotationNumbers = "gpupool.dev/numbers" // of a pinned pod: its GPUs on the node, as the engine counts them
-	AnnotationAdopted = "gpupool.dev/adopted" // its task, as work.Spec.Adopted, if another controller created it
-	AnnotationHome    = "gpupool.dev/home"    // it runs in its node's own file system
-	AnnotationSecrets = "gpupool.dev/secrets" //nolint:gosec // It names no secret: a part of its environment comes from the Secret of its own name.
+	LabelManaged         = "gpupool.dev/managed" // also the key of the taint that reserves nodes for gpupool
+	LabelEnded           = "gpupool.dev/over"    // the pod's exit is recorded, and it is kept only for its logs
+	AnnotationProgram    = "gpupool.dev/program" // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
+	AnnotationGPUNumbers = "gpupool.dev/numbers" // on a pod that is pinned to a node: gpupool's node-local numbers of its GPUs
+	AnnotationAdopted    = "gpupool.dev/adopted" // on a pod that another controller created: its task's work.Spec.Adopted
+	AnnotationHome       = "gpupool.dev/home"    // the pod runs in its node's file system (kubernetes.shared_home)
+	AnnotationSecrets    = "gpupool.dev/secrets" //nolint:gosec // It names no secret: a part of its environment comes from the Secret of its own name.
 )
 
 // LabelProduct is where GPU feature discovery names a node's GPUs.

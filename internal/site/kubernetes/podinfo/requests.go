@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// HasClaimTemplate reports whether a pod is to get devices by a template. Only such claims are the pod's own,
-// so that gpupool may allocate them.
+// HasClaimTemplate reports whether a pod refers to a ResourceClaimTemplate. Only claims from templates belong to a
+// single pod, so gpupool allocates only those.
 func HasClaimTemplate(p *corev1.Pod) bool {
 	return slices.ContainsFunc(p.Spec.ResourceClaims, func(k corev1.PodResourceClaim) bool { return k.ResourceClaimTemplateName != nil })
 }
@@ -28,13 +28,13 @@ type ClaimedGPUs struct {
 }
 
 // WithGPUs returns a pod whose first container has these additional limits. It does not change p.
-func WithGPUs(p *corev1.Pod, more GPUCounts) *corev1.Pod {
-	if len(more) == 0 {
+func WithGPUs(p *corev1.Pod, extra GPUCounts) *corev1.Pod {
+	if len(extra) == 0 {
 		return p
 	}
 	p = p.DeepCopy()
 	r := &p.Spec.Containers[0].Resources
-	r.Limits = more.AddedTo(r.Limits)
+	r.Limits = extra.AddedTo(r.Limits)
 	return p
 }
 
@@ -60,8 +60,8 @@ func MayPreempt(p *corev1.Pod) bool {
 	return p.Spec.PreemptionPolicy == nil || *p.Spec.PreemptionPolicy != corev1.PreemptNever
 }
 
-// IsPlain reports whether inventory.CheckFit covers all of kube-scheduler's filters that apply to a pod.
-func IsPlain(p *corev1.Pod) bool {
+// HasSimpleConstraints reports whether inventory.CheckFit covers all of kube-scheduler's filters that apply to a pod.
+func HasSimpleConstraints(p *corev1.Pod) bool {
 	return !DependsOnOtherPods(p) && OtherRequests(p) == nil && len(p.Spec.Volumes)+len(p.Spec.ResourceClaims) == 0 && usesKubeScheduler(p)
 }
 
@@ -89,9 +89,9 @@ func IsGPU(r corev1.ResourceName) bool {
 }
 
 // GPUsIn returns the GPU resources of a list. Most pods have none, and get nil.
-func GPUsIn(of corev1.ResourceList) (out GPUCounts) {
-	for r := range of { // order: the iterations are independent
-		if n := Amount(of, r); n > 0 && IsGPU(r) {
+func GPUsIn(list corev1.ResourceList) (out GPUCounts) {
+	for r := range list { // order: the iterations are independent
+		if n := Amount(list, r); n > 0 && IsGPU(r) {
 			if out == nil {
 				out = GPUCounts{}
 			}
@@ -117,8 +117,8 @@ func (a GPUCounts) Only() (r corev1.ResourceName, n int) {
 }
 
 // Amount is how much of a resource a list has.
-func Amount(of corev1.ResourceList, r corev1.ResourceName) int {
-	q := of[r]
+func Amount(list corev1.ResourceList, r corev1.ResourceName) int {
+	q := list[r]
 	return int(min(q.Value(), work.MaxGPUsPerMember))
 }
 
@@ -129,12 +129,12 @@ func ResourceOf(profile string) corev1.ResourceName {
 
 // ProfileOf returns the MIG profile of a resource name, or "".
 func ProfileOf(r corev1.ResourceName) string {
-	name, is := strings.CutPrefix(string(r), ResourceMIG)
-	if !is {
+	name, ok := strings.CutPrefix(string(r), ResourceMIG)
+	if !ok {
 		return ""
 	}
-	size, attr, more := strings.Cut(name, "gb.")
-	if more {
+	size, attr, hasAttr := strings.Cut(name, "gb.")
+	if hasAttr {
 		return size + "gb+" + attr
 	}
 	return name
@@ -151,10 +151,11 @@ func RequestKey(p *corev1.Pod) string {
 	var out []string
 	a := GPUsOf(p)
 	for _, r := range slices.Sorted(maps.Keys(a)) {
+		// "PROFILE:COUNT" for a MIG resource, and otherwise "COUNT".
 		out = append(out, strings.Repeat(ProfileOf(r)+":", min(len(ProfileOf(r)), 1))+strconv.Itoa(a[r]))
 	}
-	if less := p.Annotations[AnnotationGPUs]; less != "" {
-		out = append(out, strings.ReplaceAll(less, " ", ""))
+	if fraction := p.Annotations[AnnotationGPUs]; fraction != "" {
+		out = append(out, strings.ReplaceAll(fraction, " ", ""))
 	}
 	return strings.Join(out, ",")
 }

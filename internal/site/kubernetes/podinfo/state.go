@@ -11,7 +11,7 @@ import (
 )
 
 // IsPinned reports whether a pod was ungated with a required node affinity.
-func IsPinned(p *corev1.Pod) bool { return p.Annotations[AnnotationNumbers] != "" }
+func IsPinned(p *corev1.Pod) bool { return p.Annotations[AnnotationGPUNumbers] != "" }
 
 func usesKubeScheduler(p *corev1.Pod) bool {
 	return p.Spec.SchedulerName == "" || p.Spec.SchedulerName == corev1.DefaultSchedulerName
@@ -27,7 +27,8 @@ func SchedulingFailure(p *corev1.Pod) corev1.PodCondition {
 	return corev1.PodCondition{}
 }
 
-// CannotBind reports whether an ungated pod has no node although it has been tried, or may never be tried.
+// CannotBind reports whether an ungated pod is unbound, and either was rejected by a scheduler or names a custom
+// scheduler, which may not exist.
 func CannotBind(p *corev1.Pod) bool {
 	return p.Spec.NodeName == "" && (!usesKubeScheduler(p) || SchedulingFailure(p).Type != "")
 }
@@ -47,10 +48,11 @@ func IsTerminal(p *corev1.Pod) bool {
 	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 }
 
-// MarkStaggered ends the terms in the name of a task whose gang is reserved before all its pods exist.
+// MarkStaggered appears in a task's work.Spec.Adopted name if its gang is staggered: some pods are created only once
+// others run, so GPUs are reserved before all pods exist.
 const MarkStaggered = ",staggered "
 
-// IsStaggered reports whether the name of an adopted task has that mark.
+// IsStaggered reports whether a work.Spec.Adopted name contains MarkStaggered.
 func IsStaggered(name string) bool { return strings.Contains(name, MarkStaggered) }
 
 // DeletedBefore reports whether the deletion of a pod was requested no later than a time. Kubernetes
@@ -80,8 +82,8 @@ func IsStartError(reason string) bool {
 	return slices.Contains([]string{"InvalidImageName", "ErrImageNeverPull", "ImagePullBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError"}, reason)
 }
 
-// BindTimeout is how long kube-scheduler may take to bind a pod. The engine gives up earlier, and
-// tries another node.
+// BindTimeout is how long kube-scheduler may take to bind a pod. gpupool's scheduler gives up earlier, and tries
+// another node.
 const BindTimeout = 35 * time.Second
 
 // IsStuck reports whether a pending pod will not start by just waiting.

@@ -15,11 +15,11 @@ import (
 // input is the standard input of a pod's program. It belongs to the pod's recorder and outlives
 // clients, because the runtime closes a container's input when the first attach stream ends.
 type input struct {
-	chunks chan []byte
-	sizes  chan work.Terminal
-	eof    event // no client sends more
-	broken event // the program receives no more
-	taken  atomic.Int64
+	chunks        chan []byte
+	sizes         chan work.Terminal
+	eof           event // a client has ended the input
+	broken        event // input can no longer reach the container
+	bytesAccepted atomic.Int64
 }
 
 func newInput() *input {
@@ -52,14 +52,14 @@ func (in *input) Write(b []byte) (int, error) {
 	case <-in.broken.c:
 		return 0, runner.ErrNotRunning
 	}
-	in.taken.Add(int64(len(b)))
+	in.bytesAccepted.Add(int64(len(b)))
 	return len(b), nil
 }
 
-// Taken implements runner.Input.
-func (in *input) Taken() (int64, bool) {
+// BytesWritten implements runner.Input.
+func (in *input) BytesWritten() (int64, bool) {
 	closed := in.eof.fired() || in.broken.fired() // It is read first, so that the count is then final.
-	return in.taken.Load(), closed
+	return in.bytesAccepted.Load(), closed
 }
 
 // End implements runner.Input.
@@ -68,7 +68,7 @@ func (in *input) End(context.Context) error {
 	return nil
 }
 
-// Close implements runner.Input: the program waits for more.
+// Close implements runner.Input. It leaves the container's stdin open for the next client.
 func (in *input) Close() error { return nil }
 
 // Input returns the standard input of a member, once it has started.
@@ -109,7 +109,7 @@ func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
 	return r, nil
 }
 
-// StreamsOf returns the input and terminal of a member. Only the first of a gang has them.
+// StreamsOf returns the stdin and terminal settings of a task's member. In a gang, only member 0 has them.
 func StreamsOf(s runner.Spec) work.Streams {
 	if s.ID.Member > 0 {
 		return work.Streams{}
@@ -117,7 +117,8 @@ func StreamsOf(s runner.Spec) work.Streams {
 	return s.Streams
 }
 
-// handshake is the stream on which the wrapper answers. It passes on what follows wrapper.LineStarting.
+// handshake is a writer that consumes the replies of the pod's startup script (package wrapper), and forwards the
+// output that follows wrapper.LineStarting.
 type handshake struct {
 	to       io.Writer
 	attached event
@@ -136,8 +137,8 @@ func (h *handshake) Write(b []byte) (int, error) {
 	}
 	h.pending = append(h.pending, b...)
 	for !h.started.fired() {
-		line, rest, whole := bytes.Cut(h.pending, []byte("\n"))
-		if !whole {
+		line, rest, complete := bytes.Cut(h.pending, []byte("\n"))
+		if !complete {
 			return len(b), nil
 		}
 		h.pending = rest

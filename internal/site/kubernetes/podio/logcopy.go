@@ -18,9 +18,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// When the attach stream is lost, as at a restart of the server, the recording goes on from the kubelet's
-// log. That has no offsets, and only its current file can be read. So the place to go on from is found
-// by comparing its lines with the recorded ones.
+// The server records a pod's output from an attach stream. If that stream is lost, as at a server restart, the
+// recording continues from the kubelet's log. The log has no offsets, and only its current file can be read, so the
+// resume position is found by comparing its lines with the recorded ones.
 
 // Notes for the user about output that the kubelet's log cannot restore.
 const (
@@ -33,18 +33,18 @@ const (
 // logRetries bounds the attempts to read the log of a pod that has ended.
 const logRetries = 5
 
-// lines describes output by the hashes of its finished lines. CRs and gpupool's own lines are left out,
+// lineHashes describes output by the hashes of its finished lines. CRs and gpupool's own lines are left out,
 // since the log and the recording differ in them.
-type lines struct {
+type lineHashes struct {
 	hashes     []uint64
-	unfinished [2][]byte // of standard output and standard error; the log has only the first
-	whole      bool      // it begins with the program's first line
+	unfinished [2][]byte // the partial last lines of stdout and stderr; the kubelet's log uses only index 0
+	fromStart  bool      // no lines are missing at the beginning
 }
 
 // maxUnfinished bounds the memory for one line. Longer ones are compared by their beginning.
 const maxUnfinished = 1 << 20
 
-func (l *lines) add(b []byte, stderr bool) {
+func (l *lineHashes) add(b []byte, stderr bool) {
 	line := &l.unfinished[0]
 	if stderr {
 		line = &l.unfinished[1]
@@ -64,13 +64,14 @@ func (l *lines) add(b []byte, stderr bool) {
 	}
 }
 
+// isHandshake reports whether a line was written by the pod's startup script (package wrapper).
 func isHandshake(line []byte) bool {
 	line = bytes.TrimSpace(line)
 	return string(line) == wrapper.LineAttached || string(line) == wrapper.LineStarting
 }
 
 // Write implements io.Writer, for a log.
-func (l *lines) Write(b []byte) (int, error) {
+func (l *lineHashes) Write(b []byte) (int, error) {
 	l.add(b, false)
 	return len(b), nil
 }
@@ -78,9 +79,9 @@ func (l *lines) Write(b []byte) (int, error) {
 // recentLines is how many of the last recorded lines are looked for in a rotated log.
 const recentLines = 1000
 
-// resumeIn returns how many lines of the log are recorded already, and whether that is certain.
-func (l *lines) resumeIn(log *lines) (skip int, certain bool) {
-	if l.whole && log.whole {
+// resumePosition returns how many lines of the log are recorded already, and whether that is certain.
+func (l *lineHashes) resumePosition(log *lineHashes) (skip int, certain bool) {
+	if l.fromStart && log.fromStart {
 		return len(l.hashes), true
 	}
 	recent := l.hashes[max(0, len(l.hashes)-recentLines):]
@@ -93,12 +94,13 @@ func (l *lines) resumeIn(log *lines) (skip int, certain bool) {
 	return 0, false
 }
 
-func occurrences(of, in []uint64) map[uint64]int {
+// occurrences counts how often each of targets occurs in hashes.
+func occurrences(targets, hashes []uint64) map[uint64]int {
 	counts := map[uint64]int{}
-	for _, hash := range of {
+	for _, hash := range targets {
 		counts[hash] = 0
 	}
-	for _, hash := range in {
+	for _, hash := range hashes {
 		if n, wanted := counts[hash]; wanted {
 			counts[hash] = n + 1
 		}
@@ -106,29 +108,29 @@ func occurrences(of, in []uint64) map[uint64]int {
 	return counts
 }
 
-// endsLike reports whether a recording has the last line of the log of an ended container. Runtimes
-// may finish the last line of each stream.
-func (l *lines) endsLike(log *lines) bool {
-	finished := 0
+// coversEndOf reports whether the recording contains the last line of an ended container's log. The container runtime
+// may have added a newline to the unfinished last line of each stream.
+func (l *lineHashes) coversEndOf(log *lineHashes) bool {
+	partialLines := 0
 	for _, line := range l.unfinished {
-		finished += min(len(line), 1)
+		partialLines += min(len(line), 1)
 	}
-	if l.whole && log.whole {
-		return len(log.hashes) <= len(l.hashes)+finished
+	if l.fromStart && log.fromStart {
+		return len(log.hashes) <= len(l.hashes)+partialLines
 	}
 	recent := l.hashes[max(0, len(l.hashes)-recentLines):]
-	return len(log.hashes) <= finished ||
-		slices.ContainsFunc(log.hashes[len(log.hashes)-1-finished:], func(hash uint64) bool { return slices.Contains(recent, hash) })
+	return len(log.hashes) <= partialLines ||
+		slices.ContainsFunc(log.hashes[len(log.hashes)-1-partialLines:], func(hash uint64) bool { return slices.Contains(recent, hash) })
 }
 
 // recordedLines reads the recording back.
-func (r *recorder) recordedLines(ctx context.Context) (*lines, error) {
-	in, err := r.all.archive.Logs(ctx, r.id, runner.LogOptions{})
+func (r *recorder) recordedLines(ctx context.Context) (*lineHashes, error) {
+	in, err := r.parent.archive.Logs(ctx, r.id, runner.LogOptions{})
 	if err != nil {
 		return nil, err
 	}
 	defer in.Close()
-	l, buf := &lines{whole: true}, make([]byte, 64<<10)
+	l, buf := &lineHashes{fromStart: true}, make([]byte, 64<<10)
 	for next := int64(0); ; {
 		n, err := in.Read(buf)
 		if errors.Is(err, io.EOF) {
@@ -139,34 +141,34 @@ func (r *recorder) recordedLines(ctx context.Context) (*lines, error) {
 			return nil, err
 		}
 		at, stderr := in.Last()
-		l.whole, next = l.whole && at == next, at+int64(n)
+		l.fromStart, next = l.fromStart && at == next, at+int64(n)
 		l.add(buf[:n], stderr)
 	}
 }
 
 // loggedLines reads the kubelet's current log file.
-func (r *recorder) loggedLines(ctx context.Context) (*lines, error) {
-	ctx, cancel := r.untilSilent(ctx)
+func (r *recorder) loggedLines(ctx context.Context) (*lineHashes, error) {
+	ctx, cancel := r.cancelWhenDrained(ctx)
 	defer cancel()
-	in, err := openLog(ctx, r.all.api, r.pod.Load(), &corev1.PodLogOptions{})
+	in, err := openLog(ctx, r.parent.api, r.pod.Load(), &corev1.PodLogOptions{})
 	if err != nil {
 		return nil, err
 	}
 	defer in.Close()
 	text := bufio.NewReader(in)
-	first, _ := text.Peek(len(wrapper.LineAttached)) // an error comes again
-	l := &lines{whole: isHandshake(first)}           // the wrapper's first answer shows that it was not rotated
+	first, _ := text.Peek(len(wrapper.LineAttached)) // io.Copy below reports read errors.
+	l := &lineHashes{fromStart: isHandshake(first)}  // A log that starts with the handshake was not rotated.
 	_, err = io.Copy(l, text)
 	return l, err
 }
 
-// copyLog records from the kubelet's log until the pod has ended. clean says that the attach stream
-// seemed to end with the container, so that the log is only checked.
-func (r *recorder) copyLog(ctx context.Context, clean bool) {
-	c := &logCopy{recorder: r, clean: clean, lastStream: time.Now(), exact: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fresh)}
+// copyLog records from the kubelet's log until the pod has ended. endedCleanly is true if the attach stream seemed to
+// end with the container. The log is then only checked for missing output.
+func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
+	c := &logCopy{recorder: r, endedCleanly: endedCleanly, streamEndedAt: time.Now(), needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fromStart)}
 	for failures := 0; ; {
 		ended := r.ended.fired()
-		err := c.pass(ctx, !ended)
+		err := c.copyOnce(ctx, !ended)
 		r.caughtUp.fire()
 		if ended && err != nil {
 			failures++
@@ -175,7 +177,7 @@ func (r *recorder) copyLog(ctx context.Context, clean bool) {
 		switch {
 		case ctx.Err() != nil || ended && err == nil:
 			return
-		case ended && (c.clean || !r.hasRun()):
+		case ended && (c.endedCleanly || !r.hasRun()):
 			return
 		case ended && (gone || failures >= logRetries):
 			r.note(noteNoLog)
@@ -184,8 +186,8 @@ func (r *recorder) copyLog(ctx context.Context, clean bool) {
 		case ended:
 			r.done.await(ctx, retryPause)
 		default:
-			r.ended.await(ctx, exitPatience)
-			c.clean = c.clean && (r.ended.fired() || time.Since(c.lastStream) < slowExit)
+			r.ended.await(ctx, exitReportWait)
+			c.endedCleanly = c.endedCleanly && (r.ended.fired() || time.Since(c.streamEndedAt) < maxExitReportWait)
 		}
 	}
 }
@@ -198,56 +200,57 @@ func (r *recorder) hasRun() bool {
 // logCopy is the state of copyLog.
 type logCopy struct {
 	*recorder
-	clean      bool      // the last stream seemed to end with the container
-	lastStream time.Time // when it ended
-	exact      bool      // the user has not been told yet that the output comes from the log
+	endedCleanly      bool      // the last stream seemed to end with the container
+	streamEndedAt     time.Time // of the last attach or log stream
+	needsDegradedNote bool      // the user has not been told yet that the output comes from the log
 }
 
-// pass finds where the recording ends in the log, and copies from there.
-func (c *logCopy) pass(ctx context.Context, follow bool) error {
+// copyOnce finds where the recording ends in the log, and copies from there.
+func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	log, err := c.loggedLines(ctx)
 	if err != nil {
 		return err
 	}
-	have, err := c.recordedLines(ctx)
-	if err != nil || c.clean && have.endsLike(log) {
+	recording, err := c.recordedLines(ctx)
+	if err != nil || c.endedCleanly && recording.coversEndOf(log) {
 		return err
 	}
-	c.clean = false
+	c.endedCleanly = false
 	empty := c.out.Offset() == 0
 	if empty && !wrapper.IsWrapped(c.pod.Load()) {
-		log.whole = c.fresh || len(log.hashes) < recentLines // a file is rotated at 10 MiB
+		log.fromStart = c.fromStart || len(log.hashes) < recentLines // The kubelet rotates at 10 MiB, so assume that a short log is complete.
 	}
-	skip, certain := have.resumeIn(log)
+	skip, certain := recording.resumePosition(log)
 	if empty && !certain && !c.resumed {
-		// A client may come back with an offset into another replica's recording, and must not skip anything of this one.
+		// After a failover, a client may resume at an offset into another server replica's recording. Start beyond any
+		// such offset, so that the client skips nothing.
 		c.out.StartAt(runner.UnknownOffset + time.Now().UnixMilli()<<12)
 	}
 	if !certain {
 		c.note(noteGap)
-		if !empty || c.resumed || c.greeted { // Otherwise only a client that has read another replica's recording lacks output.
+		if !empty || c.resumed || c.startSent { // Otherwise only a client that has read another replica's recording lacks output.
 			c.out.MarkGap()
 		}
-		have.unfinished = [2][]byte{}
+		recording.unfinished = [2][]byte{}
 	}
-	ctx, cancel := c.untilSilent(ctx)
+	ctx, cancel := c.cancelWhenDrained(ctx)
 	defer cancel()
-	in, err := openLog(ctx, c.all.api, c.pod.Load(), &corev1.PodLogOptions{Follow: follow})
+	in, err := openLog(ctx, c.parent.api, c.pod.Load(), &corev1.PodLogOptions{Follow: follow})
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	err = c.copyLines(bufio.NewReaderSize(in, maxUnfinished), log, skip, have.unfinished[0])
-	c.clean, c.lastStream = err == nil, time.Now()
+	err = c.copyLines(bufio.NewReaderSize(in, maxUnfinished), log, skip, recording.unfinished[0])
+	c.endedCleanly, c.streamEndedAt = err == nil, time.Now()
 	return err
 }
 
 var errRotated = errors.New("the log was rotated while it was compared")
 
-// copyLines records what follows the first skip lines of a log. begun is the recorded beginning of
-// the next line of standard output.
-func (c *logCopy) copyLines(in *bufio.Reader, expected *lines, skip int, begun []byte) error {
-	var seen lines
+// copyLines records what follows the first skip lines of a log. recordedPrefix is the part of the next stdout line that
+// is already recorded.
+func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, recordedPrefix []byte) error {
+	var seen lineHashes
 	out := c.stream(false)
 	for count := 0; ; {
 		if count >= len(expected.hashes) {
@@ -256,7 +259,7 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lines, skip int, begun [
 		line, err := in.ReadSlice('\n')
 		last := errors.Is(err, io.EOF)
 		if err != nil && !last && !errors.Is(err, bufio.ErrBufferFull) {
-			return err // an unfinished line comes again in the next pass
+			return err // The next copyOnce reads the unfinished line again.
 		}
 		recorded := count < skip
 		seen.add(line, false)
@@ -267,8 +270,8 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lines, skip int, begun [
 			count, seen.hashes = count+1, seen.hashes[:0]
 		}
 		if !recorded && !isHandshake(line) {
-			if rest, found := cutRecorded(line, begun); found {
-				line, begun = rest, nil
+			if rest, found := cutRecorded(line, recordedPrefix); found {
+				line, recordedPrefix = rest, nil
 			}
 			c.write(out, line)
 		}
@@ -282,16 +285,16 @@ func (c *logCopy) write(out io.Writer, line []byte) {
 	if len(line) == 0 {
 		return
 	}
-	if c.exact {
-		c.exact = false
+	if c.needsDegradedNote {
+		c.needsDegradedNote = false
 		c.note(noteDegraded)
 	}
 	_, _ = out.Write(line) // a recording never fails
 }
 
-// cutRecorded returns what follows begun in line. CRs do not count.
-func cutRecorded(line, begun []byte) (rest []byte, found bool) {
-	for _, b := range begun {
+// cutRecorded returns what follows prefix in line, ignoring carriage returns.
+func cutRecorded(line, prefix []byte) (rest []byte, found bool) {
+	for _, b := range prefix {
 		line = bytes.TrimLeft(line, "\r")
 		if len(line) == 0 || line[0] != b {
 			return nil, false

@@ -46,7 +46,7 @@ func TestRecordingResumes(t *testing.T) {
 		"pod deleted":             {stdout: "a\n", want: "a\n", note: noteNoLog},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+			a := kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 				if c.log == "" {
 					http.NotFound(w, r)
 				}
@@ -54,7 +54,7 @@ func TestRecordingResumes(t *testing.T) {
 			})
 			var wait sync.WaitGroup
 			rs := NewRecorders(a)
-			kubetest.Must(t, rs.StoreIn(t.Context(), &wait, t.TempDir()))
+			kubetest.Must(t, rs.EnableRecording(t.Context(), &wait, t.TempDir()))
 			id := runner.ID{Task: 1, Epoch: 1}
 			before, err := rs.archive.Record(id)
 			kubetest.Must(t, err)
@@ -93,8 +93,8 @@ func readRecording(ctx context.Context, t *testing.T, rs *Recorders, id runner.I
 // TestOtherReplicasOffset: a replica without the recording must not let a client skip what a rotated log still has.
 func TestOtherReplicasOffset(t *testing.T) {
 	var wait sync.WaitGroup
-	rs := NewRecorders(kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "y\nz\n") }))
-	kubetest.Must(t, rs.StoreIn(t.Context(), &wait, t.TempDir()))
+	rs := NewRecorders(kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "y\nz\n") }))
+	kubetest.Must(t, rs.EnableRecording(t.Context(), &wait, t.TempDir()))
 	id := runner.ID{Task: 1, Epoch: 1}
 	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
 	rs.lookup(id)
@@ -108,7 +108,7 @@ func TestOtherReplicasOffset(t *testing.T) {
 }
 
 func TestForbiddenLog(t *testing.T) {
-	a := kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
+	a := kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	_, err := kubeletLog(t.Context(), a, podOfTask(corev1.PodRunning, nil), runner.LogOptions{})
 	if err == nil || !strings.Contains(err.Error(), "kubectl -n research logs train -c task") {
 		t.Errorf("got %v; want the kubectl command", err)

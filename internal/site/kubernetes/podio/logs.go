@@ -21,30 +21,31 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Logs returns a member's output: that of gpupool's own pods from their recordings, and that of adopted pods from the
-// kubelet. why is the reason that the member has no container, if so.
-func (rs *Recorders) Logs(ctx context.Context, id runner.ID, why string, o runner.LogOptions) (runner.Log, error) {
-	pod, recorded, current := rs.lookup(id)
+// Logs returns the output of a task's member. Pods that gpupool created are served from the server's recording, and
+// other controllers' pods from the kubelet. startFailure is set if the container never started, and is then returned as
+// the output.
+func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string, o runner.LogOptions) (runner.Log, error) {
+	pod, recorded, caughtUp := rs.lookup(id)
 	switch {
-	case why != "" && (pod == nil || !wrapper.LacksShell(pod)):
-		return &log{in: io.NopCloser(strings.NewReader(wrapper.NotePrefix + why + "\n")), stderr: true}, nil
+	case startFailure != "" && (pod == nil || !wrapper.LacksShell(pod)):
+		return &logReader{in: io.NopCloser(strings.NewReader(wrapper.NotePrefix + startFailure + "\n")), stderr: true}, nil
 	case !recorded && pod == nil:
 		return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 	case !recorded:
 		return kubeletLog(ctx, rs.api, pod, o)
 	}
-	if current != nil && (!o.Follow || o.Tail > 0 || o.Last > 0) {
+	if caughtUp != nil && (!o.Follow || o.Tail > 0 || o.TailBytes > 0) {
 		select {
-		case <-current:
-		case <-time.After(outputPatience): // its node may be down
+		case <-caughtUp:
+		case <-time.After(logSyncTimeout): // The node may be down, so serve what is recorded.
 		case <-ctx.Done():
 		}
 	}
 	return rs.archive.Logs(ctx, id, o)
 }
 
-// mainContainer names the container that a task's logs and exec mean: kubectl's default if the pod
-// names one, else the first with GPUs.
+// mainContainer returns the container that logs and exec use: kubectl's default container if the pod names one, else
+// the first with GPUs.
 func mainContainer(p *corev1.Pod) string {
 	if name := p.Annotations["kubectl.kubernetes.io/default-container"]; name != "" {
 		return name
@@ -63,16 +64,17 @@ func openLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o *corev1.Po
 	return a.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource("log").VersionedParams(o, a.Parameters).Stream(ctx)
 }
 
-// kubeletLog reads what kubectl logs shows. That has no offsets, so they are counted from its start.
+// kubeletLog reads the log that kubectl logs shows. The API has no byte offsets, so they are counted from the start of
+// the log.
 func kubeletLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o runner.LogOptions) (runner.Log, error) {
 	from := o.From
-	if o.Tail > 0 || o.Last > 0 {
+	if o.Tail > 0 || o.TailBytes > 0 {
 		in, err := openLog(ctx, a, p, &corev1.PodLogOptions{})
 		if err != nil {
 			return nil, logError(p, err)
 		}
 		defer in.Close()
-		begin, err := tailOffset(in, o.Tail, o.Last)
+		begin, err := tailOffset(in, o.Tail, o.TailBytes)
 		if err != nil {
 			return nil, logError(p, err)
 		}
@@ -85,24 +87,24 @@ func kubeletLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o runner.
 	if _, err := io.CopyN(io.Discard, in, from); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.Join(logError(p, err), in.Close())
 	}
-	return &log{in: in, next: from}, nil
+	return &logReader{in: in, next: from}, nil
 }
 
 // logError says why the log of a pod cannot be read, and how the user can try it themselves.
 func logError(p *corev1.Pod, err error) error {
-	why := err.Error()
+	reason := err.Error()
 	switch kubeapi.StatusCode(err) {
 	case http.StatusNotFound, http.StatusBadRequest: // the pod is gone, or has not started
 		return fmt.Errorf("pod %s has no log: %w", p.Name, fs.ErrNotExist)
 	case http.StatusForbidden:
-		why = "the server lacks the permission"
+		reason = "the server lacks the permission"
 	}
-	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s", p.Name, why, p.Namespace, p.Name, mainContainer(p))
+	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s", p.Name, reason, p.Namespace, p.Name, mainContainer(p))
 }
 
 // tailOffset returns the offset of the last lines, or the last bytes, of a text. A count of 0 means
 // no limit.
-func tailOffset(in io.Reader, lines int, last int64) (int64, error) {
+func tailOffset(in io.Reader, maxLines int, maxBytes int64) (int64, error) {
 	var starts []int64 // of the last lines, the oldest first
 	var size int64
 	reader := bufio.NewReader(in)
@@ -114,33 +116,33 @@ func tailOffset(in io.Reader, lines int, last int64) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if previous == '\n' && lines > 0 {
-			starts = append(starts[max(len(starts)+1-lines, 0):], size)
+		if previous == '\n' && maxLines > 0 {
+			starts = append(starts[max(len(starts)+1-maxLines, 0):], size)
 		}
 		previous = b
 	}
-	offset := size - cmp.Or(max(last, 0), size)
+	offset := size - cmp.Or(max(maxBytes, 0), size)
 	if len(starts) > 0 {
 		offset = max(offset, starts[0])
 	}
 	return max(offset, 0), nil
 }
 
-// log is a runner.Log that reads from the kubelet.
-type log struct {
+// logReader is a runner.Log that reads from the kubelet.
+type logReader struct {
 	in       io.ReadCloser
-	at, next int64
+	at, next int64 // byte offsets of the last read and of the next one
 	stderr   bool
 }
 
-func (l *log) Read(b []byte) (int, error) {
+func (l *logReader) Read(b []byte) (int, error) {
 	n, err := l.in.Read(b)
 	l.at, l.next = l.next, l.next+int64(n)
 	return n, err
 }
 
 // Last implements runner.Log.
-func (l *log) Last() (at int64, stderr bool) { return l.at, l.stderr }
+func (l *logReader) Last() (at int64, stderr bool) { return l.at, l.stderr }
 
 // Close implements runner.Log.
-func (l *log) Close() error { return l.in.Close() }
+func (l *logReader) Close() error { return l.in.Close() }

@@ -35,7 +35,7 @@ func TestLogOfAdoptedPod(t *testing.T) {
 	rs := NewRecorders(api.Client)
 	rs.Observe(id, kubetest.MakePod("p").Adopted(0).Pod, false)
 	rs.Observe(id, kubetest.MakePod("replaced").Adopted(0).Pod, true)
-	for want, o := range map[string]runner.LogOptions{"two\nthree": {Tail: 2}, "ee": {Last: 2}, "wo\nthree": {From: 5}, "": {From: 99}} {
+	for want, o := range map[string]runner.LogOptions{"two\nthree": {Tail: 2}, "ee": {TailBytes: 2}, "wo\nthree": {From: 5}, "": {From: 99}} {
 		unittest.Equal(t, fmt.Sprintf("%+v", o), readLog(t, rs, "", o), want)
 	}
 	unittest.Equal(t, "without a container", readLog(t, rs, "no image", runner.LogOptions{}), "gpupool: no image\n")
@@ -80,7 +80,7 @@ func TestLogOfPodThatEndedUnobserved(t *testing.T) {
 func startRecorders(t *testing.T, api *kubeapi.Client) *Recorders {
 	var wg sync.WaitGroup
 	rs := NewRecorders(api)
-	kubetest.Must(t, rs.StoreIn(t.Context(), &wg, t.TempDir()))
+	kubetest.Must(t, rs.EnableRecording(t.Context(), &wg, t.TempDir()))
 	t.Cleanup(wg.Wait)
 	return rs
 }

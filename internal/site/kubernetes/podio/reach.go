@@ -25,18 +25,18 @@ import (
 	"k8s.io/streaming/pkg/httpstream"
 )
 
-// stream connects to a container by WebSocket, or by SPDY on older clusters.
-func stream(a *kubeapi.Client, p *corev1.Pod, subresource string, o runtime.Object) (remotecommand.Executor, error) {
+// newExecutor connects to a container by WebSocket, or by SPDY on older clusters.
+func newExecutor(a *kubeapi.Client, p *corev1.Pod, subresource string, o runtime.Object) (remotecommand.Executor, error) {
 	url := a.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource).VersionedParams(o, a.Parameters).URL()
-	first, err := remotecommand.NewWebSocketExecutor(a.Config, http.MethodGet, url.String())
+	webSocketExec, err := remotecommand.NewWebSocketExecutor(a.Config, http.MethodGet, url.String())
 	if err != nil {
 		return nil, err
 	}
-	second, err := remotecommand.NewSPDYExecutor(a.Config, http.MethodPost, url)
+	spdyExec, err := remotecommand.NewSPDYExecutor(a.Config, http.MethodPost, url)
 	if err != nil {
 		return nil, err
 	}
-	return remotecommand.NewFallbackExecutor(first, second, func(err error) bool { return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err) })
+	return remotecommand.NewFallbackExecutor(webSocketExec, spdyExec, func(err error) bool { return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err) })
 }
 
 // sizeQueue passes the size of a terminal to an exec or attach stream.
@@ -62,7 +62,8 @@ func (s sizeQueue) push(x work.Terminal) {
 	}
 }
 
-// WithPeers makes a command that runs beside a member see its gang's addresses, which the pod's environment lacks.
+// WithPeers wraps an exec command so that it gets the addresses of the pod's gang as environment variables, which the
+// pod's spec lacks.
 func (rs *Recorders) WithPeers(id runner.ID, pod *corev1.Pod, command []string) []string {
 	if peers, _ := rs.peers(id, wrapper.PeersNeeded(pod)); len(peers) > 0 {
 		return append([]string{wrapper.Shell, "-c", wrapper.StartCommands(peers) + `; exec "$@"`, "gpupool"}, command...)
@@ -73,16 +74,16 @@ func (rs *Recorders) WithPeers(id runner.ID, pod *corev1.Pod, command []string) 
 // Exec starts a program in a pod's container.
 func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec) (*runner.Session, error) {
 	tty := x.Terminal != work.Terminal{}
-	e, err := stream(a, pod, "exec", &corev1.PodExecOptions{Container: mainContainer(pod), Command: x.Command, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
+	e, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{Container: mainContainer(pod), Command: x.Command, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
 	if err != nil {
 		return nil, err
 	}
-	ctx, hangUp := context.WithCancel(ctx)
-	in, toIn := io.Pipe()
-	out, fromOut := io.Pipe()
-	o := remotecommand.StreamOptions{Stdin: in, Stdout: fromOut, Tty: tty}
-	s := &runner.Session{In: toIn, Out: out, Close: hangUp} // Without a terminal Resize is nil, which lets the caller end the input.
-	pipes := []io.Closer{fromOut, toIn}
+	ctx, cancel := context.WithCancel(ctx)
+	in, stdinWriter := io.Pipe()
+	out, stdoutWriter := io.Pipe()
+	o := remotecommand.StreamOptions{Stdin: in, Stdout: stdoutWriter, Tty: tty}
+	s := &runner.Session{In: stdinWriter, Out: out, Close: cancel} // Without a terminal Resize is nil, which lets the caller end the input.
+	pipes := []io.Closer{stdoutWriter, stdinWriter}
 	if tty {
 		queue := sizeQueue{make(chan work.Terminal, 16), ctx.Done()}
 		queue.push(x.Terminal)
@@ -92,19 +93,19 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 			return nil
 		}
 	} else {
-		stderr, fromErr := io.Pipe()
+		stderr, stderrWriter := io.Pipe()
 		s.Err = stderr
-		o.Stderr = fromErr
-		pipes = append(pipes, fromErr)
+		o.Stderr = stderrWriter
+		pipes = append(pipes, stderrWriter)
 	}
 	ended := make(chan error, 1)
 	go func() {
 		err := e.StreamWithContext(ctx, o)
-		hangUp()
+		cancel()
 		for _, pipe := range pipes {
 			pipe.Close() //nolint:errcheck // never fails
 		}
-		ended <- withKubectl(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
+		ended <- withKubectlHint(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
 	}()
 	s.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }
 	return s, nil
@@ -115,9 +116,9 @@ func forbidden(err error) bool {
 	return kubeapi.StatusCode(err) == http.StatusForbidden || err != nil && strings.Contains(err.Error(), " is forbidden: ")
 }
 
-// withKubectl replaces a refusal by the kubectl command that the user can run with their own permissions.
-// The server has none to enter the pods of other namespaces.
-func withKubectl(err error, p *corev1.Pod, command string) error {
+// withKubectlHint replaces an RBAC denial with an error that suggests the equivalent kubectl command. The server has no
+// permission to enter the pods of other namespaces, but the user may have.
+func withKubectlHint(err error, p *corev1.Pod, command string) error {
 	if !forbidden(err) {
 		return err
 	}
@@ -141,7 +142,7 @@ func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string
 	command := []string{"kill", "-s", strings.TrimPrefix(name, "SIG"), "1"}
 	if pod.Annotations[podinfo.AnnotationHome] != "" { // PID 1 is the node's init there.
 		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, command[2]}
-	} else if wrapper.IsWrapped(pod) { // all processes of the pod but its sandbox and this shell, since slim images have no kill program
+	} else if wrapper.IsWrapped(pod) { // Use the shell's builtin, as slim images lack kill. -1 means all processes but the sandbox and this shell.
 		command = []string{wrapper.Shell, "-c", `kill -s "$0" -1`, command[2]}
 	}
 	s, err := Exec(ctx, a, pod, runner.Exec{Command: command})
@@ -149,10 +150,10 @@ func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string
 		return err
 	}
 	defer s.Close()
-	go io.Copy(io.Discard, s.Out) //nolint:errcheck // kill prints nothing
-	why, _ := io.ReadAll(s.Err)   // Wait reports a broken stream
+	go io.Copy(io.Discard, s.Out)  //nolint:errcheck // kill prints nothing
+	stderr, _ := io.ReadAll(s.Err) // Wait reports a broken stream
 	if x, err := s.Wait(); err != nil || x.Code != 0 {
-		return errors.Join(fmt.Errorf("the container's kill ended with code %d: %s", x.Code, why), err)
+		return errors.Join(fmt.Errorf("the container's kill ended with code %d: %s", x.Code, stderr), err)
 	}
 	return nil
 }
@@ -169,7 +170,7 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 	url := a.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("portforward").URL()
 	conn, _, err := spdy.NewDialer(upgrader, &http.Client{Transport: transport}, http.MethodPost, url).Dial(protocolForward)
 	if err != nil {
-		return nil, withKubectl(err, pod, fmt.Sprintf("port-forward %s %d", pod.Name, port))
+		return nil, withKubectlHint(err, pod, fmt.Sprintf("port-forward %s %d", pod.Name, port))
 	}
 	h := http.Header{}
 	h.Set(corev1.PortHeader, strconv.Itoa(port))
@@ -181,27 +182,27 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 		h.Set(corev1.StreamType, corev1.StreamTypeData)
 		var data io.ReadWriteCloser
 		if data, err = conn.CreateStream(h); err == nil {
-			return &forwarded{ReadWriteCloser: data, conn: conn}, nil
+			return &forwardedConn{ReadWriteCloser: data, conn: conn}, nil
 		}
 	}
 	return nil, errors.Join(err, conn.Close())
 }
 
-// forwarded is a connection to a port of a pod.
-type forwarded struct {
+// forwardedConn is a connection to a port of a pod.
+type forwardedConn struct {
 	io.ReadWriteCloser
 	conn io.Closer
 }
 
 // CloseWrite half-closes the connection.
-func (f *forwarded) CloseWrite() error { return f.ReadWriteCloser.Close() }
+func (f *forwardedConn) CloseWrite() error { return f.ReadWriteCloser.Close() }
 
 // Close implements net.Conn.
-func (f *forwarded) Close() error { return f.conn.Close() }
+func (f *forwardedConn) Close() error { return f.conn.Close() }
 
 // LocalAddr implements net.Conn, as do the methods below. A stream has no addresses or deadlines.
-func (f *forwarded) LocalAddr() net.Addr              { return &net.TCPAddr{} }
-func (f *forwarded) RemoteAddr() net.Addr             { return &net.TCPAddr{} } // see LocalAddr
-func (f *forwarded) SetDeadline(time.Time) error      { return nil }            // see LocalAddr
-func (f *forwarded) SetReadDeadline(time.Time) error  { return nil }            // see LocalAddr
-func (f *forwarded) SetWriteDeadline(time.Time) error { return nil }            // see LocalAddr
+func (f *forwardedConn) LocalAddr() net.Addr              { return &net.TCPAddr{} }
+func (f *forwardedConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} } // see LocalAddr
+func (f *forwardedConn) SetDeadline(time.Time) error      { return nil }            // see LocalAddr
+func (f *forwardedConn) SetReadDeadline(time.Time) error  { return nil }            // see LocalAddr
+func (f *forwardedConn) SetWriteDeadline(time.Time) error { return nil }            // see LocalAddr

@@ -15,12 +15,12 @@ import (
 
 func TestStreamFallsBackToSPDY(t *testing.T) {
 	asked := make(chan string, 2)
-	a := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	a := kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		asked <- r.Header.Get("Upgrade")
 		http.Error(w, "not known here", http.StatusBadRequest)
 	})
 	pod := corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: "pod"}}
-	e, err := stream(a, &pod, "attach", &corev1.PodAttachOptions{Stdout: true})
+	e, err := newExecutor(a, &pod, "attach", &corev1.PodAttachOptions{Stdout: true})
 	kubetest.Must(t, err)
 	if err := e.StreamWithContext(t.Context(), remotecommand.StreamOptions{Stdout: io.Discard}); err == nil {
 		t.Error("it was reached")

@@ -22,32 +22,34 @@ import (
 
 const (
 	retryPause = time.Second
-	// attachPatience is how long a pod may wait for a server that cannot attach. It is then evicted,
-	// and its task runs without the wrapper.
-	attachPatience = 5 * time.Minute
-	// exitPatience is how long the API server usually takes, at most, to report the exit that ended a
-	// stream. Until slowExit, a stream that lacks nothing of the log is still taken to have ended that way.
-	exitPatience = 5 * time.Second
-	slowExit     = time.Minute
-	// outputPatience is how long a stream may stay open and silent after its container has ended.
-	outputPatience = 10 * time.Second
+	// attachTimeout is how long the server tries to attach to a pod. The pod is then evicted, and its task runs again
+	// without the wrapper: the startup script that delays the command until the server has attached.
+	attachTimeout = 5 * time.Minute
+	// exitReportWait is how long to wait, after a stream has ended, for the API server to report the container's exit.
+	// If the recording already has the whole log, the report may take up to maxExitReportWait before the stream counts
+	// as interrupted.
+	exitReportWait    = 5 * time.Second
+	maxExitReportWait = time.Minute
+	// logSyncTimeout is how long a stream may stay open and silent after its container has ended. It also bounds a
+	// reader's wait for the recording to catch up.
+	logSyncTimeout = 10 * time.Second
 )
 
 // recorder copies the output of one pod into the archive: from an attach stream that was there
 // before the command started, or else from the kubelet's log (logcopy.go).
 type recorder struct {
-	all     *Recorders
-	id      runner.ID
-	out     *tasklog.Recording
-	fresh   bool // the container had not started when this recorder did
-	resumed bool // an earlier run of the server began this recording
-	greeted bool // this recorder has told the wrapper to start the command
+	parent    *Recorders
+	id        runner.ID
+	out       *tasklog.Recording
+	fromStart bool // the container had not started when this recorder did
+	resumed   bool // an earlier run of the server began this recording
+	startSent bool // this recorder has told the wrapper to start the command
 
 	pod        atomic.Pointer[corev1.Pod]
 	running    event
 	ended      event
-	started    event // the command runs, so that input is the program's
-	caughtUp   event // what was written before this recorder began is recorded
+	started    event // the handshake is over, so stdin goes to the task's command
+	caughtUp   event // the output from before this recorder started has been recorded
 	done       event
 	input      *input
 	lastOutput atomic.Int64 // Unix nanoseconds
@@ -74,7 +76,7 @@ func (e event) fired() bool {
 	}
 }
 
-// await waits for the event, for at most a duration. It is false if ctx has ended.
+// await waits until the event fires or limit passes. It returns false only if ctx has ended.
 func (e event) await(ctx context.Context, limit time.Duration) bool {
 	select {
 	case <-e.c:
@@ -84,12 +86,12 @@ func (e event) await(ctx context.Context, limit time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-func newRecorder(all *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Recording, resumed bool) *recorder {
+func newRecorder(parent *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Recording, resumed bool) *recorder {
 	r := &recorder{
-		all: all, id: id, out: out, fresh: p.Status.Phase == corev1.PodPending && out.Offset() == 0, resumed: resumed,
+		parent: parent, id: id, out: out, fromStart: p.Status.Phase == corev1.PodPending && out.Offset() == 0, resumed: resumed,
 		running: newEvent(), ended: newEvent(), started: newEvent(), caughtUp: newEvent(), done: newEvent(), input: newInput(),
 	}
-	if r.fresh {
+	if r.fromStart {
 		r.caughtUp.fire()
 	}
 	r.update(p, hasEnded(p))
@@ -100,15 +102,15 @@ func (r *recorder) update(p *corev1.Pod, ended bool) {
 	r.pod.Store(p)
 	if ended {
 		r.ended.fire()
-		r.out.Pace(false) // What is still on its way fits into the recording.
+		r.out.Pace(false) // Stop throttling for slow readers: the remaining output fits into the recording.
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
 		r.running.fire()
 	}
 }
 
-// current is closed once the recording has all output up to now.
-func (r *recorder) current() <-chan struct{} {
+// upToDate returns a channel that is closed once the recording has all output so far.
+func (r *recorder) upToDate() <-chan struct{} {
 	if r.ended.fired() {
 		return r.done.c
 	}
@@ -116,16 +118,18 @@ func (r *recorder) current() <-chan struct{} {
 }
 
 // stream returns a writer into the recording.
-func (r *recorder) stream(stderr bool) io.Writer { return &recorded{r, r.out.Stream(stderr), stderr} }
+func (r *recorder) stream(stderr bool) io.Writer {
+	return &recordingWriter{r, r.out.Stream(stderr), stderr}
+}
 
-type recorded struct {
+type recordingWriter struct {
 	r      *recorder
 	to     io.Writer
 	stderr bool
 }
 
 // Write implements io.Writer.
-func (w *recorded) Write(b []byte) (int, error) {
+func (w *recordingWriter) Write(b []byte) (int, error) {
 	w.r.lastOutput.Store(time.Now().UnixNano())
 	if w.stderr && len(b) > 0 {
 		w.r.midLine.Store(b[len(b)-1] != '\n')
@@ -133,8 +137,8 @@ func (w *recorded) Write(b []byte) (int, error) {
 	return w.to.Write(b)
 }
 
-// note adds a line of gpupool's own to standard error. It overwrites an unfinished line, such as a
-// progress bar: to finish that would add a line that the kubelet's log does not have.
+// note adds a message from gpupool to the recorded stderr. It overwrites an unfinished line, such as a progress bar,
+// because ending that line would add a line that the kubelet's log does not have.
 func (r *recorder) note(text string) {
 	text = wrapper.NotePrefix + strings.ReplaceAll(text, "\n", " ")
 	if r.midLine.Load() {
@@ -156,53 +160,53 @@ func (r *recorder) run(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	pod, clean := r.pod.Load(), false
+	pod, endedCleanly := r.pod.Load(), false
 	attached := wrapper.IsWrapped(pod) && r.waitsForServer(ctx)
 	if attached {
-		clean = r.startCommand(ctx)
+		endedCleanly = r.startCommand(ctx)
 	}
 	r.started.fire()
-	k := pod.Spec.Containers[0]
+	container := pod.Spec.Containers[0]
 	switch {
 	case ctx.Err() != nil || r.explainFailedStart():
-	case k.TTY && (!r.ended.fired() || r.out.Offset() > 0):
-		r.followTerminal(ctx, attached, clean)
+	case container.TTY && (!r.ended.fired() || r.out.Offset() > 0):
+		r.followTerminal(ctx, attached, endedCleanly)
 	default:
-		if k.Stdin && (!wrapper.IsWrapped(pod) || !k.StdinOnce) {
-			attached, detach := context.WithCancel(ctx)
+		if container.Stdin && (!wrapper.IsWrapped(pod) || !container.StdinOnce) {
+			attachCtx, detach := context.WithCancel(ctx)
 			defer detach()
-			go r.attachInput(attached, k.StdinOnce)
-		} else { // the runtime has closed it with the first stream
+			go r.attachInput(attachCtx, container.StdinOnce)
+		} else { // The runtime closed stdin when the first attach stream ended.
 			r.input.broken.fire()
 		}
-		r.copyLog(ctx, clean)
+		r.copyLog(ctx, endedCleanly)
 	}
 	r.explainFailedStart()
 }
 
-// explainFailedStart records why the container could not be started, if that is so.
+// explainFailedStart reports whether the container failed to start, and records the reason if there is no other output.
 func (r *recorder) explainFailedStart() bool {
 	pod := r.pod.Load()
-	why := wrapper.StartFailure(pod)
+	reason := wrapper.StartFailure(pod)
 	switch {
-	case why == "" || !r.ended.fired():
+	case reason == "" || !r.ended.fired():
 		return false
 	case r.out.Offset() > 0:
 	case wrapper.LacksShell(pod):
 		r.note("the image has no " + wrapper.Shell + ", so the task is restarted without it: its output comes in whole lines, on one stream")
 	default:
-		r.note("the container could not be started: " + why)
+		r.note("the container could not be started: " + reason)
 	}
 	return true
 }
 
 // waitsForServer reports whether the wrapper has not started the command yet.
 func (r *recorder) waitsForServer(ctx context.Context) bool {
-	if r.fresh || r.out.Offset() > 0 {
-		return r.fresh
+	if r.fromStart || r.out.Offset() > 0 {
+		return r.fromStart
 	}
 	for !r.ended.fired() {
-		in, err := openLog(ctx, r.all.api, r.pod.Load(), &corev1.PodLogOptions{LimitBytes: new(int64(64 << 10))})
+		in, err := openLog(ctx, r.parent.api, r.pod.Load(), &corev1.PodLogOptions{LimitBytes: new(int64(64 << 10))})
 		if err == nil {
 			var text []byte
 			text, err = io.ReadAll(in)
@@ -218,29 +222,29 @@ func (r *recorder) waitsForServer(ctx context.Context) bool {
 	return false
 }
 
-// startCommand attaches, lets the wrapper start the command, and records until the stream ends. It
-// reports whether that ended without an error, as it does with the container.
-func (r *recorder) startCommand(ctx context.Context) (clean bool) {
+// startCommand attaches, lets the wrapper start the command, and records until the stream ends. It reports whether the
+// stream ended without an error, as it does when the container exits.
+func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 	r.caughtUp.fire()
 	size := wrapper.PeersNeeded(r.pod.Load())
-	peers, known := r.all.peers(r.id, size)
-	for ; !known; peers, known = r.all.peers(r.id, size) {
+	peers, known := r.parent.peers(r.id, size)
+	for ; !known; peers, known = r.parent.peers(r.id, size) {
 		if !r.ended.await(ctx, retryPause/10) || r.ended.fired() {
 			return true
 		}
 	}
 	for since := time.Now(); !r.ended.fired(); {
 		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
-		r.greeted = r.greeted || sent
+		r.startSent = r.startSent || sent
 		if sent && (r.started.fired() || !r.stillWaits(ctx)) {
-			return err == nil && r.ended.await(ctx, exitPatience)
+			return err == nil && r.ended.await(ctx, exitReportWait)
 		}
-		if pod := r.pod.Load(); err != nil && (forbidden(err) || time.Since(since) > attachPatience) {
-			r.all.stopWrapping(pod.Spec.Containers[0].Image)
+		if pod := r.pod.Load(); err != nil && (forbidden(err) || time.Since(since) > attachTimeout) {
+			r.parent.stopWrapping(pod.Spec.Containers[0].Image)
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
 			}
-			_ = r.all.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").SetHeader("Content-Type", "application/json").
+			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").SetHeader("Content-Type", "application/json").
 				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).Do(ctx).Error() // the next round tries again
 		}
 		if !r.ended.await(ctx, retryPause) {
@@ -250,42 +254,43 @@ func (r *recorder) startCommand(ctx context.Context) (clean bool) {
 	return true
 }
 
-// stillWaits is waitsForServer after a stream broke before the wrapper's last answer.
+// stillWaits checks whether the wrapper is still waiting, after a stream broke during the handshake.
 func (r *recorder) stillWaits(ctx context.Context) bool {
-	r.fresh = false
+	r.fromStart = false
 	return r.waitsForServer(ctx)
 }
 
-// attach records one attach stream. Unless start is empty, it is sent to the wrapper first, and sent
-// reports whether that was done.
-func (r *recorder) attach(ctx context.Context, start string) (sent bool, err error) {
+// attach records one attach stream. If startLine is not empty, it first performs the handshake with the wrapper. sent
+// reports whether startLine may have been delivered.
+func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err error) {
 	pod := r.pod.Load()
 	tty := pod.Spec.Containers[0].TTY
-	e, err := stream(r.all.api, pod, "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
+	e, err := newExecutor(r.parent.api, pod, "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
 	if err != nil {
 		return false, err
 	}
-	ctx, cancel := r.untilSilent(ctx)
+	ctx, cancel := r.cancelWhenDrained(ctx)
 	defer cancel()
 	stdin, toStdin := io.Pipe()
 	o := remotecommand.StreamOptions{Stdin: stdin, Stdout: r.stream(false), Tty: tty}
-	answers := &o.Stdout
+	handshakeStream := &o.Stdout
 	if tty {
 		o.TerminalSizeQueue = sizeQueue{r.input.sizes, ctx.Done()}
 	} else {
-		o.Stderr, answers = r.stream(true), &o.Stderr
+		o.Stderr, handshakeStream = r.stream(true), &o.Stderr
 	}
 	var h *handshake
-	if start != "" {
-		h = newHandshake(*answers)
-		*answers = h
+	if startLine != "" {
+		h = newHandshake(*handshakeStream)
+		*handshakeStream = h
 	}
-	// The runtime blocks a container's writes while an attach stream is not read.
+	// Throttle a foreground task to its reader's speed. This works because the runtime blocks a container's writes
+	// while its attach stream is not read.
 	r.out.Pace(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
 	defer r.out.Pace(false)
 	var wasSent atomic.Bool
 	go func() {
-		if h == nil || r.greet(ctx, h, toStdin, start, &wasSent) {
+		if h == nil || r.runHandshake(ctx, h, toStdin, startLine, &wasSent) {
 			r.input.forward(ctx, toStdin)
 		}
 	}()
@@ -300,15 +305,15 @@ func (r *recorder) attach(ctx context.Context, start string) (sent bool, err err
 // IsForeground reports whether a variable marks a pod whose submitter reads its output.
 func IsForeground(v corev1.EnvVar) bool { return v.Name+"="+v.Value == program.Foreground }
 
-// greet is the server's side of the handshake. It reports whether the command has started.
-func (r *recorder) greet(ctx context.Context, h *handshake, stdin io.Writer, start string, sent *atomic.Bool) bool {
+// runHandshake is the server's side of the handshake. It reports whether the command has started.
+func (r *recorder) runHandshake(ctx context.Context, h *handshake, stdin io.Writer, startLine string, sent *atomic.Bool) bool {
 	for !h.attached.fired() {
 		if _, err := io.WriteString(stdin, "\n"); err != nil || !h.attached.await(ctx, retryPause) {
 			return false
 		}
 	}
 	sent.Store(true)
-	if _, err := io.WriteString(stdin, start+"\n"); err != nil {
+	if _, err := io.WriteString(stdin, startLine+"\n"); err != nil {
 		return false
 	}
 	select {
@@ -322,9 +327,9 @@ func (r *recorder) greet(ctx context.Context, h *handshake, stdin io.Writer, sta
 
 // followTerminal records a terminal until its pod ends. The kubelet's log cannot fill its gaps, since
 // that lacks prompts.
-func (r *recorder) followTerminal(ctx context.Context, wasAttached, clean bool) {
+func (r *recorder) followTerminal(ctx context.Context, wasAttached, endedCleanly bool) {
 	r.caughtUp.fire()
-	if clean && r.ended.fired() {
+	if endedCleanly && r.ended.fired() {
 		return
 	}
 	if wasAttached || r.out.Offset() > 0 {
@@ -338,14 +343,15 @@ func (r *recorder) followTerminal(ctx context.Context, wasAttached, clean bool) 
 	}
 }
 
-// attachInput connects only the input of a pod. It reconnects, unless the runtime closes that input with the first stream.
-func (r *recorder) attachInput(ctx context.Context, once bool) {
+// attachInput attaches only to a pod's stdin. It reconnects, unless stdinOnce is set: the runtime then closes stdin
+// when the first stream ends.
+func (r *recorder) attachInput(ctx context.Context, stdinOnce bool) {
 	defer r.input.broken.fire()
-	for again := true; again; again = !once && r.done.await(ctx, retryPause) {
+	for again := true; again; again = !stdinOnce && r.done.await(ctx, retryPause) {
 		attempt, stop := context.WithCancel(ctx)
 		stdin, toStdin := io.Pipe()
 		go r.input.forward(attempt, toStdin)
-		if e, err := stream(r.all.api, r.pod.Load(), "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true}); err == nil {
+		if e, err := newExecutor(r.parent.api, r.pod.Load(), "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true}); err == nil {
 			_ = e.StreamWithContext(attempt, remotecommand.StreamOptions{Stdin: stdin}) // the client is told that input has ended
 		}
 		stop()
@@ -353,9 +359,9 @@ func (r *recorder) attachInput(ctx context.Context, once bool) {
 	}
 }
 
-// untilSilent returns a context that ends when the pod has ended and no output has come for a while.
+// cancelWhenDrained returns a context that ends when the pod has ended and no output has come for a while.
 // The streams of a dead node never end by themselves.
-func (r *recorder) untilSilent(ctx context.Context) (context.Context, context.CancelFunc) {
+func (r *recorder) cancelWhenDrained(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
@@ -365,7 +371,7 @@ func (r *recorder) untilSilent(ctx context.Context) (context.Context, context.Ca
 		}
 		for seen := int64(-1); seen != r.lastOutput.Load(); {
 			seen = r.lastOutput.Load()
-			if !r.done.await(ctx, outputPatience) {
+			if !r.done.await(ctx, logSyncTimeout) {
 				return
 			}
 		}

@@ -53,7 +53,7 @@ func acceptStreams(w http.ResponseWriter, r *http.Request) (streams map[string]h
 func TestRecorderStartsWrappedCommand(t *testing.T) {
 	for _, tty := range []bool{false, true} {
 		startLine := make(chan string, 1)
-		rs := startRecorders(t, kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+		rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 			if path.Base(r.URL.Path) == "log" {
 				return
 			}
@@ -94,13 +94,13 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 		unittest.Equal(t, "output", string(got), want)
 		rs.Observe(id, pod().Exited(0).Pod, false)
 		kubetest.Must(t, in.End(t.Context()))
-		rs.wait.Wait()
+		rs.wg.Wait()
 	}
 }
 
 func TestPodIsEvictedIfAttachIsForbidden(t *testing.T) {
 	evicted := newEvent()
-	rs := startRecorders(t, kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		switch path.Base(r.URL.Path) {
 		case "attach":
 			http.Error(w, `pods "p" is forbidden: no role`, http.StatusForbidden)
@@ -115,7 +115,7 @@ func TestPodIsEvictedIfAttachIsForbidden(t *testing.T) {
 }
 
 func TestSignalRunsKill(t *testing.T) {
-	api := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+	api := kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
 		if streams, end := acceptStreams(w, r); streams != nil {
 			defer end()
 			fmt.Fprint(streams["stderr"], r.URL.Query()["command"])

@@ -24,42 +24,42 @@ const archiveLimit = 256 << 20
 // AnnotationPort is the rendezvous port of a gang whose pods use their nodes' network.
 const AnnotationPort = "gpupool.dev/port"
 
-// Recorders tracks the pods of tasks, also ended ones, and records the output of those that gpupool
-// created. A running pod costs one connection through the API server.
+// Recorders tracks the pods of tasks, including ended pods, and records the output of those that gpupool created. A
+// running pod costs one connection through the API server.
 type Recorders struct {
-	api     *kubeapi.Client
-	archive *tasklog.Archive // nil: output is read from the kubelet only
-	life    context.Context  // of the cluster
-	wait    *sync.WaitGroup
+	api         *kubeapi.Client
+	archive     *tasklog.Archive // nil: output is read from the kubelet only
+	lifetimeCtx context.Context  // ends at shutdown
+	wg          *sync.WaitGroup
 
 	mu        sync.Mutex
 	pods      map[runner.ID]*corev1.Pod
 	active    map[runner.ID]*recorder
-	unwrapped map[string]bool   // images in which the wrapper has failed
-	ports     map[runner.ID]int // of live gangs in their nodes' network, by their member 0
+	unwrapped map[string]bool   // images in which the startup script (package wrapper) has failed
+	ports     map[runner.ID]int // rendezvous ports of live host-network gangs, by the ID of member 0
 }
 
-// NewRecorders returns a set that records nothing until StoreIn is called.
+// NewRecorders returns a set that records nothing until EnableRecording is called.
 func NewRecorders(a *kubeapi.Client) *Recorders {
 	return &Recorders{api: a, pods: map[runner.ID]*corev1.Pod{}, active: map[runner.ID]*recorder{}, unwrapped: map[string]bool{}, ports: map[runner.ID]int{}}
 }
 
-// StoreIn enables recording, unless dir is empty. It is called before the first pod is observed.
-func (rs *Recorders) StoreIn(life context.Context, wait *sync.WaitGroup, dir string) (err error) {
+// EnableRecording enables recording, unless dir is empty. It is called before the first pod is observed.
+func (rs *Recorders) EnableRecording(ctx context.Context, wg *sync.WaitGroup, dir string) (err error) {
 	if dir != "" {
-		rs.life, rs.wait = life, wait
+		rs.lifetimeCtx, rs.wg = ctx, wg
 		rs.archive, err = tasklog.OpenArchive(dir, archiveLimit)
 	}
 	return err
 }
 
-// Observe is told of every change to the pod of a task's member.
+// Observe records the latest state of a member's pod, and starts its recorder if needed.
 func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	ended := gone || hasEnded(p)
 	if old := rs.pods[id]; old != nil && old.UID != p.UID && ended {
-		return // an adopted pod that has been replaced
+		return // This is a late event for a pod that its controller has replaced.
 	}
 	rs.pods[id] = p
 	if gone {
@@ -71,8 +71,8 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 	if port, err := strconv.Atoi(p.Annotations[AnnotationPort]); err == nil {
 		rs.trackPort(id, port, ended)
 	}
-	if rs.active[id] == nil && rs.records(p) {
-		// The output of a pod that ended unseen is fetched when it is asked for.
+	if rs.active[id] == nil && rs.shouldRecord(p) {
+		// If the pod ended before recording began, lookup fetches its output on demand.
 		if exists, complete := rs.archive.Has(id); !complete && (exists || !ended) {
 			rs.start(id, p)
 		}
@@ -90,11 +90,11 @@ func hasEnded(p *corev1.Pod) bool {
 		})
 }
 
-func (rs *Recorders) records(p *corev1.Pod) bool {
+func (rs *Recorders) shouldRecord(p *corev1.Pod) bool {
 	return rs.archive != nil && p.Annotations[podinfo.AnnotationAdopted] == ""
 }
 
-// start starts the recorder of a pod. If the disk does not allow that, the next change tries again.
+// start starts the recorder of a pod. After a disk error, the next pod event tries again.
 // The caller holds the lock.
 func (rs *Recorders) start(id runner.ID, p *corev1.Pod) {
 	existed, _ := rs.archive.Has(id)
@@ -104,29 +104,29 @@ func (rs *Recorders) start(id runner.ID, p *corev1.Pod) {
 	}
 	r := newRecorder(rs, id, p, out, existed)
 	rs.active[id] = r
-	rs.wait.Go(func() {
-		r.run(rs.life)
+	rs.wg.Go(func() {
+		r.run(rs.lifetimeCtx)
 		rs.mu.Lock()
 		defer rs.mu.Unlock()
 		delete(rs.active, id)
-		out.Close(rs.life.Err() == nil)
+		out.Close(rs.lifetimeCtx.Err() == nil)
 	})
 }
 
 // lookup returns the pod of a member, which is nil if it is gone, and whether its output is recorded.
-// The channel is closed once the recording has all output up to now; it is nil if it has already.
-func (rs *Recorders) lookup(id runner.ID) (pod *corev1.Pod, recorded bool, current <-chan struct{}) {
+// caughtUp is closed once the recording has all output so far. It is nil if there is nothing to wait for.
+func (rs *Recorders) lookup(id runner.ID) (pod *corev1.Pod, recorded bool, caughtUp <-chan struct{}) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	pod = rs.pods[id]
 	if rs.archive == nil {
 		return pod, false, nil
 	}
-	if _, complete := rs.archive.Has(id); !complete && rs.active[id] == nil && pod != nil && rs.records(pod) {
+	if _, complete := rs.archive.Has(id); !complete && rs.active[id] == nil && pod != nil && rs.shouldRecord(pod) {
 		rs.start(id, pod)
 	}
 	if r := rs.active[id]; r != nil {
-		return pod, true, r.current()
+		return pod, true, r.upToDate()
 	}
 	recorded, _ = rs.archive.Has(id)
 	return pod, recorded, nil
@@ -145,7 +145,7 @@ func (rs *Recorders) stopWrapping(image string) {
 	rs.unwrapped[image] = true
 }
 
-// peers returns the addresses of the first n pods of a member's gang, or false while one has none.
+// peers returns the IP addresses of the first n pods of a member's gang. known is false until all of them have one.
 func (rs *Recorders) peers(id runner.ID, n int) (all []netip.Addr, known bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -163,7 +163,7 @@ func (rs *Recorders) peers(id runner.ID, n int) (all []netip.Addr, known bool) {
 	return all, true
 }
 
-// HostPort returns the rendezvous port of a gang in its nodes' network. No other gang in the cluster has it.
+// HostPort returns the rendezvous port of a gang that uses host networking. No other gang in the cluster has that port.
 func (rs *Recorders) HostPort(id runner.ID, installation string) (int, error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -176,7 +176,7 @@ func (rs *Recorders) HostPort(id runner.ID, installation string) (int, error) {
 	}
 	taken := map[int]bool{}
 	for gang, port := range rs.ports { // order: a set
-		if gang.Task == id.Task && gang.Epoch+1 < id.Epoch { // its pods may never have been created
+		if gang.Task == id.Task && gang.Epoch+1 < id.Epoch { // Drop the ports of old attempts, whose pods may never have been created.
 			delete(rs.ports, gang)
 		}
 		taken[port] = true

@@ -1,12 +1,13 @@
-// Package relay connects the server to a model worker's pod by the pod's IP address, so that tokens do not pass through
-// the API server. Engines listen on the pod's loopback only, and the relay admits only the servers of its installation.
+// Package relay connects the server to a model worker's pod by the pod's IP address, so that inference traffic does not
+// pass through the API server. Inference engines listen on the pod's loopback only, and the relay accepts only the
+// servers of its own gpupool installation.
 //
 // A connection begins with one line, "TOKEN PORT", and is answered with one line that is empty on
 // success. Port 0 is the worker's standard input. The pod knows only the token's hash, so reading
 // its spec gives no access. Each connection costs two goroutines in the worker.
 //
-// Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Pods outlive an upgrade
-// of the server, so the handshake must stay as it is. Those of 0.4.0 end with their server.
+// Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Pods outlive an upgrade of the
+// server, so the handshake must not change. Worker pods of release 0.4.0 are the exception: they end with their server.
 package relay
 
 import (
@@ -27,22 +28,22 @@ import (
 const (
 	// Port is where a relay listens. It is below the ports of engines.
 	Port = 60999
-	// Variable holds Hash of the token in a pod that has a relay.
-	Variable = "GPUPOOL_RELAY"
-	// Input stands for the worker's standard input in place of a port.
-	Input = 0
+	// TokenHashEnv is the environment variable that gives a pod the Hash of its token.
+	TokenHashEnv = "GPUPOOL_RELAY"
+	// StdinPort is the pseudo-port that selects the worker's standard input.
+	StdinPort = 0
 
 	handshakeWait = 10 * time.Second
 	maxLine       = 256
 )
 
-// Hash is what a pod is told of its token.
+// Hash returns the SHA-256 of an authentication token, in hex.
 func Hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
-// Serve relays connections until the listener is closed. The input outlasts servers: the newest connection feeds it, since
-// that of a dead leader may never end by itself.
+// Serve relays connections until the listener is closed. input, the worker's stdin, stays open across server restarts.
+// A new stdin connection replaces the previous one, because a dead leader's connection may never close by itself.
 func Serve(l net.Listener, hash string, input io.Writer) {
-	var feeding sync.Mutex
+	var inputMu sync.Mutex
 	var newest atomic.Pointer[net.Conn]
 	for {
 		conn, err := l.Accept()
@@ -55,17 +56,17 @@ func Serve(l net.Listener, hash string, input io.Writer) {
 		}
 		go func() {
 			defer conn.Close()
-			switch port, err := admit(conn, hash); {
+			switch port, err := authenticate(conn, hash); {
 			case err != nil:
 				fmt.Fprintln(conn, err)
-			case port != Input:
+			case port != StdinPort:
 				forward(conn, port)
 			default:
 				if old := newest.Swap(&conn); old != nil {
 					(*old).Close() //nolint:errcheck // it may have ended
 				}
-				feeding.Lock()
-				defer feeding.Unlock()
+				inputMu.Lock()
+				defer inputMu.Unlock()
 				fmt.Fprintln(conn)
 				io.Copy(input, conn) //nolint:errcheck // however it ends
 			}
@@ -73,7 +74,7 @@ func Serve(l net.Listener, hash string, input io.Writer) {
 	}
 }
 
-func admit(conn net.Conn, hash string) (port int, err error) {
+func authenticate(conn net.Conn, hash string) (port int, err error) {
 	line, err := readLine(conn)
 	token, text, _ := strings.Cut(line, " ")
 	if err != nil || subtle.ConstantTimeCompare([]byte(Hash(token)), []byte(hash)) != 1 {
@@ -82,7 +83,8 @@ func admit(conn net.Conn, hash string) (port int, err error) {
 	return strconv.Atoi(text)
 }
 
-// forward ends both directions when either ends, so that an engine notices a client that has left.
+// forward proxies conn to a loopback port. It closes both directions when either ends, so that an engine notices a
+// client's disconnect.
 func forward(conn net.Conn, port int) {
 	engine, err := net.DialTCP("tcp", nil, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 	if err != nil {
@@ -114,7 +116,7 @@ func Dial(ctx context.Context, address, token string, port int) (net.Conn, error
 	return conn, nil
 }
 
-// readLine reads byte by byte, because what follows the line is not its to take.
+// readLine reads one line byte by byte, so that it consumes none of the data after the handshake.
 func readLine(conn net.Conn) (string, error) {
 	if err := conn.SetReadDeadline(time.Now().Add(handshakeWait)); err != nil {
 		return "", err

@@ -29,7 +29,7 @@ func TestRelay(t *testing.T) {
 	}()
 	address, port := relay.Addr().String(), engine.Addr().(*net.TCPAddr).Port
 	for _, token := range []string{"", Hash("secret"), strings.Repeat("x", maxLine)} {
-		if _, err := Dial(t.Context(), address, token, Input); err == nil {
+		if _, err := Dial(t.Context(), address, token, StdinPort); err == nil {
 			t.Errorf("the token %q is admitted", token)
 		}
 	}
@@ -42,7 +42,7 @@ func TestRelay(t *testing.T) {
 	}
 	// The first server exits, the second hangs with its connection open, and the third takes over.
 	for _, server := range []string{"first", "second", "third"} {
-		conn, err := Dial(t.Context(), address, "secret", Input)
+		conn, err := Dial(t.Context(), address, "secret", StdinPort)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -31,8 +31,8 @@ import (
 // Prometheus would have to be found, renames their labels, and returns stale samples like fresh
 // ones.
 
-// By default an exporter samples every 30 s, and reports the utilisation at that moment. So the
-// maximum of several scrapes counts, which together span a minute.
+// By default an exporter samples every 30 s, and reports the instantaneous utilisation. gpupool therefore uses the
+// maximum of the last scrapeWindow scrapes, which span a minute.
 const (
 	scrapeInterval = 20 * time.Second
 	scrapeWindow   = 4
@@ -40,7 +40,7 @@ const (
 	maxScrapeAge   = 3 * scrapeInterval // after which the utilisation is unknown
 )
 
-// Exporters follows the dcgm-exporters of a cluster.
+// Exporters polls the dcgm-exporters of a cluster.
 type Exporters struct {
 	nodes *inventory.Inventory
 	pods  *members.Table
@@ -49,7 +49,7 @@ type Exporters struct {
 	byPod map[types.UID]*exporter
 }
 
-// New returns a set that follows none yet.
+// New returns an empty Exporters. Observe adds exporters to it.
 func New(nodes *inventory.Inventory, pods *members.Table) *Exporters {
 	return &Exporters{nodes: nodes, pods: pods, byPod: map[types.UID]*exporter{}}
 }
@@ -73,8 +73,8 @@ type scrape struct {
 // socket. Ordinary users cannot use hostPath, so they cannot pose as an exporter and make other
 // pods look idle.
 func IsExporter(p *corev1.Pod) bool {
-	sees := func(v corev1.Volume) bool { return v.HostPath != nil && path.Base(v.HostPath.Path) == "pod-resources" }
-	return slices.ContainsFunc(p.Spec.Volumes, sees) && slices.ContainsFunc(p.Spec.Containers, func(k corev1.Container) bool {
+	isPodResources := func(v corev1.Volume) bool { return v.HostPath != nil && path.Base(v.HostPath.Path) == "pod-resources" }
+	return slices.ContainsFunc(p.Spec.Volumes, isPodResources) && slices.ContainsFunc(p.Spec.Containers, func(k corev1.Container) bool {
 		name := k.Image[strings.LastIndex(k.Image, "/")+1:]
 		name, _, _ = strings.Cut(name, "@")
 		name, _, _ = strings.Cut(name, ":")
@@ -82,8 +82,8 @@ func IsExporter(p *corev1.Pod) bool {
 	})
 }
 
-// Slim is what is cached of an exporter's pod.
-func Slim(p *corev1.Pod) *corev1.Pod {
+// TrimPod returns a copy of an exporter's pod with only the fields that the informer needs to cache.
+func TrimPod(p *corev1.Pod) *corev1.Pod {
 	out := podinfo.Summary(p)
 	out.OwnerReferences = p.OwnerReferences
 	out.Spec.Volumes = p.Spec.Volumes
@@ -105,8 +105,8 @@ func metricsURL(p *corev1.Pod) string {
 	return "http://" + net.JoinHostPort(p.Status.PodIP, strconv.Itoa(int(port))) + "/metrics"
 }
 
-// Observe starts to poll an exporter while its pod runs, at most until life ends.
-func (e *Exporters) Observe(life context.Context, wait *sync.WaitGroup, p *corev1.Pod, gone bool) {
+// Observe starts polling an exporter when its pod runs. Polling stops when the pod or parent ends.
+func (e *Exporters) Observe(parent context.Context, wg *sync.WaitGroup, p *corev1.Pod, gone bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	runs := !gone && IsExporter(p) && p.Status.Phase == corev1.PodRunning && p.Status.PodIP != ""
@@ -116,10 +116,10 @@ func (e *Exporters) Observe(life context.Context, wait *sync.WaitGroup, p *corev
 		x.stop()
 		delete(e.byPod, p.UID)
 	case x == nil && runs:
-		ctx, leave := context.WithCancel(life)
-		x = &exporter{pod: p, stop: leave}
+		ctx, cancel := context.WithCancel(parent)
+		x = &exporter{pod: p, stop: cancel}
 		e.byPod[p.UID] = x
-		wait.Go(func() { e.poll(ctx, x) })
+		wg.Go(func() { e.poll(ctx, x) })
 	}
 }
 
@@ -132,41 +132,41 @@ func (e *Exporters) poll(ctx context.Context, x *exporter) {
 			return
 		case <-time.After(pause):
 		}
-		uses, err := dcgm.Read(ctx, &client, metricsURL(x.pod))
+		usages, err := dcgm.Read(ctx, &client, metricsURL(x.pod))
 		e.mu.Lock()
-		x.record(time.Now(), uses, err)
+		x.record(time.Now(), usages, err)
 		e.mu.Unlock()
 	}
 }
 
 // record adds a scrape, or notes its error.
-func (x *exporter) record(at time.Time, uses []dcgm.Usage, err error) {
+func (x *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
 	if x.err = err; err != nil {
 		return
 	}
-	l := scrape{at: at, pods: map[string][]dcgm.Usage{}}
-	for _, u := range uses {
-		l.pods[u.Pod] = append(l.pods[u.Pod], u)
+	latest := scrape{at: at, pods: map[string][]dcgm.Usage{}}
+	for _, u := range usages {
+		latest.pods[u.Pod] = append(latest.pods[u.Pod], u)
 	}
-	x.scrapes = append(x.scrapes[max(0, len(x.scrapes)-scrapeWindow+1):], l)
+	x.scrapes = append(x.scrapes[max(0, len(x.scrapes)-scrapeWindow+1):], latest)
 }
 
 // usageOf returns the recent utilisation of each of a pod's GPUs, or nil unless every scrape has
 // all of them and is from after the pod began.
-func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time) []dcgm.Usage {
-	if len(x.scrapes) < scrapeWindow || now.Sub(x.scrapes[scrapeWindow-1].at) > maxScrapeAge || x.scrapes[0].at.Before(began) {
+func (x *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) []dcgm.Usage {
+	if len(x.scrapes) < scrapeWindow || now.Sub(x.scrapes[scrapeWindow-1].at) > maxScrapeAge || x.scrapes[0].at.Before(startedAt) {
 		return nil
 	}
 	var out []dcgm.Usage
-	for _, l := range x.scrapes {
-		uses := l.pods[pod]
-		if len(uses) != gpus {
+	for _, s := range x.scrapes {
+		usages := s.pods[pod]
+		if len(usages) != gpus {
 			return nil
 		}
 		if out == nil {
-			out = slices.Clone(uses)
+			out = slices.Clone(usages)
 		}
-		for i, u := range uses {
+		for i, u := range usages {
 			out[i].MemMiB = u.MemMiB
 			if u.Compute < 0 || out[i].Compute < 0 {
 				out[i].Compute = -1
@@ -178,7 +178,7 @@ func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time)
 	return out
 }
 
-// byNode returns the exporter of each node. Of two, the one that was scraped last counts.
+// byNode returns the exporter of each node. If a node has several, the most recently scraped one is used.
 func (e *Exporters) byNode() map[string]*exporter {
 	out := map[string]*exporter{}
 	for _, x := range e.byPod { // order: the newest counts
@@ -202,25 +202,26 @@ func (x *exporter) lacksPodLabels() bool {
 	return n > 0 && len(x.scrapes[n-1].pods) == 1 && x.scrapes[n-1].pods[""] != nil
 }
 
-// Usage returns a sample for each assigned device. What no exporter reports is unknown, not idle.
+// Usage returns a sample for each assigned device. A device that no exporter reports gets -1 (unknown), so it is not
+// taken for idle.
 func (e *Exporters) Usage() (out []driver.Sample) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if len(e.byPod) == 0 {
 		return nil
 	}
-	on := e.byNode()
+	exporterByNode := e.byNode()
 	pods := e.pods.Started()
 	now := time.Now()
 	for o, p := range e.nodes.Assignments() { // order: the server sorts them
-		var uses []dcgm.Usage
-		if x, pod := on[p.Host], pods[o]; x != nil && pod != nil {
-			uses = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
+		var usages []dcgm.Usage
+		if x, pod := exporterByNode[p.Host], pods[o]; x != nil && pod != nil {
+			usages = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
 		}
 		for i, id := range p.GPUs {
 			s := driver.Sample{At: now, GPUID: inventory.GPUOf(id), Owner: o, Compute: -1, MemMiB: -1}
-			if uses != nil {
-				s.Compute, s.MemMiB = uses[i].Compute, uses[i].MemMiB
+			if usages != nil {
+				s.Compute, s.MemMiB = usages[i].Compute, usages[i].MemMiB
 			}
 			out = append(out, s)
 		}
@@ -233,15 +234,15 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 func (e *Exporters) Unmeasured() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	on, used := e.byNode(), e.busyNodes()
+	exporterByNode, busy := e.byNode(), e.busyNodes()
 	var missing, unreachable, unlabelled []string
 	for _, name := range e.nodes.ReadyGPUNodes() {
-		switch x := on[name]; {
+		switch x := exporterByNode[name]; {
 		case x == nil:
 			missing = append(missing, name)
 		case x.err != nil:
 			unreachable = append(unreachable, name)
-		case x.lacksPodLabels() && used[name]:
+		case x.lacksPodLabels() && busy[name]:
 			unlabelled = append(unlabelled, name)
 		}
 	}
@@ -250,10 +251,10 @@ func (e *Exporters) Unmeasured() string {
 		return "no dcgm-exporter runs on " + summarizeNodes(missing) +
 			"\nhelm upgrade -i dcgm-exporter dcgm-exporter --repo https://nvidia.github.io/dcgm-exporter/helm-charts --namespace nvidia --create-namespace --set serviceMonitor.enabled=false"
 	case len(unreachable) > 0:
-		x := on[unreachable[0]]
+		x := exporterByNode[unreachable[0]]
 		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", summarizeNodes(unreachable), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
 	case len(unlabelled) > 0:
-		p := on[unlabelled[0]].pod
+		p := exporterByNode[unlabelled[0]].pod
 		kind := "pod/" + p.Name
 		if o := metav1.GetControllerOf(p); o != nil {
 			kind = strings.ToLower(o.Kind) + "/" + o.Name

@@ -73,7 +73,7 @@ func TestNewestExporterOfNodeIsUsed(t *testing.T) {
 		nodes.UpdateResourceSlice(slice, false)
 		nodes.UpdateNode(n, false)
 		e := New(nodes, members.NewTable("", "", nodes, members.Callbacks{}))
-		e.pods.Observe(kubetest.MakePod("p").Member(0).Annotation(podinfo.AnnotationNumbers, "0").RunningOn("n").Pod, false)
+		e.pods.Observe(kubetest.MakePod("p").Member(0).Annotation(podinfo.AnnotationGPUNumbers, "0").RunningOn("n").Pod, false)
 		unittest.Equal(t, "without exporters", e.Usage(), nil)
 
 		pod := kubetest.MakePod("exporter").OwnedBy("apps/v1", "DaemonSet").BoundTo("n").Pod

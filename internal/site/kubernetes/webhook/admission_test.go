@@ -118,7 +118,7 @@ func (c *cluster) admit(manifest string) string {
 		Metadata struct{ Labels, Annotations object }
 		Spec     object
 	}
-	if code, err := c.admin.Ask(c.ctx, http.MethodPost, path+"?dryRun=All", in, &out); err != nil {
+	if code, err := c.admin.Request(c.ctx, http.MethodPost, path+"?dryRun=All", in, &out); err != nil {
 		return fmt.Sprint(code)
 	}
 	text, err := json.Marshal(out)
@@ -170,12 +170,12 @@ func (c *cluster) admitAll(all []input) map[string]string {
 
 // lead starts a replica with gpupool's own permissions, and makes it the leader.
 func (c *cluster) lead() *webhook.Server {
-	account, err := c.As(c.ctx, "gpupool", "gpupool")
+	account, err := c.ServiceAccountKubeconfig(c.ctx, "gpupool", "gpupool")
 	c.must(err)
 	s, err := kubernetes.StartWebhook(c.ctx, account, webhook.Options{Log: slog.New(slog.NewTextHandler(c.t.Output(), nil))})
 	c.must(err)
 	c.t.Cleanup(s.Close)
-	s.Lead(c.ctx)
+	s.BecomeLeader(c.ctx)
 	return s
 }
 
@@ -197,7 +197,7 @@ func startCluster(t *testing.T) (c *cluster, policy string) {
 	}
 	c.Plane, err = controlplane.StartWith(ctx, t.TempDir(), o)
 	if errors.Is(err, controlplane.ErrNotBuilt) {
-		hosttest.Optional(t, "a Kubernetes control plane, which make test-kubernetes installs")
+		hosttest.SkipOptional(t, "a Kubernetes control plane, which make test-kubernetes installs")
 	}
 	c.must(err)
 	t.Cleanup(c.Stop)

@@ -29,7 +29,8 @@ const (
 	AnnotationFree = "gpupool.dev/free"
 )
 
-// AnnotationAnySize marks a pod whose device admission has chosen by what was free.
+// AnnotationAnySize marks a fractional-GPU pod whose device size was chosen at admission from the sizes that were free.
+// gpupool may recreate the pod if another size becomes free.
 const AnnotationAnySize = "gpupool.dev/any-size"
 
 // operation is one step of a JSON patch (RFC 6902).
@@ -88,7 +89,7 @@ func (p *patch) forgetPlacement(pod *corev1.Pod) {
 	if pod.Annotations[podinfo.AnnotationAdopted] == "" {
 		return
 	}
-	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationNumbers} {
+	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
 		if _, has := pod.Annotations[key]; has {
 			p.remove("/metadata/annotations/" + escape(key))
 		}
@@ -177,7 +178,7 @@ func requests(c *corev1.Container, name string) bool {
 	return !count.IsZero()
 }
 
-// runsAnywhere reports whether a pod can use a free device on whichever node that is.
+// runsAnywhere reports whether a pod has no node or pool constraint, and so can use a free device on any node.
 func runsAnywhere(pod *corev1.Pod) bool {
 	return len(pod.Spec.NodeSelector) == 0 && podinfo.RequiredNodeAffinity(pod) == nil && pod.Annotations[podinfo.AnnotationPool] == ""
 }
@@ -187,27 +188,27 @@ func runsAnywhere(pod *corev1.Pod) bool {
 func DeviceFor(pod *corev1.Pod, published map[string]string) (device corev1.ResourceName, free bool) {
 	request := strings.ReplaceAll(pod.Annotations[podinfo.AnnotationGPUs], " ", "")
 	milli, memory := parseFraction(request)
-	var holding []corev1.ResourceName
+	var candidates []corev1.ResourceName
 	for instance := range strings.SplitSeq(published[AnnotationInstances], ",") {
 		var name string
-		var hasMilli, hasMiB int64
-		if _, err := fmt.Sscan(instance, &name, &hasMilli, &hasMiB); err != nil {
+		var profileMilli, profileMiB int64
+		if _, err := fmt.Sscan(instance, &name, &profileMilli, &profileMiB); err != nil {
 			continue
 		}
-		fits := (milli > 0 || memory.Sign() > 0) && hasMilli >= milli && memory.CmpInt64(hasMiB<<20) <= 0
+		fits := (milli > 0 || memory.Sign() > 0) && profileMilli >= milli && memory.CmpInt64(profileMiB<<20) <= 0
 		if fits || name == request {
-			holding = append(holding, podinfo.ResourceOf(name))
+			candidates = append(candidates, podinfo.ResourceOf(name))
 		}
 	}
-	if milli > 0 || holding == nil { // A free whole GPU may have less memory than an instance.
-		holding = append(holding, podinfo.ResourceGPU)
+	if milli > 0 || candidates == nil { // A free whole GPU may have less memory than an instance.
+		candidates = append(candidates, podinfo.ResourceGPU)
 	}
-	for _, r := range holding {
+	for _, r := range candidates {
 		if runsAnywhere(pod) && slices.Contains(strings.Split(published[AnnotationFree], ","), string(r)) {
 			return r, true
 		}
 	}
-	return holding[0], false
+	return candidates[0], false
 }
 
 var (

@@ -22,14 +22,14 @@ func TestLeaderRegistersOnlyWhatDiffers(t *testing.T) {
 	kubetest.Must(t, err)
 	s.Close()
 
-	s.Lead(t.Context())
+	s.BecomeLeader(t.Context())
 	unittest.Equal(t, "first registration", api.TakeWrites(), "POST secrets, PATCH zz-gpupool")
 	var patch []struct{ Value json.RawMessage }
 	kubetest.Must(t, json.Unmarshal([]byte(api.Body("PATCH zz-gpupool")), &patch))
 	api.Reply("GET zz-gpupool", fmt.Sprintf(`{"webhooks": [{"clientConfig": %s}]}`, patch[0].Value))
 	for name, secret := range map[string]any{"unchanged": api.Body("POST secrets"), "unreadable Secret": http.StatusServiceUnavailable} {
 		api.Reply("GET secrets/gpupool-webhook", secret)
-		s.Lead(t.Context())
+		s.BecomeLeader(t.Context())
 		unittest.Equal(t, name, api.TakeWrites(), "")
 	}
 }

@@ -132,9 +132,9 @@ func localAddress(ctx context.Context, host string) string {
 	return conn.LocalAddr().(*net.UDPAddr).IP.String()
 }
 
-// Lead points the API server at this replica. Replicas outside the cluster have no Service in
+// BecomeLeader points the API server at this replica. Replicas outside the cluster have no Service in
 // front of them, so only their leader receives reviews.
-func (s *Server) Lead(ctx context.Context) {
+func (s *Server) BecomeLeader(ctx context.Context) {
 	s.mu.Lock()
 	s.advertise = true
 	s.mu.Unlock()

@@ -7,8 +7,8 @@ type replicaSet struct {
 	Spec struct{ Replicas *int }
 }
 
-// Gang implements Kind. A rolling update creates each pod once the one before is ready, and so does an ordered
-// StatefulSet from the start.
+// Gang implements Kind. The gang is staggered, because a rolling update creates each pod only once the previous one is
+// ready. An ordered StatefulSet always does so.
 func (x *replicaSet) Gang(*corev1.Pod, Gang) Gang {
 	return Gang{Size: 1, Wanted: valueOr(x.Spec.Replicas, 1), Staggered: true}
 }

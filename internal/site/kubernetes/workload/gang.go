@@ -19,35 +19,35 @@ const Unknown = -1
 // AnnotationGang on a pod overrides the gang size that is derived from its owner.
 const AnnotationGang = "gpupool.dev/gang"
 
-// Gang is the GPU pods of a workload that start together.
+// Gang describes the GPU pods of a workload that must start together.
 type Gang struct {
 	Unit   string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
-	Name   string // unique within the unit; neither contains a space
+	Name   string // unique within the unit; Unit and Name contain no spaces
 	Size   int    // pods that start together; 0 for a Cohort
 	Wanted int    // pods that the owner wants now under this Name, or Unknown
 
-	Whole     bool // the workload cannot do without it, so preempting it suspends the workload
-	Elastic   bool // Size is a minimum, and further pods are scheduled one by one
-	Declared  bool // Size is from AnnotationGang, and further pods form further gangs
-	Staggered bool // some of its pods are created only once others run
-	Cohort    bool // its size is unknown, so pods that are created together form the gang
-	Guessed   bool // it is a plain Job, whose pods may just as well be independent
-	RunsOnce  bool // a pod that has succeeded still counts as one of Wanted
-	Partial   bool // its unit needs another gang at the same time
+	Essential        bool // the workload cannot run without this gang, so preemption suspends the workload
+	Elastic          bool // Size is a minimum, and further pods are scheduled one by one
+	Declared         bool // Size is from AnnotationGang, and further pods form further gangs
+	Staggered        bool // some of its pods are created only once others run
+	Cohort           bool // its size is unknown, so pods that are created together form the gang
+	MaybeIndependent bool // the owner is a plain Job, whose pods may not need each other
+	CountsSucceeded  bool // a pod that has succeeded still counts as one of Wanted
+	NeedsOtherGang   bool // another gang of the same Unit must run at the same time
 
 	Roles []Role // its pod templates, if the owner has several
-	Role  string // the pod's own
+	Role  string // the role of the pod for which this Gang was computed
 }
 
 // Role is one pod template of a workload.
 type Role struct {
 	Name        string
-	Min, Wanted int
+	Min, Wanted int // minimum and desired pod counts
 	Stage       int // roles of a later stage start once those of an earlier one have finished
 	Template    *corev1.PodTemplateSpec
 }
 
-func alone() Gang { return Gang{Size: 1, Wanted: Unknown} }
+func singlePodGang() Gang { return Gang{Size: 1, Wanted: Unknown} }
 
 // Pod returns a pod of the role with its requests filled in. The API server defaults requests to limits in pods,
 // but not in templates.
@@ -64,9 +64,10 @@ func (r Role) Pod() *corev1.Pod {
 	return p
 }
 
-// devices describes the GPUs of a role. The members of a task are alike, so roles can share a gang only if their kinds
-// are equal. The kind is "" for whole GPUs, of which there are count, and uses is false for a role without GPUs.
-func (r Role) devices() (kind string, count int64, uses bool) {
+// devices describes the GPUs of a role. kind identifies any MIG resources, claims or fraction, and is "" for whole
+// GPUs. count is the nvidia.com/gpu limit. All members of a gang share one request, so roles can form a gang only if
+// their kinds are equal.
+func (r Role) devices() (kind string, count int64, usesGPUs bool) {
 	limits := resource.AggregateContainerLimits(&corev1.Pod{Spec: r.Template.Spec}, resource.PodResourcesOptions{})
 	var parts []string
 	for name, q := range limits { // order: sorted below
@@ -92,34 +93,34 @@ func (r Role) devices() (kind string, count int64, uses bool) {
 	return strings.Join(parts, "+"), count, count > 0 || len(parts) > 0
 }
 
-// gangOf is the gang of the role mine: all roles of its stage that use the same kind of GPU. If its template has no
-// GPUs, a webhook has added them, and the role is a gang by itself.
-func gangOf(roles []Role, mine string) Gang {
-	i := slices.IndexFunc(roles, func(r Role) bool { return r.Name == mine })
+// gangOf returns the gang of podRole: all roles of the same stage that use the same kind of GPU. If podRole's template
+// has no GPUs, a webhook must have added them to the pod, and the role forms a gang by itself.
+func gangOf(roles []Role, podRole string) Gang {
+	i := slices.IndexFunc(roles, func(r Role) bool { return r.Name == podRole })
 	if i < 0 {
-		return alone()
+		return singlePodGang()
 	}
 	own := roles[i]
-	kind, _, ownUses := own.devices()
-	g := Gang{Name: kind, Role: mine, Whole: true}
-	if !ownUses {
-		g.Name = mine
+	kind, _, ownUsesGPUs := own.devices()
+	g := Gang{Name: kind, Role: podRole, Essential: true}
+	if !ownUsesGPUs {
+		g.Name = podRole
 	}
 	if own.Stage > 0 {
 		g.Unit = "stage" + strconv.Itoa(own.Stage)
 	}
 	for _, r := range roles {
-		switch k, _, uses := r.devices(); {
-		case r.Name == mine, r.Stage == own.Stage && r.Wanted > 0 && uses && ownUses && k == kind:
+		switch k, _, usesGPUs := r.devices(); {
+		case r.Name == podRole, r.Stage == own.Stage && r.Wanted > 0 && usesGPUs && ownUsesGPUs && k == kind:
 			g.Roles = append(g.Roles, r)
-		case r.Stage == own.Stage && r.Min > 0 && uses:
-			g.Partial = true
+		case r.Stage == own.Stage && r.Min > 0 && usesGPUs:
+			g.NeedsOtherGang = true
 		}
 	}
-	return g.counted()
+	return g.withRoleTotals()
 }
 
-func (g Gang) counted() Gang {
+func (g Gang) withRoleTotals() Gang {
 	g.Size, g.Wanted = 0, 0
 	for _, r := range g.Roles {
 		g.Size, g.Wanted = g.Size+r.Min, g.Wanted+r.Wanted
@@ -128,8 +129,8 @@ func (g Gang) counted() Gang {
 	return g
 }
 
-// Loose reports whether it is only a guess that its pods need each other.
-func (g Gang) Loose() bool { return g.Guessed || g.Cohort }
+// Loose reports whether the gang is only inferred, so that its pods may in fact be independent.
+func (g Gang) Loose() bool { return g.MaybeIndependent || g.Cohort }
 
 // Uneven reports whether its pods differ in their number of GPUs.
 func (g Gang) Uneven() bool {
@@ -142,23 +143,23 @@ func (g Gang) Split() Gang {
 	if i < 0 {
 		return g
 	}
-	_, own, _ := g.Roles[i].devices()
-	g.Roles = slices.DeleteFunc(slices.Clone(g.Roles), func(r Role) bool { _, n, _ := r.devices(); return n != own })
-	g.Name, g.Partial = g.Name+"x"+strconv.FormatInt(own, 10), true
-	return g.counted()
+	_, ownCount, _ := g.Roles[i].devices()
+	g.Roles = slices.DeleteFunc(slices.Clone(g.Roles), func(r Role) bool { _, n, _ := r.devices(); return n != ownCount })
+	g.Name, g.NeedsOtherGang = g.Name+"x"+strconv.FormatInt(ownCount, 10), true
+	return g.withRoleTotals()
 }
 
-// declared applies AnnotationGang.
-func (g Gang) declared(p *corev1.Pod) Gang {
+// withDeclaredSize applies AnnotationGang.
+func (g Gang) withDeclaredSize(p *corev1.Pod) Gang {
 	n, err := strconv.Atoi(p.Annotations[AnnotationGang])
 	if err == nil && n > 0 && n != g.Size {
 		g.Size = n
 		g.Declared = true
-		g.Whole = false
+		g.Essential = false
 		g.Elastic = false
 		g.Cohort = false
 	}
-	g.Guessed = g.Guessed && n <= 0
-	g.Staggered = g.Staggered && (g.Size > 1 || g.Partial)
+	g.MaybeIndependent = g.MaybeIndependent && n <= 0
+	g.Staggered = g.Staggered && (g.Size > 1 || g.NeedsOtherGang)
 	return g
 }

@@ -9,8 +9,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// LabelVisitor marks a Job that another cluster has sent here. That cluster suspends it, never this one.
-const LabelVisitor = "gpupool.dev/visitor"
+// LabelOrigin marks a Job that another cluster has dispatched here. Only the sending cluster may suspend or resume the
+// Job.
+const LabelOrigin = "gpupool.dev/visitor"
 
 // job is a batch/v1 Job. It is a gang if all its pods run at once.
 type job struct {
@@ -39,8 +40,9 @@ func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
 	}
 	completions := *x.Spec.Completions
 	if g.Wanted >= completions {
-		g.Size, g.Whole = max(1, completions), true
-		g.Guessed = g.Size > 1 && (x.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
+		g.Size, g.Essential = max(1, completions), true
+		// Only an Indexed Job with a subdomain, by which its pods find each other, is certain to be a gang.
+		g.MaybeIndependent = g.Size > 1 && (x.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
 	}
 	g.Wanted = max(0, min(g.Wanted, completions-x.Status.Succeeded-countIndexes(x.Status.FailedIndexes)))
 	return g
@@ -59,7 +61,7 @@ func countIndexes(list string) (n int) {
 
 // SuspendField implements Kind.
 func (x *job) SuspendField() []string {
-	if x.Metadata.Labels[LabelVisitor] != "" {
+	if x.Metadata.Labels[LabelOrigin] != "" {
 		return nil
 	}
 	return []string{"spec", "suspend"}

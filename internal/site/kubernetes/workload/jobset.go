@@ -36,15 +36,15 @@ type replicatedJob struct {
 }
 
 // Gang implements Kind.
-func (x *jobSet) Gang(p *corev1.Pod, below Gang) Gang {
-	mine := p.Labels[labelReplicatedJob]
+func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
+	podRole := p.Labels[labelReplicatedJob]
 	staggered := x.Spec.StartupPolicy.StartupPolicyOrder == "InOrder" || x.Metadata.Annotations[annotationExclusive] != ""
 	stages := map[string]int{}
 	var roles []Role
 	for i := range x.Spec.ReplicatedJobs {
 		j := &x.Spec.ReplicatedJobs[i]
 		r := Role{Name: j.Name, Template: &j.Template.Spec.Template}
-		for _, d := range j.DependsOn { // which can only name earlier ones
+		for _, d := range j.DependsOn { // DependsOn can only name earlier Jobs, so their stages are known.
 			if d.Status == "Complete" {
 				r.Stage = max(r.Stage, stages[d.Name]+1)
 			} else {
@@ -58,13 +58,13 @@ func (x *jobSet) Gang(p *corev1.Pod, below Gang) Gang {
 			r.Min = completions * valueOr(j.Replicas, 1)
 			r.Wanted = r.Min
 			roles = append(roles, r)
-		} else if j.Name == mine { // Its pods do not all run at once, so each Job is its own unit.
-			below.Unit = p.Labels["batch.kubernetes.io/job-name"]
-			return below
+		} else if j.Name == podRole { // Its pods do not all run at once, so each Job is its own unit.
+			childGang.Unit = p.Labels["batch.kubernetes.io/job-name"]
+			return childGang
 		}
 	}
-	g := gangOf(roles, mine)
-	g.Staggered, g.RunsOnce = staggered, true
+	g := gangOf(roles, podRole)
+	g.Staggered, g.CountsSucceeded = staggered, true
 	return g
 }
 
@@ -78,7 +78,7 @@ func (x *jobSet) State() State { return x.Status.Conditions.state(x.Spec.Suspend
 type trainJob struct{ unknown }
 
 // Gang implements Kind.
-func (*trainJob) Gang(_ *corev1.Pod, below Gang) Gang { return below }
+func (*trainJob) Gang(_ *corev1.Pod, childGang Gang) Gang { return childGang }
 
 // SuspendField implements Kind.
 func (*trainJob) SuspendField() []string { return []string{"spec", "suspend"} }

@@ -9,10 +9,10 @@ import (
 
 // kindInfo is a row of the table of known kinds.
 type kindInfo struct {
-	group, kind string
-	new         func() Kind
-	suspendable []string // the versions in which its objects are listed, if gpupool may suspend them
-	backsOff    bool     // see Workload.BacksOff
+	group, kind         string
+	new                 func() Kind
+	suspendableVersions []string // API versions to search for suspended objects; nil if gpupool never suspends the kind
+	backsOff            bool     // see Workload.BacksOff
 }
 
 // resource is the kind's name in API paths and RBAC rules.
@@ -58,14 +58,14 @@ func newKind(t metav1.TypeMeta) Kind {
 // SuspendableCollections are the API paths of all kinds that gpupool suspends, across namespaces.
 func SuspendableCollections() (paths []string) {
 	for _, k := range kinds() {
-		for _, version := range k.suspendable {
+		for _, version := range k.suspendableVersions {
 			paths = append(paths, "/apis/"+k.group+"/"+version+"/"+k.resource())
 		}
 	}
 	return paths
 }
 
-// SuspendFieldOf is the field that suspends objects of a kind, if any of them can be.
+// SuspendFieldOf returns the path of the field that suspends objects of a kind. The default is spec.suspend.
 func SuspendFieldOf(t metav1.TypeMeta) []string {
 	if k := newKind(t); k != nil && k.SuspendField() != nil {
 		return k.SuspendField()
@@ -73,7 +73,7 @@ func SuspendFieldOf(t metav1.TypeMeta) []string {
 	return []string{"spec", "suspend"}
 }
 
-// BacksOff reports whether its pods are created by Jobs, which wait for minutes between two tries.
+// BacksOff reports whether the workload's pods are created by Jobs, whose retry backoff can last minutes.
 func (w Workload) BacksOff() bool {
 	return slices.ContainsFunc(kinds(), func(k kindInfo) bool { return k.backsOff && k.resource() == w.resource() })
 }

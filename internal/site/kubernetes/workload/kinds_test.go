@@ -36,7 +36,7 @@ func TestRBACCoversKinds(t *testing.T) {
 	}
 	for _, k := range kinds() {
 		verbs := []string{"get"}
-		if k.suspendable != nil {
+		if k.suspendableVersions != nil {
 			verbs = append(verbs, "list", "patch")
 		}
 		for _, verb := range verbs {

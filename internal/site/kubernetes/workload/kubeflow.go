@@ -65,14 +65,15 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 // Gang implements Kind.
 func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := gangOf(x.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
-	all := 0
+	totalPods := 0
 	for _, r := range x.Spec.roles {
-		all += r.Wanted
+		totalPods += r.Wanted
 	}
-	// minAvailable counts pods without GPUs too, and those never wait.
-	spare := all - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, all)
-	g.Size = max(1, min(g.Size, g.Wanted-spare))
-	g.Elastic, g.RunsOnce = g.Size < g.Wanted, true
+	// minAvailable also counts pods without GPUs, which are never gated. So all pods that it makes optional are
+	// subtracted from the GPU gang.
+	optionalPods := totalPods - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
+	g.Size = max(1, min(g.Size, g.Wanted-optionalPods))
+	g.Elastic, g.CountsSucceeded = g.Size < g.Wanted, true
 	// An MPI launcher may be created only once the workers are ready.
 	g.Staggered = x.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })
 	return g

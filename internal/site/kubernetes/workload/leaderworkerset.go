@@ -24,22 +24,23 @@ type leaderWorkerSet struct {
 	}
 }
 
-// Gang implements Kind. The workers are created after their leader: once it exists, is scheduled or is ready.
-func (x *leaderWorkerSet) Gang(p *corev1.Pod, below Gang) Gang {
+// Gang implements Kind. The gang is staggered, because workers are created only once their leader exists, is scheduled
+// or is ready, depending on the configuration.
+func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	t := &x.Spec.LeaderWorkerTemplate
-	workers, mine := max(valueOr(t.Size, 1)-1, 0), "worker"
+	workers, podRole := max(valueOr(t.Size, 1)-1, 0), "worker"
 	if p.Labels[labelWorkerIndex] == "0" {
-		mine = "leader"
+		podRole = "leader"
 	}
 	g := gangOf([]Role{
 		{Name: "leader", Min: 1, Wanted: 1, Template: cmp.Or(t.LeaderTemplate, &t.WorkerTemplate)},
 		{Name: "worker", Min: workers, Wanted: workers, Template: &t.WorkerTemplate},
-	}, mine)
+	}, podRole)
 	g.Unit = "group" + p.Labels[labelGroupIndex]
-	g.Whole = false
+	g.Essential = false
 	g.Staggered = true
-	// below is the StatefulSet of the leaders, which has more replicas than the spec during a surge.
-	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), below.Wanted) {
+	// childGang comes from the leaders' StatefulSet, which has more replicas than the spec during a surge.
+	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), childGang.Wanted) {
 		g.Wanted = 0
 	}
 	return g

@@ -20,15 +20,15 @@ import (
 type Owners struct {
 	fetch func(ctx context.Context, path string) ([]byte, error)
 
-	mu        sync.Mutex
-	objects   map[string]*Object   // by namespace and UID, since a pod can name the owners of other namespaces
-	hung      map[string]time.Time // by API group and version: when a read last timed out
-	resources map[string]string    // the names of kinds in paths
+	mu          sync.Mutex
+	objects     map[string]*Object   // by namespace and UID, since a pod can name the owners of other namespaces
+	lastTimeout map[string]time.Time // by API group and version: when a read last timed out
+	resources   map[string]string    // plural resource names, by API version and kind
 }
 
 // NewOwners returns an empty cache. get reads a path of the API server as JSON.
 func NewOwners(get func(ctx context.Context, path string) ([]byte, error)) *Owners {
-	return &Owners{fetch: get, hung: map[string]time.Time{}, objects: map[string]*Object{}, resources: map[string]string{}}
+	return &Owners{fetch: get, lastTimeout: map[string]time.Time{}, objects: map[string]*Object{}, resources: map[string]string{}}
 }
 
 const (
@@ -38,28 +38,29 @@ const (
 	maxCached = 10_000
 )
 
-// The intake waits for each read. An API that hangs, as behind a broken conversion webhook, is left alone for a while.
+// A read blocks the queueing of all pods. So after a timeout, as with a broken conversion webhook, reads of that API
+// group fail immediately for timeoutCooldown.
 const (
-	readTimeout = 5 * time.Second
-	hungPause   = 15 * time.Second
+	readTimeout     = 5 * time.Second
+	timeoutCooldown = 15 * time.Second
 )
 
-func (c *Owners) get(ctx context.Context, at string) ([]byte, error) {
-	api, _, _ := strings.Cut(at, "/namespaces/")
+func (c *Owners) get(ctx context.Context, apiPath string) ([]byte, error) {
+	api, _, _ := strings.Cut(apiPath, "/namespaces/")
 	c.mu.Lock()
-	hung := c.hung[api]
+	lastTimeout := c.lastTimeout[api]
 	c.mu.Unlock()
-	if time.Since(hung) < hungPause {
+	if time.Since(lastTimeout) < timeoutCooldown {
 		return nil, context.DeadlineExceeded
 	}
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	text, err := c.fetch(ctx, at)
+	text, err := c.fetch(ctx, apiPath)
 	if time.Since(began) >= readTimeout && strings.Contains(api, ".") { // Groups without a dot are built in.
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.hung[api] = time.Now()
+		c.lastTimeout[api] = time.Now()
 	}
 	return text, err
 }
@@ -70,7 +71,7 @@ type Object struct {
 	Metadata metav1.ObjectMeta
 
 	kind      Kind
-	known     bool // its kind is in the table
+	known     bool // its kind is listed in kinds.go
 	forbidden bool
 	gone      bool
 	path      string
@@ -116,10 +117,11 @@ func (x *Object) ResumeField() []string {
 	return x.kind.SuspendField()
 }
 
-// Of follows a pod's controllers upwards. Cache entries older than since are refreshed.
-func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
-	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: alone()}
-	var top, definer *Object
+// WorkloadOf returns a pod's workload by following its controller references upwards. Cache entries older than since
+// are refreshed.
+func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
+	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: singlePodGang()}
+	var top, gangOwner *Object
 	for ref, depth := metav1.GetControllerOf(p), 0; ref != nil && depth < maxDepth; depth++ {
 		x, err := c.object(ctx, p.Namespace, ref, since)
 		if err != nil {
@@ -129,10 +131,10 @@ func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Worklo
 			w.noteController(x, ref)
 		}
 		if x.known || depth == 0 && !x.forbidden && !x.gone {
-			w.Gang, definer = x.kind.Gang(p, w.Gang), x
+			w.Gang, gangOwner = x.kind.Gang(p, w.Gang), x
 		}
 		w.Name = ref.Kind + "/" + ref.Name
-		if ref.Kind != "CronJob" { // each of its Jobs ends by itself
+		if ref.Kind != "CronJob" { // Each Job of a CronJob is a separate workload.
 			w.Path = x.path
 			w.UID = ref.UID
 			w.State = x.State()
@@ -141,12 +143,12 @@ func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Worklo
 		}
 		ref = metav1.GetControllerOfNoCopy(&x.Metadata)
 	}
-	if definer != nil && definer != top { // an unknown owner may have several, and would undo a suspension
-		w.Gang.Unit = definer.Metadata.Name + w.Gang.Unit
-		w.Gang.Guessed = false
+	if gangOwner != nil && gangOwner != top { // A top owner of unknown kind may have several such children, and would undo their suspension.
+		w.Gang.Unit = gangOwner.Metadata.Name + w.Gang.Unit
+		w.Gang.MaybeIndependent = false
 	}
-	w.Gang = w.Gang.declared(p)
-	if w.Gang.Whole && top != nil {
+	w.Gang = w.Gang.withDeclaredSize(p)
+	if w.Gang.Essential && top != nil {
 		w.SuspendField = top.kind.SuspendField()
 	}
 	return w, nil
@@ -189,11 +191,11 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 	if err != nil {
 		return nil, err
 	}
-	at := groupPath(ref.APIVersion) + "/namespaces/" + namespace + "/" + resource + "/" + ref.Name
-	if path.Clean(at) != at {
+	apiPath := groupPath(ref.APIVersion) + "/namespaces/" + namespace + "/" + resource + "/" + ref.Name
+	if path.Clean(apiPath) != apiPath {
 		return nil, apierrors.NewBadRequest(fmt.Sprintf("%s %s is not a valid owner of a pod", ref.Kind, ref.Name))
 	}
-	x, err := c.read(ctx, namespace, at, ref.UID)
+	x, err := c.read(ctx, namespace, apiPath, ref.UID)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read %s %s, the owner of a pod: %w", ref.Kind, ref.Name, err)
 	}
@@ -202,14 +204,14 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 
 // read fetches and caches an owner. A deleted one keeps its cached fields, so that its pods can still be traced to
 // the owners above it.
-func (c *Owners) read(ctx context.Context, namespace, at string, uid types.UID) (*Object, error) {
+func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.UID) (*Object, error) {
 	began := time.Now()
-	text, err := c.get(ctx, at)
-	if apierrors.IsForbidden(err) { // an API server that has just started has not loaded RBAC yet
+	text, err := c.get(ctx, apiPath)
+	if apierrors.IsForbidden(err) { // Rule out an API server that has just started and denies everything until RBAC is loaded.
 		if _, err := c.get(ctx, "/api/v1/nodes?limit=1"); err != nil {
 			return nil, err
 		}
-		text, err = c.get(ctx, at)
+		text, err = c.get(ctx, apiPath)
 	}
 	var x *Object
 	if err == nil {
@@ -224,7 +226,7 @@ func (c *Owners) read(ctx context.Context, namespace, at string, uid types.UID) 
 	case err != nil:
 		return nil, err
 	}
-	x.path, x.readAt = at, began
+	x.path, x.readAt = apiPath, began
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.objects) > maxCached {

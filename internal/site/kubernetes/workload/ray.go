@@ -30,13 +30,13 @@ func (x *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
 	roles := []Role{{Name: rayHeadGroup, Min: 1, Wanted: 1, Template: &x.Spec.HeadGroupSpec.Template}}
 	for i := range x.Spec.WorkerGroupSpecs {
 		w := &x.Spec.WorkerGroupSpecs[i]
-		hosts, most := valueOr(w.NumOfHosts, 1), valueOr(w.MaxReplicas, math.MaxInt32)
+		hosts, maxReplicas := valueOr(w.NumOfHosts, 1), valueOr(w.MaxReplicas, math.MaxInt32)
 		if w.Suspend {
-			most = 0
+			maxReplicas = 0
 		}
-		least := min(valueOr(w.MinReplicas, 0), most)
-		wanted := min(max(valueOr(w.Replicas, 0), least), most)
-		roles = append(roles, Role{Name: w.GroupName, Min: least * hosts, Wanted: wanted * hosts, Template: &w.Template})
+		minReplicas := min(valueOr(w.MinReplicas, 0), maxReplicas)
+		wanted := min(max(valueOr(w.Replicas, 0), minReplicas), maxReplicas)
+		roles = append(roles, Role{Name: w.GroupName, Min: minReplicas * hosts, Wanted: wanted * hosts, Template: &w.Template})
 	}
 	g := gangOf(roles, p.Labels[labelRayGroup])
 	g.Elastic = true
@@ -58,17 +58,17 @@ type rayJob struct {
 	Status struct{ JobDeploymentStatus string }
 }
 
-// Gang implements Kind. KubeRay submits the job once all replicas are ready, so without an autoscaler to remove
-// some, all of them are its minimum.
-func (x *rayJob) Gang(_ *corev1.Pod, below Gang) Gang {
-	if !x.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(below.Roles) > 0 {
-		for i := range below.Roles {
-			below.Roles[i].Min = below.Roles[i].Wanted
+// Gang implements Kind. KubeRay submits the job only once all replicas are ready. Without an autoscaler to remove
+// replicas, the gang must therefore include all of them.
+func (x *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
+	if !x.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(childGang.Roles) > 0 {
+		for i := range childGang.Roles {
+			childGang.Roles[i].Min = childGang.Roles[i].Wanted
 		}
-		below.Elastic = false
-		return below.counted()
+		childGang.Elastic = false
+		return childGang.withRoleTotals()
 	}
-	return below
+	return childGang
 }
 
 // SuspendField implements Kind. KubeRay rejects the suspension of a job that keeps its cluster (ValidateRayJobSpec).

@@ -18,8 +18,9 @@ import (
 
 // Kind is a controller's object, decoded from its JSON.
 type Kind interface {
-	// Gang returns the gang of one of its pods. below is the result of the next lower owner in the chain.
-	Gang(p *corev1.Pod, below Gang) Gang
+	// Gang returns the gang of one of its pods. childGang is the result of the next lower owner in the chain, such as a
+	// JobSet's Job.
+	Gang(p *corev1.Pod, childGang Gang) Gang
 	// SuspendField is the path of the boolean that suspends it, or nil if it cannot be suspended.
 	SuspendField() []string
 	// State says whether it still creates pods.
@@ -60,7 +61,8 @@ type Workload struct {
 	Unreadable string
 	// IgnoresDisruptions says that the pod's Job has the podFailurePolicy that gpupool adds.
 	IgnoresDisruptions bool
-	// Replaceable says that deleting the pod before it has started costs nothing but another pod.
+	// Replaceable is true if the pod can be evicted before it starts without a failure being counted; its controller
+	// just recreates it.
 	Replaceable bool
 }
 
@@ -75,16 +77,16 @@ func (w Workload) IsNotebook() bool {
 func (w Workload) resource() string { return path.Base(path.Dir(w.Path)) }
 
 // SuspendPatch is the merge patch that suspends or resumes an object, and notes whether gpupool will resume it.
-func SuspendPatch(field []string, on, resumes bool) []byte {
-	var note any
-	if resumes {
-		note = "true"
+func SuspendPatch(field []string, suspend, autoResume bool) []byte {
+	var annotation any
+	if autoResume {
+		annotation = "true"
 	}
-	var value any = on
+	var value any = suspend
 	for _, name := range slices.Backward(field[1:]) {
 		value = map[string]any{name: value}
 	}
-	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{AnnotationSuspended: note}}, field[0]: value}
+	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{AnnotationSuspended: annotation}}, field[0]: value}
 	text, _ := json.Marshal(patch) // maps of strings and booleans
 	return text
 }
@@ -111,7 +113,8 @@ func (all conditions) state(suspended bool) State {
 	return Active
 }
 
-// unknown is an object of a kind that is not in the table. Only the usual conventions are read.
+// unknown is an owner whose kind is not listed in kinds.go. Only the conventional spec.suspend and status.conditions
+// are read.
 type unknown struct {
 	Spec   struct{ Suspend bool }
 	Status struct{ Conditions conditions }
@@ -126,15 +129,15 @@ func (*unknown) SuspendField() []string { return nil }
 // State implements Kind.
 func (x *unknown) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
 
-// independent is an owner whose pods need nothing of each other.
+// independent is an owner whose pods do not depend on each other.
 type independent struct{ unknown }
 
 // Gang implements Kind.
-func (*independent) Gang(*corev1.Pod, Gang) Gang { return alone() }
+func (*independent) Gang(*corev1.Pod, Gang) Gang { return singlePodGang() }
 
-func valueOr(n *int, otherwise int) int {
+func valueOr(n *int, fallback int) int {
 	if n == nil {
-		return otherwise
+		return fallback
 	}
 	return max(*n, 0)
 }

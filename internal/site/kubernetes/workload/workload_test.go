@@ -70,7 +70,7 @@ func jobs(name string, n, parallelism, gpus int, more string) string {
 func describe(w Workload) string {
 	g := w.Gang
 	words := []string{fmt.Sprintf("%d of %d", g.Size, g.Wanted), g.Unit + g.Name}
-	for i, is := range []bool{g.Elastic, g.Declared, g.Staggered, g.Cohort, g.Partial, g.Uneven(), !w.RecreatesPods()} {
+	for i, is := range []bool{g.Elastic, g.Declared, g.Staggered, g.Cohort, g.NeedsOtherGang, g.Uneven(), !w.RecreatesPods()} {
 		if is {
 			words = append(words, []string{"elastic", "declared", "staggered", "cohort", "partial", "uneven", "unreadable"}[i])
 		}
@@ -124,7 +124,7 @@ func TestGangs(t *testing.T) {
 		"unreadable owner":       {[]owner{{"argoproj.io/v1alpha1", "Workflow", "403"}}, nil, "1 of -1 unreadable"},
 	} {
 		owners, p := cluster(x.chain, x.labels)
-		if w, err := owners.Of(t.Context(), p, time.Time{}); err != nil || describe(w) != x.want {
+		if w, err := owners.WorkloadOf(t.Context(), p, time.Time{}); err != nil || describe(w) != x.want {
 			t.Errorf("%s: got %q, %v; want %q", name, describe(w), err, x.want)
 		}
 	}
@@ -142,7 +142,7 @@ func TestStates(t *testing.T) {
 		{"kubeflow.org/v1", "Notebook", `"metadata": {"annotations": {"kubeflow-resource-stopped": "now"}}`}: Suspended,
 	} {
 		owners, p := cluster([]owner{x}, nil)
-		if w, err := owners.Of(t.Context(), p, time.Time{}); err != nil || w.State != want {
+		if w, err := owners.WorkloadOf(t.Context(), p, time.Time{}); err != nil || w.State != want {
 			t.Errorf("%v: got %v, %v; want %v", x, w.State, err, want)
 		}
 	}
@@ -152,7 +152,7 @@ func TestStates(t *testing.T) {
 func TestOwnersInCircle(t *testing.T) {
 	owners, p := cluster([]owner{{"batch/v1", "Job", ""}}, nil)
 	owners.objects["a/0"] = &Object{kind: &unknown{}, Metadata: p.ObjectMeta}
-	if _, err := owners.Of(t.Context(), p, time.Time{}); err != nil {
+	if _, err := owners.WorkloadOf(t.Context(), p, time.Time{}); err != nil {
 		t.Error(err)
 	}
 }
@@ -169,7 +169,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		x.State()
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Labels: map[string]string{labelReplicaType: "worker", labelRayGroup: rayHeadGroup}}}
-		if g := x.kind.Gang(p, alone()).Split(); g.Size < 1 && !g.Cohort {
+		if g := x.kind.Gang(p, singlePodGang()).Split(); g.Size < 1 && !g.Cohort {
 			t.Errorf("a gang of %d", g.Size)
 		}
 	})
@@ -178,7 +178,7 @@ func FuzzDecode(f *testing.F) {
 func TestJobSettings(t *testing.T) {
 	read := func(fields string) Workload {
 		owners, p := cluster([]owner{{"batch/v1", "Job", fields}}, nil)
-		w, err := owners.Of(t.Context(), p, time.Time{})
+		w, err := owners.WorkloadOf(t.Context(), p, time.Time{})
 		kubetest.Must(t, err)
 		return w
 	}
@@ -198,7 +198,7 @@ func TestOwnerLookup(t *testing.T) {
 	api, p := kubetest.NewStub(t), kubetest.MakePod("p").OwnedBy("example.com/v2", "Study").Pod
 	owners := NewOwners(api.GetJSON)
 	lookup := func(since time.Time) string {
-		w, err := owners.Of(t.Context(), p, since)
+		w, err := owners.WorkloadOf(t.Context(), p, since)
 		return fmt.Sprint(w.Path, w.Unreadable, err)
 	}
 	uncached := time.Now().Add(time.Hour)
@@ -222,7 +222,7 @@ func TestHungAPIIsSkipped(t *testing.T) {
 		})
 		start := time.Now()
 		for range 3 {
-			_, err := owners.Of(t.Context(), kubetest.MakePod("p").OwnedBy("example.com/v1", "Study").Pod, start)
+			_, err := owners.WorkloadOf(t.Context(), kubetest.MakePod("p").OwnedBy("example.com/v1", "Study").Pod, start)
 			unittest.Contains(t, "error", err, "deadline exceeded")
 		}
 		unittest.Equal(t, "time spent", time.Since(start), readTimeout)

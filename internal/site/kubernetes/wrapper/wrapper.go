@@ -13,8 +13,8 @@
 // The Go code runs in the server. The script runs in the task's container, as the user of its image,
 // or with kubernetes.shared_home as root, until gpupool's program on the node changes to the task's user.
 //
-// Pods outlive an upgrade of the server, and their logs keep the script's answers. The two lines and
-// the annotation must therefore stay as the first release with a wrapper has them, which is 0.3.0.
+// Pods outlive an upgrade of the server, and their logs keep the script's replies. LineAttached, LineStarting and
+// Annotation must therefore keep the values that they have had since release 0.3.0.
 package wrapper
 
 import (
@@ -48,34 +48,35 @@ const (
 
 // Wrap makes the container of a pod wait for the server.
 func Wrap(p *corev1.Pod, s runner.Spec) {
-	k := &p.Spec.Containers[0]
-	// Input ends if the server dies during the handshake. Only a command that needs neither input nor peers can start then.
-	withoutServer := "break"
-	if k.Stdin || len(s.Gang.Hosts) > 0 && !p.Spec.HostNetwork {
-		withoutServer = `{ echo "` + NotePrefix + `lost the server before the start" >&2; exit 125; }`
+	container := &p.Spec.Containers[0]
+	// The script reads EOF if the server dies during the handshake. The command can then start only if it needs neither
+	// stdin nor peer addresses.
+	onEOF := "break"
+	if container.Stdin || len(s.Gang.Hosts) > 0 && !p.Spec.HostNetwork {
+		onEOF = `{ echo "` + NotePrefix + `lost the server before the start" >&2; exit 125; }`
 	}
-	script := `while read -r gpupool_start || ` + withoutServer + `; [ -z "$gpupool_start" ]; do echo "` + LineAttached + `" >&2; done; ` +
+	script := `while read -r gpupool_start || ` + onEOF + `; [ -z "$gpupool_start" ]; do echo "` + LineAttached + `" >&2; done; ` +
 		`eval "$gpupool_start"; echo "` + LineStarting + `" >&2; exec "$@"`
 	switch {
-	case k.TTY:
+	case container.TTY:
 		script = fmt.Sprintf("stty cols %d rows %d 2>/dev/null; %s", s.Terminal.Cols, s.Terminal.Rows, script)
-	case !k.Stdin:
+	case !container.Stdin:
 		script += " </dev/null"
 	}
 	// Some shells do not pass on variables whose names they cannot use themselves, such as a.b.
-	var foreign []string
+	var nonShellVars []string
 	shellName := regexp.MustCompile(`^[A-Za-z_]\w*$`)
-	for _, v := range k.Env {
+	for _, v := range container.Env {
 		if !shellName.MatchString(v.Name) && v.ValueFrom == nil {
-			foreign = append(foreign, podinfo.EscapeVariables(v.Name)+"="+v.Value)
+			nonShellVars = append(nonShellVars, podinfo.EscapeVariables(v.Name)+"="+v.Value)
 		}
 	}
-	if len(foreign) > 0 {
-		k.Command = append(append([]string{"env", "--"}, foreign...), k.Command...)
+	if len(nonShellVars) > 0 {
+		container.Command = append(append([]string{"env", "--"}, nonShellVars...), container.Command...)
 	}
 	// Without StdinOnce, containerd drops the rest of one output stream as soon as the other has ended.
-	k.Stdin, k.StdinOnce = true, !k.TTY
-	k.Command, k.Args = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}, k.Command
+	container.Stdin, container.StdinOnce = true, !container.TTY
+	container.Command, container.Args = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}, container.Command
 	p.Annotations[Annotation] = "0"
 	if !p.Spec.HostPID {
 		// As process 1, the program would ignore every signal that it does not handle.
@@ -93,8 +94,8 @@ func PeersNeeded(p *corev1.Pod) int {
 	return n
 }
 
-// StartFailure is why the runtime could not start a pod's container, if so. containerd reports a
-// terminated container, and CRI-O a waiting one.
+// StartFailure returns why the runtime could not start a pod's container, or "". containerd reports a terminated
+// container, and CRI-O a waiting one.
 func StartFailure(p *corev1.Pod) string {
 	for _, s := range p.Status.ContainerStatuses {
 		if t := s.State.Terminated; t != nil && (t.Reason == "StartError" || t.Reason == "ContainerCannotRun") {
@@ -113,7 +114,8 @@ func LacksShell(p *corev1.Pod) bool {
 	return IsWrapped(p) && strings.Contains(StartFailure(p), Shell)
 }
 
-// StartCommands is the line that lets the wrapper go on. The user's own MASTER_ADDR wins.
+// StartCommands returns the shell line that ends the wrapper's wait and exports the gang's addresses. A MASTER_ADDR
+// that the user has set takes precedence.
 func StartCommands(peers []netip.Addr) string {
 	if len(peers) == 0 {
 		return ":"

@@ -58,7 +58,8 @@ type Hook struct {
 }
 
 // Write atomically replaces a file. Only this user may read it, because a variable may be a secret.
-// Unlike fsutil.WriteFile it does not sync: a spec means nothing after a reboot, and a start would wait.
+// Unlike fsutil.WriteFile it does not fsync: a spec need not survive a reboot, and syncing would delay the task's
+// start.
 func (s Spec) Write(path string) error {
 	b, err := json.Marshal(s)
 	if err != nil {

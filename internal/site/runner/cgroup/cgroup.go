@@ -1,5 +1,6 @@
-// Package cgroup creates and removes the cgroups (v2) that limit the CPU and memory of tasks. The
-// server prepares the parent group, and each shim creates its member's group in it.
+// Package cgroup creates and removes the cgroups (v2) that limit the CPU and memory of tasks. The server prepares the
+// parent group. Each member of a task has a supervisor process, the shim, which creates the member's group under that
+// parent.
 //
 // Both run this code as the server's user, who must be root or have a delegated cgroup from systemd.
 // make test-server runs it under real kernels and systemd.
@@ -32,8 +33,8 @@ const (
 	reservedPercent = 1
 )
 
-// DefaultParent creates the parent of the members' groups, or returns why there can be none.
-func DefaultParent() (path, why string) {
+// DefaultParent creates the parent of the members' groups. If it cannot, path is "" and reason explains why.
+func DefaultParent() (path, reason string) {
 	if runtime.GOOS != "linux" {
 		return "", "control groups need Linux"
 	}
@@ -51,7 +52,7 @@ const serverGroup = "server"
 
 // findParent uses the group that systemd has delegated to the service, or else a new one at the top,
 // which only root can create. self is the content of /proc/self/cgroup.
-func findParent(root, self string) (path, why string) {
+func findParent(root, self string) (path, reason string) {
 	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
 	if err != nil {
 		return "", "cgroup v2 is not mounted at " + root
@@ -139,7 +140,8 @@ type Group struct {
 	dir  *os.File
 }
 
-// Create makes a member's group and writes its limits, by file name. Those in optional may fail.
+// Create makes a member's group and writes its limits. Both maps go from a cgroup file name to its value. Errors in
+// writing the optional limits are ignored.
 func Create(path string, required, optional map[string]string) (*Group, error) {
 	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // This is the kernel's own mode.
 		return nil, err
@@ -214,8 +216,8 @@ func populated(path string) bool {
 	return proc.ReadCounters(filepath.Join(path, "cgroup.events"))["populated"] != 0
 }
 
-// Remove removes an empty group and those below it. The kernel releases the last process a moment
-// after that exits.
+// Remove removes an empty group and its subgroups. It retries for a second, because a group stays busy for a moment
+// after its last process exits.
 func Remove(path string) {
 	for range 100 {
 		if err := removeDirs(path); err == nil || errors.Is(err, os.ErrNotExist) {

@@ -44,18 +44,18 @@ type Program struct {
 // New returns a runner without programs.
 func New() *Runner { return &Runner{known: map[runner.ID]*Program{}} }
 
-// Break makes Status, Stop, Wait, Suspend and Resume fail with err. Pass nil to clear the fault.
-func (r *Runner) Break(err error) {
+// SetFault makes Status, Stop, Wait, Suspend and Resume fail with err. Pass nil to clear the fault.
+func (r *Runner) SetFault(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.fault = err
 }
 
-// Slow sets how long new programs stay in the starting state.
-func (r *Runner) Slow(t time.Duration) {
+// SetStartDelay sets how long new programs stay in the starting state.
+func (r *Runner) SetStartDelay(delay time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.startDelay = t
+	r.startDelay = delay
 }
 
 // Program returns a copy of a program's state, or the zero value if it was never started.

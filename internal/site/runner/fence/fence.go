@@ -36,7 +36,7 @@ func (g Group) Deny(devices []Device) error {
 	if !g.V1 {
 		return attachFilter(g.Dir, devices)
 	}
-	// Below a parent with an allowlist, a rule that is not on that list verbatim would have no effect.
+	// If the parent has an allowlist, a deny rule has no effect unless it matches an entry exactly.
 	if list, err := os.ReadFile(filepath.Join(g.Dir, "devices.list")); err != nil || strings.TrimSpace(string(list)) != "a *:* rwm" {
 		return errors.Join(fmt.Errorf("the parent of cgroup %s already restricts devices", g.Dir), err)
 	}
@@ -71,7 +71,7 @@ func (g Group) Probe() error {
 
 // OwnV1 returns this process's group in the v1 devices hierarchy, if the machine has that.
 func OwnV1() (g Group, ok bool) {
-	self, _ := os.ReadFile("/proc/self/cgroup") // none on other systems
+	self, _ := os.ReadFile("/proc/self/cgroup") // The file exists only on Linux.
 	for line := range strings.Lines(string(self)) {
 		if _, path, found := strings.Cut(strings.TrimSpace(line), ":devices:"); found {
 			return Group{filepath.Clean("/sys/fs/cgroup/devices" + path), true}, true

@@ -55,7 +55,7 @@ func TestOtherGPUs(t *testing.T) {
 	// Majors 60 and 61 are reserved for local use, and have no driver.
 	for name, d := range map[string]Device{"nvidiactl": {60, 255}, "nvidia2": {60, 2}, "nvidia-caps/nvidia-cap21": {61, 21}} {
 		if err := unix.Mknod(root+"/dev/"+name, unix.S_IFCHR, int(unix.Mkdev(d.Major, d.Minor))); err != nil {
-			hosttest.Optional(t, "device nodes cannot be made: "+err.Error())
+			hosttest.SkipOptional(t, "device nodes cannot be made: "+err.Error())
 		}
 	}
 	var want []Device

@@ -22,6 +22,7 @@ type instruction struct {
 // 1, is struct bpf_cgroup_dev_ctx: access<<16 | type, major and minor, of 32 bits each. It returns 1 to
 // allow.
 func filter(deny []Device) []instruction {
+	// The eBPF register numbers.
 	const result, request, kind, major, minor = 0, 1, 2, 3, 4
 	load := func(to uint8, offset int16) instruction {
 		return instruction{op: unix.BPF_LDX | unix.BPF_MEM | unix.BPF_W, registers: request<<4 | to, offset: offset}
@@ -36,7 +37,7 @@ func filter(deny []Device) []instruction {
 
 	program := []instruction{
 		load(kind, 0), {op: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, registers: kind, value: 0xffff},
-		skipUnless(kind, unix.BPF_DEVCG_DEV_CHAR, int16(6*len(deny))),
+		skipUnless(kind, unix.BPF_DEVCG_DEV_CHAR, int16(6*len(deny))), // Each rule below has 6 instructions.
 	}
 	for _, d := range deny {
 		// Reloading the registers for each rule keeps the verifier from tracking the values that earlier rules

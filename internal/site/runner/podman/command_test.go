@@ -95,7 +95,7 @@ func TestForbiddenOptions(t *testing.T) {
 
 func TestCDISpec(t *testing.T) {
 	r := newTestRunner(t, Options{Image: "base", Root: "/host", Toolkit: file(t, generated)})
-	edits := launch(t, r, runner.Spec{Nodes: []string{"/dev/nvidia1"}, MPS: &driver.MPS{Shm: "/mps"}}).Devices.Devices[0].Edits
+	edits := launch(t, r, runner.Spec{DeviceNodes: []string{"/dev/nvidia1"}, MPS: &driver.MPS{Shm: "/mps"}}).Devices.Devices[0].Edits
 	if !slices.Equal(edits.Nodes, []cdi.Node{{Path: "/dev/nvidia1", Host: "/host/dev/nvidia1"}}) || len(edits.Mounts) != 2 || edits.Mounts[1].Host != "/mps" {
 		t.Errorf("got %+v, want one device node, the toolkit's mount and the MPS daemon's", edits)
 	}

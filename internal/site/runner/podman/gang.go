@@ -32,8 +32,8 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.C
 	if c.Refused != "" || !inPod(s) {
 		return r.StartIn(ctx, s, c)
 	}
-	r.pods.Lock()
-	defer r.pods.Unlock()
+	r.podsMu.Lock()
+	defer r.podsMu.Unlock()
 	err := r.createPod(ctx, s)
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -45,10 +45,10 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.C
 }
 
 func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
-	if err := os.MkdirAll(r.podRecords, 0o700); err != nil {
+	if err := os.MkdirAll(r.podRecordDir, 0o700); err != nil {
 		return err
 	}
-	record, err := r.lockRecord(ctx, fmt.Sprintf(recordName, s.ID.Task, s.ID.Epoch, len(s.Gang.Hosts)))
+	record, err := r.lockRecord(ctx, fmt.Sprintf(recordNameFormat, s.ID.Task, s.ID.Epoch, len(s.Gang.Hosts)))
 	if err != nil {
 		return err
 	}
@@ -60,19 +60,20 @@ func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
 			return err
 		}
 	}
-	// podman run would start it too, but below the shim of a member, which would then wait for its end.
+	// Start the infra container now. Otherwise podman run would start it under a member's shim (supervisor process),
+	// which would then wait for it to exit.
 	return r.run(ctx, nil, "start", name+"-infra")
 }
 
-// recordName names the empty file that records a pod by its task, epoch and number of members. The file
+// recordNameFormat names the empty file that records a pod by its task, epoch and number of members. The file
 // exists before the pod does, so that a server which crashes in between does not leak it.
-const recordName = "%d.%d.%d"
+const recordNameFormat = "%d.%d.%d"
 
-// lockRecord creates and locks the record of a pod. podman inherits the lock while it creates or removes
-// the pod, because it outlives a server that crashes.
+// lockRecord creates and locks the record of a pod. A podman command that creates or removes the pod inherits the lock,
+// because the command keeps running if the server crashes.
 func (r *Runner) lockRecord(ctx context.Context, name string) (*os.File, error) {
 	for {
-		f, err := fsutil.Lock(filepath.Join(r.podRecords, name), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+		f, err := fsutil.Lock(filepath.Join(r.podRecordDir, name), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) || ctx.Err() != nil {
 			return f, err
 		}
@@ -83,13 +84,13 @@ func (r *Runner) lockRecord(ctx context.Context, name string) (*os.File, error) 
 // removeUnusedPods removes the pods in which no member is starting or running. A pod that cannot be
 // removed holds no GPU, and is tried again the next time.
 func (r *Runner) removeUnusedPods(ctx context.Context) {
-	r.pods.Lock()
-	defer r.pods.Unlock()
-	records, _ := os.ReadDir(r.podRecords) // it is missing until the first gang
+	r.podsMu.Lock()
+	defer r.podsMu.Unlock()
+	records, _ := os.ReadDir(r.podRecordDir) // it is missing until the first gang
 	for _, e := range records {
 		var id runner.ID
 		var members int
-		if _, err := fmt.Sscanf(e.Name(), recordName, &id.Task, &id.Epoch, &members); err != nil || r.anyRuns(id, members) {
+		if _, err := fmt.Sscanf(e.Name(), recordNameFormat, &id.Task, &id.Epoch, &members); err != nil || r.anyMemberRunning(id, members) {
 			continue
 		}
 		record, err := r.lockRecord(ctx, e.Name())
@@ -103,7 +104,7 @@ func (r *Runner) removeUnusedPods(ctx context.Context) {
 	}
 }
 
-func (r *Runner) anyRuns(gang runner.ID, members int) bool {
+func (r *Runner) anyMemberRunning(gang runner.ID, members int) bool {
 	for gang.Member = range members {
 		if st, err := r.Status(gang); err != nil || st.State != runner.Exited {
 			return true

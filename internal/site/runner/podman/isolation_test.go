@@ -153,7 +153,7 @@ func TestDevices(t *testing.T) {
 		}
 	}
 	s := p.spec("exec 2>&1; cd " + dev + "; ls; head -c 3 gpu0 | busybox wc -c; mknod /tmp/x c 1 5 && echo made; head -c 3 " + p.path("volumes/gpu1") + " && echo opened; true")
-	s.Nodes = []string{filepath.Join(dev, "gpu0")}
+	s.DeviceNodes = []string{filepath.Join(dev, "gpu0")}
 	s.Volumes = []work.Volume{{Source: p.path("volumes"), Target: p.path("volumes")}}
 	x, got := p.run(t, s)
 	lines := strings.Split(got, "\n")
@@ -200,7 +200,7 @@ containerEdits:
 		t.Errorf("without a slice it printed %q", got)
 	}
 	s = p.spec(script)
-	s.Nodes, s.Devices = []string{"/dev/zero"}, []string{"MIG-1"}
+	s.DeviceNodes, s.Devices = []string{"/dev/zero"}, []string{"MIG-1"}
 	if x, got := p.run(t, s); x.Code != 0 || !strings.HasPrefix(got, "yes MIG-1\nlibrary\n") || !strings.Contains(got, "No such file") {
 		t.Errorf("with a slice it ended with %+v and printed %q", x, got)
 	}

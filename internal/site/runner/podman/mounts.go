@@ -8,12 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// StartWith is Start with more volumes. They are the server's own, so Options.Volumes need not allow them.
+// StartWith is Start with additional volumes. The server itself chose them, so they are exempt from the Options.Volumes
+// allowlist.
 func (r *Runner) StartWith(ctx context.Context, s runner.Spec, volumes []work.Volume) error {
-	trusting := &Runner{Runner: r.Runner, opts: r.opts, instance: r.instance}
+	permissive := &Runner{Runner: r.Runner, opts: r.opts, instance: r.instance}
 	for _, v := range volumes {
-		trusting.opts.Volumes = append(slices.Clip(trusting.opts.Volumes), v.Source)
+		permissive.opts.Volumes = append(slices.Clip(permissive.opts.Volumes), v.Source)
 	}
 	s.Volumes = slices.Concat(s.Volumes, volumes)
-	return trusting.Start(ctx, s)
+	return permissive.Start(ctx, s)
 }

@@ -1,5 +1,5 @@
-// Package podman runs task members in containers through the podman CLI, without a daemon. A container runs under
-// a shim (site/shim) like a plain process, so both are stored, stopped and recovered in the same way
+// Package podman runs task members in containers through the podman CLI, without a daemon. A container runs under the
+// same supervisor process (site/shim) as a plain process, so both are stored, stopped and recovered in the same way
 // (docs/adr/012-containers.md).
 //
 // A CDI spec for each container exposes only its own GPU slices. Compared with a plain process, a container costs
@@ -53,10 +53,10 @@ const cdiKind = "gpupool.dev/slice"
 type Runner struct {
 	*process.Runner
 	opts     Options
-	instance string
+	instance string // distinguishes this server from others on the machine
 
-	pods       sync.Mutex // held while the pod of a gang is created or removed
-	podRecords string     // a directory; see recordName
+	podsMu       sync.Mutex // held while the pod of a gang is created or removed
+	podRecordDir string     // a directory; see recordNameFormat
 }
 
 // New adds container support to a process runner. root must be that runner's state directory.
@@ -72,7 +72,7 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 	o.Pids = cmp.Or(o.Pids, 4096)
 	o.ShmMiB = cmp.Or(o.ShmMiB, 1024)
 	o.CDIDir = cmp.Or(o.CDIDir, "/var/run/cdi")
-	return &Runner{Runner: processes, opts: o, instance: process.Instance(root), podRecords: filepath.Join(root, "pods")}
+	return &Runner{Runner: processes, opts: o, instance: process.Instance(root), podRecordDir: filepath.Join(root, "pods")}
 }
 
 // Start implements runner.Runner. A task with forbidden options exits immediately with code 126 and the reason in
@@ -120,9 +120,9 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	id := strings.ReplaceAll(s.ID.String(), ".", "-") + "-" + r.instance
 	name := "gpupool-" + id
 	c := protocol.Container{PIDFile: r.PIDFile(s.ID), Home: "/tmp", Name: name, Exec: r.podman("exec", "--interactive", "--detach-keys", ""),
-		Remove: r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
-		Killed: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
-		CDI:    filepath.Join(r.opts.CDIDir, name+".json")}
+		Remove:     r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
+		InspectOOM: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
+		CDI:        filepath.Join(r.opts.CDIDir, name+".json")}
 	var err error
 	c.Devices, err = r.cdiSpec(id, s)
 	if err != nil {
@@ -219,7 +219,7 @@ func confine(args []string, c protocol.Confinement) []string {
 		args = append(args, "--cpuset-cpus", c.Cores.String())
 	}
 	if parent, ok := strings.CutPrefix(c.Cgroup, "/sys/fs/cgroup"); ok {
-		// In a scope of its own, systemd would signal the container as soon as a shutdown begins.
+		// Avoid a separate systemd scope: systemd would signal the container as soon as a shutdown begins.
 		args = slices.Concat([]string{"--cgroup-manager", "cgroupfs"}, args, []string{"--cgroup-parent", parent})
 	}
 	return args
@@ -264,20 +264,20 @@ func (r *Runner) volumeArgs(c work.Container) (args []string, err error) {
 // nodes, the libraries and hooks of the NVIDIA Container Toolkit.
 func (r *Runner) cdiSpec(name string, s runner.Spec) (cdi.Spec, error) {
 	var e cdi.Edits
-	if len(s.Nodes) > 0 {
+	if len(s.DeviceNodes) > 0 {
 		var err error
 		if e, err = toolkitEdits(cmp.Or(r.opts.Toolkit, findToolkit(""))); err != nil {
 			return cdi.Spec{}, err
 		}
 	}
-	for _, node := range s.Nodes {
+	for _, node := range s.DeviceNodes {
 		n := cdi.Node{Path: node}
 		if r.opts.Root != "" {
 			n.Host = filepath.Join(r.opts.Root, node)
 		}
 		e.Nodes = append(e.Nodes, n)
 	}
-	for _, p := range s.Shared {
+	for _, p := range s.HostMounts {
 		e.Mounts = append(e.Mounts, cdi.Mount{Host: p, Path: p, Options: []string{"rbind", "rprivate", "nosuid", "nodev"}})
 	}
 	if s.MPS != nil {
@@ -291,15 +291,15 @@ func (r *Runner) cdiSpec(name string, s runner.Spec) (cdi.Spec, error) {
 // usesLocalTransport reports whether podman would load an image from this machine instead of a registry. It would
 // read the path as root, and an archive's own tags could replace other tenants' images.
 func usesLocalTransport(image string) bool {
-	from, _, more := strings.Cut(image, ":")
-	return more && slices.Contains([]string{"containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "ostree", "sif", "tarball"}, from)
+	transport, _, found := strings.Cut(image, ":")
+	return found && slices.Contains([]string{"containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "ostree", "sif", "tarball"}, transport)
 }
 
 // imageAllowed reports whether an image matches one of the patterns, or there are none. A * also matches slashes.
 func imageAllowed(patterns []string, image string) bool {
-	flat := strings.NewReplacer("/", "\x00").Replace // In path.Match, * stops at a slash.
+	hideSlashes := strings.NewReplacer("/", "\x00").Replace // In path.Match, * stops at a slash.
 	return len(patterns) == 0 || slices.ContainsFunc(patterns, func(p string) bool {
-		ok, err := path.Match(flat(p), flat(image))
+		ok, err := path.Match(hideSlashes(p), hideSlashes(image))
 		return err == nil && ok
 	})
 }

@@ -54,7 +54,7 @@ func TestReboot(t *testing.T) {
 		}
 	}
 	st, err := p.Wait(ctx, s.ID)
-	if err != nil || st.Exit == nil || !st.Exit.Down {
+	if err != nil || st.Exit == nil || !st.Exit.KilledExternally {
 		t.Errorf("got %+v, %v; want it gone down with its machine", st.Exit, err)
 	}
 	p.expectCleanedUp(t)

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// call sends a request to a member's shim, and returns once that has answered.
+// call sends a request to the shim (supervisor process) of a task's member, and returns once the shim has responded.
 func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (*protocol.Conn, error) {
 	dir := r.dir(id)
 	c, err := dir.Dial(ctx)
@@ -44,7 +44,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 		r.opts.Log.Debug("a shim does not answer", "member", id.String(), "op", req.Op, "err", err)
 		return nil, fmt.Errorf("member %s cannot be reached: %w", id, runner.ErrNotRunning)
 	case conn.Response.Refused != "" && conn.Response.Exit != nil:
-		return nil, &runner.NotExecuted{Code: conn.Response.Exit.Code, Why: conn.Response.Refused}
+		return nil, &runner.NotExecutedError{Code: conn.Response.Exit.Code, Reason: conn.Response.Refused}
 	case conn.Response.Refused != "":
 		return nil, errors.New(conn.Response.Refused)
 	}
@@ -72,7 +72,8 @@ func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 	return n
 }
 
-// pollInterval is how often a member is checked whose shim has no socket: it is starting or exiting, or of 0.1.0.
+// pollInterval is how often a member is checked while its shim has no socket, because the shim is starting, is exiting,
+// or is from release 0.1.0.
 const pollInterval = 20 * time.Millisecond
 
 // wait returns after a notification, the shim's exit or pollInterval.
@@ -114,8 +115,8 @@ type input struct {
 	id runner.ID
 }
 
-// Taken implements runner.Input.
-func (in *input) Taken() (int64, bool) { return in.Response.Taken, in.Response.Closed }
+// BytesWritten implements runner.Input.
+func (in *input) BytesWritten() (int64, bool) { return in.Response.BytesReceived, in.Response.Closed }
 
 // End implements runner.Input.
 func (in *input) End(ctx context.Context) error {
@@ -164,7 +165,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 		return nil, err
 	}
 	s := &runner.Session{In: conn.Files[0], Out: conn.Files[0], Close: func() {
-		_ = conn.Close() // If the command still runs, the shim hangs it up.
+		_ = conn.Close() // If the command still runs, the shim sends it SIGHUP.
 		for _, f := range conn.Files {
 			_ = f.Close()
 		}
@@ -175,11 +176,11 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 		s.Resize = func(size work.Terminal) error { return protocol.Resize(conn.Files[0], size) }
 	}
 	s.Wait = func() (runner.Exit, error) {
-		var a protocol.Response
-		if err := conn.Rest.Decode(&a); err != nil || a.Exit == nil {
+		var response protocol.Response
+		if err := conn.Rest.Decode(&response); err != nil || response.Exit == nil {
 			return runner.Exit{}, fmt.Errorf("the command's exit status is unknown, because the task ended or the connection broke: %w", errors.Join(err, io.ErrUnexpectedEOF))
 		}
-		return *a.Exit, nil
+		return *response.Exit, nil
 	}
 	return s, nil
 }
@@ -193,8 +194,8 @@ func (r *Runner) Warn(ctx context.Context, id runner.ID, text string) error {
 var errFormat1Shim = errors.New("it was started by an earlier release, which cannot exec, attach input, forward ports or pass on signals. " +
 	"It keeps running, and logs and cancel work; gpupool task requeue restarts it under this release")
 
-// hasFormat1Shim reports whether the program runs under a shim that will never listen. Later shims
-// open their socket before they write the state file, and their spec names the boot.
+// hasFormat1Shim reports whether the member runs under a shim of release 0.1.0, which never opens a socket. Later shims
+// open their socket before they write the state file, and their spec has a boot ID.
 func hasFormat1Shim(dir protocol.Dir) bool {
 	var l protocol.Launch
 	return dir.Read(protocol.FileSpec, &l) == nil && l.Boot == "" && dir.Has(protocol.FileState) && !dir.Has(protocol.FileSocket)

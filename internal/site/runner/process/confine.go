@@ -74,13 +74,13 @@ func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protoc
 	return slices.Sorted(slices.Values(best[:n]))
 }
 
-// dirCores has a coreClaim for each member that is pinned. It is on disk because servers restart and fail
-// over while members run.
+// dirCores is the directory that holds a coreClaim for each task member that is pinned to CPU cores. Claims are on disk
+// because servers restart and fail over while members run.
 const dirCores = "cores"
 
 type coreClaim struct {
 	Cores protocol.Cores `json:"cores"`
-	Milli int64          `json:"milli"` // of each core
+	Milli int64          `json:"milli"` // thousandths of each core that are claimed
 }
 
 // claimCores returns the cores of a member, choosing them at the first call.
@@ -88,18 +88,18 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	if s.CPUMilli == 0 {
 		return nil, nil
 	}
-	r.cores.Lock()
-	defer r.cores.Unlock()
+	r.coresMu.Lock()
+	defer r.coresMu.Unlock()
 	claims := protocol.Dir(filepath.Join(r.root, dirCores))
 	load := map[int]int64{}
 	entries, _ := os.ReadDir(string(claims)) // It is missing until the first claim.
 	for _, e := range entries {
 		var claim coreClaim
 		id, _ := runner.ParseID(e.Name())
-		f := r.dir(id)
+		stateDir := r.dir(id)
 		err := claims.Read(e.Name(), &claim)
 		switch {
-		case err != nil || !f.Has(".") || f.Has(protocol.FileExit) || f.Has(protocol.FileStarted) && !f.Has(protocol.FileSpec):
+		case err != nil || !stateDir.Has(".") || stateDir.Has(protocol.FileExit) || stateDir.Has(protocol.FileStarted) && !stateDir.Has(protocol.FileSpec): // The claim is unreadable, or its member has ended.
 			_ = os.Remove(claims.Path(e.Name()))
 			continue
 		case id == s.ID:
@@ -113,7 +113,7 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	if len(all) > 0 { // Two servers on one machine should not both start at the first core.
 		start := int(crc32.ChecksumIEEE([]byte(r.root))>>1) % len(all)
 		if len(all) > 2 {
-			start -= start % 2
+			start -= start % 2 // Keep pairs of hardware threads together.
 		}
 		all = slices.Concat(all[start:], all[:start])
 	}
@@ -127,7 +127,8 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	return cores, claims.WriteVolatile(s.ID.String(), coreClaim{cores, s.CPUMilli / int64(len(cores))})
 }
 
-// Confine returns a member's confinement. It is the same at every call until the member has ended.
+// Confine returns a member's cgroup, CPU cores and OOM score adjustment. The result is the same at every call until the
+// member has ended.
 func (r *Runner) Confine(s runner.Spec) (c protocol.Confinement, err error) {
 	if err := os.MkdirAll(string(r.dir(s.ID)), 0o700); err != nil {
 		return c, fmt.Errorf("cannot create the state directory of member %s: %w", s.ID, err)
@@ -147,7 +148,7 @@ func (r *Runner) groupName(id runner.ID) string {
 
 // oomScoreAdj returns the adjustment that a member starts with, or 0 to leave it as inherited.
 func oomScoreAdj(s runner.Spec, hostMiB int64) int {
-	if hostMiB <= 0 || s.ID.Program != 0 && protocol.EntitledMiB(s, hostMiB) == 0 { // A model's engine is covered by its worker's budget.
+	if hostMiB <= 0 || s.ID.Program != 0 && protocol.EntitledMiB(s, hostMiB) == 0 { // An inference engine is covered by the memory budget of its worker task.
 		return 0
 	}
 	return int(max(1, protocol.MaxOOMScoreAdj-protocol.EntitledMiB(s, hostMiB)*protocol.MaxOOMScoreAdj/hostMiB))

@@ -43,7 +43,7 @@ func startScript(t *testing.T, r *process.Runner, s runner.Spec, script string) 
 
 func TestTasksGetCoresOfTheirOwn(t *testing.T) {
 	if runtime.NumCPU() < 2 {
-		hosttest.Optional(t, "two cores")
+		hosttest.SkipOptional(t, "two cores")
 	}
 	dir := t.TempDir()
 	const script = `echo $(nproc) $(grep Cpus_allowed_list /proc/self/status); exec sleep 600`
@@ -71,13 +71,13 @@ func TestManyProcessesOverTheShareGoFirst(t *testing.T) {
 
 func TestShutdownIsAPreemption(t *testing.T) {
 	dir := t.TempDir()
-	r, s := open(t, dir), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Signal: "USR1", Grace: time.Hour, Leader: true}
+	r, s := open(t, dir), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Signal: "USR1", Grace: time.Hour, SignalLeaderOnly: true}
 	output := startScript(t, r, s, `trap 'echo TERM' TERM; trap 'echo saved; exit 0' USR1; echo up; while :; do sleep 0.05; done`)
 	output()
 	if n, err := shim.Shutdown(testContext(t), dir); n != 1 || err != nil {
 		t.Fatalf("Shutdown returned %d, %v", n, err)
 	}
-	if st, err := r.Status(s.ID); err != nil || st.Exit == nil || !st.Exit.Down || output() != "up\nsaved" {
+	if st, err := r.Status(s.ID); err != nil || st.Exit == nil || !st.Exit.KilledExternally || output() != "up\nsaved" {
 		t.Errorf("after the shutdown: exit %+v, %v, output %q", st.Exit, err, output())
 	}
 }

@@ -11,7 +11,7 @@ import (
 // Fence configures the device cgroups that keep processes to their own GPUs.
 type Fence struct {
 	Root   string      // prefixed to /dev and /proc/driver; for tests
-	Parent fence.Group // of the members' groups; default the server's v1 devices group, or Options.Cgroup
+	Parent fence.Group // parent of the tasks' cgroups; default: the server's v1 devices cgroup, or Options.Cgroup
 }
 
 // probeFence returns the fence with its parent group filled in, or why tasks cannot be fenced.
@@ -38,10 +38,10 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 	return &f, nil
 }
 
-// planFence gives a process its fence. In cgroup v2 that is also the group of its limits.
+// planFence adds the device cgroup to a launch. In cgroup v2 the same cgroup also holds the CPU and memory limits.
 func (r *Runner) planFence(l *protocol.Launch) {
 	f := r.opts.Fence
-	if f == nil || len(l.Spec.Devices) > 0 && !l.Spec.HasOwnNodes() {
+	if f == nil || len(l.Spec.Devices) > 0 && !l.Spec.HasOwnDeviceNodes() {
 		return
 	}
 	l.Fence = &protocol.DeviceFence{Group: f.Parent.Child(r.groupName(l.Spec.ID)), Root: f.Root}

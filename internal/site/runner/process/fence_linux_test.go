@@ -23,7 +23,7 @@ import (
 // reserved for local use and have no driver, so opening one fails with ENXIO if it is allowed, and with
 // EPERM if it is fenced.
 func deviceTree(t *testing.T) string {
-	hosttest.Root(t, "make device nodes and cgroups")
+	hosttest.RequireRoot(t, "make device nodes and cgroups")
 	root := t.TempDir()
 	for _, dir := range []string{"dev/nvidia-caps", "proc/driver/nvidia-caps"} {
 		check(t, os.MkdirAll(filepath.Join(root, dir), 0o755))
@@ -34,11 +34,11 @@ func deviceTree(t *testing.T) string {
 		"nvidia-caps/nvidia-cap12": unix.Mkdev(61, 12), "nvidia-caps/nvidia-cap21": unix.Mkdev(61, 21), "nvidia-caps/nvidia-cap22": unix.Mkdev(61, 22),
 	} {
 		if err := unix.Mknod(filepath.Join(root, "dev", name), unix.S_IFCHR|0o666, int(number)); err != nil {
-			hosttest.Optional(t, "device nodes cannot be made: "+err.Error())
+			hosttest.SkipOptional(t, "device nodes cannot be made: "+err.Error())
 		}
 	}
 	if _, err := unix.Open(root+"/dev/nvidia0", unix.O_RDONLY, 0); !errors.Is(err, unix.ENXIO) {
-		hosttest.Optional(t, fmt.Sprint("device nodes in temporary directories cannot be opened: ", err))
+		hosttest.SkipOptional(t, fmt.Sprint("device nodes in temporary directories cannot be opened: ", err))
 	}
 	return root
 }
@@ -62,15 +62,15 @@ func testCgroup(t *testing.T, v1 bool) fence.Group {
 		}
 	}
 	if !found {
-		hosttest.Optional(t, "this version of cgroups is not mounted")
+		hosttest.SkipOptional(t, "this version of cgroups is not mounted")
 	}
 	g := parent.Child(fmt.Sprint("gpupool-test-", os.Getpid()))
 	if err := os.Mkdir(g.Dir, 0o755); err != nil {
-		hosttest.Optional(t, "cgroups cannot be made")
+		hosttest.SkipOptional(t, "cgroups cannot be made")
 	}
 	t.Cleanup(func() { check(t, os.Remove(g.Dir)) }) // fails if a member's group is left in it
 	if err := g.Probe(); err != nil && (v1 || os.IsPermission(err) || strings.Contains(err.Error(), "not permitted") || strings.Contains(err.Error(), "not implemented")) {
-		hosttest.Optional(t, "device cgroups cannot be set up: "+err.Error())
+		hosttest.SkipOptional(t, "device cgroups cannot be set up: "+err.Error())
 	}
 	return g
 }
@@ -114,11 +114,11 @@ for node in nvidiactl nvidia[0-9] nvidia-caps/*; do env -i /bin/cat $node 2>&1 |
 				spec runner.Spec
 				want string
 			}{
-				{runner.Spec{Devices: []string{"GPU-1", "GPU-2"}, GPUs: []driver.Device{{Index: 1, Minor: 1}, {Index: 2, Minor: 2}}, Nodes: []string{"/dev/nvidiactl", "/dev/nvidia1", "/dev/nvidia2"}},
+				{runner.Spec{Devices: []string{"GPU-1", "GPU-2"}, GPUs: []driver.Device{{Index: 1, Minor: 1}, {Index: 2, Minor: 2}}, DeviceNodes: []string{"/dev/nvidiactl", "/dev/nvidia1", "/dev/nvidia2"}},
 					"[0,1] GPU-1,GPU-2: nvidiactl nvidia1 nvidia2 nvidia-cap12 nvidia-cap21 nvidia-cap22"},
-				{runner.Spec{Devices: []string{"MIG-a"}, GPUs: []driver.Device{{Index: -1, Minor: 2, MIG: true}}, Nodes: []string{"/dev/nvidia2", "/dev/nvidia-caps/nvidia-cap21", "/dev/nvidia-caps/nvidia-cap22"}},
+				{runner.Spec{Devices: []string{"MIG-a"}, GPUs: []driver.Device{{Index: -1, Minor: 2, MIG: true}}, DeviceNodes: []string{"/dev/nvidia2", "/dev/nvidia-caps/nvidia-cap21", "/dev/nvidia-caps/nvidia-cap22"}},
 					"[0] MIG-a: nvidiactl nvidia2 nvidia-cap21 nvidia-cap22 without CAP_SYS_ADMIN"},
-				{runner.Spec{Devices: []string{"GPU-7"}, GPUs: []driver.Device{{Index: 7, Minor: 7}}, Nodes: []string{"/dev/nvidiactl"}}, // its node is missing
+				{runner.Spec{Devices: []string{"GPU-7"}, GPUs: []driver.Device{{Index: 7, Minor: 7}}, DeviceNodes: []string{"/dev/nvidiactl"}}, // its node is missing
 					"[7] GPU-7: nvidiactl nvidia0 nvidia1 nvidia2 nvidia-cap12 nvidia-cap21 nvidia-cap22"},
 				{runner.Spec{}, "[] : nvidiactl nvidia-cap12 nvidia-cap21 nvidia-cap22"},
 			} {

@@ -24,23 +24,25 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 	if err != nil {
 		return nil, err
 	}
-	c := protocol.Transfer{Dir: dir}
-	if st, is := info.Sys().(*syscall.Stat_t); is && int(st.Uid) != os.Geteuid() {
-		c.User = &people.Account{}
-		c.User.UID, c.User.GID = st.Uid, st.Gid
+	transfer := protocol.Transfer{Dir: dir}
+	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
+		transfer.User = &people.Account{}
+		transfer.User.UID, transfer.User.GID = st.Uid, st.Gid
 	}
-	for first := id; first.Epoch > 0 && first.Epoch <= id.Epoch; first.Epoch-- { // Each attempt inherits the directory.
-		if info, err := os.Stat(r.dir(first).Path(protocol.FileStarted)); err == nil {
-			c.Time = info.ModTime()
+	for attempt := id; attempt.Epoch > 0 && attempt.Epoch <= id.Epoch; attempt.Epoch-- { // Attempts share the directory, so walk back to the earliest start time.
+		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileStarted)); err == nil {
+			transfer.Time = info.ModTime()
 		}
-		if info, err := os.Stat(r.dir(first).Path(protocol.FileMade)); err == nil && c.Made.IsZero() {
-			c.Made = info.ModTime()
+		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileWorkDirCreated)); err == nil && transfer.UnpackedAt.IsZero() {
+			transfer.UnpackedAt = info.ModTime()
 		}
 	}
 	ctx, stop := context.WithCancel(ctx)
-	from, to := io.Pipe()
-	go func() { to.CloseWithError(c.Run(ctx, r.opts.ShimCommand, protocol.PackCommand, nil, to)) }()
-	return cancelOnClose{from, stop}, nil
+	reader, writer := io.Pipe()
+	go func() {
+		writer.CloseWithError(transfer.Run(ctx, r.opts.ShimCommand, protocol.PackCommand, nil, writer))
+	}()
+	return cancelOnClose{reader, stop}, nil
 }
 
 // cancelOnClose is a pipe whose writer is cancelled when the reader is closed.

@@ -30,7 +30,7 @@ func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, p
 
 func TestFormat1Logs(t *testing.T) {
 	r, id, _ := format1Member(t, map[string]string{"log-2026-12-01T08-00-00.000": "one\nt", "log-2026-12-01T09-00-00.000": "wo\n", "log": "three\n"})
-	for want, o := range map[string]runner.LogOptions{"one\ntwo\nthree\n": {}, "two\nthree\n": {Tail: 2}, "o\nthree\n": {From: 6}, "ee\n": {Last: 3}} {
+	for want, o := range map[string]runner.LogOptions{"one\ntwo\nthree\n": {}, "two\nthree\n": {Tail: 2}, "o\nthree\n": {From: 6}, "ee\n": {TailBytes: 3}} {
 		log, err := r.Logs(t.Context(), id, o)
 		if err != nil {
 			t.Fatal(err)

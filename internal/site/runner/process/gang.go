@@ -21,14 +21,14 @@ const dirPorts = "ports"
 // some members may have ended before others exist.
 const minPortReservation = time.Minute
 
-// joinGang fills in the addresses and the port of a gang whose members all run on this machine.
-func (r *Runner) joinGang(s *runner.Spec) (err error) {
+// setRendezvous fills in the addresses and the port of a gang whose members all run on this machine.
+func (r *Runner) setRendezvous(s *runner.Spec) (err error) {
 	if len(s.Gang.Hosts) < 2 {
 		return nil
 	}
 	s.Gang.Peers = slices.Repeat([]string{"127.0.0.1"}, len(s.Gang.Hosts))
-	r.gangs.Lock()
-	defer r.gangs.Unlock()
+	r.gangPortMu.Lock()
+	defer r.gangPortMu.Unlock()
 	s.Gang.Port, err = r.reservePort(fmt.Sprintf("%d.%d.%d", s.ID.Task, s.ID.Epoch, len(s.Gang.Hosts)))
 	if err != nil {
 		return fmt.Errorf("cannot reserve a port for task %d: %w", s.ID.Task, err)
@@ -36,7 +36,8 @@ func (r *Runner) joinGang(s *runner.Spec) (err error) {
 	return nil
 }
 
-// reservePort returns the port of a gang, choosing one if it has none. It releases those of ended gangs.
+// reservePort returns the port of a gang, choosing one if it has none. It also releases the ports of gangs that have
+// ended.
 func (r *Runner) reservePort(gang string) (int, error) {
 	dir := filepath.Join(r.root, dirPorts)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -49,7 +50,7 @@ func (r *Runner) reservePort(gang string) (int, error) {
 	reserved := map[string]bool{}
 	for _, link := range links {
 		path := filepath.Join(dir, link.Name())
-		owner, _ := os.Readlink(path) // anything else has no members, and is removed
+		owner, _ := os.Readlink(path) // An entry that is not a link is treated like an ended gang.
 		if owner == gang {
 			return strconv.Atoi(link.Name())
 		}
@@ -64,7 +65,8 @@ func (r *Runner) reservePort(gang string) (int, error) {
 	return port, os.Symlink(gang, filepath.Join(dir, strconv.Itoa(port)))
 }
 
-// hasMembers reports whether a member of a gang was started and is not forgotten.
+// hasMembers reports whether any member of a gang still has state on disk. gang is TASK.EPOCH.MEMBERS, so the parsed
+// id.Member is the member count.
 func (r *Runner) hasMembers(gang string) bool {
 	id, _ := runner.ParseID(gang)
 	for id.Member > 0 {

@@ -19,7 +19,7 @@ func TestGangPorts(t *testing.T) {
 	portOf := func(task uint64, member int) int {
 		t.Helper()
 		s := runner.Spec{ID: runner.ID{Task: task, Epoch: 1, Member: member}, Gang: runner.Gang{Hosts: []string{"a", "a"}}}
-		if err := (&Runner{root: root}).joinGang(&s); err != nil { // a new runner each time, as after a restart
+		if err := (&Runner{root: root}).setRendezvous(&s); err != nil { // a new runner each time, as after a restart
 			t.Fatal(err)
 		}
 		return s.Gang.Port

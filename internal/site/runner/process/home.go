@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Pack returns the input of shim.HomeCommand, which starts a program on another machine. It holds the
-// submitter's shell and the task's secrets.
+// Pack returns the input of shim.HomeCommand, which starts a task on another machine that shares the users' home
+// directories. The result includes the submitter's shell environment and the task's secrets.
 func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	u, err := o.userFor(s)
 	switch {
@@ -33,7 +33,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := protocol.Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), Dirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: protocol.BatchSetupOf(s)}
+	e := protocol.Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), AllowedDirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: protocol.BatchSetupOf(s)}
 	env := protocol.ProgramEnv(s, protocol.InheritedEnv(shell, u, e.Dir), values, program.ScratchVariable+"="+program.PodScratch)
 	// Only the node knows which GPUs the pod gets.
 	e.Env = program.Unsetenv(env, "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", program.UUIDsVariable)

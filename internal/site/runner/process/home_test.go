@@ -22,8 +22,8 @@ import (
 // On a node with shared home directories, a task runs with its submitter's user, directory and environment, the
 // node's GPUs and no extra privileges. It never runs as root or as a different user.
 func TestHome(t *testing.T) {
-	hosttest.Root(t, "become another user")
-	hosttest.Programs(t, "chroot")
+	hosttest.RequireRoot(t, "become another user")
+	hosttest.RequirePrograms(t, "chroot")
 	nobody, err := people.Parse("nobody")
 	if err != nil {
 		t.Fatal(err)

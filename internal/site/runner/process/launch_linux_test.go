@@ -51,7 +51,7 @@ func TestStopNeverExtendsTheGracePeriod(t *testing.T) {
 	check(t, r.Stop(t.Context(), id, time.Hour, ""))
 	var stop protocol.StopRequest
 	check(t, dir.Read(protocol.FileStop, &stop))
-	if left := time.Until(stop.Kill); left > time.Minute {
+	if left := time.Until(stop.KillAt); left > time.Minute {
 		t.Errorf("%s of grace are left", left)
 	}
 }
@@ -62,7 +62,7 @@ func TestContainerStatus(t *testing.T) {
 	dir := r.dir(id)
 	expect := func(state runner.State, root int) {
 		t.Helper()
-		if st, err := r.Status(id); err != nil || st.State != state || st.Root != root {
+		if st, err := r.Status(id); err != nil || st.State != state || st.RootPID != root {
 			t.Errorf("got %+v, %v; want %s with root %d", st, err, state, root)
 		}
 	}
@@ -87,8 +87,8 @@ func TestInteractiveTaskIsPinned(t *testing.T) {
 	r := withoutShims(t, Options{})
 	s := runner.Spec{Devices: []string{"GPU-a"}, Streams: work.Streams{Stdin: true}}
 	check(t, r.Start(t.Context(), s))
-	noteMovable(t.Context(), r.dir(s.ID), protocol.Launch{Spec: s}, freeze.Processes{})
-	if got := r.Pinned(s.ID); !slices.Equal(got, s.Devices) {
+	recordMovable(t.Context(), r.dir(s.ID), protocol.Launch{Spec: s}, freeze.Processes{})
+	if got := r.PinnedDevices(s.ID); !slices.Equal(got, s.Devices) {
 		t.Errorf("got %q, want %q", got, s.Devices)
 	}
 }

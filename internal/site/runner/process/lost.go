@@ -17,8 +17,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/tasklog"
 )
 
-// findLost notes the members whose shims were killed while no server ran. Whatever killed the server
-// killed them too, so they are not to blame.
+// findLost records the task members whose shims (supervisor processes) were killed while no server ran. Whatever killed
+// the server is assumed to have killed them too, so their exits count as a host failure and not as a task failure.
 func (r *Runner) findLost() error {
 	ids, err := runner.IDsIn(r.root)
 	if err != nil {
@@ -41,8 +41,8 @@ func (r *Runner) findLost() error {
 	return nil
 }
 
-// recordLostExit writes the exit of a member whose shim has gone without doing so. It reports false while
-// the shim lives.
+// recordLostExit writes the exit file of a member whose shim died without writing one. It returns false while the shim
+// is alive.
 func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
 	lock, err := dir.Lock()
 	if err != nil || lock == nil {
@@ -66,7 +66,7 @@ func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
 
 // cleanUpAfterShim removes what a killed shim has left behind, and returns the member's exit.
 func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
-	exit := runner.Exit{Lost: "its shim was killed, and with it the program", Ended: time.Now(), Down: r.lostAtStartup[dir]}
+	exit := runner.Exit{Lost: "its shim was killed, and with it the program", Ended: time.Now(), KilledExternally: r.lostAtStartup[dir]}
 	var l protocol.Launch
 	if err := dir.Read(protocol.FileSpec, &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return exit, err
@@ -78,7 +78,7 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 		}
 	}
 	if l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot { // After a reboot, its pids belong to other processes.
-		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), Down: true}, nil
+		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
 	}
 	if l.Cgroup != "" {
 		cgroup.Kill(l.Cgroup)
@@ -100,7 +100,7 @@ func lastSeenAlive(dir protocol.Dir) time.Time {
 
 // killOrphans kills a member's processes, which it finds by their environment and their process group.
 func killOrphans(dir protocol.Dir) {
-	for range 100 { // The next round finds what forks during a search.
+	for range 100 { // Repeat, because a process may fork during a scan.
 		orphans := proc.WithEnv(protocol.DirVariable, string(dir))
 		if len(orphans) == 0 {
 			break
@@ -109,12 +109,13 @@ func killOrphans(dir protocol.Dir) {
 		time.Sleep(time.Millisecond)
 	}
 	var st protocol.ProgramState
-	if dir.Read(protocol.FileState, &st) == nil && st.Since != 0 && proc.StartTime(st.PID) == st.Since {
+	if dir.Read(protocol.FileState, &st) == nil && st.StartTicks != 0 && proc.StartTime(st.PID) == st.StartTicks {
 		proc.Signal(syscall.SIGKILL, -st.PID)
 	}
 }
 
-// checkNoOrphans fails while processes run whose member's directory is missing.
+// checkNoOrphans is for a member whose state directory is missing. It returns an error if any of the member's processes
+// still run.
 func checkNoOrphans(dir protocol.Dir) error {
 	if orphans := proc.WithEnv(protocol.DirVariable, string(dir)); len(orphans) > 0 {
 		return fmt.Errorf("its processes %v run, but their state in %s is gone: restore it, or kill them", orphans, dir)

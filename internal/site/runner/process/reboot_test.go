@@ -77,7 +77,7 @@ func TestReboot(t *testing.T) {
 		t.Fatal(err)
 	}
 	st, err := r.Wait(ctx, id)
-	if err != nil || !st.Exit.Down || st.Exit.Lost == "" {
+	if err != nil || !st.Exit.KilledExternally || st.Exit.Lost == "" {
 		t.Errorf("got %+v, %v; want it gone down with its machine", st.Exit, err)
 	} else if !st.Exit.Ended.Equal(wrote) {
 		t.Errorf("it ended at %s, and last wrote something at %s", st.Exit.Ended, wrote)
@@ -107,7 +107,7 @@ func TestAllKilled(t *testing.T) {
 		if x.serverToo {
 			r = openAtBoot(t, dir, "monday")
 		}
-		if st, err := r.Wait(ctx, id); err != nil || st.Exit.Lost == "" || st.Exit.Down != x.down {
+		if st, err := r.Wait(ctx, id); err != nil || st.Exit.Lost == "" || st.Exit.KilledExternally != x.down {
 			t.Errorf("with the server %v: got %+v, %v", x.serverToo, st.Exit, err)
 		}
 	}
@@ -199,7 +199,7 @@ func TestShutdown(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if st, err := r.Wait(ctx, id); err != nil || !st.Exit.Down || st.Exit.Signal != "SIGTERM" {
+		if st, err := r.Wait(ctx, id); err != nil || !st.Exit.KilledExternally || st.Exit.Signal != "SIGTERM" {
 			t.Errorf("the %s was signalled first: got %+v, %v; want it gone down with its machine", first, st.Exit, err)
 		}
 	}
@@ -207,7 +207,7 @@ func TestShutdown(t *testing.T) {
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", "kill $$"}}); err != nil {
 		t.Fatal(err)
 	}
-	if st, err := r.Wait(ctx, id); err != nil || st.Exit.Down {
+	if st, err := r.Wait(ctx, id); err != nil || st.Exit.KilledExternally {
 		t.Errorf("a program that ended itself: got %+v, %v", st.Exit, err)
 	}
 }

@@ -1,10 +1,10 @@
-// Package process runs the members of tasks as local processes, each under a shim (site/shim) that
-// outlives the server. This is the server's side, and runs as the server's user: it launches shims,
-// talks to them as site/shim/protocol defines, and cleans up after one that was killed.
+// Package process runs the members of tasks as local processes. Each runs under a shim (site/shim), a supervisor
+// process that outlives the server. This package is the server's side, and runs as the server's user: it launches
+// shims, talks to them as site/shim/protocol defines, and cleans up after a shim that was killed.
 //
-// A member is started at most once and is never orphaned, whichever process is killed at whatever
-// moment. It costs one idle shim, and each Wait one connection to that. List reads the directory
-// of every member.
+// A member is started at most once and is never orphaned, whichever process is killed at whatever moment. Each member
+// costs one idle shim process, and each Wait call one connection to that shim. List reads the directory of every
+// member.
 package process
 
 import (
@@ -40,16 +40,16 @@ type Options struct {
 	LogFiles    int                       // rotated logs kept beside the current one; default 3
 	Checkpoint  []string                  // command that moves GPU memory to host memory and back; see Suspend
 	Secrets     secrets.Store             // holds the tasks' secrets, shells and uploads
-	Dirs        []string                  // working directories must be in one of these, unless there are none
+	Dirs        []string                  // allowed roots of working directories; empty = any
 	Users       map[string]people.Account // the user of each tenant's processes; the server must be root
 	DefaultUser *people.Account           // the user for other tenants; nil = the server's own
 	Work        string                    // holds the working directories of other users; default /var/lib/gpupool-work
 	Boot        string                    // replaces proc.BootID, for tests
 	Cgroup      string                    // the parent of the members' cgroups (v2); default cgroup.DefaultParent
-	Fence       *Fence                    // nil = processes can open every GPU
+	Fence       *Fence                    // GPU isolation by device cgroup; nil = processes can open every GPU
 	UUIDs       bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
-	Grace       time.Duration             // at shutdown, of members that name none; default 10 s
-	NoSuspend   string                    // why no member can be suspended; "" = they can
+	Grace       time.Duration             // grace period at host shutdown, unless the task sets one; default 10 s
+	NoSuspend   string                    // why suspending is unavailable; empty if it is available
 }
 
 // Runner implements runner.Runner and all of its optional interfaces. Its state is in a directory.
@@ -58,8 +58,8 @@ type Runner struct {
 	opts          Options
 	lostAtStartup map[protocol.Dir]bool // see findLost
 
-	gangs sync.Mutex // held while a gang's port is chosen
-	cores sync.Mutex // held while a member's cores are chosen
+	gangPortMu sync.Mutex // held while a gang's port is chosen
+	coresMu    sync.Mutex // held while a member's cores are chosen
 }
 
 // New returns a runner for a directory, which it creates if necessary. It takes over the members that an
@@ -77,10 +77,10 @@ func New(root string, o Options) (*Runner, error) {
 		return nil, fmt.Errorf("cannot create the task state directory: %w", err)
 	}
 	if o.Cgroup == "" {
-		var why string
-		o.Cgroup, why = cgroup.DefaultParent()
-		if why != "" {
-			o.Log.Warn("CPU and memory limits are counted but not enforced", "why", why)
+		var reason string
+		o.Cgroup, reason = cgroup.DefaultParent()
+		if reason != "" {
+			o.Log.Warn("CPU and memory limits are counted but not enforced", "why", reason)
 		}
 	}
 	if o.Fence != nil {
@@ -120,7 +120,7 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		return err
 	}
 	s.Grace = cmp.Or(s.Grace, r.opts.Grace)
-	if err := r.joinGang(&s); err != nil {
+	if err := r.setRendezvous(&s); err != nil {
 		return err
 	}
 	if s.ID.Member > 0 { // Only the first member of a gang gets the user's input.
@@ -128,7 +128,7 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		s.Terminal = work.Terminal{}
 	}
 	l := protocol.Launch{Spec: s, Confinement: confinement, Container: c, LogMaxMiB: r.opts.LogMaxMiB, LogFiles: r.opts.LogFiles,
-		Secrets: r.opts.Secrets, Dirs: r.opts.Dirs, Boot: r.opts.Boot, UUIDs: r.opts.UUIDs}
+		Secrets: r.opts.Secrets, AllowedDirs: r.opts.Dirs, Boot: r.opts.Boot, UUIDs: r.opts.UUIDs}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
 			return err
@@ -145,16 +145,16 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	// Returning an error guarantees that the member never runs, so take the claim first. A shim may already have
-	// it.
-	if mine, claimErr := dir.Claim(); !mine && claimErr == nil {
+	// An error from Start must guarantee that the member never runs, so claim the member to keep any shim from starting
+	// it. If a shim has already claimed it, the start has succeeded after all.
+	if claimed, claimErr := dir.Claim(); !claimed && claimErr == nil {
 		return nil
 	}
-	_ = os.Remove(dir.Path(protocol.FileSpec)) // Without it the member is not listed. The claim stays.
+	_ = os.Remove(dir.Path(protocol.FileSpec)) // This hides the member from List. The claim file stays.
 	return fmt.Errorf("member %s could not be started: %w", s.ID, err)
 }
 
-// launchShim starts a shim, and returns once that has taken the member over.
+// launchShim starts a shim, and waits until it reports on a pipe that it is ready.
 func (r *Runner) launchShim(ctx context.Context, dir protocol.Dir) error {
 	log, err := os.OpenFile(dir.Path(protocol.FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -203,10 +203,10 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	case dir.Has(protocol.FileExit):
 		return nil
 	}
-	want := protocol.StopRequest{Kill: time.Now().Add(grace), Signal: signal}
+	want := protocol.StopRequest{KillAt: time.Now().Add(grace), Signal: signal}
 	var before protocol.StopRequest
-	if dir.Read(protocol.FileStop, &before) == nil && before.Kill.Before(want.Kill) {
-		want.Kill = before.Kill
+	if dir.Read(protocol.FileStop, &before) == nil && before.KillAt.Before(want.KillAt) {
+		want.KillAt = before.KillAt
 	}
 	if err := dir.Write(protocol.FileStop, want); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
@@ -214,7 +214,8 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	if exited, err := r.recordLostExit(dir); err != nil || exited {
 		return err
 	}
-	// The shim holds the lock. If it has not written its pid yet, it reads the request after that.
+	// A shim is alive, since its lock is held. If it has not written its pid yet, it needs no signal: it checks for a
+	// stop request after writing the pid.
 	if pid := dir.ShimPID(); pid > 0 {
 		if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("the shim of member %s could not be signalled: %w", id, err)
@@ -234,7 +235,7 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 	st.Supervisor = r
 	st.PollsFile = dir.Path(protocol.FilePolls)
 	if st.State == runner.Running {
-		st.Root = rootPID(dir)
+		st.RootPID = rootPID(dir)
 	}
 	return st, err
 }
@@ -255,6 +256,7 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 			}
 		}
 	}
+	// Two passes: if recordLostExit writes the exit file, the second pass reads it.
 	for range 2 {
 		var x runner.Exit
 		switch err := dir.Read(protocol.FileExit, &x); {
@@ -293,7 +295,7 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 		case st.State == runner.Exited:
 			return st, nil
 		}
-		end := subscribe(ctx, dir, protocol.OpEnd)
+		end := subscribe(ctx, dir, protocol.OpWait)
 		err = end.wait()
 		end.close()
 		if err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Suspend implements runner.Suspender. It freezes every process below the shim, which keeps running.
+// Suspend implements runner.Suspender. It freezes all descendants of the member's shim (its supervisor process), which
+// itself keeps running.
 //
 // With Options.Checkpoint it first moves their GPU memory to host memory. It then refuses a member with
 // fractional GPUs, because the driver checkpoints only whole ones.
@@ -30,7 +31,7 @@ func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 }
 
 func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
-	dir, all, err := r.processes(id)
+	dir, procs, err := r.processes(id)
 	if err != nil {
 		return err
 	}
@@ -38,34 +39,35 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 	if err := dir.Read(protocol.FileSpec, &l); err != nil {
 		return errors.Join(fmt.Errorf("member %s was not suspended: its spec cannot be read", id), err)
 	}
-	all.GPUs = len(l.Spec.Devices)
-	err = r.suspendable(l.Spec)
+	procs.GPUs = len(l.Spec.Devices)
+	err = r.checkSuspendable(l.Spec)
 	if err == nil {
-		noteMovable(ctx, dir, l, all)
-		err = all.Freeze(ctx)
+		recordMovable(ctx, dir, l, procs)
+		err = procs.Freeze(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("member %s was not suspended: %w", id, err)
 	}
 	if dir.Has(protocol.FileStop) { // It was stopped meanwhile, and must be able to use its grace period.
-		return errors.Join(fmt.Errorf("member %s is being stopped", id), all.Undo(ctx))
+		return errors.Join(fmt.Errorf("member %s is being stopped", id), procs.Undo(ctx))
 	}
 	return nil
 }
 
-// noteMovable records whether a member could resume on other GPUs. A fence or a container admits only the
-// old ones, and an interactive task is likely to start new processes.
-func noteMovable(ctx context.Context, dir protocol.Dir, l protocol.Launch, all freeze.Processes) {
-	bound := l.Fence != nil || l.Container != nil || l.Spec.Stdin || l.Spec.Terminal != (work.Terminal{})
-	if bound || !all.Movable(ctx) {
+// recordMovable records whether a member could resume on other GPUs. It cannot if a device cgroup (fence) or a
+// container restricts it to its current GPUs, or if it is interactive, and so likely to start new processes that would
+// use the old GPUs.
+func recordMovable(ctx context.Context, dir protocol.Dir, l protocol.Launch, procs freeze.Processes) {
+	pinned := l.Fence != nil || l.Container != nil || l.Spec.Stdin || l.Spec.Terminal != (work.Terminal{})
+	if pinned || !procs.Movable(ctx) {
 		os.Remove(dir.Path(protocol.FileMovable)) //nolint:errcheck // usually there is none
 		return
 	}
 	os.WriteFile(dir.Path(protocol.FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
 }
 
-// Pinned implements runner.Supervisor.
-func (r *Runner) Pinned(id runner.ID) []string {
+// PinnedDevices implements runner.Supervisor.
+func (r *Runner) PinnedDevices(id runner.ID) []string {
 	dir := r.dir(id)
 	var l protocol.Launch
 	if dir.Read(protocol.FileSpec, &l) != nil || dir.Has(protocol.FileMovable) {
@@ -76,35 +78,36 @@ func (r *Runner) Pinned(id runner.ID) []string {
 
 // Resume implements runner.Suspender.
 func (r *Runner) Resume(ctx context.Context, id runner.ID, oldDevices, devices []string) error {
-	_, all, err := r.processes(id)
+	_, procs, err := r.processes(id)
 	if err != nil {
 		return err
 	}
-	return all.Thaw(ctx, oldDevices, devices)
+	return procs.Thaw(ctx, oldDevices, devices)
 }
 
 // processes returns the processes of a running member: the descendants of rootPID.
 func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error) {
 	dir := r.dir(id)
-	all := freeze.Processes{Checkpoint: r.opts.Checkpoint}
+	procs := freeze.Processes{Checkpoint: r.opts.Checkpoint}
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
-		return dir, all, err
+		return dir, procs, err
 	case !known:
-		return dir, all, fmt.Errorf("member %s is not known", id)
+		return dir, procs, fmt.Errorf("member %s is not known", id)
 	case st.State != runner.Running:
-		return dir, all, fmt.Errorf("member %s is %s: only a running one can be suspended", id, st.State)
+		return dir, procs, fmt.Errorf("member %s is %s: only a running one can be suspended", id, st.State)
 	}
 	top := rootPID(dir)
 	if top <= 0 {
-		return dir, all, fmt.Errorf("the shim of member %s has not recorded its pid", id)
+		return dir, procs, fmt.Errorf("the shim of member %s has not recorded its pid", id)
 	}
-	all.List = func() []int { return proc.Below(top) }
-	return dir, all, nil
+	procs.List = func() []int { return proc.ScanDescendants(top) }
+	return dir, procs, nil
 }
 
-// rootPID returns the init of a member's container, or else its shim, or 0. It is not suspended with the member.
+// rootPID returns the pid at the top of a member's process tree: its container's init, or else its shim, or 0 if
+// neither is known. That process is not suspended with the member.
 func rootPID(dir protocol.Dir) int {
 	if init := proc.ReadInt(dir.Path(protocol.FileInit)); init > 0 {
 		return init
@@ -112,8 +115,8 @@ func rootPID(dir protocol.Dir) int {
 	return max(dir.ShimPID(), 0)
 }
 
-// suspendable returns why a member's GPU memory could not be moved to host memory.
-func (r *Runner) suspendable(s runner.Spec) error {
+// checkSuspendable returns an error if a member's GPU memory cannot be moved to host memory.
+func (r *Runner) checkSuspendable(s runner.Spec) error {
 	mig := slices.IndexFunc(s.Devices, func(d string) bool { return strings.HasPrefix(d, "MIG-") })
 	switch {
 	case r.opts.NoSuspend != "":

@@ -101,7 +101,7 @@ func TestCheckpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	is("lock", "checkpoint")
-	if got := r.Pinned(id); got != nil {
+	if got := r.PinnedDevices(id); got != nil {
 		t.Errorf("a single CUDA process is pinned to %v", got)
 	}
 	if s := proc.Stat(all.List()[0]); s[0] != "T" {

@@ -29,8 +29,8 @@ func (o Options) userFor(s runner.Spec) (*people.Account, error) {
 	return &people.Account{User: *s.User, Home: local.Home}, err
 }
 
-// defaultWork holds the working directories of members that run as other users. It is outside the
-// server's directories, because those users cannot pass through them.
+// defaultWork is the parent of the working directories of members that run as other users. It is outside the server's
+// directories, which those users have no permission to traverse.
 const defaultWork = "/var/lib/gpupool-work"
 
 // setUser fills in a member's user and working directory, unless it runs as the server's user.
@@ -46,7 +46,7 @@ func (r *Runner) setUser(l *protocol.Launch) error {
 		return fmt.Errorf("the task is to run as user %s, and only a server that is root may do that: run it as root (sudo gpupool service install)", u)
 	}
 	l.User = u
-	l.Work = r.workDirOf(l.Spec.ID)
+	l.WorkDir = r.workDirOf(l.Spec.ID)
 	return nil
 }
 

@@ -18,7 +18,7 @@ import (
 // Each tenant's programs run as its own user in a private directory, and cannot read other tenants' or the
 // server's files.
 func TestUsers(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	ctx, open := testContext(t), t.TempDir() // others may pass through it
 	dir := filepath.Join(open, "run")
 	for _, d := range []string{open, filepath.Dir(open)} {
@@ -91,7 +91,7 @@ func TestUsers(t *testing.T) {
 // A task has its submitter's user, groups, directory, environment, umask and limits. Errors do not reveal paths
 // that are hidden from that user.
 func TestSubmitterShellIsInherited(t *testing.T) {
-	hosttest.Root(t, "become another user")
+	hosttest.RequireRoot(t, "become another user")
 	ctx, open := testContext(t), t.TempDir()
 	for _, d := range []string{open, filepath.Dir(open)} { // others may pass through both
 		if err := os.Chmod(d, 0o755); err != nil {

@@ -19,7 +19,8 @@ func (s *suite) attach(id runner.ID) runner.Input {
 	return in
 }
 
-// mustUnlessExited is must for a request that ends the member, whose shim may exit before it responds.
+// mustUnlessExited is like must, but accepts ErrNotRunning. Use it for a request that makes the member exit, because
+// the member may be gone before the response is sent.
 func (s *suite) mustUnlessExited(err error) {
 	s.Helper()
 	if !errors.Is(err, runner.ErrNotRunning) {
@@ -41,7 +42,7 @@ func (s *suite) output(id runner.ID) string {
 }
 
 // streams returns a member's standard output and standard error, and checks that the offsets have no gaps.
-func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
+func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, errOut string) {
 	s.Helper()
 	l := s.log(id, o)
 	defer l.Close()
@@ -50,16 +51,16 @@ func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
 	for {
 		n, e := l.Read(buf)
 		if errors.Is(e, io.EOF) {
-			return out, err
+			return out, errOut
 		}
 		s.must(e)
 		at, stderr := l.Last()
-		if at != next && o.Tail == 0 && o.Last == 0 {
+		if at != next && o.Tail == 0 && o.TailBytes == 0 {
 			s.Fatalf("byte %d follows byte %d", at, next)
 		}
 		next = at + int64(n)
 		if stderr {
-			err += string(buf[:n])
+			errOut += string(buf[:n])
 		} else {
 			out += string(buf[:n])
 		}
@@ -69,32 +70,32 @@ func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
 // Standard output and standard error stay separate, from any starting offset.
 func testSeparateStderr(s *suite) {
 	id := s.start("for i in 1 2 3; do echo out $i; sleep 0.02; echo err $i >&2; sleep 0.02; done", func(x *runner.Spec) { x.Split = true })
-	out, err := s.streams(id, runner.LogOptions{Follow: true})
-	if out != "out 1\nout 2\nout 3\n" || err != "err 1\nerr 2\nerr 3\n" {
-		s.Errorf("got %q and %q", out, err)
+	out, errOut := s.streams(id, runner.LogOptions{Follow: true})
+	if out != "out 1\nout 2\nout 3\n" || errOut != "err 1\nerr 2\nerr 3\n" {
+		s.Errorf("got %q and %q", out, errOut)
 	}
 	allOut := out
-	allErr := err
-	ends := func(n int) bool { // whichever of the two pipes was read first
-		return len(out)+len(err) == n && strings.HasSuffix(allOut, out) && strings.HasSuffix(allErr, err)
+	allErr := errOut
+	isLastBytes := func(n int) bool { // The two streams may have been interleaved in any order.
+		return len(out)+len(errOut) == n && strings.HasSuffix(allOut, out) && strings.HasSuffix(allErr, errOut)
 	}
-	out, err = s.streams(id, runner.LogOptions{From: 15})
-	if !ends(len(allOut) + len(allErr) - 15) {
-		s.Errorf("from byte 15 on it is %q and %q", out, err)
+	out, errOut = s.streams(id, runner.LogOptions{From: 15})
+	if !isLastBytes(len(allOut) + len(allErr) - 15) {
+		s.Errorf("from byte 15 on it is %q and %q", out, errOut)
 	}
-	out, err = s.streams(id, runner.LogOptions{Last: 8})
-	if !ends(8) {
-		s.Errorf("the last 8 bytes are %q and %q", out, err)
+	out, errOut = s.streams(id, runner.LogOptions{TailBytes: 8})
+	if !isLastBytes(8) {
+		s.Errorf("the last 8 bytes are %q and %q", out, errOut)
 	}
 }
 
-// A pipe accepts successive connections, and gives each the offset at which to resume.
+// Standard input accepts successive connections, and tells each the offset at which to resume.
 func testInput(s *suite) {
 	id := s.start("wc -c; exit 3", func(x *runner.Spec) { x.Stdin = true })
 	sent := int64(0)
 	for i := range 3 {
 		in := s.attach(id)
-		if n, ended := in.Taken(); n != sent || ended {
+		if n, ended := in.BytesWritten(); n != sent || ended {
 			s.Fatalf("connection %d finds %d bytes taken, ended %t; want %d", i, n, ended, sent)
 		}
 		n, err := in.Write(make([]byte, 100_000+i))
@@ -119,7 +120,7 @@ func testInput(s *suite) {
 	}
 }
 
-// A testTerminal has the requested size, can be resized, and turns Ctrl-C into SIGINT.
+// A terminal has the requested size, can be resized, and turns Ctrl-C into SIGINT.
 func testTerminal(s *suite) {
 	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // A container gets the size asynchronously.
 		// Ctrl-C may interrupt a read. By default it would also discard pending output, and its echo could split a line.
@@ -144,7 +145,7 @@ func testTerminal(s *suite) {
 
 // A forwarded signal is not followed by SIGKILL.
 func testForwardSignal(s *suite) {
-	id := s.sleeper("trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT")
+	id := s.startSleeper("trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT")
 	s.must(s.r.Signal(s.ctx, id, "INT"))
 	s.eventually("it has heard the signal", func() bool { return s.output(id) != "" })
 	s.mustUnlessExited(s.r.Signal(s.ctx, id, "INT"))
@@ -157,7 +158,7 @@ func testForwardSignal(s *suite) {
 	}
 }
 
-// An exec has the member's environment, and ends with the member.
+// A command started with Exec has the member's environment, and ends with the member.
 func testExec(s *suite) {
 	id := s.start("echo ready > "+s.dir+"/ready; exec sleep 1000", func(x *runner.Spec) { x.Devices = []string{"GPU-1"} })
 	s.awaitFile("ready")
@@ -166,11 +167,11 @@ func testExec(s *suite) {
 	s.write(p.In, "input")
 	s.must(p.In.Close())
 	out := s.readAll(p.Out)
-	bad := s.readAll(p.Err)
+	errOut := s.readAll(p.Err)
 	exit, err := p.Wait()
 	s.must(err)
-	if out != "GPU-1 more\ninput" || bad != "no\n" || exit.Code != 5 {
-		s.Errorf("it printed %q and %q and ended with %+v", out, bad, exit)
+	if out != "GPU-1 more\ninput" || errOut != "no\n" || exit.Code != 5 {
+		s.Errorf("it printed %q and %q and ended with %+v", out, errOut, exit)
 	}
 	p.Close()
 
@@ -182,8 +183,8 @@ func testExec(s *suite) {
 	s.awaitFile("gone")
 
 	_, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/no/such"}})
-	_, hasInit := s.r.(HostPIDs) // Behind an init, a missing program is only found by running it.
-	if no, is := errors.AsType[*runner.NotExecuted](err); !hasInit && (!is || no.Code != 127) {
+	_, hasInit := s.r.(HostPIDs) // In a container, Exec cannot detect a missing program in advance.
+	if notExecuted, ok := errors.AsType[*runner.NotExecutedError](err); !hasInit && (!ok || notExecuted.Code != 127) {
 		s.Errorf("a program that is not there: %v", err)
 	}
 	p, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/sh", "-c", "echo; exec sleep 1000"}})
@@ -229,7 +230,7 @@ func testInputTakeover(s *suite) {
 	old := s.attach(id)
 	s.write(old, "one ")
 	in := s.attach(id)
-	if n, _ := in.Taken(); n != 4 {
+	if n, _ := in.BytesWritten(); n != 4 {
 		s.Errorf("%d bytes were taken, want 4", n)
 	}
 	s.write(in, "two")

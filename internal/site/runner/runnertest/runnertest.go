@@ -36,11 +36,11 @@ type fullRunner interface {
 // suite is the fixture of one test.
 type suite struct {
 	*testing.T
-	r    fullRunner
-	open func() fullRunner // opens another runner on the same state, as after a restart
-	dir  string            // scratch
-	next uint64
-	ctx  context.Context
+	r        fullRunner
+	open     func() fullRunner // opens another runner on the same state, as after a restart
+	dir      string            // scratch
+	lastTask uint64
+	ctx      context.Context
 }
 
 // Run runs the conformance suite. For each test, setUp creates empty state and returns a function that opens a
@@ -130,12 +130,12 @@ func (s *suite) stop(id runner.ID, grace time.Duration, signal string) {
 }
 
 func (s *suite) spec(script string) runner.Spec {
-	s.next++
-	return runner.Spec{ID: runner.ID{Task: s.next, Epoch: 1}, Tenant: "a", Pool: "main", Host: "h1", Members: 1,
+	s.lastTask++
+	return runner.Spec{ID: runner.ID{Task: s.lastTask, Epoch: 1}, Tenant: "a", Pool: "main", Host: "h1", Members: 1,
 		Command: []string{"/bin/sh", "-c", script}}
 }
 
-// start starts a member, after the changes to its spec.
+// start starts a member that runs a shell script. changes are applied to its spec first.
 func (s *suite) start(script string, changes ...func(*runner.Spec)) runner.ID {
 	s.Helper()
 	x := s.spec(script)
@@ -185,8 +185,8 @@ func (s *suite) awaitPID(id runner.ID, name string) int {
 	s.Helper()
 	pid, err := strconv.Atoi(s.awaitFile(name))
 	s.must(err)
-	if hosts, apart := s.r.(HostPIDs); apart {
-		return hosts.HostPID(id, pid)
+	if translator, ok := s.r.(HostPIDs); ok {
+		return translator.HostPID(id, pid)
 	}
 	return pid
 }
@@ -211,14 +211,14 @@ func testNotExecutable(s *suite) {
 		command string
 		dir     string
 		code    int
-		say     string
+		wantLog string
 	}{{"no-such-program", "", 127, "not found"}, {"/no/such/program", "", 127, "not found"}, {plain, "", 126, "not executable"}, {"/bin/sh", "/no/such/dir", 126, "working directory"}} {
 		id := s.start("", func(spec *runner.Spec) { spec.Command, spec.Dir = []string{x.command}, x.dir })
 		if got := s.wait(id); got.Code != x.code && (x.command != plain || got.Code != 127) { // Shells differ on a plain file.
 			s.Errorf("%s: got %+v, want code %d", x.command, got, x.code)
 		}
-		if !strings.Contains(s.readLog(id, runner.LogOptions{}), x.say) {
-			s.Errorf("%s: its log does not say %q", x.command, x.say)
+		if !strings.Contains(s.readLog(id, runner.LogOptions{}), x.wantLog) {
+			s.Errorf("%s: its log does not say %q", x.command, x.wantLog)
 		}
 	}
 }
@@ -236,15 +236,15 @@ func testRepeatedStart(s *suite) {
 	s.expectOneRun()
 }
 
-// startAtOnce starts members at the same time, each through the runner that via returns.
-func (s *suite) startAtOnce(via func() fullRunner, specs []runner.Spec) {
+// startConcurrently starts members in parallel, calling getRunner once for each.
+func (s *suite) startConcurrently(getRunner func() fullRunner, specs []runner.Spec) {
 	errs := make([]error, len(specs))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, spec := range specs {
-		r := via()
-		all.Go(func() { errs[i] = r.Start(s.ctx, spec) })
+		r := getRunner()
+		wg.Go(func() { errs[i] = r.Start(s.ctx, spec) })
 	}
-	all.Wait()
+	wg.Wait()
 	s.must(errors.Join(errs...))
 }
 
@@ -257,14 +257,14 @@ func (s *suite) expectOneRun() {
 
 func testConcurrentStart(s *suite) {
 	spec := s.spec("echo x >> " + s.path("runs"))
-	s.startAtOnce(s.open, []runner.Spec{spec, spec, spec, spec})
+	s.startConcurrently(s.open, []runner.Spec{spec, spec, spec, spec})
 	s.expectExit(spec.ID, 0, "")
 	s.expectOneRun()
 }
 
-// sleeper starts a member that runs until it is ended, and returns once its traps are set. The file
-// ready has its pid.
-func (s *suite) sleeper(traps string, changes ...func(*runner.Spec)) runner.ID {
+// startSleeper starts a member that runs until it is stopped, and returns once its shell traps are set. The member
+// writes its pid to the scratch file "ready".
+func (s *suite) startSleeper(traps string, changes ...func(*runner.Spec)) runner.ID {
 	s.Helper()
 	s.must(os.RemoveAll(s.path("ready")))
 	id := s.start(traps+"; echo $$ > "+s.path("ready")+"; while :; do sleep 0.05; done", changes...)
@@ -273,7 +273,7 @@ func (s *suite) sleeper(traps string, changes ...func(*runner.Spec)) runner.ID {
 }
 
 func testStopSendsSIGTERM(s *suite) {
-	id := s.sleeper("trap 'exit 7' TERM")
+	id := s.startSleeper("trap 'exit 7' TERM")
 	s.stop(id, time.Hour, "")
 	s.expectExit(id, 7, "")
 	id = s.start("sleep 1000")
@@ -286,7 +286,7 @@ func testStopSendsSIGTERM(s *suite) {
 // With Spec.Leader, only the first process gets the stop signal, so it can use its children while it shuts down.
 func testLeaderOnlySignal(s *suite) {
 	child := "(trap 'echo told > " + s.path("child") + "' TERM; while [ ! -e " + s.path("over") + " ]; do sleep 0.05; done) & "
-	id := s.sleeper(child+"trap 'touch "+s.path("over")+"; wait $!; exit 7' TERM", func(x *runner.Spec) { x.Leader = true })
+	id := s.startSleeper(child+"trap 'touch "+s.path("over")+"; wait $!; exit 7' TERM", func(x *runner.Spec) { x.SignalLeaderOnly = true })
 	s.stop(id, time.Hour, "")
 	s.expectExit(id, 7, "")
 	if _, err := os.Stat(s.path("child")); err == nil {
@@ -295,13 +295,13 @@ func testLeaderOnlySignal(s *suite) {
 }
 
 func testKillAfterGrace(s *suite) {
-	id := s.sleeper("trap '' TERM")
+	id := s.startSleeper("trap '' TERM")
 	s.stop(id, 50*time.Millisecond, "")
 	s.expectExit(id, 137, "SIGKILL")
 }
 
 func testShorterGraceWins(s *suite) {
-	id := s.sleeper("trap '' TERM")
+	id := s.startSleeper("trap '' TERM")
 	s.stop(id, time.Hour, "")
 	s.stop(id, 10*time.Millisecond, "")
 	s.stop(id, time.Hour, "") // This must not extend the grace period again.
@@ -387,20 +387,20 @@ func testNoLeaksFromServer(s *suite) {
 }
 
 func testRecovery(s *suite) {
-	id := s.sleeper("trap 'exit 9' TERM")
+	id := s.startSleeper("trap 'exit 9' TERM")
 	pid := s.awaitPID(id, "ready")
-	again := s.open()
-	all, err := again.List(s.ctx)
+	restarted := s.open()
+	all, err := restarted.List(s.ctx)
 	s.must(err)
 	if len(all) != 1 || all[0].ID != id || all[0].State != runner.Running || pid == 0 || all[0].PID != pid || all[0].Started.IsZero() {
 		s.Fatalf("another runner sees %+v, want member %s running as %d", all, id, pid)
 	}
-	s.must(again.Stop(s.ctx, id, time.Hour, ""))
+	s.must(restarted.Stop(s.ctx, id, time.Hour, ""))
 	s.expectExit(id, 9, "")
 }
 
 func testForget(s *suite) {
-	id := s.sleeper("trap 'exit 0' TERM")
+	id := s.startSleeper("trap 'exit 0' TERM")
 	if err := s.r.Forget(s.ctx, id); err == nil {
 		s.Fatal("a running member was forgotten")
 	}
@@ -448,7 +448,7 @@ func testManyMembers(s *suite) {
 	for i := range n {
 		specs = append(specs, s.spec(fmt.Sprintf("exit %d", i)))
 	}
-	s.startAtOnce(func() fullRunner { return s.r }, specs)
+	s.startConcurrently(func() fullRunner { return s.r }, specs)
 	for i, spec := range specs {
 		s.expectExit(spec.ID, i, "")
 	}

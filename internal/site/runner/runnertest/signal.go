@@ -11,7 +11,7 @@ import (
 // Every supported stop signal can be trapped. A shell cannot trap a signal that it inherits as ignored.
 func testStopSignals(s *suite) {
 	for _, name := range work.Signals() {
-		id := s.sleeper("trap 'exit 8' TERM INT HUP USR1 USR2; trap 'exit 7' " + name)
+		id := s.startSleeper("trap 'exit 8' TERM INT HUP USR1 USR2; trap 'exit 7' " + name)
 		s.stop(id, time.Hour, name)
 		if x := s.wait(id); x.Code != 7 {
 			s.Errorf("after SIG%s it exited with %+v, want code 7 from its handler", name, x)
@@ -26,11 +26,11 @@ func testStopSignals(s *suite) {
 // Only the chosen signal is sent during the grace period. A later Stop without a signal, as from a cancellation,
 // sends SIGTERM.
 func testStopSignalSentOnce(s *suite) {
-	heard := s.path("heard")
+	signalLog := s.path("heard")
 	traps := func(onTerm string) string {
-		return "trap 'echo USR1 >> " + heard + "' USR1; trap 'echo TERM >> " + heard + "; " + onTerm + "' TERM"
+		return "trap 'echo USR1 >> " + signalLog + "' USR1; trap 'echo TERM >> " + signalLog + "; " + onTerm + "' TERM"
 	}
-	id := s.sleeper(traps("true"))
+	id := s.startSleeper(traps("true"))
 	s.stop(id, time.Hour, "USR1")
 	s.awaitFile("heard")
 	s.stop(id, 300*time.Millisecond, "USR1") // This must not repeat the signal.
@@ -38,8 +38,8 @@ func testStopSignalSentOnce(s *suite) {
 	if got := s.awaitFile("heard"); got != "USR1" {
 		s.Errorf("it heard %q, want USR1 alone before the kill", got)
 	}
-	s.must(os.Remove(heard))
-	id = s.sleeper(traps("exit 9"))
+	s.must(os.Remove(signalLog))
+	id = s.startSleeper(traps("exit 9"))
 	s.stop(id, time.Hour, "USR1")
 	s.awaitFile("heard")
 	s.must(s.open().Stop(s.ctx, id, time.Hour, ""))
@@ -48,10 +48,10 @@ func testStopSignalSentOnce(s *suite) {
 
 // The chosen signal is also used after a server restart, and for a suspended member.
 func testStopSignalAfterRestart(s *suite) {
-	id := s.sleeper("trap 'exit 7' USR1; trap 'exit 8' TERM")
+	id := s.startSleeper("trap 'exit 7' USR1; trap 'exit 8' TERM")
 	s.must(s.open().Stop(s.ctx, id, time.Hour, "USR1"))
 	s.expectExit(id, 7, "")
-	id = s.sleeper("trap 'exit 7' USR1; trap 'exit 8' TERM")
+	id = s.startSleeper("trap 'exit 7' USR1; trap 'exit 8' TERM")
 	s.must(s.r.Suspend(s.ctx, id))
 	s.stop(id, time.Hour, "USR1")
 	s.expectExit(id, 7, "")

@@ -7,9 +7,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// counter starts a member that forks and appends to a file in a loop, in a grandchild. It does not rename the
-// file, because a rename can wait for a busy disk for longer than Suspend does.
-func (s *suite) counter() (id runner.ID, count func() int) {
+// startCounter starts a member whose grandchild process forks and appends a byte to a file in a loop. count returns the
+// file's size. The loop avoids renaming files, because on a busy disk a rename can block for longer than Suspend's
+// timeout.
+func (s *suite) startCounter() (id runner.ID, count func() int) {
 	file := s.path("count")
 	os.Remove(file) //nolint:errcheck // It exists only after an earlier counter.
 	id = s.start("trap 'echo saved > " + s.dir + "/saved; kill $!; exit 0' TERM; (sh -c 'while :; do env echo; done > " + file + "' & wait) & wait")
@@ -33,31 +34,31 @@ func (s *suite) eventually(what string, done func() bool) {
 }
 
 func testSuspendAndResume(s *suite) {
-	id, count := s.counter()
+	id, count := s.startCounter()
 	for range 2 { // Suspend is idempotent.
 		s.must(s.r.Suspend(s.ctx, id))
 	}
-	was := count()
+	before := count()
 	time.Sleep(50 * time.Millisecond) // On a slow machine this can miss a bug, but cannot fail falsely.
-	if now := count(); now != was {
-		s.Fatalf("it counted from %d to %d while it was suspended", was, now)
+	if after := count(); after != before {
+		s.Fatalf("it counted from %d to %d while it was suspended", before, after)
 	}
 	other := s.open() // as after a restart of the server
 	for range 2 {
 		s.must(other.Resume(s.ctx, id, nil, nil))
 	}
-	s.eventually("it counts again", func() bool { return count() != was })
+	s.eventually("it counts again", func() bool { return count() != before })
 }
 
 func testStopSuspended(s *suite) {
-	id, _ := s.counter()
+	id, _ := s.startCounter()
 	s.must(s.r.Suspend(s.ctx, id))
 	s.stop(id, time.Minute, "")
 	s.expectExit(id, 0, "")
 	if _, err := os.Stat(s.path("saved")); err != nil {
 		s.Errorf("it did not get to use its grace: %v", err)
 	}
-	id, _ = s.counter()
+	id, _ = s.startCounter()
 	s.must(s.r.Suspend(s.ctx, id))
 	s.stop(id, 0, "")
 	s.wait(id)
@@ -76,11 +77,11 @@ func testSuspendExited(s *suite) {
 
 // A member that forks constantly can be suspended at any point, including in vfork.
 func testSuspendForking(s *suite) {
-	id, count := s.counter()
+	id, count := s.startCounter()
 	for range 40 {
 		s.must(s.r.Suspend(s.ctx, id))
-		was := count()
+		before := count()
 		s.must(s.r.Resume(s.ctx, id, nil, nil))
-		s.eventually("it counts again", func() bool { return count() != was })
+		s.eventually("it counts again", func() bool { return count() != before })
 	}
 }

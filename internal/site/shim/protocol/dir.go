@@ -1,10 +1,10 @@
-// Package protocol defines what passes between the server and a shim: the files in a member's
-// directory, the requests on its socket, and the input of the shim's subcommands. Both sides link it,
-// and run it as the server's user, which is root on a shared machine.
+// Package protocol defines the interface between the server and a shim, the process that supervises one member of a
+// task: the files in the member's directory, the requests on its socket, and the input of the shim's subcommands. Both
+// sides run as the server's user, which is root on a shared machine.
 //
-// A shim outlives an upgrade, so the server must understand the shims of 0.1.0, 0.2.0 and 0.3.0 and
-// the directories that they left. Names and encodings therefore never change, and a new field must be
-// one that an older shim can ignore. A shim of 0.1.0 has no socket. TestEncoding pins the forms.
+// A shim outlives an upgrade, so the server must understand the shims of releases 0.1.0, 0.2.0 and 0.3.0 and the
+// directories that they left. Names and encodings therefore never change, and a new field must be one that an older
+// shim can ignore. A 0.1.0 shim has no socket. TestEncoding checks that the encodings stay the same.
 package protocol
 
 import (
@@ -31,20 +31,20 @@ type Dir string
 
 // The entries of a Dir. FileStarted and FileLock ensure that a member runs at most once.
 const (
-	FileSpec    = "spec.json"  // a Launch; the server writes it before it starts the shim
-	FileLock    = "lock"       // the shim's pid; the shim holds a flock on it while it lives
-	FileStarted = "started"    // created exclusively by the process that decides whether the member runs
-	FileMade    = "made"       // created with the working directory, once an upload is unpacked
-	FileState   = "state.json" // a ProgramState, once the program runs
-	FileStop    = "stop.json"  // a StopRequest; SIGUSR1 tells the shim to read it
-	FileExit    = "exit.json"  // a runner.Exit, once no process of the member is left
-	FileSocket  = "socket"     // takes a Request
-	FileShimLog = "shim.err"   // the shim's own standard error
-	FileInit    = "init.pid"   // the pid of the container's init
-	FileOOM     = "oom"        // created by conmon when a container exceeds its memory limit
-	FileMovable = "movable"    // exists while the member is suspended and could resume on other GPUs
-	FilePolls   = "polls.json" // exists while it is suspended: the requests that do not wake it
-	DirWork     = "work"       // its default working directory, if it runs as the server's user
+	FileSpec           = "spec.json"  // a Launch; the server writes it before it starts the shim
+	FileLock           = "lock"       // the shim's pid; the shim holds a flock on it while it lives
+	FileStarted        = "started"    // created exclusively by the process that decides whether the member runs
+	FileWorkDirCreated = "made"       // created with the working directory, once an upload is unpacked
+	FileState          = "state.json" // a ProgramState, once the program runs
+	FileStop           = "stop.json"  // a StopRequest; SIGUSR1 tells the shim to read it
+	FileExit           = "exit.json"  // a runner.Exit, once no process of the member is left
+	FileSocket         = "socket"     // takes a Request
+	FileShimLog        = "shim.err"   // the shim's own standard error
+	FileInit           = "init.pid"   // the pid of the container's init
+	FileOOM            = "oom"        // created by conmon when a container exceeds its memory limit
+	FileMovable        = "movable"    // exists while the member is suspended and could resume on other GPUs
+	FilePolls          = "polls.json" // exists while it is suspended: the requests that do not wake it
+	DirWork            = "work"       // its default working directory, if it runs as the server's user
 )
 
 // DirOf returns the directory of a member below a runner's root.
@@ -75,7 +75,8 @@ func (d Dir) Read(name string, v any) error {
 // a program that fills the disk could not be stopped.
 func (d Dir) Reserve(names ...string) error {
 	for _, name := range names {
-		// A shim may be writing the file, if the member is started twice. JSON allows a space at its end.
+		// Append instead of truncating: if Start is repeated, a shim may already be writing JSON to this file, and a
+		// trailing space keeps that valid.
 		f, err := os.OpenFile(d.Path("."+name), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 		if err != nil {
 			return err
@@ -96,8 +97,8 @@ func (d Dir) Write(name string, v any) error {
 	return fsutil.SyncDir(string(d))
 }
 
-// WriteVolatile is Write without the two fsyncs, for what means nothing after a reboot, such as a
-// pid. Readers must accept that the file is then missing or empty.
+// WriteVolatile is Write without the two fsyncs, for data that is useless after a reboot, such as a pid. Readers must
+// tolerate a missing or empty file after a crash.
 func (d Dir) WriteVolatile(name string, v any) error { return d.replace(name, v, false) }
 
 // replace does not use fsutil, because it must write into the block that Reserve allocated.
@@ -127,7 +128,8 @@ func (d Dir) replace(name string, v any, sync bool) error {
 	return os.Rename(tmp.Name(), d.Path(name))
 }
 
-// Claim durably takes the right to decide whether the member runs. Only its first caller gets true.
+// Claim durably creates FileStarted, and returns true only to the first caller. A shim claims a member before running
+// it, and the server claims it to ensure that it never runs.
 func (d Dir) Claim() (bool, error) {
 	f, err := os.OpenFile(d.Path(FileStarted), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	switch {

@@ -22,25 +22,25 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// Entry describes how to set up and execute a program. The subcommands "enter" and "home" read it from descriptor
-// 3. They drop privileges before resolving any path: root could reveal files that are hidden from the user, and
-// NFS with root squashing may deny root the user's own files.
+// Entry describes how to set up and execute a task's program. The shim's subcommands "enter" (local processes) and
+// "home" (pods) read it from descriptor 3. They drop privileges before resolving any path: root could reveal files that
+// are hidden from the user, and NFS with root squashing may deny root the user's own files.
 type Entry struct {
-	Command   []string              `json:"command"`
-	Dir       string                `json:"dir"`
-	Dirs      []string              `json:"dirs,omitempty"` // Dir must be in one of these, unless there are none
-	Env       Environ               `json:"env"`
-	LocalUser bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
-	User      *people.Account       `json:"user,omitempty"`  // nil = the shim's own
-	Umask     *int                  `json:"umask,omitempty"`
-	Limits    map[int]secrets.Limit `json:"limits,omitempty"`
+	Command     []string              `json:"command"`
+	Dir         string                `json:"dir"`
+	AllowedDirs []string              `json:"dirs,omitempty"` // allowed roots of Dir; empty = any
+	Env         Environ               `json:"env"`
+	LocalUser   bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
+	User        *people.Account       `json:"user,omitempty"`  // nil = the shim's own
+	Umask       *int                  `json:"umask,omitempty"`
+	Limits      map[int]secrets.Limit `json:"limits,omitempty"`
 
-	Batch BatchSetup `json:"batch,omitzero"` // only for the member's own program
+	Batch BatchSetup `json:"batch,omitzero"` // empty for a command of gpupool exec
 
 	Cores       Cores `json:"cores,omitempty"`
 	OOMScoreAdj int   `json:"oom_score_adj,omitempty"`
 
-	Fence *fence.Group `json:"fence,omitempty"`
+	Fence *fence.Group `json:"fence,omitempty"` // the device cgroup that blocks other tasks' GPUs
 	// NoSysAdmin drops CAP_SYS_ADMIN, with which the driver would show root every MIG instance of its GPU.
 	NoSysAdmin bool `json:"no_sys_admin,omitempty"`
 }
@@ -59,11 +59,11 @@ func (e *Environ) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// ErrNoRoot refuses an Entry for "home" whose user is root.
+// ErrNoRoot is returned if the subcommand "home" is asked to run a program as root.
 var ErrNoRoot = errors.New("root runs nothing on the machines of a cluster: submit it as another user, or give an --image")
 
-// BatchSetup is the files that a program's process opens just before it executes the program. By then
-// it is the task's user, in the task's directory, so it can open nothing that the program could not.
+// BatchSetup lists a batch job's output files, and the scripts to check for changes. They are opened just before exec,
+// as the task's user and in its directory, so nothing can be opened that the task itself could not open.
 type BatchSetup struct {
 	Output  string           `json:"output,omitempty"`
 	Error   string           `json:"error,omitempty"`
@@ -113,10 +113,10 @@ const (
 // Transfer describes the unpacking of an upload into a task's working directory, or the packing of the task's
 // output files.
 type Transfer struct {
-	Dir  string          `json:"dir"`
-	User *people.Account `json:"user,omitempty"` // nil = the caller
-	Time time.Time       `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
-	Made time.Time       `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
+	Dir        string          `json:"dir"`
+	User       *people.Account `json:"user,omitempty"` // nil = the caller
+	Time       time.Time       `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
+	UnpackedAt time.Time       `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
 }
 
 // Run runs PackCommand or UnpackCommand of the shim, which writes the archive to out or reads it from in.

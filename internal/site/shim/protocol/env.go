@@ -39,15 +39,16 @@ func InheritedEnv(shell secrets.Shell, u *people.Account, dir string) []string {
 	return append(env, "HOME="+cmp.Or(u.Home, dir), "USER="+name, "LOGNAME="+name)
 }
 
-// ProgramEnv returns a program's environment. The task's variables override what it inherits, and
-// gpupool's override both, so that a task cannot claim devices. given holds its secrets, then its devices.
-func ProgramEnv(s runner.Spec, inherited, given []string, last ...string) []string {
+// ProgramEnv returns the environment of a task's program. The task's own variables override inherited ones, and
+// gpupool's override both, so that a task cannot choose its own devices. granted holds the task's secrets followed by
+// its device variables, and overrides is applied after them.
+func ProgramEnv(s runner.Spec, inherited, granted []string, overrides ...string) []string {
 	// Without a terminal Python buffers its output, and a training run looks as if it hung.
 	defaults := []string{"PYTHONUNBUFFERED=1"}
 	if s.Fractional && len(s.GPUs) > 0 && !s.GPUs[0].MIG { // JAX and TensorFlow would reserve most of the GPU, whatever their share.
 		defaults = append(defaults, "XLA_PYTHON_CLIENT_PREALLOCATE=false", "TF_FORCE_GPU_ALLOW_GROWTH=true")
 	}
-	return DedupEnv(s.WithGang(slices.Concat(defaults, inherited, s.Env, given, s.TaskEnv(), last)))
+	return DedupEnv(s.WithGangEnv(slices.Concat(defaults, inherited, s.Env, granted, s.TaskEnv(), overrides)))
 }
 
 // DedupEnv keeps only the last entry for each variable.

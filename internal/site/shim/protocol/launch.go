@@ -23,7 +23,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// Launch is the content of FileSpec: all that a shim needs to run a member.
+// Launch is the content of FileSpec: all that a shim (a supervisor process) needs to run one member of a task.
 type Launch struct {
 	Spec      runner.Spec `json:"spec"`
 	LogMaxMiB int         `json:"log_max_mib"`
@@ -31,14 +31,14 @@ type Launch struct {
 
 	Confinement
 
-	Container *Container      `json:"container,omitempty"` // nil = it runs as a process
-	User      *people.Account `json:"user,omitempty"`      // nil = the server's own
-	Work      string          `json:"work,omitempty"`      // the default working directory, if User is set
-	Secrets   secrets.Store   `json:"secrets"`             // the store's paths, and never a value
-	Dirs      []string        `json:"dirs,omitempty"`      // see Entry
-	Boot      string          `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
-	Fence     *DeviceFence    `json:"fence,omitempty"`     // nil = it can open every GPU
-	UUIDs     bool            `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
+	Container   *Container      `json:"container,omitempty"` // nil = it runs as a process
+	User        *people.Account `json:"user,omitempty"`      // nil = the server's own
+	WorkDir     string          `json:"work,omitempty"`      // the default working directory, if User is set
+	Secrets     secrets.Store   `json:"secrets"`             // paths only, never secret values
+	AllowedDirs []string        `json:"dirs,omitempty"`      // allowed roots of the working directory; empty = any
+	Boot        string          `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
+	Fence       *DeviceFence    `json:"fence,omitempty"`     // nil = it can open every GPU
+	UUIDs       bool            `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
 }
 
 // Confinement is what limits a member to its share of the host.
@@ -56,7 +56,8 @@ func (c Cores) String() string {
 	return strings.ReplaceAll(strings.Trim(fmt.Sprint([]int(c)), "[]"), " ", ",")
 }
 
-// DeviceFence is the device cgroup of one member. Root is prefixed to /dev and /proc/driver, for tests.
+// DeviceFence is the device cgroup that blocks a member's access to other tasks' GPUs. Root is prefixed to /dev and
+// /proc/driver, for tests.
 type DeviceFence struct {
 	fence.Group
 	Root string `json:"root,omitempty"`
@@ -66,16 +67,16 @@ type DeviceFence struct {
 // container itself, without a daemon, and stay in the foreground until that exits: the shim finds the
 // processes inside as its descendants. The first of them must be an init.
 type Container struct {
-	Refused string   `json:"refused,omitempty"` // if set, the member exits at once with this in its log
-	Run     []string `json:"run"`               // writes the pid of the init to PIDFile before the program starts
-	PIDFile string   `json:"pid_file"`
-	Name    string   `json:"name"`
-	Exec    []string `json:"exec"`    // runs a command inside; flags, Name and the command are appended
-	Remove  []string `json:"remove"`  // removes the container, and succeeds if there is none
-	Killed  []string `json:"killed"`  // prints true if it was killed for its memory limit
-	CDI     string   `json:"cdi"`     // the file that holds Devices while the container exists
-	Devices cdi.Spec `json:"devices"` // the shim adds the environment to its one device
-	Home    string   `json:"home"`    // the default of HOME
+	Refused    string   `json:"refused,omitempty"` // if set, the member exits at once with this in its log
+	Run        []string `json:"run"`               // writes the pid of the init to PIDFile before the program starts
+	PIDFile    string   `json:"pid_file"`
+	Name       string   `json:"name"`
+	Exec       []string `json:"exec"`    // runs a command inside; flags, Name and the command are appended
+	Remove     []string `json:"remove"`  // removes the container, and succeeds if there is none
+	InspectOOM []string `json:"killed"`  // a command that prints true if the container was OOM-killed
+	CDI        string   `json:"cdi"`     // the file that holds Devices while the container exists
+	Devices    cdi.Spec `json:"devices"` // the shim adds the environment to its one device
+	Home       string   `json:"home"`    // the default of HOME
 }
 
 // RemoveTimeout bounds the removal of a container.
@@ -89,7 +90,7 @@ func (c *Container) Destroy() (output string, err error) {
 
 // OOMKilled asks the runtime whether the container was killed for its memory limit.
 func (c *Container) OOMKilled() bool {
-	out, err := runRuntime(c.Killed)
+	out, err := runRuntime(c.InspectOOM)
 	return err == nil && strings.TrimSpace(out) == "true"
 }
 
@@ -120,15 +121,16 @@ func ContainerPID(pidFile string) (pid int, created time.Time, exists bool) {
 // RuntimeDir returns a private directory that is removed when the member ends, however it ends.
 func (l Launch) RuntimeDir(d Dir) string {
 	if l.User != nil { // Another user cannot pass through the server's directories.
-		return l.Work + ".run"
+		return l.WorkDir + ".run"
 	}
 	return d.Path("task.run")
 }
 
-// CleanUp removes a member's runtime directory and its v1 device cgroup. A v2 fence goes with the cgroup
-// of its limits. The shim calls it, or the server if the shim was killed.
+// CleanUp removes a member's runtime directory and its v1 device cgroup. Under cgroup v2 the device filter is attached
+// to the member's main cgroup, and is removed with it. The shim calls CleanUp, or the server does if the shim was
+// killed.
 func (l Launch) CleanUp(d Dir) {
-	_ = os.RemoveAll(l.RuntimeDir(d)) // What is left holds no GPU.
+	_ = os.RemoveAll(l.RuntimeDir(d)) // Best effort: leftover files do not hold a GPU.
 	if l.Fence != nil && l.Fence.V1 {
 		cgroup.Remove(l.Fence.Dir)
 	}
@@ -136,14 +138,15 @@ func (l Launch) CleanUp(d Dir) {
 
 // MaxOOMScoreAdj makes a process the OOM killer's first victim.
 //
-// When the host runs out of memory, the kernel kills the process with the highest sum of its own memory
-// and oom_score_adj thousandths of the host's. A task's adjustment is 1000 minus the thousandths that it
-// is entitled to, as for Kubernetes' Burstable pods. So tasks go before the system's processes, and the
-// first to go is the one furthest above its entitlement.
+// When the host runs out of memory, the kernel kills the process with the highest score: its share of host memory in
+// thousandths, plus its oom_score_adj. A task's adjustment is 1000 minus the thousandths that it is entitled to, as for
+// Kubernetes' Burstable pods. So tasks are killed before system processes, starting with the task furthest above its
+// entitlement.
 const MaxOOMScoreAdj = 1000
 
-// EntitledMiB is the host memory that a member may count on. The host of fake GPUs claims more memory than the
-// machine has, and a share of that entitles to nothing.
+// EntitledMiB returns the host memory that a member can rely on: its share of the host, or else its explicit request. A
+// share larger than the machine's memory is ignored; it occurs with fake GPUs, whose simulated host reports more memory
+// than exists.
 func EntitledMiB(s runner.Spec, hostMiB int64) int64 {
 	if s.MemoryShare > hostMiB {
 		return s.MemoryMiB
@@ -153,15 +156,15 @@ func EntitledMiB(s runner.Spec, hostMiB int64) int64 {
 
 // ProgramState is the content of FileState.
 type ProgramState struct {
-	PID       int       `json:"pid"`
-	Since     uint64    `json:"since"` // proc.StartTime of PID, to detect its reuse; 0 = not known
-	Started   time.Time `json:"started"`
-	Container bool      `json:"container,omitempty"` // PID is that of the container's runtime
+	PID        int       `json:"pid"`
+	StartTicks uint64    `json:"since"` // proc.StartTime of PID, to detect its reuse; 0 = not known
+	Started    time.Time `json:"started"`
+	Container  bool      `json:"container,omitempty"` // PID is that of the container's runtime
 }
 
 // StopRequest is the content of FileStop.
 type StopRequest struct {
-	Kill   time.Time `json:"kill"`             // the end of the grace period
+	KillAt time.Time `json:"kill"`             // the end of the grace period
 	Signal string    `json:"signal,omitempty"` // see ParseSignal
 }
 

@@ -51,7 +51,7 @@ func TestCleanUp(t *testing.T) {
 	if err := errors.Join(os.Mkdir(d.Path("work.run"), 0o700), os.Mkdir(d.Path("fence"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	Launch{User: &people.Account{}, Work: d.Path("work"), Fence: &DeviceFence{Group: fence.Group{Dir: d.Path("fence"), V1: true}}}.CleanUp(d)
+	Launch{User: &people.Account{}, WorkDir: d.Path("work"), Fence: &DeviceFence{Group: fence.Group{Dir: d.Path("fence"), V1: true}}}.CleanUp(d)
 	if left, err := os.ReadDir(string(d)); err != nil || len(left) > 0 {
 		t.Errorf("got %v, %v; want nothing left", left, err)
 	}

@@ -18,8 +18,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Request is a line of JSON, and the first thing that the server sends on each connection to a shim.
-// Pipes, terminals and connections come back as descriptors, so that their data bypasses the shim.
+// Request is the line of JSON that the server sends first on each connection to a shim, the process that supervises a
+// task's program. The shim returns pipes, terminals and connections as file descriptors, so that their data bypasses
+// it.
 type Request struct {
 	Op       string        `json:"do"`
 	Signal   string        `json:"signal,omitempty"`
@@ -31,7 +32,7 @@ type Request struct {
 
 // The operations of a Request. All but the first two are answered with a Response.
 const (
-	OpEnd        = "end"    // keeps the connection open until the shim exits
+	OpWait       = "end"    // keeps the connection open until the shim exits
 	OpFollow     = "news"   // sends a byte whenever there is more output
 	OpInput      = "input"  // the rest of the connection is the program's standard input
 	OpCloseInput = "close"  // closes the program's standard input
@@ -44,14 +45,14 @@ const (
 
 // Response is a line of JSON with which a shim answers a Request.
 type Response struct {
-	Refused string       `json:"refused,omitempty"` // an error
-	Taken   int64        `json:"taken,omitempty"`   // OpInput: the bytes that the program has received so far
-	Closed  bool         `json:"closed,omitempty"`  // OpInput: its input is closed
-	Exit    *runner.Exit `json:"exit,omitempty"`    // OpExec
+	Refused       string       `json:"refused,omitempty"` // an error
+	BytesReceived int64        `json:"taken,omitempty"`   // OpInput: the bytes that the program has received so far
+	Closed        bool         `json:"closed,omitempty"`  // OpInput: its input is closed
+	Exit          *runner.Exit `json:"exit,omitempty"`    // OpExec
 }
 
-// socketAddress returns the address of the shim's socket, which is valid until done is called. An address
-// must be short, so a deep directory is named through a descriptor.
+// socketAddress returns the address of the shim's socket, which is valid until done is called. A Unix socket's path is
+// limited to about 100 bytes, so a longer one is reached through /proc/self/fd.
 func (d Dir) socketAddress() (addr *net.UnixAddr, done func(), err error) {
 	addr = &net.UnixAddr{Name: d.Path(FileSocket), Net: "unix"}
 	if runtime.GOOS != "linux" || len(addr.Name) < 100 {
@@ -65,7 +66,8 @@ func (d Dir) socketAddress() (addr *net.UnixAddr, done func(), err error) {
 	return addr, func() { _ = f.Close() }, nil
 }
 
-// Listen creates the shim's socket. The listener must never be closed, because its address may have expired.
+// Listen creates the shim's socket. Never close the listener: Close unlinks its path, and a path through /proc/self/fd
+// may by then refer to another directory.
 func (d Dir) Listen() (*net.UnixListener, error) {
 	addr, done, err := d.socketAddress()
 	if err != nil {
@@ -157,9 +159,9 @@ func Resize(tty *os.File, s work.Terminal) error {
 	if err != nil {
 		return err
 	}
-	var failed error
+	var ioctlErr error
 	err = c.Control(func(fd uintptr) {
-		failed = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: s.Cols, Row: s.Rows})
+		ioctlErr = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: s.Cols, Row: s.Rows})
 	})
-	return errors.Join(err, failed)
+	return errors.Join(err, ioctlErr)
 }

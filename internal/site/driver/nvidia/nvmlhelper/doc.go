@@ -2,8 +2,8 @@
 // into NVML calls. It is the only package that links go-nvml, because a fault in the library ends or
 // hangs the process that loaded it (ADR 11). It decides nothing and stores nothing.
 //
-// It runs as the user of its parent. Under a server that is root, which MIG needs. Under a model
-// worker or gpupool doctor it is that program's user, and is sent only queries.
+// It runs as its parent's user. Under a server this is root, which MIG changes need. Under a model worker or gpupool
+// doctor it may be unprivileged, and receives only read-only requests.
 //
 // Each request has its own goroutine, so a GPU that hangs does not delay calls on the others.
 package nvmlhelper

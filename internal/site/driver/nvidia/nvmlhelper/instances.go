@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// readInstances reads the GPU instances of a device in MIG mode, and the processes on them. MIG devices can
-// be listed without privileges, so they stand in for the instances that NVML does not list.
+// readInstances reads the GPU instances of a device in MIG mode, and the processes on them. Listing GPU instances needs
+// privileges, but listing MIG devices does not, so missing instances are reconstructed from their MIG devices.
 func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protocol.Error {
 	migs, failure := s.migDevices(d)
 	if failure != nil {

@@ -27,7 +27,7 @@ func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
 	return callError("nvmlDeviceSetMigMode (activation)", activation)
 }
 
-// maxProfiles bounds the search for profiles; nvml.h of 2026 numbers 18.
+// maxProfiles bounds the search for profiles; the nvml.h of 2026 defines 18.
 const maxProfiles = 64
 
 // eachProfile calls visit for each GPU instance profile that the GPU supports.
@@ -59,7 +59,7 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 		return nil, false, failure
 	}
 	failure = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
-		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: profileVariants[enum]}
+		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), MaxInstances: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: profileVariants[enum]}
 		if s.hasSymbol("nvmlDeviceGetGpuInstanceProfileInfoV") {
 			if v2, ret := d.GetGpuInstanceProfileInfoV(enum).V2(); ret == nvml.SUCCESS {
 				p.Name = cString(v2.Name[:])
@@ -76,7 +76,7 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 		out = append(out, p)
 		return nil
 	})
-	if len(out) == 0 { // profile 0 is the whole GPU on every board; only the return code matters
+	if len(out) == 0 { // Test for privileges with profile ID 0, which every MIG GPU has.
 		_, ret := d.GetGpuInstancePossiblePlacements(&nvml.GpuInstanceProfileInfo{})
 		unprivileged = ret == nvml.ERROR_NO_PERMISSION
 	}
@@ -113,7 +113,8 @@ func (s *server) gpuInstance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol
 	return g, callError("nvmlDeviceGetGpuInstanceById", ret)
 }
 
-// These bound the wait for the MIG device of a new compute instance, which has its UUID.
+// A new compute instance's UUID comes from its MIG device, which may appear with a delay. These constants bound the
+// wait.
 const (
 	uuidTries = 20
 	uuidPause = 50 * time.Millisecond
@@ -125,7 +126,8 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 	if failure := cmp.Or(failure, s.requireAll("nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceCreateComputeInstance")); failure != nil {
 		return 0, "", failure
 	}
-	// Two profiles can have the same number of slices, as in 1g.20gb on an H100 (NVIDIA/go-nvlib, pull request 85).
+	// Pick the profile with the most SMs. The slice count is not enough, because two profiles can have the same one, as
+	// in 1g.20gb on an H100 (NVIDIA/go-nvlib, pull request 85).
 	var whole nvml.ComputeInstanceProfileInfo
 	for p := range nvml.COMPUTE_INSTANCE_PROFILE_COUNT {
 		if info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED); ret == nvml.SUCCESS && info.MultiprocessorCount > whole.MultiprocessorCount {

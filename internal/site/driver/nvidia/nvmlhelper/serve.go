@@ -26,7 +26,7 @@ func Main(library string) int {
 		opts = append(opts, nvml.WithLibraryPath(library))
 	}
 	s := &server{lib: nvml.New(opts...), devices: map[string]nvml.Device{}, samples: map[sampleKey]*sample{}, symbols: map[string]bool{}}
-	var writing sync.Mutex
+	var writeMu sync.Mutex
 	for {
 		var r protocol.Request
 		if err := protocol.ReadFrame(os.Stdin, &r); err != nil {
@@ -36,11 +36,11 @@ func Main(library string) int {
 			return 0 // Do not wait for calls that hang.
 		}
 		go func() {
-			a := s.dispatch(r)
-			a.ID = r.ID
-			writing.Lock()
-			defer writing.Unlock()
-			if protocol.WriteFrame(out, a) != nil {
+			resp := s.dispatch(r)
+			resp.ID = r.ID
+			writeMu.Lock()
+			defer writeMu.Unlock()
+			if protocol.WriteFrame(out, resp) != nil {
 				os.Exit(1)
 			}
 		}()
@@ -179,7 +179,7 @@ func (s *server) initialize() *protocol.Error {
 	if s.hasSymbol("nvmlSystemGetCudaDriverVersion") {
 		s.version.CUDA, _ = s.lib.SystemGetCudaDriverVersion()
 	}
-	go s.watchXIDs() // It may hang with a GPU.
+	go s.watchXIDs() // Subscribing can block on a hung GPU.
 	return nil
 }
 
@@ -238,7 +238,7 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 		return nil, failure
 	}
 	if failure != nil {
-		g.NoMemory = failure.Error()
+		g.MemoryError = failure.Error()
 		g.Unified = failure.Code == protocol.NotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
 	}
 	return g, nil
@@ -315,7 +315,7 @@ const (
 
 // collectXIDs collects XIDs until the process ends.
 func (s *server) collectXIDs(set nvml.EventSet) {
-	instances := s.hasSymbol("nvmlEventSetWait_v2") // The first version does not name the instance.
+	hasInstanceID := s.hasSymbol("nvmlEventSetWait_v2") // Version 1 does not report the MIG instance.
 	for {
 		e, ret := set.Wait(waitMillis)
 		if ret != nvml.SUCCESS && ret != nvml.ERROR_TIMEOUT { // A GPU may be lost, which OpState reports.
@@ -331,7 +331,7 @@ func (s *server) collectXIDs(set nvml.EventSet) {
 				ev.GPU = uuid
 			}
 		}
-		if instances && int32(e.GpuInstanceId) >= 0 { // It is 0xFFFFFFFF for the whole GPU.
+		if hasInstanceID && int32(e.GpuInstanceId) >= 0 { // It is 0xFFFFFFFF for the whole GPU.
 			ev.GI = int(e.GpuInstanceId)
 		}
 		if len(s.events) < maxEvents {

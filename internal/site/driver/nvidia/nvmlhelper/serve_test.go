@@ -37,7 +37,7 @@ const (
 )
 
 func mockLibrary(t *testing.T) string {
-	return filepath.Join(hosttest.Mock(t, "nvml"), "libnvidia-ml.so.1")
+	return filepath.Join(hosttest.BuildMock(t, "nvml"), "libnvidia-ml.so.1")
 }
 
 // configure points the mock at a new machine, and returns a function that replaces its faults.
@@ -145,7 +145,7 @@ func TestDescribe(t *testing.T) {
 	wantEqual(t, second, protocol.GPUInfo{
 		Index: 1, UUID: second.UUID, Name: "NVIDIA H100 80GB HBM3", PCI: "00000000:2B:00.0", Minor: 1, Arch: "Hopper", MemoryMiB: 81559, HasMIG: true,
 	})
-	if g := describe(2); !g.Unified || g.HasMIG || g.NoMemory == "" {
+	if g := describe(2); !g.Unified || g.HasMIG || g.MemoryError == "" {
 		t.Errorf("GB10: got %+v", g)
 	}
 	wantEqual(t, m.call(protocol.OpPeers), protocol.Response{Peers: []string{second.UUID}})
@@ -163,11 +163,11 @@ func TestState(t *testing.T) {
 			Fabric: "its registration with the NVLink fabric is in progress",
 		},
 		h100 + "fail nvmlDeviceGetMemoryInfo 3;fail nvmlDeviceGetComputeRunningProcesses 3;fail nvmlDeviceGetUtilizationRates 3": {
-			UsedMiB: -1, NoMemory: unsupported("nvmlDeviceGetMemoryInfo"),
-			NoProcs: unsupported("nvmlDeviceGetComputeRunningProcesses"), NoUse: unsupported("nvmlDeviceGetUtilizationRates"),
+			UsedMiB: -1, MemoryUsageError: unsupported("nvmlDeviceGetMemoryInfo"),
+			ProcsError: unsupported("nvmlDeviceGetComputeRunningProcesses"), UtilizationError: unsupported("nvmlDeviceGetUtilizationRates"),
 		},
 		"gpu 1 A100-80GB;mig 0 on": {
-			MIG: true, MIGPending: true, NoUse: "NVML reports the utilization of MIG instances only on Hopper and later: set nvidia.dcgm",
+			MIG: true, MIGPending: true, UtilizationError: "NVML reports the utilization of MIG instances only on Hopper and later: set nvidia.dcgm",
 		},
 		mig + "process 70 0 7 0 500 1": {
 			MIG: true, MIGPending: true, UsedMiB: 500,

@@ -35,7 +35,7 @@ func (s *server) state(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protoco
 		}
 		state.Procs = withoutInstanceProcesses(state.Procs, state.GIs)
 	}
-	state.NoUse = s.whyNoUtilization(d, state.MIG)
+	state.UtilizationError = s.whyNoUtilization(d, state.MIG)
 	s.readHealth(d, state)
 	return state, nil
 }
@@ -43,21 +43,21 @@ func (s *server) state(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protoco
 // readUsage reads the processes and the memory in use. Either query may fail, but if both fail with
 // real errors, the GPU does not work.
 func (s *server) readUsage(d nvml.Device, state *protocol.GPUState) *protocol.Error {
-	var noProcs, noMemory *protocol.Error
-	state.Procs, noProcs = s.processes(d)
-	_, state.UsedMiB, noMemory = s.memory(d)
+	var procsErr, memoryErr *protocol.Error
+	state.Procs, procsErr = s.processes(d)
+	_, state.UsedMiB, memoryErr = s.memory(d)
 	switch {
-	case noProcs != nil && noProcs.Fatal():
-		return noProcs
-	case noMemory != nil && noMemory.Fatal(), noMemory != nil && noProcs != nil && !noMemory.Unavailable() && !noProcs.Unavailable():
-		return noMemory
+	case procsErr != nil && procsErr.Fatal():
+		return procsErr
+	case memoryErr != nil && memoryErr.Fatal(), memoryErr != nil && procsErr != nil && !memoryErr.Unavailable() && !procsErr.Unavailable():
+		return memoryErr
 	}
 	// In MIG mode only a privileged caller gets the totals, but each instance has its own (nvml.h).
-	if noProcs != nil && (!state.MIG || noProcs.Code != protocol.NoPermission) {
-		state.NoProcs = noProcs.Error()
+	if procsErr != nil && (!state.MIG || procsErr.Code != protocol.NoPermission) {
+		state.ProcsError = procsErr.Error()
 	}
-	if noMemory != nil && (!state.MIG || noMemory.Code != protocol.NoPermission) {
-		state.NoMemory = noMemory.Error()
+	if memoryErr != nil && (!state.MIG || memoryErr.Code != protocol.NoPermission) {
+		state.MemoryUsageError = memoryErr.Error()
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (s *server) processes(d nvml.Device) (out []protocol.Process, failure *prot
 	}
 	var graphics []nvml.ProcessInfo
 	if len(infos) > 0 && s.hasSymbol("nvmlDeviceGetGraphicsRunningProcesses") {
-		graphics, _ = d.GetGraphicsRunningProcesses() // Without the list, no process is taken for a desktop's.
+		graphics, _ = d.GetGraphicsRunningProcesses() // On an error, no process is marked as a graphics process.
 	}
 	for _, p := range infos {
 		x := protocol.Process{PID: int(p.Pid), UsedMiB: -1}
@@ -183,8 +183,8 @@ func recoveryAction(d nvml.Device) (int, nvml.Return) {
 	return int(binary.NativeEndian.Uint32(fields[0].Value[:4])), nvml.Return(fields[0].NvmlReturn)
 }
 
-// fabricProblem reads a GPU's registration with its NVLink fabric. nvml.h: it becomes part of the fabric once that has
-// completed with success.
+// fabricProblem returns why a GPU has not joined its NVLink fabric, or "". According to nvml.h, a GPU joins once its
+// registration has completed successfully.
 func fabricProblem(info nvml.GpuFabricInfo) string {
 	switch {
 	case info.State == nvml.GPU_FABRIC_STATE_NOT_STARTED:
@@ -197,26 +197,26 @@ func fabricProblem(info nvml.GpuFabricInfo) string {
 	return ""
 }
 
-// sampleKey identifies the GPU instance of a GPM sample.
+// sampleKey identifies the MIG GPU instance of a GPM (GPU performance monitoring) sample.
 type sampleKey struct {
 	gpu string
 	gi  int
 }
 
-// sample is the latest GPM sample of an instance. A metric is the difference between two.
+// sample is the latest GPM sample of an instance. A metric is computed from two consecutive samples.
 type sample struct {
 	at   time.Time
 	data nvml.GpmSample
 }
 
-// NVIDIA requires a minimum interval between two samples. Beyond the maximum age, their mean says
-// little about the present.
+// NVIDIA requires gpmMinInterval between two samples. A sample older than gpmMaxAge is dropped, because an average over
+// so long a period says little about the current utilization.
 const (
 	gpmMinInterval = 100 * time.Millisecond
 	gpmMaxAge      = time.Minute
 )
 
-// utilization returns the compute utilization of some instances, or without any, of the whole GPU.
+// utilization returns the compute utilization of the GPU instances gis, or of the whole GPU if gis is empty.
 func (s *server) utilization(d nvml.Device, uuid string, gis []int) ([]protocol.Utilization, *protocol.Error) {
 	if len(gis) == 0 {
 		u := protocol.Utilization{GI: protocol.WholeGPU, Compute: -1}

@@ -1,6 +1,6 @@
-// Package protocol defines the messages between the NVIDIA driver and its NVML helper process.
-// Requests go to the helper's standard input and responses come back on file descriptor 3, each as
-// JSON after a four-byte length. Its code runs in both processes, and so as root under a server.
+// Package protocol defines the messages between gpupool's NVIDIA driver package and its NVML helper process. Requests
+// go to the helper's standard input and responses come back on file descriptor 3, each as JSON after a four-byte
+// length. This code runs in both processes, so it runs as root if the server does.
 //
 // No message is stored, and a helper ends with the server that started it. But a server restarts a
 // crashed helper from the path of its own binary, which a package upgrade may have replaced
@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// The operations, with the fields of Request and Response that each uses. All that concern one GPU
-// name it in Request.GPU.
+// The operations. Each comment lists the Request fields that are read → the Response fields that are set. Operations on
+// one GPU also take Request.GPU. GI and CI are MIG's GPU instance and compute instance.
 const (
 	OpHello       = "hello"      // → Versions
 	OpCount       = "count"      // → Count
@@ -34,7 +34,7 @@ const (
 	OpDestroyGI   = "destroy_gi" // GI
 	OpUtilization = "use"        // GIs (none for the whole GPU) → Utilization
 	OpPeers       = "peers"      // → Peers, over NVLink
-	OpRawQueries  = "answers"    // → Queries, for doctor's report
+	OpRawQueries  = "answers"    // → Queries, for the report of `gpupool doctor`
 	OpEvents      = "events"     // → Events since the previous call
 )
 
@@ -95,32 +95,32 @@ type RawQuery struct {
 
 // GPUInfo holds the properties of a GPU that are constant while the kernel driver is loaded.
 type GPUInfo struct {
-	Index     int    `json:"index"`
-	UUID      string `json:"uuid"`
-	Name      string `json:"name"`
-	PCI       string `json:"pci"`
-	Minor     int    `json:"minor"` // of /dev/nvidiaN; -1 = not known
-	Arch      string `json:"arch"`
-	MemoryMiB int64  `json:"memory_mib"`
-	SMs       int    `json:"sms"` // 0 = not known
-	HasMIG    bool   `json:"has_mig"`
-	NoMemory  string `json:"no_memory,omitempty"` // why NVML gave no MemoryMiB
-	Unified   bool   `json:"unified,omitempty"`   // it has no memory of its own
+	Index       int    `json:"index"`
+	UUID        string `json:"uuid"`
+	Name        string `json:"name"`
+	PCI         string `json:"pci"`
+	Minor       int    `json:"minor"` // of /dev/nvidiaN; -1 = not known
+	Arch        string `json:"arch"`
+	MemoryMiB   int64  `json:"memory_mib"`
+	SMs         int    `json:"sms"` // 0 = not known
+	HasMIG      bool   `json:"has_mig"`
+	MemoryError string `json:"no_memory,omitempty"` // why NVML gave no MemoryMiB
+	Unified     bool   `json:"unified,omitempty"`   // the GPU shares the host's memory
 }
 
 // GPUState holds the properties of a GPU that can change. A number is -1 if NVML does not report it.
 type GPUState struct {
 	Minor      int           `json:"minor_now"`   // may change with the MIG mode
-	MIG        bool          `json:"mig"`         // in force
+	MIG        bool          `json:"mig"`         // the current MIG mode
 	MIGPending bool          `json:"mig_pending"` // after the next reset
 	GIs        []GPUInstance `json:"gis,omitempty"`
 	Procs      []Process     `json:"procs,omitempty"` // on the GPU but on none of its instances
 	UsedMiB    int64         `json:"used_mib"`
 
 	// The errors of the optional queries for processes, memory and utilization.
-	NoProcs  string `json:"no_procs,omitempty"`
-	NoMemory string `json:"no_memory,omitempty"`
-	NoUse    string `json:"no_use,omitempty"`
+	ProcsError       string `json:"no_procs,omitempty"`
+	MemoryUsageError string `json:"no_memory,omitempty"`
+	UtilizationError string `json:"no_use,omitempty"`
 	// Unprivileged is set if NVML refused to list the GPU instances, so GIs comes from MIG devices.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 
@@ -141,7 +141,7 @@ type GPUInstance struct {
 	CIs     []ComputeInstance `json:"cis,omitempty"`
 	Procs   []Process         `json:"procs,omitempty"`
 	UsedMiB int64             `json:"used_mib"`
-	// The size is set where Profile is UnknownProfile.
+	// Slices and MemoryMiB give the instance's size if Profile is UnknownProfile.
 	Slices    int   `json:"slices,omitempty"`
 	MemoryMiB int64 `json:"memory_mib,omitempty"`
 }
@@ -164,14 +164,14 @@ type Process struct {
 
 // Profile is one MIG profile as the driver lists it.
 type Profile struct {
-	Name       string      `json:"name,omitempty"` // "" from an older driver
-	ID         int         `json:"id"`
-	Compute    int         `json:"compute"`
-	Max        int         `json:"max"`
-	SMs        int         `json:"sms"`
-	MemoryMiB  int64       `json:"memory_mib"`
-	Placements []Placement `json:"places,omitempty"` // some drivers list none while MIG is off
-	Attr       string      `json:"attr,omitempty"`
+	Name         string      `json:"name,omitempty"` // "" from an older driver
+	ID           int         `json:"id"`
+	Compute      int         `json:"compute"` // number of compute slices
+	MaxInstances int         `json:"max"`
+	SMs          int         `json:"sms"`
+	MemoryMiB    int64       `json:"memory_mib"`
+	Placements   []Placement `json:"places,omitempty"` // some drivers list none while MIG is off
+	Attr         string      `json:"attr,omitempty"`
 }
 
 // Placement is a range of memory slices that an instance of a profile may occupy.
@@ -195,7 +195,7 @@ type Event struct {
 	GPU string    `json:"gpu"` // UUID; "" = not known
 	XID int       `json:"xid"`
 	GI  int       `json:"gi"` // or WholeGPU
-	At  time.Time `json:"at"` // a standby server collects it much later
+	At  time.Time `json:"at"` // needed because a standby server may fetch the event much later
 }
 
 // Error is a failed NVML call.
@@ -268,8 +268,8 @@ func (e *Error) Unavailable() bool {
 // Fatal reports whether the fault is about the GPU, not about the call.
 func (e *Error) Fatal() bool { return e.Code == GPULost || e.Code == ResetRequired }
 
-// Usable reports whether a GPU instance is one CUDA device. Without a compute instance it is none, and
-// with several, each has only a part of the profile's compute.
+// Usable reports whether a GPU instance corresponds to exactly one CUDA device. Without a compute instance CUDA cannot
+// use it, and with several, each has only a part of the profile's compute.
 func (g *GPUInstance) Usable() bool { return len(g.CIs) == 1 && g.CIs[0].UUID != "" }
 
 // ErrNotBuilt is the error of a binary that has no helper.

@@ -40,8 +40,8 @@ runtime = "%s"
 // containers.
 func New(t testing.TB) *Podman {
 	t.Helper()
-	hosttest.Root(t, "start containers in tests")
-	hosttest.Programs(t, "podman", "catatonit", "busybox")
+	hosttest.RequireRoot(t, "start containers in tests")
+	hosttest.RequirePrograms(t, "podman", "catatonit", "busybox")
 	if skipReason != "" {
 		hosttest.Skip(t, skipReason)
 	}

@@ -11,20 +11,22 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// watchEvery is the interval at which silent engines and queued tasks are looked for.
-const watchEvery = time.Second
+// watchInterval is how often the loop checks for stalled engines and for queued tasks that need an idle worker's GPUs.
+const watchInterval = time.Second
 
-// meter is the HTTP client of one engine. It notes whether inference requests are waiting for the engine,
-// and whether they get anything. Time in which the gateway does not read, as for a slow client, does not count.
+// meter is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference requests are
+// blocked on the engine, and whether any output arrives. Time in which the gateway does not read, as for a slow client,
+// does not count.
 type meter struct {
-	next    http.RoundTripper
-	waiting atomic.Int64
-	output  atomic.Bool // since the last watch
+	next      http.RoundTripper
+	waiting   atomic.Int64
+	sawOutput atomic.Bool // since the last watchSilence
 
 	silence time.Duration // spent waiting since the last output; it belongs to the loop
 }
 
-// RoundTrip implements http.RoundTripper. A hung engine still answers GET requests and refuses bad ones.
+// RoundTrip implements http.RoundTripper. Only successful POSTs count as output, because a hung engine still answers
+// GET requests and rejects invalid ones.
 func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method != http.MethodPost {
 		return m.next.RoundTrip(r)
@@ -34,7 +36,7 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := m.next.RoundTrip(r)
 	if err == nil && resp.StatusCode/100 == 2 {
 		if resp.ContentLength >= 0 { // The response is complete, though it may be empty.
-			m.output.Store(true)
+			m.sawOutput.Store(true)
 		}
 		resp.Body = &meteredBody{resp.Body, m}
 	}
@@ -51,7 +53,7 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.meter.waiting.Add(-1)
 	if n > 0 && p[0] != ':' { // An SSE comment only keeps the connection open.
-		b.meter.output.Store(true)
+		b.meter.sawOutput.Store(true)
 	}
 	return n, err
 }
@@ -59,21 +61,21 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 // watchSilence tells workers how long their engines have kept requests waiting without any output. The
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
 func (e *Endpoint) watchSilence() {
-	const steps = 6               // for each stall timeout
+	const updatesPerTimeout = 6   // limits how often the worker is notified
 	for _, l := range e.workers { // order: the iterations are independent
 		for name, s := range l.slots { // order: as above
 			if m := e.modelOf(name); m != nil {
-				s.Stall = m.engine().Stall
+				s.StallTimeout = m.engineSpec().StallTimeout
 			}
 			switch {
-			case s.meter == nil || s.Stall < 0:
+			case s.meter == nil || s.StallTimeout < 0:
 				continue
-			case s.meter.output.Swap(false):
+			case s.meter.sawOutput.Swap(false):
 				s.meter.silence = 0
 			case s.meter.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
-				s.meter.silence += watchEvery
+				s.meter.silence += watchInterval
 			}
-			if silence := s.meter.silence.Truncate(cmp.Or(s.Stall, protocol.DefaultStall) / steps); silence != s.Silence {
+			if silence := s.meter.silence.Truncate(cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout); silence != s.Silence {
 				s.Silence = silence
 				e.dirty[l] = true
 			}

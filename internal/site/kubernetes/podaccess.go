@@ -18,11 +18,11 @@ import (
 
 // Logs implements runner.LogReader.
 func (c *Cluster) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
-	why, err := c.pods.AwaitOutput(ctx, id, o.Follow)
+	startFailure, err := c.pods.AwaitOutput(ctx, id, o.Follow)
 	if err != nil {
 		return nil, err
 	}
-	return c.recorders.Logs(ctx, id, why, o)
+	return c.recorders.Logs(ctx, id, startFailure, o)
 }
 
 // OutputFiles implements runner.LogReader. A pod's files are deleted with it.
@@ -30,13 +30,13 @@ func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error)
 	return nil, fs.ErrNotExist
 }
 
-// Input implements runner.Reacher.
+// Input implements runner.Reacher, the interface for interactive access to a running task. It returns the task's stdin.
 func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	pod, err := c.pods.Running(id)
 	if err != nil || !hasRelay(pod) {
 		return c.recorders.Input(ctx, id)
 	}
-	conn, err := c.dialRelay(ctx, pod, relay.Input)
+	conn, err := c.dialRelay(ctx, pod, relay.StdinPort)
 	if err != nil {
 		return nil, err
 	}
@@ -59,10 +59,10 @@ func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runne
 	}
 	x.Command = c.recorders.WithPeers(id, pod, x.Command)
 	if pod.Annotations[podinfo.AnnotationHome] != "" {
-		if c.o.Home == nil { // The command would run as root on the node.
+		if c.opts.SharedHome == nil { // The command would run as root on the node.
 			return nil, errors.New("it runs in the node's file system, which the configuration no longer allows (kubernetes.shared_home)")
 		}
-		x.Command = c.o.Home.enter(homeEnter, x.Command...)
+		x.Command = c.opts.SharedHome.chrootCommand(chrootScript, x.Command...)
 	}
 	return podio.Exec(ctx, c.api, pod, x)
 }
@@ -82,12 +82,14 @@ func (c *Cluster) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	if hasRelay(pod) && port != relay.Input {
+	if hasRelay(pod) && port != relay.StdinPort {
 		return c.dialRelay(ctx, pod, port)
 	}
 	return podio.PortForward(c.api, pod, port)
 }
 
+// hasRelay reports whether a pod is a model worker that the server reaches through its in-pod TCP proxy (package
+// relay).
 func hasRelay(p *corev1.Pod) bool {
 	return p.Annotations[annotationRelay] != "" && p.Annotations[podinfo.AnnotationAdopted] == ""
 }

@@ -19,7 +19,7 @@ type CDF struct {
 	points []cdfPoint
 }
 
-type cdfPoint struct{ at, below float64 }
+type cdfPoint struct{ utilisation, cumulative float64 }
 
 // Tolerances for published CDFs: PAI's decreases slightly in its first rows, and ends at 99.7 %.
 const (
@@ -30,40 +30,40 @@ const (
 // parseCDF reads a file of gpu_util_percent,cumulative_percent.
 func parseCDF(path string, r io.Reader) (*CDF, error) {
 	tab := newTable(path, r, input.TableOptions{})
-	tab.need([]string{"gpu_util_percent", "cumulative_percent"})
+	tab.checkColumns([]string{"gpu_util_percent", "cumulative_percent"})
 	c := &CDF{name: strings.TrimSuffix(filepath.Base(path), ".csv")}
-	at, below := 0.0, 0.0
+	utilisation, cumulative := 0.0, 0.0
 	err := tab.eachRow(func() {
 		x, y := tab.number("gpu_util_percent", 100), tab.number("cumulative_percent", 100)
 		switch {
 		case tab.Text("gpu_util_percent") == "" || tab.Text("cumulative_percent") == "":
 			tab.reject("expected gpu_util_percent and cumulative_percent, got nothing")
-		case x < at-cdfSlack || y < below-cdfSlack:
-			tab.reject("a cumulative distribution does not fall: after %g,%g came %g,%g", at, below, x, y)
+		case x < utilisation-cdfSlack || y < cumulative-cdfSlack:
+			tab.reject("a cumulative distribution does not fall: after %g,%g came %g,%g", utilisation, cumulative, x, y)
 		}
-		at, below = max(at, x), max(below, y)
-		c.points = append(c.points, cdfPoint{at / 100, below / 100})
+		utilisation, cumulative = max(utilisation, x), max(cumulative, y)
+		c.points = append(c.points, cdfPoint{utilisation / 100, cumulative / 100})
 	})
 	if err != nil {
 		return nil, err
 	}
-	if below < cdfEnd {
-		return nil, &Error{Path: path, Msg: fmt.Sprintf("the last row says that %g %% of the samples are counted: expected %d or more", below, cdfEnd)}
+	if cumulative < cdfEnd {
+		return nil, &Error{Path: path, Msg: fmt.Sprintf("the last row says that %g %% of the samples are counted: expected %d or more", cumulative, cdfEnd)}
 	}
 	for i := range c.points {
-		c.points[i].below /= below / 100
+		c.points[i].cumulative /= cumulative / 100
 	}
 	return c, nil
 }
 
 // Quantile returns the utilisation at quantile q, by linear interpolation.
 func (c *CDF) Quantile(q float64) float64 {
-	i := sort.Search(len(c.points), func(i int) bool { return c.points[i].below >= q })
+	i := sort.Search(len(c.points), func(i int) bool { return c.points[i].cumulative >= q })
 	if i == 0 || i == len(c.points) {
-		return c.points[min(i, len(c.points)-1)].at
+		return c.points[min(i, len(c.points)-1)].utilisation
 	}
 	a, b := c.points[i-1], c.points[i]
-	return a.at + (b.at-a.at)*(q-a.below)/(b.below-a.below)
+	return a.utilisation + (b.utilisation-a.utilisation)*(q-a.cumulative)/(b.cumulative-a.cumulative)
 }
 
 // Assumptions of Utilise.
@@ -75,7 +75,7 @@ const (
 	maxLoadDivisor = 10 // start-up takes at most 1/maxLoadDivisor of a task's duration
 )
 
-// Utilise is UtiliseBy with the distribution of a file.
+// Utilise reads a utilisation CDF from cdfFile and applies it with UtiliseBy.
 func (t *Trace) Utilise(cdfFile string, seed uint64) (*Trace, error) {
 	c, err := parseFile(cdfFile, parseCDF)
 	if err != nil {
@@ -110,25 +110,25 @@ func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
 // (on/off). This is assumed: no public trace has per-task utilisation over time.
 func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	m := c.Quantile(rng.Float64())
-	loads := lognormal(rng, loadMedian.Seconds(), loadSD)
-	length := lognormal(rng, cycleMedian.Seconds(), cycleSD)
-	steady := rng.Float64()
+	loadSeconds := lognormal(rng, loadMedian.Seconds(), loadSD)
+	cycleSeconds := lognormal(rng, cycleMedian.Seconds(), cycleSD)
+	burstiness := rng.Float64()
 	if x.Utilisation >= 0 {
 		m = x.Utilisation
 	}
 	if x.Load == 0 {
-		x.Load = min(seconds(loads), x.Duration/maxLoadDivisor)
+		x.Load = min(seconds(loadSeconds), x.Duration/maxLoadDivisor)
 	}
-	life := x.Duration - min(x.Load, x.Duration)
-	if life <= 0 {
+	timeAfterLoad := x.Duration - min(x.Load, x.Duration)
+	if timeAfterLoad <= 0 {
 		x.Utilisation = 0
 		return
 	}
-	meanAfterLoad := min(1, m*float64(x.Duration)/float64(life))
-	x.Utilisation = meanAfterLoad * float64(life) / float64(x.Duration)
+	meanAfterLoad := min(1, m*float64(x.Duration)/float64(timeAfterLoad))
+	x.Utilisation = meanAfterLoad * float64(timeAfterLoad) / float64(x.Duration)
 	// Use a whole number of cycles, so that the mean is exact.
-	cycle := life / time.Duration(max(1, int(life.Seconds()/length+0.5)))
-	high := meanAfterLoad + (1-meanAfterLoad)*steady
+	cycle := timeAfterLoad / time.Duration(max(1, int(timeAfterLoad.Seconds()/cycleSeconds+0.5)))
+	high := meanAfterLoad + (1-meanAfterLoad)*burstiness
 	if meanAfterLoad == 0 {
 		x.Phases = []Phase{{cycle, 0}}
 		return

@@ -13,53 +13,54 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// gates are the admission objects that change new pods and Jobs, or keep an admin from ungating pods.
+// admissionObjectPaths are the admission objects that change new pods and Jobs, or keep an admin from ungating pods.
 // The policies are listed because kubectl delete -k misses them if policy.yaml was applied separately.
-var gates = []string{
+var admissionObjectPaths = []string{
 	webhook.ConfigurationPath, kubeapi.PolicyBinding, kubeapi.PolicyBinding + "-slices", kubeapi.PolicyBinding + "-jobs",
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool", kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-slices",
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-jobs", kubeapi.AdmissionAPI + "/validatingadmissionpolicybindings/gpupool",
 }
 
-// An API server keeps gating new pods for a moment after the webhook is removed.
+// An API server keeps gating new pods for a moment after the webhook is removed, so ungating is repeated until no gated
+// pod has appeared for ungateQuietPeriod.
 const (
-	leavePollInterval = 500 * time.Millisecond
-	leaveQuietPeriod  = 3 * time.Second
+	ungatePollInterval = 500 * time.Millisecond
+	ungateQuietPeriod  = 3 * time.Second
 )
 
-// Leave removes the admission objects, ungates all queued pods, and resumes the jobs that gpupool
+// ReleaseCluster removes the admission objects, ungates all queued pods, and resumes the jobs that gpupool
 // has suspended. It needs a cluster admin's permissions and no server, and is idempotent.
-func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
+func ReleaseCluster(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 	a, _, err := kubeapi.Connect(kubeconfig)
 	if err != nil {
 		return 0, 0, err
 	}
-	return leave(ctx, a)
+	return releaseCluster(ctx, a)
 }
 
-func leave(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err error) {
-	if away, err := a.ListJobs(ctx, "", multicluster.LabelNeighbour); err != nil || len(away) > 0 {
-		return 0, 0, errors.Join(err, fmt.Errorf("%d jobs run in other clusters and would start here too: wait for them, or delete them (kubectl get jobs -A -l %s)", len(away), multicluster.LabelNeighbour))
+func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err error) {
+	if remoteJobs, err := a.ListJobs(ctx, "", multicluster.LabelNeighbour); err != nil || len(remoteJobs) > 0 {
+		return 0, 0, errors.Join(err, fmt.Errorf("%d jobs run in other clusters and would start here too: wait for them, or delete them (kubectl get jobs -A -l %s)", len(remoteJobs), multicluster.LabelNeighbour))
 	}
-	for _, path := range gates {
+	for _, path := range admissionObjectPaths {
 		if err := a.Delete().AbsPath(path).Do(ctx).Error(); err != nil && kubeapi.StatusCode(err) != http.StatusNotFound {
 			return 0, 0, fmt.Errorf("cannot remove the scheduling gate, so new pods are still gated: %w", err)
 		}
 	}
 	c := newCluster(a, Options{})
-	for last := time.Now(); err != nil || time.Since(last) < leaveQuietPeriod; {
+	for lastUngated := time.Now(); err != nil || time.Since(lastUngated) < ungateQuietPeriod; {
 		var n int
 		n, err = c.binder.RemoveAllGates(ctx)
-		if err != nil && (ctx.Err() != nil || time.Since(last) > initialSyncTimeout) {
+		if err != nil && (ctx.Err() != nil || time.Since(lastUngated) > initialSyncTimeout) {
 			return pods, 0, fmt.Errorf("could not ungate all pods: %w; try again", err)
 		}
 		pods += n
 		if n > 0 {
-			last = time.Now()
+			lastUngated = time.Now()
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(leavePollInterval):
+		case <-time.After(ungatePollInterval):
 		}
 	}
 	for _, path := range workload.SuspendableCollections() {

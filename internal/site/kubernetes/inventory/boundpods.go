@@ -11,7 +11,7 @@ import (
 
 // This file has the placement checks that depend on the pods already bound to nodes.
 
-// domains are topology domains, as the values of each node label.
+// domains is a set of topology domains. It maps a topology key (a node label) to a set of values.
 type domains map[string]map[string]bool
 
 func (d domains) contain(n *node) bool {
@@ -34,7 +34,7 @@ func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
 			avoided[term.TopologyKey] = map[string]bool{}
 		}
 		for name, n := range inv.byName { // order: a set
-			for _, r := range inv.residents[name] { // order: the same
+			for _, r := range inv.boundPods[name] { // order: the same
 				covered := slices.Contains(term.Namespaces, r.pod.Namespace) || term.Namespaces == nil && term.NamespaceSelector == nil && r.pod.Namespace == p.Namespace
 				if covered && r.gpus != nil && podinfo.Selects(term.LabelSelector, r.pod.Labels) {
 					avoided[term.TopologyKey][n.Labels[term.TopologyKey]] = true
@@ -45,8 +45,8 @@ func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
 	return avoided
 }
 
-// AvoidsForOthers reports whether a pod's anti-affinity excludes a node, while other nodes are eligible.
-func (inv *Inventory) AvoidsForOthers(p *corev1.Pod, node string) bool {
+// NeedsAnotherNode reports whether a pod's anti-affinity excludes a node, while other nodes are eligible.
+func (inv *Inventory) NeedsAnotherNode(p *corev1.Pod, node string) bool {
 	eligible := inv.EligibleNodes(p, false)
 	return podinfo.DependsOnOtherPods(p) && !eligible.allows(node) && len(eligible.Names) > 0
 }
@@ -57,7 +57,7 @@ func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // order: the callers take a sum or a minimum
-		if eligible.allows(name) && isReady(n.Node) && inv.whyRepelled(n.Node, p.Spec.Tolerations) == "" {
+		if eligible.allows(name) && isReady(n.Node) && inv.untoleratedReason(n.Node, p.Spec.Tolerations) == "" {
 			visit(n)
 		}
 	}
@@ -65,7 +65,7 @@ func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
 
 func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 	free := podinfo.Amount(n.Status.Allocatable, resource)
-	for _, r := range inv.residents[n.Name] { // order: a sum
+	for _, r := range inv.boundPods[n.Name] { // order: a sum
 		free -= r.gpus[resource]
 	}
 	return free
@@ -74,25 +74,26 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 // FitsPartially reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
 // run to completion have ended.
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
-	resource, each := podinfo.GPUsOf(p).Only()
-	needs, places := podinfo.LoadOf(p), 0
+	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
+	needs, podsThatFit := podinfo.LoadOf(p), 0
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeLoad(n)
-		for _, r := range inv.residents[n.Name] { // order: sums
+		for _, r := range inv.boundPods[n.Name] { // order: sums
 			if r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
 				gpus += r.gpus[resource]
 				free.CPUMilli += r.CPUMilli
 				free.Bytes += r.Bytes
 			}
 		}
-		places += min(gpus/max(each, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.Bytes/max(needs.Bytes, 1)))
+		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.Bytes/max(needs.Bytes, 1)))
 	})
-	return places < pods && (places > 0 || inv.NodeForPreemption(p) != "")
+	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
 }
 
-// NodeForPreemption names a node with free GPUs where kube-scheduler could place a pod by preempting pods without GPUs, and
-// where it outranks no other namespace's GPU pod. It is "" if there is none, or if the pod fits somewhere as it is.
+// NodeForPreemption returns a node that has enough free GPUs for p, and enough CPU and memory once kube-scheduler
+// preempts lower-priority pods without GPUs. Nodes with a lower-priority GPU pod of another namespace are excluded. It
+// returns "" if there is no such node, or if p fits somewhere without preemption.
 func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 	if podinfo.PriorityOf(p) <= 0 || !podinfo.MayPreempt(p) || p.Spec.NodeName != "" {
 		return ""
@@ -106,7 +107,7 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 		free, _ := inv.freeLoad(n)
 		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.Bytes <= free.Bytes }
 		fits = fits || enough()
-		for _, r := range inv.residents[n.Name] { // order: sums
+		for _, r := range inv.boundPods[n.Name] { // order: sums
 			switch {
 			case r.priority >= podinfo.PriorityOf(p):
 			case r.gpus == nil:

@@ -28,7 +28,7 @@ const (
 
 // fixture has a Job with one gated pod, and the neighbour "east" with a lease of a minute.
 type fixture struct {
-	*Visits
+	*RemoteJobs
 	t              *testing.T
 	local, remote  *kubetest.Stub
 	job, remoteJob *batchv1.Job
@@ -43,10 +43,10 @@ func scenario(t *testing.T, name string, test func(*fixture)) {
 			f.job.Spec.Parallelism, f.job.Spec.Completions = new(int32(2)), new(int32(1))
 			p := kubetest.MakePod("p").OfJob().Gated().Pod
 			p.OwnerReferences[0].UID = f.job.UID
-			f.Visits = New(f.local.Client, members.NewTable("", "", nil, members.Callbacks{}), "", slog.New(slog.DiscardHandler))
+			f.RemoteJobs = New(f.local.Client, members.NewTable("", "", nil, members.Callbacks{}), "", slog.New(slog.DiscardHandler))
 			f.pods.Observe(p, false)
-			f.event = func(_ *corev1.Pod, text string) { f.lastEvent = text }
-			f.neighbours = []*neighbour{{Neighbour: Neighbour{Name: "east", Lease: time.Minute}, home: f.Visits, remote: f.remote.Client, namespace: "guests"}}
+			f.recordEvent = func(_ *corev1.Pod, text string) { f.lastEvent = text }
+			f.neighbours = []*neighbour{{Neighbour: Neighbour{Name: "east", Lease: time.Minute}, local: f.RemoteJobs, remote: f.remote.Client, namespace: "guests"}}
 			f.local.Reply("GET jobs/train", f.job)
 			f.local.Reply("GET jobs", list(f.job))
 			f.local.Reply("GET pods", list(kubetest.MakePod("earlier").Exited(1).Pod, p))
@@ -86,12 +86,12 @@ func (f *fixture) startCopy() {
 	f.step("")
 	f.remoteJob.Status.StartTime = new(metav1.Now())
 	f.step("", patchJob)
-	f.job.Annotations = map[string]string{annotationBegun: "true"}
+	f.job.Annotations = map[string]string{annotationCopyStarted: "true"}
 }
 
 func (f *fixture) expectBack(why string) {
 	f.t.Helper()
-	unittest.Equal(f.t, "away", f.IsAway(f.job.UID), false)
+	unittest.Equal(f.t, "away", f.IsDispatched(f.job.UID), false)
 	unittest.Contains(f.t, "event", f.lastEvent, "is back from the cluster east: "+why)
 }
 
@@ -151,7 +151,7 @@ func TestCopyIsDeletedBeforeJobReturns(t *testing.T) {
 
 func TestLeaseIsAwaitedAfterRestart(t *testing.T) {
 	scenario(t, "unreachable neighbour", func(f *fixture) {
-		f.job.Annotations = map[string]string{annotationBegun: "true"}
+		f.job.Annotations = map[string]string{annotationCopyStarted: "true"}
 		f.remote.Reply("GET jobs", http.StatusServiceUnavailable)
 		kubetest.Must(f.t, f.restore(f.t.Context()))
 		time.Sleep(time.Minute + 30*time.Second + leaseMargin)
@@ -165,7 +165,7 @@ func TestLeaseIsAwaitedAfterRestart(t *testing.T) {
 func TestJobIsNotSent(t *testing.T) {
 	scenario(t, "it has just started", func(f *fixture) {
 		unittest.Equal(f.t, "stays", f.send(false), false)
-		unittest.Equal(f.t, "away", f.IsAway(f.job.UID), false)
+		unittest.Equal(f.t, "away", f.IsDispatched(f.job.UID), false)
 	})
 	scenario(t, "it is privileged", func(f *fixture) {
 		f.job.Spec.Template.Spec.Containers = []corev1.Container{{SecurityContext: &corev1.SecurityContext{Privileged: new(true)}}}

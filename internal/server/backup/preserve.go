@@ -23,69 +23,71 @@ import (
 // skippedIDs is how many task IDs a restore leaves out if it cannot tell which were used after the backup.
 const skippedIDs = 1_000_000
 
-// CarryOver changes the staged state so that the restore widens no access and reuses no ID. current is an export of the
-// journal that it replaces, or nil if there is none that can be read. The warning is for the admin, and may be empty.
-func (s *Staged) CarryOver(ctx context.Context, c engine.Config, current []byte) (warning string, err error) {
-	installed, err := os.ReadFile(filepath.Join(s.data, datadir.InstallationFile))
-	staged, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // Without it, the installations differ.
-	if same := err != nil || bytes.Equal(installed, staged); same {
+// CarryOver merges the current tokens and ID counters into the staged backup, so that a restore neither revives revoked
+// tokens nor reuses task or booking IDs. currentExport is an export of the journal being replaced, or nil if that
+// cannot be read. The warning is for the admin, and may be empty.
+func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport []byte) (warning string, err error) {
+	currentID, err := os.ReadFile(filepath.Join(s.dataDir, datadir.InstallationFile))
+	backupID, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // A missing file counts as a different installation.
+	if sameInstallation := err != nil || bytes.Equal(currentID, backupID); sameInstallation {
 		s.keepCurrent(datadir.AdminToken, datadir.AdminToken+".old")
 		s.keepCurrent(datadir.MetricsToken)
 		s.keepCurrent(auditDir)
-	} else { // Another installation has never had these tokens, and so has not revoked them.
-		current = nil
+	} else { // The backup is of another installation, so the current tokens and IDs are unrelated.
+		currentExport = nil
 	}
 	state, seq, err := snapshotOf(ctx, c, s.export)
 	if err != nil || seq == 0 {
 		return "", err
 	}
-	var restored, latest carried
+	var restored, latest preservedState
 	if err := json.Unmarshal(state, &restored); err != nil {
 		return "", err
 	}
-	if newer, last, err := snapshotOf(ctx, c, current); err != nil || last == 0 || json.Unmarshal(newer, &latest) != nil {
-		latest = carried{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
+	if currentState, currentSeq, err := snapshotOf(ctx, c, currentExport); err != nil || currentSeq == 0 || json.Unmarshal(currentState, &latest) != nil {
+		latest = preservedState{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
 		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", latest.LastTask+1)
 	}
-	latest = restored.update(latest)
-	if reflect.DeepEqual(restored, latest) { // The facts since the last snapshot can stay.
+	latest = restored.merge(latest)
+	if reflect.DeepEqual(restored, latest) { // Nothing changed: keep the staged journal as it is.
 		return warning, nil
 	}
-	if state, err = latest.patch(state); err != nil {
+	if state, err = latest.applyTo(state); err != nil {
 		return "", err
 	}
 	return warning, fsutil.Replace(filepath.Join(s.Dir, JournalName), 0o600, func(w io.Writer) error {
-		_, err := portable.Export(ctx, &exported{state: state, seq: seq}, w, nil)
+		_, err := portable.Export(ctx, &exportJournal{state: state, seq: seq}, w, nil)
 		return err
 	})
 }
 
 // keepCurrent exempts entries of the data directory from the restore, if the first of them exists.
 func (s *Staged) keepCurrent(names ...string) {
-	if _, err := os.Stat(filepath.Join(s.data, names[0])); err == nil {
+	if _, err := os.Stat(filepath.Join(s.dataDir, names[0])); err == nil {
 		s.replaced = slices.DeleteFunc(s.replaced, func(name string) bool { return slices.Contains(names, name) })
 	}
 }
 
-// carried is the part of a snapshot that must not go back in time. Its keys are stored data, which never change.
-type carried struct {
+// preservedState is the part of an engine snapshot that a restore must not roll back. The JSON keys are persisted; do
+// not rename them.
+type preservedState struct {
 	LastTask    uint64       `json:"last_id"`
 	LastBooking uint64       `json:"last_booking"`
 	Tokens      []work.Token `json:"tokens"`
 }
 
-// update returns the highest IDs, and the tokens that both states have, with their current secrets.
-func (c carried) update(latest carried) carried {
+// merge returns the highest IDs, and the tokens that both states have, with their current secrets.
+func (c preservedState) merge(latest preservedState) preservedState {
 	backedUp := map[string]bool{}
 	for _, t := range c.Tokens {
 		backedUp[t.ID] = true
 	}
 	tokens := slices.DeleteFunc(latest.Tokens, func(t work.Token) bool { return !backedUp[t.ID] })
-	return carried{max(c.LastTask, latest.LastTask), max(c.LastBooking, latest.LastBooking), tokens}
+	return preservedState{max(c.LastTask, latest.LastTask), max(c.LastBooking, latest.LastBooking), tokens}
 }
 
-// patch returns a snapshot with these values.
-func (c carried) patch(snapshot []byte) ([]byte, error) {
+// applyTo returns a copy of a JSON snapshot in which c's fields replace the original ones.
+func (c preservedState) applyTo(snapshot []byte) ([]byte, error) {
 	var keys map[string]json.RawMessage
 	values, err := json.Marshal(c)
 	if err := errors.Join(err, json.Unmarshal(snapshot, &keys), json.Unmarshal(values, &keys)); err != nil {
@@ -96,7 +98,7 @@ func (c carried) patch(snapshot []byte) ([]byte, error) {
 
 // snapshotOf returns the state of an export as one snapshot, and the number of its last record.
 func snapshotOf(ctx context.Context, c engine.Config, export []byte) ([]byte, uint64, error) {
-	j := &exported{bytes: export}
+	j := &exportJournal{bytes: export}
 	w, err := loop.Recover(ctx, c, j, 0)
 	if err == nil {
 		err = w.Snapshot(ctx)

@@ -26,7 +26,7 @@ func TestLeaveReportsEveryFailure(t *testing.T) {
 			api.Reply("GET jobs", "{}")
 			api.Reply("GET pods", "{}")
 			api.Reply(c.call, c.reply)
-			_, _, err := leave(t.Context(), api.Client)
+			_, _, err := releaseCluster(t.Context(), api.Client)
 			unittest.Contains(t, c.call, err, c.want)
 		})
 	}

@@ -23,9 +23,9 @@ func NewJSONClient(kubeconfig string) (*JSONClient, error) {
 // Where is the address of the cluster.
 func (a *JSONClient) Where() string { return a.api.Config.Host }
 
-// Ask makes one call and returns its HTTP status, or 0 if there was no response. body and answer
-// may be nil.
-func (a *JSONClient) Ask(ctx context.Context, method, path string, body, answer any) (int, error) {
+// Request makes one call, decodes the reply into response, and returns the HTTP status, or 0 if there was no reply.
+// body and response may be nil.
+func (a *JSONClient) Request(ctx context.Context, method, path string, body, response any) (int, error) {
 	r := a.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
 	if body != nil {
 		text, err := json.Marshal(body)
@@ -39,8 +39,8 @@ func (a *JSONClient) Ask(ctx context.Context, method, path string, body, answer 
 		return int(kubeapi.StatusCode(err)), err
 	}
 	text, err := result.Raw()
-	if answer != nil {
-		err = json.Unmarshal(text, answer)
+	if response != nil {
+		err = json.Unmarshal(text, response)
 	}
 	return http.StatusOK, err
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// The labels and annotations of a visiting Job and its copy.
+// The labels and annotations of a Job that is dispatched to a neighbour (another cluster), and of its copy there.
 const (
-	LabelNeighbour  = "gpupool.dev/neighbour" // on a local Job: the neighbour that it visits
-	annotationBegun = "gpupool.dev/begun"     // on a local Job: its copy has started, and so has a lease
-	labelVisitor    = workload.LabelVisitor   // on a copy: the installation that sent it
+	LabelNeighbour        = "gpupool.dev/neighbour" // on a local Job: the neighbour that it was sent to
+	annotationCopyStarted = "gpupool.dev/begun"     // on a local Job: its copy has started, so the copy's deadline is running
+	labelOrigin           = workload.LabelOrigin    // on a copy: the installation that sent it
 )
 
 // localDependency names what ties a pod to its own cluster, or returns "".
@@ -60,42 +60,42 @@ func localDependency(t *corev1.PodTemplateSpec) string {
 			return "a node selector or affinity"
 		}
 	}
-	if t.Annotations[podinfo.AnnotationYields] == "false" {
-		return "the annotation " + podinfo.AnnotationYields
+	if t.Annotations[podinfo.AnnotationPreemptible] == "false" {
+		return "the annotation " + podinfo.AnnotationPreemptible
 	}
 	return ""
 }
 
-// visitorName is the name of a Job's copy.
-func visitorName(j *batchv1.Job) string {
+// remoteJobName is the name of a Job's copy.
+func remoteJobName(j *batchv1.Job) string {
 	return strings.TrimRight(j.Name[:min(len(j.Name), 40)], "-.") + "-" + string(j.UID[:8])
 }
 
-// visitor builds the copy of a Job. It is created suspended, so that a delayed create request does
+// buildRemoteJob builds the copy of a Job. It is created suspended, so that a delayed create request does
 // no harm.
-func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
+func (n *neighbour) buildRemoteJob(j *batchv1.Job) *batchv1.Job {
 	lease := int64(n.Lease / time.Second)
 	t := *j.Spec.Template.DeepCopy()
 	for _, label := range []string{"controller-uid", "job-name", batchv1.ControllerUidLabel, batchv1.JobNameLabel} {
-		delete(t.Labels, label) // it gets its own
+		delete(t.Labels, label) // The remote cluster sets these labels itself.
 	}
 	if t.Annotations == nil {
 		t.Annotations = map[string]string{}
 	}
 	delete(t.Annotations, podinfo.AnnotationPool)
-	delete(t.Annotations, podinfo.AnnotationYields)
+	delete(t.Annotations, podinfo.AnnotationPreemptible)
 	t.Annotations[podinfo.AnnotationPriority] = "low"
 	t.Spec.RestartPolicy = corev1.RestartPolicyNever
 	t.Spec.PriorityClassName = ""
 	t.Spec.AutomountServiceAccountToken = new(false)
 	for _, all := range [][]corev1.Container{t.Spec.InitContainers, t.Spec.Containers} {
-		for i := range all { // The end of its log then returns in the pod's status.
+		for i := range all { // This puts the end of a failed container's log into the pod's status, which is copied back.
 			all[i].TerminationMessagePolicy = corev1.TerminationMessageFallbackToLogsOnError
 		}
 	}
 	return &batchv1.Job{
 		TypeMeta:   metav1.TypeMeta{APIVersion: "batch/v1", Kind: "Job"},
-		ObjectMeta: metav1.ObjectMeta{Name: visitorName(j), Namespace: n.namespace, Labels: map[string]string{labelVisitor: n.home.installation}},
+		ObjectMeta: metav1.ObjectMeta{Name: remoteJobName(j), Namespace: n.namespace, Labels: map[string]string{labelOrigin: n.local.installation}},
 		Spec: batchv1.JobSpec{
 			Suspend: new(true), ActiveDeadlineSeconds: &lease, BackoffLimit: new(int32(0)), PodReplacementPolicy: new(batchv1.Failed), Template: t,
 			Parallelism: j.Spec.Parallelism, Completions: j.Spec.Completions, CompletionMode: j.Spec.CompletionMode,
@@ -110,8 +110,7 @@ func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 
 func suspended(j *batchv1.Job) bool { return j.Spec.Suspend != nil && *j.Spec.Suspend }
 
-// finalCondition returns the condition that has ended a Job, or nil. With one, none of its pods
-// runs.
+// finalCondition returns a Job's Complete or Failed condition, or nil. Once a Job has either, none of its pods runs.
 func finalCondition(j *batchv1.Job) *batchv1.JobCondition {
 	for _, c := range j.Status.Conditions {
 		if c.Status == corev1.ConditionTrue && (c.Type == batchv1.JobComplete || c.Type == batchv1.JobFailed) {
@@ -121,8 +120,8 @@ func finalCondition(j *batchv1.Job) *batchv1.JobCondition {
 	return nil
 }
 
-// endedOnItsOwn reports whether a pod has succeeded, or else failed, without being deleted or
-// disrupted.
+// endedOnItsOwn reports whether a pod reached the phase Succeeded (or Failed, if succeeded is false) without being
+// deleted or disrupted.
 func endedOnItsOwn(p *corev1.Pod, succeeded bool) bool {
 	return p.DeletionTimestamp == nil && !podinfo.IsDisrupted(p) && (succeeded && p.Status.Phase == corev1.PodSucceeded || !succeeded && p.Status.Phase == corev1.PodFailed)
 }
@@ -133,12 +132,12 @@ func completionIndex(p *corev1.Pod) string {
 
 // clearNeighbourLabel marks a Job as local again.
 func clearNeighbourLabel(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
-	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: nil}, "annotations": kubeapi.MergePatch{annotationBegun: nil}}})
-	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity) // it is gone, and another may have its name
+	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: nil}, "annotations": kubeapi.MergePatch{annotationCopyStarted: nil}}})
+	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity) // The Job was deleted, and perhaps recreated with another UID.
 }
 
 // setFinalStatus gives a pod that was never scheduled the final status of its counterpart.
-func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, as corev1.PodStatus) error {
-	status := kubeapi.MergePatch{"phase": as.Phase, "reason": as.Reason, "startTime": as.StartTime, "containerStatuses": as.ContainerStatuses}
+func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, remote corev1.PodStatus) error {
+	status := kubeapi.MergePatch{"phase": remote.Phase, "reason": remote.Reason, "startTime": remote.StartTime, "containerStatuses": remote.ContainerStatuses}
 	return kubeapi.IgnoreStatus(a.PatchPod(ctx, p, kubeapi.MergePatch{"status": status}, "status"), http.StatusNotFound)
 }

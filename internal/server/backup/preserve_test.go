@@ -9,10 +9,10 @@ import (
 )
 
 func TestCarriedIntoSnapshot(t *testing.T) {
-	was := carried{LastTask: 3, Tokens: []work.Token{{ID: "revoked"}, {ID: "rotated", Hash: "old"}}}
-	now := carried{LastTask: 9, Tokens: []work.Token{{ID: "rotated", Hash: "new"}, {ID: "later"}}}
+	was := preservedState{LastTask: 3, Tokens: []work.Token{{ID: "revoked"}, {ID: "rotated", Hash: "old"}}}
+	now := preservedState{LastTask: 9, Tokens: []work.Token{{ID: "rotated", Hash: "new"}, {ID: "later"}}}
 	snapshot, err1 := engine.New(engine.Config{}).Snapshot()
-	snapshot, err2 := was.update(now).patch(snapshot)
+	snapshot, err2 := was.merge(now).applyTo(snapshot)
 	e, err3 := engine.Restore(engine.Config{}, snapshot)
 	if err := errors.Join(err1, err2, err3); err != nil {
 		t.Fatal(err)

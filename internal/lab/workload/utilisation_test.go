@@ -107,7 +107,7 @@ func TestUtilise(t *testing.T) {
 }
 
 func TestUtiliseFromRealData(t *testing.T) {
-	hosttest.Data(t, shared)
+	hosttest.RequireDataset(t, shared)
 	x := mustRead(t, shipped+"/itp", Options{})
 	for file, want := range map[string]float64{"pai_gpu_util_cdf.csv": 0.16, "philly_gpu_util_cdf.csv": 0.47} {
 		got, err := x.Utilise(filepath.Join(shared, "utilisation", file), 1)

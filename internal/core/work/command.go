@@ -1,0 +1,71 @@
+package work
+
+import "time"
+
+// Command tells a site (the execution backend that manages a host) the desired state of one task member's GPU slices,
+// or of a program (a supervised process) that runs on them. Commands are idempotent, because they are repeated after a
+// lost reply or a restart.
+//
+// A field comment that begins with action names, such as "start:", lists the actions that use the field.
+type Command struct {
+	Action Action
+	Site   string // the site of Host
+	Host   string
+
+	// Owner identifies the slices. For a program it identifies the slices on which the program started, even if it has
+	// since been resumed on others.
+	Owner Owner
+	// Program distinguishes the programs of one owner. The task's main program is 0.
+	Program int
+	// Revision increases with each command. A site rejects one that is older than the newest it has seen for the
+	// same slices or program.
+	Revision uint64
+
+	Tenant      string   // carve, resize
+	Slices      []Slice  // carve, resize; informational for start
+	GPUIDs      []string // the UUID of each slice's GPU
+	TimeSlicing bool     // carve, resize: use time-slicing even if the host has MPS
+	User        *User    // carve, resize: the user that may open the devices; nil means the tenant's default user
+
+	// RunsOn identifies the slices that the program uses now, which must not be freed while it runs. It is zero for a
+	// suspended program.
+	RunsOn Owner
+
+	Spec         *Spec    // start; read-only
+	Env          []string // start: added to Spec.Env
+	Array        TaskID   // start: the first task of its array; 0 = none
+	Index        int      // start: the task's index in its array
+	Hosts        []string // start: the hosts of all members of a gang, by rank; nil for a single member
+	Devices      []string // start, resume: the device of each slice
+	PreviousGPUs []string // resume: the GPUs on which it was suspended, in the same order; nil if unchanged
+
+	// MemoryShare (start) is the member's share of host memory in MiB, in proportion to its share of the host's GPUs.
+	// It is not a hard limit, but memory pressure on the host affects members above their share first. It is 0 if the
+	// task requests memory explicitly.
+	MemoryShare int64
+
+	Grace  time.Duration // stop: the time until SIGKILL
+	Signal string        // stop: the first signal; default TERM
+}
+
+// Action is the action of a command.
+type Action string
+
+// The actions on slices.
+const (
+	Carve  Action = "carve"  // create all of them or none; freed slices are never recreated
+	Resize Action = "resize" // resize them in place
+	Free   Action = "free"   // destroy them
+)
+
+// The actions on programs.
+const (
+	Start   Action = "start"   // start it, at most once
+	Watch   Action = "watch"   // only report its exit
+	Suspend Action = "suspend" // freeze it, and move its GPU memory to host memory
+	Resume  Action = "resume"  // resume it on Command.Devices
+	Stop    Action = "stop"    // terminate it, and report its exit
+)
+
+// OfSlices reports whether the action applies to slices rather than to a program.
+func (d Action) OfSlices() bool { return d == Carve || d == Resize || d == Free }

@@ -1,0 +1,80 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// To hide a pause of an engine from clients, the gateway buffers a stream's tokens beforehand and keeps sending them
+// during the pause. The scheduler decides which streams are buffered, and delays a pause until their buffers are large
+// enough.
+
+// ReportEvery is how often the gateway reports a stream's progress and buffer.
+const ReportEvery = 100 * time.Millisecond
+
+// updateAllBuffering tells the gateway which streams to buffer: those whose engine is paused or stalls often, and all
+// on a GPU where a waiting model needs a busy engine's memory, since any engine there may be chosen as the victim.
+func (s *Scheduler) updateAllBuffering() {
+	for _, w := range s.workers {
+		for _, e := range w.engines {
+			if e.state == Awake && e.desired == Awake && !e.stallsOften(s.now) && !(e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })) {
+				e.bufferingSince = 0
+			} else {
+				e.bufferingSince = cmp.Or(e.bufferingSince, s.now)
+			}
+			for _, r := range e.requests {
+				s.updateBuffering(r)
+			}
+		}
+	}
+}
+
+// stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when another engine slows
+// a prefill step to over a second. Buffering hides such stalls too.
+func (e *engine) stallsOften(now work.Time) bool {
+	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.rate.recent(now)
+}
+
+func (s *Scheduler) updateBuffering(r *request) {
+	if enabled := r.engine.bufferingSince != 0; enabled != r.buffering {
+		r.buffering = enabled
+		s.emit(SetBuffering{r.Request, enabled})
+	}
+}
+
+// neededBy is when a paused request needs its engine awake again, so that its next token is neither late nor too long
+// after the last. It allows for repeating the prefill.
+func (r *request) neededBy() work.Time {
+	if r.stallsAt == 0 {
+		return r.deadline
+	}
+	return min(r.deadline, r.stallsAt).Add(-r.prefill)
+}
+
+// bufferedAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the given
+// length. A request without a token yet gets a moment to produce one. Responses that cannot be paced are not waited
+// for.
+func (e *engine) bufferedAt(now work.Time, pause time.Duration) work.Time {
+	at := now
+	for _, r := range e.requests {
+		coveredUntil := r.neededBy()
+		if r.late || e.model.computeShare() >= 1 { // It cannot keep its SLO anyway, so only a stall counts.
+			coveredUntil = r.stallsAt.Add(-r.prefill)
+		}
+		if r.tokens == 0 {
+			at = max(at, min(r.dispatchedAt.Add(prefillSlice), now.Add(3*ReportEvery)))
+		} else if shortfall := now.Add(pause).Sub(coveredUntil); r.stallsAt != 0 && shortfall > 0 {
+			at = max(at, now.Add(min(ReportEvery+shortfall/20, 3*ReportEvery)))
+		}
+	}
+	return at
+}
+
+// canBeOnTime reports whether a request that waits for the demand has met its SLOs so far.
+func (d demand) canBeOnTime(now work.Time) bool {
+	onTime := func(r *request) bool { return !r.late && r.neededBy() > now }
+	return slices.ContainsFunc(d.model.queue, onTime) || d.paused != nil && slices.ContainsFunc(d.paused.requests, onTime)
+}

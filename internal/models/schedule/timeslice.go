@@ -1,0 +1,150 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/slo"
+)
+
+// When busy models do not fit in GPU memory together, they are swapped: each is awake for a time slice. A switch is one
+// engine's sleep plus the next one's wake. The first two constants are those of Aegaeon (SOSP '25).
+const (
+	usualSliceSeconds = 4.0  // normal upper bound on the slowest model's slice
+	minAlpha          = 0.5  // lower bound on alpha; see exclusiveSlice
+	maxSliceSeconds   = 30.0 // the bound used when usual slices would miss the inter-token SLO
+
+	shortSlice        = 500 * time.Millisecond // used when other engines keep the GPU busy during a switch
+	prefillSlice      = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
+	amortizedSwitches = 20                     // After this many switch times awake, an engine may be paused early.
+)
+
+// sliceEnd is the earliest time at which a busy engine may be displaced.
+func (e *engine) sliceEnd(now work.Time, d demand, switchTime time.Duration) work.Time {
+	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
+	if awake, _ := e.countEngines(); awake <= 1 || !e.Pauses {
+		slice = exclusiveSlice(e, d, switchTime)
+	}
+	return e.changedAt.Add(max(slice, e.recomputeSlice(now)))
+}
+
+// exclusiveSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each of
+// the swapped models generates enough tokens in its slice to supply its clients until its next slice.
+func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration {
+	var totalShare, maxShare, switchSeconds float64
+	add := func(m *model) {
+		times := m.timesOn(e.worker)
+		totalShare = totalShare + m.computeShare()
+		maxShare = max(maxShare, m.computeShare())
+		switchSeconds = switchSeconds + (times.Sleep + times.Wake).Seconds()
+	}
+	for _, x := range e.occupants() {
+		if x.desired == Asleep && !x.idle() && x.model != d.model {
+			add(x.model)
+		}
+	}
+	add(e.model)
+	add(d.model)
+	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
+	// pace. Above 1, streams fall behind.
+	alpha := max(switchSeconds*maxShare/usualSliceSeconds+totalShare, minAlpha)
+	if alpha > 1 {
+		alpha = max(switchSeconds*maxShare/maxSliceSeconds+totalShare, 1)
+	}
+	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
+	if alpha > totalShare && !d.wantsFirstToken() {
+		slice = max(slice, min(amortizedSwitches*switchTime, time.Duration(switchSeconds*e.model.computeShare()/(alpha-totalShare)*float64(time.Second))))
+	}
+	if !d.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.tokens == 0 }) {
+		slice = max(slice, prefillSlice)
+	}
+	return slice
+}
+
+// recomputeSlice is the minimum slice that amortizes repeating the prefill of the engine's requests after a pause.
+// Without it, long conversations could spend every slice on prefill and generate nothing.
+func (e *engine) recomputeSlice(now work.Time) time.Duration {
+	const tokensPerStep = 100 // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
+	tokens := 0
+	hasStreams := false
+	hasGenerated := false
+	emptySlices := 0
+	for _, r := range e.requests {
+		emptySlices = max(emptySlices, r.slicesWithoutToken)
+		tokens = tokens + r.PromptTokens + r.tokens
+		hasStreams = hasStreams || r.stallsAt != 0
+		hasGenerated = hasGenerated || r.lastToken > e.changedAt
+	}
+	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
+	if e.offloadMiB > 0 && hasGenerated { // It restores the KV cache from host memory instead.
+		slice /= 2
+	}
+	stretch := time.Duration(min(1+emptySlices, 16)) // Attention over a long prompt can take far longer.
+	slice *= stretch                                 //nolint:durationcheck // stretch is a count.
+	if hasStreams && !hasGenerated {
+		slice = now.Sub(e.changedAt) + ReportEvery
+	}
+	return min(slice, stretch*maxSliceSeconds*time.Second) //nolint:durationcheck // as above
+}
+
+// computeShare is the share of the time that the model must be awake to meet its inter-token SLO.
+func (m *model) computeShare() float64 {
+	return float64(cmp.Or(m.tokenTime, defaultTokenTime)) / float64(m.ITL)
+}
+
+const (
+	// ampleBuffer is how long a pause the gateway's token buffers must cover before an engine is paused early.
+	ampleBuffer = 5 * time.Second
+
+	// lateYieldTime is how long a waiting model that has missed its SLO yields to requests that can still meet theirs.
+	// After that it goes first, and pauses even streams that are too slow to fill a buffer.
+	lateYieldTime = 10 * time.Second
+)
+
+// schedulePause sets when a busy engine is paused for the waiting model of d. delay is the time from the pause until
+// that model is awake. If switches are cheap, a queued request waits only until the engine's streams have buffered
+// ampleBuffer. Otherwise the pause is put off until d would miss its SLO, since the engine may well finish by then.
+func (v *victim) schedulePause(now work.Time, d demand, switchTime, delay time.Duration) {
+	e := v.engine
+	awake, paused := e.countEngines()
+	otherSwitches := time.Duration(paused) * switchTime // Engines that are already paused need the PCIe link too.
+
+	margin := d.model.TTFT / 4
+	if d.paused != nil {
+		margin = max(margin, slo.MaxGap*3/4+otherSwitches)
+	}
+	latest, forced := d.due.Add(-delay-margin), d.due.Add(lateYieldTime)
+	shortestPause := 3*switchTime + otherSwitches/2 + time.Second
+	v.drainAt = max(v.sliceEndsAt, forced.Add(-2*prefillSlice)) // New requests would have no buffered tokens.
+	if delay > d.model.TTFT {                                   // The SLO is lost anyway, and the pause may be long.
+		latest = d.due.Add(-d.model.TTFT / 2)
+		if awake == 1 && !e.worker.Fake { // Once the start has taken its memory, nothing can end the pause.
+			shortestPause, forced = max(shortestPause, delay), max(forced, d.due.Add(delay/3))
+		}
+	}
+
+	early := e.changedAt.Add(amortizedSwitches * switchTime)
+	if !d.wantsFirstToken() { // Wait until the victim's streams are as far ahead of their deadlines as d's are.
+		behind := max(d.due-e.deadline(), 0)
+		early = max(early, now.Add(time.Duration(float64(behind)*e.model.computeShare())))
+	} else if delay < d.model.TTFT && switchTime <= typicalRequestTime/2 {
+		early = now
+	}
+	early = max(early, e.bufferedAt(now, max(ampleBuffer, shortestPause)))
+	latest = max(latest, min(e.bufferedAt(now, shortestPause), forced))
+	v.availableAt = max(now, v.sliceEndsAt, min(early, latest))
+}
+
+// countEngines returns how many of the slot's engines are awake, and how many are paused.
+func (sl slot) countEngines() (awake, paused int) {
+	for _, e := range sl.occupants() {
+		if e.desired == Awake && e.ready {
+			awake++
+		} else if e.desired == Asleep && !e.idle() {
+			paused++
+		}
+	}
+	return awake, paused
+}

@@ -1,0 +1,232 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// A vacancy is a member of a task whose pod is missing. A task keeps a vacancy open only while the pod's controller is
+// expected to create a replacement. That is judged by comparing the existing pods with the owner's desired count.
+
+// rolloutWait is how long a new gang in a rolling update may wait for capacity while the pods that it replaces still
+// run.
+const rolloutWait = 10 * time.Second
+
+// looseGangWait applies to loose gangs, whose pods may be independent. It is how long such a gang waits for pods that a
+// ResourceQuota blocks, or for GPUs that no finishing pod will free. Its pods then start as they would without gpupool.
+const looseGangWait = 20 * time.Second
+
+// ownerStatus predicts whether a group's owner will create more pods.
+type ownerStatus struct {
+	state           workload.State
+	hasDesiredCount bool // surplus is valid
+	surplus         int  // existing pods minus desired pods
+}
+
+func (o *ownerStatus) hasAllPods() bool { return o.hasDesiredCount && o.surplus >= 0 }
+
+// ownerStatusOf reads a group's owners, and caches the result for all its tasks, which may be thousands. It also
+// resumes an owner that gpupool has suspended. An owner that cannot be read is assumed to be active.
+func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
+	if g.ownerStatus != nil {
+		return g.ownerStatus
+	}
+	o, began := &ownerStatus{}, time.Now()
+	g.ownerStatus = o
+	if g.Path == "" {
+		o.state = workload.Failed
+		return o
+	}
+	top, err := in.Owners.Read(ctx, g.Workload)
+	if err != nil {
+		return o
+	}
+	o.state = top.State()
+	if o.state != workload.Active {
+		return o
+	}
+	if field := top.ResumeField(); field != nil {
+		if err := in.Evictor.Suspend(ctx, g.Path, field, false); err != nil {
+			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
+		}
+		return o
+	}
+	if g.samplePod == nil {
+		return o
+	}
+	if w, err := in.workloadOf(ctx, g.samplePod, began); err == nil && w.UID == g.UID {
+		g.Workload = w
+		o.hasDesiredCount = w.Gang.Wanted != workload.Unknown
+		o.surplus = in.countPods(ctx, g) - w.Gang.Wanted
+	}
+	if !o.hasDesiredCount || o.surplus != 0 {
+		g.atDesiredCountSince = time.Time{}
+	} else if g.atDesiredCountSince.IsZero() {
+		g.atDesiredCountSince = began
+	}
+	return o
+}
+
+// countPods counts the pods that count towards the owner's desired number (see scope). A gated pod is counted only once
+// it has been assigned to a group, and so has had the chance to fill a vacancy.
+func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
+	if g.Gang.Wanted == workload.Unknown {
+		return 0
+	}
+	groupScope := scope(g.Workload)
+	for _, p := range in.Pods.PresentIn(g.samplePod.Namespace) {
+		if podinfo.IsTerminal(p) && !g.Gang.CountsSucceeded {
+			continue
+		}
+		if in.scopeOf[p.UID] == "" && !podinfo.IsGated(p) { // it started before this server did
+			if w, err := in.workloadOf(ctx, p, time.Time{}); err == nil {
+				in.scopeOf[p.UID] = scope(w)
+			}
+		}
+		if in.scopeOf[p.UID] == groupScope {
+			n++
+		}
+	}
+	return n
+}
+
+// pruneScopes forgets pods and gangs that are gone.
+func (in *Intake) pruneScopes() {
+	present, owners := in.Pods.AllPresent(), map[string]bool{}
+	for _, g := range in.groups { // order: a set
+		owners[string(g.UID)] = true
+	}
+	maps.DeleteFunc(in.scopeOf, func(uid types.UID, _ string) bool { return !present[uid] })
+	maps.DeleteFunc(in.splitScopes, func(s string, _ bool) bool { uid, _, _ := strings.Cut(s, "/"); return !owners[uid] })
+}
+
+// isAbandoned reports whether a missing pod is no longer expected to be replaced. A queued task holds no GPUs, so it
+// gets the longer timeout if its owner has a desired pod count, or may be resuming from a suspension.
+func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
+	o, timeout := in.ownerStatusOf(ctx, g), replacementWait
+	if g.BacksOff() || queued && (o.hasDesiredCount || g.SuspendField != nil) {
+		timeout = jobReplacementWait
+	}
+	return o.state != workload.Active || o.hasAllPods() || g.Unreadable != "" && !g.Gang.Declared || time.Since(missingSince) > timeout
+}
+
+// submitUndersizedGangs submits gangs that are below their size but will get no more pods, because some pods have
+// completed, or started before gpupool was installed. On the pods of other incomplete gangs it records an event.
+func (in *Intake) submitUndersizedGangs(ctx context.Context) {
+	var names []string
+	for name, g := range in.groups { // order: any; the others come next time
+		if n := len(g.unassigned); n == 0 || n >= g.Gang.Size || g.Gang.Elastic && in.countSlots(g) >= g.Gang.Size || podinfo.IsStaggered(name) {
+			continue
+		}
+		in.ownerReadsLeft--
+		if g.Gang.MaybeIndependent && time.Since(g.lastArrival) > looseGangWait || in.ownerReadsLeft >= 0 && in.ownerStatusOf(ctx, g).hasAllPods() {
+			g.submitUndersized = true
+			names = append(names, name)
+		} else if g.rejectedAt.IsZero() {
+			for _, p := range g.unassigned {
+				in.recordEvent(p, fmt.Sprintf("is waiting for its gang: %d of %d pods exist", len(g.unassigned), g.Gang.Size))
+			}
+		}
+	}
+	in.submitGroups(ctx, names)
+}
+
+// holdIfIncomplete puts a queued task on hold while it lacks pods, and ends it if they will not come. Only a queued
+// task can be held, so one that has just started is left alone.
+func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask) {
+	pods, enough := in.Pods.GatedPodsOf(task.TaskPods)
+	if enough {
+		if task.Loose && !task.Held && time.Since(g.lastArrival) > looseGangWait && in.Nodes.FitsPartially(pods[0], task.Members) {
+			in.breakUp(ctx, g, task, true)
+		} else {
+			in.unblockRollout(ctx, g, task, len(pods))
+		}
+		return
+	}
+	if !task.held && in.q.Hold(ctx, task.Task, true) != nil {
+		return
+	}
+	task.held = true
+	in.Pods.VacateUngated(task.TaskPods)
+	if task.incompleteSince.IsZero() {
+		task.incompleteSince = time.Now()
+	}
+	if task.Loose && len(pods) > 0 && time.Since(g.lastArrival) > looseGangWait || in.isAbandoned(ctx, g, task.incompleteSince, true) {
+		in.cancelAbandoned(ctx, task)
+	}
+}
+
+// unblockRollout breaks up a queued gang that would block a rolling update. Either the gang is sized for pods that will
+// never be created, or it waits for the GPUs of the old pods. The old pods end only once new ones are ready, so in that
+// case the new pods must start one by one, as they would without gpupool.
+func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, podCount int) {
+	if !podinfo.IsStaggered(task.Name) || task.Members == 1 || time.Since(task.submitted) < rolloutWait || podCount == task.Members && !g.Gang.Declared {
+		return
+	}
+	if o := in.ownerStatusOf(ctx, g); o.hasAllPods() && (podCount < task.Members || o.surplus > 0) {
+		in.breakUp(ctx, g, task, o.surplus > 0)
+	}
+}
+
+// breakUp cancels a queued gang. Its pods are queued again, together or singly.
+func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly bool) {
+	if in.q.Cancel(ctx, task.Task) == nil {
+		g.submitSingly, g.submitUndersized = singly, true
+		in.forgetTask(g, task)
+		task.Task = 0
+	}
+}
+
+// reconcileMembers handles the vacancies of a placed task. A member without a pod keeps its GPUs until there is a
+// replacement, or until its controller will create none.
+func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask) {
+	vacant, anyMemberHasPod, sample := in.Pods.VacanciesOf(ctx, task.TaskPods)
+	g.samplePod = cmp.Or(g.samplePod, sample)
+	for id, v := range vacant { // order: the iterations are independent
+		switch {
+		case v.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
+			in.ownerStatusOf(ctx, g)
+			if !g.atDesiredCountSince.IsZero() && time.Since(g.atDesiredCountSince) >= resyncEvery {
+				in.Pods.Release(id, &runner.Exit{})
+			}
+		case v.Crashed && g.BacksOff() && (task.Loose || !anyMemberHasPod) && (in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):
+			in.Pods.Release(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
+		case !in.isAbandoned(ctx, g, v.Since, false): // Keep waiting for a replacement.
+		case v.Unstarted, !anyMemberHasPod && !v.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
+			in.Pods.Abandon(task.TaskPods)
+			in.cancelAbandoned(ctx, task)
+			return
+		case g.ownerStatus.state == workload.Succeeded, anyMemberHasPod && g.continuesWithout(v):
+			in.Pods.Release(id, &runner.Exit{})
+		default:
+			in.Pods.Release(id, nil)
+		}
+	}
+}
+
+// continuesWithout reports whether the rest of a gang keeps running when a vacant member is released. It returns false
+// if the owner has ended and that member failed, or if a fixed-size gang still needs the missing pod.
+func (g *group) continuesWithout(v members.Vacancy) bool {
+	if g.ownerStatus.state == workload.Active {
+		return g.ownerStatus.hasAllPods() || g.Gang.Elastic || g.Gang.Cohort
+	}
+	return !v.Failed
+}
+
+// cancelAbandoned ends a task whose controller creates no more pods for it.
+func (in *Intake) cancelAbandoned(ctx context.Context, k *podTask) {
+	if in.q.Cancel(ctx, k.Task) == nil {
+		in.Log.Info("ending a task, because its controller no longer creates pods", "task", k.Task, "of", k.Name)
+	}
+}
