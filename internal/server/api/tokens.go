@@ -172,6 +172,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	lifetime := defaultExpiry // By default, the token keeps its original lifetime.
 	if t.Expires != 0 {
 		lifetime = t.Expires.Sub(max(t.Created, t.Rotated))
+		overlap = max(0, min(overlap, t.Expires.Sub(at))) // The old secret must not outlive its own expiry.
 	}
 	if t.Expires != 0 || in.Body.ExpiresIn != "" {
 		if t.Expires, err = parseExpiry("expires_in", in.Body.ExpiresIn, lifetime, now); err != nil {

@@ -109,6 +109,21 @@ func TestTokenRotation(t *testing.T) {
 	refused(t, w.admin.RevokeToken(t.Context(), "admin"), work.CodeConflict)
 }
 
+func TestRotationDoesNotExtendTheOldSecret(t *testing.T) {
+	for _, rotatedAfter := range []time.Duration{30 * time.Minute, 2 * time.Hour} {
+		w, c := timed(t)
+		old, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice", ExpiresIn: "1h"})
+		ok(t, err)
+		c.at = c.at.Add(rotatedAfter)
+		fresh, err := w.admin.RotateToken(t.Context(), old.ID, apitype.Rotation{})
+		ok(t, err)
+		c.at = c.at.Add(45 * time.Minute)
+		if a, b := w.whoami(old.Token).status, w.whoami(fresh.Token).status; a != 401 || b != 200 {
+			t.Errorf("rotated after %s: the expired secret gets %d and the new one %d, want 401 and 200", rotatedAfter, a, b)
+		}
+	}
+}
+
 // Invalid token specs are rejected.
 func TestTokensRefused(t *testing.T) {
 	w := start(t, options{})
