@@ -125,7 +125,7 @@ func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q clie
 		newest = cmp.Or(newest, format.TaskRef(t))
 	}
 	if newest != "" {
-		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool rerun %[2]s queues it again\n", strings.Join(refs, ", "), newest)
+		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool task rerun %[2]s queues it again\n", strings.Join(refs, ", "), newest)
 	}
 }
 

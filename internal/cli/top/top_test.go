@@ -248,6 +248,16 @@ func testFrames(t *testing.T) {
 	s.has("is too small")
 }
 
+func TestHeaderNamesTheRole(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := show(t, smallPool(), 120, 24)
+		s.m.opts.Self.Role = "viewer"
+		if got := s.m.header(); !strings.Contains(got, "viewer") {
+			t.Errorf("header = %q, want the role viewer", got)
+		}
+	})
+}
+
 // Escape codes appear only if colour is enabled.
 func TestNoColour(t *testing.T) { synctest.Test(t, testNoColour) }
 

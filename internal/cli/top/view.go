@@ -63,8 +63,8 @@ func fitLines(lines []string, n int) []string {
 
 // header renders the server, the caller, the totals and the time.
 func (m *model) header() string {
-	caller := "admin"
-	if m.opts.Self.Role == "tenant" {
+	caller := m.opts.Self.Role
+	if caller == "tenant" {
 		caller = m.opts.Self.Tenant
 	}
 	right := m.opts.Now().Local().Format("15:04:05")
