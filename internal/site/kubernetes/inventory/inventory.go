@@ -155,8 +155,9 @@ const replicaNoMultiGPUReason = "it is a replica, and two of those may be the sa
 // allocatable now.
 func nodeOf(n *corev1.Node) *node {
 	h := gpu.HostInfo{Name: n.Name, Labels: map[string]string{}}
-	for key, hostLabel := range map[string]string{corev1.LabelTopologyZone: "zone", "rack": "rack", "topology.kubernetes.io/rack": "rack"} { // order: one of them is set
-		if v := n.Labels[key]; v != "" {
+	rack := cmp.Or(n.Labels["topology.kubernetes.io/rack"], n.Labels["rack"])
+	for hostLabel, v := range map[string]string{"zone": n.Labels[corev1.LabelTopologyZone], "rack": rack} { // order: the keys differ
+		if v != "" {
 			h.Labels[hostLabel] = v
 		}
 	}
