@@ -41,10 +41,11 @@ type process struct {
 	client          *engine.Client
 	cmd             *exec.Cmd
 	output          *output
-	exited          chan struct{}         // closed once its first process has exited
-	dir             string                // working directory
-	user            *work.User            // nil is the worker's own
-	knownPIDs       atomic.Pointer[[]int] // its processes when it was last measured
+	exited          chan struct{}                 // closed once its first process has exited
+	dir             string                        // working directory
+	user            *work.User                    // nil is the worker's own
+	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured
+	listener        atomic.Pointer[proc.Listener] // the socket on which the engine was last found listening
 
 	// See external.go.
 	stopCommand []string

@@ -29,12 +29,21 @@ func (p *process) ownsPort() bool {
 	if proc.Stat(os.Getpid()) == nil { // without /proc there is no way to tell
 		return true
 	}
-	return slices.ContainsFunc(proc.Listening(p.pids()), func(l proc.Listener) bool { return l.Port == p.port })
+	for _, l := range proc.Listening(p.pids()) {
+		if l.Port == p.port {
+			p.listener.Store(&l)
+			return true
+		}
+	}
+	return false
 }
 
 // checkListener returns an error unless the listener on the engine's port can be trusted with the API key and prompts.
 // Besides the engine itself, that may be a daemon running as root or as the engine's user, who could read both anyway.
 func (p *process) checkListener() error {
+	if l := p.listener.Load(); l != nil && l.IsHeldBy(proc.WithDescendants([]int{p.cmd.Process.Pid})) {
+		return nil
+	}
 	owners := proc.PortOwners(p.port)
 	// For most of a start nothing listens, and then the process table need not be read at every poll.
 	mayListen := len(owners) > 0 || proc.Stat(os.Getpid()) == nil

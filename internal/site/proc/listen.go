@@ -28,6 +28,10 @@ func Listening(pids []int) []Listener {
 	return slices.DeleteFunc(listeners(Path(pids[0], "net")), func(l Listener) bool { return holders[l.inode] == nil })
 }
 
+// IsHeldBy reports whether one of the processes still has the socket open. That is far cheaper than listing sockets
+// again, for which the kernel walks a hash table that grows with the machine's memory.
+func (l Listener) IsHeldBy(pids []int) bool { return SocketHolders(pids)[l.inode] != nil }
+
 // PortOwners returns the UID of each socket that listens on a TCP port in this process's network. Unlike
 // Listening, it needs no access to the processes that hold them.
 func PortOwners(port int) (uids []int) {
