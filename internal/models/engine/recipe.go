@@ -125,6 +125,7 @@ var (
 		{"<think> architecture:Deepseek thinking", "deepseek_v3|deepseek-v3"},
 		{"<think> enable_thinking", "qwen3"},
 		{"prompt:<think>", "deepseek_r1|deepseek-r1"},
+		{"<｜Assistant｜> split('</think>')", "deepseek_r1|deepseek-r1"}, // Some R1 templates only strip earlier thoughts.
 		{"", "|auto"},
 	}
 )
