@@ -2365,7 +2365,7 @@ components:
           description: Who set the mode, or guard after an automatic fallback. Admins only
           type: string
         mode_log:
-          description: The moves that led to a fallback. Admins only
+          description: The parks, resizes and migrations that led to a fallback. Admins only
           items:
             type: string
           type:
@@ -3102,7 +3102,7 @@ components:
           format: double
           type: number
         gpus_needed:
-          description: GPUs with which 90 % of woken tasks would get one at once; without wakes, the peak allocation. Queued tasks are not counted
+          description: GPUs needed for 90 % of wakes to start without waiting; without wakes, the peak allocation. Queued tasks are not counted
           format: int64
           type: integer
         idle:
@@ -3131,7 +3131,7 @@ components:
           format: date-time
           type: string
         tells_moves:
-          description: Whether each hypothetical move is reported as an event; true in shadow mode only
+          description: Whether each hypothetical park, resize or migration is reported as an event; true in shadow mode only
           type: boolean
         wakes:
           description: Number of wakes in dynamic mode

@@ -93,7 +93,7 @@ func (s ModelSpec) Diff(other ModelSpec) (keys []string) {
 		return nil
 	}
 	a, b := reflect.ValueOf(s), reflect.ValueOf(other)
-	for key, i := range modelFields() { // order: sorted below
+	for key, i := range modelFields() { // map order is irrelevant: sorted below
 		if encodeField(a.Field(i)) != encodeField(b.Field(i)) {
 			keys = append(keys, key)
 		}

@@ -33,7 +33,7 @@ type Pool struct {
 	ModeSince *time.Time `json:"mode_since,omitempty" doc:"When the configured mode was last overridden"`
 	ModeBy    string     `json:"mode_by,omitempty" doc:"Who set the mode, or guard after an automatic fallback. Admins only"`
 	ModeWhy   string     `json:"mode_why,omitempty" doc:"Why the mode was set. Admins only"`
-	ModeLog   []string   `json:"mode_log,omitempty" doc:"The moves that led to a fallback. Admins only"`
+	ModeLog   []string   `json:"mode_log,omitempty" doc:"The parks, resizes and migrations that led to a fallback. Admins only"`
 	Fallbacks int        `json:"fallbacks" doc:"Number of automatic fallbacks to static"`
 	Fallback  string     `json:"fallback,omitempty" doc:"Reason for the fallback to static, until a mode is set again"`
 	Shadow    *Shadow    `json:"shadow,omitempty" doc:"What it would allocate in dynamic mode; absent if it is dynamic"`
@@ -45,11 +45,11 @@ type Pool struct {
 type Shadow struct {
 	Pool       string `json:"pool"`
 	Mode       string `json:"mode" enum:"static,shadow"`
-	TellsMoves bool   `json:"tells_moves" doc:"Whether each hypothetical move is reported as an event; true in shadow mode only"`
+	TellsMoves bool   `json:"tells_moves" doc:"Whether each hypothetical park, resize or migration is reported as an event; true in shadow mode only"`
 
 	Since    time.Time `json:"since" doc:"Start of the measured period, at most two weeks ago"`
 	GPUs     float64   `json:"gpus" doc:"Mean allocated GPUs"`
-	Needed   int       `json:"gpus_needed" doc:"GPUs with which 90 % of woken tasks would get one at once; without wakes, the peak allocation. Queued tasks are not counted"`
+	Needed   int       `json:"gpus_needed" doc:"GPUs needed for 90 % of wakes to start without waiting; without wakes, the peak allocation. Queued tasks are not counted"`
 	Mean     float64   `json:"gpus_mean" doc:"Mean allocated GPUs in dynamic mode"`
 	Most     float64   `json:"gpus_most" doc:"Peak allocated GPUs in dynamic mode"`
 	Parks    int       `json:"parks" doc:"Number of parks in dynamic mode"`

@@ -131,7 +131,7 @@ type processOnly struct{ *process.Runner }
 // Start implements runner.Runner.
 func (r processOnly) Start(ctx context.Context, s runner.Spec) error {
 	if err := r.ValidateContainer(s.Container); err != nil {
-		return r.StartIn(ctx, s, protocol.Container{Refused: err.Error()})
+		return r.StartIn(ctx, s, protocol.Container{RejectReason: err.Error()})
 	}
 	return r.Runner.Start(ctx, s)
 }

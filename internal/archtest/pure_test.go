@@ -81,7 +81,7 @@ func (c *purity) node(n ast.Node, sorted map[ast.Node]bool) {
 			sorted[n.Args[0]] = true
 		}
 		if pkg, name := c.callee(n); pkg == "maps" && (name == "Keys" || name == "Values" || name == "All") && !sorted[n] && !c.excused(n.Pos()) {
-			c.report(n.Pos(), "maps.%s in random order: wrap it in slices.Sorted, or say why the order is harmless in a comment \"// order: …\"", name)
+			c.report(n.Pos(), "maps.%s in random order: wrap it in slices.Sorted, or say why the order is harmless in a comment \"// map order is irrelevant: …\"", name)
 		}
 	case *ast.Ident:
 		if pkg, name := c.function(n); strings.Contains(" "+impureFuncs[pkg].names+" ", " "+name+" ") && name != "" {
@@ -96,7 +96,7 @@ func (c *purity) rangeStmt(n *ast.RangeStmt) {
 	case t == nil || t == types.Typ[types.Invalid]:
 		c.report(n.Pos(), "cannot tell what is ranged over here (does the package compile?), so cannot tell that it is not a map")
 	case overMap(t) && !c.excused(n.Pos()):
-		c.report(n.Pos(), "range over a map, in random order: range over sorted keys, or say why the order is harmless in a comment \"// order: …\"")
+		c.report(n.Pos(), "range over a map, in random order: range over sorted keys, or say why the order is harmless in a comment \"// map order is irrelevant: …\"")
 	}
 }
 
@@ -129,12 +129,12 @@ func mayBeMap(element types.Type) bool {
 	return false
 }
 
-// excused reports whether the line of pos or the line above carries a comment "// order: why".
+// excused reports whether the line of pos or the line above carries a comment "// map order is irrelevant: why".
 func (c *purity) excused(pos token.Pos) bool {
 	line := c.fset.Position(pos).Line
 	for _, group := range c.file.syntax.Comments {
 		for _, comment := range group.List {
-			why, ok := strings.CutPrefix(comment.Text, "// order: ")
+			why, ok := strings.CutPrefix(comment.Text, "// map order is irrelevant: ")
 			at := c.fset.Position(comment.Pos()).Line
 			if ok && strings.TrimSpace(why) != "" && (at == line || at == line-1) {
 				return true

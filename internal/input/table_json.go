@@ -32,7 +32,7 @@ func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Tabl
 			return nil, errorAt(path, 0, "record %d: expected a JSON object: %s", n, err)
 		}
 		if n == 1 {
-			for key := range record { // order: irrelevant, because columns are looked up by name
+			for key := range record { // map order is irrelevant: because columns are looked up by name
 				if slices.Contains(o.Known, ColumnName(key)) {
 					keys = append(keys, key)
 				}

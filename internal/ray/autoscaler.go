@@ -67,7 +67,7 @@ func (a *autoscaler) reconcile(ctx context.Context) error {
 		return err
 	}
 	a.releaseIdlePods(ctx, s)
-	for id, w := range a.workers { // order: workers are independent
+	for id, w := range a.workers { // map order is irrelevant: workers are independent
 		if !slices.Contains(p.unneeded, id) {
 			w.unneededPolls = 0
 			continue
@@ -145,7 +145,7 @@ func (a *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.T
 		active[t.ID] = true
 		out = append(out, *w)
 	}
-	for id, w := range a.workers { // order: workers are independent
+	for id, w := range a.workers { // map order is irrelevant: workers are independent
 		if active[id] {
 			continue
 		}

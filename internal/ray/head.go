@@ -72,7 +72,7 @@ func startHead(ctx context.Context, id string, signals <-chan os.Signal) (h head
 		}
 		args = append(args, fmt.Sprintf("%s=%d", flag, port))
 	}
-	for name, value := range map[string]string{"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token} { // order: variables are independent
+	for name, value := range map[string]string{"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token} { // map order is irrelevant: variables are independent
 		if err := os.Setenv(name, value); err != nil {
 			return h, err
 		}

@@ -111,7 +111,7 @@ func mergeColocated(gang []demand) (out []demand) {
 			out = append(out, d)
 			continue
 		}
-		for k, v := range d.needs { // order: resources are independent
+		for k, v := range d.needs { // map order is irrelevant: resources are independent
 			out[i].needs[k] += v
 		}
 	}
@@ -301,7 +301,7 @@ func (b *bin) available(resource string) float64 {
 }
 
 func (b *bin) fits(d demand) bool {
-	for k, v := range d.needs { // order: any shortage gives the same result
+	for k, v := range d.needs { // map order is irrelevant: any shortage gives the same result
 		if b.pending && (k == "memory" || k == "object_store_memory") { // Memory is unknown until the node joins.
 			continue
 		}
@@ -318,7 +318,7 @@ func (b *bin) fits(d demand) bool {
 }
 
 func (b *bin) take(d demand) {
-	for k, v := range d.needs { // order: resources are independent
+	for k, v := range d.needs { // map order is irrelevant: resources are independent
 		b.free[k] = b.available(k) - v
 	}
 	b.antiAffinity[d.antiAffinity] = true

@@ -71,7 +71,7 @@ func (a *autoscaler) releaseIdlePods(ctx context.Context, s State) {
 			idleNodes[id] = append(idleNodes[id], n)
 		}
 	}
-	for id, nodes := range idleNodes { // order: workers are independent
+	for id, nodes := range idleNodes { // map order is irrelevant: workers are independent
 		if len(nodes) < a.workers[id].members { // A gang is released only when all members are idle.
 			continue
 		}

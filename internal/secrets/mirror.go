@@ -90,7 +90,7 @@ func (s Store) Pull(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for key, exists := range listed { // order: the files are independent
+	for key, exists := range listed { // map order is irrelevant: the files are independent
 		rel, ok := strings.CutPrefix(key, mirrorPrefix)
 		if !ok || !filepath.IsLocal(rel) {
 			continue

@@ -35,7 +35,7 @@ const maxSecrets = 1000
 // List returns the sorted names of a tenant's secrets.
 func (s Store) List(tenant string) ([]string, error) {
 	out := []string{}
-	for dir, suffix := range map[string]string{s.tenantDir(tenant): "", s.Credentials: "@" + tenant} { // order: sorted below
+	for dir, suffix := range map[string]string{s.tenantDir(tenant): "", s.Credentials: "@" + tenant} { // map order is irrelevant: sorted below
 		if dir == "" || !work.ValidSecretName(tenant) {
 			continue
 		}

@@ -61,7 +61,7 @@ func (s *Server) taskFileRetention(l *loop.Loop) *retention.Files {
 		FreeBytes: func() int64 { return freeBytes(run) },
 		LookupTask: func(id work.TaskID) (task retention.Task) {
 			t := l.Status(id)
-			task = retention.Task{Ended: t.Forgotten || t.State.Terminal(), Forgotten: t.Forgotten}
+			task = retention.Task{Ended: t.Purged || t.State.Terminal(), Purged: t.Purged}
 			if t.Spec != nil {
 				task.Tenant = t.Spec.Tenant
 			}
@@ -92,7 +92,7 @@ func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
 	for {
 		var err error
 		if s.forgotten.Swap(false) {
-			err = files.RemoveForgotten()
+			err = files.RemovePurged()
 		}
 		if err := errors.Join(err, files.FreeDiskSpace()); err != nil {
 			s.opts.Log.Warn("cannot delete the files of ended tasks", "err", err)

@@ -164,7 +164,7 @@ func unknownAttempts(l *loop.Loop, dir string) (unknown []attempt, err error) {
 		if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
 			continue
 		}
-		if t := l.Status(a.task); !t.Forgotten && (t.Spec == nil || t.Epoch < a.epoch) {
+		if t := l.Status(a.task); !t.Purged && (t.Spec == nil || t.Epoch < a.epoch) {
 			unknown = append(unknown, a)
 		}
 	}
@@ -196,8 +196,8 @@ func checkJournalCurrent(l *loop.Loop, runDir string) error {
 		return nil
 	}
 	a := unknown[len(unknown)-1]
-	return fmt.Errorf("the journal is older than what ran here: it does not know that task %d was started for the %d. time. If it was put back to older data on purpose, "+
-		"end what still runs and move %s away (docs/operations.md); else find the newer journal", a.task, a.epoch, filepath.Clean(runDir))
+	return fmt.Errorf("the journal is older than what ran here: it has no record of task %d, attempt %d. If you restored older data on purpose, "+
+		"stop the running tasks and move %s away (docs/operations.md); otherwise find the newer journal", a.task, a.epoch, filepath.Clean(runDir))
 }
 
 // lead starts the backup socket and the leader's other services. They run until ctx ends.

@@ -166,7 +166,7 @@ func TestFilesOfForgottenTasksAreDeleted(t *testing.T) {
 		// The empty state after a failed commit must not make live tasks appear forgotten.
 		s.journal.FailWith(func(string) error { return fs.ErrClosed })
 		_ = s.adopter.queue.Cancel(t.Context(), live)
-		must(t, files.RemoveForgotten())
+		must(t, files.RemovePurged())
 		if !exists(kept) {
 			t.Error("a live task's files were deleted")
 		}

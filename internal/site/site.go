@@ -33,7 +33,7 @@ type Site interface {
 // Programs gives access to the logs, input and ports of a site's programs.
 type Programs interface {
 	runner.LogReader
-	runner.Reacher
+	runner.TaskAccess
 
 	// ValidateContainer returns an error if the site does not allow the image, volumes or network.
 	ValidateContainer(c work.Container) error

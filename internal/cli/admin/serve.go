@@ -159,7 +159,7 @@ func reapplyFlags(c *cobra.Command, overwrite func()) {
 		}
 	})
 	overwrite()
-	for f, text := range given { // order: each flag sets a separate variable
+	for f, text := range given { // map order is irrelevant: each flag sets a separate variable
 		_ = f.Value.Set(text) // It was parsed once already.
 	}
 }

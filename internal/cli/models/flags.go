@@ -123,7 +123,7 @@ func merged[V any](old, update map[string]V) map[string]V {
 
 func mergedPresets(old, update map[string]map[string]any) map[string]map[string]any {
 	all := merged(old, nil)
-	for name, params := range update { // order: each preset is merged independently
+	for name, params := range update { // map order is irrelevant: each preset is merged independently
 		all[name] = merged(all[name], params)
 	}
 	return all

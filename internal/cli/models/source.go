@@ -186,7 +186,7 @@ func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, 
 	if err != nil {
 		return "", err
 	}
-	files := slices.Collect(maps.Values(chosen.Files)) // order: they are fetched in parallel
+	files := slices.Collect(maps.Values(chosen.Files)) // map order is irrelevant: they are fetched in parallel
 	missing := repo.MissingBytes(files, cache)
 	if missing > 0 {
 		fmt.Fprintf(s.app.Err, "downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)

@@ -23,7 +23,7 @@ func (ts *taskStore) watchBegin(t *Task) {
 // rearmBeginTimers runs after recovery, because a replay discards the timers that were due, and
 // the journal may end between two tasks that have the same start time.
 func (ts *taskStore) rearmBeginTimers() {
-	for _, t := range ts.tasks { // order: the timer heap sorts them
+	for _, t := range ts.tasks { // map order is irrelevant: the timer heap sorts them
 		if t.State == work.Queued && t.Spec.Begin <= ts.now {
 			ts.watchBegin(t)
 		}

@@ -40,7 +40,7 @@ func (dl *deadlines) watchRun(t *Task) {
 
 // watchPool resets the timers of a pool's running tasks after its limits changed.
 func (dl *deadlines) watchPool(p *pool) {
-	for _, t := range dl.tasks { // order: the timer heap sorts them
+	for _, t := range dl.tasks { // map order is irrelevant: the timer heap sorts them
 		if t.pool != p {
 			continue
 		}
@@ -243,7 +243,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Booking:
 		e.bookingPolicy.review(e.bookings.Get(uint64(t.Owner.Task)))
 	case timer.RecoveryGraceEnd:
-		for _, t := range e.tasks { // order: the timer heap sorts them
+		for _, t := range e.tasks { // map order is irrelevant: the timer heap sorts them
 			if t.lease != nil {
 				e.deadlines.watchLease(t.lease)
 			}

@@ -32,7 +32,7 @@ func (el *elasticity) review(p *pool) {
 		return
 	}
 	restartPending := false
-	for _, l := range el.leases.byKey { // order: the result is a boolean
+	for _, l := range el.leases.byKey { // map order is irrelevant: the result is a boolean
 		t := l.task
 		restartPending = restartPending || t.pool == p && (t.Plan != nil || t.State == work.Yielding && t.Reason.Code == work.Resized)
 	}

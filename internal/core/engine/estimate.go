@@ -120,7 +120,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 		}
 	}
 	late.runningReleases = slices.Clone(likely.runningReleases)
-	for _, l := range es.leases.byKey { // order: sorted below
+	for _, l := range es.leases.byKey { // map order is irrelevant: sorted below
 		median, p90 := es.timeToRelease(l)
 		for _, part := range l.Parts {
 			if part.Phase == PhaseFreed || len(part.Slices) == 0 || es.cluster.Hosts[part.Host].Pool != p.Name {

@@ -16,7 +16,7 @@ import (
 func checkNoMissedPreemption(e *Engine) error {
 	for _, p := range e.pools.all {
 		lifted := e.suspendAll(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
-		for l := range p.queue.AllLines() { // order: any violation may be reported
+		for l := range p.queue.AllLines() { // map order is irrelevant: any violation may be reported
 			t := e.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
 			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {

@@ -65,7 +65,7 @@ func (gu *guarantees) pins() *quota.Pins {
 			pins.Add(b.Tenant, part)
 		}
 	}
-	for _, l := range gu.leases.byKey { // order: irrelevant, since leases do not overlap
+	for _, l := range gu.leases.byKey { // map order is irrelevant: since leases do not overlap
 		if !l.task.nonPreemptible() {
 			continue
 		}

@@ -340,7 +340,7 @@ func (ls *leaseStore) leasesOnHost(host int) []*Lease {
 }
 
 func (ls *leaseStore) snapshot() []*Lease {
-	return copyAll(len(ls.byKey), maps.Values(ls.byKey), (*Lease).copyTo) // order: sorted when encoded
+	return copyAll(len(ls.byKey), maps.Values(ls.byKey), (*Lease).copyTo) // map order is irrelevant: sorted when encoded
 }
 
 func (l *Lease) copyTo(to *Lease) {

@@ -131,7 +131,7 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 			return fmt.Errorf("tenant %s now holds %d mCPU and %d MiB, more than its limits", tenant.Name, use.CPUMilli, use.MemMiB)
 		}
 	}
-	for name, limit := range tenant.LimitModels { // order: any violation may be reported
+	for name, limit := range tenant.LimitModels { // map order is irrelevant: any violation may be reported
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
 			return len(p.Slices) == 0 || !work.MatchesModel(name, e.cluster.GPUs[p.Slices[0].GPU].Model)
 		}))

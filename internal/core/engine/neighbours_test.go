@@ -292,7 +292,7 @@ func TestGuaranteeHoldsAgainstGreedyNeighbours(t *testing.T) {
 			}
 		}),
 		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ StateChanged) {
-			for _, task := range e.tasks { // order: the iterations are independent
+			for _, task := range e.tasks { // map order is irrelevant: the iterations are independent
 				if task.Spec.Tenant == "a" && task.State == work.Queued {
 					task.nextPreemptAt = e.now.Add(testMinRuntime)
 				}

@@ -26,7 +26,7 @@ func (hw *hardware) setNodeSets(sets map[string][]string) {
 		return
 	}
 	used := map[string]bool{}
-	for _, t := range hw.tasks { // order: irrelevant, it only builds a set
+	for _, t := range hw.tasks { // map order is irrelevant: it only builds a set
 		if !t.State.Terminal() {
 			used[t.Spec.Request.NodeSet] = true
 		}

@@ -138,7 +138,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 		return pl.cluster.Find(q)
 	}
 	var lent []int
-	for g := range pl.leases.lendersByGPU { // order: sorted below
+	for g := range pl.leases.lendersByGPU { // map order is irrelevant: sorted below
 		if x := pl.cluster.GPUs[g]; len(x.Held) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
 			lent = append(lent, g)
 		}
@@ -191,7 +191,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 		name := lender.Spec.Tenant
 		return lender.nonPreemptible() || pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || !pl.pools.withinGuarantee(t)
 	}
-	for g, lenders := range pl.leases.lendersByGPU { // order: a set
+	for g, lenders := range pl.leases.lendersByGPU { // map order is irrelevant: a set
 		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keepsClaim) {
 			gpus = append(gpus, g)
 		}

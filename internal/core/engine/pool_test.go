@@ -35,7 +35,7 @@ func TestClassDoesNotEscapeTimeLimit(t *testing.T) {
 		{Tenants: []string{"students"}, MaxRun: 8 * time.Hour},
 		{MaxRun: 72 * time.Hour},
 	}}}
-	for tenant, want := range map[string][2]time.Duration{"staff": {}, "students": {8 * time.Hour, 2 * time.Hour}, "others": {72 * time.Hour, 2 * time.Hour}} { // order: the iterations are independent
+	for tenant, want := range map[string][2]time.Duration{"staff": {}, "students": {8 * time.Hour, 2 * time.Hour}, "others": {72 * time.Hour, 2 * time.Hour}} { // map order is irrelevant: the iterations are independent
 		if got := p.timeLimit(&work.Spec{Tenant: tenant, Class: work.Interactive}); got.MaxRun != want[0] || got.MaxIdle != want[1] {
 			t.Errorf("%s: got %+v, want run and idle limits %v", tenant, got, want)
 		}

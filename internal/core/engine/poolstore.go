@@ -177,7 +177,7 @@ func (ps *poolStore) countRunning(t *Task, sign int) {
 // throttledTasks counts the queued tasks of a pool that are blocked by their array's concurrency limit, for one tenant
 // and in total.
 func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int) {
-	for a, t := range ps.throttled { // order: it only counts
+	for a, t := range ps.throttled { // map order is irrelevant: it only counts
 		if t.pool != p {
 			continue
 		}
@@ -301,7 +301,7 @@ func (ps *poolStore) updateResizable(t *Task, running bool) {
 
 func (ps *poolStore) rebuildResizable(p *pool) {
 	p.resizable = nil
-	for _, t := range ps.tasks { // order: irrelevant, the set is kept sorted
+	for _, t := range ps.tasks { // map order is irrelevant: the set is kept sorted
 		if t.pool == p && t.State == work.StateRunning {
 			ps.updateResizable(t, true)
 		}
@@ -386,7 +386,7 @@ func (ps *poolStore) check() error {
 			}
 		}
 	}
-	for id, a := range ps.arrays { // order: any violation may be reported
+	for id, a := range ps.arrays { // map order is irrelevant: any violation may be reported
 		if a.limit > 0 && a.running > a.limit {
 			return fmt.Errorf("%d tasks of array %d are running, its limit is %d", a.running, id, a.limit)
 		}

@@ -100,7 +100,7 @@ func (m *harness) submit(s work.Spec, runs time.Duration) work.TaskID {
 func (m *harness) pass(until work.Time) {
 	for {
 		next, owner, found := until, work.Owner{}, false
-		for o, at := range m.ends { // order: the least of a total order
+		for o, at := range m.ends { // map order is irrelevant: the least of a total order
 			if at < next || at == next && found && (o.Task < owner.Task || o.Task == owner.Task && o.Member < owner.Member) {
 				next = at
 				owner = o
@@ -250,7 +250,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 			return fmt.Errorf("task %d is within the guarantee of %d GPUs and does not run after one reclaim: %s", id, mine, x.Reason.Msg)
 		}
 	}
-	for name, n := range own { // order: the result is a boolean
+	for name, n := range own { // map order is irrelevant: the result is a boolean
 		if least := min(1000*n, had[name]); m.e.quota.Usage(name).Milli < least {
 			return fmt.Errorf("tenant %s is guaranteed %d GPUs and is left with %d thousandths", name, n, m.e.quota.Usage(name).Milli)
 		}
@@ -349,7 +349,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 		return never, nil, fmt.Errorf("the gang never starts")
 	}
 	past = map[int]bool{}
-	for short, i := range shorts { // order: a set
+	for short, i := range shorts { // map order is irrelevant: a set
 		if at, ok := m.started[short]; ok && at < start {
 			past[i] = true
 		}

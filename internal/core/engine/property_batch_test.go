@@ -62,7 +62,7 @@ func (w *world) batchStep() error {
 // checkNothingOverdue verifies what must hold at the end of every Step: start times that have come
 // and on-end commands that are due have been acted on.
 func checkNothingOverdue(e *Engine) error {
-	for _, t := range e.tasks { // order: any violation may be reported
+	for _, t := range e.tasks { // map order is irrelevant: any violation may be reported
 		if t.OnEndPending() {
 			return fmt.Errorf("task %d has ended, and its on-end command was not submitted", t.ID)
 		}

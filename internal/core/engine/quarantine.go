@@ -133,7 +133,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 			}
 		}
 	}
-	for _, good := range healthyByGPU { // order: counts
+	for _, good := range healthyByGPU { // map order is irrelevant: counts
 		if good {
 			healthy++
 		} else {

@@ -92,7 +92,7 @@ func (ps *poolStore) requeueAll(p *pool) {
 
 // queuedTasks lists the tasks in a pool's queue by ID.
 func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
-	for l := range p.queue.AllLines() { // order: sorted below
+	for l := range p.queue.AllLines() { // map order is irrelevant: sorted below
 		for _, x := range l.Items() {
 			all = append(all, ps.tasks[x.ID])
 		}
@@ -123,7 +123,7 @@ func (ps *poolStore) sortKey(t *Task) work.Time {
 // backOfQueueKey returns a sort key that puts t behind every task that is queued now.
 func (ps *poolStore) backOfQueueKey(p *pool, t *Task) work.Time {
 	key := t.SortKey
-	for l := range p.queue.AllLines() { // order: irrelevant, it takes the maximum
+	for l := range p.queue.AllLines() { // map order is irrelevant: it takes the maximum
 		for _, x := range l.Items() {
 			key = max(key, x.SortKey-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
 		}

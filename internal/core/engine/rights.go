@@ -65,7 +65,7 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 			byTenant[v.Tenant] = append(byTenant[v.Tenant], v.Parts)
 		}
 	}
-	for tenant, lost := range byTenant { // order: the result is a boolean
+	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
 		if !x.pe.quota.MayPreempt(tenant, lost, x.blockingUsage, x.lastResort) {
 			return false
 		}
@@ -100,7 +100,7 @@ func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 // until undo is called.
 func (pe *preemption) assumePendingChanges() (undo func()) {
 	adjust := func(sign int) {
-		for _, l := range pe.leases.byKey { // order: sums of whole numbers
+		for _, l := range pe.leases.byKey { // map order is irrelevant: sums of whole numbers
 			if l.Closing {
 				pe.quota.Assume(l.task.Spec.Tenant, l.heldParts(), -sign)
 			}
@@ -159,7 +159,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 	if !t.preemptsLower() {
 		return nil
 	}
-	for _, l := range pe.leases.byKey { // order: sorted below
+	for _, l := range pe.leases.byKey { // map order is irrelevant: sorted below
 		if t.mayPreemptByPriority(l.task) && l.Parts[0].Phase != PhaseParked {
 			out = append(out, l)
 		}

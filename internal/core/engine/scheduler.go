@@ -328,7 +328,7 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 		return
 	}
 	n, milli := 0, 0
-	for l := range p.queue.AllLines() { // order: sums of whole numbers
+	for l := range p.queue.AllLines() { // map order is irrelevant: sums of whole numbers
 		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
 			runnable := l.Len()
 			if a := sc.arrays[l.Array]; a != nil {

@@ -236,7 +236,7 @@ func (sr *siteReports) requeueAfterStopNotice(t *Task) {
 // assumeStopSignalsSent is called when this server takes over. The previous server may have signalled the leases that
 // are already closing, so exit code 0 no longer proves that their work is done.
 func (sr *siteReports) assumeStopSignalsSent() {
-	for _, l := range sr.leases.byKey { // order: the iterations are independent
+	for _, l := range sr.leases.byKey { // map order is irrelevant: the iterations are independent
 		if l.notice.unsignalledSince < sr.now {
 			l.notice.unsignalledSince = 0
 		}

@@ -229,7 +229,7 @@ func (t *Task) onIdle() work.IdleAction {
 
 // exempt reports whether the pool exempts the task's tenant or one of its labels from reclaiming.
 func (t *Task) exempt() bool {
-	for k, v := range t.Spec.Labels { // order: the result is a boolean
+	for k, v := range t.Spec.Labels { // map order is irrelevant: the result is a boolean
 		if len(t.pool.Elastic.Exempt) > 0 && slices.Contains(t.pool.Elastic.Exempt, k+"="+v) {
 			return true
 		}

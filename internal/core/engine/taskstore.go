@@ -277,7 +277,7 @@ func (ts *taskStore) applyPurged(ids []work.TaskID) {
 		}
 		delete(ts.tasks, id)
 	}
-	for first := range arrays { // order: the iterations are independent
+	for first := range arrays { // map order is irrelevant: the iterations are independent
 		a := ts.arrays[first]
 		a.tasks = slices.DeleteFunc(a.tasks, func(id work.TaskID) bool { return ts.tasks[id] == nil })
 		if len(a.tasks) == 0 {
@@ -310,7 +310,7 @@ func (ts *taskStore) retained(ids iter.Seq2[int, work.TaskID]) iter.Seq[*Task] {
 }
 
 func (ts *taskStore) snapshot() []*Task {
-	return copyAll(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // order: sorted when encoded
+	return copyAll(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // map order is irrelevant: sorted when encoded
 }
 
 // copyTo copies a task for a snapshot. No stored slice or pointer is modified in place, so they can be shared.
@@ -345,7 +345,7 @@ func (ts *taskStore) restore(s snapshot) {
 func (ts *taskStore) check() error {
 	waiting := map[work.TaskID]bool{}
 	for _, p := range ts.pools.all {
-		for l := range p.queue.AllLines() { // order: a set
+		for l := range p.queue.AllLines() { // map order is irrelevant: a set
 			for _, x := range l.Items() {
 				waiting[x.ID] = true
 			}

@@ -100,7 +100,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 			}
 		}
 	}
-	for name, is := range drawn { // order: the iterations are independent
+	for name, is := range drawn { // map order is irrelevant: the iterations are independent
 		if listed := slices.Contains(notDrawn, name); is == listed {
 			t.Errorf("%s: drawn %t, listed as irrelevant %t; want exactly one of those", name, is, listed)
 		}

@@ -247,7 +247,7 @@ func TestTenancy(t *testing.T) {
 		if err := n.play(); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
-		for promise, count := range n.tested { // order: sums
+		for promise, count := range n.tested { // map order is irrelevant: sums
 			tested[promise] += count
 		}
 	}
@@ -258,7 +258,7 @@ func TestTenancy(t *testing.T) {
 func TestTenancyMutations(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	for promise, mutation := range map[string]mutator{ // order: the iterations are independent
+	for promise, mutation := range map[string]mutator{ // map order is irrelevant: the iterations are independent
 		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
 		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
 		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.lendersByGPU) }),

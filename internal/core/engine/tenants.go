@@ -120,7 +120,7 @@ func (am *admin) removeTenant(name string) error {
 		return errConfigured(name)
 	}
 	n := 0
-	for _, t := range am.tasks { // order: it only counts
+	for _, t := range am.tasks { // map order is irrelevant: it only counts
 		if t.Spec.Tenant == name && !t.State.Terminal() {
 			n++
 		}

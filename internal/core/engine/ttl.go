@@ -97,7 +97,7 @@ func (tt *ttlPolicy) restartTTLs() {
 	tt.stale = true
 	tt.nextUpdate = 0
 	tt.pools.ttlPending.reset()
-	for _, t := range tt.tasks { // order: the iterations are independent
+	for _, t := range tt.tasks { // map order is irrelevant: the iterations are independent
 		t.ttl = ttlUse{}
 		tt.pools.startTTL(t)
 	}
@@ -127,7 +127,7 @@ func (tt *ttlPolicy) updateTTLs() {
 	tt.stale = false
 	tt.nextUpdate = tt.now.Add(ttlResolution)
 	byTenant := map[string][]*Task{}
-	for key := range tt.lines { // order: each line is judged by itself
+	for key := range tt.lines { // map order is irrelevant: each line is judged by itself
 		if l := key.pool.queue.Line(key.kind); l != nil {
 			byTenant[l.Tenant] = append(byTenant[l.Tenant], tt.tasks[l.First().ID])
 		} else {
@@ -222,7 +222,7 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 		return max(need.Closed, need.CPU, need.Memory, 1)
 	}
 	ahead := 0
-	for l := range t.pool.queue.AllLines() { // order: a sum of whole numbers
+	for l := range t.pool.queue.AllLines() { // map order is irrelevant: a sum of whole numbers
 		if l.Tenant == t.Spec.Tenant {
 			n, _ := slices.BinarySearchFunc(l.Items(), t.item, queue.Item.Compare)
 			ahead += n * size(tt.tasks[l.First().ID])
@@ -237,7 +237,7 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 // block it. It costs a walk over all leases and a placement search for each task.
 func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Task, blocked bool)) {
 	var leases map[string][]*Lease
-	for tenant, tasks := range byTenant { // order: irrelevant, each iteration undoes its changes
+	for tenant, tasks := range byTenant { // map order is irrelevant: each iteration undoes its changes
 		tasks = slices.DeleteFunc(tasks, func(t *Task) bool {
 			contends := tt.contends(t)
 			if !contends {
@@ -278,7 +278,7 @@ func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
 
 func (tt *ttlPolicy) leasesByTenant() map[string][]*Lease {
 	out := map[string][]*Lease{}
-	for _, l := range tt.leases.byKey { // order: all of a tenant's are freed together
+	for _, l := range tt.leases.byKey { // map order is irrelevant: all of a tenant's are freed together
 		out[l.task.Spec.Tenant] = append(out[l.task.Spec.Tenant], l)
 	}
 	return out
@@ -349,7 +349,7 @@ type Expiry struct {
 // Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
 // costs a walk over those lines.
 func (e *Engine) Expiring() (out []Expiry) {
-	for key, w := range e.ttl.lines { // order: unspecified
+	for key, w := range e.ttl.lines { // map order is irrelevant: unspecified
 		line := key.pool.queue.Line(key.kind)
 		if line == nil || !w.running {
 			continue

@@ -64,7 +64,7 @@ func (c *Cluster) checkSums() error {
 			return fmt.Errorf("host %s is counted under another shape than it has", h.Info.Name)
 		}
 	}
-	for name, p := range c.pools { // order: any violation will do
+	for name, p := range c.pools { // map order is irrelevant: any violation will do
 		for _, s := range p.byModel {
 			if s != nil && s.hostCount != hosts[s] {
 				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[s], s.geo.Model.Key, s.hostCount)
@@ -130,8 +130,8 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
-	for tenant, l := range mi.byTenant { // order: any violation will do
-		for free, b := range l.buckets { // order: any violation will do
+	for tenant, l := range mi.byTenant { // map order is irrelevant: any violation will do
+		for free, b := range l.buckets { // map order is irrelevant: any violation will do
 			want := usable && g.Mode == gpu.ModeShared && tenant == g.SharingKey && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
@@ -215,15 +215,15 @@ func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
 
 // checkBuckets verifies the counters of the buckets outside host indexes.
 func (c *Cluster) checkBuckets() error {
-	for _, p := range c.pools { // order: any violation will do
+	for _, p := range c.pools { // map order is irrelevant: any violation will do
 		buckets := []*bucket{&p.cpuOnly}
 		for _, mi := range p.byModel {
 			if mi == nil {
 				continue
 			}
 			buckets = append(buckets, mi.byLayout...)
-			for _, l := range mi.byTenant { // order: any violation will do
-				for free, b := range l.buckets { // order: any violation will do
+			for _, l := range mi.byTenant { // map order is irrelevant: any violation will do
+				for free, b := range l.buckets { // map order is irrelevant: any violation will do
 					buckets = append(buckets, b)
 					if l.freeMilli.has(free) != (b.size > 0) {
 						return fmt.Errorf("%d GPUs with %d to share, the share index says %v", b.size, free, l.freeMilli.has(free))
@@ -277,7 +277,7 @@ func (c *Cluster) checkHostIndexes() error {
 			}
 		}
 	}
-	for s, counts := range hosts { // order: any violation will do
+	for s, counts := range hosts { // map order is irrelevant: any violation will do
 		for _, buckets := range s.buckets {
 			for _, b := range buckets {
 				if err := b.check(); err != nil {

@@ -194,7 +194,7 @@ func (c *Cluster) SetModel(m gpu.Model) {
 			continue
 		}
 		c.models[i] = gpu.NewGeometry(m.WithLimits(old.Model.Limits))
-		for _, p := range c.pools { // order: the pools are independent
+		for _, p := range c.pools { // map order is irrelevant: the pools are independent
 			if i < len(p.byModel) && p.byModel[i] != nil {
 				p.byModel[i].geo = c.models[i]
 				p.demand.ready = false

@@ -54,7 +54,7 @@ func drawEnds(t *rapid.T, b *allocations) map[work.Owner]work.Time {
 }
 
 func (b *allocations) owners() (out []work.Owner) {
-	for o := range b.held { // order: sorted below
+	for o := range b.held { // map order is irrelevant: sorted below
 		out = append(out, o)
 	}
 	slices.SortFunc(out, func(x, y work.Owner) int { return cmp.Compare(x.Task, y.Task) })
@@ -63,7 +63,7 @@ func (b *allocations) owners() (out []work.Owner) {
 
 // bare reports whether someone holds CPU or memory without a GPU.
 func (b *allocations) bare() bool {
-	for _, parts := range b.held { // order: the result is a boolean
+	for _, parts := range b.held { // map order is irrelevant: the result is a boolean
 		if len(parts[0].Slices) == 0 {
 			return true
 		}

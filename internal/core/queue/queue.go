@@ -151,7 +151,7 @@ func (q *Queue) Len() int { return q.n }
 
 // AllLines yields the lines in no particular order. The queue must not change meanwhile.
 func (q *Queue) AllLines() iter.Seq[*Line] {
-	return maps.Values(q.lines) // order: unspecified
+	return maps.Values(q.lines) // map order is irrelevant: unspecified
 }
 
 // Line returns the line of a kind, or nil.
@@ -194,7 +194,7 @@ func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
 	w := &q.walk
 	w.rank = rank
 	w.heap = w.heap[:0]
-	for _, l := range q.lines { // order: ranks are all different, the heap puts them in order
+	for _, l := range q.lines { // map order is irrelevant: ranks are all different, the heap puts them in order
 		w.heap = append(w.heap, cursor{l, 0, rank(l, l.First())})
 	}
 	for i := len(w.heap)/2 - 1; i >= 0; i-- {
@@ -263,7 +263,7 @@ func (w *Walk) down(i int) {
 // Ahead counts the tasks that rank before a task of a line. It costs a search in each line.
 func (q *Queue) Ahead(l *Line, x Item, rank func(*Line, Item) Rank) int {
 	n, target := 0, rank(l, x)
-	for _, o := range q.lines { // order: it only counts
+	for _, o := range q.lines { // map order is irrelevant: it only counts
 		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(target) })
 	}
 	return n

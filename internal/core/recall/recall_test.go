@@ -157,7 +157,7 @@ func TestFind(t *testing.T) {
 }
 
 func (b *fixture) gangs() bool {
-	for _, k := range b.offers { // order: the result is a boolean
+	for _, k := range b.offers { // map order is irrelevant: the result is a boolean
 		if len(k.Parts) > 1 {
 			return true
 		}
@@ -194,7 +194,7 @@ func (b *fixture) checkPlan(t *rapid.T, r SearchParams, y Plan) {
 func TestRestartedVictimsFit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := drawFixture(t)
-		for o, k := range b.offers { // order: each is changed by itself
+		for o, k := range b.offers { // map order is irrelevant: each is changed by itself
 			switch r := b.asked[o]; {
 			case b.prio[o] == work.Low:
 				k.RestartAs = &r

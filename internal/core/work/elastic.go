@@ -74,7 +74,7 @@ func (x Elastic) Validate(r Request) error {
 	if len(x.Labels) > MaxLabels {
 		return Errorf(CodeInvalid, "a task may have %d labels, this has %d", MaxLabels, len(x.Labels))
 	}
-	for k := range x.Labels { // order: any violation may be reported
+	for k := range x.Labels { // map order is irrelevant: any violation may be reported
 		if k == "" || strings.ContainsAny(k, "= \t\n") {
 			return Errorf(CodeInvalid, "label %q is not usable: expected KEY=VALUE with one word as the key", k)
 		}

@@ -59,7 +59,7 @@ func parseAddress(o Options) (a address, err error) {
 	}
 	c.Password, _ = u.User.Password()
 	q := u.Query()
-	for name := range q { // order: any unknown parameter is an error
+	for name := range q { // map order is irrelevant: any unknown parameter is an error
 		switch name {
 		case "name", "db", "ca", "cert", "key", "sentinel_user":
 		default:

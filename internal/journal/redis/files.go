@@ -96,7 +96,7 @@ func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
 	}
 	listed, err := node.HGetAll(ctx, j.keys.files).Result()
 	exists := map[string]bool{}
-	for name, mark := range listed { // order: irrelevant, copies into a map
+	for name, mark := range listed { // map order is irrelevant: copies into a map
 		exists[name] = mark != ""
 	}
 	return exists, j.translate("read", err)
@@ -112,7 +112,7 @@ func (j *Journal) Clear(ctx context.Context) error {
 		return err
 	}
 	files, err := j.ListFiles(ctx)
-	for name := range files { // order: irrelevant, all are removed
+	for name := range files { // map order is irrelevant: all are removed
 		if err == nil {
 			err = j.RemoveFile(ctx, name, false)
 		}

@@ -130,7 +130,7 @@ func (acc *stepAccumulator) add(pod int, x csvRow) {
 
 // closeStep adds a completed step to the record.
 func (r *record) closeStep(dev int, acc *stepAccumulator) {
-	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // order: choosePod sorts them
+	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // map order is irrelevant: choosePod sorts them
 	r.put(dev, acc.step, pod, acc.byPod[pod].reading)
 	clear(acc.byPod)
 }

@@ -288,7 +288,7 @@ func (s *source) holder(m map[string]string) podKey {
 // recordChunk adds the fetched chunk to the record.
 func (s *source) recordChunk(from, to int) {
 	byDevice := make([][]*row, len(s.record.devices))
-	for _, x := range s.rows { // order: choosePod sorts the pods, and each pod has one row
+	for _, x := range s.rows { // map order is irrelevant: choosePod sorts the pods, and each pod has one row
 		byDevice[x.device] = append(byDevice[x.device], x)
 	}
 	var pods []int

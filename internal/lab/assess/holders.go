@@ -42,14 +42,14 @@ func (x *Result) addHolders() {
 	}
 	x.Namespaces = []Namespace{}
 	x.LongestIdle = []Holder{}
-	for _, n := range byNamespace { // order: sorted below
+	for _, n := range byNamespace { // map order is irrelevant: sorted below
 		if n.longestIdleSteps > 0 {
 			n.LongestIdle = formatDuration(r.duration(n.longestIdleSteps))
 		}
 		x.Namespaces = append(x.Namespaces, *n)
 	}
 	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
-	for _, s := range longest { // order: sorted below
+	for _, s := range longest { // map order is irrelevant: sorted below
 		p, steps := r.pods[s.pod], s.steps()
 		x.LongestIdle = append(x.LongestIdle, Holder{
 			Namespace: p.namespace,

@@ -85,7 +85,7 @@ func (r *record) buildAllocations() {
 			boards[d.board] = append(boards[d.board], s)
 		}
 	}
-	for b, all := range boards { // order: irrelevant, only sums
+	for b, all := range boards { // map order is irrelevant: only sums
 		for _, x := range timeline(all) {
 			for at := x.from; at < x.to; at++ {
 				r.boards[b].pool.held[at]++
@@ -119,13 +119,13 @@ func (p *pool) mig() bool { return p.gpuModel != nil && p.gpuModel.HasMIG() }
 // commonHostSize returns the most common number of GPUs per host.
 func commonHostSize(hosts map[string]int) int {
 	hostsBySize := map[int]int{}
-	for name, n := range hosts { // order: irrelevant, only counts
+	for name, n := range hosts { // map order is irrelevant: only counts
 		if name != "" {
 			hostsBySize[n]++
 		}
 	}
 	best := 1
-	for n, count := range hostsBySize { // order: irrelevant, ties go to the larger size
+	for n, count := range hostsBySize { // map order is irrelevant: ties go to the larger size
 		if count > hostsBySize[best] || count == hostsBySize[best] && n > best {
 			best = n
 		}

@@ -34,12 +34,12 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 		if err != nil {
 			return nil, nil, err
 		}
-		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // order: irrelevant, the runs are independent
+		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // map order is irrelevant: the runs are independent
 			s := serve(t, team.GPUs, costs, objectives)
 			r, previous := modelsRun(team.Name, t, team.GPUs, s), runs[name]
 			r.Clients = &s.Clients
 			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
-			for kind, x := range s.ByModel { // order: irrelevant, copies into a map
+			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
 			if previous.ModelsGood != nil {
@@ -48,7 +48,7 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 					worst.Good = previous.Good
 				}
 				worst.RequestsPerHour = min(worst.RequestsPerHour, previous.RequestsPerHour)
-				for kind, good := range worst.GoodByKind { // order: irrelevant, the entries are independent
+				for kind, good := range worst.GoodByKind { // map order is irrelevant: the entries are independent
 					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
 				}
 			}

@@ -29,7 +29,7 @@ func (c *Cluster) Check() error {
 			return fmt.Errorf("host %d: kept %+v, placements give %+v", h.inputIndex, *h, *w)
 		}
 	}
-	// order: any wrong class is an error
+	// map order is irrelevant: any wrong class is an error
 	for _, k := range c.classes {
 		c.refresh(k)
 		if err := c.checkScores(k, want); err != nil {

@@ -180,7 +180,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 	p.peakHostMiB = max(p.peakHostMiB, needed)
 	if p.costs.Pods {
 		inPod := e.worker.HostMiB
-		for _, x := range e.worker.engines { // order: a sum
+		for _, x := range e.worker.engines { // map order is irrelevant: a sum
 			inPod -= x.hostMiB
 		}
 		free = min(inPod, free-e.worker.HostMiB+e.worker.MachineMiB)

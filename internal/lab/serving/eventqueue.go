@@ -12,9 +12,9 @@ type event struct {
 	at         work.Time
 	seq        uint64 // insertion order
 	gpu        int
-	decode     bool       // aegaeon: gpu is a decode GPU, not a prefill GPU
-	engine     *simEngine // set by cluster, in place of gpu
-	generation uint64
+	decode     bool       // Aegaeon baseline only: gpu is a decode GPU, not a prefill GPU
+	engine     *simEngine // the target in the cluster simulator, which ignores gpu
+	generation uint64     // the event is stale once its target has another generation
 }
 
 // eventQueue holds future events in time order. It has only a few entries per GPU, so a sorted slice suffices.

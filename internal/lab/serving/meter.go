@@ -158,7 +158,7 @@ func (b *scoreboard) score() Score {
 		s.ITLP99 = float64(ms) / 1000
 	}
 	s.ByModel = map[string]slo.Summary{}
-	for name, tally := range b.byModel { // order: irrelevant, the entries are independent
+	for name, tally := range b.byModel { // map order is irrelevant: the entries are independent
 		s.ByModel[name] = tally.Summary()
 	}
 	return s

@@ -175,7 +175,7 @@ func (p *sharedPool) reconcileWorkers(now work.Time) {
 	}
 	p.released = p.released[:0]
 	workers, waiting := 0, []work.TaskID{}
-	for id, x := range p.tasks { // order: sorted below
+	for id, x := range p.tasks { // map order is irrelevant: sorted below
 		if x.worker {
 			workers++
 			if !x.running {
@@ -271,7 +271,7 @@ func (p *sharedPool) removeTask(now work.Time, id work.TaskID) {
 // held counts the GPUs of running workers, or of training if workers is false.
 func (p *sharedPool) held(workers bool) int {
 	n := 0
-	for _, x := range p.tasks { // order: irrelevant, only counts
+	for _, x := range p.tasks { // map order is irrelevant: only counts
 		if x.running && x.worker == workers {
 			n++
 		}

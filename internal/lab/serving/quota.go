@@ -52,7 +52,7 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 		q.removeWorker(w.ID)
 	}
 	missing := q.desired
-	for _, w := range q.workers { // order: irrelevant, only counts
+	for _, w := range q.workers { // map order is irrelevant: only counts
 		missing[w.Devices]--
 	}
 	q.queue = slices.DeleteFunc(q.queue, func(gpus int) bool { missing[gpus]--; return missing[gpus] < 0 })

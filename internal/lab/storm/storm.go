@@ -106,10 +106,10 @@ func (o Options) sum(outs []outcome) *Result {
 		r.Steps += x.steps
 		r.Facts += x.facts
 		r.Acknowledged += x.acked
-		for k, n := range x.faults { // order: irrelevant, since the counts are summed
+		for k, n := range x.faults { // map order is irrelevant: since the counts are summed
 			r.Faults[k] += n
 		}
-		for k, n := range x.factsByKind { // order: irrelevant, since the counts are summed
+		for k, n := range x.factsByKind { // map order is irrelevant: since the counts are summed
 			r.FactsByKind[k] += n
 		}
 		digest = digest*1_000_003 + x.digest

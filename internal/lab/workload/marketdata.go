@@ -137,7 +137,7 @@ func peaks(samples []sample) []sample {
 			largest[s.container] = s
 		}
 	}
-	return slices.Collect(maps.Values(largest)) // order: irrelevant, since sortedPositive sorts them
+	return slices.Collect(maps.Values(largest)) // map order is irrelevant: since sortedPositive sorts them
 }
 
 // parseClient reads one ServeGen client. The file has no header. Each row is a window: start in seconds, requests

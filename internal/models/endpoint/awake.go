@@ -12,7 +12,7 @@ import (
 // told, so they may sleep or stop at any time.
 func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 	e.runInLoopAndWait(func() {
-		for _, l := range e.workers { // order: sorted below
+		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, status := range l.report.Engines {
 				s := l.slots[status.Model]
 				if s.isAwake(status) && (name == "" || name == schedule.ModelOf(s.Model)) {

@@ -51,7 +51,7 @@ func (c *Catalogue) SimilarNames(name, tenant string) (names []string) {
 	}
 	var all []candidate
 	lower := strings.ToLower(name)
-	for known, m := range c.byNameOrAlias { // order: sorted below
+	for known, m := range c.byNameOrAlias { // map order is irrelevant: sorted below
 		if !m.AllowsTenant(tenant) {
 			continue
 		}

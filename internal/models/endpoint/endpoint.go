@@ -151,7 +151,7 @@ func now() work.Time { return work.TimeOf(time.Now()) }
 func (e *Endpoint) flush() {
 	e.refuseUnservable()
 	e.reportBlocked()
-	for l := range e.dirty { // order: the iterations are independent
+	for l := range e.dirty { // map order is irrelevant: the iterations are independent
 		l.sendDesiredState()
 	}
 	clear(e.dirty)
@@ -160,8 +160,8 @@ func (e *Endpoint) flush() {
 // sweep drops unused adapters and publishes the scheduler's memory figures, which change with load even when no engine
 // changes state.
 func (e *Endpoint) sweep() {
-	for _, l := range e.workers { // order: the iterations are independent
-		for _, s := range l.slots { // order: as above
+	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
+		for _, s := range l.slots { // map order is irrelevant: as above
 			l.publishLearnedMemory(s.observed)
 			if s.evictAdapters() {
 				e.dirty[l] = true
@@ -201,7 +201,7 @@ func (e *Endpoint) Serve(all []Model) {
 			return m == nil || previous == nil || previous.launchFingerprint() != m.launchFingerprint() || previous.AsAdapter() != m.AsAdapter()
 		})
 		e.setModels(c.All)
-		for _, l := range e.workers { // order: the iterations are independent
+		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 			e.releaseIfUnused(l)
 		}
 		e.provisionAll()
@@ -218,13 +218,13 @@ func (e *Endpoint) setModels(all []*Model) {
 	}
 	e.fallbackClasses = map[string][]string{}
 	for _, fallback := range slices.Sorted(maps.Keys(e.classes)) {
-		for class, m := range e.classes { // order: each has its own list
+		for class, m := range e.classes { // map order is irrelevant: each has its own list
 			if class != fallback && m.CanRunOnWorkersOf(e.classes[fallback]) {
 				e.fallbackClasses[class] = append(e.fallbackClasses[class], fallback)
 			}
 		}
 	}
-	for _, l := range e.workers { // order: the iterations are independent
+	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if l.registered && l.isDedicated() {
 			l.announce(nil)
 		}

@@ -69,11 +69,11 @@ func (l *workerLink) drain() {
 
 // refuseUnservable refuses the queued requests of classes that have no worker and cannot get one.
 func (e *Endpoint) refuseUnservable() {
-	for class, f := range e.faults { // order: the iterations are independent
+	for class, f := range e.faults { // map order is irrelevant: the iterations are independent
 		if e.hasWorker(class) {
 			continue
 		}
-		for _, t := range e.tickets { // order: as above
+		for _, t := range e.tickets { // map order is irrelevant: as above
 			if t.worker == nil && t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
 				t.refuseStart(f.reason)
 			}
@@ -92,7 +92,7 @@ func (t *Ticket) refuseStart(reason string) {
 
 // hasWorker reports whether any worker can run the models of a class.
 func (e *Endpoint) hasWorker(class string) bool {
-	for _, l := range e.workers { // order: any will do
+	for _, l := range e.workers { // map order is irrelevant: any will do
 		if l.serves(class) {
 			return true
 		}

@@ -57,9 +57,9 @@ type Model struct {
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
 func (m *Model) AsAdapter() engine.Adapter { return engine.Adapter{Name: m.AdapterID, Path: m.Adapter} }
 
-// Seal caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must not
+// Finalize caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must not
 // be modified afterwards.
-func (m *Model) Seal() {
+func (m *Model) Finalize() {
 	m.Class.cachedString, m.sealed = "", nil
 	m.Class.cachedString = m.Class.String()
 	m.sealed = new(m.schedulerModel())

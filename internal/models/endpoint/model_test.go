@@ -23,7 +23,7 @@ func TestCanJoin(t *testing.T) {
 		"GPUs that may be too small": {on(one, "H100"), on(two, "L4", "H100"), false},
 		"another image":              {on(one), Model{Class: Class{Request: two, Image: "other"}}, false},
 	} {
-		c.guest.Seal()
+		c.guest.Finalize()
 		if got := c.guest.CanRunOnWorkersOf(&c.host); got != c.want {
 			t.Errorf("%s: got %t", name, got)
 		}

@@ -53,7 +53,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 			e.releaseIfUnused(e.workers[id])
 		}
 	}
-	for id, l := range e.workers { // order: the iterations are independent
+	for id, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if !running[id] {
 			e.removeWorker(l)
 		}
@@ -68,7 +68,7 @@ func (e *Endpoint) releaseIfUnused(l *workerLink) {
 	if _, used := e.classes[l.Class]; used {
 		return
 	}
-	for _, t := range e.tickets { // order: any will do
+	for _, t := range e.tickets { // map order is irrelevant: any will do
 		if t.worker == l {
 			l.drain()
 			return
@@ -96,7 +96,7 @@ func (e *Endpoint) removeWorker(l *workerLink) {
 // requeue queues again the requests that were dispatched to an engine that is gone and have not reached
 // it. The name "" stands for all engines of the worker.
 func (e *Endpoint) requeue(l *workerLink, engine string) {
-	for _, t := range e.tickets { // order: the scheduler keeps its own
+	for _, t := range e.tickets { // map order is irrelevant: the scheduler keeps its own
 		if t.worker == l && !t.delivered && (engine == "" || t.engine == engine) {
 			t.queue()
 		}
@@ -104,7 +104,7 @@ func (e *Endpoint) requeue(l *workerLink, engine string) {
 }
 
 func (e *Endpoint) provisionAll() {
-	for class := range e.desiredWorkers { // order: the iterations are independent
+	for class := range e.desiredWorkers { // map order is irrelevant: the iterations are independent
 		e.provision(class)
 	}
 }
@@ -142,7 +142,7 @@ func (e *Endpoint) provision(class string) {
 	}
 	next := m.Class
 	next.Secrets = e.workerSecrets(next)
-	for _, candidate := range e.models { // order: a maximum
+	for _, candidate := range e.models { // map order is irrelevant: a maximum
 		if candidate.CanRunOnWorkersOf(m) {
 			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())
 		}

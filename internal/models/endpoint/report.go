@@ -58,7 +58,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
 		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: work.TimeOf(r.ExitDeadline)})
 	}
-	for _, t := range l.e.tickets { // order: the iterations are independent
+	for _, t := range l.e.tickets { // map order is irrelevant: the iterations are independent
 		if t.worker == l {
 			t.deliver()
 		}
@@ -200,7 +200,7 @@ func (e *Endpoint) machineCapacity(l *workerLink) int64 {
 	if sum == 0 {
 		return 0
 	}
-	for _, other := range e.workers { // order: a sum
+	for _, other := range e.workers { // map order is irrelevant: a sum
 		for _, s := range other.report.Engines {
 			if other.Host != l.Host {
 				break

@@ -62,8 +62,8 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
 func (e *Endpoint) watchSilence() {
 	const updatesPerTimeout = 6   // limits how often the worker is notified
-	for _, l := range e.workers { // order: the iterations are independent
-		for name, s := range l.slots { // order: as above
+	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
+		for name, s := range l.slots { // map order is irrelevant: as above
 			if m := e.modelOf(name); m != nil {
 				s.StallTimeout = m.engineSpec().StallTimeout
 			}

@@ -16,7 +16,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 	all = map[string]apitype.Model{}
 	e.runInLoopAndWait(func() {
 		switches = e.switches
-		for _, t := range e.tickets { // order: a sum
+		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
 			s.State = string(schedule.Cold)
 			if t.delivered {
@@ -65,7 +65,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 
 // replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.
 func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
-	for _, l := range e.workers { // order: sorted below
+	for _, l := range e.workers { // map order is irrelevant: sorted below
 		for _, x := range l.report.Engines {
 			if schedule.ModelOf(x.Model) != m.engineName() {
 				continue
@@ -87,8 +87,8 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 // cacheOf aggregates the KV cache metrics that a model's engines last reported, or returns nil if there are none.
 func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	var kv, hits, queries float64
-	for _, l := range e.workers { // order: sums
-		for _, s := range l.slots { // order: as above
+	for _, l := range e.workers { // map order is irrelevant: sums
+		for _, s := range l.slots { // map order is irrelevant: as above
 			if schedule.ModelOf(s.usage.Engine) == model {
 				kv = max(kv, s.usage.KV)
 				hits += float64(s.usage.Hits)

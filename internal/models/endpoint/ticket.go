@@ -130,8 +130,8 @@ func (t *Ticket) HasEngine() (has bool) {
 }
 
 func (e *Endpoint) hasEngine(model string) bool {
-	for _, l := range e.workers { // order: any will do
-		for name, s := range l.slots { // order: as above
+	for _, l := range e.workers { // map order is irrelevant: any will do
+		for name, s := range l.slots { // map order is irrelevant: as above
 			if schedule.ModelOf(name) == model && s.State != schedule.Cold {
 				return true
 			}

@@ -88,7 +88,7 @@ func readTensors(files []string) (map[string]tensor, error) {
 // checkTensors limits the number of a model's tensors and the total length of their names, to bound memory use. added
 // holds the tensors of file, which are already in all. nameBytes is the running total.
 func checkTensors(file string, all, added map[string]tensor, nameBytes *int) error {
-	for name := range added { // order: a sum
+	for name := range added { // map order is irrelevant: a sum
 		*nameBytes += len(name)
 	}
 	if len(all) > maxTensors || *nameBytes > maxJSONBytes {

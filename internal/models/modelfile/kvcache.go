@@ -66,7 +66,7 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 	ranks := int64(max(s.TensorParallel, 1))
 	padding := c.padding(s)
 	sum := 0.0
-	for l, count := range c.Layers { // order: a sum
+	for l, count := range c.Layers { // map order is irrelevant: a sum
 		kept, state := int64(tokens), l.stateBytes
 		if l.window > 0 && !s.FullWindows {
 			kept = min(kept, l.window+int64(s.InFlight))
@@ -89,7 +89,7 @@ func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
 		return nil
 	}
 	counts := map[cacheLayer]int64{}
-	for l, count := range c.Layers { // order: a sum
+	for l, count := range c.Layers { // map order is irrelevant: a sum
 		counts[l.group()] += count
 	}
 	sizes := slices.Sorted(maps.Values(counts))
@@ -98,7 +98,7 @@ func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
 		size = largest
 	}
 	factors := map[cacheLayer]float64{}
-	for group, count := range counts { // order: the iterations are independent
+	for group, count := range counts { // map order is irrelevant: the iterations are independent
 		factors[group] = float64((count+size-1)/size*size) / float64(count)
 	}
 	return factors

@@ -87,7 +87,7 @@ func Read(source, revision string, env []string) (Info, error) {
 	}
 	info.source = source
 	var experts, embeddings int64
-	for name, t := range info.tensors { // order: sums
+	for name, t := range info.tensors { // map order is irrelevant: sums
 		switch {
 		case isExpert(name):
 			experts += t.loadedBytes()

@@ -99,7 +99,7 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 		needed = append(needed, chooseProjector(names, s.GGUF, true))
 	}
 	maps.DeleteFunc(s.Files, func(name string, _ hub.File) bool { return !slices.Contains(needed, name) })
-	for _, f := range s.Files { // order: a sum
+	for _, f := range s.Files { // map order is irrelevant: a sum
 		total += f.Size
 	}
 	s.LoadedMiB = toMiB(total)

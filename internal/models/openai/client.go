@@ -109,7 +109,7 @@ func (c *client) begin(status int, header http.Header) {
 	}
 	c.headerSent = true
 	h := c.w.Header()
-	for name, values := range header { // order: a copy
+	for name, values := range header { // map order is irrelevant: a copy
 		if h[name] == nil && endToEnd(header, name) && name != "Set-Cookie" && !strings.HasPrefix(name, "Access-Control-") {
 			h[name] = values
 		}

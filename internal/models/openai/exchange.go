@@ -166,7 +166,7 @@ func endToEnd(h http.Header, name string) bool {
 func forwardedHeader(h http.Header) http.Header {
 	withheld := []string{"Authorization", "X-Api-Key", "Cookie", "Origin", "Accept-Encoding", "Content-Length", "Expect"}
 	out := make(http.Header, len(h)+2)
-	for name, values := range h { // order: a copy
+	for name, values := range h { // map order is irrelevant: a copy
 		if endToEnd(h, name) && !slices.Contains(withheld, name) && !strings.HasPrefix(name, "Gpupool-") {
 			out[name] = values
 		}

@@ -113,7 +113,7 @@ func (o object) setPath(path string, value json.RawMessage) {
 // encode writes the original fields in their order, followed by the added ones.
 func (o object) encode() []byte {
 	size := len("{}")
-	for name, value := range o.fields { // order: a sum
+	for name, value := range o.fields { // map order is irrelevant: a sum
 		size += len(name) + len(value) + len(`"":,`)
 	}
 	out := bytes.NewBuffer(make([]byte, 0, size))

@@ -99,7 +99,7 @@ func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily) {
 		return nil
 	}
 	served := schedule.ModelOf(e.Name)
-	for name, family := range families { // order: the gatherer sorts them
+	for name, family := range families { // map order is irrelevant: the gatherer sorts them
 		family.Help = &name // Help texts differ between engine versions, and the gatherer drops conflicting ones.
 		for _, m := range family.GetMetric() {
 			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &served},

@@ -132,7 +132,7 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	}
 	c := tokenCounts{Index: index}
 	// Decoding only these fields keeps megabytes of embeddings out of encoding/json.
-	for name, target := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: the iterations are independent
+	for name, target := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // map order is irrelevant: the iterations are independent
 		if raw := o.fields[name]; raw != nil {
 			_ = json.Unmarshal(raw, target) // A field of another type is not a count.
 		}

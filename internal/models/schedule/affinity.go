@@ -41,7 +41,7 @@ func (m *model) countHistoryTokens(now work.Time) (sum int) {
 	for _, e := range m.engines {
 		e.historyTokens = 0
 	}
-	for key, c := range m.conversations { // order: sums
+	for key, c := range m.conversations { // map order is irrelevant: sums
 		if age := now.Sub(c.lastUsed); age > halfLife {
 			delete(m.conversations, key)
 		} else if c.multiTurn && age < followUpWindow {

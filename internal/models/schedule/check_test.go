@@ -32,7 +32,7 @@ func (s *Scheduler) check() error {
 			return err
 		}
 	}
-	for id, r := range s.requests { // order: any violation will do
+	for id, r := range s.requests { // map order is irrelevant: any violation will do
 		if seen[r] == "" && (r.queued || r.engine != nil) {
 			return fmt.Errorf("request %d is nowhere", id)
 		}

@@ -114,7 +114,7 @@ func (w *world) step(ev Event) {
 	if err := w.s.check(); err != nil {
 		w.violate("%w", err)
 	}
-	for id, r := range w.clients { // order: any violation will do
+	for id, r := range w.clients { // map order is irrelevant: any violation will do
 		if p := w.s.cfg.QueueTimeout; r.worker == 0 && !r.patient && p > 0 && w.now > max(r.queued, w.started).Add(p+time.Second) {
 			w.violate("request %d has been queued since %s", id, r.queued.Sub(epoch))
 		}
@@ -203,7 +203,7 @@ func (w *world) run(c SetEngineState) {
 			verb = "pause"
 		}
 	}
-	for name, other := range on.engines { // order: any violation will do
+	for name, other := range on.engines { // map order is irrelevant: any violation will do
 		if moving := other.state != other.want && other.startLeft == 0; moving && other != e && other.at.overlaps(e.at) && !on.Fake && e.startLeft == 0 &&
 			other.want != Cold && c.State != Cold && other.want != c.State {
 			w.violate("%s is to be %s on worker %d while %s is changing the other way", c.Model, c.State, c.Worker, name)
@@ -230,7 +230,7 @@ func (w *world) cancel(id WorkerID, model string) {
 }
 
 func (w *world) busy(id WorkerID, model string) bool {
-	for _, r := range w.clients { // order: any will do
+	for _, r := range w.clients { // map order is irrelevant: any will do
 		if r.worker == id && r.engine == model {
 			return true
 		}
@@ -241,7 +241,7 @@ func (w *world) busy(id WorkerID, model string) bool {
 // checkGPU is the rule that engines never need more memory than their GPU has.
 func (w *world) checkGPU(on *testWorker, gpu slot) {
 	sum, awake := int64(0), 0
-	for _, e := range on.engines { // order: sums
+	for _, e := range on.engines { // map order is irrelevant: sums
 		if !e.at.overlaps(gpu) {
 			continue
 		}

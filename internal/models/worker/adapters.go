@@ -39,7 +39,7 @@ func (s *adapterSet) report(wanted []engine.Adapter) (known []engine.LoadedAdapt
 
 // forgetFailures lets adapters that failed and are no longer wanted be tried again.
 func (s *adapterSet) forgetFailures(wanted []engine.Adapter) {
-	for name, l := range s.loaded { // order: the iterations are independent
+	for name, l := range s.loaded { // map order is irrelevant: the iterations are independent
 		if l.Failure != "" && !slices.Contains(wanted, l.Adapter) {
 			delete(s.loaded, name)
 		}
@@ -73,7 +73,7 @@ func (s *adapterSet) staticName(path string) (string, bool) {
 // name.
 func (w *worker) syncAdapters(r *replica) {
 	set, p := &r.adapters, r.process
-	for name, l := range set.loaded { // order: the iterations are independent
+	for name, l := range set.loaded { // map order is irrelevant: the iterations are independent
 		if slices.Contains(r.want.Adapters, l.Adapter) {
 			continue
 		}

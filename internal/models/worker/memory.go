@@ -107,7 +107,7 @@ func (w *worker) measureInBackground() {
 		w.post(func() {
 			w.measuring = false
 			w.record(s)
-			for _, r := range w.replicas { // order: the iterations are independent
+			for _, r := range w.replicas { // map order is irrelevant: the iterations are independent
 				u, measured := s.usage[r.process]
 				if measured {
 					r.watchStart(u, s.began)
@@ -152,14 +152,14 @@ func (w *worker) updateCapacity(s sample) {
 	if len(s.devices) == 0 || !w.isSettled() {
 		return
 	}
-	for _, r := range w.replicas { // order: any
+	for _, r := range w.replicas { // map order is irrelevant: any match will do
 		if r.process != nil && s.usage[r.process].gpuMiB == 0 && !r.checkpointed {
 			return
 		}
 	}
 	for i, d := range s.devices {
 		usable := d.TotalMiB - d.UsedMiB
-		for _, u := range s.usage { // order: a sum
+		for _, u := range s.usage { // map order is irrelevant: a sum
 			usable += u.deviceMiB[i]
 		}
 		usable = max(min(usable, d.TotalMiB), 1)

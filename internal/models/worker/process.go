@@ -132,7 +132,7 @@ func (p *process) run(setup engine.Setup, started chan<- error) (err error) {
 			return err
 		}
 	}
-	for name, text := range p.command.Files { // order: the iterations are independent
+	for name, text := range p.command.Files { // map order is irrelevant: the iterations are independent
 		if err := os.WriteFile(filepath.Join(p.command.Dir, name), []byte(text), 0o600); err != nil {
 			return err
 		}

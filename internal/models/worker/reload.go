@@ -21,7 +21,7 @@ func canTakeOver(e protocol.Engine, donor *replica) bool {
 
 // hasPendingTakeover reports whether another replica is about to take over this one's engine, which must be left as it is.
 func (w *worker) hasPendingTakeover(donor *replica) bool {
-	for _, r := range w.replicas { // order: any
+	for _, r := range w.replicas { // map order is irrelevant: any match will do
 		if r.needsStart() && r.want.ReloadFrom == donor.Model && canTakeOver(r.want, donor) {
 			return true
 		}

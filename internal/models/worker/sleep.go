@@ -163,7 +163,7 @@ func (w *worker) waker(r *replica) func(context.Context) error {
 // refreeze stops frozen engines again after the pool suspended and resumed the whole task, which sends SIGCONT to all
 // its processes.
 func (w *worker) refreeze() {
-	for _, r := range w.replicas { // order: the iterations are independent
+	for _, r := range w.replicas { // map order is irrelevant: the iterations are independent
 		if r.frozen && r.ChangingTo == "" {
 			w.beginSleep(r, w.freezer(r).Freeze)
 		}

@@ -70,7 +70,7 @@ func (w *worker) start(r *replica) {
 	go func() {
 		<-p.exited
 		w.post(func() {
-			for _, owner := range w.replicas { // order: one owns it
+			for _, owner := range w.replicas { // map order is irrelevant: one owns it
 				if owner.process == p && owner.ChangingTo != schedule.Cold {
 					w.handleFailure(owner, p.exitError())
 				}

@@ -130,13 +130,13 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		case <-healthTicker.C:
 			w.checkHealth()
 		case <-poll:
-			for _, r := range w.replicas { // order: each is polled alone
+			for _, r := range w.replicas { // map order is irrelevant: each is polled alone
 				if r.isLoadChanging() {
 					w.pollUsage(r, out)
 				}
 			}
 		case <-measureTicker.C:
-			for _, r := range w.replicas { // order: each is polled alone
+			for _, r := range w.replicas { // map order is irrelevant: each is polled alone
 				w.pollUsage(r, out)
 			}
 			w.measureInBackground()
@@ -161,7 +161,7 @@ func (w *worker) read(in io.Reader) {
 		w.post(func() {
 			if want.Revision == 0 { // a request for a report
 				w.lastReport = protocol.Report{}
-				for _, r := range w.replicas { // order: each is reset alone
+				for _, r := range w.replicas { // map order is irrelevant: each is reset alone
 					r.load = usageWatch{}
 				}
 			} else if want.Revision >= w.want.Revision && !w.want.Exit {
@@ -214,7 +214,7 @@ func (w *worker) sortedReplicas() []*replica {
 }
 
 func (w *worker) processes() (all []*process) {
-	for _, r := range w.replicas { // order: measured together
+	for _, r := range w.replicas { // map order is irrelevant: measured together
 		if r.process != nil {
 			all = append(all, r.process)
 		}
@@ -228,7 +228,7 @@ func (w *worker) isSettled() bool {
 
 // checkHealth probes the engines that are awake, and stops those that keep failing.
 func (w *worker) checkHealth() {
-	for _, r := range w.replicas { // order: each is probed alone
+	for _, r := range w.replicas { // map order is irrelevant: each is probed alone
 		if r.State != schedule.Awake || r.ChangingTo != "" {
 			continue
 		}

@@ -25,7 +25,7 @@ import (
 
 // Access holds the server's authenticators, secret store and audit log.
 type Access struct {
-	Shells *Shells // cleans up the saved environments of tasks
+	Shells *SubmitEnvs // cleans up the saved environments of tasks
 
 	config     config.Config
 	log        *slog.Logger

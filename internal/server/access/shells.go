@@ -17,10 +17,10 @@ import (
 // rerunRetention is how long the environment of a failed or expired task is kept for `gpupool task rerun`.
 const rerunRetention = 7 * 24 * time.Hour
 
-// Shells garbage-collects stored shells. A shell is the working directory and environment that a task was submitted
+// SubmitEnvs garbage-collects stored shells. A shell is the working directory and environment that a task was submitted
 // from. It may contain credentials, so it is deleted once the task has ended and cannot be rerun. Shells is a
 // loop.Watcher.
-type Shells struct {
+type SubmitEnvs struct {
 	store secrets.Store
 	log   *slog.Logger
 
@@ -37,12 +37,12 @@ type endedTask struct {
 
 type shellKey struct{ tenant, name string }
 
-func newShells(store secrets.Store, log *slog.Logger) *Shells {
-	return &Shells{store: store, log: log, byTask: map[work.TaskID]shellKey{}, refCounts: map[shellKey]int{}}
+func newShells(store secrets.Store, log *slog.Logger) *SubmitEnvs {
+	return &SubmitEnvs{store: store, log: log, byTask: map[work.TaskID]shellKey{}, refCounts: map[shellKey]int{}}
 }
 
 // Seed counts the references of the recovered tasks, and deletes all other shells.
-func (s *Shells) Seed(e *engine.Engine) {
+func (s *SubmitEnvs) Seed(e *engine.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.byTask)
@@ -61,7 +61,7 @@ func (s *Shells) Seed(e *engine.Engine) {
 	s.warn(s.store.PruneShells(func(tenant, name string) bool { return s.refCounts[shellKey{tenant, name}] > 0 }))
 }
 
-func (s *Shells) add(id work.TaskID, spec *work.Spec) {
+func (s *SubmitEnvs) add(id work.TaskID, spec *work.Spec) {
 	if key := (shellKey{spec.Tenant, spec.Shell}); key.name != "" && s.byTask[id] != key {
 		s.byTask[id] = key
 		s.refCounts[key]++
@@ -69,7 +69,7 @@ func (s *Shells) add(id work.TaskID, spec *work.Spec) {
 }
 
 // Commit implements loop.Watcher.
-func (s *Shells) Commit(c loop.Commit) {
+func (s *SubmitEnvs) Commit(c loop.Commit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, ev := range c.Events { // Add first, because an on-end command needs the shell of the task that has just ended.
@@ -100,7 +100,7 @@ func (s *Shells) Commit(c loop.Commit) {
 }
 
 // release deletes a task's shell, unless another task needs it.
-func (s *Shells) release(id work.TaskID) {
+func (s *SubmitEnvs) release(id work.TaskID) {
 	key, ok := s.byTask[id]
 	if !ok {
 		return
@@ -114,10 +114,10 @@ func (s *Shells) release(id work.TaskID) {
 }
 
 // Published implements loop.Watcher.
-func (s *Shells) Published(*loop.View) {}
+func (s *SubmitEnvs) Published(*loop.View) {}
 
 // ReleaseUnused deletes the shell of a rejected submission, unless a task needs it.
-func (s *Shells) ReleaseUnused(tenant, name string) {
+func (s *SubmitEnvs) ReleaseUnused(tenant, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.refCounts[shellKey{tenant, name}] == 0 {
@@ -126,7 +126,7 @@ func (s *Shells) ReleaseUnused(tenant, name string) {
 }
 
 // drop deletes a shell, or tries again later if a backup has pinned it. s.mu is held.
-func (s *Shells) drop(key shellKey) {
+func (s *SubmitEnvs) drop(key shellKey) {
 	err := s.store.DeleteShell(key.tenant, key.name)
 	if !errors.Is(err, secrets.ErrPinned) {
 		s.warn(err)
@@ -135,7 +135,7 @@ func (s *Shells) drop(key shellKey) {
 	time.AfterFunc(time.Second, func() { s.ReleaseUnused(key.tenant, key.name) })
 }
 
-func (s *Shells) warn(err error) {
+func (s *SubmitEnvs) warn(err error) {
 	if err != nil {
 		s.log.Warn("cannot delete the stored environment of an ended task", "err", err)
 	}

@@ -13,7 +13,7 @@ import (
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
 func (lg *Ledger) Check() error {
 	recount := scanEngine(lg.e)
-	for name, p := range lg.pools { // order: any violation may be reported
+	for name, p := range lg.pools { // map order is irrelevant: any violation may be reported
 		wantPool := recount.pools[name]
 		for _, tenant := range slices.Sorted(maps.Keys(p.Tenants)) {
 			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.Static != want.Static || got.Held != want.Held {
@@ -25,7 +25,7 @@ func (lg *Ledger) Check() error {
 			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
 				name, got.Held, got.InUse, got.Static, want.Held, want.InUse, want.Static)
 		}
-		for borrower, d := range p.debts { // order: any violation may be reported
+		for borrower, d := range p.debts { // map order is irrelevant: any violation may be reported
 			if want := recount.debt(name, borrower); d.Milli != want.Milli {
 				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, want.Milli)
 			}
@@ -49,7 +49,7 @@ func (lg *Ledger) Check() error {
 func (lg *Ledger) checkShadow(name string, p *pool) error {
 	type sums struct{ held, busy, need int }
 	var want sums
-	for id, ent := range lg.tasks { // order: sums
+	for id, ent := range lg.tasks { // map order is irrelevant: sums
 		t := lg.e.Task(id)
 		if t.Spec.Pool != name {
 			continue
@@ -75,7 +75,7 @@ func (lg *Ledger) checkShadow(name string, p *pool) error {
 func (p *pool) checkDays(now work.Time) error {
 	first := DayOf(now) - RetentionDays + 1 // Inactive accounts may still hold expired days.
 	sums := map[int]Day{}
-	for _, a := range p.Tenants { // order: sums
+	for _, a := range p.Tenants { // map order is irrelevant: sums
 		for _, d := range a.daysAsOf(now) {
 			if sum := sums[d.Day]; d.Day >= first {
 				sum.Add(d)

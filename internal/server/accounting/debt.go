@@ -48,7 +48,7 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 	closing, _ := f.(engine.Closing)
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
-	for name := range lg.pools { // order: the lenders are independent
+	for name := range lg.pools { // map order is irrelevant: the lenders are independent
 		before := ent.borrowed[name]
 		after := borrowed[name]
 		reclaimed := closing.Reason.Code == work.Preempted
@@ -75,8 +75,8 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 // Debts returns all loans as of now, sorted by lender and borrower.
 func (lg *Ledger) Debts() []Debt {
 	var out []Debt
-	for _, p := range lg.pools { // order: sorted below
-		for _, d := range p.debts { // order: sorted below
+	for _, p := range lg.pools { // map order is irrelevant: sorted below
+		for _, d := range p.debts { // map order is irrelevant: sorted below
 			if d := d.asOf(lg.e.Now()); d.Milli+d.Loans > 0 || d.GPUMs > 0 {
 				out = append(out, d)
 			}

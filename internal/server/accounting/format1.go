@@ -7,10 +7,11 @@ import (
 
 // format1 decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's pools,
 // tasks and leases; later formats store all of it in Ledger. The JSON keys are persisted; do not rename them.
+// The Shadow fields hold the estimated usage of a pool or task if the pool were in dynamic mode.
 type format1 struct {
 	Ledger State `json:"books"`
 	Pools  []struct {
-		Debts  []*Debt      `json:"debts"`
+		Loans  []*Debt      `json:"debts"`
 		Shadow *Tally       `json:"shadow"`
 		Guard  *thrashGuard `json:"guard"`
 	} `json:"lines"`
@@ -32,7 +33,7 @@ func (old *format1) migrate(e *engine.Engine) {
 	for i := range min(len(old.Ledger.Pools), len(old.Pools)) {
 		p := &old.Ledger.Pools[i]
 		oldPool := old.Pools[i]
-		p.Debts = oldPool.Debts
+		p.Loans = oldPool.Loans
 		p.Shadow = oldPool.Shadow
 		p.Guard = oldPool.Guard
 	}

@@ -142,7 +142,7 @@ func (lg *Ledger) Fallbacks() (out []engine.Event) {
 	lg.movedSinceCheck = false
 	for _, v := range lg.e.Pools() {
 		p := lg.pools[v.Name]
-		if p.mode != work.Dynamic && !slices.Contains(slices.Collect(maps.Values(p.tenantModes)), work.Dynamic) { // order: any
+		if p.mode != work.Dynamic && !slices.Contains(slices.Collect(maps.Values(p.tenantModes)), work.Dynamic) { // map order is irrelevant: any match will do
 			continue
 		}
 		if reason := p.guard.Detector.exceededLimit(p.elastic.Guard, lg.e.Now()); reason != "" {

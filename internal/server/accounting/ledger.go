@@ -97,7 +97,7 @@ func (lg *Ledger) syncPools() {
 		p.shadow.reset(lg.e.Now())
 		p.guard.Log = nil
 		p.guard.Detector.reset(lg.e.Now())
-		for id, ent := range lg.tasks { // order: the sums commute, and the pending list is sorted
+		for id, ent := range lg.tasks { // map order is irrelevant: the sums commute, and the pending list is sorted
 			if t := lg.e.Task(id); t.Spec.Pool == v.Name {
 				ent.shadow = shadowUsage{}
 				lg.updateShadow(t, p, ent)
@@ -144,7 +144,7 @@ func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := lg.pools[ent.pool], lg.e.Now()
 	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, allocation{-ent.Static, -ent.Held}, now) })
 	p.updateOccupancy(ent.gpus, nil)
-	for lender, milli := range ent.borrowed { // order: the lenders are independent
+	for lender, milli := range ent.borrowed { // map order is irrelevant: the lenders are independent
 		lg.debt(lender, ent.pool).Milli -= milli
 	}
 	if ent.shadow.Milli > 0 {
@@ -345,7 +345,7 @@ func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 		ent.shadow = saved.Shadow
 		ent.parkedByUser = saved.ParkedByUser
 	}
-	for id, ent := range lg.tasks { // order: the sums commute, and the pending list is sorted
+	for id, ent := range lg.tasks { // map order is irrelevant: the sums commute, and the pending list is sorted
 		if ent.shadow.Milli > 0 {
 			lg.pools[e.Task(id).Spec.Pool].shadow.add(id, &ent.shadow)
 		}

@@ -45,7 +45,7 @@ func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account
 	p.Total.advance(now)
 	if !sameDay {
 		p.Total.prune(DayOf(now) - RetentionDays)
-		for name, a := range p.Tenants { // order: the accounts are independent
+		for name, a := range p.Tenants { // map order is irrelevant: the accounts are independent
 			a.prune(DayOf(now) - RetentionDays)
 			if a.isEmpty() {
 				delete(p.Tenants, name)
@@ -79,7 +79,7 @@ type poolState struct {
 	ExceededStatic bool          `json:"grown,omitempty"`
 	Days           []Day         `json:"days,omitempty"`
 	Tenants        []tenantState `json:"tenants,omitempty"` // by name
-	Debts          []*Debt       `json:"debts,omitempty"`   // by borrower
+	Loans          []*Debt       `json:"debts,omitempty"`   // by borrower
 	Shadow         *Tally        `json:"shadow,omitempty"`
 	Guard          *thrashGuard  `json:"guard,omitempty"`
 }
@@ -106,7 +106,7 @@ func (p *pool) state() poolState {
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.debts)) {
 		d := *p.debts[name]
-		s.Debts = append(s.Debts, &d)
+		s.Loans = append(s.Loans, &d)
 	}
 	return s
 }
@@ -117,7 +117,7 @@ func (p *pool) restore(s poolState) {
 	p.ExceededStatic = s.ExceededStatic
 	p.Total.At = s.At
 	p.Total.Days = s.Days
-	for _, a := range p.Tenants { // order: the accounts are independent
+	for _, a := range p.Tenants { // map order is irrelevant: the accounts are independent
 		a.Days = nil
 	}
 	for _, x := range s.Tenants {
@@ -125,7 +125,7 @@ func (p *pool) restore(s poolState) {
 		a.At = x.At
 		a.Days = x.Days
 	}
-	for _, d := range s.Debts {
+	for _, d := range s.Loans {
 		p.debts[d.Borrower] = d
 	}
 	if s.Shadow != nil {

@@ -33,11 +33,11 @@ import (
 type Config struct {
 	Loop         *loop.Loop
 	Logs         runner.LogReader
-	TaskIO       runner.Reacher // input, exec, signals and ports of running tasks
-	Metrics      http.Handler   // serves /metrics
-	ScrapePolicy ScrapePolicy   // unauthenticated access to /metrics; empty allows none
-	Proxied      bool           // a reverse proxy on this machine may forward requests
-	DefaultPool  string         // for submissions without a pool; empty means the first pool
+	TaskIO       runner.TaskAccess // input, exec, signals and ports of running tasks
+	Metrics      http.Handler      // serves /metrics
+	ScrapePolicy ScrapePolicy      // unauthenticated access to /metrics; empty allows none
+	Proxied      bool              // a reverse proxy on this machine may forward requests
+	DefaultPool  string            // for submissions without a pool; empty means the first pool
 	Version      string
 	URL          string   // of the web UI, for sign-in links
 	Hardware     string   // a remark for whoami, such as that the GPUs are fake

@@ -34,7 +34,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}
-		if err := s.storeShell(ctx, &ev.Spec, in.Body.Shell); err != nil {
+		if err := s.storeSubmitEnv(ctx, &ev.Spec, in.Body.Shell); err != nil {
 			return nil, err
 		}
 		out.NewShell = true

@@ -50,7 +50,7 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 	if err := s.resolveUser(ctx, &spec); err != nil {
 		return out, err
 	}
-	if err := s.storeShell(ctx, &spec, shell); err != nil {
+	if err := s.storeSubmitEnv(ctx, &spec, shell); err != nil {
 		return out, err
 	}
 	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec})
@@ -142,9 +142,9 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	return nil
 }
 
-// storeShell stores the submitter's directory and environment where only the task can read them.
+// storeSubmitEnv stores the submitter's directory and environment where only the task can read them.
 // Resource limits are read from the calling process, not from the request.
-func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (err error) {
+func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (err error) {
 	if requested == nil {
 		return nil
 	}

@@ -48,7 +48,7 @@ func TestIdentify(t *testing.T) {
 		{what: "an admin by their primary group", people: staff, peer: auth.Peer{UID: uid, GID: sys}, role: work.RoleAdmin, pays: "daemon"},
 		{what: "an admin's task that came by a token", people: staff, peer: auth.Peer{UID: uid, GID: sys, Confined: true}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
 		{what: "someone else, where the server is not root", people: auth.LocalUsers{ServerUID: 4242}, peer: auth.Peer{UID: uid}, refused: "cannot run tasks as other users"},
-		{what: "a number without a user", peer: auth.Peer{UID: 3123456}, refused: "no user with the number 3123456"},
+		{what: "a number without a user", peer: auth.Peer{UID: 3123456}, refused: "no user with UID 3123456"},
 		{what: "a user of another container", peer: auth.Peer{UID: 65534}, refused: "cannot identify your user"},
 	} {
 		id, err := x.people.Identify(x.peer)

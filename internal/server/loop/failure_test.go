@@ -27,7 +27,7 @@ func TestUncommittedStateIsNotReadable(t *testing.T) {
 		if l.Err() == nil || l.ctx.Err() == nil {
 			t.Errorf("the loop's error is %v and its context's is %v, want both set", l.Err(), l.ctx.Err())
 		}
-		if got := l.Status(1); got.Spec != nil || got.Forgotten {
+		if got := l.Status(1); got.Spec != nil || got.Purged {
 			t.Errorf("the task's status is %+v, want it unknown", got)
 		}
 		if update := l.Watch(seen); len(update.Events) > 0 {

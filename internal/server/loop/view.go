@@ -14,16 +14,16 @@ import (
 // View is an immutable snapshot for metrics, which readers share without a lock. Its size depends on the hardware
 // and the configuration, and not on the number of queued or ended tasks. Use a Watcher to track tasks.
 type View struct {
-	At       work.Time
-	Hosts    []HostView
-	GPUs     []GPUView  // by number
-	Held     []HeldView // allocated slices, grouped by GPU
-	Pools    []engine.PoolView
-	Expiring []engine.Expiry
-	Tenants  []TenantView
-	Debts    []accounting.Debt // GPUs lent between pools
-	Models   map[string]*gpu.Geometry
-	Samples  [][]driver.Sample // the latest utilisation samples, by backend
+	At            work.Time
+	Hosts         []HostView
+	GPUs          []GPUView   // by number
+	Slices        []SliceView // allocated slices, grouped by GPU
+	Pools         []engine.PoolView
+	QueueExpiries []engine.Expiry
+	Tenants       []TenantView
+	Loans         []accounting.Debt // GPUs lent between pools
+	Models        map[string]*gpu.Geometry
+	Samples       [][]driver.Sample // the latest utilisation samples, by backend
 }
 
 // HostView is a host in a View.
@@ -38,15 +38,15 @@ type GPUView struct {
 	Host                   int // index into View.Hosts
 	Health                 gpu.Health
 	Mode                   gpu.Mode
-	Mask                   gpu.Mask
+	MIGUnits               gpu.Mask
 	Milli                  int         // allocated thousandths of the GPU
 	Operator               gpu.Verdict // set by an operator
 	Driver                 gpu.Verdict // reported by the driver
 	FirstSlice, SliceCount int         // the range of View.Held that holds its slices
 }
 
-// HeldView is an allocated slice in a View.
-type HeldView struct {
+// SliceView is an allocated slice in a View.
+type SliceView struct {
 	Owner   work.Owner
 	Mode    gpu.Mode
 	Profile string // for MIG instances
@@ -56,7 +56,7 @@ type HeldView struct {
 // TenantView is a tenant's quota and usage in a View.
 type TenantView struct {
 	Name                     string
-	HeldMilli                int
+	AllocatedMilliGPU        int
 	LimitGPUs, GuaranteeGPUs float64
 }
 
@@ -97,11 +97,11 @@ func (l *Loop) takeView() *View {
 		old = &View{}
 	}
 	v := &View{ // Allocate before taking the lock.
-		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Held: make([]HeldView, 0, len(old.Held)+len(old.Held)/8+64),
+		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Slices: make([]SliceView, 0, len(old.Slices)+len(old.Slices)/8+64),
 		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
 	}
 	l.state.Lock()
-	v.Debts = l.state.Ledger.Debts()
+	v.Loans = l.state.Ledger.Debts()
 	v.copyFrom(l.state.Engine)
 	l.state.Unlock()
 	v.Samples = l.latestSamples()
@@ -111,7 +111,7 @@ func (l *Loop) takeView() *View {
 func (v *View) copyFrom(e *engine.Engine) {
 	v.At = e.Now()
 	v.Pools = e.Pools()
-	v.Expiring = e.Expiring()
+	v.QueueExpiries = e.Expiring()
 	for _, h := range e.Hosts() {
 		v.Hosts = append(v.Hosts, HostView{h.Info.Name, h.Pool, h.Up && !h.Cordoned})
 	}
@@ -125,9 +125,9 @@ func (v *View) copyFrom(e *engine.Engine) {
 			Host:       g.Host,
 			Health:     g.Health,
 			Mode:       g.Mode,
-			Mask:       g.Mask,
+			MIGUnits:   g.Mask,
 			Milli:      g.Milli,
-			FirstSlice: len(v.Held),
+			FirstSlice: len(v.Slices),
 			SliceCount: len(g.Held),
 		}
 		if g.Health.OutOfService() {
@@ -136,7 +136,7 @@ func (v *View) copyFrom(e *engine.Engine) {
 		v.GPUs = append(v.GPUs, view)
 		for i := range g.Held {
 			held := &g.Held[i]
-			v.Held = append(v.Held, HeldView{held.Owner, held.Slice.Mode, held.Slice.Profile, held.Slice.Milli})
+			v.Slices = append(v.Slices, SliceView{held.Owner, held.Slice.Mode, held.Slice.Profile, held.Slice.Milli})
 		}
 	}
 	for _, t := range e.Tenants() {

@@ -76,8 +76,8 @@ func TestWatcher(t *testing.T) {
 		}
 		after(20 * time.Second) // Enabling MIG takes a while.
 		v := l.View()
-		if len(v.GPUs) != 2 || len(v.Held) != 1 || v.Held[0].Owner.Task != id || v.GPUs[0].SliceCount+v.GPUs[1].SliceCount != 1 ||
-			len(v.Tenants) != 1 || v.Tenants[0].HeldMilli == 0 || v.Tenants[0].LimitGPUs != 3 || len(v.Pools) != 1 || v.Models["H100-80GB"] == nil {
+		if len(v.GPUs) != 2 || len(v.Slices) != 1 || v.Slices[0].Owner.Task != id || v.GPUs[0].SliceCount+v.GPUs[1].SliceCount != 1 ||
+			len(v.Tenants) != 1 || v.Tenants[0].AllocatedMilliGPU == 0 || v.Tenants[0].LimitGPUs != 3 || len(v.Pools) != 1 || v.Models["H100-80GB"] == nil {
 			t.Errorf("the view is %+v", v)
 		}
 		views := heard.count()
@@ -128,7 +128,7 @@ func BenchmarkView(b *testing.B) {
 	for b.Loop() {
 		h.publishView()
 	}
-	b.ReportMetric(float64(len(h.View().Held)), "slices")
+	b.ReportMetric(float64(len(h.View().Slices)), "slices")
 }
 
 func h100() *gpu.Geometry {

@@ -88,7 +88,7 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		r := &out[i]
-		for _, h := range v.Held[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+		for _, h := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
 			k, ok := samples[key{h.Owner, g.ID}]
 			if !ok || all[k].compute < 0 {
 				r.compute = -1
@@ -155,7 +155,7 @@ func sumGroups(v *loop.View, rs []reading) map[gpuGroup]*groupSums {
 		sums.verdicts[verdictKey{"operator", g.Operator}]++
 		sums.verdicts[verdictKey{"driver", g.Driver}]++
 		sums.heldMilli += g.Milli
-		for _, h := range v.Held[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+		for _, h := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
 			sums.profiles[profileOf(h.Mode, h.Profile)]++
 		}
 		sums.addGPU(v, g, state, rs[i])
@@ -187,7 +187,7 @@ func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r rea
 		sums.freeMilli += 1000 - g.Milli
 		sums.strandedMilli += 1000 - g.Milli
 		if g.Mode == gpu.ModeMIG {
-			sums.masks[g.Mask]++
+			sums.masks[g.MIGUnits]++
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	m.models.kvUse.Reset()
 	m.models.prefixHits.Reset()
 	states, waiting := map[string]int{}, 0
-	for name, x := range all { // order: sums, and a series for each
+	for name, x := range all { // map order is irrelevant: sums, and a series for each
 		states[x.State]++
 		waiting += x.Waiting
 		if x.Cache != nil && m.models.names.value(name) == name {

@@ -115,7 +115,7 @@ func (m *Metrics) collectPools(s sink) {
 		s.gauge(m.state.idle, float64(p.Idle), p.Name)
 		s.gauge(m.state.parked, float64(p.Parked), p.Name)
 	}
-	for _, d := range m.view.Debts {
+	for _, d := range m.view.Loans {
 		s.gauge(m.state.lent, float64(d.Milli)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.lentSeconds, float64(d.GPUMs)/1000, d.Lender, d.Borrower)
 		s.counter(m.state.loans, float64(d.Loans), d.Lender, d.Borrower)
@@ -153,7 +153,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 			byTenant[m.tenants.value(t.Spec.Tenant)]++
 		}
 	}
-	for _, x := range m.view.Expiring {
+	for _, x := range m.view.QueueExpiries {
 		key := queueKey{x.Pool, x.Priority}
 		ttlUsed[key] = max(ttlUsed[key], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
 	}
@@ -180,7 +180,7 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 			x = &sums{}
 			all[name] = x
 		}
-		x.held += float64(t.HeldMilli) / 1000
+		x.held += float64(t.AllocatedMilliGPU) / 1000
 		x.limit += t.LimitGPUs
 		x.guarantee += t.GuaranteeGPUs
 	}
@@ -249,7 +249,7 @@ func (g *gpuTimeTotals) accrue(v *loop.View, now work.Time, names *labelLimiter)
 		g.byPool[v.Hosts[x.Host].Pool] += d * float64(x.Milli) / 1000
 	}
 	for _, t := range v.Tenants {
-		g.byTenant[names.value(t.Name)] += d * float64(t.HeldMilli) / 1000
+		g.byTenant[names.value(t.Name)] += d * float64(t.AllocatedMilliGPU) / 1000
 	}
 	g.at = max(g.at, now)
 }

@@ -120,7 +120,7 @@ func all(work.Command) bool { return true }
 
 // show publishes a view in which every slice has the given utilisation.
 func (w *world) show(compute float64) {
-	v := &loop.View{At: w.e.Now(), Pools: w.e.Pools(), Debts: w.books.Debts(), Models: map[string]*gpu.Geometry{}}
+	v := &loop.View{At: w.e.Now(), Pools: w.e.Pools(), Loans: w.books.Debts(), Models: map[string]*gpu.Geometry{}}
 	for _, h := range w.e.Hosts() {
 		v.Hosts = append(v.Hosts, loop.HostView{Name: h.Info.Name, Pool: h.Pool, Up: h.Up})
 	}
@@ -128,15 +128,15 @@ func (w *world) show(compute float64) {
 	for _, g := range w.e.GPUs() {
 		v.Models[g.Model] = w.e.Cluster().Geometry(g.Number)
 		operator, own := w.e.VerdictsOn(g.Number)
-		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, Mask: g.Mask, Milli: g.Milli, Operator: operator, Driver: own, FirstSlice: len(v.Held), SliceCount: len(g.Held)})
+		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, MIGUnits: g.Mask, Milli: g.Milli, Operator: operator, Driver: own, FirstSlice: len(v.Slices), SliceCount: len(g.Held)})
 		for _, x := range g.Held {
-			v.Held = append(v.Held, loop.HeldView{Owner: x.Owner, Mode: x.Slice.Mode, Profile: x.Slice.Profile, Milli: x.Slice.Milli})
+			v.Slices = append(v.Slices, loop.SliceView{Owner: x.Owner, Mode: x.Slice.Mode, Profile: x.Slice.Profile, Milli: x.Slice.Milli})
 			samples = append(samples, driver.Sample{GPUID: g.ID, Owner: x.Owner, Compute: compute, MemMiB: 1024})
 		}
 	}
 	v.Samples = append(v.Samples, samples)
 	for _, t := range w.e.Tenants() {
-		v.Tenants = append(v.Tenants, loop.TenantView{Name: t.Name, HeldMilli: w.e.HeldMilli(t.Name), LimitGPUs: t.LimitGPUs, GuaranteeGPUs: t.GuaranteeGPUs})
+		v.Tenants = append(v.Tenants, loop.TenantView{Name: t.Name, AllocatedMilliGPU: w.e.HeldMilli(t.Name), LimitGPUs: t.LimitGPUs, GuaranteeGPUs: t.GuaranteeGPUs})
 	}
 	w.f.Published(v)
 }

@@ -105,7 +105,7 @@ func (h *History) Activity(period time.Duration, tenant string, visible map[stri
 	defer h.mu.Unlock()
 	a := apitype.ModelActivity{Now: time.Now()}
 	counts := map[string]int{}
-	for _, spans := range h.spans { // order: clients sort them
+	for _, spans := range h.spans { // map order is irrelevant: clients sort them
 		for _, s := range spans {
 			x := s.ModelSpan
 			if tenant != "" && !visible[x.Model] {

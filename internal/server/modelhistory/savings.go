@@ -106,13 +106,13 @@ func (h *History) Sample() (held, static, dedicated float64) {
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {
 		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(spanRetention) })
 	})
-	for _, s := range h.openSpans { // order: sums
+	for _, s := range h.openSpans { // map order is irrelevant: sums
 		if s.State == awake {
 			replicas[s.Model]++
 		}
 	}
 	var inUse []Size
-	for name, last := range h.ledger.LastUsed { // order: pack sorts them
+	for name, last := range h.ledger.LastUsed { // map order is irrelevant: pack sorts them
 		if now.Sub(last) > inUseWindow {
 			delete(h.ledger.LastUsed, name)
 			continue

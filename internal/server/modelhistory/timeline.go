@@ -63,7 +63,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	for id, s := range h.openSpans { // order: the spans are independent
+	for id, s := range h.openSpans { // map order is irrelevant: the spans are independent
 		unchanged := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
 		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, unchanged) {
 			s.To = now

@@ -30,9 +30,9 @@ const (
 
 // Task is the state that determines whether a task's files may be deleted.
 type Task struct {
-	Tenant    string
-	Ended     bool
-	Forgotten bool
+	Tenant string
+	Ended  bool
+	Purged bool
 }
 
 // Files manages the directories of task attempts.
@@ -46,12 +46,12 @@ type Files struct {
 	nextSweep time.Time // back-off after a sweep that could not free enough
 }
 
-// RemoveForgotten deletes all files of the tasks that the engine has forgotten.
-func (f *Files) RemoveForgotten() (err error) {
+// RemovePurged deletes all files of the tasks that the engine has forgotten.
+func (f *Files) RemovePurged() (err error) {
 	ids, _ := runner.IDsIn(f.RunDir) // It is missing on Kubernetes.
 	for _, id := range ids {
 		// The runner deletes an attempt's spec file only after it has confirmed that all its processes are gone.
-		if dir := protocol.DirOf(f.RunDir, id); f.LookupTask(work.TaskID(id.Task)).Forgotten && !dir.Has(protocol.FileSpec) {
+		if dir := protocol.DirOf(f.RunDir, id); f.LookupTask(work.TaskID(id.Task)).Purged && !dir.Has(protocol.FileSpec) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(f.WorkDir, id.String())), os.RemoveAll(string(dir)))
 		}
 	}
@@ -77,7 +77,7 @@ func (f *Files) FreeDiskSpace() (err error) {
 	listDuration := time.Since(began)
 	for f.FreeBytes() < MinFree+headroom {
 		largest := &tenantLogs{}
-		for _, t := range tenants { // order: any of the largest will do
+		for _, t := range tenants { // map order is irrelevant: any of the largest will do
 			if t.bytes > largest.bytes && len(t.dirs) > 0 {
 				largest = t
 			}

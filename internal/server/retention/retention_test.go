@@ -33,8 +33,8 @@ func holders(root, file string) (tasks string) {
 }
 
 func TestRemoveForgotten(t *testing.T) {
-	f := stored(t, Task{}, Task{Ended: true}, Task{Forgotten: true}, Task{Forgotten: true})
-	if err := errors.Join(os.WriteFile(f.RunDir+"/4.1.0/spec.json", nil, 0o600), f.RemoveForgotten()); err != nil {
+	f := stored(t, Task{}, Task{Ended: true}, Task{Purged: true}, Task{Purged: true})
+	if err := errors.Join(os.WriteFile(f.RunDir+"/4.1.0/spec.json", nil, 0o600), f.RemovePurged()); err != nil {
 		t.Fatal(err)
 	}
 	if logs, dirs := holders(f.RunDir, "log-0"), holders(f.WorkDir, "checkpoint"); logs != "124" || dirs != "124" {

@@ -27,14 +27,14 @@ type catalogue struct {
 type cacheEntry struct {
 	pass    int // the last pass that included it
 	raw     json.RawMessage
-	base    *describedModel // the base model, if this is a LoRA adapter
-	partial *describedModel // the result of Serving.describe
+	base    *resolvedModel // the base model, if this is a LoRA adapter
+	partial *resolvedModel // the result of Serving.describe
 	err     error
 
 	// complete extends partial with the parts that depend on other models and on the pool. The fields after it are the
 	// inputs that it was computed from.
-	complete     *describedModel
-	completeBase *describedModel
+	complete     *resolvedModel
+	completeBase *resolvedModel
 	lora         engine.LoRA
 	fleet        string // fingerprint of the pools' GPU models
 }
@@ -70,7 +70,7 @@ func (s *Serving) storedModels() []storedModel {
 
 // describeAll describes the usable models, and returns an error for each of the others. It does not wait for
 // files.
-func (s *Serving) describeAll(all []storedModel) (models []*describedModel, unusable map[string]error) {
+func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
 	c, fleet := &s.catalogue, s.Loop.FleetFingerprint()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +84,7 @@ func (s *Serving) describeAll(all []storedModel) (models []*describedModel, unus
 			if (def.Base != "") != adapterPass {
 				continue
 			}
-			var base *describedModel
+			var base *resolvedModel
 			if b := c.described[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
 				base = b.partial
 			}
@@ -100,9 +100,9 @@ func (s *Serving) describeAll(all []storedModel) (models []*describedModel, unus
 			}
 		}
 	}
-	models = make([]*describedModel, len(usable))
+	models = make([]*resolvedModel, len(usable))
 	for i, entry := range usable {
-		var base *describedModel
+		var base *resolvedModel
 		if entry.base != nil {
 			base = c.described[entry.base.Name].complete
 		}
@@ -132,7 +132,7 @@ func (c *catalogue) prune() {
 
 // refresh returns entry if the definition, the base model and the file metadata are unchanged, and otherwise a new
 // description.
-func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *describedModel) *cacheEntry {
+func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
 	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
 		if entry.partial == nil || entry.partial.filesRead == nil {
 			return entry
@@ -148,7 +148,7 @@ func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *describedMo
 }
 
 // withAdapter extends a base model's LoRA settings to cover one more adapter.
-func withAdapter(lora engine.LoRA, adapter, base *describedModel) engine.LoRA {
+func withAdapter(lora engine.LoRA, adapter, base *resolvedModel) engine.LoRA {
 	rank := adapter.files.Adapter.Rank
 	if errors.Is(adapter.files.err, errReading) { // Until its files are read, do not raise the rank or load it at engine start.
 		rank = 1

@@ -37,7 +37,7 @@ func vllmModel(t *testing.T, name string, spec modelfiletest.Spec, options ...st
 	return apitype.ModelSpec{Name: name, Command: append([]string{program, "serve", modelfiletest.Write(t, t.TempDir(), spec)}, options...)}
 }
 
-func (s *Serving) described(name string) *describedModel {
+func (s *Serving) described(name string) *resolvedModel {
 	return s.propose(nil, s.storedModels()).models[name]
 }
 
@@ -122,7 +122,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 
 func TestAddingAModelDescribesNoOther(t *testing.T) {
 	s := New(host(t))
-	var first *describedModel
+	var first *resolvedModel
 	for i := range 3 {
 		must(t, s.Put(t.Context(), vllmModel(t, fmt.Sprint("m", i), modelfiletest.Tiny()), nil))
 		if i == 0 {

@@ -16,13 +16,13 @@ const filesTimeout = 20 * time.Second
 // base models and their LoRA adapters.
 type proposal struct {
 	all      []storedModel // for name conflicts; may hold the old version of a changed model
-	models   map[string]*describedModel
+	models   map[string]*resolvedModel
 	unusable map[string]error
 }
 
 func (s *Serving) propose(all, affected []storedModel) proposal {
 	models, unusable := s.describeAll(affected)
-	p := proposal{all, make(map[string]*describedModel, len(models)), unusable}
+	p := proposal{all, make(map[string]*resolvedModel, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
 	}
@@ -70,7 +70,7 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 }
 
 // checkFiles refuses a model that would not start on this machine as it is now.
-func (s *Serving) checkFiles(ctx context.Context, d *describedModel) error {
+func (s *Serving) checkFiles(ctx context.Context, d *resolvedModel) error {
 	result := make(chan error, 1)
 	go func() { result <- cmp.Or(s.checkFit(d), s.checkStart(ctx, d)) }()
 	select {
@@ -116,7 +116,7 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 
 // checkAdapters rejects a base model that is no longer compatible with its LoRA adapters. It also rejects an alias that
 // has the name of an adapter in the engine's command, if the base model would answer requests for that alias.
-func (p proposal) checkAdapters(m *describedModel) error {
+func (p proposal) checkAdapters(m *resolvedModel) error {
 	for i := range p.all {
 		x := &p.all[i]
 		if x.Base != m.Name || x.Name == m.Name {

@@ -24,12 +24,12 @@ func (s *Serving) Warnings() (warnings []string) {
 
 // coldStartWarnings checks whether all models of a pool can keep an engine running, given all its GPUs. A sleeping
 // engine needs host memory for its weights, and still holds a small fixed amount of GPU memory.
-func (s *Serving) coldStartWarnings(pool string, all []*describedModel) (warnings []string) {
+func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings []string) {
 	milli, _, availableHostMiB := s.Loop.Capacity(pool)
 	gpus := int64(milli / 1000)
 	var neededHostMiB, shards, leastFreeMiB int64
 	var awakeGPUs float64
-	var tightest *describedModel
+	var tightest *resolvedModel
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
 	for _, d := range all {
 		if d.Class.Pool != pool || !d.Memory.Sleeps || d.Memory.BaseMiB() == 0 || d.largestDevice.sliceMiB == 0 || counted[cmp.Or(d.Family, d.Name)] {

@@ -21,9 +21,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// describedModel is a stored model with the properties derived from its command, its files and its engines'
+// resolvedModel is a stored model with the properties derived from its command, its files and its engines'
 // measurements.
-type describedModel struct {
+type resolvedModel struct {
 	endpoint.Model
 	stored        storedModel
 	user          *work.User // Unix user of its engines (for an adapter, of its base model's); nil is the default
@@ -43,8 +43,8 @@ func digest(parts ...any) string {
 
 // describe derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
-func (s *Serving) describe(def storedModel, base *describedModel) (d *describedModel, err error) {
-	d = &describedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
+func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedModel, err error) {
+	d = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
 	if d.TTFTLimit, d.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func (s *Serving) describe(def storedModel, base *describedModel) (d *describedM
 
 // loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
 // unready. base is the model whose engines serve it.
-func (s *Serving) loadFileMetadata(d, base *describedModel) {
+func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
 	d.filesRead = s.files.get(d.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{User: s.Machine.userOf(base.user), Dir: base.Dir, Env: s.engineEnv(base.stored),
@@ -112,10 +112,10 @@ func (s *Serving) loadFileMetadata(d, base *describedModel) {
 }
 
 // complete adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
-func (s *Serving) complete(d describedModel, base *describedModel, lora engine.LoRA) *describedModel {
+func (s *Serving) complete(d resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil {
 		d.Class = base.Class
-		d.Seal()
+		d.Finalize()
 		return &d
 	}
 	d.LoRA = lora
@@ -127,7 +127,7 @@ func (s *Serving) complete(d describedModel, base *describedModel, lora engine.L
 		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
 		d.Weights = d.files.Path
 	}
-	d.Seal()
+	d.Finalize()
 	return &d
 }
 
@@ -144,19 +144,19 @@ func (s *Serving) engineEnv(def storedModel) []string {
 }
 
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
-func (d *describedModel) contextTokens() int {
+func (d *resolvedModel) contextTokens() int {
 	if d.kind.SharedContext || d.options.AutoContext { // Without a context flag (llama.cpp's -c), the engine shortens its context to fit.
 		return d.options.KVTokens
 	}
 	return cmp.Or(max(d.options.ContextTokens, 0), d.files.ContextTokens)
 }
 
-func (d *describedModel) sizing() sizing.Input {
+func (d *resolvedModel) sizing() sizing.Input {
 	return sizing.Input{Kind: d.kind, Options: d.options, Files: d.files.Info, GPUs: d.Class.Request.GPUs, Parallel: d.Parallel}
 }
 
 // estimate builds the memory model from the files, the command, the declared size and earlier measurements.
-func (d *describedModel) estimate(v device) cost.Model {
+func (d *resolvedModel) estimate(v device) cost.Model {
 	m, r := d.sizing().Estimate(v.sliceMiB), d.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
 	m.MeasuredMiB = d.learnedMemory.MeasuredMiB
@@ -176,7 +176,7 @@ func (d *describedModel) estimate(v device) cost.Model {
 }
 
 // describeAdapter fills in an adapter.
-func (s *Serving) describeAdapter(d, base *describedModel) error {
+func (s *Serving) describeAdapter(d, base *resolvedModel) error {
 	def := d.stored
 	switch {
 	case base == nil:

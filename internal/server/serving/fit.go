@@ -38,7 +38,7 @@ func largest(all []device) device {
 
 // chooseGPUs estimates the model's memory, and excludes the kinds of GPUs that are too small for it. Among the others
 // the pool prefers the smallest. The largest is never excluded, because the estimate may be wrong.
-func (d *describedModel) chooseGPUs(all []device) {
+func (d *resolvedModel) chooseGPUs(all []device) {
 	biggest := largest(all)
 	d.largestDevice, d.Memory = biggest, d.estimate(biggest)
 	var fitting []string
@@ -86,7 +86,7 @@ func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 const cudaContextMiB = 512
 
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
-func (s *Serving) checkFit(d *describedModel) error {
+func (s *Serving) checkFit(d *resolvedModel) error {
 	if err := d.files.fatalErr(); err != nil {
 		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)
 	}
@@ -110,7 +110,7 @@ func (s *Serving) checkFit(d *describedModel) error {
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
 // "". limitText describes haveMiB to the user.
-func (d *describedModel) explainTooLarge(v device, haveMiB int64, limitText string) string {
+func (d *resolvedModel) explainTooLarge(v device, haveMiB int64, limitText string) string {
 	m := d.Memory
 	weights := m.WeightsMiB / int64(max(m.Devices, 1))
 	kv := m.UserKVMiB
@@ -134,7 +134,7 @@ func (d *describedModel) explainTooLarge(v device, haveMiB int64, limitText stri
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
-func (s *Serving) fit(d *describedModel, all []*describedModel) *apitype.ModelFit {
+func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit {
 	fit := &apitype.ModelFit{Engine: d.Engine}
 	if d.Base != "" {
 		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.", d.Base)
@@ -175,7 +175,7 @@ func (s *Serving) fit(d *describedModel, all []*describedModel) *apitype.ModelFi
 }
 
 // kvText describes the KV cache's share of an awake engine's memory.
-func (d *describedModel) kvText(kvMiB, awakeMiB int64) string {
+func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
 	tokens := d.Memory.Tokens(kvMiB)
 	switch {
 	case d.Memory.LeftToEngine(kvMiB):
@@ -191,7 +191,7 @@ func (d *describedModel) kvText(kvMiB, awakeMiB int64) string {
 }
 
 // addColocation partitions the other models by whether they fit on one GPU together with this one.
-func (d *describedModel) addColocation(fit *apitype.ModelFit, v device, all []*describedModel) {
+func (d *resolvedModel) addColocation(fit *apitype.ModelFit, v device, all []*resolvedModel) {
 	for _, other := range all {
 		switch size := v.size(other.Memory).AwakeMiB; {
 		case other == d || other.Base != "":
@@ -210,7 +210,7 @@ func (d *describedModel) addColocation(fit *apitype.ModelFit, v device, all []*d
 }
 
 // warnings lists likely problems caused by the user's engine flags.
-func (d *describedModel) warnings(v device, size cost.Footprint) (all []string) {
+func (d *resolvedModel) warnings(v device, size cost.Footprint) (all []string) {
 	m, usable := d.Memory, cost.Usable(v.sliceMiB)
 	if d.files.fatalErr() != nil || d.UnreadyReason != "" {
 		all = append(all, d.files.err.Error())

@@ -44,7 +44,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 }
 
 // applyLearned applies the stored figures if they match the model's current command, and sets its Learn callback.
-func (s *Serving) applyLearned(d *describedModel) {
+func (s *Serving) applyLearned(d *resolvedModel) {
 	known := learnedRecord{SettingsDigest: digest(d.Engine, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
 	if l := d.stored.Learned; l != nil && l.SettingsDigest == known.SettingsDigest {
 		known = *l

@@ -146,7 +146,7 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 }
 
 // checkStart refuses a model whose engine could not start.
-func (s *Serving) checkStart(ctx context.Context, d *describedModel) error {
+func (s *Serving) checkStart(ctx context.Context, d *resolvedModel) error {
 	_, err := d.SecretEnv()
 	if err == nil && d.Base == "" {
 		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
@@ -157,7 +157,7 @@ func (s *Serving) checkStart(ctx context.Context, d *describedModel) error {
 	return nil
 }
 
-func checkCommand(d *describedModel) error {
+func checkCommand(d *resolvedModel) error {
 	if port := d.kind.FixedPort(d.Command); port != "" {
 		return errors.New("its engine must listen on the port that gpupool assigns: replace --port " + port + " with --port '$PORT', in single quotes")
 	}
@@ -171,7 +171,7 @@ func checkCommand(d *describedModel) error {
 }
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
-func (s *Serving) checkPaths(ctx context.Context, d *describedModel) error {
+func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
 	if !s.canReadFiles(d.Class) {
 		return nil
 	}
@@ -188,7 +188,7 @@ func (s *Serving) checkPaths(ctx context.Context, d *describedModel) error {
 }
 
 // inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
-func inputFiles(d *describedModel) (paths []string, _ error) {
+func inputFiles(d *resolvedModel) (paths []string, _ error) {
 	if engine.IsOpaque(d.Command) {
 		return nil, nil
 	}

@@ -67,8 +67,8 @@ type Serving struct {
 	memoryUpdates chan memoryUpdate
 
 	loadedMu sync.Mutex
-	loaded   []*describedModel // as last passed to the endpoint; nil before that
-	skipped  map[string]error  // the unusable models, which have been logged
+	loaded   []*resolvedModel // as last passed to the endpoint; nil before that
+	skipped  map[string]error // the unusable models, which have been logged
 }
 
 // New returns a model endpoint. Until Run is called, it only lists the models.

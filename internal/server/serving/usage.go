@@ -51,9 +51,9 @@ func readUsage(file string, log *slog.Logger) *usage {
 		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server", "file", file, "err", err)
 		u.file, stored = "", nil
 	}
-	for model, tenants := range stored { // order: the iterations are independent
+	for model, tenants := range stored { // map order is irrelevant: the iterations are independent
 		u.byModel[model] = tenants
-		for name, t := range tenants { // order: as above
+		for name, t := range tenants { // map order is irrelevant: as above
 			if t.Keys == nil {
 				tenants[name] = tenantUsage{t.ModelUsage, map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}}
 			}
@@ -130,8 +130,8 @@ func (u *usage) close() {
 func (u *usage) archiveModel(model string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, t := range u.byModel[model] { // order: a sum
-		for _, x := range t.Keys { // order: a sum
+	for _, t := range u.byModel[model] { // map order is irrelevant: a sum
+		for _, x := range t.Keys { // map order is irrelevant: a sum
 			u.count(model+" (removed)", x)
 		}
 	}
@@ -144,8 +144,8 @@ func (s *Serving) ForgetTenant(name string) {
 	u := s.usage
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for model, tenants := range u.byModel { // order: a sum
-		for _, x := range tenants[name].Keys { // order: a sum
+	for model, tenants := range u.byModel { // map order is irrelevant: a sum
+		for _, x := range tenants[name].Keys { // map order is irrelevant: a sum
 			x.Tenant += " (removed)"
 			u.count(model, x)
 		}
@@ -158,8 +158,8 @@ func (s *Serving) MergeRevokedUsage(isRevoked func(key string) bool) {
 	const maxRows, mergedKey = 100, "(revoked)"
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
-	for _, tenants := range s.usage.byModel { // order: the iterations are independent
-		for _, t := range tenants { // order: as above
+	for _, tenants := range s.usage.byModel { // map order is irrelevant: the iterations are independent
+		for _, t := range tenants { // map order is irrelevant: as above
 			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
 			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !isRevoked(x.Key) })
 			for _, x := range rows[min(maxRows, len(rows)):] {
@@ -178,9 +178,9 @@ func (s *Serving) UsageByKey() []apitype.KeyUsage {
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
 	all := []apitype.KeyUsage{}
-	for model, tenants := range s.usage.byModel { // order: sorted below
-		for _, t := range tenants { // order: as above
-			for _, x := range t.Keys { // order: as above
+	for model, tenants := range s.usage.byModel { // map order is irrelevant: sorted below
+		for _, t := range tenants { // map order is irrelevant: as above
+			for _, x := range t.Keys { // map order is irrelevant: as above
 				x.Model = model
 				all = append(all, x)
 			}
@@ -203,7 +203,7 @@ func (u *usage) requests(model string) (n int64) {
 func (u *usage) forModel(model, tenant string) (out []apitype.ModelUsage) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, t := range u.byModel[model] { // order: sorted below
+	for _, t := range u.byModel[model] { // map order is irrelevant: sorted below
 		if tenant == "" || t.Tenant == tenant {
 			out = append(out, t.ModelUsage)
 		}

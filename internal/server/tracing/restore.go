@@ -12,7 +12,7 @@ import (
 func (t *Tracer) Start(now work.Time) {
 	t.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
 		t.traces = map[work.TaskID]*taskTrace{}
-		for _, task := range tasks { // order: the tasks are independent
+		for _, task := range tasks { // map order is irrelevant: the tasks are independent
 			if tt := t.track(task); tt != nil {
 				tt.reopen(now)
 			}

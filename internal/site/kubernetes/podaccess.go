@@ -30,7 +30,7 @@ func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error)
 	return nil, fs.ErrNotExist
 }
 
-// Input implements runner.Reacher, the interface for interactive access to a running task. It returns the task's stdin.
+// Input implements runner.TaskAccess, the interface for interactive access to a running task. It returns the task's stdin.
 func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	pod, err := c.pods.Running(id)
 	if err != nil || !hasRelay(pod) {
@@ -43,12 +43,12 @@ func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error)
 	return relayInput{conn}, nil
 }
 
-// Resize implements runner.Reacher.
+// Resize implements runner.TaskAccess.
 func (c *Cluster) Resize(_ context.Context, id runner.ID, size work.Terminal) error {
 	return c.recorders.Resize(id, size)
 }
 
-// Exec implements runner.Reacher.
+// Exec implements runner.TaskAccess.
 func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner.Session, error) {
 	pod, err := c.pods.Running(id)
 	if err != nil {
@@ -57,7 +57,7 @@ func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runne
 	if len(x.Env) > 0 {
 		x.Command = append(append([]string{"env"}, x.Env...), x.Command...)
 	}
-	x.Command = c.recorders.WithPeers(id, pod, x.Command)
+	x.Command = c.recorders.WrapWithPeerEnv(id, pod, x.Command)
 	if pod.Annotations[podinfo.AnnotationHome] != "" {
 		if c.opts.SharedHome == nil { // The command would run as root on the node.
 			return nil, errors.New("it runs in the node's file system, which the configuration no longer allows (kubernetes.shared_home)")
@@ -67,7 +67,7 @@ func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runne
 	return podio.Exec(ctx, c.api, pod, x)
 }
 
-// Signal implements runner.Reacher.
+// Signal implements runner.TaskAccess.
 func (c *Cluster) Signal(ctx context.Context, id runner.ID, name string) error {
 	pod, err := c.pods.Running(id)
 	if err != nil {
@@ -76,7 +76,7 @@ func (c *Cluster) Signal(ctx context.Context, id runner.ID, name string) error {
 	return podio.Signal(ctx, c.api, pod, name)
 }
 
-// Dial implements runner.Reacher.
+// Dial implements runner.TaskAccess.
 func (c *Cluster) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error) {
 	pod, err := c.pods.Running(id)
 	if err != nil {

@@ -111,7 +111,7 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 
 // mergeTemplate overlays the fields that gpupool must set on a pod template.
 func mergeTemplate(p, template *corev1.Pod) {
-	for to, from := range map[*map[string]string]map[string]string{&p.Labels: template.Labels, &p.Annotations: template.Annotations} { // order: the iterations are independent
+	for to, from := range map[*map[string]string]map[string]string{&p.Labels: template.Labels, &p.Annotations: template.Annotations} { // map order is irrelevant: the iterations are independent
 		all := map[string]string{}
 		maps.Copy(all, from)
 		maps.Copy(all, *to)

@@ -82,7 +82,7 @@ type Spec struct {
 
 	Scripts []work.Script `json:"scripts,omitempty"` // digests at submission, to warn about later changes
 
-	work.Streams   // see Reacher
+	work.Streams   // see TaskAccess
 	work.Container // without an image, the runner's default applies
 
 	Members   int   `json:"members"`
@@ -231,9 +231,9 @@ type Log interface {
 	Last() (offset int64, stderr bool)
 }
 
-// Reacher is implemented by runners that support attach, exec and port forwarding. Its methods return
+// TaskAccess is implemented by runners that support attach, exec and port forwarding. Its methods return
 // ErrNotRunning for a member that has not started or has exited.
-type Reacher interface {
+type TaskAccess interface {
 	// Input attaches to a member's standard input. The member must have been started with one.
 	Input(ctx context.Context, id ID) (Input, error)
 

@@ -22,8 +22,8 @@ import (
 func (s *shim) launchContainer(std *streams) (pid int, err error) {
 	c := s.launch.Container
 	spec := s.launch.Spec
-	if c.Refused != "" {
-		return 0, errors.New(c.Refused)
+	if c.RejectReason != "" {
+		return 0, errors.New(c.RejectReason)
 	}
 	secretEnv, err := s.launch.Secrets.Env(spec.Tenant, spec.Secrets)
 	if err != nil {

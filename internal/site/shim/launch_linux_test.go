@@ -97,7 +97,7 @@ func TestLaunch(t *testing.T) {
 			code: 143,
 		},
 		"refused container": {
-			setUp: func(m *member) { m.Container = &protocol.Container{Refused: "image not allowed"} },
+			setUp: func(m *member) { m.Container = &protocol.Container{RejectReason: "image not allowed"} },
 			code:  126, output: "gpupool: image not allowed\n",
 		},
 	} {

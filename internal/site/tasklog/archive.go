@@ -155,7 +155,7 @@ func (a *Archive) trim(grown runner.ID) {
 	for {
 		var total, openBytes int64
 		largest := grown
-		for id, size := range a.sizes { // order: any of the largest will do
+		for id, size := range a.sizes { // map order is irrelevant: any of the largest will do
 			total += size
 			if a.open[id] != nil {
 				openBytes += size

@@ -29,7 +29,7 @@ type step struct {
 	dir     string
 	limit   time.Duration // 0 = none
 
-	layout      job.Layout // GPUs is 0 unless the step gets GPUs of its own
+	stepLayout  job.Layout // GPUs is 0 unless the step gets GPUs of its own
 	gpusPerTask int
 	candidates  []int  // the nodes that it may run on
 	onReserved  func() // optional; called once reserved is set
@@ -79,18 +79,18 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 			r.GPUsPerNode = a.StepGPUs
 		}
 	}
-	s.layout = r.Layout()
+	s.stepLayout = r.Layout()
 	s.gpusPerTask = r.GPUsPerTask
 	if opts.Has("overcommit") || a.Options.Has("overcommit") {
-		s.layout.CPUs = min(s.layout.CPUs, a.Layout.CPUs)
+		s.stepLayout.CPUs = min(s.stepLayout.CPUs, a.Layout.CPUs)
 	}
 	switch {
 	case r.Nodes > len(s.candidates):
 		return nil, a.stepError(console.ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
-	case s.layout.CPUs > a.Layout.CPUs:
-		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.layout.CPUs, a.Layout.CPUs)
-	case s.layout.GPUs > a.Layout.GPUs:
-		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.layout.GPUs, a.Layout.GPUs)
+	case s.stepLayout.CPUs > a.Layout.CPUs:
+		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.stepLayout.CPUs, a.Layout.CPUs)
+	case s.stepLayout.GPUs > a.Layout.GPUs:
+		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.stepLayout.GPUs, a.Layout.GPUs)
 	}
 	return s, nil
 }
@@ -156,8 +156,8 @@ func (s *step) tryReserve() (bool, error) {
 	defer lock.Close()
 	for _, node := range s.idleFirst() {
 		p := nodeReservation{node: node}
-		_, haveCPUs, err1 := s.lockSlots(&p, "cpu", s.layout.CPUs, s.Layout.CPUs)
-		gpus, haveGPUs, err2 := s.lockSlots(&p, "gpu", s.layout.GPUs, s.Layout.GPUs)
+		_, haveCPUs, err1 := s.lockSlots(&p, "cpu", s.stepLayout.CPUs, s.Layout.CPUs)
+		gpus, haveGPUs, err2 := s.lockSlots(&p, "gpu", s.stepLayout.GPUs, s.Layout.GPUs)
 		if !haveCPUs || !haveGPUs {
 			closeAll(p.locks)
 			if err := cmp.Or(err1, err2); err != nil {
@@ -167,7 +167,7 @@ func (s *step) tryReserve() (bool, error) {
 		}
 		p.gpus = gpus
 		s.reserved = append(s.reserved, p)
-		if len(s.reserved) == s.layout.Nodes {
+		if len(s.reserved) == s.stepLayout.Nodes {
 			slices.SortFunc(s.reserved, func(a, b nodeReservation) int { return cmp.Compare(a.node, b.node) })
 			return true, nil
 		}
@@ -178,7 +178,7 @@ func (s *step) tryReserve() (bool, error) {
 // idleFirst returns the candidate nodes, those without a running step first. A step that requests no GPUs sees all GPUs
 // of its node, so two steps must not share a node while another node is idle.
 func (s *step) idleFirst() []int {
-	if len(s.candidates) == s.layout.Nodes {
+	if len(s.candidates) == s.stepLayout.Nodes {
 		return s.candidates
 	}
 	var idle, busy []int
@@ -241,13 +241,13 @@ func (s *step) nodeSteps() []nodeStep {
 	}
 	set(s.number, "STEP_ID", "STEPID")
 	set(hostlist.Compress(hosts), "STEP_NODELIST")
-	set(s.layout.Nodes, "STEP_NUM_NODES")
-	set(s.layout.Tasks, "STEP_NUM_TASKS")
-	set(s.layout.TasksPerNode(), "STEP_TASKS_PER_NODE")
+	set(s.stepLayout.Nodes, "STEP_NUM_NODES")
+	set(s.stepLayout.Tasks, "STEP_NUM_TASKS")
+	set(s.stepLayout.TasksPerNode(), "STEP_TASKS_PER_NODE")
 	if !s.opts.Has("preserve-env") {
-		set(s.layout.Nodes, "NNODES")
-		set(s.layout.Tasks, "NTASKS", "NPROCS")
-		set(s.layout.TasksPerNode(), "TASKS_PER_NODE")
+		set(s.stepLayout.Nodes, "NNODES")
+		set(s.stepLayout.Tasks, "NTASKS", "NPROCS")
+		set(s.stepLayout.TasksPerNode(), "TASKS_PER_NODE")
 	}
 	for _, name := range []string{"cpus-per-task", "job-name"} {
 		if s.opts.Has(name) {
@@ -258,7 +258,7 @@ func (s *step) nodeSteps() []nodeStep {
 	rank := 0
 	for i, p := range s.reserved {
 		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.Has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
-		for local := range s.layout.TasksOn(i) {
+		for local := range s.stepLayout.TasksOn(i) {
 			steps[i].Tasks = append(steps[i].Tasks, s.task(p, i, rank, local))
 			rank++
 		}
@@ -272,7 +272,7 @@ func (s *step) killOnBadExit() bool {
 
 // task describes one process of the step. index is its node's position within the step.
 func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
-	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.layout.GPUs > 0 || s.opts.Has("gres")}
+	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.stepLayout.GPUs > 0 || s.opts.Has("gres")}
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}

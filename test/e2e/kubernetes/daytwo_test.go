@@ -29,7 +29,7 @@ func TestKubernetesDayTwo(t *testing.T) {
 	harness.Must(t, os.WriteFile(c.Flags[2], []byte(dayTwoConfig), 0o600))
 	c.Start()
 	pool := c.Ready(c.ctx)
-	for name, run := range map[string]func(dayTwo){ // order: they are independent
+	for name, run := range map[string]func(dayTwo){ // map order is irrelevant: they are independent
 		"limited": dayTwo.timeLimitIsFinal, "moved": dayTwo.followsNamespace, "budgeted": dayTwo.sparesBudget, "failing": dayTwo.backOffHoldsNothing,
 	} {
 		t.Run(name, func(t *testing.T) {

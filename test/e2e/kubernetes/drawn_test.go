@@ -293,7 +293,7 @@ func (r *drawnRun) compare() {
 // killed lists the pods that are gone for none of these reasons: the fault, their real gang, or a higher priority.
 func (s *side) killed() (pods []*corev1.Pod) {
 	anyHigh := slices.ContainsFunc(s.Workloads, func(w drawnWorkload) bool { return w.High })
-	for _, p := range s.healthy { // order: of no matter
+	for _, p := range s.healthy { // map order is irrelevant: of no matter
 		excused := p.Spec.NodeName == s.name+"-0" || p.Spec.Subdomain != "" || anyHigh && podinfo.PriorityOf(p) == 0
 		if !excused && !slices.ContainsFunc(s.pods, func(x *corev1.Pod) bool { return x.UID == p.UID }) {
 			pods = append(pods, p)

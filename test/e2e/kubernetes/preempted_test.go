@@ -54,7 +54,7 @@ type preemption struct {
 
 func newPreemption(ctx context.Context, t *testing.T, pool *client.Client, image, dir string) *preemption {
 	t.Helper()
-	for name, spec := range map[string]apitype.TenantSpec{"research": {}, "product": {Guarantee: 1}} { // order: each by itself
+	for name, spec := range map[string]apitype.TenantSpec{"research": {}, "product": {Guarantee: 1}} { // map order is irrelevant: each by itself
 		_, err := pool.PutTenant(ctx, name, spec)
 		harness.Must(t, err)
 	}

@@ -165,7 +165,7 @@ func (inv *Inventory) OutOfServiceReason(n int) string {
 // UnavailableNote is a suffix for explanations that counts a pool's quarantined and cordoned GPUs.
 func (inv *Inventory) UnavailableNote(pool string) string {
 	quarantined, cordoned := 0, 0
-	for g := range inv.health { // order: it only counts
+	for g := range inv.health { // map order is irrelevant: it only counts
 		switch x := inv.cluster.GPUs[g]; {
 		case inv.cluster.Hosts[x.Host].Pool != pool:
 		case x.Health == gpu.HealthSuspect:

@@ -61,7 +61,7 @@ func (q *Ledger) Charged(tenant string) (sum Charge) {
 	if u == nil {
 		return sum
 	}
-	for pool, h := range u.pools { // order: sums of whole numbers
+	for pool, h := range u.pools { // map order is irrelevant: sums of whole numbers
 		cpu, memory := q.cluster.GPUEquivalent(pool, h.cpu, h.mem)
 		sum.Closed += int(h.milli)
 		if h.sharedRemainder > 0 && !q.cluster.Trusted(pool) {

@@ -64,7 +64,7 @@ func (s *Shares) weight(tenant string) int64 {
 
 func (s *Shares) sumWeights() {
 	s.weights = 0
-	for name, a := range s.accounts { // order: a sum of whole numbers
+	for name, a := range s.accounts { // map order is irrelevant: a sum of whole numbers
 		a.weight = s.weight(name)
 		if a.active() {
 			s.weights += a.weight
@@ -160,7 +160,7 @@ func (s *Shares) Others(tenant string) (waiting, holding int) {
 
 // HeldMilli is how much of the pool's GPUs all tenants hold.
 func (s *Shares) HeldMilli() (milli int) {
-	for _, a := range s.accounts { // order: a sum of whole numbers
+	for _, a := range s.accounts { // map order is irrelevant: a sum of whole numbers
 		milli += int(a.held.milli)
 	}
 	return milli

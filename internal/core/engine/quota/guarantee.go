@@ -40,7 +40,7 @@ func (q *Ledger) Headroom(tenant string) int { return q.Guarantee(tenant) - q.Ch
 
 // UnusedGuarantees is how much the tenants together could still claim by their guaranteed quotas.
 func (q *Ledger) UnusedGuarantees() (milli int) {
-	for name := range q.tenants { // order: a sum of whole numbers
+	for name := range q.tenants { // map order is irrelevant: a sum of whole numbers
 		milli += max(q.Headroom(name), 0)
 	}
 	return milli
@@ -127,7 +127,7 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 		if resource == 0 {
 			total -= unavailable
 		}
-		for _, milli := range held { // order: a sum of whole numbers
+		for _, milli := range held { // map order is irrelevant: a sum of whole numbers
 			pinned += milli
 		}
 		if owed := p.guaranteedToOthers(tenant, held, 1); pinned+need+owed > total {
@@ -145,7 +145,7 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 // reclaimed whole. pinnedGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
 func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total int) string {
 	whole := map[string]int{}      // A tenant's slices do not count, because they may be on GPUs that others pin too.
-	for gpu := range p.tenantsOn { // order: a set, and sums of whole numbers
+	for gpu := range p.tenantsOn { // map order is irrelevant: a set, and sums of whole numbers
 		pinnedGPUs[gpu] = true
 		whole[p.whole[gpu]] += 1000
 	}
@@ -159,7 +159,7 @@ func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total 
 // guaranteedToOthers sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
 // unit.
 func (p *Pins) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
-	for name := range p.ledger.tenants { // order: a sum of whole numbers
+	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
 		if name != except {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit
 		}

@@ -106,7 +106,7 @@ func (q *Ledger) Apply(f any) {
 	}
 	q.guaranteed = 0
 	q.byNamespace = map[string]string{}
-	for name, x := range q.tenants { // order: a sum of whole numbers, and a namespace has one tenant
+	for name, x := range q.tenants { // map order is irrelevant: a sum of whole numbers, and a namespace has one tenant
 		q.guaranteed += int(x.GuaranteeGPUs * 1000)
 		for _, namespace := range x.Namespaces {
 			q.byNamespace[namespace] = name

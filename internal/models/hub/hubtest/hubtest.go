@@ -27,7 +27,7 @@ type Repo map[string]string
 // ServeHTTP implements http.Handler.
 func (files Repo) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var tree []map[string]any
-	for name, text := range files { // order: the hub promises none
+	for name, text := range files { // map order is irrelevant: the hub promises none
 		hash := fmt.Sprintf("%x", sha1.Sum(fmt.Appendf(nil, "blob %d\x00%s", len(text), text))) //nolint:gosec // as above
 		entry := map[string]any{"type": "file", "path": name, "rfilename": name, "size": len(text), "oid": hash}
 		if !strings.HasSuffix(name, ".json") {

@@ -12,7 +12,7 @@ import (
 type TaskStatus struct {
 	ID        work.TaskID
 	Spec      *work.Spec // immutable; nil if the task is unknown
-	Forgotten bool       // it has ended and is no longer retained
+	Purged    bool       // it has ended and is no longer retained
 	State     work.State
 	Epoch     uint32 // increases with each new allocation
 	Attempt   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
@@ -32,7 +32,7 @@ func (r Reader) Status(id work.TaskID) TaskStatus {
 	if t := st.Task(id); t != nil {
 		return statusOf(t)
 	}
-	return TaskStatus{Forgotten: id <= st.LastTask()}
+	return TaskStatus{Purged: id <= st.LastTask()}
 }
 
 func statusOf(t *engine.Task) TaskStatus {

@@ -29,7 +29,7 @@ func TestTaskLifecycle(t *testing.T) {
 	queued := must(f.Task(ann, second))
 	f.expect(`true,true,null`, queued.Reason.Code == string(work.WaitGPUs), queued.ExpectedStart != nil, queued.Forecast)
 	f.expect(`"not_found","not_found","not_found"`, code(f.Task(bob, first)), code(f.Explain(bob, first)), code(f.PlanRerun(9, false)))
-	f.expect(`null,false,"not_found"`, f.Status(9).Spec, f.Status(9).Forgotten, code(nil, f.state.Submitted(9).Err))
+	f.expect(`null,false,"not_found"`, f.Status(9).Spec, f.Status(9).Purged, code(nil, f.state.Submitted(9).Err))
 
 	f.exit(first, work.Exit{Code: 3, Used: &work.Usage{UserCPU: time.Second, GPUSampled: 4 * time.Second, GPUBusy: time.Second}})
 	ended := must(f.Task(ann, first))

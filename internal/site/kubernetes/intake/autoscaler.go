@@ -44,7 +44,7 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		want = nil
 	}
 	created := 0
-	for _, placeholder := range want { // order: random, so that rejected ones do not hold up the others
+	for _, placeholder := range want { // map order is irrelevant: random, so that rejected ones do not hold up the others
 		created++
 		if created > placeholdersPerResync {
 			break

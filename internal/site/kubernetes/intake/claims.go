@@ -28,7 +28,7 @@ func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, 
 		if claimed.Err != nil {
 			return p, claimed.Err
 		}
-		for r, n := range claimed.GPUs { // order: sums
+		for r, n := range claimed.GPUs { // map order is irrelevant: sums
 			all.GPUs[r] += n
 		}
 		all.Opaque = all.Opaque || claimed.Opaque

@@ -24,7 +24,7 @@ const (
 // because their users may be watching. Those that were explained longest ago follow.
 func (in *Intake) dueForExplanation() (due []*podTask) {
 	stale := time.Now().Add(-explainEvery)
-	for _, g := range in.groups { // order: they are sorted
+	for _, g := range in.groups { // map order is irrelevant: they are sorted
 		for _, k := range g.tasks {
 			if !k.Queued || !k.incompleteSince.IsZero() || k.explainedAt.After(stale) {
 				continue

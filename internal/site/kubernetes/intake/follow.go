@@ -39,12 +39,12 @@ func (in *Intake) trimGang(ctx context.Context, task *podTask) {
 func (in *Intake) reportStatus(ctx context.Context) {
 	stalled := in.Pods.StallReasons()
 	var statuses []site.Status
-	for task, s := range in.stalled { // order: the iterations are independent
+	for task, s := range in.stalled { // map order is irrelevant: the iterations are independent
 		if _, still := stalled[task]; !still {
 			statuses = append(statuses, site.Status{Task: task, Epoch: s.Epoch})
 		}
 	}
-	for _, s := range stalled { // order: as above
+	for _, s := range stalled { // map order is irrelevant: as above
 		statuses = append(statuses, s)
 	}
 	in.stalled = stalled

@@ -104,7 +104,7 @@ func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
 // pruneScopes forgets pods and gangs that are gone.
 func (in *Intake) pruneScopes() {
 	present, owners := in.Pods.AllPresent(), map[string]bool{}
-	for _, g := range in.groups { // order: a set
+	for _, g := range in.groups { // map order is irrelevant: a set
 		owners[string(g.UID)] = true
 	}
 	maps.DeleteFunc(in.scopeOf, func(uid types.UID, _ string) bool { return !present[uid] })
@@ -125,7 +125,7 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 // completed, or started before gpupool was installed. On the pods of other incomplete gangs it records an event.
 func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 	var names []string
-	for name, g := range in.groups { // order: any; the others come next time
+	for name, g := range in.groups { // map order is irrelevant: any; the others come next time
 		if n := len(g.unassigned); n == 0 || n >= g.Gang.Size || g.Gang.Elastic && in.countSlots(g) >= g.Gang.Size || podinfo.IsStaggered(name) {
 			continue
 		}
@@ -193,7 +193,7 @@ func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly b
 func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask) {
 	vacant, anyMemberHasPod, sample := in.Pods.VacanciesOf(ctx, task.TaskPods)
 	g.samplePod = cmp.Or(g.samplePod, sample)
-	for id, v := range vacant { // order: the iterations are independent
+	for id, v := range vacant { // map order is irrelevant: the iterations are independent
 		switch {
 		case v.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
 			in.ownerStatusOf(ctx, g)

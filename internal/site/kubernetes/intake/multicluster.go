@@ -21,7 +21,7 @@ const (
 func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 	for _, n := range in.RemoteJobs.Available() {
 		var next *podTask
-		for _, g := range in.groups { // order: the oldest task is taken
+		for _, g := range in.groups { // map order is irrelevant: the oldest task is taken
 			if g.SuspendField == nil || !slices.ContainsFunc(n.From, func(namespace string) bool {
 				return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
 			}) {

@@ -19,7 +19,7 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 		return
 	}
 	managed, tenants := map[string]bool{}, map[string]string{}
-	for name := range in.unlabelled { // order: a set
+	for name := range in.unlabelled { // map order is irrelevant: a set
 		in.unlabelled[name] = true
 	}
 	for _, n := range list.Items {
@@ -34,7 +34,7 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 		}
 	}
 	running := in.Pods.Started()
-	for _, g := range in.groups { // order: the iterations are independent
+	for _, g := range in.groups { // map order is irrelevant: the iterations are independent
 		for _, k := range g.tasks {
 			if g.samplePod == nil || k.Tenant == "" {
 				continue

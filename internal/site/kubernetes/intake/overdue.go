@@ -16,7 +16,7 @@ import (
 func (in *Intake) requeueOverdue(ctx context.Context) {
 	var all []site.Overdue
 	unplaced := in.unitsWithUnplacedGang()
-	for _, g := range in.groups { // order: the iterations are independent
+	for _, g := range in.groups { // map order is irrelevant: the iterations are independent
 		for _, k := range g.tasks {
 			if k.Queued || !g.RecreatesPods() {
 				continue
@@ -38,7 +38,7 @@ func (g *group) unit() string { return string(g.UID) + "/" + g.Gang.Unit }
 // unitsWithUnplacedGang returns the units that consist of several gangs, at least one of which has not been placed.
 func (in *Intake) unitsWithUnplacedGang() map[string]bool {
 	units := map[string]bool{}
-	for _, g := range in.groups { // order: a set
+	for _, g := range in.groups { // map order is irrelevant: a set
 		if g.Gang.NeedsOtherGang && !slices.ContainsFunc(g.tasks, func(k *podTask) bool { return !k.Queued }) {
 			units[g.unit()] = true
 		}

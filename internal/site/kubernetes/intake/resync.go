@@ -33,7 +33,7 @@ func (in *Intake) resync(ctx context.Context) {
 	in.reconcileGroups(ctx, slices.Sorted(maps.Keys(in.groups)))
 	in.requeueOverdue(ctx)
 	in.retryPause = 0
-	for _, g := range in.groups { // order: a sum
+	for _, g := range in.groups { // map order is irrelevant: a sum
 		if !g.rejectedAt.IsZero() {
 			in.retryPause += time.Duration(len(g.unassigned)) * retryPausePerPod
 		}

@@ -20,8 +20,8 @@ func (inv *Inventory) ClaimedResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	leftToPlugin := map[string]bool{}
-	for _, n := range inv.byName { // order: a set
-		for r := range podinfo.GPUsIn(n.Status.Capacity) { // order: as above
+	for _, n := range inv.byName { // map order is irrelevant: a set
+		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: as above
 			leftToPlugin[string(r)] = leftToPlugin[string(r)] || n.rawDRANode == nil
 		}
 	}
@@ -39,8 +39,8 @@ func (inv *Inventory) MIGProfiles() string {
 		milli int
 	}
 	all := map[string]profileSize{}
-	for _, n := range inv.byName { // order: the least of all counts
-		for _, m := range n.models { // order: as above
+	for _, n := range inv.byName { // map order is irrelevant: the least of all counts
+		for _, m := range n.models { // map order is irrelevant: as above
 			if slices.Equal(resourcesOf(n, m), []corev1.ResourceName{podinfo.ResourceGPU}) {
 				continue
 			}

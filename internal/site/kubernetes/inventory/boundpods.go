@@ -15,7 +15,7 @@ import (
 type domains map[string]map[string]bool
 
 func (d domains) contain(n *node) bool {
-	for key, values := range d { // order: any one is enough
+	for key, values := range d { // map order is irrelevant: any one is enough
 		if value := n.Labels[key]; value != "" && values[value] {
 			return true
 		}
@@ -33,8 +33,8 @@ func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
 		if avoided[term.TopologyKey] == nil {
 			avoided[term.TopologyKey] = map[string]bool{}
 		}
-		for name, n := range inv.byName { // order: a set
-			for _, r := range inv.boundPods[name] { // order: the same
+		for name, n := range inv.byName { // map order is irrelevant: a set
+			for _, r := range inv.boundPods[name] { // map order is irrelevant: the same
 				covered := slices.Contains(term.Namespaces, r.pod.Namespace) || term.Namespaces == nil && term.NamespaceSelector == nil && r.pod.Namespace == p.Namespace
 				if covered && r.gpus != nil && podinfo.Selects(term.LabelSelector, r.pod.Labels) {
 					avoided[term.TopologyKey][n.Labels[term.TopologyKey]] = true
@@ -56,7 +56,7 @@ func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
 	eligible := inv.EligibleNodes(p, false)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for name, n := range inv.byName { // order: the callers take a sum or a minimum
+	for name, n := range inv.byName { // map order is irrelevant: the callers take a sum or a minimum
 		if eligible.allows(name) && isReady(n.Node) && inv.untoleratedReason(n.Node, p.Spec.Tolerations) == "" {
 			visit(n)
 		}
@@ -65,7 +65,7 @@ func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
 
 func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 	free := podinfo.Amount(n.Status.Allocatable, resource)
-	for _, r := range inv.boundPods[n.Name] { // order: a sum
+	for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: a sum
 		free -= r.gpus[resource]
 	}
 	return free
@@ -79,7 +79,7 @@ func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeLoad(n)
-		for _, r := range inv.boundPods[n.Name] { // order: sums
+		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			if r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
 				gpus += r.gpus[resource]
 				free.CPUMilli += r.CPUMilli
@@ -107,7 +107,7 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 		free, _ := inv.freeLoad(n)
 		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.Bytes <= free.Bytes }
 		fits = fits || enough()
-		for _, r := range inv.boundPods[n.Name] { // order: sums
+		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			switch {
 			case r.priority >= podinfo.PriorityOf(p):
 			case r.gpus == nil:

@@ -64,7 +64,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	memory := map[string]int64{}
 	instances := map[string]int{}
 	replicated := map[string]int{}
-	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // order: the iterations are independent
+	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: the iterations are independent
 		profile := podinfo.ProfileOf(r)
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // Pods that request a .shared resource are admitted by quota alone.
 			continue
@@ -197,7 +197,7 @@ func podCapabilities() gpu.Capabilities {
 func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for name, n := range inv.byName { // order: any one is enough
+	for name, n := range inv.byName { // map order is irrelevant: any one is enough
 		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || len(n.host.GPUs) == 0 {
 			continue
 		}

@@ -33,7 +33,7 @@ func (inv *Inventory) UpdateResourceClaim(claim *resourcev1.ResourceClaim, gone 
 	defer inv.mu.Unlock()
 	name := claim.Namespace + "/" + claim.Name
 	inv.claimsSeen.Store(max(inv.claimsSeen.Load(), podinfo.ParseCount(claim.ResourceVersion)))
-	for _, nodeClaims := range inv.allocated { // order: the iterations are independent
+	for _, nodeClaims := range inv.allocated { // map order is irrelevant: the iterations are independent
 		delete(nodeClaims, name)
 	}
 	if gone || claim.Status.Allocation == nil {
@@ -111,7 +111,7 @@ func (inv *Inventory) maxGPUsPerNode() int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	maxCount := 1
-	for _, n := range inv.byName { // order: a maximum
+	for _, n := range inv.byName { // map order is irrelevant: a maximum
 		maxCount = max(maxCount, len(n.host.GPUs))
 	}
 	return maxCount
@@ -146,8 +146,8 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	held := map[types.UID]int{}
-	for node, p := range inv.draPools { // order: sums
-		for _, a := range inv.allocated[node] { // order: sums
+	for node, p := range inv.draPools { // map order is irrelevant: sums
+		for _, a := range inv.allocated[node] { // map order is irrelevant: sums
 			if a.fromExtendedResource { // kube-scheduler made it from the pod's limits, and may add devices for init containers
 				continue
 			}
@@ -189,7 +189,7 @@ func (inv *Inventory) CheckUnallocated(node string, devices []string, pod types.
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	p := inv.draPools[node]
-	for name, a := range inv.allocated[node] { // order: any one is enough
+	for name, a := range inv.allocated[node] { // map order is irrelevant: any one is enough
 		if p == nil || len(a.pods) == 1 && a.pods[0].UID == pod {
 			continue
 		}
@@ -213,8 +213,8 @@ type PodClaim struct {
 func (inv *Inventory) ClaimsOfSinglePods() (all []PodClaim) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for _, nodeClaims := range inv.allocated { // order: the result is unordered
-		for name, a := range nodeClaims { // order: as above
+	for _, nodeClaims := range inv.allocated { // map order is irrelevant: the result is unordered
+		for name, a := range nodeClaims { // map order is irrelevant: as above
 			if len(a.pods) == 1 {
 				all = append(all, PodClaim{a.namespace, path.Base(name), a.pods[0].UID})
 			}

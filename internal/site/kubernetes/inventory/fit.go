@@ -60,7 +60,7 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	}
 	e := Eligibility{All: true, Key: string(key)}
 	selector := nodeaffinity.GetRequiredNodeAffinity(p)
-	for name, n := range inv.byName { // order: sorted below
+	for name, n := range inv.byName { // map order is irrelevant: sorted below
 		if podinfo.Amount(n.Status.Capacity, requested) == 0 && !n.awaitsPlugin(requested) {
 			continue
 		}
@@ -128,7 +128,7 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if free, _ := inv.freeLoad(n); needs.CPUMilli > free.CPUMilli || needs.Bytes > free.Bytes {
 		return fmt.Errorf("other pods are using the CPU or memory that pod %s needs on node %s", p.Name, node)
 	}
-	for r, wanted := range podinfo.GPUsOf(p) { // order: any one is enough
+	for r, wanted := range podinfo.GPUsOf(p) { // map order is irrelevant: any one is enough
 		if free := inv.freeGPUs(n, r); wanted > free {
 			return fmt.Errorf("node %s has %d %s free, and pod %s needs %d", node, max(free, 0), r, p.Name, wanted)
 		}
@@ -145,8 +145,8 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 	if priority <= inv.lowestPriority || !podinfo.MayPreempt(p) {
 		return false
 	}
-	for _, all := range inv.boundPods { // order: any one is enough
-		for _, r := range all { // order: as above
+	for _, all := range inv.boundPods { // map order is irrelevant: any one is enough
+		for _, r := range all { // map order is irrelevant: as above
 			if r.owner != (work.Owner{}) && r.priority < priority && !strings.HasPrefix(r.name, p.Namespace+"/") {
 				return true
 			}
@@ -185,7 +185,7 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 		return nil
 	}
 	exhausted := insufficientResource(podinfo.OtherRequests(p), n.Node, residents)
-	for _, r := range residents { // order: any one is enough
+	for _, r := range residents { // map order is irrelevant: any one is enough
 		if exhausted != "" && r.other[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
 			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", exhausted, p.Name, node)
 		}

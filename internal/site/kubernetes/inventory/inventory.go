@@ -76,7 +76,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 	defer inv.mu.Unlock()
 	var out driver.Inventory
 	hasAssignedGPUs := map[string]bool{}
-	for _, p := range inv.assignments { // order: a set
+	for _, p := range inv.assignments { // map order is irrelevant: a set
 		hasAssignedGPUs[p.Host] = hasAssignedGPUs[p.Host] || len(p.GPUs) > 0
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
@@ -105,7 +105,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 		}
 		out.Verdicts = append(out.Verdicts, inv.cordonVerdicts(n)...)
 	}
-	for o, p := range inv.assignments { // order: the result is unordered
+	for o, p := range inv.assignments { // map order is irrelevant: the result is unordered
 		out.Parts = append(out.Parts, driver.ObservedPart{Host: p.Host, Owner: o})
 	}
 	return out
@@ -156,7 +156,7 @@ const replicaNoMultiGPUReason = "it is a replica, and two of those may be the sa
 func nodeOf(n *corev1.Node) *node {
 	h := gpu.HostInfo{Name: n.Name, Labels: map[string]string{}}
 	rack := cmp.Or(n.Labels["topology.kubernetes.io/rack"], n.Labels["rack"])
-	for hostLabel, v := range map[string]string{"zone": n.Labels[corev1.LabelTopologyZone], "rack": rack} { // order: the keys differ
+	for hostLabel, v := range map[string]string{"zone": n.Labels[corev1.LabelTopologyZone], "rack": rack} { // map order is irrelevant: the keys differ
 		if v != "" {
 			h.Labels[hostLabel] = v
 		}
@@ -268,11 +268,11 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 		}
 	}
 	var podReasons []string
-	for _, x := range inv.boundPods[n.Name] { // order: sums, and the least text
+	for _, x := range inv.boundPods[n.Name] { // map order is irrelevant: sums, and the least text
 		if x.gpus == nil || inv.holdsDevices(x.owner, n.Name) {
 			continue
 		}
-		for r, k := range x.gpus { // order: sums
+		for r, k := range x.gpus { // map order is irrelevant: sums
 			missing[r] += k
 		}
 		if x.owner == (work.Owner{}) {

@@ -21,7 +21,7 @@ func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types
 		if strings.HasPrefix(string(r), podinfo.HostPortPrefix) {
 			free = 1
 		}
-		for _, x := range pods { // order: a sum
+		for _, x := range pods { // map order is irrelevant: a sum
 			free -= x.other[r]
 		}
 		if wanted[r] > free {
@@ -92,7 +92,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
 	var leased podinfo.Load
-	for _, r := range inv.boundPods[n.Name] { // order: sums
+	for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 		free.CPUMilli -= r.CPUMilli
 		free.Bytes -= r.Bytes
 		p, assigned := inv.assignments[r.owner]

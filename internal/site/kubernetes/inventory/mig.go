@@ -93,8 +93,8 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 	defer inv.mu.Unlock()
 	r.Models = nil
 	seen := map[string]bool{}
-	for _, n := range inv.byName { // order: a set
-		for key, m := range n.models { // order: as above
+	for _, n := range inv.byName { // map order is irrelevant: a set
+		for key, m := range n.models { // map order is irrelevant: as above
 			if m.ExternallyPartitioned() && !seen[key] && len(r.FractionalFits(m)) > 0 {
 				seen[key] = true
 			}
@@ -111,7 +111,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 	if r == podinfo.ResourceGPU && inv.migNodes == 0 { // as in most clusters
 		return true, nil
 	}
-	for name, n := range inv.byName { // order: they are sorted
+	for name, n := range inv.byName { // map order is irrelevant: they are sorted
 		if !nodes.allows(name) {
 			continue
 		}
@@ -137,11 +137,11 @@ func (inv *Inventory) FreeResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	var all []string
-	for _, n := range inv.byName { // order: sorted below
+	for _, n := range inv.byName { // map order is irrelevant: sorted below
 		if inv.migNodes == 0 || !isReady(n.Node) || inv.whyUnschedulable(n.Node) != "" {
 			continue
 		}
-		for r := range podinfo.GPUsIn(n.Status.Allocatable) { // order: as above
+		for r := range podinfo.GPUsIn(n.Status.Allocatable) { // map order is irrelevant: as above
 			if inv.freeGPUs(n, r) > 0 {
 				all = append(all, string(r))
 			}

@@ -23,7 +23,7 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		selector = nil
 	}
 	requests := resource.PodRequests(p, resource.PodResourcesOptions{})
-	for r, n := range podinfo.GPUsOf(p) { // order: the iterations are independent
+	for r, n := range podinfo.GPUsOf(p) { // map order is irrelevant: the iterations are independent
 		requests[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI) // Claimed GPUs are not among its requests.
 	}
 	return &corev1.Pod{

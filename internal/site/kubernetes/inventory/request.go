@@ -68,7 +68,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 
 // QuotaFor returns an upper bound on the quota that GPUs and MIG instances use, in thousandths of a GPU.
 func (inv *Inventory) QuotaFor(counts podinfo.GPUCounts) (milli int) {
-	for r, n := range counts { // order: a sum
+	for r, n := range counts { // map order is irrelevant: a sum
 		milliPerDevice := 0
 		if profile := strings.TrimSuffix(podinfo.ProfileOf(r), "+shared"); profile != "" {
 			_, models := inv.modelsOffering(r, Eligibility{All: true})
@@ -113,7 +113,7 @@ func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
 	nodes := inv.EligibleNodes(p, false)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	for name, n := range inv.byName { // order: any one is enough
+	for name, n := range inv.byName { // map order is irrelevant: any one is enough
 		if n.awaitsPlugin(requested) && nodes.allows(name) {
 			return true
 		}

@@ -49,7 +49,7 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 			x.shares = int(min(shares.Value(), maxShares))
 		}
 		for _, consumption := range d.ConsumesCounters {
-			for counter := range consumption.Counters { // order: the least counts
+			for counter := range consumption.Counters { // map order is irrelevant: the least counts
 				if n, err := strconv.Atoi(strings.TrimPrefix(counter, "memory-slice-")); err == nil {
 					x.units++
 					if x.start < 0 || n < x.start {
@@ -132,7 +132,7 @@ func (p *draPool) rebuild(node string, exact bool) {
 	var newest resourcev1.ResourcePool
 	var devices []device
 	var sliceCount int64
-	for _, s := range p.slices { // order: sums
+	for _, s := range p.slices { // map order is irrelevant: sums
 		if sliceCount == 0 || s.pool.Generation > newest.Generation {
 			newest = s.pool
 			devices = nil

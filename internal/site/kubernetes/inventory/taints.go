@@ -19,7 +19,7 @@ func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
 	if reason == "" || n.Spec.Unschedulable {
 		return reason
 	}
-	for _, tolerations := range inv.customTolerations { // order: any one is enough
+	for _, tolerations := range inv.customTolerations { // map order is irrelevant: any one is enough
 		if inv.untoleratedReason(n, tolerations) == "" {
 			return ""
 		}

@@ -187,8 +187,8 @@ func (t *Table) AllPresent() map[types.UID]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := map[types.UID]bool{}
-	for _, pods := range t.present { // order: a set
-		for uid := range pods { // order: as above
+	for _, pods := range t.present { // map order is irrelevant: a set
+		for uid := range pods { // map order is irrelevant: as above
 			all[uid] = true
 		}
 	}

@@ -20,7 +20,7 @@ import (
 func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, m := range t.members { // order: the others come next time
+	for _, m := range t.members { // map order is irrelevant: the others come next time
 		if m.resyncsUnobserved == 0 || m.pod == nil || m.exit != nil {
 			continue
 		}
@@ -36,7 +36,7 @@ func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, m := range t.members { // order: the engine releases all of them before it allocates
+	for id, m := range t.members { // map order is irrelevant: the engine releases all of them before it allocates
 		if !m.isMisplaced() {
 			continue
 		}
@@ -55,7 +55,7 @@ func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod)
 func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for o, p := range parts { // order: the iterations are independent
+	for o, p := range parts { // map order is irrelevant: the iterations are independent
 		if m := t.members[programOfOwner(o)]; m != nil && m.exit == nil {
 			m.spec.Host = p.Host
 			m.spec.Devices = inventory.DevicesOf(p.Slices)
@@ -92,7 +92,7 @@ func (t *Table) StallReasons() map[work.TaskID]site.Status {
 	stalled, lowestMember := map[work.TaskID]site.Status{}, map[work.TaskID]int{}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, m := range t.members { // order: the lowest member counts
+	for id, m := range t.members { // map order is irrelevant: the lowest member counts
 		task := work.TaskID(id.Task)
 		if lowest, known := lowestMember[task]; m.exit != nil || m.stopped || m.pod == nil || known && lowest < id.Member {
 			continue
@@ -130,7 +130,7 @@ func (t *Table) Stranded() []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, m := range t.members { // order: the iterations are independent
+	for _, m := range t.members { // map order is irrelevant: the iterations are independent
 		if p := m.pod; p != nil && m.exit == nil && m.podMissingSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
@@ -144,7 +144,7 @@ func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, m := range t.members { // order: the iterations are independent
+	for id, m := range t.members { // map order is irrelevant: the iterations are independent
 		k, p := t.tasks[work.TaskID(id.Task)], m.pod
 		if k == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue

@@ -127,7 +127,7 @@ func (t *Table) List() []runner.Status {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := make([]runner.Status, 0, len(t.members))
-	for id, m := range t.members { // order: the result is unordered
+	for id, m := range t.members { // map order is irrelevant: the result is unordered
 		out = append(out, statusOf(id, m))
 	}
 	return out
@@ -159,7 +159,7 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := map[work.Owner]*corev1.Pod{}
-	for id, m := range t.members { // order: the result is a map
+	for id, m := range t.members { // map order is irrelevant: the result is a map
 		if m.exit == nil && m.pod != nil && m.podMissingSince.IsZero() && m.pod.Status.StartTime != nil {
 			out[OwnerOfProgram(id)] = m.pod
 		}

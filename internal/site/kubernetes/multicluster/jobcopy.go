@@ -55,7 +55,7 @@ func localDependency(t *corev1.PodTemplateSpec) string {
 	case s.Affinity != nil || len(s.TopologySpreadConstraints) > 0:
 		return "a node selector or affinity"
 	}
-	for label := range s.NodeSelector { // order: any will do
+	for label := range s.NodeSelector { // map order is irrelevant: any will do
 		if label != podinfo.LabelProduct {
 			return "a node selector or affinity"
 		}

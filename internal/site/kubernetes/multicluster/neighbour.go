@@ -120,7 +120,7 @@ func (n *neighbour) reconcile(ctx context.Context) {
 	for _, remoteJob := range all {
 		copies[remoteJob.Name] = remoteJob
 	}
-	for uid, d := range dispatches { // order: they are independent
+	for uid, d := range dispatches { // map order is irrelevant: they are independent
 		var finished bool
 		var err error
 		name := remoteJobName(d.job)
@@ -137,7 +137,7 @@ func (n *neighbour) reconcile(ctx context.Context) {
 			n.local.log.Warn("cannot reconcile a job in a neighbour cluster; will retry", "job", d.job.Namespace+"/"+d.job.Name, "neighbour", n.Name, "err", err)
 		}
 	}
-	for _, remoteJob := range copies { // order: as above. These have ended, or were given up during an outage.
+	for _, remoteJob := range copies { // map order is irrelevant: as above. These have ended, or were given up during an outage.
 		if err := n.remote.DeleteJob(ctx, remoteJob); err != nil && ctx.Err() == nil {
 			n.local.log.Warn("cannot delete a returned job from a neighbour cluster; will retry", "job", remoteJob.Name, "neighbour", n.Name, "err", err)
 		}
@@ -156,7 +156,7 @@ func (n *neighbour) activeDispatches(ctx context.Context) map[types.UID]*dispatc
 			clearNeighbourLabel(ctx, n.local.api, j) //nolint:errcheck // it is tried again
 		}
 	}
-	for uid, d := range out { // order: they are independent
+	for uid, d := range out { // map order is irrelevant: they are independent
 		i := slices.IndexFunc(localJobs, func(j *batchv1.Job) bool { return j.UID == uid })
 		if i >= 0 {
 			d.job = localJobs[i]

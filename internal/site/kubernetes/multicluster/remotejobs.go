@@ -110,7 +110,7 @@ func (r *RemoteJobs) Available() (all []Neighbour) {
 	defer r.mu.Unlock()
 	for _, n := range r.neighbours {
 		busy := n.unreachable.Load()
-		for _, d := range r.dispatched { // order: any
+		for _, d := range r.dispatched { // map order is irrelevant: any match will do
 			busy = busy || d.neighbour == n.Name && !d.admitted.Load()
 		}
 		if !busy {

@@ -131,7 +131,7 @@ func (e *Evictor) TakeSuspended(task work.TaskID) (workload.Workload, bool) {
 func (e *Evictor) TakeStopped(owner types.UID) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for task, taskOwner := range e.stopped { // order: any will do
+	for task, taskOwner := range e.stopped { // map order is irrelevant: any will do
 		if taskOwner == owner {
 			delete(e.stopped, task)
 			return true

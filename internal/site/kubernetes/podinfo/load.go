@@ -37,7 +37,7 @@ func OtherRequests(p *corev1.Pod) (out Amounts) {
 		}
 		out[r] = n
 	}
-	for r, q := range resource.PodRequests(p, resource.PodResourcesOptions{}) { // order: the iterations are independent
+	for r, q := range resource.PodRequests(p, resource.PodResourcesOptions{}) { // map order is irrelevant: the iterations are independent
 		if r != corev1.ResourceCPU && r != corev1.ResourceMemory && !IsGPU(r) && !q.IsZero() {
 			add(r, q.Value())
 		}

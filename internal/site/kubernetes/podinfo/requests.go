@@ -90,7 +90,7 @@ func IsGPU(r corev1.ResourceName) bool {
 
 // GPUsIn returns the GPU resources of a list. Most pods have none, and get nil.
 func GPUsIn(list corev1.ResourceList) (out GPUCounts) {
-	for r := range list { // order: the iterations are independent
+	for r := range list { // map order is irrelevant: the iterations are independent
 		if n := Amount(list, r); n > 0 && IsGPU(r) {
 			if out == nil {
 				out = GPUCounts{}
@@ -110,7 +110,7 @@ func GPUsOf(p *corev1.Pod) GPUCounts {
 // Only returns the single resource and its count, or zero values if there are none or several.
 func (a GPUCounts) Only() (r corev1.ResourceName, n int) {
 	if len(a) == 1 {
-		for r, n = range a { // order: there is one
+		for r, n = range a { // map order is irrelevant: there is one
 		}
 	}
 	return r, n
@@ -177,7 +177,7 @@ func AffinityTo(name string) *corev1.Affinity {
 func (a GPUCounts) AddedTo(others corev1.ResourceList) corev1.ResourceList {
 	out := corev1.ResourceList{}
 	maps.Copy(out, others)
-	for r, n := range a { // order: the iterations are independent
+	for r, n := range a { // map order is irrelevant: the iterations are independent
 		out[r] = *resource.NewQuantity(int64(n+Amount(others, r)), resource.DecimalSI)
 	}
 	return out

@@ -84,7 +84,7 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 		in, err := rs.Input(t.Context(), id)
 		kubetest.Must(t, err)
 		unittest.Contains(t, "start line", <-startLine, "MASTER_ADDR-192.0.2.1")
-		unittest.Contains(t, "exec", rs.WithPeers(id, pod().Pod, nil), "MASTER_ADDR-192.0.2.1")
+		unittest.Contains(t, "exec", rs.WrapWithPeerEnv(id, pod().Pod, nil), "MASTER_ADDR-192.0.2.1")
 		fmt.Fprintln(in, "hello")
 		output, err := rs.Logs(t.Context(), id, "", runner.LogOptions{Follow: true})
 		kubetest.Must(t, err)

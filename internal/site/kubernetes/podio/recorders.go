@@ -175,7 +175,7 @@ func (rs *Recorders) HostPort(id runner.ID, installation string) (int, error) {
 		return strconv.Atoi(p.Annotations[AnnotationPort])
 	}
 	taken := map[int]bool{}
-	for gang, port := range rs.ports { // order: a set
+	for gang, port := range rs.ports { // map order is irrelevant: a set
 		if gang.Task == id.Task && gang.Epoch+1 < id.Epoch { // Drop the ports of old attempts, whose pods may never have been created.
 			delete(rs.ports, gang)
 		}

@@ -181,7 +181,7 @@ func (x *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.T
 // byNode returns the exporter of each node. If a node has several, the most recently scraped one is used.
 func (e *Exporters) byNode() map[string]*exporter {
 	out := map[string]*exporter{}
-	for _, x := range e.byPod { // order: the newest counts
+	for _, x := range e.byPod { // map order is irrelevant: the newest counts
 		if y := out[x.pod.Spec.NodeName]; y == nil || x.lastScrape().After(y.lastScrape()) {
 			out[x.pod.Spec.NodeName] = x
 		}
@@ -213,7 +213,7 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	exporterByNode := e.byNode()
 	pods := e.pods.Started()
 	now := time.Now()
-	for o, p := range e.nodes.Assignments() { // order: the server sorts them
+	for o, p := range e.nodes.Assignments() { // map order is irrelevant: the server sorts them
 		var usages []dcgm.Usage
 		if x, pod := exporterByNode[p.Host], pods[o]; x != nil && pod != nil {
 			usages = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
@@ -271,7 +271,7 @@ func (e *Exporters) Unmeasured() string {
 // busyNodes returns the nodes on which a managed pod has run for a whole window of scrapes.
 func (e *Exporters) busyNodes() map[string]bool {
 	out := map[string]bool{}
-	for _, p := range e.pods.Started() { // order: a set
+	for _, p := range e.pods.Started() { // map order is irrelevant: a set
 		if time.Since(p.Status.StartTime.Time) > scrapeWindow*scrapeInterval {
 			out[p.Spec.NodeName] = true
 		}

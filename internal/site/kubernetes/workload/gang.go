@@ -70,7 +70,7 @@ func (r Role) Pod() *corev1.Pod {
 func (r Role) devices() (kind string, count int64, usesGPUs bool) {
 	limits := resource.AggregateContainerLimits(&corev1.Pod{Spec: r.Template.Spec}, resource.PodResourcesOptions{})
 	var parts []string
-	for name, q := range limits { // order: sorted below
+	for name, q := range limits { // map order is irrelevant: sorted below
 		switch {
 		case q.IsZero():
 		case name == podinfo.ResourceGPU:

@@ -44,7 +44,7 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 		Replicas *int
 		Template corev1.PodTemplateSpec
 	}
-	for key, value := range fields { // order: there is one
+	for key, value := range fields { // map order is irrelevant: there is one
 		if strings.HasSuffix(key, "ReplicaSpecs") {
 			if err := json.Unmarshal(value, &specs); err != nil {
 				return err

@@ -18,7 +18,7 @@ import (
 
 // Runner implements local.Runner.
 type Runner struct {
-	runner.Reacher // nil: attach, exec and dial are not supported
+	runner.TaskAccess // nil: attach, exec and dial are not supported
 
 	mu         sync.Mutex
 	known      map[runner.ID]*Program

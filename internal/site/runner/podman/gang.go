@@ -29,7 +29,7 @@ func inPod(s runner.Spec) bool { return len(s.Gang.Hosts) > 1 && s.Network != "h
 
 // startContainer starts a member, after creating the pod of its gang if it needs one.
 func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.Container) error {
-	if c.Refused != "" || !inPod(s) {
+	if c.RejectReason != "" || !inPod(s) {
 		return r.StartIn(ctx, s, c)
 	}
 	r.podsMu.Lock()
@@ -39,7 +39,7 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.C
 		return ctx.Err()
 	}
 	if err != nil {
-		c = protocol.Container{Refused: "cannot create the network of the gang: " + err.Error()}
+		c = protocol.Container{RejectReason: "cannot create the network of the gang: " + err.Error()}
 	}
 	return r.StartIn(ctx, s, c)
 }

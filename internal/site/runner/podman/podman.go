@@ -89,7 +89,7 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 		c, err = r.container(s)
 	}
 	if err != nil {
-		c = protocol.Container{Refused: err.Error()}
+		c = protocol.Container{RejectReason: err.Error()}
 	}
 	return r.startContainer(ctx, s, c)
 }

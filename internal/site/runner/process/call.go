@@ -100,7 +100,7 @@ func (n *subscription) close() {
 	}
 }
 
-// Input implements runner.Reacher.
+// Input implements runner.TaskAccess.
 func (r *Runner) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	conn, err := r.call(ctx, id, protocol.Request{Op: protocol.OpInput})
 	if err != nil {
@@ -126,12 +126,12 @@ func (in *input) End(ctx context.Context) error {
 	return in.r.callAndClose(ctx, in.id, protocol.Request{Op: protocol.OpCloseInput})
 }
 
-// Resize implements runner.Reacher.
+// Resize implements runner.TaskAccess.
 func (r *Runner) Resize(ctx context.Context, id runner.ID, s work.Terminal) error {
 	return r.callAndClose(ctx, id, protocol.Request{Op: protocol.OpResize, Terminal: s})
 }
 
-// Signal implements runner.Reacher.
+// Signal implements runner.TaskAccess.
 func (r *Runner) Signal(ctx context.Context, id runner.ID, name string) error {
 	if _, err := protocol.ParseSignal(name); err != nil {
 		return err
@@ -147,7 +147,7 @@ func (r *Runner) callAndClose(ctx context.Context, id runner.ID, req protocol.Re
 	return err
 }
 
-// Dial implements runner.Reacher.
+// Dial implements runner.TaskAccess.
 func (r *Runner) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error) {
 	conn, err := r.call(ctx, id, protocol.Request{Op: protocol.OpDial, Port: port})
 	if err != nil {
@@ -158,7 +158,7 @@ func (r *Runner) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, er
 	return net.FileConn(conn.Files[0])
 }
 
-// Exec implements runner.Reacher.
+// Exec implements runner.TaskAccess.
 func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner.Session, error) {
 	conn, err := r.call(ctx, id, protocol.Request{Op: protocol.OpExec, Exec: x})
 	if err != nil {

@@ -30,7 +30,7 @@ type fullRunner interface {
 	runner.Runner
 	runner.Suspender
 	runner.LogReader
-	runner.Reacher
+	runner.TaskAccess
 }
 
 // suite is the fixture of one test.

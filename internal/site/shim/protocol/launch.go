@@ -67,16 +67,16 @@ type DeviceFence struct {
 // container itself, without a daemon, and stay in the foreground until that exits: the shim finds the
 // processes inside as its descendants. The first of them must be an init.
 type Container struct {
-	Refused    string   `json:"refused,omitempty"` // if set, the member exits at once with this in its log
-	Run        []string `json:"run"`               // writes the pid of the init to PIDFile before the program starts
-	PIDFile    string   `json:"pid_file"`
-	Name       string   `json:"name"`
-	Exec       []string `json:"exec"`    // runs a command inside; flags, Name and the command are appended
-	Remove     []string `json:"remove"`  // removes the container, and succeeds if there is none
-	InspectOOM []string `json:"killed"`  // a command that prints true if the container was OOM-killed
-	CDI        string   `json:"cdi"`     // the file that holds Devices while the container exists
-	Devices    cdi.Spec `json:"devices"` // the shim adds the environment to its one device
-	Home       string   `json:"home"`    // the default of HOME
+	RejectReason string   `json:"refused,omitempty"` // if set, the member exits at once with this in its log
+	Run          []string `json:"run"`               // writes the pid of the init to PIDFile before the program starts
+	PIDFile      string   `json:"pid_file"`
+	Name         string   `json:"name"`
+	Exec         []string `json:"exec"`    // runs a command inside; flags, Name and the command are appended
+	Remove       []string `json:"remove"`  // removes the container, and succeeds if there is none
+	InspectOOM   []string `json:"killed"`  // a command that prints true if the container was OOM-killed
+	CDI          string   `json:"cdi"`     // the file that holds Devices while the container exists
+	Devices      cdi.Spec `json:"devices"` // the shim adds the environment to its one device
+	Home         string   `json:"home"`    // the default of HOME
 }
 
 // RemoveTimeout bounds the removal of a container.

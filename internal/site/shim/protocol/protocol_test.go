@@ -49,7 +49,7 @@ func TestEncoding(t *testing.T) {
 		{Launch{LogMaxMiB: 16, LogFiles: 3, Confinement: Confinement{Cgroup: "/c", Cores: Cores{1}, OOMScoreAdj: 9}, User: user, WorkDir: "/w",
 			Secrets: secrets.Store{Dir: "/s", Credentials: "/r"}, AllowedDirs: []string{"/d"}, Boot: "b", UUIDs: true,
 			Fence: &DeviceFence{Group: fence.Group{Dir: "/f", V1: true}, Root: "/r"}, Container: &Container{
-				Refused: "no", Run: []string{"run"}, PIDFile: "/p", Name: "n", Exec: []string{"exec"}, Remove: []string{"rm"},
+				RejectReason: "no", Run: []string{"run"}, PIDFile: "/p", Name: "n", Exec: []string{"exec"}, Remove: []string{"rm"},
 				InspectOOM: []string{"inspect"}, CDI: "/c", Devices: cdi.Spec{Version: "0.5.0", Kind: "a/b"}, Home: "/tmp"}},
 			`{"spec":{"id":{"task":0,"epoch":0,"member":0},"tenant":"","pool":"","host":"","command":null,"members":0},
 			"log_max_mib":16,"log_files":3,"cgroup":"/c","cores":[1],"oom_score_adj":9,
