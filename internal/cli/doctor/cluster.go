@@ -150,7 +150,7 @@ func (x *clusterChecker) checkRBAC() Result {
 }
 
 func countGPUs(resources core.ResourceList) (whole, instances int) {
-	for name, amount := range resources { // map order is irrelevant: irrelevant to the sums
+	for name, amount := range resources { // map order is irrelevant: sums
 		n := int(amount.Value())
 		if name == gpuResource {
 			whole += n

@@ -349,7 +349,7 @@ type Expiry struct {
 // Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
 // costs a walk over those lines.
 func (e *Engine) Expiring() (out []Expiry) {
-	for key, w := range e.ttl.lines { // map order is irrelevant: unspecified
+	for key, w := range e.ttl.lines { // map order is irrelevant: callers are promised none
 		line := key.pool.queue.Line(key.kind)
 		if line == nil || !w.running {
 			continue

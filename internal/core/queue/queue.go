@@ -151,7 +151,7 @@ func (q *Queue) Len() int { return q.n }
 
 // AllLines yields the lines in no particular order. The queue must not change meanwhile.
 func (q *Queue) AllLines() iter.Seq[*Line] {
-	return maps.Values(q.lines) // map order is irrelevant: unspecified
+	return maps.Values(q.lines) // map order is irrelevant: callers are promised none
 }
 
 // Line returns the line of a kind, or nil.

@@ -22,11 +22,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-// idleQueue is a queue whose only task is being stopped for idleness.
-type idleQueue struct{ site.Queue }
+// stoppingQueue is a queue whose only task is being stopped, for the reason that code gives.
+type stoppingQueue struct {
+	site.Queue
+	code work.Code
+}
 
-func (idleQueue) StopReason(work.TaskID) (work.Reason, bool) {
-	return work.Reasonf(work.Idle, "its GPU was idle"), false
+func (q stoppingQueue) StopReason(work.TaskID) (work.Reason, bool) {
+	return work.Reasonf(q.code, "its GPU is needed"), false
 }
 
 func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {
@@ -37,7 +40,7 @@ func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {
 			did = append(did, r.Method+" "+r.URL.Path)
 		}
 	}), Options{})
-	c.pods.StartTracking(idleQueue{})
+	c.pods.StartTracking(stoppingQueue{code: work.Idle})
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "lab-0", Namespace: "research", OwnerReferences: controlledBy("kubeflow.org/v1", "Notebook", "lab")}}
 	why, _ := c.pods.WhyStopping(1)
 	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Reason: why}))
@@ -143,6 +146,7 @@ func TestAdoptedPodLifecycle(t *testing.T) {
 	scenario(t, "its Job is suspended until it has ended", func(f *fixture) {
 		f.adopt(kubetest.MakePod("p").OfJob())
 		kubetest.Must(f.t, f.start())
+		f.pods.StartTracking(stoppingQueue{code: work.Preempted})
 		kubetest.Must(f.t, f.Stop(f.t.Context(), f.spec.ID, 0, ""))
 		unittest.Contains(f.t, "after Stop", f.stub.Body("PATCH jobs/owner"), `"suspend":true`)
 		f.updatePod(kubetest.MakePod("p").OfJob().Adopted(0).Pod, true)
