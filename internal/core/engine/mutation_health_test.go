@@ -64,7 +64,7 @@ var healthMutations = []mutation{
 			e.tasks[x.Task].GPUFailures += e.cfg.AllocRetries
 			return nil
 		}
-	}, "GPUs failed under it in a row", true},
+	}, "consecutive GPU failures", true},
 	{"nobody lifts what another said", "the driver's all-clear lifts an operator's cordon", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(GPUChanged); ok && x.Driver == nil && x.Operator != nil && x.Operator.At != x.Since {

@@ -38,7 +38,7 @@ var resizeMutations = []mutation{
 		if s, ok := e.tasks[f.Task].onlySlice(); ok && s.Mode == gpu.ModeShared {
 			e.tasks[f.Task].Spec.NoShare = true
 		}
-	}), "wants no neighbours", true},
+	}), "has no-share and has a share", true},
 	{"only who agreed is restarted", "one is that did not", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(Closing); ok && x.Reason.Code == work.Preempted {

@@ -29,7 +29,7 @@ var preemptionMutations = []mutation{
 			}
 			return f
 		}
-	}, "while its earlier victims for it", true},
+	}, "while its earlier victims are leaving", true},
 	{"two with guarantees do not take from each other in turn", "a tenant claims more than it is guaranteed", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if t, ok := f.(TenantSet); ok && t.Tenant.GuaranteeGPUs > 0 {
@@ -38,7 +38,7 @@ var preemptionMutations = []mutation{
 			}
 			return f
 		}
-	}, "takes from others by right, and its tenant has what", true},
+	}, "already has its guaranteed quota", true},
 	{"a search is spared only where it is in vain", "what happens on hosts is not noted", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			clear(e.wakeups.generations)

@@ -148,7 +148,7 @@ var queueMutations = []mutation{
 				}
 			}
 		}
-	}), "counted", true},
+	}), "but a recount gives", true},
 	{"what comes after others waits for them", "those are not known", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			s, ok := f.(Submitted)
@@ -173,7 +173,7 @@ var queueMutations = []mutation{
 			}
 			return f
 		}
-	}, "that hold something before one more is placed", true},
+	}, "running tasks before one more is placed", true},
 	{"work that has run never expires", "it is forgotten that it ran", after(func(e *Engine, f StateChanged) {
 		if f.State == work.Queued {
 			t := e.tasks[f.Task]
@@ -198,7 +198,7 @@ var queueMutations = []mutation{
 			}
 			return f
 		}
-	}, "is minimum run time of", true},
+	}, "within the minimum run time of", true},
 	{"a restored engine decides alike", "a turn is not the one that is written", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			s, ok := f.(Submitted)
