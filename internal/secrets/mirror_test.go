@@ -83,7 +83,7 @@ func TestPush(t *testing.T) {
 		"a/STALE": "old", "a/REMOVED": "old", "a/LOCAL": "local", "a/.shell-1": "{}", "a/.new-1": "temporary",
 		".uploads/small.a": "tar", ".uploads/large.a": "",
 	})
-	must(t, os.Truncate(filepath.Join(s.Dir, ".uploads/large.a"), maxMirroredUpload+1))
+	must(t, os.Truncate(filepath.Join(s.Dir, ".uploads", "large.a"), maxMirroredUpload+1))
 	mirror := mapMirror{"secrets/a/STALE": "new", "secrets/a/REMOVED": ""}
 	s.Mirror = mirror
 	must(t, s.Push(t.Context()))

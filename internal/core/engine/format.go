@@ -46,7 +46,7 @@ func Decode(b []byte) (work.Time, Fact, error) {
 	}
 	into := reflect.New(typ)
 	err := decodeStrictly(r.Fact, into.Interface())
-	f, _ := into.Elem().Interface().(Fact)
+	f, _ := reflect.TypeAssert[Fact](into.Elem())
 	if err != nil && r.Format == 0 {
 		f, err = decodeFormat1(r, err)
 	}

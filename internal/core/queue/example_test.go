@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// How turns follow from the formula of docs/scheduling.md.
-func ExampleTurn() {
+// How sort keys follow from the formula of docs/scheduling.md.
+func ExampleSortKey() {
 	at := func(clock string) work.Time {
 		t, _ := time.Parse("2006-01-02 15:04", "2026-12-02 "+clock)
 		return work.TimeOf(t)

@@ -79,7 +79,7 @@ func (t *Ticket) loadAdapter(s *engineSlot, status protocol.Status) (*engine.Loa
 
 func (t *Ticket) releaseAdapter() {
 	if a := t.adapter; a != nil {
-		a.activeRequests = a.activeRequests - 1
+		a.activeRequests--
 		a.lastUsed = time.Now()
 		t.adapter = nil
 	}

@@ -289,7 +289,7 @@ func TestSilenceIsReportedToTheWorker(t *testing.T) {
 			resp, err := m.RoundTrip(&http.Request{Method: c.method})
 			unittest.Contains(t, "RoundTrip", err, "")
 			defer resp.Body.Close()
-			go func() { _, _ = io.ReadAll(resp.Body) }()
+			go func(body io.Reader) { _, _ = io.ReadAll(body) }(resp.Body)
 			for range 3 {
 				fmt.Fprint(stream, c.chunk)
 				time.Sleep(5 * time.Second)

@@ -176,7 +176,7 @@ func (e *Endpoint) countWorkers(class string) (count int, pending, failed []Task
 		case t.FailedAt == 0 && t.Running:
 			count++
 		case t.FailedAt == 0:
-			count = count + 1
+			count++
 			pending = append(pending, t)
 			e.shortageReason[class] = t.Reason
 		case id > e.lastHealthyWorker[class]:

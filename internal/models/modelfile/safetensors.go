@@ -77,7 +77,7 @@ func decodeTensors(d *json.Decoder) (tensors map[string]tensor, dataBytes int64,
 		}
 		tensors[name] = t
 		dataBytes = max(dataBytes, end)
-		sum = sum + t.bytes
+		sum += t.bytes
 		if len(tensors) > maxTensors || sum > maxFileBytes {
 			return nil, 0, errors.New("its tensors are too many or too large")
 		}

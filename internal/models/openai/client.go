@@ -149,7 +149,7 @@ func (c *client) enqueue(b []byte) {
 		return
 	}
 	c.unread = append(c.unread, b...)
-	c.total = c.total + len(b)
+	c.total += len(b)
 	c.lastSend = time.Now()
 	c.allUnread.Add(int64(len(b)))
 	if c.writing {

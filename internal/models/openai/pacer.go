@@ -44,8 +44,8 @@ func (p *pacer) add(next piece, hold bool) error {
 	}
 	next.data = bytes.Clone(next.data)
 	p.held = append(p.held, next)
-	p.heldWithTokens = p.heldWithTokens + min(next.tokens, 1)
-	p.heldBytes = p.heldBytes + len(next.data)
+	p.heldWithTokens += min(next.tokens, 1)
+	p.heldBytes += len(next.data)
 	p.release(!hold && next.tokens > 0)
 	return p.err
 }
@@ -75,8 +75,8 @@ func (p *pacer) release(all bool) {
 		}
 		p.held[0] = piece{}
 		p.held = p.held[1:]
-		p.heldWithTokens = p.heldWithTokens - min(next.tokens, 1)
-		p.heldBytes = p.heldBytes - len(next.data)
+		p.heldWithTokens -= min(next.tokens, 1)
+		p.heldBytes -= len(next.data)
 		p.send(next)
 	}
 }

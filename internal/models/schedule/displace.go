@@ -142,7 +142,7 @@ func (c *class) lacksHostMemory(now work.Time) bool {
 	for _, w := range c.workers {
 		if !slices.Contains(hosts, w.host) {
 			hosts = append(hosts, w.host)
-			shortfallMiB = shortfallMiB - w.host.capacityMiB
+			shortfallMiB -= w.host.capacityMiB
 		}
 	}
 	return shortfallMiB > 0 && len(c.models) > len(c.workers)

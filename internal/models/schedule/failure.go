@@ -28,7 +28,7 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	if e.desired != Cold && !e.retired && !(ev.OutOfMemory && m.adjustAfterOOM(e, ev)) {
 		b := w.backoff[m.Name]
 		b.until = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10)))
-		b.count = b.count + 1
+		b.count++
 		w.backoff[m.Name] = b
 		m.failures, m.lastFailure = m.failures+1, ev.Failure
 		if m.failures >= maxFailures || ev.Permanent {

@@ -36,9 +36,9 @@ func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration
 	var totalShare, maxShare, switchSeconds float64
 	add := func(m *model) {
 		times := m.timesOn(e.worker)
-		totalShare = totalShare + m.computeShare()
+		totalShare += m.computeShare()
 		maxShare = max(maxShare, m.computeShare())
-		switchSeconds = switchSeconds + (times.Sleep + times.Wake).Seconds()
+		switchSeconds += (times.Sleep + times.Wake).Seconds()
 	}
 	for _, x := range e.occupants() {
 		if x.desired == Asleep && !x.idle() && x.model != d.model {

@@ -134,8 +134,8 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			v.freesMiB = 0
 		}
 		if rest := v.targetMiB() - v.freesMiB; shortfallMiB > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
-			shortfallMiB = shortfallMiB - rest
-			v.freesMiB = v.freesMiB + rest
+			shortfallMiB -= rest
+			v.freesMiB += rest
 			v.stops = true
 			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.drains = true

@@ -109,7 +109,7 @@ func (in Input) weightsMiB() int64 {
 		total, experts = total*scale, experts*scale
 	case scale > 0 && !f.Quantized: // Embeddings keep their 16 bits.
 		total = (total-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
-		experts = experts * scale
+		experts *= scale
 	}
 	total -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
 	if !in.Kind.SplitsExperts {

@@ -78,7 +78,7 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 			status := proc.ReadCounters(proc.Path(pid, "status"))
 			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
 			stat := proc.Stat(pid)
-			u.cpu = u.cpu + proc.CPUTime(pid)
+			u.cpu += proc.CPUTime(pid)
 			u.waitsForDisk = u.waitsForDisk || len(stat) > 0 && stat[0] == "D"
 			for i, d := range s.devices {
 				u.deviceMiB[i] += d.ByPID[pid]

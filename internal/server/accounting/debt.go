@@ -65,7 +65,7 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 			d.Loans++
 		case freed && after == 0 && ent.reclaimedAt != 0:
 			took := lg.e.Now().Sub(ent.reclaimedAt)
-			d.ReclaimTime = d.ReclaimTime + took
+			d.ReclaimTime += took
 			d.MaxReclaimTime = max(d.MaxReclaimTime, took)
 		}
 	}

@@ -134,10 +134,10 @@ func (t *Tally) mergePrevious() {
 		return
 	}
 	t.Since = prev.Since
-	t.Held = t.Held + prev.Held
-	t.Need = t.Need + prev.Need
-	t.Busy = t.Busy + prev.Busy
-	t.Parks = t.Parks + prev.Parks
+	t.Held += prev.Held
+	t.Need += prev.Need
+	t.Busy += prev.Busy
+	t.Parks += prev.Parks
 	t.Peak = max(t.Peak, prev.Peak)
 	for i, n := range prev.Wakes {
 		if i >= len(t.Wakes) {

@@ -8,7 +8,7 @@ import (
 )
 
 func (s *tenantAPI) secretRoutes() {
-	const tag, secretsPath = "secrets", "/v1/tenants/{name}/secrets"
+	const tag, secretsPath = "secrets", "/v1/tenants/{name}/secrets" //nolint:gosec // This is a route, not a credential.
 	register(s.server, op{
 		id: "list-secrets", method: get, path: secretsPath, tag: tag,
 		summary: "List the names of a tenant's secrets; values are never returned",

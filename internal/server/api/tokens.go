@@ -29,7 +29,7 @@ type tokenAPI struct {
 }
 
 func (s *tokenAPI) routes() {
-	const tag, tokenPath = "tokens", "/v1/tokens/{id}"
+	const tag, tokenPath = "tokens", "/v1/tokens/{id}" //nolint:gosec // This is a route, not a credential.
 	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
 	register(s.server, op{
 		id: "make-token", method: post, path: "/v1/tokens", tag: tag, status: 201,

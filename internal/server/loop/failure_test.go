@@ -36,7 +36,9 @@ func TestUncommittedStateIsNotReadable(t *testing.T) {
 		if !l.Auth().HasTenant("a") {
 			t.Error("a committed tenant can no longer authenticate")
 		}
-		<-l.err
+		if err := <-l.err; err == nil {
+			t.Error("the loop ended without the commit's error")
+		}
 	})
 }
 
@@ -59,5 +61,5 @@ func TestPanicEndsProcess(t *testing.T) {
 		panic("injected")
 	})
 	_, _ = l.Apply(t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "a"}})
-	<-l.err
+	t.Logf("the loop survived the panic: %v", <-l.err)
 }

@@ -104,9 +104,9 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 				s = &sliceSums{}
 				bySlice[c] = s
 			}
-			s.n = s.n + 1
-			s.compute = s.compute + compute
-			s.memMiB = s.memMiB + x.memMiB/int64(x.n)
+			s.n++
+			s.compute += compute
+			s.memMiB += x.memMiB / int64(x.n)
 		}
 		r.compute = min(r.compute, 1)
 	}

@@ -120,7 +120,7 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		size := sizes[name] // It is zero for a removed model.
 		size.GPUs *= max(replicas[name], 1)
 		inUse = append(inUse, size)
-		dedicated = dedicated + float64(size.GPUs)
+		dedicated += float64(size.GPUs)
 	}
 	static = float64(pack(inUse))
 	if hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours(); held+dedicated > 0 {

@@ -146,7 +146,7 @@ func (s *sockets) addTCP(b []byte) {
 		t.state = tcpOpen
 	case unix.BPF_TCP_CLOSE_WAIT: // The FIN counts as a byte.
 		t.state = tcpPeerClosed
-		t.received = t.received - 1
+		t.received--
 		t.unread = max(t.unread-1, 0)
 	}
 	s.tcp = append(s.tcp, t)

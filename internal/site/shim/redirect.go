@@ -89,8 +89,8 @@ func (b batchSetup) shared(pattern, path string) bool {
 	member := b.Names
 	sibling := b.Names
 	member.Member++
-	sibling.Task = sibling.Task + 1
-	sibling.Index = sibling.Index + 1
+	sibling.Task++
+	sibling.Index++
 	return b.Gang && sameAs(member) || b.InArray && sameAs(sibling)
 }
 

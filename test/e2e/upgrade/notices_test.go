@@ -64,8 +64,8 @@ func TestNoticesOfAModule(t *testing.T) {
 		t.Errorf("the notices include a file that does not apply:\n%s", notices)
 	}
 
-	harness.Must(t, os.Remove(filepath.Join(dir, "lib/License.md")))
-	harness.Must(t, os.Remove(filepath.Join(dir, "lib/copied/COPYING")))
+	harness.Must(t, os.Remove(filepath.Join(dir, "lib", "License.md")))
+	harness.Must(t, os.Remove(filepath.Join(dir, "lib", "copied", "COPYING")))
 	if r := runNotices(t, dir, "."); r.Code != 1 || !strings.Contains(r.Stderr, "example.com/lib v1.0.0 has no LICENSE") {
 		t.Errorf("a module without a licence must fail the release, got %s", r)
 	}

@@ -65,7 +65,7 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 		}
 		if part := t.Lease().Parts[0].Part; part.Milli() <= spareMilli {
 			all = append(all, idleWorker{id, part})
-			spareMilli = spareMilli - part.Milli()
+			spareMilli -= part.Milli()
 		}
 	}
 	return all

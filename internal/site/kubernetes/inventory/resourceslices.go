@@ -140,7 +140,7 @@ func (p *draPool) rebuild(node string, exact bool) {
 		}
 		if s.pool.Generation == newest.Generation {
 			devices = append(devices, s.devices...)
-			sliceCount = sliceCount + 1
+			sliceCount++
 		}
 	}
 	switch {

@@ -29,7 +29,7 @@ const (
 	// Port is where a relay listens. It is below the ports of engines.
 	Port = 60999
 	// TokenHashEnv is the environment variable that gives a pod the Hash of its token.
-	TokenHashEnv = "GPUPOOL_RELAY"
+	TokenHashEnv = "GPUPOOL_RELAY" //nolint:gosec // This is a variable's name, not a credential.
 	// StdinPort is the pseudo-port that selects the worker's standard input.
 	StdinPort = 0
 

@@ -208,7 +208,7 @@ func (r *Runner) Suspend(_ context.Context, id runner.ID) error {
 	if err == nil && !p.Suspended {
 		p.timer.Stop()
 		p.Suspended = true
-		p.remaining = p.remaining - time.Since(p.resumedAt)
+		p.remaining -= time.Since(p.resumedAt)
 	}
 	return err
 }
