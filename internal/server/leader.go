@@ -78,6 +78,7 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 	if s.site.Adopter != nil {
 		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config})
 	}
+	s.modelGateway(l).AwaitReady(ctx)
 	s.publishAddress()
 	return nil
 }

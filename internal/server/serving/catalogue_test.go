@@ -189,6 +189,23 @@ func TestParallelGivesLlamaCPPItsSlots(t *testing.T) {
 	}
 }
 
+func TestModelsAreLoadedWhenReady(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(host(t))
+		s.AwaitReady(t.Context()) // Without Run it must give up.
+		ctx, stop := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { s.Run(ctx) })
+		defer running.Wait()
+		defer stop()
+		began := time.Now()
+		s.AwaitReady(t.Context())
+		if loaded, waited := s.endpoint.Catalogue().IsLoaded(), time.Since(began); !loaded || waited > 0 {
+			t.Errorf("loaded = %t after %s, want true at once", loaded, waited)
+		}
+	})
+}
+
 // BenchmarkAdd adds a model beside few and beside many, and shows it as the API does.
 func BenchmarkAdd(b *testing.B) {
 	for _, count := range []int{5, 500} {
@@ -203,9 +220,7 @@ func BenchmarkAdd(b *testing.B) {
 			running.Go(func() { s.Run(ctx) })
 			defer running.Wait()
 			defer stop()
-			for !s.endpoint.Catalogue().IsLoaded() {
-				time.Sleep(time.Millisecond)
-			}
+			s.AwaitReady(ctx)
 			for b.Loop() {
 				if err := s.Put(ctx, apitype.ModelSpec{Name: "new", TTL: "1m", Command: []string{"sleep"}}, nil); err != nil {
 					b.Fatal(err)

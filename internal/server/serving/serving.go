@@ -65,6 +65,7 @@ type Serving struct {
 	reread        sync.Map      // models whose files were read again after their download
 	reload        chan struct{} // triggers syncEndpoint
 	memoryUpdates chan memoryUpdate
+	ready         chan struct{} // closed when Run has passed the models to the endpoint
 
 	loadedMu sync.Mutex
 	loaded   []*resolvedModel // as last passed to the endpoint; nil before that
@@ -74,7 +75,7 @@ type Serving struct {
 // New returns a model endpoint. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
 	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.UsageFile, o.Log), keys: newKeyCipher(o.Machine.DataDir, o.Log),
-		ownUser: ownUser(), reload: make(chan struct{}, 1), memoryUpdates: make(chan memoryUpdate, 256)}
+		ownUser: ownUser(), reload: make(chan struct{}, 1), memoryUpdates: make(chan memoryUpdate, 256), ready: make(chan struct{})}
 	s.catalogue.described = map[string]*cacheEntry{}
 	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
@@ -105,6 +106,7 @@ func (s *Serving) Run(ctx context.Context) {
 	wg.Go(func() { s.History.Run(ctx, s.SavingsFile, s.Log) })
 	s.awaitFiles(ctx)
 	s.syncEndpoint()
+	close(s.ready)
 	wg.Go(func() { s.warnUnstartable(ctx) })
 	wg.Go(func() {
 		for {
@@ -130,6 +132,16 @@ func (s *Serving) Run(ctx context.Context) {
 	})
 	s.pool.watch(ctx, s.requestSync)
 	wg.Wait()
+}
+
+// AwaitReady waits until Run has loaded the models, so that the first requests after a restart do not get a 503. It
+// gives up after a few seconds, because the rest of the API must not depend on the models.
+func (s *Serving) AwaitReady(ctx context.Context) {
+	select {
+	case <-s.ready:
+	case <-ctx.Done():
+	case <-time.After(5 * time.Second):
+	}
 }
 
 // awaitFiles waits briefly at start-up for the models' file metadata. Serving a model before its size and its adapters'
