@@ -78,6 +78,13 @@ func (x *contest) run() {
 	first, second := node+"-a", node+"-b"
 	defer func() {
 		if x.T.Failed() {
+			ctx, cancel := context.WithTimeout(x.T.Context(), time.Minute) // The case's own deadline may have passed.
+			defer cancel()
+			x.ctx = ctx
+			for _, namespace := range []string{first, second} {
+				job, err := x.Call(ctx, http.MethodGet, "/apis/"+fmt.Sprintf(x.kind.collection, "namespaces/"+namespace)+"/work", nil)
+				x.T.Logf("the job of %s: %s (error %v)", namespace, job, err)
+			}
 			said, _ := x.gpupool("ps", "--all")
 			x.T.Logf("%s\npods: %+v\n%+v", said, x.pods(first), x.pods(second))
 		}
