@@ -141,7 +141,9 @@ func TestRecipeKernel(t *testing.T) {
 	console.awaitOutput(`task 1 has \S+\n`)
 	l.staysParked(1, 4, func() { time.Sleep(time.Second) }) // the period of the heartbeat
 	for range 4 {
-		console.send("!print('sleeping\\n', end='', flush=True); time.sleep(1000)")
+		// Just after SIGCONT, Linux may deliver a signal to any thread. Python then raises KeyboardInterrupt only when
+		// its main thread returns from its system call, so the cell sleeps in short steps.
+		console.send("!print('sleeping\\n', end='', flush=True); any(time.sleep(0.2) for _ in range(5000))")
 		console.awaitOutput("KeyboardInterrupt")
 		time.Sleep(2 * time.Second) // at least, so that they are not in quick succession
 	}
