@@ -1,12 +1,14 @@
 package kubernetes
 
 import (
+	"context"
 	"net/http"
 	"os"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
@@ -34,7 +36,9 @@ func TestKubernetesDayTwo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			x := dayTwo{&realCluster{c.Plane, &harness.Server{T: t}, c.ctx}, c.Server, pool, name}
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute) // The wait for a parallel slot must not count.
+			defer cancel()
+			x := dayTwo{&realCluster{c.Plane, &harness.Server{T: t}, ctx}, c.Server, pool, name}
 			harness.Must(t, x.Create(x.ctx, drawnNode{GPUs: 2}.object(name, 0)))
 			x.until("its node is known", func() bool {
 				gpus, _ := client.All(pool.GPUs(x.ctx, client.GPUQuery{}))
