@@ -42,6 +42,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"no shell", (*labCluster).runsWithoutShell},
 		{"log rotation", (*labCluster).survivesRotation},
 		{"slow reader", (*labCluster).waitsForSlowReader},
+		{"slow reader of exec", (*labCluster).drainsAfterExit},
 		{"server restart", (*labCluster).survivesRestart},
 		{"gang", (*labCluster).runsGang},
 		{"shared homes", (*labCluster).runsAtHome},
@@ -273,6 +274,25 @@ func (c *labCluster) waitsForSlowReader() {
 	rest, _ := io.Copy(io.Discard, out)
 	if err := cmd.Wait(); err != nil || first+rest != size {
 		c.T.Errorf("%d of %d bytes arrived: %v", first+rest, size, err)
+	}
+}
+
+// drainsAfterExit reads so slowly that the connection to the pod is still full of output when the command exits.
+func (c *labCluster) drainsAfterExit() {
+	const size = 40_000_000
+	id := c.submit(inBusybox("exec sleep 1000")...)
+	defer c.do("cancel", "--wait", id)
+	c.until("the task runs", func() bool { return c.do("exec", id, "true").Code == 0 })
+	cmd := c.typedBy(1, "exec", id, "head", "-c", fmt.Sprint(size), "/dev/zero")
+	out, err := cmd.StdoutPipe()
+	harness.Must(c.T, errors.Join(err, cmd.Start()))
+	var total int64
+	for n := int64(1); n > 0; total += n {
+		time.Sleep(100 * time.Millisecond)
+		n, _ = io.CopyN(io.Discard, out, 100_000)
+	}
+	if err := cmd.Wait(); err != nil || total != size {
+		c.T.Errorf("%d of %d bytes arrived: %v", total, size, err)
 	}
 }
 

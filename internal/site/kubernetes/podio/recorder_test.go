@@ -21,6 +21,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
+// successStatus ends a session without an error (ServeAttach and ServeExec in the kubelet's cri/streaming/remotecommand).
+const successStatus = `{"status": "Success"}`
+
 // acceptStreams is the kubelet's side of attach and exec over SPDY, and returns nil for a WebSocket. The client opens
 // four streams: error, stdin, stdout, and stderr or resize (createStreams in client-go's tools/remotecommand/v2.go and v3.go).
 func acceptStreams(w http.ResponseWriter, r *http.Request) (streams map[string]httpstream.Stream, end func()) {
@@ -71,6 +74,7 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 			for stdin.Scan() {
 				fmt.Fprintln(stderr, stdin.Text())
 			}
+			fmt.Fprint(streams["error"], successStatus)
 		}))
 		pod := func() kubetest.PodBuilder {
 			return kubetest.MakePod("p").Annotation(wrapper.Annotation, "1").With(func(p *corev1.Pod) {

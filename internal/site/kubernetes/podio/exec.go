@@ -18,26 +18,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/transport/spdy"
 	"k8s.io/client-go/util/exec"
-	"k8s.io/streaming/pkg/httpstream"
 )
-
-// newExecutor connects to a container by WebSocket, or by SPDY on older clusters.
-func newExecutor(a *kubeapi.Client, p *corev1.Pod, subresource string, o runtime.Object) (remotecommand.Executor, error) {
-	url := a.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource).VersionedParams(o, a.Parameters).URL()
-	webSocketExec, err := remotecommand.NewWebSocketExecutor(a.Config, http.MethodGet, url.String())
-	if err != nil {
-		return nil, err
-	}
-	spdyExec, err := remotecommand.NewSPDYExecutor(a.Config, http.MethodPost, url)
-	if err != nil {
-		return nil, err
-	}
-	return remotecommand.NewFallbackExecutor(webSocketExec, spdyExec, func(err error) bool { return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err) })
-}
 
 // sizeQueue passes the size of a terminal to an exec or attach stream.
 type sizeQueue struct {
@@ -111,7 +95,7 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 	return s, nil
 }
 
-// forbidden reports whether RBAC refused a stream. A refused WebSocket has its status only in the text.
+// forbidden reports whether RBAC refused a stream. A refused upgrade has its status only in the text.
 func forbidden(err error) bool {
 	return kubeapi.StatusCode(err) == http.StatusForbidden || err != nil && strings.Contains(err.Error(), " is forbidden: ")
 }
