@@ -194,15 +194,7 @@ func (c *Cluster) startReplacement(ctx context.Context, s runner.Spec) {
 
 // resumeJob resumes a task's job if gpupool has suspended it.
 func (c *Cluster) resumeJob(task work.TaskID) {
-	job, ok := c.evictor.TakeSuspended(task)
-	if !ok {
-		return
-	}
-	c.wg.Go(func() {
-		if err := c.evictor.Suspend(c.lifetimeCtx, job.Path, job.SuspendField, false); err != nil {
-			c.opts.Log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
-		}
-	})
+	c.wg.Go(func() { c.evictor.Resume(c.lifetimeCtx, task) })
 }
 
 // markDisrupted keeps a pod's failure, which its node has caused, from counting against its Job.

@@ -1,10 +1,14 @@
 package intake
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -34,6 +38,32 @@ func TestQueuedTaskLosesPod(t *testing.T) {
 		f.setOwner(job(1).with(`"spec": {"suspend": true}, "metadata": {"annotations": {"gpupool.dev/suspended": "true"}}`))
 		f.remove(f.pod("a"))
 		unittest.Contains(f.t, "patch", f.api.Body("PATCH jobs/owner"), `"suspend":false`)
+	})
+}
+
+func TestJobSuspendedForEndedTask(t *testing.T) {
+	suspended := job(1).with(`"spec": {"suspend": true}`)
+	preempt := func(f *fixture) {
+		eviction := podctl.Eviction{Task: 7, Reason: work.Reason{Code: work.Preempted}}
+		kubetest.Must(f.t, f.Evictor.Preempt(f.t.Context(), f.pod("a").Pod, eviction))
+		f.expectWrites("PATCH jobs/owner")
+	}
+	scenario(t, "is resumed, even after an API error", job(1), func(f *fixture) {
+		preempt(f)
+		f.api.Reply("GET jobs/owner", http.StatusBadRequest)
+		f.resyncAfter(0)
+		f.expectWrites("")
+		f.setOwner(suspended.with(`"metadata": {"annotations": {"gpupool.dev/suspended": "true"}}`))
+		f.resyncAfter(0)
+		unittest.Contains(f.t, "patch", f.api.Body("PATCH jobs/owner"), `"suspend":false`)
+		unittest.Equal(f.t, "tasks to retry", len(f.Evictor.SuspendedTasks()), 0)
+	})
+	scenario(t, "stays suspended if its user has suspended it since", job(1), func(f *fixture) {
+		preempt(f)
+		f.setOwner(suspended)
+		f.resyncAfter(0)
+		f.expectWrites("")
+		unittest.Equal(f.t, "tasks to retry", len(f.Evictor.SuspendedTasks()), 0)
 	})
 }
 

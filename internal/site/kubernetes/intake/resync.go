@@ -71,6 +71,12 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 	for _, a := range in.q.Adopted() {
 		liveTasks[a.Task] = a
 	}
+	// A suspended job has no pods. If its task has ended too, no event will ever resume it.
+	for _, task := range in.Evictor.SuspendedTasks() {
+		if _, live := liveTasks[task]; !live {
+			in.Evictor.Resume(ctx, task)
+		}
+	}
 	for _, name := range groups {
 		g := in.groups[name]
 		g.ownerStatus = nil

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	stdpath "path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -72,6 +74,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	case suspends && job.State == workload.Active: // If the user has suspended the job, gpupool must not resume it later.
 		firstForTask = e.noteSuspended(eviction.Task, job)
 		action, err = "suspended", e.Suspend(ctx, job.Path, job.SuspendField, true)
+		e.noteSuspended(eviction.Task, job) // Resume may have run for this task while the request was in flight.
 	case job.IsNotebook() && eviction.Reason.Code == work.Idle:
 		eviction.Reason.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
 		action, err = "stopped", e.stopNotebook(ctx, job)
@@ -118,13 +121,32 @@ func (e *Evictor) noteSuspended(task work.TaskID, o workload.Workload) bool {
 	return !known
 }
 
-// TakeSuspended removes and returns the job that was suspended for a task.
-func (e *Evictor) TakeSuspended(task work.TaskID) (workload.Workload, bool) {
+// SuspendedTasks lists the tasks whose jobs gpupool has suspended and has yet to resume.
+func (e *Evictor) SuspendedTasks() []work.TaskID {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	o, ok := e.suspended[task]
+	return slices.Collect(maps.Keys(e.suspended))
+}
+
+// Resume resumes the job that was suspended for a task, if there is one. After a failure, the task stays in
+// SuspendedTasks.
+func (e *Evictor) Resume(ctx context.Context, task work.TaskID) {
+	e.mu.Lock()
+	job, found := e.suspended[task]
 	delete(e.suspended, task)
-	return o, ok
+	e.mu.Unlock()
+	if !found {
+		return
+	}
+	current, err := e.owners.Read(ctx, job)
+	// The job may have been deleted since, or resumed and then suspended by its user.
+	if err == nil && current.State() == workload.Active && current.ResumeField() != nil {
+		err = e.Suspend(ctx, job.Path, job.SuspendField, false)
+	}
+	if err != nil {
+		e.log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
+		e.noteSuspended(task, job)
+	}
 }
 
 // TakeStopped reports whether a task of owner was stopped permanently, and removes one such record.

@@ -59,7 +59,7 @@ func TestWritesToPlainJob(t *testing.T) {
 				case name == "v1":
 					fmt.Fprint(w, `{"resources": [{"name": "jobs", "kind": "Job", "namespaced": true}]}`)
 				default:
-					fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "train", "uid": "j"},
+					fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "train", "uid": "j", "annotations": {"gpupool.dev/suspended": "true"}},
 						"spec": {"parallelism": 2, "completions": 2}}`)
 				}
 			})
@@ -71,9 +71,7 @@ func TestWritesToPlainJob(t *testing.T) {
 			}
 			e := NewEvictor(api, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
 			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Reason: work.Reason{Code: c.why}, Final: c.final}))
-			if job, ok := e.TakeSuspended(1); ok {
-				kubetest.Must(t, e.Suspend(t.Context(), job.Path, job.SuspendField, false))
-			}
+			e.Resume(t.Context(), 1)
 			var got []string
 			for len(writes) > 0 {
 				got = append(got, <-writes)
