@@ -149,6 +149,7 @@ func TestAdoptedPodLifecycle(t *testing.T) {
 		f.pods.StartTracking(stoppingQueue{code: work.Preempted})
 		kubetest.Must(f.t, f.Stop(f.t.Context(), f.spec.ID, 0, ""))
 		unittest.Contains(f.t, "after Stop", f.stub.Body("PATCH jobs/owner"), `"suspend":true`)
+		f.stub.Reply("GET jobs/owner", kubetest.Owner("batch/v1", "Job", `"spec": {"suspend": true}, "metadata": {"annotations": {"gpupool.dev/suspended": "true"}}`))
 		f.updatePod(kubetest.MakePod("p").OfJob().Adopted(0).Pod, true)
 		synctest.Wait()
 		unittest.Contains(f.t, "after its end", f.stub.Body("PATCH jobs/owner"), `"suspend":false`)
