@@ -92,8 +92,11 @@ func (ls *leaseStore) checkParked() error {
 			}
 			for _, s := range p.ParkedSlices {
 				for _, h := range ls.cluster.GPUs[s.GPU].Held {
-					if m := ls.leaseAt(h.Owner.Task, h.Owner.Epoch); m.ResumedFromEpoch == 0 && m.task.nonPreemptible() && !m.Guaranteed { // woken tasks are exempt: they have their own claim
-						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", m.Task, s.GPU)
+					// A borrower may be non-preemptible only if it was woken, and so has a claim of its own, or if its
+					// guaranteed quota let it take the GPU.
+					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
+					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.Guaranteed {
+						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", borrower.Task, s.GPU)
 					}
 				}
 			}
@@ -142,13 +145,15 @@ func (ls *leaseStore) checkTrust() error {
 		}
 		for _, x := range g.Held {
 			for _, y := range g.Held {
-				l, p := ls.part(x.Owner)
-				m, q := ls.part(y.Owner)
-				if p == nil || q == nil || l.task.Spec.Tenant == m.task.Spec.Tenant || l.Since < m.Since {
+				later, laterPart := ls.part(x.Owner)
+				earlier, earlierPart := ls.part(y.Owner)
+				if laterPart == nil || earlierPart == nil || later.task.Spec.Tenant == earlier.task.Spec.Tenant || later.Since < earlier.Since {
 					continue
 				}
-				if !p.TimeSliced && (l.Since > m.Since || !q.TimeSliced) {
-					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other", g.Number, g.Mode, m.task.Spec.Tenant, l.task.Spec.Tenant)
+				// TimeSliced records that the pool allowed sharing when the part was placed. If both were placed at the
+				// same time, either one's record suffices.
+				if !laterPart.TimeSliced && (later.Since > earlier.Since || !earlierPart.TimeSliced) {
+					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other", g.Number, g.Mode, earlier.task.Spec.Tenant, later.task.Spec.Tenant)
 				}
 			}
 		}
@@ -163,7 +168,10 @@ func (e *Engine) checkHealth() error {
 		if g.Removed() {
 			continue
 		}
-		if x := e.inventory.Health(g.Number); x.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.leasesOnGPU(g.Number), func(l *Lease) bool { return l.Since >= x.Since }) {
+		// The first task on a GPU that was quarantined for crashes must have it to itself (its probation).
+		health := e.inventory.Health(g.Number)
+		placedAfterQuarantine := func(l *Lease) bool { return l.Since >= health.Since }
+		if health.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.leasesOnGPU(g.Number), placedAfterQuarantine) {
 			return fmt.Errorf("GPU %d, where tasks failed, is schedulable during its probation", g.Number)
 		}
 		if g.Health == gpu.HealthDraining {
@@ -249,6 +257,7 @@ func (e *Engine) checkCounts() error {
 	if err != nil {
 		return err
 	}
+	// The end marker makes lists of different lengths differ at some index.
 	got, want := append(e.counters(), "no more"), append(rebuilt.counters(), "no more")
 	for i := range min(len(got), len(want)) {
 		if got[i] != want[i] {

@@ -30,8 +30,8 @@ func (dl *deadlines) watchLease(l *Lease) {
 // watchRun sets the timer for a running task's time limit, or for the warning before it.
 func (dl *deadlines) watchRun(t *Task) {
 	switch at, o := t.runDeadline(), t.owner(); {
-	case at == 0:
-	case t.hasPoolLimit() && at != t.Warnings.Run:
+	case at == 0: // It has no deadline.
+	case t.hasPoolLimit() && at != t.Warnings.Run: // The pool set the limit, and the task has not been warned yet.
 		dl.timers.Add(at.Add(-warningLead(t.runTimeLimit())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
@@ -76,7 +76,9 @@ func (dl *deadlines) watchIdle(t *Task) {
 const idleRecheck = time.Minute
 
 func (dl *deadlines) recheckIdle(t *Task) {
-	if a := t.onIdle(); a == work.IdlePark || a == work.IdleStop || a == work.IdleYield || t.idleDeadline() > 0 || t.detachedDeadline() > 0 {
+	action := t.onIdle()
+	releasesGPUs := action == work.IdlePark || action == work.IdleStop || action == work.IdleYield
+	if releasesGPUs || t.idleDeadline() > 0 || t.detachedDeadline() > 0 {
 		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, t.owner())
 	}
 }
@@ -148,6 +150,7 @@ func (e *Engine) DeadlineBefore(t work.Time) (work.Time, bool) {
 func (e *Engine) fireTimers() {
 	for e.timers.Due(e.now) {
 		t := e.timers.Pop()
+		// During the recovery grace period, timers that enforce deadlines are dropped.
 		if e.isCurrent(t) && (e.now >= e.recoveryGraceEnd || !enforcesDeadline(t.Kind)) {
 			e.fire(t)
 		}
@@ -191,9 +194,14 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		_, p := e.part(t.Owner)
 		return p != nil && p.Phase != PhaseFreed && p.RetryAt == t.At
 	case timer.RunLimit:
-		return task.Epoch == t.Owner.Epoch && (!task.hasPoolLimit() || task.Warnings.Run == t.At) && task.runDeadline() == t.At && !task.lease.Closing
+		return task.Epoch == t.Owner.Epoch &&
+			(!task.hasPoolLimit() || task.Warnings.Run == t.At) && // A pool's limit is enforced only after a warning.
+			task.runDeadline() == t.At && !task.lease.Closing
 	case timer.Warn:
-		return task.runDeadline() != 0 && task.Epoch == t.Owner.Epoch && task.hasPoolLimit() && task.Warnings.Run != task.runDeadline() && task.runDeadline().Add(-warningLead(task.runTimeLimit())) == t.At && !task.lease.Closing
+		return task.runDeadline() != 0 && task.Epoch == t.Owner.Epoch &&
+			task.hasPoolLimit() && task.Warnings.Run != task.runDeadline() && // A warning is still owed.
+			task.runDeadline().Add(-warningLead(task.runTimeLimit())) == t.At && // The deadline has not moved.
+			!task.lease.Closing
 	case timer.ReservationReview:
 		r := task.reservation()
 		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)

@@ -14,6 +14,8 @@ import (
 // elasticity grows running tasks into capacity that no queued task needs, and handles requests to
 // resize. A share of a GPU is resized in place. Any other change is announced, checked again when
 // it is due, and made by a restart. Shrinking a task for another one is preemption (victims.go).
+//
+// Sizes are in thousandths of a GPU ("milli") for each gang member. 1000 is a whole GPU, so a share is at most 999.
 type elasticity struct {
 	*step
 	predictor *predictor
@@ -34,10 +36,15 @@ func (el *elasticity) review(p *pool) {
 	restartPending := false
 	for _, l := range el.leases.byKey { // map order is irrelevant: the result is a boolean
 		t := l.task
-		restartPending = restartPending || t.pool == p && (t.Plan != nil || t.State == work.Yielding && t.Reason.Code == work.Resized)
+		stoppingForResize := t.State == work.Yielding && t.Reason.Code == work.Resized
+		if t.pool == p && (t.Plan != nil || stoppingForResize) {
+			restartPending = true
+		}
 	}
 	for _, t := range slices.Clone(p.resizable) {
-		restartPending = el.grow(t, restartPending) || restartPending
+		if el.grow(t, restartPending) {
+			restartPending = true
+		}
 	}
 }
 
@@ -55,7 +62,8 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 		return false
 	}
 	cost, _ := el.restartCost(t)
-	if extraMilli := el.maxMilli(t) - t.lease.Parts[0].Milli(); !elastic.OutweighsCost(el.timeLeft(t), extraMilli*len(t.lease.Parts), cost) {
+	extraMilli := el.maxMilli(t) - t.lease.Parts[0].Milli()
+	if !elastic.OutweighsCost(el.timeLeft(t), extraMilli*len(t.lease.Parts), cost) {
 		return false
 	}
 	el.lifecycle.announceRestart(t, RestartPlan{Move: work.MoveRestart, Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones")})
@@ -92,7 +100,8 @@ func (el *elasticity) fitsLarger(t *Task) bool {
 	if r.GPUs > 0 { // at least one GPU more
 		r.GPUs = max(r.GPUs, t.lease.Parts[0].Milli()/1000+1)
 	}
-	if !el.placer.mayGrow(t, len(t.lease.Parts)*(max(el.requestedMilli(t), 1000*r.GPUs)-t.lease.Parts[0].Milli())) {
+	extraPerMember := max(el.requestedMilli(t), 1000*r.GPUs) - t.lease.Parts[0].Milli()
+	if !el.placer.mayGrow(t, len(t.lease.Parts)*extraPerMember) {
 		return false
 	}
 	return el.cluster.Find(placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.effectiveRequest(t.Spec, r)}) != nil
@@ -127,7 +136,9 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	g := el.cluster.GPUs[s.GPU]
 	mem := s.Share.MemMiB
 	if size > s.Milli { // memory grows in proportion, as far as it is free
-		mem = max(mem, min(el.requestedMem(t, g.Number)*int64(size)/int64(max(el.requestedMilli(t), 1)), mem+el.cluster.Geometry(s.GPU).Model.MemoryMiB-g.MemMiB))
+		proportional := el.requestedMem(t, g.Number) * int64(size) / int64(max(el.requestedMilli(t), 1))
+		free := el.cluster.Geometry(s.GPU).Model.MemoryMiB - g.MemMiB
+		mem = max(mem, min(proportional, mem+free))
 	}
 	if g.Milli-s.Milli+size > 1000 || g.Reserved {
 		return nil, false
@@ -144,6 +155,7 @@ func (el *elasticity) requestedMilli(t *Task) int {
 		return 1000 * r.GPUs
 	}
 	if s, ok := t.onlySlice(); ok && r.Milli == 0 && r.GPUMemMiB > 0 {
+		// The task asked only for memory, so its size is that fraction of the GPU's memory, rounded up.
 		m := el.cluster.Geometry(s.GPU).Model.MemoryMiB
 		return int(min((r.GPUMemMiB*1000+m-1)/m, 1000))
 	}

@@ -247,7 +247,9 @@ func (en *env) mayPark(t *Task) bool {
 // movable reports whether a running task may be resized or moved now.
 func (en *env) movable(t *Task) bool {
 	if t.State != work.StateRunning || !t.pool.partitions(t.Spec.Tenant) || t.exempt() ||
-		!t.hasOpenLease() || t.SizedBy != "" || t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) {
+		!t.hasOpenLease() ||
+		t.SizedBy != "" || // A user has pinned its size.
+		t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) { // It was moved too recently.
 		return false
 	}
 	return !slices.ContainsFunc(t.lease.Parts, func(p *Part) bool {
@@ -269,9 +271,11 @@ func (en *env) backoffUntil(t *Task) work.Time {
 // awaitsOwnGPUs reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
 // only when they are free, because it may need them again.
 func (en *env) awaitsOwnGPUs(t *Task) bool {
-	if t.newestLease == nil || t.State != work.Queued || t.Reason.Code != work.Resized && t.Reason.Code != work.Moved {
+	restarting := t.State == work.Queued && (t.Reason.Code == work.Resized || t.Reason.Code == work.Moved)
+	if t.newestLease == nil || !restarting {
 		return false
 	}
+	// It stops waiting if a command has failed or a host is down, because the slices may then never be freed.
 	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.Tries > 0 || !en.cluster.Hosts[p.Host].Up })
 }
 

@@ -14,6 +14,12 @@ import (
 
 // estimator predicts start times by simulating the head of a pool's queue. It counts GPUs by model
 // and ignores hosts and future arrivals, so its results are for people, not for scheduling.
+//
+// The simulation jumps from one release of GPUs to the next. At each, it starts the queued tasks that fit, which adds
+// their own releases. For example, if 4 GPUs are released at 10:00 and two one-hour tasks need 4 each, they start at
+// 10:00 and 11:00. Bookings (advance reservations) and backfill reservations restrict who may use a GPU, so GPUs with
+// the same restrictions form a group, and each task has a latest start for each group. A latest start of never means
+// that the group puts no such restriction on the task.
 type estimator struct {
 	*env
 	bookings  *booking.Calendar
@@ -38,8 +44,8 @@ func (es *estimator) estimateStarts(poolName string) map[work.TaskID]StartEstima
 		return nil
 	}
 	likely, late := es.simulations(p)
-	likely.run(true)
-	late.run(false)
+	likely.run(true) // with backfill
+	late.run(false)  // in strict queue order
 	out := make(map[work.TaskID]StartEstimate, len(likely.queue))
 	for i, x := range likely.queue {
 		s := StartEstimate{Likely: x.start, Late: late.queue[i].start}
@@ -112,7 +118,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	}
 	for i, x := range groups {
 		late.groups[i].free = maps.Clone(x.free)
-		if x.booking != nil { // a booking's start and end are decision points
+		if x.booking != nil { // Empty releases make the simulation stop at the booking's start and end.
 			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
 		}
 		if r := x.reservation; r != nil && r.At < never {
@@ -175,6 +181,7 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 		return 0, 0
 	}
 	median, p90 = es.runTimeOrLimit(l.task, es.predictor.timeLeft(l.task))
+	// A task that backfilled a reservation can be preempted when that reservation starts.
 	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].reservation() != nil && !l.task.nonPreemptible() {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
 		median, p90 = min(cmp.Or(median, limit), limit), min(cmp.Or(p90, limit), limit)
@@ -210,10 +217,15 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		}
 		t := es.tasks[item.ID]
 		request := requests[l]
+		// A task that waits for its own old slices is blocked when the rest of its line is not, so it bypasses the
+		// cache.
 		if request == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
 			request = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
-			request.unschedulable = request.milli == 0 || es.blockedByLatencyReserve(t) || es.placer.whyBlocked(t).Code != "" || !es.cluster.Feasible(p.Name, r, true)
+			request.unschedulable = request.milli == 0 ||
+				es.blockedByLatencyReserve(t) ||
+				es.placer.whyBlocked(t).Code != "" ||
+				!es.cluster.Feasible(p.Name, r, true) // It would not fit even if the usable hosts were empty.
 		}
 		if !es.awaitsOwnGPUs(t) {
 			requests[l] = request
@@ -266,9 +278,11 @@ func (sim *simulation) run(allowBackfill bool) {
 			return
 		}
 		headBlocked := false
+		// Try the waiting tasks in order, and remove those that start.
 		waiting = slices.DeleteFunc(waiting, func(x *queuedTask) bool {
 			steps++
-			if headBlocked && !sim.fitsOwnBooking(x, at) || !sim.tryStart(x, max(at, sim.now)) {
+			mustWaitForHead := headBlocked && !sim.fitsOwnBooking(x, at)
+			if mustWaitForHead || !sim.tryStart(x, max(at, sim.now)) {
 				headBlocked = !allowBackfill
 				return false
 			}
@@ -312,7 +326,9 @@ func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 		return false
 	}
 	mayUseGroup := func(i int) bool {
-		return (at <= x.latestStart[i] || at >= sim.groups[i].booking.To) && (sim.groups[i].reservation == nil || at <= x.backfillBy[i])
+		// Without a booking, latestStart is never, so the nil booking is not read.
+		bookingAllows := at <= x.latestStart[i] || at >= sim.groups[i].booking.To
+		return bookingAllows && (sim.groups[i].reservation == nil || at <= x.backfillBy[i])
 	}
 	for _, m := range x.models {
 		free := 0
@@ -325,6 +341,7 @@ func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 			continue
 		}
 		x.start = at
+		// Go backwards, because the unrestricted GPUs are group 0.
 		for i, left := len(sim.groups)-1, x.milli; left > 0; i-- {
 			if take := min(left, sim.groups[i].free[m]); take > 0 && mayUseGroup(i) {
 				sim.groups[i].free[m] -= take

@@ -99,6 +99,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	}
 	q := ex.placer.query(t)
 	r := q.Request
+	// cluster.Find looks for free capacity; placer.find also leaves out the GPUs that this task may not use.
 	if ex.cluster.Find(q) != nil {
 		if ex.placer.find(t, q) == nil {
 			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
@@ -109,6 +110,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if reason := ex.whyWithheld(t, q); reason.Code != "" {
 		return reason
 	}
+	// Search again with the reservations lifted, to see whether another task's reservation is the obstacle.
 	suspended := ex.suspendAll(p.Reservations)
 	defer ex.reinstate(p, suspended)
 	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
@@ -129,7 +131,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 // whyWithheld explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU and memory that
 // are set aside for GPU tasks. Otherwise it returns the zero Reason.
 func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
-	if q.KeepFree == nil && len(q.Blocked) == 0 || ex.cluster.Find(placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}) == nil {
+	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
+	if q.KeepFree == nil && len(q.Blocked) == 0 || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
 	}
 	for _, m := range ex.cluster.Candidates(q.Pool, q.Request) {
@@ -168,6 +171,7 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
 		return work.Reason{}
 	}
+	// The task fits with the booked GPUs. The booking is the obstacle only if it does not fit without them.
 	defer ex.hide(ex.placer.bookedGPUs(t))()
 	if ex.cluster.Find(ex.placer.query(t)) != nil {
 		return work.Reason{}
@@ -260,7 +264,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 	if m, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration}); ok && len(m.Victims) > 0 {
 		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.Victims), ex.visibleTo(t)))
 	}
-	below := t.Spec.Priority + 1
+	below := t.Spec.Priority + 1 // A larger number is a lower priority.
 	if below >= work.Priorities {
 		return ""
 	}

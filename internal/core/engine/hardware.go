@@ -151,6 +151,7 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 		n++
 	}
 	gpus := hw.cluster.UnusedGPUNumbers(len(info.GPUs), nil)
+	// If no number is reused, the shorter HostJoined suffices: it implies the next numbers.
 	if n == len(hw.cluster.Hosts) && (len(gpus) == 0 || gpus[0] == len(hw.cluster.GPUs)) {
 		hw.emit(HostJoined{Host: info, Pool: pool})
 		return
@@ -168,16 +169,17 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	updated := info
 	updated.GPUs = nil
 	updated.Sharing = h.Info.Sharing
-	var gpus, removed []int
+	var gpus, removed []int // GPU numbers; gpus is parallel to updated.GPUs
 	for i, old := range h.Info.GPUs {
 		k := h.GPUs[i]
 		switch index := slices.IndexFunc(info.GPUs, old.Same); {
-		case index >= 0:
+		case index >= 0: // The GPU is still reported.
 			updated.GPUs = append(updated.GPUs, info.GPUs[index])
 			gpus = append(gpus, k)
 		case hw.cluster.GPUs[k].Empty() && len(hw.leases.lendersByGPU[k]) == 0 && hw.inventory.Health(k).Operator == nil:
+			// It is missing, and no task, parked task or operator's verdict refers to it.
 			removed = append(removed, k)
-		default:
+		default: // It is missing, but cannot be removed yet.
 			updated.GPUs = append(updated.GPUs, old)
 			gpus = append(gpus, k)
 		}

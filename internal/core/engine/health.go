@@ -24,7 +24,8 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	case ev.Action == gpu.VerdictNone && health.Operator == nil && health.Driver != nil:
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: it returns to service once the cause is fixed%s",
 			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.Driver.Reason, strings.TrimSuffix(": "+health.Driver.Remedy, ": "))
-	case ev.Action == gpu.VerdictNone && health.Operator == nil, health.Operator != nil && health.Operator.Action == ev.Action && health.Operator.Reason == ev.Reason:
+	case ev.Action == gpu.VerdictNone && health.Operator == nil, // There is nothing to lift, or the verdict is a repeat.
+		health.Operator != nil && health.Operator.Action == ev.Action && health.Operator.Reason == ev.Reason:
 		return nil
 
 	}
@@ -135,6 +136,7 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 		return
 	}
 	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
+	// A drain counts as a GPU failure if the verdict in force is the driver's.
 	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).Driver && !l.external() {
 		reason.Code = work.GPUFailed
 		if streak := l.task.gpuFailureStreak(hw.now); streak >= hw.cfg.AllocRetries {
@@ -171,11 +173,16 @@ const (
 func (hw *hardware) syncFaults(ev Inventory) {
 	for _, f := range ev.Faults {
 		g := hw.cluster.GPUByID(f.ID)
-		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Driver || f.At <= hw.inventory.Faults(g.Number).Last.At || f.At > hw.now.Add(faultAfter) {
+		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Driver || // The GPU is not this driver's.
+			f.At <= hw.inventory.Faults(g.Number).Last.At || // The fault is not new.
+			f.At > hw.now.Add(faultAfter) { // Its time is too far in the future.
 			continue
 		}
 		x := Faulted{GPU: g.Number, At: f.At, Code: f.Code, Description: f.What, Owner: hw.faultOwner(g.Number, f.Owner)}
-		if t := hw.tasks[x.Owner.Task]; t != nil && t.State == work.Failed && t.Epoch == x.Owner.Epoch && t.Exit != nil && !t.Exit.OK() && (t.Fault == nil || t.Fault.Epoch != t.Epoch) {
+		// If the task's exit was reported first, add the attempt's first fault to the reason for its failure.
+		t := hw.tasks[x.Owner.Task]
+		alreadyFailed := t != nil && t.State == work.Failed && t.Epoch == x.Owner.Epoch && t.Exit != nil && !t.Exit.OK()
+		if alreadyFailed && (t.Fault == nil || t.Fault.Epoch != t.Epoch) {
 			if note := faultNote(x.Record(), t.Ended); note != "" {
 				x.Reason = &work.Reason{Code: t.Reason.Code, Msg: t.Reason.Msg + note}
 			}

@@ -23,6 +23,7 @@ const staleUsage = time.Minute
 
 func (ip *idlePolicy) addSamples(samples []UsageSample) {
 	ip.preemptOverruns(samples)
+	// Each run of consecutive samples of one task is handled together.
 	for len(samples) > 0 {
 		n := 1
 		for n < len(samples) && samples[n].Owner.Task == samples[0].Owner.Task {
@@ -46,6 +47,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	if t == nil || !t.canCompute() {
 		return
 	}
+	const unknown = -1 // A negative sample was not measured, which makes the whole sum unknown.
 	n := 0
 	compute := 0.0
 	peakCompute := 0.0
@@ -59,12 +61,12 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		period = max(period, s.Period)
 		peakCompute = max(peakCompute, s.Compute)
 		if s.Compute < 0 || compute < 0 {
-			compute = -1
+			compute = unknown
 		} else {
 			compute += s.Compute
 		}
 		if s.MemMiB < 0 || mem < 0 {
-			mem = -1
+			mem = unknown
 		} else {
 			mem += s.MemMiB
 		}
@@ -84,6 +86,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		t.sampled.GPUMemMiB = max(t.sampled.GPUMemMiB, mem)
 	}
 	ip.reclassify(t, func(m elastic.Thresholds) {
+		// If any slice is busy, lower the idle threshold to the mean, so that this sample counts as busy.
 		if peakCompute >= m.Idle {
 			m.Idle = min(m.Idle, compute)
 		}
@@ -162,14 +165,16 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
+	warned := deadline == t.Warnings.Idle // Warnings.Idle is the last deadline that the task was warned of.
 	switch {
 	case deadline == 0 || t.lease.Closing:
 		return false
-	case deadline != t.Warnings.Idle && ip.now >= deadline.Add(-warningLead(maxIdle)):
+	case !warned && ip.now >= deadline.Add(-warningLead(maxIdle)):
+		// A late warning postpones the deadline, so that the task always gets the full notice.
 		deadline = max(deadline, ip.now.Add(warningLead(maxIdle)))
 		ip.emit(Warned{t.ID, deadline, work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s", work.FormatDuration(maxIdle), t.pool.Name)})
 		return false
-	case deadline != t.Warnings.Idle || ip.now < deadline:
+	case !warned || ip.now < deadline:
 		return false
 	}
 	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s", formatSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
@@ -188,6 +193,7 @@ func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
 	return true
 }
 
+// setAttended records that a user has attached to a task's terminal, or detached from it.
 func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
 	if attached := t.DetachedAt == 0; t.Spec.Terminal != (work.Terminal{}) && attached != ev.On {
 		ip.emit(TerminalAttached(ev))
@@ -232,11 +238,14 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 	return nil
 }
 
+// wakeOnRequest wakes a task that is parked or being parked. A running task that is idle is marked as busy instead.
 func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
+	wakeable := t.hasOpenLease() &&
+		(t.WakeRequested || t.State == work.Parked || t.State == work.StateRunning || t.lease.Parts[0].Phase == PhaseSuspending)
 	switch {
-	case !t.hasOpenLease() || !t.WakeRequested && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
+	case !wakeable:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
-	case t.WakeRequested:
+	case t.WakeRequested: // It is already waking.
 	case t.State == work.Parked || t.lease.Parts[0].Phase == PhaseSuspending:
 		ip.emit(Woken{t.ID, ev.By})
 	case t.Use.Kind == elastic.Idle:

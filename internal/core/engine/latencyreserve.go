@@ -40,14 +40,15 @@ func (en *env) trainingCommitted(t *Task) int {
 	milli := t.pool.trainingMilli
 	for _, r := range t.pool.Reservations {
 		if owner := en.tasks[r.Task]; r.inForce && owner != t && owner.latencyReserve() > 0 {
-			idle := 0
+			// A backfill reservation counts only what is idle on its GPUs. A preemptor's counts its whole request.
+			reserved := 0
 			for _, g := range gpusOf(r.Parts) {
-				idle += 1000 - en.cluster.GPUs[g].Milli
+				reserved += 1000 - en.cluster.GPUs[g].Milli
 			}
 			if r.preempts() {
-				idle = en.minMilli(owner)
+				reserved = en.minMilli(owner)
 			}
-			milli += min(idle, en.minMilli(owner))
+			milli += min(reserved, en.minMilli(owner))
 		}
 	}
 	return milli

@@ -93,10 +93,11 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	l.Since = ls.now
 	l.ResumedFromEpoch = f.ResumedFromEpoch
 	l.task = t
-	if f.ResumedFromEpoch == 0 {
+	freshStart := f.ResumedFromEpoch == 0
+	if freshStart {
 		t.OriginalSlices = nil
 		t.Backfill = f.Backfill
-	} else {
+	} else { // A parked task wakes. OriginalSlices is kept only if it wakes on other GPUs.
 		if t.OriginalSlices == nil { // set already if an earlier wake failed
 			t.OriginalSlices = t.lease.Parts[0].ParkedSlices
 		}
@@ -105,7 +106,8 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		}
 		ls.retireParkedLease(t)
 	}
-	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, func(g int) bool { return len(ls.lendersByGPU[g]) > 0 })
+	lentByParkedTask := func(g int) bool { return len(ls.lendersByGPU[g]) > 0 }
+	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
 	for i, part := range f.Parts {
 		p := l.Parts[i]
 		p.Part = part
@@ -121,13 +123,13 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	t.Epoch = f.Epoch
 	t.SoleGPU = 0
 	if len(l.Parts) == 1 && len(l.Parts[0].Slices) == 1 {
-		t.SoleGPU = 1 + l.Parts[0].Slices[0].GPU
+		t.SoleGPU = 1 + l.Parts[0].Slices[0].GPU // offset by 1, so that 0 means none
 	}
 	l.older = t.newestLease
 	t.newestLease = l
 	ls.pools.withdraw(t)
 	ls.pools.countWaiting(t, -1)
-	if f.ResumedFromEpoch == 0 {
+	if freshStart {
 		ls.pools.countRunning(t, 1)
 	}
 	if t.Queued < ls.now { // only tasks that waited count towards the queue's drain rate
@@ -234,6 +236,7 @@ func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
 	}
 	ls.quota.Charge(l.task.Spec.Tenant, p.Part, sign)
 	if len(p.ParkedSlices) > 0 {
+		// A parked task is charged for its claim on its old GPUs. A slice without a size stands for such a claim.
 		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.originalParts())[0], sign)
 	}
 	ls.pools.charge(l.task, p.Part, sign)

@@ -68,6 +68,7 @@ func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
 	t := ls.tasks[f.Task]
 	t.FailedMoves++
 	t.LastMovedAt = ls.now
+	// A task that failed to resume on other GPUs may from now on wake only on its original ones.
 	t.PinnedToOriginalGPUs = t.PinnedToOriginalGPUs || t.OriginalSlices != nil && t.lease.Parts[0].Phase == PhaseResuming
 	if f.Move == work.MoveResize {
 		ls.undoResize(t)
@@ -85,6 +86,7 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 	p.Slices = nil
 	p.Devices = nil
 	p.Phase = PhaseParked
+	// After a failed wake on other GPUs, the task claims its original GPUs, not those that it has just freed.
 	if t.PinnedToOriginalGPUs && t.OriginalSlices != nil {
 		ls.inventory.MarkDirtyIfOutOfService(p.ParkedSlices)
 		p.ParkedSlices = t.OriginalSlices
@@ -122,6 +124,7 @@ func (ls *leaseStore) removeLender(l *Lease) {
 			delete(ls.lendersByGPU, s.GPU)
 		}
 	}
+	// Remove the claim from the tenant's charge for good: the undo function is discarded.
 	ls.quota.Assume(t.Spec.Tenant, gpusOnly(p.originalParts()), -1)
 	p.ParkedSlices = nil
 	ls.pools.countParked(t, -1)

@@ -126,8 +126,11 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 		return fmt.Errorf("tenant %s now holds %d thousandths, its limit is %g GPUs", tenant.Name, milli, tenant.LimitGPUs)
 	}
 	for _, p := range f.Parts {
-		use.CPUMilli, use.MemMiB = use.CPUMilli+p.CPUMilli, use.MemMiB+p.MemMiB
-		if f.ResumedFromEpoch == 0 && (tenant.LimitCPUMilli > 0 && p.CPUMilli > 0 && use.CPUMilli > tenant.LimitCPUMilli || tenant.LimitMemMiB > 0 && p.MemMiB > 0 && use.MemMiB > tenant.LimitMemMiB) {
+		use.CPUMilli += p.CPUMilli
+		use.MemMiB += p.MemMiB
+		overCPU := tenant.LimitCPUMilli > 0 && p.CPUMilli > 0 && use.CPUMilli > tenant.LimitCPUMilli
+		overMemory := tenant.LimitMemMiB > 0 && p.MemMiB > 0 && use.MemMiB > tenant.LimitMemMiB
+		if f.ResumedFromEpoch == 0 && (overCPU || overMemory) { // A woken task already held its CPU and memory.
 			return fmt.Errorf("tenant %s now holds %d mCPU and %d MiB, more than its limits", tenant.Name, use.CPUMilli, use.MemMiB)
 		}
 	}
@@ -266,11 +269,15 @@ func (l *HistoryChecker) checkStillNeeded(f Fact) error {
 	t := e.tasks[TaskOf(f)]
 	switch f := f.(type) {
 	case Closing:
-		if c := f.Reason.Code; (c == work.Moved || c == work.Resized) && t.Plan != nil && t.Plan.Preemptor != 0 && t.SizedBy == "" && e.pools.preemptorOf(t.ID) == nil {
+		c := f.Reason.Code
+		restartsForPreemptor := (c == work.Moved || c == work.Resized) && t.Plan != nil && t.Plan.Preemptor != 0 && t.SizedBy == ""
+		if restartsForPreemptor && e.pools.preemptorOf(t.ID) == nil {
 			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.Plan.Preemptor)
 		}
 	case Suspended:
-		if x := t.lease; x != nil && x.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && t.pool.queue.Len() == 0 && !e.onDrainingGPU(x) && x.Parts[0].Phase == PhaseSuspending {
+		if x := t.lease; x != nil && x.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && // Its preemptor has gone.
+			t.pool.queue.Len() == 0 && !e.onDrainingGPU(x) && // Nothing else needs it to leave.
+			x.Parts[0].Phase == PhaseSuspending {
 			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, x.Preemptor)
 		}
 	}

@@ -89,6 +89,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	if !l.Closing {
 		l.notice.unsignalledSince = lc.now
 	}
+	// A task that is past Starting may have run. If it is an on-end hook, it must not be requeued.
 	if nextState == work.Queued && t.OnEndOf != 0 && reason.Code == work.HostLost && t.State != work.Starting {
 		nextState, reason = work.Failed, work.Reasonf(reason.Code, "its host went down, and an on-end command runs at most once")
 	}
@@ -97,6 +98,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 		lc.emit(StateChanged{t.ID, work.Yielding, reason})
 	}
 	lc.emit(Closing{l.Task, l.Epoch, nextState, reason, interrupted})
+	// Emitting Closing has updated the phases. Send a command only for the parts whose phase changed.
 	for i, p := range l.Parts {
 		if p.Phase == before[i] {
 			continue
@@ -147,6 +149,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	p := l.Parts[member]
 	h := &lc.cluster.Hosts[p.Host].Info
 	w := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
+	// After a wake, slices belong to the new lease's epoch, while the process is still known by its original one.
 	switch {
 	case action.OfSlices():
 		w.Owner = l.owner(member)
@@ -265,7 +268,7 @@ func (lc *lifecycle) evict(l *Lease, action work.MoveKind, reason work.Reason) {
 func (lc *lifecycle) abandonPreemption(v *Task) {
 	if t := lc.pools.preemptorOf(v.ID); t != nil {
 		t.nextPreemptAt = 0
-		lc.emit(Reserved{Task: t.ID})
+		lc.emit(Reserved{Task: t.ID}) // Without parts, this cancels the reservation.
 	}
 }
 
@@ -370,7 +373,9 @@ func (lc *lifecycle) recallNeeded(l *Lease) bool {
 
 // mustVacate reports whether a GPU of the lease is being drained or is booked by another tenant now.
 func (lc *lifecycle) mustVacate(l *Lease) bool {
-	return lc.onDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool { return lc.now >= b.From && slices.Contains(lc.conflictingLeases(b), l) })
+	return lc.onDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool {
+		return lc.now >= b.From && slices.Contains(lc.conflictingLeases(b), l)
+	})
 }
 
 // conflictingLeases lists the preemptible leases of other tenants on a booking's GPUs.

@@ -39,6 +39,8 @@ func (pl *placer) whyOverLimit(t *Task) work.Reason {
 	return work.Reason{}
 }
 
+// whyOverQuota checks, in order: the tenant's overall limits, the quota kept for its preemptors, its limits by GPU
+// model, the GPUs that it is charged for without holding them, and the GPUs that its CPU and memory would strand.
 func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	need := pl.demandOf(t)
 	if reason := pl.quota.WhyOverLimit(t.Spec.Tenant, need); reason.Code != "" {
@@ -46,11 +48,12 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	}
 	// Quota that pending preemptors need is set aside. Otherwise a victim could restart on the quota that it has just
 	// released.
-	displaced := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].mayPreemptByPriority(t) }
+	preemptorOutranksTask := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].mayPreemptByPriority(t) }
 	if pending := pl.pools.pendingDemand(t); pending != (quota.Usage{}) &&
-		(slices.ContainsFunc(t.pool.Reservations, displaced) || pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") {
+		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") {
 		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others", t.Spec.Tenant)
 	}
+	// One candidate model within its limit is enough.
 	var reason work.Reason
 	for _, m := range pl.cluster.Candidates(t.pool.Name, t.pool.requestOf(t)) {
 		reason = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)

@@ -58,6 +58,7 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 	// a pinned GPU (one that non-preemptible work already holds) takes nothing more from other tenants' guarantees.
 	alreadyPinned := func(g int) bool { return reason.Code == work.WaitGuarantee && pl.guarantees.pins().Pinned(g) }
 	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), alreadyPinned)
+	// Allow the pinned GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
 	for n := range min(len(spread), maxRepacks) {
 		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyPinned(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
@@ -99,7 +100,10 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 			return parts
 		}
 	}
-	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && t.SizedBy == "" && p.queue.Len() <= 1 && len(p.Reservations) == 0 && p.partitions(t.Spec.Tenant) {
+	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
+		t.SizedBy == "" && // No user has pinned its size.
+		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.
+		p.partitions(t.Spec.Tenant) {
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
@@ -144,6 +148,8 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 		}
 	}
 	slices.SortFunc(lent, func(a, b int) int { return cmp.Or(len(pl.leases.lendersByGPU[a])-len(pl.leases.lendersByGPU[b]), a-b) })
+	// Search without the lent GPUs first. Then admit those that at most 1, 2, 4, ... parked tasks claim, until the task
+	// fits or all are admitted.
 	for maxClaims := 0; ; maxClaims = max(1, 2*maxClaims) {
 		eligible := 0
 		for eligible < len(lent) && len(pl.leases.lendersByGPU[lent[eligible]]) <= maxClaims {
@@ -170,8 +176,8 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 			q.Request = lender.requestOf(t)
 			parts := pl.find(t, q)
 			switch n := work.TotalMilli(parts); {
-			case parts == nil, lender.trainingMilli+lender.lentMilli+n > pl.trainingCapacity(lender):
-			case lender.LendGPUs > 0 && lender.lentMilli+n > int(lender.LendGPUs*1000):
+			case parts == nil, lender.trainingMilli+lender.lentMilli+n > pl.trainingCapacity(lender): // It does not fit, or only in the GPUs kept for inference.
+			case lender.LendGPUs > 0 && lender.lentMilli+n > int(lender.LendGPUs*1000): // This would exceed its lending limit.
 			default:
 				return parts
 			}
@@ -189,7 +195,9 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 	}
 	keepsClaim := func(lender *Task) bool {
 		name := lender.Spec.Tenant
-		return lender.nonPreemptible() || pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || !pl.pools.withinGuarantee(t)
+		return lender.nonPreemptible() ||
+			pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || // The lender's tenant is within its guarantee.
+			!pl.pools.withinGuarantee(t)
 	}
 	for g, lenders := range pl.leases.lendersByGPU { // map order is irrelevant: a set
 		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keepsClaim) {
@@ -242,7 +250,8 @@ func (pl *placer) bookedGPUs(t *Task) (booked []int) {
 
 // mayUseBooked reports whether a queued task may start on a booking's GPUs now.
 func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
-	return t.Spec.Tenant == b.Tenant || pl.now >= b.To || pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.mayStartLate(t, b))
+	return t.Spec.Tenant == b.Tenant || pl.now >= b.To ||
+		pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.mayStartLate(t, b))
 }
 
 // mayStartLate reports whether t may start on a booking's GPUs after latestStart. It may if it was parked on those
@@ -263,6 +272,7 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	switch {
 	case t.nonPreemptible():
 		if end := pl.limitEnd(t); end < never {
+			// end - now is what is left of its time limit, plus its grace period.
 			return b.From - (end - pl.now)
 		}
 		return 0
@@ -302,7 +312,8 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			var free []work.Slice
 			for _, n := range h.GPUs {
 				g, m := pl.cluster.GPUs[n], pl.cluster.Geometry(n).Model
-				if slices.Contains(b.GPUs, n) && !q.Blocked[pl.cluster.ModelOf(n)] && len(g.Held) == 0 && pl.cluster.Usable(n) && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
+				available := slices.Contains(b.GPUs, n) && !q.Blocked[pl.cluster.ModelOf(n)] && len(g.Held) == 0 && pl.cluster.Usable(n)
+				if available && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}
 			}

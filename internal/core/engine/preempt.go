@@ -40,6 +40,8 @@ func (pe *preemption) preemptFor(t *Task) bool {
 	if x.searchWouldFail() {
 		return x.scheduleRetry(t.failedSearch.freeing)
 	}
+	// There are up to four searches: the usual one, one without resizing if that failed or its restarts cost too much,
+	// one that adds the tenant's own lower priorities, and one with relaxed rules for a guaranteed quota.
 	plan, ok := x.chooseVictims()
 	if x.mayResize && (!ok || !pe.worthRestarts(t, plan)) {
 		x.mayResize = false
@@ -60,30 +62,32 @@ func (pe *preemption) preemptFor(t *Task) bool {
 // guaranteed quota; other tasks get such capacity in queue order.
 func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	pe, t := x.pe, x.task
-	freeing := allLeaving(plan)
-	if claimsQuota := x.underQuota && len(plan.Victims) > 0; !found || freeing && !claimsQuota {
+	allAlreadyLeaving := allLeaving(plan)
+	claimsQuota := x.underQuota && len(plan.Victims) > 0
+	if !found || (allAlreadyLeaving && !claimsQuota) {
 		if generation, known := x.generation(); known {
+			// Here, found implies that the plan needs only capacity that is already being released.
 			t.failedSearch = failedSearch{generation, x.retryAt, found}
 		}
 		return x.scheduleRetry(found)
 	}
-	f := Reserved{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
+	reserved := Reserved{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
 	reasons := make([]work.Reason, len(plan.Victims))
-	for i, r := range plan.Victims {
-		v := pe.tasks[r.Task]
+	for i, victim := range plan.Victims {
+		v := pe.tasks[victim.Task]
 		switch {
-		case r.Action == alreadyLeaving && !freeing && !x.byPriority:
-		case x.reclaims(r):
-			f.Victims = append(f.Victims, v.ID)
+		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.byPriority: // It is not recorded as a victim.
+		case x.reclaims(victim):
+			reserved.Victims = append(reserved.Victims, v.ID)
 		default:
-			f.OtherVictims = append(f.OtherVictims, v.ID)
+			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
 		}
-		f.At = max(f.At, pe.now.Add(pe.timeToVacate(v, r.Action)))
-		reasons[i] = x.reasonFor(r)
+		reserved.At = max(reserved.At, pe.now.Add(pe.timeToVacate(v, victim.Action)))
+		reasons[i] = x.reasonFor(victim)
 	}
-	pe.emit(f)
-	for i, r := range plan.Victims {
-		pe.lifecycle.preempt(r, reasons[i], t.ID)
+	pe.emit(reserved)
+	for i, victim := range plan.Victims {
+		pe.lifecycle.preempt(victim, reasons[i], t.ID)
 	}
 	return true
 }
@@ -212,7 +216,8 @@ func (x *preemptor) generation() (n uint64, known bool) {
 			}
 		}
 	}
-	return n, !x.underQuota && !x.reclaimsLoan && !x.mayResize && !x.hasLowerPriority && !x.backfilled
+	dependsOnOtherState := x.underQuota || x.reclaimsLoan || x.mayResize || x.hasLowerPriority || x.backfilled
+	return n, !dependsOnOtherState
 }
 
 func (x *preemptor) searchWouldFail() bool {

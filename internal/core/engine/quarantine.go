@@ -13,6 +13,10 @@ import (
 // quarantine takes GPUs out of service that misbehave although their driver reports no fault. Such a
 // GPU is always free, so it would attract one task after another. After a pause that grows with each
 // failure, one task at a time tries it again (docs/nvidia.md).
+//
+// There are two causes: a failed allocation (quarantinePart), and tasks that crash on one GPU but run on others
+// (blameGPU). Only tasks with a single GPU are evidence of the second. Task.SoleGPU is that GPU's number plus 1, or 0
+// for any other task. Throughout this file, n is a GPU number.
 type quarantine struct {
 	*step
 	inventory *inventory.Inventory
@@ -67,6 +71,7 @@ func (qu *quarantine) blameGPU(l *Lease, exit *work.Exit) bool {
 	}
 	qu.updateHealth(n, func(x *GPUChanged) {
 		x.Crashes++
+		// The pause starts at a minute and doubles each time, up to an hour.
 		x.QuarantinedUntil = qu.now.Add(min(time.Minute<<min(x.Crashes-1, 10), time.Hour))
 		x.QuarantineReason = "tasks fail within seconds on this GPU but not on others; quarantined until " + x.QuarantinedUntil.Text()
 	})
@@ -102,6 +107,7 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	if 2*healthyElsewhere > len(failedHere) {
 		return true
 	}
+	// Otherwise, require a failure from a second tenant, and another usable GPU of the same model.
 	return slices.ContainsFunc(failedHere, func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }) &&
 		slices.ContainsFunc(qu.cluster.GPUs, func(g *placement.GPU) bool {
 			return g.Number != n && g.Model == qu.cluster.GPUs[n].Model && qu.cluster.Usable(g.Number)
@@ -126,6 +132,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 			recordOutcome(o, !early)
 		}
 	}
+	// A running task counts as healthy once it has lasted twice as long as the slowest of the failures.
 	for _, g := range qu.cluster.GPUs {
 		for _, h := range g.Held {
 			if o := qu.tasks[h.Owner.Task]; o.State == work.StateRunning && o.lastRunTime(qu.now) >= 2*longest {
@@ -164,7 +171,8 @@ func (t *Task) lastRunTime(now work.Time) time.Duration {
 
 // similarTo reports whether two tasks of one tenant share an array or a command.
 func (t *Task) similarTo(o *Task) bool {
-	return t.Spec.Tenant == o.Spec.Tenant && (t.Array != 0 && t.Array == o.Array || slices.Equal(t.Spec.Command, o.Spec.Command) && t.Spec.Image == o.Spec.Image)
+	sameArray := t.Array != 0 && t.Array == o.Array
+	return t.Spec.Tenant == o.Spec.Tenant && (sameArray || slices.Equal(t.Spec.Command, o.Spec.Command) && t.Spec.Image == o.Spec.Image)
 }
 
 // startProbation keeps other tasks off a GPU with recent crashes while the newly placed lease tests it.

@@ -145,7 +145,7 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 		used, entitled, effective := p.shares.FairShare(ps.now, l.Tenant)
 		r := queue.Rank{SortKey: x.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
 		switch {
-		case l.Host < 0:
+		case l.Host < 0: // the line of a woken task; see insert
 			r.Class = queue.Woken
 		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
 			r.Class = queue.Guaranteed
@@ -178,7 +178,10 @@ func (ps *poolStore) overrides(t, owner *Task) bool {
 		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
 		return lentReservedGPUs || ps.withinGuarantee(t)
 	case t.Spec.Tenant == owner.Spec.Tenant:
+		// Within a tenant, t must be more urgent, or the guaranteed quota must cover both tasks.
 		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Spec.Tenant)
 	}
-	return ps.withinGuarantee(t) || t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High && !ps.withinGuarantee(owner)
+	// Between tenants, high priority counts only if the pool restricts who may use it.
+	outranks := t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High
+	return ps.withinGuarantee(t) || (outranks && !ps.withinGuarantee(owner))
 }

@@ -38,9 +38,10 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	x.retryNoLaterThan(t.Queued.Add(t.pool.MinRuntime))
-	if x.sawProtected {
+	if x.sawProtected { // Waiting may help: a victim was spared only for its minimum run time.
 		return recall.Plan{}, false
 	}
+	// Lift the reservations of other tenants' preemptors that are outside their guaranteed quotas.
 	overridable := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
@@ -51,7 +52,7 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe.reinstate(t.pool, overridable)
 	for _, r := range overridable {
 		if ok && r.conflictsWith(plan.Parts) {
-			pe.emit(Reserved{Task: r.Task})
+			pe.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 	}
 	return plan, ok
@@ -76,6 +77,10 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 // blockingUsage is how much capacity a tenant with this charge makes unavailable to the preemptor, in thousandths of a
 // GPU. slack rounds the tenant's guarantee up to whole GPUs, so that two tenants that are guaranteed half a GPU each do
 // not preempt each other in a loop.
+//
+// Normally only the capacity that no other request can use counts (Charge.Closed). As a last resort, every GPU of which
+// the tenant has any part (Charge.Touched) may count, and so do its CPU and memory if the preemptor needs those. For
+// example, two half-GPU MIG instances on two GPUs close about 1000, but block 2000 for a task that needs whole GPUs.
 func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 	usage, t := charge.Closed-slack, x.task
 	if !x.lastResort {
@@ -119,6 +124,8 @@ func (x *preemptor) preemptsUnconditionally(v *Task) bool {
 	return x.overstays(v) || x.byPriority && x.task.mayPreemptByPriority(v)
 }
 
+// overstays reports whether v backfilled the preemptor's reservation and has run past its start. If that start is still
+// ahead, it also brings the next search forward to it.
 func (x *preemptor) overstays(v *Task) bool {
 	if !x.backfilled || !v.lease.backfills(x.task) {
 		return false

@@ -80,7 +80,8 @@ func (sc *scheduler) mayLendNow(name string) bool {
 // tryArrivals is the fast path when only a new task arrived: the tasks before it still do not fit. It reports whether a
 // full pass is needed after all, to order several arrivals, to borrow, to preempt by quota, or to change a reservation.
 func (sc *scheduler) tryArrivals(p *pool) bool {
-	if len(p.arrivals) > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.BacklogThreshold+1 {
+	mayStartBorrowing := len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.BacklogThreshold+1
+	if len(p.arrivals) > 1 || mayStartBorrowing {
 		return true
 	}
 	t := sc.tasks[p.arrivals[0]]
@@ -98,7 +99,10 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 // done here instead.
 func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
-	if r != nil && sc.pools.overrides(t, sc.tasks[r.Task]) || t.State == work.Parked && len(p.Reservations) > 0 || sc.preemption.mayClaimQuota(t) || p.borrowers > 0 {
+	if r != nil && sc.pools.overrides(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
+		t.State == work.Parked && len(p.Reservations) > 0 || // It was woken, and its GPUs may be reserved.
+		sc.preemption.mayClaimQuota(t) || // It may preempt by quota.
+		p.borrowers > 0 { // It may reclaim GPUs that the pool has lent.
 		return true
 	}
 	switch {
@@ -124,7 +128,7 @@ func (sc *scheduler) pass(p *pool) {
 // walk attempts to start the first task of each line. It reports false as soon as the backfill reservation has changed.
 func (sc *scheduler) walk(p *pool) (done bool) {
 	p.backfillLines = p.backfillLines[:0]
-	unvisited := p.backfillReservation()
+	unvisited := p.backfillReservation() // set to nil once the walk reaches its task
 	for w := p.queue.Walk(sc.pools.rank(p)); ; {
 		line, item, ok := w.Next()
 		if !ok {
@@ -138,6 +142,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		if before != nil && p.backfillReservation() != before {
 			return false
 		}
+		// Note each line that does not fit, once, for backfillShortTasks.
 		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillLines, line)) {
 			p.backfillLines = append(p.backfillLines, line)
 		}
@@ -167,7 +172,8 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	}
 	result, suspended := sc.tryPlaceOverriding(p, t)
 	switch {
-	case result == noCapacity && sc.preemption.preemptFor(t), result == overQuota && sc.preemption.preemptAtLimit(t):
+	case result == noCapacity && sc.preemption.preemptFor(t),
+		result == overQuota && sc.preemption.preemptAtLimit(t):
 		result = preempting
 	case result == noCapacity && t.State != work.Parked:
 		sc.backfill.reserve(p, t)
@@ -190,7 +196,9 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 	result := sc.tryWake(t)
 	for _, r := range slices.Clone(t.pool.Reservations) {
 		owner := sc.tasks[r.Task]
-		if result == noCapacity && r.preempts() && owner.State == work.Queued && (sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && r.conflictsWith(t.lease.Parts[0].originalParts()) {
+		if result == noCapacity && r.preempts() && owner.State == work.Queued &&
+			(sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && // t's quota claim is no weaker.
+			r.conflictsWith(t.lease.Parts[0].originalParts()) {
 			sc.emit(Reserved{Task: r.Task})
 		}
 	}
@@ -203,8 +211,10 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation) {
 	r := p.backfillReservation()
 	if r == nil || r.Task != t.ID {
-		if v := sc.tryPlace(p, t, nil); r == nil || v != noCapacity || !sc.pools.overrides(t, sc.tasks[r.Task]) {
-			return v, nil
+		result := sc.tryPlace(p, t, nil)
+		retryOnReserved := r != nil && result == noCapacity && sc.pools.overrides(t, sc.tasks[r.Task])
+		if !retryOnReserved {
+			return result, nil
 		}
 	}
 	sc.suspendReservation(r)
@@ -223,12 +233,13 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 		switch {
 		case result == placed:
 		case (result == noCapacity || result == overQuota && sc.preemption.awaitsOwnQuota(r)) && sc.backfill.stillValid(r):
+			// The victims have not yet released their GPUs or their quota, so keep waiting.
 			sc.enforceReservation(r)
 			if suspended != nil {
 				sc.enforceReservation(suspended)
 			}
 		default:
-			sc.emit(Reserved{Task: r.Task})
+			sc.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 		sc.backfill.restoreOrCancel(suspended, t, result == placed)
 	}
@@ -244,6 +255,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	sc.suspendReservation(r)
 	var buf [maxTries]queue.Item
 	for _, line := range p.backfillLines {
+		// Iterate over a copy, because placing a task removes it from the line.
 		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
 			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
 				break
@@ -276,7 +288,8 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		sc.lifecycle.place(t, parts, b)
 		return placed
 	}
-	if !sc.cluster.Feasible(p.Name, q.Request, true) || t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
+	if !sc.cluster.Feasible(p.Name, q.Request, true) || // It would not fit even if the usable hosts were empty.
+		t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
 		return unschedulable
 	}
 	return noCapacity
@@ -297,7 +310,8 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 		return noCapacity
 	}
 	original := t.lease.Parts[0].ParkedSlices
-	if !slices.ContainsFunc(original, func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }) {
+	unavailable := func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }
+	if !slices.ContainsFunc(original, unavailable) {
 		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest
 	}
 	parts[0].CPUMilli, parts[0].MemMiB = t.Spec.Request.CPUMilli, t.Spec.Request.MemMiB
@@ -324,7 +338,8 @@ func (sc *scheduler) migrateQueue(removed *pool) {
 
 // requestScaleOut triggers a backlogged pool's scale-out hook, at most once for each cooldown.
 func (sc *scheduler) requestScaleOut(p *pool) {
-	if p.ScaleOutEvery == 0 || !p.backlogged() || p.ScaleOutAt != 0 && sc.now < p.ScaleOutAt.Add(p.ScaleOutEvery) {
+	coolingDown := p.ScaleOutAt != 0 && sc.now < p.ScaleOutAt.Add(p.ScaleOutEvery)
+	if p.ScaleOutEvery == 0 || !p.backlogged() || coolingDown {
 		return
 	}
 	n, milli := 0, 0

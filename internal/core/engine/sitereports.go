@@ -139,7 +139,7 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	ev.Exit.Unsignalled = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
-		if !unsignalled {
+		if !unsignalled { // It may have got the stop signal, so exit code 0 no longer proves that its work is done.
 			l.notice.unsignalledSince = 0
 		}
 		sr.lifecycle.finishClose(l)
@@ -156,6 +156,7 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	if !l.allIn(PhaseEnded) {
 		return
 	}
+	// All members exited with 0, but a task that was told to stop has not necessarily finished.
 	if l.notice.toldByRenewal && !l.task.Finished {
 		sr.requeueAfterStopNotice(l.task)
 		return
@@ -317,6 +318,8 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 		return
 	}
 	noLongerNeeded := l.Preemptor != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
+	// Undo the suspension if nobody needs the GPUs any more, or if the task was woken meanwhile, unless a drain or a
+	// booking requires it to leave.
 	if (noLongerNeeded || l.task.WakeRequested && !sr.claimedByWoken(l)) && !sr.lifecycle.mustVacate(l) {
 		sr.lifecycle.resumeInPlace(l)
 		return

@@ -92,6 +92,8 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	}
 	if ev.MaxRuntime != nil {
 		f.MaxRuntime = *ev.MaxRuntime
+		// A user keeps an exemption from the pool's limit only by not raising the task's limit. An operator grants one
+		// by exceeding the pool's limit.
 		f.RuntimeLimitExempt = f.RuntimeLimitExempt && !longerLimit(f.MaxRuntime, original.MaxRuntime)
 		if ev.Operator {
 			f.RuntimeLimitExempt = longerLimit(f.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
@@ -153,7 +155,9 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	for _, p := range tc.pools.all {
 		for _, r := range p.Reservations {
 			x := tc.tasks[r.Task].Spec
-			if (x.Tenant == t.Spec.Tenant || !anyGPU(r.Parts, holds)) && t.Backfill.For != r.Task || ends <= r.At {
+			reservedByOtherTenant := x.Tenant != t.Spec.Tenant && anyGPU(r.Parts, holds)
+			wouldDelay := (reservedByOtherTenant || t.Backfill.For == r.Task) && ends > r.At
+			if !wouldDelay {
 				continue
 			}
 			when := ""
@@ -164,7 +168,9 @@ func (tc *taskControl) checkExtension(t *Task) error {
 		}
 	}
 	for _, b := range tc.bookings.All() {
-		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && tc.placer.latestStart(t, b) < t.Started && slices.ContainsFunc(b.GPUs, holds) {
+		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
+			tc.placer.latestStart(t, b) < t.Started && // With this limit it could not have started there.
+			slices.ContainsFunc(b.GPUs, holds) {
 			return work.Errorf(work.CodeConflict, "%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator", b.Tenant, t.ID, b.From.Text())
 		}
 	}

@@ -16,6 +16,9 @@ import (
 // A line (queue.Line) is a sub-queue of tasks with the same tenant and request. They are blocked together, so each line
 // has one stopwatch, and each task records the reading at which it joined. Only expiries are journaled, not
 // stopwatches: after a restart or a failover every TTL starts again.
+//
+// For example, a task with a TTL of 10 minutes that joins when the stopwatch reads 3 minutes expires when it reads 13.
+// Its timer is set as if the stopwatch never stopped, and checkTTL looks at the actual reading when the timer fires.
 type ttlPolicy struct {
 	*step
 	bookings   *booking.Calendar
@@ -74,7 +77,7 @@ func (t *Task) mayExpire() bool {
 // ttlUsed is how long a task has waited for other tenants since it was last queued.
 func (t *Task) ttlUsed(now work.Time) time.Duration {
 	switch {
-	case t.ttl.queued != t.Queued:
+	case t.ttl.queued != t.Queued: // The record is of an earlier wait.
 		return 0
 	case t.ttl.watch == nil:
 		return t.ttl.offset
@@ -168,7 +171,7 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	line := first.pool.queue.Line(first.kind)
 	detached := func(t *Task) bool { return t.ttl.watch != w || !t.mayExpire() }
 	if !blocked {
-		if len(w.dormant) > 2*line.Len() {
+		if len(w.dormant) > 2*line.Len() { // Most entries are stale, so compact the list.
 			w.dormant = slices.DeleteFunc(w.dormant, detached)
 		}
 		return
@@ -179,6 +182,7 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 		}
 	}
 	w.dormant = nil
+	// In a throttled array, the TTL counts only for the tasks that the array's limit would let start.
 	if a := tt.arrays[first.kind.Array]; a != nil {
 		for _, x := range line.Items()[:min(line.Len(), a.slots())] {
 			tt.attach(w, tt.tasks[x.ID])
@@ -272,7 +276,8 @@ func (tt *ttlPolicy) contends(t *Task) bool {
 // othersUse reports whether any other tenant holds, has reserved or has booked something in a pool.
 func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
 	_, holding := p.shares.Others(tenant)
-	return holding > 0 || p.parked > 0 || slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
+	return holding > 0 || p.parked > 0 ||
+		slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
 		slices.ContainsFunc(tt.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
 }
 
@@ -316,7 +321,10 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 func (tt *ttlPolicy) fits(t *Task) bool {
 	defer tt.hide(tt.placer.bookedGPUs(t))()
 	ofOtherTenant := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
-	defer tt.hide(slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool { return !slices.ContainsFunc(tt.leases.lendersByGPU[g], ofOtherTenant) }))()
+	lentByOthers := slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool {
+		return !slices.ContainsFunc(tt.leases.lendersByGPU[g], ofOtherTenant)
+	})
+	defer tt.hide(lentByOthers)()
 	return tt.cluster.Find(tt.placer.query(t)) != nil
 }
 

@@ -134,23 +134,24 @@ func (x *preemptor) reclaims(r recall.Victim) bool {
 func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	defer pe.placer.hideForbidden(t)()
-	n := recall.SearchParams{Query: q, Hosts: x.hosts, MaxVictimPriority: work.High, CandidateFor: x.candidate} // any priority
+	params := recall.SearchParams{Query: q, Hosts: x.hosts, MaxVictimPriority: work.High, CandidateFor: x.candidate} // any priority
 	if x.woken {
-		n.Query = pe.placer.wakeQuery(t)
+		params.Query = pe.placer.wakeQuery(t)
 	}
 	if x.underQuota {
 		defer pe.assumePendingChanges()()
-		n.Allows = x.quotasAllow
+		params.Allows = x.quotasAllow
 	}
 	if x.lastResort {
-		n.LeasesOnHost = func(host int) (all []work.Owner) {
+		params.LeasesOnHost = func(host int) (all []work.Owner) {
 			for _, l := range pe.leases.onHost[host] {
 				all = append(all, l.owner(0))
 			}
 			return all
 		}
 	}
-	plan, ok := recall.Find(pe.cluster, n)
+	plan, ok := recall.Find(pe.cluster, params)
+	// The task fits, but training would cut into the GPUs kept for inference, so more training tasks may have to go.
 	if ok && !x.woken && pe.blockedByLatencyReserve(t) {
 		others := slices.DeleteFunc(pe.leases.sorted(), func(l *Lease) bool { return !pe.trainsIn(t.pool, l) })
 		slices.Reverse(others) // The newest tasks lose the least work.
@@ -173,6 +174,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 		if suspended {
 			excludeHostResources(c.Parts)
 		}
+		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
 		return c, suspended || x.woken || x.underQuota || x.reclaimsLoan || x.backfilled || x.byPriority
 	case x.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
 		eligible := x.ifEntitled(l.task, &c)
@@ -186,10 +188,12 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 		}
 		return c, false
 	}
+	// Each rule fills in its own copy of the candidate, and the cheapest that applies wins.
 	base, eligible := c, false
 	for _, rule := range []func(*Task, *recall.Candidate) bool{x.ifIdle, x.ifShrinkable, x.ifRestartable, x.ifEntitled} {
-		if a := base; rule(l.task, &a) && (!eligible || a.Cost < c.Cost) {
-			c, eligible = a, true
+		option := base
+		if rule(l.task, &option) && (!eligible || option.Cost < c.Cost) {
+			c, eligible = option, true
 		}
 	}
 	c.Cost += x.crowdingCost(l)
@@ -209,6 +213,7 @@ func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMi
 // been idle, the lower its cost as a victim.
 func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
 	pe, idleFor := x.pe, x.pe.now.Sub(v.Use.Since)
+	// Note the times at which a rejection below could turn into an acceptance.
 	x.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
 	x.retryNoLaterThan(v.Use.Since.Add(minIdleForWake))
 	x.retryNoLaterThan(pe.recoveryGraceEnd)
@@ -338,6 +343,7 @@ func (x *preemptor) candidateHosts(out []int) []int {
 	return out
 }
 
+// retryNoLaterThan notes a time at which a rejected candidate may become eligible. Times that have passed are ignored.
 func (x *preemptor) retryNoLaterThan(at work.Time) {
 	if at > x.pe.now {
 		x.retryAt = min(x.retryAt, at)

@@ -19,15 +19,23 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Candidate) bool {
 	pe, r := x.pe, x.task.pool.requestOf(x.task)
 	s, ok := v.onlySlice()
 	light := v.Use.Kind == elastic.Light || v.Use.Kind == elastic.Idle
-	if !x.mayResize || !ok || !light || v.Plan != nil || v.Use.MemMiB <= 0 || v.Spec.Tenant != x.task.Spec.Tenant || v.Spec.NoShare || !r.IsFractional() || !pe.movable(v) ||
-		!slices.ContainsFunc(r.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Profile < 0 }) { // the preemptor must accept a share without MIG
+	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
+	eligible := x.mayResize && ok && light &&
+		v.Plan == nil && // No restart is announced for it.
+		v.Use.MemMiB > 0 && // Its memory use has been measured.
+		v.Spec.Tenant == x.task.Spec.Tenant && !v.Spec.NoShare && r.IsFractional() && // The two may share a GPU.
+		pe.movable(v) &&
+		slices.ContainsFunc(r.FractionalFits(pe.cluster.Geometry(s.GPU).Model), withoutMIG)
+	if !eligible {
 		return false
 	}
 	minSize := cmp.Or(v.Spec.MinMilli, 1000/max(pe.cfg.MaxSharers, 1))
 	mem := min(v.Use.MemMiB*5/4, pe.cluster.Geometry(s.GPU).Model.MemoryMiB) // 25 % headroom
 	switch sharesWhenIdle := v.onIdle() == work.IdleShare; {
 	case s.Mode == gpu.ModeShared:
-		if !sharesWhenIdle && v.Spec.MinMilli == 0 || mem > s.Share.MemMiB { // Shrink memory only if the task opted in: a CUDA allocation fails rather than waits.
+		// Shrink memory only if the task opted in: a CUDA allocation fails rather than waits.
+		optedIn := sharesWhenIdle || v.Spec.MinMilli != 0
+		if !optedIn || mem > s.Share.MemMiB {
 			mem = s.Share.MemMiB
 		}
 	case s.Mode == gpu.ModeWhole && sharesWhenIdle:
@@ -35,7 +43,7 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Candidate) bool {
 	default:
 		return false
 	}
-	size := min(max(pe.neededMilli(v, s), minSize), 999)
+	size := min(max(pe.neededMilli(v, s), minSize), 999) // in thousandths; a share is less than a whole GPU
 	if size >= s.Milli {
 		return false
 	}
@@ -80,7 +88,7 @@ func (pe *preemption) smallerRequest(v *Task, r work.Request) *work.Request {
 		return nil
 	}
 	policy := v.pool.Elastic
-	needed := max(pe.neededMilli(v, s), v.Spec.MinMilli, cmp.Or(policy.MinSliceMilli, 142))
+	needed := max(pe.neededMilli(v, s), v.Spec.MinMilli, cmp.Or(policy.MinSliceMilli, 142)) // 142 thousandths is 1/7.
 	smaller = work.Request{Milli: needed, GPUMemMiB: v.Use.MemMiB * 5 / 4, Models: smaller.Models, CPUMilli: smaller.CPUMilli, MemMiB: smaller.MemMiB}
 	if needed > cmp.Or(policy.MaxSliceMilli, 500) ||
 		!slices.ContainsFunc(smaller.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Milli < s.Milli }) {

@@ -144,7 +144,8 @@ func (f *Forecaster) Remaining(j Job, ran time.Duration) Forecast {
 	x.P50 = max(x.P50-ran, 0)
 	x.P90 = max(x.P90-ran, 0)
 	x.Typical = x.P50
-	if left, typical := max(j.Max-ran, 0), x.P50; j.Max > 0 {
+	if j.Max > 0 {
+		left, typical := max(j.Max-ran, 0), x.P50
 		x = x.cappedAt(left)
 		x.Typical = min(typical, left) // Keep this formula stable: journal replay recomputes queue positions from it.
 	}
@@ -186,7 +187,7 @@ func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
 	}
 	last := key{}
 	for i := range levels {
-		if kindKey := k.keyAt(i); kindKey != last {
+		if kindKey := k.keyAt(i); kindKey != last { // Adjacent levels can have the same key.
 			f.store.touch(kindKey).addSample(p, f.config.Memory)
 			last = kindKey
 		}
@@ -218,7 +219,7 @@ func (f *Forecaster) calibrate(predicted Forecast, ran time.Duration) {
 		f.covered++
 		f.margin = max(f.margin-marginStep, minMargin)
 	} else {
-		f.margin = min(f.margin+9*marginStep, maxMargin)
+		f.margin = min(f.margin+9*marginStep, maxMargin) // One miss cancels nine hits, so the margin settles at 90 %.
 	}
 }
 

@@ -9,13 +9,16 @@ import (
 // Histogram buckets are linear up to about two seconds, and then there are eight for each doubling. Only integer
 // arithmetic is used, so that all machines compute the same forecasts.
 const (
-	firstBucketWidth = 1 << 27                // in nanoseconds, about an eighth of a second
-	octaveBits       = 3                      // log2 of the number of buckets for each doubling
-	fractionBits     = 16                     // bits of a logTime that give the position within its bucket
-	maxRunTime       = time.Duration(1) << 53 // 104 days; longer run times are capped
+	firstBucketBits = 27
+	maxRunTimeBits  = 53
+
+	firstBucketWidth = 1 << firstBucketBits               // in nanoseconds, about an eighth of a second
+	octaveBits       = 3                                  // log2 of the number of buckets for each doubling
+	fractionBits     = 16                                 // bits of a logTime that give the position within its bucket
+	maxRunTime       = time.Duration(1) << maxRunTimeBits // 104 days; longer run times are capped
 	maxLogTime       = logTimeLimit - 1
 
-	logTimeLimit logTime = (53 - 27 - octaveBits + 1) << (fractionBits + octaveBits)
+	logTimeLimit logTime = (maxRunTimeBits - firstBucketBits - octaveBits + 1) << (fractionBits + octaveBits)
 
 	// unitWeight is the weight of the first sample. A bucket is dropped when it decays below minWeight.
 	unitWeight = 1 << 10
@@ -26,19 +29,24 @@ const (
 
 // logTime is a run time on the histogram's scale, a piecewise-linear approximation of its logarithm. The mean of
 // such values is close to the geometric mean.
+//
+// It is laid out like a floating-point number: an exponent, then octaveBits that select a bucket within that doubling,
+// then fractionBits of position within the bucket. So p >> fractionBits is the bucket's index. For example, 2^30 ns
+// (about a second) is the start of bucket 8, 2^31 ns of bucket 16, and 2^32 ns of bucket 24.
 type logTime int64
 
 func toLogTime(d time.Duration) logTime {
 	d = min(max(d, 0), maxRunTime-1)
+	// The bucket of d is firstBucketWidth << shift wide.
 	shift := max(bits.Len64(uint64(d)/firstBucketWidth)-octaveBits-1, 0)
-	return logTime(shift)<<(fractionBits+octaveBits) + logTime(d)>>(27-fractionBits+shift)
+	return logTime(shift)<<(fractionBits+octaveBits) + logTime(d)>>(firstBucketBits-fractionBits+shift)
 }
 
 // duration is the inverse of toLogTime.
 func (p logTime) duration() time.Duration {
 	p = min(max(p, 0), maxLogTime)
 	shift := max(p>>(fractionBits+octaveBits)-1, 0)
-	return time.Duration((p - shift<<(fractionBits+octaveBits)) << (27 - fractionBits + shift))
+	return time.Duration((p - shift<<(fractionBits+octaveBits)) << (firstBucketBits - fractionBits + shift))
 }
 
 type bucket struct {
@@ -90,6 +98,7 @@ func (h *histogram) weightBelow(p logTime) uint32 {
 		if b.index < index {
 			sum += b.weight
 		} else if b.index == index {
+			// Count p's own bucket in proportion to p's position within it.
 			sum += uint32(uint64(b.weight) * uint64(p&(1<<fractionBits-1)) >> fractionBits)
 		}
 	}

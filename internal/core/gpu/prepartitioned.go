@@ -76,12 +76,13 @@ func (m Model) Arrange(instances []Profile) []int {
 	starts := slices.Repeat([]int{-1}, len(instances))
 	for _, i := range order {
 		if before := b.mask; b.add(m, instances[i]) {
-			starts[i] = bits.TrailingZeros16(uint16(b.mask &^ before))
+			starts[i] = bits.TrailingZeros16(uint16(b.mask &^ before)) // the first memory unit that add took
 		}
 	}
 	return starts
 }
 
+// largerFirst orders profiles by descending memory units, and then by descending compute slices.
 func largerFirst(a, b Profile) int { return b.Units*100 + b.Compute - a.Units*100 - a.Compute }
 
 // layoutBuilder collects the MIG instances of one GPU.

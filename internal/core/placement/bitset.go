@@ -4,6 +4,9 @@ import "math/bits"
 
 // bitset is an ordered set of small integers. Summary levels above the bitmap let next find a member
 // in a few word reads at any size. The zero value is empty.
+//
+// levels[0] is the bitmap: member i is bit i&63 of word i>>6. In each level above, bit w is set if word w of the level
+// below is not zero. For example, member 130 sets bit 2 of levels[0][2], and bit 2 of levels[1][0].
 type bitset struct {
 	levels [][]uint64
 	n      int
@@ -83,6 +86,7 @@ func (s *bitset) remove(i int) {
 
 // next returns the smallest member that is at least i, or -1.
 func (s *bitset) next(i int) int {
+	// Climb until a word has a bit at or after i. Then descend from that bit, following the lowest bit of each word.
 	for l := 0; l < len(s.levels); l++ {
 		if i>>6 >= len(s.levels[l]) {
 			return -1

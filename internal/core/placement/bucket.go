@@ -20,6 +20,7 @@ func cpuLevelOf(milli int64) int {
 		return 0
 	}
 	n := bits.Len64(uint64(milli)) // at least 9
+	// The highest bit selects the doubling and the next bit its half: 256 to 383 is bin 1, 384 to 511 is bin 2.
 	return min(2*(n-9)+1+int(milli>>(n-2)&1), cpuLevels-1)
 }
 

@@ -9,6 +9,8 @@ import "math/bits"
 // Bounds are maintained lazily. They start at the hosts' totals, and a search that fails on a whole
 // word lowers that word's bound to what is really free. It marks those hosts, which raise the bound
 // again when they get resources back. While nothing is short, allocations do not touch the bounds.
+//
+// Member i is in word i>>6 and block i>>12. A bound of {-1, -1} is the initial value, before any host has raised it.
 type cpuBin struct {
 	bitset
 	ofGPUs     bool // the members are GPU numbers, not host numbers
@@ -52,9 +54,9 @@ func (c *Cluster) nextFit(bin *cpuBin, i int, need resources) int {
 		w := i >> 6
 		switch {
 		case !bin.blockBound[w>>6].covers(need):
-			i = (w>>6 + 1) << 12
+			i = (w>>6 + 1) << 12 // Skip to the next block.
 		case !bin.wordBound[w].covers(need):
-			i = (w + 1) << 6
+			i = (w + 1) << 6 // Skip to the next word.
 		default:
 			if n := c.searchWord(bin, i, need); n >= 0 {
 				return n
@@ -71,6 +73,7 @@ func (c *Cluster) searchWord(bin *cpuBin, i int, need resources) int {
 	w := i >> 6
 	word := bin.levels[0][w]
 	maxFree := resources{-1, -1}
+	// Visit the members from i on. The shifts clear the bits below i, and each step clears the lowest bit.
 	for rest := word >> (i & 63) << (i & 63); rest != 0; rest &= rest - 1 {
 		n := w<<6 + bits.TrailingZeros64(rest)
 		free := c.hostOf(n, bin.ofGPUs).available()
@@ -79,7 +82,8 @@ func (c *Cluster) searchWord(bin *cpuBin, i int, need resources) int {
 		}
 		maxFree.raiseTo(free)
 	}
-	if i&63 == 0 || word&(1<<(i&63)-1) == 0 {
+	sawWholeWord := i&63 == 0 || word&(1<<(i&63)-1) == 0 // The word has no member below i.
+	if sawWholeWord {
 		for rest := word; rest != 0; rest &= rest - 1 {
 			c.hostOf(w<<6+bits.TrailingZeros64(rest), bin.ofGPUs).boundLowered = true
 		}

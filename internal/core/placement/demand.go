@@ -157,15 +157,16 @@ func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
 	d.classes = d.classes[:0]
 	d.cpu = 0
 	d.gpus = 0
-	for i, x := range d.Expected {
-		n := float64(x.Members) * float64(need(i))
-		e := classWeight{weight: x.Members, gpus: x.Request.GPUs, usesHost: x.CPUMilli > 0 || x.MemMiB > 0,
-			perCPU: ratio(n, x.CPUMilli), perMem: ratio(n, x.MemMiB)}
-		d.classes = append(d.classes, e)
-		d.weight += x.Members
-		d.hostBound = d.hostBound || e.perCPU*cpu < 1 || e.perMem*mem < 1
-		d.cpu += float64(x.CPUMilli)
-		d.gpus += float64(n) // The conversion prevents a fused multiply-add, so that all machines agree.
+	for i, class := range d.Expected {
+		gpuMilli := float64(class.Members) * float64(need(i))
+		weighted := classWeight{weight: class.Members, gpus: class.Request.GPUs, usesHost: class.CPUMilli > 0 || class.MemMiB > 0,
+			perCPU: ratio(gpuMilli, class.CPUMilli), perMem: ratio(gpuMilli, class.MemMiB)}
+		d.classes = append(d.classes, weighted)
+		d.weight += class.Members
+		// A product below 1 means that this class would use up some host's CPU or memory before its GPUs.
+		d.hostBound = d.hostBound || weighted.perCPU*cpu < 1 || weighted.perMem*mem < 1
+		d.cpu += float64(class.CPUMilli)
+		d.gpus += float64(gpuMilli) // The conversion prevents a fused multiply-add, so that all machines agree.
 	}
 	d.perCPU = ratio(d.gpus, int64(d.cpu))
 	d.cpu += float64(d.HostOnlyCPUMilli)

@@ -97,15 +97,20 @@ func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
 	case q.Request.IsFractional():
 		s.findFraction()
 	default:
-		s.findWhole(true)
+		s.findWhole(true) // within one NVLink domain
 		if !s.found {
-			s.findWhole(false)
+			s.findWhole(false) // across NVLink domains
 		}
 	}
 	return s.result()
 }
 
 // search is the state of the search for one member's best placement.
+//
+// The index groups hosts and GPUs that are in the same state into buckets. The search derives an option for each
+// bucket, scores it on a few of the bucket's members, and keeps the candidate with the lowest loss. Loss measures the
+// idle GPU capacity that the expected requests, grouped into classes, could not use: because it is fragmented, or
+// because it is stranded on a host without enough CPU or memory. DESIGN.md has the formulas.
 type search struct {
 	c            *Cluster
 	p            *poolIndex
@@ -156,12 +161,14 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 	if s.gpuBound && s.found && o.loss > s.best.loss {
 		return // The host's terms only add to the loss, so no member can be better.
 	}
+	// Visit the bins that are not empty, starting with the first whose hosts may have enough free CPU.
 	low := cpuLevelOf(s.need.cpu)
 	for used := b.nonEmpty >> low << low; used != 0; used &= used - 1 {
 		bin := b.bins[bits.TrailingZeros32(used)]
 		left := samplesPerBin
 		for n := s.c.nextFit(bin, 0, s.need); n >= 0; n = s.c.nextFit(bin, n+1, s.need) {
-			if fits != nil && !fits(n) || namesHosts(&s.q.Request) && !s.c.AllowsHost(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
+			if fits != nil && !fits(n) ||
+				namesHosts(&s.q.Request) && !s.c.AllowsHost(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
 				continue
 			}
 			s.consider(o, n, b.ofGPUs)
@@ -215,7 +222,7 @@ func (s *search) result() (work.Part, bool) {
 	h := s.c.Hosts[x.host]
 	out := work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}
 	switch {
-	case x.model == nil:
+	case x.model == nil: // The member needs no GPU.
 	case x.gpus > 0:
 		out.Slices = h.groupOf(x.model).pickFree(x.gpus)
 	default:
@@ -314,7 +321,7 @@ func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, linked bool)
 			continue
 		}
 		for maxLinked, b := range index.buckets[free] {
-			if b == nil || b.size == 0 || maxLinked >= n != linked {
+			if b == nil || b.size == 0 || (maxLinked >= n) != linked {
 				continue
 			}
 			o.spare = int64(free - n)
@@ -328,7 +335,9 @@ func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, linked bool)
 // changes one GPU from one state to another; for whole GPUs both states are zero.
 func (s *search) computeLoss(o *option, free, n int, from, to gpuState) {
 	mi, t := o.model, &o.model.scores
-	o.loss = t.whole[free-n] - t.whole[free] + t.loss(to) - t.loss(from) + int64(float64(o.milli)*t.scarcity)
+	o.loss = t.whole[free-n] - t.whole[free] + // The host has fewer free GPUs.
+		t.loss(to) - t.loss(from) + // One GPU changes its state.
+		int64(float64(o.milli)*t.scarcity)
 	if s.gpuBound {
 		return
 	}

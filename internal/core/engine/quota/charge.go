@@ -10,6 +10,9 @@ import (
 // Charge is the capacity that a tenant makes unavailable to others, or a task's addition to it, in thousandths of
 // GPUs. Limits, guarantees and fair share all use it. The GPUs are counted in three ways, because availability
 // depends on the competing request.
+//
+// For example, a tenant has a MIG instance of 429 on one GPU, and a parked task that has lent a second GPU. Then Closed
+// is 429, Claimed is 1429, and Touched is 2000.
 type Charge struct {
 	Closed  int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
 	Claimed int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
@@ -100,6 +103,7 @@ func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(c
 	excess := func() int {
 		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
 	}
+	// Take all victims away. Then look for one that, if put back, lifts the tenant above its guarantee: it can go last.
 	defer q.Assume(tenant, slices.Concat(victims...), -1)()
 	return (allowBelow || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
 		defer q.Assume(tenant, last, 1)()

@@ -46,6 +46,13 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
+// These index the arrays that have one entry for each resource.
+const (
+	resourceGPU = iota
+	resourceCPU
+	resourceMemory
+)
+
 // Pins tracks pinned capacity, which is capacity that preemption cannot reclaim: bookings and the allocations of
 // non-preemptible tasks.
 type Pins struct {
@@ -91,9 +98,9 @@ func (p *Pins) Covers(tenant string, gpu int) bool {
 // uncovered returns what pinning a part adds to each resource, and the part without its covered slices.
 func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Part) {
 	part.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
-	adds[0] = part.Milli()
+	adds[resourceGPU] = part.Milli()
 	if h := p.ledger.cluster.Hosts[part.Host]; len(h.GPUs) > 0 {
-		adds[1], adds[2] = p.ledger.cluster.GPUEquivalent(h.Pool, part.CPUMilli, part.MemMiB)
+		adds[resourceCPU], adds[resourceMemory] = p.ledger.cluster.GPUEquivalent(h.Pool, part.CPUMilli, part.MemMiB)
 	}
 	return adds, part
 }
@@ -103,6 +110,8 @@ func (p *Pins) Pinned(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
 
 // WhyCannotPin explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin
 // its own guaranteed quota plus the unguaranteed capacity. unavailable is GPU capacity that cannot serve guarantees.
+//
+// For example, with 8 GPUs, of which 2 are guaranteed to this tenant and 4 to others, the tenant may pin 4.
 func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) string {
 	var needs [3]int
 	newGPUs := map[int]bool{}
@@ -118,13 +127,14 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 		}
 	}
 	guarantee, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
-	for resource, label := range []string{"", "the CPUs of ", "the memory of "} {
+	for resource, label := range []string{resourceGPU: "", resourceCPU: "the CPUs of ", resourceMemory: "the memory of "} {
 		held, need := p.held[resource], needs[resource]
-		if need == 0 || held[tenant]+need <= guarantee || p.guaranteedToOthers(tenant, nil, 1) == 0 {
+		if need == 0 || held[tenant]+need <= guarantee ||
+			p.guaranteedToOthers(tenant, nil, 1) == 0 { // No other tenant has a guarantee.
 			continue
 		}
 		total, pinned := capacity, 0
-		if resource == 0 {
+		if resource == resourceGPU {
 			total -= unavailable
 		}
 		for _, milli := range held { // map order is irrelevant: a sum of whole numbers

@@ -112,6 +112,8 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 		}
 		defer q.Assume(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
 	}
+	// If the parts raise the charge, and it is more than the tenant holds, check the charge against the limits too. The
+	// parts are already counted, so nothing is added.
 	if after := q.Charged(tenant).Claimed; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
 		_, reason = q.OverLimitGPUs(tenant, 0)
 	}
@@ -129,14 +131,17 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 				continue
 			}
 			use := q.useOf(tenant, g.Number)
-			if use.claims > 0 || use.shares > 0 && !q.cluster.Trusted(q.cluster.Hosts[g.Host].Pool) {
+			// A GPU counts whole if the tenant may reclaim it, or has a share of it that keeps other tenants off.
+			if use.claims > 0 || (use.shares > 0 && !q.cluster.Trusted(q.cluster.Hosts[g.Host].Pool)) {
 				claimed += 1000
 			} else {
 				claimed += use.milli
 				notFullyCharged = append(notFullyCharged, g.Number)
 			}
 		}
-		if limitMilli := int(limit * 1000); claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
+		// A check of the current charge alone (milli is 0) rounds the limit up to whole GPUs, because a share counts whole.
+		limitMilli := int(limit * 1000)
+		if claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
 			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
 				tenant, gpus(claimed+milli), limit)
@@ -147,7 +152,7 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 		check(model, limits.LimitModels[model])
 	}
 	if limits.LimitGPUs > 0 {
-		check("", limits.LimitGPUs)
+		check("", limits.LimitGPUs) // all models together
 	}
 	return forbidden, reason
 }
@@ -201,7 +206,8 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 	}
 	var limits []string
 	for _, key := range models {
-		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*sharedGPUs-999)) // Limits are rounded up for shares.
+		// Limits are rounded up to whole GPUs for shares, so shares on 2 GPUs need a limit of only 1.001.
+		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*sharedGPUs-999))
 		if name == "" {
 			return nil
 		}
