@@ -7,6 +7,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
+// This file is the interface between the scheduler and Kubernetes pods that gpupool did not create. Such pods wait
+// behind a scheduling gate. The Kubernetes backend adopts them: it submits one task for each pod or gang of pods, and
+// removes the gates once the scheduler has placed that task.
+//
+// Each pod is a member of its task. A task's epoch grows with each placement, and a work.Owner identifies one member at
+// one epoch. A quota-only request counts against the tenant's quota, but leaves the choice of node to kube-scheduler.
+
 // Adopter is a site (a backend that runs tasks) whose workloads are created externally, such as pods behind a
 // scheduling gate. It submits them as tasks, and lets them run once they are placed.
 type Adopter interface {
@@ -23,7 +30,7 @@ type Queue interface {
 	// which the configuration may map to another tenant. Unknown tenants are created, and the pool defaults to the
 	// first one.
 	Submit(ctx context.Context, specs []work.Spec) []Submitted
-	// Hold holds a queued task while some of its pods are missing, or releases it.
+	// Hold keeps a queued task from starting while some of its pods are missing. If on is false, it releases the task.
 	Hold(ctx context.Context, id work.TaskID, on bool) error
 	// Amend replaces the resource request of a queued task, which keeps its queue position.
 	Amend(ctx context.Context, id work.TaskID, r work.Request) error
@@ -43,7 +50,8 @@ type Queue interface {
 	Follower
 }
 
-// Follower keeps the engine in sync with external workloads after they are placed.
+// Follower is the part of Queue that keeps the scheduler in sync with the pods after their task is placed. It is
+// unrelated to the followers of high availability.
 type Follower interface {
 	// Rebind reports members that are not on the host where they were placed, and returns their new allocations.
 	Rebind(ctx context.Context, bindings []Binding) map[work.Owner]Part
@@ -92,13 +100,13 @@ type Submitted struct {
 // Adopted is the task of an external workload.
 type Adopted struct {
 	Task    work.TaskID
-	Name    string // see work.Spec.Adopted
-	Members int
+	Name    string // the backend's name for the task's pods
+	Members int    // the number of pods
 	Request work.Request
 	Queued  bool // queued or held
-	Held    bool
-	Stopped bool // held because its predecessor was stopped permanently
-	Loose   bool // see work.Spec.Loose
+	Held    bool // it may not start until it is released
+	Stopped bool // held because a time limit or an idle policy ended the workload's previous task
+	Loose   bool // its pods were grouped heuristically: they start together, but each may outlive the others
 	Tenant  string
 	Idle    bool   // its GPUs are idle, or are being reclaimed as idle
 	Epoch   uint32 // the current attempt

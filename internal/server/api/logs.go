@@ -16,6 +16,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
+// Each attempt of a task has its own log for each gang member. An attempt is identified by its epoch, a number that
+// grows whenever the task is allocated GPUs. A client that follows a task which is preempted once gets the log of epoch
+// 1 to its end, waits while the task is queued, and then gets the log of epoch 2.
+//
+// Old output may have been dropped. Such a gap shows as a jump in the byte offsets, and is replaced by a notice.
+
 type logQuery struct {
 	IDPath
 	Member int  `query:"member" minimum:"0" doc:"Index of the gang member"`
@@ -32,7 +38,7 @@ type logReader struct {
 	epoch     uint32 // the attempt opened last, or 0
 	reportGap bool   // report a gap at the start of the log
 
-	resumeAt  apitype.Place // epoch 0 means the start
+	resumeAt  apitype.Place // the attempt and offset at which to continue; unset if its epoch is 0
 	tailBytes int64         // 0 = all
 
 	foreground bool // the task waits for this reader, which gets the output of every attempt
@@ -48,10 +54,10 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	streamCtx, cancel := context.WithCancel(ctx)
 	r, err := lr.open(streamCtx, t)
 	switch {
-	case err != nil || r != nil:
+	case err != nil || r != nil: // The other cases explain why there is no log.
 	case in.Attempt > 0:
 		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.Attempt, in.ID, t.Attempt)
-	case t.State.Terminal() && t.HasRun && t.Spec.Adopted != "":
+	case t.State.Terminal() && t.HasRun && t.Spec.Adopted != "": // The task is a pod that gpupool did not create.
 		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
 	case t.State.Terminal() && t.HasRun:
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
@@ -127,6 +133,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 		newest = lr.Attempt
 		lr.epoch = max(lr.epoch, newest-1) // Do not fall back to earlier attempts.
 	}
+	// Try the attempts from the newest back, down to the first that has not been opened yet.
 	for epoch := newest; epoch > lr.epoch; epoch-- {
 		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
 		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: lr.Follow, Tail: lr.Tail, TailBytes: lr.tailBytes, Foreground: lr.foreground})
@@ -180,7 +187,8 @@ func (lr *logReader) forEachLog(ctx context.Context, r runner.Log, send func(run
 // gapNotice returns the line that reports output dropped between two offsets, or "". A log that begins at an
 // unknown offset contains its own notice.
 func gapNotice(from, to int64) string {
-	if to <= from || to >= runner.UnknownOffset && from < runner.UnknownOffset {
+	beginsAtUnknownOffset := to >= runner.UnknownOffset && from < runner.UnknownOffset
+	if to <= from || beginsAtUnknownOffset {
 		return ""
 	}
 	if to == from+1 { // The size is unknown: see tasklog.Recording.MarkGap.

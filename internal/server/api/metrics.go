@@ -53,7 +53,8 @@ func isLocalRequest(r *http.Request, proxied bool) bool {
 		}
 	}
 	_, viaUnixSocket := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
-	return (viaUnixSocket || !proxied && r.ProtoAtLeast(1, 1) && isLoopback(r.RemoteAddr)) && isLoopback(r.Host)
+	viaDirectLoopback := !proxied && r.ProtoAtLeast(1, 1) && isLoopback(r.RemoteAddr)
+	return (viaUnixSocket || viaDirectLoopback) && isLoopback(r.Host)
 }
 
 func isLoopback(addr string) bool {

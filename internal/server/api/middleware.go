@@ -156,11 +156,15 @@ func (s stream) flush() error {
 // so that a flood neither fills the disk nor rotates older entries out.
 func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
 	writes := rec.mutates || r.Method != http.MethodGet && r.Method != http.MethodHead
-	// Skip public paths, successful inference requests and reads, and rate-limited unauthenticated requests.
-	if s.cfg.Audit == nil || !requiresAuth(r.URL.Path) && !rec.mutates || rec.operation == inferenceOp && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
+	if s.cfg.Audit == nil || // auditing is off
+		!requiresAuth(r.URL.Path) && !rec.mutates || // a public path that changes nothing
+		rec.operation == inferenceOp && rec.status < 400 || // a successful inference request
+		!writes && rec.status < 400 || // a successful read
+		rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests { // an unauthenticated, rate-limited client
 		return
 	}
-	c, omitted := rec.caller, 0
+	c := rec.caller
+	omitted := 0 // earlier refusals of this caller that were not recorded
 	if rec.status >= 400 {
 		var record bool
 		omitted, record = s.limits.shouldAudit(c, s.now())

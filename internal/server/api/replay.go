@@ -25,7 +25,8 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	}
 	defer l.Close()
 	var history []byte
-	begin, buf := int64(-1), make([]byte, 32<<10)
+	begin := int64(-1) // the offset of history in the log; -1 until there is output
+	buf := make([]byte, 32<<10)
 	for len(history) < 2*maxReplay { // The program may write faster than this reads.
 		n, err := l.Read(buf)
 		if at, _ := l.Last(); n > 0 && begin < 0 {

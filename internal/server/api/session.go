@@ -76,14 +76,14 @@ func (store *sessions) add(s session, now time.Time) string {
 // newSession stores a session, also in the shared journal if there is one, and returns its token.
 func (s *authenticator) newSession(ctx context.Context, sess session) (string, error) {
 	now := s.now()
-	mirror := s.cfg.Secrets.Mirror
+	sharedJournal := s.cfg.Secrets.Mirror
 	token := s.sessions.add(sess, now)
-	if mirror == nil {
+	if sharedJournal == nil {
 		return token, nil
 	}
 	b, err := json.Marshal(sharedSession{sess.Identity, sess.token, sess.isLink, sess.expires, sess.maxExpiry})
 	if err == nil {
-		err = mirror.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, sess.expires.Sub(now)))
+		err = sharedJournal.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, sess.expires.Sub(now)))
 	}
 	if err != nil {
 		return "", work.Errorf(work.CodeUnavailable, "cannot store the session: %s", err)
@@ -94,12 +94,13 @@ func (s *authenticator) newSession(ctx context.Context, sess session) (string, e
 // findSession finds a session in memory or in the shared journal. It consumes a single-use link.
 func (s *authenticator) findSession(ctx context.Context, hash string) (sess session, valid bool, err error) {
 	sess, valid = s.sessions.find(hash, s.now())
-	mirror := s.cfg.Secrets.Mirror
-	if mirror == nil || valid && !sess.isLink {
+	sharedJournal := s.cfg.Secrets.Mirror
+	// A link that is in memory is checked in the shared journal too, because another server may have consumed it.
+	if sharedJournal == nil || valid && !sess.isLink {
 		return sess, valid, nil
 	}
 	var shared sharedSession
-	b, err := mirror.File(ctx, sharedSessionName(hash))
+	b, err := sharedJournal.File(ctx, sharedSessionName(hash))
 	if errors.Is(err, fs.ErrNotExist) {
 		return sess, false, nil
 	}
@@ -107,18 +108,18 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (sess sess
 		err = json.Unmarshal(b, &shared)
 	}
 	if err == nil && shared.Link {
-		err = mirror.RemoveFile(ctx, sharedSessionName(hash), false)
+		err = sharedJournal.RemoveFile(ctx, sharedSessionName(hash), false /* tombstone */)
 	}
 	if err != nil {
 		return sess, false, fmt.Errorf("cannot look up the session: %w", err)
 	}
 	sess = session{caller{Identity: shared.Identity}, shared.Link, shared.Ends, shared.Last}
-	if shared.TokenHash != "" {
+	if shared.TokenHash != "" { // The session was opened with a token, which must still be valid.
 		if sess.caller, err = s.tokenCaller(sess.ID, shared.TokenHash); err != nil {
 			return sess, false, nil //nolint:nilerr // The session has ended with its token.
 		}
 	}
-	if !sess.isLink {
+	if !sess.isLink { // Cache the session for later requests.
 		s.sessions.mu.Lock()
 		s.sessions.byHash[hash] = sess
 		s.sessions.mu.Unlock()
@@ -145,7 +146,8 @@ func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, er
 		return caller{}, err
 	}
 	c := sess.caller
-	if !valid || sess.isLink && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
+	misusedLink := sess.isLink && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath
+	if !valid || misusedLink || !s.stillValid(c) {
 		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
 	c.session = hash
@@ -179,6 +181,7 @@ func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apity
 	if c.Kind == auth.KindOIDC { // OIDC tokens last minutes, and the web UI cannot refresh them.
 		c.Expires = time.Time{}
 	}
+	// A new link or session inherits maxExpiry, so that a session cannot extend itself by requesting links.
 	sess := session{caller: c, isLink: !c.viaLink, maxExpiry: c.maxExpiry}
 	if sess.maxExpiry.IsZero() {
 		sess.maxExpiry = now.Add(sessionTTL)

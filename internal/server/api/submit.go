@@ -73,7 +73,7 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	return s.cfg.CheckDisk()
 }
 
-// enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeShell) if no task
+// enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeSubmitEnv) if no task
 // can need it.
 func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
 	out, err := s.loop.Submit(ctx, ev)
@@ -104,8 +104,9 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	if spec.Tenant != "" {
 		return nil
 	}
-	switch spec.Tenant = s.defaultTenant(c); {
-	case c.DefaultTenant != "":
+	spec.Tenant = s.defaultTenant(c)
+	switch {
+	case c.DefaultTenant != "": // A local user's tenant is created on first use.
 		return s.ensureUserTenant(ctx, c.Identity)
 	case spec.Tenant != "":
 		return nil

@@ -73,7 +73,7 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 
 func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apitype.Page[apitype.TokenInfo]], error) {
 	var items []apitype.TokenInfo
-	after := in.After
+	after := in.After // the last ID of the previous page; cleared once the loop has passed it
 	for _, t := range s.loop.Auth().TokensByAge {
 		if after == "" && len(items) <= in.Limit {
 			items = append(items, s.tokenInfo(t))

@@ -27,7 +27,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	switch t.Owner {
 	case id.Owner: // A concurrent request has created it.
 		return nil
-	case "":
+	case "": // The tenant is new, or has no owner yet.
 	default:
 		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): an admin must remove it first (gpupool tenants remove %s)", t.Name, t.Owner, id.Owner, t.Name)
 	}
@@ -54,11 +54,14 @@ func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatu
 // to a task. Owning the task's tenant is not enough, because a Unix group may share one tenant.
 func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	u := t.Spec.User
-	if u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
+	isRootWorker := u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant
+	if isRootWorker && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
-	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||
-		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) {
+	if u == nil || // the task has no Unix user of its own
+		c.Role.AtLeast(asOperator) ||
+		c.User != nil && c.User.UID == u.UID || // the caller is that user
+		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)

@@ -135,10 +135,12 @@ func unpack(from io.Reader, dir string) (m Manifest, err error) {
 			return m, wrapDamaged(err)
 		}
 		top, _, _ := strings.Cut(h.Name, "/")
-		if h.Typeflag != tar.TypeReg || !fs.ValidPath(h.Name) || h.Name != JournalName && !slices.Contains(archivedEntries(), top) {
+		expected := h.Name == JournalName || slices.Contains(archivedEntries(), top)
+		if h.Typeflag != tar.TypeReg || !fs.ValidPath(h.Name) || !expected {
 			return m, fmt.Errorf("it contains %q, which no backup does", h.Name)
 		}
-		if err := extract(entries, h, filepath.Join(dir, h.Name), top != runDir && top != datadir.Output); err != nil { //nolint:gosec // The name was checked.
+		durable := top != runDir && top != datadir.Output                                // Tasks' logs are not synced to disk.
+		if err := extract(entries, h, filepath.Join(dir, h.Name), durable); err != nil { //nolint:gosec // The name was checked.
 			return m, wrapDamaged(err)
 		}
 	}

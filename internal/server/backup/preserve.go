@@ -44,7 +44,9 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 	if err := json.Unmarshal(state, &restored); err != nil {
 		return "", err
 	}
-	if currentState, currentSeq, err := snapshotOf(ctx, c, currentExport); err != nil || currentSeq == 0 || json.Unmarshal(currentState, &latest) != nil {
+	currentState, currentSeq, currentErr := snapshotOf(ctx, c, currentExport)
+	if currentErr != nil || currentSeq == 0 || json.Unmarshal(currentState, &latest) != nil {
+		// The current journal is missing, empty or unreadable, so skip far ahead of the IDs in the backup.
 		latest = preservedState{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
 		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", latest.LastTask+1)
 	}
@@ -90,6 +92,7 @@ func (c preservedState) merge(latest preservedState) preservedState {
 func (c preservedState) applyTo(snapshot []byte) ([]byte, error) {
 	var keys map[string]json.RawMessage
 	values, err := json.Marshal(c)
+	// Both are decoded into one map, so c's keys overwrite those of the snapshot.
 	if err := errors.Join(err, json.Unmarshal(snapshot, &keys), json.Unmarshal(values, &keys)); err != nil {
 		return nil, err
 	}

@@ -38,6 +38,8 @@ type Source struct {
 // Write writes an archive in which the journal, secrets and stored environments are consistent with each other.
 func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	m := Manifest{Format: archiveFormat, Time: time.Now().UTC()}
+	// A shell is the stored directory and environment of a submission. Pinning keeps the server from deleting shells
+	// until they are in the archive.
 	unpin, err := s.Secrets.PinShells()
 	if err != nil {
 		return m, fmt.Errorf("cannot use the data directory: %w; run this as the server's user, or give --data", err)
@@ -60,8 +62,12 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 		err = errors.Join(err, w.addBytes(name, value))
 	}
 	if err == nil {
+		// Add the rest of the secrets directory, which holds the shells.
 		err = w.addTree(secretsDir, func(name string, d fs.DirEntry) bool {
-			return ctx.Err() == nil && !secrets.IsSecretPath(strings.TrimPrefix(name, secretsDir+"/")) && !strings.HasPrefix(d.Name(), ".new-") || d.IsDir()
+			return ctx.Err() == nil &&
+				!secrets.IsSecretPath(strings.TrimPrefix(name, secretsDir+"/")) && // named secrets were added above
+				!strings.HasPrefix(d.Name(), ".new-") || // such a file is still being written
+				d.IsDir()
 		})
 	}
 	unpin()
@@ -109,15 +115,17 @@ func (s Source) addFiles(ctx context.Context, w writer, state *engine.Engine) er
 	if s.NoLogs {
 		return nil
 	}
+	// Both trees have the layout ROOT/TASK.EPOCH.MEMBER/FILE, with a directory for each attempt and gang member.
 	isLog := func(name string, d fs.DirEntry) bool {
 		switch strings.Count(name, "/") {
-		case 0:
+		case 0: // the root
 			return true
-		case 1:
+		case 1: // an attempt's directory
 			return ctx.Err() == nil && hasRun(state, d.Name())
 		}
-		// The file "started" prevents the attempt from running again.
-		return !d.IsDir() && (!strings.HasPrefix(name, runDir) || d.Name() == "started" || strings.HasPrefix(d.Name(), "log") || strings.HasPrefix(d.Name(), "err"))
+		// Of runDir, keep only the logs and the file "started", which prevents the attempt from running again.
+		keptInRunDir := d.Name() == "started" || strings.HasPrefix(d.Name(), "log") || strings.HasPrefix(d.Name(), "err")
+		return !d.IsDir() && (!strings.HasPrefix(name, runDir) || keptInRunDir)
 	}
 	return errors.Join(w.addTree(runDir, isLog), w.addTree(datadir.Output, isLog))
 }

@@ -112,6 +112,8 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		lost <-chan struct{}
 		err  error
 	}
+	// Campaign in the background: Lead blocks until this server holds the leader lease. It is retried only after
+	// ErrSite, which means that the journal's tasks run on a machine or cluster that this server does not manage.
 	election := make(chan result, 1)
 	go func() {
 		for logged := false; ; logged = true {
@@ -130,36 +132,34 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		}
 	}()
 	for {
+		// Load the state, and replay new records into it. This starts over if the follower falls too far behind.
 		lag := newLagTracker(time.Now())
 		l, err := m.openLoop(ctx)
 		if err != nil {
 			return nil, err
 		}
-		m.ReportRole(false, 0, 0)
+		m.ReportRole(false /* isLeader */, 0, 0)
 		followDone := make(chan error, 1)
 		followCtx, stop := context.WithCancel(ctx)
 		go func() { followDone <- l.Follow(followCtx, m.Journal) }()
 		go m.pollStatus(followCtx, l, lag)
 		m.serveAs(ctx, l, lag)
-		for waiting := true; waiting; {
-			select {
-			case r := <-election:
-				stop()
-				err := <-followDone
-				if r.err != nil {
-					err = r.err
-				} else if errors.Is(err, loop.ErrFarBehind) || err == nil {
-					return r.lost, nil
-				}
-				return nil, err
-			case err := <-followDone:
-				waiting = false
-				if !errors.Is(err, loop.ErrFarBehind) {
-					stop()
-					return nil, err
-				}
-				m.Log.Warn("reloading the state from the journal", "why", err)
+		select {
+		case r := <-election:
+			stop()
+			err := <-followDone
+			if r.err != nil {
+				err = r.err
+			} else if errors.Is(err, loop.ErrFarBehind) || err == nil { // Lag is harmless, because lead reloads the state.
+				return r.lost, nil
 			}
+			return nil, err
+		case err := <-followDone:
+			if !errors.Is(err, loop.ErrFarBehind) {
+				stop()
+				return nil, err
+			}
+			m.Log.Warn("reloading the state from the journal", "why", err)
 		}
 		stop()
 	}
@@ -174,7 +174,8 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 			return l, nil
 		}
 		e, ok := errors.AsType[*journal.Error](err)
-		if !ok || e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || e.Code == journal.ErrCorrupt && pause > time.Second {
+		retryable := ok && (e.Code == journal.ErrFailed || e.Code == journal.ErrCorrupt && pause <= time.Second)
+		if !retryable {
 			return nil, err
 		}
 		m.Log.Warn("cannot load the state yet", "err", err)
@@ -218,7 +219,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	}
 	ctx, ended := l.Start(ctx)
 	if err = m.StartServices(ctx, l); err == nil {
-		m.ReportRole(true, 0, 0)
+		m.ReportRole(true /* isLeader */, 0, 0)
 		m.serveAs(ctx, l, nil)
 		m.leaderLoop.Store(l)
 		m.Log.Info("this server is the leader", "url", m.URL, "after", time.Since(began).Round(time.Millisecond), "facts", l.LastEvent())
@@ -227,7 +228,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	}
 	cancel()
 	m.setHandler(unavailable("this server is no longer the leader: try again in a moment"))
-	m.ReportRole(false, 0, 0)
+	m.ReportRole(false /* isLeader */, 0, 0)
 	select {
 	case e := <-ended:
 		return errors.Join(err, e)

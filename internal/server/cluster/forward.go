@@ -77,10 +77,14 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 // and external leases.
 func followerCanServe(r *http.Request) bool {
 	p := r.URL.Path
-	if r.Method != http.MethodGet && r.Method != http.MethodHead || apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || p == "/v1/report" ||
-		strings.HasPrefix(p, "/v1/leases") || p == "/auth/callback" {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead || // a write
+		apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || // the state of models
+		p == "/v1/report" || // it includes the models' GPU hours
+		strings.HasPrefix(p, "/v1/leases") ||
+		p == "/auth/callback" { // it stores a sign-in link
 		return false
 	}
+	// Of the remaining reads, only access to a task's processes or files, and to secrets, needs the leader.
 	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))
 }
 

@@ -57,6 +57,9 @@ func newLagTracker(at time.Time) *lagTracker {
 
 // observe records a poll, given the last sequence numbers in the journal and on this follower. Under continuous
 // writes a follower never matches the latest poll, so it is also compared with an earlier one.
+//
+// For example, a poll at 10:00 finds record 100 in the journal, which becomes the target. At the next poll the journal
+// is at 120 and the follower at 110. It has passed the target, so it is in sync as of 10:00, and 120 is the new target.
 func (t *lagTracker) observe(polledAt time.Time, stored, replayed uint64) {
 	if replayed >= t.targetSeq {
 		synced := t.targetTime

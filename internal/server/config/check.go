@@ -74,7 +74,8 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 func (s Server) checkListen() error {
 	_, port, err := net.SplitHostPort(s.Listen)
 	number, parseErr := strconv.Atoi(port)
-	if s.Listen != "" && (err != nil || strings.Contains(s.Listen, "/") || parseErr == nil && (number < 0 || number > 65535)) {
+	portOutOfRange := parseErr == nil && (number < 0 || number > 65535)
+	if s.Listen != "" && (err != nil || strings.Contains(s.Listen, "/") || portOutOfRange) {
 		return keyErrorf("server.listen", "expected HOST:PORT, such as 127.0.0.1:8470 for this machine or :8470 for all, got %q", s.Listen)
 	}
 	return nil

@@ -11,6 +11,13 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
+// This file generates config.example.yaml and the JSON Schema from the struct tags of Config:
+//
+//   - doc describes the key, default gives its default, and enum lists its allowed values.
+//   - example is a value to show, commented out, for a list or a map.
+//   - none marks a duration that also accepts the word "none".
+//   - removed marks a key of an earlier release, which is accepted and ignored.
+
 // walk visits the fields of the struct that section points to, in pre-order. It does not descend into lists.
 func walk(section any, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
 	v := reflect.ValueOf(section).Elem()

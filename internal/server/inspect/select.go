@@ -75,11 +75,14 @@ func (s *selector) onRecord(seq uint64, rec []byte) error {
 		s.tenants[x.Task] = x.Spec.Tenant
 	}
 	s.last = seq
-	switch ev := events.Of(seq, at, f, s.tenants[engine.TaskOf(f)]); {
-	case s.Task > 0 && ev.Task != s.Task || seq < s.From || s.To > 0 && seq > s.To: // filtered out
+	ev := events.Of(seq, at, f, s.tenants[engine.TaskOf(f)])
+	otherTask := s.Task > 0 && ev.Task != s.Task
+	outOfRange := seq < s.From || s.To > 0 && seq > s.To
+	switch {
+	case otherTask || outOfRange: // filtered out
 	case s.Tail == 0:
 		return s.show(ev)
-	default:
+	default: // Keep only the last Tail events.
 		s.tail = append(s.tail[max(0, len(s.tail)+1-s.Tail):], ev)
 	}
 	return nil

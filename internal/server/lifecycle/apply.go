@@ -9,6 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file updates the tracker's copy of a task for each of the engine's facts. Typical sequences are:
+//
+//   - Start: Placed creates a lease, and Carved reports that a member's GPU slices exist.
+//   - Stop: Closing begins to end the lease, and then each member has Exited and is Freed.
+//   - Park (suspend the task and lend its GPUs): Suspending, Suspended, Freed. The lease stays open.
+//   - Wake: Woken, then Placed and Carved for a new lease, and Resumed.
+//
+// Parks, wakes, resizes, restarts and migrations are called moves, and are timed for the metrics.
+
 // defaultGrace is assumed for a task that sets no grace period.
 const defaultGrace = 10 * time.Second
 

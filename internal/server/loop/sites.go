@@ -20,7 +20,9 @@ import (
 // GPUs and runs tasks.
 func (l *Loop) sendCommand(ctx context.Context, command work.Command) {
 	s := l.cfg.Sites[command.Site]
-	if s == nil && !command.Action.OfSlices() && len(l.cfg.Sites) == 1 { // The driver has changed, but processes started earlier still run on this machine.
+	// After a change of driver, as from fake to real GPUs, a command may name a site that no longer exists. That site's
+	// processes still run on this machine, so commands about processes go to the only site that there is.
+	if s == nil && !command.Action.OfSlices() && len(l.cfg.Sites) == 1 {
 		for _, s = range l.cfg.Sites { // Select the only site.
 		}
 	}

@@ -42,7 +42,7 @@ type GPUView struct {
 	Milli                  int         // allocated thousandths of the GPU
 	Operator               gpu.Verdict // set by an operator
 	Driver                 gpu.Verdict // reported by the driver
-	FirstSlice, SliceCount int         // the range of View.Held that holds its slices
+	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }
 
 // SliceView is an allocated slice in a View.

@@ -17,7 +17,7 @@ import (
 type Writer struct {
 	Engine        *engine.Engine
 	Ledger        *accounting.Ledger // usage accounting; included in snapshots
-	Rollouts      rollout.Controller // included in snapshots
+	Rollouts      rollout.Controller // staged changes of pools' modes; included in snapshots
 	journal       journal.Journal    // nil stores nothing
 	snapshotEvery int
 	sinceSnapshot int
@@ -120,7 +120,7 @@ func (w *Writer) NextDeadline() (work.Time, bool) {
 func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) (Batch, error) {
 	start := w.clock()
 	b := w.Decide(now, evs...)
-	b.SnapshotErr = w.snapshotResult(false)
+	b.SnapshotErr = w.snapshotResult(false /* wait */)
 	decided := w.clock()
 	if err := w.store(ctx, b.Facts); err != nil {
 		return Batch{}, err
@@ -168,7 +168,8 @@ func (w *Writer) handle(now work.Time, ev engine.Event) Reply {
 
 // step passes an event to the engine and adds its output to the batch.
 func (w *Writer) step(now work.Time, ev engine.Event) Reply {
-	b, out := &w.batch, w.Engine.Step(now, ev)
+	b := &w.batch
+	out := w.Engine.Step(now, ev)
 	w.addFacts(out.Facts...)
 	for _, c := range out.Commands {
 		c.Revision = w.seq + uint64(len(b.Facts)) // the last fact that the command depends on
@@ -224,7 +225,7 @@ func (w *Writer) store(ctx context.Context, facts []engine.Fact) error {
 			return err
 		}
 		if !w.realTime {
-			w.batch.SnapshotErr = w.snapshotResult(true)
+			w.batch.SnapshotErr = w.snapshotResult(true /* wait */)
 		}
 	}
 	return nil
@@ -276,6 +277,7 @@ func (w *Writer) snapshotResult(wait bool) error {
 	err := <-w.snapshotDone
 	w.snapshotDone = nil
 	if err != nil {
+		// Advance the counter, so that the next snapshot is due after 1/snapshotRetries of the usual interval.
 		w.sinceSnapshot = max(w.sinceSnapshot, w.snapshotEvery-w.snapshotEvery/snapshotRetries)
 		return fmt.Errorf("the snapshot could not be written: %w", err)
 	}
@@ -287,9 +289,9 @@ func (w *Writer) Snapshot(ctx context.Context) error {
 	if w.journal == nil {
 		return nil
 	}
-	w.snapshotResult(true) //nolint:errcheck // The new snapshot supersedes it.
+	w.snapshotResult(true /* wait */) //nolint:errcheck // The new snapshot supersedes it.
 	if err := w.startSnapshot(ctx); err != nil {
 		return err
 	}
-	return w.snapshotResult(true)
+	return w.snapshotResult(true /* wait */)
 }

@@ -95,6 +95,7 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 	}
 	var out []*dto.MetricFamily
 	for _, f := range gpuFamilies() {
+		// The protobuf types need pointers. Pointing into these arrays avoids three allocations for each series.
 		metrics := make([]dto.Metric, shown)
 		gauges := make([]dto.Gauge, shown)
 		values := make([]float64, shown)
@@ -111,7 +112,7 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 			gauges[i].Value = &values[i]
 			metrics[i].Gauge = &gauges[i]
 			metrics[i].Label = labels[i]
-			if len(f.labels) > 0 {
+			if len(f.labels) > 0 { // The only extra label is the UUID.
 				metrics[i].Label = append(slices.Clip(labels[i]), labelPairs(f.labels, v.GPUs[i].ID)...)
 			}
 			list = append(list, &metrics[i])

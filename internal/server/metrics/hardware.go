@@ -28,6 +28,7 @@ func verdictKeys() []verdictKey {
 	return []verdictKey{{"operator", gpu.VerdictCordon}, {"operator", gpu.VerdictDrain}, {"driver", gpu.VerdictCordon}, {"driver", gpu.VerdictDrain}, {"driver", gpu.VerdictBroken}}
 }
 
+// groupSums holds the totals of a gpuGroup. A milli is a thousandth of a GPU.
 type groupSums struct {
 	states                   map[string]int
 	verdicts                 map[verdictKey]int
@@ -54,33 +55,38 @@ type sliceSums struct {
 }
 
 // readings aggregates a view's samples by GPU and by slice profile.
+// The first result is indexed like v.GPUs.
+//
+// A sample is relative to its slice, so it is weighted by the slice's size: half a GPU at 80 % adds 0.4 to the GPU's
+// utilisation. If the utilisation of any slice is unknown, so is that of its GPU.
 func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 	type key struct {
 		owner work.Owner
 		gpu   string
 	}
-	samples := map[key]int{} // index in all
+	indexOf := map[key]int{} // index in sampleSums
 	type sampleSum struct {
 		compute float64
 		memMiB  int64
 		n       int
 	}
-	var all []sampleSum
-	for _, ss := range v.Samples {
-		for _, s := range ss {
+	var sampleSums []sampleSum
+	for _, siteSamples := range v.Samples {
+		for _, s := range siteSamples {
 			k := key{s.Owner, s.GPUID}
-			i, ok := samples[k]
+			i, ok := indexOf[k]
 			if !ok { // An owner may hold several slices of a GPU, which are averaged.
-				i = len(all)
-				samples[k], all = i, append(all, sampleSum{})
+				i = len(sampleSums)
+				indexOf[k] = i
+				sampleSums = append(sampleSums, sampleSum{})
 			}
-			all[i].n++
-			if s.Compute < 0 || all[i].compute < 0 {
-				all[i].compute = -1
+			sampleSums[i].n++
+			if s.Compute < 0 || sampleSums[i].compute < 0 {
+				sampleSums[i].compute = -1 // unknown
 			} else {
-				all[i].compute += s.Compute
+				sampleSums[i].compute += s.Compute
 			}
-			all[i].memMiB += max(0, s.MemMiB)
+			sampleSums[i].memMiB += max(0, s.MemMiB)
 		}
 	}
 	out := make([]reading, len(v.GPUs))
@@ -88,17 +94,17 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		r := &out[i]
-		for _, h := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
-			k, ok := samples[key{h.Owner, g.ID}]
-			if !ok || all[k].compute < 0 {
-				r.compute = -1
+		for _, slice := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+			k, ok := indexOf[key{slice.Owner, g.ID}]
+			if !ok || sampleSums[k].compute < 0 {
+				r.compute = -1 // unknown
 				break
 			}
-			x := all[k]
+			x := sampleSums[k]
 			compute := x.compute / float64(x.n)
-			r.compute += compute * float64(h.Milli) / 1000
+			r.compute += compute * float64(slice.Milli) / 1000
 			r.memMiB += x.memMiB / int64(x.n)
-			c := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(h.Mode, h.Profile)}
+			c := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(slice.Mode, slice.Profile)}
 			s := bySlice[c]
 			if s == nil {
 				s = &sliceSums{}
@@ -132,7 +138,7 @@ func gpuStates() []string {
 	return []string{"free", "part", "full", string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken), "unreachable"}
 }
 
-func sumGroups(v *loop.View, rs []reading) map[gpuGroup]*groupSums {
+func sumGroups(v *loop.View, byGPU []reading) map[gpuGroup]*groupSums {
 	groups := map[gpuGroup]*groupSums{}
 	type hostGroup struct {
 		gpuGroup
@@ -155,10 +161,10 @@ func sumGroups(v *loop.View, rs []reading) map[gpuGroup]*groupSums {
 		sums.verdicts[verdictKey{"operator", g.Operator}]++
 		sums.verdicts[verdictKey{"driver", g.Driver}]++
 		sums.heldMilli += g.Milli
-		for _, h := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
-			sums.profiles[profileOf(h.Mode, h.Profile)]++
+		for _, slice := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
+			sums.profiles[profileOf(slice.Mode, slice.Profile)]++
 		}
-		sums.addGPU(v, g, state, rs[i])
+		sums.addGPU(v, g, state, byGPU[i])
 		if state == "free" {
 			sums.free++
 			freeByHost[hostGroup{k, g.Host}]++
@@ -194,9 +200,9 @@ func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r rea
 
 func (m *Metrics) collectHardware(s sink) {
 	v := m.view
-	rs, bySlice := readings(v)
-	m.gpus.setView(v, rs)
-	for k, sums := range sumGroups(v, rs) {
+	byGPU, bySlice := readings(v)
+	m.gpus.setView(v, byGPU)
+	for k, sums := range sumGroups(v, byGPU) {
 		for _, state := range gpuStates() {
 			s.gauge(m.state.gpus, float64(sums.states[state]), k.pool, k.model, state)
 		}
@@ -215,6 +221,7 @@ func (m *Metrics) collectHardware(s sink) {
 			s.gauge(m.state.slicesHeld, float64(n), k.pool, k.model, profile)
 		}
 		s.gauge(m.state.placeable, float64(sums.free), k.pool, k.model, "whole")
+		// For each MIG profile, count the instances that still fit beside the occupied slots of each GPU.
 		geo := v.Models[k.model]
 		for i, p := range geo.Model.Profiles {
 			n := 0

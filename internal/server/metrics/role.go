@@ -24,7 +24,7 @@ func (m *Metrics) newRole() roleMetrics {
 // SetRole records whether this server is the leader and, for a follower, its replication lag.
 func (m *Metrics) SetRole(isLeader bool, lagRecords uint64, lag time.Duration) {
 	m.isFollower.Store(!isLeader)
-	m.role.leader.Set(map[bool]float64{true: 1}[isLeader])
+	m.role.leader.Set(boolToFloat(isLeader))
 	m.role.lagRecords.Set(float64(lagRecords))
 	m.role.lagSeconds.Set(lag.Seconds())
 }

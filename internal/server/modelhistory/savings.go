@@ -69,7 +69,9 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 	h.sampledAt = time.Now()
 	h.file = file
 	h.mu.Unlock()
-	for sample, save := time.Tick(sampleEvery), time.Tick(saveEvery); ctx.Err() == nil; {
+	sample := time.Tick(sampleEvery)
+	save := time.Tick(saveEvery)
+	for ctx.Err() == nil {
 		select {
 		case <-sample:
 			h.Sample()
@@ -123,7 +125,8 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		dedicated += float64(size.GPUs)
 	}
 	static = float64(pack(inUse))
-	if hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours(); held+dedicated > 0 {
+	hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours() // 0 if there is no earlier sample
+	if held+dedicated > 0 {
 		addSavings(h.ledger.today(now), apitype.ModelSavings{
 			Hours:          hours,
 			HeldHours:      held * hours,
@@ -139,7 +142,7 @@ func (h *History) Sample() (held, static, dedicated float64) {
 // a different GPU.
 func pack(all []Size) int {
 	slices.SortFunc(all, func(a, b Size) int { return cmp.Or(b.GPUs-a.GPUs, cmp.Compare(b.Share, a.Share)) })
-	var used []float64
+	var used []float64 // the occupied fraction of each GPU's memory
 	for _, s := range all {
 		for i := 0; s.GPUs > 0; i++ {
 			if i == len(used) {

@@ -41,7 +41,10 @@ func (s *span) within(period time.Duration) bool { return s.To.IsZero() || time.
 
 // overlap is how much of an interval lies in the span.
 func (s *span) overlap(from, to time.Time) time.Duration {
-	return max(min(cmp.Or(s.To, to).Sub(from), to.Sub(from))-max(s.From.Sub(from), 0), 0)
+	// Both are offsets from the start of the interval. An open span lasts to its end.
+	begin := max(s.From.Sub(from), 0)
+	end := min(cmp.Or(s.To, to).Sub(from), to.Sub(from))
+	return max(end-begin, 0)
 }
 
 // stateOf returns the span state of an engine, taking any transition in progress into account. It returns "" for an
@@ -52,7 +55,7 @@ func stateOf(s protocol.Status) string {
 		return ""
 	case s.ChangingTo != schedule.Awake:
 		return string(cmp.Or(s.ChangingTo, s.State))
-	case s.State == schedule.Asleep && !s.Suspended:
+	case s.State == schedule.Asleep && !s.Suspended: // A suspended engine has yet to finish its start.
 		return waking
 	}
 	return starting
@@ -76,6 +79,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 			continue
 		}
 		for i, id := range worker.Devices {
+			// The engine uses e.Devices of the worker's GPUs from index e.Device on, or all of them if that count is 0.
 			if e.Devices == 0 || e.Device <= i && i < e.Device+e.Devices {
 				s.Devices = append(s.Devices, id)
 			}
@@ -87,11 +91,16 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 
 // breakDownLatency splits a request's latency by the states of its engine. If it was never assigned one, all engines of its
 // model count, and their spans may overlap.
+//
+// The time until the request was sent to the engine is divided into starting, waking, and queueing, which is the rest.
+// After that, any time in which the engine was not awake counts as paused.
 func breakDownLatency(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Time) {
 	sent := cmp.Or(u.Sent, now)
 	var start, wake, paused time.Duration
 	for _, s := range spans {
-		if s.To.Before(u.Began) && !s.To.IsZero() || s.State == awake || u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine}) {
+		endedEarlier := s.To.Before(u.Began) && !s.To.IsZero()
+		otherEngine := u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine})
+		if endedEarlier || s.State == awake || otherEngine {
 			continue
 		}
 		paused += s.overlap(sent, now)

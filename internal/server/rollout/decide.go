@@ -11,6 +11,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// A rollout changes the mode of pools one step at a time. With pools A and B it takes three periods: the baseline of A
+// (Current is -1), the trial of A and the baseline of B (Current is 0), and the trial of B (Current is 1). If a trial
+// is worse than its baseline by more than the limits, all steps so far are rolled back.
+
 // Start and Stop are sent through the server's event loop like the engine's own events. They embed engine.Tick, so the
 // engine only advances its clock; Decide then acts on them.
 type (
@@ -98,7 +102,7 @@ func (ev Start) plan(e *engine.Engine) (Rollout, error) {
 	case r.Period < minPeriod || r.Period > maxPeriod:
 		return r, work.Errorf(work.CodeInvalid, "a step of %s is out of range: expected %s to %s",
 			r.Period, work.FormatDuration(minPeriod), work.FormatDuration(maxPeriod))
-	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) || !(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1):
+	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) || !(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1): // also NaN
 		return r, work.Errorf(work.CodeInvalid, "expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g",
 			r.MaxWaitRatio, r.MaxMoreFailures)
 	case len(ev.Pools) == 0:
@@ -163,7 +167,9 @@ func (r *Rollout) externalModeChange(e *engine.Engine, ev engine.Event) (pool, r
 			if i <= r.Current {
 				want = r.Mode
 			}
-			if effective, override := e.Mode(s.Pool, s.Tenant); override != want || i > r.Current && effective == r.Mode {
+			effective, override := e.Mode(s.Pool, s.Tenant)
+			changedBeforeItsTurn := i > r.Current && effective == r.Mode
+			if override != want || changedBeforeItsTurn {
 				return s.Pool, "the configuration of pool " + s.Pool + " sets another mode"
 			}
 		}

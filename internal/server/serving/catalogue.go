@@ -53,6 +53,7 @@ func (s *Serving) storedModels() []storedModel {
 		return c.stored
 	}
 	all := make([]storedModel, 0, len(served))
+	// Both lists are sorted by name. Walk them together, and decode only the definitions that have changed.
 	old := c.stored
 	for _, f := range served {
 		for len(old) > 0 && old[0].Name < f.Name {
@@ -70,8 +71,13 @@ func (s *Serving) storedModels() []storedModel {
 
 // describeAll describes the usable models, and returns an error for each of the others. It does not wait for
 // files.
+//
+// A LoRA adapter depends on its base model, and the base model's memory depends on its adapters. So there are two
+// stages, each of which is cached. The first makes a partial description of each model, and collects the LoRA settings
+// that each base model needs. The second completes the descriptions with those settings and the pool's GPUs.
 func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
-	c, fleet := &s.catalogue, s.Loop.FleetFingerprint()
+	c := &s.catalogue
+	fleet := s.Loop.FleetFingerprint()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pass++
@@ -85,11 +91,13 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 				continue
 			}
 			var base *resolvedModel
+			// The base must be among the models of this call, be usable, and not be an adapter itself.
 			if b := c.described[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
 				base = b.partial
 			}
 			entry := s.refresh(c.described[def.Name], def, base)
-			c.described[def.Name], entry.pass = entry, c.pass
+			entry.pass = c.pass
+			c.described[def.Name] = entry
 			if entry.err != nil {
 				unusable[def.Name] = entry.err
 				continue
@@ -107,7 +115,8 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 			base = c.described[entry.base.Name].complete
 		}
 		lora := loras[entry.partial.Name]
-		if entry.complete == nil || entry.fleet != fleet || entry.completeBase != base || entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All) {
+		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All)
+		if entry.complete == nil || entry.fleet != fleet || entry.completeBase != base || adaptersChanged {
 			entry.complete = s.complete(*entry.partial, base, lora)
 			entry.completeBase = base
 			entry.lora = lora
@@ -138,7 +147,10 @@ func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedMod
 			return entry
 		}
 		r := s.files.current(entry.partial.filesKey)
-		if r == entry.partial.filesRead && (!errors.Is(entry.partial.files.err, errReading) || errors.Is(r.result().err, errReading)) {
+		// Files are read in the background, and the result is errReading until that is done.
+		if r == entry.partial.filesRead && // no newer read has replaced it, and
+			(!errors.Is(entry.partial.files.err, errReading) || // the entry has its result already, or
+				errors.Is(r.result().err, errReading)) { // there is still no result
 			return entry
 		}
 	}

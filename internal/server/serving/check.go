@@ -31,7 +31,7 @@ func (s *Serving) propose(all, affected []storedModel) proposal {
 
 // affectedBy returns a changed model, with its base or its adapters.
 func affectedBy(all []storedModel, def storedModel) []storedModel {
-	def.raw = nil
+	def.raw = nil // Without its stored encoding, it matches no cached description.
 	affected := []storedModel{def}
 	for i := range all {
 		if x := &all[i]; x.Name != def.Name && (x.Name == def.Base || x.Base == def.Name) {
@@ -46,7 +46,8 @@ func affectedBy(all []storedModel, def storedModel) []storedModel {
 func (s *Serving) check(ctx context.Context, all, affected []storedModel, names ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
-	p, waited := s.propose(all, affected), false
+	p := s.propose(all, affected)
+	waited := false
 	for _, d := range p.models {
 		if d.UnreadyReason != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
@@ -55,11 +56,11 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 			}
 		}
 	}
-	if waited {
+	if waited { // Describe the models again, now with their file metadata.
 		p = s.propose(all, affected)
 	}
 	for _, name := range names {
-		if err := s.checkDefinition(p, name, true); err != nil {
+		if err := s.checkDefinition(p, name, true /* withAdapters */); err != nil {
 			return err
 		}
 		if err := s.checkFiles(ctx, p.models[name]); err != nil {

@@ -28,11 +28,15 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	milli, _, availableHostMiB := s.Loop.Capacity(pool)
 	gpus := int64(milli / 1000)
 	var neededHostMiB, shards, leastFreeMiB int64
-	var awakeGPUs float64
-	var tightest *resolvedModel
+	var awakeGPUs float64        // the GPUs needed to have all models awake at once
+	var tightest *resolvedModel  // the model that leaves the least GPU memory (leastFreeMiB) when awake
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
 	for _, d := range all {
-		if d.Class.Pool != pool || !d.Memory.Sleeps || d.Memory.BaseMiB() == 0 || d.largestDevice.sliceMiB == 0 || counted[cmp.Or(d.Family, d.Name)] {
+		if d.Class.Pool != pool ||
+			!d.Memory.Sleeps ||
+			d.Memory.BaseMiB() == 0 || // its size is unknown
+			d.largestDevice.sliceMiB == 0 || // no suitable GPU is known
+			counted[cmp.Or(d.Family, d.Name)] {
 			continue
 		}
 		counted[cmp.Or(d.Family, d.Name)] = true
@@ -54,6 +58,8 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
 			pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
+	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,
+	// and 4 asleep that each keep ResidueMiB of GPU memory.
 	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.ResidueMiB > leastFreeMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
 			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.ResidueMiB), tightest.kind.ContextOption))

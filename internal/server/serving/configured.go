@@ -30,6 +30,7 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 		}
 	}
 	all := s.storedModels()
+	// next is the resulting set. It begins with the models added through the API that the file does not redefine.
 	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(s.ConfigModels, def.Name) })
 	updates := []storedModel{}
 	refuse := func(name string, err error) {
@@ -57,7 +58,7 @@ func (s *Serving) saveValid(ctx context.Context, p proposal, updates []storedMod
 		tenantErr := s.EnsureTenant(ctx)
 		var saves sync.WaitGroup
 		for _, def := range batch {
-			if err := cmp.Or(tenantErr, s.checkDefinition(p, def.Name, false)); err != nil {
+			if err := cmp.Or(tenantErr, s.checkDefinition(p, def.Name, false /* withAdapters */)); err != nil {
 				refuse(def.Name, err)
 				continue
 			}
@@ -188,6 +189,7 @@ func removedFromConfig(all []storedModel, specs []apitype.ModelSpec) (names []st
 	return names
 }
 
+// basesFirst sorts base models, whose Base is empty, before LoRA adapters, and otherwise keeps the order.
 func basesFirst(specs []apitype.ModelSpec) []apitype.ModelSpec {
 	return slices.SortedStableFunc(slices.Values(specs), func(a, b apitype.ModelSpec) int { return min(len(a.Base), 1) - min(len(b.Base), 1) })
 }

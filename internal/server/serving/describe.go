@@ -54,7 +54,8 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 	if def.Base != "" {
 		return d, s.describeAdapter(d, base)
 	}
-	d.Engine, d.Key = cmp.Or(def.Engine, engine.Detect(def.Command)), def.Key
+	d.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
+	d.Key = def.Key
 	if def.Revision == "" { // Earlier releases did not detect engines, and these may still be running.
 		d.Engine = cmp.Or(def.Engine, "command")
 	}
@@ -67,15 +68,21 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 		}
 	}
 	d.options = d.kind.Options(d.Command, def.Env)
+	// Raise the engine's number of concurrent requests (slots) to def.Parallel, unless its context would be divided
+	// among them.
 	if def.Parallel > d.options.Slots && d.kind.SlotsEnv != nil && !d.options.SplitContext {
 		d.Env = append(d.kind.SlotsEnv(def.Parallel), def.Env...)
 	}
-	d.Slots, d.Demand = d.options.Slots, s.usage.requests(def.Name)
+	d.Slots = d.options.Slots
+	d.Demand = s.usage.requests(def.Name)
+	// Parse the GPU request as for a task. It defaults to the number of GPUs that the engine's command uses.
 	task, err := apitype.TaskSpec{GPUs: cmp.Or(def.GPUs, fmt.Sprint(max(d.options.Devices, 1))), Command: def.Command, Env: def.Env}.Work()
 	if err != nil {
 		return nil, err
 	}
-	d.user, d.ReadSecrets = def.User, s.Machine.secretEnv
+	d.user = def.User
+	d.ReadSecrets = s.Machine.secretEnv
+	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
 	d.Class, d.RunAs = s.sharedClass(endpoint.Class{Pool: cmp.Or(def.Pool, s.DefaultPool), Image: def.Image, Request: task.Request, User: def.User, Network: def.Network})
 	for _, text := range def.Volumes {
 		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
@@ -86,7 +93,7 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 	}
 	d.files.err = modelfile.ErrNotLocal
 	if d.options.Source != "" && s.canReadFiles(d.Class) {
-		s.loadFileMetadata(d, d)
+		s.loadFileMetadata(d, d) // It is its own base.
 	}
 	d.ContextLength = cmp.Or(def.ContextLength, d.contextTokens())
 	return d, nil
@@ -123,7 +130,8 @@ func (s *Serving) complete(d resolvedModel, base *resolvedModel, lora engine.LoR
 	d.chooseGPUs(s.devices(d.Class))
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
-	if d.files.Family != "" && d.options.Template != "" && d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0 {
+	hasNoAdapters := d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0
+	if d.files.Family != "" && d.options.Template != "" && hasNoAdapters {
 		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
 		d.Weights = d.files.Path
 	}
@@ -139,7 +147,7 @@ func (o *Options) canReadFiles(c endpoint.Class) bool {
 
 // engineEnv is the part of an engine's environment that says where its Hugging Face cache is.
 func (s *Serving) engineEnv(def storedModel) []string {
-	home, _ := s.Machine.home(def.User, false)
+	home, _ := s.Machine.home(def.User, false /* inContainer */)
 	return slices.Concat([]string{"HOME=" + home}, hub.Inherited(os.Environ()), def.Env)
 }
 
@@ -157,14 +165,15 @@ func (d *resolvedModel) sizing() sizing.Input {
 
 // estimate builds the memory model from the files, the command, the declared size and earlier measurements.
 func (d *resolvedModel) estimate(v device) cost.Model {
-	m, r := d.sizing().Estimate(v.sliceMiB), d.Class.Request
+	m := d.sizing().Estimate(v.sliceMiB)
+	r := d.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
 	m.MeasuredMiB = d.learnedMemory.MeasuredMiB
 	m.MinKVMiB = d.learnedMemory.MinKVMiB
 	m.MaxKVMiB = d.learnedMemory.MaxKVMiB
 	m.BusyTokens = d.learnedMemory.BusyTokens
 	switch {
-	case d.stored.GPUs == "":
+	case d.stored.GPUs == "": // The user declared no size.
 	case r.Milli > 0:
 		m.Share = float64(r.Milli) / 1000
 	case r.GPUs == 0 && r.GPUMemMiB > 0:

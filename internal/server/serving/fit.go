@@ -14,6 +14,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
+// This file checks whether a model fits the pool's GPUs, and explains the result to the user. An awake model holds its
+// weights and KV cache on the GPU. A sleeping one has its weights in host memory, and keeps only cost.ResidueMiB on the
+// GPU. gpupool sizes the KV cache unless the engine's command has its own memory flag: UserShare is a fraction such as
+// vLLM's --gpu-memory-utilization, and UserKVMiB a fixed cache size.
+
 // device is a kind of GPU or GPU slice that a model's workers can be allocated. It is zero if none is known.
 type device struct {
 	name               string
@@ -40,13 +45,16 @@ func largest(all []device) device {
 // the pool prefers the smallest. The largest is never excluded, because the estimate may be wrong.
 func (d *resolvedModel) chooseGPUs(all []device) {
 	biggest := largest(all)
-	d.largestDevice, d.Memory = biggest, d.estimate(biggest)
+	d.Memory = d.estimate(biggest)
+	d.largestDevice = biggest
 	var fitting []string
 	for _, v := range all {
 		m := d.estimate(v)
 		m.MeasuredMiB = 0 // Ignore measurements, so that they never exclude a GPU that the engine has run on.
 		// An engine that gpupool cannot size may use small GPUs until it has run out of memory on one.
-		if v.sliceMiB == biggest.sliceMiB || v.sliceMiB > d.learnedMemory.TooSmallMiB && (!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) {
+		if v.sliceMiB == biggest.sliceMiB ||
+			v.sliceMiB > d.learnedMemory.TooSmallMiB && // larger than any that proved too small
+				(!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) { // not sizable, or known to fit
 			fitting = append(fitting, v.name)
 		}
 	}
@@ -64,7 +72,7 @@ func sliceMemoryMiB(m gpu.Model, r work.Request) int64 {
 	switch fits := r.FractionalFits(m); {
 	case len(fits) == 0:
 		return 0
-	case fits[0].Profile < 0:
+	case fits[0].Profile < 0: // a share of the GPU, not a MIG instance
 		return fits[0].Share.MemMiB
 	default:
 		return m.Profiles[fits[0].Profile].MemoryMiB
@@ -117,20 +125,21 @@ func (d *resolvedModel) explainTooLarge(v device, haveMiB int64, limitText strin
 	if kv == 0 {
 		kv = d.sizing().LeastKVMiB()
 	}
-	if v.sliceMiB == 0 || weights == 0 || weights+kv+cudaContextMiB <= haveMiB {
+	neededMiB := weights + kv + cudaContextMiB
+	if v.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
 		return ""
 	}
 	advice := "split it over more GPUs (" + cmp.Or(d.kind.SplitOption, "--gpus") + ") or use a quantised version"
 	switch {
-	case weights+kv+cudaContextMiB <= v.sliceMiB:
+	case neededMiB <= v.sliceMiB: // Only the engine's memory flag is too low.
 		advice = "raise that flag or leave it out"
-	case weights+kv+cudaContextMiB <= v.totalMiB:
+	case neededMiB <= v.totalMiB: // It would fit a whole GPU.
 		advice = "leave out --gpus, or give a larger size"
-	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "":
+	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "": // It would fit with less KV cache.
 		advice = "shorten its context (" + d.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
-		gib(weights), gib(kv), m.ContextTokens, gib(cudaContextMiB), gib(weights+kv+cudaContextMiB), limitText, advice)
+		gib(weights), gib(kv), m.ContextTokens, gib(cudaContextMiB), gib(neededMiB), limitText, advice)
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
@@ -144,7 +153,7 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		return fit
 	}
 	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
-	v := cmp.Or(s.devices(d.Class)...) // The pool prefers the smallest.
+	v := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
 	size := v.size(d.Memory)
 	if v.sliceMiB == 0 || size.AwakeMiB == 0 || d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 {
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
@@ -195,7 +204,8 @@ func (d *resolvedModel) addColocation(fit *apitype.ModelFit, v device, all []*re
 	for _, other := range all {
 		switch size := v.size(other.Memory).AwakeMiB; {
 		case other == d || other.Base != "":
-		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
+		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && // they can share a worker
+			size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
 			fit.NotBeside = append(fit.NotBeside, other.Name)
@@ -226,7 +236,9 @@ func (d *resolvedModel) warnings(v device, size cost.Footprint) (all []string) {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s", gib(m.UserKVMiB), m.ContextTokens, gib(m.ContextMiB())))
 	}
 	taken := max(size.AwakeMiB, int64(m.UserShare*float64(v.sliceMiB)))
-	if sleepers := max(usable-taken, 0) / cost.ResidueMiB; (m.UserShare > 0 || m.UserKVMiB > 0) && usable > 0 && taken > usable*3/4 {
+	hasMemoryFlag := m.UserShare > 0 || m.UserKVMiB > 0
+	if hasMemoryFlag && usable > 0 && taken > usable*3/4 {
+		sleepers := max(usable-taken, 0) / cost.ResidueMiB
 		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
 			gib(taken), gib(v.sliceMiB), sleepers))
 	}

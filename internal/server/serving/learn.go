@@ -26,7 +26,8 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	if l.SettingsDigest != next.SettingsDigest {
 		l = learnedRecord{SettingsDigest: next.SettingsDigest}
 	}
-	if change := next.MeasuredMiB - l.MeasuredMiB; next.MeasuredMiB > 0 && max(change, -change) > l.MeasuredMiB/20 {
+	change := next.MeasuredMiB - l.MeasuredMiB
+	if next.MeasuredMiB > 0 && max(change, -change) > l.MeasuredMiB/20 { // more than 5 % either way
 		l.MeasuredMiB = next.MeasuredMiB
 	}
 	// The load fluctuates constantly, so only a rise by a quarter or a fall by half is stored.

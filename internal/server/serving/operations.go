@@ -125,8 +125,11 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 // prefix. It returns the position at which it stopped.
 func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, model string, handle func(line []byte)) int64 {
 	position, _ := client.ScanLines(ctx, s.Programs, id, o, func(line []byte, _ bool) { // A log that cannot be read counts as empty.
+		// A line is "MODEL: text", or "MODEL\tN: text" for a further replica. ModelOf strips the "\tN", so anything
+		// that it leaves belongs to the longer name of another model.
 		rest, hasPrefix := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
-		if replica, text, ok := bytes.Cut(rest, []byte(": ")); hasPrefix && ok && schedule.ModelOf(string(replica)) == "" {
+		replica, text, ok := bytes.Cut(rest, []byte(": "))
+		if hasPrefix && ok && schedule.ModelOf(string(replica)) == "" {
 			handle(text)
 		}
 	})

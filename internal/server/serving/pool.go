@@ -91,7 +91,7 @@ func (p *workerPool) add(id work.TaskID) {
 	})
 }
 
-// Tasks implements endpoint.Pool.
+// Tasks implements endpoint.Pool. It also stops tracking ended workers, except those that failed in the last hour.
 func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -99,7 +99,8 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	workers := p.opts.Loop.Workers(p.ids)
 	p.ids = nil
 	for _, w := range workers {
-		if w.State.Terminal() && (w.State != work.Failed || now.Sub(w.Ended) > time.Hour) {
+		failedRecently := w.State == work.Failed && now.Sub(w.Ended) <= time.Hour
+		if w.State.Terminal() && !failedRecently {
 			continue
 		}
 		task := endpoint.Task{ID: runner.ID{Task: uint64(w.ID), Epoch: w.Attempt}, Running: w.State == work.StateRunning, Starting: w.Leased}
@@ -124,6 +125,7 @@ func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	_ = json.Unmarshal([]byte(s.Labels[classLabel]), &c) // A bad label gives a class that no model uses, so the worker is released.
 	c, t.RunAs = p.opts.sharedClass(c)
 	t.Class, t.Secrets = c.String(), s.Secrets
+	// A worker of such an earlier release can run only engines that have its secrets and its user.
 	t.Dedicated = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
 }
 
@@ -154,7 +156,7 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 		Secrets: c.Secrets,
 		User:    c.User,
 		Grace:   workerGracePeriod,
-		TTL:     -1,
+		TTL:     -1, // It never expires in the queue.
 	}
 	s.Priority = work.Normal
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
@@ -168,8 +170,9 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
-	s.Split = true
-	s.OnIdle, s.Labels = work.IdleKeep, map[string]string{classLabel: c.String()} // The endpoint releases idle workers itself.
+	s.Split = true // Keep stderr separate from stdout.
+	s.Labels = map[string]string{classLabel: c.String()}
+	s.OnIdle = work.IdleKeep // The endpoint releases idle workers itself.
 	return s
 }
 

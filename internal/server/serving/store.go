@@ -154,10 +154,12 @@ func (s *Serving) commit(ctx context.Context, old *storedModel, def storedModel)
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
 	all := s.storedModels()
-	if latest := findByName(all, def.Name); (latest == nil) != (old == nil) || latest != nil && !bytes.Equal(latest.raw, old.raw) {
+	latest := findByName(all, def.Name)
+	addedOrRemoved := (latest == nil) != (old == nil)
+	if addedOrRemoved || latest != nil && !bytes.Equal(latest.raw, old.raw) {
 		return false, nil
 	}
-	if err := s.checkDefinition(s.propose(all, affectedBy(all, def)), def.Name, true); err != nil {
+	if err := s.checkDefinition(s.propose(all, affectedBy(all, def)), def.Name, true /* withAdapters */); err != nil {
 		return true, err
 	}
 	s.reread.Delete(def.Name)
@@ -171,7 +173,8 @@ func (s *Serving) save(ctx context.Context, def storedModel) error {
 	if def.SealedKey == nil {
 		def.SealedKey = s.keys.seal(def.Key)
 	}
-	def.UserName, def.Key = def.ModelSpec.User, ""
+	def.UserName = def.ModelSpec.User
+	def.Key = "" // Only the encrypted key is stored.
 	b, err := json.Marshal(def)
 	if err != nil {
 		return err

@@ -87,7 +87,8 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 	if t.Keys == nil {
 		t.Keys = map[string]apitype.KeyUsage{}
 	}
-	t.ModelUsage, x.ModelUsage = x.Plus(t.ModelUsage), x.Plus(t.Keys[x.Key].ModelUsage)
+	t.ModelUsage = x.Plus(t.ModelUsage)
+	x.ModelUsage = x.Plus(t.Keys[x.Key].ModelUsage) // x becomes the key's new total.
 	t.Keys[x.Key] = x
 	u.byModel[model][x.Tenant] = t
 	u.scheduleFlush()

@@ -10,6 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
+// A task is in one phase at a time, and each phase is a span; begin ends the current span and opens the next. A typical
+// task goes through queue, placement, carve (its GPU slices are created), start, run and stop. Parking, which suspends
+// an idle task and lends its GPUs, adds suspend, parked, wake (it waits for GPUs) and resume. The spans free (its GPUs
+// are released) and resize can overlap the others.
+
 // maxSlicesAttr limits the slices attribute, in bytes.
 const maxSlicesAttr = 512
 

@@ -30,6 +30,8 @@ var traceparent = lazyregexp.New(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-(
 // parseTraceparent parses a traceparent header, and reports whether it is valid.
 func parseTraceparent(s string) (traceContext, bool) {
 	m := traceparent().FindStringSubmatch(s)
+	// The groups are the version, trace ID, parent span ID, flags and extra fields. Version ff is invalid, and version
+	// 00 has no extra fields.
 	if len(m) == 0 || m[1] == "ff" || m[1] == "00" && m[5] != "" {
 		return traceContext{}, false
 	}
@@ -40,7 +42,7 @@ func parseTraceparent(s string) (traceContext, bool) {
 	copy(t.traceID[:], b)
 	t.parent = parent
 	t.sampled = flags[0]&1 == 1
-	return t, t.traceID != [16]byte{} && string(parent) != string(make([]byte, 8))
+	return t, t.traceID != [16]byte{} && string(parent) != string(make([]byte, 8)) // IDs of all zeros are invalid.
 }
 
 func formatTraceparent(trace [16]byte, span []byte, sampled bool) string {
@@ -59,6 +61,7 @@ func (x idGenerator) traceFor(task work.TaskID, parent string) traceContext {
 	var t traceContext
 	copy(t.traceID[:], x.hash("trace", task, 0, "", 0))
 	// Sampling depends only on the trace ID, so all servers agree.
+	// 53 bits of the ID, which a float64 holds exactly, serve as a uniform random number.
 	t.sampled = float64(binary.BigEndian.Uint64(t.traceID[8:])>>11) < x.sample*(1<<53)
 	return t
 }

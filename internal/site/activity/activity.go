@@ -117,7 +117,9 @@ func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 			return
 		}
 		defer p.paused.Store(false)
-		if p.parkedAt.IsZero() && p.locate() && p.scan() && p.inUse(time.Now(), w.sockets(socketCache{}, p)) {
+		if p.parkedAt.IsZero() && // it is not parked yet
+			p.locate() && p.scan() && // it has processes on this machine
+			p.inUse(time.Now(), w.sockets(socketCache{}, p)) {
 			p.Active("") // Report activity that began after the engine decided to park the program.
 		}
 		err = suspend()
@@ -177,26 +179,28 @@ func (w *Watcher) run() {
 		}
 		cache := socketCache{}
 		for _, p := range all {
-			if p.mu.TryLock() {
-				w.sample(p, cache, n%int(runningInterval/parkedInterval) == 0)
+			if p.mu.TryLock() { // sample unlocks it.
+				runningIsDue := n%int(runningInterval/parkedInterval) == 0
+				w.sample(p, cache, runningIsDue)
 			}
 		}
 	}
 }
 
 // sample checks one locked program for activity, and unlocks it. A running program is skipped unless it is due.
+// If a parked program has polls to answer, a goroutine takes over the lock until they are answered.
 func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 	var polledPIDs []int
 	switch {
 	case p.paused.Load():
-	case p.parkedAt.IsZero():
+	case p.parkedAt.IsZero(): // It is running.
 		if due {
 			w.sampleRunning(p, cache)
 		}
-	case p.wakeReason == "" && len(p.pids) > 0:
+	case p.wakeReason == "" && len(p.pids) > 0: // It is parked, and no wake has been requested yet.
 		polledPIDs = p.sampleParked(time.Now(), w.sockets(cache, p))
 	}
-	finish := func() {
+	reportAndUnlock := func() {
 		defer p.mu.Unlock()
 		if p.wakeReason != "" && time.Since(p.reportedAt) >= repeatInterval {
 			p.reportedAt = time.Now()
@@ -204,12 +208,12 @@ func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 		}
 	}
 	if len(polledPIDs) == 0 || p.wakeReason != "" {
-		finish()
+		reportAndUnlock()
 		return
 	}
 	w.wg.Go(func() {
 		p.answerPolls(w.ctx, polledPIDs)
-		finish()
+		reportAndUnlock()
 	})
 }
 

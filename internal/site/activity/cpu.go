@@ -34,12 +34,14 @@ func (m *cpuMeter) busy(now time.Time, pids []int) bool {
 	return m.add(r)
 }
 
+// add appends a reading, and reports whether the processes were busy since the oldest one that is kept.
 func (m *cpuMeter) add(r cpuReading) bool {
 	*m = append(*m, r)
 	for len(*m) > 1 && r.at.Sub((*m)[1].at) >= busyWindow {
 		*m = (*m)[1:]
 	}
 	first := (*m)[0]
+	// If the readings span more than busyWindow, the thresholds grow in proportion.
 	scale := float64(max(r.at.Sub(first.at), busyWindow)) / float64(busyWindow)
 	for pid, runnable := range r.runnable {
 		if float64(runnable-first.runnable[pid]) >= scale*float64(busyRunnable) {

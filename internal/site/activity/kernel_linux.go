@@ -32,7 +32,7 @@ func readSockets(pid int, parked bool) (*sockets, error) {
 		request := make([]byte, 56) // struct inet_diag_req_v2 of linux/inet_diag.h
 		request[0] = family
 		request[1] = unix.IPPROTO_TCP
-		request[2] = 1 << (inetDiagInfo - 1)
+		request[2] = 1 << (inetDiagInfo - 1) // idiag_ext: also return struct tcp_info
 		binary.NativeEndian.PutUint32(request[4:], states)
 		if err := dump(fd, request, out.addTCP); err != nil {
 			return nil, fmt.Errorf("cannot list TCP sockets (is the kernel module tcp_diag available?): %w", err)
@@ -41,8 +41,8 @@ func readSockets(pid int, parked bool) (*sockets, error) {
 	if parked {
 		request := make([]byte, 24) // struct unix_diag_req of linux/unix_diag.h
 		request[0] = unix.AF_UNIX
-		binary.NativeEndian.PutUint32(request[4:], ^uint32(0))
-		binary.NativeEndian.PutUint32(request[12:], unixShowName|unixShowQueues)
+		binary.NativeEndian.PutUint32(request[4:], ^uint32(0))                                 // udiag_states: all
+		binary.NativeEndian.PutUint32(request[12:], unixShowName|unixShowQueues)               // udiag_show
 		if err := dump(fd, request, out.addUnix); err != nil && !errors.Is(err, unix.ENOENT) { // no module unix_diag
 			return nil, fmt.Errorf("cannot list Unix sockets: %w", err)
 		}
@@ -96,7 +96,7 @@ func dump(fd int, request []byte, add func([]byte)) error {
 				add(r.Data)
 				continue
 			}
-			if len(r.Data) >= 4 && binary.NativeEndian.Uint32(r.Data) != 0 {
+			if len(r.Data) >= 4 && binary.NativeEndian.Uint32(r.Data) != 0 { // The last record holds 0 or a negative errno.
 				return unix.Errno(-binary.NativeEndian.Uint32(r.Data))
 			}
 			return nil
@@ -114,7 +114,7 @@ func attribute(b []byte, kind uint16) []byte {
 		if binary.NativeEndian.Uint16(b[2:]) == kind {
 			return b[unix.SizeofNlAttr:size]
 		}
-		b = b[min((size+3)&^3, len(b)):]
+		b = b[min((size+3)&^3, len(b)):] // Attributes are padded to 4 bytes.
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (s *sockets) addTCP(b []byte) {
 		return
 	}
 	address := func(ip, port []byte) netip.AddrPort {
-		if b[0] == unix.AF_INET {
+		if b[0] == unix.AF_INET { // idiag_family
 			ip = ip[:4]
 		}
 		addr, _ := netip.AddrFromSlice(ip) // It has 4 or 16 bytes.
@@ -135,11 +135,16 @@ func (s *sockets) addTCP(b []byte) {
 	var info unix.TCPInfo
 	copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), attribute(b[size:], inetDiagInfo)) //nolint:gosec // older kernels send fewer fields
 	t := tcpSocket{
-		local: address(b[8:24], b[4:]), remote: address(b[24:40], b[6:]), state: tcpClosed, inode: binary.NativeEndian.Uint32(b[68:]),
-		received: int64(info.Bytes_received), unread: int64(binary.NativeEndian.Uint32(b[56:])), segments: int64(info.Data_segs_in),
-		sent: int64(info.Bytes_acked) + int64(binary.NativeEndian.Uint32(b[60:])),
+		local:    address(b[8:24], b[4:]),  // idiag_src, idiag_sport
+		remote:   address(b[24:40], b[6:]), // idiag_dst, idiag_dport
+		state:    tcpClosed,
+		inode:    binary.NativeEndian.Uint32(b[68:]), // idiag_inode
+		received: int64(info.Bytes_received),
+		unread:   int64(binary.NativeEndian.Uint32(b[56:])), // idiag_rqueue
+		segments: int64(info.Data_segs_in),
+		sent:     int64(info.Bytes_acked) + int64(binary.NativeEndian.Uint32(b[60:])), // idiag_wqueue: not acknowledged yet
 	}
-	switch b[1] {
+	switch b[1] { // idiag_state
 	case unix.BPF_TCP_LISTEN:
 		t.state = tcpListening
 	case unix.BPF_TCP_ESTABLISHED:
@@ -159,7 +164,7 @@ func (s *sockets) addUnix(b []byte) {
 		return
 	}
 	if queues := attribute(b[size:], unixDiagQueues); len(queues) >= 4 && attribute(b[size:], unixDiagName) != nil {
-		s.unix[binary.NativeEndian.Uint32(b[4:])] = int(binary.NativeEndian.Uint32(queues))
+		s.unix[binary.NativeEndian.Uint32(b[4:])] = int(binary.NativeEndian.Uint32(queues)) // udiag_ino, udiag_rqueue
 	}
 }
 

@@ -5,16 +5,23 @@ import (
 	"time"
 )
 
+// This file learns which requests to a task are background polls, from their sizes and times alone. For example, a
+// JupyterLab tab sends 1,140 bytes to port 8888 at 0 s, 10 s and 20 s. The second gap matches the first, so that series
+// now has a period of 10 s, and requests of about that size count as polls until it has been silent for about three
+// periods. Polls do not keep an idle task from being parked (suspended), and do not wake it.
+
 const (
 	sameSizeTolerance    = 2   // bytes; counters and timestamps change the size of a repeated poll
 	similarSizeTolerance = 12  // bytes; one client's polls differ in their URL paths
 	minBrowserSize       = 400 // bytes; a browser's headers alone are larger
 
-	burstWindow    = 300 * time.Millisecond // requests closer together than this count as one
-	jitter         = runningInterval + 200*time.Millisecond
-	maxPollPeriod  = 6 * time.Minute  // JupyterLab's polling backs off to five minutes
-	minIdleTimeout = 10 * time.Second // the shortest elastic.idle_after
+	burstWindow    = 300 * time.Millisecond                 // requests closer together than this count as one
+	jitter         = runningInterval + 200*time.Millisecond // the timing error that sampling introduces
+	maxPollPeriod  = 6 * time.Minute                        // JupyterLab's polling backs off to five minutes
+	minIdleTimeout = 10 * time.Second                       // the shortest elastic.idle_after
 	maxSeries      = 256
+
+	newConnections = 0 // the Size of the series that counts a port's new connections
 )
 
 // series is the history of requests of one size to one port. Size 0 stands for all new connections to the port,
@@ -25,7 +32,7 @@ type series struct {
 	Last    time.Time       `json:"last"`
 	Gaps    []time.Duration `json:"gaps,omitempty"`    // the most recent intervals between requests
 	Period  time.Duration   `json:"period,omitempty"`  // 0 until a gap has repeated
-	Adopted bool            `json:"adopted,omitempty"` // assumed to be a poll; see polls.adopt
+	Adopted bool            `json:"adopted,omitempty"` // assumed to be a poll, because the port's new connections are periodic
 }
 
 // periodic reports whether the series has a period, and had a request within about the last three periods.
@@ -42,11 +49,12 @@ func (s *series) add(now time.Time) {
 	if !s.periodic(now) {
 		s.Period = 0
 	}
-	if gap <= maxPollPeriod && slices.ContainsFunc(s.Gaps, func(g time.Duration) bool { return (g - gap).Abs() <= jitter+gap/32 }) {
+	matchesGap := func(g time.Duration) bool { return (g - gap).Abs() <= jitter+gap/32 }
+	if gap <= maxPollPeriod && slices.ContainsFunc(s.Gaps, matchesGap) {
 		s.Period = max(s.Period, gap)
 	}
 	keep := 1
-	if s.Size == 0 { // This series mixes all clients' polls, so it needs a longer history.
+	if s.Size == newConnections { // This series mixes all clients' polls, so it needs a longer history.
 		keep = 4
 	}
 	s.Gaps = append(s.Gaps, gap)
@@ -65,7 +73,7 @@ func (p polls) find(port uint16, size int) *series {
 		tolerance = 0
 	}
 	for _, s := range p {
-		if s.Port == port && (s.Size == 0) == (size == 0) && distance(s.Size, size) <= tolerance {
+		if s.Port == port && (s.Size == newConnections) == (size == newConnections) && distance(s.Size, size) <= tolerance {
 			return s
 		}
 	}
@@ -87,14 +95,15 @@ func (p *polls) record(now time.Time, r request, wakes bool) {
 			s.add(now)
 		}
 	}
-	if r.first {
-		add(0)
+	if r.first { // It is the first request on its connection.
+		add(newConnections)
 	}
 	if r.size > 0 {
 		add(r.size)
 	}
 }
 
+// insert adds a series. If the list is full, it first drops the half that was least recently used.
 func (p *polls) insert(s *series) {
 	if len(*p) >= maxSeries {
 		slices.SortFunc(*p, func(a, b *series) int { return b.Last.Compare(a.Last) })
@@ -105,7 +114,7 @@ func (p *polls) insert(s *series) {
 
 // hasPoll reports whether a port is polled with a size for which match holds.
 func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bool {
-	periodicConnections := p.find(port, 0).periodic(now)
+	periodicConnections := p.find(port, newConnections).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
 		return s.Port == port && s.Size > 0 && match(s.Size) && (s.periodic(now) || s.Adopted && periodicConnections)
 	})
@@ -113,11 +122,12 @@ func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bo
 
 // isPoll reports whether a request matches a known poll.
 func (p polls) isPoll(now time.Time, r request) bool {
-	if r.size == 0 {
-		return p.find(r.port, 0).periodic(now)
+	if r.size == 0 { // Only a connection was seen, without data.
+		return p.find(r.port, newConnections).periodic(now)
 	}
 	return r.pong || p.hasPoll(now, r.port, func(size int) bool {
-		return distance(size, r.size) <= sameSizeTolerance || min(size, r.size) > 2*pingSize && distance(size, r.size) <= similarSizeTolerance
+		largerThanPings := min(size, r.size) > 2*pingSize
+		return distance(size, r.size) <= sameSizeTolerance || largerThanPings && distance(size, r.size) <= similarSizeTolerance
 	})
 }
 
@@ -132,17 +142,21 @@ func (p polls) fromBrowserTab(now time.Time, r request) bool {
 // because one false positive in each idle period would prevent parking forever.
 func (p polls) isUse(now time.Time, r request) bool {
 	tabOpen := p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize })
-	tiny := !r.first && r.size <= pingSize
-	return !tabOpen && !tiny && !p.isPoll(now, r) && !(r.first && p.find(r.port, 0).periodic(now))
+	keepalive := !r.first && r.size <= pingSize
+	mayBeBackground := tabOpen || keepalive || p.isPoll(now, r) ||
+		r.first && p.find(r.port, newConnections).periodic(now) // a client that reconnects for each poll
+	return !mayBeBackground
 }
 
 // adopt marks a request to a parked program as a poll if the port gets new connections periodically, and reports
 // whether it did. While the program ran, those connections closed before their sizes could be sampled, so the sizes are
 // learned now. Any size is accepted during the first period after parking, and later only sizes seen before.
 func (p *polls) adopt(now, parkedAt time.Time, r request) bool {
-	connections := p.find(r.port, 0)
+	connections := p.find(r.port, newConnections)
 	s := p.find(r.port, r.size)
-	if !r.first || !connections.periodic(now) || s == nil && now.Sub(parkedAt) > connections.Period+jitter {
+	if !r.first || // not a new connection
+		!connections.periodic(now) ||
+		s == nil && now.Sub(parkedAt) > connections.Period+jitter { // an unknown size after the first period
 		return false
 	}
 	if s == nil {

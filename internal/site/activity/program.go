@@ -85,7 +85,7 @@ func (p *program) reset() {
 // inUse samples a running program, and reports whether it was used since the last sample.
 func (p *program) inUse(now time.Time, s *sockets) bool {
 	used := p.cpu.busy(now, p.pids)
-	first := p.sampledAt.IsZero()
+	hasBaseline := !p.sampledAt.IsZero() // The first sample cannot tell old activity from new.
 	p.sampledAt = now
 	for _, pid := range p.pids {
 		if at := lastKeystroke(pid); at.After(p.lastKeystroke) {
@@ -93,34 +93,38 @@ func (p *program) inUse(now time.Time, s *sockets) bool {
 			used = true
 		}
 	}
-	for _, r := range p.traffic.update(now, s.tcp, p.holders, false) {
-		use := !first && p.polls.isUse(now, r)
+	for _, r := range p.traffic.update(now, s.tcp, p.holders, false /* parked */) {
+		use := hasBaseline && p.polls.isUse(now, r)
 		if !use {
-			r.conn.pendingSince = time.Time{}
+			r.conn.pendingSince = time.Time{} // An unanswered poll must not count as use.
 		}
 		if use && r.size >= minBrowserSize {
 			p.lastBrowserUse = now
 		}
 		used = used || use
-		p.polls.record(now, r, false)
+		p.polls.record(now, r, false /* wakes */)
 	}
-	return !first && used || now.Sub(p.lastBrowserUse) < browserUseWindow || p.traffic.unansweredSince(now.Add(-maxRequestTime))
+	return hasBaseline && used ||
+		now.Sub(p.lastBrowserUse) < browserUseWindow || // a browser's polls are still being learned
+		p.traffic.unansweredSince(now.Add(-maxRequestTime)) // a request is still being served
 }
 
 // sampleParked returns the processes of a parked program that have polls to answer. Any other request sets
 // p.wakeReason.
 func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 	p.sampledAt = now
-	for _, r := range p.traffic.update(now, s.tcp, p.holders, true) {
-		background := p.polls.isPoll(now, r) || p.polls.adopt(now, p.parkedAt, r) ||
-			p.polls.fromBrowserTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA)
+	for _, r := range p.traffic.update(now, s.tcp, p.holders, true /* parked */) {
+		background := p.polls.isPoll(now, r) || // a known poll
+			p.polls.adopt(now, p.parkedAt, r) || // a periodic connection, which is now learned as a poll
+			p.polls.fromBrowserTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA) // a tab's request that needs no GPU
 		p.polls.record(now, r, !background)
 		if !background {
 			p.wakeReason = fmt.Sprintf("a request to port %d", r.port)
 			continue
 		}
 		polled = append(polled, r.holders...)
-		if r.pending && !r.pong && r.size < minRequestSize && slices.ContainsFunc(r.holders, usesCUDA) { // Even a short request may block in a CUDA call.
+		shortAndUnanswered := r.pending && !r.pong && r.size < minRequestSize
+		if shortAndUnanswered && slices.ContainsFunc(r.holders, usesCUDA) { // Even a short request may block in a CUDA call.
 			r.conn.pendingSince = now
 		}
 	}
@@ -167,7 +171,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 		frozen[pid] = true
 	}
 	var cpu cpuMeter
-	cpu.busy(began, p.pids)
+	cpu.busy(began, p.pids) // Take the baseline reading.
 	for p.wakeReason == "" && !p.paused.Load() && ctx.Err() == nil {
 		for _, pid := range polled {
 			delete(frozen, pid)
@@ -177,7 +181,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 		if !p.scan() {
 			return
 		}
-		s, err := readSockets(p.rootPID, true)
+		s, err := readSockets(p.rootPID, true /* parked */)
 		if err != nil {
 			return
 		}
@@ -189,7 +193,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 		switch quiet := now.Sub(quietSince); {
 		case cpu.busy(now, p.pids):
 			p.wakeReason = "a request that keeps its CPU busy"
-		case quiet >= thawedLinger && !p.traffic.unansweredSince(began):
+		case quiet >= thawedLinger && !p.traffic.unansweredSince(began): // All polls are answered.
 			return
 		case quiet >= blockedAfter:
 			p.wakeReason = "a request that it cannot answer without its GPUs"
@@ -239,6 +243,7 @@ func (p *program) save() error {
 func (p *program) restore(ctx context.Context, now time.Time) {
 	b, err := os.ReadFile(p.stateFile)
 	running := func(pid int) bool { return !proc.Stopped(pid) }
+	// There is nothing to do if it has ended, or if it was not parked: it has no state file, and a process is running.
 	if !p.scan() || errors.Is(err, fs.ErrNotExist) && slices.ContainsFunc(p.pids, running) {
 		return
 	}
@@ -249,7 +254,7 @@ func (p *program) restore(ctx context.Context, now time.Time) {
 	}
 	p.parkedAt = now
 	p.freeze(ctx)
-	if s, err := readSockets(p.rootPID, true); err == nil {
+	if s, err := readSockets(p.rootPID, true /* parked */); err == nil {
 		p.traffic.resetToUnread(now, s.tcp, p.holders)
 	}
 }

@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// This file infers requests from the kernel's TCP counters. If a connection has received 1,140 more bytes than at the
+// last sample, that is a request of 1,140 bytes. It is pending until the count of sent bytes grows too. A new
+// connection that closes or stays silent without any sampled data counts as a request of size 0.
+
 const (
 	pingSize       = 16               // bytes; the maximum size of a WebSocket ping or a ZeroMQ heartbeat
 	minRequestSize = 60               // bytes; a shorter message on an open connection may be a keepalive that gets no answer
@@ -29,8 +33,10 @@ type request struct {
 // connection tracks an inbound TCP connection.
 type connection struct {
 	firstSeen, lastSeen      time.Time
-	received, segments, sent int64     // counter values that were already turned into requests
-	counted, closed, pinged  bool      // counted: its first request was reported; pinged: a pong is expected
+	received, segments, sent int64 // counter values that were already turned into requests
+	counted                  bool  // its first request was reported
+	closed                   bool
+	pinged                   bool      // the program has sent a ping, so a pong is expected
 	pendingSince             time.Time // arrival time of the unanswered request; zero if there is none
 }
 
@@ -50,7 +56,10 @@ func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]in
 	}
 	for key, s := range inbound(all, holders) {
 		c := t.connections[key]
-		if c == nil || s.state != tcpClosed && s.received < c.received || s.state == tcpOpen && c.closed {
+		// A new connection may reuse the addresses of an old one.
+		if c == nil ||
+			s.state != tcpClosed && s.received < c.received || // the counter went backwards
+			s.state == tcpOpen && c.closed { // it was closed, and is open again
 			c = &connection{firstSeen: now}
 			t.connections[key] = c
 		}
@@ -62,7 +71,7 @@ func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]in
 		}
 	}
 	for _, c := range t.connections {
-		if !c.lastSeen.Equal(now) {
+		if !c.lastSeen.Equal(now) { // The kernel no longer lists it.
 			c.closed = true
 			c.pendingSince = time.Time{}
 		}
@@ -81,33 +90,34 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 		c.pendingSince = time.Time{}
 		return r, r.first
 	}
-	in, out := s.received-c.received, s.sent-c.sent
+	bytesIn := s.received - c.received
+	bytesOut := s.sent - c.sent
 	c.sent = s.sent
-	if out > 0 {
+	if bytesOut > 0 {
 		c.pendingSince = time.Time{}
 	}
-	c.pinged = c.pinged || out > 0 && out <= pingSize
-	if !parked && s.unread > 0 {
+	c.pinged = c.pinged || bytesOut > 0 && bytesOut <= pingSize
+	if !parked && s.unread > 0 { // Count the data once it is read, or once the program is parked.
 		return r, false
 	}
-	if in == 0 {
+	if bytesIn == 0 {
 		c.segments = s.segments // Skip retransmitted segments, which carry no new bytes.
 		arrived = r.first && (s.state == tcpPeerClosed || now.Sub(c.firstSeen) >= greetingWait)
 		c.counted = c.counted || arrived
 		return r, arrived
 	}
-	r.bytes = int(in)
-	r.size = int(in / max(s.segments-c.segments, 1))
-	r.pong = in <= pingSize && (c.pinged || out > 0)
+	r.bytes = int(bytesIn)
+	r.size = int(bytesIn / max(s.segments-c.segments, 1))
+	r.pong = bytesIn <= pingSize && (c.pinged || bytesOut > 0)
 	c.received = s.received
 	c.segments = s.segments
 	c.counted = true
 	c.pinged = false
-	r.pending = out == 0 || s.unread > 0
-	if r.pending && (r.first || in >= minRequestSize) {
+	r.pending = bytesOut == 0 || s.unread > 0
+	if r.pending && (r.first || bytesIn >= minRequestSize) {
 		c.pendingSince = now
 	}
-	closing := s.state == tcpPeerClosed && !r.first && in <= pingSize // such as the close frame of a WebSocket
+	closing := s.state == tcpPeerClosed && !r.first && bytesIn <= pingSize // such as the close frame of a WebSocket
 	return r, !closing
 }
 
@@ -121,6 +131,7 @@ func (t *traffic) unansweredSince(since time.Time) bool {
 	return false
 }
 
+// heldSocket is a connection with the pids of the processes that can read it.
 type heldSocket struct {
 	tcpSocket
 	holders []int
@@ -148,9 +159,9 @@ func inbound(all []tcpSocket, holders map[uint32][]int) map[endpoints]heldSocket
 		pids := acceptors(s.local)
 		switch {
 		case s.state == tcpListening:
-		case pids != nil && holders[s.inode] != nil:
+		case pids != nil && holders[s.inode] != nil: // A process of the program has accepted it.
 			found[key] = heldSocket{s, holders[s.inode]}
-		case pids != nil:
+		case pids != nil: // No process has it open, so attribute it to those that listen.
 			found[key] = heldSocket{s, pids}
 		case s.state == tcpClosed && s.local.Addr() == s.remote.Addr() && acceptors(s.remote) != nil:
 			// A client on this host closed first, so the kernel remembers only its end.

@@ -17,11 +17,11 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	caps := info.Capabilities
 	out := apitype.GPUCapabilities{MIGMode: string(caps.MIG)}
 	switch {
-	case caps.MIG != "":
+	case caps.MIG != "": // The driver has reported the mode.
 	case !c.BaseGeometry(n).Model.HasMIG():
 		out.MIGMode = "none"
 		caps.NoMIGChange = "this model has no MIG"
-	case c.BaseGeometry(n).Model.BaseKey != "":
+	case c.BaseGeometry(n).Model.BaseKey != "": // The cluster advertises this GPU as fixed MIG instances.
 		out.MIGMode = "on"
 		caps.NoMIGChange = "the cluster manages its MIG layout"
 		caps.NoWhole = "the cluster has partitioned it"

@@ -225,9 +225,10 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 			boards[board.Key] = board
 		}
 		if len(counts) == 0 {
-			counts[""] = 0
+			counts[""] = 0 // A host without GPUs gets a group with no model.
 		}
 		for _, model := range slices.Sorted(maps.Keys(counts)) {
+			// Divide the host's CPUs among its GPU models, in proportion to their GPUs.
 			cpus := int(h.Info.CPUMilli/1000) * max(counts[model], 1) / max(len(h.GPUs), 1)
 			if onKubernetes { // Leave a core for other pods; a job that requested every core would never start.
 				cpus = max(cpus-1, 1)
@@ -240,6 +241,7 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 					CPUs: cpus, MemoryMiB: h.Info.MemMiB,
 				})
 			}
+			// A group reports the CPUs and memory that every one of its hosts has.
 			t := &types[i]
 			t.Hosts = append(t.Hosts, h.Info.Name)
 			t.CPUs = min(t.CPUs, cpus)

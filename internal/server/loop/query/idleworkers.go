@@ -27,13 +27,15 @@ func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task
 		return 0, 0
 	}
 	workers := st.idleWorkers(idle, overGuaranteeMilli)
+	// Check the queued tasks, newest first. Of those with the same tenant, pool and request (shape), one is enough.
 	var triedShapes []string
 	left := min(queued, maxQueuedChecked)
 	for t := range st.TasksBefore(st.LastTask() + 1) {
 		if !t.Eligible() {
 			continue
 		}
-		if shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String(); t.Spec.Tenant != tenant && !slices.Contains(triedShapes, shape) {
+		shape := t.Spec.Tenant + " " + t.Spec.Pool + " " + t.Spec.Request.String()
+		if t.Spec.Tenant != tenant && !slices.Contains(triedShapes, shape) {
 			triedShapes = append(triedShapes, shape)
 			worker = st.blockingWorker(t, workers)
 			if worker != 0 && waitsForGPUs(st.StateReason(t).Code) {
@@ -76,7 +78,7 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskID {
 	r, c := t.Spec.Request, st.Cluster()
 	models := c.Candidates(t.Spec.Pool, r)
-	perMember := max(r.GPUs, 1)
+	gpusPerMember := max(r.GPUs, 1)
 	suitable := func(n int) bool {
 		host := st.Hosts()[st.GPUs()[n].Host]
 		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(models, c.ModelOf(n)) &&
@@ -92,18 +94,21 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 	wouldBeFree := func(n int) bool {
 		return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsFractional() && idleSlices[n] > 0
 	}
-	freeByHost, placeableMembers := map[int]int{}, 0
+	// Count the gang members that would fit. Each needs all its GPUs on one host: with 2 GPUs per member, hosts with 3
+	// and 5 free GPUs fit 1 + 2 members.
+	freeByHost := map[int]int{}
+	placeableMembers := 0
 	for n, g := range st.GPUs() {
 		if !g.Removed() && wouldBeFree(n) && suitable(n) {
 			freeByHost[g.Host]++
-			if freeByHost[g.Host]%perMember == 0 {
+			if freeByHost[g.Host]%gpusPerMember == 0 {
 				placeableMembers++
 			}
 		}
 	}
 	for _, w := range workers {
 		blocks := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return wouldBeFree(s.GPU) && suitable(s.GPU) })
-		if blocks && placeableMembers >= r.Count() && freeByHost[w.part.Host] >= perMember {
+		if blocks && placeableMembers >= r.Count() && freeByHost[w.part.Host] >= gpusPerMember {
 			return w.id
 		}
 	}

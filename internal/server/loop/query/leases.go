@@ -101,7 +101,9 @@ func (r Reader) RenewalResults(scope Scope, leases []apitype.Held, rejected map[
 func (st *State) renewalResult(scope Scope, h apitype.Held, rejection error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
 	t, err := st.findTask(scope, work.TaskID(h.ID))
-	if err == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
+	isCurrent := err == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch)
+	// A task that gpupool runs still gets its deadline while it is being stopped. An external lease does not.
+	if isCurrent && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
 		out.Expires = OptionalTime(l.ExpiresAt())
 		if deadline, cause, preempted := st.PreemptionNotice(l); preempted {

@@ -54,7 +54,8 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, first uint64, limit int) []
 	defer st.Unlock()
 	var found []*engine.Task
 	for t := range st.afterCursor(f, first) {
-		if (scope.Includes(t.Spec.Tenant) || showOtherTenants && !t.State.Terminal()) && f.matches(t, wanted) {
+		visible := scope.Includes(t.Spec.Tenant) || showOtherTenants && !t.State.Terminal()
+		if visible && f.matches(t, wanted) {
 			found = append(found, t)
 		}
 		if len(found) > limit {
@@ -71,10 +72,10 @@ func (st *State) afterCursor(f TaskFilter, first uint64) iter.Seq[*engine.Task] 
 		return st.TasksAfter(idBefore(max(first, f.ID[0])))
 	case f.Order != "desc":
 		return st.TasksAfter(idBefore(first))
-	case first == 0:
+	case first == 0: // the first page in descending order
 		return st.TasksBefore(st.LastTask() + 1)
 	}
-	return st.TasksBefore(idBefore(first))
+	return st.TasksBefore(idBefore(first)) // first-1 is the previous page's last task.
 }
 
 func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
@@ -87,7 +88,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 	for i, t := range tasks {
 		out[i] = st.taskToAPI(t)
 		switch pool := t.Spec.Pool; {
-		case t.Eligible():
+		case t.Eligible(): // It is queued, and waits only for resources or its turn.
 			if positions[pool] == nil {
 				positions[pool] = st.Positions(pool)
 			}
@@ -97,7 +98,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
-		case t.State != work.Queued:
+		case t.State != work.Queued: // It keeps its stored reason.
 		case t.Held || t.Deferred || i < maxExplained:
 			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
@@ -178,7 +179,7 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 	eligible := 0
 	for i := range tasks {
 		t := &tasks[i]
-		if t.Position == 0 {
+		if t.Position == 0 { // Only eligible tasks have a queue position.
 			continue
 		}
 		eligible++

@@ -23,7 +23,7 @@ import (
 var kernelPTX string
 
 const (
-	kernelWords  = protocol.KernelMiB << 18
+	kernelWords  = protocol.KernelMiB << 18 // A MiB holds 2^18 words of 32 bits.
 	blockThreads = 256
 	attributeSMs = 16 // CU_DEVICE_ATTRIBUTE_MULTIPROCESSOR_COUNT
 )
@@ -67,11 +67,12 @@ func runKernels(trialMiB uint64, out io.Writer) error {
 	if err := k.setUp(trialMiB); err != nil {
 		return err
 	}
-	for ; ; <-rerun {
+	for {
 		if err := k.run(); err != nil {
 			return err
 		}
 		_ = json.NewEncoder(out).Encode(k.result) // If this fails, the reader times out.
+		<-rerun
 	}
 }
 
@@ -131,6 +132,7 @@ func (k *kernel) run() error {
 			return err
 		}
 		for i, got := range chunk {
+			// Each run adds a word's index to its value.
 			if want := k.result.Runs * (first + uint32(i)); got != want {
 				return fmt.Errorf("wrong result in GPU memory: expected %d, got %d", want, got)
 			}

@@ -110,7 +110,9 @@ func filterMetrics(r io.Reader) (io.Reader, error) {
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
 		name, _, hasLabels := bytes.Cut(bytes.TrimSpace(lines.Bytes()), []byte("{"))
-		if _, wanted := fields[string(name)]; wanted || !hasLabels && len(name) > 0 && name[0] != '#' { // Keep malformed lines for the parser to reject.
+		_, wanted := fields[string(name)]
+		mayBeMalformed := !hasLabels && len(name) > 0 && name[0] != '#' // Keep it, so that the parser can reject it.
+		if wanted || mayBeMalformed {
 			out.Write(lines.Bytes())
 			out.WriteByte('\n')
 		}

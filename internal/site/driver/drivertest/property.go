@@ -67,7 +67,7 @@ func (fx *fixture) randomPart(rng *rand.Rand) driver.Part {
 		case 1, 2:
 			s = share(1+rng.IntN(600), rng.Int64N(fx.model.MemoryMiB))
 		default:
-			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.Units+1)-1)
+			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.Units+1)-1) // The start may be invalid.
 		}
 		p.Slices = append(p.Slices, driver.Slice{GPUID: host.GPUs[rng.IntN(2)].ID, Slice: s})
 	}
@@ -93,17 +93,18 @@ func checkRandomOperations(fx *fixture) {
 	}
 }
 
+// step performs one random operation on the driver and on the ledger.
 func (fx *fixture) step(rng *rand.Rand, l *ledger) {
 	switch op := rng.IntN(10); {
-	case op < 3 && len(l.parts) > 0:
+	case op < 3 && len(l.parts) > 0: // Free a part.
 		i := rng.IntN(len(l.parts))
 		fx.free(l.parts[i])
 		l.freed = append(l.freed, l.parts[i])
 		l.parts = slices.Delete(l.parts, i, i+1)
-	case op == 3 && len(l.parts) > 0:
+	case op == 3 && len(l.parts) > 0: // A repeated allocation returns the same devices.
 		p := l.parts[rng.IntN(len(l.parts))]
 		fx.expectDevices(p, l.devices[p.Owner])
-	case op == 4 && len(l.freed) > 0:
+	case op == 4 && len(l.freed) > 0: // A freed part can be freed again, but not allocated again.
 		p := l.freed[rng.IntN(len(l.freed))]
 		fx.free(p)
 		fx.expectRefusal(p, driver.ErrFreed)

@@ -21,8 +21,8 @@ import (
 // WithFaultFile wraps a driver so that a text file injects faults, for demos and tests. Each line applies for as
 // long as it is in the file:
 //
-//	carve               Carve fails
-//	free                Free fails
+//	carve               allocating GPU slices (Carve) fails
+//	free                releasing them (Free) fails
 //	lose GPU-ID         the GPU is lost; it comes back without its allocations
 //	cordon GPU-ID WHY   the GPU is cordoned
 //	drain GPU-ID WHY    the GPU is drained for a reset
@@ -59,6 +59,7 @@ type xidLine struct {
 	code int
 }
 
+// reload reads the fault file, applies its changes since the last read to the driver, and returns its content.
 func (f *faultFileDriver) reload() faultConfig {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -81,7 +82,7 @@ func (f *faultFileDriver) reload() faultConfig {
 	}
 	for _, id := range f.lost {
 		if !slices.Contains(config.lose, id) {
-			f.LoseGPU(id, "")
+			f.LoseGPU(id, "") // An empty reason brings the GPU back.
 		}
 	}
 	for _, id := range config.lose {
@@ -94,15 +95,16 @@ func (f *faultFileDriver) reload() faultConfig {
 	return config
 }
 
-// applyHealth applies the file's verdicts, new XIDs and sharing mode.
+// applyHealth applies the file's verdicts (cordon and drain), new XIDs and sharing mode.
 func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 	for _, v := range f.verdicts {
-		f.SetVerdict(driver.Verdict{GPUID: v.GPUID})
+		f.SetVerdict(driver.Verdict{GPUID: v.GPUID}) // A verdict without an action clears the previous one.
 	}
 	for _, v := range config.verdicts {
 		f.SetVerdict(v)
 	}
 	f.verdicts = config.verdicts
+	// Inject only the XID lines that are new. Each old line matches one current line, so a duplicate is a new fault.
 	known := slices.Clone(f.xids)
 	for _, x := range config.xids {
 		if i := slices.Index(known, x); i >= 0 {
@@ -147,21 +149,21 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 	lines := bufio.NewScanner(r)
 	for n := 1; lines.Scan(); n++ {
 		text, _, _ := strings.Cut(lines.Text(), "#")
-		switch w := strings.Fields(text); {
-		case len(w) == 0:
-		case len(w) == 1 && w[0] == "carve":
+		switch words := strings.Fields(text); {
+		case len(words) == 0:
+		case len(words) == 1 && words[0] == "carve":
 			config.failCarve = true
-		case len(w) == 1 && w[0] == "free":
+		case len(words) == 1 && words[0] == "free":
 			config.failFree = true
-		case len(w) == 2 && w[0] == "lose" && f.hasGPU(w[1]):
-			config.lose = append(config.lose, w[1])
-		case len(w) == 1 && w[0] == "mps":
+		case len(words) == 2 && words[0] == "lose" && f.hasGPU(words[1]):
+			config.lose = append(config.lose, words[1])
+		case len(words) == 1 && words[0] == "mps":
 			config.mps = true
-		case len(w) >= 2 && (w[0] == "cordon" || w[0] == "drain") && f.hasGPU(w[1]):
-			config.verdicts = append(config.verdicts, f.parseVerdict(w))
-		case len(w) == 3 && w[0] == "xid" && f.hasGPU(w[1]) && isNumber(w[2]):
-			code, _ := strconv.Atoi(w[2])
-			config.xids = append(config.xids, xidLine{w[1], code})
+		case len(words) >= 2 && (words[0] == "cordon" || words[0] == "drain") && f.hasGPU(words[1]):
+			config.verdicts = append(config.verdicts, f.parseVerdict(words))
+		case len(words) == 3 && words[0] == "xid" && f.hasGPU(words[1]) && isNumber(words[2]):
+			code, _ := strconv.Atoi(words[2])
+			config.xids = append(config.xids, xidLine{words[1], code})
 		default:
 			err = fmt.Errorf("line %d: expected carve, free, mps, lose GPU-ID, cordon GPU-ID WHY, drain GPU-ID WHY or xid GPU-ID CODE with the id of a GPU, got %q", n, text)
 		}
@@ -170,8 +172,8 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 }
 
 // parseVerdict parses the words of a cordon or drain line.
-func (f *faultFileDriver) parseVerdict(w []string) driver.Verdict {
-	v := driver.Verdict{GPUID: w[1], Action: gpu.Verdict(w[0]), Why: strings.Join(w[2:], " ")}
+func (f *faultFileDriver) parseVerdict(words []string) driver.Verdict {
+	v := driver.Verdict{GPUID: words[1], Action: gpu.Verdict(words[0]), Why: strings.Join(words[2:], " ")}
 	if v.Why == "" {
 		v.Why = "as the file " + f.path + " says"
 	}

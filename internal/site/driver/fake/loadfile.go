@@ -77,29 +77,31 @@ func parseLoad(r io.Reader) (loadOverrides, error) {
 	lines := bufio.NewScanner(r)
 	for n := 1; lines.Scan(); n++ {
 		text, _, _ := strings.Cut(lines.Text(), "#")
-		f := strings.Fields(text)
-		if len(f) == 0 {
+		fields := strings.Fields(text)
+		if len(fields) == 0 {
 			continue
 		}
-		if len(f) != 2 && len(f) != 3 {
+		if len(fields) != 2 && len(fields) != 3 {
 			return s, fmt.Errorf("line %d: expected TASK COMPUTE [MEMORY], got %q", n, text)
 		}
 		l := Load{Memory: 0.5}
-		for i, to := range []*float64{&l.Compute, &l.Memory}[:len(f)-1] {
-			limit := []float64{1, maxOverrun}[i]
-			x, err := strconv.ParseFloat(f[i+1], 64)
+		columns := []*float64{&l.Compute, &l.Memory}
+		limits := []float64{1, maxOverrun}
+		for i, field := range fields[1:] {
+			limit := limits[i]
+			x, err := strconv.ParseFloat(field, 64)
 			if err != nil || !(x >= 0 && x <= limit) {
-				return s, fmt.Errorf("line %d: expected a share from 0 to %g, got %q", n, limit, f[i+1])
+				return s, fmt.Errorf("line %d: expected a share from 0 to %g, got %q", n, limit, field)
 			}
-			*to = x
+			*columns[i] = x
 		}
-		if f[0] == "*" {
+		if fields[0] == "*" {
 			s.fallback = &l
 			continue
 		}
-		id, err := strconv.ParseUint(f[0], 10, 64)
+		id, err := strconv.ParseUint(fields[0], 10, 64)
 		if err != nil {
-			return s, fmt.Errorf("line %d: expected the number of a task or *, got %q", n, f[0])
+			return s, fmt.Errorf("line %d: expected the number of a task or *, got %q", n, fields[0])
 		}
 		s.tasks[work.TaskID(id)] = l
 	}

@@ -54,19 +54,21 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 // resize changes an owner's slices on this GPU to want, keeping their processes. It returns a function that undoes
 // the change, or nil if nothing changed.
 func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err error) {
+	// Collect the owner's current slices in held, and compare each with the wanted slice at the same index. If all
+	// match, the call merely repeats an earlier one, which is allowed even for MIG instances.
 	var held []holder
 	unchanged := true
-	visit := func(u holder, matches func(*driver.Slice) bool) {
+	collectAndCompare := func(u holder, matches func(*driver.Slice) bool) {
 		unchanged = unchanged && len(held) < len(want) && matches(want[len(held)])
 		held = append(held, u)
 	}
 	hasMIG := false
 	if b.whole != nil && b.whole.owner == o {
-		visit(*b.whole, func(s *driver.Slice) bool { return s.Mode == gpu.ModeWhole })
+		collectAndCompare(*b.whole, func(s *driver.Slice) bool { return s.Mode == gpu.ModeWhole })
 	}
 	for _, x := range b.shares {
 		if x.owner == o {
-			visit(x.holder, func(s *driver.Slice) bool {
+			collectAndCompare(x.holder, func(s *driver.Slice) bool {
 				return s.Mode == gpu.ModeShared && s.Share != nil && *s.Share == work.Share{Milli: x.milli, MemMiB: x.memMiB}
 			})
 		}
@@ -74,7 +76,7 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	for _, g := range b.gis {
 		if g.owner == o {
 			hasMIG = true
-			visit(g.holder, func(s *driver.Slice) bool {
+			collectAndCompare(g.holder, func(s *driver.Slice) bool {
 				return s.Mode == gpu.ModeMIG && s.Start == g.start && s.Profile == b.geo.Model.Profiles[g.profile].Name
 			})
 		}
