@@ -53,14 +53,14 @@ func (f *fgd) gpu(h *host, t *Task) int {
 	return gpuIndex
 }
 
-// evaluate returns the host's score and, for a fractional task, the best GPU.
+// evaluate returns the host's score and, for a fractional task, the best GPU. For other tasks gpuIndex is -1.
 func (f *fgd) evaluate(h *host, t *Task) (score, gpuIndex int) {
 	table := f.lossTables[h.Model]
 	f.free = append(f.free[:0], h.free...)
 	before := table.row(h.cpu).loss(f.free)
 	row := table.row(h.cpu - t.CPUMilli)
 	if !t.fractional() {
-		clear(f.free[len(f.free)-t.GPUs:]) // The list is sorted now, so the idle GPUs are the last.
+		clear(f.free[len(f.free)-t.GPUs:]) // Take idle GPUs. They are last, because loss has sorted the list.
 		return f.gradient(before - row.loss(f.free)), -1
 	}
 	score, gpuIndex = noFit, -1
@@ -80,7 +80,7 @@ func (f *fgd) evaluate(h *host, t *Task) (score, gpuIndex int) {
 // gradient converts a decrease in fragmentation to a score.
 func (f *fgd) gradient(decrease int64) int {
 	if f.weight == 0 {
-		return 50
+		return 50 // the score for no change
 	}
 	return int(100 / (1 + math.Exp(-float64(decrease)/f.weight/milliGPU)))
 }
@@ -123,14 +123,19 @@ func typical(mix []Task) []typicalTask {
 // lossTable precomputes fragmentation for one GPU model. It merges tasks with equal GPU requests, and has one row
 // per CPU threshold, so that scoring a host takes tens of steps instead of one per task and GPU. Weights are
 // integers, so that unchanged fragmentation gives a difference of exactly 0.
+//
+// For example, if the typical tasks request 4 or 8 cores, there are three rows. On a host with fewer than 4 cores free
+// no task fits, from 4 cores on the smaller ones can, and from 8 on all can.
 type lossTable struct {
 	cpus []int64 // ascending; rows[i] applies below cpus[i], and the last row above them all
 	rows []lossRow
 }
 
+// lossRow splits the typical tasks into those that cannot use a host at all, and those for which that depends on its
+// free GPUs. "Loss" is the fragmentation F, not yet divided by the total weight.
 type lossRow struct {
-	unusable int64 // weight of the tasks that fit on no host with this CPU and model
-	requests []gpuRequest
+	unusable int64        // weight of the tasks that fit on no host with this CPU and model
+	requests []gpuRequest // of the other tasks, in ascending order of milli
 }
 
 // gpuRequest is a distinct GPU request and the weight of the tasks that make it.
@@ -149,7 +154,8 @@ func newLossTable(model string, tasks []typicalTask) *lossTable {
 	for i := range len(l.cpus) + 1 {
 		var row lossRow
 		for _, t := range tasks {
-			if t.GPUs > 0 && t.accepts(model) && i > 0 && t.CPUMilli <= l.cpus[i-1] {
+			if t.GPUs > 0 && t.accepts(model) &&
+				i > 0 && t.CPUMilli <= l.cpus[i-1] { // A host in row i has at least cpus[i-1] free.
 				row.add(gpuRequest{t.Milli, t.GPUs, t.weight})
 			} else {
 				row.unusable += t.weight
@@ -185,16 +191,16 @@ func (r *lossRow) loss(free []int) int64 {
 	slices.Sort(free)
 	total := stats.Sum(free)
 	sum := r.unusable * int64(total)
-	i, stranded := 0, 0 // the number of GPUs too full for this request, and their free capacity
-	for _, w := range r.requests {
-		for i < len(free) && free[i] < w.milli {
-			stranded += free[i]
-			i++
+	tooFull, stranded := 0, 0 // the number of GPUs too full for this request, and their free capacity
+	for _, request := range r.requests {
+		for tooFull < len(free) && free[tooFull] < request.milli {
+			stranded += free[tooFull]
+			tooFull++
 		}
-		if len(free)-i >= w.gpus {
-			sum += w.weight * int64(stranded)
+		if len(free)-tooFull >= request.gpus {
+			sum += request.weight * int64(stranded)
 		} else {
-			sum += w.weight * int64(total)
+			sum += request.weight * int64(total)
 		}
 	}
 	return sum

@@ -31,6 +31,7 @@ type prefillGPU struct {
 	current *request
 }
 
+// group is queued requests for one model. They are prefilled consecutively, to share one model switch.
 type group struct {
 	model int
 	queue []*request
@@ -39,11 +40,11 @@ type group struct {
 // decodeGPU gives each of its batches one turn per round.
 type decodeGPU struct {
 	batcher
-	batches []*batch // the first is running
-	turns   int      // remaining in this round
-	end     work.Time
-	last    *Model // the loaded model
-	active  bool
+	batches []*batch  // the first is running
+	turns   int       // remaining in this round
+	end     work.Time // of the current turn
+	last    *Model    // the loaded model
+	active  bool      // the first batch is decoding; false during a model switch
 }
 
 // batch is one model's requests on a decode GPU, and the length of its turn.
@@ -55,7 +56,7 @@ type batch struct {
 
 // Aegaeon serves traffic with Aegaeon's policy.
 func Aegaeon(t *Traffic, gpus int, c Costs, o Objectives) Score {
-	prefillGPUs := max(1, (gpus*prefillGPUsPer8+4)/8)
+	prefillGPUs := max(1, (gpus*prefillGPUsPer8+4)/8) // rounded to the nearest
 	return runAegaeon(t, prefillGPUs, max(1, gpus-prefillGPUs), c, o)
 }
 
@@ -66,9 +67,9 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) 
 	}
 	var batchers []*batcher
 	for range decodeGPUs {
-		w := &decodeGPU{batcher: batcher{sim: &p.simulation}}
-		p.decodeGPUs = append(p.decodeGPUs, w)
-		batchers = append(batchers, &w.batcher)
+		decoder := &decodeGPU{batcher: batcher{sim: &p.simulation}}
+		p.decodeGPUs = append(p.decodeGPUs, decoder)
+		batchers = append(batchers, &decoder.batcher)
 	}
 	return p.runPolicy(batchers, p.onArrival, func(x event) {
 		if x.decode {
@@ -83,17 +84,17 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) 
 func (p *aegaeon) onArrival(req *request) {
 	var target *prefillGPU
 	shortestQueue := 0
-	for _, r := range p.prefillGPUs {
+	for _, prefiller := range p.prefillGPUs {
 		n := 0
-		for i := range r.groups {
-			if g := &r.groups[i]; g.model == req.Model && len(g.queue) < maxGroupSize {
+		for i := range prefiller.groups {
+			if g := &prefiller.groups[i]; g.model == req.Model && len(g.queue) < maxGroupSize {
 				g.queue = append(g.queue, req)
 				return
 			}
-			n += len(r.groups[i].queue)
+			n += len(prefiller.groups[i].queue)
 		}
 		if target == nil || n < shortestQueue {
-			target, shortestQueue = r, n
+			target, shortestQueue = prefiller, n
 		}
 	}
 	target.groups = append(target.groups, group{req.Model, []*request{req}})
@@ -103,31 +104,31 @@ func (p *aegaeon) onArrival(req *request) {
 }
 
 // startPrefill starts a GPU's next request, after a model switch if necessary.
-func (p *aegaeon) startPrefill(r *prefillGPU) {
-	for len(r.groups) > 0 && len(r.groups[0].queue) == 0 {
-		r.groups = r.groups[1:]
+func (p *aegaeon) startPrefill(prefiller *prefillGPU) {
+	for len(prefiller.groups) > 0 && len(prefiller.groups[0].queue) == 0 {
+		prefiller.groups = prefiller.groups[1:]
 	}
-	if len(r.groups) == 0 {
-		r.current = nil
+	if len(prefiller.groups) == 0 {
+		prefiller.current = nil
 		return
 	}
-	g := &r.groups[0]
-	r.current = g.queue[0]
+	g := &prefiller.groups[0]
+	prefiller.current = g.queue[0]
 	g.queue = g.queue[1:]
 	m := &p.traffic.Models[g.model]
-	duration := m.Prefill.duration(r.current.Prompt, 1)
-	if r.model != m {
-		r.model = m
+	duration := m.Prefill.duration(prefiller.current.Prompt, 1)
+	if prefiller.model != m {
+		prefiller.model = m
 		duration += p.costs.switchTime(m)
 		p.countSwitch(p.now)
 	}
-	p.events.add(event{at: p.now.Add(duration), gpu: slices.Index(p.prefillGPUs, r)})
+	p.events.add(event{at: p.now.Add(duration), gpu: slices.Index(p.prefillGPUs, prefiller)})
 }
 
 // onPrefillDone emits the first token and hands the request to a decode GPU.
 func (p *aegaeon) onPrefillDone(gpu int) {
-	r := p.prefillGPUs[gpu]
-	req := r.current
+	prefiller := p.prefillGPUs[gpu]
+	req := prefiller.current
 	req.prefilled = true
 	req.generated = 1
 	req.client.receive(p.now.Sub(req.arrival), 0, 1)
@@ -137,19 +138,22 @@ func (p *aegaeon) onPrefillDone(gpu int) {
 	} else {
 		p.assignDecode(req)
 	}
-	p.startPrefill(r)
+	p.startPrefill(prefiller)
 }
 
 // assignDecode adds a request to an open batch of its model, or starts a batch on the GPU with the fewest.
 func (p *aegaeon) assignDecode(req *request) {
-	for i, w := range p.decodeGPUs {
-		for k, b := range w.batches {
-			isRunning := k == 0 && w.active
-			if maxBatch := p.traffic.Models[req.Model].MaxBatch; b.model != req.Model || len(b.requests) >= maxBatch || isRunning && len(w.running) >= maxBatch {
+	for i, decoder := range p.decodeGPUs {
+		for k, b := range decoder.batches {
+			isRunning := k == 0 && decoder.active
+			maxBatch := p.traffic.Models[req.Model].MaxBatch
+			// During its turn, a batch's requests are in the batcher and not in b.requests.
+			isFull := len(b.requests) >= maxBatch || isRunning && len(decoder.running) >= maxBatch
+			if b.model != req.Model || isFull {
 				continue
 			}
 			if isRunning {
-				w.add(p.now, req)
+				decoder.add(p.now, req)
 				p.scheduleNext(i)
 			} else {
 				b.requests = append(b.requests, req)
@@ -157,45 +161,50 @@ func (p *aegaeon) assignDecode(req *request) {
 			return
 		}
 	}
-	w := slices.MinFunc(p.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
-	w.batches = append(w.batches, &batch{model: req.Model, requests: []*request{req}})
-	if len(w.batches) == 1 {
-		p.startTurn(slices.Index(p.decodeGPUs, w))
+	decoder := slices.MinFunc(p.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
+	decoder.batches = append(decoder.batches, &batch{model: req.Model, requests: []*request{req}})
+	if len(decoder.batches) == 1 {
+		p.startTurn(slices.Index(p.decodeGPUs, decoder))
 	}
 }
 
 // startTurn switches a decode GPU to its next batch, and plans a new round if the last one has ended.
 func (p *aegaeon) startTurn(gpu int) {
-	w := p.decodeGPUs[gpu]
-	if len(w.batches) == 0 {
-		w.turns = 0
+	decoder := p.decodeGPUs[gpu]
+	if len(decoder.batches) == 0 {
+		decoder.turns = 0
 		return
 	}
-	if w.turns == 0 {
-		p.planRound(w)
+	if decoder.turns == 0 {
+		p.planRound(decoder)
 	}
-	w.turns--
-	b := w.batches[0]
+	decoder.turns--
+	b := decoder.batches[0]
 	m := &p.traffic.Models[b.model]
 	at := p.now
-	if w.last != m {
-		w.last = m
+	if decoder.last != m {
+		decoder.last = m
 		at = at.Add(p.costs.switchTime(m))
 		p.countSwitch(p.now)
 	}
-	w.end = at.Add(b.quota)
-	w.active = false
-	w.generation++
-	p.events.add(event{at: at, gpu: gpu, decode: true, generation: w.generation})
+	decoder.end = at.Add(b.quota)
+	decoder.active = false
+	decoder.generation++
+	p.events.add(event{at: at, gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // planRound sizes each batch's turn so that it generates enough tokens to last its clients a whole round, as far
 // as maxTurnSeconds allows.
-func (p *aegaeon) planRound(w *decodeGPU) {
-	slices.SortFunc(w.batches, func(a, b *batch) int { return cmp.Compare(a.model, b.model) })
+//
+// A batch's share is the fraction of the GPU's time that it needs to meet the inter-token latency SLO: 0.1 for steps of
+// 10 ms and an SLO of 100 ms. Each batch decodes for share/alpha of the round, and model switches take the rest.
+// Clients therefore get tokens fast enough if alpha is at most 1. A lower alpha needs longer turns, so alpha is the
+// lowest value, from minAlpha up, at which no turn exceeds maxTurnSeconds.
+func (p *aegaeon) planRound(decoder *decodeGPU) {
+	slices.SortFunc(decoder.batches, func(a, b *batch) int { return cmp.Compare(a.model, b.model) })
 	var totalShare, maxShare, switchSeconds float64
-	shares := make([]float64, len(w.batches))
-	for i, b := range w.batches {
+	shares := make([]float64, len(decoder.batches))
+	for i, b := range decoder.batches {
 		tokens := 0
 		for _, req := range b.requests {
 			tokens += p.contextLength(req)
@@ -207,49 +216,50 @@ func (p *aegaeon) planRound(w *decodeGPU) {
 		switchSeconds += p.costs.switchTime(m).Seconds()
 	}
 	alpha := max(switchSeconds*maxShare/maxTurnSeconds+totalShare, minAlpha)
-	for i, b := range w.batches {
+	for i, b := range decoder.batches {
 		b.quota = seconds(switchSeconds * shares[i] / (alpha - totalShare))
 	}
-	w.turns = len(w.batches)
+	decoder.turns = len(decoder.batches)
 }
 
 // onDecodeEvent handles the end of a model switch, a request or a turn.
 func (p *aegaeon) onDecodeEvent(x event) {
-	w := p.decodeGPUs[x.gpu]
-	if x.generation != w.generation {
+	decoder := p.decodeGPUs[x.gpu]
+	if x.generation != decoder.generation {
 		return
 	}
-	b := w.batches[0]
-	if !w.active {
-		w.active = true
-		w.wake(p.now, &p.traffic.Models[b.model], b.requests)
+	b := decoder.batches[0]
+	if !decoder.active { // The switch has ended, so the turn begins.
+		decoder.active = true
+		decoder.wake(p.now, &p.traffic.Models[b.model], b.requests)
 		b.requests = nil
 		p.scheduleNext(x.gpu)
 		return
 	}
-	w.runUntil(p.now)
+	decoder.runUntil(p.now)
 	p.ended = p.ended[:0]
-	if len(w.running) > 0 && p.now < w.end {
+	if len(decoder.running) > 0 && p.now < decoder.end {
 		p.scheduleNext(x.gpu)
 		return
 	}
-	b.requests = w.sleep(p.now)
-	w.active = false
-	w.batches = w.batches[1:]
+	// The turn is over. An unfinished batch goes to the back.
+	b.requests = decoder.sleep(p.now)
+	decoder.active = false
+	decoder.batches = decoder.batches[1:]
 	if len(b.requests) > 0 {
-		w.batches = append(w.batches, b)
+		decoder.batches = append(decoder.batches, b)
 	}
 	p.startTurn(x.gpu)
 }
 
 func (p *aegaeon) scheduleNext(gpu int) {
-	w := p.decodeGPUs[gpu]
-	at := w.end
-	if next := w.next(); next != 0 {
+	decoder := p.decodeGPUs[gpu]
+	at := decoder.end
+	if next := decoder.next(); next != 0 {
 		at = min(at, next)
 	}
-	w.generation++
-	p.events.add(event{at: max(at, p.now), gpu: gpu, decode: true, generation: w.generation})
+	decoder.generation++
+	p.events.add(event{at: max(at, p.now), gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.

@@ -26,6 +26,10 @@ type simGPU struct {
 }
 
 // simEngine is a simulated vLLM.
+//
+// An engine is cold (no process), asleep (weights in host memory) or awake. startTransition begins a change of state
+// and schedules its end, and handleEvent completes it. The embedded batcher generates the tokens; its model is nil
+// unless the engine is awake.
 type simEngine struct {
 	batcher
 	startCmd                       schedule.SetEngineState
@@ -125,12 +129,13 @@ func without[T comparable](list []T, x T) []T {
 // the same family is not simulated.
 func (p *cluster) startTransition(c schedule.SetEngineState) {
 	times := p.costs.times(&p.traffic.Models[engineIndex(c.Model)])
-	e, transfer := p.workers[c.Worker].engines[c.Model], time.Duration(0)
+	e := p.workers[c.Worker].engines[c.Model]
+	transfer := time.Duration(0) // time to copy the weights over PCIe
 	switch {
 	case e == nil:
 		e = p.addEngine(c)
 		e.startupLeft = times.Start
-	case e.startupLeft > 0 && e.desired == schedule.Awake:
+	case e.startupLeft > 0 && e.desired == schedule.Awake: // A start is interrupted: remember how much remains.
 		e.startupLeft = max(e.transitionEnd.Sub(p.now), 1)
 	}
 	p.pause(e)
@@ -148,9 +153,10 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 		}
 		p.countSwitch(p.now)
 	case e.startupLeft > 0: // The start is suspended, which takes no time.
-	case e.hasSlept:
+	case e.hasSlept: // It goes to sleep again.
 		transfer = times.Sleep
 	default:
+		// The first sleep also allocates host memory for the weights.
 		transfer = times.FirstSleep
 		e.hasSlept = true
 		e.hostMiB += e.spec.Memory.WeightsMiB
@@ -170,6 +176,7 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 
 // checkMemory counts the moments at which real engines would have run out of memory.
 func (p *cluster) checkMemory(e *simEngine) {
+	// free ends up as the smallest headroom among the host, the pod and each of the engine's GPUs.
 	free, needed := e.worker.HostMiB, int64(0)
 	for _, x := range p.engines {
 		if x.worker.Host == e.worker.Host {
@@ -183,6 +190,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 		for _, x := range e.worker.engines { // map order is irrelevant: a sum
 			inPod -= x.hostMiB
 		}
+		// For a pod, HostMiB is its own limit. The host's headroom must be measured from MachineMiB instead.
 		free = min(inPod, free-e.worker.HostMiB+e.worker.MachineMiB)
 	}
 	for _, g := range e.gpus {
@@ -218,7 +226,7 @@ func (p *cluster) pause(e *simEngine) {
 // handleEvent completes an engine's transition, or advances an awake engine.
 func (p *cluster) handleEvent(x event) {
 	e := x.engine
-	if e.transitionSeq != x.seq {
+	if e.transitionSeq != x.seq { // The event does not end the current transition.
 		if e.model != nil && x.generation == e.generation {
 			p.advance(e)
 		}
@@ -273,6 +281,7 @@ func (p *cluster) advance(e *simEngine) {
 		e.backlog = slices.Insert(e.backlog, 0, req)
 		free += size(req)
 	}
+	// An empty batch takes the next request whatever its size.
 	for len(e.backlog) > 0 && (len(e.running) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
 		free -= size(e.backlog[0])
 		p.admit(e)
@@ -304,6 +313,7 @@ func (p *cluster) admit(e *simEngine) {
 	if e.spec.Memory.AdaptersMiB > 0 {
 		req.loadTime += e.useAdapter(req.Model, p.now)
 	}
+	// Measure how much of a conversation's history missed the prefix cache.
 	if previousTurn := p.lastTurn[req.Session]; req.Session != 0 && req.generated == 0 {
 		p.lastTurn[req.Session] = req
 		if previousTurn != nil && previousTurn.finished {
@@ -392,15 +402,15 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 	if e.adapters == nil {
 		e.adapters = map[int]work.Time{}
 	}
-	last, loaded := e.adapters[adapter]
-	newer := 0
+	lastUsed, wasLoaded := e.adapters[adapter]
+	usedMoreRecently := 0
 	for _, t := range e.adapters {
-		if t > last {
-			newer++
+		if t > lastUsed {
+			usedMoreRecently++
 		}
 	}
 	e.adapters[adapter] = now
-	if loaded && newer < cost.LoadedAdapters && now.Sub(last) < cost.AdapterTTL {
+	if wasLoaded && usedMoreRecently < cost.LoadedAdapters && now.Sub(lastUsed) < cost.AdapterTTL {
 		return 0
 	}
 	return adapterLoad

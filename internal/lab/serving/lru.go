@@ -61,7 +61,9 @@ func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, allowSwap bo
 	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
 	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
 		l := newLRU(t, c, replicas, allowSwap)
-		if l.place(gpus, 1, false) || allowSwap && l.place(gpus, 1, true) || l.place(gpus, 0, allowSwap) {
+		if l.place(gpus, 1, false) || // balanced, with all engines awake
+			allowSwap && l.place(gpus, 1, true) || // balanced, with swapping
+			l.place(gpus, 0, allowSwap) { // first fit
 			return l.start(newCluster(t, c, o, l), allowSwap).run()
 		}
 	}
@@ -85,17 +87,17 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 	length := max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
 		m, load := &t.Models[r.Model], agentLoad
-		if r.Next == nil {
+		if r.Next == nil { // A single request, not an agent's chain of follow-ups.
 			load = (m.Prefill.duration(r.Prompt, 1).Seconds() + float64(r.Output)*m.Decode.base) / length.Seconds()
 		}
 		loads[t.base(r.Model)] += load
 	}
 	for i, m := range t.Models {
 		n, name := min(max(m.MaxReplicas, 1), maxReplicas), engineName(i)
-		for k := 0; k < n && t.base(i) == i; k++ {
+		for k := 0; k < n && t.base(i) == i; k++ { // A LoRA adapter gets no engine of its own.
 			e := &lruEngine{
 				memory:         m.Memory,
-				load:           loads[i]/float64(n) + 1e-3,
+				load:           loads[i]/float64(n) + 1e-3, // never 0, because start divides by the load
 				actualState:    schedule.Cold,
 				evictedState:   schedule.Cold,
 				SetEngineState: schedule.SetEngineState{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()},
@@ -124,13 +126,17 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 		bestScore, asleepMiB := math.Inf(1), e.memory.AsleepMiB()
 		for i := 0; i+e.Devices <= gpus; i++ {
 			device := i % l.hostGPUs
+			// An engine takes an aligned block of GPUs on one host.
 			if device%e.Devices != 0 || device+e.Devices > l.hostGPUs {
 				continue
 			}
-			score := 0.0
+			score := 0.0 // of the block's busiest GPU; the lowest wins, and infinity means no fit
 			for _, g := range l.gpus[i:][:e.Devices] {
 				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
-				if g.awakeMiB+e.GPUMiB > l.usableMiB && (!allowSwap || g.asleepMiB+max(g.maxWakeMiB+asleepMiB, e.GPUMiB) > l.usableMiB) {
+				allAwakeMiB := g.awakeMiB + e.GPUMiB
+				// With swapping, it is enough that any one engine can wake while the others sleep.
+				oneAwakeMiB := g.asleepMiB + max(g.maxWakeMiB+asleepMiB, e.GPUMiB)
+				if allAwakeMiB > l.usableMiB && (!allowSwap || oneAwakeMiB > l.usableMiB) {
 					score = math.Inf(1)
 				}
 			}
@@ -145,7 +151,13 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 			return false
 		}
 		for i, g := range e.gpus {
-			e.gpus[i] = lruGPU{append(g.engines, e), g.load + e.load, g.awakeMiB + e.GPUMiB, g.asleepMiB + asleepMiB, max(g.maxWakeMiB, e.GPUMiB-asleepMiB)}
+			e.gpus[i] = lruGPU{
+				engines:    append(g.engines, e),
+				load:       g.load + e.load,
+				awakeMiB:   g.awakeMiB + e.GPUMiB,
+				asleepMiB:  g.asleepMiB + asleepMiB,
+				maxWakeMiB: max(g.maxWakeMiB, e.GPUMiB-asleepMiB),
+			}
 		}
 	}
 	return true
@@ -189,7 +201,10 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	switch ev := ev.(type) {
 	case schedule.RequestArrived:
 		all := l.replicas[ev.Model]
-		e = cmp.Or(l.sessions[ev.Affinity], slices.MinFunc(all, func(a, b *lruEngine) int { return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed)) }))
+		leastBusy := slices.MinFunc(all, func(a, b *lruEngine) int {
+			return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed))
+		})
+		e = cmp.Or(l.sessions[ev.Affinity], leastBusy)
 		l.requests[ev.Request] = e
 		l.sessions[ev.Affinity] = e
 		e.requests++
@@ -226,17 +241,18 @@ func (l *lru) wakeOrEvict(candidate *lruEngine) bool {
 	if !candidate.hasWaitingRequests() {
 		return false
 	}
-	next, state := candidate, schedule.Awake
-	sleeping, waking := false, false // As in gpupool, a sleep and a wake must not overlap on a GPU.
+	toChange, state := candidate, schedule.Awake
+	sleepUnderWay, wakeUnderWay := false, false // As in gpupool, a sleep and a wake must not overlap on a GPU.
 	for _, g := range candidate.gpus {
 		var victim *lruEngine
-		free := l.usableMiB - candidate.GPUMiB + candidate.heldMiB()
+		free := l.usableMiB - candidate.GPUMiB + candidate.heldMiB() // what would remain with the candidate awake
 		for _, e := range g.engines {
 			free -= e.heldMiB()
 			switch {
-			case e.actualState != e.State:
-				sleeping, waking = sleeping || e.actualState == schedule.Awake, waking || e.actualState == schedule.Asleep
-			case e.hasWaitingRequests() && e.queue[0] < candidate.queue[0]:
+			case e.actualState != e.State: // It is changing state.
+				sleepUnderWay = sleepUnderWay || e.actualState == schedule.Awake
+				wakeUnderWay = wakeUnderWay || e.actualState == schedule.Asleep
+			case e.hasWaitingRequests() && e.queue[0] < candidate.queue[0]: // It has an older request.
 				return false
 			case e.actualState == schedule.Awake && e.requests == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
 				victim = e
@@ -246,14 +262,14 @@ func (l *lru) wakeOrEvict(candidate *lruEngine) bool {
 			return false
 		}
 		if free < 0 {
-			next, state = victim, victim.evictedState
+			toChange, state = victim, victim.evictedState
 		}
 	}
-	if next == candidate && sleeping || next != candidate && waking {
+	if toChange == candidate && sleepUnderWay || toChange != candidate && wakeUnderWay {
 		return false
 	}
-	next.State = state
-	l.out = append(l.out, next.SetEngineState)
+	toChange.State = state
+	l.out = append(l.out, toChange.SetEngineState)
 	return true
 }
 

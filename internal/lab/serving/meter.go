@@ -43,6 +43,9 @@ type Score struct {
 // meter computes one request's SLO attainment as Aegaeon defines it (SOSP '25). The client reads one token per
 // ITL, and a token is on time if it arrives before the client needs it. A late token ends the current on-time run
 // and starts a new one.
+//
+// For example, with a TTFT of 1 s and an ITL of 0.1 s, tokens are due at 1.0, 1.1, 1.2 s and so on. If the third
+// arrives only at 2.0 s, the first run counts as 1.1 s on time, and the fourth token is due at 2.1 s.
 type meter struct {
 	arrival    work.Time
 	runStart   work.Time     // start of the current on-time run
@@ -65,6 +68,7 @@ func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n 
 	board.addGaps(interval, n-1)
 	m.tokenCount += n
 	m.lastToken = at.Add(time.Duration(n-1) * interval)
+	// Each iteration consumes either one late token, or all the tokens before the next late one.
 	for n > 0 {
 		if time.Duration(at-m.runStart) > m.deadline {
 			m.onTime += m.runLength
@@ -75,14 +79,15 @@ func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n 
 			n--
 			continue
 		}
-		onTime := n
+		onTimeTokens := n
 		if interval > o.ITL { // The client reads faster than the engine generates.
-			onTime = min(n, 1+int((m.deadline-time.Duration(at-m.runStart))/(interval-o.ITL)))
+			// The first token is early by some margin, and each later one uses up interval - ITL of it.
+			onTimeTokens = min(n, 1+int((m.deadline-time.Duration(at-m.runStart))/(interval-o.ITL)))
 		}
-		m.runLength = m.deadline + time.Duration(onTime-1)*o.ITL
+		m.runLength = m.deadline + time.Duration(onTimeTokens-1)*o.ITL
 		m.deadline = m.runLength + o.ITL
-		at = at.Add(time.Duration(onTime) * interval)
-		n -= onTime
+		at = at.Add(time.Duration(onTimeTokens) * interval)
+		n -= onTimeTokens
 	}
 }
 
@@ -153,6 +158,7 @@ func (b *scoreboard) score() Score {
 		s.TTFTP99 = b.ttfts[(n-1)*99/100].Seconds()
 		s.TTFTP95 = b.ttfts[(n-1)*95/100].Seconds()
 	}
+	// Walk the histogram until 99 % of the gaps are covered.
 	for seen, ms := 0, 0; seen*100 < b.gapCount*99; ms++ {
 		seen += b.gaps[ms]
 		s.ITLP99 = float64(ms) / 1000
@@ -167,7 +173,7 @@ func (b *scoreboard) score() Score {
 // addGaps adds n inter-token gaps of the same length to the histogram.
 func (b *scoreboard) addGaps(gap time.Duration, n int) {
 	ms := int(gap.Round(time.Millisecond).Milliseconds())
-	b.gaps = append(b.gaps, make([]int, max(ms+1-len(b.gaps), 0))...)
+	b.gaps = append(b.gaps, make([]int, max(ms+1-len(b.gaps), 0))...) // Grow it to include bucket ms.
 	b.gaps[ms] += n
 	b.gapCount += n
 }

@@ -26,11 +26,12 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
+	// First derive each model's sizes and times from its real engines.
 	engines := make([][]schedule.SetEngineState, len(workers))
-	for g, worker := range workers {
+	for workerIndex, worker := range workers {
 		for _, e := range worker.Engines {
-			i, replayed := byName[e.Model]
-			if !replayed || e.State == string(schedule.Cold) {
+			i, inTraffic := byName[e.Model]
+			if !inTraffic || e.State == string(schedule.Cold) {
 				continue
 			}
 			m := &t.Models[i]
@@ -41,7 +42,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				LimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3),
 			}
 			m.Memory.MeasuredMiB = max(m.Memory.LimitMiB-kvMiB, 1)
-			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1)
+			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1) // unknown counts as unlimited
 			m.asleepGPUMiB = max(e.AsleepMiB, 1)
 			m.times = &cost.Times{
 				Start:      cost.ColdStart,
@@ -49,14 +50,14 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				FirstSleep: seconds(e.SleepS),
 				Wake:       seconds(e.WakeS),
 			}
-			run := schedule.SetEngineState{
-				Worker:     schedule.WorkerID(g + 1),
-				Model:      schedule.EngineName(engineName(i), len(engines[g])),
+			command := schedule.SetEngineState{
+				Worker:     schedule.WorkerID(workerIndex + 1),
+				Model:      schedule.EngineName(engineName(i), len(engines[workerIndex])),
 				Device:     e.Device,
 				KVMiB:      kvMiB,
 				OffloadMiB: e.OffloadMiB,
 			}
-			engines[g] = append(engines[g], run)
+			engines[workerIndex] = append(engines[workerIndex], command)
 			costs.NoPause = costs.NoPause && !e.Pauses
 		}
 	}
@@ -65,14 +66,15 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			return Score{}, fmt.Errorf("model %s has no engine that is awake or asleep, so its size and times are unknown", m.Name)
 		}
 	}
+	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
 	p := newCluster(t, costs, Objectives{TTFT: time.Minute, ITL: time.Second}, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
-	for g, worker := range workers {
-		w := p.addWorker(schedule.WorkerID(g+1), worker.Host, max(len(worker.Devices), 1))
+	for workerIndex, worker := range workers {
+		w := p.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB
 		w.DeviceMiB = worker.CapacityMiB
 		w.GPUMiB = worker.CapacityMiB
-		for _, run := range engines[g] {
-			w.Engines = append(w.Engines, p.addSleepingEngine(run))
+		for _, command := range engines[workerIndex] {
+			w.Engines = append(w.Engines, p.addSleepingEngine(command))
 		}
 		p.send(w.WorkerUpdated)
 	}

@@ -42,26 +42,35 @@ func (q *quotaProvider) setDemand(n schedule.SetDesiredWorkers) {
 }
 
 func (q *quotaProvider) release(id schedule.WorkerID) {
-	q.released, q.nextAt = append(q.released, id), q.now
+	q.released = append(q.released, id)
+	q.nextAt = q.now
 }
 
+// advanceTo frees the GPUs of released workers, updates the queue, and grants at most one worker.
 func (q *quotaProvider) advanceTo(now work.Time) {
-	for q.nextAt = 0; len(q.released) > 0; q.released = q.released[1:] {
+	q.nextAt = 0
+	for ; len(q.released) > 0; q.released = q.released[1:] {
 		w := q.workers[q.released[0]]
 		q.free[engineIndex(w.Host)] += w.Devices // a host's name is its index
 		q.removeWorker(w.ID)
 	}
-	missing := q.desired
+	missing := q.desired          // a copy, since it is an array
 	for _, w := range q.workers { // map order is irrelevant: only counts
 		missing[w.Devices]--
 	}
-	q.queue = slices.DeleteFunc(q.queue, func(gpus int) bool { missing[gpus]--; return missing[gpus] < 0 })
+	// Each queued request covers one missing worker of its size. Drop the surplus, and then queue what is still
+	// missing.
+	q.queue = slices.DeleteFunc(q.queue, func(gpus int) bool {
+		missing[gpus]--
+		return missing[gpus] < 0
+	})
 	for gpus, n := range missing {
 		q.queue = append(q.queue, slices.Repeat([]int{gpus}, max(n, 0))...)
 	}
 	for i, gpus := range q.queue {
-		for left := gpus; left <= maxHostGPUs; left++ {
-			if host := slices.Index(q.free, left); host >= 0 {
+		// Best fit: look for a host with exactly that many GPUs free, then with one more, and so on.
+		for freeGPUs := gpus; freeGPUs <= maxHostGPUs; freeGPUs++ {
+			if host := slices.Index(q.free, freeGPUs); host >= 0 {
 				q.free[host] -= gpus
 				q.lastID++
 				q.queue = slices.Delete(q.queue, i, i+1)
@@ -72,6 +81,7 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 			}
 		}
 	}
+	// Nothing could be granted, so every size in the queue is blocked.
 	for gpus := range q.blocked {
 		q.setBlocked(gpus, slices.Contains(q.queue, gpus))
 	}

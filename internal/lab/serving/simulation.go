@@ -82,8 +82,9 @@ func (sim *simulation) finish(req *request, complete bool) {
 	sim.unfinished--
 	if req.Next != nil && sim.now.Sub(epoch)+req.Next.At < sim.traffic.FollowUpsUntil {
 		next := *req.Next
-		next.At += sim.now.Sub(epoch)
-		sim.followUps = slices.Insert(sim.followUps, sort.Search(len(sim.followUps), func(i int) bool { return sim.followUps[i].At > next.At }), &next)
+		next.At += sim.now.Sub(epoch) // It was relative to the end of this response.
+		position := sort.Search(len(sim.followUps), func(i int) bool { return sim.followUps[i].At > next.At })
+		sim.followUps = slices.Insert(sim.followUps, position, &next)
 		sim.unfinished++
 	}
 	sim.recordSLO(req, complete)
@@ -92,7 +93,7 @@ func (sim *simulation) finish(req *request, complete bool) {
 		return
 	}
 	sim.failed++
-	sim.scoreboard.record(&meter{arrival: req.arrival})
+	sim.scoreboard.record(&meter{arrival: req.arrival}) // A meter without tokens has zero attainment.
 }
 
 // nextArrival returns the time of the next request, or 0 if there is none.
@@ -127,15 +128,20 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 // reach none of its goals, or is still busy an hour after the last arrival.
 func (sim *simulation) shouldContinue(at work.Time) bool {
 	n, o := len(sim.traffic.Requests), sim.objectives
+	// A goal is within reach while the shortfall so far is no more than the whole run may have.
 	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
 	canMeetGoodGoal := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.scoredRequests)
-	sim.aborted = o.AttainmentGoal+o.GoodGoal > 0 && !canMeetAttainment && !canMeetGoodGoal ||
+	missedAllGoals := o.AttainmentGoal+o.GoodGoal > 0 && !canMeetAttainment && !canMeetGoodGoal
+	sim.aborted = missedAllGoals ||
+		// A run without a fixed end gets an hour to finish its last requests.
 		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)
 	sim.aborted = sim.aborted || o.Cancelled != nil && o.Cancelled() != nil
 	if sim.aborted {
 		return false
 	}
-	return sim.unfinished > 0 && at != 0 && (sim.traffic.Until == 0 || at <= epoch.Add(sim.traffic.Until))
+	return sim.unfinished > 0 &&
+		at != 0 && // 0 means that no event remains.
+		(sim.traffic.Until == 0 || at <= epoch.Add(sim.traffic.Until))
 }
 
 // result returns the score. Unfinished requests count with their progress so far.

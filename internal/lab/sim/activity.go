@@ -33,7 +33,7 @@ type activity struct {
 	arrived, next              int // the numbers of requests that have arrived and started
 	inFlight                   []request
 	totalLatency, totalService time.Duration // sums over completed requests
-	phase                      int
+	phase                      int           // index into trace.Phases; -1 until the process begins its first
 }
 
 type processState uint8
@@ -97,6 +97,8 @@ func (s Setup) pools(mode work.PoolMode) []work.Pool {
 }
 
 // trackActivity creates the activity of a submitted task, if the trace has requests or phases for it.
+//
+// Task IDs start at 1, so s.activities and the recorder's rows are indexed by ID - 1.
 func (s *simulation) trackActivity(now work.Time, id work.TaskID, x *workload.Task) {
 	if len(x.Requests) == 0 && len(x.Phases) == 0 {
 		return
@@ -114,6 +116,7 @@ func (s *simulation) scheduleNextRequest(now work.Time, act *activity) {
 	}
 }
 
+// eventOwner tags an event with the current generation, in place of a lease epoch, so that it can be dropped if stale.
 func (act *activity) eventOwner() work.Owner {
 	return work.Owner{Task: act.task, Epoch: act.generation}
 }
@@ -124,7 +127,7 @@ func (s *simulation) startActivity(now work.Time, o work.Owner) bool {
 	if act == nil {
 		return false
 	}
-	if o.Member == 0 {
+	if o.Member == 0 { // The first member stands for a whole gang.
 		act.generation++
 		act.owner = o
 		act.state = loading
@@ -170,7 +173,7 @@ func (s *simulation) handleActivityEvent(now work.Time, x timedEvent, evs *event
 		s.onLifetimeEnd(now, act, evs)
 	case idleCheck:
 		if act.state == running && x.owner.Epoch == act.idleGeneration && len(act.inFlight) == 0 {
-			s.reportUsage(now, act, 0, evs)
+			s.reportUsage(now, act, 0, evs) // 0 is the utilisation since the last sample.
 			s.scheduleIdleScan(now)
 		}
 	default:
@@ -185,7 +188,7 @@ func (s *simulation) handleProcessEvent(now work.Time, act *activity, kind event
 	switch kind {
 	case loaded:
 		act.state = running
-		s.reportUsage(now, act, 1, evs)
+		s.reportUsage(now, act, 1, evs) // Loading counts as fully busy.
 		if len(act.trace.Phases) > 0 {
 			s.nextPhase(now, act, evs)
 			return

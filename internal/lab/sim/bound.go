@@ -20,11 +20,17 @@ type demandRow struct {
 // lowerBound returns a number of GPUs below which no scheduler can meet the given mean and p99 waits, in seconds.
 // It assumes that each task runs uninterrupted at its requested size.
 //
-// At time t, every submitted task that cannot have finished is either running or has waited t - submit. The waits
-// of n tasks sum to at most n × mean, and at most n/100 exceed p99. The demand that can be deferred at t is
-// therefore limited twice: by a fractional knapsack with that wait budget, and by the demand of all tasks younger
-// than p99 plus the n/100 largest older ones. Only end times need checking, because between them demand only grows
-// and budgets only shrink.
+// At time t, every submitted task that cannot have finished is either running or has waited t - submit. The cluster
+// must hold their demand, less what can be deferred (left in the queue). Each target limits that:
+//
+//   - The waits of n tasks sum to at most n × mean, the wait budget. Deferring the most demand within this budget is
+//     a fractional knapsack problem.
+//   - At most n/100 waits exceed p99. At best, all tasks younger than p99 and the n/100 largest older ones are deferred.
+//
+// For example, take ten one-GPU tasks of 100 s that are submitted together, and a mean wait of 20 s. The budget of
+// 200 s can keep two of them queued until t = 100 s, so at least eight GPUs are needed.
+//
+// Only end times need checking, because between them demand only grows and deferring only gets more expensive.
 //
 // The same argument over time windows bounds long overloads. Both are relaxations, so the bound may not be
 // achievable.
@@ -140,6 +146,7 @@ func windowBound(rows []demandRow, budget float64) float64 {
 	bySize := slices.Clone(rows)
 	slices.SortFunc(bySize, func(a, b demandRow) int { return cmp.Compare(b.milli, a.milli) })
 	best := 0.0
+	// Start with the whole trace and halve the length, down to 1/256 of it. Consecutive windows overlap by half.
 	for length := to - from; length >= 3600; length /= 2 {
 		for a := from; a < to; a += length / 2 {
 			b := a + length

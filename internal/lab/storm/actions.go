@@ -18,6 +18,8 @@ import (
 
 // perform runs one step of a history, the random sequence of requests and faults that a seed generates.
 func (w *world) perform(a action) {
+	// Random choices come from the step's seed: w.chance(n) is true n % of the time, and pick chooses one of its
+	// arguments, so repeating an argument makes it more likely.
 	if w.performExternal(a) {
 		return
 	}
@@ -69,7 +71,7 @@ func (w *world) perform(a action) {
 		w.recordFault("crash")
 		w.crash()
 	case actDiskFault:
-		w.disk.nextFault = diskFault(1 + w.rng.IntN(diskFaultCount-1))
+		w.disk.nextFault = diskFault(1 + w.rng.IntN(diskFaultCount-1)) // any but diskOK
 	}
 }
 
@@ -77,15 +79,17 @@ func (w *world) perform(a action) {
 func (w *world) performExternal(a action) bool {
 	switch a {
 	case actExit:
-		if ms := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.unavailableHosts[m.host] }); len(ms) > 0 {
-			w.exit(pick(w, ms...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3}, runner.Exit{Code: 137, Signal: "SIGKILL"}))
+		active := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.unavailableHosts[m.host] })
+		if len(active) > 0 {
+			w.exit(pick(w, active...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3}, runner.Exit{Code: 137, Signal: "SIGKILL"}))
 		}
 	case actExitOnSignal:
-		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.unavailableHosts[m.host] }); len(ms) > 0 {
-			w.exit(pick(w, ms...), pick(w, runner.Exit{Code: 143, Signal: "SIGTERM"}, runner.Exit{}))
+		signalled := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.unavailableHosts[m.host] })
+		if len(signalled) > 0 {
+			w.exit(pick(w, signalled...), pick(w, runner.Exit{Code: 143, Signal: "SIGTERM"}, runner.Exit{}))
 		}
 	case actPartition:
-		link := w.rng.IntN(2)
+		link := w.rng.IntN(2)      // driverLink or runnerLink
 		if w.partitioned[1-link] { // Heal the other link instead of cutting both.
 			link = 1 - link
 		}
@@ -118,6 +122,7 @@ func (w *world) exit(m *member, x runner.Exit) {
 	w.reportExits()
 }
 
+// togglePartition cuts a link, or heals it and posts the results and exits that it held up.
 func (w *world) togglePartition(link int) {
 	w.partitioned[link] = !w.partitioned[link]
 	if w.partitioned[link] {
@@ -173,7 +178,7 @@ func (w *world) toggleGPU(name, id string) {
 	}
 	w.recordFault("gpu_repaired")
 	before := w.observe().Parts
-	w.driver.LoseGPU(id, "")
+	w.driver.LoseGPU(id, "") // An empty reason restores the GPU.
 	after := w.observe().Parts
 	for _, p := range before {
 		if slices.Contains(after, p) {
@@ -192,7 +197,7 @@ func (w *world) gpuFault() {
 	id := pick(w, h.GPUs...).ID
 	for _, x := range w.hosts {
 		for _, g := range x.GPUs {
-			if w.brokenGPUs[g.ID] && w.chance(60) {
+			if w.brokenGPUs[g.ID] && w.chance(60) { // Prefer a broken GPU, so that it gets repaired.
 				h, id = x, g.ID
 			}
 		}
@@ -314,6 +319,7 @@ func (w *world) advanceQueue(queue *commandQueue) {
 		w.maybeFailNext(c)
 		queue.result = w.execute(s, c)
 		queue.done = true
+		// Disarm any fault that the command did not trigger. A carve creates a task's GPU slices.
 		w.driver.FailCarves(0, "")
 		w.driver.FailCarvesHalfway(0)
 		w.driver.FailFreesHalfway(0)
@@ -428,10 +434,11 @@ func (w *world) randomUsage() engine.Event {
 			x := engine.UsageSample{
 				Owner:   work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i},
 				Period:  interval,
-				Compute: pick(w, 0, 0, 0, 0.5, 1, -1),
+				Compute: pick(w, 0, 0, 0, 0.5, 1, -1), // -1 means unknown, here and below.
 				MemMiB:  pick[int64](w, -1, 0, 20_000),
 			}
 			if w.plan.profile.resizable && w.chance(80) {
+				// Keep a lease's utilisation steady, to give the engine a reason to resize it.
 				x.Compute = []float64{0, 0.2, 0.4, 1}[(int(l.Task)+int(l.Epoch))%4]
 				x.MemMiB = 1000
 			}

@@ -12,6 +12,14 @@ import (
 
 // oracle holds the state needed to check the engine's facts (the state changes that it journals) against what really
 // happened in the simulated world.
+//
+// A lease is one allocation of GPUs to a task, numbered by its epoch. A member is one process of the task. The first
+// argument of fail is the kind of violation:
+//
+//   - "untrue": the journal contradicts the simulated processes or hardware.
+//   - "lost": acknowledged work, or a cancellation, has disappeared.
+//   - "doubled": something has happened twice, or could now.
+//   - "stuck": work still fails after all faults have healed.
 type oracle struct {
 	processEpoch    map[leaseKey]uint32    // the epoch at which a resumed lease's processes started
 	forgotten       map[work.TaskID]bool   // tasks that retention has dropped
@@ -154,7 +162,7 @@ func (w *world) checkExit(f engine.Exited) {
 // is not recorded as succeeded.
 func (w *world) checkTaskEnd(f engine.StateChanged) {
 	o := work.Owner{Task: f.Task, Epoch: w.oracle.latestEpoch[f.Task]}
-	for ; ; o.Member++ {
+	for ; ; o.Member++ { // Members are numbered consecutively from 0.
 		m := w.memberOf(o)
 		switch {
 		case m == nil:

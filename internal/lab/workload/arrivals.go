@@ -64,40 +64,45 @@ func (c *arrivalPattern) randomDay(rng *rand.Rand, length time.Duration) arrival
 
 // arrivals generates exactly n sorted arrival times within length.
 //
-// Let Λ(t) be the integral of the rate. Arrivals are a Gamma renewal process in Λ, and each gap has shape 1/CV²
-// for the window in which it starts. Gaps can span windows, which matters when a window expects less than one
-// request. The process starts at a random offset, and is scaled to wrap around Λ exactly once.
+// Arrivals are drawn on an axis Λ, the integral of the rate, on which each window is as wide as its rate. For example,
+// windows with the rates 1 and 3 cover [0, 1) and [1, 4), so evenly spread points hit the second three times as often.
+//
+// The gaps between points are Gamma-distributed, with shape 1/CV² for the window in which they start. A CV of 1 gives
+// Poisson arrivals, and a higher one gives bursts. Gaps can span windows, which matters when a window expects less
+// than one request.
 func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) []time.Duration {
 	if n == 0 {
 		return nil
 	}
 	cumulative := make([]float64, len(c.rate)) // Λ at the end of each window
-	sum := 0.0
+	axisLength := 0.0
 	for i, r := range c.rate {
-		sum += r
-		cumulative[i] = sum
+		axisLength += r
+		cumulative[i] = axisLength
 	}
 	windowAt := func(x float64) int {
 		return min(sort.Search(len(cumulative), func(i int) bool { return cumulative[i] > x }), len(cumulative)-1)
 	}
-	wrap := func(x float64) float64 { return math.Mod(x, sum) }
-	begin, pos := rng.Float64()*sum, 0.0
+	wrap := func(x float64) float64 { return math.Mod(x, axisLength) }
+	// Draw n gaps, starting at a random offset and wrapping around at the end of the axis.
+	offset, gapSum := rng.Float64()*axisLength, 0.0
 	positions := make([]float64, n)
 	for i := range positions {
-		cv := c.cv[windowAt(wrap(begin+pos))]
-		pos += gamma(rng, 1/(cv*cv)) * sum / float64(n)
-		positions[i] = pos
+		cv := c.cv[windowAt(wrap(offset+gapSum))]
+		gapSum += gamma(rng, 1/(cv*cv)) * axisLength / float64(n)
+		positions[i] = gapSum
 	}
+	// Scale the gaps to go around the axis exactly once, and convert each point to a time in its window.
 	out := make([]time.Duration, n)
 	for i, p := range positions {
 		share := 0.0
-		if pos > 0 { // zero only if all gaps were too small for a float
-			share = p / pos
+		if gapSum > 0 { // zero only if all gaps were too small for a float
+			share = p / gapSum
 		}
-		x := wrap(begin + share*sum)
+		x := wrap(offset + share*axisLength)
 		k := windowAt(x)
 		fractionOfWindow := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
-		size := min(window, length-time.Duration(k)*window)
+		size := min(window, length-time.Duration(k)*window) // The last window may be partial.
 		out[i] = min(time.Duration(k)*window+time.Duration(min(max(fractionOfWindow, 0), 1)*float64(size)), length-1)
 	}
 	slices.Sort(out)

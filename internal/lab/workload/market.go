@@ -117,8 +117,12 @@ func (s *marketParams) popularity(n int) (shares []float64, source string) {
 // replicas returns the number of replicas for a model whose load would keep w GPUs fully busy.
 func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 
-// busyGPUs solves W = duty·GPUs(W) by bisection. A model has at most w/maxDuty+1 GPUs, which gives the upper
-// limit. GPUs(W) only jumps upwards, so W overtakes the right side at a continuous point and an exact solution
+// busyGPUs returns the total load W, in fully busy GPUs, at which the market's GPUs have the given mean duty cycle.
+// For example, 200 GPUs at a duty of 0.07 carry a load of 14. But the number of GPUs itself grows with the load, as
+// popular models get replicas, so it solves W = duty·GPUs(W) by bisection.
+//
+// A model with load w has at most w/maxDuty+1 GPUs, which gives the upper limit of the search.
+// GPUs(W) only jumps upwards, so W overtakes the right side at a continuous point and an exact solution
 // exists.
 func busyGPUs(shares []float64, duty float64) float64 {
 	_, high := bisect(0, duty*float64(len(shares))/(1-duty/maxDuty), 60, func(w float64) bool {
@@ -135,11 +139,18 @@ func busyGPUs(shares []float64, duty float64) float64 {
 // stream.
 func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 	rng := rand.New(rand.NewPCG(o.Seed, 0x3a4e7<<32|uint64(i)))
-	x := Task{Tenant: fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants)), Priority: "normal", Class: Inference, GPUs: 1, Duration: o.Length,
-		Load: seconds(s.loadTime(rng)), UsedMiB: int64(s.memory(rng))}
+	template := Task{
+		Tenant:   fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants)),
+		Priority: "normal",
+		Class:    Inference,
+		GPUs:     1,
+		Duration: o.Length,
+		Load:     seconds(s.loadTime(rng)),
+		UsedMiB:  int64(s.memory(rng)),
+	}
 	expectedRequests := w * o.Length.Seconds() / s.meanServiceTime
 	n := int(expectedRequests)
-	if rng.Float64() < expectedRequests-float64(n) {
+	if rng.Float64() < expectedRequests-float64(n) { // Round at random, to preserve the mean.
 		n++
 	}
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.

@@ -45,14 +45,14 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		t.Alias(names[0], names...)
 	}
 	out := &RequestLog{Provenance: "requests as recorded in " + path}
-	generateTokens := t.Has("gmt_create") && !t.Has("prompt_tokens")
+	generateTokens := t.Has("gmt_create") && !t.Has("prompt_tokens") // gmt_create identifies genai2026.
 	if generateTokens {
 		out.Provenance += "; tokens as in Aegaeon's workloads"
 		out.Notes = []string{"The log has no token counts, so they are drawn from Aegaeon's workloads."}
 	} else {
 		t.recordErr(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
-	index, skipped := map[string]int{}, 0
+	modelIndex, skipped := map[string]int{}, 0
 	err := t.eachRow(func() {
 		name := cmp.Or(t.Text("model_group"), t.Text("model")) // LiteLLM's group is the name that clients use.
 		if name == "" && t.Has("model") || strings.EqualFold(t.Text("cache_hit"), "true") {
@@ -69,11 +69,11 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		if t.err != nil {
 			return
 		}
-		if _, ok := index[name]; !ok {
-			index[name] = len(index)
+		if _, ok := modelIndex[name]; !ok {
+			modelIndex[name] = len(modelIndex)
 			out.Names = append(out.Names, name)
 		}
-		r.Model = index[name]
+		r.Model = modelIndex[name]
 		out.Requests = append(out.Requests, r)
 	})
 	if err == nil && len(out.Requests) == 0 {
@@ -82,7 +82,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	if err != nil {
 		return nil, err
 	}
-	out.Models = len(index)
+	out.Models = len(modelIndex)
 	out.Notes = append(out.Notes, t.Notes()...)
 	out.Notef(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
 	if err := out.normalize(); err != nil {
@@ -108,10 +108,12 @@ func (a *RequestLog) normalize() error {
 	switch length := a.Requests[len(a.Requests)-1].At - first; {
 	case length > 400*24*time.Hour:
 		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
+	// Spreadsheets store dates as days since 1900. This range is the years 2020 to 2050.
 	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
 		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
 	}
-	withoutTokens, wholeMinuteCount := 0, len(a.Requests)
+	withoutTokens := 0
+	wholeMinuteCount := len(a.Requests) // set to 0, which omits the note below, once any time has seconds
 	for i, r := range a.Requests {
 		at := r.At - first
 		if at%time.Minute != 0 {
@@ -154,9 +156,9 @@ func (t *table) requestTime() time.Duration {
 		return time.Duration(s * float64(time.Second)).Round(time.Microsecond)
 	}
 	at, err := t.Time("time")
-	if err != nil && t.Has("date") {
+	if err != nil && t.Has("date") { // The date may be in a column of its own.
 		at, err = t.Time("date", "time")
-	} else if err != nil {
+	} else if err != nil { // A bare time of day gets an arbitrary date.
 		if clock, parseErr := input.ParseTime("2000-01-01 "+t.Text("time"), time.UTC); parseErr == nil && !t.Missing("time") {
 			at, err = clock, nil
 		}

@@ -93,22 +93,25 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	}
 	base, declared := m.BaseMiB(), m.declaredMiB(deviceMiB)
 	switch {
-	case !m.Sizable:
+	case !m.Sizable: // gpupool has no control over this engine's memory.
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, declared)
-	case m.UserShare > 0 && m.UserKVMiB == 0:
+	case m.UserShare > 0 && m.UserKVMiB == 0: // The user's flags fix the total.
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, int64(m.UserShare*float64(deviceMiB)))
+	// The user's flags fix the KV cache. Use the best figure available: measured, estimated or declared.
 	case m.UserKVMiB > 0 && m.MeasuredMiB > 0:
 		f.AwakeMiB = m.MeasuredMiB
 	case m.UserKVMiB > 0 && base > 0:
 		f.AwakeMiB = base + m.UserKVMiB
 	case m.UserKVMiB > 0:
 		f.AwakeMiB = declared
+	// The full context exceeds the declared size, so the engine will shorten it to fit.
 	case m.AutoContext && m.Share < 1 && declared > 0 && base+m.ContextMiB() > declared:
 		f.AwakeMiB = declared
-	case base == 0:
+	case base == 0: // The size of the weights is not known yet.
 		f.AwakeMiB = declared
 		f.KVMiB = m.boundKV(min(unknownKVMiB, min(cmp.Or(declared, capacityMiB), capacityMiB)/4))
 	default:
+		// This is the usual case: gpupool chooses the size of the KV cache.
 		f.KVMiB = m.kvMiB(deviceMiB, capacityMiB)
 		f.AwakeMiB = base + f.KVMiB
 	}
@@ -141,7 +144,9 @@ func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncc
 // Elastic reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
 // the user has not fixed the size.
 func (m Model) Elastic() bool {
-	return m.Sizable && m.KVBytesPerToken > 0 && m.UserShare == 0 && m.UserKVMiB == 0 && m.LimitMiB == 0 && (m.Share == 0 || m.Share == 1)
+	return m.Sizable && m.KVBytesPerToken > 0 &&
+		m.UserShare == 0 && m.UserKVMiB == 0 && // No engine flag fixes the size.
+		m.LimitMiB == 0 && (m.Share == 0 || m.Share == 1) // --gpus is absent, or asks for whole GPUs.
 }
 
 // CacheTokens returns how many tokens of KV cache capacity (see Tokens) a request of the given length occupies. This is
@@ -150,7 +155,9 @@ func (m Model) CacheTokens(length int) int {
 	if length <= RequestTokens || m.ContextTokens <= RequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
 		return length
 	}
-	return RequestTokens + (length-RequestTokens)*max(int(m.ContextBytes/m.KVBytesPerToken)-RequestTokens, 0)/(m.ContextTokens-RequestTokens)
+	// Interpolate linearly between a typical request and one of the full context length.
+	atFullContext := int(m.ContextBytes / m.KVBytesPerToken)
+	return RequestTokens + (length-RequestTokens)*max(atFullContext-RequestTokens, 0)/(m.ContextTokens-RequestTokens)
 }
 
 // Fits reports whether the model is expected to start on a GPU or slice with deviceMiB of memory.
@@ -178,6 +185,7 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	case m.NoKV:
 		wanted = 0
 	case declared > 0:
+		// Fill the declared size up to wholeShare of the capacity. Use more of it only if the requests need that.
 		wanted = max(min(wanted, declared-base), min(declared, wholeMiB(capacityMiB))-base)
 	case m.KVBytesPerToken == 0:
 		wanted = min(unknownKVMiB, capacityMiB/4)
@@ -190,6 +198,7 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	return max(min(m.boundKV(wanted), capacityMiB-base), smallestKVMiB)
 }
 
+// wholeMiB is the memory that an engine normally gets if it declared whole GPUs.
 func wholeMiB(capacityMiB int64) int64 { return int64(wholeShare * float64(capacityMiB)) }
 
 // boundKV caps a KV cache size at MaxKVMiB, if that is set, and then raises it to at least RequiredKVMiB.
@@ -198,7 +207,7 @@ func (m Model) boundKV(mib int64) int64 {
 }
 
 // RequiredKVMiB is the smallest KV cache that the engine starts with. Engines round the cache down to
-// whole blocks, so an exact fit for the context would be refused.
+// whole blocks, so an exact fit for the context would be refused. It therefore adds 2 %.
 func (m Model) RequiredKVMiB() int64 { return max(m.ContextMiB()*51/50, m.MinKVMiB, smallestKVMiB) }
 
 // Tokens returns how many tokens fit in a KV cache of kvMiB per device, or 0 if that is unknown.

@@ -46,34 +46,40 @@ func (s *engineSlot) evictAdapters() bool {
 
 // loadAdapter returns a ticket's adapter once the engine has loaded it, and nil until then. There is no
 // path on which the request goes to the engine without it.
-func (t *Ticket) loadAdapter(s *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
-	l, want := t.worker, t.Model.AsAdapter()
-	if l.report.Protocol == 0 {
-		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.ID.Task)
+//
+// It does not block. The first call adds the adapter to the worker's desired state, and the call is repeated after each
+// of the worker's reports.
+func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
+	link, want := t.worker, t.Model.AsAdapter()
+	if link.report.Protocol == 0 {
+		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, link.ID.Task)
 	}
 	var loaded *engine.LoadedAdapter
 	if i := slices.IndexFunc(status.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == want }); i >= 0 {
 		loaded = &status.Adapters[i]
 	}
 	if loaded != nil && loaded.Failure != "" {
-		delete(s.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
-		l.e.dirty[l] = true
-		l.e.failures[t.Model.Name] = loaded.Failure
+		delete(slot.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
+		link.e.dirty[link] = true
+		link.e.failures[t.Model.Name] = loaded.Failure
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
 	}
-	if t.adapter == nil || t.adapter != s.adapters[want.Name] {
-		if s.adapters[want.Name] == nil {
-			s.adapters[want.Name] = &loadedAdapter{Adapter: want}
-			l.e.dirty[l] = true
+	// Count the request against the adapter once, or again if the slot's entry has been dropped or replaced since.
+	if t.adapter == nil || t.adapter != slot.adapters[want.Name] {
+		if slot.adapters[want.Name] == nil {
+			slot.adapters[want.Name] = &loadedAdapter{Adapter: want}
+			link.e.dirty[link] = true
 		}
-		t.adapter = s.adapters[want.Name]
+		t.adapter = slot.adapters[want.Name]
 		t.adapter.activeRequests++
-		s.evictAdapters()
+		slot.evictAdapters()
 	}
-	if loaded == nil || t.adapter.firstRevision == 0 || l.report.Revision < t.adapter.firstRevision {
+	if loaded == nil ||
+		t.adapter.firstRevision == 0 || // The worker has not been asked for it yet.
+		link.report.Revision < t.adapter.firstRevision { // An older report may list a copy that is about to be unloaded.
 		return nil, nil // it is still being loaded
 	}
-	delete(l.e.failures, t.Model.Name)
+	delete(link.e.failures, t.Model.Name)
 	return loaded, nil
 }
 

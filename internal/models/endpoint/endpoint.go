@@ -99,8 +99,18 @@ type Endpoint struct {
 
 // New returns an endpoint without models. It serves once Run is called.
 func New(o Options) *Endpoint {
-	e := &Endpoint{Options: o, inbox: make(chan func(), 256), ended: make(chan struct{}), failures: map[string]string{}, workers: map[work.TaskID]*workerLink{},
-		dirty: map[*workerLink]bool{}, tickets: map[schedule.RequestID]*Ticket{}, hostMiB: map[string]int64{}, loading: map[string]bool{}, provisioning: newProvisioning()}
+	e := &Endpoint{
+		Options:      o,
+		inbox:        make(chan func(), 256),
+		ended:        make(chan struct{}),
+		failures:     map[string]string{},
+		workers:      map[work.TaskID]*workerLink{},
+		dirty:        map[*workerLink]bool{},
+		tickets:      map[schedule.RequestID]*Ticket{},
+		hostMiB:      map[string]int64{},
+		loading:      map[string]bool{},
+		provisioning: newProvisioning(),
+	}
 	e.catalogue.Store(&Catalogue{})
 	return e
 }
@@ -196,6 +206,7 @@ func (e *Endpoint) Serve(all []Model) {
 	c, before := newCatalogue(all), e.Catalogue()
 	defer e.catalogue.Store(c) // Afterwards, so that the loop knows a model before its first request.
 	e.runInLoop(func() {
+		// Forget the failures of models that were removed or added, or whose launch settings or adapter changed.
 		maps.DeleteFunc(e.failures, func(name, _ string) bool {
 			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
 			return m == nil || previous == nil || previous.launchFingerprint() != m.launchFingerprint() || previous.AsAdapter() != m.AsAdapter()
@@ -209,6 +220,8 @@ func (e *Endpoint) Serve(all []Model) {
 }
 
 // setModels gives the scheduler the base models, leaving out LoRA adapters, and computes each class's fallback classes.
+//
+// A class is a set of interchangeable workers. Its fallback classes are the others whose workers can run its models.
 func (e *Endpoint) setModels(all []*Model) {
 	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" })
 	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
@@ -226,7 +239,7 @@ func (e *Endpoint) setModels(all []*Model) {
 	}
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if l.registered && l.isDedicated() {
-			l.announce(nil)
+			l.announce(nil) // The list of models that this worker can run may have changed.
 		}
 	}
 	models := make([]schedule.Model, len(all))

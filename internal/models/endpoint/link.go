@@ -14,6 +14,9 @@ import (
 )
 
 // workerLink is the endpoint's side of one worker: what it should run, and what it last reported.
+//
+// A worker is a task that holds GPUs and runs inference engines on them. The scheduler's commands edit the slots, and
+// sendDesiredState sends all of them under a new revision, which the worker's reports acknowledge.
 type workerLink struct {
 	Task
 	e    *Endpoint
@@ -91,9 +94,9 @@ func (l *workerLink) newSlot(name string) *engineSlot {
 func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s := l.slots[c.Model]
 	switch {
-	case s == nil && c.State == schedule.Cold:
+	case s == nil && c.State == schedule.Cold: // There is nothing to stop.
 		return
-	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold:
+	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold: // A new engine starts.
 		s = l.newSlot(c.Model)
 		s.OffloadMiB = c.OffloadMiB
 		if c.Devices < len(l.Devices) {
@@ -101,6 +104,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 		}
 	}
 	m := l.e.modelOf(c.Model)
+	// In a reload, this model takes over another model's process, and with it that process's API key.
 	if from := l.slots[c.ReloadFrom]; from != nil && m != nil {
 		s.ReloadFrom = c.ReloadFrom
 		s.Weights = m.Weights
@@ -109,7 +113,9 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	}
 	if m != nil {
 		if m.Memory.LeftToEngine(c.KVMiB) {
-			c.KVMiB, c.GPUMiB = 0, cmp.Or(c.GPUMiB, l.report.GPUMiB)
+			// Give only a total budget, within which the engine sizes its own KV cache.
+			c.KVMiB = 0
+			c.GPUMiB = cmp.Or(c.GPUMiB, l.report.GPUMiB)
 		}
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
@@ -117,7 +123,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB
 	s.Busy = c.Busy
-	s.StateRevision = 0
+	s.StateRevision = 0            // not sent yet
 	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
 	}
@@ -128,26 +134,27 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 func (l *workerLink) sendDesiredState() {
 	// The worker ignores older revisions, and the clock may have been set back.
 	l.revision = max(uint64(time.Now().UnixNano()), l.revision+1, l.report.Revision+1)
-	w := protocol.DesiredState{Revision: l.revision, Exit: l.exitRequested}
+	desired := protocol.DesiredState{Revision: l.revision, Exit: l.exitRequested}
 	if l.SliceMiB < l.DeviceMiB {
-		w.LimitMiB = l.SliceMiB
+		desired.LimitMiB = l.SliceMiB
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {
 		s := l.slots[name]
 		if s.StateRevision == 0 {
-			s.StateRevision = w.Revision
+			s.StateRevision = desired.Revision
 		}
 		if s.State != schedule.Cold {
-			s.Adapters = s.wantedAdapters(w.Revision)
-			w.Engines = append(w.Engines, s.Engine)
+			s.Adapters = s.wantedAdapters(desired.Revision)
+			desired.Engines = append(desired.Engines, s.Engine)
 		}
 	}
+	// List the model that starts next as cold, so that the worker can prefetch its weights.
 	if m := l.e.models[l.prefetch]; l.canRun(m) && l.slots[l.prefetch] == nil {
 		next := m.engineSpec()
 		next.State = schedule.Cold
-		w.Engines = append(w.Engines, next)
+		desired.Engines = append(desired.Engines, next)
 	}
-	l.conn.Send(w)
+	l.conn.Send(desired)
 }
 
 // releaseTimeout is how long a released worker may take to exit before its task is cancelled.

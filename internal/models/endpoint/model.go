@@ -51,7 +51,7 @@ type Model struct {
 
 	GPUKinds []string // the GPU models that workers of its class can get
 
-	sealed *schedule.Model // schedulerModel's result, cached by Seal
+	cachedModel *schedule.Model // schedulerModel's result, cached by Finalize
 }
 
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
@@ -60,9 +60,9 @@ func (m *Model) AsAdapter() engine.Adapter { return engine.Adapter{Name: m.Adapt
 // Finalize caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must not
 // be modified afterwards.
 func (m *Model) Finalize() {
-	m.Class.cachedString, m.sealed = "", nil
+	m.Class.cachedString, m.cachedModel = "", nil // Otherwise the calls below would return the old values.
 	m.Class.cachedString = m.Class.String()
-	m.sealed = new(m.schedulerModel())
+	m.cachedModel = new(m.schedulerModel())
 }
 
 // AllowsTenant reports whether a tenant may use the model. The tenant "" may use all.
@@ -89,7 +89,7 @@ type Class struct {
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
 	HostMiB int64 `json:"-"`
 
-	cachedString string // see Model.Seal
+	cachedString string // String's result, cached by Model.Finalize
 }
 
 // String returns the class as JSON, which serves as its name and map key.
@@ -113,6 +113,7 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 		slices.ContainsFunc(owner.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
 		return false
 	}
+	// The rest of the two classes must be equal. Overwrite the fields that may differ in this copy, and compare again.
 	if other.AnyUser {
 		own.User, own.AnyUser = nil, true
 	}
@@ -125,15 +126,30 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 func (c Class) milli() int { return cmp.Or(c.Request.GPUs*1000, c.Request.Milli, 1000/7) }
 
 func (m *Model) schedulerModel() schedule.Model {
-	if m.sealed != nil {
-		return *m.sealed
+	if m.cachedModel != nil {
+		return *m.cachedModel
 	}
 	t, _ := m.Timeouts() // The server has checked them.
-	x := schedule.Model{Name: m.Name, Class: schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
-		LaunchFingerprint: m.launchFingerprint(), Family: m.Family, Memory: m.Memory, Times: m.Memory.ExpectedTimes(), PastRequests: m.Demand,
+	x := schedule.Model{
+		Name:              m.Name,
+		Class:             schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
+		LaunchFingerprint: m.launchFingerprint(),
+		Family:            m.Family,
+		Memory:            m.Memory,
+		Times:             m.Memory.ExpectedTimes(),
+		PastRequests:      m.Demand,
 		// An engine queues excess requests in FIFO order, so keep them in the scheduler's fair queue instead.
-		Parallel: cmp.Or(m.Parallel, m.Slots), ParallelFromEngine: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, MaxReplicas: m.Copies, TTFT: m.TTFTLimit, ITL: m.ITLLimit,
-		TTL: t.TTL, StartTimeout: t.Start, QueueTimeout: t.Wait, External: m.engineSpec().External()}
+		Parallel:           cmp.Or(m.Parallel, m.Slots),
+		ParallelFromEngine: m.Parallel == 0 && m.Slots > 0,
+		Pinned:             m.Pinned,
+		MaxReplicas:        m.Copies,
+		TTFT:               m.TTFTLimit,
+		ITL:                m.ITLLimit,
+		TTL:                t.TTL,
+		StartTimeout:       t.Start,
+		QueueTimeout:       t.Wait,
+		External:           m.engineSpec().External(),
+	}
 	if kind, _ := engine.Find(m.Engine); kind.QuickStart { // An unknown kind is refused when it starts.
 		x.Times.Start = x.Times.Reload + time.Second
 	}
@@ -143,8 +159,8 @@ func (m *Model) schedulerModel() schedule.Model {
 // launchFingerprint summarises how the engine is launched. If two versions of a model have the same fingerprint, a
 // running engine can serve both.
 func (m *Model) launchFingerprint() string {
-	if m.sealed != nil {
-		return m.sealed.LaunchFingerprint
+	if m.cachedModel != nil {
+		return m.cachedModel.LaunchFingerprint
 	}
 	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA, m.Identity())
 }
@@ -163,6 +179,19 @@ func (m *Model) SecretEnv() ([]string, error) {
 // engineSpec is what a worker needs to start the model.
 func (m *Model) engineSpec() protocol.Engine {
 	t, _ := m.Timeouts() // The server has checked them.
-	return protocol.Engine{Model: m.Name, Kind: m.Engine, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
-		Dir: m.Dir, StopCommand: m.StopCommand, StartTimeout: t.Start, StallTimeout: t.Stall, Secrets: m.Secrets, RunAs: m.RunAs}
+	return protocol.Engine{
+		Model:        m.Name,
+		Kind:         m.Engine,
+		Command:      m.Command,
+		Env:          m.Env,
+		Health:       m.Health,
+		Key:          m.Key,
+		LoRA:         m.LoRA,
+		Dir:          m.Dir,
+		StopCommand:  m.StopCommand,
+		StartTimeout: t.Start,
+		StallTimeout: t.Stall,
+		Secrets:      m.Secrets,
+		RunAs:        m.RunAs,
+	}
 }

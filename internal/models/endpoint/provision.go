@@ -29,8 +29,18 @@ type provisioning struct {
 }
 
 func newProvisioning() provisioning {
-	return provisioning{outdated: map[string]bool{}, desiredWorkers: map[string]int{}, submitting: map[string]bool{}, lastHealthyWorker: map[string]work.TaskID{}, shortageReason: map[string]work.Reason{},
-		forecasts: map[string]forecast{}, backoff: map[string]*time.Timer{}, faults: map[string]fault{}, blocked: map[string]bool{}, reportedBlocked: map[string]bool{}}
+	return provisioning{
+		outdated:          map[string]bool{},
+		desiredWorkers:    map[string]int{},
+		submitting:        map[string]bool{},
+		lastHealthyWorker: map[string]work.TaskID{},
+		shortageReason:    map[string]work.Reason{},
+		forecasts:         map[string]forecast{},
+		backoff:           map[string]*time.Timer{},
+		faults:            map[string]fault{},
+		blocked:           map[string]bool{},
+		reportedBlocked:   map[string]bool{},
+	}
 }
 
 const (
@@ -125,6 +135,7 @@ func (e *Endpoint) provision(class string) {
 		go e.cancel(work.TaskID(pending[len(pending)-1].ID.Task))
 		pending = pending[:len(pending)-1]
 	}
+	// A class is blocked if it has pending workers and none of them has been given GPUs.
 	e.blocked[class] = len(pending) > 0 && !slices.ContainsFunc(pending, func(t Task) bool { return t.Starting })
 	if count >= desired || e.submitting[class] {
 		return
@@ -132,7 +143,8 @@ func (e *Endpoint) provision(class string) {
 	e.submitting[class] = true
 	if n := len(failed); n > 0 {
 		last := failed[n-1]
-		if wait := last.FailedAt.Add(min(submitBackoff<<min(n-1, 10), maxSubmitBackoff)).Sub(now()); wait > 0 {
+		backoff := min(submitBackoff<<min(n-1, 10), maxSubmitBackoff) // doubles with each failure
+		if wait := last.FailedAt.Add(backoff).Sub(now()); wait > 0 {
 			e.provisionAfter(class, wait)
 			if isPermanent(last.Reason.Code) {
 				go e.diagnose(last)
@@ -173,6 +185,7 @@ func (e *Endpoint) countWorkers(class string) (count int, pending, failed []Task
 		id := work.TaskID(t.ID.Task)
 		switch l := e.workers[id]; {
 		case t.Class != class || l != nil && (l.exitRequested || l.draining || !l.report.ExitDeadline.IsZero()):
+			// It belongs to another class, or is shutting down.
 		case t.FailedAt == 0 && t.Running:
 			count++
 		case t.FailedAt == 0:
@@ -235,7 +248,7 @@ func (e *Endpoint) endBackoff(class string) {
 // reportBlocked tells the scheduler which classes wait for GPUs. provision cannot do so itself, because it is called
 // while step is still executing the scheduler's commands.
 func (e *Endpoint) reportBlocked() {
-	for !maps.Equal(e.blocked, e.reportedBlocked) {
+	for !maps.Equal(e.blocked, e.reportedBlocked) { // A step can change e.blocked again.
 		for _, class := range slices.Sorted(maps.Keys(e.blocked)) {
 			blocked, wasBlocked := e.blocked[class], e.reportedBlocked[class]
 			e.reportedBlocked[class] = blocked

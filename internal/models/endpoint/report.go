@@ -13,12 +13,17 @@ import (
 )
 
 // applyReport turns a worker's report into events for the scheduler.
+//
+// A report is the worker's whole observed state, and l.slots holds the desired state of each engine. The first report
+// also registers the worker, with any engines that it kept running while no server was connected.
 func (l *workerLink) applyReport(r protocol.Report) {
-	if l.e.workers[l.workerID()] != l {
+	if l.e.workers[l.workerID()] != l { // The worker has been removed or restarted since.
 		return
 	}
-	before, first := l.report, !l.registered
-	l.report, l.registered = r, true
+	before := l.report
+	first := !l.registered
+	l.report = r
+	l.registered = true
 	if l.e.OnReport != nil {
 		l.e.OnReport(l.Task, r.Engines)
 	}
@@ -32,7 +37,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
-		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) {
+		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) { // a new engine instance
 			s.port = status.Port
 			s.instance = rand.Text()
 			s.meter = &meter{next: l.conn.HTTP}
@@ -76,8 +81,20 @@ func (l *workerLink) applyUsage(u protocol.Usage) {
 // announce tells the scheduler the worker's capacity, and which models it can run.
 func (l *workerLink) announce(existing []schedule.EngineObserved) {
 	c := l.capacity
-	w := schedule.WorkerUpdated{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimitKey: l.memoryLimitKey(), HostMiB: c.hostMiB, MachineMiB: c.machineMiB,
-		Devices: len(l.Devices), DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB, Fake: l.report.FakeGPUs, Suspends: l.report.Protocol > 0, Engines: existing}
+	w := schedule.WorkerUpdated{
+		ID:             l.workerID(),
+		Class:          l.Class,
+		Host:           l.Host,
+		MemoryLimitKey: l.memoryLimitKey(),
+		HostMiB:        c.hostMiB,
+		MachineMiB:     c.machineMiB,
+		Devices:        len(l.Devices),
+		DeviceMiB:      c.deviceMiB,
+		GPUMiB:         c.gpuMiB,
+		Fake:           l.report.FakeGPUs,
+		Suspends:       l.report.Protocol > 0,
+		Engines:        existing,
+	}
 	if l.isDedicated() {
 		w.Models = []string{}
 		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
@@ -109,18 +126,24 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 }
 
 // observe tells the scheduler an engine's state, once the worker has acted on the last command for it.
+//
+// It compares three states: s.State is desired, status and ev are what the worker reports now, and s.observed is what
+// the scheduler was last told. s.StateRevision is the revision in which s.State was sent, or 0 if it is unsent.
 func (l *workerLink) observe(s *engineSlot) {
 	status := statusOf(l.report, s.Model)
 	if status.Port != 0 && status.StateRevision >= s.StateRevision && s.StateRevision != 0 {
 		s.ReloadFrom = "" // The process was taken over. A later restart must not repeat the takeover.
 	}
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
+	// A failure is stale if it predates the current request to wake the engine.
 	staleFailure := l.report.Protocol > 0 && status.Failure != "" && status.StateRevision < s.StateRevision && s.State == schedule.Awake
 	ev := l.engineEvent(status)
-	if !acknowledged || staleFailure || status.ChangingTo != "" || ev == s.observed && ev.State != schedule.Cold {
+	alreadyReported := ev == s.observed && ev.State != schedule.Cold
+	if !acknowledged || staleFailure || status.ChangingTo != "" || alreadyReported {
 		return
 	}
-	if ev.State == schedule.Cold && ev.Failure == "" && s.State == schedule.Awake && cmp.Or(s.observed.State, schedule.Cold) == schedule.Cold {
+	stillCold := ev.State == schedule.Cold && cmp.Or(s.observed.State, schedule.Cold) == schedule.Cold
+	if stillCold && ev.Failure == "" && s.State == schedule.Awake {
 		return // Its start has not begun.
 	}
 	s.observed = ev
@@ -130,10 +153,12 @@ func (l *workerLink) observe(s *engineSlot) {
 		l.e.failures[model] = ev.Failure
 	case ev.State == schedule.Awake:
 		delete(l.e.failures, model)
+		// If the size of the weights was unknown, the engine has downloaded them by now.
 		if m := l.e.models[model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
 			l.e.OnDownloaded(m.Name)
 		}
 	}
+	// Drop the slot of an engine that has failed, or that has stopped and is not meant to be awake.
 	if ev.State == schedule.Cold && (ev.Failure != "" || s.State != schedule.Awake) {
 		delete(l.slots, s.Model)
 		l.e.dirty[l] = true
@@ -148,9 +173,24 @@ func (l *workerLink) observe(s *engineSlot) {
 // engineEvent converts a reported status to a scheduler event. Workers of protocol version 0 report no abilities, so
 // the model says whether the engine can sleep.
 func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
-	ev := schedule.EngineObserved{Worker: l.workerID(), Model: s.Model, State: s.State, ChangingTo: s.ChangingTo, Took: s.Took, Suspended: s.Suspended, Device: s.Device, OffloadMiB: s.OffloadMiB,
-		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
-		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Failure: s.Failure, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
+	ev := schedule.EngineObserved{
+		Worker:      l.workerID(),
+		Model:       s.Model,
+		State:       s.State,
+		ChangingTo:  s.ChangingTo,
+		Took:        s.Took,
+		Suspended:   s.Suspended,
+		Device:      s.Device,
+		OffloadMiB:  s.OffloadMiB,
+		Abilities:   schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
+		GPUMiB:      s.GPUMiB,
+		HostMiB:     s.HostMiB,
+		KVMiB:       s.KVMiB,
+		Failure:     s.Failure,
+		Permanent:   s.Permanent,
+		OutOfMemory: s.OutOfMemory,
+		NeedKVMiB:   s.NeedKVMiB,
+	}
 	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {
 		ev.Sleeps = m.Memory.Sleeps
 	}
@@ -168,7 +208,12 @@ func statusOf(r protocol.Report, model string) protocol.Status {
 }
 
 // capacity is the memory that the scheduler may allocate to a worker's engines.
-type capacity struct{ deviceMiB, gpuMiB, hostMiB, machineMiB int64 }
+type capacity struct {
+	deviceMiB  int64 // total memory of each GPU
+	gpuMiB     int64 // the part of it that engines may use; 0 means unknown
+	hostMiB    int64 // host memory within the worker's limit
+	machineMiB int64 // host memory for all workers of the machine
+}
 
 func (l *workerLink) measureCapacity() capacity {
 	r := l.report

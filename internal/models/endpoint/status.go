@@ -43,15 +43,19 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Cache = e.cacheOf(m.Name)
 	class, starting := m.Class.String(), false
 	for _, c := range s.Copies {
+		// The model has the state of its most ready replica: awake, else asleep, else cold.
 		if c.State == awake || c.State == asleep && s.State == cold {
 			s.State = c.State
 		}
-		s.Reason, starting = cmp.Or(c.Why, s.Reason), starting || c.Changes == awake
+		s.Reason = cmp.Or(c.Why, s.Reason)
+		starting = starting || c.Changes == awake
 	}
 	if s.State == awake {
 		return s
 	}
-	switch s.Reason = cmp.Or(s.Reason, e.faults[class].reason, e.failures[m.Name], e.failures[m.Base]); {
+	// Report a failure if there is one. Otherwise explain why requests are waiting, if any are.
+	s.Reason = cmp.Or(s.Reason, e.faults[class].reason, e.failures[m.Name], e.failures[m.Base])
+	switch {
 	case s.Reason != "" || s.Waiting == 0:
 	case starting:
 		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
@@ -73,10 +77,19 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 			if x.Suspended { // To users it is still starting.
 				x.State, x.ChangingTo = schedule.Cold, schedule.Awake
 			}
-			if (x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
+			liveOrFailed := x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != ""
+			if liveOrFailed && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
 				spent, expected := e.Scheduler.Starting(now(), l.workerID(), x.Model)
-				all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.ChangingTo),
-					Why: x.Failure, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
+				all = append(all, apitype.ModelCopy{
+					Task:      l.ID.Task,
+					Host:      l.Host,
+					State:     string(x.State),
+					Changes:   string(x.ChangingTo),
+					Why:       x.Failure,
+					Version:   x.Version,
+					StartingS: spent.Seconds(),
+					StartS:    expected.Seconds(),
+				})
 			}
 		}
 	}
@@ -109,13 +122,35 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.Scheduler.Ledgers() {
 			w := e.workers[l.Worker]
-			g := apitype.ModelGPU{Task: w.ID.Task, Host: w.Host, Devices: append([]string{}, w.Devices...), CapacityMiB: l.CapacityMiB, BookedMiB: l.BookedMiB,
-				HostCapacityMiB: l.HostCapacityMiB, HostBookedMiB: l.HostBookedMiB, DeviceBookedMiB: l.DeviceBookedMiB, Engines: []apitype.ModelEngine{}}
+			g := apitype.ModelGPU{
+				Task:            w.ID.Task,
+				Host:            w.Host,
+				Devices:         append([]string{}, w.Devices...),
+				CapacityMiB:     l.CapacityMiB,
+				BookedMiB:       l.BookedMiB,
+				HostCapacityMiB: l.HostCapacityMiB,
+				HostBookedMiB:   l.HostBookedMiB,
+				DeviceBookedMiB: l.DeviceBookedMiB,
+				Engines:         []apitype.ModelEngine{},
+			}
 			for _, e := range l.Engines {
-				x := apitype.ModelEngine{Model: e.Model, State: string(e.State), GPUMiB: e.GPUMiB, HostMiB: e.HostMiB,
-					SwitchS: e.Switch.Seconds(), Displaces: e.Displaces, AwakeMiB: e.AwakeMiB, AsleepMiB: e.AsleepMiB,
-					KVTokens: e.KVTokens, SleepS: e.Times.Sleep.Seconds(), WakeS: e.Times.Wake.Seconds(), Pauses: e.Pauses,
-					Device: e.Device, Devices: e.Devices, OffloadMiB: e.OffloadMiB}
+				x := apitype.ModelEngine{
+					Model:      e.Model,
+					State:      string(e.State),
+					GPUMiB:     e.GPUMiB,
+					HostMiB:    e.HostMiB,
+					SwitchS:    e.Switch.Seconds(),
+					Displaces:  e.Displaces,
+					AwakeMiB:   e.AwakeMiB,
+					AsleepMiB:  e.AsleepMiB,
+					KVTokens:   e.KVTokens,
+					SleepS:     e.Times.Sleep.Seconds(),
+					WakeS:      e.Times.Wake.Seconds(),
+					Pauses:     e.Pauses,
+					Device:     e.Device,
+					Devices:    e.Devices,
+					OffloadMiB: e.OffloadMiB,
+				}
 				if e.Want != e.State || e.Want == schedule.Cold {
 					x.Changes = string(e.Want)
 				}

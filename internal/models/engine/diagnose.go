@@ -33,33 +33,43 @@ func OutOfMemory(line string) (isOOM bool, needKVMiB int64) {
 	), 0
 }
 
+// parserError matches an error about a tool-call or reasoning parser, or about the tokenizer that one needs.
 var parserError = lazyregexp.New(`[Ee]rror[:,] .*(?i:(tool|reasoning|command).{0,8}parser|tokens? in the tokenizer|mistraltokenizer).*`)
 
-// Rejected returns the entries of optional (see Command.Optional) that a line of an engine's output refuses.
+// Rejected returns the entries of optional that a line of an engine's output refuses. optional holds the options and
+// adapter paths that gpupool added to the command, and that the next start can omit. For example, the line
+// "error: unrecognized arguments: --enable-sleep-mode" rejects that option.
 func Rejected(line string, optional []string) (rejected []string) {
 	if _, list, found := strings.Cut(line, "unrecognized arguments:"); found {
-		line = "invalid argument:" + list
+		line = "invalid argument:" + list // Treat argparse's wording like llama.cpp's.
 	}
 	// vLLM names both parsers before it says which one lacks its tokens. If the error names neither, both count as
 	// rejected.
-	parser := strings.ToLower(parserError().FindString(line))
-	if _, cause, found := strings.Cut(parser, "cannot be used with"); found {
-		parser = cause
+	parserMessage := strings.ToLower(parserError().FindString(line))
+	if _, cause, found := strings.Cut(parserMessage, "cannot be used with"); found {
+		parserMessage = cause
 	}
-	blamesToolParser := containsAny(parser, "tool ", "tool-", "tool_", "toolp")
-	blamesReasoningParser := containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
+	blamesToolParser := containsAny(parserMessage, "tool ", "tool-", "tool_", "toolp")
+	blamesReasoningParser := containsAny(parserMessage, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
+	rejectsToolParser := parserMessage != "" && (blamesToolParser || !blamesReasoningParser)
+	rejectsReasoningParser := parserMessage != "" && (blamesReasoningParser || !blamesToolParser)
 	for _, entry := range optional {
 		switch {
-		case parser != "" && (entry == toolParser && (blamesToolParser || !blamesReasoningParser) || entry == reasoningParser && (blamesReasoningParser || !blamesToolParser)),
+		// Any one of these conditions rejects the entry.
+		case entry == toolParser && rejectsToolParser,
+			entry == reasoningParser && rejectsReasoningParser,
+			// The option has an invalid value.
 			strings.Contains(line, "error: argument "+entry+":"),
 			(entry == "--max-model-len" || entry == "--context-length") && strings.Contains(line, "greater than the derived"),
 			entry == "--mmproj" && strings.Contains(line, "failed to load multimodal model"),
+			// This version does not know the option.
 			strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
 			strings.Contains(line, "failed to load lora adapter '"+entry+"'"),
 			entry == ExactPinning && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
 			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a traceback.
 			entry == vllmConnector && containsAny(line, "Error", "ERROR", " error") &&
 				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),
+			// This platform or installation cannot sleep.
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
 			entry == "--enable-memory-saver" && containsAny(line, "No module named 'torch_memory_saver'", "enable_memory_saver is enabled, but torch-memory-saver"):
 			rejected = append(rejected, entry)

@@ -131,9 +131,10 @@ func parseCount(text string) int64 {
 	text, binary := strings.CutSuffix(strings.TrimSpace(text), "i")
 	scale := 1.0
 	if n := len(text) - 1; n > 0 {
+		// |0x20 lowercases the suffix. power is 1 for k, 2 for m and so on, or 0 without a suffix.
 		if power := strings.IndexByte("kmgt", text[n]|0x20) + 1; power > 0 {
 			base := 1000.0
-			if binary || text[n] < 'a' {
+			if binary || text[n] < 'a' { // Ki, or an uppercase suffix
 				base = 1024
 			}
 			text, scale = text[:n], math.Pow(base, float64(power))
@@ -141,7 +142,7 @@ func parseCount(text string) int64 {
 	}
 	n, err := strconv.ParseFloat(strings.ReplaceAll(text, "_", ""), 64)
 	n *= scale
-	if err != nil || !(n > 0 && n < 1<<60) {
+	if err != nil || !(n > 0 && n < 1<<60) { // This form also rejects NaN.
 		return 0
 	}
 	return int64(n)
@@ -160,6 +161,8 @@ func parseShare(text string) float64 {
 }
 
 // IsScript reports whether a command is a script for a shell, to which no option can be added.
+//
+// It matches "sh -c …" and variants such as "bash -lc …".
 func IsScript(command []string) bool {
 	return len(command) > 1 && strings.HasSuffix(filepath.Base(command[0]), "sh") &&
 		strings.HasPrefix(command[1], "-") && !strings.HasPrefix(command[1], "--") && strings.HasSuffix(command[1], "c")

@@ -17,13 +17,20 @@ import (
 // llamaCPP describes llama.cpp's llama-server. Its API key protects every endpoint except health and the model list.
 func llamaCPP() Kind {
 	return Kind{
-		Name:       "llama.cpp",
-		Program:    "llama-server",
-		Install:    "conda install -c conda-forge llama.cpp",
-		HealthPath: "/health",
-		Sizable:    true, Adapters: true, AdaptersAtStart: true, GGUF: true, SharedContext: true, QuickStart: true,
-		SplitOption: "--gpus", ContextOption: "-c", SplitRatioOptions: []string{"-ts", "--tensor-split"},
-		Dialect: Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
+		Name:              "llama.cpp",
+		Program:           "llama-server",
+		Install:           "conda install -c conda-forge llama.cpp",
+		HealthPath:        "/health",
+		Sizable:           true,
+		Adapters:          true,
+		AdaptersAtStart:   true,
+		GGUF:              true,
+		SharedContext:     true,
+		QuickStart:        true,
+		SplitOption:       "--gpus",
+		ContextOption:     "-c",
+		SplitRatioOptions: []string{"-ts", "--tensor-split"},
+		Dialect:           Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// It caches one sliding window per slot, plus one batch.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlight: 4096} },
 		compose: composeLlamaCPP,
@@ -47,7 +54,9 @@ func llamaCPP() Kind {
 		LoadAdapter:     findLlamaAdapter,
 		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
 		progressMetrics: []string{"llamacpp:n_decode_total"},
-		parseOptions:    llamaOptions, prepare: prepareLlamaCPP, setTarget: setLlamaCPPTarget,
+		parseOptions:    llamaOptions,
+		prepare:         prepareLlamaCPP,
+		setTarget:       setLlamaCPPTarget,
 	}
 }
 
@@ -94,7 +103,9 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 	loaded := llamaOptions(c.userFlags, nil).StaticAdapters
 	for _, a := range s.LoRA.All {
 		samePath := func(b Adapter) bool { return a.Path == b.Path }
-		if !slices.ContainsFunc(loaded, samePath) && !slices.Contains(s.RejectedOptions, a.Path) && !strings.Contains(a.Path, ",") {
+		if !slices.ContainsFunc(loaded, samePath) &&
+			!slices.Contains(s.RejectedOptions, a.Path) && // An earlier start must not have failed on it.
+			!strings.Contains(a.Path, ",") { // --lora would split the path at a comma.
 			c.Args = append(c.Args, "--lora", a.Path)
 			c.Optional = append(c.Optional, a.Path)
 			loaded = append(loaded, a)
@@ -138,33 +149,35 @@ func withLlamaEnv(f flags, env []string) flags {
 	return f
 }
 
+// llamaOptions reads the settings that decide llama-server's memory use from its flags and environment.
 func llamaOptions(f flags, env []string) Options {
 	f = withLlamaEnv(f, env)
 	layers := f.value("-ngl", "--gpu-layers", "--n-gpu-layers")
-	count, err := strconv.Atoi(layers)
-	partial := err == nil && count >= 0 && count < 99 // by convention, 99 means all layers
+	gpuLayers, err := strconv.Atoi(layers)
+	partlyOnCPU := err == nil && gpuLayers >= 0 && gpuLayers < 99 // by convention, 99 means all layers
 	if f.value("-dev", "--device") == "none" {
-		count, partial = 0, true
+		gpuLayers, partlyOnCPU = 0, true
 	}
 	o := Options{
-		Source:   cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
-		KVTokens: int(parseCount(f.value("-c", "--ctx-size"))),
-		Slots:    f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"), FullWindows: f.has("--swa-full"),
+		Source:          cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
+		KVTokens:        int(parseCount(f.value("-c", "--ctx-size"))),
+		Slots:           f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"),
+		FullWindows:     f.has("--swa-full"),
 		CPUExpertLayers: int(min(parseCount(f.value("-ncmoe", "--n-cpu-moe")), 1<<10)),
-		Approximate: partial ||
+		Approximate: partlyOnCPU ||
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
 				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
 	}
 	o.SplitContext = o.KVTokens > 0 && f.has("-np", "--parallel") && !f.has("-kvu", "--kv-unified")
 	o.BatchTokens = int(min(parseCount(f.value("-ub", "--ubatch-size")), 1<<30))
-	if partial {
-		o.GPULayers = &count
+	if partlyOnCPU {
+		o.GPULayers = &gpuLayers
 	}
 	if f.has("-cmoe", "--cpu-moe") {
-		o.CPUExpertLayers = 1 << 10
+		o.CPUExpertLayers = 1 << 10 // all layers
 	}
-	bits := map[string]float64{"f32": 32, "q8_0": 8.5, "q5_1": 6, "q5_0": 5.5, "q4_1": 5, "q4_0": 4.5, "iq4_nl": 4.5}
-	if keys, values := bits[f.value("-ctk", "--cache-type-k")], bits[f.value("-ctv", "--cache-type-v")]; keys+values > 0 {
+	bitsByType := map[string]float64{"f32": 32, "q8_0": 8.5, "q5_1": 6, "q5_0": 5.5, "q4_1": 5, "q4_0": 4.5, "iq4_nl": 4.5}
+	if keys, values := bitsByType[f.value("-ctk", "--cache-type-k")], bitsByType[f.value("-ctv", "--cache-type-v")]; keys+values > 0 {
 		o.KVBits = (cmp.Or(keys, 16) + cmp.Or(values, 16)) / 2
 	}
 	for _, option := range f.options {
@@ -173,7 +186,7 @@ func llamaOptions(f flags, env []string) Options {
 		}
 		for path := range strings.SplitSeq(first(option.values), ",") {
 			if i := strings.LastIndexByte(path, ':'); i >= 0 && option.matches("--lora-scaled") {
-				path = path[:i]
+				path = path[:i] // PATH:SCALE
 			}
 			o.StaticAdapters = append(o.StaticAdapters, Adapter{Name: strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)), Path: path})
 		}

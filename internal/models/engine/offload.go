@@ -33,15 +33,17 @@ const (
 // cache. gpupool never adds a host cache under data parallelism, because a sleep could then fail on some replicas and
 // succeed on the others.
 func (o *Options) readVLLMOffload(f flags) {
-	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB.
+	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB, and "K" multiplies it by 1024.
 
 	// The key can be in JSON, or the last part of a dotted option.
 	if size := regexp.MustCompile(`cpu.bytes.to.use\W+([\d.e+]+)`).FindStringSubmatch(fmt.Sprint(f.options)); size != nil {
 		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
 	}
 	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.Replicas, 1))
-	o.CanOffloadKV = o.Replicas == 0 && f.value("--runner") != "pooling" && !f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config",
-		"--config", "--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
+	o.CanOffloadKV = o.Replicas == 0 && // no data parallelism
+		f.value("--runner") != "pooling" &&
+		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config",
+			"--config", "--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
 }
 
 // offloadVLLM gives the engine a host cache on vLLM 0.36 or later. If both the installed and the last reported version
@@ -57,8 +59,10 @@ func offloadVLLM(c *Command, shmFreeMiB int64) {
 		return
 	}
 	installed := installedVLLM(c)
-	if versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) && versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36) &&
-		c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
+	// If only one of the two versions is known, it stands in for the other.
+	newEnough := versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) &&
+		versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36)
+	if newEnough && c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
 		c.OffloadMiB = mib
 	}
 }
@@ -95,7 +99,10 @@ func sleepVLLM(ctx context.Context, c *Client, abilities Abilities) error {
 	}
 	for wait := 200 * time.Millisecond; ; wait *= 2 {
 		err := switchVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep", true)
-		if err == nil || !strings.Contains(err.Error(), "Failed to reset KV cache") || c.post(ctx, "/wake_up", nil, nil) != nil {
+		if err == nil || !strings.Contains(err.Error(), "Failed to reset KV cache") {
+			return err
+		}
+		if c.post(ctx, "/wake_up", nil, nil) != nil { // Resume, so that the load can finish before the next attempt.
 			return err
 		}
 		select {

@@ -54,9 +54,11 @@ func (c *Command) addGuess(option, value string) {
 // dropGuesses removes the guesses that an earlier start rejected, and marks the others as optional.
 func (c *Command) dropGuesses() {
 	guesses := " " + program.Getenv(c.Env, guessesVariable) + " "
+	// Look at each pair of an option and its value. Going backwards keeps the indexes valid after a deletion.
 	for i := len(c.Args) - 2; i > 0; i-- {
 		switch option := c.Args[i]; {
 		case !isOption(option) || i+1 == len(c.Args) || !strings.Contains(guesses, " "+option+" "+c.Args[i+1]+" "):
+			// This pair is not one of gpupool's guesses.
 		case slices.Contains(c.setup.RejectedOptions, option):
 			c.Args = slices.Delete(c.Args, i, i+2)
 		default:
@@ -83,6 +85,9 @@ func (c *Command) addCommon(r Recipe, contextOption string) {
 // parserRule selects a parser for chat templates that contain all its space-separated markers. name is
 // "VLLM_NAME|SGLANG_NAME", or a single name if both agree. "auto" uses SGLang's own detection, which older releases
 // lack.
+//
+// The first matching rule wins. Two kinds of marker are not in templates, but are appended by Recipe.parser:
+// "architecture:NAME" and "prompt:<think>".
 type parserRule struct{ markers, name string }
 
 var (
@@ -141,7 +146,8 @@ func (r Recipe) parser(rules []parserRule, forSGLang bool) string {
 		text += " prompt:<think>" // The generation prompt ends inside an open <think> block.
 	}
 	i := slices.IndexFunc(rules, func(rule parserRule) bool { // The last rule matches anything.
-		return !slices.ContainsFunc(strings.Fields(rule.markers), func(marker string) bool { return !strings.Contains(text, marker) })
+		isMissing := func(marker string) bool { return !strings.Contains(text, marker) }
+		return !slices.ContainsFunc(strings.Fields(rule.markers), isMissing)
 	})
 	vllm, sglang, differs := strings.Cut(rules[i].name, "|")
 	if differs && forSGLang {

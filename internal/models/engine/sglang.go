@@ -22,17 +22,25 @@ const (
 // sgLang describes SGLang. Its API key protects every endpoint except health and metrics.
 func sgLang() Kind {
 	return Kind{
-		Name:       "sglang",
-		Program:    "sglang",
-		Install:    "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
-		HealthPath: "/health", // generates a token, and takes at least a second
-		Sizable:    true, CanSleep: true, Adapters: true, FP8: true,
-		SplitOption: "--tp", ContextOption: "--context-length",
+		Name:          "sglang",
+		Program:       "sglang",
+		Install:       "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
+		HealthPath:    "/health", // generates a token, and takes at least a second
+		Sizable:       true,
+		CanSleep:      true,
+		Adapters:      true,
+		FP8:           true,
+		SplitOption:   "--tp",
+		ContextOption: "--context-length",
 		// By default its sliding-window KV pool holds 80 % as many tokens as the full-attention pool, so count it as
 		// full.
-		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
-		compose: composeSGLang,
-		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, CountRequests: countSGLangRequests, Usage: sglangUsage,
+		KVSetup:       func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
+		compose:       composeSGLang,
+		Inspect:       inspectSGLang,
+		Sleep:         sleepSGLang,
+		Wake:          wakeSGLang,
+		CountRequests: countSGLangRequests,
+		Usage:         sglangUsage,
 		LoadAdapter: func(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
 			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
 		},
@@ -42,7 +50,9 @@ func sgLang() Kind {
 		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
 		progressMetrics: []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
 		isModule:        func(word string) bool { return word == "sglang.launch_server" },
-		parseOptions:    sglangOptions, prepare: prepareSGLang, setTarget: setSGLangTarget,
+		parseOptions:    sglangOptions,
+		prepare:         prepareSGLang,
+		setTarget:       setSGLangTarget,
 	}
 }
 
@@ -187,7 +197,8 @@ func sglangOptions(f flags, _ []string) Options {
 		Devices:       f.product([]string{"--tp|-size", "--tensor-p|arallel-size"}, []string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
 		Approximate: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
 			"--json-model-override-args") || f.has("--enable-dp-attention"),
-		Tensor: f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"), Replicas: f.valueIfAboveOne(dataParallel...),
+		Tensor:   f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"),
+		Replicas: f.valueIfAboveOne(dataParallel...),
 	}
 	o.Slots = f.maxConcurrency(defaultPythonSlots, "--max-running|-requests") * max(o.Replicas, 1)
 	o.readPrecision(f)

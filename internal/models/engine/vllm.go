@@ -30,17 +30,24 @@ const (
 // memory and its KV cache is discarded, except for what it has offloaded (see offload.go).
 func vLLM() Kind {
 	return Kind{
-		Name:       "vllm",
-		Program:    "vllm",
-		Install:    "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
-		HealthPath: "/health", // also answers 200 while it sleeps
-		Sizable:    true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
-		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
-		KVSetup: vllmKVSetup, compose: composeVLLM,
-		Layout:  modelfile.Mistral, // vLLM uses Mistral's tokenizer only with weights in this layout (tokenizers/registry.py).
-		Inspect: inspectVLLM, Usage: vllmUsage,
-		Sleep: sleepVLLM,
-		Wake:  func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
+		Name:          "vllm",
+		Program:       "vllm",
+		Install:       "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
+		HealthPath:    "/health", // also answers 200 while it sleeps
+		Sizable:       true,
+		CanSleep:      true,
+		Adapters:      true,
+		FP8:           true,
+		SplitsExperts: true,
+		SplitOption:   "--tensor-parallel-size",
+		ContextOption: "--max-model-len",
+		KVSetup:       vllmKVSetup,
+		compose:       composeVLLM,
+		Layout:        modelfile.Mistral, // vLLM uses Mistral's tokenizer only with weights in this layout (tokenizers/registry.py).
+		Inspect:       inspectVLLM,
+		Usage:         vllmUsage,
+		Sleep:         sleepVLLM,
+		Wake:          func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
 		CountRequests: func(ctx context.Context, c *Client) (int, error) {
 			return c.sumMetrics(ctx, "vllm:num_requests_running", "vllm:num_requests_waiting")
 		},
@@ -53,7 +60,8 @@ func vLLM() Kind {
 		Reload:          reloadVLLM,
 		progressMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
 		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
-		parseOptions:    vllmOptions, prepare: prepareVLLM,
+		parseOptions:    vllmOptions,
+		prepare:         prepareVLLM,
 	}
 }
 
@@ -148,7 +156,7 @@ func sizeVLLM(c *Command, s Setup) {
 	case m.TotalMiB > 0 && m.BudgetMiB > 0:
 		c.add(vllmMemFractionFlag, formatShare(min(m.BudgetMiB, cmp.Or(m.FreeMiB, m.BudgetMiB))-cudaContextMiB, m.TotalMiB))
 	case hasKVSize:
-		c.add(vllmMemFractionFlag, "0.05")
+		c.add(vllmMemFractionFlag, "0.05") // The fraction only has to pass the check at start.
 	default:
 		c.add(vllmMemFractionFlag, "0.7")
 	}
@@ -178,12 +186,14 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 		Version string `json:"version"`
 	}
 	c.getJSON(ctx, "/version", &info) //nolint:errcheck // no version counts as an old one
-	_, err := isVLLMAsleep(ctx, c)
+	_, err := isVLLMAsleep(ctx, c)    // Probe for the development-mode endpoints.
 	modern := versionAtLeast(info.Version, 0, 17)
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
 	abilities.Sleeps = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
 	abilities.Pauses = abilities.Sleeps && modern
-	abilities.Reloads = err == nil && modern && vllmOptions(started.userFlags, nil).Template != "" && !parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
+	abilities.Reloads = err == nil && modern &&
+		vllmOptions(started.userFlags, nil).Template != "" && // The user's flags allow a reload.
+		!parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
 	return abilities
 }
 
@@ -235,8 +245,9 @@ func withVLLMModel(f flags) flags {
 		valueCount := 1
 		if o.matches("--trust-remote-code", "--enforce-eager", "--async-scheduling") || strings.HasPrefix(o.name, "--enable-") ||
 			strings.HasPrefix(o.name, "--disable-") || strings.HasPrefix(o.name, "--no-") {
-			valueCount = 0
+			valueCount = 0 // a boolean switch
 		}
+		// One word too many is the model, unless the option takes a list.
 		if len(o.values) == valueCount+1 && !o.matches(servedNameFlag, "--lora-mod|ules", "--api-key") {
 			f.options = slices.Clone(f.options)
 			f.positional = o.values[valueCount:]
@@ -258,8 +269,10 @@ func vllmOptions(f flags, _ []string) Options {
 		Devices: f.product([]string{"-tp", "--tensor-p|arallel-size"}, []string{"-pp", "--pipeline|-parallel-size"},
 			[]string{"-dp", "--data-parallel-size"}, []string{"-pcp", "--prefill-context-parallel-size"}),
 		Approximate: f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
-			"--num-gpu-blocks|-override", "--hf-overrides", "--offload-group-size") || f.has("-dcp", "--decode-context-parallel-size", "--kv-transfer-config", "--disable-sliding-window"),
-		Tensor: f.valueIfAboveOne("-tp", "--tensor-p|arallel-size"), Replicas: f.valueIfAboveOne("-dp", "--data-parallel-size"),
+			"--num-gpu-blocks|-override", "--hf-overrides", "--offload-group-size") ||
+			f.has("-dcp", "--decode-context-parallel-size", "--kv-transfer-config", "--disable-sliding-window"),
+		Tensor:      f.valueIfAboveOne("-tp", "--tensor-p|arallel-size"),
+		Replicas:    f.valueIfAboveOne("-dp", "--data-parallel-size"),
 		AutoContext: slices.Contains([]string{"auto", "-1"}, f.value("--max-model|-len")),
 		BatchTokens: int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
 		FullWindows: f.has("--disable-hybrid|-kv-cache-manager"),

@@ -46,12 +46,14 @@ func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64
 		if buffer, ok := w.(*bytes.Buffer); ok && to == anyLength { // Start over: an API response may differ between attempts.
 			buffer.Reset()
 		} else if copied > 0 {
-			from, failures = from+copied, 1
+			from += copied
+			failures = 1 // Progress restarts the count.
 		}
-		if failures == maxAttempts || failures >= maxOfflineAttempts && r.Commit == "" && t.offline {
+		seemsOffline := r.Commit == "" && t.offline // The hub's first answer sets Commit.
+		if failures == maxAttempts || failures >= maxOfflineAttempts && seemsOffline {
 			return nil, fmt.Errorf("%w; check the network, HTTPS_PROXY and HF_ENDPOINT, and run the same command again, which resumes", err)
 		}
-		pause := max(t.retryAfter, min(time.Second/8<<failures, 8*time.Second))
+		pause := max(t.retryAfter, min(time.Second/8<<failures, 8*time.Second)) // The backoff doubles from 250 ms to 8 s.
 		fmt.Fprintf(r.log, "%s; trying again in %s\n", err, pause)
 		select {
 		case <-ctx.Done():
@@ -76,6 +78,7 @@ func (b watchedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// attempt makes one request for get. It returns how many bytes it wrote to w, even on an error.
 func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to int64) (_ http.Header, copied int64, _ error) {
 	if slices.Contains([]string{"1", "true", "yes", "on"}, strings.ToLower(program.Getenv(r.env, "HF_HUB_OFFLINE"))) {
 		return nil, 0, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)

@@ -20,16 +20,22 @@ type Source struct {
 
 var (
 	hubURLPrefix = lazyregexp.New(`^(hf://|(https?://)?(www\.)?(huggingface|hf)\.co/)`)
-	hubPath      = lazyregexp.New(`^(\w[\w.-]*/\w[\w.-]*)` + // the ID, and then the rest of a URL, a file, or tags in either order
+	// hubPath matches these forms. The numbers are its capture groups.
+	//   - ID(1)/tree/REVISION(2)/FILE(3), also with blob, resolve or commit, and without the file
+	//   - ID(1)/FILE.gguf(4)
+	//   - ID(1)@REVISION(5):QUANTIZATION(6), where both tags are optional
+	hubPath = lazyregexp.New(`^(\w[\w.-]*/\w[\w.-]*)` + // the ID, and then the rest of a URL, a file, or tags in either order
 		`(?:/(?:tree|blob|resolve|commit)/(refs/pr/\d+|[\w.%-]+)(?:/([^?#]*?))?|/([^?#]+\.gguf)|(?:@([\w./-]+)|:([^?#@]+))*)/?(?:[?#].*)?$`)
 )
 
 // ParseSource reads OWNER/NAME[@REVISION][:QUANTIZATION], or the URL of a model or of one of its files.
 func ParseSource(text string, env []string) (s Source, ok bool) {
-	part := hubPath().FindStringSubmatch(hubURLPrefix().ReplaceAllString(strings.TrimPrefix(text, endpointURL(env)+"/"), ""))
+	withoutHost := hubURLPrefix().ReplaceAllString(strings.TrimPrefix(text, endpointURL(env)+"/"), "")
+	part := hubPath().FindStringSubmatch(withoutHost)
 	if part == nil {
 		return s, false
 	}
+	// Only one form has matched, so at most one group of each concatenation is not empty.
 	revision, revisionErr := url.PathUnescape(part[2] + part[5])
 	variant, variantErr := url.PathUnescape(part[3] + part[4] + part[6])
 	// Ollama's tag, and a link to any file of a checkpoint, both mean the model itself.

@@ -21,9 +21,17 @@ var qwenReranker = lazyregexp.New(`(?i)Qwen3-Reranker[^/]*(/snapshots/\w+)?$`)
 // Describe returns the parts of Info that a decoded config.json provides. Paths and weight sizes are left unset.
 func Describe(config map[string]any) Info {
 	c := newConfig(config)
-	return Info{Architecture: c.architecture(), ContextTokens: c.contextTokens(), Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache(),
-		Experts: c.textModel.count("num_experts", "num_local_experts", "n_routed_experts"), ActiveExperts: c.textModel.count("num_experts_per_tok"),
-		EightBit: eightBit().MatchString(fmt.Sprint(c.root["quantization_config"]))}
+	return Info{
+		Architecture:  c.architecture(),
+		ContextTokens: c.contextTokens(),
+		Layers:        int(c.layers()),
+		Heads:         int(c.heads()),
+		Quantized:     c.quantized(),
+		KV:            c.kvCache(),
+		Experts:       c.textModel.count("num_experts", "num_local_experts", "n_routed_experts"),
+		ActiveExperts: c.textModel.count("num_experts_per_tok"),
+		EightBit:      eightBit().MatchString(fmt.Sprint(c.root["quantization_config"])),
+	}
 }
 
 // readCheckpoint reads a model in the layout of Hugging Face Transformers, whose weights are in files.

@@ -44,9 +44,17 @@ func readGGUFModel(path string) (Info, error) {
 
 func (h ggufHeader) info(path string) Info {
 	return Info{
-		Path: path, Format: GGUF, Architecture: h.architecture(), WeightsMiB: toMiB(h.dataBytes),
-		ContextTokens: int(h.count("context_length")), Layers: int(h.count("block_count")), KV: h.kvCache(), tensors: h.tensors,
-		Task: h.task(), Experts: h.count("expert_count"), ActiveExperts: h.count("expert_used_count"),
+		Path:          path,
+		Format:        GGUF,
+		Architecture:  h.architecture(),
+		WeightsMiB:    toMiB(h.dataBytes),
+		ContextTokens: int(h.count("context_length")),
+		Layers:        int(h.count("block_count")),
+		KV:            h.kvCache(),
+		tensors:       h.tensors,
+		Task:          h.task(),
+		Experts:       h.count("expert_count"),
+		ActiveExperts: h.count("expert_used_count"),
 	}
 }
 
@@ -83,29 +91,31 @@ func (h ggufHeader) layerSetting(key string, layer int64) (value int64, listed b
 func (h ggufHeader) kvCache() (cache KVCache) {
 	heads, arch := h.count("attention.head_count"), h.architecture()
 	switch {
-	case h.metadata[arch+".attention.causal"] == false:
+	case h.metadata[arch+".attention.causal"] == false: // An encoder caches nothing.
 		return cache
 	case heads == 0 || h.count("block_count") == 0:
 		return KVCache{Unknown: "no layers or attention heads"}
 	}
-	periods := map[string]int64{"gemma2": 2, "gemma3": 6, "gemma3n": 5, "cohere2": 4, "gpt-oss": 2, "exaone4": 4, "olmo2": 4}
+	defaultPeriods := map[string]int64{"gemma2": 2, "gemma3": 6, "gemma3n": 5, "cohere2": 4, "gpt-oss": 2, "exaone4": 4, "olmo2": 4}
 	headDim := h.count("embedding_length") / heads
 	interval := max(h.count("full_attention_interval"), 1)
 	keyDim := cmp.Or(h.count("attention.key_length"), headDim)
 	valueDim := cmp.Or(h.count("attention.value_length"), headDim)
-	state, _ := product(h.count("ssm.inner_size"), h.count("ssm.state_size"), 4)
+	recurrentBytes, _ := product(h.count("ssm.inner_size"), h.count("ssm.state_size"), 4) // float32 elements
 	for i := range min(h.count("block_count")-h.count("attention.shared_kv_layers"), maxLayers) {
 		kvHeads, perLayer := h.layerSetting("attention.head_count_kv", i)
 		l := cacheLayer{heads: cmp.Or(kvHeads, heads), width: keyDim + valueDim}
-		period, listed := h.layerSetting("attention.sliding_window_pattern", i)
-		sliding := period != 0
+		// The pattern is either a list with a flag for each layer, or a period n: every nth layer has full attention,
+		// and the others have a sliding window.
+		pattern, listed := h.layerSetting("attention.sliding_window_pattern", i)
+		sliding := pattern != 0
 		if !listed {
-			period = cmp.Or(period, periods[arch], 1)
-			sliding = (i+1)%period != 0
+			pattern = cmp.Or(pattern, defaultPeriods[arch], 1)
+			sliding = (i+1)%pattern != 0
 		}
 		switch {
-		case perLayer && kvHeads == 0, (i+1)%interval != 0:
-			l = cacheLayer{stateBytes: state}
+		case perLayer && kvHeads == 0, (i+1)%interval != 0: // A recurrent layer has a fixed state instead of attention.
+			l = cacheLayer{stateBytes: recurrentBytes}
 		case h.count("attention.key_length_mla") > 0: // The values are a view of the keys.
 			l.width = keyDim
 		case sliding:

@@ -37,6 +37,14 @@ type ggufReader struct {
 	err          error
 }
 
+// parseGGUF reads a header, and checks that the file is long enough for its tensors. The layout is little-endian:
+//
+//   - "GGUF", the version (4 bytes), the number of tensors (8) and the number of metadata keys (8)
+//   - for each key: its name, the type of its value (4) and the value
+//   - for each tensor: its name, the number of dimensions (4), each dimension (8), its type (4) and its offset (8)
+//   - padding to the alignment, and then the tensors' data
+//
+// A string is its length (8) and its bytes. An array is its element type (4), its length (8) and its elements.
 func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	if !hasPrefix(file, "GGUF") {
 		return ggufHeader{}, errors.New("expected a GGUF file, got another kind of file; name a GGUF file or a model directory")
@@ -71,6 +79,7 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	return h, nil
 }
 
+// readKey reads one metadata entry into h. It skips arrays, except for attention settings with a value for each layer.
 func (r *ggufReader) readKey(h *ggufHeader) {
 	key, kind := r.text(), r.number(4)
 	if kind != ggufArray {
@@ -165,6 +174,7 @@ func (r *ggufReader) text() string {
 	return string(r.take(int(n)))
 }
 
+// count reads an unsigned integer of width bytes, and fails if it exceeds limit. what names it in the error.
 func (r *ggufReader) count(width int, limit uint64, what string) int64 {
 	n := r.number(width)
 	if n > limit {
@@ -192,7 +202,8 @@ func (r *ggufReader) take(n int) []byte {
 
 func (r *ggufReader) skip(n int64) {
 	const maxHeaderBytes = 64 << 20 // The largest vocabularies take 16 MiB.
-	switch r.offset += n; {
+	r.offset += n
+	switch {
 	case r.err != nil:
 	case r.offset > r.size:
 		r.err = truncated(r.offset, r.size)

@@ -66,18 +66,22 @@ func ggufModels(names []string) []string {
 
 // chooseGGUF picks one GGUF model among the files of location, a directory or a repository. variant is a file name or a
 // quantisation, by default Q4_K_M as in llama.cpp.
+//
+// For example, among m-Q4_K_M.gguf, m-UD-Q4_K_M.gguf, m-Q8_0.gguf and mmproj-F16.gguf it picks the first by default.
 func chooseGGUF(location string, names []string, variant string) (string, error) {
 	if slices.Contains(names, variant) {
 		return variant, nil
 	}
 	models, wanted := ggufModels(names), cmp.Or(variant, "Q4_K_M")
-	matches := prefer(prefer(models, hasWord(wanted)), func(name string) bool { return !specialGGUF().MatchString(name) })
+	matches := prefer(models, hasWord(wanted))
+	matches = prefer(matches, func(name string) bool { return !specialGGUF().MatchString(name) })
 	switch {
 	case len(models) == 0 && variant != "":
 		return "", missingError{location, "it has no GGUF files: leave out :" + variant + ", or name a repository that has some, often OWNER/NAME-GGUF"}
 	case len(models) == 0:
 		return "", missingError{location, "expected weights (*.safetensors, pytorch_model*.bin or *.gguf), got none; check the path"}
-	case len(matches) == 1 && hasWord(wanted)(matches[0]), len(models) == 1 && variant == "":
+	case len(matches) == 1 && hasWord(wanted)(matches[0]), // One model has the wanted quantisation.
+		len(models) == 1 && variant == "": // The only model will do, whatever its quantisation.
 		return matches[0], nil
 	}
 	return "", missingError{location, fmt.Sprintf("expected one GGUF model in %s, got %s; name one, as in gpupool models add %s",
@@ -88,13 +92,22 @@ func chooseGGUF(location string, names []string, variant string) (string, error)
 // projector's name must contain the model's. oneRepo says that the files come from one hub repository, where all are
 // assumed to be related.
 func chooseProjector(names []string, model string, oneRepo bool) string {
-	related := hasWord(quantSuffix().ReplaceAllString(filepath.Base(model), ""))
+	modelName := quantSuffix().ReplaceAllString(filepath.Base(model), "") // gemma-3-4b for gemma-3-4b-Q4_K_M.gguf
+	related := hasWord(modelName)
 	allRelated := oneRepo || len(filter(ggufModels(names), related)) == len(ggufModels(names))
-	names = filter(names, func(name string) bool {
+	projectors := filter(names, func(name string) bool {
 		dir, file := filepath.Split(name)
-		return strings.Contains(strings.ToLower(file), "mmproj") && filepath.Ext(file) == ".gguf" && (oneRepo || strings.HasSuffix(filepath.Dir(model)+"/", dir)) && (allRelated || related(file))
+		isProjector := strings.Contains(strings.ToLower(file), "mmproj") && filepath.Ext(file) == ".gguf"
+		// Outside a repository, it must be at the top level (dir is "") or in the model's own subdirectory.
+		isNearby := oneRepo || strings.HasSuffix(filepath.Dir(model)+"/", dir)
+		return isProjector && isNearby && (allRelated || related(file))
 	})
-	return cmp.Or(prefer(prefer(names, related), hasWord("F16"))...)
+	if len(projectors) == 0 {
+		return ""
+	}
+	projectors = prefer(projectors, related)
+	projectors = prefer(projectors, hasWord("F16"))
+	return projectors[0]
 }
 
 // addProjector looks for the model's projector in the same directory, or anywhere in its hub snapshot. If the directory
@@ -102,8 +115,10 @@ func chooseProjector(names []string, model string, oneRepo bool) string {
 func (info *Info) addProjector() {
 	snapshot := snapshotDir().FindString(info.Path)
 	dir := cmp.Or(snapshot, quantDir().ReplaceAllString(filepath.Dir(info.Path), ""))
-	path := filepath.Join(dir, chooseProjector(listGGUF(dir, snapshot != "" || dir != filepath.Dir(info.Path)), info.Path, snapshot != ""))
-	if stat, err := os.Stat(path); err == nil && !stat.IsDir() {
+	oneRepo := snapshot != ""
+	withSubdirs := oneRepo || dir != filepath.Dir(info.Path)
+	path := filepath.Join(dir, chooseProjector(listGGUF(dir, withSubdirs), info.Path, oneRepo))
+	if stat, err := os.Stat(path); err == nil && !stat.IsDir() { // Without a projector, path is dir itself.
 		info.Projector = path
 		info.WeightsMiB += toMiB(stat.Size())
 	}

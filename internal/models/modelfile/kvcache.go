@@ -38,6 +38,7 @@ func (l *cacheLayer) UnmarshalText(text []byte) error {
 	return err
 }
 
+// add counts one more layer. It ignores a layer that caches nothing, or whose size is implausibly large.
 func (c *KVCache) add(l cacheLayer) {
 	if _, ok := product(l.heads, l.width, maxLayers<<10); !ok || l.heads*l.width == 0 && l.stateBytes == 0 {
 		return
@@ -74,16 +75,21 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 		if s.Grouped { // Add 15 % for rounding up to pages of hundreds of tokens.
 			state = state * (1 + l.snapshots) * 23 / 20
 		}
-		perToken := float64((l.heads+ranks-1)/ranks*ranks) * float64(l.width) * cmp.Or(s.Bits, 16) / 8
+		heads := (l.heads + ranks - 1) / ranks * ranks // rounded up to a multiple of the GPUs
+		perToken := float64(heads) * float64(l.width) * cmp.Or(s.Bits, 16) / 8
 		sum += float64(count) * cmp.Or(padding[l.group()], 1) * (float64(kept)*perToken + float64(state))
 	}
 	return int64(min(sum, maxFileBytes))
 }
 
+// group returns the key under which padding counts a layer: its window and state size, whatever its heads.
 func (l cacheLayer) group() cacheLayer { return cacheLayer{window: l.window, stateBytes: l.stateBytes} }
 
 // padding is the factor by which vLLM pads each kind of layers, to make groups of equal size
 // (_get_kv_cache_groups_uniform_page_size in vllm/v1/core/kv_cache_utils.py).
+//
+// The group size is the smallest count of any kind, or the largest if that is less than 1.5 times as much. Each count
+// is rounded up to a multiple of it. For example, with 10 full and 52 sliding-window layers, the 52 are padded to 60.
 func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
 	if !s.Grouped || s.FullWindows || len(c.Layers) < 2 {
 		return nil
@@ -93,13 +99,13 @@ func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
 		counts[l.group()] += count
 	}
 	sizes := slices.Sorted(maps.Values(counts))
-	size := sizes[0]
-	if largest := sizes[len(sizes)-1]; 2*largest < 3*size {
-		size = largest
+	groupSize := sizes[0]
+	if largest := sizes[len(sizes)-1]; 2*largest < 3*groupSize {
+		groupSize = largest
 	}
 	factors := map[cacheLayer]float64{}
 	for group, count := range counts { // map order is irrelevant: the iterations are independent
-		factors[group] = float64((count+size-1)/size*size) / float64(count)
+		factors[group] = float64((count+groupSize-1)/groupSize*groupSize) / float64(count)
 	}
 	return factors
 }

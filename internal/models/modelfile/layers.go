@@ -63,13 +63,15 @@ func (c config) kvCache() (cache KVCache) {
 // names an unsupported setting that may make the result wrong, or is "".
 func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 	t := c.textModel
+	// In each run of n layers, the one at offset has full attention, and the rest are of the other kind.
 	fullEvery := func(n, offset int64, other string) func(int64) string {
 		return func(i int64) string { return pick(i%n == offset, fullAttention, other) }
 	}
+	allFull := fullEvery(1, 0, "")
 	pattern := t.text("hybrid_override_pattern")
 	switch listed := slices.Concat(t.list("layer_types"), t.list("layers_block_type")); {
 	case t["compress_ratios"] != nil:
-		return fullEvery(1, 0, ""), "compress_ratios"
+		return allFull, "compress_ratios"
 	case len(listed) > 0:
 		return func(i int64) string { return fmt.Sprint(listed[i%int64(len(listed))]) }, ""
 	case pattern != "": // Nemotron-H
@@ -88,16 +90,20 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 	case t.count("sliding_window_pattern") > 0:
 		return fullEvery(t.count("sliding_window_pattern"), t.count("sliding_window_pattern")-1, slidingAttention), ""
 	}
+	// No known setting applies. If another one suggests a hybrid model, assume full attention and name that setting.
 	hints := []string{"mamba", "ssm", "linear_att", "attn_layer", "attn_type", "hybrid", "swa_", "window_pattern", "block_types", "cla_share", "state_size"}
 	for _, key := range slices.Sorted(maps.Keys(t)) {
 		if t[key] != nil && t[key] != false && slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(key, hint) }) {
-			return fullEvery(1, 0, ""), fmt.Sprintf("%.40s", key)
+			return allFull, fmt.Sprintf("%.40s", key)
 		}
 	}
 	sliding := t.count("sliding_window") > 0 && t["use_sliding_window"] != false
+	if t.list("num_key_value_heads") != nil {
+		unknown = "num_key_value_heads for each layer"
+	}
 	return func(i int64) string {
 		return pick(sliding && i >= t.count("max_window_layers"), slidingAttention, fullAttention)
-	}, pick(t.list("num_key_value_heads") != nil, "num_key_value_heads for each layer", "")
+	}, unknown
 }
 
 func pick(condition bool, yes, no string) string {
@@ -131,7 +137,8 @@ func (c config) attention(layer int64) cacheLayer {
 		if a["no_op"] == true || a["replace_with_linear"] == true {
 			return cacheLayer{}
 		}
-		kvHeads = cmp.Or(a.count("num_key_value_heads"), heads/cmp.Or(a.count("n_heads_in_group"), max(heads/kvHeads, 1)))
+		headsPerKVHead := cmp.Or(a.count("n_heads_in_group"), max(heads/kvHeads, 1))
+		kvHeads = cmp.Or(a.count("num_key_value_heads"), heads/headsPerKVHead)
 	}
 	headDim := cmp.Or(t.count("head_dim", "kv_channels", "d_kv", "attention_head_dim"), t.count("hidden_size", "n_embd", "d_model", "dim")/heads)
 	return cacheLayer{heads: kvHeads, width: headDim + cmp.Or(t.count("v_head_dim"), headDim)}
@@ -143,8 +150,11 @@ func (c config) stateBytes() int64 {
 	if t["mamba_ssm_dtype"] == "float32" || t["mamba_ssm_cache_dtype"] == "float32" || t["model_type"] == "nemotron_h" {
 		elementBytes = 4
 	}
-	inner := cmp.Or(t.count("linear_num_value_heads")*t.count("linear_value_head_dim"),
-		t.count("mamba_num_heads", "mamba_n_heads")*t.count("mamba_head_dim", "mamba_d_head"), t.count("mamba_expand")*t.count("hidden_size"))
+	inner := cmp.Or(
+		t.count("linear_num_value_heads")*t.count("linear_value_head_dim"),                    // Gated DeltaNet
+		t.count("mamba_num_heads", "mamba_n_heads")*t.count("mamba_head_dim", "mamba_d_head"), // Mamba-2
+		t.count("mamba_expand")*t.count("hidden_size"),                                        // Mamba
+	)
 	bytes, _ := product(inner, t.count("linear_key_head_dim", "ssm_state_size", "mamba_d_state"), elementBytes)
 	return bytes
 }

@@ -26,8 +26,11 @@ type module struct {
 }
 
 var (
+	// loraTensor captures the module's path and the letter, from PATH.lora_A.weight (PEFT) or PATH.weight.lora_a
+	// (GGUF).
 	loraTensor = lazyregexp.New(`^(.*?)(?:\.weight)?\.lora_(?:embedding_)?([AaBb])(?:\.weight)?$`)
-	layerPath  = lazyregexp.New(`^.*?\.(\d{1,6})\.(.+)$`)
+	// layerPath captures 3 and self_attn.q_proj from model.layers.3.self_attn.q_proj.
+	layerPath = lazyregexp.New(`^.*?\.(\d{1,6})\.(.+)$`)
 )
 
 func parseModule(path string) (module, bool) {
@@ -54,7 +57,7 @@ func (l lora) describe(info AdapterInfo, file string, base Info) (AdapterInfo, e
 
 // adaptedShapes returns the shape that the adapter expects of each module's weight, and its largest rank.
 func (l lora) adaptedShapes() (shapes map[string][]int64, rank int, err error) {
-	pairs := map[string][2][]int64{}
+	pairs := map[string][2][]int64{} // the shapes of A and B, by module path
 	for name, t := range l.tensors {
 		if part := loraTensor().FindStringSubmatch(name); part != nil && len(t.shape) >= 2 {
 			pair := pairs[part[1]]
@@ -84,6 +87,8 @@ func (l lora) adaptedShapes() (shapes map[string][]int64, rank int, err error) {
 	return shapes, rank, nil
 }
 
+// checkFit checks that base has each adapted module in the expected shape, and that the numbers of layers agree. Shapes
+// are not compared for a quantized base, whose weights may be packed.
 func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 	if base.tensors["tok_embeddings.weight"].shape != nil { // Mistral's own format has other names than PEFT.
 		base.tensors = nil
@@ -99,7 +104,8 @@ func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 		}
 		candidates, found := weights[m]
 		switch {
-		case base.tensors == nil || !found && m.layer >= base.Layers && base.Layers > 0:
+		case base.tensors == nil: // There is nothing to compare with.
+		case !found && m.layer >= base.Layers && base.Layers > 0: // This is reported below, as too many layers.
 		case !found:
 			return fmt.Errorf("the base model (%s) has no %s in layer %d", base.Architecture, m.name, m.layer)
 		case !base.Quantized && !containsShape(candidates, shape):
@@ -111,6 +117,7 @@ func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 		}
 	}
 	tooMany := base.Layers > 0 && top.layer >= base.Layers
+	// An adapter for all layers may end early only if the base's last layer has no such module, as in a hybrid model.
 	tooFew := l.allLayers && top.layer < base.Layers-1 && containsShape(weights[module{base.Layers - 1, top.name}], topShape)
 	if tooMany || tooFew {
 		return fmt.Errorf("expected %d layers, got %d", base.Layers, top.layer+1)

@@ -75,6 +75,9 @@ type Selection struct {
 var supportFile = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\w+|spm|codes|tiktoken|py)$|\.jinja$|^\d+_[^/]+/[^/]+\.(json|safetensors|bin)$`)
 
 // Select chooses the files to download.
+//
+// It takes a safetensors or PyTorch checkpoint with its support files. If there is none, or repo names a GGUF variant,
+// it takes all shards of one GGUF model and its multimodal projector.
 func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, err error) {
 	s.Files = map[string]hub.File{}
 	for _, f := range repo.Files {
@@ -85,18 +88,22 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 	if repo.Variant == "" {
 		needed, err = s.checkpointFiles(ctx, repo, names, layout)
 	}
+	isAdapter := slices.Contains(names, adapterConfigName)
+	wantsAdapter := layout == PEFT
 	var total int64
 	switch {
 	case err != nil:
 	case len(needed) > 0: // Skip other index files, or engines would look for the weights that they list.
 		needed = append(needed, filter(names, func(name string) bool { return supportFile().MatchString(name) && !isIndex(name) })...)
-		total = -2 * repo.Stats.Parameters["F32"] // F32 parameters are loaded in 16 bits.
-	case len(ggufModels(names)) == 0 && slices.Contains(names, adapterConfigName) != (layout == PEFT):
-		err = fmt.Errorf(pick(layout == PEFT, "%[1]s is not a LoRA adapter: gpupool models add %[1]s", "%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
+		total = -2 * repo.Stats.Parameters["F32"] // Each is loaded in 16 bits, 2 bytes less than in the files summed below.
+	case len(ggufModels(names)) == 0 && isAdapter != wantsAdapter:
+		err = fmt.Errorf(pick(wantsAdapter,
+			"%[1]s is not a LoRA adapter: gpupool models add %[1]s",
+			"%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
 	default:
 		s.GGUF, err = chooseGGUF(repo.ID, names, repo.Variant)
 		needed = filter(names, func(name string) bool { return shardSet(name) == shardSet(s.GGUF) && len(name) == len(s.GGUF) })
-		needed = append(needed, chooseProjector(names, s.GGUF, true))
+		needed = append(needed, chooseProjector(names, s.GGUF, true)) // true: all files are of one repository
 	}
 	maps.DeleteFunc(s.Files, func(name string, _ hub.File) bool { return !slices.Contains(needed, name) })
 	for _, f := range s.Files { // map order is irrelevant: a sum
@@ -130,7 +137,8 @@ func (s Selection) checkpointFiles(ctx context.Context, repo *hub.Repo, names []
 		return nil, fmt.Errorf("cannot read %s: %w", weights[0], err)
 	}
 	shards, err := index.shards(weights[0])
-	if !slices.ContainsFunc(shards, func(name string) bool { return s.Files[name].Name != "" }) { // Conversions often keep the original's index.
+	inRepo := func(name string) bool { return s.Files[name].Name != "" }
+	if !slices.ContainsFunc(shards, inRepo) { // Ignore a stale index: conversions often keep the original's.
 		_, weights = matchWeights(filter(names, func(name string) bool { return !isIndex(name) }))
 		return weights, nil
 	}

@@ -52,7 +52,7 @@ type client struct {
 	headerSent bool
 	pos        position
 	unread     []byte
-	total      int
+	total      int  // bytes ever queued
 	writing    bool // a goroutine is in drain
 	err        error
 	lastSend   time.Time
@@ -134,6 +134,7 @@ func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// Apply backpressure while this client is too far behind. If all clients together are, wait for an empty buffer.
 	for (len(c.unread) > limit || len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread) && c.err == nil {
 		c.progress.Wait()
 	}
@@ -181,7 +182,7 @@ func (c *client) drain() {
 		c.allUnread.Add(-int64(len(batch)))
 		c.mu.Lock()
 		if c.unread == nil && cap(batch) <= maxRead {
-			c.unread = batch[:0]
+			c.unread = batch[:0] // Reuse a small buffer.
 		}
 		c.err = err
 		c.progress.Broadcast()
@@ -223,7 +224,7 @@ func (c *client) fail(e *Error) error {
 	case notEvents, withinLine:
 		return http.ErrAbortHandler
 	case afterData:
-		c.enqueue([]byte("\n"))
+		c.enqueue([]byte("\n")) // End the open event first.
 	case betweenEvents, beforeData: // The error's event name overrides one that was already sent.
 	}
 	c.enqueue(e.event(c.dialect))

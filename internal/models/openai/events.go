@@ -9,21 +9,25 @@ import (
 
 // eventFilter observes a stream of server-sent events line by line. It holds back an incomplete field, so
 // that an error event can follow cleanly if the engine dies within it.
+//
+// On the way from the engine to the client it counts tokens, rewrites the model's name, drops a usage event that the
+// client did not request, and tracks whether the stream reached its final event.
 type eventFilter struct {
-	x              *exchange
-	closeDelimited bool // the response ends with its connection, so a crash looks like its end
+	x              *exchange // the request and its response
+	closeDelimited bool      // the response ends with its connection, so a crash looks like its end
 
-	partial        []byte
-	pos            position
-	dropBlank      bool // the blank line that follows belongs to a dropped event
+	partial        []byte   // the incomplete line that is held back
+	pos            position // where the output stands within an event
+	dropBlank      bool     // the blank line that follows belongs to a dropped event
 	numbering      numbering
-	tokens         int // see takeTokens
+	tokens         int // passed on since the last takeTokens
 	finishedTokens int // tokens of the choices that have ended, which llama.cpp reports one by one
 
 	expectsEnd bool // the stream is of an API that marks its end
-	ended      bool
+	ended      bool // a final event has been seen
 }
 
+// filter takes the next bytes from the engine, and appends to out those that are ready for the client.
 func (f *eventFilter) filter(out, piece []byte) ([]byte, position) {
 	for len(piece) > 0 {
 		end := lineEnd(piece)
@@ -52,6 +56,8 @@ func lineEnd(b []byte) int {
 	return -1
 }
 
+// holdPartial buffers an incomplete line that may become a data field, an event field or a blank line. Any other line,
+// or one that outgrows maxBuffered, is passed on unparsed.
 func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	f.partial = append(f.partial, piece...)
 	start := string(f.partial[:min(len(f.partial), len("data:"))])
@@ -65,13 +71,14 @@ func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	return out
 }
 
+// filterLine appends one line to out, possibly rewritten, unless it belongs to a dropped event.
 func (f *eventFilter) filterLine(out, line []byte) []byte {
 	data, isData := bytes.CutPrefix(line, []byte("data:"))
 	text := bytes.TrimRight(line, "\r\n")
 	dropBlank := f.dropBlank
 	f.dropBlank = false
 	switch {
-	case f.pos == withinLine:
+	case f.pos == withinLine: // This is the rest of a line that holdPartial has passed on.
 		f.pos = afterData
 	case len(text) == 0:
 		f.pos = betweenEvents
@@ -79,14 +86,16 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			return out
 		}
 	case isData:
-		if !f.observe(bytes.TrimSpace(data)) && f.pos == betweenEvents {
+		forward := f.observe(bytes.TrimSpace(data))
+		if !forward && f.pos == betweenEvents { // An event can be dropped only if none of it has been sent.
 			f.dropBlank = true
 			return out
 		}
 		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) {
 			line = f.numbering.add(line)
 		}
-		f.pos, line = afterData, f.x.rename.apply(line, 1)
+		f.pos = afterData
+		line = f.x.rename.apply(line, 1)
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
 		f.pos = max(f.pos, beforeData)
@@ -94,6 +103,7 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 	return append(out, line...)
 }
 
+// finish reports whether the stream was complete. If so, it also appends the line that was held back.
 func (f *eventFilter) finish(out []byte) ([]byte, bool) {
 	if f.partial != nil {
 		last := f.filterLine(nil, f.partial)
@@ -168,11 +178,15 @@ func (f *eventFilter) observe(data []byte) bool {
 		f.finishedTokens += e.Timings.Predicted
 		x.usage.OutputTokens = max(x.usage.OutputTokens, f.finishedTokens)
 	}
-	return !x.hideUsage || e.Usage == nil || len(e.Choices) > 0 || e.Type != "" || e.Error != nil
+	usageOnly := e.Usage != nil && len(e.Choices) == 0 && e.Type == "" && e.Error == nil
+	return !x.hideUsage || !usageOnly
 }
 
 // trackEnd notes whether the stream has sent its final event. SDKs treat any end of a stream as success, so the gateway
 // must detect truncation.
+//
+// Anthropic's streams (message_start) must always have a final event. OpenAI's need one only if the response is
+// close-delimited, because otherwise HTTP's own framing reveals a crash.
 func (f *eventFilter) trackEnd(e *event) {
 	switch e.Type {
 	case "message_start", "content_block_start": // llama.cpp omits the former if its first token is part of a character.
@@ -183,11 +197,13 @@ func (f *eventFilter) trackEnd(e *event) {
 		f.ended = true
 	}
 	for _, c := range e.Choices {
-		f.expectsEnd, f.ended = f.closeDelimited, c.FinishReason != ""
+		f.expectsEnd = f.closeDelimited
+		f.ended = c.FinishReason != ""
 	}
 	if e.Error != nil || e.Type == "error" {
 		f.x.usage.Error = typeServer
 		// Anthropic's SDKs ignore an event that is not named error, so one has to follow.
-		f.expectsEnd, f.ended = true, f.ended || f.x.client.dialect != anthropic
+		f.expectsEnd = true
+		f.ended = f.ended || f.x.client.dialect != anthropic
 	}
 }
