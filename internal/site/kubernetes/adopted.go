@@ -33,14 +33,18 @@ const ungateWait = 5 * time.Second
 // would then be evicted because it has no lease (GPU allocation).
 func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s)
+	// In a staggered gang, some pods are created only once others run, so the wait for the pod is part of the
+	// background work. Any other pod is awaited here.
 	start := func() error { return c.startWhenPodCreated(s) }
 	if !podinfo.IsStaggered(s.Adopted) {
 		pod, err := c.awaitPlacedPod(ctx, s)
 		if pod == nil {
 			return err
 		}
-		start = func() error { return c.ungateAndBind(c.lifetimeCtx, s, pod, err == nil) }
+		fitsNode := err == nil // Otherwise the pod still starts, but kube-scheduler may choose another node.
+		start = func() error { return c.ungateAndBind(c.lifetimeCtx, s, pod, fitsNode) }
 	}
+	// detached is closed when this function stops waiting. A later error then ends the member through FailStart.
 	result, detached := make(chan error), make(chan struct{})
 	c.wg.Go(func() {
 		err := start()
@@ -94,7 +98,8 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 	steering := podctl.AnyNode
 	if fits && len(s.Devices) > 0 {
 		steering = c.steeringFor(ctx, gatedPod, s)
-	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.MayPreemptOtherNamespace(gatedPod) { // Elsewhere it could evict another tenant's pod.
+	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.MayPreemptOtherNamespace(gatedPod) {
+		// Elsewhere it could evict another tenant's pod.
 		steering, s.Host = podctl.PinNode, node
 	}
 	pod, err := c.binder.Ungate(ctx, gatedPod, s, steering)
@@ -117,6 +122,8 @@ func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	case c.nodes.MayPreemptOtherNamespace(p):
 		return podctl.PinNode
 	case s.ID.Epoch == 1 && s.Members == 1 && podinfo.HasSimpleConstraints(p):
+		// This is the first placement of a single pod whose constraints gpupool has fully checked. Pin it if it can be
+		// recreated without counting as a failure. The zero time accepts cached owners of any age.
 		if o, err := c.owners.WorkloadOf(ctx, p, time.Time{}); err == nil && o.Replaceable {
 			return podctl.PinNode
 		}
@@ -135,8 +142,8 @@ func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
 	}
 	err := c.api.PatchPod(ctx, p, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": removed}})
 	if err == nil {
-		c.pods.Observe(p, true)
-		c.updatePod(updated, false)
+		c.pods.Observe(p, true)     // The task sees its pod as deleted.
+		c.updatePod(updated, false) // The pod reappears without a task.
 	}
 	return err
 }
@@ -153,7 +160,8 @@ func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Po
 		return nil, errors.New("its job runs in a neighbour cluster")
 	}
 	if err := c.checkPlacement(pod, s); err != nil {
-		if o, _ := c.owners.WorkloadOf(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() && !c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
+		if o, _ := c.owners.WorkloadOf(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() &&
+			!c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
 			return pod, err
 		}
 		time.AfterFunc(time.Second, func() { c.pods.RequestReconcile(pod) }) // by then the task is queued again
@@ -179,7 +187,7 @@ func (c *Cluster) startReplacement(ctx context.Context, s runner.Spec) {
 	c.wg.Go(func() {
 		pod, err := c.awaitPlacedPod(ctx, s)
 		if err == nil {
-			err = c.ungateAndBind(ctx, s, pod, true)
+			err = c.ungateAndBind(ctx, s, pod, true /* fits */)
 		}
 		if err == nil || ctx.Err() != nil { // A server that is shutting down reports nothing.
 			return

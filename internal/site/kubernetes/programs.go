@@ -39,7 +39,10 @@ func (c *Cluster) ValidateContainer(x work.Container) error {
 func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	c.setRendezvous(&s)
 	if pod, known := c.pods.Register(s); known {
-		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending || !hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
+		// Start was called before. Work may remain only for a pending pod that gpupool created, and that needs a Secret
+		// or ResourceClaims.
+		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending ||
+			!hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
 			return nil
 		}
 		secret, err := c.secretData(s) // An earlier server may have crashed before it provisioned the pod.
@@ -96,7 +99,10 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 	if err := c.nodes.CheckFit(want, s.Host); err != nil {
 		return nil, err
 	}
-	err = kubeapi.Retry(ctx, func() error { pod, err = c.api.CreatePod(ctx, want); return err })
+	err = kubeapi.Retry(ctx, func() error {
+		pod, err = c.api.CreatePod(ctx, want)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 	}

@@ -11,6 +11,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
+// This file tells the scheduler what each GPU can do. The fields of gpu.Capabilities whose names start with No are
+// strings, not booleans. Each holds the reason that a feature is unavailable, and is "" if the feature works. For
+// example, NoMPS may be "WSL2 does not support it".
+//
+// A GPU has a static layout if gpupool must use its existing MIG instances, and creates none itself.
+
 // The oldest NVIDIA driver branches that support each feature.
 const (
 	// minCheckpointDriver can checkpoint a process that has access to only some of the GPUs. Driver 570 introduced the
@@ -35,7 +41,7 @@ func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
 		caps.NoProcessQuery = state.ProcsError
 		caps.NoUtilization = state.UtilizationError
 	}
-	if d.opts.DCGM != "" {
+	if d.opts.DCGM != "" { // dcgm-exporter supplies the utilization that NVML lacks.
 		caps.NoUtilization = ""
 	}
 	if d.wsl {
@@ -78,10 +84,11 @@ func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 		return mode, "on Ampere, changing the MIG mode needs a GPU reset, which gpupool never does"
 	case !c.Model.HasMIG() && mode == gpu.MIGOff:
 		return mode, "the driver lists no usable MIG profiles while MIG is off"
-	case !now.Before(failure.until):
+	case !now.Before(failure.until): // No MIG call has failed, or the backoff has ended.
 		return mode, ""
 	case failure.create && len(c.state.GIs) == 0:
-		return gpu.MIGOff, failure.reason // the next task switches the mode back
+		// The GPU has no instances, and none can be created. Report MIG as off, so that the next task disables it.
+		return gpu.MIGOff, failure.reason
 	}
 	return mode, failure.reason
 }
@@ -106,6 +113,8 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	if d.usesStaticLayout(c) {
 		caps.Layout = c.layout()
 	}
+	// Count the machine's GPUs that can run without MIG (undivided), and those that must stay in MIG mode but offer an
+	// instance as large as the GPU (fullSize).
 	undivided, fullSize := 0, 0
 	for _, other := range d.cards {
 		switch {
@@ -139,6 +148,7 @@ func (d *Driver) hasFullSize(c *card) bool {
 	return ok && (!d.usesStaticLayout(c) || c.layout().Has(full.Name, full.Starts[0]))
 }
 
+// whyNoCheckpoint returns the reason that CUDA cannot move a GPU's memory to host memory, or "" if it can.
 func (d *Driver) whyNoCheckpoint(c *card, caps gpu.Capabilities) string {
 	switch {
 	case caps.MIG == gpu.MIGOn && caps.NoMIGChange != "": // NVIDIA/cuda-checkpoint, issue 42
@@ -204,7 +214,7 @@ func (d *Driver) nvlinkDomains() map[string]string {
 	if !slices.ContainsFunc(d.host.GPUs, func(k gpuRecord) bool { return len(d.cards[k.UUID].peers) > 0 }) {
 		return domains
 	}
-	var join func(id, name string)
+	var join func(id, name string) // It assigns a domain to a GPU and, recursively, to its peers.
 	join = func(id, name string) {
 		if domains[id] != "" {
 			return

@@ -13,6 +13,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
+// This file allocates GPUs. A slice is a whole GPU, a share of one (by MPS or time-slicing), or a MIG instance. A part
+// is all the slices of one task member, which is called its owner.
+//
+// Allocation has three steps, so that a retry after a crash can complete it: store the part's record as partCreating,
+// create the slices, and store the record as partActive. driver.ErrUnclear means that the hardware may be partly
+// changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance.
+
 // lockPart locks a part (the GPU slices of one task member, its owner): the owner, its current GPUs and the GPUs of the
 // requested slices. It returns the unlock function.
 func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, requested []driver.Slice) (func(), error) {
@@ -99,7 +106,7 @@ func (d *Driver) carveExisting(ctx context.Context, p driver.Part, r *partRecord
 	if err != nil {
 		return nil, err
 	}
-	found, migs := 0, 0
+	found, migs := 0, 0 // migs counts the recorded MIG instances, and found those that still exist.
 	for i := range r.Slices {
 		if x := &r.Slices[i]; x.isMIG() {
 			migs++
@@ -109,11 +116,11 @@ func (d *Driver) carveExisting(ctx context.Context, p driver.Part, r *partRecord
 		}
 	}
 	switch {
-	case r.State == partCreating:
+	case r.State == partCreating: // An earlier Carve was interrupted.
 		return d.applyPlan(ctx, r, plans)
-	case found == migs:
+	case found == migs: // The part is intact.
 		return d.resize(ctx, p, r)
-	case found > 0 || migs < len(r.Slices):
+	case found > 0 || migs < len(r.Slices): // Some of its slices remain, so it cannot be created from scratch.
 		return nil, driver.Errorf(driver.ErrUnclear, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
 	}
 	d.opts.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
@@ -166,6 +173,7 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 		return nil, errors.Join(err, e)
 	}
 	d.stopUnusedMPS(r)
+	// After a successful rollback, the state of the hardware is known again.
 	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrUnclear {
 		return nil, driver.Errorf(driver.ErrHardware, "%s; rolled back", e.Msg)
 	}
@@ -185,10 +193,12 @@ func (d *Driver) createSlices(ctx context.Context, r *partRecord, plans map[stri
 			err = d.createSlice(ctx, r, p, plans[p.GPUID])
 		}
 		if err != nil {
+			// Resolved with a GI of -1 means that no instance was created. The failed slice is not marked if NVML did
+			// not answer, because the call may have taken effect.
 			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.Resolved {
 				p.GI, p.Resolved = -1, true
 			}
-			for j := i + 1; j < len(r.Slices); j++ {
+			for j := i + 1; j < len(r.Slices); j++ { // This call did not reach the later slices.
 				if q := &r.Slices[j]; q.isMIG() && !q.Resolved && r.findInstance(q, plans[q.GPUID].state) == nil {
 					q.GI, q.Resolved = -1, true
 				}
@@ -204,7 +214,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 	if p.Mode == gpu.ModeShared && !r.TimeSliced {
 		return d.mps.ensureRunning(ctx, p.GPUID)
 	}
-	if !p.isMIG() || p.Borrowed {
+	if !p.isMIG() || p.Borrowed { // A borrowed instance is one that already existed.
 		return nil
 	}
 	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.

@@ -95,7 +95,8 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 		return
 	}
 	resp := d.listProfiles(ctx, c)
-	if _, inTable := builtinModel(c.info); c.info.MemoryError != "" && !inTable && len(resp.Profiles) > 0 { // Replace addGPU's guess (the host's memory) with the largest profile's.
+	if _, inTable := builtinModel(c.info); c.info.MemoryError != "" && !inTable && len(resp.Profiles) > 0 {
+		// NVML reported no memory size, so addGPU has guessed one. The largest MIG profile is a better estimate.
 		c.info.MemoryMiB = slices.MaxFunc(resp.Profiles, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) }).MemoryMiB
 	}
 	m, fromNVML, err := modelOf(c.info, resp.Profiles)
@@ -105,13 +106,18 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.migDenied = d.migDenied || resp.Unprivileged || c.info.HasMIG && !fromNVML && lacksSysAdmin(d.opts.Root)
+	// If NVML neither listed placements nor refused to, CAP_SYS_ADMIN decides whether MIG can be managed.
+	d.migDenied = d.migDenied || resp.Unprivileged ||
+		c.info.HasMIG && !fromNVML && lacksSysAdmin(d.opts.Root)
 	if !fromNVML && c.GeometryFromNVML && c.Model.Key == m.Key {
 		m = c.Model
 		fromNVML = true // Keep the geometry that was learned while MIG was on.
 	}
+	// The scheduler keeps one geometry per model. If NVML has reported a different one for another GPU of this model,
+	// it replaces this GPU's fallback. If both come from NVML and have MIG profiles, this GPU is disabled.
 	for _, other := range d.cards {
-		if other == c || other.geometry == nil || other.disabledReason != "" || other.Model.Key != m.Key || !other.GeometryFromNVML || sameGeometry(other.Model, m) {
+		if other == c || other.geometry == nil || other.disabledReason != "" ||
+			other.Model.Key != m.Key || !other.GeometryFromNVML || sameGeometry(other.Model, m) {
 			continue
 		}
 		switch {
@@ -159,7 +165,8 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 
 func sameGeometry(a, b gpu.Model) bool {
 	return a.Units == b.Units && a.Slices == b.Slices && slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
-		return p.Name == q.Name && p.ID == q.ID && p.Units == q.Units && p.Compute == q.Compute && p.Max == q.Max && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
+		return p.Name == q.Name && p.ID == q.ID && p.Units == q.Units && p.Compute == q.Compute &&
+			p.Max == q.Max && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
 	})
 }
 

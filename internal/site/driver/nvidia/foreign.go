@@ -25,14 +25,20 @@ import (
 const foreignCooldown = time.Minute
 
 // checkForeignProcesses returns the reason to cordon a GPU for processes that do not belong there, or "".
+// Those are foreign processes and, on a GPU without allocations, strays: processes of gpupool tasks that use a GPU that
+// they were not allocated.
 func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now time.Time) string {
 	procs := allProcs(state)
 	unallocated := len(o.parts) == 0
 	strays := o.strays(procs)
+	// Keep only the foreign processes.
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
 		// The order of these checks (running, exiting, gone) matters: a process that exits between two of them is
 		// caught by the later one.
-		return isStray(strays, p) || !unallocated && startedByUs(p.PID) || exiting(p.PID) || !unallocated && processStartTime(p.PID) == 0
+		return isStray(strays, p) ||
+			!unallocated && startedByUs(p.PID) || // It belongs to a task that holds this GPU.
+			exiting(p.PID) ||
+			!unallocated && processStartTime(p.PID) == 0 // It is gone.
 	})
 	switch {
 	case len(procs) > 0:

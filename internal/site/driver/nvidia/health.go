@@ -78,7 +78,9 @@ func (d *Driver) recordXIDs(events []protocol.Event) error {
 			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), Description: policy.description}
 			d.health.faults[e.GPU] = driver.AppendFault(d.health.faults[e.GPU], f)
 		}
-		if old, active := d.health.Active[e.GPU]; policy.verdict != gpu.VerdictNone && (!active || severity(policy.verdict) >= severity(xids[old.XID].verdict)) {
+		// An XID that affects the GPU's health replaces the active one, unless that is more severe.
+		if old, active := d.health.Active[e.GPU]; policy.verdict != gpu.VerdictNone &&
+			(!active || severity(policy.verdict) >= severity(xids[old.XID].verdict)) {
 			d.health.Active[e.GPU] = activeXID{XID: e.XID, At: e.At}
 		}
 		d.mu.Unlock()
@@ -103,6 +105,7 @@ type diagnosis struct {
 	hostWide bool
 }
 
+// escalate replaces the verdict if the new one is more severe.
 func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
 	if severity(verdict) > severity(a.Action) {
 		a.Action = verdict
@@ -112,6 +115,10 @@ func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
 }
 
 // diagnose returns a GPU's verdict, and whether its active XID has been resolved. Driver.mu is held.
+//
+// The verdict is what the scheduler must do with the GPU: nothing, cordon it, drain it, or treat it as broken.
+// c.state.Recovery is the recovery action that NVML recommends. It is 0 if none is needed, and -1 if NVML does not
+// report one.
 func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool) {
 	diag.GPUID = c.UUID
 	if c.absent && h.identifyErr != nil {
@@ -127,7 +134,9 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 		if policy.remedy == remedyReset && c.state != nil && c.state.Recovery < 0 {
 			policy.remedy = remedyReboot // Drivers before 565 do not report whether a reset has cleared the error.
 		}
-		resolved = c.state != nil && c.queryError == "" && c.state.Recovery == 0 && now.Sub(active.At) > xidSettleTime && policy.remedy == remedyReset
+		// An XID that needs a GPU reset is resolved once NVML no longer asks for recovery. Others last until a reboot.
+		resolved = c.state != nil && c.queryError == "" && c.state.Recovery == 0 &&
+			now.Sub(active.At) > xidSettleTime && policy.remedy == remedyReset
 		if !resolved {
 			diag.escalate(policy.verdict, fmt.Sprintf("XID %d (%s)", active.XID, policy.description), c.repairAdvice(policy.remedy))
 			diag.hostWide = policy.hostWide

@@ -39,6 +39,8 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 		return nil, err
 	}
 	wanted := func(id string) bool { return len(ids) == 0 || slices.Contains(ids, id) }
+	// wholeOnly is true if every requested ID is that of a physical GPU. Otherwise MIG instances may be wanted, and
+	// every MIG-capable GPU must be searched for them.
 	wholeOnly := len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool {
 		return !slices.ContainsFunc(gpus, func(g protocol.GPUInfo) bool { return g.UUID == id })
 	})

@@ -12,6 +12,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
+// This file derives a GPU's model and its MIG geometry. MIG divides a GPU into memory units (Units) and compute slices
+// (Slices), such as 8 and 7 on an H100. A profile takes some of each, and its placements are the memory units at which
+// an instance may start. For example, 3g.40gb takes 4 units and 3 compute slices, and starts at unit 0 or 4.
+
 // reported is the confidence of a profile that comes from NVML.
 var reported = gpu.Confidence{ID: "reported", Placement: "reported", Size: "reported"}
 
@@ -51,6 +55,7 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 		m.Slices = max(m.Slices, q.Compute)
 		m.Units = max(m.Units, slices.Max(q.Starts)+q.Units)
 	}
+	// Sort by memory units, and then by compute slices.
 	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int { return a.Units*100 + a.Compute - b.Units*100 - b.Compute })
 	for i, p := range m.Profiles {
 		if slices.ContainsFunc(m.Profiles[:i], func(q gpu.Profile) bool { return q.Name == p.Name || q.ID == p.ID }) {
@@ -65,8 +70,10 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 	ps = slices.Clone(ps)
 	full := slices.MaxFunc(ps, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) })
+	// The number of memory units is that of the compute slices, rounded up to a power of two: 7 slices give 8 units.
 	units := min(1<<bits.Len(uint(max(full.Compute, 1)-1)), maxUnits)
 	for i, p := range ps {
+		// A profile takes units in proportion to its memory, and at least one.
 		size := max(int(math.Round(float64(p.MemoryMiB)*float64(units)/float64(max(full.MemoryMiB, 1)))), 1)
 		for start := 0; start+size <= units && start+p.Compute <= full.Compute; start += size {
 			ps[i].Placements = append(ps[i].Placements, protocol.Placement{Start: start, Size: size})
@@ -110,6 +117,7 @@ func profileName(g protocol.GPUInfo, p protocol.Profile) string {
 	if name := strings.TrimPrefix(p.Name, "MIG "); name != "" {
 		return name
 	}
+	// The size in the name is the GPU's memory in GiB times the profile's share of it, rounded up to eighths.
 	whole := math.Ceil(float64(g.MemoryMiB) / 1024)
 	eighths := math.Ceil(8 * float64(p.MemoryMiB) / float64(max(g.MemoryMiB, 1)))
 	name := fmt.Sprintf("%dg.%.0fgb", p.Compute, math.Round(eighths/8*whole))
@@ -138,6 +146,7 @@ func ModelWithProfile(name, profile string) (best gpu.Model, known bool) {
 			continue
 		}
 		size := m.Key[strings.LastIndexByte(m.Key, '-')+1:]
+		// Take the first match, but prefer a model whose size, such as 80GB, appears in the product name.
 		if named := hasWord(name, size); named || best.Key == "" {
 			best, known = m, true
 		}
@@ -149,10 +158,12 @@ func ModelWithProfile(name, profile string) (best gpu.Model, known bool) {
 func memoryByName(name string) (mib int64) {
 	words := strings.ReplaceAll(strings.ToUpper(name), " ", "-")
 	for _, m := range gpu.Builtin() {
+		// Skip the models of other product families.
 		if same, _ := builtinModel(protocol.GPUInfo{Name: name, MemoryMiB: m.MemoryMiB}); same.Key != m.Key {
 			continue
 		}
 		size := m.Key[strings.LastIndexByte(m.Key, '-')+1:]
+		// Take the family's first model, but prefer one whose size appears in the name. The H100 NVL has 94 GB.
 		if mib == 0 || hasWord(words, size) || m.Key == "H100-94GB" && hasWord(words, "NVL") {
 			mib = m.MemoryMiB
 		}

@@ -105,7 +105,9 @@ func (d *Driver) reconcile(ctx context.Context, c *card, state *protocol.GPUStat
 		if r.Failure != "" {
 			cordonReason = fmt.Sprintf("unclear state: %s: %s", r.Owner, r.Failure)
 		}
-		if r.State != partActive || len(r.gpuIDs()) > 1 || !r.anyMIG() || slices.ContainsFunc(r.Slices, func(p sliceRecord) bool { return r.findInstance(&p, state) != nil }) {
+		// Drop only an active part on a single GPU that has lost all of its MIG instances, as after a GPU reset.
+		if r.State != partActive || len(r.gpuIDs()) > 1 || !r.anyMIG() ||
+			slices.ContainsFunc(r.Slices, func(p sliceRecord) bool { return r.findInstance(&p, state) != nil }) {
 			continue
 		}
 		d.opts.Log.Warn("the MIG instances of a part have disappeared", "part", r.Owner.String(), "gpu", id)
@@ -134,6 +136,7 @@ func (d *Driver) checkInstances(c *card, state *protocol.GPUState) string {
 	foreign := d.parts.onGPU(c.UUID).countForeign(state)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	// A static layout consists of instances that an administrator created. It ends when the last of them is gone.
 	c.staticLayout = c.staticLayout && foreign > 0
 	if foreign == 0 || state.Unprivileged || d.usesStaticLayout(c) {
 		return ""

@@ -58,6 +58,7 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 				plan.addExisting(held.sliceRecord)
 			}
 		}
+		// Collect the MIG instances that do not belong to own, the owner's current record. own is nil for a new part.
 		for i := range state.GIs {
 			if own == nil || !slices.ContainsFunc(own.Slices, func(p sliceRecord) bool {
 				return p.isMIG() && p.GPUID == s.GPUID && own.findInstance(&p, state) == &state.GIs[i]
@@ -132,6 +133,8 @@ func (plan *gpuPlan) add(s work.Slice) error {
 	return nil
 }
 
+// addMIG adds a MIG instance to the plan. Its memory range must not overlap another instance's, and the GPU must stay
+// within its compute slices and within the profile's maximum number of instances.
 func (plan *gpuPlan) addMIG(s work.Slice) error {
 	m := plan.card.Model
 	i := plan.card.geometry.Index(s.Profile)
@@ -185,7 +188,10 @@ func (plan *gpuPlan) checkIdle() error {
 
 // plan checks that all slices of a part fit, and returns the record to create them from.
 func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, error) {
-	r := &partRecord{Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating, TimeSliced: p.TimeSliced, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{}}
+	r := &partRecord{
+		Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating,
+		TimeSliced: p.TimeSliced, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{},
+	}
 	for _, s := range p.Slices {
 		plan := plans[s.GPUID]
 		slice := d.resolveSlice(s, plan)
@@ -199,6 +205,7 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 			return nil, err
 		}
 		r.Slices = append(r.Slices, slice)
+		// MPS serves one Unix user at a time, so a second user's share is time-sliced instead.
 		r.TimeSliced = r.TimeSliced || s.Mode == gpu.ModeShared && d.parts.onGPU(s.GPUID).mpsServesOtherUser(r.User)
 		r.Preexisting[s.GPUID] = nil
 		for _, g := range plan.state.GIs {

@@ -32,10 +32,15 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 func (r *partRecord) findInstance(p *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
 	for i := range state.GIs {
 		g := &state.GIs[i]
-		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID { // A borrowed instance's Start may be inferred (see locateInstances).
+		// The placement and the profile must match. The placement of a borrowed instance, which gpupool did not create,
+		// is not compared, because locateInstances may have guessed it.
+		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID {
 			continue
 		}
-		if p.Resolved && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 || slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
+		// If the IDs were recorded (Resolved), they must match. NVML reuses GPU instance IDs, so the compute instance's
+		// UUID is compared too, where both sides have one.
+		if p.Resolved && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 ||
+			slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
 			return g
 		}
 		if !p.Resolved && r.State != partActive && !slices.Contains(r.Preexisting[p.GPUID], g.ID) {

@@ -34,8 +34,10 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	var have corev1.PodList
 	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
 	for i := range have.Items {
-		if p := &have.Items[i]; want[p.Name] != nil && p.Spec.SchedulerName == podinfo.PlaceholderScheduler && podinfo.IsUnschedulable(p) {
-			delete(want, p.Name)
+		p := &have.Items[i]
+		signalsAutoscaler := p.Spec.SchedulerName == podinfo.PlaceholderScheduler && podinfo.IsUnschedulable(p)
+		if want[p.Name] != nil && signalsAutoscaler {
+			delete(want, p.Name) // Keep it. What remains in want must be created.
 		} else {
 			err = cmp.Or(err, in.API.DeletePod(ctx, p, 0))
 		}
@@ -88,6 +90,7 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 	}
 	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" }) // Skip pods that were already running when their namespace became managed.
 	slices.SortStableFunc(all, func(a, b queuedGang) int {
+		// Task IDs grow over time. Rejected gangs have ID 0, and sort last.
 		return cmp.Compare(cmp.Or(a.task, math.MaxInt64), cmp.Or(b.task, math.MaxInt64))
 	})
 	return all
@@ -96,14 +99,15 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 // wantedPlaceholders returns the placeholder pods by name: for whole gangs within their tenants' quota limits, until
 // MaxScaleUpGPUs is reached.
 func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
-	out, remainingMilli := map[string]*corev1.Pod{}, in.MaxScaleUpGPUs*1000
-	requestedMilli := map[string]int{} // by tenant
+	out, remainingMilli := map[string]*corev1.Pod{}, in.MaxScaleUpGPUs*1000 // Amounts are in thousandths of a GPU.
+	requestedMilli := map[string]int{}                                      // by tenant
 	for _, gang := range queued {
 		if remainingMilli <= 0 {
 			break
 		}
 		pods, milli := gang.pods, 0
-		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) { // A staggered gang's other pods do not exist yet, so copies of the first stand in.
+		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) {
+			// A staggered gang's other pods do not exist yet, so copies of the first stand in.
 			clone := *pods[0]
 			clone.UID += types.UID(fmt.Sprint("-", len(pods)))
 			pods = append(slices.Clip(pods), &clone)
@@ -112,8 +116,9 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 			milli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
 		tenant, headroom := in.q.Headroom(pods[0].Namespace)
+		rejectedAsTooLarge := gang.task == 0 && gang.group.exceedsCluster
 		// Skip a gang that would exceed its quota limit, or that more GPUs would not help.
-		if requestedMilli[tenant]+milli > headroom || (gang.task != 0 || !gang.group.exceedsCluster) && !in.q.NeedsCapacity(gang.task) {
+		if requestedMilli[tenant]+milli > headroom || !rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
 			continue
 		}
 		requestedMilli[tenant] += milli

@@ -42,8 +42,11 @@ func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 				continue
 			}
 			allowed--
+			// Once the budget is used up, a pod is protected if its workload cannot be suspended.
 			// A Job that was split into several tasks is also protected, because its pods are evicted individually.
-			if g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]; allowed < 0 && g != nil && (g.SuspendField == nil || g.Gang.MaybeIndependent && len(g.tasks) > 1) {
+			g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]
+			preemptedByEviction := g != nil && (g.SuspendField == nil || g.Gang.MaybeIndependent && len(g.tasks) > 1)
+			if allowed < 0 && preemptedByEviction {
 				protected[o.Task] = true
 			}
 		}

@@ -20,9 +20,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
+// This file turns gated pods into tasks. assignGroup puts each pod into a group. submitGroups first uses a group's
+// unassigned pods to replace the missing pods of its tasks, and then submits the rest as new tasks, one per gang.
+//
+// A workload's gang can have these properties:
+//   - Declared: an annotation sets its size.
+//   - Elastic: its size is a minimum, and further pods are scheduled one by one.
+//   - Staggered: some of its pods are created only once others run.
+//   - Cohort: its size is unknown, so the pods that are created together form it.
+//   - MaybeIndependent: it is a plain Job, whose pods may not need each other.
+//   - Loose: it is a Cohort or MaybeIndependent, and so may be split into single pods.
+//   - Uneven: its pods request different numbers of GPUs.
+
 // group is a set of interchangeable pods: they belong to one gang of a workload, and have the same GPU request and
 // scheduling policy. Its name is persisted with its tasks, as "UID KEY PATH": the workload's UID, a key for the request
-// and policy (see groupName), and the workload's API path. workload.Gang defines the kinds of gang.
+// and policy (see groupName), and the workload's API path.
 type group struct {
 	workload.Workload
 	samplePod      *corev1.Pod   // any pod of the group, for reading its owners again; nil after a restart
@@ -46,6 +58,7 @@ const (
 	cohortWait = 2 * time.Second
 )
 
+// group returns the group with a name, and creates it if necessary.
 func (in *Intake) group(name string) *group {
 	if in.groups[name] == nil {
 		uid, rest, _ := strings.Cut(name, " ")
@@ -61,6 +74,9 @@ func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Un
 
 // groupName identifies a pod's group. A replacement pod with another request or policy gets a new group, and so
 // queues again.
+//
+// For example, a Job's pods with 2 GPUs each are in the group "UID 2 /apis/batch/v1/namespaces/team/jobs/train". A
+// PriorityClass or a scheduling annotation appends a hash to the key, as in "2#1a2b3c4d".
 func groupName(w workload.Workload, p *corev1.Pod) string {
 	g, requestKey := w.Gang, podinfo.RequestKey(p)
 	if g.Uneven() {
@@ -69,7 +85,9 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	if part := g.Unit + g.Name; part != "" {
 		requestKey += "/" + part
 	}
-	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" { // A group per pod: the owner's next pod may be unrelated, and must queue normally.
+	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" {
+		// gpupool may not read the pod's owner, or the pod already runs. It gets a group of its own, because the
+		// owner's next pod may be unrelated, and must queue normally.
 		requestKey += "/" + string(p.UID)
 	}
 	templates := []corev1.PodTemplateSpec{{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}
@@ -109,7 +127,8 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 		return ""
 	}
 	for _, k := range g.tasks {
-		if _, vacant := in.Pods.Slots(k.TaskPods); vacant && k.submitted.IsZero() && k.Queued && k.Members == w.Gang.Size {
+		fromJournal := k.submitted.IsZero()
+		if _, vacant := in.Pods.Slots(k.TaskPods); vacant && fromJournal && k.Queued && k.Members == w.Gang.Size {
 			slots += k.Members
 		}
 	}
@@ -180,9 +199,11 @@ func (in *Intake) nextSize(name string, g *group) int {
 	switch {
 	case unassigned == 0:
 		return 0
-	case g.submitSingly, g.Gang.MaybeIndependent && len(g.tasks) > 0, g.unassigned[0].Spec.NodeName != "":
+	case g.submitSingly,
+		g.Gang.MaybeIndependent && len(g.tasks) > 0, // A plain Job's later pods start one by one.
+		g.unassigned[0].Spec.NodeName != "":         // The pod already runs.
 		return 1
-	case g.Gang.Cohort && time.Since(g.lastArrival) < cohortWait:
+	case g.Gang.Cohort && time.Since(g.lastArrival) < cohortWait: // More pods may still arrive.
 		return 0
 	case g.Gang.Cohort:
 		return unassigned
@@ -190,6 +211,7 @@ func (in *Intake) nextSize(name string, g *group) int {
 		size = max(1, size-in.countSlots(g))
 	}
 	switch {
+	// A staggered gang is submitted at its full size before all of its pods exist.
 	case unassigned >= size || podinfo.IsStaggered(name) && !g.submitUndersized:
 		return size
 	case g.submitUndersized:
@@ -242,6 +264,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		in.Log.Warn("cannot record which nodes some pods select", "err", err)
 	}
 	for i, x := range in.q.Submit(ctx, specs) {
+		// The ID of a rejected task is 0. Such tasks are dropped below.
 		created[i].Task = x.Task
 		in.recordSubmission(created[i], x.Err)
 	}
@@ -265,14 +288,19 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 		return nil, work.Spec{}
 	}
 	pods := g.unassigned[:min(size, len(g.unassigned))]
-	b := in.Nodes.RequestInputsOf(pods)
+	inputs := in.Nodes.RequestInputsOf(pods)
 	s, err := in.taskSpecFor(name, g.Workload, size, pods...)
 	if err != nil {
 		in.recordRejection(pods, err)
 		return nil, s
 	}
+	// If the owner's previous task was stopped permanently, as by a time limit, its recreated pods must not start.
 	s.Hold = in.Evictor.TakeStopped(g.UID)
-	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.InferredGang}, pods), requestInputs: b, submitted: time.Now()}
+	k := &podTask{
+		TaskPods:      members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.InferredGang}, pods),
+		requestInputs: inputs,
+		submitted:     time.Now(),
+	}
 	g.unassigned = g.unassigned[len(pods):]
 	return k, s
 }
@@ -325,7 +353,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	if g.Gang.Staggered {
 		tasks = slices.SortedFunc(slices.Values(tasks), func(a, b *podTask) int { return cmp.Compare(b.Task, a.Task) })
 	}
-	var complete []*podTask
+	var complete []*podTask // These tasks no longer lack pods, so their holds are released below.
 	for _, k := range tasks {
 		if len(g.unassigned) > 0 || k.Loose {
 			g.unassigned = in.Pods.Fill(ctx, k.TaskPods, g.unassigned)

@@ -44,7 +44,7 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 	}
 	o, began := &ownerStatus{}, time.Now()
 	g.ownerStatus = o
-	if g.Path == "" {
+	if g.Path == "" { // The pods have no controller, so nothing will replace them.
 		o.state = workload.Failed
 		return o
 	}
@@ -108,7 +108,10 @@ func (in *Intake) pruneScopes() {
 		owners[string(g.UID)] = true
 	}
 	maps.DeleteFunc(in.scopeOf, func(uid types.UID, _ string) bool { return !present[uid] })
-	maps.DeleteFunc(in.splitScopes, func(s string, _ bool) bool { uid, _, _ := strings.Cut(s, "/"); return !owners[uid] })
+	maps.DeleteFunc(in.splitScopes, func(s string, _ bool) bool {
+		uid, _, _ := strings.Cut(s, "/")
+		return !owners[uid]
+	})
 }
 
 // isAbandoned reports whether a missing pod is no longer expected to be replaced. A queued task holds no GPUs, so it
@@ -118,7 +121,10 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 	if g.BacksOff() || queued && (o.hasDesiredCount || g.SuspendField != nil) {
 		timeout = jobReplacementWait
 	}
-	return o.state != workload.Active || o.hasAllPods() || g.Unreadable != "" && !g.Gang.Declared || time.Since(missingSince) > timeout
+	return o.state != workload.Active ||
+		o.hasAllPods() ||
+		g.Unreadable != "" && !g.Gang.Declared || // gpupool may not read the owner, and no annotation gives the gang size.
+		time.Since(missingSince) > timeout
 }
 
 // submitUndersizedGangs submits gangs that are below their size but will get no more pods, because some pods have
@@ -126,11 +132,14 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 	var names []string
 	for name, g := range in.groups { // map order is irrelevant: any; the others come next time
-		if n := len(g.unassigned); n == 0 || n >= g.Gang.Size || g.Gang.Elastic && in.countSlots(g) >= g.Gang.Size || podinfo.IsStaggered(name) {
+		if n := len(g.unassigned); n == 0 || n >= g.Gang.Size ||
+			g.Gang.Elastic && in.countSlots(g) >= g.Gang.Size || // Its tasks already cover the gang's minimum size.
+			podinfo.IsStaggered(name) { // Such a gang is submitted before all of its pods exist anyway.
 			continue
 		}
 		in.ownerReadsLeft--
-		if g.Gang.MaybeIndependent && time.Since(g.lastArrival) > looseGangWait || in.ownerReadsLeft >= 0 && in.ownerStatusOf(ctx, g).hasAllPods() {
+		plainJobTimedOut := g.Gang.MaybeIndependent && time.Since(g.lastArrival) > looseGangWait
+		if plainJobTimedOut || in.ownerReadsLeft >= 0 && in.ownerStatusOf(ctx, g).hasAllPods() {
 			g.submitUndersized = true
 			names = append(names, name)
 		} else if g.rejectedAt.IsZero() {
@@ -147,13 +156,15 @@ func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(task.TaskPods)
 	if enough {
+		// No pod is missing, but the gang may have to be split if only some of its pods can get GPUs.
 		if task.Loose && !task.Held && time.Since(g.lastArrival) > looseGangWait && in.Nodes.FitsPartially(pods[0], task.Members) {
-			in.breakUp(ctx, g, task, true)
+			in.breakUp(ctx, g, task, true /* singly */)
 		} else {
 			in.unblockRollout(ctx, g, task, len(pods))
 		}
 		return
 	}
+	// task.held records a hold that this package has placed, whereas task.Held above is the scheduler's state.
 	if !task.held && in.q.Hold(ctx, task.Task, true) != nil {
 		return
 	}
@@ -162,7 +173,8 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask)
 	if task.incompleteSince.IsZero() {
 		task.incompleteSince = time.Now()
 	}
-	if task.Loose && len(pods) > 0 && time.Since(g.lastArrival) > looseGangWait || in.isAbandoned(ctx, g, task.incompleteSince, true) {
+	looseGangTimedOut := task.Loose && len(pods) > 0 && time.Since(g.lastArrival) > looseGangWait
+	if looseGangTimedOut || in.isAbandoned(ctx, g, task.incompleteSince, true /* queued */) {
 		in.cancelAbandoned(ctx, task)
 	}
 }
@@ -171,11 +183,12 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask)
 // never be created, or it waits for the GPUs of the old pods. The old pods end only once new ones are ready, so in that
 // case the new pods must start one by one, as they would without gpupool.
 func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, podCount int) {
-	if !podinfo.IsStaggered(task.Name) || task.Members == 1 || time.Since(task.submitted) < rolloutWait || podCount == task.Members && !g.Gang.Declared {
+	if !podinfo.IsStaggered(task.Name) || task.Members == 1 || time.Since(task.submitted) < rolloutWait ||
+		podCount == task.Members && !g.Gang.Declared {
 		return
 	}
 	if o := in.ownerStatusOf(ctx, g); o.hasAllPods() && (podCount < task.Members || o.surplus > 0) {
-		in.breakUp(ctx, g, task, o.surplus > 0)
+		in.breakUp(ctx, g, task, o.surplus > 0 /* singly */)
 	}
 }
 
@@ -184,26 +197,33 @@ func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly b
 	if in.q.Cancel(ctx, task.Task) == nil {
 		g.submitSingly, g.submitUndersized = singly, true
 		in.forgetTask(g, task)
-		task.Task = 0
+		task.Task = 0 // reconcileGroups drops tasks without an ID.
 	}
 }
 
 // reconcileMembers handles the vacancies of a placed task. A member without a pod keeps its GPUs until there is a
 // replacement, or until its controller will create none.
+//
+// Pods.Release ends one member. An empty runner.Exit ends it as a success, which leaves the rest of its gang running.
+// With nil, the exit status of its last pod is used.
 func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask) {
 	vacant, anyMemberHasPod, sample := in.Pods.VacanciesOf(ctx, task.TaskPods)
 	g.samplePod = cmp.Or(g.samplePod, sample)
 	for id, v := range vacant { // map order is irrelevant: the iterations are independent
 		switch {
 		case v.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
-			in.ownerStatusOf(ctx, g)
+			in.ownerStatusOf(ctx, g) // This updates g.atDesiredCountSince.
 			if !g.atDesiredCountSince.IsZero() && time.Since(g.atDesiredCountSince) >= resyncEvery {
 				in.Pods.Release(id, &runner.Exit{})
 			}
-		case v.Crashed && g.BacksOff() && (task.Loose || !anyMemberHasPod) && (in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):
+		case v.Crashed && g.BacksOff() && (task.Loose || !anyMemberHasPod) && // No other pod depends on the crashed one.
+			(in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):
 			in.Pods.Release(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
-		case !in.isAbandoned(ctx, g, v.Since, false): // Keep waiting for a replacement.
-		case v.Unstarted, !anyMemberHasPod && !v.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
+		case !in.isAbandoned(ctx, g, v.Since, false /* queued */): // Keep waiting for a replacement.
+		// From here on no replacement is expected, and isAbandoned has set g.ownerStatus. Cancel the whole task if the
+		// member never had a pod, or if all pods are gone because the owner was suspended or scaled down.
+		case v.Unstarted,
+			!anyMemberHasPod && !v.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
 			in.Pods.Abandon(task.TaskPods)
 			in.cancelAbandoned(ctx, task)
 			return

@@ -19,6 +19,7 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 		return
 	}
 	managed, tenants := map[string]bool{}, map[string]string{}
+	// Mark every namespace that was ever managed as unlabelled, and then clear the mark of those that are listed.
 	for name := range in.unlabelled { // map order is irrelevant: a set
 		in.unlabelled[name] = true
 	}
@@ -49,6 +50,8 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 // cancelKeepingPods ends a task without stopping its pods.
 func (in *Intake) cancelKeepingPods(ctx context.Context, task *podTask, running map[work.Owner]*corev1.Pod) {
 	if in.q.Hold(ctx, task.Task, true) != nil { // Only a queued task can be held.
+		// The task may be running. Detach its pods first, because cancelling it would evict them. If any pod remains,
+		// the next resync tries again.
 		for i := range task.Members {
 			if p := running[work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}]; p != nil && in.DetachFromTask(ctx, p) != nil {
 				return

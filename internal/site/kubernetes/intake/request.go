@@ -91,7 +91,8 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	usesClaims := false
 	for _, p := range pods {
 		_, claims := in.Pods.GatedPod(p.UID)
-		quotaOnly, usesClaims = quotaOnly || claims.Opaque, usesClaims || len(claims.GPUs) > 0
+		quotaOnly = quotaOnly || claims.Opaque // Only kube-scheduler can choose the devices of an opaque claim.
+		usesClaims = usesClaims || len(claims.GPUs) > 0
 		nodes = nodes.Intersect(in.Nodes.EligibleNodes(p, len(claims.GPUs) > 0))
 	}
 	r, placeable, err := in.Nodes.GPURequest(pods[0], nodes)
@@ -99,8 +100,13 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 		return r, err
 	}
 	requested, _ := podinfo.GPUsOf(pods[0]).Only()
-	mustPin := usesClaims && (r.IsFractional() || in.Nodes.ChoosesDevices()) || r.IsFractional() && requested == podinfo.ResourceGPU // see podctl.Binder.MustPin
-	quotaOnly = quotaOnly || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != ""
+	// A pod must be pinned to its node if gpupool chooses its DRA devices, or if it gets a MIG instance under the name
+	// nvidia.com/gpu. Pinning could violate inter-pod affinity or spread constraints, so such pods get quota only.
+	mustPin := usesClaims && (r.IsFractional() || in.Nodes.ChoosesDevices()) ||
+		r.IsFractional() && requested == podinfo.ResourceGPU // see podctl.Binder.MustPin
+	quotaOnly = quotaOnly ||
+		pods[0].Spec.NodeName != "" || // The pod already runs.
+		len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != "" // It fits only if kube-scheduler preempts pods without GPUs.
 	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
@@ -134,13 +140,16 @@ const refreshesPerResync = 500
 // joined or left. The task keeps its queue position.
 func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *podTask) {
 	pods, ready := in.Pods.GatedPodsOf(task.TaskPods)
+	// In a long queue, tasks take turns by ID. With 1,200 gated pods, for example, each is due at every third resync.
 	due := (in.resyncCount+int(task.Task))%(1+in.Pods.CountGated()/refreshesPerResync) == 0
 	if !ready {
 		return
 	}
 	inputs := in.Nodes.RequestInputsOf(pods)
 	dependsOnOtherPods := podinfo.DependsOnOtherPods(pods[0]) || podinfo.PriorityOf(pods[0]) > 0 // inputs does not track other pods.
-	if inputs == task.requestInputs && !dependsOnOtherPods || inputs.Pods == task.requestInputs.Pods && !due {
+	upToDate := inputs == task.requestInputs && !dependsOnOtherPods
+	canWait := inputs.Pods == task.requestInputs.Pods && !due // A change of the task's own pods or volumes never waits.
+	if upToDate || canWait {
 		return
 	}
 	r, err := in.gangRequest(g, task.Members, pods)

@@ -35,8 +35,10 @@ func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
 		}
 		for name, n := range inv.byName { // map order is irrelevant: a set
 			for _, r := range inv.boundPods[name] { // map order is irrelevant: the same
-				covered := slices.Contains(term.Namespaces, r.pod.Namespace) || term.Namespaces == nil && term.NamespaceSelector == nil && r.pod.Namespace == p.Namespace
-				if covered && r.gpus != nil && podinfo.Selects(term.LabelSelector, r.pod.Labels) {
+				// A term that names no namespaces applies to the pod's own.
+				inTermNamespace := slices.Contains(term.Namespaces, r.pod.Namespace) ||
+					term.Namespaces == nil && term.NamespaceSelector == nil && r.pod.Namespace == p.Namespace
+				if inTermNamespace && r.gpus != nil && podinfo.Selects(term.LabelSelector, r.pod.Labels) {
 					avoided[term.TopologyKey][n.Labels[term.TopologyKey]] = true
 				}
 			}
@@ -109,16 +111,16 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 		fits = fits || enough()
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			switch {
-			case r.priority >= podinfo.PriorityOf(p):
-			case r.gpus == nil:
+			case r.priority >= podinfo.PriorityOf(p): // This pod cannot be preempted.
+			case r.gpus == nil: // Preempting this pod frees its CPU and memory.
 				free.CPUMilli += r.CPUMilli
 				free.Bytes += r.Bytes
-			case r.pod.Namespace != p.Namespace:
+			case r.pod.Namespace != p.Namespace: // Another namespace's GPU pod could be preempted, so skip the node.
 				return
 			}
 		}
 		if enough() {
-			name = min(cmp.Or(name, n.Name), n.Name)
+			name = min(cmp.Or(name, n.Name), n.Name) // The first name in alphabetical order wins.
 		}
 	})
 	if fits {

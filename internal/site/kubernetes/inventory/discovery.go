@@ -53,6 +53,9 @@ func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 
 // gpusIn returns the models of a node's whole and MIG-partitioned GPUs. Nodes report only instance counts, so the
 // layouts are inferred. Each replica counts as a separate GPU or instance.
+//
+// For example, a node with gpu.count=8, 6 nvidia.com/gpu and 14 nvidia.com/mig-1g.10gb has 6 whole GPUs. The other 2
+// are partitioned, and are assumed to have 7 instances each.
 func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	a := gfdLabelsOf(n, podinfo.ResourceGPU)
 	units := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
@@ -61,9 +64,9 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 		return nil, inferLayouts(board, map[string]int{a.profile: units}, 0, a.replicas > 1)
 	}
 	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
-	memory := map[string]int64{}
-	instances := map[string]int{}
-	replicated := map[string]int{}
+	memory := map[string]int64{}                          // MiB per instance, by MIG profile
+	instances := map[string]int{}                         // the number of exclusive instances, by profile
+	replicated := map[string]int{}                        // the number of replicas of shared instances, by profile
 	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: the iterations are independent
 		profile := podinfo.ProfileOf(r)
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // Pods that request a .shared resource are admitted by quota alone.
@@ -79,8 +82,12 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	}
 	if len(memory) > 0 {
 		board := withProfiles(m, memory)
+		// The physical GPUs that are not offered whole are the partitioned ones.
 		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - units/max(a.replicas, 1)
-		mig = append(inferLayouts(board, instances, min(boards, maxBoards), false), inferLayouts(board, replicated, 0, true)...)
+		mig = append(
+			inferLayouts(board, instances, min(boards, maxBoards), false /* replicated */),
+			inferLayouts(board, replicated, 0, true /* replicated */)...,
+		)
 	}
 	if a.mps && a.replicas > 1 {
 		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, a.replicas), Arch: m.Arch, MemoryMiB: a.memMiB}
@@ -92,6 +99,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 const maxBoards = 64
 
 // inferLayouts distributes MIG instances, counted by profile, over approximately the given number of boards.
+// boards is 0 if that number is unknown.
 func inferLayouts(board gpu.Model, instances map[string]int, boards int, replicated bool) []gpu.Model {
 	layouts, _ := board.StaticLayouts(instances, boards) // An unknown profile yields no boards.
 	for i := range layouts {
@@ -141,13 +149,16 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	for i, name := range names {
 		p := gpu.Profile{Name: name, ID: i}
 		var gb, parent int
+		// The name is that of a GPU instance, such as 3g.40gb, or of a compute instance within one, such as 1c.3g.40gb.
 		if n, _ := fmt.Sscanf(name, "%dg.%dgb", &p.Compute, &gb); n < 2 {
 			fmt.Sscanf(name, "%dc.%dg.%dgb", &p.Compute, &parent, &gb) //nolint:errcheck // then Compute stays out of range
 		}
 		if p.Compute < 1 || p.Compute > m.Slices || gb < 1 {
 			continue
 		}
-		p.Units, p.Max, p.MemoryMiB = p.Compute, m.Slices/p.Compute, int64(gb)*850 // names round up, by as much as 13 %
+		p.Units = p.Compute
+		p.Max = m.Slices / p.Compute
+		p.MemoryMiB = int64(gb) * 850 // This is a low estimate, because names round up by as much as 13 %.
 		_, p.Attr, _ = strings.Cut(name, "+")
 		for start := 0; start+p.Units <= m.Units; start++ {
 			p.Starts = append(p.Starts, start)
@@ -164,7 +175,9 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 // withPlacements replaces a generic geometry's MIG placements with those at which the DRA driver creates instances on
 // demand.
 func withPlacements(m gpu.Model, devices []device) gpu.Model {
-	if len(m.Profiles) == 0 || m.Profiles[0].Confidence != (gpu.Confidence{}) || devices[len(devices)-1].start < 0 {
+	if len(m.Profiles) == 0 ||
+		m.Profiles[0].Confidence != (gpu.Confidence{}) || // The geometry comes from the built-in table.
+		devices[len(devices)-1].start < 0 { // The instances are static, and so have no published placements.
 		return m
 	}
 	m.Units = 0
@@ -173,7 +186,9 @@ func withPlacements(m gpu.Model, devices []device) gpu.Model {
 		p.Starts = nil
 		for _, d := range devices {
 			if d.profile == p.Name {
-				p.Starts, p.Units, m.Units = append(p.Starts, d.start), d.units, max(m.Units, d.start+d.units)
+				p.Starts = append(p.Starts, d.start)
+				p.Units = d.units
+				m.Units = max(m.Units, d.start+d.units)
 			}
 		}
 		slices.Sort(p.Starts)
@@ -201,7 +216,7 @@ func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
 		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || len(n.host.GPUs) == 0 {
 			continue
 		}
-		if n.host.GPUs[0].Capabilities.NoMultiGPU == "" {
+		if n.host.GPUs[0].Capabilities.NoMultiGPU == "" { // Only replicas have this restriction.
 			return false
 		}
 		found = true

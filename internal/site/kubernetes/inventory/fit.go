@@ -65,9 +65,11 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 			continue
 		}
 		// Claims need a DRA node. On such a node, a resource limit can request only whole GPUs.
-		usable := usesClaims == (n.rawDRANode != nil) || !usesClaims && requested == podinfo.ResourceGPU
+		isDRANode := n.rawDRANode != nil
+		usable := usesClaims == isDRANode || !usesClaims && requested == podinfo.ResourceGPU
 		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
-		if fits, err := selector.Match(n.Node); err == nil && fits && usable && insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
+		if fits, err := selector.Match(n.Node); err == nil && fits && usable &&
+			insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
 			e.Names = append(e.Names, name)
 		} else {
 			e.All = false
@@ -159,11 +161,14 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 // its assigned node or, if it is admitted by quota only, any eligible node. kube-scheduler does not preempt for DRA
 // devices.
 func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) {
-	if !inv.MayPreemptOtherNamespace(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
+	quotaOnly := len(s.Devices) == 0
+	// A quota-only pod needs no check if it uses DRA, is already bound, or has a node where preemption is safe.
+	if !inv.MayPreemptOtherNamespace(p) ||
+		quotaOnly && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
 		return nil
 	}
 	nodes := []string{s.Host}
-	if len(s.Devices) == 0 {
+	if quotaOnly {
 		eligible := inv.EligibleNodes(p, false)
 		nodes = slices.DeleteFunc(inv.ReadyGPUNodes(), func(name string) bool { return !eligible.allows(name) })
 	}

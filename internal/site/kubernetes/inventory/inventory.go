@@ -24,8 +24,8 @@ import (
 // Inventory is the cache. It is safe for concurrent use, and calls no other component.
 type Inventory struct {
 	namespace    string   // gpupool's own
-	tolerate     []string // see New
-	exactDevices bool     // see New
+	tolerate     []string // keys of the taints that managed pods tolerate
+	exactDevices bool     // with DRA, gpupool chooses whole GPUs as well as MIG instances
 
 	claimsSeen atomic.Int64 // the newest resource version that the watch of claims has delivered
 
@@ -99,7 +99,8 @@ func (inv *Inventory) Observe() driver.Inventory {
 			m := n.models[key]
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
-			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB { // A MIG profile's memory varies by driver version; the smallest is safe.
+			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB {
+				// A MIG profile's memory varies by driver version; the smallest is safe.
 				out.Models[i] = m
 			}
 		}
@@ -124,6 +125,7 @@ func (inv *Inventory) UpdateNode(n *corev1.Node, gone bool) {
 	inv.setNode(n, gone)
 }
 
+// setNode is UpdateNode with the lock held. In its comparisons, an empty node stands for one that does not exist.
 func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	old := cmp.Or(inv.byName[n.Name], &node{Node: &corev1.Node{}})
 	updated := &node{Node: &corev1.Node{}}
@@ -143,7 +145,10 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	}
 	oldGPUs := podinfo.GPUsIn(old.Status.Capacity)
 	newGPUs := podinfo.GPUsIn(updated.Status.Capacity)
-	if !maps.Equal(oldGPUs, newGPUs) || (old.rawDRANode == nil) != (updated.rawDRANode == nil) || newGPUs != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
+	switchedToOrFromDRA := (old.rawDRANode == nil) != (updated.rawDRANode == nil)
+	// The cache of eligible nodes is stale if the node's GPUs have changed, or the labels or spec of a GPU node.
+	if !maps.Equal(oldGPUs, newGPUs) || switchedToOrFromDRA ||
+		newGPUs != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
 		inv.generation++
 		clear(inv.eligible)
 	}
@@ -224,6 +229,9 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 // cordonVerdicts lists the GPUs that the engine must cordon: all GPUs of an unschedulable node, and otherwise as many
 // as unmanaged pods use or the device plugin has withdrawn. Kubernetes reports only how many are affected, so idle GPUs
 // are cordoned first.
+//
+// For example, if an unmanaged pod uses 2 of a node's 8 GPUs, the last 2 unassigned GPUs are cordoned. The exception is
+// a GPU whose DRA devices gpupool chooses itself (an exact GPU): its state is known, so it is judged individually.
 func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	nodeReason, deviceReasons := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
 	missing, missingReason := inv.unavailable(n)
@@ -284,6 +292,8 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 	if len(podReasons) > 0 {
 		reason = cmp.Or(reason, slices.Min(podReasons))
 	}
+	// Add the devices of ResourceClaims that neither the loop above nor the engine has counted. GPUs whose devices
+	// gpupool chooses are left to exactGPUs.
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a, p := inv.allocated[n.Name][name], inv.draPools[n.Name]
 		if p == nil || a.fromExtendedResource || inv.isAccounted(a, n.Name) {

@@ -68,10 +68,12 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	if isMember {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}
-	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 { // kube-scheduler preempts it for any other pod
+	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 {
+		// kube-scheduler preempts such a pod for any ordinary one, so its CPU and memory count as free.
 		r.Load = podinfo.Load{}
 	}
-	if gone || podinfo.IsTerminal(p) || r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil {
+	usesNothing := r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil
+	if gone || podinfo.IsTerminal(p) || usesNothing {
 		delete(inv.boundPods[node], p.UID)
 		if len(inv.boundPods[node]) == 0 {
 			delete(inv.boundPods, node)
@@ -99,7 +101,7 @@ func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 		if !assigned || p.Host != n.Name {
 			continue
 		}
-		if p.budget != nil {
+		if p.budget != nil { // The engine accounts only for what it allocated, and the pod may request more.
 			r.Load = podinfo.Load{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), Bytes: min(r.Bytes, p.budget.Bytes)}
 		}
 		leased.CPUMilli += r.CPUMilli
@@ -129,8 +131,10 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string,
 	share := nodeMiB * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
 	free, _ := inv.freeLoad(n)
 	if share > 0 {
-		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(min(max(share, mibPerGPU*milli/1000), nodeMiB)*podinfo.MiB, resource.BinarySI)
-		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(min(share, free.Bytes/podinfo.MiB)*podinfo.MiB, resource.BinarySI)}
+		limitMiB := min(max(share, mibPerGPU*milli/1000), nodeMiB)
+		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(limitMiB*podinfo.MiB, resource.BinarySI)
+		requestMiB := min(share, free.Bytes/podinfo.MiB)
+		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(requestMiB*podinfo.MiB, resource.BinarySI)}
 		maps.Copy(requests, r.Requests)
 		r.Requests = requests
 	}

@@ -14,11 +14,19 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
+// A node offers MIG instances either under one resource per profile, such as nvidia.com/mig-1g.10gb, or, with the
+// device plugin's strategy "single", as nvidia.com/gpu. A GPU with a fixed MIG layout has a gpu.Model of its own, whose
+// BaseKey names the physical model. An empty BaseKey therefore means that the GPU has no fixed layout.
+//
+// The device ID of a whole GPU is NODE/GPU, such as node1/3. That of a MIG instance has four parts,
+// NODE/GPU/PROFILE/START, such as node1/mig-0/1g.10gb/4.
+
 // productMIG separates the GPU's name from the profile in the product label.
 const productMIG = "-MIG-"
 
 // resourcesOf lists the resource names under which a node offers a GPU of model m.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
+	// The GPU is not partitioned, or the device plugin uses the strategy "single".
 	if !m.ExternallyPartitioned() || n.rawDRANode == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}

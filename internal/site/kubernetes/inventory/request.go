@@ -31,18 +31,23 @@ func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
 func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Request, placeable bool, err error) {
 	resource, n := podinfo.GPUsOf(p).Only()
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
+	// whole is true if the resource can be a whole GPU. mig lists the models on which it is a MIG instance.
 	whole, mig := inv.modelsOffering(resource, nodes)
 	switch profile := podinfo.ProfileOf(resource); {
-	// Not placeable: no single GPU resource, a .shared resource, no eligible node, a MIG profile that no node offers,
-	// or more than one MIG instance.
-	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(mig) == 0), !whole && len(mig) > 0 && n > 1:
+	case n == 0, // The pod requests no GPU resource, or several different ones.
+		resource == podinfo.ResourceSharedGPU,
+		!nodes.All && len(nodes.Names) == 0,       // No node is eligible.
+		profile != "" && (n > 1 || len(mig) == 0), // It requests several MIG instances, or a profile that no node offers.
+		!whole && len(mig) > 0 && n > 1:           // It requests several MIG instances under the name nvidia.com/gpu.
 		return r, false, nil
 	case n > 1 && inv.hasOnlyReplicas(nodes): // The device plugin decides whether a pod may have several.
 		return r, false, nil
 	case profile != "":
 		r.Profile = profile
 	case fraction != "":
-		if r, err = work.ParseGPUs(fraction); err == nil && r.GPUs != n && (n > 1 || !r.IsFractional()) {
+		// The annotation must either equal the pod's GPU limit, or be a fraction with a limit of 1.
+		r, err = work.ParseGPUs(fraction)
+		if err == nil && r.GPUs != n && (n > 1 || !r.IsFractional()) {
 			err = fmt.Errorf("%q conflicts with a limit of %d %s", fraction, n, podinfo.ResourceGPU)
 		}
 		if err != nil {
@@ -52,6 +57,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		r.Profile = mig[0].Profiles[0].Name
 	}
 	r.Models = nil
+	// Restrict a fraction to the models that have a suitable MIG instance. If there is none, it gets a whole GPU.
 	for _, m := range mig {
 		if len(r.FractionalFits(m)) > 0 {
 			r.Models = append(r.Models, m.Key)

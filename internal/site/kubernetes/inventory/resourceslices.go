@@ -17,6 +17,9 @@ import (
 
 // NVIDIA's DRA driver publishes a device for each whole GPU and each MIG instance. If it creates
 // instances on demand, it publishes one for each profile at each placement, and those overlap.
+//
+// This file groups those devices by physical GPU, and records which memory slices each occupies (its footprint). For
+// example, gpu-3 occupies all of GPU 3, and so conflicts with gpu-3-mig-1g10gb-19-4, which occupies its slice 4.
 
 // device is the cached part of a published device. A node publishes hundreds, of several kilobytes each.
 type device struct {
@@ -34,6 +37,7 @@ type device struct {
 // maxShares bounds the replicas that stand for one shared GPU.
 const maxShares = 64
 
+// devicesIn returns the whole GPUs and MIG instances of a ResourceSlice.
 func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 	for _, d := range s.Spec.Devices {
 		attribute := func(name resourcev1.QualifiedName) string { return *cmp.Or(d.Attributes[name].StringValue, new("")) }
@@ -48,6 +52,7 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 		if shares := d.Capacity["shares"].Value; x.profile == "" && *cmp.Or(d.AllowMultipleAllocations, new(false)) {
 			x.shares = int(min(shares.Value(), maxShares))
 		}
+		// An on-demand instance consumes one counter named memory-slice-N for each memory slice that it occupies.
 		for _, consumption := range d.ConsumesCounters {
 			for counter := range consumption.Counters { // map order is irrelevant: the least counts
 				if n, err := strconv.Atoi(strings.TrimPrefix(counter, "memory-slice-")); err == nil {
@@ -128,7 +133,9 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 
 // rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
 // slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
+// exact is true if gpupool, and not kube-scheduler, chooses whole GPUs.
 func (p *draPool) rebuild(node string, exact bool) {
+	// Collect the devices of the pool's newest generation, which may span several ResourceSlices.
 	var newest resourcev1.ResourcePool
 	var devices []device
 	var sliceCount int64
@@ -171,11 +178,14 @@ func (p *draPool) rebuild(node string, exact bool) {
 			}
 			continue
 		}
+		// A GPU keeps the driver's number if gpupool chooses its devices: gpu-3 becomes NODE/3, or NODE/mig-3 if it has
+		// only MIG instances. GPUs that gpupool only counts are numbered from 0.
 		number, _, _ := strings.Cut(strings.TrimPrefix(d.name, "gpu-"), "-mig-")
 		if d.profile != "" {
 			number = "mig-" + number
 		} else if !exact {
-			number, nextIndex = strconv.Itoa(nextIndex), nextIndex+1
+			number = strconv.Itoa(nextIndex)
+			nextIndex++
 		}
 		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, byGPU[d.gpu])
 	}
@@ -189,7 +199,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 		return
 	}
 	p.gpus = append(p.gpus, g)
-	seen := map[string]int{}
+	seen := map[string]int{} // static instances so far, by profile
 	for _, d := range devices {
 		fp := footprint{draGPU: g, mask: wholeMask, whole: d.profile == ""}
 		switch profile, known := g.model.Profile(d.profile); {
@@ -215,6 +225,9 @@ func (p *draPool) add(g *draGPU, devices []device) {
 
 // modelOf returns the model of the GPU that has these devices. The result's Key is empty if the model cannot be
 // determined.
+//
+// It tries three kinds of GPU in order: one that is partitioned on demand, which requires that gpupool chooses its
+// devices (exact), a whole GPU, and one with a static MIG layout.
 func modelOf(devices []device, exact bool) gpu.Model {
 	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""

@@ -13,13 +13,17 @@ import (
 
 // updateGate records a pod's latest state, and reports whether it is still gated. member is true if the pod is
 // annotated as a member of one of this installation's tasks.
+//
+// A foreign pod is a GPU pod that is bound to a node but belongs to no task. In a managed namespace it is treated as
+// gated, so that it gets a task. t.live holds the pods that are gated or members, and not deleted.
 func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	wasGated := t.gated[p.UID] != nil
 	delete(t.foreign, p.UID)
 	if !gone && podinfo.IsForeign(p) {
 		t.foreign[p.UID] = p
 	}
-	if !gone && podinfo.IsGated(p) || t.foreign[p.UID] != nil && t.managedNamespaces[p.Namespace] {
+	foreignPodNeedsTask := t.foreign[p.UID] != nil && t.managedNamespaces[p.Namespace]
+	if !gone && podinfo.IsGated(p) || foreignPodNeedsTask {
 		if t.live[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
 			return true
 		}
@@ -30,7 +34,8 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 		}
 		return true
 	}
-	if gone || !member && len(p.Spec.SchedulingGates) == 0 {
+	ungatedWithoutTask := !member && len(p.Spec.SchedulingGates) == 0
+	if gone || ungatedWithoutTask {
 		delete(t.live, p.UID)
 	} else if member {
 		t.live[p.UID] = true
@@ -117,7 +122,8 @@ func (t *Table) TakeChanges() Changes {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	x := t.pending
-	t.pending, x.Next = Changes{}, t.changed
+	t.pending = Changes{}
+	x.Next = t.changed
 	return x
 }
 

@@ -57,6 +57,7 @@ func deviceIDs(p *corev1.Pod) (out []string) {
 
 // exitOf returns how a pod has ended, or nil. A disruption requeues its task. One of gpupool's own
 // pods that cannot start counts as ended, while an adopted one is left to its controller.
+// In the result, KilledExternally marks a disruption, and Lost explains a failure that the exit code does not.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 	exit := runner.Exit{Ended: time.Now(), KilledExternally: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
@@ -140,10 +141,12 @@ func (m *member) state() runner.State {
 func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	owner := metav1.GetControllerOf(m.pod)
 	switch {
-	case podExit == nil && !gone:
+	case podExit == nil && !gone: // The pod has not ended.
 		return nil
 	// The pod completed its work, as opposed to exiting with code 0 because it was stopped.
-	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" && !gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && !(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)):
+	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" &&
+		!gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways &&
+		!(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)):
 		return podExit
 	case m.stopped: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
 		return &runner.Exit{Code: 143, Signal: "SIGTERM", KilledExternally: m.pod.Spec.NodeName == "", Ended: time.Now()}
@@ -152,7 +155,7 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 			podExit.KilledExternally = false
 		}
 		return podExit
-	case m.podMissingSince.IsZero():
+	case m.podMissingSince.IsZero(): // Begin to wait for the controller's replacement pod.
 		m.podMissingSince, m.lastExit = time.Now(), podExit
 	}
 	return nil
@@ -160,13 +163,15 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 
 // isMisplaced reports whether an adopted pod's binding differs from its GPU allocation, which must then be moved.
 func (m *member) isMisplaced() bool {
-	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.podMissingSince.IsZero() || podinfo.IsPinned(m.pod) {
+	hasActivePod := m.pod != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero()
+	if m.spec.Adopted == "" || !hasActivePod || podinfo.IsPinned(m.pod) {
 		return false
 	}
 	if node := m.pod.Spec.NodeName; node != "" {
+		// The pod is bound to another node, or has no GPUs allocated on this one.
 		return node != m.spec.Host || len(m.spec.Devices) == 0
 	}
-	return len(m.spec.Devices) > 0 && m.isRejected()
+	return len(m.spec.Devices) > 0 && m.isRejected() // It holds GPUs on a node that it will not get.
 }
 
 // isRejected reports whether an adopted member's pod has been left unbound for so long that it will not get its node.

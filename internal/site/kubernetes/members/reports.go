@@ -15,12 +15,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
+// This file has the periodic checks of all members (the pod slots of tasks). Package intake calls them, mostly from its
+// resync, and passes the results to the scheduling engine. A member has ended if its exit is set, and is waiting for a
+// replacement pod if its podMissingSince is set.
+
 // UnobservedPods returns up to limit pods that were created or ungated at least two resyncs ago, and that the informer
 // has not delivered since. Each resync calls it once.
 func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // map order is irrelevant: the others come next time
+		// The counter is set to 1 when the pod is started, and to 0 when the informer delivers it.
 		if m.resyncsUnobserved == 0 || m.pod == nil || m.exit != nil {
 			continue
 		}
@@ -77,6 +82,7 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 		if m := t.members[programOfOwner(o)]; p.Done {
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
+			// Every member was sized for the gang's largest pod. Once bound, it keeps only what its own pod requests.
 			keep = cmp.Or(podinfo.GPUsOf(m.pod)[podinfo.ResourceGPU], keep)
 		}
 		if keep < len(p.Slices) {
@@ -131,7 +137,9 @@ func (t *Table) Stranded() []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // map order is irrelevant: the iterations are independent
-		if p := m.pod; p != nil && m.exit == nil && m.podMissingSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
+		p := m.pod
+		terminating := p != nil && m.exit == nil && m.podMissingSince.IsZero() && p.DeletionTimestamp != nil
+		if terminating && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
 	}
@@ -149,7 +157,8 @@ func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 		if k == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
 		}
-		if heldMilli[p.UID] > max(k.Request.QuotaMilli, 1000*k.Request.GPUs, 1000) {
+		admittedMilli := max(k.Request.QuotaMilli, 1000*k.Request.GPUs, 1000)
+		if heldMilli[p.UID] > admittedMilli {
 			pods = append(pods, p)
 		}
 	}
@@ -165,6 +174,10 @@ const (
 
 // Overdue checks a placed task against its start timeout. The result has a reason if the task must be requeued.
 // incomplete is true if the task depends on another gang that is still queued.
+// The result's Always field requeues the task even if no other task is queued.
+//
+// With a timeout of 5 minutes, a pending pod gets 5 minutes at the task's first placement (epoch 1), 10 at the second,
+// and at most 80. A pod that is stuck, as in ImagePullBackOff, gets 30 seconds.
 func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -175,7 +188,8 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 		if m == nil || m.exit != nil || m.stopped {
 			continue
 		}
-		if task.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning { // A loose gang's pods may be independent, so one running pod is enough.
+		if task.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
+			// A loose gang's pods may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
 		if task.Members == 1 && task.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
@@ -188,7 +202,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
 			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
 			result.Always = task.Members > 1
-		case result.Reason != "":
+		case result.Reason != "": // Only a stuck pod overrides an earlier member's reason.
 		case pending && waited > backedOffTimeout:
 			result.Reason = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(backedOffTimeout))
 		case m.awaitingCreation && waited > backedOffTimeout:

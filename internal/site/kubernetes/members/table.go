@@ -101,6 +101,9 @@ func (t *Table) updateEnded(id runner.ID, name string, gone bool) {
 	}
 }
 
+// updateMember applies a pod event to the pod's member. It ignores stale events, records the pod, and decides whether
+// the member has ended. A pod that gpupool created ends its member. An adopted member can outlive its pod: it then
+// waits for a replacement, with podMissingSince set and exit still nil. gone is true if the pod was deleted.
 func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
 	m, exit := t.members[id], exitOf(p, adopted)
@@ -112,7 +115,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		t.members[id] = m
 	case m.exit != nil: // An exit is final.
 		return
-	case m.pod != nil && m.pod.UID != p.UID && (m.podMissingSince.IsZero() || gone || exit != nil): // This is an earlier pod of the member.
+	case m.pod != nil && m.pod.UID != p.UID && (m.podMissingSince.IsZero() || gone || exit != nil):
+		// This is an earlier pod of the member. Only a live pod can take over, and only while the member waits for one.
 		return
 	}
 	if m.pod == nil || m.pod.UID != p.UID {
@@ -126,6 +130,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		exit = t.updateAdoptedMember(id, m, exit, gone)
 	}
 	m.exit = exit
+	// A pod that was deleted without an exit status ends its member, unless a replacement is expected.
 	if exit == nil && gone && (!adopted || m.podMissingSince.IsZero()) {
 		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
 		if m.stopped {
@@ -152,7 +157,7 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 	}
 	exit = m.adoptedExit(exit, gone)
 	switch {
-	case hadPod && !m.podMissingSince.IsZero():
+	case hadPod && !m.podMissingSince.IsZero(): // adoptedExit has just begun the wait for a replacement.
 		if reason := podinfo.NodeFault(p); reason != "" && !gone && !podinfo.IsDisrupted(p) {
 			t.callbacks.NodeFault(p, reason)
 		}
@@ -201,7 +206,9 @@ func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	}
 	other := id
 	for other.Member = range k.Members {
-		if m := t.members[other]; other != id && m != nil && m.exit == nil && m.podMissingSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp == nil {
+		m := t.members[other]
+		hasPod := m != nil && m.exit == nil && m.podMissingSince.IsZero() && m.pod != nil
+		if other != id && hasPod && m.pod.DeletionTimestamp == nil {
 			return true
 		}
 	}

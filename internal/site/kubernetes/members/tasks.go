@@ -79,6 +79,7 @@ func (t *Table) Update(task *TaskPods, latest site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	task.Adopted = latest
+	// A requeued task runs all of its members again, so earlier successes no longer count.
 	maps.DeleteFunc(task.succeeded, func(_ int, epoch uint32) bool { return latest.Queued || latest.Epoch > epoch })
 }
 
@@ -112,6 +113,7 @@ func (t *Table) gatedPodsLocked(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 			pods = append(pods, p)
 		}
 	}
+	// One pod is enough for a staggered gang, whose other pods are created only once the first ones run.
 	return pods, len(pods) == len(k.pods) || len(pods) > 0 && podinfo.IsStaggered(k.Name)
 }
 
@@ -139,7 +141,8 @@ func (t *Table) HasTerminatingPod(k *TaskPods) bool {
 	defer t.mu.Unlock()
 	for i := range k.pods {
 		m := t.members[k.memberID(i)]
-		if k.Members > 1 && m != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp != nil {
+		hasActivePod := m != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero() && m.pod != nil
+		if k.Members > 1 && hasActivePod && m.pod.DeletionTimestamp != nil {
 			return true
 		}
 	}
@@ -153,12 +156,13 @@ func (t *Table) Fill(ctx context.Context, task *TaskPods, unassigned []*corev1.P
 	for i := range task.pods {
 		if index := t.podForVacancy(task, i, unassigned); index >= 0 {
 			task.pods[i] = unassigned[index].UID
-			unassigned[index] = unassigned[0]
+			unassigned[index] = unassigned[0] // Remove the chosen pod by moving the first one into its place.
 			unassigned = unassigned[1:]
 			t.startReplacement(ctx, task, i)
 			t.notify()
 		}
-		if _, succeeded := task.succeeded[i]; succeeded && t.gated[task.pods[i]] != nil { // The member has ended while its gang keeps running, so hand its pod back.
+		if _, succeeded := task.succeeded[i]; succeeded && t.gated[task.pods[i]] != nil {
+			// The member has ended while its gang keeps running, so hand its pod back.
 			unassigned = append(unassigned, t.gated[task.pods[i]])
 			task.pods[i] = ""
 		}
@@ -173,9 +177,12 @@ func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) i
 	}
 	m := t.members[task.memberID(i)]
 	if m == nil || m.exit != nil || m.stopped || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
+		// There is no earlier GPU limit to match, so the first pod will do.
 		return 0
 	}
-	return slices.IndexFunc(unassigned, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // The lease may have been trimmed to the old pod's request.
+	// The replacement must request the same GPUs, because the allocation may have been trimmed to the old pod's
+	// request.
+	return slices.IndexFunc(unassigned, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) })
 }
 
 // startReplacement starts the pod in slot i on the allocation of the member's failed pod. If the allocation cannot be
@@ -237,6 +244,8 @@ type Vacancy struct {
 
 // VacanciesOf lists the vacancies of a placed task, and reports whether any member has a pod. sample is one of
 // the pods that its members have or had.
+//
+// It also changes state: it starts the replacement pods that are waiting, and empties the slots of the vacancies.
 func (t *Table) VacanciesOf(ctx context.Context, task *TaskPods) (vacant map[runner.ID]Vacancy, anyMemberHasPod bool, sample *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -182,9 +182,12 @@ func (d *dispatch) leaseExpired(now time.Time) bool {
 
 // advance takes the next step of a dispatch. remoteJob is the Job's copy, or nil if there is none. finished is true
 // once no pod of the copy runs.
+//
+// Normally, successive calls create the copy in the suspended state, resume it, extend its lease while it runs, and
+// copy its results back. If endReason is set before that, they delete the copy and wait until its pods are gone.
 func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1.Job) (finished bool, err error) {
 	switch {
-	case remoteJob == nil && d.remoteUID == "" && !d.started && d.endReason == "":
+	case remoteJob == nil && d.remoteUID == "" && !d.started && d.endReason == "": // The copy has not been created yet.
 		if remoteJob, err = n.remote.CreateJob(ctx, n.buildRemoteJob(d.job)); err == nil {
 			d.remoteUID, d.resumed = remoteJob.UID, false
 		} else if c := kubeapi.StatusCode(err); c >= http.StatusBadRequest && c < http.StatusInternalServerError && c != http.StatusConflict {
@@ -196,9 +199,9 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 		return err == nil && len(pods) == 0, err
 	case !d.started && remoteJob.UID != d.remoteUID: // left over from an earlier dispatch
 		return false, n.remote.DeleteJob(ctx, remoteJob)
-	case finalCondition(remoteJob) != nil:
+	case finalCondition(remoteJob) != nil: // The copy has completed or failed.
 		if d.endReason == "" {
-			d.endReason = "it was recalled"
+			d.endReason = "it was recalled" // The copy's podFailurePolicy fails it when a pod is preempted.
 			if reason := finalCondition(remoteJob).Reason; reason != batchv1.JobReasonPodFailurePolicy {
 				d.endReason = "it has ended there (" + reason + ")"
 			}
@@ -227,6 +230,8 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 		err = n.local.api.PatchJob(ctx, d.job, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"annotations": kubeapi.MergePatch{annotationCopyStarted: "true"}}})
 	}
 	lease := int64(n.Lease / time.Second)
+	// activeDeadlineSeconds counts from the Job's start, so the new value is the copy's age plus one lease. To save API
+	// writes, it is patched only if that gains at least a quarter of a lease.
 	deadline := n.remoteListedAt - remoteJob.Status.StartTime.Unix() + lease
 	if current := remoteJob.Spec.ActiveDeadlineSeconds; current != nil && deadline-*current < lease/4 {
 		return err

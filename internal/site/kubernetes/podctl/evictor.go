@@ -54,6 +54,8 @@ type Eviction struct {
 // pod would only take GPUs again.
 func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction) error {
 	job, err := e.owners.WorkloadOf(ctx, p, time.Now().Add(-time.Second))
+	// action is the verb for the event. If it is still "" after the switch, or the action was refused, the pod is
+	// evicted. firstForTask keeps the later pods of a suspended gang from repeating the event on their job.
 	action, firstForTask := "", true
 	// The rest of the job can keep running if its gang is elastic, or if its pods may be independent (see
 	// workload.Gang).
@@ -64,10 +66,11 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.Final { // A suspension would only hit its Job's healthy pods.
 		return nil
 	}
-	switch suspends := job.SuspendField != nil && !evictPodOnly; {
-	case err != nil:
+	suspends := job.SuspendField != nil && !evictPodOnly
+	switch {
+	case err != nil: // The pod's owners could not be read, which is handled below.
 	case suspends && eviction.Final: // Without gpupool's annotation, only its user resumes it.
-		action, err = "suspended", e.patch(ctx, job.Path, workload.SuspendPatch(job.SuspendField, true, false))
+		action, err = "suspended", e.patch(ctx, job.Path, workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
 		if err == nil {
 			err = e.clearStartTime(ctx, job.Path)
 		}
@@ -80,7 +83,8 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 		action, err = "stopped", e.stopNotebook(ctx, job)
 	}
 	if err != nil {
-		if c := kubeapi.StatusCode(err); c == 0 || c >= http.StatusInternalServerError { // The scheduler retries the stop.
+		if c := kubeapi.StatusCode(err); c == 0 || c >= http.StatusInternalServerError {
+			// The API server did not answer, or has failed. The scheduler retries the stop.
 			return err
 		}
 		e.log.Info("evicting a pod, because its job cannot be suspended", "pod", p.Namespace+"/"+p.Name, "err", err)
@@ -170,7 +174,7 @@ func (e *Evictor) Suspend(ctx context.Context, path string, field []string, susp
 			return err
 		}
 	}
-	return e.patch(ctx, path, workload.SuspendPatch(field, suspend, suspend))
+	return e.patch(ctx, path, workload.SuspendPatch(field, suspend, suspend /* autoResume */))
 }
 
 // clearStartTime prepares a suspended Job for its resumption, as Kueue does. Early releases of Kubernetes 1.32 to 1.34

@@ -152,7 +152,11 @@ func RequestKey(p *corev1.Pod) string {
 	a := GPUsOf(p)
 	for _, r := range slices.Sorted(maps.Keys(a)) {
 		// "PROFILE:COUNT" for a MIG resource, and otherwise "COUNT".
-		out = append(out, strings.Repeat(ProfileOf(r)+":", min(len(ProfileOf(r)), 1))+strconv.Itoa(a[r]))
+		prefix := ProfileOf(r)
+		if prefix != "" {
+			prefix += ":"
+		}
+		out = append(out, prefix+strconv.Itoa(a[r]))
 	}
 	if fraction := p.Annotations[AnnotationGPUs]; fraction != "" {
 		out = append(out, strings.ReplaceAll(fraction, " ", ""))

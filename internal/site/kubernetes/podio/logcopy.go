@@ -44,6 +44,7 @@ type lineHashes struct {
 // maxUnfinished bounds the memory for one line. Longer ones are compared by their beginning.
 const maxUnfinished = 1 << 20
 
+// add appends output to one of the two streams, and hashes each line that it completes.
 func (l *lineHashes) add(b []byte, stderr bool) {
 	line := &l.unfinished[0]
 	if stderr {
@@ -80,6 +81,10 @@ func (l *lineHashes) Write(b []byte) (int, error) {
 const recentLines = 1000
 
 // resumePosition returns how many lines of the log are recorded already, and whether that is certain.
+//
+// l is the recording. If neither side lacks its beginning, counting lines is enough. Otherwise the two are aligned at
+// the latest recorded line that occurs exactly once in each. For example, if the recording is A B C D and the rotated
+// log is C D E F, they are aligned at D, and 2 lines are skipped.
 func (l *lineHashes) resumePosition(log *lineHashes) (skip int, certain bool) {
 	if l.fromStart && log.fromStart {
 		return len(l.hashes), true
@@ -119,6 +124,7 @@ func (l *lineHashes) coversEndOf(log *lineHashes) bool {
 		return len(log.hashes) <= len(l.hashes)+partialLines
 	}
 	recent := l.hashes[max(0, len(l.hashes)-recentLines):]
+	// The line counts are not comparable, so look for one of the log's last lines among the recently recorded ones.
 	return len(log.hashes) <= partialLines ||
 		slices.ContainsFunc(log.hashes[len(log.hashes)-1-partialLines:], func(hash uint64) bool { return slices.Contains(recent, hash) })
 }
@@ -141,7 +147,8 @@ func (r *recorder) recordedLines(ctx context.Context) (*lineHashes, error) {
 			return nil, err
 		}
 		at, stderr := in.Last()
-		l.fromStart, next = l.fromStart && at == next, at+int64(n)
+		l.fromStart = l.fromStart && at == next // A jump in the offsets means that output is missing.
+		next = at + int64(n)
 		l.add(buf[:n], stderr)
 	}
 }
@@ -165,10 +172,15 @@ func (r *recorder) loggedLines(ctx context.Context) (*lineHashes, error) {
 // copyLog records from the kubelet's log until the pod has ended. endedCleanly is true if the attach stream seemed to
 // end with the container. The log is then only checked for missing output.
 func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
-	c := &logCopy{recorder: r, endedCleanly: endedCleanly, streamEndedAt: time.Now(), needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fromStart)}
+	c := &logCopy{
+		recorder:          r,
+		endedCleanly:      endedCleanly,
+		streamEndedAt:     time.Now(),
+		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fromStart),
+	}
 	for failures := 0; ; {
 		ended := r.ended.fired()
-		err := c.copyOnce(ctx, !ended)
+		err := c.copyOnce(ctx, !ended /* follow */)
 		r.caughtUp.fire()
 		if ended && err != nil {
 			failures++
@@ -177,15 +189,15 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 		switch {
 		case ctx.Err() != nil || ended && err == nil:
 			return
-		case ended && (c.endedCleanly || !r.hasRun()):
+		case ended && (c.endedCleanly || !r.hasRun()): // The log is unreadable, but no output seems to be missing.
 			return
 		case ended && (gone || failures >= logRetries):
 			r.note(noteNoLog)
 			r.out.MarkGap()
 			return
-		case ended:
+		case ended: // Pause, and read the log again.
 			r.done.await(ctx, retryPause)
-		default:
+		default: // The stream has ended before the pod. The report of the container's exit may only be late.
 			r.ended.await(ctx, exitReportWait)
 			c.endedCleanly = c.endedCleanly && (r.ended.fired() || time.Since(c.streamEndedAt) < maxExitReportWait)
 		}
@@ -206,6 +218,10 @@ type logCopy struct {
 }
 
 // copyOnce finds where the recording ends in the log, and copies from there.
+// It reads the log twice: first to compare its lines with the recording, and then to copy the new ones.
+//
+// It uses three flags of the recorder. fromStart means that the recorder began before the container, resumed that an
+// earlier run of the server began the recording, and startSent that this recorder let the pod start its command.
 func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	log, err := c.loggedLines(ctx)
 	if err != nil {
@@ -224,6 +240,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	if empty && !certain && !c.resumed {
 		// After a failover, a client may resume at an offset into another server replica's recording. Start beyond any
 		// such offset, so that the client skips nothing.
+		// The offset grows by 4 KiB per millisecond, so that a later failover starts higher still.
 		c.out.StartAt(runner.UnknownOffset + time.Now().UnixMilli()<<12)
 	}
 	if !certain {
@@ -249,9 +266,10 @@ var errRotated = errors.New("the log was rotated while it was compared")
 
 // copyLines records what follows the first skip lines of a log. recordedPrefix is the part of the next stdout line that
 // is already recorded.
+// expected holds the lines of the first read. If the log now differs from them, it returns errRotated.
 func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, recordedPrefix []byte) error {
 	var seen lineHashes
-	out := c.stream(false)
+	out := c.stream(false /* stderr */)
 	for count := 0; ; {
 		if count >= len(expected.hashes) {
 			c.caughtUp.fire()
@@ -263,11 +281,12 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, re
 		}
 		recorded := count < skip
 		seen.add(line, false)
-		if len(seen.hashes) > 0 {
+		if len(seen.hashes) > 0 { // A line of the task's output is complete.
 			if count < len(expected.hashes) && seen.hashes[0] != expected.hashes[count] {
 				return errRotated
 			}
-			count, seen.hashes = count+1, seen.hashes[:0]
+			count++
+			seen.hashes = seen.hashes[:0]
 		}
 		if !recorded && !isHandshake(line) {
 			if rest, found := cutRecorded(line, recordedPrefix); found {

@@ -117,11 +117,12 @@ func tailOffset(in io.Reader, maxLines int, maxBytes int64) (int64, error) {
 			return 0, err
 		}
 		if previous == '\n' && maxLines > 0 {
+			// A line starts at this offset. Keep only the last maxLines such offsets.
 			starts = append(starts[max(len(starts)+1-maxLines, 0):], size)
 		}
 		previous = b
 	}
-	offset := size - cmp.Or(max(maxBytes, 0), size)
+	offset := size - cmp.Or(max(maxBytes, 0), size) // This is 0 without a byte limit.
 	if len(starts) > 0 {
 		offset = max(offset, starts[0])
 	}

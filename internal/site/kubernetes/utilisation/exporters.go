@@ -141,7 +141,8 @@ func (e *Exporters) poll(ctx context.Context, x *exporter) {
 
 // record adds a scrape, or notes its error.
 func (x *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
-	if x.err = err; err != nil {
+	x.err = err
+	if err != nil {
 		return
 	}
 	latest := scrape{at: at, pods: map[string][]dcgm.Usage{}}
@@ -169,7 +170,7 @@ func (x *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.T
 		for i, u := range usages {
 			out[i].MemMiB = u.MemMiB
 			if u.Compute < 0 || out[i].Compute < 0 {
-				out[i].Compute = -1
+				out[i].Compute = -1 // One unknown sample makes the maximum unknown.
 			} else {
 				out[i].Compute = max(out[i].Compute, u.Compute)
 			}
