@@ -59,7 +59,8 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 		go x.in.fill(a.In)
 	}
 	defer x.in.stop()
-	for pause, disconnected := minPause, false; ; {
+	pause, disconnected := minPause, false
+	for {
 		err := x.serveConnection(ctx, func() {
 			if disconnected && a.Away != nil {
 				a.Away(nil)
@@ -78,7 +79,7 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 			x.Foreground = false // An older server does not know the parameter.
 			continue
 		case ok && apiErr.Status >= 400 && apiErr.Status < http.StatusInternalServerError && apiErr.Status != http.StatusTooManyRequests:
-			return err
+			return err // The server rejected the request, so a retry cannot help.
 		case !disconnected && a.Away != nil:
 			a.Away(err)
 		}
@@ -90,6 +91,8 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 	}
 }
 
+// attachment is the state of one call of Attach, across reconnects. Each run of the task's program (an attempt) has an
+// epoch, so a position in the output is an epoch and a byte offset.
 type attachment struct {
 	Attachment
 	c    *Client
@@ -117,7 +120,8 @@ func (x *attachment) query() url.Values {
 	return q
 }
 
-// serveConnection serves one connection, and calls up when it is open. It returns nil if the task has ended.
+// serveConnection serves one connection, and calls onConnected when it is open. It returns nil if the task has ended.
+// The server sends output mixed with notes, which are control messages in JSON.
 func (x *attachment) serveConnection(ctx context.Context, onConnected func()) error {
 	conn, err := x.c.dialWebSocket(ctx, taskPath(x.id)+"/attach", x.query())
 	if err != nil {
@@ -131,7 +135,8 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	if x.Input && x.Resized != nil {
 		go x.resize(ctx, conn)
 	}
-	for sending := false; ; {
+	sending := false // Input is sent only after the server has said where to resume it.
+	for {
 		kind, b, err := receive(ctx, conn)
 		switch {
 		case websocket.CloseStatus(err) == websocket.StatusNormalClosure:
@@ -155,7 +160,7 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		if n.Lost && x.Lost != nil {
 			x.Lost()
 		}
-		if n.From != nil {
+		if n.From != nil { // the position of the output that follows
 			restarted := x.next.Epoch > 0 && n.From.Epoch > x.next.Epoch
 			if restarted && x.Again != nil {
 				x.Again()
@@ -165,7 +170,7 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 				return errRestarted
 			}
 		}
-		if n.In != nil {
+		if n.In != nil { // how much input the program has read
 			if !x.in.acknowledge(*n.In, !sending) {
 				return ErrInputGone
 			}
@@ -177,6 +182,7 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	}
 }
 
+// resize sends the terminal's last known size, and then each new one, until the connection ends.
 func (x *attachment) resize(ctx context.Context, conn *apitype.Line) {
 	for {
 		if x.size != nil && sendSize(ctx, conn, *x.size) != nil {
@@ -285,7 +291,9 @@ func (s *inputBuffer) send(ctx context.Context, conn *apitype.Line, terminal boo
 func (s *inputBuffer) next(ctx context.Context, terminal bool) (b []byte, last bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.sent == s.start+int64(len(s.data)) && !s.eof && !s.remoteClosed && !s.stopped && ctx.Err() == nil {
+	for s.sent == s.start+int64(len(s.data)) && // All buffered input was sent,
+		!s.eof && // more may follow,
+		!s.remoteClosed && !s.stopped && ctx.Err() == nil { // and it is still wanted.
 		s.changed.Wait()
 	}
 	if s.remoteClosed || s.stopped || ctx.Err() != nil {
@@ -295,7 +303,7 @@ func (s *inputBuffer) next(ctx context.Context, terminal bool) (b []byte, last b
 	b = b[:min(len(b), apitype.StreamLimit/2)]
 	s.sent += int64(len(b))
 	last = s.eof && s.sent == s.start+int64(len(s.data))
-	if terminal {
+	if terminal { // Keystrokes are never replayed, so discard them now.
 		s.data, s.start = s.data[s.sent-s.start:], s.sent
 		s.changed.Broadcast()
 	}

@@ -92,13 +92,18 @@ func New(server, token string, o ...Option) (*Client, error) {
 		transport.Proxy, transport.DialContext = nil, BySocket(socket)
 		transport.DisableCompression = true // it would only cost time
 	}
-	c := &Client{base: strings.TrimRight(server, "/"), name: strings.TrimRight(name, "/"), token: token, tokenOptional: isSocket, retry: defaultRetry, http: &http.Client{
-		Transport: transport,
-	}}
+	c := &Client{
+		base:          strings.TrimRight(server, "/"),
+		name:          strings.TrimRight(name, "/"),
+		token:         token,
+		tokenOptional: isSocket,
+		retry:         defaultRetry,
+		http:          &http.Client{Transport: transport},
+	}
 	for _, f := range o {
 		f(c)
 	}
-	h := *c.http
+	h := *c.http // Copy it, because it may be the caller's (WithHTTPClient).
 	h.CheckRedirect = c.redirect
 	c.http = &h
 	c.sockets = h
@@ -108,7 +113,8 @@ func New(server, token string, o ...Option) (*Client, error) {
 		t.Protocols.SetHTTP1(true)
 		c.sockets.Transport = t
 	}
-	if token == "" && c.tokenSource == nil && !c.tokenOptional || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
+	tokenMissing := token == "" && c.tokenSource == nil && !c.tokenOptional
+	if tokenMissing || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
 		return nil, errors.New("the token is empty or contains spaces: expected one word such as gpk_…")
 	}
 	return c, nil
@@ -117,7 +123,10 @@ func New(server, token string, o ...Option) (*Client, error) {
 // redirect follows a standby server's redirect to the leader, but only with a client certificate and
 // without a token that could leak. The API sends no other redirects.
 func (c *Client) redirect(to *http.Request, via []*http.Request) error {
-	if len(via) < 3 && c.tokenOptional && c.token == "" && c.tokenSource == nil && to.Response.StatusCode == http.StatusTemporaryRedirect && to.URL.Scheme == "https" && to.URL.Path == via[0].URL.Path {
+	sendsNoToken := c.tokenOptional && c.token == "" && c.tokenSource == nil
+	if len(via) < 3 && sendsNoToken &&
+		to.Response.StatusCode == http.StatusTemporaryRedirect &&
+		to.URL.Scheme == "https" && to.URL.Path == via[0].URL.Path {
 		return nil
 	}
 	return http.ErrUseLastResponse
@@ -152,7 +161,7 @@ type call struct {
 	header     http.Header
 	body       any
 	raw        []byte // sent verbatim instead of body
-	idempotent bool   // the call is idempotent
+	idempotent bool   // safe to repeat after a lost response or a status of 503
 	accept     string
 }
 
@@ -226,6 +235,7 @@ func newBackoff() *backoff.ExponentialBackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: 100 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 5 * time.Second}
 }
 
+// attempt sends a request once. It wraps an error in backoff.Permanent if the call must not be retried.
 func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, k.method, c.url(k.path, k.query), bytes.NewReader(body))
 	if err != nil {

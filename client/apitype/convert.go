@@ -63,7 +63,11 @@ func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
 	for _, x := range []struct {
 		name, text string
 		to         *time.Duration
-	}{{"max_runtime", s.MaxRuntime, &out.MaxRuntime}, {"estimate", s.Estimate, &out.Estimate}, {"checkpoint_every", s.Checkpoint, &out.Checkpoint}} {
+	}{
+		{"max_runtime", s.MaxRuntime, &out.MaxRuntime},
+		{"estimate", s.Estimate, &out.Estimate},
+		{"checkpoint_every", s.Checkpoint, &out.Checkpoint},
+	} {
 		var err error
 		if *x.to, err = parseDuration(x.name, x.text); err != nil {
 			return out, err
@@ -113,6 +117,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 		return out, err
 	}
 	if minimum := max(s.Members, 1); s.Most > minimum {
+		// The scheduler sees an array: index 0 holds the required members, and each further index one optional member.
 		out.Array = &work.Array{Last: s.Most - minimum}
 	} else if s.Most > 0 && s.Most < minimum {
 		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", minimum, s.Most)
@@ -140,6 +145,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	return out, nil
 }
 
+// parseRequest parses the resource fields that tasks and leases share. The default is one whole GPU.
 func parseRequest(gpus, gpuMemory, isolation string, members int, cpus float64, memory string) (work.Request, error) {
 	if gpus == "" {
 		gpus = "1"
@@ -185,12 +191,12 @@ func (c TaskChange) Work() (priority *work.Priority, maxRuntime, ttl *time.Durat
 	}
 	for _, x := range []struct {
 		name, text string
-		to         **time.Duration
+		to         **time.Duration // the result to set
 	}{{"max_runtime", c.MaxRuntime, &maxRuntime}, {"ttl", c.TTL, &ttl}} {
 		if x.text == "" {
 			continue
 		}
-		*x.to = new(time.Duration)
+		*x.to = new(time.Duration) // It stays 0 for "none".
 		if strings.EqualFold(x.text, "none") {
 			continue
 		}

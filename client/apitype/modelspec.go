@@ -34,11 +34,14 @@ func (s ModelSpec) checkNames() error {
 	return nil
 }
 
+// checkKind requires either a command, or a base and an adapter. An adapter may not set fields that configure an
+// engine.
 func (s ModelSpec) checkKind() error {
 	if s.Base == "" && s.Adapter == "" && len(s.Command) > 0 {
 		return nil
 	}
 	adapterFields := []string{"name", "aliases", "tenants", "base", "adapter", "unlisted", "context_length", "strip_params", "set_params", "presets"}
+	// The difference from the zero spec lists the fields that are set.
 	engineFields := slices.DeleteFunc(s.Diff(ModelSpec{}), func(key string) bool { return slices.Contains(adapterFields, key) })
 	switch {
 	case s.Base == "" && s.Adapter == "":

@@ -65,13 +65,14 @@ func planLoad(requestTime time.Duration, cores int) (rate float64, requests int)
 }
 
 // sendLoad sends each request on time, whether or not earlier ones have finished. Every fourth goes to
-// the first model, and the others to the remaining models in turn.
+// the first model, and the others to all models in turn.
 func sendLoad(ctx context.Context, api *client.Client, models []apitype.Model, rate float64, requests int) (ttfts []time.Duration, failures error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
 	for i := range requests {
 		model := models[0].ID
 		if i%4 != 3 {
+			// i-i/4 counts the earlier requests of this kind. Start at 2, because runLoad has just used 0 and 1.
 			model = models[(2+i-i/4)%len(models)].ID
 		}
 		clients.Go(func() {

@@ -37,6 +37,7 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 }
 
 func nvidiaDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (driver.Driver, error) {
+	// A build without NVML reports "no GPU" only if nothing suggests that this machine has one.
 	if !nvidia.Built && !kernelModuleLoaded(nvidiaRoot()) && !hasDriverState(nvidiaDir(cfg)) {
 		return nil, nvidia.ErrNoGPU
 	}
@@ -62,10 +63,19 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 	c := cfg.NVIDIA
 	_, noCheckpointReason := probeCheckpoint(ctx, exe, cfg)
 	return nvidia.Options{
-		Dir: nvidiaDir(cfg), Helper: []string{exe, nvmlCommand, c.Library}, Timeout: time.Duration(c.Timeout), Root: nvidiaRoot(), Log: log,
-		Adopt: c.Adopt, Exclude: c.Exclude, Ignore: c.Ignore, DCGM: c.DCGM, Lock: c.Lock,
-		NoCheckpoint: noCheckpointReason, OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
-		MPS: nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
+		Dir:           nvidiaDir(cfg),
+		Helper:        []string{exe, nvmlCommand, c.Library},
+		Timeout:       time.Duration(c.Timeout),
+		Root:          nvidiaRoot(),
+		Log:           log,
+		Adopt:         c.Adopt,
+		Exclude:       c.Exclude,
+		Ignore:        c.Ignore,
+		DCGM:          c.DCGM,
+		Lock:          c.Lock,
+		NoCheckpoint:  noCheckpointReason,
+		OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
+		MPS:           nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
 	}, nil
 }
 
@@ -115,7 +125,8 @@ func fakeDriver(hostSpec, dataDir string, log *slog.Logger) (driver.Driver, stri
 	}
 	times := fake.DefaultTimes()
 	times.Whole = -1 // Allocating a whole GPU takes no time.
-	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(dataDir, "fake-load"), func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) })})
+	warnInvalidLoad := func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) }
+	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(dataDir, "fake-load"), warnInvalidLoad)})
 	if err != nil {
 		return nil, "", err
 	}

@@ -51,8 +51,18 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	}
 	p := c.Podman
 	return podman.New(processes, root, podman.Options{
-		Command: p.Command, Image: p.Image, RequireImage: c.Server.Runner == "podman", Images: p.Images, Pull: p.Pull, Volumes: p.Volumes,
-		Network: p.Network, Networks: p.Networks, Pids: p.Pids, ShmMiB: int64(p.Shm), Root: nvidiaRoot(), User: func(tenant string) string {
+		Command:      p.Command,
+		Image:        p.Image,
+		RequireImage: c.Server.Runner == "podman",
+		Images:       p.Images,
+		Pull:         p.Pull,
+		Volumes:      p.Volumes,
+		Network:      p.Network,
+		Networks:     p.Networks,
+		Pids:         p.Pids,
+		ShmMiB:       int64(p.Shm),
+		Root:         nvidiaRoot(),
+		User: func(tenant string) string {
 			if u := o.UserOf(tenant); u != nil {
 				return u.String()
 			}
@@ -65,6 +75,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 // parked (suspended, with their GPU memory moved to host memory). The driver must be open.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
+	// The GPUs are fake if that was configured, or if the NVIDIA driver was not used and so stored no state.
 	if c.Server.Fake != "" || !hasDriverState(nvidiaDir(c)) {
 		o.Checkpoint = c.Elastic.Checkpoint
 		o.UUIDs = o.UUIDs || kernelModuleLoaded("") // The index of a fake GPU would select a real one.

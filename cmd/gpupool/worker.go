@@ -40,6 +40,7 @@ func workerMain(args []string) int {
 	}
 	selfCommand := []string{exe}
 	if exe == modelserving.ContainerLoader { // In a container, gpupool is started through the host's dynamic loader.
+		// Reuse this process's arguments up to workerCommand. The file separates them with zero bytes.
 		if cmdline, err := os.ReadFile("/proc/self/cmdline"); err == nil {
 			prefix, _, _ := strings.Cut(string(cmdline), "\x00"+workerCommand)
 			selfCommand = strings.Split(prefix, "\x00")
@@ -82,7 +83,10 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	if err != nil {
 		return w, fmt.Errorf("cannot find the files that workers need to run gpupool: %w", err)
 	}
-	w.BinaryDir, w.InstallCommand, w.RunCommand = filepath.Dir(modelserving.ContainerLoader), []string{exe, workerCommand, installFlag}, append(command, workerCommand) //nolint:gocritic // command is not used again.
+	// An engine's image need not contain gpupool: an init container copies it into BinaryDir, and the worker runs that copy.
+	w.BinaryDir = filepath.Dir(modelserving.ContainerLoader)
+	w.InstallCommand = []string{exe, workerCommand, installFlag}
+	w.RunCommand = append(command, workerCommand) //nolint:gocritic // command is not used again.
 	w.ServerPod, err = os.Hostname()
 	return w, err
 }

@@ -48,6 +48,7 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 			return ServeOptions{}, err
 		}
 	}
+	// The flags are bound to fields of s.Config. Replace it with cfg, and then put the given flags back on top.
 	reapplyFlags(c, func() { s.Config = cfg })
 	cfg = s.Config
 	cfg.NVIDIA.Adopt = append(cfg.NVIDIA.Adopt, s.adopt...)
@@ -65,8 +66,10 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 		cfg.Server.Socket = datadir.SocketPath(cfg.Server.Data, explicitDataDir)
 	}
 	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
-	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) {
+	o.ConfigFile = s.file
+	o.Reload = func() (config.Config, error) {
 		// An editor on a full disk leaves an empty file, which would remove every quota and model.
+		// The pattern looks for any "key:" outside a comment.
 		if text, err := input.ReadFile(s.file); err == nil && !regexp.MustCompile(`(?m)^[^#\n]*:`).Match(text) {
 			return cfg, fmt.Errorf("%s has no settings: to remove all tenants and models, write tenants: []", s.file)
 		}

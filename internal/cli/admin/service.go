@@ -57,8 +57,9 @@ func (s *serviceFlags) unit(a *app, installed systemd.Unit) (systemd.Unit, error
 // serviceConfigFile returns the configuration file to use. If the caller named no other file or data directory, and can
 // read the installed service's data directory, it returns the service's file and also sets --data to that directory.
 func (a *app) serviceConfigFile(installed systemd.Unit, file string) string {
-	overridden := file != "" && file != installed.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), installed.Data) != installed.Data
-	if _, err := os.ReadDir(installed.Data); err != nil || overridden {
+	namesOtherFile := file != "" && file != installed.Config
+	namesOtherDataDir := cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), installed.Data) != installed.Data
+	if _, err := os.ReadDir(installed.Data); err != nil || namesOtherFile || namesOtherDataDir {
 		return file
 	}
 	a.Flags.Data = installed.Data
@@ -84,6 +85,7 @@ func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 		return err
 	}
 	var blockers []string
+	// Keep only the warnings and failures, and collect those that would keep the server from starting.
 	r.Results = slices.DeleteFunc(r.Results, func(x doctor.Result) bool {
 		if x.Level == doctor.Fail && x.Effect == doctor.BlocksStart {
 			blockers = append(blockers, x.Text)
@@ -151,6 +153,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	if err != nil {
 		return err
 	}
+	// Print the unit if it will not be installed. Booted reports whether this machine runs systemd.
 	if s.dryRun || !installer.Booted() {
 		text, err := u.Text()
 		if err != nil {
@@ -171,6 +174,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	}
 	if installer.Booted() || s.dryRun {
 		err = installer.AddGroup(ctx, config.Default().Auth.Users.Admins)
+		// Create the engines' user only together with a new configuration file, which names it (initialConfig).
 		if _, statErr := os.Stat(u.Config); err == nil && statErr != nil && runsAsRoot(u) {
 			err = installer.AddModelsUser(ctx)
 		}
@@ -196,6 +200,7 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 			return a.leaveCluster(c.Context(), kubeconfig)
 		}
 		installer := a.installer(dryRun)
+		// Read the unit before it is removed. Only --preempt needs it, so its error is checked later.
 		u, err := new(serviceFlags).unit(a, installer.InstalledUnit())
 		if err := installer.Uninstall(c.Context()); err != nil {
 			return err

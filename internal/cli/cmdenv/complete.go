@@ -20,8 +20,11 @@ type candidateFunc func(ctx context.Context, api *client.Client) ([]cobra.Comple
 // candidatesByPlaceholder maps the placeholders in a command's usage line to their completions. Flags of the same names are
 // completed alike.
 func candidatesByPlaceholder() map[string]candidateFunc {
+	// "TASK" offers unfinished tasks. "ENDED" appears in no usage line: it replaces "TASK" for show and logs, and
+	// offers the newest tasks in any state.
 	return map[string]candidateFunc{
-		"TASK": tasksWhere(client.TaskQuery{States: []string{"active"}}), "ENDED": tasksWhere(client.TaskQuery{Newest: true}),
+		"TASK":  tasksWhere(client.TaskQuery{States: []string{"active"}}),
+		"ENDED": tasksWhere(client.TaskQuery{Newest: true}),
 		"GPU": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			gpus, err := client.All(api.GPUs(ctx, client.GPUQuery{}))
 			return candidates(gpus, err, func(g apitype.GPU) string { return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health) })
@@ -49,6 +52,7 @@ func candidatesByPlaceholder() map[string]candidateFunc {
 	}
 }
 
+// candidates formats each item of a list as a completion, and passes the list's error on.
 func candidates[T any](all []T, err error, word func(T) string) (out []cobra.Completion, _ error) {
 	for _, x := range all {
 		out = append(out, strings.TrimSpace(word(x)))
@@ -75,7 +79,7 @@ func tasksWhere(q client.TaskQuery) candidateFunc {
 // objects that its placeholder names, files if it takes any, and otherwise nothing.
 func (env *Env) RegisterCompletions(c *cobra.Command) {
 	kinds := candidatesByPlaceholder()
-	words := strings.Fields(c.Use)[1:]
+	words := strings.Fields(c.Use)[1:] // the placeholders, such as "[TASK...]" in "cancel [TASK...]"
 	if c.ValidArgsFunction == nil && len(c.ValidArgs) == 0 && !takesFiles(words) {
 		c.ValidArgsFunction = cobra.NoFileCompletions
 		for _, w := range words {
@@ -89,14 +93,14 @@ func (env *Env) RegisterCompletions(c *cobra.Command) {
 			}
 		}
 	}
-	flags := map[string]string{"pool": "POOL", "tenant": "TENANT", "host": "HOST", "after": "TASK", "after-any": "TASK", "task": "TASK"}
+	placeholderOfFlag := map[string]string{"pool": "POOL", "tenant": "TENANT", "host": "HOST", "after": "TASK", "after-any": "TASK", "task": "TASK"}
 	c.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 		if _, has := c.GetFlagCompletionFunc(f.Name); has {
 			return
 		}
-		switch kind := kinds[flags[f.Name]]; {
+		switch kind := kinds[placeholderOfFlag[f.Name]]; {
 		case kind != nil:
-			_ = c.RegisterFlagCompletionFunc(f.Name, env.completer(kind, true))
+			_ = c.RegisterFlagCompletionFunc(f.Name, env.completer(kind, true)) // A flag may follow any number of arguments.
 		case !takesFiles([]string{strings.ToUpper(f.Name)}):
 			_ = c.RegisterFlagCompletionFunc(f.Name, cobra.NoFileCompletions)
 		}

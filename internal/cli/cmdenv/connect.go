@@ -47,6 +47,7 @@ func DataDir(given string) (string, error) {
 const clientGCPercent = 400
 
 // Connect returns a client of the server. It needs a token, a login or a certificate, except on a local socket.
+// A saved login is used only if neither a token nor a client certificate was given.
 func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(clientGCPercent)
@@ -59,9 +60,9 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	source := env.rereadToken(token)
+	tokenSource := env.rereadToken(token)
 	if token == "" && env.FindTLS(server).Cert == "" {
-		if source, err = env.useLogin(&server); err != nil {
+		if tokenSource, err = env.useLogin(&server); err != nil {
 			return nil, err
 		}
 	}
@@ -71,14 +72,14 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	}
 	o := []client.Option{client.WithTrace(os.Getenv("TRACEPARENT")), client.WithTLS(config)}
 	hasCert := len(config.Certificates) > 0
-	if source != nil {
-		o = append(o, source)
+	if tokenSource != nil {
+		o = append(o, tokenSource)
 	}
 	address := server.URL
 	switch {
 	case server.Socket != "" && !hasCert:
 		address = client.SocketPrefix + server.Socket
-	case token == "" && source == nil && !hasCert:
+	case token == "" && tokenSource == nil && !hasCert:
 		if given := env.ExplicitServer(); given != "" {
 			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
@@ -121,11 +122,13 @@ func (env *Env) FindServer() (datadir.Server, error) {
 	}
 	switch {
 	case given != "" && (err != nil || given != userServer.URL || !userServer.Running):
+		// An address was given, and it is not that of the user's own running server.
 		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
 	case err != nil && !notFound:
 		return userServer, err
 	case userServer.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
-	default:
+		// The user's own server is running, or its data directory was named: use it below.
+	default: // Use the system-wide server, if there is one.
 		if _, err := os.Stat(datadir.SystemSocket); err == nil || errors.Is(err, fs.ErrPermission) {
 			return datadir.Server{URL: DefaultServer, Socket: datadir.SystemSocket}, nil
 		}
@@ -172,7 +175,8 @@ func (env *Env) ExplicitToken() (string, error) {
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := env.ExplicitServer() != ""
 	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
-	if named && server.Socket != "" || !named && local {
+	if named && server.Socket != "" || // The named server is on this machine.
+		!named && local { // None is named, and one on this machine takes precedence.
 		return nil, nil // No login applies.
 	}
 	file := login.DefaultFile()

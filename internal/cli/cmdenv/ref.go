@@ -27,7 +27,7 @@ type TaskRef struct {
 func ParseRef(s string) (TaskRef, error) {
 	number, rest, indexed := strings.Cut(s, "[")
 	id, _ := strconv.ParseUint(number, 10, 64)
-	isID := id != 0 && strconv.FormatUint(id, 10) == number
+	isID := id != 0 && strconv.FormatUint(id, 10) == number // The round trip rejects forms such as 017.
 	if isID && !indexed {
 		return TaskRef{id: id}, nil
 	}
@@ -92,9 +92,9 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 	if err != nil {
 		return 0, err
 	}
-	var active []string
+	var active []string // the unfinished matches, for the error message
 	var matchID uint64
-	arrays := map[uint64]bool{} // 0 stands for tasks outside any array
+	arrays := map[uint64]bool{} // their arrays; 0 stands for tasks outside any array
 	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
 		if err != nil {
 			return 0, err
@@ -103,16 +103,18 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			active = append(active, format.TaskRef(t))
 			arrays[t.Array] = true
 		}
+		// The list is newest first. Take its first task, and replace that with the first unfinished one.
 		if matchID == 0 || !t.Terminal() && len(active) == 1 {
 			matchID = t.ID
 		}
+		// Stop once the name is known to be ambiguous, and there are five IDs to show.
 		if len(active) > 5 && (len(arrays) > 1 || arrays[0]) {
 			active[5] = "…"
 			break
 		}
 	}
 	switch {
-	case len(active) > 1 && len(arrays) == 1 && !arrays[0]:
+	case len(active) > 1 && len(arrays) == 1 && !arrays[0]: // All belong to one array.
 		for array := range arrays {
 			matchID = array // The first task stands for the array.
 		}

@@ -37,6 +37,7 @@ func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	case "yesterday":
 		return midnight.AddDate(0, 0, -1), nil
 	}
+	// The most recent 9:00 is the first one after this time yesterday. The test for a digit rules out "Thu 9:00".
 	if t, ok := nextClockTime(text, now.AddDate(0, 0, -1)); ok && !t.After(now) && unicode.IsDigit(rune(text[0])) {
 		return t, nil
 	}
@@ -61,7 +62,7 @@ func nextClockTime(text string, now time.Time) (time.Time, bool) {
 		if err != nil {
 			continue
 		}
-		for ahead := range 8 {
+		for ahead := range 8 { // today, and up to the same weekday of next week
 			t := time.Date(now.Year(), now.Month(), now.Day()+ahead, at.Hour(), at.Minute(), at.Second(), 0, now.Location())
 			if isDay(day, t, ahead) && t.After(now) {
 				return t, true

@@ -50,7 +50,7 @@ func normalizerOf(f *pflag.Flag) func(string) string {
 		return goDuration
 	case "float64":
 		return goNumber
-	case "string":
+	case "string": // selected by name below
 	default:
 		return nil
 	}
@@ -77,6 +77,7 @@ func normalizerOf(f *pflag.Flag) func(string) string {
 	return nil
 }
 
+// goDuration rewrites a duration for time.ParseDuration, which does not know days: 2d becomes 48h0m0s.
 func goDuration(s string) string {
 	if d, err := work.ParseDuration(s); err == nil {
 		return d.String()
@@ -112,6 +113,7 @@ func apiTTL(s string) string {
 
 var singleUnit = lazyregexp.New(`^[1-9]\d{0,4}[smh]$`)
 
+// singleUnitDuration rewrites a duration in the largest of h, m and s that divides it: 1h30m becomes 90m.
 func singleUnitDuration(s string) string {
 	d, err := work.ParseDuration(s)
 	switch {
@@ -125,6 +127,7 @@ func singleUnitDuration(s string) string {
 	return strconv.Itoa(int(d.Seconds())) + "s"
 }
 
+// apiArray rewrites a list of array indices, such as "1, 3, 5", in its canonical form.
 func apiArray(s string) string {
 	if a, err := work.ParseArray(s); err == nil && strings.ContainsAny(s, ", ") {
 		return a.String()

@@ -8,9 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
+// In gpu.Capabilities, a field such as NoWhole or NoMIGChange holds the reason why a feature is unavailable, and is
+// empty if it is available. A "share" is a fractional GPU without MIG: it uses MPS or time-slicing.
+
 // hasCapabilities reports whether the GPUs' capabilities are known, which requires NVML.
 func (e *hostChecker) hasCapabilities() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }
 
+// usable reports whether a GPU can run a task: it responds, and is not stuck in MIG mode without instances.
 func (g GPU) usable() bool { return g.Problem == "" && g.Capabilities.Layout != gpu.NoInstances }
 
 // byGPU groups GPUs that have the same description, as in "GPU 0, 1: text; GPU 2: other text". It omits

@@ -32,6 +32,7 @@ func (r Report) Export(version string) string {
 		} {
 			switch {
 			case r.mockConfig == "" || g.Problem != "" || c.name == "mig-change" && g.MIG == "none":
+				// Print nothing: NVML or the GPU did not respond, or the capability does not apply.
 			case c.unsupportedReason == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
 			default:

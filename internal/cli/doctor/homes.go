@@ -62,6 +62,9 @@ func checkListenAddress(listen string) Result {
 	return ok("other nodes can be pointed to %s", listen)
 }
 
+// checkSharedHomes compares every node with this machine. It lists the subjects here, runs fingerprintScript on them
+// both here and on each node, and reports the lines that differ. For example, "user ann: 1001" here and "user ann:
+// 1002" on a node mean that the UIDs do not match.
 func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	var list core.NodeList
 	_, err := x.get("/api/v1/nodes", &list)
@@ -101,6 +104,7 @@ func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 func describeDifferences(node, local, remote string) (out []string) {
 	for line := range strings.Lines(remote) {
 		subject, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		// Find the line of local that starts with the same subject.
 		_, rest, _ := strings.Cut("\n"+local, "\n"+subject+": ")
 		expected, _, _ := strings.Cut(rest, "\n")
 		out = append(out, fmt.Sprintf("%s on %s: %s; here: %s", subject, node, value, expected))
@@ -112,7 +116,13 @@ func describeDifferences(node, local, remote string) (out []string) {
 // them in its termination message.
 func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (string, error) {
 	type object = map[string]any
-	command := []string{"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`, fingerprintScript + ` | grep -vxF -e "$2" | head -n 30`, subjects, strings.TrimSpace(local)}
+	// The pod mounts the node's root at /node, and runs the script in a chroot there.
+	command := []string{
+		"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`,
+		fingerprintScript + ` | grep -vxF -e "$2" | head -n 30`, // $0
+		subjects,                 // $1
+		strings.TrimSpace(local), // $2
+	}
 	for i := range command {
 		command[i] = strings.ReplaceAll(command[i], "$", "$$") // Kubernetes would expand $(NAME).
 	}

@@ -68,11 +68,13 @@ func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 }
 
 // step runs one check with a deadline, and ends its tasks.
+// The check's Result counts only if its error is nil, so a check may return its success message together with an error.
 func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Result, error)) Result {
 	defer x.cancelProbes(context.WithoutCancel(ctx))
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	result, err := warn("not tested: no GPU is free"), x.listGPUs(ctx)
+	result := warn("not tested: no GPU is free")
+	err := x.listGPUs(ctx)
 	if err == nil && len(x.freeGPUs) > 0 {
 		result, err = check(ctx)
 	}
@@ -116,6 +118,7 @@ func (x *SmokeTest) cancelProbes(ctx context.Context) {
 	x.probes = nil
 }
 
+// awaitFreed waits until a probe has ended and holds no GPU.
 func (x *SmokeTest) awaitFreed(ctx context.Context, p *probe) error {
 	held := func(g apitype.GPU) bool {
 		return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return h.Task == p.ID })
@@ -183,7 +186,7 @@ func (x *SmokeTest) rerun(ctx context.Context, p *probe) error {
 	if err := x.API.Signal(ctx, p.ID, "USR1"); err != nil {
 		return err
 	}
-	if err := p.readResult(); err != nil || p.result.Runs > 1 {
+	if err := p.readResult(); err != nil || p.result.Runs > 1 { // A restarted probe counts from 1 again.
 		return err
 	}
 	return probeError{fmt.Errorf("task %d was restarted, and lost its GPU memory: see gpupool show %[1]d", p.ID)}
@@ -222,7 +225,9 @@ func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	if !p.result.Capped && p.Enforcement != "soft" && len(g.Capabilities.MIGInstances) == 0 { // A static MIG instance may exceed the request.
+	limitExpected := p.Enforcement != "soft" && // Time-slicing enforces no limit.
+		len(g.Capabilities.MIGInstances) == 0 // A static MIG instance may exceed the request.
+	if limitExpected && !p.result.Capped {
 		return fail(Degraded, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
 	}
 	neighbour, err := x.startProbe(ctx, g, "1/4", 0)

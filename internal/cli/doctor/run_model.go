@@ -27,11 +27,15 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	if err := cmp.Or(err, x.listGPUs(ctx)); err != nil {
 		return fail(Degraded, "%s", err)
 	}
+	// Load a model only if no GPU serves models yet, so that it cannot evict another.
 	mayStart := len(list.GPUs) == 0 && len(x.freeGPUs) > 0
 	for _, m := range list.Data {
 		m, _ = x.API.Model(ctx, m.ID) // Lists omit Fit, which only operators can see.
-		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) && m.Base == "" && !m.Spec.Pinned
-		if !canSleep || m.Running+m.Waiting > 0 || m.State != "awake" && !mayStart {
+		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) &&
+			m.Base == "" && // not a LoRA adapter
+			!m.Spec.Pinned
+		busy := m.Running+m.Waiting > 0
+		if !canSleep || busy || m.State != "awake" && !mayStart {
 			continue
 		}
 		result, err := x.sleepAndWake(ctx, m.ID)
@@ -77,13 +81,15 @@ func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
 	began := time.Now()
 	initial, err := x.API.Model(ctx, name)
-	for ; err == nil; act = x.API.Model {
+	for err == nil {
 		var m apitype.Model
 		m, err = act(ctx, name)
+		act = x.API.Model // Later rounds only poll.
 		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
 		switch {
-		case err != nil:
-		case m.State == "cold" && initial.State != "cold" || !changing && m.State != state && time.Since(began) > reportDelay:
+		case err != nil: // This ends the loop.
+		case m.State == "cold" && initial.State != "cold" || // Its engine has stopped.
+			!changing && m.State != state && time.Since(began) > reportDelay: // It has settled in another state.
 			err = fmt.Errorf("it is %s instead of %s. %s", m.State, state, m.Reason)
 		case !changing && m.State == state:
 			return time.Since(began).Seconds(), nil

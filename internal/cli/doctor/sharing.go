@@ -64,7 +64,10 @@ func (e *hostChecker) checkMIGClients() Result {
 	if len(blockers) == 1 {
 		hold = "holds"
 	}
-	mayChangeMode := slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || g.migChangePending() })
+	mayChangeMode := slices.ContainsFunc(e.gpus, func(g GPU) bool {
+		return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || // MIG is off, and nothing forbids turning it on.
+			g.migChangePending()
+	})
 	switch {
 	case len(blockers) > 0 && mayChangeMode:
 		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(blockers, ", "), hold, caveat).withFix(fixes...).withDetail(lines...)
@@ -116,7 +119,8 @@ func (e *hostChecker) checkMPS() Result {
 	if e.moduleVersion == "" && !e.hasCapabilities() {
 		return skip("the kernel module is not loaded")
 	}
-	missing := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPS })
+	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPS })
+	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChange == "" }
 	var stray []string
 	for _, p := range e.procs {
 		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !e.ownsMPSDaemon(p.pid) {
@@ -128,12 +132,12 @@ func (e *hostChecker) checkMPS() Result {
 		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all", strings.Join(stray, ", ")).withFix("echo quit | sudo nvidia-cuda-mps-control")
 	case e.isWSL():
 		return warn("WSL2 has no MPS: shares are time-sliced, without memory limits")
-	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChange == "" }):
+	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, canRunWithoutMIG):
 		return skip("MIG stays on, so fractions are MIG instances")
 	case e.lookPath("nvidia-cuda-mps-control") == "":
 		return warn("nvidia-cuda-mps-control is not in PATH: shares are time-sliced, without memory limits").withFix(e.installCommand("nvidia-cuda-mps", "nvidia-driver-cuda"))
-	case missing != "":
-		return ok("MPS is installed, but not used on %s", missing)
+	case whyNoMPS != "":
+		return ok("MPS is installed, but not used on %s", whyNoMPS)
 	}
 	return ok("MPS is available (%s)", e.lookPath("nvidia-cuda-mps-control"))
 }
@@ -144,7 +148,9 @@ const mpsPipeDir = "/run/gpupool-mps/"
 // ownsMPSDaemon reports whether gpupool started an MPS daemon, judging by its pipe directory.
 func (e *hostChecker) ownsMPSDaemon(pid int) bool {
 	for v := range strings.SplitSeq(e.readFile(fmt.Sprintf("proc/%d/environ", pid)), "\x00") {
-		if dir, found := strings.CutPrefix(strings.TrimSpace(v), "CUDA_MPS_PIPE_DIRECTORY="); found && (strings.HasPrefix(dir, mpsPipeDir) || e.opts.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(e.opts.Data, "/")+"/")) {
+		dir, found := strings.CutPrefix(strings.TrimSpace(v), "CUDA_MPS_PIPE_DIRECTORY=")
+		inDataDir := e.opts.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(e.opts.Data, "/")+"/")
+		if found && (strings.HasPrefix(dir, mpsPipeDir) || inDataDir) {
 			return true
 		}
 	}

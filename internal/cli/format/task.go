@@ -27,6 +27,7 @@ func Event(ev apitype.Event) string {
 const shareCells = 8 // the width of the bar of a GPU without MIG instances
 
 // GPUBar draws a GPU's slices as a bar, and returns the legend of its letters.
+// For example, [aaaab···] shows two MIG instances, of four memory slices and of one, and three free memory slices.
 func GPUBar(g apitype.GPU) (bar, holders string) {
 	cells := g.Units
 	if cells == 0 || g.Mode == "shared" {
@@ -43,12 +44,12 @@ func GPUBar(g apitype.GPU) (bar, holders string) {
 				row[u] = letter
 			}
 		case "shared":
-			n := max((h.Slice.Milli*cells+500)/1000, 1)
+			n := max((h.Slice.Milli*cells+500)/1000, 1) // Milli is in thousandths of a GPU; round to the nearest cell.
 			for ; n > 0 && filled < cells; n-- {
 				row[filled] = letter
 				filled++
 			}
-		default:
+		default: // the whole GPU
 			row = []rune(strings.Repeat("█", cells))
 			letter = '█'
 		}

@@ -26,6 +26,8 @@ import (
 )
 
 // writeBackup implements gpupool backup.
+// It reads a shared journal from Redis. A journal file is locked while a server runs, so it asks that server for an
+// export, and opens the file itself only if there is no server.
 func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	source := backup.Source{DataDir: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
 	var shared journal.Journal
@@ -78,6 +80,14 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 }
 
 // restoreBackup implements gpupool restore. Nothing changes until the archive has been checked.
+// The steps are:
+//
+//  1. Keep servers from opening the journal file.
+//  2. Unpack the archive into a staging directory, and verify it.
+//  3. Carry the current tokens and ID counters over, so that no revoked token returns and no ID is reused.
+//  4. Prepare the new journal: a staged file, or a function that replaces the records in Redis.
+//  5. End the tasks that still run.
+//  6. Move the staged files into the data directory. The replaced ones are kept in r.Kept.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	// Export the current journal first, because the lock that excludeServers takes would block this read too. The error
 	// is ignored: the journal may be missing or damaged, which CarryOver detects.
@@ -109,7 +119,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	}
 	defer export.Close()
 
-	replaceJournal := func(string) error { return nil }
+	replaceJournal := func(string) error { return nil } // A journal file is replaced together with the other files.
 	if o.Config.Journal.Shared() {
 		j, err := redis.Open(ctx, storage.RedisOptions(o.Config.Journal))
 		if err != nil {
@@ -185,7 +195,7 @@ func importFile(ctx context.Context, export *portable.File, path string) error {
 // prepareShared becomes the leader of a shared journal. It returns a function that saves the old records in a
 // directory and then replaces them.
 func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal, export *portable.File) (func(oldDataDir string) error, error) {
-	store, err := access.SharedSecrets(o.Config, j)
+	secretStore, err := access.SharedSecrets(o.Config, j)
 	if err != nil {
 		return nil, err
 	}
@@ -197,8 +207,9 @@ func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal
 		return nil, fmt.Errorf("nothing was restored, because the journal to replace cannot be kept: save the Redis data, delete its keys gpupool:{*}:*, and try again (%w)", err)
 	}
 	return func(oldDataDir string) error {
-		store.Dir = filepath.Join(oldDataDir, filepath.Base(store.Dir))
-		err := errors.Join(datadir.Write(filepath.Join(oldDataDir, backup.JournalName), old), store.Pull(ctx))
+		// Redis also holds the secrets. Download the old ones into oldDataDir, and upload the restored ones at the end.
+		secretStore.Dir = filepath.Join(oldDataDir, filepath.Base(secretStore.Dir))
+		err := errors.Join(datadir.Write(filepath.Join(oldDataDir, backup.JournalName), old), secretStore.Pull(ctx))
 		if err == nil {
 			err = j.Clear(ctx)
 		}
@@ -208,7 +219,7 @@ func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal
 		if err != nil {
 			return err
 		}
-		store.Dir = access.Secrets(o.Config).Dir
-		return store.Push(ctx)
+		secretStore.Dir = access.Secrets(o.Config).Dir
+		return secretStore.Push(ctx)
 	}, nil
 }

@@ -39,6 +39,7 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 	if o.Operation == admin.JournalCompact && !redis.IsURL(o.Address) && (!storage.Exists(o.Address) || portable.IsExport(o.Address)) {
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
+	// An import into a new journal file writes a temporary file, which gets its final name only on success.
 	if o.Operation == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
 		target := o.Address
 		o.Address, err = createImportFile(target)

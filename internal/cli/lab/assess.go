@@ -91,6 +91,8 @@ func (s *assessFlags) registerLegacy(c *cobra.Command) {
 // maxDays is the longest period that can be assessed.
 const maxDays = 366
 
+// check validates the flags, and sets the period (From, To) and the sampling interval (Step). The flags' defaults apply
+// only to Prometheus. For a CSV file, a value that was not given is zero, which means that the file determines it.
 func (s *assessFlags) check(c *cobra.Command) error {
 	switch {
 	case s.URL == "" && s.csv == "":
@@ -99,7 +101,7 @@ func (s *assessFlags) check(c *cobra.Command) error {
 		return cmdenv.Usagef("give either --prometheus or --csv, not both")
 	case s.csv != "" && (s.TokenFile != "" || s.BasicFile != "" || s.CAFile != ""):
 		return cmdenv.Usagef("--token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
-	case !(s.days > 0 && s.days <= maxDays):
+	case !(s.days > 0 && s.days <= maxDays): // This form also rejects NaN.
 		return cmdenv.Usagef("%g days is out of range: expected more than 0 and at most %d", s.days, maxDays)
 	case c.Flags().Changed("days") && c.Flags().Changed("since"):
 		return cmdenv.Usagef("give either --since or --days, not both")

@@ -33,6 +33,7 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 		}
 	}()
 	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
+	// Renew once before the command starts, so that the TTL counts from a known local time.
 	renewalSentAt := time.Now()
 	renewCtx, cancel := context.WithTimeout(detached, ttl/4)
 	defer cancel()
@@ -52,7 +53,8 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	cmd.WaitDelay = time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.
 	if in := cmdenv.Terminal(a.In); in != nil {
-		defer shareTerminal(cmd, int(in.Fd()))()
+		restoreTerminal := shareTerminal(cmd, int(in.Fd()))
+		defer restoreTerminal()
 	}
 	signalGroup := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
 	defer signalGroup(syscall.SIGKILL)                               // Processes that the command left behind hold the GPUs too.
@@ -95,6 +97,7 @@ func shareTerminal(cmd *exec.Cmd, fd int) (restore func()) {
 }
 
 // startWatchdog creates a process group that is killed when this process dies, since the lease is then no longer renewed.
+// The group's leader is a shell that blocks on a pipe from this process, and kills its own group when the pipe closes.
 func startWatchdog() (group int, err error) {
 	sh := exec.Command("sh", "-c", `trap "" HUP INT QUIT TERM TSTP; read over; kill -KILL 0`) //nolint:noctx // it outlives this process
 	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -141,6 +144,9 @@ func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
 // renewal, and leaves an eighth of the TTL as a margin for clock drift.
 // A preempted lease stays valid for grace after its last renewal: the command gets SIGTERM at once, and SIGKILL shortly
 // before that period ends.
+//
+// For example, with a TTL of 60 s the lease is renewed every 10 s. If the server stops answering, the command gets
+// SIGTERM 45 s after the last successful renewal was sent, and SIGKILL after 52.5 s.
 func supervise(ctx context.Context, ttl, grace time.Duration, renewalSentAt time.Time, renew func(context.Context) error, ended <-chan error, sendSignal func(syscall.Signal)) error {
 	detached, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -167,7 +173,7 @@ func supervise(ctx context.Context, ttl, grace time.Duration, renewalSentAt time
 				killTimer = time.After(10 * time.Second)
 			}
 		case <-killTimer:
-			if errors.Is(leaseErr, errPreempted) {
+			if errors.Is(leaseErr, errPreempted) { // The command did not exit in time.
 				leaseErr = fmt.Errorf("%w: %w", errLost, leaseErr)
 			}
 			sendSignal(syscall.SIGKILL)

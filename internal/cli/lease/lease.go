@@ -27,7 +27,9 @@ type app struct{ *cmdenv.Env }
 // Commands returns gpupool lease.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	lease, exec := a.leaseCmd(), cmdenv.Renamed(a.leaseCmd(), "run", "exec")
+	lease := a.leaseCmd()
+	// "lease exec" and "lease list" are hidden names from earlier releases.
+	exec := cmdenv.Renamed(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
 	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}
@@ -127,16 +129,18 @@ func (a *app) leaseAcquire() *cobra.Command {
 // acquire requests a lease and waits for it. An interrupt cancels the request.
 func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
 	l, err := cmdenv.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
-	for reported := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
+	reported := false
+	for err == nil && wait && (l.State == "queued" || l.State == "starting") {
 		if l.State == "queued" && !reported {
 			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
 			reported = true
 		}
 		id, cancelLease := l.ID, api.Cancel
-		if s.Most > max(s.Members, 1) {
+		if s.Most > max(s.Members, 1) { // With --max-members, the optional members are further leases of one array.
 			cancelLease = api.CancelArray
 		}
-		if l, err = cmdenv.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) }); err != nil && ctx.Err() != nil {
+		l, err = cmdenv.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) })
+		if err != nil && ctx.Err() != nil { // The user interrupted the wait.
 			if _, e := cancelLease(context.WithoutCancel(ctx), id); e != nil {
 				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, cmdenv.Message(e))
 			}
@@ -218,7 +222,7 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s", id, format.Duration(time.Until(*terms[0].Expires)), terms[0].Reason.Message)
 			case terms[0].Reason != nil:
 				return fmt.Errorf("lease %d: %s", id, terms[0].Reason.Message)
-			case terms[0].Expires == nil:
+			case terms[0].Expires == nil: // The ID is that of an ordinary task, which has no expiry.
 				return a.PrintResult(terms[0], "task %d can keep running", id)
 			case a.Structured(): // Print the whole lease, for compatibility with the first release.
 				lease, err := api.Lease(ctx, id)

@@ -106,18 +106,25 @@ func (s section) fixedPort(proxy string) (string, error) {
 // port 8192. For a container with a published port it rewrites only the host's side.
 func replacePort(spec *apitype.ModelSpec, port string) bool {
 	const sep = "\x00" // between words; inside a shell command they are separated by spaces
+	// Each pattern captures the text before and after the port. Only the first pattern that matches is applied.
+	// This one matches "-p 8080:80" and "--publish 127.0.0.1:8080:80".
 	published := regexp.MustCompile(`((?:^|[\s\x00])(?:-p|--publish)[\s\x00=]*(?:[\d.]+:|\[[\da-f:]+\]:)?)` + port + `(:\d)`)
+	// This one matches "--port 8080", "PORT=8080", "-p 8080" and "--listen 0.0.0.0:8080".
 	option := regexp.MustCompile(`(?i)((?:port|[\s\x00]-p)[\s\x00=]+["']?|(?:listen|bind|addr|address|host)[\s\x00=]+[^\s\x00]*:)` + port + `($|\D)`)
 	replace := func(pattern *regexp.Regexp, words *[]string) bool {
 		line := strings.Join(*words, sep)
 		if !pattern.MatchString(line) {
 			return false
 		}
+		// The extra $ escapes that of ${PORT} in the replacement template.
 		*words = strings.Split(pattern.ReplaceAllString(line, "${1}$"+portMacro+"${2}"), sep)
 		return true
 	}
 	positional := regexp.MustCompile(`((?:^|\x00)[^-\x00][^\x00]*\x00)` + port + `($|\x00)`) // as in: run.sh 8080
-	return replace(published, &spec.Command) || replace(option, &spec.Command) || replace(option, &spec.Env) || replace(positional, &spec.Command)
+	return replace(published, &spec.Command) ||
+		replace(option, &spec.Command) ||
+		replace(option, &spec.Env) ||
+		replace(positional, &spec.Command)
 }
 
 var selectsGPUs = lazyregexp.New(`(?:^|\s)(--gpus|--device|-dev|--device-draft|-devd|--main-gpu|-mg|(?:CUDA|NVIDIA)_VISIBLE_DEVICES)[\s=]`)
@@ -125,6 +132,7 @@ var selectsGPUs = lazyregexp.New(`(?:^|\s)(--gpus|--device|-dev|--device-draft|-
 // adaptGPUs replaces a selection of specific GPUs with a GPU count, because gpupool chooses the devices.
 func (s section) adaptGPUs(spec *apitype.ModelSpec) {
 	count := 0
+	// dropDevices reports whether an entry selects GPUs. If so, it also stores their number in count.
 	dropDevices := func(entry string) bool {
 		list, found := strings.CutPrefix(entry, "CUDA_VISIBLE_DEVICES=")
 		if !found || strings.Trim(list, `"'`) == "" || list == "-1" { // "" and "-1" hide all GPUs; keep them.
@@ -138,6 +146,7 @@ func (s section) adaptGPUs(spec *apitype.ModelSpec) {
 	if filepath.Base(spec.Command[0]) == "env" && !isContainer(spec.Command) {
 		spec.Command = slices.DeleteFunc(spec.Command, dropDevices)
 	}
+	// llama.cpp's --tensor-split has one proportion for each GPU, as in 3,1.
 	if i := slices.IndexFunc(spec.Command, func(word string) bool { return word == "-ts" || word == "--tensor-split" }); i >= 0 && i+1 < len(spec.Command) {
 		count = max(count, len(strings.FieldsFunc(spec.Command[i+1], func(r rune) bool { return r == ',' || r == '/' })))
 	}

@@ -72,28 +72,30 @@ func (m macros) expand(n *input.Node) (_ *input.Node, err error) {
 	return &out, nil
 }
 
+// expandScalar substitutes the macros in one value. A macro's value may use further macros, so it repeats until a round
+// substitutes nothing.
 func (m macros) expandScalar(at *input.Node) (*input.Node, error) {
 	n := *at
 	for range maxMacroDepth {
-		var last *input.Node
+		var substituted *input.Node // the value of the last macro in this round; nil if there was none
 		var err error
 		text := macroReference().ReplaceAllStringFunc(n.Text, func(reference string) string {
 			if err != nil || reference == "${PORT}" || reference == "${PID}" {
 				return reference
 			}
-			last, err = m.lookup(at, reference[2:len(reference)-1])
+			substituted, err = m.lookup(at, reference[2:len(reference)-1]) // the name inside ${…}
 			if err != nil {
 				return reference
 			}
-			return last.Text
+			return substituted.Text
 		})
 		switch {
 		case err != nil:
 			return nil, err
-		case last == nil:
+		case substituted == nil:
 			return &n, nil
 		case macroReference().FindString(n.Text) == n.Text:
-			n = *last // A lone macro keeps its value's type: temperature: ${temp} is a number.
+			n = *substituted // A lone macro keeps its value's type: temperature: ${temp} is a number.
 		default:
 			n.Text = text
 		}
@@ -101,6 +103,7 @@ func (m macros) expandScalar(at *input.Node) (*input.Node, error) {
 	return nil, at.Errorf("the macros here refer to each other in a cycle, or are nested over %d levels deep", maxMacroDepth)
 }
 
+// lookup returns the value of a macro or of env.NAME. Errors get the file position of at.
 func (m macros) lookup(at *input.Node, name string) (*input.Node, error) {
 	value := m.values[name]
 	if variable, isEnv := strings.CutPrefix(name, "env."); isEnv {

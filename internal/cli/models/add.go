@@ -89,6 +89,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 
 // warnDropped names the settings that a replaced model has lost.
 func (a *app) warnDropped(before, after apitype.ModelSpec) {
+	// The difference from the zero spec lists the fields that are set.
 	kept := after.Diff(apitype.ModelSpec{})
 	dropped := slices.DeleteFunc(before.Diff(apitype.ModelSpec{}), func(field string) bool { return slices.Contains(kept, field) })
 	if len(dropped) > 0 {
@@ -137,6 +138,8 @@ A model that does not exist yet is added.`,
   gpupool models set chat --unset for,env
   gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
 	}
+	// The error of api.Model is checked only after the flags, because "not found" may mean that the model is to be
+	// added.
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		before, err := api.Model(ctx, args[0])
 		if before.Spec != nil && !c.Flags().Changed("image") && !slices.Contains(unset, "image") {
@@ -177,6 +180,8 @@ A model that does not exist yet is added.`,
 }
 
 // modelUpdate lists the fields that the flags change, and merges single entries into the present ones.
+// For example, --env B=2 on a model with A=1 gives Fields ["env"] and Env [A=1 B=2]. With --unset env as well, Env is
+// [B=2].
 func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.ModelSpec, unset []string) (u apitype.ModelUpdate, err error) {
 	isSetting := func(name string) bool {
 		return flags.Lookup(name) != nil && name != "wait" && name != "unset" && name != "help"
@@ -208,6 +213,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	if given.Dir != "" { // ResolvePaths may set Dir even without --dir.
 		u.Fields = append(u.Fields, "dir")
 	}
+	// Each preset's name becomes an alias, so the aliases change too. Start from the existing ones.
 	if len(given.Presets) > 0 && !slices.Contains(u.Fields, "aliases") {
 		u.Fields = append(u.Fields, "aliases")
 		u.Spec.Aliases = old.Aliases

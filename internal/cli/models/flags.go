@@ -173,19 +173,20 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	}
 	s.Dir = absolute(s.Dir)
 	switch {
-	case s.Dir != "":
+	case s.Dir != "": // Relative paths in the command refer to that directory.
 		return
-	case engine.IsOpaque(s.Command):
+	case engine.IsOpaque(s.Command): // Its arguments cannot be rewritten, so run it in dir if it needs that.
 		if hasRelativePath(strings.Join(s.Command, " "), dir) {
 			s.Dir = dir
 		}
 		return
 	}
 	for i, word := range s.Command {
-		option := ""
+		option := "" // such as "--model=" in --model=./small.gguf
 		if name, value, joined := strings.Cut(word, "="); joined && strings.HasPrefix(name, "-") {
 			option, word = name+"=", value
 		}
+		// Leave a program name without a slash alone: it is looked up in PATH.
 		if isLocalPath(word, absolute(word)) && (i > 0 || strings.Contains(word, "/")) {
 			s.Command[i] = option + absolute(word)
 		}

@@ -35,14 +35,15 @@ func remainingFiles(s apitype.ModelSpec) string {
 	if source == "" {
 		return ""
 	}
+	// path is a glob pattern. The first shard of a split GGUF file stands for all of them.
 	path := strings.Replace(source, "-00001-of-", "-*-of-", 1)
 	if repo, _, _ := strings.Cut(source, "/snapshots/"); strings.Contains(repo, "/models--") {
-		path = repo
+		path = repo // a path in the Hugging Face cache: …/models--OWNER--NAME/snapshots/…
 	} else if id, _, _ := strings.Cut(source, ":"); !filepath.IsAbs(id) {
-		path = hub.RepoDir(hub.Cache(append(os.Environ(), s.Env...)), id)
+		path = hub.RepoDir(hub.Cache(append(os.Environ(), s.Env...)), id) // a hub ID: OWNER/NAME[:QUANTIZATION]
 	}
 	var size int64
-	for _, suffix := range []string{"", "/*", "/blobs/*"} {
+	for _, suffix := range []string{"", "/*", "/blobs/*"} { // a file, a model's directory, or a repository in the cache
 		files, _ := filepath.Glob(path + suffix) // A malformed pattern names no file.
 		for _, file := range files {
 			if info, err := os.Stat(file); err == nil && !info.IsDir() {

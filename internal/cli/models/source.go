@@ -38,12 +38,17 @@ func modelSource(word string) (_ source, name string) {
 	owner, _, _ := strings.Cut(word, "/")
 	_, ownerDirErr := os.Stat(owner)
 	hubSource, isHubID := hub.ParseSource(word, os.Environ())
-	_, readErr := modelfile.Read(path, "", nil) // Ollama's files have no extension.
+	_, readErr := modelfile.Read(path, "", nil)
+	exists := err == nil
+	// A mistyped path such as models/small.gguf also has the form OWNER/NAME.
+	ggufInLocalDir := ownerDirErr == nil && filepath.Ext(word) == ".gguf"
 	switch {
-	case isHubID && err != nil && (ownerDirErr != nil || filepath.Ext(word) != ".gguf"):
+	case isHubID && !exists && !ggufInLocalDir:
 		return source{Source: hubSource}, strings.TrimSuffix(strings.TrimSuffix(hubSource.ID+":"+hubSource.Variant, ".gguf"), ":")
-	case strings.Contains(word, "://"):
-	case filepath.Ext(word) == ".gguf", readErr == nil, err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
+	case strings.Contains(word, "://"): // any other URL is not a source
+	case filepath.Ext(word) == ".gguf",
+		readErr == nil, // recognised by its content: Ollama's files have no extension
+		exists && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
 		path, _ = filepath.Abs(path)
 		return source{path: path}, strings.TrimSuffix(filepath.Base(path), ".gguf")
 	}
@@ -53,6 +58,10 @@ func modelSource(word string) (_ source, name string) {
 // splitSource recognises [NAME] SOURCE [-- FLAGS], and returns the source and the arguments with the name first. SOURCE
 // stays in the arguments as a placeholder for the engine's executable, which is chosen later. dash is the number of
 // arguments before --, or -1.
+//
+//	Qwen/Qwen3-8B                   a source; its default name is prepended
+//	chat Qwen/Qwen3-8B -- --seed 1  a name, a source and flags for the engine
+//	chat -- vllm serve …            no source; the arguments are returned unchanged
 func splitSource(args []string, dash int) (source, []string, error) {
 	if dash < 0 {
 		dash = len(args)
@@ -132,6 +141,8 @@ func isThisHost(host apitype.ModelHost) bool {
 	return err == nil && name == host.Hostname
 }
 
+// chooseEngine returns the first installed engine for a model's format, GGUF or not. --engine narrows the choice to
+// one.
 func (s sourceResolver) chooseEngine(gguf bool) (engine.Kind, error) {
 	compatible := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
 	if wanted := s.spec.Engine; wanted != "" {
@@ -157,7 +168,8 @@ func (s sourceResolver) chooseEngine(gguf bool) (engine.Kind, error) {
 func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, error) {
 	otherUser := s.host.UID != os.Geteuid() || s.spec.User != ""
 	if otherUser { // The engine's user must be able to read the files.
-		defer syscall.Umask(syscall.Umask(0o022))
+		previousUmask := syscall.Umask(0o022)
+		defer syscall.Umask(previousUmask)
 	}
 	env := slices.Concat(s.host.Env, os.Environ())
 	if os.Geteuid() == 0 && otherUser && hub.Cache(hub.Inherited(env)) == "" {
@@ -210,8 +222,10 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 	if s.spec.FP8 {
 		chosen.LoadedMiB /= 2
 	}
+	capacityMiB := s.host.GPUMiB * int64(s.maxGPUsPerHost)
+	exceedsGPUs := capacityMiB > 0 && chosen.LoadedMiB > capacityMiB
 	// llama.cpp offloads layers that do not fit to host memory, and flags may quantise or offload weights.
-	if capacityMiB := s.host.GPUMiB * int64(s.maxGPUsPerHost); capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
+	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
 		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
 	}
 	if s.host.URL == "" { // An older server has no dry run.
@@ -225,10 +239,20 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 
 // setCommand builds the engine's command line and stores it in the spec, sized for the GPUs that the model can get.
 func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
-	r := engine.Recipe{Program: s.host.Programs[kind.Name], Path: files.Path, Name: s.spec.Name, ChatTemplate: modelfile.ChatTemplate(files.Path), Files: files, GPUs: 1, Flags: s.spec.Command[1:]}
+	r := engine.Recipe{
+		Program:      s.host.Programs[kind.Name],
+		Path:         files.Path,
+		Name:         s.spec.Name,
+		ChatTemplate: modelfile.ChatTemplate(files.Path),
+		Files:        files,
+		GPUs:         1,
+		Flags:        s.spec.Command[1:], // The first word is still SOURCE (see splitSource).
+	}
 	deviceMiB, maxGPUs := s.host.GPUMiB, s.maxGPUsPerHost
+	// --gpus fixes the size. It is parsed as a task's request, in which Milli is a fraction of a GPU in thousandths.
 	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{r.Program}}).Work(); err == nil && s.spec.GPUs != "" {
-		r.GPUs, maxGPUs = task.Request.GPUs, 0
+		r.GPUs = task.Request.GPUs
+		maxGPUs = 0 // Choose must not add GPUs.
 		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
 	}
 	in := sizing.Input{Kind: kind, Files: files}
@@ -253,6 +277,7 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	given := func(variable string) bool {
 		return slices.ContainsFunc(slices.Concat(s.Env, s.Secrets), func(entry string) bool { return name(entry) == variable })
 	}
+	// A path with /snapshots/ is a model that has been downloaded already, and needs no token.
 	if os.Getenv("HF_TOKEN") != "" && !given("HF_TOKEN") && !slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
 		fmt.Fprintln(a.Err, "note: your HF_TOKEN is not passed on. If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
 	}

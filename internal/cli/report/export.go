@@ -39,7 +39,7 @@ func (r *reportFlags) readExportFlags(a *app, f *pflag.FlagSet) error {
 		return cmdenv.Usagef("give either --days or --from and --to, not both")
 	case f.Changed("since") && (f.Changed("days") || f.Changed("from")):
 		return cmdenv.Usagef("give only one of --since, --days and --from")
-	case !(r.migrationCost >= 0) || math.IsInf(r.migrationCost, 0):
+	case !(r.migrationCost >= 0) || math.IsInf(r.migrationCost, 0): // The negated form also rejects NaN.
 		return cmdenv.Usagef("--migration-cost must be an amount of money of 0 or more")
 	case f.Changed("migration-cost") && r.price == 0:
 		return cmdenv.Usagef("a migration cost is compared with money saved: give --price, the cost of a GPU hour")
@@ -139,6 +139,7 @@ func dailySection(title, unit string, days []apitype.ReportRow, values func(apit
 		for _, x := range days {
 			day, err := time.Parse(time.DateOnly, x.Day)
 			if y := values(x)[i]; err == nil && !math.IsNaN(y) && !math.IsInf(y, 0) {
+				// Two points draw the value as a level line across its day.
 				curve.Points = append(curve.Points, htmlreport.Point{X: float64(day.Unix()), Y: y}, htmlreport.Point{X: float64(day.AddDate(0, 0, 1).Unix()), Y: y})
 			}
 		}

@@ -42,9 +42,22 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
-	r := &signalRelay{a: a, api: api, id: t.ID, stopWaiting: stopWaiting, hasTerminal: spec.Terminal != "", isSalloc: commands.IsAllocation(spec)}
+	r := &signalRelay{
+		a:           a,
+		api:         api,
+		id:          t.ID,
+		stopWaiting: stopWaiting,
+		hasTerminal: spec.Terminal != "",
+		isSalloc:    commands.IsAllocation(spec),
+	}
 	go r.forwardSignals(streamCtx, signals)
-	detached, streamErr := a.follow(streamCtx, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && needsPortForwarding(api, spec), brokenPipe: r.onBrokenPipe(streamCtx)})
+	detached, streamErr := a.follow(streamCtx, api, t.ID, followOptions{
+		foreground: true,
+		terminal:   spec.Terminal != "",
+		input:      spec.Stdin || spec.Terminal != "",
+		ports:      spec.Class == string(work.Interactive) && needsPortForwarding(api, spec),
+		brokenPipe: r.onBrokenPipe(streamCtx),
+	})
 	switch {
 	case detached:
 		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
@@ -121,6 +134,7 @@ func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) 
 }
 
 // exitWith passes on a task's exit status. It prints no reason for a signal that this process forwarded.
+// forwarded is that signal, or 0 if there was none.
 func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 	switch {
 	case t.State == "succeeded":
@@ -131,9 +145,11 @@ func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 			forwarded = syscall.SIGINT
 		}
 		return cmdenv.Exit(128 + int(forwarded))
-	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0:
+	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // The program's exit code is known.
 		_, inGang := failedMember(t)
-		if (inGang || t.Exit.OOM || t.Exit.Signal != "") && t.Exit.Code != 128+int(forwarded) {
+		needsExplanation := inGang || t.Exit.OOM || t.Exit.Signal != ""
+		endedByOurSignal := t.Exit.Code == 128+int(forwarded)
+		if needsExplanation && !endedByOurSignal {
 			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		}
 		return cmdenv.Exit(t.Exit.Code)
@@ -173,7 +189,8 @@ type signalRelay struct {
 func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 	var last os.Signal
 	var lastAt time.Time
-	for presses := (interrupts{}); ; {
+	var presses interrupts
+	for {
 		select {
 		case <-ctx.Done():
 			return

@@ -105,6 +105,7 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 	if len(spec.Command) == 0 {
 		return spec, cmdenv.Usagef("nothing to run: give a command, for example: gpupool run --gpus 1 python3 train.py")
 	}
+	// In Slurm, -t is the time limit. Here it takes no value, so "-t 30 ./train.sh" would make 30 the command.
 	if _, err := work.ParseDuration(spec.Command[0]); c.Flags().Changed("tty") && (err == nil || strings.Trim(spec.Command[0], "0123456789") == "") {
 		return spec, cmdenv.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime", spec.Command[0])
 	}
@@ -254,7 +255,9 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 	if spec.Array != "" && !detach {
 		return cmdenv.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
 	}
-	streams.terminal = streams.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
+	// A bare shell or interpreter, as in "gpupool run bash", gets a terminal even without -t.
+	plainForeground := !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == ""
+	streams.terminal = streams.terminal || plainForeground && wantsTerminal(a, spec.Command)
 	if err := streams.applyTo(a, &spec, detach, s.file == "-"); err != nil {
 		return err
 	}
@@ -270,6 +273,7 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 			return err
 		}
 	}
+	// Here means that the server is on this machine, so the task will see the same script files as this process.
 	if api.Here() && spec.Image == "" && s.upload == "" {
 		spec.Scripts = scriptDigests(spec.Command, spec.Dir)
 	}

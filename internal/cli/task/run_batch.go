@@ -81,7 +81,7 @@ func scriptDigests(command []string, dir string) (scripts []apitype.Script) {
 		if i > 0 || strings.Contains(arg, "/") { // a bare program name is looked up in PATH, so skip it
 			words = append(words, arg)
 		}
-		if i > 0 && strings.HasPrefix(command[i-1], "-") && strings.HasSuffix(command[i-1], "c") {
+		if i > 0 && strings.HasPrefix(command[i-1], "-") && strings.HasSuffix(command[i-1], "c") { // as in sh -c or bash -lc
 			words = append(words, strings.FieldsFunc(arg, func(r rune) bool { return strings.ContainsRune(" \t\n;&|()'\"", r) })...)
 		}
 	}
@@ -133,7 +133,7 @@ func wrapTimeLimitFlag(c *cobra.Command, none string) {
 
 var (
 	slurmMinutes = lazyregexp.New(`^\d{1,9}$`)
-	slurmTime    = lazyregexp.New(`^(?:(\d{1,3})-)?(\d{1,4})(?::(\d\d))?(?::(\d\d))?$`)
+	slurmTime    = lazyregexp.New(`^(?:(\d{1,3})-)?(\d{1,4})(?::(\d\d))?(?::(\d\d))?$`) // [DAYS-]HOURS[:MINUTES[:SECONDS]]
 )
 
 // Set implements pflag.Value.
@@ -144,6 +144,8 @@ func (f timeLimitValue) Set(text string) error {
 	if slurmMinutes().MatchString(text) {
 		text += "m"
 	} else if x := slurmTime().FindStringSubmatch(text); len(x) == 5 && (x[1] != "" || x[4] != "") {
+		// Rewrite 1-12:00:00 as 1d12h00m00s. Days (x[1]) or seconds (x[4]) must be present, because without them
+		// Slurm reads 12:30 as minutes and seconds.
 		text = ""
 		for i, unit := range []string{"d", "h", "m", "s"} {
 			if x[i+1] != "" {

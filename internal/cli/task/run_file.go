@@ -23,21 +23,25 @@ func (s *specFlags) readFile(c *cobra.Command, stdin io.Reader) error {
 	if err != nil || root.Null {
 		return err
 	}
-	rest := *root
-	rest.Entries = nil
+	specFields := *root // collects the entries that are decoded into the TaskSpec directly
+	specFields.Entries = nil
 	flags, seen := c.LocalNonPersistentFlags(), map[string]bool{}
 	for _, e := range root.Entries {
 		key := input.NormalizeKey(e.Key.Text)
 		f := flagOfKey(flags, key)
-		if f == nil || e.Value.Kind == input.Mapping && (key == "env" || key == "labels") || e.Value.Kind == input.List && key == "on_end" {
-			rest.Entries = append(rest.Entries, e)
+		// These keys name flags, but also have a structured form that only the TaskSpec takes.
+		structured := e.Value.Kind == input.Mapping && (key == "env" || key == "labels") ||
+			e.Value.Kind == input.List && key == "on_end"
+		if f == nil || structured {
+			specFields.Entries = append(specFields.Entries, e)
 			continue
 		}
 		if seen[f.Name] {
 			return e.Key.Errorf("%s is given twice: remove one", key)
 		}
 		seen[f.Name] = true
-		if e.Value.Null && (key != "dir" || e.Value.Text != "~") {
+		isHomeDir := key == "dir" && e.Value.Text == "~" // YAML reads a bare ~ as null.
+		if e.Value.Null && !isHomeDir {
 			continue
 		}
 		if list, ok := f.Value.(pflag.SliceValue); ok {
@@ -49,7 +53,7 @@ func (s *specFlags) readFile(c *cobra.Command, stdin io.Reader) error {
 			return err
 		}
 	}
-	return rest.Decode(&s.spec)
+	return specFields.Decode(&s.spec)
 }
 
 func parseJobFile(path string, stdin io.Reader) (*input.Node, error) {
@@ -80,6 +84,7 @@ func flagOfKey(flags *pflag.FlagSet, key string) *pflag.Flag {
 	return flags.Lookup(name)
 }
 
+// setScalar checks the type of a job file's value, and sets the flag to it unless the command line has set the flag.
 func (s *specFlags) setScalar(f *pflag.Flag, key string, value *input.Node) error {
 	text := value.Text
 	var err error

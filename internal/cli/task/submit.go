@@ -82,7 +82,10 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 // or be built in the meantime.
 func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 	dir, err := os.Getwd()
-	if err != nil || !api.Here() || spec.Image != "" || spec.Dir != "" || spec.Shell != nil && spec.Shell.Upload != "" || len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 {
+	uploaded := spec.Shell != nil && spec.Shell.Upload != ""
+	runsElsewhere := !api.Here() || spec.Image != "" || spec.Dir != "" || uploaded
+	hasDependencies := len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 // They may build it.
+	if err != nil || runsElsewhere || hasDependencies {
 		return
 	}
 	if _, _, err := program.Find(spec.Command[0], dir, append(os.Environ(), spec.Env...)); err != nil {

@@ -36,7 +36,7 @@ func (s *StreamFlags) Register(c *cobra.Command) {
 func (s *StreamFlags) hasInput(a *app) bool {
 	in, ok := a.In.(*os.File)
 	if !ok || cmdenv.IsTerminal(in) {
-		return s.input && ok
+		return s.input && ok // A terminal is forwarded only with -i, and a reader that is not a file never.
 	}
 	stdin, err1 := in.Stat()
 	null, err2 := os.Stat(os.DevNull)
@@ -69,12 +69,12 @@ func (s *StreamFlags) applyTo(a *app, spec *apitype.TaskSpec, detach, stdinConsu
 	switch {
 	case detach && s.terminal:
 		spec.Terminal = "80x24" // until someone attaches
-	case detach:
+	case detach: // A background task is not connected to these streams.
 	case err != nil:
 		return err
 	case size != nil:
 		spec.Terminal = size.String()
-	default:
+	default: // in the foreground, without a terminal
 		spec.Stdin = !stdinConsumed && s.hasInput(a)
 		spec.Split = !sameFile(a.Out, a.Err)
 		spec.Env = append(spec.Env, program.Foreground)
@@ -228,13 +228,14 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	x.Lost = func() {
 		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
 	}
-	x.Out, x.Err = watchedWriter{a.Out, func(err error) {
+	x.Out = watchedWriter{a.Out, func(err error) {
 		if f.brokenPipe != nil && errors.Is(err, syscall.EPIPE) {
 			f.brokenPipe()
 			return
 		}
 		outputErr = fmt.Errorf("output of task %d was lost: %w; see gpupool logs %[1]d", id, err)
-	}}, a.Err
+	}}
+	x.Err = a.Err
 	if f.logs != nil {
 		x.Member, x.Tail = f.logs.Member, f.logs.Tail
 		x.Err = x.Out

@@ -29,8 +29,10 @@ func (f filter) wantsEnded() bool { return f.stateName() == "ended" || f.stateNa
 
 func (f filter) matchesTask(t apitype.Task) bool {
 	switch s := f.stateName(); {
-	case s == "all":
-	case s == "active" && t.Terminal(), s == "ended" && !t.Terminal(), s != "active" && s != "ended" && t.State != s:
+	case s == "all": // Every state matches.
+	case s == "active" && t.Terminal(),
+		s == "ended" && !t.Terminal(),
+		s != "active" && s != "ended" && t.State != s: // s names one state.
 		return false
 	}
 	if f.tenant != "" && t.Tenant != f.tenant || f.pool != "" && t.Pool != f.pool {
@@ -88,7 +90,7 @@ type order struct {
 
 func orders() []order {
 	return []order{
-		{"task", func(a, b apitype.Task) int { return 0 }},
+		{"task", func(a, b apitype.Task) int { return 0 }}, // refilter breaks ties by ID.
 		{"state", func(a, b apitype.Task) int { return cmp.Compare(a.State, b.State) }},
 		{"tenant", func(a, b apitype.Task) int { return cmp.Compare(a.Tenant, b.Tenant) }},
 		{"name", func(a, b apitype.Task) int { return cmp.Compare(a.Name, b.Name) }},
@@ -144,6 +146,7 @@ func matching[T any](buffer, values []T, keep func(T) bool) []T {
 // nextName cycles a filter through the names of a list. The empty name, which means all, follows the last.
 func nextName[T any](current string, list []T, name func(T) string) string {
 	i := slices.IndexFunc(list, func(x T) bool { return name(x) == current })
+	// i is -1 for the empty name, which the first name follows, and for a name that has left the list.
 	if i+1 == len(list) || i < 0 && current != "" {
 		return ""
 	}

@@ -18,13 +18,26 @@ func fraction(part, whole float64) float64 {
 
 func poolTable(pools []apitype.Pool, s styles) table {
 	mode := func(i int, cell string) string { return s.state(pools[i].Mode, cell) }
-	return table{columns: []column{{title: "POOL"}, {title: "MODE", paint: mode}, {title: "USE"}, {title: "HELD", alignRight: true}, {title: "FREE", alignRight: true}, {title: "BROKEN", alignRight: true, optional: true},
-		{title: "RUNNING", alignRight: true}, {title: "IDLE", alignRight: true, optional: true}, {title: "PARKED", alignRight: true, optional: true}, {title: "WAITING"}}, rows: len(pools),
+	return table{
+		columns: []column{
+			{title: "POOL"},
+			{title: "MODE", paint: mode},
+			{title: "USE"},
+			{title: "HELD", alignRight: true},
+			{title: "FREE", alignRight: true},
+			{title: "BROKEN", alignRight: true, optional: true},
+			{title: "RUNNING", alignRight: true},
+			{title: "IDLE", alignRight: true, optional: true},
+			{title: "PARKED", alignRight: true, optional: true},
+			{title: "WAITING"},
+		},
+		rows: len(pools),
 		row: func(i int) []string {
 			p := pools[i]
 			return []string{p.Name, p.Mode, barOf(fraction(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
 				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), format.OutOf(p.Waiting, p.Capacity)}
-		}}
+		},
+	}
 }
 
 func gpuTable(gpus []apitype.GPU, s styles) table {
@@ -34,7 +47,17 @@ func gpuTable(gpus []apitype.GPU, s styles) table {
 		}
 		return s.state(gpus[i].Health, cell)
 	}
-	return table{columns: []column{{title: "GPU", alignRight: true}, {title: "HOST"}, {title: "MODEL", optional: true}, {title: "POOL", optional: true}, {title: "SLICES"}, {title: "HELD", alignRight: true}, {title: "USE", alignRight: true}, {title: "HOLDERS", paint: unhealthy}},
+	return table{
+		columns: []column{
+			{title: "GPU", alignRight: true},
+			{title: "HOST"},
+			{title: "MODEL", optional: true},
+			{title: "POOL", optional: true},
+			{title: "SLICES"},
+			{title: "HELD", alignRight: true},
+			{title: "USE", alignRight: true},
+			{title: "HOLDERS", paint: unhealthy},
+		},
 		rows: len(gpus),
 		row: func(i int) []string {
 			g := gpus[i]
@@ -43,7 +66,8 @@ func gpuTable(gpus []apitype.GPU, s styles) table {
 				holders = strings.TrimSpace(strings.TrimSuffix(g.Health+": "+g.Why, ": ") + " " + holders)
 			}
 			return []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, bar, fmt.Sprintf("%d%%", g.Milli/10), gpuUtilization(g), holders}
-		}}
+		},
+	}
 }
 
 // gpuUtilization sums the measured utilization of a GPU's slices, weighted by their size.
@@ -64,7 +88,18 @@ func gpuUtilization(g apitype.GPU) string {
 
 func taskTable(tasks []apitype.Task, o Options, s styles) table {
 	byState := func(i int, cell string) string { return s.state(tasks[i].State, cell) }
-	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE", paint: byState}, {title: "AGE", alignRight: true}, {title: "START", optional: true}, {title: "POOL", optional: true}, {title: "WHERE"}},
+	return table{
+		columns: []column{
+			{title: "TASK"},
+			{title: "TENANT"},
+			{title: "NAME"},
+			{title: "REQUEST"},
+			{title: "STATE", paint: byState},
+			{title: "AGE", alignRight: true},
+			{title: "START", optional: true},
+			{title: "POOL", optional: true},
+			{title: "WHERE"},
+		},
 		rows: len(tasks),
 		row: func(i int) []string {
 			t := tasks[i]
@@ -73,11 +108,22 @@ func taskTable(tasks []apitype.Task, o Options, s styles) table {
 				state = "held"
 			}
 			return []string{format.TaskRef(t), t.Tenant, t.Name, t.Request, state, format.Duration(o.Now().Sub(t.Submitted)), format.StartTime(t, o.Now()), t.Pool, format.Placement(t)}
-		}}
+		},
+	}
 }
 
 func tenantTable(tenants []apitype.Tenant) table {
-	return table{columns: []column{{title: "TENANT"}, {title: "QUOTA"}, {title: "HELD", alignRight: true}, {title: "LIMIT", alignRight: true}, {title: "GUARANTEE", alignRight: true}, {title: "WEIGHT", alignRight: true, optional: true}, {title: "RUNNING"}, {title: "WAITING"}},
+	return table{
+		columns: []column{
+			{title: "TENANT"},
+			{title: "QUOTA"},
+			{title: "HELD", alignRight: true},
+			{title: "LIMIT", alignRight: true},
+			{title: "GUARANTEE", alignRight: true},
+			{title: "WEIGHT", alignRight: true, optional: true},
+			{title: "RUNNING"},
+			{title: "WAITING"},
+		},
 		rows: len(tenants),
 		row: func(i int) []string {
 			t := tenants[i]
@@ -88,5 +134,6 @@ func tenantTable(tenants []apitype.Tenant) table {
 				bar = barOf(fraction(t.HeldGPUs, t.Guarantee), 12)
 			}
 			return []string{t.Name, bar, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight), format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting)}
-		}}
+		},
+	}
 }

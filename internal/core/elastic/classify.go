@@ -51,13 +51,14 @@ const (
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses the Spare threshold.
 func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
-	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) {
+	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) { // no recent measurement
 		return Use{Kind: Unknown, Since: now}
 	}
 	if since := w.IdleSince(); since != 0 {
 		if now.Sub(since) >= minIdle {
 			return Use{Kind: Idle, Since: since, MemMiB: max(w.MemMiB(), 0)}
 		}
+		// This idle period is too short to count. If the task was idle before, it has been active in between.
 		if previous.Kind == Idle {
 			return Use{Kind: Steady, Since: since}
 		}
@@ -67,7 +68,7 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
 	p50, _ := w.Quantile(0.5, minSustained)
 	u := Use{Kind: Steady, Since: now, Compute: p95, MemMiB: max(w.MemMiB(), 0)}
 	switch {
-	case measured < minSustained:
+	case measured < minSustained: // too few samples to become light or hot, or to stop being so
 		if previous.Kind == Light || previous.Kind == Hot {
 			u.Kind = previous.Kind
 		}
@@ -87,6 +88,8 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
 // when it shrinks a task's GPU share.
 func (u Use) Changed(previous Use) bool {
 	const step = 0.1
-	return u.Kind != previous.Kind || u.Kind == Idle && u.Since != previous.Since || u.MemMiB > previous.MemMiB*5/4 ||
+	return u.Kind != previous.Kind ||
+		u.Kind == Idle && u.Since != previous.Since || // a new idle period
+		u.MemMiB > previous.MemMiB*5/4 ||
 		u.Kind == Light && (u.Compute > previous.Compute+step || u.Compute < previous.Compute-step)
 }

@@ -63,7 +63,7 @@ func (w *Window) Add(now work.Time, period time.Duration, compute float64, memMi
 	if w.reportedAt != 0 && now < w.reportedAt.Add(reportedLoadTTL) {
 		compute = w.reportedLoad
 	}
-	period = min(max(period, 0), now.Sub(w.lastSampleAt))
+	period = min(max(period, 0), now.Sub(w.lastSampleAt)) // Samples must not overlap.
 	w.lastSampleAt = now
 	w.memMiB = memMiB
 	w.unknown = compute < 0
@@ -76,7 +76,10 @@ func (w *Window) Add(now work.Time, period time.Duration, compute float64, memMi
 	case w.idleSince == 0:
 		w.idleSince = now - work.Time(period)
 	}
-	if last := &w.ring[(w.n+maxSpans-1)%maxSpans]; w.n > 0 && compute-last.compute < mergeTolerance && last.compute-compute < mergeTolerance && last.duration+period < Horizon/8 {
+	// Merge a similar sample into the newest span, as a time-weighted mean, unless that span would grow too long.
+	last := &w.ring[(w.n+maxSpans-1)%maxSpans]
+	similar := compute-last.compute < mergeTolerance && last.compute-compute < mergeTolerance
+	if w.n > 0 && similar && last.duration+period < Horizon/8 {
 		last.compute = (last.compute*last.duration.Seconds() + compute*period.Seconds()) / max((last.duration+period).Seconds(), 1e-9)
 		last.duration += period
 		return
@@ -111,12 +114,14 @@ func (w *Window) Quantile(q float64, period time.Duration) (float64, time.Durati
 	var buf [maxSpans]span
 	seen := buf[:0]
 	var sum time.Duration
+	// Collect spans from the newest back, until they cover the period or the ring is exhausted.
 	for i := w.n - 1; i >= 0 && i > w.n-1-maxSpans && sum < period; i-- {
 		s := w.ring[i%maxSpans]
 		s.duration = min(s.duration, period-sum)
 		sum += s.duration
 		seen = append(seen, s)
 	}
+	// Walk up from the lowest utilisation until the fraction q of the measured time is covered.
 	slices.SortFunc(seen, func(a, b span) int { return cmp.Compare(a.compute, b.compute) })
 	left := time.Duration(q * float64(sum))
 	for _, s := range seen {

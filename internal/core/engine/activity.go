@@ -21,14 +21,16 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 		return
 	}
 	switch {
-	case t.canCompute():
+	case t.canCompute(): // It is running, so the activity can only restart its idle time.
 		if ip.activityDefersIdle(t) {
 			ip.reclassify(t, func(elastic.Thresholds) { t.usageWindow().Touch(ip.now) })
 		}
-	case t.WakeRequested || t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // already waking, or neither parked nor being parked
+	case t.WakeRequested: // It is already waking.
+	case t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // It is neither parked nor being parked.
 	case ev.Waiting != "":
 		ip.emit(Woken{t.ID, ev.Waiting})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
+		// Nothing is blocked, but the task counted as idle, which this activity would have prevented.
 		ip.emit(Woken{t.ID, "its user, who returned while it was being parked"})
 	}
 }
@@ -36,18 +38,21 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 // activityDefersIdle reports whether non-GPU activity keeps a task from counting as idle. It does only if being idle
 // would park the task or end a detached shell, and only until the GPUs have been idle for the pool's MaxIdle limit.
 func (ip *idlePolicy) activityDefersIdle(t *Task) bool {
-	limit, since := t.pool.timeLimit(t.Spec).MaxIdle, t.usageWindow().GPUsIdleSince()
+	limit := t.pool.timeLimit(t.Spec).MaxIdle // 0 means no limit
+	since := t.usageWindow().GPUsIdleSince()  // 0 unless the GPUs are idle
 	if limit > 0 && since != 0 && ip.now.Sub(since) >= limit {
 		return false
 	}
-	return t.onIdle() == work.IdlePark || t.DetachedAt != 0 && t.onIdle() != work.IdleStop
+	detachedShell := t.DetachedAt != 0 // It has a terminal to which no one is attached.
+	return t.onIdle() == work.IdlePark || detachedShell && t.onIdle() != work.IdleStop
 }
 
 // MayParkIdle reports whether an idle policy might act on a task: its GPUs are idle or not yet measured, and it could
 // be parked, or it is a detached shell that could be ended.
 func (e *Engine) MayParkIdle(id work.TaskID) bool {
 	t := e.tasks[id]
-	if t == nil || t.window != nil && t.window.LastSampleAt() != 0 && t.window.GPUsIdleSince() == 0 {
+	if t == nil ||
+		t.window != nil && t.window.LastSampleAt() != 0 && t.window.GPUsIdleSince() == 0 { // sampled, and not idle
 		return false
 	}
 	policyParks := t.onIdle() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0

@@ -35,7 +35,11 @@ func validatePools(pools []work.Pool) error {
 		case !slices.Contains(work.Modes(), p.Mode):
 			return work.Errorf(work.CodeInvalid, "pool %s: unknown mode %q: use static, shadow or dynamic", p.Name, p.Mode)
 		}
-		if w := (&pool{Pool: p}).priorityWeight(); !(w >= 0 && w <= 1 && p.BackPressure >= 0 && p.BackPressure <= 1 && p.Capacity >= 0 && p.BacklogThreshold >= 0 && p.ReserveGPUs >= 0) {
+		weight := (&pool{Pool: p}).priorityWeight()
+		inRange := weight >= 0 && weight <= 1 &&
+			p.BackPressure >= 0 && p.BackPressure <= 1 &&
+			p.Capacity >= 0 && p.BacklogThreshold >= 0 && p.ReserveGPUs >= 0
+		if !inRange {
 			return work.Errorf(work.CodeInvalid, "pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
 		}
 		for _, pattern := range p.Hosts {
@@ -59,36 +63,44 @@ func (am *admin) setPools(pools []work.Pool) error {
 		updated[i].Position = i + 1
 		configured[updated[i].Name] = true
 	}
+	// Mark the unlisted pools as removed, and note which pools take over their hosts. An empty list removes none.
 	for _, p := range am.pools.all {
 		if len(pools) > 0 && !configured[p.Name] {
 			removed := p.Pool
 			removed.Position = work.PoolRemoved
 			for _, h := range am.cluster.Hosts {
-				if name := poolFor(pools, h.Info.Name); !h.Removed() && h.Pool == p.Name && name != "" && !slices.Contains(removed.Successors, name) {
+				name := poolFor(pools, h.Info.Name)
+				inRemovedPool := !h.Removed() && h.Pool == p.Name
+				if inRemovedPool && name != "" && !slices.Contains(removed.Successors, name) {
 					removed.Successors = append(slices.Clone(removed.Successors), name)
 				}
 			}
 			updated = append(updated, removed)
 		}
 	}
+	// Journal the pools that are new or have changed.
 	for _, p := range updated {
 		if old := am.pools.byName[p.Name]; old == nil || !reflect.DeepEqual(old.Pool, p) {
 			am.emit(PoolSet{p})
 		}
 	}
-	for _, h := range am.cluster.Hosts { // a host that no pool matches stays where it is
+	// Move each host to the pool that now matches it. A host that no pool matches stays where it is.
+	for _, h := range am.cluster.Hosts {
 		if h.Removed() {
 			continue
 		}
 		if oldPool, newPool := h.Pool, poolFor(pools, h.Info.Name); newPool != oldPool && newPool != "" {
 			am.emit(HostMoved{Host: h.Number, Pool: newPool})
 			for _, l := range am.leases.leasesOnHost(h.Number) {
-				if l.task.lease == l && l.task.pool.Name == oldPool && !configured[oldPool] { // If the old pool still exists, its tasks stay in it and borrow this host.
+				// Tasks move only out of a removed pool. Otherwise they stay in theirs, and borrow this host.
+				isCurrentLease := l.task.lease == l
+				if isCurrentLease && l.task.pool.Name == oldPool && !configured[oldPool] {
 					am.emit(baseChange(l.task, newPool))
 				}
 			}
 		}
 	}
+	// A booking (advance reservation) in a removed pool moves to the pool of its first GPU.
 	for _, b := range am.bookings.All() {
 		if g := b.GPUs[0]; am.pools.byName[b.Pool].Position == work.PoolRemoved && g < len(am.cluster.GPUs) {
 			moved := b.Booking

@@ -29,7 +29,7 @@ const maxArrayBytes = 64 << 20
 // each new task replaces; otherwise it is empty.
 func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if p := ad.pools.byName[s.Pool]; s.Adopted != "" && p != nil && p.checkPriority(s) != nil {
-		s.Priority = work.Normal // its pods exist already, and a rejection would leave them pending
+		s.Priority = work.Normal // An adopted task's Kubernetes pods exist already; a rejection would leave them pending.
 	}
 	if s.Key != "" {
 		if id, ok := ad.taskStore.keys[idempotencyKey(s)]; ok {
@@ -84,7 +84,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 		return nil
 	}
 	r := p.effectiveRequest(s, s.Request)
-	var models []string
+	var models []string // the GPU models on which the task could run
 	for _, m := range ad.cluster.Candidates(p.Name, r) {
 		singleModel := r
 		singleModel.Models = []string{ad.cluster.ModelAt(m).Key}
@@ -92,7 +92,8 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 			models = append(models, singleModel.Models[0])
 		}
 	}
-	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(nominalMilli(r), ad.cluster.MinMilli(p.Name, r))), ad.cluster.MinSharedGPUs(p.Name, r), models)
+	smallestDemand := demand(r, max(nominalMilli(r), ad.cluster.MinMilli(p.Name, r)))
+	return ad.quota.CheckSize(s.Tenant, p.Name, smallestDemand, ad.cluster.MinSharedGPUs(p.Name, r), models)
 }
 
 // checkPriority rejects high priority where the pool restricts it. Callers exempt operators.
@@ -148,6 +149,8 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 // accept creates the n tasks of a submission.
 func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
 	stored := new(*s)
+	// In a submission, a queue TTL of 0 selects the pool's default and a negative one means none. Once stored, 0 means
+	// none.
 	stored.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
 	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
 	first := ad.taskStore.lastID + 1
@@ -159,7 +162,9 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 			f.Array = first
 			f.Index = s.Array.Index(i)
 		}
-		if i == 1 && s.External() { // elastic client: the first lease is its minimum size, and later leases add one member each
+		// An external client, which runs its own program, uses an array to vary its size. The first task holds its
+		// required members. From the second on, all share a spec with one member.
+		if i == 1 && s.External() {
 			singleMember := *stored
 			singleMember.Request.Members = 0
 			singleMember.TTL = max(s.TTL, 0)
@@ -182,6 +187,7 @@ const (
 // checkQueueCapacity rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array takes
 // queue capacity only for the tasks that it may start. A tenant below its equal share of the queue is admitted even
 // if the queue is full, so k tenants can grow it to 1 + 1/2 + … + 1/k of its capacity.
+// For example, if one tenant has filled a queue of 100, a second may still add 50 tasks, and a third 33.
 func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if retry, err := ad.quota.CheckQueued(s.Tenant, n); err != nil {
 		if retry {
@@ -193,12 +199,16 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 		n = min(n, s.Array.Limit)
 	}
 	others, _ := p.shares.Others(s.Tenant)
-	tenantQueued, tenants := p.shares.Waiting(s.Tenant), others+1
+	tenants := others + 1 // this tenant, and the others that have queued tasks
 	tenantThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
-	tenantQueued, waiting := tenantQueued-tenantThrottled, p.waiting-allThrottled
-	if s.Priority == work.Low && s.TTL >= 0 && p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold { // A task without a TTL is meant to wait.
+	tenantQueued := p.shares.Waiting(s.Tenant) - tenantThrottled
+	waiting := p.waiting - allThrottled
+	backlogged := p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold
+	meantToWait := s.TTL < 0 // It was submitted with --ttl none.
+	if s.Priority == work.Low && backlogged && !meantToWait {
 		return ad.busyError(p, tenantQueued-p.BacklogThreshold+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
 	}
+	// Only high priority may fill the queue beyond the fraction BackPressure. A Capacity of 0 means no limit.
 	capacity := p.Capacity
 	if p.BackPressure > 0 && s.Priority != work.High {
 		capacity = int(float64(p.Capacity) * p.BackPressure)

@@ -10,10 +10,11 @@ import (
 // alternatives lists smaller requests or other pools with which a queued task would start now.
 func (es *estimator) alternatives(t *Task) []string {
 	p := t.pool
-	if es.placer.whyBlocked(t).Code != "" {
+	if es.placer.whyBlocked(t).Code != "" { // It would not start even with free GPUs.
 		return nil
 	}
-	defer es.placer.hideForbidden(t)()
+	unhide := es.placer.hideForbidden(t) // The searches below skip the GPUs that t may not use.
+	defer unhide()
 	r := p.requestOf(t)
 	fits := func(pool string, r work.Request) bool {
 		q := es.placer.query(t)
@@ -44,6 +45,8 @@ func (es *estimator) alternatives(t *Task) []string {
 }
 
 // smallerRequests lists smaller requests of the same kind, largest first.
+// It halves the gang down to one member, and then that member's GPUs: 2 members of 4 GPUs give 1×4, 1×2 and 1×1. For a
+// request of one GPU or less, it lists the smaller MIG profiles.
 func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (out []work.Request) {
 	multiGPU := r.Count() > 1 || r.GPUs > 1 // no slice can replace several GPUs
 	for n := r.Count() / 2; n >= 1; n /= 2 {

@@ -17,6 +17,9 @@ import (
 // A reservation is not lost to tasks that merely move ahead in the queue, only to one that overrides it, for example by
 // guaranteed quota (poolStore.overrides). Other tasks may use the reserved GPUs until the reservation starts
 // (predictor.lastBackfillStart), and are preempted if they are still running then.
+//
+// A reservation is "in force" while its GPUs are withheld from placement. The scheduler suspends it while it tries to
+// start a task that may use them, and then calls restoreOrCancel. Emitting Reserved without parts cancels it.
 type backfill struct {
 	*step
 	predictor *predictor
@@ -46,28 +49,36 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if existing != nil && existing.Task != t.ID && !bf.takesOver(t, existing) {
 		return
 	}
-	defer bf.placer.hideForbidden(t)()
+	unhideForbidden := bf.placer.hideForbidden(t) // The search must skip the GPUs that t may not use.
+	defer unhideForbidden()
 	isOwner := existing != nil && existing.Task == t.ID
 	valid := isOwner && bf.stillValid(existing)
 	waited := bf.now.Sub(t.Queued)
-	if valid && (waited < starvingAfter || bf.now < existing.CreatedAt.Add(searchInterval)) {
+	starving := waited >= starvingAfter
+	// Keep a valid reservation. Only a starving task looks for better GPUs, once searchInterval has passed.
+	if valid && (!starving || bf.now < existing.CreatedAt.Add(searchInterval)) {
 		bf.enforceReservation(existing)
 		return
 	}
-	if !isOwner && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.needsReservation(p, t) {
+	searchedRecently := bf.now < p.nextReserveAt || bf.now < t.nextReserveAt // set by retryLater
+	if !isOwner && searchedRecently || !bf.needsReservation(p, t) {
 		return
 	}
+	// Find where and when t is expected to fit, without the GPUs that are kept for latency-sensitive tasks.
 	unhide := bf.hide(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
 	unhide()
 	if valid {
-		at = min(at, existing.At)
+		at = min(at, existing.At) // Moving a valid reservation never postpones it.
 	}
 	horizon := max(reserveHorizon, waited/4)
-	if waited >= starvingAfter {
+	if starving {
 		horizon = 2 * waited
 	}
-	if !ok || at > bf.now.Add(horizon) || waited < reserveHorizon && bf.anyBlockingLease(t, parts, bf.openEnded) {
+	if !ok ||
+		at > bf.now.Add(horizon) || // The GPUs could idle for too long.
+		// Until t has waited for a while, do not reserve behind a task that may never end.
+		waited < reserveHorizon && bf.anyBlockingLease(t, parts, bf.openEnded) {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
@@ -100,10 +111,12 @@ func (bf *backfill) takesOver(t *Task, r *Reservation) bool {
 // restoreOrCancel puts the suspended reservation r back in force after an attempt to start t. It cancels r instead if r
 // is t's own and was not renewed, or if t has taken or reserved some of its resources.
 func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
-	if r == nil || r.inForce || bf.tasks[r.Task].reservation() != r {
+	if r == nil || r.inForce ||
+		bf.tasks[r.Task].reservation() != r { // It was used, replaced or cancelled meanwhile.
 		return
 	}
-	if own := t.reservation(); own != nil && r.conflictsWith(own.Parts) || started && r.conflictsWith(t.lease.heldParts()) {
+	own := t.reservation() // This may be r, which conflicts with itself.
+	if own != nil && r.conflictsWith(own.Parts) || started && r.conflictsWith(t.lease.heldParts()) {
 		bf.emit(Reserved{Task: r.Task})
 		return
 	}
@@ -142,6 +155,7 @@ func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
 	return t.State == work.Queued && t.reservation() == nil && bf.now <= bf.predictor.lastBackfillStart(t, r)
 }
 
+// hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.
 func (bf *backfill) hasIdleGPUs(r *Reservation) bool {
 	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].Milli < 1000 })
 }

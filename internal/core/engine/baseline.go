@@ -42,7 +42,7 @@ func (r Rules) install(e *Engine) {
 		e.pools.sortKeyOf = func(t *Task) work.Time {
 			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
 		}
-		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare }
+		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } // All tenants are in one class.
 		e.pools.headStartOf = func(used, entitled, _ float64) work.Time {
 			if r.HeadStart == nil {
 				return 0
@@ -71,8 +71,10 @@ type strictOrder struct{ *scheduler }
 
 func (so strictOrder) schedulePool(p *pool) {
 	so.tryPreemptors(p)
-	blocked, models := placement.ModelSet{}, so.cluster.PoolModels(p.Name)
-	for w := p.queue.Walk(so.pools.rank(p)); len(blocked) < models || p.hostOnly > 0; {
+	blocked := placement.ModelSet{}
+	modelCount := so.cluster.PoolModels(p.Name)
+	// Walk the queue in order while some GPU model is not blocked, or some queued task needs no GPU.
+	for w := p.queue.Walk(so.pools.rank(p)); len(blocked) < modelCount || p.hostOnly > 0; {
 		_, item, ok := w.Next()
 		if !ok {
 			return
@@ -84,6 +86,8 @@ func (so strictOrder) schedulePool(p *pool) {
 		case preempting, backingOff:
 			w.SkipTask()
 		default:
+			// Skip the tasks of the same kind too. Block t's GPU models only if it would fit once the usable GPUs are
+			// free.
 			w.SkipLine()
 			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
@@ -94,6 +98,7 @@ func (so strictOrder) schedulePool(p *pool) {
 	}
 }
 
+// attemptUnblocked tries to start t on a GPU model that is not blocked. A parked task ignores the blocks.
 func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.ModelSet) outcome {
 	if len(blocked) == 0 || t.State == work.Parked {
 		return so.attempt(p, t)
@@ -114,20 +119,26 @@ type leastAttained struct {
 	shouldPreempt func(running, queued time.Duration) bool
 }
 
+// mayClaimQuota reports whether t could preempt any task at all, by testing a victim with the most possible GPU time.
 func (la leastAttained) mayClaimQuota(t *Task) bool {
 	return la.shouldPreempt(math.MaxInt64, t.attainedService(la.now))
 }
 
+// preemptFor first tries gpupool's own preemption. If that preempts nothing, it searches again with the victims that
+// shouldPreempt allows, whatever their quota or priority.
 func (la leastAttained) preemptFor(t *Task) bool {
+	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
 	due := t.State == work.Queued && la.now >= t.nextPreemptAt && t.reservation() == nil && !t.pool.requestOf(t).HostOnly()
 	if preempted := la.preemption.preemptFor(t); preempted || !due || !la.mayClaimQuota(t) {
 		return preempted
 	}
 	x := &preemptor{pe: la.preemption, task: t, underQuota: true, retryAt: never}
-	offer := func(o work.Owner) (recall.Candidate, bool) {
+	candidateFor := func(o work.Owner) (recall.Candidate, bool) {
 		c, ok := x.candidate(o)
 		l := la.leaseAt(o.Task, o.Epoch)
-		if l == nil || !l.steady() || l.task.nonPreemptible() || ok && c.Action != work.MovePreempt {
+		if l == nil || !l.steady() || // The task is gone, or is starting, stopping, parking or resizing.
+			l.task.nonPreemptible() ||
+			ok && c.Action != work.MovePreempt { // Its GPUs can be had without preempting it.
 			return c, ok
 		}
 		attained := l.task.attainedService(la.now)
@@ -136,9 +147,9 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		c.Cost = int64(1<<40 - attained/time.Second) // Prefer victims with the most attained service.
 		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
-	plan, ok := recall.Find(la.cluster, recall.SearchParams{Query: la.placer.query(t), MaxVictimPriority: work.High, CandidateFor: offer})
+	plan, ok := recall.Find(la.cluster, recall.SearchParams{Query: la.placer.query(t), MaxVictimPriority: work.High, CandidateFor: candidateFor})
 	if ok && allLeaving(plan) { // This baseline does not reserve GPUs that are already being released.
-		return x.scheduleRetry(true)
+		return x.scheduleRetry(true) // true: capacity is being freed. The result is always false.
 	}
 	return x.executePlan(plan, ok)
 }

@@ -15,6 +15,12 @@ import (
 // unbound. This file updates the lease to match. A gang member whose pod is not on the proposed host releases its GPU
 // slices to other tasks and is charged work.Part.QuotaMilli instead, so its tenant's usage stays the same. Once the pod
 // is bound, the member is allocated GPUs on that host as soon as any are free.
+//
+// A member's allocation (work.Part) is therefore in one of three states:
+//
+//	Slices set                 it holds GPUs on its host
+//	QuotaMilli set, not Bound  its pod has no node, and Host is only a placeholder
+//	QuotaMilli set, Bound      its pod is on Host, and allocateBound has yet to find GPUs there
 
 type (
 	// Rebind reports where the pods of started members are. It may be repeated.
@@ -72,7 +78,7 @@ func (ev Protect) apply(e *Engine)    { e.protected = ev.Tasks }
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
 // that were bound to each other's hosts can swap.
 func (sr *siteReports) rebind(bindings []Binding) {
-	var hosts []int
+	var hosts []int // where a bound member may now get GPUs
 	for _, b := range bindings {
 		l, p := sr.part(b.Owner)
 		if l == nil || l.Closing || !l.task.pool.RunsPods() {
@@ -82,7 +88,8 @@ func (sr *siteReports) rebind(bindings []Binding) {
 			sr.trim(b.Owner, p, *b.KeepGPUs)
 			hosts = append(hosts, p.Host)
 		}
-		if b.KeepGPUs != nil || p.Phase != PhaseStarting && p.Phase != PhaseRunning {
+		active := p.Phase == PhaseStarting || p.Phase == PhaseRunning
+		if b.KeepGPUs != nil || !active {
 			continue
 		}
 		sr.replaceQuotaRequest(l.task, b.Request)
@@ -123,6 +130,7 @@ func (ev StartOverdue) apply(e *Engine) {
 	if t == nil || t.Epoch != ev.Epoch || !t.hasOpenLease() {
 		return
 	}
+	// couldUse reports whether a queued task lacks only capacity, and may run on the host of t's first member.
 	couldUse := func(o *Task) bool {
 		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
 	}
@@ -131,8 +139,13 @@ func (ev StartOverdue) apply(e *Engine) {
 	}
 }
 
+// replaceQuotaRequest replaces t's quota-only request with r, if r is a valid request for real GPUs and as many
+// members.
 func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {
-	if r == nil || t.Spec.Request.QuotaMilli == 0 || r.QuotaMilli > 0 || r.Count() != t.Spec.Request.Count() || r.Validate() != nil {
+	if r == nil ||
+		t.Spec.Request.QuotaMilli == 0 || // t already has a real request.
+		r.QuotaMilli > 0 || // r is quota-only too.
+		r.Count() != t.Spec.Request.Count() || r.Validate() != nil {
 		return
 	}
 	f := baseChange(t, "")
@@ -156,7 +169,7 @@ func (sr *siteReports) allocateBound(host int) {
 			if keep := p.Milli() / 1000; keep > 0 && keep < len(to.Slices) { // it was trimmed
 				to.Slices = to.Slices[:keep]
 			}
-			if len(to.Slices) > 0 && to.Milli() <= p.Milli() {
+			if len(to.Slices) > 0 && to.Milli() <= p.Milli() { // Rebinding must not raise the tenant's usage.
 				sr.emit(Rebound{l.owner(i), to})
 			}
 		}
@@ -168,6 +181,7 @@ func (sr *siteReports) allocateBound(host int) {
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
 	if r.IsFractional() {
+		// The pod is on this host already, so ask only for one member's GPU slice. Query.Host counts from 1.
 		r.Members = 0
 		r.Hosts = nil
 		r.NodeSet = ""
@@ -178,7 +192,7 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 		}
 		return nil
 	}
-	for _, usable := range []bool{true, false} {
+	for _, usable := range []bool{true, false} { // Prefer schedulable GPUs.
 		for _, n := range h.GPUs {
 			if len(out) < r.GPUs && sr.cluster.Usable(n) == usable && sr.usableAsPlaceholder(n, t) {
 				out = append(out, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
@@ -191,6 +205,8 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	return out
 }
 
+// usableAsPlaceholder reports whether GPU n can stand for a device of t's pod: it is empty, works, can be allocated
+// whole, and is not in another tenant's current booking.
 func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 	g := sr.cluster.GPUs[n]
 	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *booking.Entry) bool {
@@ -205,7 +221,8 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 func (hw *hardware) moveUnbound(from int) {
 	for _, l := range hw.leases.leasesOnHost(from) {
 		for i, p := range l.Parts {
-			if p.Host != from || p.QuotaMilli == 0 || p.Bound || p.Phase == PhaseFreed {
+			unbound := p.QuotaMilli != 0 && !p.Bound
+			if p.Host != from || !unbound || p.Phase == PhaseFreed {
 				continue
 			}
 			if to := hw.otherHost(from); to >= 0 {
@@ -262,7 +279,9 @@ func (ls *leaseStore) applyRebound(f Rebound) {
 // that may still run.
 func (l *HistoryChecker) checkChargeKept(f Rebound) error {
 	_, p := l.replica.mustPart(f.Owner)
-	if before, after := p.Milli(), f.Part.Milli(); after > before || after == 0 && before > 0 && p.Phase != PhaseEnded {
+	before, after := p.Milli(), f.Part.Milli()
+	droppedEarly := after == 0 && before > 0 && p.Phase != PhaseEnded
+	if after > before || droppedEarly {
 		return fmt.Errorf("member %s was charged %d thousandths of a GPU, and now %d", f.Owner, before, after)
 	}
 	return nil

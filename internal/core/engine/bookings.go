@@ -44,10 +44,12 @@ func (bp *bookingPolicy) book(ev Book) error {
 		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; gpupool book lists other bookings; a booking never preempts a task that has already started, so it gets GPUs only if their tasks' time limits end in time",
 			ev.GPUs, len(b.GPUs), p.Name)
 	}
+	// Booked GPUs are "pinned": preemption cannot reclaim them, so they must not be needed for others' guaranteed
+	// quota.
 	if reason := bp.guarantees.pins().WhyCannotPin(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.ReserveGPUs*1000)); reason != "" {
 		return work.Errorf(work.CodeLimit, "a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
 	}
-	bp.out.Task = work.TaskID(b.ID)
+	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
 	bp.emit(Booked{Booking: *b})
 	return nil
 }
@@ -55,8 +57,8 @@ func (bp *bookingPolicy) book(ev Book) error {
 // checkLimits enforces the pool's booking limits and the tenant's quota limit.
 func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booking, n int) error {
 	limits := p.Booking
-	open := 0
-	booked := 0
+	open := 0   // the tenant's bookings
+	booked := 0 // the GPUs of those that overlap b
 	for _, o := range bp.bookings.All() {
 		if o.Tenant == tenant.Name {
 			open++
@@ -91,16 +93,17 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		}
 		return candidates[min(n, len(candidates))-1].freeAt
 	}
-	var hosts [][]candidate
+	var hosts [][]candidate // for each host, its bookable GPUs, earliest first
 	for _, h := range bp.cluster.Hosts {
 		if h.Pool != b.Pool || !h.Up {
 			continue
 		}
 		var candidates []candidate
 		for _, g := range h.GPUs {
-			if at, bookable := bp.availableAt(b, bp.cluster.GPUs[g]); bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
-				if bp.quota.AnyGuarantee() && bp.guarantees.pins().Covers(b.Tenant, g) { // Preferred: it already counts as the tenant's non-preemptible usage.
-					at = -1
+			at, bookable := bp.availableAt(b, bp.cluster.GPUs[g])
+			if bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
+				if bp.quota.AnyGuarantee() && bp.guarantees.pins().Covers(b.Tenant, g) {
+					at = -1 // Sort it first: it is pinned already, so booking it affects no guaranteed quota.
 				}
 				candidates = append(candidates, candidate{g, at})
 			}
@@ -120,6 +123,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		for _, s := range best[:min(len(best), left)] {
 			out = append(out, s.gpu)
 		}
+		// Remove the chosen host, which its first GPU identifies.
 		hosts = slices.DeleteFunc(hosts, func(x []candidate) bool { return len(x) == 0 || x[0].gpu == best[0].gpu })
 	}
 	slices.Sort(out)
@@ -128,18 +132,20 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 
 // availableAt is when a GPU is expected to be free, and whether it can be booked.
 func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work.Time, bookable bool) {
-	if g.Health.OutOfService() || slices.ContainsFunc(bp.bookings.All(), func(o *booking.Entry) bool { return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number) }) {
+	conflicts := func(o *booking.Entry) bool { return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number) }
+	if g.Health.OutOfService() || slices.ContainsFunc(bp.bookings.All(), conflicts) {
 		return 0, false
 	}
 	holders := bp.leasesOnGPU(g.Number)
-	for _, t := range bp.guarantees.leases.lendersByGPU[g.Number] {
+	for _, t := range bp.guarantees.leases.lendersByGPU[g.Number] { // parked tasks that may reclaim this GPU
 		holders = append(holders, t.lease)
 	}
 	for _, l := range holders {
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
 		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
-		if l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.limitEnd(l.task) > b.From && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
+		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.limitEnd(l.task) > b.From
+		if mayOverlap && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
 	}
@@ -173,11 +179,12 @@ func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
 // or ends the booking. It then schedules the next review.
 func (bp *bookingPolicy) review(b *booking.Entry) {
 	unusedTimeout := max(bp.pools.byName[b.Pool].Booking.UnusedTimeout, time.Minute)
-	used := b.Booking
+	used := b.Booking // a copy with only the GPUs on which the tenant has tasks
 	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
 		return !slices.ContainsFunc(bp.cluster.GPUs[n].Held, func(h placement.Held) bool { return h.Tenant == b.Tenant })
 	})
-	f, unusedSince := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}, max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
+	f := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
+	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
 	switch {
 	case bp.now < b.From: // the notice period
 		bp.replaceFailedGPUs(b)
@@ -186,18 +193,18 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	case bp.now >= b.To:
 		bp.end(b, "it reached its end time")
 		return
-	case len(used.GPUs) == len(b.GPUs):
+	case len(used.GPUs) == len(b.GPUs): // All GPUs are in use.
 		f.ReviewAt = bp.now.Add(unusedTimeout)
 		f.UnusedSince = 0
-	case b.UnusedSince == 0:
+	case b.UnusedSince == 0: // Some are newly unused: start the timeout.
 		f.ReviewAt = bp.now.Add(unusedTimeout)
 		f.UnusedSince = bp.now
-	case bp.now < unusedSince.Add(unusedTimeout):
+	case bp.now < unusedSince.Add(unusedTimeout): // The timeout is still running.
 		f.ReviewAt = unusedSince.Add(unusedTimeout)
 	case len(used.GPUs) == 0:
 		bp.end(b, "unused for "+work.FormatDuration(unusedTimeout))
 		return
-	default:
+	default: // The timeout has passed: keep only the GPUs in use.
 		bp.release(b, Booked{Booking: used})
 		f.ReviewAt = bp.now.Add(unusedTimeout)
 		f.UnusedSince = 0
@@ -213,6 +220,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	bp.pools.requestPass(bp.pools.byName[b.Pool])
 }
 
+// replaceFailedGPUs chooses a booking's GPUs anew if any is gone or out of service. The booking may get fewer.
 func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
 	unavailable := func(n int) bool {
 		g := bp.cluster.GPUs[n]
