@@ -55,12 +55,16 @@ type plan struct {
 
 // plan decides which workers to submit and cancel. It packs demand onto existing and pending nodes first, because
 // Ray keeps reporting a request for a while after its node has joined.
+//
+// There are two bin packings. byFree places pending tasks, actors and placement groups on the nodes' free resources.
+// byTotal then places the cluster's minimum size on their total resources. Whatever does not fit becomes a new worker,
+// and a queued worker that neither packing uses is unneeded.
 func (l limits) plan(s State, ws []worker) (out plan) {
 	byFree := l.pack(s, ws, func(n node) resources { return n.free })
 	for _, d := range s.pending {
 		out.infeasible = append(out.infeasible, byFree.place(d)...)
 	}
-	out.launch = byFree.takeLaunches(false)
+	out.launch = byFree.takeLaunches(false) // as separate workers
 	out.atLimit = byFree.atLimit
 	byFree.atLimit = false
 	for _, gang := range s.gangs { // A placement group is launched whole or not at all.
@@ -68,8 +72,8 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		for _, d := range mergeColocated(gang) {
 			out.infeasible = append(out.infeasible, byFree.place(d)...)
 		}
-		shapes := byFree.takeLaunches(true)
-		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) {
+		shapes := byFree.takeLaunches(true)                             // as one gang
+		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) { // Roll this placement group back.
 			out.atLimit = out.atLimit || byFree.atLimit
 			byFree.atLimit = false
 			byFree.gpuCount = gpuCount
@@ -144,11 +148,12 @@ type bin struct {
 	labels       map[string]string
 	antiAffinity map[string]bool // anti-affinity keys of the requests placed here
 	task         uint64          // the pending worker; 0 if the node has joined or is only planned
-	pending      bool
-	needsLaunch  bool
-	used         bool
+	pending      bool            // the node has not joined yet
+	needsLaunch  bool            // planned, and not yet returned by takeLaunches
+	used         bool            // a request or the cluster's minimum needs it
 }
 
+// pack starts a packing with a bin for each usable node, and one for each worker's node that has not joined yet.
 func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packing {
 	p := &packing{limits: l}
 	for _, n := range s.nodes {
@@ -216,7 +221,7 @@ func (p *packing) place(d demand) (infeasible []demand) {
 			b.take(d)
 			continue
 		}
-		p.bins = p.bins[:len(p.bins)-1]
+		p.bins = p.bins[:len(p.bins)-1] // Undo the add.
 		if p.atLimit {
 			return nil
 		}

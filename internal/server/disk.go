@@ -70,12 +70,12 @@ func (s *Server) taskFileRetention(l *loop.Loop) *retention.Files {
 	}
 }
 
-// forgetWatcher is a flag that is set when the engine drops ("forgets") the records of ended tasks. sweepFiles then
+// purgeWatcher is a flag that is set when the engine purges the records of ended tasks. sweepFiles then
 // deletes their files.
-type forgetWatcher struct{ atomic.Bool }
+type purgeWatcher struct{ atomic.Bool }
 
 // Commit implements loop.Watcher.
-func (w *forgetWatcher) Commit(c loop.Commit) {
+func (w *purgeWatcher) Commit(c loop.Commit) {
 	for _, ev := range c.Events {
 		if _, ok := ev.Fact.(engine.TasksPurged); ok {
 			w.Store(true)
@@ -84,14 +84,14 @@ func (w *forgetWatcher) Commit(c loop.Commit) {
 }
 
 // Published implements loop.Watcher.
-func (*forgetWatcher) Published(*loop.View) {}
+func (*purgeWatcher) Published(*loop.View) {}
 
-// sweepFiles periodically deletes the files of forgotten tasks, and frees disk space if it is low, until ctx ends.
+// sweepFiles periodically deletes the files of purged tasks, and frees disk space if it is low, until ctx ends.
 func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
-	s.forgotten.Store(true) // The previous server may have stopped before its sweep.
+	s.purged.Store(true) // The previous server may have stopped before its sweep.
 	for {
 		var err error
-		if s.forgotten.Swap(false) {
+		if s.purged.Swap(false) {
 			err = files.RemovePurged()
 		}
 		if err := errors.Join(err, files.FreeDiskSpace()); err != nil {

@@ -70,7 +70,7 @@ type Server struct {
 	traces       *tracing.Tracer    // nil if tracing is disabled
 	tasks        *lifecycle.Tracker // shared by metrics and traces
 	watchers     *loop.AsyncWatcher // delivers commits to metrics, tasks and others
-	forgotten    forgetWatcher
+	purged       purgeWatcher
 
 	site        Site
 	loopConfig  loop.Config
@@ -110,7 +110,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.tasks = lifecycle.NewTracker()
 	s.metrics = metrics.New(metricsOptions(c, s.opts.Version), s.tasks)
-	s.watchers = loop.NewAsyncWatcher(s.metrics, s.tasks, s.access.Shells, &s.forgotten)
+	s.watchers = loop.NewAsyncWatcher(s.metrics, s.tasks, s.access.Shells, &s.purged)
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
 		return err

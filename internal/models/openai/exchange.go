@@ -23,14 +23,14 @@ type exchange struct {
 	r             *http.Request
 	caller        Caller
 	model         *endpoint.Model // nil until the body is read, unless pathName is set
-	pathName      string          // of the model, if the URL's path names it
-	path          string          // at the engine, escaped
+	pathName      string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
+	path          string          // the escaped URL path to request from the engine
 	req           request
 	reservedBytes int64  // see reserveMemory
 	worker        uint64 // the required worker, if any; after dispatch, the actual one
 	replica       string // the name of the engine on that worker
 	client        *client
-	ticket        *endpoint.Ticket
+	ticket        *endpoint.Ticket // the request's handle in the model scheduler
 
 	// These depend on the engine that has the request.
 	dialect   engine.Dialect
@@ -68,7 +68,11 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 		err = x.fail(err)
 	}
 	// Estimate the usage if the engine did work but reported none, as after a disconnect.
-	if u := &x.usage; u.PromptTokens == 0 && (u.OutputTokens > 0 || u.Disconnected && !u.Sent.IsZero() || u.Error == "" && generatesText(x.path)) {
+	u := &x.usage
+	engineDidWork := u.OutputTokens > 0 ||
+		u.Disconnected && !u.Sent.IsZero() || // The client left after the request was sent.
+		u.Error == "" && generatesText(x.path)
+	if u.PromptTokens == 0 && engineDidWork {
 		u.PromptTokens = arrival.PromptTokens
 		if u.Disconnected && !x.req.stream && generatesText(x.path) { // Assume that it generated at the pace of the SLO.
 			u.OutputTokens = min(int(time.Since(u.Sent)/max(m.ITLLimit, time.Millisecond)), cmp.Or(arrival.MaxTokens, x.reservedTokens))

@@ -41,12 +41,13 @@ func (x *exchange) reserveForResponse(n int64) bool { return n <= maxRead || x.r
 // readJSON reads a body into memory if it is small, and otherwise into a file.
 func (x *exchange) readJSON(body io.Reader) (err error) {
 	length := x.r.ContentLength
-	if length < 0 {
+	if length < 0 { // The length is unknown.
 		length = maxHeldBody
 	}
 	head := &bytes.Buffer{}
 	if length <= maxHeldBody && x.reserveMemory(length) {
 		head.Grow(int(max(x.r.ContentLength, 0)) + bytes.MinRead)
+		// Ask for one byte more than was reserved. If it arrives, the body goes to a file after all.
 		if n, err := head.ReadFrom(io.LimitReader(body, length+1)); err != nil || n <= length {
 			x.req.raw = head.Bytes()
 			return err
@@ -60,18 +61,21 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 
 // spill moves a large JSON body to disk for the rest of the request. Only the fields that are still read or rewritten
 // later stay in memory.
+//
+// For example, {"model":"a","messages":[...]} leaves {"model":"a"} in x.req.json, and {"messages":[...]} in the file
+// x.req.spool. upload.joined puts the two together again when the request is sent.
 func (x *exchange) spill() (err error) {
 	const maxKept = 16 << 10
 	q := &x.req
 	switch {
-	case q.spool == nil && len(q.json.fields) <= maxHeldFields:
+	case q.spool == nil && len(q.json.fields) <= maxHeldFields: // The body is small enough for memory.
 		return nil
 	case q.json.fields == nil: // Not a JSON object, so it is forwarded unchanged.
 		q.upload = q.spool
 		q.spool = nil
 		q.raw = nil
 		return nil
-	case q.spool == nil:
+	case q.spool == nil: // The body is short, but has too many fields.
 		if q.spool, err = newUpload(x.g.Dir); err != nil {
 			return x.uploadError(err)
 		}
@@ -85,6 +89,7 @@ func (x *exchange) spill() (err error) {
 			delete(q.json.fields, name)
 		}
 	}
+	// Overwrite the file with the remaining fields.
 	if _, err := q.spool.file.Seek(0, io.SeekStart); err != nil {
 		return x.uploadError(err)
 	}
@@ -98,7 +103,7 @@ func (x *exchange) spill() (err error) {
 // joined returns a JSON object with the fields that spill wrote, followed by those of another object.
 func (u *upload) joined(other []byte) payload {
 	head, tail := u.size-1, other[1:] // without the braces between them
-	if head > 1 && len(tail) > 1 {
+	if head > 1 && len(tail) > 1 {    // Both objects have fields.
 		tail = append([]byte(","), tail...)
 	}
 	return payload{size: head + int64(len(tail)), open: func() io.Reader {

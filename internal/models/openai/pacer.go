@@ -65,7 +65,9 @@ func (p *pacer) release(all bool) {
 	}
 	for len(p.held) > 0 {
 		next, u := p.held[0], &p.x.usage
-		if wait := u.stream.ReleaseAt(max(p.heldWithTokens, 1)) - time.Since(u.Began); wait > 0 && next.tokens > 0 && !all && p.heldBytes <= maxHeldBytes {
+		wait := u.stream.ReleaseAt(max(p.heldWithTokens, 1)) - time.Since(u.Began)
+		mayHold := next.tokens > 0 && !all && p.heldBytes <= maxHeldBytes
+		if wait > 0 && mayHold {
 			p.timer = time.AfterFunc(wait, func() {
 				p.mu.Lock()
 				defer p.mu.Unlock()
@@ -99,7 +101,7 @@ func (p *pacer) report() {
 	var buffered time.Duration
 	p.mu.Lock()
 	if u := &x.usage; u.TTFT > 0 {
-		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1)
+		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1) // 0 would mean that it cannot be paced.
 	}
 	p.mu.Unlock()
 	x.ticket.Progress(x.unreportedTokens, buffered)

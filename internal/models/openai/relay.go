@@ -16,36 +16,46 @@ import (
 // maxBuffered is the largest JSON document, or line of an event stream, that is read whole before it is relayed.
 const maxBuffered = 16 << 20
 
-// relay passes an engine's response to the client.
+// relay passes an engine's response to the client, in one of three ways:
+//   - Server-sent events are relayed as they arrive, through an eventFilter.
+//   - An error, or JSON of a known and moderate length, is read whole by relayDocument.
+//   - Anything else, such as audio, is relayed as it arrives, through a chunkFilter.
+//
+// A client that asked for a stream may have been sent keep-alives while it waited. Its response has then begun as an
+// event stream, and relayDocument must convert any other kind of response.
 func (x *exchange) relay(resp *http.Response) error {
 	mediaType, _, _ := strings.Cut(strings.ToLower(resp.Header.Get("Content-Type")), ";")
-	readable := resp.Header.Get("Content-Encoding") == "" && x.r.Method != http.MethodHead
+	readable := resp.Header.Get("Content-Encoding") == "" && x.r.Method != http.MethodHead // There is an uncompressed body.
 	if readable && mediaType == "text/event-stream" && resp.StatusCode < http.StatusMultipleChoices {
 		x.client.keepAlive(nil)
-		return x.relayStream(resp, &eventFilter{x: x, closeDelimited: resp.ContentLength < 0 && len(resp.TransferEncoding) == 0})
+		return x.relayStream(resp, &eventFilter{
+			x:              x,
+			closeDelimited: resp.ContentLength < 0 && len(resp.TransferEncoding) == 0,
+		})
 	}
-	streaming := x.client.stopKeepAlive()
+	streamBegun := x.client.stopKeepAlive()
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
-	isDocument := isJSON && mediaType == "application/json" && resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered && !x.req.stream &&
+	isDocument := isJSON && mediaType == "application/json" &&
+		resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered && !x.req.stream &&
 		x.reserveForResponse(resp.ContentLength)
 	switch {
-	case streaming, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
-		return x.relayDocument(resp, streaming)
+	case streamBegun, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
+		return x.relayDocument(resp, streamBegun)
 	case resp.StatusCode >= http.StatusBadRequest:
 		x.usage.Error = (&Error{Status: resp.StatusCode}).label()
 	}
 	if !isJSON {
 		x.rename = renamer{}
 	}
-	if x.rename.from != nil {
+	if x.rename.from != nil { // Replacing the model's name changes the length.
 		resp.Header.Del("Content-Length")
 	}
 	return x.relayStream(resp, &chunkFilter{x: x, isJSON: isJSON})
 }
 
 // relayDocument relays a response in one piece. If keep-alives have begun a stream, it becomes an event.
-func (x *exchange) relayDocument(resp *http.Response, streaming bool) error {
+func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	buffer := bytes.NewBuffer(make([]byte, 0, min(max(resp.ContentLength, 0), maxBuffered)+bytes.MinRead))
 	if _, err := buffer.ReadFrom(io.LimitReader(resp.Body, maxBuffered)); err != nil {
 		return errors.Join(errEngineLost, err)
@@ -57,7 +67,7 @@ func (x *exchange) relayDocument(resp *http.Response, streaming bool) error {
 	x.release()
 	if resp.StatusCode >= http.StatusBadRequest {
 		e := parseEngineError(resp.StatusCode, body)
-		if streaming {
+		if streamBegun {
 			return e
 		}
 		x.usage.Error = e.label()
@@ -67,7 +77,7 @@ func (x *exchange) relayDocument(resp *http.Response, streaming bool) error {
 	x.indexResponse(body)
 	x.usage.countDocument(body)
 	body = x.rename.apply(body, 1)
-	if !streaming {
+	if !streamBegun {
 		x.client.sendDocument(resp, body)
 		return nil
 	}
@@ -148,6 +158,7 @@ const tailBytes = 64 << 10
 func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if len(piece) > 0 {
 		f.x.unreportedTokens++
+		// f.tail is nil at the first piece, whose first byte shows whether the body can be JSON.
 		f.isJSON = f.isJSON && (f.tail != nil || bytes.ContainsAny(piece[:1], "{[ \t\r\n"))
 	}
 	if !f.isJSON {
@@ -161,6 +172,8 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if !f.truncated {
 		f.x.indexResponse(f.tail)
 	}
+	// Replace the engine's name for the model with the requested one, everywhere (-1). A name may be split between two
+	// pieces, so an ending that could begin one is held back for the next call.
 	out = f.x.rename.apply(append(append(out, f.held...), piece...), -1)
 	ready := len(out) - f.x.rename.partialMatch(out)
 	f.held = append(f.held[:0], out[ready:]...)

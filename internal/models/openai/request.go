@@ -97,6 +97,7 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	mediaType, params, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type")) // curl -d sends JSON as a form, so any other type may be JSON.
 	body := &bodyReader{body: x.r.Body, conn: http.NewResponseController(w), admitted: admitted, onDisk: mediaType == "multipart/form-data"}
 	isForm := body.onDisk
+	// If the URL names the model, the body may be raw data such as audio. Its first byte tells it from a JSON object.
 	if !isForm && x.namesModel() {
 		peek := bufio.NewReaderSize(body.body, 16)
 		first, _ := peek.Peek(1) // The next read repeats an error.
@@ -140,7 +141,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		if !x.namesModel() || isResponsesPath(x.path) {
 			return arrival, parseErr
 		}
-		*q = request{raw: q.raw, spool: q.spool}
+		*q = request{raw: q.raw, spool: q.spool} // Discard the partial parse, and forward the body unchanged.
 	}
 	if err := x.route(); err != nil {
 		return arrival, err
@@ -149,11 +150,19 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		return arrival, err
 	}
 	m := x.model
+	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
 	if m.UnreadyReason != "" && (m.Base != "" || !x.g.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
 	}
 	q.applyPresets(m, x.pathName)
-	arrival = schedule.RequestArrived{PromptTokens: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Key: x.caller.Key, Weight: x.caller.Weight}
+	arrival = schedule.RequestArrived{
+		PromptTokens: q.promptTokens(),
+		Worker:       schedule.WorkerID(x.worker),
+		Engine:       x.replica,
+		Tenant:       x.caller.Tenant,
+		Key:          x.caller.Key,
+		Weight:       x.caller.Weight,
+	}
 	x.reservedTokens = arrival.PromptTokens*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
 	if generatesText(x.path) {
 		const defaultMaxTokens = 1024
@@ -192,7 +201,7 @@ func (q *request) maxNumber(names ...string) (largest int) {
 	return largest
 }
 
-// promptTokens estimates the length of the prompt.
+// promptTokens estimates the length of the prompt, at four bytes of the body per token.
 func (q *request) promptTokens() (n int) {
 	const mediaBytes = 4096 // An inlined image or sound counts as this much text.
 	for text := range bytes.SplitSeq(q.raw, []byte(`"`)) {

@@ -36,7 +36,7 @@ func (q *request) preset(m *endpoint.Model, pathName string) map[string]any {
 // body as JSON, if any.
 func (x *exchange) checkPresets(parseErr error) error {
 	q, m := &x.req, x.model
-	if q.json.fields != nil || q.upload == nil && len(q.raw) == 0 {
+	if q.json.fields != nil || q.upload == nil && len(q.raw) == 0 { // The body is a JSON object, or there is none.
 		return nil
 	}
 	paths := slices.Concat(m.StripParams, slices.Sorted(maps.Keys(m.SetParams)), slices.Sorted(maps.Keys(q.preset(m, x.pathName))))
@@ -45,7 +45,7 @@ func (x *exchange) checkPresets(parseErr error) error {
 		switch {
 		case parseErr != nil:
 			return invalid("model %s sets or strips %s, so its requests must be valid JSON: %s", m.Name, path, parseErr)
-		case q.upload.fields == nil || generatesText(x.path):
+		case q.upload.fields == nil || generatesText(x.path): // It is not a form, or the route expects JSON.
 			return invalid("model %s sets or strips %s, so expected a JSON object in UTF-8 as the body", m.Name, path)
 		case q.upload.fields[name]:
 			return invalid("model %s sets or strips %s, which cannot be done in a form: leave that field out", m.Name, path)
@@ -100,8 +100,12 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		}
 		return payloadOf(body.encode()), nil
 	}
-	formSelects := q.upload != nil && q.upload.modelAt != 0 && !q.upload.hasLoRA && len(body.fields) == 1 && body.text("model") != ""
-	if e.LoRA.Slots > 0 && (len(q.raw) > 0 || q.upload != nil) && !formSelects {
+	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form.
+	formSelectsAdapter := q.upload != nil && q.upload.modelAt != 0 && // The form has a model field.
+		!q.upload.hasLoRA && // No other field could select an adapter.
+		len(body.fields) == 1 && body.text("model") != "" // The engine needs nothing but the name.
+	hasBody := len(q.raw) > 0 || q.upload != nil
+	if e.LoRA.Slots > 0 && hasBody && !formSelectsAdapter {
 		return payload{}, invalid("model %s has LoRA adapters or is one, so the body must be a JSON object in which the adapter can be selected", x.model.Name)
 	}
 	if q.upload != nil {
@@ -111,6 +115,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 }
 
 // upstreamName is the name by which the engine knows the model; "" leaves the request as it is.
+// list.names is the engine's answer to GET /v1/models, in which its base model comes first.
 func (x *exchange) upstreamName(e endpoint.Engine, list *listing) string {
 	requested, hasAdapters := x.req.model, e.LoRA.Slots > 0
 	switch {

@@ -93,15 +93,17 @@ type tokenCounts struct {
 
 // count adopts an engine's own counts, which are better than a count of events.
 func (u *Usage) count(c tokenCounts) {
+	// The prompt (0) and output (1) tokens in the engine's own format. A response has llama.cpp's fields or SGLang's,
+	// so each sum picks the one that is set.
 	native := [2]int{c.Evaluated + c.Meta.Prompt, c.Predicted + c.Meta.Completion}
 	switch {
-	case c.Usage != nil:
+	case c.Usage != nil: // OpenAI's or Anthropic's format.
 		output := max(c.Usage.Completion, c.Usage.Output)
 		u.PromptTokens = max(u.PromptTokens, c.Usage.Prompt, c.Usage.Input+c.Usage.Cached+c.Usage.Caching, c.Usage.Total-output)
 		if output > 0 {
 			u.OutputTokens = output
 		}
-	case native != [2]int{}:
+	case native != [2]int{}: // These are running totals for one choice, so add only the increase.
 		if u.native == nil {
 			u.native = map[int][2]int{}
 		}
@@ -132,7 +134,14 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	}
 	c := tokenCounts{Index: index}
 	// Decoding only these fields keeps megabytes of embeddings out of encoding/json.
-	for name, target := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // map order is irrelevant: the iterations are independent
+	targets := map[string]any{
+		"usage":            &c.Usage,
+		"tokens_evaluated": &c.Evaluated,
+		"tokens_predicted": &c.Predicted,
+		"meta_info":        &c.Meta,
+		"timings":          &c.Timings,
+	}
+	for name, target := range targets { // map order is irrelevant: the iterations are independent
 		if raw := o.fields[name]; raw != nil {
 			_ = json.Unmarshal(raw, target) // A field of another type is not a count.
 		}
@@ -140,7 +149,8 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	before := u.OutputTokens
 	u.count(c)
 	if c.Usage != nil && c.Usage.Completion == c.Timings.Predicted { // llama.cpp counts only the first choice. The others are taken to be as long.
-		u.OutputTokens = max(u.OutputTokens, before+c.Timings.Predicted*len(slices.Collect(elements(o.fields["choices"]))))
+		choices := len(slices.Collect(elements(o.fields["choices"])))
+		u.OutputTokens = max(u.OutputTokens, before+c.Timings.Predicted*choices)
 	}
 	return true
 }

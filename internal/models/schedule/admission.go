@@ -14,7 +14,7 @@ import (
 // kvTokens is the size of the engine's KV cache in tokens. An unknown size counts as unlimited.
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
-	if m.LeftToEngine(e.kvMiB) {
+	if m.LeftToEngine(e.kvMiB) { // The engine chose its own cache size, to fit a memory budget.
 		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp's --fit-ctx
 	}
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
@@ -63,6 +63,8 @@ func (e *engine) canAdmit() bool {
 
 // recordUsage uses an engine's metrics to adjust its admission limit and to correct the estimate of its KV usage, which
 // knows neither the tokenizer nor shared prefixes. It reports whether the model has queued requests.
+//
+// ev.KV is the share of the KV cache in use, and ev.Waiting is the number of requests queued inside the engine.
 func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	const smallBatch = 8
 	e := s.engine(ev.Worker, ev.Model)
@@ -71,24 +73,30 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	}
 	m, running := e.model, max(len(e.requests)-ev.Waiting, 0)
 	usedTokens := e.usedKVTokens()
-	if m.Memory.KVBytesPerToken == 0 && e.kvMiB > 0 && ev.KV > 0.25 && usedTokens > 0 && running > 0 { // The model's files are unreadable, so infer the bytes per token.
+	measurable := e.kvMiB > 0 && ev.KV > 0.25 && usedTokens > 0 && running > 0
+	if m.Memory.KVBytesPerToken == 0 && measurable {
+		// The model's files are unreadable, so infer the bytes per token: the cache in use on all the engine's GPUs,
+		// divided by the running requests' share of usedTokens.
 		m.kvBytesPerToken = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(usedTokens*running)
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
 		m.restoreLearned()
 	}
 	e.reportsFull = ev.KV > 0.8 && ev.Waiting > 0
 	if ev.Waiting == 0 && ev.KV > 0 && usedTokens > e.kvTokens()/4 {
-		m.kvError += (min(ev.KV*float64(e.kvTokens())/float64(usedTokens), 2) - 1 - m.kvError) / 4
+		// Compare the reported usage with the estimate, and fold the error into a moving average.
+		relativeError := min(ev.KV*float64(e.kvTokens())/float64(usedTokens), 2) - 1
+		m.kvError += (relativeError - m.kvError) / 4
 	}
 	switch {
-	case m.canOutpaceSLO && m.computeShare() > 1 && running > 2*smallBatch && m.QueueTimeout == 0: // A larger batch would make all streams late.
+	// The model has been fast enough for its inter-token SLO, and is too slow with this batch. Shrink the batch.
+	case m.canOutpaceSLO && m.computeShare() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
 		e.admissionLimit = running - running/16
 	case ev.Waiting > 0: // Let the engine queue only enough to last until its next reports.
 		e.admissionLimit = running + max(2*e.finished, smallBatch)
-	case len(m.queue) > 0 && e.admissionLimit > 0:
+	case len(m.queue) > 0 && e.admissionLimit > 0: // The engine keeps up, so allow a larger margin.
 		e.admissionLimit = running + max(3*e.finished, smallBatch)
 	default:
-		e.admissionLimit = 0
+		e.admissionLimit = 0 // No limit.
 	}
 	e.finished, e.reportsUsage = 0, true
 	return len(m.queue) > 0
@@ -100,7 +108,8 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 // timeout or a concurrency limit.
 func (s *Scheduler) shedLoad(m *model) {
 	const minQueueToShed = 8
-	if len(m.queue) == 0 || m.QueueTimeout != 0 || m.Parallel > 0 && !m.ParallelFromEngine || !slices.ContainsFunc(m.engines, (*engine).isServing) {
+	userSetLimit := m.QueueTimeout != 0 || m.Parallel > 0 && !m.ParallelFromEngine
+	if len(m.queue) == 0 || userSetLimit || !slices.ContainsFunc(m.engines, (*engine).isServing) {
 		return
 	}
 	var warmedUpAt work.Time
@@ -120,7 +129,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 	for len(m.queue) > 0 {
 		r, wait := m.queue[0], waitBeforeShedding
-		if s.now < m.shedsUntil {
+		if s.now < m.shedsUntil { // A request was shed recently, so the overload is established.
 			wait = m.TTFT / 3 // Its prefill and the engine's queue take time too.
 		} else if len(m.queue) < minQueueToShed {
 			return

@@ -61,13 +61,16 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 		}
 		return nil
 	}
+	// cacheUse is the share of the KV cache that running requests and extraTokens take. Cached conversations count only
+	// as far as they exceed half of the cache.
 	cacheUse := func(e *engine, extraTokens int) float64 {
 		return float64(max(e.historyTokens-e.kvTokens()/2, 0)+e.usedKVTokens()+extraTokens) / float64(e.kvTokens())
 	}
 	best := slices.MinFunc(available, func(a, b *engine) int {
 		return cmp.Or(cmp.Compare(cacheUse(a, 0), cacheUse(b, 0)), len(a.requests)-len(b.requests))
 	})
-	if c := m.conversations[r.Affinity]; c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < 0.3+cacheUse(best, c.tokens) {
+	c := m.conversations[r.Affinity]
+	if c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < 0.3+cacheUse(best, c.tokens) {
 		return c.engine
 	}
 	return best
@@ -75,7 +78,9 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 
 // boundTo reports whether only this engine can serve the request, because it holds the request's state.
 func (r *request) boundTo(e *engine) bool {
-	return r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name && e.ready && e.usable() && (e.desired == Awake || !e.blockedByPinned())
+	// An empty r.Engine matches any engine of the worker.
+	namesEngine := r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name
+	return namesEngine && e.ready && e.usable() && (e.desired == Awake || !e.blockedByPinned())
 }
 
 // hasBoundRequests reports whether queued requests need this replica rather than any of the model's.

@@ -70,7 +70,11 @@ func (c *class) width() int { return max(c.Milli/1000, 1) }
 
 // uses reports whether a worker's slots count as the class's own.
 func (c *class) uses(w *worker) bool {
-	return w.class == c || c.Milli >= 1000 && len(w.devices) > c.width() && w.Models == nil && slices.Contains(c.fallbackClasses, w.Class)
+	return w.class == c ||
+		c.Milli >= 1000 && // A class of whole GPUs also borrows any worker that
+			len(w.devices) > c.width() && // has more GPUs than its own,
+			w.Models == nil && // is not restricted to certain models, and is of a fallback class.
+			slices.Contains(c.fallbackClasses, w.Class)
 }
 
 // size counts the class's schedulable workers.
@@ -113,7 +117,9 @@ const (
 func (s *Scheduler) scale(c *class) {
 	currentSlots, borrowed, busy := 0, 0, 0
 	for _, w := range s.workers {
-		if w.class == c && !w.schedulable() && (w.inFlight == 0 || w.deadline != 0 && s.dueOrSetTimer(w.deadline.Add(-releaseLeadTime))) {
+		// Release a draining or preempted worker once it has no requests, or just before its preemption deadline.
+		if w.class == c && !w.schedulable() &&
+			(w.inFlight == 0 || w.deadline != 0 && s.dueOrSetTimer(w.deadline.Add(-releaseLeadTime))) {
 			s.release(w)
 		}
 		if !w.schedulable() || !c.uses(w) {
@@ -122,25 +128,33 @@ func (s *Scheduler) scale(c *class) {
 		slots := w.slots(c)
 		if w.class == c {
 			currentSlots++
-		} else if w.surplusSince == 0 {
-			currentSlots, borrowed = currentSlots+len(slots), borrowed+len(slots)
+		} else if w.surplusSince == 0 { // Another class's worker counts unless it is being scaled down.
+			currentSlots += len(slots)
+			borrowed += len(slots)
 		}
 		busy += count(slots, func(gpus slot) bool {
-			return w.class == c && c.width() == 1 && gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.width >= gpus.width && e.busy() })
+			modelWaits := w.class == c && c.width() == 1 && gpus.contended()
+			return modelWaits || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.width >= gpus.width && e.busy() })
 		})
 	}
 	c.load.add(s.now, float64(busy)+c.backlog)
 	if !c.boundsValid {
 		s.updateSlotBounds(c, currentSlots)
 	}
+	// Scale up to the slots that keep the mean load under maxUtilisation. An excess of up to 0.2 slots is tolerated.
 	slots := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
-	if c.backlog > 0 && currentSlots >= c.desiredSlots && (busy >= currentSlots && 4*c.backlog >= float64(currentSlots) || c.starved || c.startDeferred) {
+	saturated := busy >= currentSlots && 4*c.backlog >= float64(currentSlots)
+	allGranted := currentSlots >= c.desiredSlots
+	if c.backlog > 0 && allGranted && (saturated || c.starved || c.startDeferred) {
 		slots = max(slots, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
+	// Scale down only as far as the recent peak, which is computed with the lower threshold. For example, a mean load
+	// of 3 slots scales up to 4, but keeps 5 if the class has them.
 	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
-	c.desiredSlots = min(max(slots, min(c.desiredSlots, c.peak.max())), borrowed+c.upperBound)
+	retained := min(c.desiredSlots, c.peak.max())
+	c.desiredSlots = min(max(slots, retained), borrowed+c.upperBound)
 	desired := max(c.desiredSlots-borrowed, 0)
-	if s.claim != nil && s.claim.caps(c) {
+	if s.claim != nil && s.claim.caps(c) { // Workers are being drained for another class.
 		desired = min(desired, s.claim.maxWorkers[c])
 	}
 	if desired != c.desiredWorkers {
@@ -177,12 +191,17 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 		c.upperBound += m.MaxReplicas
 		overcrowded = overcrowded || m.wantsReplica(s.now)
 		for _, e := range m.engines {
-			if e.missizedRounds > 0 && e.kvStarved(s.now, maxMissRate) || e.replaces != nil {
+			needsLargerCache := e.missizedRounds > 0 && e.kvStarved(s.now, maxMissRate)
+			if needsLargerCache || e.replaces != nil {
 				resizeSlots = 1
 			}
 			if e.resident() {
+				// Sleeping engines may together keep 1/sleepMemoryDivisor of a GPU's memory.
 				slotsForSleeping += float64(max(e.asleepMiB*sleepMemoryDivisor, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
-				overcrowded = overcrowded || e.overcrowded(s.now) && (classMissesSLO || !e.missesSLO(s.now, maxMissRate)) || e.missizedRounds > 0 && e.kvStarved(s.now, maxMissRate)
+				// A GPU that misses SLOs counts as overcrowded only if the whole class misses them too.
+				overcrowded = overcrowded ||
+					e.overcrowded(s.now) && (classMissesSLO || !e.missesSLO(s.now, maxMissRate)) ||
+					needsLargerCache
 			}
 		}
 	}
@@ -231,7 +250,9 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
-			if w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && s.dueOrSetTimer(w.joined.Add(s.cfg.WorkerIdleTimeout)) && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
+			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() &&
+				s.dueOrSetTimer(w.joined.Add(s.cfg.WorkerIdleTimeout))
+			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
 				leastLoaded = w
 			}
 		}
@@ -259,7 +280,9 @@ func (s *Scheduler) shrink(c *class, excess int) {
 // will be kept.
 func indispensable(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
-		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplusSince == 0 })
+		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool {
+			return x != e && x.ready && x.usable() && x.worker.surplusSince == 0
+		})
 	}
 }
 

@@ -69,21 +69,25 @@ func (s *Scheduler) planBackground() {
 			all = append(all, s.candidates(m)...)
 			continue
 		}
+		// The model has an unfinished start. If that engine is settled (not changing state), the start is suspended.
 		e := m.engines[i]
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		if e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start) && e.settled() { // Give up a replacement whose start keeps being suspended.
+		overdue := e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start)
+		if overdue && e.settled() { // Give up a replacement whose start keeps being suspended.
 			e.retired = true
 		} else if e.settled() && (e.worker.quiet(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
 			s.planned = append(s.planned, e)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(b.gain, a.gain) })
+	// A cold move stops an engine before its replacement starts. It is the last resort, if no start can be planned.
 	var toColdMove *engine
 	for _, c := range all {
 		if slices.ContainsFunc(s.planned, func(x *engine) bool {
-			return x.model == c.model || x.overlaps(c.slot) || x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
+			return x.model == c.model || x.overlaps(c.slot) ||
+				x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
 		}) {
 			continue
 		}
@@ -100,6 +104,9 @@ func (s *Scheduler) planBackground() {
 }
 
 // candidates lists the useful background starts of a model.
+//
+// Gains only order the candidates. Prewarming scores about 10 plus the model's recent requests, and an extra replica
+// just under 10. Both prefer GPUs with less interference from other engines. replacementGain scores moves and resizes.
 func (s *Scheduler) candidates(m *model) (all []candidate) {
 	var existing []candidate // gain holds each engine's current interference
 	for _, e := range m.engines {
@@ -108,7 +115,11 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 		}
 	}
 	recent := m.rate.recent(s.now)
-	if m.brokenUntil > s.now || existing == nil && (s.cfg.NoPrewarm || m.requests > 0 || m.unloaded || m.TTL > 0 || recent < minPopularRequests && s.familyIsWarm(m)) {
+	skipPrewarm := existing == nil && (s.cfg.NoPrewarm ||
+		m.requests > 0 || // Its requests start an engine anyway.
+		m.unloaded || m.TTL > 0 || // It is meant to be cold while unused.
+		recent < minPopularRequests && s.familyIsWarm(m)) // It can load its weights into another model's engine.
+	if m.brokenUntil > s.now || skipPrewarm {
 		return nil
 	}
 	for _, w := range s.workers {
@@ -122,7 +133,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 			e := defaultEngine(gpus, m)
 			interference := e.interference()
 			switch {
-			case w.surplusSince != 0 || m.runsOn(gpus, nil):
+			case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
 			case existing == nil && (recent >= minPopularRequests || w.quiet(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
 				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000}) // Request counts from earlier runs only break ties.
 			case m.wantsReplica(s.now) && e.hasRoom(s.now):
@@ -166,6 +177,8 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 	}
 	for _, d := range e.devices() {
 		asleepMiB, ownWakeMiB := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
+		// With all engines asleep, there must be room for the largest to wake. There must also be room for e together
+		// with all busy engines and the largest one that may interrupt its start.
 		var largestWakeMiB, interruptingMiB, busyMiB int64
 		for _, x := range d.engines {
 			asleepMiB += x.asleepMiB
@@ -177,11 +190,14 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 				interruptingMiB = max(interruptingMiB, size)
 			}
 		}
-		if asleepMiB > w.capacity()/sleepMemoryDivisor || asleepMiB+max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB) > w.capacity() {
+		peakMiB := asleepMiB + max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB)
+		if asleepMiB > w.capacity()/sleepMemoryDivisor || peakMiB > w.capacity() {
 			return false
 		}
 	}
-	if free, _ := w.host.freeMiB(); e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.host == w.host {
+	// It needs host memory for sleeping too, unless it can stay awake or replaces an engine on the same host.
+	free, _ := w.host.freeMiB()
+	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.host == w.host {
 		return e.hostMiB <= free
 	}
 	return e.sleepHostMiB() <= w.host.spareMiB()
@@ -192,11 +208,14 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
 	old := e.replaces
-	isNew := e.changedAt == 0
+	isNew := e.changedAt == 0 // Otherwise it is a suspended start.
 	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.desired != Asleep {
 		return false
 	}
-	if isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) || old == nil && count(m.engines, (*engine).usable) >= m.MaxReplicas || old != nil && (!old.usable() || old.model != m)) {
+	obsolete := isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) ||
+		old == nil && count(m.engines, (*engine).usable) >= m.MaxReplicas || // The model has all its replicas by now.
+		old != nil && (!old.usable() || old.model != m)) // The engine to replace is leaving, or serves another model.
+	if obsolete {
 		return false
 	}
 	d := demand{model: m, due: s.now.Add(time.Hour), background: true}

@@ -20,7 +20,9 @@ const ReportEvery = 100 * time.Millisecond
 func (s *Scheduler) updateAllBuffering() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if e.state == Awake && e.desired == Awake && !e.stallsOften(s.now) && !(e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })) {
+			runsSteadily := e.state == Awake && e.desired == Awake && !e.stallsOften(s.now)
+			mayBePaused := e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })
+			if runsSteadily && !mayBePaused {
 				e.bufferingSince = 0
 			} else {
 				e.bufferingSince = cmp.Or(e.bufferingSince, s.now)
@@ -48,7 +50,7 @@ func (s *Scheduler) updateBuffering(r *request) {
 // neededBy is when a paused request needs its engine awake again, so that its next token is neither late nor too long
 // after the last. It allows for repeating the prefill.
 func (r *request) neededBy() work.Time {
-	if r.stallsAt == 0 {
+	if r.stallsAt == 0 { // The gateway has reported no buffer for it.
 		return r.deadline
 	}
 	return min(r.deadline, r.stallsAt).Add(-r.prefill)
@@ -67,6 +69,7 @@ func (e *engine) bufferedAt(now work.Time, pause time.Duration) work.Time {
 		if r.tokens == 0 {
 			at = max(at, min(r.dispatchedAt.Add(prefillSlice), now.Add(3*ReportEvery)))
 		} else if shortfall := now.Add(pause).Sub(coveredUntil); r.stallsAt != 0 && shortfall > 0 {
+			// Look again after one to three reports, the later the more is missing.
 			at = max(at, now.Add(min(ReportEvery+shortfall/20, 3*ReportEvery)))
 		}
 	}

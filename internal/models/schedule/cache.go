@@ -23,13 +23,14 @@ func defaultEngine(gpus slot, m *model) *engine {
 func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	e := defaultEngine(gpus, m)
 	e.replaces = replaces
-	if !m.Memory.Elastic() || e.awakeMiB == 0 {
+	if !m.Memory.Elastic() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
 		return e
 	}
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
 	if m.Memory.Share == 1 && len(s.sortedModels) > 1 {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
 	}
+	// The footprint is the smallest of its shares of its GPUs. swaps says that it may have to sleep for other models.
 	size, swaps := e.pinnedLimit(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
 		share, fits := e.shareOf(e.neighbours(d), reservedMiB)
@@ -40,10 +41,15 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		size += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
 	_, needed := e.footprints()
-	needed += e.kvMiB - e.awakeMiB
-	e.setSize(min(size-e.awakeMiB+e.kvMiB, cmp.Or(m.maxKVMiB, size), max(cmp.Or(memory.TokensMiB(memory.MaxTokens), size), e.kvMiB)))
+	needed += e.kvMiB - e.awakeMiB // Keep only the KV cache part of that footprint.
+	e.setSize(min(
+		size-e.awakeMiB+e.kvMiB,                                        // the KV cache that fills the footprint
+		cmp.Or(m.maxKVMiB, size),                                       // the limit learned from running out of memory, if any
+		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), size), e.kvMiB), // the most that the engine would use, if known
+	))
 	// A host cache is of use only if it holds much of what a sleep discards.
-	if kv := max(needed, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width); swaps && m.Memory.Offloads && !gpus.worker.Fake && spareHostMiB >= kv/2 {
+	kv := max(needed, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width)
+	if swaps && m.Memory.Offloads && !gpus.worker.Fake && spareHostMiB >= kv/2 {
 		e.offloadMiB = min(spareHostMiB, 3*kv)
 	}
 	return e
@@ -75,6 +81,7 @@ func (e *engine) setSize(kvMiB int64) {
 	if m.Memory.Elastic() && m.Memory.Share == 0 && m.Memory.Parallel == 0 {
 		e.minKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
 	}
+	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
 	if size.AwakeMiB > 0 && size.AwakeMiB < w.GPUMiB && !m.sleepOthers {
 		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
 		if m.measuredMiB == 0 && m.Memory.Sizable && !w.Fake {
@@ -100,12 +107,16 @@ func (e *engine) footprints() (minMiB, neededMiB int64) {
 // shareOf divides a GPU between a new engine of the default size and its neighbours, keeping reservedMiB for engines
 // that may come later. It returns the engine's footprint, and whether all can be awake together with the KV caches that
 // they need.
+//
+// If all fit, the spare memory is divided in proportion to KV cache demand. For example, if two engines of equal demand
+// need 30 GiB each of 80 GiB, the new one gets 40 GiB, provided that the other holds no more than 40. If they do not
+// fit, the engine gets its minimum footprint plus a share of what the neighbours' minimums leave.
 func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) {
 	minMiB, needed := e.footprints()
 	capacity := e.worker.capacity()
-	spare := capacity - needed - reservedMiB
-	unused := capacity
-	headroom := capacity - minMiB
+	spare := capacity - needed - reservedMiB // left if every engine gets what its load needs
+	unused := capacity                       // left by the neighbours at their current sizes
+	headroom := capacity - minMiB            // left with e at its minimum and all neighbours asleep
 	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.RequestTokens) }
 	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
 	for _, x := range neighbours {
@@ -113,11 +124,13 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 		headroom -= x.asleepMiB
 		if otherMin+minMiB > capacity { // The two can never be awake together.
 			asleepMiB := max(x.asleepMiB, x.model.Memory.AsleepMiB()) // The estimate applies again if x's command changes.
-			spare, unused = spare-asleepMiB, unused-asleepMiB
+			spare -= asleepMiB
+			unused -= asleepMiB
 			fitTogether = false
 			continue
 		}
-		spare, unused = spare-otherNeeded, unused-x.awakeFootprint()
+		spare -= otherNeeded
+		unused -= x.awakeFootprint()
 		totalWeight += weight(x)
 	}
 	if spare > 16*cost.ResidueMiB { // It costs little to let a model that is added later sleep here.
@@ -131,7 +144,8 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	// neighbour at a time.
 	wantedExtra := max(needed, e.awakeMiB) - minMiB
 	if m := e.model; m.kvTokens == 0 { // Until its load is known, long prompts in its class suggest a larger cache.
-		wantedExtra = max(wantedExtra, min(m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.meanPromptTokens)*8)-e.minKVMiB, e.minKVMiB*3/5))
+		eightPromptsMiB := m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.meanPromptTokens) * 8)
+		wantedExtra = max(wantedExtra, min(eightPromptsMiB-e.minKVMiB, e.minKVMiB*3/5))
 	}
 	if e.model.inFlight > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
 		wantedExtra = max(wantedExtra, headroom/2)
@@ -140,9 +154,10 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	headroomBesideBusy := headroom // with busy neighbours awake at their current sizes
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
-		case otherMin-x.asleepMiB > headroom:
+		case otherMin-x.asleepMiB > headroom: // It cannot be awake beside e anyway.
 		case x.model.dutyCycle > busyDutyCycle:
-			headroom, totalWantedExtra = headroom-otherMin+x.asleepMiB, totalWantedExtra+otherNeeded-otherMin
+			headroom -= otherMin - x.asleepMiB
+			totalWantedExtra += otherNeeded - otherMin
 			headroomBesideBusy -= x.awakeFootprint() - x.asleepMiB
 		default:
 			largestQuiet = max(largestQuiet, otherMin-x.asleepMiB)
@@ -179,7 +194,8 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.GPUMiB)
-		hostMiB, coldModels = hostMiB+size.HostMiB, coldModels+1
+		hostMiB += size.HostMiB
+		coldModels++
 		if w.canRun(m) && !m.unloaded {
 			neededMiB := cmp.Or(size.AwakeMiB, w.GPUMiB/2)
 			if neededMiB+e.awakeMiB > w.GPUMiB {
@@ -188,6 +204,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			gpuMiB += neededMiB * int64(m.class.width())
 		}
 	}
+	// Cold models are assumed to spread evenly over the GPUs, so a host gets hostGPUs/gpus of them.
 	hostShare := func(h *host) int64 {
 		var hostGPUs, engines, offloadMiB int64
 		for _, x := range h.workers {
@@ -198,7 +215,8 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			offloadMiB += x.offloadMiB
 		}
 		spare := h.spareMiB() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*hostGPUs/gpus
-		return min(spare, (spare+offloadMiB)*5/6/(1+engines+coldModels*hostGPUs/gpus))
+		expectedEngines := 1 + engines + coldModels*hostGPUs/gpus
+		return min(spare, (spare+offloadMiB)*5/6/expectedEngines)
 	}
 	spareHostMiB = hostShare(w.host)
 	if w.host.sharesMachine() {

@@ -18,6 +18,7 @@ type claim struct {
 	freedAt    work.Time      // when the latest victim exited
 }
 
+// caps reports whether maxWorkers applies to a class.
 func (c *claim) caps(other *class) bool { return other != c.class && other.Pool == c.class.Pool }
 
 const (
@@ -30,10 +31,11 @@ const (
 // advanceClaim advances the current claim, or opens one. Victims are drained one at a time, since the pool may have
 // some of the GPUs free already.
 func (s *Scheduler) advanceClaim() {
+	// End the claim if its class no longer waits for GPUs, or no longer needs any.
 	if c := s.claim; c != nil && (c.class.blockedSince == 0 || s.minSlots(c.class) == 0) {
 		if len(c.victims) > 0 {
 			c.victims[0].draining = false
-			s.dueOrSetTimer(s.now + 1)
+			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
 		}
 		c.class.failedClaims, s.claim = 0, nil
 	}
@@ -42,7 +44,8 @@ func (s *Scheduler) advanceClaim() {
 	}
 	c := s.claim
 	for _, w := range s.workers {
-		if w.schedulable() && c.caps(w.class) && w.class.size() > c.maxWorkers[w.class] && w == w.class.workers[len(w.class.workers)-1] {
+		overCap := c.caps(w.class) && w.class.size() > c.maxWorkers[w.class]
+		if w.schedulable() && overCap && w == w.class.workers[len(w.class.workers)-1] {
 			w.draining = true // The pool granted this worker before the cap took effect.
 		}
 	}
@@ -55,7 +58,8 @@ func (s *Scheduler) advanceClaim() {
 		}
 	} else if s.dueOrSetTimer(c.freedAt.Add(grantTimeout)) { // Tasks took the GPUs, or they were of no use.
 		c.class.nextClaimAt = s.now.Add(grantTimeout << min(c.class.failedClaims, 5))
-		c.class.failedClaims, s.claim = c.class.failedClaims+1, nil
+		c.class.failedClaims++
+		s.claim = nil
 		s.dueOrSetTimer(c.class.nextClaimAt)
 	}
 }
@@ -63,7 +67,9 @@ func (s *Scheduler) advanceClaim() {
 // openClaim opens a claim for the class that has waited longest for GPUs, and reports whether it did.
 func (s *Scheduler) openClaim() bool {
 	for _, c := range s.classes {
-		if c.blockedSince == 0 || c.backlog == 0 || !s.dueOrSetTimer(max(c.blockedSince.Add(blockedGrace), c.nextClaimAt)) || s.claim != nil && s.claim.class.blockedSince <= c.blockedSince {
+		needsGPUs := c.blockedSince != 0 && c.backlog != 0
+		otherWaitedLonger := s.claim != nil && s.claim.class.blockedSince <= c.blockedSince
+		if !needsGPUs || !s.dueOrSetTimer(max(c.blockedSince.Add(blockedGrace), c.nextClaimAt)) || otherWaitedLonger {
 			continue
 		}
 		if victims := s.chooseWorkers(c); victims != nil {
@@ -81,19 +87,31 @@ func (s *Scheduler) openClaim() bool {
 // use are spared, unless their models can also run on c's larger workers and c misses many SLOs or lacks host memory.
 func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
 	lacksMemory := c.lacksHostMemory(s.now)
+	// The function returns true for a worker that is spared. c.starved means that a model of c cannot be placed at all.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
-		if w.class.Pool != c.Pool || !w.schedulable() || c.uses(w) && (w.Models == nil || !c.starved) {
+		alreadyServesClass := c.uses(w) && (w.Models == nil || !c.starved)
+		if w.class.Pool != c.Pool || !w.schedulable() || alreadyServesClass {
 			return true
 		}
-		failing := lacksMemory || slices.ContainsFunc(c.workers, func(x *worker) bool { return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure() })
-		if slices.Contains(w.class.fallbackClasses, c.Name) && (c.starved || failing && c.width() > w.class.width()) {
+		failing := lacksMemory || slices.ContainsFunc(c.workers, func(x *worker) bool {
+			return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure()
+		})
+		modelsCanMove := slices.Contains(w.class.fallbackClasses, c.Name)
+		if modelsCanMove && (c.starved || failing && c.width() > w.class.width()) {
 			return false
 		}
-		return w.hasPinned() || !s.servedMinTime(w) || !c.starved && (w.busy() || slices.ContainsFunc(w.engines, indispensable(s.now)))
+		return w.hasPinned() || !s.servedMinTime(w) ||
+			!c.starved && (w.busy() || slices.ContainsFunc(w.engines, indispensable(s.now)))
 	})
 	slices.SortStableFunc(candidates, func(a, b *worker) int {
-		return cmp.Or(trueFirst(a.class.size() > 1, b.class.size() > 1), trueFirst(!a.busy(), !b.busy()), cmp.Compare(a.pressure(), b.pressure()))
+		return cmp.Or(
+			trueFirst(a.class.size() > 1, b.class.size() > 1), // A class's only worker goes last.
+			trueFirst(!a.busy(), !b.busy()),
+			cmp.Compare(a.pressure(), b.pressure()),
+		)
 	})
+	// Take the first host whose candidates add up to one worker of c, in thousandths of a GPU. Failing that, a starved
+	// class takes the host that comes closest, since the rest may be free already.
 	milli, onHost := map[string]int{}, map[string][]*worker{}
 	for _, w := range candidates {
 		milli[w.Host] += w.class.Milli

@@ -9,9 +9,20 @@ import (
 )
 
 // engine is a process that serves one model on some GPUs of a worker.
+//
+// The scheduler sets desired, and state follows when the worker reports. The usual combinations are:
+//
+//	state   desired  ready
+//	Cold    Awake    false  starting
+//	Asleep  Asleep   false  its start is suspended
+//	Awake   Awake    true   serving
+//	Awake   Asleep   true   going to sleep
+//	Asleep  Asleep   true   asleep; any requests in flight are paused
+//	Asleep  Awake    true   waking
+//	any     Cold     any    stopping
 type engine struct {
 	model *model
-	name  string // see ModelOf
+	name  string // the model's name, with a suffix for its further engines on one worker
 	slot
 	Abilities
 	state     State     // as last reported
@@ -112,23 +123,25 @@ func (s *Scheduler) removeEngine(e *engine) {
 	e.state = Cold
 }
 
-func (s *Scheduler) command(e *engine, desired State, from string) {
+// command tells the worker to bring an engine to a state. reloadFrom names the engine whose process it takes over by
+// reloading weights, or is empty.
+func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
 	e.worker.advanceClocks(s.now)
 	e.desired, e.changedAt = desired, s.now
 	e.draining, e.admissionLimit = false, 0
 	s.dueOrSetTimer(e.changeDeadline())
-	s.emit(SetEngineState{Worker: e.worker.ID, Model: e.name, State: desired, Busy: !e.idle(), ReloadFrom: from,
+	s.emit(SetEngineState{Worker: e.worker.ID, Model: e.name, State: desired, Busy: !e.idle(), ReloadFrom: reloadFrom,
 		Device: e.first, Devices: e.width, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, OffloadMiB: e.offloadMiB})
 }
 
 // wake starts, resumes or wakes an engine. The memory must be free.
-func (s *Scheduler) wake(e *engine, from string) {
-	if !e.ready && e.state == Asleep {
+func (s *Scheduler) wake(e *engine, reloadFrom string) {
+	if !e.ready && e.state == Asleep { // Resume a suspended start.
 		e.lastSuspension, e.state = max(s.now.Sub(e.changedAt), time.Second), Cold
 	}
 	e.gpuMiB = max(e.gpuMiB, e.awakeFootprint())
 	e.model.reservedSlot, e.model.prefetchedOn = slot{}, nil
-	s.command(e, Awake, from)
+	s.command(e, Awake, reloadFrom)
 }
 
 // sleep takes an engine off the GPU, or suspends its start. The host memory must be free.
@@ -173,7 +186,8 @@ func (s *Scheduler) reload(e *engine, m *model) {
 func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if (e.retired || !e.ready && !w.schedulable() && !w.released) && e.idle() {
+			startsOnLeavingWorker := !e.ready && !w.schedulable() && !w.released
+			if (e.retired || startsOnLeavingWorker) && e.idle() {
 				s.stop(e)
 			}
 		}
@@ -220,7 +234,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		e.readyAt, e.offloadMiB = s.now, ev.OffloadMiB
 	}
 	switch {
-	case ev.Suspended || e.retired:
+	case ev.Suspended || e.retired: // Its duration does not predict future changes.
 	case started && ev.State == Awake:
 		updateAverage(&m.times.Start, e.startElapsed+ev.Took)
 		updateAverage(&m.class.startTime, e.startElapsed+ev.Took)
@@ -253,7 +267,8 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		delete(e.worker.backoff, m.Name)
 	}
 	if old := e.replaces; old != nil {
-		old.retired, e.replaces = old.retired || old.model == m, nil
+		old.retired = old.retired || old.model == m // It stays if another model has taken it over meanwhile.
+		e.replaces = nil
 	}
 }
 
@@ -288,7 +303,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		e.gpuMiB = e.asleepMiB
 	}
 	switch {
-	case ev.HostMiB == 0:
+	case ev.HostMiB == 0: // Not measured.
 	case e.state == Asleep:
 		e.hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
 	case e.hasSlept: // Its pinned buffers stay booked for the next sleep.
@@ -324,7 +339,8 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 		e.applyMeasurements(ev)
 	}
 	e.desired = desired
-	if desired == Awake && e.state != Awake || e.state == Awake && e.gpuMiB == 0 {
+	becomingAwake := desired == Awake && e.state != Awake
+	if becomingAwake || e.state == Awake && e.gpuMiB == 0 {
 		e.gpuMiB = e.awakeFootprint()
 	}
 	if desired == Cold {

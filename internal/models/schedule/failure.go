@@ -25,7 +25,9 @@ const (
 // after a backoff.
 func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	w, m := e.worker, e.model
-	if e.desired != Cold && !e.retired && !(ev.OutOfMemory && m.adjustAfterOOM(e, ev)) {
+	inService := e.desired != Cold && !e.retired
+	remedied := inService && ev.OutOfMemory && m.adjustAfterOOM(e, ev)
+	if inService && !remedied {
 		b := w.backoff[m.Name]
 		b.until = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10)))
 		b.count++
@@ -69,14 +71,15 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	}
 	switch {
 	case e.kvMiB > 0 && ev.NeedKVMiB > e.kvMiB && ev.NeedKVMiB > m.minKVMiB:
+		// The engine said how large a KV cache it needs. Give it 2 % more, and drop the upper limit.
 		m.minKVMiB, m.maxKVMiB = ev.NeedKVMiB+ev.NeedKVMiB/50+1, 0
-	case e.state == Awake:
+	case e.state == Awake: // It failed while serving.
 		m.marginMiB += marginStepMiB
-	case e.awakeMiB > 0:
+	case e.awakeMiB > 0: // It failed to start or wake with its estimated size.
 		m.sleepOthers = true
-	case !m.stopOthers && len(e.occupants()) > 1:
+	case !m.stopOthers && len(e.occupants()) > 1: // It failed even with the other engines asleep.
 		m.sleepOthers, m.stopOthers = true, true
-	case e.kvMiB > m.memory().RequiredKVMiB():
+	case e.kvMiB > m.memory().RequiredKVMiB(): // It failed even with the GPU to itself.
 		m.maxKVMiB = e.kvMiB / 2
 	default:
 		return false

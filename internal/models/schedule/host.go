@@ -81,6 +81,7 @@ func (e *engine) evictable() bool {
 // ones. It reports whether they suffice.
 func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
 	_, free := h.freeMiB()
+	// free is negative on an overcommitted host. Asking for 0 then evicts until the host is within its limit.
 	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
 		return nil, true
 	}

@@ -71,7 +71,11 @@ func (r *request) recordEnd(now work.Time) {
 	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool { // Misses caused by a cold start are transient and do not count.
 		return !x.ready && x.awaited() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
-	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missed && e.changedAt < r.arrived || r.dispatchedAt > max(r.arrived, e.changedAt).Add(m.TTFT/2)) {
+	// Count the request against the size of the KV cache if the cache was full, the engine was past its warm-up, and
+	// the request suffered for a reason other than a sleep or wake.
+	missedWhileAwake := missed && e.changedAt < r.arrived
+	queuedLong := r.dispatchedAt > max(r.arrived, e.changedAt).Add(m.TTFT/2)
+	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
 		e.overflows.add(now)
 	}
 	if r.stalled && e.changedAt < r.dispatchedAt {
@@ -119,6 +123,8 @@ func (s *Scheduler) estimateLoads() {
 		n := float64(len(c.models))
 		for _, m := range c.models {
 			recent := m.rate.recent(s.now)
+			// At a steady rate, the decayed count approaches rate * halfLife / ln 2. windowCovered is the share of that
+			// which it can have reached since the model's first use. Note that -Expm1(-x) is 1 - exp(-x).
 			windowCovered := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
 			m.perSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
 			if longTermRate := float64(m.sinceFirst) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
@@ -126,13 +132,15 @@ func (s *Scheduler) estimateLoads() {
 				zSquared := (longTermRate/m.perSecond - 1) * (longTermRate/m.perSecond - 1) * recent
 				m.perSecond += (longTermRate - m.perSecond) / (1 + zSquared/10)
 			}
-			mean, meanSquare = mean+recent/n, meanSquare+recent*recent/n
+			mean += recent / n
+			meanSquare += recent * recent / n
 			meanRate += m.perSecond / n
-			meanSoloSeconds, modelsServed = meanSoloSeconds+m.soloSeconds, modelsServed+float64(min(m.served, 1))
+			meanSoloSeconds += m.soloSeconds
+			modelsServed += float64(min(m.served, 1))
 		}
 		meanSoloSeconds = (meanSoloSeconds + typicalRequestTime.Seconds()) / (modelsServed + 1)
-		noise := 0.0
-		if n >= 4 { // A decayed Poisson count has 0.5 to 1 times its mean as variance.
+		noise := 0.0 // the share of the variance between the models' counts that chance explains
+		if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
 			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
 		}
 		c.rateSkew, c.inFlight = 1-noise/maxNoise, 0
@@ -140,7 +148,11 @@ func (s *Scheduler) estimateLoads() {
 		for _, m := range c.models {
 			replicas := max(count(m.engines, (*engine).resident), 1)
 			m.perSecond = (m.perSecond + noise*(meanRate-m.perSecond)) / float64(replicas)
-			m.inFlight = m.perSecond * (m.soloSeconds + (meanSoloSeconds-m.soloSeconds)*10/float64(10+m.served))
+			// Apply Little's law. The class's mean request time weighs as much as ten of the model's own requests.
+			requestSeconds := m.soloSeconds + (meanSoloSeconds-m.soloSeconds)*10/float64(10+m.served)
+			m.inFlight = m.perSecond * requestSeconds
+			// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request
+			// counts as 1.5 times its length plus half a second.
 			m.dutyCycle = baseDuty - math.Expm1(-1.5*m.inFlight-m.perSecond/2)
 			m.historyTokens = m.countHistoryTokens(s.now) / replicas
 			c.inFlight += m.inFlight * float64(replicas)

@@ -74,12 +74,16 @@ func (e *engine) room(neighbours []*engine) (room, needed int64, mustStop bool) 
 func (e *engine) interference() (sum float64) {
 	m := e.model
 	_, size := e.footprints()
-	hostFull := e.changedAt == 0 && m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && !slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
+	hostFull := e.changedAt == 0 && // The engine is only planned,
+		m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && // has no host memory to sleep in,
+		// and would be the model's first on this host.
+		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
 	for _, d := range e.devices() {
 		others := e.neighbours(d)
 		headroom, needed, mustStop := e.room(others)
 		for _, x := range others {
 			_, otherSize := x.footprints()
+			// pairShare is the share of the headroom that the two need to be awake together.
 			pairShare := float64(size-e.asleepMiB+otherSize-x.asleepMiB) / float64(max(headroom, 1))
 			conflict := memoryWeight * pairShare * pairShare
 			if pairShare > 1 {
@@ -93,7 +97,8 @@ func (e *engine) interference() (sum float64) {
 			if x.width != e.width {
 				conflict *= widthWeight
 			}
-			sum += (computeWeight + conflict) * (m.sensitivity()*x.model.dutyCycle + x.model.sensitivity()*m.dutyCycle) / float64(min(e.width, x.width))
+			mutualExposure := m.sensitivity()*x.model.dutyCycle + x.model.sensitivity()*m.dutyCycle
+			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.width, x.width))
 		}
 	}
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) { // Penalise borrowing: the worker's own cold models will need it.
@@ -115,7 +120,8 @@ func (e *engine) overcrowded(now work.Time) bool {
 			return false
 		}
 		_, _, mustStop := e.room(others)
-		return e.missesSLO(now, maxMissRate) || mustStop || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > alwaysBusyInFlight })
+		return e.missesSLO(now, maxMissRate) || mustStop ||
+			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > alwaysBusyInFlight })
 	})
 }
 
@@ -144,10 +150,14 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 		return nil
 	}
 	start := m.timesOn(all[0].worker).Start
-	if minInterference > tolerableInterference && m.class.blockedSince == 0 && !s.dueOrSetTimer(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
+	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. d.due less the TTFT limit
+	// is about when the first request arrived.
+	if minInterference > tolerableInterference && m.class.blockedSince == 0 &&
+		!s.dueOrSetTimer(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
 		m.class.startDeferred = true
 		return nil
 	}
+	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
 	return slices.DeleteFunc(all, func(e *engine) bool {
 		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(d.due.Add(3*start))
 	})

@@ -38,11 +38,12 @@ func (s *Scheduler) collectDemands() []demand {
 				paused = true
 			}
 			if e.usable() && e.replaces == nil && (paused || e.desired == Awake) {
-				replicas, wakePending = replicas+1, wakePending || e.state != Awake || paused
+				replicas++
+				wakePending = wakePending || e.state != Awake || paused
 			}
 		}
 		switch {
-		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0:
+		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0: // Ask for no further engine.
 		case len(m.queue) > 0:
 			all = append(all, demand{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
 		case m.Pinned && replicas == 0:
@@ -88,9 +89,12 @@ func (m *model) queueDeadline() work.Time {
 		return math.MaxInt64
 	}
 	r := m.queue[0]
-	return r.deadline.Add(-min(time.Duration(1.5*float64(m.prefill)*float64(r.PromptTokens)/max(m.promptTokens, 1)), m.TTFT/2))
+	// Scale the mean prefill time to this prompt's length, and add 50 %.
+	paddedPrefill := time.Duration(1.5 * float64(m.prefill) * float64(r.PromptTokens) / max(m.promptTokens, 1))
+	return r.deadline.Add(-min(paddedPrefill, m.TTFT/2))
 }
 
+// trueFirst is a comparison that sorts true before false.
 func trueFirst(a, b bool) int {
 	switch {
 	case a == b:
@@ -122,13 +126,15 @@ func (s *Scheduler) serve(d demand) {
 	m := d.model
 	p := s.bestPlan(d)
 	if p == nil {
-		m.reservedSlot, m.class.starved = slot{}, m.class.starved || !s.isPlaceable(m)
+		m.reservedSlot = slot{}
+		m.class.starved = m.class.starved || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
 			m.class.backlog += s.gpuShare(m)
 		}
 		return
 	}
-	if !s.execute(d, p) && (p.awaitsEvent || p.startAt > s.now) && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
+	deferred := !s.execute(d, p) && (p.awaitsEvent || p.startAt > s.now)
+	if deferred && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
 		m.class.backlog += s.gpuShare(m)
 	}
 }
@@ -148,7 +154,7 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 	}
 	consider := func(p *plan) {
 		if p != nil && p.engine.slot == m.reservedSlot {
-			p.score -= time.Hour
+			p.score -= time.Hour // Engines there were already displaced for this model, so prefer that slot.
 		}
 		if p != nil && (best == nil || p.score < best.score) {
 			best = p
@@ -190,6 +196,7 @@ func (s *Scheduler) isPlaceable(m *model) bool {
 }
 
 // isEligible reports whether a worker is one that a model may run on.
+// A fallback worker that its class does not normally use qualifies once the class has waited blockedGrace for a GPU.
 func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
 	return w.schedulable() && w.canRun(m) && (c.uses(w) || c.blockedSince != 0 && s.dueOrSetTimer(c.blockedSince.Add(blockedGrace)))
@@ -205,14 +212,18 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// Allow no second engine of a model if it runs in a container, whose name could clash, or on a worker of an older
 	// release, which supports only one.
 	e := w.engineOf(m.Name)
-	return s.isEligible(w, m) && (e == nil || (e.desired != Cold || e.retired) && w.Models == nil && !m.External) && s.dueOrSetTimer(w.backoff[m.Name].until)
+	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.Models == nil && !m.External
+	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
 }
 
 // canReload reports whether another model's engine may load the demanded model's weights, now or when it has finished
 // its requests. The demand waits for a busy engine for at most a quarter of the cold start time.
 func (s *Scheduler) canReload(e *engine, d demand) bool {
 	m := d.model
-	if m.Family == "" || e.model.Family != m.Family || !e.Reloads || !e.usable() || e.claimed || e.model.Pinned || m.sleepOthers || m.Pinned {
+	compatible := m.Family != "" && e.model.Family == m.Family && e.Reloads
+	available := e.usable() && !e.claimed && !e.model.Pinned
+	needsOwnEngine := m.sleepOthers || m.Pinned
+	if !compatible || !available || needsOwnEngine {
 		return false
 	}
 	if e.settled() && !e.awaited() {
@@ -228,6 +239,7 @@ const (
 )
 
 // planFor plans to make one engine awake for a demand. It returns nil if there is no memory for it.
+// isNew says that e has no process yet, so the plan is a cold start.
 func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	w, m := e.worker, d.model
 	times := m.timesOn(w)
@@ -249,7 +261,7 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 		if e.awaited() {
 			p.startAt, p.awaitsEvent = s.now.Add(typicalRequestTime), true
 		}
-	case !e.ready:
+	case !e.ready: // Resume a suspended start.
 		p.duration = max(times.Start-e.startElapsed, times.Start/10)
 		d.due = max(d.due, e.changedAt.Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
 	default:
@@ -294,7 +306,8 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 	}
 	mustWait := !due || !fits || p.isNew && !s.admitToHost(e)
 	for _, gpu := range e.devices() {
-		gpu.freeNow, gpu.freeSoon = gpu.freeNow-p.needMiB, gpu.freeSoon-p.needMiB
+		gpu.freeNow -= p.needMiB
+		gpu.freeSoon -= p.needMiB
 		gpu.contended = gpu.contended || mustWait && !d.background
 	}
 	if mustWait {
@@ -327,7 +340,7 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 	// never keeps the only engine on a host from starting.
 	var leastUsed *engine
 	for e := range h.engines {
-		if e.retired || e.desired == Cold {
+		if e.retired || e.desired == Cold { // One is leaving already, so wait for its memory.
 			return false
 		}
 		if !e.model.Pinned && (leastUsed == nil || e.keepPriority(s.now) < leastUsed.keepPriority(s.now)) {

@@ -20,15 +20,18 @@ func (s *Scheduler) replacementGain(old, e *engine, oldScore, newScore float64) 
 		return 0
 	}
 	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
-	margin := 2*min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldScore/3)*float64(1+m.replaceBackoff.count) + 0.15*oldScore
+	// The interference must fall by 15 to 70 %: more for a busy model, and more after each recent replacement. The
+	// coefficients were tuned in simulation.
+	baseMargin := min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldScore/3)
+	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldScore
 	margin = min(margin, 0.7*oldScore)
 	switch {
 	case old.worker.surplusSince != 0 && e.worker != old.worker && m.inUse(s.now) && !e.overcrowded(s.now):
-		return 5 + 1/(1+newScore)
+		return 5 + 1/(1+newScore) // Move off a worker that is being scaled down.
 	case oldScore-newScore > margin && e.slot != old.slot && (oldScore > tolerableInterference || old.overcrowded(s.now)):
-		return (m.dutyCycle + m.sensitivity()) * (oldScore - newScore)
+		return (m.dutyCycle + m.sensitivity()) * (oldScore - newScore) // Move to less crowded GPUs.
 	case newScore <= oldScore+margin && s.needsResize(old, e.slot):
-		return 1 / (1 + newScore)
+		return 1 / (1 + newScore) // Resize, on GPUs that are not clearly worse.
 	}
 	return 0
 }
@@ -40,32 +43,35 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	if !e.model.Memory.Elastic() || e.awakeMiB == 0 {
 		return false
 	}
-	if (e.kvStarved(s.now, maxMissRate) || needed > e.awakeMiB+e.kvMiB/2) && s.newEngine(gpus, e.model, e).kvMiB > e.kvMiB*5/4 {
+	tooSmall := e.kvStarved(s.now, maxMissRate) || needed > e.awakeMiB+e.kvMiB/2
+	if tooSmall && s.newEngine(gpus, e.model, e).kvMiB > e.kvMiB*5/4 {
 		return true
 	}
-	return gpus == e.slot && (e.awakeMiB-needed > marginStepMiB || e.model.dutyCycle > busyDutyCycle && e.missesSLO(s.now, restartMissRate)) && s.excessMiB(e) > 0
+	mayBeTooLarge := gpus == e.slot &&
+		(e.awakeMiB-needed > marginStepMiB || e.model.dutyCycle > busyDutyCycle && e.missesSLO(s.now, restartMissRate))
+	return mayBeTooLarge && s.excessMiB(e) > 0
 }
 
 // excessMiB is what a replacement of the engine would give back to neighbours that need it.
 func (s *Scheduler) excessMiB(e *engine) int64 {
-	left := e.availableMiB(func(x *engine) int64 {
+	roomBesideAll := e.availableMiB(func(x *engine) int64 {
 		if _, needed := x.footprints(); x.resident() && x.model.inUse(s.now) {
 			return max(needed, x.awakeMiB)
 		}
 		return 0
 	})
-	if left >= e.awakeMiB {
+	if roomBesideAll >= e.awakeMiB {
 		return 0
 	}
 	size := s.newEngine(e.slot, e.model, e).awakeMiB
-	fits := size <= left
-	left = e.availableMiB(func(x *engine) int64 {
+	fits := size <= roomBesideAll
+	roomBesideBusy := e.availableMiB(func(x *engine) int64 {
 		if x.model.dutyCycle > busyDutyCycle {
 			return x.awakeMiB
 		}
 		return x.asleepMiB
 	})
-	fits = fits || size <= left && left < e.awakeMiB // It could then stay awake beside its busy neighbours.
+	fits = fits || size <= roomBesideBusy && roomBesideBusy < e.awakeMiB
 	if !fits && e.awakeMiB-size < e.worker.capacity()/8 {
 		return 0
 	}
@@ -75,7 +81,10 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 // restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
 // the wait for a start is the lesser harm. They finish their requests first.
 func (s *Scheduler) restartInPlace() {
-	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool { return len(m.queue) == 0 || m.queue[0].deadline > s.now || s.isPlaceable(m) })
+	// Find the models that have an overdue request, and no worker with room for them.
+	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool {
+		return len(m.queue) == 0 || m.queue[0].deadline > s.now || s.isPlaceable(m)
+	})
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
@@ -91,10 +100,13 @@ func (s *Scheduler) restartInPlace() {
 			}
 			e.missizedRounds++
 			excess := s.excessMiB(e)
+			// stopsSleepers says that the engine could wake only if sleeping neighbours were stopped.
 			stopsSleepers := e.state == Asleep && e.idle() && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
-			oversized := excess > 0 && (stopsSleepers || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
+			oversized := excess > 0 && (stopsSleepers || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
+				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.
-			if (e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2) && (oversized || e.kvStarved(s.now, restartMissRate)) {
+			waitedEnough := e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2
+			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
 				e.retired, m.reservedSlot = true, e.slot
 				e.noteReplacement(s.now)
 			}
@@ -106,7 +118,9 @@ func (s *Scheduler) restartInPlace() {
 // large that one of the unplaced models cannot fit.
 func (s *Scheduler) shouldRetire(e *engine, unplaced []*model) bool {
 	m := e.model
-	if n := float64(count(m.engines, (*engine).established)); m.inFlight*n < alwaysBusyInFlight*(n-1) && e.overcrowded(s.now) {
+	replicas := float64(count(m.engines, (*engine).established))
+	oneFewerSuffices := m.inFlight*replicas < alwaysBusyInFlight*(replicas-1)
+	if oneFewerSuffices && e.overcrowded(s.now) {
 		return true
 	}
 	return m.Pinned && e.awakeMiB > e.pinnedLimit(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
@@ -139,6 +153,8 @@ func (e *engine) worthColdMove(now work.Time, next *engine) bool {
 		}
 	}
 	m := e.model
+	// Multiply the recent late requests by the share that involves this model, and by the drop in interference.
 	saved := late * min(2*m.sensitivity()/totalSensitivity, 1) * (1 - next.interference()/e.interference())
-	return saved > 1+0.5*m.perSecond*(m.timesOn(next.worker).Start.Seconds()+m.seconds)
+	delayed := 0.5 * m.perSecond * (m.timesOn(next.worker).Start.Seconds() + m.seconds)
+	return saved > 1+delayed
 }

@@ -53,7 +53,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 		return false
 	}
 	r := &request{RequestArrived: ev, model: m, arrived: s.now, queued: true}
-	if previous != nil {
+	if previous != nil { // This is a retry, after an engine died with the request.
 		s.forget(previous)
 		r.arrived, r.lostEngines = previous.arrived, previous.lostEngines+1
 	}
@@ -82,6 +82,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	}
 	r.overflows = slices.ContainsFunc(m.engines, (*engine).cacheFull)
 	s.dispatch(m)
+	// Replan if the request is still queued, has made an idle engine busy, or is a retry.
 	return r.engine == nil || len(r.engine.requests) == 1 || previous != nil
 }
 
@@ -104,7 +105,9 @@ func (s *Scheduler) dispatch(m *model) {
 		r.dispatchedAt, r.clock = s.now, e.clock
 		r.late = r.deadline < s.now
 		e.requests = append(e.requests, r)
-		r.overflows = r.overflows || (e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || m.calibrateKV(e.historyTokens) > e.kvTokens()
+		r.overflows = r.overflows ||
+			(e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || // Running requests fill the KV cache.
+			m.calibrateKV(e.historyTokens) > e.kvTokens() // Cached conversations exceed it.
 		w.inFlight++
 		w.firstServed = cmp.Or(w.firstServed, s.now)
 		m.recordTurn(r, s.now)
@@ -128,11 +131,14 @@ func (m *model) nextRequest() (next *request, target *engine) {
 	return next, target
 }
 
+// recordTokens advances a request's deadline and notes whether it was late or stalled. It also updates the model's
+// moving averages of token and prefill time, in which each sample weighs an eighth.
 func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	r := s.requests[ev.Request]
 	if r == nil || ev.Tokens <= 0 {
 		return
 	}
+	// Sample the time per token only if the engine has not slept since the previous report.
 	if e, m := r.engine, r.model; e != nil && r.tokens > 0 && r.lastToken >= e.changedAt {
 		m.tokenTime = (7*cmp.Or(m.tokenTime, defaultTokenTime) + s.now.Sub(r.lastToken)/time.Duration(ev.Tokens)) / 8
 		m.canOutpaceSLO = m.canOutpaceSLO || m.served > 0 && m.computeShare() < 0.5
@@ -147,8 +153,11 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
 		}
 	}
-	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(time.Duration(min(ev.Tokens-1, 3))*ReportEvery) < s.now // Of several tokens, the first came earlier.
-	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL)                                                    // A response that is not streamed reports all its tokens at its end.
+	// Of several tokens in one report, the first came earlier.
+	reportingDelay := time.Duration(min(ev.Tokens-1, 3)) * ReportEvery
+	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(reportingDelay) < s.now
+	// A response that is not streamed reports all its tokens at its end, so the last token's deadline applies.
+	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL)
 	if ev.Buffered > 0 {
 		due, r.stallsAt = r.deadline, s.now.Add(ev.Buffered)
 	}
@@ -209,6 +218,7 @@ func (s *Scheduler) rejectStale(m *model) {
 		s.refuse(m.queue[0], m.brokenReason(), m.brokenUntil.Sub(s.now))
 	}
 	timeout, countFrom := cmp.Or(m.QueueTimeout, s.cfg.QueueTimeout), work.Time(0)
+	// Nothing times out behind an engine's own concurrency limit, while an engine is full or the queue still moves.
 	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.isServing() && !e.canAdmit() }) ||
 		m.fair.lastStart != 0 && !s.dueOrSetTimer(m.fair.lastStart.Add(timeout))) {
 		return // Without the limit these requests would wait inside the engine.
@@ -222,6 +232,7 @@ func (s *Scheduler) rejectStale(m *model) {
 			limit += m.StartTimeout
 		}
 		switch {
+		// The wait counts from the last progress of an engine start, but that adds at most StartTimeout.
 		case s.dueOrSetTimer(min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout)).Add(limit)):
 			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), timeout)
 		case r.Load:

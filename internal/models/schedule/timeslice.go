@@ -32,6 +32,9 @@ func (e *engine) sliceEnd(now work.Time, d demand, switchTime time.Duration) wor
 
 // exclusiveSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each of
 // the swapped models generates enough tokens in its slice to supply its clients until its next slice.
+//
+// For example, two models each generate five times as fast as their SLO (a compute share of 0.2), and each takes 1 s to
+// sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
 func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration {
 	var totalShare, maxShare, switchSeconds float64
 	add := func(m *model) {
@@ -55,7 +58,8 @@ func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration
 	}
 	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
 	if alpha > totalShare && !d.wantsFirstToken() {
-		slice = max(slice, min(amortizedSwitches*switchTime, time.Duration(switchSeconds*e.model.computeShare()/(alpha-totalShare)*float64(time.Second))))
+		balancedSlice := time.Duration(switchSeconds * e.model.computeShare() / (alpha - totalShare) * float64(time.Second))
+		slice = max(slice, min(amortizedSwitches*switchTime, balancedSlice))
 	}
 	if !d.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.tokens == 0 }) {
 		slice = max(slice, prefillSlice)
@@ -83,7 +87,7 @@ func (e *engine) recomputeSlice(now work.Time) time.Duration {
 	}
 	stretch := time.Duration(min(1+emptySlices, 16)) // Attention over a long prompt can take far longer.
 	slice *= stretch                                 //nolint:durationcheck // stretch is a count.
-	if hasStreams && !hasGenerated {
+	if hasStreams && !hasGenerated {                 // It is still in prefill, so extend the slice to the next report.
 		slice = now.Sub(e.changedAt) + ReportEvery
 	}
 	return min(slice, stretch*maxSliceSeconds*time.Second) //nolint:durationcheck // as above
@@ -106,6 +110,11 @@ const (
 // schedulePause sets when a busy engine is paused for the waiting model of d. delay is the time from the pause until
 // that model is awake. If switches are cheap, a queued request waits only until the engine's streams have buffered
 // ampleBuffer. Otherwise the pause is put off until d would miss its SLO, since the engine may well finish by then.
+//
+// The pause comes at the sooner of early and latest, but never before the end of the engine's time slice:
+//   - early is when a pause does little harm, because the buffers are ample.
+//   - latest is the last moment at which d can meet its SLO. It is put off until the buffers cover shortestPause.
+//   - forced is when latest stops waiting for the buffers.
 func (v *victim) schedulePause(now work.Time, d demand, switchTime, delay time.Duration) {
 	e := v.engine
 	awake, paused := e.countEngines()

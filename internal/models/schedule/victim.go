@@ -44,14 +44,16 @@ func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 		}
 		var evictionTime time.Duration
 		for _, v := range chosen {
-			p.startAt, p.awaitsEvent = max(p.startAt, v.availableAt), p.awaitsEvent || v.awaitsEvent
-			p.score, evictionTime = p.score+v.delayCost, evictionTime+v.evictionTime
+			p.startAt = max(p.startAt, v.availableAt)
+			p.awaitsEvent = p.awaitsEvent || v.awaitsEvent
+			p.score += v.delayCost
+			evictionTime += v.evictionTime
 			p.victims = append(slices.DeleteFunc(p.victims, func(x victim) bool { return x.engine == v.engine }), v)
 		}
 		longest = max(longest, evictionTime)
 	}
 	p.duration += longest
-	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) {
+	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) { // The memory is still being freed.
 		p.duration += d.model.timesOn(p.engine.worker).Sleep / 2
 	}
 	return true
@@ -71,7 +73,8 @@ func (s *Scheduler) victimsOn(gpu *device, d demand, p *plan, shortfallMiB int64
 		}
 	}
 	chosen := cheapest(all, shortfallMiB)
-	if len(starts) > 0 && (len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))) {
+	noneInTime := len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))
+	if len(starts) > 0 && noneInTime {
 		all = append(all, starts...)
 		chosen = cheapest(all, shortfallMiB)
 	}
@@ -126,16 +129,21 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b victim) int {
-		return cmp.Or(trueFirst(!a.awaited(), !b.awaited()), trueFirst(!a.ready, !b.ready), cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)))
+		return cmp.Or(
+			trueFirst(!a.awaited(), !b.awaited()), // first those that no request waits for
+			trueFirst(!a.ready, !b.ready),         // then unfinished starts
+			cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)),
+		)
 	})
 	for i := range candidates {
 		v := &candidates[i]
 		if v.desired == Asleep {
-			v.freesMiB = 0
+			v.freesMiB = 0 // The shortfall already allows for its sleep.
 		}
-		if rest := v.targetMiB() - v.freesMiB; shortfallMiB > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
-			shortfallMiB -= rest
-			v.freesMiB += rest
+		keptAsleepMiB := v.targetMiB() - v.freesMiB
+		if shortfallMiB > 0 && keptAsleepMiB > 0 && (v.ready || s.mayAbandon(v.engine)) {
+			shortfallMiB -= keptAsleepMiB
+			v.freesMiB += keptAsleepMiB
 			v.stops = true
 			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.drains = true
@@ -156,7 +164,8 @@ const stopTime = 2 * time.Second
 // cannot be.
 func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	// A pinned model yields only to requests that were paused on its worker, which cannot move.
-	if e == p.engine || e.desired != Awake || e.claimed || e.model.Pinned && !e.retired && d.paused == nil {
+	protected := e.model.Pinned && !e.retired && d.paused == nil
+	if e == p.engine || e.desired != Awake || e.claimed || protected {
 		return victim{}, false
 	}
 	if !e.ready {
@@ -176,7 +185,10 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
 	v.delayCost = time.Duration(e.model.dutyCycle * float64(v.evictionTime+resumeTime))
-	v.drains = v.stops || !e.Pauses || d.model.Pinned || e.model == d.model || e.model.Pinned && d.paused == nil
+	v.drains = v.stops || !e.Pauses ||
+		d.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
+		e.model == d.model ||
+		e.model.Pinned && d.paused == nil
 	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, d.model.TTFT/2)
 	if p.isNew && !v.drains && p.duration < d.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
@@ -208,7 +220,9 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpuMiB - e.loadedMiB, availableAt: s.now, delayCost: typicalRequestTime}
-	v.stops = !w.Suspends || e.model.External || !w.Fake && !w.reportsGPUMemory && w.GPUMiB > 0
+	// A suspended start keeps what it has loaded, which only a measurement can tell.
+	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.GPUMiB > 0
+	v.stops = !w.Suspends || e.model.External || memoryUnmeasured
 	if v.stops {
 		v.freesMiB = e.gpuMiB
 	}

@@ -14,22 +14,30 @@ const sleepHeadroomMiB = 5 * cost.ResidueMiB
 // Choose completes a recipe with the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful
 // context, and the longest context that leaves other models room to sleep there. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
-	for bits := in.Options.WeightBits; deviceMiB > 0; r.GPUs *= 2 {
+	bits := in.Options.WeightBits
+	// Double the GPUs until the model fits or cannot be split further. If their size is unknown (0), r stays as it is.
+	for ; deviceMiB > 0; r.GPUs *= 2 {
+		// Estimate the memory for the command that the recipe would generate.
 		o := in.Kind.Options(in.Kind.Serve(r), nil)
-		o.AutoContext, o.WeightBits = o.ContextTokens == 0, cmp.Or(o.WeightBits, bits)
+		o.AutoContext = o.ContextTokens == 0
+		o.WeightBits = cmp.Or(o.WeightBits, bits)
 		in.Options, in.GPUs = o, r.GPUs
 		m := in.Estimate(deviceMiB)
 		if in.Kind.SharedContext {
 			m.ContextTokens = min(m.ContextTokens, minUsefulContext)
 		}
-		if !m.Fits(deviceMiB) && r.GPUs > 0 && 2*max(r.GPUs, o.Devices) <= maxGPUs && in.Files.Heads%(2*r.GPUs) == 0 {
+		// Tensor parallelism must divide the attention heads evenly.
+		canDouble := r.GPUs > 0 && 2*max(r.GPUs, o.Devices) <= maxGPUs && in.Files.Heads%(2*r.GPUs) == 0
+		if !m.Fits(deviceMiB) && canDouble {
 			continue
 		}
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
+		// Halve the context until sleeping engines have room, unless the command fixes the size of the KV cache.
 		for in.Kind.CanSleep && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
 			in.Options.ContextTokens = m.ContextTokens / 2
 			m = in.Estimate(deviceMiB)
 		}
+		// Set the context only if it was shortened, and the estimate rests on a known KV cache layout.
 		if m.ContextTokens < in.Files.ContextTokens && in.Files.KV.Unknown == "" {
 			r.ContextTokens = m.ContextTokens
 		}

@@ -39,10 +39,11 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
 	switch {
-	case o.KVTokens > 0 && m.UserKVMiB == 0:
+	case o.KVTokens > 0 && m.UserKVMiB == 0: // The command gives the size of the cache in tokens.
 		m.ContextTokens, m.ContextBytes = o.KVTokens, in.kvBytes(setup, o.KVTokens)
 		m.UserKVMiB = max(m.ContextMiB(), 1)
 	case in.Kind.SharedContext: // llama.cpp: a cache beyond one full context per request is useless.
+		// Take the cost of one more token at a length beyond any sliding window.
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
 		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Sliding windows and recurrent states have a fixed size.
@@ -104,14 +105,16 @@ func (in Input) gpuLayerShare() float64 {
 func (in Input) weightsMiB() int64 {
 	o, f := in.Options, in.Files
 	total, experts := float64(f.WeightsMiB), float64(f.ExpertsMiB)
-	switch scale := o.WeightBits / 16; {
+	switch scale := o.WeightBits / 16; { // Unquantized files count as 16-bit. 0 means no conversion.
 	case scale > 1 && !f.Quantized:
 		total, experts = total*scale, experts*scale
 	case scale > 0 && !f.Quantized: // Embeddings keep their 16 bits.
 		total = (total-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
 		experts *= scale
 	}
+	// Leave out the mixture-of-experts layers that stay on the CPU.
 	total -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
+	// Each data-parallel replica has a copy of the weights, except for experts that the engine splits among them.
 	if !in.Kind.SplitsExperts {
 		experts = 0
 	}

@@ -112,11 +112,13 @@ func (w *worker) measureInBackground() {
 				if measured {
 					r.watchStart(u, s.began)
 				}
-				if measured && r.ChangingTo == "" && r.changedAt.Before(s.began) && (s.devices != nil || w.o.Devices == nil) {
+				sampleIsCurrent := r.ChangingTo == "" && r.changedAt.Before(s.began)
+				nvmlFailed := s.devices == nil && w.o.Devices != nil
+				if measured && sampleIsCurrent && !nvmlFailed {
 					r.GPUMiB, r.HostMiB = u.gpuMiB, ignoreJitter(r.HostMiB, u.hostMiB)
 				}
 			}
-			if changes == w.changes {
+			if changes == w.changes { // No state change began or ended during the measurement.
 				w.updateCapacity(s)
 			} else if w.isSettled() {
 				w.measureInBackground()

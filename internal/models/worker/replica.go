@@ -64,7 +64,9 @@ type attempt struct {
 func (r *processState) satisfies(e protocol.Engine) bool {
 	s := r.spec
 	startedAs := r.process.command.Args
-	sameCommand := slices.Equal(s.Command, e.Command) || r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
+	// An engine that has reloaded other weights also matches the command that it was started with.
+	sameCommand := slices.Equal(s.Command, e.Command) ||
+		r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
 	return sameCommand && sameProcess(s, e) && s.Health == e.Health && r.servesLoRA(e.LoRA)
 }
 
@@ -83,6 +85,7 @@ func (r *processState) servesLoRA(lora engine.LoRA) bool {
 	case !r.process.kind.Adapters || reflect.DeepEqual(started, lora):
 		return true
 	case r.process.kind.AdaptersAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
+		// Every wanted adapter must be among those that it was started with.
 		return !lora.IsZero() && !slices.ContainsFunc(lora.All, func(a engine.Adapter) bool {
 			return !slices.ContainsFunc(started.All, func(b engine.Adapter) bool { return a.Path == b.Path })
 		})
@@ -96,6 +99,9 @@ func (r *replica) needsStart() bool {
 }
 
 // reconcile begins the change that brings a replica closer to its desired state.
+//
+// r.State is the state that the engine has reached, and r.ChangingTo is the target of the change under way, or "". An
+// empty desired state means that the server no longer wants the engine.
 func (w *worker) reconcile(r *replica) {
 	want := r.want.State
 	switch starting := r.process != nil && !r.ready; {
@@ -113,7 +119,7 @@ func (w *worker) reconcile(r *replica) {
 		return
 	case starting && want == schedule.Asleep && r.ChangingTo == schedule.Awake:
 		w.suspend(r)
-	case r.ChangingTo != "":
+	case r.ChangingTo != "": // Let the change under way finish.
 	case starting && want == schedule.Awake:
 		w.resume(r)
 	case want == schedule.Awake && r.State == schedule.Asleep:
@@ -124,7 +130,9 @@ func (w *worker) reconcile(r *replica) {
 		w.syncAdapters(r)
 		w.checkProgress(r)
 	}
-	if r.ChangingTo == "" || r.ChangingTo == want || want == schedule.Asleep && r.ChangingTo == schedule.Cold {
+	// Acknowledge the server's request, unless the engine is still busy with an earlier one.
+	stopsInsteadOfSleeping := want == schedule.Asleep && r.ChangingTo == schedule.Cold
+	if r.ChangingTo == "" || r.ChangingTo == want || stopsInsteadOfSleeping {
 		r.StateRevision = r.want.StateRevision
 	}
 }
@@ -164,7 +172,7 @@ func (w *worker) begin(r *replica, op operation) {
 		w.post(func() {
 			w.record(s)
 			switch {
-			case r.generation != generation:
+			case r.generation != generation: // A later operation has superseded this one.
 			case err != nil:
 				w.handleFailure(r, err)
 			default:

@@ -54,7 +54,9 @@ func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 	if timeout > 0 {
 		return stuckFor >= timeout
 	}
-	return min(stuckFor, a.silence-s.cpuActiveAt) >= protocol.DefaultStallTimeout || a.hasProgressMetric && stuckFor >= busyStallFactor*protocol.DefaultStallTimeout
+	stuckAndIdleFor := min(stuckFor, a.silence-s.cpuActiveAt)
+	return stuckAndIdleFor >= protocol.DefaultStallTimeout ||
+		a.hasProgressMetric && stuckFor >= busyStallFactor*protocol.DefaultStallTimeout
 }
 
 // checkProgress restarts an engine that passes its health checks and serves nothing.
@@ -62,10 +64,10 @@ func (w *worker) checkProgress(r *replica) {
 	silence := r.want.Silence
 	p := r.process
 	generation := r.generation
-	if silence < r.stall.probedAt {
+	if silence < r.stall.probedAt { // The engine has produced output since the last probe.
 		r.stall = stallWatch{}
 	}
-	if silence == r.stall.probedAt {
+	if silence == r.stall.probedAt { // The server raises Silence in steps, and each step is probed once.
 		return
 	}
 	r.stall.probedAt = silence
@@ -74,7 +76,9 @@ func (w *worker) checkProgress(r *replica) {
 		a := p.sampleActivity(max(timeout, time.Second))
 		a.silence = silence
 		w.post(func() {
-			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake && silence <= r.stall.probedAt && silence > r.stall.last.silence
+			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake &&
+				silence <= r.stall.probedAt && // No output has reset the watch.
+				silence > r.stall.last.silence // No later probe has finished first.
 			if stillValid && r.stall.observe(a, r.want.StallTimeout) {
 				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)", silence))
 			}

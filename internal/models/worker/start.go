@@ -36,7 +36,8 @@ func (w *worker) bringUp(r *replica) {
 
 func (w *worker) start(r *replica) {
 	r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now())
-	if w.lastSample.began.Before(w.switchedAt) && w.lastSample.began.Before(r.attempt.dueAt) {
+	sampleIsStale := w.lastSample.began.Before(w.switchedAt) && w.lastSample.began.Before(r.attempt.dueAt)
+	if sampleIsStale {
 		r.ChangingTo = schedule.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
 		w.measureInBackground()
 		return
@@ -95,7 +96,7 @@ func (w *worker) resume(r *replica) {
 		do: func(ctx context.Context) (err error) {
 			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
 			if w.o.Checkpoint != nil {
-				weightsMiB = readAhead(e, -1)
+				weightsMiB = readAhead(e, -1) // With a negative limit, it only adds up the files' sizes.
 			}
 			return err
 		},
@@ -136,6 +137,7 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	case p.command.OffloadMiB > 0:
 		p.output.note("the engine failed with a prefix cache in host memory; starting it without")
 		next.noOffload = true
+	// Neither the server nor the user sized the engine, and the worker's default budget was too small.
 	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
 		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.Model, defaultBudgetPercent, maxBudgetPercent)
 		next.useMaxBudget = true

@@ -18,7 +18,7 @@ import (
 const rerunRetention = 7 * 24 * time.Hour
 
 // SubmitEnvs garbage-collects stored shells. A shell is the working directory and environment that a task was submitted
-// from. It may contain credentials, so it is deleted once the task has ended and cannot be rerun. Shells is a
+// from. It may contain credentials, so it is deleted once the task has ended and cannot be rerun. It is a
 // loop.Watcher.
 type SubmitEnvs struct {
 	store secrets.Store

@@ -44,8 +44,10 @@ func (lg *Ledger) debt(lender, borrower string) *Debt {
 }
 
 // updateDebts updates the debts, given the milli-GPUs that a task now borrows from each pool.
+// The state change f marks the steps of a loan: Placed begins it, Closing for a preemption begins its reclaim, and
+// Freed completes that.
 func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
-	closing, _ := f.(engine.Closing)
+	closing, _ := f.(engine.Closing) // the zero value for any other fact
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
 	for name := range lg.pools { // map order is irrelevant: the lenders are independent

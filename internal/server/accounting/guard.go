@@ -63,12 +63,12 @@ func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 
 func (p *pool) guardLimits() work.Guard { return guardWithDefaults(p.elastic.Guard) }
 
-// isUserMove reports whether the state change f belongs to a park that a user requested, or to the wake after it, and
-// updates ent.parkedByUser. The guard counts only the scheduler's moves; otherwise any user could force a pool into
-// static mode.
-func (ent *entry) isUserMove(t *engine.Task, f engine.Fact) bool {
+// trackUserPark sets ent.parkedByUser when a user parks the task, and clears it once the task runs again or has lost
+// its lease. It reports whether the state change f belongs to such a park or to the wake after it. The guard counts
+// only the scheduler's moves; otherwise any user could force a pool into static mode.
+func (ent *entry) trackUserPark(t *engine.Task, f engine.Fact) bool {
 	if s, ok := f.(engine.Suspending); ok {
-		ent.parkedByUser = s.By != ""
+		ent.parkedByUser = s.By != "" // By is empty if the scheduler parked the task.
 	}
 	byUser := ent.parkedByUser
 	if l := t.Lease(); l == nil || t.State == work.StateRunning && l.Parts[0].Phase == engine.PhaseRunning {
@@ -78,8 +78,14 @@ func (ent *entry) isUserMove(t *engine.Task, f engine.Fact) bool {
 }
 
 // observeMove records f if it starts, completes or fails a move.
+//
+// Call it after the engine has applied f, and before updateTaskCounts. It recognises a completed wake by a task that is
+// running again while its entry does not count it as woken yet.
+//
+// A lease has one part for each gang member. The part's phase is the step that is under way: creating its GPU slices
+// (PhaseCarving), resuming its processes (PhaseResuming) or freeing its slices (PhaseFreeing).
 func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
-	if ent := lg.tasks[t.ID]; ent != nil && ent.isUserMove(t, f) {
+	if ent := lg.tasks[t.ID]; ent != nil && ent.trackUserPark(t, f) {
 		return
 	}
 	move := bucket{Moves: 1}
@@ -96,7 +102,9 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 		lg.recordMove(t, move, "is resized", f.Reason.Msg)
 	case engine.MoveFailed:
 		counts := bucket{Failed: 1}
-		if f.Move == work.MoveWake && t.OriginalSlices != nil && t.Lease().Parts[0].Phase == engine.PhaseResuming {
+		resumingOnOtherGPUs := f.Move == work.MoveWake && t.OriginalSlices != nil &&
+			t.Lease().Parts[0].Phase == engine.PhaseResuming
+		if resumingOnOtherGPUs {
 			counts.Failed = 0 // Expected: a woken task tries other GPUs once, then waits for its original ones.
 		}
 		if t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseCarving {
@@ -104,15 +112,17 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 		}
 		lg.recordMove(t, counts, string(f.Move)+" failed", f.Err)
 	case engine.Closing:
-		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil } // A member that has an exit status did get its slices.
-		if f.Reason.Code == work.CarveFailed || f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated) {
+		// A member that has an exit status did get its slices.
+		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil }
+		creationTimedOut := f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated)
+		if f.Reason.Code == work.CarveFailed || creationTimedOut {
 			lg.recordMove(t, bucket{SliceFailures: 1}, "could not be given its slices", f.Reason.Msg)
 		}
 	case engine.StateChanged:
 		switch ent := lg.tasks[t.ID]; {
 		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Moved):
 			lg.recordMove(t, move, "is restarted", f.Reason.Msg)
-		case isResumed(t) && ent != nil && ent.woken == 0:
+		case isResumed(t) && ent != nil && ent.woken == 0: // A wake is complete. Count its wait, without a log entry.
 			lg.recordMove(t, bucket{Wakes: 1, WaitTime: lg.e.Now().Sub(t.Queued)}, "", "")
 		}
 	}

@@ -15,6 +15,12 @@ import (
 // suspend it. The time to resume the task is accounted for by delaying its next park.
 //
 // Static pools keep the estimate too. It is cheap, and shows the savings before any mode is changed.
+//
+// Each task is in one of three simulated states, which decides the rates of the Tally that it adds to:
+//
+//	active  ParkAt is 0              HeldNow, NeedNow, BusyNow
+//	idle    ParkAt is in the future  HeldNow, NeedNow
+//	parked  ParkAt has passed        HeldNow
 type shadow struct {
 	Tally
 	pending []pendingPark // sorted by time

@@ -64,6 +64,8 @@ func (t *Tally) recordWake() {
 const binsPerDoubling = 64
 
 // bin returns the index of a GPU count in the log-linear histogram Tally.Wakes.
+// Counts up to 127 have a bin each, those from 128 to 255 share a bin in twos, those from 256 to 511 in fours, and so
+// on.
 func bin(gpus int) int {
 	b := 0
 	for gpus >= 2*binsPerDoubling {
@@ -170,15 +172,16 @@ func (t *Tally) expectedMisses(gpus, hostSize int) (sum float64) {
 		if n == 0 {
 			continue
 		}
-		others := binMax(b) - 1
+		others := binMax(b) - 1 // GPUs that other tasks needed at these wakes
 		probHostFull := 0.0
-		for counted := 0; counted < gpus; {
+		for counted := 0; counted < gpus; { // One pass covers all full-size hosts, and another the remainder.
 			size := min(hostSize, gpus-counted)
 			hosts := 1
 			if size == hostSize {
 				hosts = (gpus - counted) / hostSize
 			}
 			share := float64(size) / float64(gpus)
+			// Multiply the chance that the task is on such a host by the chance that the others fill that host.
 			probHostFull += float64(hosts) * share * binomialTail(size, others, share)
 			counted += hosts * size
 		}

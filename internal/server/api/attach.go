@@ -76,6 +76,9 @@ type attachQuery struct {
 	Foreground bool `query:"foreground" doc:"Send the output of every attempt, and make a task that was submitted in the foreground wait for this reader"`
 }
 
+// attachTask streams a task's output over a WebSocket, one attempt (run) after another. An attempt is numbered by its
+// epoch. Both directions carry byte offsets, so that a client can reconnect and resume. The handler sends the output,
+// while a goroutine forwards the client's input.
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
 	lr := &logReader{s: s.server, logQuery: logQuery{
 		IDPath: in.IDPath,
@@ -89,7 +92,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	input := in.Input && in.Member == 0 && t.Spec.Attended()
+	input := in.Input && in.Member == 0 && t.Spec.Attended() // Attended tasks have stdin or a terminal.
 	if input || in.Foreground {
 		if err := cmp.Or(authorizeWrite(ctx, "exec-task"), s.checkTaskAccess(callerFrom(ctx), t)); err != nil {
 			return nil, err
@@ -100,7 +103,8 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
 		a.ready.L = &a.mu
 		if input && a.terminal {
-			defer s.terminals.attach(s.loop, work.TaskID(in.ID))()
+			detach := s.terminals.attach(s.loop, work.TaskID(in.ID))
+			defer detach()
 		}
 		ctx, cancel := context.WithCancel(c.ctx)
 		defer cancel()
@@ -182,7 +186,7 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 		defer cancel()
 		go a.connectInput(ctx, a.member())
 	}
-	next := int64(-1)
+	next := int64(-1) // the expected offset of the next chunk; -1 before the first
 	return eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
 		if at != next {
 			if err := a.sendOffset(next, at); err != nil {
@@ -207,10 +211,12 @@ func (a *attachment) sendOffset(next, at int64) error {
 		}
 	}
 	gapExpected := next == 0 && a.partial
+	notice := gapNotice(next, at)
+	reportGap := notice != "" && !gapExpected
 	// Output counts as lost if a reader that has already received some skips ahead, or if a foreground reader, which
 	// expects all output, misses the beginning. Other new readers expect only the retained output.
-	lost := next > 0 && at > next || gapNotice(next, at) != "" && !gapExpected && a.foreground
-	if notice := gapNotice(next, at); notice != "" && !gapExpected {
+	lost := next > 0 && at > next || reportGap && a.foreground
+	if reportGap {
 		// The client adds the notice's length to its offset, so move the offset back by that length first.
 		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
 			return err
@@ -250,7 +256,7 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		a.closed = true
 		a.ready.Broadcast()
 	})()
-	consumed := int64(-1)
+	consumed := int64(-1) // bytes of input that the task has taken; -1 until stdin is connected
 	for {
 		kind, b, err := a.conn.receive()
 		if err != nil {
@@ -275,7 +281,8 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		switch kind {
 		case apitype.StreamIn:
 			n, err := stdin.Write(b)
-			consumed, ended = consumed+int64(n), err != nil
+			consumed += int64(n)
+			ended = err != nil
 		case apitype.StreamClose:
 			ended = stdin.End(ctx) == nil
 		case apitype.StreamResize:
@@ -285,7 +292,7 @@ func (a *attachment) forwardInput(ctx context.Context) {
 			}
 			continue
 		}
-		if a.terminal && !ended {
+		if a.terminal && !ended { // Keystrokes are not acknowledged.
 			continue
 		}
 		if a.conn.sendControl(apitype.Note{In: &apitype.Taken{At: consumed, Ended: ended}}) != nil {

@@ -103,7 +103,7 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 				return err
 			}
 		}
-		if !follow || update.Changed == nil {
+		if !follow || update.Changed == nil { // Changed is nil once the loop has stopped.
 			return nil
 		}
 		select {
@@ -122,7 +122,9 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 
 // add buffers an event if it passes the client's filter and permissions.
 func (es *eventStream) add(ev loop.Event) {
-	if es.task > 0 && ev.Task != es.task || !es.c.seesAllTenants() && (ev.Task == 0 || !es.c.owns(ev.Tenant)) {
+	filteredOut := es.task > 0 && ev.Task != es.task
+	forbidden := !es.c.seesAllTenants() && (ev.Task == 0 || !es.c.owns(ev.Tenant))
+	if filteredOut || forbidden {
 		return
 	}
 	es.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, es.c), ev.Tenant))

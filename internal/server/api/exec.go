@@ -126,7 +126,7 @@ func (c socket) relay(process *runner.Session) error {
 		}
 	}
 	err = c.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
-	if err == nil && c.Lively() {
+	if err == nil && c.Lively() { // Only a client that sends keepalives is waited for.
 		process.Close()
 		<-disconnected // Let the client close first, or it may lose the last messages.
 	}

@@ -26,14 +26,17 @@ func stringFormats() map[string]stringFormat {
 		goDuration = `([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}`
 		duration   = `([0-9]{1,3}d(` + goDuration + `)?|` + goDuration + `)`
 		size       = `[0-9]{1,6}(\.[0-9]{1,3})? ?([KMGT]i?B?|B)`
+		// A fraction is below 1: a decimal such as 0.25, or N/D. A pattern cannot compare numbers, so it lists ranges
+		// in which N < D.
 		fraction   = `0?\.[0-9]{0,5}[1-9]0{0,3}|1/[2-9]|2/[3-9]|3/[4-9]|4/[5-9]|5/[6-9]|6/[7-9]|7/[89]|8/9|[1-9]/[1-9][0-9]{1,2}|1[0-5]/1[6-9]|1[0-9]/[2-9][0-9]|[1-9][0-9]/[1-9][0-9]{2}`
 		gpuCount   = `[1-9]|[1-5][0-9]|6[0-4]`
 		indexRange = `[0-9]{1,6}(-[0-9]{1,6})?(:[1-9][0-9]{0,5})?`
 		gpuModel   = `[A-Za-z0-9][A-Za-z0-9._+-]*`
 		clock      = `([01][0-9]|2[0-3]):[0-5][0-9]`
-		day        = `(19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))`
-		leapDay    = `(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29`
-		timestamp  = `(` + day + `|` + leapDay + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
+		// A day is YYYY-MM-DD from 1970 to 2199, with the right length for each month. leapDay adds 29 February.
+		day       = `(19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))`
+		leapDay   = `(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29`
+		timestamp = `(` + day + `|` + leapDay + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
 	)
 	return map[string]stringFormat{
 		"span":          {`^(0|` + duration + `)?$`, "a duration such as 30s, 1h30m or 2d"},
@@ -41,6 +44,8 @@ func stringFormats() map[string]stringFormat {
 		"span-or-never": {`^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
 		"lease-span":    {`^([1-9][0-9]{0,4}(s|m|h))?$`, "a duration of 1s or more, such as 30s, 10m or 1h"},
 		"size":          {`^(0|` + size + `)?$`, "a number and a unit, such as 512MiB, 20GiB or 80GB"},
+		// The alternatives are 0, a count (2 or 2x), a range (2..4), a fraction, a MIG profile and a memory size. GPU
+		// models may follow a colon, separated by "|".
 		"gpus":          {`^((0|((` + gpuCount + `)(x|\.\.(` + gpuCount + `))?|` + fraction + `|[1-7]g\.[0-9]{1,3}gb([+-][a-z0-9.+-]+)?|([1-9][0-9]{0,5}(\.[0-9]{1,3})?|0\.[0-9]{0,2}[1-9]) ?[KMGT]i?B?))(:` + gpuModel + `(\|` + gpuModel + `)*)?)?$`, "a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB), optionally with a model (2:H100-80GB)"},
 		"share":         {`^(` + gpuCount + `|` + fraction + `)?$`, "a number of GPUs (2) or a fraction of one (0.5, 1/7)"},
 		"share-or-auto": {`^(` + gpuCount + `|` + fraction + `|auto)$`, "a number of GPUs (2), a fraction of one (0.5, 1/7), or auto"},
