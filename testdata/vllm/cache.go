@@ -9,12 +9,16 @@ import (
 	"strconv"
 )
 
+// This file imitates vLLM's prefix cache on the GPU, and the host cache to which KV offloading copies it. e.prefixes
+// and e.hostPrefixes map each cached prompt to the name of the weights that computed it, so "" is a miss. The Python
+// files in the comments are the parts of vLLM that each rule comes from.
+
 // cacheStats counts prompt tokens as schedule in v1/core/sched/scheduler.py does: the host cache is
 // queried only for what the GPU lacks.
 type cacheStats struct{ queries, hits, hostQueries, hostHits int }
 
-// startHostCache follows _post_init_kv_transfer_config in config/vllm.py, and CPUOffloadingSpec in
-// v1/kv_offload/cpu/spec.py: the size is for all ranks together, and is taken at the start.
+// startHostCache sizes the host cache, if the options enable KV offloading. The size is for all ranks together, and is
+// allocated at startup (_post_init_kv_transfer_config in config/vllm.py, CPUOffloadingSpec in v1/kv_offload/cpu/spec.py).
 func (e *engine) startHostCache() error {
 	var config struct {
 		Connector string `json:"kv_connector"`
@@ -25,14 +29,14 @@ func (e *engine) startHostCache() error {
 		} `json:"kv_connector_extra_config"`
 	}
 	config.Extra.PromptOnly = true // v1/kv_offload/base.py, OffloadingSpec
-	size, err := strconv.ParseFloat(e.opts.text("--kv-offloading-size", "0"), 64)
+	sizeGiB, err := strconv.ParseFloat(e.opts.text("--kv-offloading-size", "0"), 64)
 	if err := errors.Join(err, json.Unmarshal([]byte(e.opts.text("--kv-transfer-config", "{}")), &config)); err != nil {
 		return err
 	}
-	if size == 0 && config.Connector != "OffloadingConnector" {
+	if sizeGiB == 0 && config.Connector != "OffloadingConnector" {
 		return nil
 	}
-	e.hostCacheMiB = int64(cmp.Or(size*1024, config.Extra.Bytes/mebibyte))
+	e.hostCacheMiB = int64(cmp.Or(sizeGiB*1024, config.Extra.Bytes/mebibyte))
 	e.promptOnly = config.Extra.PromptOnly
 	switch {
 	case config.Connector != "" && config.Role == "": // config/kv_transfer.py, __post_init__
@@ -72,7 +76,9 @@ func (e *engine) offloaded(s *sequence) int {
 // fits reports whether the KV cache has blocks for a new request, which otherwise waits (allocate_slots in
 // v1/core/kv_cache_manager.py). The caller holds e.mu.
 func (e *engine) fits(s *sequence) bool {
-	return e.heldTokens == 0 || e.kvTokens == 0 || e.heldTokens+s.promptTokens <= e.kvTokens
+	return e.heldTokens == 0 || // A request always fits into an empty cache.
+		e.kvTokens == 0 || // An encoder has no KV cache.
+		e.heldTokens+s.promptTokens <= e.kvTokens
 }
 
 // writeMetrics follows PrometheusStatLogger in v1/metrics/loggers.py.
@@ -80,7 +86,7 @@ func (e *engine) writeMetrics(w io.Writer) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	waiting, held := e.waiting, min(e.heldTokens, e.kvTokens)
-	if e.pause == "keep" { // kept requests are preempted
+	if e.pause == "keep" { // A sleep in mode keep preempts all requests, so they wait and hold no blocks.
 		waiting, held = e.running, 0
 	}
 	labels := fmt.Sprintf(`{engine="0",model_name=%q}`, e.opts.servedNames()[0])

@@ -15,7 +15,8 @@ import (
 // garbage names the weights of an engine that was woken from level 2 and not reloaded.
 const garbage = "garbage"
 
-// engine is the state of vLLM's engine core.
+// engine is the state of a mock of vLLM's engine core. It computes nothing: weights are only a name, which appears in
+// every generated token. The Python files in the comments are the parts of vLLM that each rule comes from.
 type engine struct {
 	env  settings
 	opts *options
@@ -25,31 +26,31 @@ type engine struct {
 	maxModelLen int64
 	ranks       []*rank
 	size        footprint
-	kvTokens    int
+	kvTokens    int // capacity of the KV cache
 
-	hostCacheMiB int64 // see startHostCache
-	promptOnly   bool
+	hostCacheMiB int64 // host memory for KV offloading; 0 if that is off
+	promptOnly   bool  // only prompts are offloaded, and not generated tokens
 
 	// control serialises sleeping, waking and loading, as the core's single loop does. It guards heldMiB.
 	control sync.Mutex
-	heldMiB int64
-	pinned  bool // it has a host copy of its weights
+	heldMiB int64 // GPU memory allocated on each device
+	pinned  bool  // it has a host copy of its weights
 
 	mu        sync.Mutex
 	changed   *sync.Cond
-	weights   string            // what answers are computed with
-	pause     string            // mode of the sleep in force; "" while it schedules
-	unmapped  []string          // tags of the memory that is released
-	aborts    int               // sleeps that aborted the requests of their time
-	sleeps    int               // that have ended
-	running   int               // requests
-	computing bool              // see noteComputing
+	weights   string            // name of the loaded weights, or garbage
+	pause     string            // mode of the current sleep: "abort", "wait" or "keep"; "" while awake
+	unmapped  []string          // GPU memory that a sleep has released: "weights", "kv_cache" or both
+	aborts    int               // number of sleeps in mode abort; a request ends when this changes
+	sleeps    int               // number of completed cycles of sleeping and waking
+	running   int               // number of admitted requests
+	computing bool              // other engines currently see this one as busy on its GPUs
 	adapters  map[string]string // path by name
-	prefixes  map[string]string // the prefix cache: weights by prompt
+	prefixes  map[string]string // the prefix cache: for each prompt, the weights that computed it
 
 	hostPrefixes map[string]string // its copy in host memory
-	waiting      int               // of the running requests, those that wait for KV blocks
-	heldTokens   int               // of the others
+	waiting      int               // number of admitted requests that wait for KV blocks
+	heldTokens   int               // tokens that requests hold in the KV cache
 	stats        cacheStats
 }
 
@@ -70,11 +71,14 @@ func (e *engine) update(change func()) {
 }
 
 func (e *engine) start() (err error) {
-	e.changed, e.adapters, e.prefixes = sync.NewCond(&e.mu), map[string]string{}, map[string]string{}
+	e.changed = sync.NewCond(&e.mu)
+	e.adapters = map[string]string{}
+	e.prefixes = map[string]string{}
 	if e.model, err = readModel(e.opts.model, e.env.hub); err != nil {
 		return err
 	}
-	e.weights, e.maxModelLen = e.model.name, cmp.Or(e.model.Positions, 2048)
+	e.weights = e.model.name
+	e.maxModelLen = cmp.Or(e.model.Positions, 2048)
 	if e.opts.maxModelLen > e.maxModelLen && !envEnabled("VLLM_ALLOW_LONG_MAX_MODEL_LEN") { // config/model.py, _get_and_verify_max_len
 		return fmt.Errorf("ValueError: User-specified max_model_len (%d) is greater than the derived max_model_len (%d)", e.opts.maxModelLen, e.maxModelLen)
 	}
@@ -91,7 +95,7 @@ func (e *engine) start() (err error) {
 	if err := e.startHostCache(); err != nil {
 		return err
 	}
-	e.bookHost(processMiB)
+	e.reserveHostMemory(processMiB)
 	if err := e.allocateAtStart(); err != nil {
 		return err
 	}
@@ -104,14 +108,17 @@ func (e *engine) start() (err error) {
 	return nil
 }
 
-// sleep follows sleep and pause_scheduler in v1/engine/core.py.
+// sleep pauses the engine (sleep and pause_scheduler in v1/engine/core.py). Level 0 does no more, level 1 also releases
+// GPU memory, and level 2 also discards the weights. mode says whether to abort the running requests, wait for them or
+// keep them for after the sleep. resetConnector clears the host cache together with the prefix cache.
 func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 	e.control.Lock()
 	defer e.control.Unlock()
 	var running int
-	var tags []string
+	var tags []string // the memory that this call releases
 	e.update(func() {
-		e.pause, running = mode, e.running
+		e.pause = mode
+		running = e.running
 		if mode == "abort" {
 			e.aborts++
 		}
@@ -127,7 +134,7 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 			}
 		}
 	})
-	e.transfer(true)
+	e.transfer(true /* toHost */)
 	for _, tag := range tags {
 		if err := e.allocate(-e.releasable(tag)); err != nil {
 			return err
@@ -140,8 +147,9 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 	return nil
 }
 
-// wake follows wake_up in v1/engine/core.py and v1/executor/abstract.py. After a failure the process
-// lives on, still asleep, and keeps what it had mapped until then.
+// wake allocates the released memory that tags names, or all of it if tags is nil. The engine resumes once it has all
+// its memory back. After a failure the process stays asleep, and keeps what it has allocated so far (wake_up in
+// v1/engine/core.py and v1/executor/abstract.py).
 func (e *engine) wake(tags []string) error {
 	e.control.Lock()
 	defer e.control.Unlock()
@@ -155,7 +163,7 @@ func (e *engine) wake(tags []string) error {
 		}
 		e.update(func() { e.unmapped = slices.DeleteFunc(e.unmapped, func(t string) bool { return t == tag }) })
 	}
-	e.transfer(false)
+	e.transfer(false /* toHost */)
 	switch os.Getenv("STANDIN_WAKE_FAULT") {
 	case "garbage":
 		e.update(func() { e.weights = garbage })
@@ -164,7 +172,10 @@ func (e *engine) wake(tags []string) error {
 	}
 	if len(e.unmapped) == 0 {
 		e.record("wake", "")
-		e.update(func() { e.pause, e.sleeps = "", e.sleeps+1 })
+		e.update(func() {
+			e.pause = ""
+			e.sleeps++
+		})
 	}
 	return nil
 }
@@ -175,7 +186,8 @@ func (e *engine) sleeping() bool {
 	return e.pause != ""
 }
 
-// touchWeights stands for a copy into the weights' memory. vLLM does not check that it is mapped.
+// touchWeights simulates a write to the weights' GPU memory. It crashes the engine if a sleep has released that memory,
+// because vLLM does not check.
 func (e *engine) touchWeights() {
 	if slices.Contains(e.unmapped, "weights") && e.releasable("weights") > 0 {
 		e.die(errors.New("torch.AcceleratorError: CUDA error: an illegal memory access was encountered"))
@@ -192,7 +204,9 @@ func (e *engine) reload(tag string) error {
 		return err
 	}
 	e.touchWeights()
-	if next.Layers != e.model.Layers || next.Hidden != e.model.Hidden || next.Intermediate != e.model.Intermediate || next.KVHeads != e.model.KVHeads {
+	sameShape := next.Layers == e.model.Layers && next.Hidden == e.model.Hidden &&
+		next.Intermediate == e.model.Intermediate && next.KVHeads == e.model.KVHeads
+	if !sameShape {
 		e.update(func() { e.weights = garbage })
 		return errors.New("AssertionError: the shape of a weight differs from that of its parameter")
 	}

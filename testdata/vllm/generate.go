@@ -35,17 +35,19 @@ type request struct {
 type sequence struct {
 	prompt  string
 	adapter string // "+" and the name of its directory, or ""
-	aborts  int    // engine.aborts when it arrived
+	aborts  int    // the engine's count of aborting sleeps at admission; any later one aborts this request
 
 	promptTokens int
 	held         int // tokens that it has in the KV cache
 
-	// See engine.compute.
-	tokens, sleeps int
-	next           time.Time
+	// engine.compute uses these to simulate the time of each token.
+	tokens int       // generated so far
+	sleeps int       // the engine's count of sleeps at the last prefill
+	next   time.Time // when the current token is due
 }
 
-// resolve follows _check_model in entrypoints/serve/engine/serving.py.
+// resolve creates the sequence for a request to the base model or a LoRA adapter. It responds with 404 to any other
+// model name (_check_model in vLLM's entrypoints/serve/engine/serving.py).
 func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok bool) {
 	if path := e.adapterPath(req.Model); path != "" {
 		s.adapter = "+" + baseName(path)
@@ -58,18 +60,20 @@ func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok boo
 	return s, true
 }
 
-// admit counts the request until leave is called. Only a sleep in mode keep queues new requests; the
-// other modes reject them (v1/engine/async_llm.py, pause_generation).
+// admit waits until the prompt fits into the KV cache, and counts the request as running until leave is called. A
+// sleeping engine rejects the request, unless its sleep mode (e.pause) is keep (v1/engine/async_llm.py, pause_generation).
 func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted bool) {
 	e.update(func() {
 		s.aborts = e.aborts
-		if admitted = e.pause == "" || e.pause == "keep"; admitted {
+		admitted = e.pause == "" || e.pause == "keep"
+		if admitted {
 			e.running++
 		}
 	})
 	if !admitted {
 		return nil, false
 	}
+	// An empty update wakes all waiters on e.changed, so that this request notices its cancellation.
 	stop := context.AfterFunc(ctx, func() { e.update(func() {}) })
 	e.update(func() {
 		e.waiting++
@@ -90,11 +94,11 @@ func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted
 	}, true
 }
 
-// step computes one token, waiting while the engine is paused. It returns what computed it: the weights
-// and the adapter, marked if the prompt's cached blocks come from other weights. It returns "" if the
-// request was aborted.
+// step simulates one token, waiting while the engine is paused. It returns the names of the weights and the adapter,
+// such as "llama+sql", so that tests can tell which model answered. If other weights computed the cached prompt, the
+// result reveals that, as in "llama+sql(prefix-of-mistral)". It returns "" if the request was aborted.
 func (e *engine) step(ctx context.Context, s *sequence) string {
-	if e.env.shared != "" {
+	if e.env.shared != "" { // STANDIN_SHARED selects realistic timing.
 		e.compute(s)
 	} else {
 		time.Sleep(e.env.tokenTime)
@@ -173,7 +177,7 @@ func (e *engine) handleCompletion(w http.ResponseWriter, r *http.Request) {
 	out.finish(reason, s.usage(tokens), req.Options.Usage)
 }
 
-// handleEmbeddings names the weights in system_fingerprint, as a vector cannot.
+// handleEmbeddings returns a fixed vector. It names the weights in system_fingerprint, for tests to check.
 func (e *engine) handleEmbeddings(w http.ResponseWriter, r *http.Request) {
 	var req request
 	if !e.pooling() {
@@ -227,6 +231,7 @@ func (r *response) body(text string, reason any) object {
 	return object{"id": "cmpl-standin", "object": kind, "created": time.Now().Unix(), "model": r.model, "choices": []object{choice}}
 }
 
+// send writes one server-sent event. A nil chunk ends the stream.
 func (r *response) send(chunk object) {
 	data := []byte("[DONE]")
 	if chunk != nil {
@@ -245,7 +250,7 @@ func (r *response) add(token string) {
 	r.text.WriteString(token)
 }
 
-// fail puts the error into a stream, whose status 200 vLLM sends before it asks the engine.
+// fail reports an error. A stream gets it as an event, because vLLM sends status 200 before it calls the engine.
 func (r *response) fail(status int, message string) {
 	if !r.stream {
 		refuse(r.w, status, message)

@@ -67,14 +67,18 @@ func (e *engine) die(cause error) {
 
 // settings are the stand-in's own environment variables. README.md describes them.
 type settings struct {
-	version              string
-	events, hub          string
-	stall, throttle      string
-	shared               string
-	extraMiB, hostMiB    int64
-	shmMiB               int64
-	startTime, tokenTime time.Duration
-	switchTime           time.Duration
+	version    string        // the vLLM release to imitate
+	events     string        // file to which events are appended
+	hub        string        // directory that replaces the Hugging Face Hub
+	stall      string        // loading does not finish while this file exists
+	throttle   string        // tokens are slow while this file exists
+	shared     string        // directory through which engines contend for GPUs and host memory
+	extraMiB   int64         // additional activation memory
+	hostMiB    int64         // host memory for all engines together; 0 = unlimited
+	shmMiB     int64         // free space in /dev/shm; 0 = unlimited
+	startTime  time.Duration // to load the weights
+	tokenTime  time.Duration // to generate one token
+	switchTime time.Duration // to sleep and wake, or to reload the weights
 }
 
 func readSettings() (s settings, err error) {

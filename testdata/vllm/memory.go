@@ -16,18 +16,26 @@ const (
 	blockTokens = 16 // config/cache.py, DEFAULT_BLOCK_SIZE
 )
 
+// This file imitates how vLLM allocates GPU memory at startup, releases it for sleep and takes it back on waking. The
+// Python files and functions in the comments are the parts of vLLM that each rule comes from.
+
 // footprint is an engine's memory on each device, in MiB.
 type footprint struct {
-	context, graphs int64 // stay while it sleeps
+	context, graphs int64 // the CUDA context and CUDA graphs, which by default stay allocated during sleep
 	weights, kv     int64
 	activations     int64
 }
 
-// overheads derives the figures that vLLM's source cannot give from the model's configuration, so that they
-// are repeatable and differ between models. The residue is 1-2 GiB, as llm-d's fast-model-actuation reports.
+// overheads makes up the sizes that cannot be computed from vLLM's source. It derives them from a checksum of the
+// model's configuration, so that they are repeatable and differ between models. The context and the graphs add up to
+// 1-2 GiB, which is what llm-d's fast-model-actuation reports for a sleeping engine.
 func (e *engine) overheads() footprint {
 	seed := e.model.checksum
-	f := footprint{context: 520, graphs: 504 + seed%1024, activations: 600 + seed>>10%800 + e.env.extraMiB}
+	f := footprint{
+		context:     520,
+		graphs:      504 + seed%1024,
+		activations: 600 + (seed>>10)%800 + e.env.extraMiB,
+	}
 	if e.opts.enabled("--enforce-eager") {
 		f.graphs = 0
 	}
@@ -83,13 +91,15 @@ func (e *engine) freeMiB() int64 {
 	return free
 }
 
-// extensible follows _resolve_extensible_kv_cache in config/vllm.py: it is the default unless the
-// size of the cache is given.
+// extensible reports whether the engine uses vLLM's extensible KV cache, which takes the memory that is free instead
+// of requiring a fixed share of the GPU. It is the default from 0.34 on, unless the size of the cache is given
+// (_resolve_extensible_kv_cache in config/vllm.py).
 func (e *engine) extensible() bool {
 	return e.env.extensibleRelease() && e.opts.kvBytes == 0 && e.opts.text("--enable-extensible-kv-cache", "true") == "true"
 }
 
-// requestMemory follows request_memory in v1/worker/utils.py. The check applies even if
+// requestMemory returns the MiB that --gpu-memory-utilization allows on each device. Without the extensible cache, it
+// fails unless that much is free (request_memory in v1/worker/utils.py). The check applies even if
 // --kv-cache-memory-bytes is given, because init_device in v1/worker/gpu_worker.py always calls it.
 func (e *engine) requestMemory() (int64, error) {
 	share := cmp.Or(e.opts.utilization, 0.92)
@@ -141,11 +151,13 @@ func (e *engine) allocateAtStart() error {
 	return e.allocate(e.size.kv)
 }
 
-// waitForLoad counts ticks, so that loading makes no progress while the process is stopped.
+// waitForLoad simulates the time to load the weights. It counts ticks instead of reading the clock, so that loading
+// makes no progress while the process is stopped.
 func (e *engine) waitForLoad() {
 	const tick = 10 * time.Millisecond
 	for left := e.env.startTime; left > 0; left -= tick {
-		if time.Sleep(tick); left%time.Second < tick { // model_executor/model_loader/weight_utils.py
+		time.Sleep(tick)
+		if left%time.Second < tick { // Print progress once a second, like model_executor/model_loader/weight_utils.py.
 			fmt.Fprintf(os.Stderr, "Loading safetensors checkpoint shards: %d%% Completed\n", 100-100*left/e.env.startTime)
 		}
 	}
@@ -165,9 +177,11 @@ func (e *engine) availableKVBytes(initialFree, requested int64) (int64, error) {
 	if free > initialFree {
 		return 0, fmt.Errorf("AssertionError: Error in memory profiling. Initial free memory %s GiB, current free memory %s GiB", gib(float64(initialFree)), gib(float64(free)))
 	}
-	available := requested - (initialFree - free)
+	used := initialFree - free
+	available := requested - used
 	if e.extensible() {
-		available = min(available, free-max(1024, e.size.activations*3/4))
+		margin := max(1024, e.size.activations*3/4)
+		available = min(available, free-margin)
 	}
 	return available * mebibyte, nil
 }
@@ -179,10 +193,11 @@ func (e *engine) sizeKVCache(available int64) error {
 	}
 	blockBytes := blockTokens * e.model.kvBytesPerToken(e.opts)
 	blocks := available / blockBytes
-	if e.opts.maxModelLen == -1 {
+	if e.opts.maxModelLen == -1 { // --max-model-len=auto shortens the context to fit the cache.
 		e.maxModelLen = max(1, min(e.maxModelLen, blocks*blockTokens))
 	}
-	if needed := (e.maxModelLen + blockTokens - 1) / blockTokens * blockBytes; needed > available {
+	blocksPerRequest := (e.maxModelLen + blockTokens - 1) / blockTokens
+	if needed := blocksPerRequest * blockBytes; needed > available {
 		return fmt.Errorf("ValueError: To serve at least one request with the model's max seq len (%d), (%s GiB KV cache is needed, "+
 			"which is larger than the available KV cache memory (%s GiB). Based on the available memory, the estimated maximum model length is %d",
 			e.maxModelLen, gib(float64(needed)/mebibyte), gib(float64(available)/mebibyte), blocks*blockTokens)
@@ -192,9 +207,9 @@ func (e *engine) sizeKVCache(available int64) error {
 	return nil
 }
 
-// releasable is what a sleep frees under each tag. Only --enable-sleep-mode puts memory into the pool
-// that can be unmapped (gpu_worker.py, _maybe_get_memory_pool_context); the extensible cache is
-// released regardless (sleep). Activations count with the cache: they return with the first request.
+// releasable returns the MiB that a sleep frees for one of vLLM's memory tags, "weights" or "kv_cache". Memory can be
+// freed only with --enable-sleep-mode (gpu_worker.py, _maybe_get_memory_pool_context), except for the extensible
+// cache. Activations are counted with the cache, because the first request after waking allocates them again.
 func (e *engine) releasable(tag string) int64 {
 	pooled := e.opts.enabled("--enable-sleep-mode")
 	switch {

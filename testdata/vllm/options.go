@@ -26,10 +26,13 @@ type options struct {
 
 // spelling is one way to write an option.
 type spelling struct {
-	name, kind string
-	negated    bool
+	name    string // the option's long name
+	kind    string // "flag" takes no value, "bool" also has --no-NAME, "value" takes one value and "list" several
+	negated bool   // this is the --no-NAME form
 }
 
+// spellings returns every way to write an option of vLLM 0.35 if extensibleRelease is set, and otherwise of 0.33. Each
+// line of optionTable is NAME KIND [SHORT] [RELEASE], with a RELEASE if only that one has the option.
 func spellings(extensibleRelease bool) map[string]spelling {
 	otherRelease := "0.35"
 	if extensibleRelease {
@@ -76,7 +79,8 @@ func parseOptions(args []string, extensibleRelease bool) (*options, error) {
 	if len(args) == 0 || args[0] != "serve" {
 		return nil, errors.New("the stand-in has only the command serve")
 	}
-	o, known := &options{values: map[string][]string{}}, spellings(extensibleRelease)
+	o := &options{values: map[string][]string{}}
+	known := spellings(extensibleRelease)
 	for args = args[1:]; len(args) > 0; {
 		arg := args[0]
 		args = args[1:]
@@ -97,6 +101,7 @@ func parseOptions(args []string, extensibleRelease bool) (*options, error) {
 		case attached:
 			values = []string{value}
 		default:
+			// Take the next argument or, for a list, all arguments up to the next option.
 			for len(args) > 0 && !isOption(args[0]) && (s.kind == "list" || values == nil) {
 				values, args = append(values, args[0]), args[1:]
 			}
@@ -132,7 +137,8 @@ func (o *options) parseNumbers() (err error) {
 			return fmt.Errorf("argument %s: %w", n.name, err)
 		}
 	}
-	if o.ranks = o.tensorParallel * o.pipelineStages; o.ranks < 1 || o.maxLoRAs < 1 {
+	o.ranks = o.tensorParallel * o.pipelineStages
+	if o.ranks < 1 || o.maxLoRAs < 1 {
 		return errors.New("parallel sizes and --max-loras must be at least 1")
 	}
 	if !slices.Contains([]int64{1, 8, 16, 32, 64, 128, 256, 320, 512}, o.maxLoRARank) {

@@ -27,12 +27,15 @@ func (e *engine) handler() (http.Handler, error) {
 		"POST /v1/embeddings":       e.handleEmbeddings,
 	}
 	if envEnabled("VLLM_SERVER_DEV_MODE") {
-		routes["POST /sleep"], routes["POST /wake_up"] = e.handleSleep, e.handleWake
-		routes["POST /collective_rpc"], routes["POST /reset_prefix_cache"] = e.handleRPC, e.handleResetPrefixCache
+		routes["POST /sleep"] = e.handleSleep
+		routes["POST /wake_up"] = e.handleWake
+		routes["POST /collective_rpc"] = e.handleRPC
+		routes["POST /reset_prefix_cache"] = e.handleResetPrefixCache
 		routes["GET /is_sleeping"] = func(w http.ResponseWriter, _ *http.Request) { reply(w, 200, object{"is_sleeping": e.sleeping()}) }
 	}
 	if envEnabled("VLLM_ALLOW_RUNTIME_LORA_UPDATING") { // entrypoints/serve/lora/api_router.py, attach_router
-		routes["POST /v1/load_lora_adapter"], routes["POST /v1/unload_lora_adapter"] = e.handleLoadAdapter, e.handleUnloadAdapter
+		routes["POST /v1/load_lora_adapter"] = e.handleLoadAdapter
+		routes["POST /v1/unload_lora_adapter"] = e.handleUnloadAdapter
 	}
 	mux := http.NewServeMux()
 	for pattern, h := range routes {
@@ -41,9 +44,10 @@ func (e *engine) handler() (http.Handler, error) {
 	return e.authenticate(mux)
 }
 
-// authenticate asks for the API key below /v1 only (entrypoints/serve/middleware/authenticate.py). A
-// middleware must be on PYTHONPATH (register.py, there). Python is not run: gpupool's guard is known by
-// its name, and asks for VLLM_API_KEY everywhere except at /health.
+// authenticate adds two checks of the API key. vLLM's own covers only paths below /v1
+// (entrypoints/serve/middleware/authenticate.py). gpupool's middleware, gpupool_guard, requires VLLM_API_KEY for every
+// path except /health. This mock runs no Python, so it recognizes that middleware by name. As in vLLM, each
+// --middleware must be on PYTHONPATH.
 func (e *engine) authenticate(next http.Handler) (http.Handler, error) {
 	envKey, guarded := os.Getenv("VLLM_API_KEY"), false
 	for _, middleware := range e.opts.values["--middleware"] {
@@ -59,7 +63,9 @@ func (e *engine) authenticate(next http.Handler) (http.Handler, error) {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		key := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
-		if guarded && r.URL.Path != "/health" && key != envKey || keys != nil && strings.HasPrefix(r.URL.Path, "/v1") && !slices.Contains(keys, key) {
+		deniedByGuard := guarded && r.URL.Path != "/health" && key != envKey
+		deniedByVLLM := keys != nil && strings.HasPrefix(r.URL.Path, "/v1") && !slices.Contains(keys, key)
+		if deniedByGuard || deniedByVLLM {
 			reply(w, http.StatusUnauthorized, object{"error": "Unauthorized"})
 			return
 		}
@@ -156,7 +162,8 @@ func (e *engine) handleRPC(w http.ResponseWriter, r *http.Request) {
 func (e *engine) handleResetPrefixCache(w http.ResponseWriter, r *http.Request) {
 	var success bool
 	e.update(func() {
-		if success = e.running == 0 || r.URL.Query().Get("reset_running_requests") == "true"; success {
+		success = e.running == 0 || r.URL.Query().Get("reset_running_requests") == "true"
+		if success {
 			clear(e.prefixes)
 		}
 		if r.URL.Query().Get("reset_external") == "true" {

@@ -10,23 +10,30 @@ import (
 	"time"
 )
 
-// With STANDIN_SHARED, the stand-ins of one machine take the times of real engines, and share what real ones
-// share: each GPU's compute and PCIe link, and the host's memory. The directory has their books.
+// If STANDIN_SHARED names a directory, the mock engines of one machine are as slow as real ones, and contend for each
+// GPU's compute and PCIe link and for host memory. They coordinate through ledgers: subdirectories in which each engine
+// has one file, which is named after its pid and holds a number.
+//
+//	host/PID        the MiB of host memory that the engine holds
+//	gpu-DEVICE/PID  exists while the engine is computing on that GPU
+//
+// An flock on a GPU's ledger stands for the use of its PCIe link.
 
-// Published times. vLLM's source cannot give them.
+// The transfer times are from vLLM pull request 58066 and llm-d-benchmark pull request 399. prefillSpeedup and batchCost
+// are from Aegaeon's H800 profiles.
 const (
-	transferBase     = 50 * time.Millisecond    // vLLM pull request 58066, llm-d-benchmark pull request 399
-	transferPerGiB   = 22500 * time.Microsecond // as above
-	firstSleepPerGiB = 400 * time.Millisecond   // as above
-	prefillSpeedup   = 390                      // tokens read in the time of one step, in Aegaeon's H800 profiles
-	batchCost        = 0.01                     // of a step for each further request, as above
+	transferBase     = 50 * time.Millisecond    // fixed cost of copying the weights to or from the host
+	transferPerGiB   = 22500 * time.Microsecond // further cost for each GiB
+	firstSleepPerGiB = 400 * time.Millisecond   // replaces both in the first sleep, which must pin host memory
+	prefillSpeedup   = 390                      // tokens that are prefilled in the time of one decode step
+	batchCost        = 0.01                     // fraction of a decode step that each further request adds
 
-	slicingCost = 1.1  // assumed
-	processMiB  = 4096 // assumed
+	slicingCost = 1.1  // assumed overhead factor of time-slicing a GPU
+	processMiB  = 4096 // assumed host memory of one rank's process
 )
 
-// book returns the directory of one of the books, and creates it.
-func (e *engine) book(name string) string {
+// ledgerDir returns the directory of a ledger, which it creates if necessary.
+func (e *engine) ledgerDir(name string) string {
 	dir := filepath.Join(e.env.shared, name)
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		e.die(err)
@@ -34,22 +41,22 @@ func (e *engine) book(name string) string {
 	return dir
 }
 
-// gpuBooks list the engines that are computing on each of this one's GPUs. They are sorted, as the order of locking.
-func (e *engine) gpuBooks() (books []string) {
+// gpuLedgers returns the ledgers of this engine's GPUs. They are sorted, so that all engines lock them in the same order.
+func (e *engine) gpuLedgers() (ledgers []string) {
 	for _, device := range visibleDevices()[:e.opts.ranks] {
-		books = append(books, e.book("gpu-"+device))
+		ledgers = append(ledgers, e.ledgerDir("gpu-"+device))
 	}
-	slices.Sort(books)
-	return books
+	slices.Sort(ledgers)
+	return ledgers
 }
 
-// others returns what the other living engines have entered in a book.
-func others(book string) (entries []int64) {
-	files, _ := os.ReadDir(book) // A book that cannot be read is empty.
+// otherEntries returns a ledger's entries of the other engines that are still alive.
+func otherEntries(ledger string) (entries []int64) {
+	files, _ := os.ReadDir(ledger) // A ledger that cannot be read is empty.
 	for _, f := range files {
 		pid, _ := strconv.Atoi(f.Name())
 		if pid != os.Getpid() && syscall.Kill(pid, 0) == nil {
-			text, _ := os.ReadFile(filepath.Join(book, f.Name())) //nolint:gosec // its own books
+			text, _ := os.ReadFile(filepath.Join(ledger, f.Name())) //nolint:gosec // its own ledgers
 			n, _ := strconv.ParseInt(string(text), 10, 64)
 			entries = append(entries, n)
 		}
@@ -57,9 +64,9 @@ func others(book string) (entries []int64) {
 	return entries
 }
 
-// enter sets this engine's entry in a book. The amount 0 removes it.
-func (e *engine) enter(book string, amount int64) {
-	path := filepath.Join(book, strconv.Itoa(os.Getpid()))
+// setEntry sets this engine's entry in a ledger. The amount 0 removes it.
+func (e *engine) setEntry(ledger string, amount int64) {
+	path := filepath.Join(ledger, strconv.Itoa(os.Getpid()))
 	if amount == 0 {
 		os.Remove(path) //nolint:errcheck // it may have none
 	} else if err := os.WriteFile(path, []byte(strconv.FormatInt(amount, 10)), 0o600); err != nil {
@@ -67,26 +74,33 @@ func (e *engine) enter(book string, amount int64) {
 	}
 }
 
-// noteComputing enters the engine in its GPUs' books while it has work. The caller holds e.mu.
+// noteComputing keeps the engine listed in its GPUs' ledgers while it is awake and has requests. The caller holds e.mu.
 func (e *engine) noteComputing() {
-	if computing := e.running > 0 && e.pause == ""; e.env.shared != "" && computing != e.computing {
-		e.computing = computing
-		for _, book := range e.gpuBooks() {
-			e.enter(book, map[bool]int64{true: 1}[computing])
-		}
+	computing := e.running > 0 && e.pause == ""
+	if e.env.shared == "" || computing == e.computing {
+		return
+	}
+	e.computing = computing
+	var entry int64
+	if computing {
+		entry = 1
+	}
+	for _, ledger := range e.gpuLedgers() {
+		e.setEntry(ledger, entry)
 	}
 }
 
-// bookHost makes the engine hold so much host memory for each rank, beside its host cache. It ends the engine
-// as the OOM killer would if there is not enough.
-func (e *engine) bookHost(mib int64) {
+// reserveHostMemory sets the engine's host memory to mib for each rank, plus its offloaded KV cache. If all engines
+// together then exceed the host's memory, this one exits as if it were OOM-killed.
+func (e *engine) reserveHostMemory(mib int64) {
 	if e.env.shared == "" {
 		return
 	}
 	mib = mib*e.opts.ranks + e.hostCacheMiB
-	book, sum := e.book("host"), mib
-	e.enter(book, mib)
-	for _, held := range others(book) {
+	ledger := e.ledgerDir("host")
+	sum := mib
+	e.setEntry(ledger, mib)
+	for _, held := range otherEntries(ledger) {
 		sum += held
 	}
 	if e.env.hostMiB > 0 && sum > e.env.hostMiB {
@@ -94,19 +108,21 @@ func (e *engine) bookHost(mib int64) {
 	}
 }
 
-// transfer takes the time that the weights need to cross the link. The first sleep pins their host copy, which stays.
-func (e *engine) transfer(sleeps bool) {
+// transfer blocks for as long as the weights need to cross the PCIe link: to the host for a sleep, or back for a wake.
+// The first sleep also allocates pinned host memory for them, which the engine keeps.
+func (e *engine) transfer(toHost bool) {
 	if e.env.shared == "" {
 		time.Sleep(e.env.switchTime / 2)
 		return
 	}
-	takes := transferBase + transferPerGiB*time.Duration(e.size.weights)/1024
-	if sleeps && !e.pinned {
-		e.pinned, takes = true, firstSleepPerGiB*time.Duration(e.size.weights)/1024
-		e.bookHost(processMiB + e.size.weights)
+	duration := transferBase + transferPerGiB*time.Duration(e.size.weights)/1024
+	if toHost && !e.pinned {
+		e.pinned = true
+		duration = firstSleepPerGiB * time.Duration(e.size.weights) / 1024
+		e.reserveHostMemory(processMiB + e.size.weights)
 	}
-	for _, book := range e.gpuBooks() { // The ranks copy their shards at the same time.
-		link, err := os.Open(book)
+	for _, ledger := range e.gpuLedgers() { // The ranks copy their shards at the same time.
+		link, err := os.Open(ledger)
 		if err == nil {
 			defer link.Close() //nolint:gocritic // Every link stays locked until the copy ends.
 			err = syscall.Flock(int(link.Fd()), syscall.LOCK_EX)
@@ -115,29 +131,35 @@ func (e *engine) transfer(sleeps bool) {
 			e.die(err)
 		}
 	}
-	time.Sleep(takes)
+	time.Sleep(duration)
 }
 
-// compute takes the time of a sequence's next token. Its prompt and its tokens so far are read first, and again after
-// each sleep, unless they are in the host cache. Steps are timed from the end of the last,
-// so that late timers do not add up.
+// compute blocks until a sequence's next token is due. The cost is counted in decode steps, and grows with the batch
+// size and with the other engines on the same GPUs. The first token, and the first after each sleep, also pays for a
+// prefill of all tokens that cannot be loaded from the host cache. Each deadline is based on the previous one, so that
+// timer delays do not add up.
 func (e *engine) compute(s *sequence) {
 	e.mu.Lock()
-	sleeps, steps := e.sleeps, 1+batchCost*float64(e.running-e.waiting-1)
+	sleeps := e.sleeps
+	batchSize := e.running - e.waiting
+	steps := 1 + batchCost*float64(batchSize-1)
 	offloaded := e.offloaded(s)
 	e.mu.Unlock()
-	if s.next.IsZero() || s.sleeps != sleeps {
+	needsPrefill := s.next.IsZero() || s.sleeps != sleeps
+	if needsPrefill {
 		loadMiB := int64(offloaded) * e.model.kvBytesPerToken(e.opts) / mebibyte
-		s.next, s.sleeps = time.Now().Add(transferPerGiB*time.Duration(loadMiB)/1024), sleeps
+		s.next = time.Now().Add(transferPerGiB * time.Duration(loadMiB) / 1024)
+		s.sleeps = sleeps
 		steps += float64(s.promptTokens+s.tokens-offloaded) / prefillSpeedup
 	}
-	n := 0
-	for _, book := range e.gpuBooks() { // The ranks wait for the slowest at each layer.
-		n = max(n, len(others(book)))
+	otherEngines := 0
+	for _, ledger := range e.gpuLedgers() { // The busiest GPU counts, because the ranks synchronize at each layer.
+		otherEngines = max(otherEngines, len(otherEntries(ledger)))
 	}
-	if n > 0 {
-		steps *= slicingCost * float64(1+n)
+	if otherEngines > 0 {
+		steps *= slicingCost * float64(1+otherEngines)
 	}
-	s.next, s.tokens = s.next.Add(time.Duration(steps*float64(e.env.tokenTime))), s.tokens+1
+	s.next = s.next.Add(time.Duration(steps * float64(e.env.tokenTime)))
+	s.tokens++
 	time.Sleep(time.Until(s.next))
 }

@@ -1,6 +1,10 @@
-// Program operators runs the controllers of JobSet, Kubeflow's Trainer and KubeRay in one process, for gpupool's tests on a
-// real control plane: operators ADDRESS MANIFESTS. It answers at the address once they work. Of their webhooks only JobSet's
-// run, and Ray's dashboard is KubeRay's own fake.
+// Program operators runs the controllers of JobSet, Kubeflow's Trainer and KubeRay in one process, for gpupool's tests
+// on a real control plane.
+//
+//	operators ADDRESS MANIFESTS...
+//
+// It installs the CRDs in MANIFESTS, and serves a health check at ADDRESS that passes once its webhook server has
+// started. Only JobSet's webhooks run, and Ray's dashboard is replaced by KubeRay's own fake.
 package main
 
 import (
@@ -54,7 +58,9 @@ func main() {
 	}
 	ctx := ctrl.SetupSignalHandler()
 	done := make(chan error)
-	for i, add := range []func(context.Context, ctrl.Manager) error{jobSets, trainJobs, rayClusters} { // their indexes are not for one manager
+	// Each operator gets its own manager, because their field indexes conflict. The first manager, JobSet's, also
+	// serves the webhooks and the health check.
+	for i, add := range []func(context.Context, ctrl.Manager) error{jobSets, trainJobs, rayClusters} {
 		o := ctrl.Options{Scheme: scheme, Metrics: metrics.Options{BindAddress: "0"}, Client: client.Options{Cache: &client.CacheOptions{Unstructured: true}}}
 		if i == 0 {
 			o.HealthProbeBindAddress = os.Args[1]
@@ -113,8 +119,10 @@ func rayClusters(ctx context.Context, m ctrl.Manager) error {
 		return err
 	}
 	err = ray.NewReconciler(ctx, m, ray.RayClusterReconcilerOptions{BatchSchedulerManager: schedulers}).SetupWithManager(m, 1)
-	if _, missing := m.GetRESTMapper().RESTMapping(rayv1.GroupVersion.WithKind("RayJob").GroupKind()); err != nil || missing != nil {
-		return err // that CRD is large, so only the tests that need it install it
+	// The RayJob CRD is large, so only the tests that need it install it. Without it, skip its controller.
+	_, missingCRD := m.GetRESTMapper().RESTMapping(rayv1.GroupVersion.WithKind("RayJob").GroupKind())
+	if err != nil || missingCRD != nil {
+		return err
 	}
 	return ray.NewRayJobReconciler(ctx, m, ray.RayJobReconcilerOptions{BatchSchedulerManager: schedulers}, dashboards{}).SetupWithManager(m, 1)
 }

@@ -34,20 +34,22 @@ func (w *watch) executeTracked(ctx context.Context, request work.Command) (devic
 // earlier server may have parked (suspended) the task.
 func (w *watch) watchActivity(request work.Command) {
 	reporter, ok := w.reports.(site.ActivityReports)
-	if !ok || request.Program != 0 || request.Action == work.Stop {
+	isAuxiliary := request.Program != 0 // Program 0 is the task's own command.
+	if !ok || isAuxiliary || request.Action == work.Stop {
 		return
 	}
 	id := IDOf(request)
 	owner := request.Owner
+	maybeParked := request.RunsOn == work.Owner{}
 	w.activity.Add(id, activity.Target{
 		Locate: func() (int, string) {
 			st, err := w.executor.Programs.Status(id)
 			if err == nil && st.Supervisor == nil {
-				return -1, ""
+				return -1, "" // A negative pid tells the watcher that the task runs on another machine.
 			}
 			return st.RootPID, st.PollsFile
 		},
 		MayPark: func() bool { return reporter.MayPark(owner) },
 		Active:  func(waiting string) { reporter.Active(owner, waiting) },
-	}, request.RunsOn == work.Owner{})
+	}, maybeParked)
 }

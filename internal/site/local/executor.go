@@ -49,7 +49,9 @@ func (e *Executor) Accept(req work.Command) error {
 	if err := e.revisions.accept(req); err != nil {
 		return err
 	}
-	if req.RunsOn != (work.Owner{}) && !e.revisions.latest[target{req.Owner, req.Program}].exited {
+	// Mark the slices as in use now, so that they cannot be freed while the request is queued.
+	usesSlices := req.RunsOn != work.Owner{}
+	if usesSlices && !e.revisions.latest[target{req.Owner, req.Program}].exited {
 		e.bindSlices(IDOf(req), req.RunsOn)
 	}
 	return nil
@@ -59,7 +61,7 @@ func (e *Executor) Accept(req work.Command) error {
 func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, err error) {
 	id := IDOf(req)
 	switch req.Action {
-	case work.Carve, work.Resize:
+	case work.Carve, work.Resize: // The driver's Carve both creates and resizes slices.
 		p := driver.Part{Owner: req.Owner, Tenant: req.Tenant, Host: req.Host, User: req.User, TimeSliced: req.TimeSlicing, Slices: make([]driver.Slice, len(req.Slices))}
 		for i, s := range req.Slices {
 			p.Slices[i] = driver.Slice{GPUID: req.GPUIDs[i], Slice: s}
@@ -78,7 +80,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 		if err != nil && ctx.Err() == nil {
 			e.MarkExited(id) // A failed start guarantees that the program never runs.
 		}
-	case work.Watch:
+	case work.Watch: // There is nothing to execute: the caller waits for the exit.
 	case work.Suspend:
 		return e.suspend(ctx, req)
 	case work.Resume:

@@ -36,6 +36,7 @@ const (
 // deduplication state between calls.
 func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState) []driver.Sample {
 	warningByTask := map[work.TaskID]string{}
+	// raise records a warning for a task, and delivers it unless that was done before.
 	raise := func(to runner.ID, text string) {
 		warningByTask[work.TaskID(to.Task)] = text
 		x := warning{to, text}
@@ -47,7 +48,11 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 		}
 		state.lastSeen = time.Now()
 		if state.sent.CompareAndSwap(false, true) {
-			w.wg.Go(func() { state.sent.Store(w.deliver(x) == nil) }) // Retry at the next sample if delivery fails, as before the task has started.
+			w.wg.Go(func() {
+				// Delivery can fail, as before the task has started. The next sample then retries it.
+				delivered := w.deliver(x) == nil
+				state.sent.Store(delivered)
+			})
 		}
 	}
 	for _, s := range samples {
@@ -55,6 +60,7 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 			raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf(
 				"this task uses more GPU memory than its share of %s, and may be preempted if another task on the GPU needs it; request more with --gpu-memory", work.FormatMiB(s.ShareMiB)))
 		}
+		// A stray is a task's process on a GPU that the task does not hold. Warn that task, and the GPU's holder if any.
 		for _, stray := range s.Strays {
 			raise(IDOf(work.Command{Owner: stray.Owner}), fmt.Sprintf(
 				"this task runs a process on %s, which it does not hold; use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
@@ -64,6 +70,7 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 		}
 	}
 	maps.DeleteFunc(history, func(_ warning, r *warningState) bool { return time.Since(r.lastSeen) > warnAgainAfter })
+	// Drop the samples that only report strays on an unallocated GPU.
 	samples = slices.DeleteFunc(samples, func(s driver.Sample) bool { return s.Owner == work.Owner{} && len(s.Strays) > 0 })
 	for i := range samples {
 		samples[i].Warning = warningByTask[samples[i].Owner.Task]

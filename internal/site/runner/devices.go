@@ -8,20 +8,23 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// CUDADevices returns the member's devices in PCI bus order, and their CUDA device numbers. numbers is nil if a number
-// could select another task's device. fenced means that the member can open no other GPU or MIG instance: its own are
-// then numbered from 0, as under Slurm's ConstrainDevices.
+// CUDADevices returns the UUIDs of a task member's devices in PCI bus order, and their numbers for
+// CUDA_VISIBLE_DEVICES. If a number could select another task's device, numbers is nil and the UUIDs are not sorted.
+//
+// fenced means that a device cgroup or a container hides all other GPUs and MIG instances, as under Slurm's
+// ConstrainDevices. For example, the host's GPUs 2 and 5 get the numbers 0,1 if fenced is set, and otherwise 2,5.
 //
 // A fenced MIG instance is device 0 too, as in a Kubernetes pod. vLLM needs that: up to 0.23 it rejects
 // the UUID, and later versions take the instance's index within its GPU for the index of a GPU
 // (NvmlCudaPlatform.device_control_id_to_physical_device_id in vllm/platforms/cuda.py).
 func (s Spec) CUDADevices(fenced bool) (uuids []string, numbers []int) {
-	mig := slices.ContainsFunc(s.GPUs, func(g driver.Device) bool { return g.MIG })
-	unknown := slices.ContainsFunc(s.GPUs, func(g driver.Device) bool { return g.Index < 0 })
+	hasMIG := slices.ContainsFunc(s.GPUs, func(g driver.Device) bool { return g.MIG })
+	indexUnknown := slices.ContainsFunc(s.GPUs, func(g driver.Device) bool { return g.Index < 0 })
 	switch {
-	case len(s.GPUs) != len(s.Devices), mig && len(s.GPUs) > 1:
+	case len(s.GPUs) != len(s.Devices), // The physical GPU of some device is not known.
+		hasMIG && len(s.GPUs) > 1: // A MIG instance gets a number only if it is the only device.
 		return s.Devices, nil
-	case !fenced && (mig || unknown || s.MPS != nil): // an MPS daemon renumbers the GPUs for its clients, but not for NVML
+	case !fenced && (hasMIG || indexUnknown || s.MPS != nil): // an MPS daemon renumbers the GPUs for its clients, but not for NVML
 		return s.Devices, nil
 	}
 	order := make([]int, len(s.GPUs))
@@ -49,7 +52,10 @@ func (s Spec) HasOwnDeviceNodes() bool {
 			migCapNodes++
 		}
 	}
-	return len(s.GPUs) > 0 && !slices.ContainsFunc(s.GPUs, func(g driver.Device) bool {
-		return !slices.Contains(s.DeviceNodes, "/dev/nvidia"+strconv.Itoa(g.Minor)) || g.MIG && migCapNodes < 2 // MIG needs one node for the GPU instance and one for the compute instance.
-	})
+	lacksNodes := func(g driver.Device) bool {
+		hasGPUNode := slices.Contains(s.DeviceNodes, "/dev/nvidia"+strconv.Itoa(g.Minor))
+		// MIG needs one node for the GPU instance and one for the compute instance.
+		return !hasGPUNode || (g.MIG && migCapNodes < 2)
+	}
+	return len(s.GPUs) > 0 && !slices.ContainsFunc(s.GPUs, lacksNodes)
 }

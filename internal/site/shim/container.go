@@ -18,6 +18,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
+// A task in a container has this process tree:
+//
+//	shim -> runtime (podman run) -> conmon -> init (pid 1 in the container) -> the task's program
+//
+// The shim is this process, and adopts any of these that is orphaned. s.pid is the runtime's pid, and s.reaped means
+// that the runtime has exited. Container.PIDFile holds the init's pid once the container has been created.
+
 // launchContainer starts the container's runtime, such as podman run.
 func (s *shim) launchContainer(std *streams) (pid int, err error) {
 	c := s.launch.Container
@@ -67,7 +74,8 @@ func (s *shim) containerInit() int {
 // runtimeExitedEarly reports whether the runtime exited while its container runs, or before it created
 // one. Its exit code then says nothing of the program: podman run exits with 0 on SIGTERM.
 func (s *shim) runtimeExitedEarly(exit runner.Exit) bool {
-	return s.containerInit() != 0 || exit.Code == 0 && proc.ReadInt(s.launch.Container.PIDFile) == 0
+	return s.containerInit() != 0 || // The container still runs.
+		(exit.Code == 0 && proc.ReadInt(s.launch.Container.PIDFile) == 0) // It was never created.
 }
 
 // signalContainer signals every process in the container except its init, which would forward the signal so that the
@@ -85,9 +93,12 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 	init := s.containerInit()
 	switch {
 	case init == 0 && sig != syscall.SIGKILL && !s.reaped && syscall.Kill(recorded, 0) == nil:
-		return false // The init is being reparented, and is not a descendant for a moment.
+		// The runtime and the recorded pid both exist (signal 0 only probes). So the init is being reparented, and is
+		// not a descendant for a moment.
+		return false
 	case init == 0: // The container has exited, and the runtime cleans up.
-		if sig == syscall.SIGKILL && !s.stop.KillAt.IsZero() && time.Since(s.stop.KillAt) > protocol.RemoveTimeout {
+		cleanupOverdue := !s.stop.KillAt.IsZero() && time.Since(s.stop.KillAt) > protocol.RemoveTimeout
+		if sig == syscall.SIGKILL && cleanupOverdue {
 			s.signalRuntime(sig)
 		}
 		return true
@@ -112,8 +123,10 @@ func (s *shim) signalRuntime(sig syscall.Signal) {
 // finishContainer turns the runtime's exit into the program's, and removes the container.
 func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	c := s.launch.Container
-	switch created := proc.ReadInt(c.PIDFile) != 0; {
-	case !created && !s.stop.KillAt.IsZero() && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
+	created := proc.ReadInt(c.PIDFile) != 0
+	stopRequested := !s.stop.KillAt.IsZero()
+	switch {
+	case !created && stopRequested && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
 		*exit = protocol.Terminated()
 	case !created && exit.Code == program.NotExecutable && strings.Contains(stderr, "workdir "):
 		s.log.Printf("the working directory %s does not exist in the image: give another --dir", s.launch.Spec.Dir)
@@ -122,7 +135,9 @@ func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	case created:
 		s.decodeExitCode(exit, stderr)
 	}
-	exit.OOM = exit.OOM && exit.Code != 0 || s.dir.Has(protocol.FileOOM)
+	// There are three signs of an OOM kill. The cgroup's counter is already in exit.OOM, and counts only if the program
+	// failed. conmon creates a file. Failing both, ask the runtime if the program died of SIGKILL.
+	exit.OOM = (exit.OOM && exit.Code != 0) || s.dir.Has(protocol.FileOOM)
 	if !exit.OOM && exit.Code == 128+int(syscall.SIGKILL) {
 		exit.OOM = c.OOMKilled()
 	}

@@ -34,6 +34,9 @@ const setupWait = 10 * time.Second
 
 // launchViaEnter starts the program by re-executing this binary with the subcommand "enter". cmd must already have its
 // standard streams and process attributes.
+//
+// The child reads e as JSON from descriptor 3, sets itself up and executes the program. If it fails, it writes the
+// reason to descriptor 4. That descriptor is close-on-exec, so EOF without data means that the program has started.
 func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	entryR, entryW, err1 := os.Pipe()
 	failureR, failureW, err2 := os.Pipe() // It is closed without data when the program is executed.
@@ -42,7 +45,9 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 		return 0, err
 	}
 	cmd.Path = selfPath()
+	// Reuse the shim's command line, with the subcommand in place of its last argument, the state directory.
 	cmd.Args = append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
+	// The child may start as root, so of the task's variables it gets only the one that marks the task's processes.
 	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, protocol.DirVariable+"=") })
 	cmd.ExtraFiles = []*os.File{entryR, failureW} // descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
@@ -67,7 +72,7 @@ func enterMain() int {
 	debug.SetGCPercent(-1) // The process is short-lived, and its limits may allow no more threads.
 	e, err := readEntry()
 	if err == nil {
-		err = e.enter(true)
+		err = e.enter(true /* underShim */)
 	}
 	failure := runner.NotExecutedError{Code: exitCodeOf(err), Reason: err.Error()}
 	if json.NewEncoder(os.NewFile(4, "failure")).Encode(failure) != nil { // The shim has stopped waiting.
@@ -84,6 +89,8 @@ func readEntry() (e entry, err error) {
 }
 
 // enter confines this process, switches to the task's user and executes the program. It returns only on an error.
+// underShim is false in a pod, where the parent is not a shim. e.LocalUser means that the user submitted the task on
+// this machine; such a task may use sudo, and keeps its HOME.
 func (e entry) enter(underShim bool) error {
 	if err := e.enterFence(); err != nil {
 		return fmt.Errorf("cannot enter the task's device cgroup: %w", err)
@@ -112,7 +119,8 @@ func (e entry) enter(underShim bool) error {
 	if err := e.changeDir(); err != nil {
 		return err
 	}
-	if e.User != nil && !e.LocalUser && program.Getenv(e.Env, "HOME") == e.User.Home && isMissing(e.User.Home) {
+	usesAccountHome := e.User != nil && !e.LocalUser && program.Getenv(e.Env, "HOME") == e.User.Home
+	if usesAccountHome && isMissing(e.User.Home) {
 		e.Env = protocol.DedupEnv(append(e.Env, "HOME="+e.Dir)) // A system account often has no home.
 	}
 	if err := batchSetup(e.Batch).apply(); err != nil {
@@ -174,8 +182,9 @@ func dropPrivileges(u people.Account) error {
 // changeDir enters the working directory. It checks the directory against the allowed roots only afterwards, so that it
 // cannot be swapped between the check and its use.
 func (e entry) changeDir() error {
+	sendsMail := slices.Index(e.Command, program.MailCommand) == 2 // The command is "gpupool slurm _mail".
 	switch err := os.Chdir(e.Dir); {
-	case err != nil && slices.Index(e.Command, program.MailCommand) == 2: // A job's final mail is sent even if its directory is gone.
+	case err != nil && sendsMail: // A job's final mail is sent even if its directory is gone.
 		return os.Chdir("/")
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("the working directory %s is not accessible to user %d: give another --dir", e.Dir, os.Getuid())

@@ -35,9 +35,11 @@ type execProcess struct {
 	pid     int      // of the command, or in a container of the runtime
 }
 
-// exec serves OpExec. The command runs until it exits, the caller disconnects, or the member ends.
+// exec serves a request to run a command inside the task member that this shim supervises. The command runs until it
+// exits, the caller disconnects, or the member ends. The caller gets two responses on c: first the descriptors of the
+// command's streams, and then its exit status. rest is the remaining input of c, which only reveals a disconnection.
 func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
-	std, err := newStreams(true, true, x.Terminal, s.launch.User)
+	std, err := newStreams(true /* stdin */, true /* split */, x.Terminal, s.launch.User)
 	if err != nil {
 		return err
 	}
@@ -61,7 +63,7 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 		files = append(files, p.out, p.err)
 	}
 	protocol.Respond(c, protocol.Response{}, files...)
-	p.close()
+	p.close() // The caller now has its own copies.
 	select {
 	case exit := <-exited:
 		protocol.Respond(c, protocol.Response{Exit: &exit})
@@ -81,9 +83,9 @@ func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 	}
 	all := proc.WithEnv(execVariable, p.marker)
 	for _, pid := range all {
-		st := proc.Stat(pid)
-		isRoot := len(st) > 1 && !slices.ContainsFunc(all, func(parent int) bool { return st[1] == strconv.Itoa(parent) })
-		if sig != syscall.SIGKILL || isRoot && s.launch.Container != nil {
+		stat := proc.Stat(pid) // stat[1] is the parent's pid.
+		isTopmost := len(stat) > 1 && !slices.ContainsFunc(all, func(other int) bool { return stat[1] == strconv.Itoa(other) })
+		if sig != syscall.SIGKILL || (isTopmost && s.launch.Container != nil) {
 			proc.Signal(sig, pid)
 		}
 	}
@@ -92,7 +94,9 @@ func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 // startExec starts a command with the user, directory, environment and cgroup or container of the member's
 // program. The loop in wait reaps it.
 func (s *shim) startExec(p *execProcess) (pid int, err error) {
-	if st := proc.Stat(s.pid); s.reaped || len(st) > 0 && st[0] == "T" {
+	stat := proc.Stat(s.pid)
+	suspended := len(stat) > 0 && stat[0] == "T" // The state T means stopped by a signal.
+	if s.reaped || suspended {
 		return 0, errors.New("the task is parked or stopping: try again when it runs")
 	}
 	env := slices.Concat(s.env, p.Env, []string{execVariable + "=" + p.marker})

@@ -43,6 +43,9 @@ func exitCodeOf(err error) int {
 	return program.NotExecutable
 }
 
+// launchProcess starts the task's command outside a container. It builds an entry, which describes the program's user,
+// directory, limits and environment, from the task's spec and the saved state of the submitter's shell. A child process
+// applies the entry and executes the command.
 func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	l := s.launch
 	spec := s.launch.Spec
@@ -53,15 +56,24 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 		return 0, err
 	}
 	e := entry{
-		Command: spec.Command, Dir: cmp.Or(spec.Dir, shell.Dir), AllowedDirs: l.AllowedDirs, User: l.User,
-		Umask: shell.Umask, Limits: shell.Limits, LocalUser: shell.Limits != nil, Cores: l.Cores, OOMScoreAdj: l.OOMScoreAdj,
+		Command:     spec.Command,
+		Dir:         cmp.Or(spec.Dir, shell.Dir),
+		AllowedDirs: l.AllowedDirs,
+		User:        l.User,
+		Umask:       shell.Umask,
+		Limits:      shell.Limits,
+		LocalUser:   shell.Limits != nil, // Limits are recorded only for a submitter on this machine.
+		Cores:       l.Cores,
+		OOMScoreAdj: l.OOMScoreAdj,
 	}
 	if e.Dir == "" {
-		e.AllowedDirs = nil
+		e.AllowedDirs = nil // The allowlist does not apply to a directory that gpupool creates.
 		if e.Dir, err = s.prepareWorkDir(shell.Upload); err != nil {
 			return 0, err
 		}
 	}
+	// The fence is a device cgroup that hides other tasks' GPUs. With CAP_SYS_ADMIN, a task would still see every MIG
+	// instance of its own GPU.
 	e.Fence = s.setUpFence()
 	e.NoSysAdmin = e.Fence != nil && slices.ContainsFunc(spec.GPUs, func(g driver.Device) bool { return g.MIG })
 	inherited, err := s.withRuntimeDir(protocol.InheritedEnv(shell, l.User, e.Dir))
@@ -69,6 +81,7 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 		return 0, err
 	}
 	e.Env = protocol.ProgramEnv(spec, inherited, append(secretEnv, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
+	// Save the setup for gpupool exec before adding the output redirection, which is only for the main program.
 	s.env = e.Env
 	s.entry = e
 	e.Batch = protocol.BatchSetupOf(spec)

@@ -27,6 +27,7 @@ type streams struct {
 
 // newStreams creates pipes, or a terminal if size is not zero. If u is not nil, it becomes their owner, because the
 // program may reopen them as /dev/stderr or by the terminal's name.
+// For pipes, stdin says whether the program gets an input, and split whether standard error gets its own pipe.
 func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *streams, err error) {
 	x = &streams{}
 	if size != (work.Terminal{}) {
@@ -123,8 +124,9 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 	split := std.err != nil
 	if split {
 		stderr = std.err
-		copies.Go(func() { _, _ = io.Copy(s.log.Stream(false), std.out) })
+		copies.Go(func() { _, _ = io.Copy(s.log.Stream(false /* stderr */), std.out) })
 	}
+	// If the streams are merged, this copies both, and logs them as standard output.
 	copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(split), &tail), stderr) })
 	done := make(chan struct{})
 	go func() {
@@ -133,8 +135,9 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 	}()
 	return func() string {
 		for range 20 {
-			// Stop waiting for the log's reader: the little that remains in the pipes fits into the log. Pace also
-			// blocks while a write is in progress, so a slow disk does not use up the 2 s that this loop allows.
+			// Turn off the back-pressure from an attached client: the little that remains in the pipes fits into the log.
+			// The call is repeated because it also blocks while a write is in progress, so that a slow disk does not
+			// use up the 2 s that this loop allows.
 			s.log.Pace(false)
 			select {
 			case <-done:

@@ -36,9 +36,14 @@ func runTransfer(subcommand, argument string) error {
 		return err
 	}
 	written, err := parcel.ListFiles(t.Dir, func(path string, info fs.FileInfo) bool {
+		if info.ModTime().After(t.Time) { // t.Time is the start of the task's first attempt.
+			return true
+		}
 		// A file that the task copied may have kept an older mtime, so its ctime counts too.
 		var st unix.Stat_t
-		return info.ModTime().After(t.Time) || !t.UnpackedAt.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(t.UnpackedAt)
+		return !t.UnpackedAt.IsZero() &&
+			unix.Lstat(path, &st) == nil &&
+			time.Unix(st.Ctim.Unix()).After(t.UnpackedAt)
 	})
 	if err != nil {
 		return err
@@ -56,6 +61,7 @@ func (s *shim) unpack(upload, dir string) error {
 		return err
 	}
 	defer f.Close()
+	// Reuse the shim's command line without its last argument, the state directory.
 	shim := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
 	c := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-uploadBackdate)}
 	if err := c.Run(context.Background(), shim, protocol.UnpackCommand, f, nil); err != nil {

@@ -18,6 +18,8 @@ import (
 // machine, so that the task finds its checkpoints. Otherwise it creates one and unpacks the task's uploaded files into
 // it.
 func (s *shim) prepareWorkDir(upload string) (string, error) {
+	// dir is this attempt's working directory, and dirOf returns that of any attempt. They are inside the state
+	// directories, unless the task runs as another user, who cannot enter those.
 	dirOf := func(id runner.ID) string {
 		return protocol.DirOf(filepath.Dir(string(s.dir)), id).Path(protocol.DirWork)
 	}
@@ -72,7 +74,9 @@ func (s *shim) reuseWorkDir(dir string, dirOf func(runner.ID) string) bool {
 		if err != nil || !info.IsDir() {
 			continue
 		}
-		if st, ok := info.Sys().(*syscall.Stat_t); s.launch.User != nil && (!ok || st.Uid != s.launch.User.UID) {
+		st, ok := info.Sys().(*syscall.Stat_t)
+		ownedByOtherUser := s.launch.User != nil && (!ok || st.Uid != s.launch.User.UID)
+		if ownedByOtherUser {
 			continue
 		}
 		return os.Rename(dirOf(id), dir) == nil
@@ -88,9 +92,12 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	dir := s.launch.RuntimeDir(s.dir)
 	command := s.launch.Spec.Command
 	var added []string
-	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" || len(command) > 1 && command[1] == "__worker" {
+	isSlurmJob := len(command) > 2 && command[1] == "slurm" && command[2] == "_job"
+	isModelWorker := len(command) > 1 && command[1] == "__worker"
+	if isSlurmJob || isModelWorker {
 		added = append(added, program.ScratchVariable+"="+dir)
 	}
+	// Drop the variables of the submitter's session or task. XDG_RUNTIME_DIR is overridden instead, by a later entry.
 	env = slices.DeleteFunc(env, func(kv string) bool {
 		name, value, _ := strings.Cut(kv, "=")
 		switch name {

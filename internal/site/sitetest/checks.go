@@ -8,6 +8,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// These checks send the scheduler's requests to a site (an execution backend). An owner is one member of a task.
+// work.Carve allocates its slices (GPUs or GPU fractions), and work.Free releases them. Sizes such as 500 are
+// thousandths of a GPU, and all owners share one GPU. In awaitExit, program 0 is the task's own command.
+//
+// A request gets its revision when it is built, not when it is sent. It is stale once the site has accepted a later
+// revision for the same slices or program.
+
+// checkIdempotence sends each request several times.
 func checkIdempotence(h *harness) {
 	o := h.newOwner()
 	carve := h.sliceRequest(work.Carve, o, 500)

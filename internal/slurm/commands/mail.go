@@ -60,20 +60,32 @@ func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskS
 // running as a task's on-end hook, and reports on the task in GPUPOOL_ENDED_TASK.
 func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	j, err1 := job.FromEnvironment()
-	refs, err2 := parseJobRefs([]string{append(args, os.Getenv("GPUPOOL_ENDED_TASK"))[0]})
+	isArraySummary := len(args) > 0
+	id := os.Getenv("GPUPOOL_ENDED_TASK")
+	if isArraySummary {
+		id = args[0]
+	}
+	refs, err2 := parseJobRefs([]string{id})
 	api, err3 := c.Connect()
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return err
 	}
 	jobs, err := console.RetryWhileUnavailable(ctx, func() ([]record, error) { return listJobs(ctx, api, client.TaskQuery{}, refs) })
-	jobs = slices.DeleteFunc(jobs, func(j record) bool { return len(args) == 0 && j.ID != refs[0].id })
+	// An array has the ID of its first task, so a query for that task also returns the others.
+	jobs = slices.DeleteFunc(jobs, func(j record) bool { return !isArraySummary && j.ID != refs[0].id })
 	if len(jobs) == 0 {
 		return cmp.Or(err, errors.New("the job is no longer retained"))
 	}
 	// For an array, report its first failed task, or else its first cancelled (CA) one, or else its first. As in Slurm,
 	// a cancelled job counts as ended, like a completed (CD) one, and not as failed.
 	failed := slices.IndexFunc(jobs, func(j record) bool { return j.state().code != "CD" && j.state().code != "CA" })
-	shown := jobs[max(failed, slices.IndexFunc(jobs, func(j record) bool { return j.state().code != "CD" && failed < 0 }), 0)]
+	cancelled := slices.IndexFunc(jobs, func(j record) bool { return j.state().code == "CA" })
+	shown := jobs[0]
+	if failed >= 0 {
+		shown = jobs[failed]
+	} else if cancelled >= 0 {
+		shown = jobs[cancelled]
+	}
 	var event string
 	switch {
 	case failed >= 0 && job.WantsMail(j.Options, "FAIL"):
@@ -88,10 +100,10 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 		return nil
 	}
 	what := "Job_id=" + shown.jobID()
-	if len(args) > 0 {
+	if isArraySummary {
 		what = fmt.Sprintf("Array Summary Job_id=%d_* (%[1]d)", shown.Array)
 	}
 	code, _ := shown.exitStatus()
 	subject := fmt.Sprintf("Slurm %s Name=%s %s, Run time %s, %s, ExitCode %d", what, shown.name(), event, longDuration(shown.elapsed()), shown.state().name, code)
-	return stepd.SendMail(ctx, j.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true))...)
+	return stepd.SendMail(ctx, j.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true /* withUtilization */))...)
 }

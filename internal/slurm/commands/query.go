@@ -91,12 +91,13 @@ func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs
 			return nil, err
 		}
 		j := record{Task: &task}
-		if j.isMail() || len(refs) > 0 && !slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) }) {
+		requested := len(refs) == 0 || slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) })
+		if j.isMail() || !requested { // A task that only sends a job's mail is not a job.
 			continue
 		}
 		switch {
 		case j.User != "":
-		case j.Redacted:
+		case j.Redacted: // The caller may not see the task's details.
 			j.User = j.Tenant
 		default:
 			j.User = job.CurrentUser() // A server that does not switch users does not record them.
@@ -142,12 +143,21 @@ func newJobFilter(opts job.Options) (f jobFilter, err error) {
 	return f, err
 }
 
+// apply removes the jobs that the filter does not select. state is a parameter because sacct and squeue report some
+// states differently.
 func (f jobFilter) apply(jobs []record, state func(record) jobState) []record {
 	allows := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 	return slices.DeleteFunc(jobs, func(j record) bool {
 		onNode := len(f.nodes) == 0 || slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return allows(f.nodes, m.Host) })
-		return !(onNode && allows(f.users, j.User) && allows(f.names, j.name()) && (allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
-			allows(f.accounts, j.account()) && allows(f.qos, j.Priority) && allows(f.states, state(j).name))
+		// A partition matches by the job's pool, or by the name that was given at submission.
+		selected := onNode &&
+			allows(f.users, j.User) &&
+			allows(f.names, j.name()) &&
+			(allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
+			allows(f.accounts, j.account()) &&
+			allows(f.qos, j.Priority) &&
+			allows(f.states, state(j).name)
+		return !selected
 	})
 }
 

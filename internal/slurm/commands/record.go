@@ -51,7 +51,8 @@ func (j record) state() jobState {
 	switch state, reason := work.State(j.State), work.Code(j.Reason.Code); {
 	case state == work.Queued:
 		code = "PD"
-	case state == work.Yielding || stopping && !state.Terminal():
+	case state == work.Yielding, // It is being preempted.
+		stopping && !state.Terminal():
 		code = "CG"
 	case state == work.Starting || state == work.StateRunning:
 		code = "R"
@@ -154,6 +155,7 @@ func (j record) name() string {
 	return cmp.Or(j.Name, null)
 }
 
+// option returns the value of a Slurm option that the submission recorded in a label, or "".
 func (j record) option(name string) string { return j.Labels[labelPrefix+name] }
 
 func (j record) account() string { return cmp.Or(j.option("account"), j.Tenant) }
@@ -225,7 +227,8 @@ func (j record) nodeList() string {
 	for i, m := range j.Members {
 		hosts[i] = m.Host
 	}
-	if len(slices.Compact(slices.Clone(hosts))) == 1 {
+	onOneHost := len(slices.Compact(slices.Clone(hosts))) == 1
+	if onOneHost { // Each node needs its own name, so all but the first are named by loopback addresses.
 		hosts = hostlist.DistinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
 	}
 	return hostlist.Compress(hosts)
@@ -277,6 +280,7 @@ func (j record) formatLimit(format func(time.Duration) string, used time.Duratio
 	return format(j.timeLimit() - used)
 }
 
+// dependency formats the job's dependencies while it may still be waiting for them.
 func (j record) dependency() string {
 	var items []string
 	for i, ids := range [][]uint64{j.After, j.AfterAny, j.AfterFailure, j.AfterEach} {
@@ -284,7 +288,8 @@ func (j record) dependency() string {
 			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", []string{"afterok", "afterany", "afternotok", "aftercorr"}[i], id))
 		}
 	}
-	if items == nil || j.State != string(work.Queued) || !j.Held && j.Reason.Code != string(work.WaitDependencies) {
+	mayBeWaiting := j.State == string(work.Queued) && (j.Held || j.Reason.Code == string(work.WaitDependencies))
+	if items == nil || !mayBeWaiting {
 		return null
 	}
 	return strings.Join(items, ",")

@@ -16,7 +16,9 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// setResources computes a job's node count and its resources on each node.
+// setResources turns a job's options into a layout: its node and task counts, and its GPUs and CPUs on each node. For
+// example, --gpus=16 on hosts with 8 GPUs becomes 2 nodes with 8 GPUs each. Each node of the job is one member of a
+// gang, and several of them may run on one host. s.nodes lists the types of host that the job may use.
 func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	s.job.Request, err = job.ParseResources(opts)
 	if err != nil {
@@ -38,19 +40,23 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	if r.GPUs%l.Nodes != 0 {
 		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", r.GPUs, l.GPUs*l.Nodes, l.Nodes)
 	}
-	mib := l.MemoryMiB(memory)
+	memoryMiB := l.MemoryMiB(memory)
 	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {
 		c.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
-	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &l, mib) {
-		mib = max(mib, min(l.MemoryMiB(memory), s.nodes[0].MemoryMiB*int64(l.CPUs)/int64(max(s.nodes[0].CPUs, l.CPUs))))
+	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &l, memoryMiB) {
+		// The layout has grown, so --mem-per-cpu or --mem-per-gpu now gives more memory. Cap that growth at the job's
+		// share of the host, in proportion to its CPUs.
+		host := s.nodes[0]
+		hostShareMiB := host.MemoryMiB * int64(l.CPUs) / int64(max(host.CPUs, l.CPUs))
+		memoryMiB = max(memoryMiB, min(l.MemoryMiB(memory), hostShareMiB))
 	}
 	if memory.Name == "mem-per-gpu" && l.GPUs == 0 {
 		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
 	}
-	if mib >= 1e6 { // The API accepts at most six digits. It rounds GiB back up to whole MiB.
-		s.spec.Memory = fmt.Sprintf("%.3fGiB", float64(mib*1000/1024)/1000)
-	} else if mib > 0 {
-		s.spec.Memory = fmt.Sprintf("%dMiB", mib)
+	if memoryMiB >= 1e6 { // The API accepts at most six digits. It rounds GiB back up to whole MiB.
+		s.spec.Memory = fmt.Sprintf("%.3fGiB", float64(memoryMiB*1000/1024)/1000)
+	} else if memoryMiB > 0 {
+		s.spec.Memory = fmt.Sprintf("%dMiB", memoryMiB)
 	}
 	s.job.Layout = l
 	return s.requestLayout()
@@ -77,7 +83,7 @@ func (s *submission) requestLayout() (err error) {
 	}
 	if l.Nodes > 1 {
 		s.spec.Members = l.Nodes
-		s.spec.Spread = len(s.site.Pools) > 0 // An older server refuses the field.
+		s.spec.Spread = len(s.site.Pools) > 0 // An older server reports no pools, and refuses this field.
 	}
 	// In gpupool, a CPU request is a limit as well as a reservation. So a GPU job that asks for no CPUs gets no
 	// request, instead of being throttled to Slurm's default of one core. A job without GPUs must reserve that core, or
@@ -95,14 +101,16 @@ func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layou
 	if listed, _ := hostlist.Expand(opts.Get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
 		r.Nodes = len(listed)
 	}
-	layoutOf := func() job.Layout {
+	layoutOf := func() job.Layout { // It reads r.Nodes, which the loop below increases.
 		l := r.Layout()
 		if opts.Has("overcommit") {
 			l.CPUs = max(r.CPUsPerTask, r.CPUsPerGPU*l.GPUs, r.MinCPUs, 1)
 		}
 		return l
 	}
-	smallest, maxNodes := layoutOf(), r.Nodes
+	smallest := layoutOf()
+	// The node count may grow up to the MAX of --nodes=MIN-MAX or, if none was given, to one node for each task or GPU.
+	maxNodes := r.Nodes
 	if _, upper, isRange := strings.Cut(opts.Get("nodes"), "-"); isRange {
 		maxNodes, _ = strconv.Atoi(upper)
 	} else if r.Nodes == 0 {
@@ -126,14 +134,18 @@ func fits(l job.Layout, n apitype.NodeType, memoryMiB int64) bool {
 // a host equally.
 func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
-		return l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB || n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
+		tooSmall := l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB
+		fewerGPUsThanNodes := n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
+		return tooSmall || fewerGPUsThanNodes
 	})
-	if len(usable) == 0 || s.job.Request.GPUType != "" { // a MIG instance, or a model that the pool lacks
+	// selectNodes has cleared GPUType, unless it names a MIG profile or a model that the pool lacks.
+	if len(usable) == 0 || s.job.Request.GPUType != "" {
 		if len(s.site.Pools) > 0 {
 			c.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
 		}
 		return false
 	}
+	// Prefer a type with enough CPUs, then one with enough hosts, then the most GPUs, and then the most hosts.
 	rank := func(n apitype.NodeType) []int {
 		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
 	}
@@ -141,8 +153,9 @@ func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int6
 	nodesPerHost := job.CeilDiv(l.Nodes, len(node.Hosts))
 	s.nodes = []apitype.NodeType{node}
 	s.filteredByGPU = true
-	s.job.StepGPUs = l.GPUs
+	s.job.StepGPUs = l.GPUs // Steps still default to the GPUs that the job asked for.
 	l.GPUs = max(l.GPUs, node.GPUs/nodesPerHost)
+	// Take the host's CPUs in proportion to the GPUs. If that gives none, as on a host without GPUs, split them equally.
 	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
 	if nodesPerHost > 1 {
 		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)

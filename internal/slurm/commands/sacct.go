@@ -31,6 +31,7 @@ type accountingField struct {
 	value   func(record) string
 }
 
+// accountingFields lists sacct's columns, each as {name, width, jobOnly, value}. units is the value of --units.
 func accountingFields(units string) []accountingField {
 	cpus := func(j record) string { return strconv.Itoa(j.cpus()) }
 	nodes := func(j record) string { return strconv.Itoa(j.nodes()) }
@@ -46,7 +47,12 @@ func accountingFields(units string) []accountingField {
 		{"State", 10, false, record.accountingStateText},
 		{"ExitCode", 8, false, record.accountingExitCode},
 		{"DerivedExitCode", 15, true, record.accountingExitCode},
-		{"Reason", 22, true, func(j record) string { return cmp.Or(map[string]string{"PD": j.reason()}[j.state().code], "None") }},
+		{"Reason", 22, true, func(j record) string {
+			if j.state().code == "PD" {
+				return j.reason()
+			}
+			return "None"
+		}},
 		{"User", 9, true, func(j record) string { return j.User }},
 		{"UID", 6, true, record.uid},
 		{"Submit", 19, false, func(j record) string { return timestamp(&j.Submitted, "") }},
@@ -63,7 +69,12 @@ func accountingFields(units string) []accountingField {
 		{"NodeList", 15, false, record.accountingNodeList},
 		{"ReqMem", 10, true, func(j record) string { return memoryIn(units, float64(j.MemoryMiB*int64(j.nodes()))) }},
 		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.tres},
-		{"NTasks", 8, false, func(j record) string { return map[bool]string{true: "1"}[j.batchStep] }},
+		{"NTasks", 8, false, func(j record) string {
+			if j.batchStep {
+				return "1"
+			}
+			return ""
+		}},
 		{"QOS", 10, true, func(j record) string { return j.Priority }},
 		{"Cluster", 10, false, constant[record](job.ClusterName)},
 		{"Comment", 14, true, func(j record) string { return j.option("comment") }},
@@ -181,7 +192,8 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 		}
 		i := slices.IndexFunc(fields, func(f accountingField) bool { return name != "" && strings.HasPrefix(strings.ToLower(f.name), name) })
 		n, err := strconv.Atoi(width)
-		if i < 0 || sized && (err != nil || n > maxWidth || n < -maxWidth) {
+		badWidth := sized && (err != nil || n > maxWidth || n < -maxWidth)
+		if i < 0 || badWidth {
 			return nil, console.Failf("Invalid field requested: %q; sacct --helpformat lists the fields", item)
 		}
 		column := fields[i]
@@ -227,6 +239,7 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	var lines []record
 	for _, j := range jobs {
 		lines = append(lines, j)
+		// A batch job that has started gets a second line, JOB.batch, unless --allocations or --jobs excludes that step.
 		wanted := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
 		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {
 			lines = append(lines, record{Task: j.Task, batchStep: true})
@@ -238,13 +251,13 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 // accountingWindow returns the period to report; a zero time is no bound. Without --jobs it starts at midnight.
 func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err error) {
 	if !opts.Has("jobs") {
-		from, _ = parseTime("today", now, false)
+		from, _ = parseTime("today", now, false /* future */)
 	}
 	for name, bound := range map[string]*time.Time{"starttime": &from, "endtime": &to} {
 		if !opts.Has(name) {
 			continue
 		}
-		at, ok := parseTime(opts.Get(name), now, false)
+		at, ok := parseTime(opts.Get(name), now, false /* future */)
 		if !ok {
 			return from, to, console.Failf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.Get(name), name)
 		}
@@ -253,6 +266,8 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 	return from, to, nil
 }
 
+// printAccounting prints fixed-width columns, in which + marks a truncated value. With --parsable each value is
+// followed by the delimiter instead, and --parsable2 omits the last delimiter of a line.
 func (c *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
 	style := opts.Last("parsable", "parsable2").Name
 	delimiter := cmp.Or(opts.Get("delimiter"), "|")

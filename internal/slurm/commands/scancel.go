@@ -28,7 +28,8 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	if refs == nil && slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos, filter.states, filter.nodes) == nil {
+	hasFilter := slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos, filter.states, filter.nodes) != nil
+	if refs == nil && !hasFilter {
 		return console.Failf("No job identification provided")
 	}
 	if i := slices.IndexFunc(refs, func(r jobRef) bool { return r.step != "" }); i >= 0 {
@@ -44,6 +45,7 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 		return err
 	}
 	jobs := filter.apply(slices.Clone(active), record.state)
+	// A plain scancel cancels the jobs. With another signal, --batch or --full, it only signals their processes.
 	if sig == syscall.SIGKILL && opts.Last("batch", "full").Name == "" {
 		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
 	}
@@ -80,13 +82,14 @@ func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
 	return whole
 }
 
+// cancelJobs cancels jobs. whole marks the arrays that are cancelled with a single call.
 func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) error {
 	// Pending jobs go first, or they would start on the GPUs of the running ones.
 	var pending, running []record
 	seen := map[uint64]bool{}
 	for _, j := range slices.Backward(jobs) {
 		switch {
-		case whole[j.Array] && seen[j.Array]:
+		case whole[j.Array] && seen[j.Array]: // Another task already stands for this array.
 		case j.State == string(work.Queued) && !whole[j.Array]:
 			pending = append(pending, j)
 		default:

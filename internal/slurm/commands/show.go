@@ -19,6 +19,7 @@ import (
 
 // show implements scontrol show.
 func (c *invocation) show(ctx context.Context, opts job.Options, args []string) error {
+	// Joining with = makes "job 7" and "job=7" equivalent.
 	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
 	entity := strings.TrimSuffix(strings.ToLower(given), "s")
 	switch entity {
@@ -36,7 +37,7 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
 			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", slurmVersion)
 		return nil
-	case "job", "jobid", "node", "partition":
+	case "job", "jobid", "node", "partition": // These need the server, and are handled below.
 	case "re", "reservation": // "re" is "res" with its s trimmed
 		return errors.New("reservations are bookings here: gpupool book lists them")
 	default:
@@ -121,7 +122,11 @@ func (j record) describe() []string {
 		"StdOut=" + j.file("output"),
 		"TresPerNode=" + strings.TrimPrefix(j.gresPerNode(), "N/A"),
 	}
-	return slices.DeleteFunc(lines, func(line string) bool { return line != "NodeList=" && strings.Index(line, "=") == len(line)-1 })
+	// Omit the fields without a value, except NodeList.
+	return slices.DeleteFunc(lines, func(line string) bool {
+		isEmpty := strings.Index(line, "=") == len(line)-1
+		return isEmpty && line != "NodeList="
+	})
 }
 
 func describeNodes(ctx context.Context, api *client.Client, list string) ([][]string, error) {
@@ -157,6 +162,7 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 func describePartitions(ctx context.Context, api *client.Client, name string) ([][]string, error) {
 	nodes, err := listNodes(ctx, api)
 	var entries [][]string
+	// The nodes are ordered by pool, and each iteration consumes those of one pool.
 	for len(nodes) > 0 {
 		first := nodes[0]
 		var group nodeGroup

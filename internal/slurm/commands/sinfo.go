@@ -75,7 +75,8 @@ func (n node) state() (long, short string) {
 		return "drained", "drain"
 	case !busy:
 		return "idle", "idle"
-	case n.usedGPUs() > 0 && n.FreeGPUs == 0 || n.usedCPUs() > 0 && n.usedCPUs() == n.totalCPUs():
+	case n.usedGPUs() > 0 && n.FreeGPUs == 0, // All its GPUs are in use.
+		n.usedCPUs() > 0 && n.usedCPUs() == n.totalCPUs(): // All its CPUs are in use.
 		return "allocated", "alloc"
 	}
 	return "mixed", "mix"
@@ -133,6 +134,7 @@ func (g nodeGroup) usage(amounts func(node) (used, total int)) string {
 	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, all-allocated-idle, all)
 }
 
+// nodeStates counts nodes. A node counts as allocated if any of its GPUs or CPUs is in use.
 func (g nodeGroup) nodeStates() string {
 	return g.usage(func(n node) (int, int) { return min(n.usedGPUs()+n.usedCPUs(), 1), 1 })
 }
@@ -219,8 +221,10 @@ func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) er
 		nodes = slices.DeleteFunc(nodes, func(n node) bool {
 			long, short := n.state()
 			inState := slices.ContainsFunc(states, func(s string) bool { return slices.Contains([]string{long, short, "all"}, strings.ToLower(s)) })
-			return states != nil && !inState || names != nil && !slices.Contains(names, n.Name) ||
-				partitions != nil && !slices.Contains(partitions, n.Pool) || opts.Has("list-reasons") && n.Up && !n.isDrained()
+			return (states != nil && !inState) ||
+				(names != nil && !slices.Contains(names, n.Name)) ||
+				(partitions != nil && !slices.Contains(partitions, n.Pool)) ||
+				(opts.Has("list-reasons") && n.Up && !n.isDrained()) // --list-reasons omits healthy nodes.
 		})
 		groups := groupNodes(nodes, format, opts.Has("Node"))
 		if err := sortRows(groups, opts.List("sort"), fields); err != nil {
@@ -231,6 +235,7 @@ func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) er
 	})
 }
 
+// groupNodes merges the nodes that print the same values into one line, unless separately is set.
 func groupNodes(nodes []node, f format[nodeGroup], separately bool) []nodeGroup {
 	var groups []nodeGroup
 	groupOf := map[string]int{}

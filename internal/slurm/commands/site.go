@@ -46,6 +46,9 @@ func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, b
 
 // selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
 // the task's pool, and narrows s.nodes to the node types that the job may use.
+//
+// Each of the three may be an alias, which the admin has mapped to a pool, a GPU model or both. The first that names a
+// pool selects it, and the default is the server's first pool. The GPU models then filter that pool's node types.
 func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	partition, err := c.resolvePartition(s.site, opts.Get("partition"))
 	if err != nil {
@@ -54,7 +57,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	r := &s.job.Request
 	gpuType, mapped := findAlias(s.site.GPUTypes, r.GPUType)
 	if r.GPUType == "" {
-		gpuType = apitype.SlurmAlias{}
+		gpuType = apitype.SlurmAlias{} // The pattern * would match even the empty name.
 	} else if mapped {
 		r.GPUType = gpuType.Model
 	}
@@ -70,11 +73,17 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	}
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
 	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
-	if r.GPUType == "" && partition.Model != "" && !s.filterByGPU(partition.Model) {
-		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
+	if r.GPUType == "" && partition.Model != "" {
+		if matched := s.filterByGPU(partition.Model); !matched {
+			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
+		}
 	}
-	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.filterByGPU(r.GPUType) {
-		r.GPUType = ""
+	// Once a GPU type has narrowed s.nodes, their models replace it in the request. A MIG profile, or a type that
+	// matches no node, is left for the server to accept or reject.
+	if r.GPUType != "" && migProfile(r.GPUType) == "" {
+		if matched := s.filterByGPU(r.GPUType); matched {
+			r.GPUType = ""
+		}
 	}
 	return c.applyConstraint(s, terms)
 }
@@ -108,6 +117,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 
 // constraintTerms reads --constraint as terms that must all hold, each with its alternatives. Brackets
 // and counts are dropped, because all nodes of a job are alike.
+// For example, "[a100|h100]&ib*2" becomes {{"a100", "h100"}, {"ib"}}.
 func constraintTerms(text string) (terms [][]string) {
 	text = regexp.MustCompile(`\*\d+|[][() ]`).ReplaceAllString(text, "")
 	for _, term := range strings.FieldsFunc(text, func(r rune) bool { return r == '&' || r == ',' }) {
@@ -133,6 +143,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		case models == nil:
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodes) == 0:
+		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...):
 			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", console.ImpossibleRequest, term, advice)
 		}
@@ -155,11 +166,14 @@ func (s *submission) filterByGPU(names ...string) bool {
 // matchesGPU reports whether a name that a Slurm site might choose fits a node's GPUs, such as h100,
 // nvidia_h100_80gb_hbm3, a100-80, volta32gb or 80gb.
 func matchesGPU(name string, n apitype.NodeType) bool {
-	if n.GPUs == 0 || strings.EqualFold(name, n.Model) {
-		return n.GPUs > 0
+	if n.GPUs == 0 {
+		return false
+	}
+	if strings.EqualFold(name, n.Model) {
+		return true
 	}
 	family, gib := splitGPUName(name, n.Architecture)
-	if family == "" {
+	if family == "" { // A size alone, such as 80gb, is a minimum.
 		return float64(n.GPUMemoryMiB)/1024 >= 0.9*gib
 	}
 	ownFamily, _ := splitGPUName(n.Model, n.Architecture)
@@ -169,10 +183,13 @@ func matchesGPU(name string, n apitype.NodeType) bool {
 
 var (
 	gpuNameNoise = lazyregexp.New(`^(nvidia|tesla|geforce|quadro|gpu|rtx|gtx|sxm\d?|pcie|hbm\d?e?|nvl)$`)
-	gpuNameSize  = lazyregexp.New(`^([a-z]{3,})?(\d{1,3})gb?$|^()(\d{2,3})$`)
+	// gpuNameSize matches a word with a memory size. In "80gb" or "volta32gb", group 1 is the prefix and group 2 the
+	// size. In a bare number such as "80", group 4 is the size.
+	gpuNameSize = lazyregexp.New(`^([a-z]{3,})?(\d{1,3})gb?$|^()(\d{2,3})$`)
 )
 
 // splitGPUName returns a name's GPU family and memory size, dropping vendor, form factor and architecture.
+// For example, nvidia_h100_80gb_hbm3 gives "h100" and 80. A part that the name lacks is "" or 0.
 func splitGPUName(name, architecture string) (family string, gib float64) {
 	for _, word := range strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return strings.ContainsRune("-_. ", r) }) {
 		if m := gpuNameSize().FindStringSubmatch(word); m != nil {

@@ -131,7 +131,8 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 	if err != nil {
 		return err
 	}
-	q := client.TaskQuery{Everyone: true, Brief: !slices.ContainsFunc(format.columns, func(c column[record]) bool { return c.letter == 'S' })}
+	showsStartTime := slices.ContainsFunc(format.columns, func(c column[record]) bool { return c.letter == 'S' })
+	q := client.TaskQuery{Everyone: true, Brief: !showsStartTime} // A brief query skips the start estimates.
 	if len(refs) == 0 && len(filter.states) == 0 {
 		q.States = []string{activeStates}
 	}

@@ -51,7 +51,8 @@ func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName 
 	s, err := c.newSubmission(site, opts, defaultName, args)
 	// The nodes of a job reach each other through the server. Other hosts cannot use its Unix socket, so they need a
 	// saved login.
-	if err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1 && api.Here() && !c.cli.HasLogin() {
+	maySpanHosts := err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1
+	if maySpanHosts && api.Here() && !c.cli.HasLogin() {
 		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
 	}
 	return s, api, err
@@ -111,6 +112,7 @@ func setPriority(s *submission, opts job.Options) error {
 	return nil
 }
 
+// priorityOfNice maps a negative nice value to high, zero to normal, and a positive one to low.
 func priorityOfNice(nice int) string {
 	return []string{"high", "normal", "low"}[cmp.Compare(nice, 0)+1]
 }
@@ -125,7 +127,7 @@ func setTimes(s *submission, opts job.Options) error {
 		s.spec.MaxRuntime = limit.String()
 	}
 	if opts.Has("begin") {
-		at, ok := parseTime(opts.Get("begin"), time.Now(), true)
+		at, ok := parseTime(opts.Get("begin"), time.Now(), true /* future */)
 		if !ok {
 			return console.BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.Get("begin"))
 		}
@@ -155,6 +157,7 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 func (s *submission) attachEnvironment(script []byte) error {
 	env := job.ExportedEnvironment(job.WithoutJobVariables(os.Environ()), s.job.Options.Get("export"))
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" }) // It may be too long for one variable.
+	// Record which torch.distributed variables the user has set, so that the job can tell them from gpupool's defaults.
 	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
 	if err != nil {

@@ -39,6 +39,8 @@ func (v PatternValues) Expand(pattern, dir string) string {
 	return filepath.Join(dir, path)
 }
 
+// replace substitutes each %[WIDTH]LETTER: for job 42, "out-%4j" becomes "out-0042". It keeps a sequence whose letter
+// has no value.
 func (v PatternValues) replace(pattern string) string {
 	var b strings.Builder
 	for {
@@ -54,7 +56,8 @@ func (v PatternValues) replace(pattern string) string {
 			continue
 		}
 		value := v[tail[0]]
-		if n, err := strconv.ParseUint(value, 10, 64); err == nil && !strings.ContainsAny(tail[:1], "xuN") {
+		isName := strings.ContainsAny(tail[:1], "xuN") // A job, user or host name is never padded, even if it is numeric.
+		if n, err := strconv.ParseUint(value, 10, 64); err == nil && !isName {
 			width, _ := strconv.Atoi(strings.TrimSuffix(rest, tail))
 			value = fmt.Sprintf("%0*d", min(width, 10), n)
 		}

@@ -54,6 +54,8 @@ func ParseResources(opts Options) (Resources, error) {
 	return r, err
 }
 
+// parseGPUs reads --gpus, --gpus-per-node, --gpus-per-task and --gres. The last occurrence of each counts.
+// --gres=gpu:N means the same as --gpus-per-node=N, and the larger count wins if both are given.
 func (r *Resources) parseGPUs(opts Options) error {
 	requests := Options{opts.Last("gpus"), opts.Last("gpus-per-node"), opts.Last("gpus-per-task")}
 	for _, gres := range (Options{opts.Last("gres")}).List("gres") {
@@ -105,7 +107,9 @@ type Layout struct {
 	CPUs  int `json:"cpus"` // per node
 }
 
-// Layout returns the layout on the fewest nodes that the request allows.
+// Layout returns the layout on the fewest nodes that the request allows. It derives the node count, then the task
+// count, and then sizes every node for the first one, which has the most tasks. For example, --nodes=2 --ntasks=5
+// --gpus-per-task=1 puts 3 tasks on the first node, so both nodes get 3 GPUs and 3 CPUs.
 func (r Resources) Layout() Layout {
 	l := Layout{Nodes: r.Nodes, Tasks: r.Tasks}
 	if l.Nodes == 0 {
@@ -166,8 +170,8 @@ func CeilDiv(a, b int) int { return (a + b - 1) / b }
 func ParseMemory(text string) (int, bool) {
 	unit := strings.TrimLeft(text, "0123456789")
 	n, err := strconv.ParseUint(strings.TrimSuffix(text, unit), 10, 31)
-	shift, known := map[string]int{"K": 0, "": 10, "M": 10, "G": 20, "T": 30}[strings.TrimSuffix(strings.ToUpper(unit), "B")]
-	mib := CeilDiv(int(n)<<shift, 1024)
+	shiftToKiB, known := map[string]int{"K": 0, "": 10, "M": 10, "G": 20, "T": 30}[strings.TrimSuffix(strings.ToUpper(unit), "B")]
+	mib := CeilDiv(int(n)<<shiftToKiB, 1024)
 	return mib, err == nil && known && mib < 1<<31 && !strings.EqualFold(unit, "B")
 }
 

@@ -61,10 +61,12 @@ func (a *allocation) makeStateDir() (cleanUp func(), err error) {
 func (a *allocation) environment() []string {
 	env := os.Environ()
 	gangVariables := job.GangVariables(env)
+	// Remove the encoded script, and the torch.distributed variables that gpupool's task runner has set, which Slurm
+	// would not set. Those that the user exported stay.
 	env = slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		setByRunner := name == "PET_NPROC_PER_NODE" || a.Layout.Nodes > 1 && slices.Contains(gangVariables, name)
-		return strings.HasPrefix(name, job.ScriptVariable) || setByRunner && !slices.Contains(a.Exported, name)
+		setByRunner := name == "PET_NPROC_PER_NODE" || (a.Layout.Nodes > 1 && slices.Contains(gangVariables, name))
+		return strings.HasPrefix(name, job.ScriptVariable) || (setByRunner && !slices.Contains(a.Exported, name))
 	})
 	// set skips empty and zero values, which stand for options that were not given.
 	set := func(value any, names ...string) {
@@ -98,7 +100,8 @@ func (a *allocation) environment() []string {
 	if l.GPUs > 0 {
 		set(devices, "JOB_GPUS")
 	}
-	if r.Tasks+r.TasksPerNode+r.TasksPerGPU > 0 || l.Tasks > l.Nodes {
+	taskCountGiven := r.Tasks+r.TasksPerNode+r.TasksPerGPU > 0
+	if taskCountGiven || l.Tasks > l.Nodes {
 		set(l.Tasks, "NTASKS", "NPROCS")
 	}
 	for _, name := range []string{"ntasks-per-node", "ntasks-per-gpu", "cpus-per-task", "cpus-per-gpu", "gpus", "gpus-per-node", "gpus-per-task"} {
@@ -108,8 +111,15 @@ func (a *allocation) environment() []string {
 	memory := a.Options.Last("mem", "mem-per-cpu", "mem-per-gpu")
 	mib, _ := job.ParseMemory(memory.Value)
 	set(mib, map[string]string{"mem": "MEM_PER_NODE", "mem-per-cpu": "MEM_PER_CPU", "mem-per-gpu": "MEM_PER_GPU"}[memory.Name])
-	return append(append(env, a.arrayEnvironment()...), "SLURMD_NODENAME="+a.hosts[a.node], "HOSTNAME="+a.hosts[a.node],
-		"TMPDIR="+os.TempDir(), job.StateVariable+"="+a.stateDir, job.DevicesVariable+"="+devices, job.NodesVariable+"="+hostlist.Compress(a.hosts))
+	env = append(env, a.arrayEnvironment()...)
+	return append(env,
+		"SLURMD_NODENAME="+a.hosts[a.node],
+		"HOSTNAME="+a.hosts[a.node],
+		"TMPDIR="+os.TempDir(),
+		job.StateVariable+"="+a.stateDir,
+		job.DevicesVariable+"="+devices,
+		job.NodesVariable+"="+hostlist.Compress(a.hosts),
+	)
 }
 
 func (a *allocation) arrayEnvironment() []string {
@@ -144,6 +154,7 @@ func currentNodeNames(count int) []string {
 	if count == 1 {
 		return []string{hostname}
 	}
+	// Unless every node has a name and an address (peers), and those are not loopback, all nodes are on this machine.
 	if len(hosts) != count || len(peers) != count || peers[0] == "127.0.0.1" {
 		hosts = slices.Repeat([]string{hostname}, count)
 		peers = slices.Repeat([]string{"127.0.0.1"}, count)

@@ -26,6 +26,12 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
+// This file launches a step, which is one run of srun inside a job. Here a task is Slurm's: one process of the step.
+//
+// runStep reserves the step's CPUs and GPUs, and splits it into one nodeStep for each node. On its own node it calls
+// runNodeStep, which calls runTask for each task. For any other node, execNodeStep uses the server's exec API to start
+// RunRemoteStep there, which then calls runNodeStep.
+
 // nodeStep is the part of a step that runs on one node.
 type nodeStep struct {
 	Number        int        `json:"number"`
@@ -134,7 +140,8 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 	}
 	// Send the step's description on standard input, ahead of the user's input. Environment variables are not safe for
 	// this: on Kubernetes they would be put into a command line, which other users can read.
-	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(encoded), encoded)), cmp.Or[io.Reader](in, strings.NewReader("")))
+	description := fmt.Sprintf("%0*d%s", lengthDigits, len(encoded), encoded)
+	input := io.MultiReader(strings.NewReader(description), cmp.Or[io.Reader](in, strings.NewReader("")))
 	run := apitype.Exec{Command: []string{self, "slurm", job.StepCommand, strconv.Itoa(step.Number)}}
 	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
 	switch {
@@ -152,7 +159,8 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 
 // isNodeVariable reports whether gpupool sets an environment entry for each node.
 func isNodeVariable(entry string) bool {
-	return job.HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !job.HasAnyPrefix(entry, job.StateVariable, job.ScriptVariable, job.NodesVariable)
+	return job.HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") &&
+		!job.HasAnyPrefix(entry, job.StateVariable, job.ScriptVariable, job.NodesVariable)
 }
 
 // lengthDigits is the width of the length that precedes the description of a remote step.
@@ -179,6 +187,7 @@ func (c *Program) RunRemoteStep(ctx context.Context) error {
 
 // runNodeStep runs a step's tasks on this node.
 func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
+	// The input need not be copied if all tasks after the first read from files.
 	onlyFirst := !slices.ContainsFunc(step.Tasks[1:], func(t stepTask) bool { return t.Stdin == "" })
 	inputs, err := broadcast(in, len(step.Tasks), onlyFirst)
 	if err != nil {
@@ -355,6 +364,8 @@ func (w *labelWriter) pipe() (in *os.File, drain func(), err error) {
 	copying.Go(func() { _, _ = io.Copy(w, out) })
 	return in, func() {
 		defer out.Close()
+		// The deadline ends the copy if a background process keeps the pipe open. It may also expire while a slow
+		// reader blocks the copy, so read once more afterwards, with a new deadline.
 		_ = in.Close()
 		_ = out.SetReadDeadline(time.Now().Add(time.Second))
 		copying.Wait()

@@ -29,7 +29,10 @@ func FindSendmail() (string, error) {
 // task, because a job may end without a supervisor: killed, lost in a reboot, or cancelled in the queue.
 func (s *supervisor) mailStart(ctx context.Context, restarts int) {
 	id := os.Getenv("GPUPOOL_TASK")
-	if job.MailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID") || !job.WantsMail(s.Options, "BEGIN") && (restarts == 0 || !job.WantsMail(s.Options, "REQUEUE")) {
+	// If an array gets a single mail, its first task sends it. That task has the array's ID.
+	sentByOtherTask := job.MailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID")
+	wanted := job.WantsMail(s.Options, "BEGIN") || (restarts != 0 && job.WantsMail(s.Options, "REQUEUE"))
+	if sentByOtherTask || !wanted {
 		return
 	}
 	subject := fmt.Sprintf("Slurm Job_id=%s Name=%s Began", id, os.Getenv("GPUPOOL_NAME"))

@@ -30,7 +30,8 @@ func setProcessName(name string) {
 	_ = os.WriteFile("/proc/self/comm", []byte(name), 0) // Without /proc, no process is found in any case.
 }
 
-// toStep selects the tasks of one step, on a node other than srun's.
+// toStep selects the tasks of one step, on a node other than srun's. Their parent there runs as "gpupool slurm _step N",
+// and the target is the end of that command line, "_step N".
 func toStep(number int) job.SignalTarget {
 	return job.SignalTarget(job.StepCommand + " " + strconv.Itoa(number))
 }
@@ -40,24 +41,33 @@ func toStep(number int) job.SignalTarget {
 // alone, because it is unset in pods.
 func inThisMember(pid int) bool {
 	env := proc.Environ(pid)
-	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return program.Getenv(env, name) != os.Getenv(name) })
+	for _, name := range []string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"} {
+		if program.Getenv(env, name) != os.Getenv(name) {
+			return false
+		}
+	}
+	return true
 }
 
 // processes lists the PIDs that a signal target selects on this node of the job.
+// A batch job's process tree is: supervisor -> batch shell -> srun (the launcher) -> the step's tasks.
 func processes(to job.SignalTarget) []int {
 	var pids, supervisors []int
 	for _, pid := range proc.All() {
 		name := strings.TrimSpace(proc.Read(pid, "comm"))
-		if name != supervisorName && name != launcherName || !inThisMember(pid) {
+		isSupervisorOrLauncher := name == supervisorName || name == launcherName
+		if !isSupervisorOrLauncher || !inThisMember(pid) {
 			continue
 		}
 		supervisors = append(supervisors, pid)
 		descendants := proc.ScanDescendants(pid)
 		switch {
-		case to == job.ToAll || to == job.ToSteps && name == launcherName || isRemoteStep(pid, to):
+		case to == job.ToAll,
+			to == job.ToSteps && name == launcherName,
+			isRemoteStep(pid, to):
 			pids = append(pids, descendants...)
 		case to == job.ToShell && name == supervisorName && len(descendants) > 0:
-			pids = append(pids, descendants[0])
+			pids = append(pids, descendants[0]) // Parents come first, so this is the shell.
 		}
 	}
 	slices.Sort(pids)
@@ -66,6 +76,8 @@ func processes(to job.SignalTarget) []int {
 	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(supervisors, pid) })
 }
 
+// isRemoteStep reports whether a process is the launcher that a target from toStep names. In /proc, each argument of a
+// command line ends with a NUL.
 func isRemoteStep(pid int, step job.SignalTarget) bool {
 	_, args, _ := strings.Cut(proc.Read(pid, "cmdline"), "\x00slurm\x00")
 	return strings.ReplaceAll(args, "\x00", " ") == string(step)+" "

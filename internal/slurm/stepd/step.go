@@ -20,7 +20,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// step is one run of srun inside an allocation.
+// step is one run of srun inside an allocation. Options and Layout, from the embedded allocation, describe the whole
+// job; opts and stepLayout describe the step. A layout has the node and task counts, and the CPUs and GPUs per node.
 type step struct {
 	*allocation
 	opts    job.Options
@@ -70,11 +71,12 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 			r.Nodes = job.CeilDiv(r.Tasks, r.TasksPerNode)
 		}
 	}
-	if r.Tasks+r.TasksPerNode+r.TasksPerGPU == 0 {
+	if r.Tasks+r.TasksPerNode+r.TasksPerGPU == 0 { // No option gives a task count.
 		r.Tasks = min(a.Layout.Tasks, r.Nodes*a.Layout.TasksOn(0))
 	}
 	if opts.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		r.GPUsPerTask = a.Request.GPUsPerTask
+		// --exclusive may have given the job more GPUs than it asked for. A step defaults to the original request.
 		if r.GPUsPerTask == 0 && a.StepGPUs < a.Layout.GPUs {
 			r.GPUsPerNode = a.StepGPUs
 		}
@@ -125,6 +127,7 @@ func (s *step) reserve(ctx context.Context) error {
 	if err := os.MkdirAll(s.stateDir, 0o700); err != nil { // On the job's other hosts it does not exist yet.
 		return err
 	}
+	// Take the first unused step number. Mkdir is atomic, so concurrent steps get different ones.
 	for {
 		err := os.Mkdir(filepath.Join(s.stateDir, "step."+strconv.Itoa(s.number)), 0o700)
 		if err == nil {
@@ -147,6 +150,8 @@ func (s *step) reserve(ctx context.Context) error {
 	}
 }
 
+// tryReserve locks the step's CPUs and GPUs on one node after another, and reports whether it found enough nodes. If
+// not, s.reserved holds a partial reservation.
 func (s *step) tryReserve() (bool, error) {
 	// Serialize reservations, or two steps could each lock part of their slots and both back off.
 	lock, err := fsutil.Lock(filepath.Join(s.stateDir, "turn"), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX)
@@ -196,8 +201,9 @@ func (s *step) idleFirst() []int {
 
 // lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
 func (s *step) lockSlots(p *nodeReservation, kind string, count, total int) (slots []int, ok bool, err error) {
-	// A step inside a step would otherwise wait for its own parent.
-	overlap := s.opts.Has("overlap") || program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
+	// An overlapping step takes no locks. A step inside a step must overlap, or it would wait for its own parent.
+	insideStep := program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
+	overlap := s.opts.Has("overlap") || insideStep
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
 			lock, err := fsutil.Lock(filepath.Join(s.stateDir, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
@@ -276,11 +282,13 @@ func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}
+	// Fill in the step's part of Slurm's filename patterns: %s, %n, %t and %J.
 	values := s.patternValues(p.node)
 	values['s'] = strconv.Itoa(s.number)
 	values['n'] = strconv.Itoa(index)
 	values['t'] = strconv.Itoa(rank)
 	values['J'] += "." + values['s']
+	// path returns the file for --input, --output or --error, or "" for srun's own stream.
 	path := func(option string) string {
 		pattern := s.opts.Get(option)
 		// A task's rank in place of a file selects the only task that keeps the stream.

@@ -78,16 +78,16 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 	var run func(context.Context) (status, error)
 	name := supervisorName
 	switch {
-	case a.node > 0:
+	case a.node > 0: // Only the first node runs the job's command.
 		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
-	case s.batch:
+	case s.batch: // sbatch
 		run, err = s.prepareScript(ctx, script, args[1:])
 	case s.Allocation && s.countRestarts(ctx) > 0:
 		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
-	case s.Allocation:
+	case s.Allocation: // salloc
 		s.mailStart(ctx, 0)
 		run = s.prepareAllocation(args)
-	default:
+	default: // srun
 		s.mailStart(ctx, 0)
 		name = launcherName
 		run, err = s.prepareStep(args)
@@ -204,7 +204,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 		result, err = run(ctx)
 		done <- err
 	}()
-	var stopping []int
+	var stopping []int // the processes that were sent SIGTERM
 	for {
 		select {
 		case err := <-done:
@@ -264,7 +264,7 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 // warnBeforeLimit implements --signal. It polls the limit, because scontrol may change it. The server's times are
 // only compared with each other: this host's wall clock may differ, or jump.
 func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal) {
-	var due time.Time
+	var due time.Time // when to send the signal; zero while the job has no time limit
 	if limit, _ := job.TimeLimit(s.Options); limit > 0 {
 		due = s.began.Add(limit - warning.Lead) // in case the server cannot be reached
 	}

@@ -19,7 +19,11 @@ const Unknown = -1
 // AnnotationGang on a pod overrides the gang size that is derived from its owner.
 const AnnotationGang = "gpupool.dev/gang"
 
-// Gang describes the GPU pods of a workload that must start together.
+// Gang describes the GPU pods of a workload that must start together. It is computed for one pod at a time, from the
+// pod's owner (its controller). Pods of one workload belong together if they have the same Unit and Name.
+//
+// For example, a PyTorchJob with a master and three workers, all on whole GPUs, has one gang with two Roles, and Size
+// and Wanted are 4. If its elastic policy allows a single worker, Size is 2 and Elastic is set.
 type Gang struct {
 	Unit   string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
 	Name   string // unique within the unit; Unit and Name contain no spaces
@@ -110,20 +114,26 @@ func gangOf(roles []Role, podRole string) Gang {
 		g.Unit = "stage" + strconv.Itoa(own.Stage)
 	}
 	for _, r := range roles {
-		switch k, _, usesGPUs := r.devices(); {
-		case r.Name == podRole, r.Stage == own.Stage && r.Wanted > 0 && usesGPUs && ownUsesGPUs && k == kind:
+		roleKind, _, usesGPUs := r.devices()
+		usesGPUsInSameStage := r.Stage == own.Stage && usesGPUs
+		sameGPUKind := ownUsesGPUs && roleKind == kind
+		switch {
+		case r.Name == podRole,
+			usesGPUsInSameStage && sameGPUKind && r.Wanted > 0:
 			g.Roles = append(g.Roles, r)
-		case r.Stage == own.Stage && r.Min > 0 && usesGPUs:
+		case usesGPUsInSameStage && r.Min > 0: // The role must run at the same time, but cannot join this gang.
 			g.NeedsOtherGang = true
 		}
 	}
 	return g.withRoleTotals()
 }
 
+// withRoleTotals recomputes Size and Wanted from the gang's roles.
 func (g Gang) withRoleTotals() Gang {
 	g.Size, g.Wanted = 0, 0
 	for _, r := range g.Roles {
-		g.Size, g.Wanted = g.Size+r.Min, g.Wanted+r.Wanted
+		g.Size += r.Min
+		g.Wanted += r.Wanted
 	}
 	g.Size = max(g.Size, 1)
 	return g
@@ -144,8 +154,12 @@ func (g Gang) Split() Gang {
 		return g
 	}
 	_, ownCount, _ := g.Roles[i].devices()
-	g.Roles = slices.DeleteFunc(slices.Clone(g.Roles), func(r Role) bool { _, n, _ := r.devices(); return n != ownCount })
-	g.Name, g.NeedsOtherGang = g.Name+"x"+strconv.FormatInt(ownCount, 10), true
+	g.Roles = slices.DeleteFunc(slices.Clone(g.Roles), func(r Role) bool {
+		_, count, _ := r.devices()
+		return count != ownCount
+	})
+	g.Name += "x" + strconv.FormatInt(ownCount, 10)
+	g.NeedsOtherGang = true
 	return g.withRoleTotals()
 }
 
@@ -159,7 +173,9 @@ func (g Gang) withDeclaredSize(p *corev1.Pod) Gang {
 		g.Elastic = false
 		g.Cohort = false
 	}
+	// Any declared size confirms that the pods need each other. Without the annotation, n is 0.
 	g.MaybeIndependent = g.MaybeIndependent && n <= 0
+	// The order of creation does not matter to a pod that waits for no other.
 	g.Staggered = g.Staggered && (g.Size > 1 || g.NeedsOtherGang)
 	return g
 }

@@ -29,7 +29,8 @@ type job struct {
 	}
 }
 
-// Gang implements Kind.
+// Gang implements Kind. Size is the number of pods that must start together: all completions if parallelism covers
+// them, and otherwise 1. Wanted is parallelism, capped at the completions that remain.
 func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := Gang{Size: 1, Wanted: valueOr(x.Spec.Parallelism, 1)}
 	if x.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded

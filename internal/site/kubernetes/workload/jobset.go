@@ -35,7 +35,10 @@ type replicatedJob struct {
 	}
 }
 
-// Gang implements Kind.
+// Gang implements Kind. Each replicated Job is a role (a pod template with a count), and the roles that run at the same
+// time form a stage. For example, if "train" waits for "download" to complete, they are in stages 1 and 0, and so in
+// different gangs. If it waits only for "download" to be ready, they share a stage, and the gang is staggered: some of
+// its pods are created only once others run.
 func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	podRole := p.Labels[labelReplicatedJob]
 	staggered := x.Spec.StartupPolicy.StartupPolicyOrder == "InOrder" || x.Metadata.Annotations[annotationExclusive] != ""
@@ -48,13 +51,15 @@ func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 			if d.Status == "Complete" {
 				r.Stage = max(r.Stage, stages[d.Name]+1)
 			} else {
-				r.Stage, staggered = max(r.Stage, stages[d.Name]), true
+				r.Stage = max(r.Stage, stages[d.Name])
+				staggered = true
 			}
 		}
 		stages[j.Name] = r.Stage
 		staggered = staggered || j.Template.Metadata.Annotations[annotationExclusive] != ""
 		parallelism := valueOr(j.Template.Spec.Parallelism, 1)
-		if completions := valueOr(j.Template.Spec.Completions, parallelism); completions <= parallelism {
+		completions := valueOr(j.Template.Spec.Completions, parallelism)
+		if completions <= parallelism { // All its pods run at once.
 			r.Min = completions * valueOr(j.Replicas, 1)
 			r.Wanted = r.Min
 			roles = append(roles, r)

@@ -45,6 +45,7 @@ const (
 	timeoutCooldown = 15 * time.Second
 )
 
+// get reads an API path, subject to readTimeout and timeoutCooldown.
 func (c *Owners) get(ctx context.Context, apiPath string) ([]byte, error) {
 	api, _, _ := strings.Cut(apiPath, "/namespaces/")
 	c.mu.Lock()
@@ -71,10 +72,10 @@ type Object struct {
 	Metadata metav1.ObjectMeta
 
 	kind      Kind
-	known     bool // its kind is listed in kinds.go
-	forbidden bool
-	gone      bool
-	path      string
+	known     bool   // its kind is listed in kinds.go
+	forbidden bool   // RBAC denies reading it, or the cluster does not serve its API version
+	gone      bool   // it was deleted, or replaced by another object of the same name
+	path      string // its API path
 	readAt    time.Time
 }
 
@@ -119,9 +120,12 @@ func (x *Object) ResumeField() []string {
 
 // WorkloadOf returns a pod's workload by following its controller references upwards. Cache entries older than since
 // are refreshed.
+//
+// The top owner identifies the workload, and each owner of a known kind refines the gang. For example, in the chain
+// Pod, Job, JobSet, the Job yields a gang of its own pods, and the JobSet widens it to the pods of its other Jobs.
 func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
 	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: singlePodGang()}
-	var top, gangOwner *Object
+	var top, gangOwner *Object // gangOwner is the highest owner that has set w.Gang.
 	for ref, depth := metav1.GetControllerOf(p), 0; ref != nil && depth < maxDepth; depth++ {
 		x, err := c.object(ctx, p.Namespace, ref, since)
 		if err != nil {
@@ -130,7 +134,9 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 		if depth == 0 {
 			w.noteController(x, ref)
 		}
-		if x.known || depth == 0 && !x.forbidden && !x.gone {
+		// An owner of unknown kind defines the gang only if it controls the pod directly.
+		isReadableController := depth == 0 && !x.forbidden && !x.gone
+		if x.known || isReadableController {
 			w.Gang, gangOwner = x.kind.Gang(p, w.Gang), x
 		}
 		w.Name = ref.Kind + "/" + ref.Name
@@ -143,7 +149,9 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 		}
 		ref = metav1.GetControllerOfNoCopy(&x.Metadata)
 	}
-	if gangOwner != nil && gangOwner != top { // A top owner of unknown kind may have several such children, and would undo their suspension.
+	if gangOwner != nil && gangOwner != top {
+		// The top owner is of an unknown kind. It may have several children like gangOwner, so the child's name keeps
+		// their gangs apart. The child is never suspended, because the top owner would undo that.
 		w.Gang.Unit = gangOwner.Metadata.Name + w.Gang.Unit
 		w.Gang.MaybeIndependent = false
 	}
@@ -154,6 +162,7 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 	return w, nil
 }
 
+// noteController sets the fields that depend only on the pod's direct controller, x.
 func (w *Workload) noteController(x *Object, ref *metav1.OwnerReference) {
 	if x.forbidden {
 		w.Unreadable = ref.Kind + "/" + ref.Name
@@ -180,6 +189,7 @@ func (c *Owners) cached(namespace string, uid types.UID) *Object {
 	return c.objects[namespace+"/"+string(uid)]
 }
 
+// object returns the owner that ref names, from the cache unless it was last read before since.
 func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.OwnerReference, since time.Time) (*Object, error) {
 	if x := c.cached(namespace, ref.UID); x != nil && !x.readAt.Before(since) {
 		return x, nil
@@ -221,6 +231,7 @@ func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.
 	case apierrors.IsForbidden(err):
 		x = &Object{kind: &unknown{}, forbidden: true}
 	case apierrors.IsNotFound(err), err == nil && x.Metadata.UID != uid:
+		// The owner was deleted or replaced. Mark a copy, because other goroutines may be reading the cached object.
 		x = new(*cmp.Or(c.cached(namespace, uid), &Object{kind: &unknown{}}))
 		x.gone = true
 	case err != nil:
@@ -262,7 +273,7 @@ func (c *Owners) resource(ctx context.Context, version, kind string) (string, er
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range all.APIResources {
-		if !strings.Contains(r.Name, "/") {
+		if !strings.Contains(r.Name, "/") { // Skip subresources, such as jobs/status.
 			c.resources[version+"/"+r.Kind] = r.Name
 		}
 	}

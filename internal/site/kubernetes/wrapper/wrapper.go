@@ -52,9 +52,12 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	// The script reads EOF if the server dies during the handshake. The command can then start only if it needs neither
 	// stdin nor peer addresses.
 	onEOF := "break"
-	if container.Stdin || len(s.Gang.Hosts) > 0 && !p.Spec.HostNetwork {
+	needsPeerAddresses := len(s.Gang.Hosts) > 0 && !p.Spec.HostNetwork
+	if container.Stdin || needsPeerAddresses {
 		onEOF = `{ echo "` + NotePrefix + `lost the server before the start" >&2; exit 125; }`
 	}
+	// The loop answers each empty line (step 1 in the package comment). The first line that is not empty ends the
+	// loop and is evaluated (step 2), and exec then starts the task's command (step 3).
 	script := `while read -r gpupool_start || ` + onEOF + `; [ -z "$gpupool_start" ]; do echo "` + LineAttached + `" >&2; done; ` +
 		`eval "$gpupool_start"; echo "` + LineStarting + `" >&2; exec "$@"`
 	switch {
@@ -75,8 +78,11 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 		container.Command = append(append([]string{"env", "--"}, nonShellVars...), container.Command...)
 	}
 	// Without StdinOnce, containerd drops the rest of one output stream as soon as the other has ended.
-	container.Stdin, container.StdinOnce = true, !container.TTY
-	container.Command, container.Args = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}, container.Command
+	container.StdinOnce = !container.TTY
+	container.Stdin = true
+	// The task's command becomes the script's "$@", and "gpupool" is its $0.
+	container.Args = container.Command
+	container.Command = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}
 	p.Annotations[Annotation] = "0"
 	if !p.Spec.HostPID {
 		// As process 1, the program would ignore every signal that it does not handle.

@@ -21,30 +21,49 @@ type instruction struct {
 // filter assembles the program that cgroup v2 runs on every access to a device. Its argument, in register
 // 1, is struct bpf_cgroup_dev_ctx: access<<16 | type, major and minor, of 32 bits each. It returns 1 to
 // allow.
+//
+// The program is equivalent to:
+//
+//	if type == BPF_DEVCG_DEV_CHAR {
+//		if major == deny[0].Major && minor == deny[0].Minor { return 0 }
+//		if major == deny[1].Major && minor == deny[1].Minor { return 0 }
+//		...
+//	}
+//	return 1
 func filter(deny []Device) []instruction {
 	// The eBPF register numbers.
 	const result, request, kind, major, minor = 0, 1, 2, 3, 4
+	// load reads the argument's field at a byte offset into a register.
 	load := func(to uint8, offset int16) instruction {
 		return instruction{op: unix.BPF_LDX | unix.BPF_MEM | unix.BPF_W, registers: request<<4 | to, offset: offset}
 	}
+	// skipUnless jumps over the next skip instructions unless a register holds value.
 	skipUnless := func(register uint8, value uint32, skip int16) instruction {
 		return instruction{op: unix.BPF_JMP | unix.BPF_JNE | unix.BPF_K, registers: register, offset: skip, value: int32(value)}
 	}
-	set := func(value int32) instruction {
+	setResult := func(value int32) instruction {
 		return instruction{op: unix.BPF_ALU64 | unix.BPF_MOV | unix.BPF_K, registers: result, value: value}
 	}
 	exit := instruction{op: unix.BPF_JMP | unix.BPF_EXIT}
 
 	program := []instruction{
-		load(kind, 0), {op: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, registers: kind, value: 0xffff},
-		skipUnless(kind, unix.BPF_DEVCG_DEV_CHAR, int16(6*len(deny))), // Each rule below has 6 instructions.
+		load(kind, 0),
+		{op: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, registers: kind, value: 0xffff}, // Keep only the type.
+		skipUnless(kind, unix.BPF_DEVCG_DEV_CHAR, int16(6*len(deny))),                  // Each rule below has 6 instructions.
 	}
 	for _, d := range deny {
 		// Reloading the registers for each rule keeps the verifier from tracking the values that earlier rules
 		// excluded.
-		program = append(program, load(major, 4), skipUnless(major, d.Major, 4), load(minor, 8), skipUnless(minor, d.Minor, 2), set(0), exit)
+		program = append(program,
+			load(major, 4),
+			skipUnless(major, d.Major, 4), // to the next rule
+			load(minor, 8),
+			skipUnless(minor, d.Minor, 2), // to the next rule
+			setResult(0),                  // deny
+			exit,
+		)
 	}
-	return append(program, set(1), exit)
+	return append(program, setResult(1), exit)
 }
 
 // attachFilter attaches the program to a cgroup, which keeps it until the cgroup is removed. The programs
@@ -63,12 +82,19 @@ func attachFilter(dir string, deny []Device) error {
 	fd, err := bpf(unix.BPF_PROG_LOAD, &struct {
 		kind, length     uint32
 		program, license uint64
-	}{unix.BPF_PROG_TYPE_CGROUP_DEVICE, uint32(len(program)), uint64(uintptr(unsafe.Pointer(&program[0]))), uint64(uintptr(unsafe.Pointer(license)))}) //nolint:gosec // see above
+	}{
+		unix.BPF_PROG_TYPE_CGROUP_DEVICE,
+		uint32(len(program)),
+		uint64(uintptr(unsafe.Pointer(&program[0]))), //nolint:gosec // It is pinned.
+		uint64(uintptr(unsafe.Pointer(license))),     //nolint:gosec // It is pinned.
+	})
 	if err != nil {
 		return fmt.Errorf("cannot load the eBPF device filter: %w", err)
 	}
 	defer unix.Close(fd) //nolint:errcheck // the cgroup has its own reference
-	_, err = bpf(unix.BPF_PROG_ATTACH, &struct{ target, program, kind, flags uint32 }{uint32(group.Fd()), uint32(fd), unix.BPF_CGROUP_DEVICE, unix.BPF_F_ALLOW_MULTI})
+	_, err = bpf(unix.BPF_PROG_ATTACH, &struct{ target, program, kind, flags uint32 }{
+		uint32(group.Fd()), uint32(fd), unix.BPF_CGROUP_DEVICE, unix.BPF_F_ALLOW_MULTI,
+	})
 	if err != nil {
 		return fmt.Errorf("cannot attach the eBPF device filter to %s: %w", dir, err)
 	}

@@ -98,12 +98,17 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 // by Start.
 func (r *Runner) ValidateContainer(c work.Container) error {
 	image := cmp.Or(c.Image, r.opts.Image)
+	// An image from this machine, such as oci:/path, must be the default image or match a pattern that names a local
+	// transport. The pattern * is not enough.
+	allowsLocalImage := func(pattern string) bool {
+		return usesLocalTransport(pattern) && imageAllowed([]string{pattern}, image)
+	}
 	switch {
 	case image == "" && r.opts.RequireImage:
 		return fmt.Errorf("tasks run in containers here: give an --image")
 	case image == "" && (len(c.Volumes) > 0 || c.Network != ""):
 		return fmt.Errorf("volumes and a network are for containers, and this task runs as a process: give an --image, or leave them out")
-	case image != r.opts.Image && usesLocalTransport(image) && !slices.ContainsFunc(r.opts.Images, func(p string) bool { return usesLocalTransport(p) && imageAllowed([]string{p}, image) }):
+	case image != r.opts.Image && usesLocalTransport(image) && !slices.ContainsFunc(r.opts.Images, allowsLocalImage):
 		return fmt.Errorf("image %s may not be run here: expected an image from a registry, such as docker.io/library/python:3.12", image)
 	case image != "" && !imageAllowed(r.opts.Images, image):
 		return fmt.Errorf("image %s may not be run here: expected one like %s", image, strings.Join(r.opts.Images, ", "))
@@ -119,10 +124,15 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	// The instance suffix avoids collisions with the containers of other servers on this machine.
 	id := strings.ReplaceAll(s.ID.String(), ".", "-") + "-" + r.instance
 	name := "gpupool-" + id
-	c := protocol.Container{PIDFile: r.PIDFile(s.ID), Home: "/tmp", Name: name, Exec: r.podman("exec", "--interactive", "--detach-keys", ""),
+	c := protocol.Container{
+		PIDFile:    r.PIDFile(s.ID),
+		Home:       "/tmp",
+		Name:       name,
+		Exec:       r.podman("exec", "--interactive", "--detach-keys", ""),
 		Remove:     r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
 		InspectOOM: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
-		CDI:        filepath.Join(r.opts.CDIDir, name+".json")}
+		CDI:        filepath.Join(r.opts.CDIDir, name+".json"),
+	}
 	var err error
 	c.Devices, err = r.cdiSpec(id, s)
 	if err != nil {

@@ -59,7 +59,7 @@ type subscription struct {
 	buf  [64]byte
 }
 
-// subscribe sends OpEnd or OpFollow.
+// subscribe sends OpWait or OpFollow.
 func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 	n := &subscription{ctx: ctx}
 	if c, err := dir.Dial(ctx); err == nil {

@@ -55,8 +55,8 @@ func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
 	return near
 }
 
-// pickCores chooses the cores for a request, or none if it needs all. load is in thousandths of a core. It prefers
-// cores with spare capacity, then cores near the GPUs. Fractions are packed, to keep whole cores free.
+// pickCores chooses the cores for a CPU request of milli thousandths of a core, or none if it needs all. The request is
+// spread evenly: 1500 takes 750 of each of two cores. load has the thousandths of each core that are already claimed.
 func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protocol.Cores {
 	n := (milli + 999) / 1000
 	if n == 0 || n >= int64(len(all)) {
@@ -67,7 +67,12 @@ func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protoc
 		if slices.Contains(near, core) {
 			far = 0
 		}
-		return []int64{max(0, load[core]+milli/n-1000), far, -load[core]}
+		// Lower ranks are better, and earlier elements take precedence.
+		return []int64{
+			max(0, load[core]+milli/n-1000), // Oversubscribe the core as little as possible.
+			far,                             // Prefer the NUMA nodes of the GPUs.
+			-load[core],                     // Pack fractions onto busy cores, to keep whole cores free.
+		}
 	}
 	best := slices.Clone(all)
 	slices.SortStableFunc(best, func(a, b int) int { return slices.Compare(rank(a), rank(b)) })
@@ -99,7 +104,10 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 		stateDir := r.dir(id)
 		err := claims.Read(e.Name(), &claim)
 		switch {
-		case err != nil || !stateDir.Has(".") || stateDir.Has(protocol.FileExit) || stateDir.Has(protocol.FileStarted) && !stateDir.Has(protocol.FileSpec): // The claim is unreadable, or its member has ended.
+		case err != nil, // The claim is unreadable.
+			!stateDir.Has("."),              // The member's state directory is gone.
+			stateDir.Has(protocol.FileExit), // The member has exited.
+			stateDir.Has(protocol.FileStarted) && !stateDir.Has(protocol.FileSpec): // It was forgotten, or failed to start.
 			_ = os.Remove(claims.Path(e.Name()))
 			continue
 		case id == s.ID:
@@ -146,10 +154,14 @@ func (r *Runner) groupName(id runner.ID) string {
 	return "gpupool-" + Instance(r.root) + "-" + id.String()
 }
 
-// oomScoreAdj returns the adjustment that a member starts with, or 0 to leave it as inherited.
+// oomScoreAdj returns the oom_score_adj that a member starts with, or 0 to leave it as inherited. As for Kubernetes'
+// Burstable pods, it falls with the member's share of host memory: a member that is entitled to a quarter gets 750.
 func oomScoreAdj(s runner.Spec, hostMiB int64) int {
-	if hostMiB <= 0 || s.ID.Program != 0 && protocol.EntitledMiB(s, hostMiB) == 0 { // An inference engine is covered by the memory budget of its worker task.
+	entitledMiB := protocol.EntitledMiB(s, hostMiB)
+	// An auxiliary program, such as an inference engine, may be covered by the memory budget of its task.
+	usesTaskBudget := s.ID.Program != 0 && entitledMiB == 0
+	if hostMiB <= 0 || usesTaskBudget {
 		return 0
 	}
-	return int(max(1, protocol.MaxOOMScoreAdj-protocol.EntitledMiB(s, hostMiB)*protocol.MaxOOMScoreAdj/hostMiB))
+	return int(max(1, protocol.MaxOOMScoreAdj-entitledMiB*protocol.MaxOOMScoreAdj/hostMiB))
 }

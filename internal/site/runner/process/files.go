@@ -13,11 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// OutputFiles implements runner.LogReader.
+// OutputFiles implements runner.LogReader. It streams a tar archive of the files that a task's member has written to
+// its default working directory. A child process builds the archive, with the permissions of the directory's owner.
 func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, error) {
 	dir := r.workDirOf(id)
 	info, err := os.Lstat(dir)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) { // A member that runs as the server's user works inside its state directory.
 		dir = r.dir(id).Path(protocol.DirWork)
 		info, err = os.Lstat(dir)
 	}
@@ -29,7 +30,10 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 		transfer.User = &people.Account{}
 		transfer.User.UID, transfer.User.GID = st.Uid, st.Gid
 	}
-	for attempt := id; attempt.Epoch > 0 && attempt.Epoch <= id.Epoch; attempt.Epoch-- { // Attempts share the directory, so walk back to the earliest start time.
+	// Two times separate the task's output from its uploaded files: the start of its first attempt (Time), and the
+	// latest creation of its working directory (UnpackedAt). Attempts are numbered by Epoch and share the directory,
+	// so walk from this attempt back to the first.
+	for attempt := id; attempt.Epoch > 0 && attempt.Epoch <= id.Epoch; attempt.Epoch-- {
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileStarted)); err == nil {
 			transfer.Time = info.ModTime()
 		}

@@ -56,7 +56,8 @@ func (r *Runner) reservePort(gang string) (int, error) {
 		}
 		info, err := link.Info()
 		ended := err == nil && time.Since(info.ModTime()) > minPortReservation && !r.hasMembers(owner)
-		reserved[link.Name()] = !ended || os.Remove(path) != nil
+		released := ended && os.Remove(path) == nil
+		reserved[link.Name()] = !released
 	}
 	port, err := runner.GangPort(r.root+gang, func(port int) bool { return !reserved[strconv.Itoa(port)] && canListen(port) })
 	if err != nil {

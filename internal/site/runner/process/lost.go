@@ -26,14 +26,17 @@ func (r *Runner) findLost() error {
 	}
 	for _, id := range ids {
 		dir := r.dir(id)
-		if !dir.Has(protocol.FileSpec) || !dir.Has(protocol.FileStarted) || dir.Has(protocol.FileExit) {
+		recordedAsRunning := dir.Has(protocol.FileSpec) && dir.Has(protocol.FileStarted) && !dir.Has(protocol.FileExit)
+		if !recordedAsRunning {
 			continue
 		}
 		lock, err := dir.Lock()
 		if err != nil {
 			return err
 		}
-		if lock != nil || dir.ShimPID() <= 0 { // A killed shim still holds its lock for a moment.
+		// A live shim holds the lock, and lock is then nil. A killed one still holds it for a moment, so check its pid too.
+		shimIsDead := lock != nil || dir.ShimPID() <= 0
+		if shimIsDead {
 			r.lostAtStartup[dir] = !dir.Has(protocol.FileExit) // It may have exited just now.
 		}
 		_ = lock.Close()
@@ -54,6 +57,7 @@ func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
 	}
 	exit := protocol.Terminated()
 	exit.Ended = time.Now()
+	// A shim claims its member before running it. If this claim succeeds, no shim has done so, and now none can.
 	neverRan, err := dir.Claim()
 	if err == nil && !neverRan {
 		exit, err = r.cleanUpAfterShim(dir)
@@ -77,7 +81,8 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 			r.opts.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "output", out)
 		}
 	}
-	if l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot { // After a reboot, its pids belong to other processes.
+	rebooted := l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot
+	if rebooted { // Its pids now belong to other processes.
 		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
 	}
 	if l.Cgroup != "" {
@@ -108,6 +113,7 @@ func killOrphans(dir protocol.Dir) {
 		proc.Signal(syscall.SIGKILL, orphans...)
 		time.Sleep(time.Millisecond)
 	}
+	// Kill the process group only if the start time proves that the pid has not been reused.
 	var st protocol.ProgramState
 	if dir.Read(protocol.FileState, &st) == nil && st.StartTicks != 0 && proc.StartTime(st.PID) == st.StartTicks {
 		proc.Signal(syscall.SIGKILL, -st.PID)

@@ -283,7 +283,7 @@ func testStopSendsSIGTERM(s *suite) {
 	}
 }
 
-// With Spec.Leader, only the first process gets the stop signal, so it can use its children while it shuts down.
+// With SignalLeaderOnly, only the first process gets the stop signal, so it can use its children while it shuts down.
 func testLeaderOnlySignal(s *suite) {
 	child := "(trap 'echo told > " + s.path("child") + "' TERM; while [ ! -e " + s.path("over") + " ]; do sleep 0.05; done) & "
 	id := s.startSleeper(child+"trap 'touch "+s.path("over")+"; wait $!; exit 7' TERM", func(x *runner.Spec) { x.SignalLeaderOnly = true })
