@@ -39,9 +39,12 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 			return nil, nil, errorAt(path, lineNumber, "expected KEY=VALUE, with no space in KEY")
 		}
 		startLine := lineNumber
+		// A quoted value may span lines, so match it against the rest of the file after the "=".
 		fromValue := strings.TrimLeft(rest[len(before)+1:], " \t")
 		if m := matchQuoted(fromValue); m != nil {
-			value, next = escaped().ReplaceAllString(m[1], "$1")+m[2], fromValue[len(m[0]):]
+			doubleQuoted, singleQuoted := m[1], m[2] // At least one is empty.
+			value = escaped().ReplaceAllString(doubleQuoted, "$1") + singleQuoted
+			next = fromValue[len(m[0]):]
 			lineNumber += strings.Count(value, "\n")
 		} else {
 			value = strings.Trim(trailingComment().ReplaceAllString(value, ""), " \t")

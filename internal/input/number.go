@@ -33,19 +33,24 @@ func ParseNumber(s string) (float64, error) { return parseNumber(s, decimalMarks
 
 // parseNumber parses a number in a file that uses the given marks. If they leave 1.234 ambiguous, assumePoint
 // reads it as a decimal.
+//
+// For example, "1.234,5" and "0,5" can only have a decimal comma, whatever the file uses. "1,234" fits both
+// conventions: it is 1234 in a file with decimal points, 1.234 in one with decimal commas, and otherwise an error.
 func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64, error) {
 	s := strings.TrimSpace(text)
 	pointIsDecimal := fileMarks.point || assumePoint && !fileMarks.comma
-	if f, err := strconv.ParseFloat(s, 64); err == nil && !math.IsNaN(f) && !math.IsInf(f, 0) && (pointIsDecimal || !strings.Contains(s, ".")) {
+	// Most numbers are in Go's own syntax. Accept those, unless their point could be a thousands separator.
+	if f, err := strconv.ParseFloat(s, 64); err == nil && !math.IsNaN(f) && !math.IsInf(f, 0) &&
+		(pointIsDecimal || !strings.Contains(s, ".")) {
 		return f, nil
 	}
-	s = width.Fold.String(s)
+	s = width.Fold.String(s) // Full-width digits and punctuation become ASCII.
 	possible := possibleDecimalMarks(s)
 	if possible.point && possible.comma && strings.ContainsAny(s, ".,") {
 		switch {
 		case strings.Contains(s, ".") && pointIsDecimal:
 			possible.comma = false
-		case fileMarks.point == fileMarks.comma:
+		case fileMarks.point == fileMarks.comma: // The file uses both marks, or neither.
 			return 0, &ambiguousError{fmt.Sprintf("%s is ambiguous: its mark may separate decimals or thousands; write it without thousands separators, or with more or fewer than three decimals", quote(text))}
 		default:
 			possible = fileMarks
@@ -55,15 +60,16 @@ func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64
 	if possible.point {
 		mark = '.'
 	}
-	f, err := strconv.ParseFloat(strings.Map(func(c rune) rune {
+	normalized := strings.Map(func(c rune) rune {
 		switch {
 		case c == mark:
 			return '.'
 		case strings.ContainsRune("0123456789eE+-", c):
 			return c
 		}
-		return -1
-	}, s), 64)
+		return -1 // Drop thousands separators.
+	}, s)
+	f, err := strconv.ParseFloat(normalized, 64)
 	if err != nil || !possible.point && !possible.comma {
 		return 0, fmt.Errorf("expected a number, got %s", quote(text))
 	}
@@ -78,6 +84,7 @@ func (e *ambiguousError) Error() string { return e.msg }
 // splitUnit splits "92 %" into its number and its unit in lower case. The unit may be empty.
 func splitUnit(s string) (number, unit string) {
 	end := len(s)
+	// The unit is the trailing run of ASCII letters and percent signs. Setting bit 0x20 makes a letter lower case.
 	for end > 0 && (s[end-1] == '%' || 'a' <= s[end-1]|0x20 && s[end-1]|0x20 <= 'z') {
 		end--
 	}

@@ -69,7 +69,8 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 		return nil, errorAt(path, 0, "it cannot be read: %s", err)
 	}
 	if start := jsonStart().FindSubmatch(sample); o.JSON && start != nil {
-		return newJSONTable(path, text, start[1] != nil, o)
+		inArray := start[1] != nil
+		return newJSONTable(path, text, inArray, o)
 	}
 	t := &Table{path: path, options: o, source: &rowLimiter{from: text}, columns: map[string]int{}, skipped: map[string]skippedLines{}}
 	if t.layout, err = detectLayout(path, string(sample), o); err != nil {
@@ -161,6 +162,7 @@ func (t *Table) next() record {
 // row of totals. Notes reports the last two.
 func (t *Table) Each(f func() error) error {
 	rows := 0
+	// Read one row ahead, because totals and truncated rows are recognised by what follows them.
 	for following := t.next(); !errors.Is(following.err, io.EOF); {
 		t.row = following
 		if t.row.err != nil {
@@ -171,7 +173,7 @@ func (t *Table) Each(f func() error) error {
 		switch {
 		case t.endsWithHeader(t.row):
 			t.skip("the header is repeated")
-		case rows == 0 && t.parseUnitsRow(), t.isComment():
+		case rows == 0 && t.parseUnitsRow(), t.isComment(): // These are skipped without a note.
 		case last && rows > 0 && t.isTotal():
 			t.skip("it is a row of totals")
 		default:
@@ -179,8 +181,10 @@ func (t *Table) Each(f func() error) error {
 			if err == nil {
 				err = f()
 			}
-			interrupted := last && t.source.last != '\n' || t.endsWithHeader(following) && len(t.row.cells) < len(t.header)
-			if err != nil && (!t.options.AllowTruncated || rows == 0 || !interrupted) {
+			interrupted := last && t.source.last != '\n' || // The file ends in the middle of this row.
+				t.endsWithHeader(following) && len(t.row.cells) < len(t.header) // The logger restarted after a short row.
+			maySkip := t.options.AllowTruncated && rows > 0 && interrupted
+			if err != nil && !maySkip {
 				return err
 			}
 			rows++
@@ -217,6 +221,7 @@ func (t *Table) endsWithHeader(r record) bool {
 		if i > 0 && cell != "" && '0' <= cell[0] && cell[0] <= '9' {
 			return false // the usual case, decided cheaply
 		}
+		// The first cell need only end with its name, because it may begin with the remains of the truncated line.
 		if got := ColumnName(cell); got != want && (i > 0 || !strings.HasSuffix(got, want)) {
 			return false
 		}

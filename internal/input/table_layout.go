@@ -30,9 +30,9 @@ type layout struct {
 // mark and the order of day and month from values that can be read in only one way.
 func detectLayout(path, sample string, o TableOptions) (layout, error) {
 	switch {
-	case strings.HasPrefix(sample, "PK\x03\x04"), strings.HasPrefix(sample, "\xd0\xcf\x11\xe0"):
+	case strings.HasPrefix(sample, "PK\x03\x04"), strings.HasPrefix(sample, "\xd0\xcf\x11\xe0"): // zip or .xlsx, and .xls
 		return layout{}, errorAt(path, 0, "this is a spreadsheet or a zip archive: export it as CSV")
-	case strings.HasPrefix(sample, "PAR1"), strings.HasPrefix(sample, "\x00\x00"):
+	case strings.HasPrefix(sample, "PAR1"), strings.HasPrefix(sample, "\x00\x00"): // Parquet, and other binary data
 		return layout{}, errorAt(path, 0, "this is a binary file: expected CSV")
 	case o.Columns != nil:
 		return layout{separator: ','}, nil
@@ -74,6 +74,7 @@ func findHeader(sample string, known []string) (best layout, header []string) {
 	bestScore, offset, lineNumber := 0, 0, 0
 	for line := range strings.Lines(sample) {
 		for _, separator := range ",;\t| " {
+			// The comma is tried even if the line has none, so that a table with one column has a header too.
 			if separator != ',' && !strings.ContainsRune(line, separator) || strings.TrimSpace(line) == "" {
 				continue
 			}
@@ -102,6 +103,9 @@ func findHeader(sample string, known []string) (best layout, header []string) {
 }
 
 // headerScore rates how likely a line with these cell names is to be the header. Higher is more likely.
+//
+// Two or more known names beat any line without them, and count double if the separator is not a space. Next comes a
+// line with several names and such a separator (2), then a line with any name (1).
 func headerScore(names, known []string, separator rune) int {
 	named, matches := 0, map[string]bool{}
 	for _, name := range names {
@@ -134,7 +138,7 @@ func (l *layout) clean(cells []string) []string {
 	}
 	if l.separator == ' ' {
 		cells = slices.DeleteFunc(cells, func(c string) bool { return c == "" })
-		if len(cells) > 1 && cells[0] == "#" {
+		if len(cells) > 1 && cells[0] == "#" { // In a header such as "# gpu sm", the # is not a column.
 			cells = append([]string{"#" + cells[1]}, cells[2:]...)
 		}
 	}
@@ -143,8 +147,9 @@ func (l *layout) clean(cells []string) []string {
 
 // isDecorationRow reports whether a row is only decoration: a Markdown fence or a line of dashes.
 func isDecorationRow(cells []string) bool {
-	return len(cells) == 1 && strings.HasPrefix(cells[0], "```") ||
-		!slices.ContainsFunc(cells, func(c string) bool { return c != "" && (len(c) < 3 || strings.Trim(c, "-=:+") != "") })
+	isFence := len(cells) == 1 && strings.HasPrefix(cells[0], "```")
+	hasContent := func(c string) bool { return c != "" && (len(c) < 3 || strings.Trim(c, "-=:+") != "") }
+	return isFence || !slices.ContainsFunc(cells, hasContent)
 }
 
 var unitInHeader = lazyregexp.New(`^(.+?) *[\[(]([^\[\]()]*)[\])]$`)

@@ -12,9 +12,13 @@ import (
 
 var (
 	// numericDate matches a date in any order with an optional time of day.
+	// Groups 1, 3 and 4 are the date's numbers, 2 is the first separator, and 5 is the time of day.
 	numericDate = lazyregexp.New(`^(\d{1,4})([-/.])(\d{1,2})[-/.](\d{1,4})(?:(?:T|_|,? +)(\d.*))?$`)
+	// compactDate matches 20261130, 20261130T120000Z or "20261130 12:00". Groups 1-3 are the year, month and day. They
+	// may be followed by 4-7, the hour, minute, second and zone, or by 8, a time of day after a space.
 	compactDate = lazyregexp.New(`^(20\d\d)([01]\d)([0-3]\d)(?:[T_]?(\d\d)(\d\d)(\d\d)?(Z|[+-]\d{4})?| +(\d.*))?$`)
-	timeOfDay   = lazyregexp.New(`^(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?([AP]M)? ?(Z|UTC|GMT)?(?:([+-])(\d\d):?([0-5]\d)?(?: [A-Z]+)?)?$`)
+	// timeOfDay matches a time such as 12:00, "3:04:05.5 PM" or 12:00:00+01:00. dateTime lists its groups.
+	timeOfDay = lazyregexp.New(`^(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?([AP]M)? ?(Z|UTC|GMT)?(?:([+-])(\d\d):?([0-5]\d)?(?: [A-Z]+)?)?$`)
 )
 
 // dateOrders is the set of day and month orders that a file is known to use in dates that end with the year.
@@ -52,10 +56,10 @@ func parseTime(text string, loc *time.Location, fileOrders dateOrders) (time.Tim
 		at, ok = dateTime(m[1], m[2], m[3], clock, loc)
 	} else if m := numericDate().FindStringSubmatch(s); m != nil {
 		year, month, day := m[1], m[3], m[4]
-		if possible := possibleDateOrders(s); len(year) <= 2 {
+		if possible := possibleDateOrders(s); len(year) <= 2 { // The year comes last, as in 30/11/2026.
 			if possible.dayFirst && possible.monthFirst && atoi(m[1]) != atoi(m[3]) {
 				possible = fileOrders
-				if fileOrders.dayFirst == fileOrders.monthFirst {
+				if fileOrders.dayFirst == fileOrders.monthFirst { // The file uses both orders, or neither.
 					return at, &ambiguousError{fmt.Sprintf("%s is ambiguous: the day or the month may come first; write dates as 2026-11-30", quote(text))}
 				}
 			}
@@ -103,11 +107,14 @@ func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bo
 		hour = hour%12 + 12
 	}
 	if m[7] != "" {
-		loc = time.FixedZone("", atoi(m[7]+"1")*(atoi(m[8])*3600+atoi(m[9])*60))
+		sign := atoi(m[7] + "1") // +1 or -1
+		loc = time.FixedZone("", sign*(atoi(m[8])*3600+atoi(m[9])*60))
 	} else if m[6] != "" {
 		loc = time.UTC
 	}
-	at := time.Date(atoi(year), time.Month(atoi(month)), atoi(day), hour, minute, second, atoi((m[4] + "000000000")[:9]), loc)
+	nanoseconds := atoi((m[4] + "000000000")[:9])
+	at := time.Date(atoi(year), time.Month(atoi(month)), atoi(day), hour, minute, second, nanoseconds, loc)
+	// time.Date turns an invalid date such as 31 November into 1 December, so check that the date is unchanged.
 	return at, at.Day() == atoi(day) && int(at.Month()) == atoi(month)
 }
 

@@ -36,7 +36,9 @@ func splitCommand(line string) (words []string, ok bool) {
 			word.WriteRune(c)
 		case c == '"', c == '\'':
 			openQuote = c
-		case strings.ContainsRune("|&;<>()*?[{\n", c), !inWord && (c == '~' || c == '#'), c == '=' && len(words) == 0:
+		case strings.ContainsRune("|&;<>()*?[{\n", c), // an operator, a pattern or a second command
+			!inWord && (c == '~' || c == '#'), // a home directory or a comment
+			c == '=' && len(words) == 0:       // a variable assignment before the command
 			return nil, false
 		case unicode.IsSpace(c):
 			if inWord {

@@ -53,6 +53,8 @@ func checkTokenLimits(path string, tokens token.Tokens) error {
 }
 
 // outline tracks the approximate structure of a document from its tokens, in order to check the size limits.
+// It keeps a stack of the open lists and mappings. In flow style ([a, b] or {a: b}) brackets open and close them, and
+// in block style indentation does.
 type outline struct {
 	open                []collection // outermost first; the first stands for the document
 	properties          int          // consecutive anchors and tags
@@ -70,28 +72,29 @@ type collection struct {
 
 func (o *outline) innermost() *collection { return &o.open[len(o.open)-1] }
 
+// add updates the outline with the next token. before holds up to two preceding tokens, in order.
 func (o *outline) add(t *token.Token, before token.Tokens) {
 	if o.followsEmptyValue(t, before) {
 		o.emptyValues++
 	}
 	switch t.Type {
-	case token.SequenceStartType, token.MappingStartType:
+	case token.SequenceStartType, token.MappingStartType: // "[" or "{"
 		o.values++
 		o.open = append(o.open, collection{bracket: t.Type, pathBytes: o.innermost().pathBytes})
-	case token.SequenceEndType, token.MappingEndType:
+	case token.SequenceEndType, token.MappingEndType: // "]" or "}"
 		o.closeBlocks(0)
 		if len(o.open) > 1 {
 			o.open = o.open[:len(o.open)-1]
 		}
-	case token.CollectEntryType:
+	case token.CollectEntryType: // ","
 		o.closeBlocks(0)
 		o.properties = 0
 		o.innermost().hasKey = false
-	case token.AnchorType, token.TagType:
+	case token.AnchorType, token.TagType: // "&" or "!tag"
 		o.properties++
-	case token.SequenceEntryType, token.MappingKeyType:
+	case token.SequenceEntryType, token.MappingKeyType: // "-" or "?"
 		o.enterBlock(t.Position.Column)
-	case token.MappingValueType:
+	case token.MappingValueType: // ":", which makes the previous token a key
 		if len(before) > 0 {
 			o.addKey(before[len(before)-1])
 		}
@@ -120,6 +123,7 @@ func (o *outline) closeBlocks(column int) {
 	}
 }
 
+// enterBlock makes the block collection at a column the innermost one, and opens it if necessary.
 func (o *outline) enterBlock(column int) {
 	o.properties = 0
 	o.closeBlocks(column)
@@ -134,10 +138,12 @@ func (o *outline) followsEmptyValue(t *token.Token, before token.Tokens) bool {
 		return false
 	}
 	c, last := o.innermost(), before[len(before)-1]
-	if t.Type == token.CollectEntryType && c.bracket == token.MappingStartType && !c.hasKey ||
-		t.Type == token.MappingEndType && !c.hasKey && last.Type != token.MappingStartType {
+	commaAfterBareKey := t.Type == token.CollectEntryType && c.bracket == token.MappingStartType && !c.hasKey // "{a,"
+	braceAfterBareKey := t.Type == token.MappingEndType && !c.hasKey && last.Type != token.MappingStartType   // "{a}"
+	if commaAfterBareKey || braceAfterBareKey {
 		return true
 	}
+	// A value is expected after an anchor (two tokens, "&" and a name), and after ":", "-", "?" or a tag.
 	expectsValue := before[0].Type == token.AnchorType ||
 		slices.Contains([]token.Type{token.MappingValueType, token.SequenceEntryType, token.MappingKeyType, token.TagType}, last.Type)
 	switch {
@@ -148,6 +154,7 @@ func (o *outline) followsEmptyValue(t *token.Token, before token.Tokens) bool {
 	case t.Type == token.SequenceEntryType && last.Type == token.MappingValueType: // a list need not be indented below its key
 		return t.Position.Column < c.column
 	}
+	// A token on a later line is the value only if it is indented further than the collection's entries.
 	return t.Position.Line > last.Position.Line && t.Position.Column <= c.column
 }
 

@@ -5,10 +5,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file searches for the best place for a fractional GPU request. GPUs in the same state are indexed in one bucket,
+// so the search builds one option (a possible allocation) for each bucket, and scanBucket tries it on the bucket's
+// members. The best option adds the least loss, which is the idle GPU capacity that expected requests cannot use.
+//
+// A MIG layout is a bit mask of a GPU's occupied memory units, and an instance's start is its first unit. For example,
+// a 2-unit instance at start 2 turns the layout 0b0001 into 0b1101. "Milli" amounts are thousandths of a GPU.
+
 // findFraction places a fractional GPU. A fraction can take two forms (work.Fit): a MIG instance, or a share if Profile
 // is negative. On partitioned and shared GPUs it tries every form, and on free GPUs only the model's preferred form.
 func (s *search) findFraction() {
-	for _, m := range s.p.bySize {
+	for _, m := range s.p.bySize { // the pool's GPU models, smallest memory first
 		mi := s.p.byModel[m]
 		if s.q.Blocked[m] || len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
 			continue
@@ -40,11 +47,12 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
 		s.scanBucket(mi.byLayout[from], &o, belowLimit)
 	}
-	if !s.gpuBound {
+	if !s.gpuBound { // Host CPU and memory affect the score too, so no layout can be ruled out in advance.
 		mi.eachLayout(fit, func(from gpu.Mask, _ int64) { scan(from) })
 		return
 	}
-	bestLayout, bestLoss := gpu.Mask(0), int64(0) // Trying the most promising layout first prunes most of the others.
+	// Trying the most promising layout first prunes most of the others.
+	bestLayout, bestLoss := gpu.Mask(0), int64(0) // A partitioned GPU's mask is never 0, so 0 means none yet.
 	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {
 		if bestLayout == 0 || loss < bestLoss {
 			bestLayout, bestLoss = from, loss
@@ -67,7 +75,8 @@ func (mi *modelIndex) eachLayout(fit work.Fit, visit func(from gpu.Mask, loss in
 	p := &mi.geo.Model.Profiles[fit.Profile]
 	for m := mi.layouts.next(0); m >= 0; m = mi.layouts.next(m + 1) {
 		if from := gpu.Mask(m); mi.geo.Starts(fit.Profile, from) != 0 {
-			visit(from, mi.scores.mig[from|p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))]-mi.scores.mig[from])
+			to := from | p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))
+			visit(from, mi.scores.mig[to]-mi.scores.mig[from])
 		}
 	}
 }
@@ -132,7 +141,8 @@ func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, fre
 		o.milli = int64(fit.Milli)
 		o.spare = int64(to.idle)
 	}
-	s.computeLoss(&o, free, min(free, 1), from, to)
+	freeGPUsTaken := min(free, 1)
+	s.computeLoss(&o, free, freeGPUsTaken, from, to)
 	return o
 }
 

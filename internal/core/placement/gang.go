@@ -9,7 +9,7 @@ import (
 // that holds them and on the fewest hosts. Fractional members may use different models, and each is placed on the
 // previous member's host if it fits there.
 func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
-	t := c.Try()
+	t := c.Try() // Members are allocated tentatively, so that each search sees the earlier members.
 	defer t.Undo()
 	memberQuery, n := q, q.Request.Count()
 	memberQuery.Request.Members = 0
@@ -44,14 +44,15 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, index 
 		membersPerHost = min(membersPerHost, n-len(parts), index.maxFree()/r.GPUs)
 		host := -1
 		for ; membersPerHost > 0; membersPerHost-- {
+			// Search for one host with the combined resources of that many members.
 			hostQuery := q
 			hostQuery.Request.GPUs = r.GPUs * membersPerHost
 			hostQuery.Request.CPUMilli = r.CPUMilli * int64(membersPerHost)
 			hostQuery.Request.MemMiB = r.MemMiB * int64(membersPerHost)
 			s := c.newSearch(p, hostQuery)
-			s.scanWhole(mi, index, hostQuery.Request.GPUs, true)
+			s.scanWhole(mi, index, hostQuery.Request.GPUs, true) // hosts with enough free GPUs in one NVLink domain
 			if !s.found {
-				s.scanWhole(mi, index, hostQuery.Request.GPUs, false)
+				s.scanWhole(mi, index, hostQuery.Request.GPUs, false) // the other hosts
 			}
 			if s.found {
 				host = s.best.host
@@ -95,7 +96,8 @@ func (c *Cluster) gangOfFractions(t *Trial, p *poolIndex, q Query, n int) []work
 // findOnHost places one member on the given host.
 func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	s := c.newSearch(p, q)
-	if !c.AllowsHost(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // A request that needs no CPU or memory fits even an overcommitted host.
+	needsCPUOrMemory := s.need != resources{} // A request that needs neither fits even an overcommitted host.
+	if !c.AllowsHost(&q.Request, h) || needsCPUOrMemory && !h.available().covers(s.need) {
 		return work.Part{}, false
 	}
 	if q.Request.HostOnly() {
@@ -114,9 +116,10 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 			continue
 		}
 		for k, fit := range q.Request.FractionalFits(mi.geo.Model) {
-			for _, n := range dg.gpus {
-				if o, ok := s.optionOnGPU(mi, c.GPUs[n], fit, k == 0, dg); ok {
-					s.consider(&o, n, true)
+			preferred := k == 0
+			for _, gpuNumber := range dg.gpus {
+				if o, ok := s.optionOnGPU(mi, c.GPUs[gpuNumber], fit, preferred, dg); ok {
+					s.consider(&o, gpuNumber, true) // true: the number is that of a GPU, not of a host
 				}
 			}
 		}
@@ -136,7 +139,10 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 		free = dg.freeCount()
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.Starts(fit.Profile, g.Mask) != 0 &&
 		mi.belowMax(g, &mi.geo.Model.Profiles[fit.Profile]):
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.p.sharingKey(s.q.Tenant) && mi.shareFits(g, fit, s.c.MaxSharers):
+		// The partitioned GPU has a free position for one more instance of the profile.
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.p.sharingKey(s.q.Tenant) &&
+		mi.shareFits(g, fit, s.c.MaxSharers):
+		// The tenant may join the shared GPU, and its share fits.
 	default:
 		return option{}, false
 	}

@@ -59,6 +59,8 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 	}
 	h := c.Hosts[n]
 	c.changeHost(h, func() {
+		// The pool counts its hosts by shape (CPU, memory and GPUs) and by GPU model. Subtract the old inventory from
+		// those counts, and add the new one below.
 		if h.shape != nil {
 			h.shape.known--
 		}
@@ -68,7 +70,7 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 		h.Pool = pool
 		c.setInventory(h, info, gpus)
 		c.linkIndexes(h)
-		h.shape = h.pool.shapeOf(c, h, true)
+		h.shape = h.pool.shapeOf(c, h, true) // true: include GPUs that are out of service
 		h.shape.known++
 	})
 	h.pool.shapes = slices.DeleteFunc(h.pool.shapes, func(s *hostShape) bool { return s.known+s.usable == 0 })
@@ -85,6 +87,7 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	h.total = resources{info.CPUMilli, info.MemMiB}
 	h.cpuLevel = cpuLevelOf(h.CPUMilli)
 	h.generation++
+	// Remove each old GPU whose number is no longer listed, or now belongs to a different device.
 	for _, k := range h.GPUs {
 		g := c.GPUs[k]
 		if i := slices.Index(gpus, k); i < 0 || !info.GPUs[i].Same(gpu.GPUInfo{ID: g.ID, Model: g.Model}) {
@@ -94,13 +97,14 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	}
 	h.Info = info
 	h.GPUs = slices.Clone(gpus)
+	// Rebuild the device groups. Each holds the host's GPUs with the same model and capabilities.
 	h.groups = nil
-	var domains [][]string // by device group
+	var domains [][]string // each GPU's NVLink domain, by device group
 	for i, gi := range info.GPUs {
 		m := c.variant(gi)
-		b := slices.IndexFunc(h.groups, func(b deviceGroup) bool { return b.model == m })
-		if b < 0 {
-			b = len(h.groups)
+		groupIndex := slices.IndexFunc(h.groups, func(dg deviceGroup) bool { return dg.model == m })
+		if groupIndex < 0 {
+			groupIndex = len(h.groups)
 			h.groups = append(h.groups, deviceGroup{model: m})
 			domains = append(domains, nil)
 		}
@@ -108,16 +112,16 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 			c.GPUs = append(c.GPUs, removedGPU(len(c.GPUs)))
 		}
 		g := c.GPUs[gpus[i]]
-		if g.Removed() {
+		if g.Removed() { // The number is unused, so this is a new GPU.
 			*g = GPU{Number: g.Number, ID: gi.ID, Model: gi.Model, Host: h.Number, Health: gpu.HealthOK, Mode: gpu.ModeFree}
 			c.byID[gi.ID] = g
 		}
 		g.baseModel, _ = c.Model(gi.Model)
 		g.model = m
-		g.group = b
-		g.slot = len(h.groups[b].gpus)
-		h.groups[b].gpus = append(h.groups[b].gpus, g.Number)
-		domains[b] = append(domains[b], gi.NVLink)
+		g.group = groupIndex
+		g.slot = len(h.groups[groupIndex].gpus)
+		h.groups[groupIndex].gpus = append(h.groups[groupIndex].gpus, g.Number)
+		domains[groupIndex] = append(domains[groupIndex], gi.NVLink)
 	}
 	for i := range h.groups {
 		h.groups[i].nvlinks = nvlinkMasks(domains[i])

@@ -6,21 +6,33 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
+// This file maintains the index with which a search avoids scanning every host. The index sorts schedulable hosts and
+// GPUs into buckets, whose members are in the same state:
+//
+//   - hosts, by the number of free GPUs in a device group (the host's GPUs of one model);
+//   - partitioned GPUs, by MIG layout;
+//   - shared GPUs, by the tenant that may join them and by their free thousandths.
+//
+// Each bucket is divided into bins by the host's free CPU (its cpuLevel). A change of state takes three steps: remove
+// the host or GPU from the index (sign -1), change it, and add it again (sign 1).
+
 // changeHost removes a host from the index, applies a change, and indexes the host again.
 func (c *Cluster) changeHost(h *Host, change func()) {
 	c.indexGPUs(h, -1)
 	if h.schedulable() {
 		h.index(-1)
 	}
+	// A pool's score tables depend on its supply of GPUs. The change may move the host to another pool, so the tables
+	// are invalidated both before and after it.
 	h.pool.demand.ready = false
 	change()
-	h.pool.demand.ready = false // Scarcity depends on the supply.
+	h.pool.demand.ready = false
 	if h.usableShape != nil {
 		h.usableShape.usable--
 		h.usableShape = nil
 	}
 	if h.schedulable() {
-		h.usableShape = c.pool(h.Pool).shapeOf(c, h, false)
+		h.usableShape = c.pool(h.Pool).shapeOf(c, h, false) // false: omit GPUs that are out of service
 		h.usableShape.usable++
 		h.index(1)
 	}
@@ -50,7 +62,9 @@ func (h *Host) index(sign int) {
 }
 
 // bucketKey selects the bucket of a device group in a hostIndex.
-type bucketKey struct{ free, linked int }
+type bucketKey struct {
+	free, linked int // the group's free GPUs, and the most of them in one NVLink domain
+}
 
 func (dg *deviceGroup) key() bucketKey { return bucketKey{dg.freeCount(), dg.maxLinked()} }
 
@@ -97,7 +111,7 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 	dg.usable += sign
 	switch g.Mode {
 	case gpu.ModeFree:
-		dg.freeMask ^= 1 << g.slot
+		dg.freeMask ^= 1 << g.slot // This sets the bit when the GPU is added, and clears it when it is removed.
 		mi.free += sign
 	case gpu.ModeMIG:
 		mi.partitioned += sign
@@ -174,7 +188,10 @@ func (c *Cluster) chargeHost(h *Host, cpu, mem int64) {
 	h.CPUMilli -= cpu
 	h.MemMiB -= mem
 	h.cpuLevel = cpuLevelOf(h.CPUMilli)
-	if !h.schedulable() || h.cpuLevel == oldLevel && (!h.boundLowered || cpu >= 0 && mem >= 0) {
+	// A bin keeps upper bounds on its hosts' free CPU and memory, which searches tighten. If one was tightened and
+	// the host now gets resources back, that bound must be raised again.
+	boundsStillHold := !h.boundLowered || cpu >= 0 && mem >= 0
+	if !h.schedulable() || h.cpuLevel == oldLevel && boundsStillHold {
 		return
 	}
 	h.boundLowered = false

@@ -30,11 +30,12 @@ func (c *Cluster) EachDeviceGroup(host int, q Query, visit func(DeviceGroup) boo
 // EachPreemptionTarget visits the device groups where one gang member might fit after preemption, until visit returns
 // false. For whole-GPU requests, the groups that need the fewest GPUs freed come first. It scans every host.
 func (c *Cluster) EachPreemptionTarget(q Query, visit func(DeviceGroup) bool) {
-	p, n := c.lookupPool(q.Pool), q.Request.GPUs
+	p := c.lookupPool(q.Pool)
+	wholeGPUs := q.Request.GPUs // 0 for a fractional request
 	type target struct {
-		host    *Host
-		group   *deviceGroup
-		missing int
+		host  *Host
+		group *deviceGroup
+		rank  int // lower is visited first: the GPUs to be freed, or the free GPUs if there are more than enough
 	}
 	for _, m := range p.bySize {
 		if !q.allows(m, c.models[m]) {
@@ -48,16 +49,17 @@ func (c *Cluster) EachPreemptionTarget(q Query, visit func(DeviceGroup) bool) {
 			for i := range h.groups {
 				dg := &h.groups[i]
 				switch free := dg.freeCount(); {
-				case dg.model != m || dg.usable < n || n == 0 && dg.usable == free:
-				case free > n: // Only CPU or memory is missing.
+				case dg.model != m || dg.usable < wholeGPUs: // The member could not fit even if all of these GPUs were free.
+				case wholeGPUs == 0 && dg.usable == free: // No GPU has a task to preempt for the fraction.
+				case free > wholeGPUs: // Only CPU or memory is missing.
 					targets = append(targets, target{h, dg, free})
 				default:
-					targets = append(targets, target{h, dg, n - free})
+					targets = append(targets, target{h, dg, wholeGPUs - free})
 				}
 			}
 		}
-		if n > 0 {
-			slices.SortStableFunc(targets, func(a, b target) int { return cmp.Or(a.missing-b.missing, a.group.usable-b.group.usable) })
+		if wholeGPUs > 0 {
+			slices.SortStableFunc(targets, func(a, b target) int { return cmp.Or(a.rank-b.rank, a.group.usable-b.group.usable) })
 		}
 		for _, s := range targets {
 			if !visit(DeviceGroup{s.host, c.models[m], s.group.gpus}) {

@@ -8,6 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file implements reservations for backfill. It finds the GPUs on which a queued task can start soonest, and
+// withholds them from other searches. A part (work.Part) is one gang member's GPUs, CPU and memory on one host.
+
 // Reserve reserves the GPUs, CPU and memory of a part, which hides them from all searches. Existing
 // allocations on those GPUs are not affected. None of the GPUs may be reserved already.
 func (c *Cluster) Reserve(p work.Part) { c.setReserved(p, true) }
@@ -102,6 +105,8 @@ type opening struct {
 	busy int // how many of its GPUs are in use now; more wins a tie, because that idles fewer GPUs
 }
 
+// searchModel picks the earliest openings on one GPU model, one for each member. It returns their parts and the time
+// when the last is free, or false if there are too few.
 func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, bool) {
 	n := rs.q.Request.Count()
 	var openings []opening
@@ -112,7 +117,12 @@ func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, boo
 		return nil, 0, false
 	}
 	slices.SortFunc(openings, func(a, b opening) int {
-		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(b.busy, a.busy), cmp.Compare(a.part.Host, b.part.Host), cmp.Compare(a.part.Slices[0].GPU, b.part.Slices[0].GPU))
+		return cmp.Or(
+			cmp.Compare(a.at, b.at),
+			cmp.Compare(b.busy, a.busy),
+			cmp.Compare(a.part.Host, b.part.Host),
+			cmp.Compare(a.part.Slices[0].GPU, b.part.Slices[0].GPU),
+		)
 	})
 	parts := make([]work.Part, n)
 	for i, o := range openings[:n] {
@@ -145,6 +155,9 @@ func (rs *reservationSearch) candidateHosts(model, limit int) []*Host {
 }
 
 // appendOpenings appends the openings of one device group.
+//
+// It assigns the GPUs to members in the order in which they become free. For example, GPUs that are free in 0, 5, 10
+// and 60 minutes give 2-GPU members openings in 5 and 60 minutes, or later if the host lacks CPU or memory then.
 func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, openings []opening) []opening {
 	ends := rs.ends[:0]
 	for _, n := range group.gpus {
@@ -185,6 +198,8 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	if rs.q.Request.GPUs > 0 {
 		return best
 	}
+	// So far, best is the time when the GPU will be empty. A fraction may fit sooner: a MIG instance once the instances
+	// that overlap one of its positions have ended, or a share once enough other shares have.
 	m := rs.c.models[model].Model
 	for _, fit := range rs.q.Request.FractionalFits(m) {
 		switch {

@@ -10,8 +10,13 @@ import (
 
 // A host's loss estimates how much of its idle GPU capacity the expected requests cannot use, in thousandths of a GPU
 // times expected gang members. Expected requests are grouped into classes with the same GPU requirements (demand.go).
-// The score of a placement is the increase in its host's loss, and the lowest score wins. ./DESIGN.md derives the four
-// terms: fragmentation, stranded GPUs, packing and scarcity.
+// A class's weight is its expected number of members. The score of a placement is the increase in its host's loss, and
+// the lowest score wins. The score has four terms, which ./DESIGN.md derives:
+//
+//   - Fragmentation is idle capacity in pieces too small for a class, such as the third free GPU for 2-GPU requests.
+//   - Stranded GPUs would fit a class, but their host lacks the CPU or memory to use them.
+//   - Packing is the cost of using a nearly empty host, which a large request may need.
+//   - Scarcity is the cost of using a GPU model that is in higher demand than the others.
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
 type scoreTable struct {
@@ -44,6 +49,7 @@ func (f *classFit) onFreeGPUs(n int) int64 {
 
 // wastedMilli returns how much of an idle remainder is useless to requests of a larger size. Part of it still counts as
 // usable, because neighbouring tasks will end, and a larger remainder reaches that size sooner.
+// For example, of 500 idle thousandths, 375 are wasted for requests of 1000.
 func wastedMilli(idle, size int64) int64 { return idle - idle*idle/(2*size) }
 
 // priorWeight is the weight of one request for a whole GPU, which is always expected. It keeps a free
@@ -123,6 +129,7 @@ func (mi *modelIndex) buildScores(d *demand) {
 	}
 }
 
+// fitClass computes how the model serves the class of a request.
 func (mi *modelIndex) fitClass(r work.Request, maxSharers int) classFit {
 	m := mi.geo.Model
 	f := classFit{profile: -1, servable: serves(m, r)}
@@ -133,6 +140,7 @@ func (mi *modelIndex) fitClass(r work.Request, maxSharers int) classFit {
 	if f.gpus > 0 {
 		return f
 	}
+	// A fraction is a share (negative Profile) or a MIG instance. A free GPU is used only in the first, preferred form.
 	fits := r.FractionalFits(m)
 	for i, x := range fits {
 		if x.Profile < 0 {
@@ -195,7 +203,7 @@ func (mi *modelIndex) lossShare(d *demand, idle int) int64 {
 // computeScarcity raises the cost of the models on which restricted requests depend. The demand of each
 // class is spread over the usable GPUs of all models that can serve it.
 func (p *poolIndex) computeScarcity() {
-	pressure := make([]float64, len(p.byModel))
+	pressure := make([]float64, len(p.byModel)) // by model: the demand for each usable GPU
 	total := 0.0
 	for i := range p.demand.classes {
 		need := float64(p.demand.Expected[i].Members) * float64(p.classMilli(i))
@@ -215,14 +223,18 @@ func (p *poolIndex) computeScarcity() {
 	totalGPUs, minPressure := 0.0, math.Inf(1)
 	for _, m := range p.bySize {
 		if usable := p.byModel[m].usable; usable > 0 {
-			totalGPUs, minPressure = totalGPUs+float64(usable), min(minPressure, pressure[m])
+			totalGPUs += float64(usable)
+			minPressure = min(minPressure, pressure[m])
 		}
 	}
 	for _, m := range p.bySize {
 		t := &p.byModel[m].scores
 		t.scarcity = 0
 		if total > 0 && totalGPUs > 0 {
-			t.scarcity = max(pressure[m]-minPressure, 0) / (total / totalGPUs) / 10 * float64(p.demand.weight)
+			// The cost is a tenth of the relative excess, weighted by the demand like the other terms.
+			excessPressure := max(pressure[m]-minPressure, 0)
+			meanPressure := total / totalGPUs
+			t.scarcity = excessPressure / meanPressure / 10 * float64(p.demand.weight)
 		}
 	}
 }
@@ -242,7 +254,7 @@ func (p *poolIndex) packingWeight() float64 {
 	cpu, gpus := 0.0, 0.0
 	for _, s := range p.shapes {
 		gpus += float64(s.usable*s.gpusPerHost()) * 1000
-		if len(s.counts) > 0 {
+		if len(s.counts) > 0 { // Hosts of this shape have GPUs.
 			cpu += float64(s.usable) * float64(s.cpu)
 		}
 	}
@@ -257,6 +269,7 @@ func (p *poolIndex) packingWeight() float64 {
 		return whole
 	}
 	cpuFraction := d.cpu / d.gpus * gpus / cpu // the fraction of the CPU in use when all GPUs are allocated
+	// The weight falls linearly from its full value at 75 % CPU use to zero at 100 %.
 	return whole * min(1, max(0, 4*(1-cpuFraction)))
 }
 
@@ -266,8 +279,9 @@ func (d *demand) packingCost(h *Host, milli int64) int64 {
 	if milli == 0 {
 		return 0
 	}
-	idle, t := float64(h.idleMilli), float64(milli)
-	return int64(d.packingWeight * (2*idle - t) * t / float64(2*1000*len(h.GPUs)))
+	idle, taken := float64(h.idleMilli), float64(milli)
+	// The host's worth falls by (idle² − (idle−taken)²) / (2·size).
+	return int64(d.packingWeight * (2*idle - taken) * taken / float64(2*1000*len(h.GPUs)))
 }
 
 // gpuState is what the score needs to know about one GPU.
@@ -354,14 +368,16 @@ func (d *demand) strandedLoss(free resources, idle int64, capacity, capacityLoss
 		if !x.usesHost {
 			continue
 		}
-		r := capacity[k]
+		// Compare the GPU capacity that the class could fill with the amount that the free CPU and memory support.
+		fillable := capacity[k]
 		if capacityLoss != nil {
-			r -= capacityLoss[k]
+			fillable -= capacityLoss[k]
 		}
-		if supported := int64(min(cpu*x.perCPU, mem*x.perMem)); r > supported {
-			sum += x.weight * (r - supported)
+		if supported := int64(min(cpu*x.perCPU, mem*x.perMem)); fillable > supported {
+			sum += x.weight * (fillable - supported)
 		}
 	}
+	// Make the same comparison for the average request, by CPU alone.
 	if supported := int64(cpu * d.perCPU); idle > supported {
 		sum += strandedWeight * d.weight * (idle - supported)
 	}

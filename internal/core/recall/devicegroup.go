@@ -8,6 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file chooses preemption victims for one gang member within a device group, which is a host's GPUs of one model.
+// A victim is a lease: the allocation of a running task, identified by a work.Owner. The search first frees GPU
+// capacity, and then adds victims until the host has enough CPU and memory too.
+
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
 func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
 	if q.Request.GPUs > 0 {
@@ -78,10 +82,11 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 	}
 	leases := x.leasesOn(g.Number)
 	if _, ok := x.evictionCost(leases); ok {
-		out = append(out, leases)
+		out = append(out, leases) // One option is to empty the GPU.
 	}
 	switch {
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
+		// Each position of the MIG profile is an option, whose victims are the instances that overlap it.
 		p := &group.Model.Model.Profiles[fit.Profile]
 		for _, start := range p.Starts {
 			var overlapping []work.Owner
@@ -99,6 +104,7 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 			}
 		}
 	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.cluster.CanShare(g, tenant):
+		// The request is for a share, so some of the GPU's current leases may be able to stay.
 		if victims, ok := x.victimsAmongSharers(group, g, fit); ok {
 			out = append(out, victims)
 		}
@@ -108,11 +114,14 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 
 // victimsAmongSharers removes or shrinks the cheapest leases on a shared GPU until a share fits.
 func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.GPU, fit work.Fit) (victims []work.Owner, ok bool) {
+	// These total the GPU's compute, memory and tasks, including the new share. count adds a slice to the totals (sign
+	// 1) or subtracts it (-1).
 	milli := fit.Milli
 	mem := fit.Share.MemMiB
 	sharers := 1
 	count := func(s work.Slice, sign int) {
-		milli, sharers = milli+sign*s.Milli, sharers+sign
+		milli += sign * s.Milli
+		sharers += sign
 		if s.Share != nil {
 			mem += int64(sign) * s.Share.MemMiB
 		}
@@ -143,6 +152,7 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 }
 
 // bundle is a set of GPUs that are linked by common leases, so that freeing one frees all.
+// For example, if lease A holds GPUs 0 and 1, and B and C share GPU 2, the bundles are {2, [A]} and {1, [B, C]}.
 type bundle struct {
 	gpus   int
 	owners []work.Owner
@@ -160,20 +170,24 @@ func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
 			free++
 			continue
 		}
-		if last := len(out) - 1; last >= 0 && len(g.Held) == 1 && len(out[last].owners) == 1 && out[last].owners[0] == leaseOf(g.Held[0].Owner) {
+		last := len(out) - 1
+		extendsLastBundle := last >= 0 && len(g.Held) == 1 &&
+			len(out[last].owners) == 1 && out[last].owners[0] == leaseOf(g.Held[0].Owner)
+		if extendsLastBundle {
 			out[last].gpus++ // the usual case: GPUs of one task side by side
 			continue
 		}
-		u := bundle{gpus: 1, owners: x.leasesOn(n)}
+		// Start a bundle for this GPU, and merge into it every earlier bundle that has a lease in common with it.
+		current := bundle{gpus: 1, owners: x.leasesOn(n)}
 		out = slices.DeleteFunc(out, func(o bundle) bool {
-			if !slices.ContainsFunc(o.owners, func(w work.Owner) bool { return slices.Contains(u.owners, w) }) {
+			if !slices.ContainsFunc(o.owners, func(w work.Owner) bool { return slices.Contains(current.owners, w) }) {
 				return false
 			}
-			u.gpus += o.gpus
-			u.owners = append(u.owners, o.owners...)
+			current.gpus += o.gpus
+			current.owners = append(current.owners, o.owners...)
 			return true
 		})
-		out = append(out, u)
+		out = append(out, current)
 	}
 	return free, out
 }
@@ -194,15 +208,16 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	}
 	best := make([]choice, need+1) // [n] the cheapest way to free n GPUs or more
 	best[0].ok = true
-	for i, u := range all {
-		set, allowed := x.evictionCost(u.owners)
+	for i, current := range all {
+		set, allowed := x.evictionCost(current.owners)
 		if !allowed {
 			continue
 		}
-		for n := need; n > 0; n-- {
-			previous := best[max(n-u.gpus, 0)]
+		for n := need; n > 0; n-- { // Counting down uses each bundle at most once.
+			previous := best[max(n-current.gpus, 0)]
 			cost, owners := previous.cost+set.cost, previous.owners+len(set.leases)
-			if previous.ok && (!best[n].ok || cost < best[n].cost || cost == best[n].cost && owners < best[n].owners) {
+			cheaper := cost < best[n].cost || cost == best[n].cost && owners < best[n].owners
+			if previous.ok && (!best[n].ok || cheaper) {
 				best[n] = choice{previous.bundles | 1<<i, owners, cost, true}
 			}
 		}
@@ -211,9 +226,9 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 		return victimSet{}, false
 	}
 	victims := make([]work.Owner, 0, best[need].owners)
-	for i, u := range all {
+	for i, current := range all {
 		if best[need].bundles&(1<<i) != 0 {
-			victims = append(victims, u.owners...)
+			victims = append(victims, current.owners...)
 		}
 	}
 	return x.cost(victims) // recheck quotas for the combined set
@@ -223,7 +238,7 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 // quotas do not allow preempting all of the cheapest victims together, or a victim also shares a GPU that cannot be
 // freed.
 func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
-	var rest [][]work.Owner
+	var rest [][]work.Owner // the leases on each GPU that can be freed and is not chosen yet
 	for _, n := range group.GPUs {
 		owners := x.leasesOn(n)
 		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
@@ -233,27 +248,31 @@ func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen v
 	for ; gpus > 0 && gpus <= len(rest); gpus-- {
 		best, bestIndex := victimSet{}, -1
 		for i, owners := range rest {
-			if extended, allowed := x.evictionCost(slices.Concat(chosen.leases, owners)); allowed && (bestIndex < 0 || extended.compare(best) < 0) {
+			extended, allowed := x.evictionCost(slices.Concat(chosen.leases, owners))
+			if allowed && (bestIndex < 0 || extended.compare(best) < 0) {
 				best, bestIndex = extended, i
 			}
 		}
 		if bestIndex < 0 {
 			break
 		}
-		chosen, rest = best, slices.Delete(rest, bestIndex, bestIndex+1)
+		chosen = best
+		rest = slices.Delete(rest, bestIndex, bestIndex+1)
 	}
 	return chosen, gpus == 0
 }
 
 // addForHostResources adds the host's cheapest leases until its CPU and memory suffice too.
 func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Request) (victimSet, bool) {
+	// cpu and mem are what the host would have left after placing the request. A negative value is a shortfall.
 	cpu, mem := h.CPUMilli-r.CPUMilli, h.MemMiB-r.MemMiB
 	enough := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
 	addFreed := func(o work.Owner) {
 		k := x.candidates[o]
 		for _, part := range k.Parts {
 			if part.Host == h.Number && k.ShrinkTo == nil {
-				cpu, mem = cpu+part.CPUMilli, mem+part.MemMiB
+				cpu += part.CPUMilli
+				mem += part.MemMiB
 			}
 		}
 	}
@@ -272,6 +291,7 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 			others = append(others, x.lookUp(placement.Holder{Owner: o}))
 		}
 	}
+	// Skip the leases that are victims already, and those that would only shrink, which frees no CPU or memory.
 	others = slices.DeleteFunc(others, func(o work.Owner) bool {
 		return x.candidates[o].ShrinkTo != nil || slices.Contains(set.leases, o) || slices.Contains(x.victims, o)
 	})
@@ -281,7 +301,9 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 			break
 		}
 		helps := slices.ContainsFunc(x.candidates[o].Parts, func(p work.Part) bool {
-			return p.Host == h.Number && (cpu < 0 && r.CPUMilli > 0 && p.CPUMilli > 0 || mem < 0 && r.MemMiB > 0 && p.MemMiB > 0)
+			freesNeededCPU := cpu < 0 && r.CPUMilli > 0 && p.CPUMilli > 0
+			freesNeededMemory := mem < 0 && r.MemMiB > 0 && p.MemMiB > 0
+			return p.Host == h.Number && (freesNeededCPU || freesNeededMemory)
 		})
 		if extended, allowed := x.cost(append(slices.Clone(set.leases), o)); helps && allowed {
 			set = extended

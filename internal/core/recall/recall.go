@@ -1,6 +1,9 @@
 // Package recall searches for the cheapest set of preemption victims that lets a request fit. The
 // caller says which leases are candidates and what each costs; this package knows only geometry.
 //
+// A lease is the allocation of a running task. The search frees victims and places members in a trial, a tentative
+// change to the cluster that is undone before it returns.
+//
 // A search visits the hosts of one pool, or the hosts that it is given. It never walks all leases.
 package recall
 
@@ -14,7 +17,7 @@ import (
 
 // Candidate is a possible victim: a lease, and the cheapest way to preempt it.
 type Candidate struct {
-	Action       work.MoveKind // how it is preempted
+	Action       work.MoveKind // how it is preempted; empty if it is being released already
 	Tenant       string
 	OutsideQuota bool          // it may be preempted regardless of its tenant's guaranteed quota
 	Cost         int64         // the cost of preempting it, in GPU milliseconds
@@ -79,6 +82,7 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 		}
 	}
 	plan, ok := x.minimize()
+	// The members were placed independently, so they may have freed GPUs of different models.
 	if !ok && params.Request.GPUs > 0 && params.Request.Count() > 1 {
 		x.trial.Undo()
 		return findOnOneModel(c, params)
@@ -123,7 +127,9 @@ func (x *search) lookUp(w placement.Holder) work.Owner {
 	o := leaseOf(w.Owner)
 	if _, known := x.candidates[o]; !known {
 		k := &cachedCandidate{}
-		if o.Epoch > 0 && w.Priority >= x.params.MaxVictimPriority { // epoch 0 marks this search's own trial allocations
+		realLease := o.Epoch > 0                                      // Epoch 0 marks this search's own trial allocations.
+		priorityLowEnough := w.Priority >= x.params.MaxVictimPriority // A larger value is a lower priority.
+		if realLease && priorityLowEnough {
 			k.Candidate, k.ok = x.params.CandidateFor(o)
 		}
 		x.candidates[o] = k
@@ -134,8 +140,14 @@ func (x *search) lookUp(w placement.Holder) work.Owner {
 // compareCandidates orders leases by cost, then puts those already being released first, then the older task. It must
 // not depend on their order on a GPU, which differs after a server restart.
 func (x *search) compareCandidates(a, b work.Owner) int {
+	// staying is 0 for a lease that is being released, whose Action is empty, and 1 for any other.
 	staying := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
-	return cmp.Or(cmp.Compare(x.candidates[a].Cost, x.candidates[b].Cost), staying(a)-staying(b), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch))
+	return cmp.Or(
+		cmp.Compare(x.candidates[a].Cost, x.candidates[b].Cost),
+		staying(a)-staying(b),
+		cmp.Compare(a.Task, b.Task),
+		cmp.Compare(a.Epoch, b.Epoch),
+	)
 }
 
 // victimSet is a set of leases whose preemption lets one member fit, and their total cost.
@@ -160,7 +172,7 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 		return len(all) == 0 || seen < maxHosts
 	}
 	switch {
-	case q.Host > 0:
+	case q.Host > 0: // The query is pinned to one host, whose number is q.Host-1.
 		x.cluster.EachDeviceGroup(q.Host-1, q, visit)
 	case x.params.Hosts == nil:
 		x.cluster.EachPreemptionTarget(q, visit)
@@ -224,7 +236,7 @@ func (x *search) minimize() (Plan, bool) {
 	slices.SortFunc(x.victims, func(a, b work.Owner) int {
 		return cmp.Or(cmp.Compare(x.candidates[b].Cost, x.candidates[a].Cost), x.compareCandidates(a, b))
 	})
-	placeWithout := func(victims []work.Owner) []work.Part {
+	placeAfterPreempting := func(victims []work.Owner) []work.Part {
 		x.trial.Undo()
 		for _, o := range victims {
 			x.release(o)
@@ -238,13 +250,13 @@ func (x *search) minimize() (Plan, bool) {
 		}
 		return parts
 	}
-	parts := placeWithout(x.victims)
+	parts := placeAfterPreempting(x.victims)
 	if parts == nil {
 		return Plan{}, false
 	}
 	for i := 0; i < len(x.victims) && len(x.victims) > 1; {
 		fewer := slices.Delete(slices.Clone(x.victims), i, i+1)
-		if alternative := placeWithout(fewer); alternative != nil {
+		if alternative := placeAfterPreempting(fewer); alternative != nil {
 			parts = alternative
 			x.victims = fewer
 		} else {

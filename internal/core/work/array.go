@@ -145,12 +145,15 @@ func parseRange(s string) (a Array, ok bool) {
 	from, err1 := strconv.ParseUint(first, 10, 31)
 	to, err2 := strconv.ParseUint(last, 10, 31)
 	by, err3 := strconv.ParseUint(step, 10, 31)
-	return Array{First: int(from), Last: int(to), Step: int(by)}, cmp.Or(err1, err2, err3) == nil && stepped == (by > 0)
+	validStep := !stepped || by > 0
+	return Array{First: int(from), Last: int(to), Step: int(by)}, cmp.Or(err1, err2, err3) == nil && validStep
 }
 
 // arrayOfIndices returns the array of ascending indices, without a List if they are evenly spaced.
 func arrayOfIndices(indices []int) Array {
-	a, ranges := Array{First: indices[0], Last: indices[len(indices)-1]}, formatRanges(indices)
+	a := Array{First: indices[0], Last: indices[len(indices)-1]}
+	ranges := formatRanges(indices)
+	// Assume that the first gap is the step, and fall back to a List if any index disagrees.
 	if len(ranges) > 1 {
 		a.Step = indices[1] - indices[0]
 	}
@@ -168,9 +171,9 @@ func arrayOfIndices(indices []int) Array {
 func formatRanges(sorted []int) (ranges []string) {
 	for i, n := range sorted {
 		switch {
-		case i == 0 || n != sorted[i-1]+1:
+		case i == 0 || n != sorted[i-1]+1: // n starts a range.
 			ranges = append(ranges, strconv.Itoa(n))
-		case i == len(sorted)-1 || sorted[i+1] != n+1:
+		case i == len(sorted)-1 || sorted[i+1] != n+1: // n ends a range.
 			ranges[len(ranges)-1] += "-" + strconv.Itoa(n)
 		}
 	}

@@ -62,18 +62,22 @@ func ParseGPUs(s string) (Request, error) {
 func NormalizeGPUs(s string) string {
 	s = strings.TrimPrefix(strings.TrimSpace(s), "gpu:")
 	amount, models, hasModels := strings.Cut(s, ":")
-	if count, name, ok := strings.Cut(s, "x"); ok && !hasModels && count != "" && allDigits(count) && count != "0" && startsWithLetter(name) {
+	count, name, hasX := strings.Cut(s, "x")
+	validCount := count != "" && allDigits(count) && count != "0"
+	if hasX && !hasModels && validCount && startsWithLetter(name) { // "2xH100"
 		amount = count
 		models = name
 		hasModels = true
 	}
-	if startsWithLetter(amount) && models != "" && !startsWithLetter(models) {
+	if startsWithLetter(amount) && models != "" && !startsWithLetter(models) { // Slurm's order, "H100:2"
 		amount, models = models, amount
 	}
 	amount = strings.TrimSpace(amount)
+	// "2.0" and "2.00" become "2".
 	if whole, zeros, ok := strings.Cut(amount, "."); ok && whole != "" && allDigits(whole) && (zeros == "0" || zeros == "00") {
 		amount = whole
 	}
+	// "3G.40GB" and "2X" become lower case.
 	if lower := strings.ToLower(amount); isProfile(lower) || strings.HasSuffix(lower, "x") {
 		amount = lower
 	}
@@ -116,6 +120,7 @@ func modelKeys(name string) (keys []string) {
 	return keys
 }
 
+// withAmount returns the request for f GPUs, a whole number or a fraction of one. s is the user's text, for errors.
 func (r Request) withAmount(s string, f float64) (Request, error) {
 	switch {
 	case math.IsNaN(f) || f < 0 || f > MaxGPUsPerMember:

@@ -147,7 +147,7 @@ func (r Request) String() string {
 // formatFraction formats thousandths of a GPU, as n/7 where that is exact.
 func formatFraction(milli int) string {
 	for n := 1; n < 7; n++ {
-		if milli == (n*1000+3)/7 {
+		if milli == (n*1000+3)/7 { // n/7, rounded to the nearest thousandth
 			return fmt.Sprintf("%d/7", n)
 		}
 	}
@@ -196,8 +196,10 @@ func (r Request) FractionalFits(m gpu.Model) []Fit { return r.appendFits(make([]
 
 // appendFits is separate so that FractionalFits is inlined, and its result can stay on the caller's stack.
 func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
-	if m.HasMIG() && r.Isolation != IsolationShared && (!m.Replica || r.Isolation != IsolationMIG) {
-		i := -1
+	// A Replica model time-slices its MIG instances, so they do not give hardware isolation.
+	isolatedEnough := !m.Replica || r.Isolation != IsolationMIG
+	if m.HasMIG() && r.Isolation != IsolationShared && isolatedEnough {
+		i := -1 // the index of the profile, or -1 if none fits
 		if r.Profile == "" {
 			i = m.Smallest(r.Milli, r.GPUMemMiB)
 		} else {
@@ -212,7 +214,8 @@ func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 		}
 	}
 	shareAllowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
-	if shareAllowed && m.BaseKey == "" && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
+	fixedMIGLayout := m.BaseKey != ""
+	if shareAllowed && !fixedMIGLayout && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
 		fits = append(fits, r.share(m))
 		if len(fits) == 2 && fits[1].Milli < fits[0].Milli {
 			fits[0], fits[1] = fits[1], fits[0]

@@ -13,6 +13,16 @@ import (
 // outside the mapping, recurse until the stack overflows (which cannot be recovered from), or reuse a live page.
 // This file therefore validates every reachable page first. The layouts are those of bbolt's file format 2, in
 // native byte order.
+//
+// Pages 0 and 1 are meta pages, which point to the freelist and to a B+ tree of buckets. Each bucket is a B+ tree of
+// keys and values. A tree page has a header, an array of elements, and then their data. The fields that are read here
+// are at these byte offsets:
+//
+//	page header     0 page ID, 8 kind, 10 element count, 12 overflow page count
+//	meta            0 magic, 4 version, 8 page size, 16 root page, 32 freelist page, 40 page count,
+//	                48 transaction ID, 56 checksum
+//	branch element  0 offset of the key from the element, 4 key size, 8 child page ID
+//	leaf element    0 flags (1 for a bucket), 4 offset of the key, 8 key size, 12 value size
 const (
 	metaMagic     = 0xED0CDAED
 	metaVersion   = 2
@@ -20,8 +30,8 @@ const (
 	metaSumOffset = metaOffset + 56
 	metaEnd       = metaOffset + 64
 
-	pageHeaderSize = 16 // page ID, kind, element count, overflow page count
-	elementSize    = 16 // branch: offset, key size, page ID; leaf: flags, offset, key size, value size
+	pageHeaderSize = 16
+	elementSize    = 16
 
 	kindBranch = 0x01
 	kindLeaf   = 0x02
@@ -113,7 +123,8 @@ func parseMeta(head []byte, offset int) (m meta, ok bool) {
 		return m, false
 	}
 	m = meta{pageSize: int(u32(b[8:])), rootPage: u64(b[16:]), freelistPage: u64(b[32:]), pageCount: u64(b[40:]), txID: u64(b[48:])}
-	return m, m.pageSize >= minPageSize && m.pageSize <= maxPageSize && m.pageSize&(m.pageSize-1) == 0
+	powerOfTwo := m.pageSize&(m.pageSize-1) == 0
+	return m, m.pageSize >= minPageSize && m.pageSize <= maxPageSize && powerOfTwo
 }
 
 // read returns a page together with its overflow pages, and marks them as used.
@@ -166,12 +177,13 @@ func (p *pageChecker) checkTree(id uint64, check elementCheck, low, high []byte,
 	if kind != kindBranch || count == 0 || depth > maxDepth || pageHeaderSize+count*elementSize > len(b) {
 		return fmt.Errorf("page %d (kind %#x, %d elements, %d deep) is not a valid branch or leaf", id, kind, count, depth)
 	}
-	keys := make([][]byte, count+1)
+	keys := make([][]byte, count+1) // Child i holds the keys in [keys[i], keys[i+1]).
 	keys[count] = high
 	for i := range count {
 		e := b[pageHeaderSize+i*elementSize:]
 		key, ok := elementData(e, count-i, binary.NativeEndian.Uint32(e), binary.NativeEndian.Uint32(e[4:]))
-		if !ok || !keyInOrder(key, keys[max(i-1, 0)], low, high) {
+		previous := keys[max(i-1, 0)] // still nil for the first element
+		if !ok || !keyInOrder(key, previous, low, high) {
 			return fmt.Errorf("page %d has a damaged key (element %d)", id, i)
 		}
 		keys[i] = key

@@ -11,6 +11,13 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
+// This file lets a standby server follow the log that the leader appends to a Redis stream.
+//
+// Each record is stored with a chain hash: the hash of its data and of the previous record's chain hash. A position is
+// a sequence number with its chain hash, so it identifies the whole history up to that record. If the next record does
+// not continue the follower's position, the log was compacted or has diverged (after a Redis failover, for example),
+// and the follower reloads from the latest snapshot.
+
 // followBlock is how long XREAD blocks for the next record.
 const followBlock = 500 * time.Millisecond
 
@@ -30,7 +37,7 @@ func (j *Journal) readStatus(ctx context.Context) (s journal.Status, m metadata,
 	}
 	s.Last = m.last
 	s.SiteMismatch = m.site != "" && j.opts.Site != "" && m.site != j.opts.Site
-	if f := strings.SplitN(text, " ", 3); len(f) == 3 {
+	if f := strings.SplitN(text, " ", 3); len(f) == 3 { // The lease is "SERVER_ID FENCING_TOKEN URL".
 		s.Leader = f[2]
 		s.Self = f[0] == j.serverID
 	}
@@ -41,9 +48,9 @@ func (j *Journal) readStatus(ctx context.Context) (s journal.Status, m metadata,
 func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(uint64, []byte) error) error {
 	f := follower{j: j, reset: reset, record: record}
 	j.mu.Lock()
-	c, known := j.cache.hashAt(after)
+	chain, known := j.cache.hashAt(after)
 	j.mu.Unlock()
-	f.pos = position{after, c}
+	f.pos = position{after, chain}
 	f.needsReload = !known
 	for {
 		if err := j.checkOpen(ctx); err != nil {
@@ -58,11 +65,13 @@ func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(u
 		case err == nil:
 			continue
 		}
-		if code := journal.CodeOf(err); code != journal.ErrFailed && code != journal.ErrCorrupt && (code != "" || !isTransient(err)) {
+		// Corruption is retried too, because a concurrent compaction has the same symptoms. The leader detects
+		// real corruption. An error without a code comes straight from the Redis client.
+		code := journal.CodeOf(err)
+		retryable := code == journal.ErrFailed || code == journal.ErrCorrupt || code == "" && isTransient(err)
+		if !retryable {
 			return j.translate("follow", err)
 		}
-		// Corruption is retried too, because a concurrent compaction has the same symptoms. The leader detects
-		// real corruption.
 		if time.Since(f.lastWarning) > time.Minute {
 			f.lastWarning = time.Now()
 			j.opts.Log.Warn("cannot follow the journal for now", "err", err)
@@ -77,8 +86,8 @@ func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(u
 // follower is the state of one call of Follow.
 type follower struct {
 	j             *Journal
-	pos           position
-	needsReload   bool // the next step restarts from the snapshot
+	pos           position // the last record delivered
+	needsReload   bool     // the next step restarts from the snapshot
 	reset, record func(uint64, []byte) error
 	fatal         error // ends Follow: a callback failed, or the store has lost data for good
 	lastWarning   time.Time
@@ -98,7 +107,7 @@ func (f *follower) step(ctx context.Context) error {
 	defer cancel()
 	got, err := node.XRead(callCtx,
 		&redis.XReadArgs{Streams: []string{f.j.keys.records, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
-	if errors.Is(err, redis.Nil) {
+	if errors.Is(err, redis.Nil) { // No record arrived in time.
 		return f.checkLog(callCtx)
 	}
 	if err != nil {
@@ -109,7 +118,8 @@ func (f *follower) step(ctx context.Context) error {
 		return err
 	}
 	for _, e := range page {
-		if e.seq != f.pos.seq+1 || e.chain != f.pos.chain.next(e.data) {
+		continuesLog := e.seq == f.pos.seq+1 && e.chain == f.pos.chain.next(e.data)
+		if !continuesLog {
 			f.needsReload = true
 			return nil
 		}
@@ -118,7 +128,7 @@ func (f *follower) step(ctx context.Context) error {
 			return f.fatal
 		}
 		f.pos = e.position
-		f.j.cacheRecord(e.position, e.data, false)
+		f.j.cacheRecord(e.position, e.data, false) // false: this is a record, not the starting position of a load
 	}
 	return f.checkLog(callCtx)
 }
@@ -131,17 +141,18 @@ func (f *follower) checkLog(ctx context.Context) error {
 		return err
 	}
 	f.j.mu.Lock()
-	if c, known := f.j.cache.hashAt(m.acked); known && m.acked <= m.last && m.acked > f.j.acked.seq {
-		f.j.acked = position{m.acked, c}
+	// Redis stores only the watermark's sequence number, so its chain hash must come from this server's cache.
+	if chain, known := f.j.cache.hashAt(m.acked); known && m.acked <= m.last && m.acked > f.j.acked.seq {
+		f.j.acked = position{m.acked, chain}
 	}
 	f.j.mu.Unlock()
 	f.j.saveWatermark()
 	switch {
 	case m.snap > f.pos.seq: // The next record was compacted.
 		f.needsReload = true
-	case m.last == f.pos.seq && m.chain != f.pos.chain:
+	case m.last == f.pos.seq && m.chain != f.pos.chain: // The log has the same length, but different records.
 		f.needsReload = true
-	case m.last < f.pos.seq && s.Leader != "":
+	case m.last < f.pos.seq && s.Leader != "": // The log has lost records, and the leader has not restored them.
 		return f.handleRollback(ctx, m)
 	}
 	f.behindSince = time.Time{}
@@ -153,7 +164,7 @@ func (f *follower) checkLog(ctx context.Context) error {
 func (f *follower) handleRollback(ctx context.Context, m metadata) error {
 	err := f.j.checkWatermark(ctx, position{m.last, m.chain})
 	switch {
-	case err == nil:
+	case err == nil: // None of the lost records is known to have been acknowledged.
 		f.needsReload = true
 	case journal.CodeOf(err) != journal.ErrBehind:
 		return err
@@ -168,6 +179,7 @@ func (f *follower) handleRollback(ctx context.Context, m metadata) error {
 
 // reload restarts from the latest snapshot.
 func (f *follower) reload(ctx context.Context) error {
+	// Load skips its snapshot callback if there is no snapshot, but the caller must still be reset before any record.
 	didReset := false
 	doReset := func(seq uint64, state []byte) error {
 		didReset = true

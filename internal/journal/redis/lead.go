@@ -12,6 +12,13 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
+// This file implements leader election. The leader holds a lease, a Redis key with a TTL, and renews it three times per
+// lease period. Each acquisition increments a fencing token, with which Redis rejects writes from earlier leaders.
+//
+// A Redis failover can lose the newest records. A new leader therefore first restores any that are in its own cache,
+// and then checks the log against its watermark: the last record that it knows to be acknowledged. Records are compared
+// by their chain hash, which covers a record and all records before it.
+
 // term is one period of leadership. It expires, by the monotonic clock, unless its lease is renewed.
 type term struct {
 	holder, token string // token is the fencing token; holder is "TOKEN:SERVER_ID", which every write checks
@@ -91,7 +98,7 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 			}
 		case err != nil:
 			return nil, j.translate("lead", err)
-		default:
+		default: // Another server holds the lease.
 			behindSince = time.Time{}
 		}
 		if wait <= 0 {
@@ -133,6 +140,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
+	// The reply is "ok", the fencing token, and the last record's sequence number and chain hash.
 	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, lost: lost, expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
 	if _, err := fmt.Sscan(reply[2], &t.tail.seq); err != nil {
@@ -152,18 +160,18 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 		close(old.lost)
 	}
 	j.term = t
-	missing, known := j.cache.after(t.tail)
+	missing, tailInCache := j.cache.after(t.tail) // the cached records beyond the end of the stored log
 	j.mu.Unlock()
 	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Lead.
 	err := j.loadWatermark() // Other servers that share the file may have advanced it.
-	for n := 0; known && n < len(missing) && err == nil; n += pageRecords {
+	for n := 0; tailInCache && n < len(missing) && err == nil; n += pageRecords {
 		var records [][]byte
 		for _, k := range missing[n:min(n+pageRecords, len(missing))] {
 			records = append(records, k.data)
 		}
 		err = j.appendRecords(ctx, t, records)
 	}
-	if err == nil && known && len(missing) > 0 {
+	if err == nil && tailInCache && len(missing) > 0 {
 		j.opts.Log.Warn("restored records that Redis had lost from this server's cache", "records", len(missing), "last", t.tail.seq)
 	}
 	if err == nil {
@@ -178,7 +186,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 		return err
 	}
 	j.mu.Lock()
-	if !known {
+	if !tailInCache {
 		j.cache.reset(t.tail)
 	}
 	j.mu.Unlock()
@@ -197,6 +205,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if watermark.seq == 0 {
 		return nil
 	}
+	// Find the chain hash that Redis has at the watermark: that of the tail, the snapshot or a record in between.
 	storedHash := tail.chain
 	if tail.seq > watermark.seq {
 		m, err := j.readMetadata(ctx)

@@ -38,7 +38,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 	if err != nil {
 		return err
 	}
-	old := cmp.Or(m.snapKey, key)
+	old := cmp.Or(m.snapKey, key) // The script takes the new key in place of the old one if there is no snapshot yet.
 	reply, err := j.evalWithRetry(ctx, t, j.eval, commitSnapshotScript, []string{j.keys.meta, j.keys.records, key, old}, t.holder,
 		formatSeq(seq), chunks, checksum(state))
 	switch {
@@ -125,12 +125,12 @@ func checksum(b []byte) string {
 	return strconv.FormatUint(uint64(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))), 16)
 }
 
-// metadata is the parsed meta hash, which scripts.go describes.
+// metadata is the parsed Redis hash that describes the journal. A chain hash covers a record and all records before it.
 type metadata struct {
-	version, site     string
-	snapKey, snapSum  string
-	last, snap, acked uint64
-	chain, snapChain  chainHash
+	version, site     string    // the format version, and the host or cluster that runs the journal's tasks
+	snapKey, snapSum  string    // the snapshot's Redis key ("" if there is none) and its checksum
+	last, snap, acked uint64    // sequence numbers of the last record, the snapshot and the last acknowledged record
+	chain, snapChain  chainHash // the chain hashes at last and at snap
 	snapChunks        uint64
 }
 
@@ -186,6 +186,7 @@ func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte
 		return j.translate("read", err)
 	}
 	err = j.load(ctx, m, snapshot, record)
+	// A concurrent snapshot deletes records, which looks like corruption.
 	if journal.CodeOf(err) == journal.ErrCorrupt {
 		if current, metaErr := j.readMetadata(ctx); metaErr == nil && current.snapKey != m.snapKey {
 			return journal.Wrapf(err, journal.ErrFailed, "journal %s was compacted while it was read: try again", j.name)
@@ -207,7 +208,7 @@ func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(ui
 	}
 	j.cacheRecord(pos, nil, true)
 	for pos.seq < m.last {
-		page, err := j.readPage(ctx, pos, "+", pageRecords)
+		page, err := j.readPage(ctx, pos, "+", pageRecords) // "+" is the end of the stream.
 		if err != nil {
 			return j.translate("read", err)
 		}

@@ -2,8 +2,11 @@ package redis
 
 import "github.com/redis/go-redis/v9"
 
-// Redis runs each script atomically, so its checks still hold when
-// it writes. They share these keys, all in one slot:
+// These Lua scripts make the journal's writes. Redis runs each atomically, so its checks still hold when it writes.
+// Most begin by comparing the caller with the stored holder, the last server to acquire the leader's lease, and return
+// "deposed" if they differ. A chain hash ("chain") covers a record and all records before it.
+//
+// The scripts share these keys, all in one slot:
 //
 //	meta   hash: version, last and chain (of the newest record), acked (the last acknowledged
 //	       record), snap, snap_chain, snap_key, snap_parts, snap_sum, token (the newest
@@ -12,7 +15,8 @@ import "github.com/redis/go-redis/v9"
 //	lease  string with an expiry: SERVER TOKEN URL
 //	snap:* hashes with the numbered chunks of a snapshot; snap_key is the committed one
 //
-// Each script returns a list whose first element is the outcome.
+// Each script returns a list whose first element is the outcome. In the scripts, m[i] is the i-th field that the
+// opening HMGET names, or false if that field is not set.
 
 // acquireScript takes the lease unless another server holds it.
 // KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version.
@@ -91,6 +95,8 @@ return {'ok'}
 // minute, so that its readers can finish.
 // KEYS: meta, facts, new chunks, old chunks. ARGV: holder, seq, chunk count, checksum.
 // Returns: ok; deposed HOLDER; sequence SNAP LAST; parts FOUND; missing.
+//
+// The chain hash at seq comes from the previous snapshot, from meta, or from field c of the stream entry (e[2][4]).
 var commitSnapshotScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain', 'snap', 'snap_chain', 'snap_key')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end

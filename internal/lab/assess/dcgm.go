@@ -12,6 +12,11 @@ import (
 	"time"
 )
 
+// This file loads dcgm-exporter's metrics from Prometheus into a record, the compact history that the assessment
+// analyses. The period is divided into equal time steps, and fetched in chunks of consecutive steps. A chunk's series
+// are first collected into rows, one for each pair of device and pod. Each device then gets one pod and one reading for
+// each step.
+
 // The dcgm-exporter metrics that we read. The profiling metrics are preferred: GPU_UTIL is coarser, and does not
 // exist for MIG instances.
 const (
@@ -164,11 +169,15 @@ func (s *source) fitStep(ctx context.Context, o *Options) (note string, err erro
 		return "", err
 	}
 	interval := lookback / time.Duration(n)
-	if interval*9/10 <= o.Step {
+	if interval*9/10 <= o.Step { // The interval is an estimate, so allow it 10 % of error.
 		return "", nil
 	}
 	requested := o.Step
-	for _, o.Step = range []time.Duration{30 * time.Second, time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute, time.Hour} {
+	for _, step := range []time.Duration{
+		30 * time.Second, time.Minute, 2 * time.Minute, 5 * time.Minute,
+		10 * time.Minute, 15 * time.Minute, 30 * time.Minute, time.Hour,
+	} {
+		o.Step = step
 		if o.Step >= interval*9/10 {
 			break
 		}
@@ -231,7 +240,9 @@ func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 			}
 			cells := into.cells(q.quantity, to-from)
 			for _, y := range x.Values {
-				i := int(math.Round((y.at-float64(r.from.UnixMilli())/1000)/r.step.Seconds())) - 1 - from
+				secondsIntoPeriod := y.at - float64(r.from.UnixMilli())/1000
+				step := int(math.Round(secondsIntoPeriod/r.step.Seconds())) - 1 // A sample's timestamp is the end of its step.
+				i := step - from
 				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM encodes blank values as huge numbers.
 					cells[i] = max(float32(y.value*q.scale), cells[i]) // Keep the maximum over replicas.
 				}
@@ -275,8 +286,8 @@ func (s *source) row(m map[string]string) (*row, bool) {
 // which Prometheus adds as a target label.
 func (s *source) holder(m map[string]string) podKey {
 	name := m[s.podLabel]
-	namespace := m[strings.TrimSuffix(s.podLabel, "pod")+"namespace"]
-	if job := m["hpc_job"]; name == "" && job != "" { // Slurm or another HPC scheduler
+	namespace := m[strings.TrimSuffix(s.podLabel, "pod")+"namespace"] // exported_namespace or namespace, to match podLabel
+	if job := m["hpc_job"]; name == "" && job != "" {                 // Slurm or another HPC scheduler
 		name, namespace = "job "+job, ""
 	}
 	if name == "" || s.podLabel == "pod" && strings.Contains(name, "dcgm-exporter") {

@@ -7,6 +7,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
+// This file turns each device's history into the allocations that the simulator replays. The history is a list of
+// spans: ranges of time steps in which the device's pod and state are constant. A board is a physical GPU, and a device
+// is a board or one of its MIG instances.
+
 // pool groups the GPUs of one model. The replay never moves work between models.
 type pool struct {
 	name        string
@@ -45,7 +49,8 @@ func (r *record) pools() []*pool {
 		p := byName[name]
 		if p == nil {
 			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, r.n)}
-			byName[name], hosts[p] = p, map[string]int{}
+			byName[name] = p
+			hosts[p] = map[string]int{} // GPUs by host name
 			list = append(list, p)
 		}
 		b.pool = p
@@ -61,10 +66,11 @@ func (r *record) pools() []*pool {
 
 // buildAllocations groups all devices' spans by holder, and counts each pool's allocated GPUs per step.
 func (r *record) buildAllocations() {
+	// A pod's whole GPUs in one pool have one holder. Each MIG instance, and each GPU used without a pod, has its own.
 	type holder struct {
 		pool   *pool
-		pod    int32
-		device int // -1 = any
+		pod    int32 // an index into r.pods, or -1 for use without a pod
+		device int   // an index into r.devices, or -1 for all of the pod's whole GPUs
 	}
 	var order []holder
 	spans := map[holder][]span{}
@@ -134,10 +140,13 @@ func commonHostSize(hosts map[string]int) int {
 }
 
 // timeline merges the spans of a holder's devices. The holder is idle only while all of them are.
+//
+// It sweeps over the spans' starts and ends in time order. For example, one GPU that is idle in steps [0, 10) and
+// another that is busy in [5, 10) give two segments: [0, 5) with one GPU, idle, and [5, 10) with two, busy.
 func timeline(spans []span) []segment {
 	type edge struct {
 		at    int32
-		delta int32
+		delta int32 // 1 where a span starts, -1 where it ends
 		state state
 	}
 	edges := make([]edge, 0, 2*len(spans))
@@ -146,20 +155,20 @@ func timeline(spans []span) []segment {
 	}
 	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.delta, b.delta)) })
 	var out []segment
-	var n [heldUnmeasured + 1]int32
+	var devicesIn [heldUnmeasured + 1]int32 // by state, of which heldUnmeasured is the last
 	for i, e := range edges {
-		n[e.state] += e.delta
+		devicesIn[e.state] += e.delta
 		if i+1 < len(edges) && edges[i+1].at == e.at {
-			continue
+			continue // Apply all edges at this time first.
 		}
-		all := n[idle] + n[busy] + n[heldUnmeasured] + n[usedUnallocated]
+		all := devicesIn[idle] + devicesIn[busy] + devicesIn[heldUnmeasured] + devicesIn[usedUnallocated]
 		if i+1 == len(edges) || all == 0 {
 			continue
 		}
 		x := segment{e.at, edges[i+1].at, all, busy}
 		switch {
-		case n[busy]+n[usedUnallocated] > 0:
-		case n[heldUnmeasured] > 0:
+		case devicesIn[busy]+devicesIn[usedUnallocated] > 0:
+		case devicesIn[heldUnmeasured] > 0:
 			x.state = heldUnmeasured
 		default:
 			x.state = idle

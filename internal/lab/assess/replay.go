@@ -16,6 +16,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
+// This file estimates how many GPUs the recorded work needs. It converts each pod's allocation to a task, and replays
+// the tasks in the simulator on clusters of different sizes. It does so for two strategies: parking, which suspends
+// idle pods and lends out their GPUs, and parking together with slices, which gives small pods a fraction of a GPU.
+
 // Parameters of a replay.
 const (
 	maxLateFraction  = 0.05      // of busy periods that may wait over 10 s for a GPU
@@ -67,13 +71,13 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 
 // addPoolCapacity sizes a pool with parking alone and with slices as well, and adds the results to the totals.
 func (r *record) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
-	n, err := r.findMinGPUs(ctx, p, false, parkAfter, held)
+	n, err := r.findMinGPUs(ctx, p, false, parkAfter, held) // parking alone
 	if err != nil {
 		return err
 	}
 	parking.add(n)
-	n.Pods = 0
-	n, err = r.findMinGPUs(ctx, p, true, parkAfter, n)
+	n.Pods = 0                                         // n is the fallback result of the next search, and gives no pod a slice.
+	n, err = r.findMinGPUs(ctx, p, true, parkAfter, n) // with slices
 	slicing.add(n)
 	return err
 }
@@ -115,7 +119,8 @@ func (r *record) findMinGPUs(ctx context.Context, p *pool, withSlices bool, park
 		case o.Stopped || o.Finished < len(t.Tasks):
 			low = mid + 1
 		default:
-			best, high = Capacity{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}, mid-1
+			high = mid - 1
+			best = Capacity{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}
 			best.Mean = o.HoursHeld / max(o.Virtual, time.Second).Hours()
 		}
 	}
@@ -145,7 +150,7 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	for i := range p.allocations {
 		x := &p.allocations[i]
 		task := r.task(x)
-		if x.profile != nil {
+		if x.profile != nil { // It ran on a MIG instance already.
 			task.GPUs = 0
 			task.Milli = p.gpuModel.Milli(*x.profile)
 			task.GPUMemoryMiB = x.profile.MemoryMiB
@@ -183,7 +188,7 @@ func (r *record) task(x *allocation) workload.Task {
 		t.GPUs = max(t.GPUs, int(s.gpus))
 		switch {
 		case s.state == idle:
-		case i > 0 && x.segments[i-1].state != idle:
+		case i > 0 && x.segments[i-1].state != idle: // The previous busy period continues.
 			t.Requests[len(t.Requests)-1].Duration += r.duration(int(s.to - s.from))
 		default:
 			begins := at(s.from)
@@ -214,10 +219,14 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 			active += int(s.to - s.from)
 		}
 	}
-	if p.gpuModel == nil || u.memMiB < 0 || float64(u.measuredSteps) < minMeasuredFraction*float64(held) || r.duration(u.measuredSteps) < minMeasuredTime {
+	tooLittleData := u.memMiB < 0 || // Memory was never measured.
+		float64(u.measuredSteps) < minMeasuredFraction*float64(held) ||
+		r.duration(u.measuredSteps) < minMeasuredTime
+	if p.gpuModel == nil || tooLittleData {
 		return 0, 0
 	}
-	milli, memMiB = max(int(math.Ceil(1000*u.p95()/targetUtilisation())), 1), int64(math.Ceil(memoryHeadroom*u.memMiB))
+	milli = max(int(math.Ceil(1000*u.p95()/targetUtilisation())), 1)
+	memMiB = int64(math.Ceil(memoryHeadroom * u.memMiB))
 	if p.mig() {
 		i := p.gpuModel.Smallest(milli, memMiB)
 		if i < 0 {
@@ -227,7 +236,9 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 	} else if milli > 500 || 2*memMiB > p.gpuModel.MemoryMiB { // Sharing saves a GPU only if the pod needs at most half of one.
 		return 0, 0
 	}
-	if milli >= 1000 || 1000*active <= milli*held {
+	// With parking the pod takes a whole GPU while it is active. With a slice it takes a fraction all the time.
+	parkingSavesAsMuch := 1000*active <= milli*held
+	if milli >= 1000 || parkingSavesAsMuch {
 		return 0, 0
 	}
 	return milli, memMiB

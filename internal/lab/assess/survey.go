@@ -24,6 +24,8 @@ type survey struct {
 	hostOf          map[string]string // the first host that each GPU name was seen on
 	namesArePerHost bool              // GPU names repeat between hosts, as indices do
 
+	// Utilisation is parsed as a percentage and divided by 100, so a 1 in the file is 0.01 here. A file that gives
+	// fractions therefore never exceeds 0.01.
 	maxUtilisation        float64
 	inPercent, fractional bool // some utilisation has a percent unit; some lies strictly between 0 and 1 %
 
@@ -36,6 +38,7 @@ func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error)
 	s := &survey{previous: map[hostGPU]csvRow{}, hostOf: map[string]string{}}
 	var errSerialDate error
 	notes, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
+		// Prepare this error at the first row, to name its line. Whether it applies is known only after the last.
 		if s.first.IsZero() {
 			errSerialDate = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
 		}
@@ -119,6 +122,7 @@ func (s *survey) window(o *Options) (window, error) {
 			o.Step = max(o.Step, (s.gaps[len(s.gaps)/2].Truncate(time.Second) + time.Minute - 1).Truncate(time.Minute))
 		}
 	}
+	// A step excludes its start time, so the period must begin just before the first sample.
 	if o.From.IsZero() || !o.From.After(s.first.Add(-o.Step)) {
 		o.From = s.first.Add(-time.Second).Truncate(time.Second)
 	}

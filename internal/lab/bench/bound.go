@@ -8,6 +8,21 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/published"
 )
 
+// This file computes an upper bound for the packing benchmark, to show how far any placement rule is from the best
+// possible. For example, if every task needs 0.6 of a GPU, no GPU holds two, and no rule can allocate over 60 %.
+//
+// Identical hosts form a shape, and identical tasks a kind. An item is the part of a task on one GPU, and a pattern is
+// a combination of items that fits on one GPU. The computation has three steps:
+//
+//   1. newBoundProblem groups the hosts and tasks.
+//   2. countForced finds the tasks that arrive too early for any rule to reject them.
+//   3. percent replaces the limits on items, CPU and memory with prices (Lagrange multipliers), so that each GPU can
+//      choose its best pattern independently. It then searches for the prices that give the lowest bound.
+//
+// All prices are in one vector, with one entry for each kind followed by two for each shape:
+//
+//	[kind 0, kind 1, ..., CPU of shape 0, memory of shape 0, CPU of shape 1, memory of shape 1, ...]
+
 const (
 	boundMilliPerGPU    = 1000     // thousandths of one GPU
 	boundStepBudget     = 25e6     // knapsack steps per price search, about 50 ms
@@ -89,8 +104,8 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 	for s := range p.shapes {
 		fits := make([][]int, len(p.sizes))
 		for i := range p.kinds {
-			if z := p.sizeOf(i); p.shapes[s].canHost(&p.kinds[i].Task) {
-				fits[z] = append(fits[z], i)
+			if sizeIndex := p.sizeOf(i); p.shapes[s].canHost(&p.kinds[i].Task) {
+				fits[sizeIndex] = append(fits[sizeIndex], i)
 			}
 		}
 		p.shapes[s].fits = fits
@@ -131,20 +146,23 @@ func (p *boundProblem) addKinds() {
 
 // canHost reports whether t is a valid GPU task that fits an empty host.
 func (s *boundShape) canHost(t *published.Task) bool {
-	return t.GPUs > 0 && t.GPUs <= s.GPUs && t.Milli > 0 && t.Milli <= boundMilliPerGPU && (t.GPUs == 1 || t.Milli == boundMilliPerGPU) &&
-		t.CPUMilli >= 0 && t.CPUMilli <= s.CPUMilli && t.MemMiB >= 0 && t.MemMiB <= s.MemMiB &&
+	return t.GPUs > 0 && t.GPUs <= s.GPUs &&
+		t.Milli > 0 && t.Milli <= boundMilliPerGPU &&
+		(t.GPUs == 1 || t.Milli == boundMilliPerGPU) && // Only a one-GPU task can be fractional.
+		t.CPUMilli >= 0 && t.CPUMilli <= s.CPUMilli &&
+		t.MemMiB >= 0 && t.MemMiB <= s.MemMiB &&
 		(len(t.Models) == 0 || slices.Contains(t.Models, s.Model))
 }
 
 // sizeOf returns the index of the size of a kind.
 func (p *boundProblem) sizeOf(kind int) int {
-	z, _ := slices.BinarySearch(p.sizes, p.kinds[kind].size)
-	return z
+	sizeIndex, _ := slices.BinarySearch(p.sizes, p.kinds[kind].size)
+	return sizeIndex
 }
 
 // countForced counts the items of each kind that every rule must place, because they arrive before the cluster can
-// be full. A task is rejected only if every eligible host lacks GPUs, CPU or memory. For any weights a and b,
-// define:
+// be full. A task is rejected only if every eligible host lacks GPUs, CPU or memory. For any CPU weight a and
+// memory weight b, define:
 //
 //   - a host's blocking cost: min(GPUs to fill, a·CPU to consume, b·memory to consume);
 //   - a task's payment: max(GPUs that it helps to fill, a·CPU, b·memory).
@@ -155,21 +173,25 @@ func (p *boundProblem) sizeOf(kind int) int {
 //
 // A GPU is filled when less is free than the task needs. Another task contributes its size divided by the smallest
 // amount that fills the GPU, up to 1.
+//
+// For example, take ten 8-GPU hosts and consider only GPUs. One busy GPU blocks a host for an 8-GPU task, so the hosts
+// cost 10 in total. Each earlier 1-GPU task pays 1, so an 8-GPU task that follows nine of them must be placed.
 func (p *boundProblem) countForced() {
 	firstRejection := make([]int, len(p.kinds)) // the earliest position at which each kind can be rejected
-	paid := make([]float64, len(p.tasks))
-	for z, size := range p.sizes {
-		full := float64(p.grid * ((boundMilliPerGPU-size*p.grid)/p.grid + 1))
+	paid := make([]float64, len(p.tasks))       // paid[j] is the total payment of the tasks before task j
+	for sizeIndex, size := range p.sizes {
+		// This is the smallest multiple of the grid that leaves too little of a GPU for an item of this size.
+		milliToFillGPU := float64(p.grid * ((boundMilliPerGPU-size*p.grid)/p.grid + 1))
 		for _, s := range p.shapes {
-			a := float64(s.GPUs) / float64(max(1, s.CPUMilli))
-			b := float64(s.GPUs) / float64(max(1, s.MemMiB))
+			cpuWeight := float64(s.GPUs) / float64(max(1, s.CPUMilli))
+			memWeight := float64(s.GPUs) / float64(max(1, s.MemMiB))
 			sum := 0.0
 			for j := range p.tasks {
 				t := &p.tasks[j]
 				paid[j] = sum
-				sum += max(a*float64(t.CPUMilli), b*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/full), 0)
+				sum += max(cpuWeight*float64(t.CPUMilli), memWeight*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/milliToFillGPU), 0)
 			}
-			for i, cost := range p.costs(z, a, b) {
+			for i, cost := range p.costs(sizeIndex, cpuWeight, memWeight) {
 				firstRejection[i] = max(firstRejection[i], sort.SearchFloat64s(paid, cost/boundMargin))
 			}
 		}
@@ -181,15 +203,15 @@ func (p *boundProblem) countForced() {
 	}
 }
 
-// costs returns the total blocking cost of the eligible hosts for each kind of size index z, and 0 for other
+// costs returns the total blocking cost of the eligible hosts for each kind of the given size, and 0 for other
 // kinds.
-func (p *boundProblem) costs(z int, a, b float64) []float64 {
+func (p *boundProblem) costs(sizeIndex int, cpuWeight, memWeight float64) []float64 {
 	costs := make([]float64, len(p.kinds))
 	for _, s := range p.shapes {
-		for _, i := range s.fits[z] {
+		for _, i := range s.fits[sizeIndex] {
 			k := &p.kinds[i]
-			full := float64(s.GPUs - k.GPUs + 1)
-			costs[i] += s.hosts * min(full, a*float64(s.CPUMilli-k.CPUMilli), b*float64(s.MemMiB-k.MemMiB))
+			gpusToBlockHost := float64(s.GPUs - k.GPUs + 1)
+			costs[i] += s.hosts * min(gpusToBlockHost, cpuWeight*float64(s.CPUMilli-k.CPUMilli), memWeight*float64(s.MemMiB-k.MemMiB))
 		}
 	}
 	return costs
@@ -206,14 +228,19 @@ func (p *boundProblem) percent() float64 {
 		return 0 // This includes a cluster without GPUs.
 	}
 	d := newBoundDual(p)
-	tries := min(boundMaxEvaluations, boundStepBudget/(len(p.shapes)*(p.slots*len(p.sizes)+len(p.kinds))))
+	stepsPerEvaluation := len(p.shapes) * (p.slots*len(p.sizes) + len(p.kinds))
+	tries := min(boundMaxEvaluations, boundStepBudget/stepsPerEvaluation)
 	prices := make([]float64, len(d.scale))
+	// Each stage maps the prices to its search variables. In bySize, the kinds of one size share a variable, and the
+	// CPU and memory prices follow the sizes. In byKind, every price has its own variable.
 	bySize := make([]int, len(d.scale))
 	byKind := make([]int, len(d.scale))
 	for j := range prices {
-		byKind[j], bySize[j] = j, len(p.sizes)+j-len(p.kinds)
+		byKind[j] = j
 		if j < len(p.kinds) {
 			bySize[j] = p.sizeOf(j)
+		} else {
+			bySize[j] = len(p.sizes) + j - len(p.kinds)
 		}
 	}
 	for _, variableOf := range [][]int{bySize, byKind} {
@@ -293,26 +320,28 @@ func (d *boundDual) bound() float64 {
 	}
 	for s := range d.shapes {
 		shape := &d.shapes[s]
-		at := len(d.kinds) + 2*s
+		cpuIndex := len(d.kinds) + 2*s // of the shape's price in the vector
+		memIndex := cpuIndex + 1
 		for r, supply := range []int64{shape.CPUMilli, shape.MemMiB} {
-			d.gradient[at+r] = shape.hosts * float64(supply)
-			if d.prices[at+r] < 0 {
-				d.gradient[at+r] = 0
+			d.gradient[cpuIndex+r] = shape.hosts * float64(supply)
+			if d.prices[cpuIndex+r] < 0 {
+				d.gradient[cpuIndex+r] = 0
 			}
-			bound += d.prices[at+r] * d.gradient[at+r]
+			bound += d.prices[cpuIndex+r] * d.gradient[cpuIndex+r]
 		}
 		gpus := shape.hosts * float64(shape.GPUs)
-		bound += gpus * d.bestPatternGain(shape, d.prices[at], d.prices[at+1])
+		bound += gpus * d.bestPatternGain(shape, d.prices[cpuIndex], d.prices[memIndex])
+		// The gradient is supply minus use. Walk back through the best pattern, and subtract what its items use.
 		for capacity := d.slots; capacity > 0; {
-			z := d.last[capacity]
-			if z < 0 {
+			sizeIndex := d.last[capacity]
+			if sizeIndex < 0 {
 				capacity--
 				continue
 			}
-			k := &d.kinds[d.best[z]]
-			d.gradient[d.best[z]] -= gpus
-			d.gradient[at] -= gpus * k.cpu
-			d.gradient[at+1] -= gpus * k.mem
+			k := &d.kinds[d.best[sizeIndex]]
+			d.gradient[d.best[sizeIndex]] -= gpus
+			d.gradient[cpuIndex] -= gpus * k.cpu
+			d.gradient[memIndex] -= gpus * k.mem
 			capacity -= k.size
 		}
 	}
@@ -326,24 +355,24 @@ func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float6
 		d.last[capacity] = -1
 	}
 	bestGain := 0.0
-	for z, fits := range shape.fits {
+	for sizeIndex, fits := range shape.fits {
 		gain := bestGain
 		for _, i := range fits {
 			k := &d.kinds[i]
 			if g := k.milli - d.prices[i] - cpuPrice*k.cpu - memPrice*k.mem; g > gain {
 				gain = g
-				d.best[z] = i
+				d.best[sizeIndex] = i
 			}
 		}
 		if gain == bestGain {
 			continue // A smaller size, or no item, gains as much.
 		}
 		bestGain = gain
-		size := d.sizes[z]
+		size := d.sizes[sizeIndex]
 		for rest, capacity := 0, size; capacity <= d.slots; rest, capacity = rest+1, capacity+1 {
 			if with := d.maxGain[rest] + gain; with > d.maxGain[capacity] {
 				d.maxGain[capacity] = with
-				d.last[capacity] = z
+				d.last[capacity] = sizeIndex
 			}
 		}
 	}
@@ -361,6 +390,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 	var dilations [][]float64 // unit vectors
 	minValue, argMin = f(x, gradient), slices.Clone(x)
 	for tries > 0 && stalled < boundMaxStalled {
+		// Transform the gradient into the dilated space and back, which gives the search direction.
 		copy(direction, gradient)
 		for _, r := range dilations {
 			dilate(direction, r)
@@ -373,6 +403,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 			dilate(direction, r)
 		}
 		copy(prevGradient, gradient)
+		// Step against that direction until the function stops falling. Long searches increase the step size.
 		steps := 0
 		for downhill := true; downhill && tries > 0; tries-- {
 			stalled++
@@ -393,6 +424,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 		if steps == 1 {
 			stepSize *= 0.95
 		}
+		// Add a dilation along the change in the gradient.
 		r := slices.Clone(gradient)
 		addScaled(r, -1, prevGradient)
 		for _, q := range dilations {
@@ -400,7 +432,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 		}
 		length = math.Sqrt(dot(r, r))
 		if length > 0 {
-			addScaled(r, 1/length-1, r)
+			addScaled(r, 1/length-1, r) // This scales r to unit length.
 			dilations = append(dilations, r)
 		}
 	}

@@ -14,6 +14,11 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
+// This file is the "notebooks" scenario of the benchmark for reclaiming idle GPUs. In the static run, each open
+// notebook has its own GPU and training has a separate cluster. In the pooled run, idle notebooks are suspended and
+// training borrows their GPUs. The result is the fewest pooled GPUs that keep notebooks responsive and do as much
+// training.
+
 // Parameters of the notebooks scenario.
 const (
 	// notebookIdleTimeout is the idle time after which a notebook is parked (suspended, with its GPU lent out). It
@@ -74,6 +79,7 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	}
 	s.notes = append(s.notes, fmt.Sprintf("training is an endless backlog of preemptible one-GPU tasks. Static, it has %d GPUs and completes %.0f GPU hours in %.0f h. Pooled, it only borrows, completes %.0f and is preempted %d times. Each start loads for %s and reads %d GiB at 1 GiB/s. A preemption loses the work since the last checkpoint, taken every %s",
 		w.trainingGPUs, static.WorkHours, w.end.Hours(), pooled.WorkHours, pooled.Preemptions, backlogLoadTime, backlogMiB>>10, work.FormatDuration(backlogCheckpointInterval)))
+	// As a sensitivity check, repeat with one training GPU per notebook GPU, and allow any idle fraction.
 	equalSplit, err := o.newMixedWorkload(1)
 	if err != nil {
 		return nil, err
@@ -100,8 +106,12 @@ func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (stati
 	}
 	_, pooled, err = sim.Fewest(low, high, pooled, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := w.run(ctx, gpus, 0)
-		return x, err == nil && x.Within10s >= 1-maxLateFraction &&
-			x.RequestSlowdownP95 <= maxSlowdown && x.IdleAll <= maxIdle && x.WorkHours >= static.WorkHours, err
+		meetsTargets := err == nil &&
+			x.Within10s >= 1-maxLateFraction && // Enough cells start within 10 s.
+			x.RequestSlowdownP95 <= maxSlowdown &&
+			x.IdleAll <= maxIdle &&
+			x.WorkHours >= static.WorkHours
+		return x, meetsTargets, err
 	})
 	return static, pooled, err
 }
@@ -113,20 +123,25 @@ func (w *mixedWorkload) addNotebookOnlyFigures(ctx context.Context, s *ElasticSc
 	if err != nil {
 		return err
 	}
-	forSlowdown, err := sizeServices(ctx, w.notebooks, w.notebookGPUs, notebookIdleTimeout, func(o *sim.Outcome) bool { return meetsStartSLO(o) && o.RequestSlowdownP95 <= maxSlowdown })
+	forSlowdown, err := sizeServices(ctx, w.notebooks, w.notebookGPUs, notebookIdleTimeout, func(o *sim.Outcome) bool {
+		return meetsStartSLO(o) && o.RequestSlowdownP95 <= maxSlowdown
+	})
 	if err != nil {
 		return err
 	}
 	s.Runs += forStartSLO.Runs + forSlowdown.Runs
 	s.ShadowError = forStartSLO.ShadowError // Taken from this run because shadow mode's GPU estimate covers only one pool.
 	s.notes = append(s.notes, fmt.Sprintf("notebooks alone need %d GPUs when static. Pooled, they need %d to start %.0f %% of cells within 10 s (parked after %s; p95 slowdown %.2f; %.1f %% of allocated GPU time idle), or %d for a slowdown of at most %.2f (parked after %s; %.1f %% idle)",
-		w.notebookGPUs, forStartSLO.GPUsPooled, 100*(1-maxLateFraction), shortIdleTimeout, *forStartSLO.SlowdownP95, 100**forStartSLO.IdlePooled, forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100**forSlowdown.IdlePooled))
+		w.notebookGPUs, forStartSLO.GPUsPooled, 100*(1-maxLateFraction), shortIdleTimeout, *forStartSLO.SlowdownP95, 100*(*forStartSLO.IdlePooled),
+		forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100*(*forSlowdown.IdlePooled)))
 	return nil
 }
 
 // shortIdleTimeout is used when cells must start promptly but slowdown is not limited.
 const shortIdleTimeout = 10 * time.Second
 
+// newMixedWorkload generates the notebooks and the backlog. Under static allocation, notebooks get as many GPUs as are
+// ever open at once, and training gets gpuRatio times that.
 func (o *ElasticOptions) newMixedWorkload(gpuRatio int) (*mixedWorkload, error) {
 	notebooks, err := workload.Notebooks(workload.NotebookOptions{Users: o.Users, Seed: o.Seed})
 	if err != nil {
@@ -162,6 +177,7 @@ const (
 
 // backlog returns one-GPU training tasks that total the given GPU hours, all submitted at time 0.
 func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, description string, err error) {
+	// add appends a task unless its duration is out of range, and reports whether more tasks are needed.
 	add := func(tenant string, duration time.Duration) bool {
 		if duration < backlogMinDuration || duration > backlogMaxDuration {
 			return true
@@ -192,7 +208,8 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 		}
 	}
 	rng := rand.New(rand.NewPCG(o.Seed, 0xf111))
-	for add("training", time.Duration(math.Exp(rng.NormFloat64())*float64(2*time.Hour))) {
+	for needMore := true; needMore; {
+		needMore = add("training", time.Duration(math.Exp(rng.NormFloat64())*float64(2*time.Hour)))
 	}
 	return out, "one-GPU training tasks generated where the trace has too few (lognormal, median 2 h, σ 1)", nil
 }

@@ -105,6 +105,7 @@ type migGPU struct {
 
 // migChoice picks one of a profile's legal starts on a GPU, or -1, and scores the GPU. The first GPU with the
 // highest score wins.
+// Bit i of starts is set if an instance of the profile can begin at memory unit i.
 type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
 
 func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
@@ -206,13 +207,15 @@ func countMIGSlots(template []migSlot, profile int) int {
 // 3g, 4g and 7g on a GPU with seven compute slices, these are the 19 in NVIDIA's MIG guide.
 func migLayouts(geo *gpu.Geometry, profiles []int) [][]migSlot {
 	var out [][]migSlot
+	// fill extends layout t in every possible way with instances that start at memory unit from or later.
 	var fill func(taken gpu.Mask, from int, t []migSlot)
 	fill = func(taken gpu.Mask, from int, t []migSlot) {
 		full := true
 		for _, k := range profiles {
 			starts := geo.Starts(k, taken)
 			full = full && starts == 0
-			for s := starts >> from << from; s != 0; s &= s - 1 { // Ascending starts visit each layout once.
+			laterStarts := starts >> from << from      // Adding instances in ascending order visits each layout once.
+			for s := laterStarts; s != 0; s &= s - 1 { // each set bit, lowest first
 				at := bits.TrailingZeros16(uint16(s))
 				fill(taken|geo.Model.Profiles[k].Mask(at), at+1, append(slices.Clone(t), migSlot{k, at}))
 			}

@@ -199,7 +199,7 @@ func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) Model
 func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	const draws = 40
 	name := fmt.Sprintf("%d active models on a GPU", k)
-	var sum [4]ModelsRun
+	var sum [4]ModelsRun // by policy, in the order of the list below
 	for i := range uint64(draws) {
 		t := serving.Steady(o.Seed*draws+i, k, 2*modelsHour)
 		c := modelsCosts(cost.PlannedSwitch)
@@ -214,6 +214,7 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 				gpus = k
 			}
 			r := modelsRun(name, t, gpus, s)
+			// Accumulate the means of the attainment and p99 latencies, and the total of the switches.
 			r.Attainment = min(r.Attainment/draws+sum[n].Attainment, 1)
 			r.TTFTP99 = r.TTFTP99/draws + sum[n].TTFTP99
 			r.ITLP99 = r.ITLP99/draws + sum[n].ITLP99
@@ -235,7 +236,8 @@ func meetsAttainmentGoal(s serving.Score) bool { return s.Attainment >= attainme
 func (o *ModelsOptions) sparseTraffic(switchTime time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, switchTime.Seconds())
-	return comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(attainmentGoal))(name, meetsAttainmentGoal)
+	compare := comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(attainmentGoal))
+	return compare(name, meetsAttainmentGoal)
 }
 
 // noPause finds the fewest GPUs for engines that cannot pause mid-response. Several fit on a GPU, so one can wake
@@ -247,10 +249,18 @@ func (o *ModelsOptions) noPause() ModelsScenario {
 		c := modelsCosts(cost.PlannedSwitch)
 		c.NoPause = true
 		c.WholeGPU = wholeGPU
-		gpus, s := serving.NewSearch(p, t, c, objectivesWithGoal(attainmentGoal))(o.Models/6, 1, meetsAttainmentGoal)
+		search := serving.NewSearch(p, t, c, objectivesWithGoal(attainmentGoal))
+		firstGuess := o.Models / 6
+		gpus, s := search(firstGuess, 1, meetsAttainmentGoal)
 		return modelsRun(name, t, gpus, s)
 	}
-	return ModelsScenario{ModelsRun: findMinGPUs(serving.Gpupool, false), Baselines: map[string]ModelsRun{keyOneAwake: findMinGPUs(serving.Gpupool, true), keyBetweenRequests: findMinGPUs(serving.BetweenRequests, true)}}
+	return ModelsScenario{
+		ModelsRun: findMinGPUs(serving.Gpupool, false),
+		Baselines: map[string]ModelsRun{ // In the baselines, an awake model takes a whole GPU.
+			keyOneAwake:        findMinGPUs(serving.Gpupool, true),
+			keyBetweenRequests: findMinGPUs(serving.BetweenRequests, true),
+		},
+	}
 }
 
 // marketQuantiles finds the fewest GPUs that meet the goal in 50, 95 and 99 % of time windows, under real
@@ -265,6 +275,7 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
 		out = append(out, compare(name, func(s serving.Score) bool {
+			// Windows holds the time windows' attainments in ascending order, so q % are at least as good as this one.
 			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= attainmentGoal
 		}))
 	}
@@ -279,11 +290,13 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 		return nil, nil, err
 	}
 	name := "60 models, a night and a morning beside training"
-	return []ModelsScenario{{ModelsRun: modelsRun(name, t, int(math.Round(n.MeanHeld)), n.Score), Baselines: map[string]ModelsRun{
-			keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
-			keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
-		}}}, []string{fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
-			n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
+	result := ModelsScenario{ModelsRun: modelsRun(name, t, int(math.Round(n.MeanHeld)), n.Score), Baselines: map[string]ModelsRun{
+		keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
+		keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
+	}}
+	note := fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
+		n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)
+	return []ModelsScenario{result}, []string{note}, nil
 }
 
 // comparePolicies returns a function that finds the fewest GPUs for gpupool and for each baseline. Simulation results

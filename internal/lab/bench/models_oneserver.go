@@ -114,16 +114,19 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 			r.Name = s.name
 			runs[name] = mergeWorstRun(runs[name], r, seed)
 		}
+		// sizePolicy searches for a policy's fewest GPUs, starting from the result of earlier seeds or else from guess.
 		sizePolicy := func(name string, p serving.Policy, t *serving.Traffic, guess int, withGoodGoal bool) {
 			record(name, fewestForGoals(p, t, costs, objectives, cmp.Or(runs[name].GPUs, guess), withGoodGoal))
 		}
+		// The theoretical lower bound is reported as a baseline, and is also the basis of most guesses.
 		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, objectives), serving.Score{Attainment: 1})
 		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{TTFT: objectives.TTFT, ITL: objectives.ITL, GoodGoal: serving.GoodGoal})
-		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, true)
-		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGoodGPUs, bound.GPUs+1), true)
-		sizePolicy(keyStaticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, true)
-		sizePolicy(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, false)
-		sizePolicy(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, false)
+		const bothGoals, attainmentOnly = true, false
+		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, bothGoals)
+		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGoodGPUs, bound.GPUs+1), bothGoals)
+		sizePolicy(keyStaticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, bothGoals)
+		sizePolicy(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, attainmentOnly)
+		sizePolicy(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, attainmentOnly)
 		record(keyDedicated, modelsRun(s.name, l.merged, len(l.merged.Models), serving.Dedicated(l.merged, objectives)))
 		record(keyBound, bound)
 	}

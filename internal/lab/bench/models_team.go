@@ -36,12 +36,14 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 		}
 		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // map order is irrelevant: the runs are independent
 			s := serve(t, team.GPUs, costs, objectives)
-			r, previous := modelsRun(team.Name, t, team.GPUs, s), runs[name]
+			r := modelsRun(team.Name, t, team.GPUs, s)
+			previous := runs[name] // the merged result of the earlier seeds
 			r.Clients = &s.Clients
 			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
 			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
+			// Keep the run with the lowest share of good requests, and the minimum of each figure in ModelsGood.
 			if previous.ModelsGood != nil {
 				if previous.Good < worst.Good {
 					r = previous
@@ -74,7 +76,8 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 		if x.ModelsGood == nil {
 			continue
 		}
-		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(slices.Min(slices.Collect(maps.Values(x.GoodByKind))))}
+		worstKind := slices.Min(slices.Collect(maps.Values(x.GoodByKind)))
+		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(worstKind)}
 		for _, name := range []string{keyLRU, keyStaticPacking} {
 			if b := x.Baselines[name]; b.RequestsPerHour > 0 {
 				row = append(row, percent(b.Good))

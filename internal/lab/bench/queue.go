@@ -257,7 +257,9 @@ func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
 	counter := scenario.NewCounter(len(policies)*tasks, o.Progress)
 	perPlan := 1 + len(policies)
 	_, err := scenario.Run(ctx, len(plans)*perPlan, nil, func(ctx context.Context, i int) (_ struct{}, err error) {
-		if p, policy := plans[i/perPlan], i%perPlan-1; policy < 0 {
+		p := plans[i/perPlan]
+		policy := i%perPlan - 1 // Each plan's first run (-1) is the fairness comparison.
+		if policy < 0 {
 			p.run.Fairness, err = p.fairness(ctx)
 		} else {
 			p.run.Policies[policy], err = p.replay(ctx, policies[policy], counter.Part())

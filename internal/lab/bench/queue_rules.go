@@ -8,7 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// These functions configure the engine as the baseline schedulers of the queue benchmark.
+// These functions configure the engine as the baseline schedulers of the queue benchmark. The engine orders its queue
+// by a sort key of type work.Time, lowest first, and moves a tenant's tasks forward by its head start. byShare is a head
+// start, and the other "by" functions are sort keys. length is a task's predicted run time, and attained is the GPU
+// time that it has received.
 
 // byArrival is first come, first served.
 func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.EligibleSince }
@@ -18,6 +21,7 @@ func byShare(usage, entitled float64) work.Time {
 	if entitled <= 0 {
 		return 0
 	}
+	// The negative head start is scaled up so that usage outweighs arrival time, and capped to avoid overflow.
 	return -work.Time(min(usage/entitled, 1000) * float64(10*queue.Horizon))
 }
 
@@ -31,6 +35,7 @@ func byLength(t *engine.Task, length, _ time.Duration) work.Time {
 
 // byAttained is least attained service (LAS), first come, first served within a level.
 func byAttained(t *engine.Task, _, attained time.Duration) work.Time {
+	// A level adds 2^55 ns, over a year, which outweighs the differences in arrival time.
 	return t.EligibleSince + work.Time(lasLevel(attained))*work.Time(1<<55)
 }
 

@@ -68,7 +68,7 @@ func (r *ModelResult) Passed() bool { return r.Verdict.Valid }
 
 // RunModel runs one scenario against a model. It fails if ctx ends, or if the model cannot answer at all.
 func RunModel(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, error) {
-	r, _, err := runModel(ctx, api, o, -1)
+	r, _, err := runModel(ctx, api, o, -1) // -1: never stop early
 	return r, err
 }
 
@@ -189,7 +189,7 @@ const (
 func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, error) {
 	probe := o
 	probe.Scenario = Offline
-	probe.Duration = 1
+	probe.Duration = time.Nanosecond // Only the number of queries ends the probe.
 	probe.Queries = min(o.Queries, 2*o.Clients)
 	offline, err := RunModel(ctx, api, probe)
 	if err != nil {
@@ -200,8 +200,11 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 	}
 	var best *ModelResult
 	var trials []Trial
-	var passing, failing float64
-	for o.QPS = offline.CompletedPerS; o.QPS >= offline.CompletedPerS/peakRange && o.QPS <= offline.CompletedPerS*peakRange; {
+	var passing, failing float64 // the highest rate that passed and the lowest that failed; 0 if none has yet
+	minQPS := offline.CompletedPerS / peakRange
+	maxQPS := offline.CompletedPerS * peakRange
+	o.QPS = offline.CompletedPerS
+	for o.QPS >= minQPS && o.QPS <= maxQPS {
 		r, stopped, err := runModel(ctx, api, o, o.allowedLate())
 		if err != nil {
 			return nil, err
@@ -222,7 +225,7 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 		if failing > 0 && failing <= passing*(1+peakPrecision) {
 			break
 		}
-		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2 // This doubles the rate until one has failed.
+		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2 // This doubles the rate until one has failed, and then bisects.
 	}
 	best.PeakQPS = passing
 	best.Trials = trials

@@ -11,6 +11,10 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
+// This file decides whether a run is valid by the rules of MLPerf's LoadGen. LoadGen's "early stopping" is a binomial
+// test of whether a run had enough queries to trust its latency percentile. For example, showing with 99 % confidence
+// that the p99 is within a limit takes 459 queries if none exceeds the limit, and more for each one that does.
+
 // Scenario is an arrival pattern of MLPerf's LoadGen.
 type Scenario string
 
@@ -75,11 +79,12 @@ func binomialCDF(t, n int, p float64) float64 {
 		return 1
 	}
 	q := 1 - p
-	lg := func(x int) float64 { v, _ := math.Lgamma(float64(x) + 1); return v }
+	logFactorial := func(x int) float64 { v, _ := math.Lgamma(float64(x) + 1); return v }
 	first := min(t, int(float64(n+1)*q)) // the largest term of those that are summed
 	term := func(k int) float64 {
-		return math.Exp(lg(n) - lg(k) - lg(n-k) + float64(k)*math.Log(q) + float64(n-k)*math.Log(p))
+		return math.Exp(logFactorial(n) - logFactorial(k) - logFactorial(n-k) + float64(k)*math.Log(q) + float64(n-k)*math.Log(p))
 	}
+	// Sum downward and then upward. Each term follows from its neighbour, and a loop stops once they are negligible.
 	sum := 0.0
 	for k, x := first, term(first); k >= 0; k-- {
 		sum += x
@@ -141,6 +146,7 @@ func (v *Verdict) reject(format string, args ...any) {
 // LoadGen's early stopping test is confident of that. late is how many of the n queries exceeded the limit.
 func (v *Verdict) checkLimit(metric string, limit time.Duration, p99MS float64, late, n int) {
 	p := Server.percentile()
+	// Find the fewest queries among which this many late ones are acceptable. The search limit is safely above that.
 	needed := sort.Search(1000*(late+1), func(n int) bool { return isConfident(late, n, p) })
 	switch {
 	case p99MS > millis(limit):

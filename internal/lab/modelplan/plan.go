@@ -115,7 +115,8 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 
 // addModel adds a model's dedicated GPUs and host memory to the totals, and checks that it fits a host.
 func (p *planner) addModel(m serving.Model, adapter bool) {
-	x, memory := Model{Name: m.Name}, m.Memory
+	x := Model{Name: m.Name}
+	memory := m.Memory
 	if !adapter {
 		x.GPUs = max(memory.Devices, 1)
 		x.WeightsMiB = memory.WeightsMiB
@@ -139,7 +140,7 @@ func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	r, verdict := &Run{gpus, s.Clients, s}, "not enough"
 	if meetsGoal(s) {
 		verdict = "enough"
-		if gpus <= cmp.Or(p.Placements[name], r).GPUs {
+		if smallest := p.Placements[name]; smallest == nil || gpus <= smallest.GPUs {
 			p.Placements[name] = r
 			if gpus <= p.gpus {
 				p.GPUs[name] = &gpus
@@ -152,7 +153,9 @@ func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 
 // compare finds the fewest GPUs that each placement needs.
 func (p *planner) compare(ctx context.Context) {
-	t, fullRun := &p.traffic, serving.Objectives{WarmUp: warmUp, Cancelled: ctx.Err}
+	t := &p.traffic
+	fullRun := serving.Objectives{WarmUp: warmUp, Cancelled: ctx.Err}
+	// Simulate gpupool on all of the hosts' GPUs in the background, while the searches run.
 	onHosts := make(chan serving.Score)
 	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, fullRun) }()
 

@@ -32,7 +32,7 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 // match.
 func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.RequestLog) error {
 	var missing []string
-	used, bases := map[string]bool{}, map[string]bool{}
+	used, bases := map[string]bool{}, map[string]bool{} // the models in the log, and the base models of its LoRA adapters
 	for _, name := range log.Names {
 		if i := findModel(specs, name); i >= 0 {
 			used[specs[i].Name], bases[specs[i].Base] = true, true
@@ -63,7 +63,8 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		}
 		p.traffic.Models = append(p.traffic.Models, m)
 		p.traffic.Base = append(p.traffic.Base, base)
-		p.addModel(m, base != i)
+		isAdapter := base != i
+		p.addModel(m, isAdapter)
 	}
 	truncated := 0
 	for i := range log.Requests {
@@ -90,8 +91,9 @@ func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
 	}
 	rng, end := rand.New(rand.NewPCG(1, 1)), time.Duration(0)
 	for i := range windows {
-		window := log[i*part+rng.IntN(part-length):][:length]
-		shift := window[0].At - end
+		first := i*part + rng.IntN(part-length)
+		window := log[first : first+length]
+		shift := window[0].At - end // The window begins where the previous one ended.
 		for _, r := range window {
 			r.At -= shift
 			all = append(all, r)
@@ -111,6 +113,8 @@ func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMReques
 	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {
 		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Output: 1})
 	}
+	// The first iteration adds the whole log after the warm-up. Later ones fill the warm-up backwards with copies of
+	// the log's first period.
 	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
 	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {
 		for _, r := range log {
