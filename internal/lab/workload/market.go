@@ -158,7 +158,7 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 	c := s.clients[k].randomDay(rng, o.Length)
 	out := make([]Task, replicas(w))
 	for r := range out {
-		out[r] = x
+		out[r] = template
 		out[r].Name = fmt.Sprintf("model-%03d", i+1)
 		if len(out) > 1 {
 			out[r].Name += fmt.Sprintf("-%d", r+1)
