@@ -93,11 +93,16 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 // findOnOneModel searches each GPU model separately, since a gang cannot mix models.
 func findOnOneModel(c *placement.Cluster, params SearchParams) (best Plan, found bool) {
 	models := c.Candidates(params.Pool, params.Request)
-	if len(models) < 2 {
+	allowed := slices.DeleteFunc(slices.Clone(models), func(m int) bool { return params.Blocked[m] })
+	if len(allowed) < 2 {
 		return Plan{}, false
 	}
-	for _, m := range models {
-		params.Request.Models = []string{c.ModelAt(m).Key}
+	for _, m := range allowed {
+		// Request.Models cannot select one model, because variants with different capabilities share a key.
+		params.Blocked = placement.ModelSet{}
+		for _, other := range models {
+			params.Blocked[other] = other != m
+		}
 		if plan, ok := Find(c, params); ok && (!found || plan.Cost < best.Cost) {
 			best, found = plan, true
 		}

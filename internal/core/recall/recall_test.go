@@ -370,6 +370,25 @@ func TestGangOfOneModel(t *testing.T) {
 	}
 }
 
+// GPUs of one product with different capabilities are separate models with the same key.
+func TestGangOnVariantsOfOneModel(t *testing.T) {
+	c := placement.NewCluster(testModels)
+	b := newBook(c)
+	for h, capabilities := range []gpu.Capabilities{{}, {NoMultiGPU: "no peer access"}} {
+		name := fmt.Sprint("h", h)
+		c.AddHost(gpu.HostInfo{Name: name, GPUs: []gpu.GPUInfo{{ID: name, Model: "H100-80GB", Capabilities: capabilities}}}, "p")
+		c.SetUsable(h, true, false)
+		part := work.Part{Host: h, Slices: []work.Slice{{GPU: h, Mode: gpu.ModeWhole, Milli: 1000}}}
+		o := work.Owner{Task: work.TaskID(h + 1), Epoch: 1}
+		b.offers[o] = Candidate{Tenant: "a", Cost: 1, Parts: []work.Part{part}}
+		c.Take(placement.Holder{Owner: o, Tenant: "a", Priority: work.Low}, part)
+	}
+	q := placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: 1, Members: 2}}
+	if plan, ok := Find(c, SearchParams{Query: q, MaxVictimPriority: work.Low, CandidateFor: b.offer}); ok {
+		t.Errorf("a gang mixes models: %+v", plan)
+	}
+}
+
 var testModels = func() (out []*gpu.Geometry) {
 	for _, m := range gpu.Builtin() {
 		if m.Key == "H100-80GB" || m.Key == "T4" {
