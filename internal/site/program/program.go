@@ -22,12 +22,15 @@ const (
 // Find resolves a command against dir and the PATH in env. On an error, code is the exit code that a shell would
 // use.
 func Find(name, dir string, env []string) (path string, code int, err error) {
-	if strings.Contains(name, "/") && !strings.Contains(name, " ") {
+	if strings.Contains(name, "/") {
+		path = name
 		if !filepath.IsAbs(name) {
-			name = filepath.Join(dir, name)
+			path = filepath.Join(dir, name)
 		}
-		code, err = checkExecutable(name)
-		return name, code, err
+		// A missing path with a space is more likely a quoted command line, which is explained below.
+		if code, err = checkExecutable(path); code != NotFound || !strings.Contains(name, " ") {
+			return path, code, err
+		}
 	}
 	pathList := Getenv(env, "PATH")
 	searchPath := func(name string) string {

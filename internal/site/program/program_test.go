@@ -11,7 +11,8 @@ import (
 
 func TestFind(t *testing.T) {
 	dir := t.TempDir()
-	err := errors.Join(os.Mkdir(dir+"/bin", 0o700), os.WriteFile(dir+"/bin/python3", nil, 0o700), os.WriteFile(dir+"/train.py", nil, 0o600))
+	err := errors.Join(os.Mkdir(dir+"/bin", 0o700), os.WriteFile(dir+"/bin/python3", nil, 0o700), os.WriteFile(dir+"/train.py", nil, 0o600),
+		os.WriteFile(dir+"/my script", nil, 0o700))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,6 +24,7 @@ func TestFind(t *testing.T) {
 		{"python3", 0, dir + "/bin/python3"},
 		{"bin/python3", 0, dir + "/bin/python3"},
 		{dir + "/bin/python3", 0, dir + "/bin/python3"},
+		{"./my script", 0, dir + "/my script"},
 		{"./bin", 126, dir + "/bin: is a directory"},
 		{"./train.py", 126, dir + "/train.py: not executable"},
 		{"./none", 127, dir + "/none: not found"},
