@@ -211,7 +211,10 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 			return err
 		}
 		if hex.EncodeToString(sum.Sum(nil)) == f.blob() {
-			return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Not fsutil's atomic write, which would discard a resumable partial file.
+			if err := out.Sync(); err != nil {
+				return err
+			}
+			return os.Rename(out.Name(), blob) // Not fsutil's atomic write, which would discard a resumable partial file.
 		}
 		if err := out.Truncate(0); err != nil {
 			return err
