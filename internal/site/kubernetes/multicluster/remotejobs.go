@@ -58,7 +58,9 @@ func (r *RemoteJobs) Start(ctx context.Context, wg *sync.WaitGroup, event func(*
 	if len(r.neighbours) == 0 {
 		return nil
 	}
-	if err := kubeapi.Retry(ctx, func() error { return r.restore(ctx) }); err != nil {
+	// Retry after any error, because no pod is queued until Start has returned.
+	restored := func(ctx context.Context) (bool, error) { return r.restore(ctx) == nil, nil }
+	if err := wait.PollUntilContextCancel(ctx, reconcileInterval, true, restored); err != nil {
 		return err
 	}
 	r.recordEvent = event

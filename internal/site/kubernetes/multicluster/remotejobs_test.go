@@ -1,6 +1,7 @@
 package multicluster
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -171,5 +172,16 @@ func TestJobIsNotSent(t *testing.T) {
 		f.job.Spec.Template.Spec.Containers = []corev1.Container{{SecurityContext: &corev1.SecurityContext{Privileged: new(true)}}}
 		unittest.Equal(f.t, "stays", f.send(true), true)
 		unittest.Contains(f.t, "event", f.lastEvent, "node privileges")
+	})
+}
+
+func TestStartRetriesUntilItsContextEnds(t *testing.T) {
+	scenario(t, "expired token", func(f *fixture) {
+		unauthorized := kubetest.NewStub(f.t)
+		unauthorized.Reply("GET jobs", http.StatusUnauthorized)
+		f.api = unauthorized.Client
+		ctx, cancel := context.WithTimeout(f.t.Context(), time.Minute)
+		defer cancel()
+		unittest.Contains(f.t, "error", f.Start(ctx, nil, nil), context.DeadlineExceeded.Error())
 	})
 }
