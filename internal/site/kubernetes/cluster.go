@@ -273,6 +273,9 @@ func trimObject(x any) (any, error) {
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
 				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, StdinOnce: k.StdinOnce, TTY: k.TTY, Ports: k.Ports}
+				if at := slices.IndexFunc(k.Env, podio.IsForeground); at >= 0 { // The recorder paces such a pod's output.
+					all[i].Env = []corev1.EnvVar{k.Env[at]}
+				}
 			}
 		}
 	case *corev1.PersistentVolume:

@@ -178,3 +178,12 @@ func TestReadPodTemplate(t *testing.T) {
 		unittest.Contains(t, text, err, want)
 	}
 }
+
+func TestCachedPodKeepsForegroundMark(t *testing.T) {
+	pod := kubetest.MakePod("p").Member(0).Pod
+	foreground := corev1.EnvVar{Name: "GPUPOOL_OUTPUT", Value: "foreground"}
+	pod.Spec.Containers[0].Env = []corev1.EnvVar{{Name: "OTHER"}, foreground}
+	_, err := trimObject(pod)
+	kubetest.Must(t, err)
+	unittest.Equal(t, "environment", pod.Spec.Containers[0].Env, []corev1.EnvVar{foreground})
+}

@@ -42,6 +42,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"no shell", (*labCluster).runsWithoutShell},
 		{"log rotation", (*labCluster).survivesRotation},
 		{"slow reader", (*labCluster).waitsForSlowReader},
+		{"stalled reader", (*labCluster).cancelsDespiteStalledReader},
 		{"slow reader of exec", (*labCluster).drainsAfterExit},
 		{"server restart", (*labCluster).survivesRestart},
 		{"gang", (*labCluster).runsGang},
@@ -267,13 +268,33 @@ func (c *labCluster) survivesRotation() {
 func (c *labCluster) waitsForSlowReader() {
 	const size = 150_000_000
 	cmd := c.typedBy(1, inBusybox(fmt.Sprint("head -c ", size, " /dev/zero"))...)
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.StdoutPipe()
 	harness.Must(c.T, errors.Join(err, cmd.Start()))
 	first, _ := io.CopyN(io.Discard, out, 1)
 	time.Sleep(10 * time.Second)
 	rest, _ := io.Copy(io.Discard, out)
 	if err := cmd.Wait(); err != nil || first+rest != size {
-		c.T.Errorf("%d of %d bytes arrived: %v", first+rest, size, err)
+		c.T.Errorf("%d of %d bytes arrived: %v\n%s", first+rest, size, err, &stderr)
+	}
+}
+
+// cancelsDespiteStalledReader checks that a reader cannot keep a stopped task's GPU allocated.
+func (c *labCluster) cancelsDespiteStalledReader() {
+	cmd := c.typedBy(1, inBusybox("echo $GPUPOOL_TASK; head -c 200000000 /dev/zero; exec sleep 1000")...)
+	out, err := cmd.StdoutPipe()
+	harness.Must(c.T, errors.Join(err, cmd.Start()))
+	var id string
+	_, err = fmt.Fscanln(out, &id)
+	harness.Must(c.T, err)
+	time.Sleep(5 * time.Second) // The buffers between the pod and the reader fill up.
+	if got := c.do("cancel", "--wait", id); got.Code != 0 {
+		c.T.Error(got)
+	}
+	_, _ = io.Copy(io.Discard, out)
+	if cmd.Wait() == nil {
+		c.T.Error("a cancelled run succeeded")
 	}
 }
 

@@ -102,7 +102,11 @@ func (r *recorder) update(p *corev1.Pod, ended bool) {
 	r.pod.Store(p)
 	if ended {
 		r.ended.fire()
-		r.out.Pace(false) // Stop throttling for slow readers: the remaining output fits into the recording.
+	}
+	// containerd reports an exit only once the output has been read, so a stalled reader would keep a stopped pod's GPUs
+	// allocated. After an exit, only the sockets' buffers are left to record.
+	if ended || p.DeletionTimestamp != nil {
+		r.out.Pace(false)
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
 		r.running.fire()
