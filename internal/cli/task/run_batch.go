@@ -113,7 +113,8 @@ func digestScript(path string) (sum string, isScript bool) {
 	defer f.Close()
 	content, err := io.ReadAll(io.LimitReader(f, work.MaxScriptBytes))
 	extensions := []string{".py", ".sh", ".bash", ".zsh", ".sbatch", ".slurm", ".r", ".jl", ".pl", ".rb", ".js", ".lua", ".m"}
-	if err != nil || !bytes.HasPrefix(content, []byte("#!")) && !slices.Contains(extensions, strings.ToLower(filepath.Ext(path))) {
+	isScript = bytes.HasPrefix(content, []byte("#!")) || slices.Contains(extensions, strings.ToLower(filepath.Ext(path)))
+	if err != nil || !isScript {
 		return "", false
 	}
 	digest := sha256.Sum256(content)

@@ -76,7 +76,7 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 	writeContainerFields(line, t)
 	writeSchedulingFields(line, t)
 	writeElasticFields(line, t)
-	if t.Drained > 0 {
+	if t.Drained > 0 { // This counts the attempts that ended because a GPU was drained or failed.
 		line("drained", format.Times(t.Drained))
 	}
 	if f := t.LastFault; f != nil {
@@ -91,7 +91,7 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 		line("max rss", work.FormatMiB(u.MaxRSSKiB>>10))
 	}
 	if u := t.Consumed; u != nil && u.GPUUtilization != nil {
-		line("gpu usage", fmt.Sprintf("%.0f%% mean utilisation, %s peak memory", 100**u.GPUUtilization, work.FormatMiB(u.GPUMemoryMiB)))
+		line("gpu usage", fmt.Sprintf("%.0f%% mean utilisation, %s peak memory", 100*(*u.GPUUtilization), work.FormatMiB(u.GPUMemoryMiB)))
 	}
 	if t.Exit != nil {
 		line("exit code", fmt.Sprint(t.Exit.Code))
@@ -124,7 +124,7 @@ func writeSchedulingFields(line func(name, value string), t apitype.Task) {
 }
 
 func usageSuffix(u *apitype.Use) string {
-	if u == nil || u.Compute < 0 {
+	if u == nil || u.Compute < 0 { // A negative value was not measured.
 		return ""
 	}
 	return fmt.Sprintf("  %.0f%% busy, %d MiB in use", 100*u.Compute, u.MemoryMiB)

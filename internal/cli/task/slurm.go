@@ -44,7 +44,7 @@ func (a *app) srunForeground(ctx context.Context, api *client.Client, spec apity
 	}
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	return exitCodeOf(Run(ctx, a.Env, api, spec, streams, false))
+	return exitCodeOf(Run(ctx, a.Env, api, spec, streams, false /* detach */))
 }
 
 func (a *app) srunExec(ctx context.Context, api *client.Client, id uint64, command []string, terminal bool) (int, error) {
@@ -53,7 +53,7 @@ func (a *app) srunExec(ctx context.Context, api *client.Client, id uint64, comma
 	if err != nil {
 		return 0, err
 	}
-	return exitCodeOf(a.exec(ctx, api, id, 0, apitype.Exec{Command: command, Size: size}, streams.hasInput(a)))
+	return exitCodeOf(a.exec(ctx, api, id, 0 /* member */, apitype.Exec{Command: command, Size: size}, streams.hasInput(a)))
 }
 
 // ownsTerminal reports whether standard input is a terminal that this process can read without being stopped.
@@ -62,6 +62,8 @@ func (a *app) ownsTerminal() bool {
 	if in == nil {
 		return false
 	}
+	// Only the foreground process group may read. The call fails if this is not the controlling terminal, and job
+	// control does not apply then.
 	group, err := unix.IoctlGetInt(int(in.Fd()), unix.TIOCGPGRP)
 	return err != nil || group == syscall.Getpgrp()
 }
@@ -95,7 +97,11 @@ func (a *app) slurmLinksCmd(name, short, resultVerb string, change func(dir stri
 	return &cobra.Command{
 		Use: name + " [DIRECTORY]", Short: short, Long: short + ".\nThe directory defaults to /usr/local/bin.", Args: cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			links, err := change(append(args, "/usr/local/bin")[0])
+			dir := "/usr/local/bin"
+			if len(args) > 0 {
+				dir = args[0]
+			}
+			links, err := change(dir)
 			if err != nil {
 				return err
 			}

@@ -19,7 +19,7 @@ import (
 // Run submits a task spec that another command built, and then behaves like gpupool run.
 func Run(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
 	a := &app{env}
-	if err := streams.applyTo(a, &spec, detach, false); err != nil {
+	if err := streams.applyTo(a, &spec, detach, false /* stdinConsumed */); err != nil {
 		return err
 	}
 	if detach {
@@ -51,6 +51,7 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 }
 
 // runDetached submits a task and prints how to follow it.
+// If s.asSubmit is set, it uses the output format of the legacy submit command.
 func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
 	t, err := a.submit(ctx, ctx, api, spec, s)
 	if err != nil {
@@ -62,7 +63,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
-		if t.Array == 0 {
+		if t.Array == 0 { // It is not part of an array.
 			fmt.Fprintf(w, "task %d %s\n", t.ID, t.State)
 		} else {
 			fmt.Fprintf(w, "tasks %d-%d queued (array %d of %d)\n", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
@@ -95,7 +96,7 @@ func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 
 // warnBorrowed warns that a task runs on borrowed GPUs and may be preempted.
 func (a *app) warnBorrowed(t apitype.Task) {
-	if t.Borrowed != "" {
+	if t.Borrowed != "" { // This is the server's explanation of whose GPUs the task borrows.
 		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n", t.ID, format.LocalTimes(t.Borrowed))
 	}
 }

@@ -76,7 +76,8 @@ func (s *StreamFlags) applyTo(a *app, spec *apitype.TaskSpec, detach, stdinConsu
 		spec.Terminal = size.String()
 	default: // in the foreground, without a terminal
 		spec.Stdin = !stdinConsumed && s.hasInput(a)
-		spec.Split = !sameFile(a.Out, a.Err)
+		spec.Split = !sameFile(a.Out, a.Err) // Keep standard error as a separate stream.
+		// These environment variables mark how the task was started.
 		spec.Env = append(spec.Env, program.Foreground)
 		if cmdenv.IsTerminal(a.In) && !spec.Stdin {
 			spec.Env = append(spec.Env, program.TerminalNotForwarded)
@@ -224,29 +225,31 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var outputErr error
-	x := client.Attachment{Input: f.input, Last: f.replayBytes, Foreground: f.foreground}
-	x.Lost = func() {
+	attachment := client.Attachment{Input: f.input, Last: f.replayBytes, Foreground: f.foreground}
+	// Lost is called when the output has a gap.
+	attachment.Lost = func() {
 		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
 	}
-	x.Out = watchedWriter{a.Out, func(err error) {
+	attachment.Out = watchedWriter{a.Out, func(err error) {
 		if f.brokenPipe != nil && errors.Is(err, syscall.EPIPE) {
 			f.brokenPipe()
 			return
 		}
 		outputErr = fmt.Errorf("output of task %d was lost: %w; see gpupool logs %[1]d", id, err)
 	}}
-	x.Err = a.Err
+	attachment.Err = a.Err
 	if f.logs != nil {
-		x.Member, x.Tail = f.logs.Member, f.logs.Tail
-		x.Err = x.Out
+		attachment.Member, attachment.Tail = f.logs.Member, f.logs.Tail
+		attachment.Err = attachment.Out
 	}
 	notices := a.Err // for gpupool's own messages
 	if f.input {
-		x.In = a.In
+		attachment.In = a.In
 	}
 	var userDetached atomic.Bool
 	if f.terminal {
-		restore, err := a.forwardTerminal(&x.Streams, f.replayBytes > 0, func() {
+		redraw := f.replayBytes > 0 // A partial replay may not restore the whole screen.
+		restore, err := a.forwardTerminal(&attachment.Streams, redraw, func() {
 			userDetached.Store(true)
 			cancel()
 		})
@@ -256,13 +259,14 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		defer restore()
 		notices = crlfWriter{a.Err}
 	}
-	x.Away = cmdenv.ReportOutage(notices, id)
-	x.Again = func() {
+	// Away is called when the connection breaks or is restored, and Again when the task's program restarts.
+	attachment.Away = cmdenv.ReportOutage(notices, id)
+	attachment.Again = func() {
 		fmt.Fprintf(notices, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id)
 	}
 	if f.ports {
-		x.Out = &autoForwarder{notices: notices, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
+		attachment.Out = &autoForwarder{notices: notices, ctx: ctx, api: api, id: id, to: attachment.Out, seen: map[string]bool{}}
 	}
-	err = api.Attach(ctx, id, x)
+	err = api.Attach(ctx, id, attachment)
 	return userDetached.Load(), cmp.Or(err, outputErr)
 }

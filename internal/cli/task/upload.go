@@ -75,7 +75,7 @@ func listUpload(dir string) (c uploadSet, err error) {
 	return c, err
 }
 
-// largest names the largest top-level entries.
+// largest names up to three of the largest top-level entries, leaving out any below a tenth of the total size.
 func (c uploadSet) largest() string {
 	names := slices.SortedFunc(maps.Keys(c.sizeByEntry), func(a, b string) int {
 		return cmp.Or(cmp.Compare(c.sizeByEntry[b], c.sizeByEntry[a]), strings.Compare(a, b))
@@ -145,7 +145,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // as mkdir does
 		return err
 	}
-	bar := a.ByteProgress("fetching", -1)
+	bar := a.ByteProgress("fetching", -1) // The total size is unknown.
 	n, size, err := parcel.UnpackOptions{KeepNewer: func(name string) bool {
 		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
 		return true
@@ -158,5 +158,6 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 	if n == 0 {
 		return a.PrintResult(fetched, "task %d has written no files yet", id)
 	}
-	return a.PrintResult(fetched, "%d file(s), %s, in %s", n, work.FormatMiB(size>>20+1), dir)
+	sizeMiB := size>>20 + 1 // Add 1 so that a small download is not shown as 0.
+	return a.PrintResult(fetched, "%d file(s), %s, in %s", n, work.FormatMiB(sizeMiB), dir)
 }

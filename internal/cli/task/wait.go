@@ -101,6 +101,7 @@ func (a *app) waitFor(ctx context.Context, api *client.Client, refs []cmdenv.Tas
 // printOutcomes prints a line for each task. The successes of a whole array are only counted.
 func printOutcomes(w io.Writer, tasks []apitype.Task) {
 	for len(tasks) > 0 {
+		// Take the next n tasks: the consecutive tasks of one array, or a single task.
 		n := 1
 		for n < len(tasks) && tasks[0].Array != 0 && tasks[n].Array == tasks[0].Array {
 			n++
@@ -132,7 +133,7 @@ func exitStatusOf(tasks []apitype.Task) error {
 	switch t := tasks[i]; {
 	case t.State == "cancelled":
 		return cmdenv.Exit(128 + int(syscall.SIGINT))
-	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0:
+	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // Lost is set if the real exit status is unknown.
 		return cmdenv.Exit(t.Exit.Code)
 	}
 	return cmdenv.Exit(cmdenv.ExitFailure)

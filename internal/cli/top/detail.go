@@ -33,6 +33,7 @@ type detailView struct {
 
 func (m *model) openTask(id uint64) tea.Cmd {
 	m.closeDetail()
+	// Sequence number 0 starts the stream with all of the task's retained events.
 	m.detail = &detailView{id: id, stream: m.follow(id, 0), view: viewport.New()}
 	return tea.Batch(m.fetchDetail(), m.detail.stream.next)
 }
@@ -157,7 +158,7 @@ func summarizeSpec(t apitype.Task) string {
 }
 
 func utilizationSuffix(u *apitype.Use) string {
-	if u == nil || u.Compute < 0 {
+	if u == nil || u.Compute < 0 { // A negative value was not measured.
 		return ""
 	}
 	return fmt.Sprintf(", %.0f%% busy", 100*u.Compute)
@@ -177,7 +178,7 @@ func gpuLines(g apitype.GPU) (out []string) {
 	if f := g.LastFault; f != nil {
 		addLine("  %d application faults, the last %s (%s) at %s", g.Faults, f.Code, f.What, clockTime(f.At))
 	}
-	addLine("  %s %s, %d%% allocated", bar, g.Mode, g.Milli/10)
+	addLine("  %s %s, %d%% allocated", bar, g.Mode, g.Milli/10) // Milli is in thousandths of a GPU.
 	for _, h := range g.Holders {
 		holder := cmp.Or(h.Tenant, "another tenant")
 		if h.Task != 0 {

@@ -10,6 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
+// An inference engine is awake (serving from GPU memory), asleep (holding little GPU memory) or cold (not loaded). In
+// the API's types, Changes is the state that an engine is changing to, or "" if there is none. SwitchS is the expected
+// number of seconds to wake it, and Displaces lists the models that this would evict. "Booked" memory is reserved
+// memory.
+
 // ledgerRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It holds
 // either the totals of a worker, the task that runs inference engines on a GPU, or one of its engines.
 type ledgerRow struct {
@@ -45,6 +50,8 @@ func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
 	return rows
 }
 
+// workerLabel names a worker by its GPUs, or by its task if none of them is in numbers, which maps GPU IDs to GPU
+// numbers.
 func workerLabel(w apitype.ModelGPU, numbers map[string]int) string {
 	var known []string
 	for _, id := range w.Devices {
@@ -112,6 +119,8 @@ func (m *model) ledgerHint() string {
 // model.
 func modelLabel(name string) string { return cmp.Or(name, "(another tenant's)") }
 
+// switchCost describes what waking an engine takes, such as "1.2 s, displaces llama". It returns "" if there is no
+// estimate.
 func switchCost(e apitype.ModelEngine) string {
 	if e.SwitchS <= 0 {
 		return ""

@@ -182,7 +182,8 @@ func (m *model) setNotice(s string) { m.notice, m.noticeAt = s, m.opts.Now() }
 
 // refresh fetches a snapshot with the lists that the current tab needs.
 func (m *model) refresh() tea.Cmd {
-	m.fetching, m.stale = true, false
+	m.fetching = true
+	m.stale = false
 	query := Query{GPUs: m.tab == gpusTab || m.tab == modelsTab, Models: m.tab == modelsTab, Ended: m.filter.wantsEnded()}
 	return func() tea.Msg {
 		s, err := m.opts.Source.Fetch(m.ctx, query)
@@ -230,13 +231,14 @@ func (m *model) handleSnapshot(msg snapMsg) tea.Cmd {
 	}
 	m.conn = connState{}
 	old := m.snap.GPUs
-	m.snap, m.fetchedAt = msg.Snapshot, m.opts.Now()
+	m.snap = msg.Snapshot
+	m.fetchedAt = m.opts.Now()
 	if m.snap.GPUs == nil {
 		m.snap.GPUs = old // Keep the last list for when the GPUs tab is shown again.
 	}
 	m.refilter()
 	if m.stream == nil {
-		m.stream = m.follow(0, m.lastSeq)
+		m.stream = m.follow(0, m.lastSeq) // Task 0 selects all events.
 		return m.stream.next
 	}
 	return nil
@@ -264,7 +266,8 @@ func (m *model) handleEvents(msg eventMsg) tea.Cmd {
 		}
 	}
 	if msg.ended { // The next refresh reopens the stream or reports the outage.
-		m.stream, m.stale = nil, true
+		m.stream = nil
+		m.stale = true
 		return nil
 	}
 	return m.stream.next

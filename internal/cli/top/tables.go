@@ -16,6 +16,8 @@ func fraction(part, whole float64) float64 {
 	return part / whole
 }
 
+// poolTable lists pools. HELD is the number of allocated GPUs, and USE draws it as a bar. The last four columns count
+// tasks: PARKED ones are suspended and have lent their GPUs, and WAITING ones are queued.
 func poolTable(pools []apitype.Pool, s styles) table {
 	mode := func(i int, cell string) string { return s.state(pools[i].Mode, cell) }
 	return table{
@@ -34,12 +36,24 @@ func poolTable(pools []apitype.Pool, s styles) table {
 		rows: len(pools),
 		row: func(i int) []string {
 			p := pools[i]
-			return []string{p.Name, p.Mode, barOf(fraction(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
-				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), format.OutOf(p.Waiting, p.Capacity)}
+			return []string{
+				p.Name,
+				p.Mode,
+				barOf(fraction(p.HeldGPUs, float64(p.GPUs)), 12),
+				fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs),
+				fmt.Sprint(p.FreeGPUs),
+				fmt.Sprint(p.Unusable),
+				fmt.Sprint(p.Running),
+				fmt.Sprint(p.Idle),
+				fmt.Sprint(p.Parked),
+				format.OutOf(p.Waiting, p.Capacity),
+			}
 		},
 	}
 }
 
+// gpuTable lists GPUs. HELD is the allocated percentage (Milli is in thousandths of a GPU), USE is the measured
+// utilization, and HOLDERS names who has the GPU, preceded by its health if that is not ok.
 func gpuTable(gpus []apitype.GPU, s styles) table {
 	unhealthy := func(i int, cell string) string {
 		if gpus[i].Health == "ok" {
@@ -63,9 +77,19 @@ func gpuTable(gpus []apitype.GPU, s styles) table {
 			g := gpus[i]
 			bar, holders := format.GPUBar(g)
 			if g.Health != "ok" {
-				holders = strings.TrimSpace(strings.TrimSuffix(g.Health+": "+g.Why, ": ") + " " + holders)
+				health := strings.TrimSuffix(g.Health+": "+g.Why, ": ") // The reason may be empty.
+				holders = strings.TrimSpace(health + " " + holders)
 			}
-			return []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, bar, fmt.Sprintf("%d%%", g.Milli/10), gpuUtilization(g), holders}
+			return []string{
+				fmt.Sprint(g.GPU),
+				g.Host,
+				g.Model,
+				g.Pool,
+				bar,
+				fmt.Sprintf("%d%%", g.Milli/10),
+				gpuUtilization(g),
+				holders,
+			}
 		},
 	}
 }
@@ -104,14 +128,26 @@ func taskTable(tasks []apitype.Task, o Options, s styles) table {
 		row: func(i int) []string {
 			t := tasks[i]
 			state := t.State
-			if t.Held {
+			if t.Held { // The task is on hold, as after scontrol hold.
 				state = "held"
 			}
-			return []string{format.TaskRef(t), t.Tenant, t.Name, t.Request, state, format.Duration(o.Now().Sub(t.Submitted)), format.StartTime(t, o.Now()), t.Pool, format.Placement(t)}
+			return []string{
+				format.TaskRef(t),
+				t.Tenant,
+				t.Name,
+				t.Request,
+				state,
+				format.Duration(o.Now().Sub(t.Submitted)),
+				format.StartTime(t, o.Now()),
+				t.Pool,
+				format.Placement(t),
+			}
 		},
 	}
 }
 
+// tenantTable lists tenants. QUOTA draws the allocated GPUs (HELD) against the quota limit, or against the guaranteed
+// quota if there is no limit.
 func tenantTable(tenants []apitype.Tenant) table {
 	return table{
 		columns: []column{
@@ -133,7 +169,16 @@ func tenantTable(tenants []apitype.Tenant) table {
 			} else if t.Guarantee > 0 {
 				bar = barOf(fraction(t.HeldGPUs, t.Guarantee), 12)
 			}
-			return []string{t.Name, bar, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight), format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting)}
+			return []string{
+				t.Name,
+				bar,
+				format.Count(t.HeldGPUs),
+				limit,
+				format.Count(t.Guarantee),
+				format.Count(t.Weight),
+				format.OutOf(t.Running, t.MaxRunning),
+				format.OutOf(t.Waiting, t.MaxWaiting),
+			}
 		},
 	}
 }

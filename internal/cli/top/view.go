@@ -127,7 +127,8 @@ func (m *model) statusLine() string {
 		}
 		return m.styles.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.confirm.action, format.TaskRef(t), t.Tenant, name)))
 	case m.conn.err != nil:
-		text := fmt.Sprintf("retrying in %s: %s", format.Duration(max(m.conn.retryAt.Sub(now), 0)+time.Second-1), m.conn.err)
+		wait := max(m.conn.retryAt.Sub(now), 0) + time.Second - 1 // Round up when it is shown in seconds.
+		text := fmt.Sprintf("retrying in %s: %s", format.Duration(wait), m.conn.err)
 		if m.fetching {
 			text = "retrying now: " + m.conn.err.Error()
 		}
@@ -145,9 +146,10 @@ func (m *model) statusLine() string {
 func (m *model) rowHint() string {
 	c := m.cursors[m.tab]
 	switch {
-	case m.detail != nil || m.help:
+	case m.detail != nil || m.help: // No list is shown.
 	case m.tab == poolsTab && c.row < len(m.snap.Pools):
 		p := m.snap.Pools[c.row]
+		// Fallback is why the pool fell back to static mode, if it did.
 		return strings.TrimSpace(p.Fallback + " " + p.Warning)
 	case m.tab == tasksTab && len(m.tasks) == 0:
 		return "no matching tasks: f changes the state filter, esc clears all filters"
@@ -251,6 +253,7 @@ func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 			lines = append(lines, "", "no "+x.name)
 			continue
 		}
+		// Draw from the first row, with one more line for the headings and no cursor (-1).
 		lines = append(append(lines, ""), x.draw(width, min(x.rows, rows)+1, 0, -1, st)...)
 		if x.rows > rows {
 			lines = append(lines, fmt.Sprintf("  and %d more", x.rows-rows))

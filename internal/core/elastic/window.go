@@ -34,8 +34,8 @@ type Window struct {
 	memMiB         int64     // from the last sample; negative if unknown
 	idleSince      work.Time // 0 unless the GPUs are idle
 	unknown        bool      // the last sample had no utilisation
-	reportedLoad   float64
-	reportedAt     work.Time
+	reportedLoad   float64   // the load that the task last reported; see ReportLoad
+	reportedAt     work.Time // when it did so; 0 if it never has
 	lastActivityAt work.Time // time of the last non-GPU activity; see Touch
 }
 
@@ -58,7 +58,7 @@ func (w *Window) ReportLoad(now work.Time, load, idleBelow float64) {
 }
 
 // Add records the mean utilisation over a period that ends now. A negative value means unknown, which ends an idle
-// period.
+// period. A utilisation below idleBelow counts as idle.
 func (w *Window) Add(now work.Time, period time.Duration, compute float64, memMiB int64, idleBelow float64) {
 	if w.reportedAt != 0 && now < w.reportedAt.Add(reportedLoadTTL) {
 		compute = w.reportedLoad

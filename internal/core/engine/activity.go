@@ -28,10 +28,10 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 	case t.WakeRequested: // It is already waking.
 	case t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // It is neither parked nor being parked.
 	case ev.Waiting != "":
-		ip.emit(Woken{t.ID, ev.Waiting})
+		ip.emit(Woken{Task: t.ID, By: ev.Waiting})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
 		// Nothing is blocked, but the task counted as idle, which this activity would have prevented.
-		ip.emit(Woken{t.ID, "its user, who returned while it was being parked"})
+		ip.emit(Woken{Task: t.ID, By: "its user, who returned while it was being parked"})
 	}
 }
 
@@ -56,7 +56,8 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 		return false
 	}
 	policyParks := t.onIdle() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
-	return t.DetachedAt != 0 || policyParks && (t.Suspended() || e.idle.parkable(t))
+	detachedShell := t.DetachedAt != 0
+	return detachedShell || policyParks && (t.Suspended() || e.idle.parkable(t))
 }
 
 // Suspended reports whether the task is parked, being parked or being woken.

@@ -95,7 +95,7 @@ func (am *admin) setPools(pools []work.Pool) error {
 				// Tasks move only out of a removed pool. Otherwise they stay in theirs, and borrow this host.
 				isCurrentLease := l.task.lease == l
 				if isCurrentLease && l.task.pool.Name == oldPool && !configured[oldPool] {
-					am.emit(baseChange(l.task, newPool))
+					am.emit(baseChange(l.task, newPool)) // This changes only the task's pool.
 				}
 			}
 		}
@@ -137,6 +137,7 @@ func (am *admin) setMode(ev SetMode) error {
 	case !slices.Contains(work.Modes(), ev.Mode):
 		return work.Errorf(work.CodeInvalid, "unknown mode %q: use static, shadow or dynamic", ev.Mode)
 	}
+	// There is nothing to record if the mode is in force and no tenant has a mode of its own.
 	if p.mode() != ev.Mode || len(p.TenantModes) > 0 {
 		am.emit(ModeSet{Pool: ev.Pool, Mode: ev.Mode, By: ev.By, Reason: ev.Reason, Log: ev.Log})
 	}
@@ -176,8 +177,8 @@ func (am *admin) removeToken(id string) error {
 
 // setServedModel creates, replaces or removes the definition of a model that the gateway serves.
 func (am *admin) setServedModel(f ServedSet) error {
-	changes, err := am.registry.ValidateServed(f)
-	if changes {
+	changed, err := am.registry.ValidateServed(f)
+	if changed {
 		am.emit(f)
 	}
 	return err

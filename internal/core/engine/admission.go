@@ -88,10 +88,12 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 	for _, m := range ad.cluster.Candidates(p.Name, r) {
 		singleModel := r
 		singleModel.Models = []string{ad.cluster.ModelAt(m).Key}
-		if r.IsFractional() || ad.cluster.Feasible(p.Name, singleModel, false) { // The slices of a gang can be on several models.
+		// Whole GPUs must all fit on this model, whereas the slices of a gang can be on several models.
+		if r.IsFractional() || ad.cluster.Feasible(p.Name, singleModel, false /* onlyUsable */) {
 			models = append(models, singleModel.Models[0])
 		}
 	}
+	// The task needs at least what it states, or what the pool rounds that up to, in thousandths of a GPU.
 	smallestDemand := demand(r, max(nominalMilli(r), ad.cluster.MinMilli(p.Name, r)))
 	return ad.quota.CheckSize(s.Tenant, p.Name, smallestDemand, ad.cluster.MinSharedGPUs(p.Name, r), models)
 }
@@ -114,7 +116,7 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 		}
 		return work.Errorf(work.CodeNotFound, "pool %q not found; available pools: %s", s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
 	}
-	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false) {
+	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false /* onlyUsable */) {
 		return ad.cluster.InfeasibleError(p.Name, r)
 	}
 	return cmp.Or(ad.checkHostShare(p, s), ad.checkLatencyReserve(p, s))
@@ -123,6 +125,7 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 // handleDuplicate handles a submission whose idempotency key already belongs to t. It replies with t's ID if the specs
 // match, and returns a conflict otherwise.
 func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
+	// Copy the fields that may legitimately differ from s, so that the comparison ignores them.
 	original := *t.Spec
 	original.TTL, original.PoolTTL = s.TTL, s.PoolTTL // the pool's default is filled in
 	original.Trace = s.Trace                          // a retry may belong to another trace
@@ -130,7 +133,7 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	if original.Begin != 0 && s.Begin != 0 {          // a client may compute it from the time of each try
 		original.Begin = s.Begin
 	}
-	if t.Amended { // these may differ from the submission
+	if t.Amended { // The task was edited after it was submitted.
 		original.Priority = s.Priority
 		original.MaxRuntime = s.MaxRuntime
 		original.RuntimeLimitExempt = s.RuntimeLimitExempt
@@ -152,7 +155,7 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 	// In a submission, a queue TTL of 0 selects the pool's default and a negative one means none. Once stored, 0 means
 	// none.
 	stored.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
-	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
+	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0 // The TTL is the pool's default, not the user's.
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
 	f := Submitted{Task: first, Spec: stored, Prediction: ad.predictor.forecast.Predict(forecastJob(stored, forecast.HashCommand(stored.Command)))}
@@ -162,11 +165,11 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 			f.Array = first
 			f.Index = s.Array.Index(i)
 		}
-		// An external client, which runs its own program, uses an array to vary its size. The first task holds its
-		// required members. From the second on, all share a spec with one member.
+		// An external client, which runs its own program, requests an elastic size as an array. For 2 to 4 members, the
+		// first task is a gang of 2, and two more tasks have one member each. f keeps this spec for all later tasks.
 		if i == 1 && s.External() {
 			singleMember := *stored
-			singleMember.Request.Members = 0
+			singleMember.Request.Members = 0 // 0 means a single member.
 			singleMember.TTL = max(s.TTL, 0)
 			f.Spec = &singleMember
 		}
@@ -213,6 +216,7 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if p.BackPressure > 0 && s.Priority != work.High {
 		capacity = int(float64(p.Capacity) * p.BackPressure)
 	}
+	// Take the larger of the space in the whole queue and the space in the tenant's equal share.
 	free := max(capacity-waiting, capacity/tenants-tenantQueued)
 	if p.Capacity == 0 || n <= free {
 		return nil

@@ -54,20 +54,23 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 		reduced.Members = n
 		out = append(out, reduced)
 	}
-	r.Members = 0
+	r.Members = 0 // 0 means a single member.
 	for n := r.GPUs / 2; n >= 1; n /= 2 {
 		reduced := r
 		reduced.GPUs = n
 		out = append(out, reduced)
 	}
-	requestedMilli := es.cluster.MinMilli(p.Name, r)
-	if multiGPU || !p.partitions(tenant) || r.HostOnly() {
+	requestedMilli := es.cluster.MinMilli(p.Name, r) // in thousandths of a GPU
+	if multiGPU ||
+		!p.partitions(tenant) || // The pool does not slice GPUs for this tenant.
+		r.HostOnly() { // The task needs no GPU.
 		return out
 	}
 	for _, m := range es.cluster.Candidates(p.Name, r) {
 		model := es.cluster.ModelAt(m)
 		var smaller []work.Request
 		for _, profile := range model.Profiles {
+			// Take the profiles below both the request and a whole GPU, except for variants such as +me (Attr).
 			if model.Milli(profile) < min(requestedMilli, 1000) && profile.Attr == "" {
 				smaller = append(smaller, work.Request{Profile: profile.Name, Models: r.Models, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
 			}

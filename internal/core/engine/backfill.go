@@ -19,7 +19,8 @@ import (
 // (predictor.lastBackfillStart), and are preempted if they are still running then.
 //
 // A reservation is "in force" while its GPUs are withheld from placement. The scheduler suspends it while it tries to
-// start a task that may use them, and then calls restoreOrCancel. Emitting Reserved without parts cancels it.
+// start a task that may use them, and then calls restoreOrCancel. Its parts are the resources that it sets aside, one
+// part for each gang member.
 type backfill struct {
 	*step
 	predictor *predictor
@@ -61,7 +62,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		return
 	}
 	searchedRecently := bf.now < p.nextReserveAt || bf.now < t.nextReserveAt // set by retryLater
-	if !isOwner && searchedRecently || !bf.needsReservation(p, t) {
+	if (!isOwner && searchedRecently) || !bf.needsReservation(p, t) {
 		return
 	}
 	// Find where and when t is expected to fit, without the GPUs that are kept for latency-sensitive tasks.
@@ -83,8 +84,9 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		return
 	}
 	if existing != nil && !isOwner {
-		bf.emit(Reserved{Task: existing.Task})
+		bf.emit(Reserved{Task: existing.Task}) // A record without parts cancels the reservation.
 	}
+	// The start time is uncertain if there is no evidence for when a blocking task will end.
 	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).HasEvidence() }
 	bf.emit(Reserved{Task: t.ID, At: at, Parts: parts, Uncertain: bf.anyBlockingLease(t, parts, guessed)})
 }
@@ -115,9 +117,10 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 		bf.tasks[r.Task].reservation() != r { // It was used, replaced or cancelled meanwhile.
 		return
 	}
-	own := t.reservation() // This may be r, which conflicts with itself.
-	if own != nil && r.conflictsWith(own.Parts) || started && r.conflictsWith(t.lease.heldParts()) {
-		bf.emit(Reserved{Task: r.Task})
+	own := t.reservation()                         // This may be r, which conflicts with itself.
+	if own != nil && r.conflictsWith(own.Parts) || // t has reserved some of r's resources.
+		started && r.conflictsWith(t.lease.heldParts()) { // t has started on some of them.
+		bf.emit(Reserved{Task: r.Task}) // A record without parts cancels the reservation.
 		return
 	}
 	bf.enforceReservation(r)
@@ -145,7 +148,9 @@ func (bf *backfill) openEnded(l *Lease) bool {
 func (bf *backfill) stillValid(r *Reservation) bool {
 	forbidden := bf.placer.forbiddenLentGPUs(bf.tasks[r.Task])
 	lost := func(g int) bool {
-		return bf.cluster.GPUs[g].Reserved || !bf.cluster.Usable(g) || slices.Contains(forbidden, g)
+		return bf.cluster.GPUs[g].Reserved || // r is suspended, so something else is withholding the GPU.
+			!bf.cluster.Usable(g) ||
+			slices.Contains(forbidden, g) // A parked task has lent it, and r's task may not borrow it.
 	}
 	return bf.now < r.reviewAt() && !anyGPU(r.Parts, lost)
 }
@@ -157,5 +162,6 @@ func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
 
 // hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.
 func (bf *backfill) hasIdleGPUs(r *Reservation) bool {
+	// Milli is the allocated amount, in thousandths of a GPU.
 	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].Milli < 1000 })
 }

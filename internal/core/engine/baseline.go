@@ -89,7 +89,7 @@ func (so strictOrder) schedulePool(p *pool) {
 			// Skip the tasks of the same kind too. Block t's GPU models only if it would fit once the usable GPUs are
 			// free.
 			w.SkipLine()
-			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true) {
+			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true /* onlyUsable */) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
 					blocked[m] = true
 				}
@@ -128,8 +128,10 @@ func (la leastAttained) mayClaimQuota(t *Task) bool {
 // shouldPreempt allows, whatever their quota or priority.
 func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
-	due := t.State == work.Queued && la.now >= t.nextPreemptAt && t.reservation() == nil && !t.pool.requestOf(t).HostOnly()
-	if preempted := la.preemption.preemptFor(t); preempted || !due || !la.mayClaimQuota(t) {
+	searchDue := t.State == work.Queued && la.now >= t.nextPreemptAt &&
+		t.reservation() == nil &&
+		!t.pool.requestOf(t).HostOnly() // It needs GPUs.
+	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {
 		return preempted
 	}
 	x := &preemptor{pe: la.preemption, task: t, underQuota: true, retryAt: never}
@@ -144,7 +146,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		attained := l.task.attainedService(la.now)
 		c.Action = work.MovePreempt
 		c.OutsideQuota = true
-		c.Cost = int64(1<<40 - attained/time.Second) // Prefer victims with the most attained service.
+		c.Cost = int64(1<<40 - attained/time.Second) // More attained service costs less; 1<<40 keeps it positive.
 		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
 	plan, ok := recall.Find(la.cluster, recall.SearchParams{Query: la.placer.query(t), MaxVictimPriority: work.High, CandidateFor: candidateFor})

@@ -93,6 +93,8 @@ func (sr *siteReports) rebind(bindings []Binding) {
 			continue
 		}
 		sr.replaceQuotaRequest(l.task, b.Request)
+		// The new allocation has the same quota charge (in thousandths of a GPU) and no slices. It is recorded only if
+		// the pod's host or binding has changed.
 		to := work.Part{Host: p.Host, QuotaMilli: p.Milli()}
 		if h := sr.cluster.HostByName(b.Host); h != nil && h.Up {
 			r := l.task.Spec.Request
@@ -166,7 +168,7 @@ func (sr *siteReports) allocateBound(host int) {
 				continue
 			}
 			to := work.Part{Host: host, Slices: sr.slicesOn(host, l.task), CPUMilli: p.CPUMilli, MemMiB: p.MemMiB}
-			if keep := p.Milli() / 1000; keep > 0 && keep < len(to.Slices) { // it was trimmed
+			if keep := p.Milli() / 1000; keep > 0 && keep < len(to.Slices) { // trim left it fewer whole GPUs than it requested.
 				to.Slices = to.Slices[:keep]
 			}
 			if len(to.Slices) > 0 && to.Milli() <= p.Milli() { // Rebinding must not raise the tenant's usage.
@@ -213,7 +215,8 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 		return b.Tenant != t.Spec.Tenant && sr.now >= b.From && slices.Contains(b.GPUs, n)
 	})
 	healthy := g.Health == gpu.HealthOK || g.Health == gpu.HealthSuspect || g.Health == gpu.HealthCordoned
-	return len(g.Held) == 0 && healthy && !booked && sr.cluster.Geometry(n).Model.ServesWhole(1, 0)
+	return len(g.Held) == 0 && healthy && !booked &&
+		sr.cluster.Geometry(n).Model.ServesWhole(1, 0) // one whole GPU, with no minimum of memory
 }
 
 // moveUnbound reassigns unbound members whose placeholder host is going down to another host. Otherwise they would stop

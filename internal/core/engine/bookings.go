@@ -101,6 +101,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		var candidates []candidate
 		for _, g := range h.GPUs {
 			at, bookable := bp.availableAt(b, bp.cluster.GPUs[g])
+			// The tenant's quota must allow n GPUs of this model. Quota is counted in thousandths of a GPU.
 			if bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
 				if bp.quota.AnyGuarantee() && bp.guarantees.pins().Covers(b.Tenant, g) {
 					at = -1 // Sort it first: it is pinned already, so booking it affects no guaranteed quota.
@@ -250,7 +251,9 @@ func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 			continue
 		}
 		action := work.MovePreempt
-		if l.task.onIdle() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) { // parking loses no work
+		// Parking (suspending) loses no work, so prefer it unless the last attempt to park, wake or resize the task
+		// failed.
+		if l.task.onIdle() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
 			action = work.MovePark
 		}
 		bp.lifecycle.evict(l, action, work.Reasonf(work.Preempted, "%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))

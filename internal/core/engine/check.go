@@ -9,6 +9,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// A lease is a task's allocation, with one part for each gang member. A part holds slices (whole GPUs, MIG instances or
+// shares), and its Phase runs from carving (creating the slices) through ready and running to freed. A closing lease is
+// being released. A parked task is suspended, and ParkedSlices are the GPUs that it has lent and may reclaim. In the
+// messages, slices "stand" if the placement index has them, a "settled" lease is detached from its task, and a "kept"
+// GPU is reserved.
+
 // Check verifies the invariants of each component, then those that span components, and returns the first violation. It
 // walks the whole state. HistoryChecker verifies the invariants that span several states.
 func (e *Engine) Check() error {
@@ -60,17 +66,17 @@ func (ls *leaseStore) checkGangs() error {
 		if t.lease != l && !l.Detached {
 			return fmt.Errorf("%s is neither its task's nor settled", l)
 		}
-		starting := 0
+		started := 0
 		for i, p := range l.Parts {
 			if !l.Closing && (p.Phase == PhaseFreeing || p.Phase == PhaseFreed) {
 				return fmt.Errorf("%s: member %d is %s while the gang is held", l, i, p.Phase)
 			}
 			if p.Phase != PhaseCarving && p.Phase != PhaseReady {
-				starting++
+				started++
 			}
 		}
-		if !l.Closing && starting != 0 && starting != len(l.Parts) {
-			return fmt.Errorf("%s: %d of %d members were started", l, starting, len(l.Parts))
+		if !l.Closing && started != 0 && started != len(l.Parts) {
+			return fmt.Errorf("%s: %d of %d members were started", l, started, len(l.Parts))
 		}
 	}
 	return nil
@@ -121,11 +127,13 @@ func (ls *leaseStore) checkMoves() error {
 				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.ResizeFrom, p.ResizeTo)
 			}
 		}
+		// In dynamic mode, the current lease of a no-share task must not be a share of a GPU.
 		if s, ok := l.task.onlySlice(); ok && l.task.lease == l && l.task.Spec.NoShare && s.Mode == gpu.ModeShared && l.task.mode() == work.Dynamic {
 			return fmt.Errorf("task %d has no-share and has a share of GPU %d", l.Task, s.GPU)
 		}
 	}
 	for _, t := range ls.sortedTasks() {
+		// Plan is a restart that has been announced.
 		if t.Plan != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
 			return fmt.Errorf("task %d is announced to be moved, is %s and agreed to %q", t.ID, t.State, t.Spec.OnResize)
 		}
@@ -147,7 +155,9 @@ func (ls *leaseStore) checkTrust() error {
 			for _, y := range g.Held {
 				later, laterPart := ls.part(x.Owner)
 				earlier, earlierPart := ls.part(y.Owner)
-				if laterPart == nil || earlierPart == nil || later.task.Spec.Tenant == earlier.task.Spec.Tenant || later.Since < earlier.Since {
+				if laterPart == nil || earlierPart == nil ||
+					later.task.Spec.Tenant == earlier.task.Spec.Tenant ||
+					later.Since < earlier.Since { // The loops also visit this pair in the other order.
 					continue
 				}
 				// TimeSliced records that the pool allowed sharing when the part was placed. If both were placed at the
@@ -206,6 +216,7 @@ func (e *Engine) checkHealth() error {
 	return nil
 }
 
+// vacating reports whether the lease is giving up its GPUs: it is being released, revoked or parked.
 func (l *Lease) vacating() bool {
 	p := l.Parts[0].Phase
 	return l.Closing || l.Recalled || p == PhaseSuspending || p == PhaseVacating
@@ -267,6 +278,8 @@ func (e *Engine) checkCounts() error {
 	return nil
 }
 
+// counters renders the running totals and indexes as text, for checkCounts to compare. Fields named Milli are in
+// thousandths of a GPU or CPU.
 func (e *Engine) counters() (out []string) {
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	taskIDs := func(all []*Task) (out []work.TaskID) {

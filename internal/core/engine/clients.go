@@ -11,6 +11,9 @@ import (
 // clients handles the leases of external clients, which run their own programs. Renewals are not
 // journaled: after a restart every lease lasts one more TTL. An elastic client requests an array
 // whose first lease is its minimum and whose others add one member each.
+//
+// Every placement of a task has a new epoch, which a client quotes as a fencing token. A lease is "recalled" when it is
+// being revoked, for a preemption, a drain or a booking: it can no longer be renewed, and its client must release it.
 type clients struct {
 	*step
 	lifecycle *lifecycle
@@ -44,7 +47,7 @@ func (cl *clients) renew(r Renew) error {
 		return err
 	}
 	if r.Load != nil {
-		if !(*r.Load >= 0 && *r.Load <= 1) {
+		if !(*r.Load >= 0 && *r.Load <= 1) { // This form also rejects NaN.
 			return work.Errorf(work.CodeInvalid, "load %g is out of range: expected 0 (idle) to 1", *r.Load)
 		}
 		cl.idle.addReportedLoad(t, *r.Load)
@@ -53,7 +56,7 @@ func (cl *clients) renew(r Renew) error {
 	if !t.Spec.External() || l.Closing { // the reported load may have closed it
 		return nil
 	}
-	cl.lifecycle.cancelRecall(l, "the preemption was cancelled")
+	cl.lifecycle.cancelRecall(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
 	if l.Recalled {
 		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
@@ -73,7 +76,7 @@ func (cl *clients) renewAll(renewals []Renew) {
 // code 0 does not mean that its work is done.
 func (cl *clients) recordStopNotice(r Renew) {
 	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
-		t.lease.notice.toldByRenewal = t.lease.Closing || t.Plan != nil
+		t.lease.notice.toldByRenewal = t.lease.Closing || t.Plan != nil // Plan is an announced restart.
 	}
 }
 
@@ -85,7 +88,7 @@ func (cl *clients) extend(l *Lease) {
 
 // expire closes a lease whose timer has fired, unless it was renewed since.
 func (cl *clients) expire(l *Lease) {
-	cl.lifecycle.cancelRecall(l, "the preemption was cancelled")
+	cl.lifecycle.cancelRecall(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
 	switch t := l.task; {
 	case l.ExpiresAt() > cl.now:
 		cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
@@ -105,9 +108,13 @@ func (cl *clients) release(r Release) error {
 	case !t.Spec.External():
 		return work.Errorf(work.CodeConflict, "task %d runs its own command: its lease ends when the command does", t.ID)
 	}
-	// An elastic client that releases an extra member while one of its leases is being revoked (recalled) wants that
+	isRecalled := func(id work.TaskID) bool {
+		l := cl.tasks[id].lease
+		return l != nil && l.Recalled
+	}
+	// An elastic client that releases an extra member (Index > 0) while one of its leases is recalled wants that
 	// member back later, so requeue it.
-	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, func(id work.TaskID) bool { l := cl.tasks[id].lease; return l != nil && l.Recalled }) {
+	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isRecalled) {
 		cl.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
 		return nil
 	}

@@ -28,6 +28,7 @@ func (dl *deadlines) watchLease(l *Lease) {
 }
 
 // watchRun sets the timer for a running task's time limit, or for the warning before it.
+// t.Warnings.Run is the last deadline that the task was warned of.
 func (dl *deadlines) watchRun(t *Task) {
 	switch at, o := t.runDeadline(), t.owner(); {
 	case at == 0: // It has no deadline.
@@ -89,13 +90,14 @@ const resizeInterval = time.Minute
 func (dl *deadlines) watchResizable(p *pool) {
 	if len(p.resizable) > 0 && p.nextResizeAt <= dl.now {
 		p.nextResizeAt = dl.now.Add(resizeInterval)
-		dl.timers.Add(p.nextResizeAt, timer.Resize, work.Owner{Member: p.number})
+		dl.timers.Add(p.nextResizeAt, timer.Resize, work.Owner{Member: p.number}) // Member carries the pool's number.
 	}
 }
 
 // watchReservation sets the timers for a reservation's review and for its start, when backfilled tasks must leave.
 func (dl *deadlines) watchReservation(r *Reservation) {
 	dl.timers.Add(r.reviewAt(), timer.ReservationReview, work.Owner{Task: r.Task})
+	// Only a backfill reservation needs the second timer, and only if its start (At) comes before its review.
 	if !r.preempts() && r.At > r.CreatedAt && r.At < r.reviewAt() {
 		dl.timers.Add(r.At, timer.ReservationReview, work.Owner{Task: r.Task})
 	}

@@ -79,6 +79,7 @@ func (ts *taskStore) registerDependencies(t *Task) {
 	}
 }
 
+// notifyDependents updates the queued tasks that wait for t, which has ended, and marks those that can now never start.
 func (ts *taskStore) notifyDependents(t *Task) {
 	for _, id := range ts.dependents[t.ID] {
 		o := ts.tasks[id]
@@ -86,7 +87,8 @@ func (ts *taskStore) notifyDependents(t *Task) {
 			continue
 		}
 		succeeded := t.State == work.Succeeded
-		if !succeeded && ts.mustSucceed(o, t) || succeeded && slices.ContainsFunc(o.Spec.AfterFailure, ts.allSucceeded) {
+		if !succeeded && ts.mustSucceed(o, t) || // o needed a success.
+			succeeded && slices.ContainsFunc(o.Spec.AfterFailure, ts.allSucceeded) { // o needed a failure.
 			ts.unsatisfiable.add(id)
 		}
 		o.PendingDependencies--

@@ -16,6 +16,8 @@ import (
 // it is due, and made by a restart. Shrinking a task for another one is preemption (victims.go).
 //
 // Sizes are in thousandths of a GPU ("milli") for each gang member. 1000 is a whole GPU, so a share is at most 999.
+// Task.Plan is the announced restart, if there is one. Task.Size is the request after a resize, or nil if the task has
+// its submitted size. A task is "hot" if its GPU utilisation is persistently high.
 type elasticity struct {
 	*step
 	predictor *predictor
@@ -70,6 +72,7 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 	return true
 }
 
+// canUseMore reports whether a task is below its largest size and would benefit from growing.
 func (el *elasticity) canUseMore(t *Task) bool {
 	held := t.lease.Parts[0].Milli()
 	if t.Spec.Request.GPUs > 0 && held >= 1000 {
@@ -121,7 +124,8 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 		el.lifecycle.resizeInPlace(t, []work.Slice{s}, reason)
 		return
 	}
-	size := min(el.maxMilli(t), 999, s.Milli+1000-g.Milli)
+	freeMilli := 1000 - g.Milli
+	size := min(el.maxMilli(t), 999, s.Milli+freeMilli)
 	if to, ok := el.resizedShare(t, size); ok && size > s.Milli && el.placer.mayGrow(t, size-s.Milli) {
 		el.lifecycle.resizeInPlace(t, to, reason)
 	}
@@ -130,7 +134,9 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 // resizedShare returns the slices for resizing a task's share in place, if that is possible now.
 func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	s, ok := t.onlySlice()
-	if !ok || s.Mode != gpu.ModeShared || size > 999 || t.lease.Parts[0].Phase != PhaseRunning || t.lease.Parts[0].ResizeTo != nil {
+	if !ok || s.Mode != gpu.ModeShared || size > 999 || // It must be a share both before and after.
+		t.lease.Parts[0].Phase != PhaseRunning ||
+		t.lease.Parts[0].ResizeTo != nil { // Another resize is in progress.
 		return nil, false
 	}
 	g := el.cluster.GPUs[s.GPU]
@@ -171,6 +177,7 @@ func (el *elasticity) requestedMem(t *Task, g int) int64 {
 }
 
 // executePlan makes an announced restart, or drops it if it is no longer useful.
+// The restart either makes space for plan.Preemptor or, if that is 0, grows the task.
 func (el *elasticity) executePlan(t *Task) {
 	plan := t.Plan
 	switch {
@@ -191,7 +198,7 @@ func (el *elasticity) executePlan(t *Task) {
 // resizeOnRequest pins a task to a size, in place if possible and otherwise by a restart. Size 0 unpins it.
 func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if ev.Milli == 0 {
-		el.emit(SizeSet{t.ID, t.Size, ""})
+		el.emit(SizeSet{Task: t.ID, Request: t.Size}) // Keep the size, but clear the user who pinned it.
 		return nil
 	}
 	to, err := t.Spec.Resized(ev.Milli)
@@ -206,6 +213,7 @@ func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued or running task can be resized", t.ID, t.State)
 	default:
 		extraMilli := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))
+		// Try to resize in place. On a GPU that is out of service, a share may shrink but not grow.
 		if s, ok := el.resizedShare(t, ev.Milli); ok && el.placer.mayGrow(t, extraMilli) && (extraMilli == 0 || el.unavailableGPU(t) == nil) {
 			el.emit(SizeSet{t.ID, &to, ev.By})
 			el.lifecycle.resizeInPlace(t, s, reason)

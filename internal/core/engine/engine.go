@@ -164,6 +164,7 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 	e.now = max(e.now, now)
 	e.out = Output{Facts: e.out.Facts[:0], Commands: e.out.Commands[:0]}
 	// This is the first Step after recovery.
+	// Recovery leaves the sentinel never here, because the current time is not yet known.
 	if e.recoveryGraceEnd == never {
 		e.recoveryGraceEnd = e.now.Add(recoveryGrace)
 		e.timers.Add(e.recoveryGraceEnd, timer.RecoveryGraceEnd, work.Owner{})
@@ -173,7 +174,8 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 	e.fireTimers()
 	ev.apply(e)
 	e.hardware.reconcileHealth()
-	for again := true; again; again = !e.taskStore.onEndDue.empty() { // a preemption can end a task
+	// Schedule at least once. A preemption can end a task, so repeat while on-end commands remain to be submitted.
+	for again := true; again; again = !e.taskStore.onEndDue.empty() {
 		e.taskControl.cancelUnsatisfiable()
 		e.admission.submitOnEnd()
 		e.scheduler.run()
@@ -224,12 +226,13 @@ func (e *Engine) apply(fact Fact) {
 		e.pools.refreshPrepartitioned()
 	case HostChanged:
 		// A host that is down may never return, so what is held there does not count against quotas.
-		changes := e.cluster.Hosts[f.Host].Up != f.Up
-		if changes {
+		// Remove the charges under the host's old state (-1), and add them back under its new state (1).
+		upChanged := e.cluster.Hosts[f.Host].Up != f.Up
+		if upChanged {
 			e.leases.chargeHost(f.Host, -1)
 		}
 		e.inventory.Apply(e.now, fact)
-		if changes {
+		if upChanged {
 			e.leases.chargeHost(f.Host, 1)
 		}
 	case HostMoved:

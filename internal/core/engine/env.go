@@ -27,7 +27,7 @@ type env struct {
 	timers       timer.Heap
 	factsApplied uint64 // number of state changes (facts) so far; used to invalidate caches
 
-	protected map[work.TaskID]bool // see Protect
+	protected map[work.TaskID]bool // tasks that a PodDisruptionBudget protects; see Protect
 
 	copyRates map[string]elastic.CopyRate // by host, as measured while parking; maintained by leaseStore
 
@@ -73,6 +73,7 @@ func (en *env) activeTask(id work.TaskID) (*Task, error) {
 }
 
 // leaseAt returns a lease that still holds resources, or nil. Going through the task is faster than a map of leases.
+// A lease is the allocation from one placement of a task, and the epoch numbers those placements.
 func (en *env) leaseAt(id work.TaskID, epoch uint32) *Lease {
 	t := en.tasks[id]
 	if t == nil {
@@ -224,7 +225,8 @@ func (en *env) parkable(t *Task) bool {
 		return false
 	}
 	h := en.cluster.Hosts[p.Host]
-	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.MemMiB >= en.gpuMemory(t)) // GPU memory moves to host memory
+	// The GPU memory must fit in the free host memory (h.MemMiB), unless the host reports no total (h.Info.MemMiB).
+	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.MemMiB >= en.gpuMemory(t))
 }
 
 // whyNoCheckpoint is why the driver cannot checkpoint one of a task's GPUs, or "" if it can.
@@ -259,7 +261,8 @@ func (en *env) movable(t *Task) bool {
 
 // backoffUntil is when a task whose allocations keep failing may be placed again, or 0.
 func (en *env) backoffUntil(t *Task) work.Time {
-	if t.Spec.Adopted != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout { // Back off at once: its pods already held GPUs for a whole start timeout.
+	// A task adopted from Kubernetes backs off at once, because its pods already held GPUs for a whole start timeout.
+	if t.Spec.Adopted != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout {
 		return t.Queued.Add(backoff(2 + t.AllocFailures))
 	}
 	if t.AllocFailures < en.cfg.AllocRetries {
@@ -352,11 +355,13 @@ func gpusOf(parts []work.Part) (gpus []int) {
 	return gpus
 }
 
+// milli is the total size of the slices, in thousandths of a GPU.
 func milli(s []work.Slice) int { return work.Part{Slices: s}.Milli() }
 
 // nominalMilli is the size that a request states, in thousandths of a GPU. A pool may round it up; see minMilli.
 func nominalMilli(r work.Request) int { return r.Count() * (1000*r.GPUs + r.Milli + r.QuotaMilli) }
 
+// gpus converts thousandths of a GPU to GPUs.
 func gpus(milli int) float64 { return float64(milli) / 1000 }
 
 func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }

@@ -18,8 +18,8 @@ import (
 // The simulation jumps from one release of GPUs to the next. At each, it starts the queued tasks that fit, which adds
 // their own releases. For example, if 4 GPUs are released at 10:00 and two one-hour tasks need 4 each, they start at
 // 10:00 and 11:00. Bookings (advance reservations) and backfill reservations restrict who may use a GPU, so GPUs with
-// the same restrictions form a group, and each task has a latest start for each group. A latest start of never means
-// that the group puts no such restriction on the task.
+// the same restrictions form a group, and each task has a latest start for each group. The constant never is the
+// largest possible time, so a latest start of never means that the task may start there at any time.
 type estimator struct {
 	*env
 	bookings  *booking.Calendar
@@ -71,7 +71,7 @@ type simulation struct {
 
 // gpuGroup is the GPUs that have the same next booking and the same reservation.
 type gpuGroup struct {
-	free        map[int]int    // thousandths, by model
+	free        map[int]int    // free capacity in thousandths of a GPU, by GPU model index
 	booking     *booking.Entry // nil for unbooked GPUs
 	reservation *Reservation   // nil for unreserved GPUs, and once its task has started
 }
@@ -80,8 +80,8 @@ type gpuGroup struct {
 type gpuRelease struct {
 	at    work.Time
 	model int
-	milli int
-	group int
+	milli int // the amount, in thousandths of a GPU
+	group int // an index into simulation.groups
 }
 
 func (a gpuRelease) compare(b gpuRelease) int {
@@ -101,15 +101,17 @@ type queuedTask struct {
 
 // lineRequest is the request shared by the tasks of one queue.Line, a sub-queue of equivalent tasks.
 type lineRequest struct {
-	models        []int
-	milli         int
-	unschedulable bool // it needs no GPU or is blocked, and gets no estimate
+	models        []int // the GPU models on which it can run
+	milli         int   // its size, in thousandths of a GPU
+	unschedulable bool  // it needs no GPU or is blocked, and gets no estimate
 }
 
 // simulations prepares two simulations: with median run times, and with p90 run times.
 func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	groups, groupOf := es.gpuGroups(p)
-	likely, late = &simulation{now: es.now, groups: groups}, &simulation{now: es.now, groups: slices.Clone(groups)}
+	likely = &simulation{now: es.now, groups: groups}
+	late = &simulation{now: es.now, groups: slices.Clone(groups)}
+	// Count the capacity that is free now.
 	for _, g := range es.cluster.GPUs {
 		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
 			m := es.cluster.ModelOf(g.Number)
@@ -126,6 +128,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 		}
 	}
 	late.runningReleases = slices.Clone(likely.runningReleases)
+	// Add a release for each GPU slice that is allocated in the pool.
 	for _, l := range es.leases.byKey { // map order is irrelevant: sorted below
 		median, p90 := es.timeToRelease(l)
 		for _, part := range l.Parts {
@@ -153,7 +156,7 @@ func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, groupOf map[int]int) {
 			continue
 		}
 		for _, n := range es.bookings.GPUs(b) {
-			if groupOf[n] == 0 {
+			if groupOf[n] == 0 { // No earlier booking has this GPU.
 				groupOf[n] = len(all)
 			}
 		}
@@ -184,7 +187,8 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	// A task that backfilled a reservation can be preempted when that reservation starts.
 	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].reservation() != nil && !l.task.nonPreemptible() {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
-		median, p90 = min(cmp.Or(median, limit), limit), min(cmp.Or(p90, limit), limit)
+		median = min(cmp.Or(median, limit), limit)
+		p90 = min(cmp.Or(p90, limit), limit)
 	}
 	return median, p90
 }
@@ -256,8 +260,8 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
 	switch {
 	case r == nil || r.Task == t.ID || !r.preempts() && es.pools.overrides(t, es.tasks[r.Task]):
-		return never
-	case r.preempts():
+		return never // There is no deadline.
+	case r.preempts(): // GPUs that are freed by preemption go only to the preemptor.
 		return 0
 	}
 	return es.predictor.lastBackfillStart(t, r)
@@ -312,7 +316,8 @@ func (sim *simulation) releaseNext() (at work.Time, ok bool) {
 // fitsOwnBooking reports whether a task fits on its tenant's booking, where it waits for no other task.
 func (sim *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
 	for i, group := range sim.groups {
-		if group.booking != nil && x.latestStart[i] == never && at >= group.booking.From && at < group.booking.To &&
+		ownBooking := group.booking != nil && x.latestStart[i] == never // Another tenant's booking sets a latest start.
+		if ownBooking && at >= group.booking.From && at < group.booking.To &&
 			slices.ContainsFunc(x.models, func(m int) bool { return group.free[m] >= x.milli }) {
 			return true
 		}

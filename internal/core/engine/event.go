@@ -206,19 +206,19 @@ type UsageSample struct {
 
 // Verdict is the action that a driver requests for an unhealthy GPU; see driver.Verdict.
 type Verdict struct {
-	ID     string
-	Do     gpu.Verdict
+	ID     string      // the GPU's ID
+	Do     gpu.Verdict // the action, such as cordon or drain
 	Why    string
 	Remedy string
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.
 type Fault struct {
-	ID    string
+	ID    string // the GPU's ID
 	At    work.Time
 	Owner work.Owner // zero = not known
 	Code  string
-	What  string
+	What  string // a description of Code
 }
 
 // ObservedPart is a set of slices that exists on a host.
@@ -296,7 +296,8 @@ func Done(w work.Command, devices []string) Event {
 	case work.Start:
 		return StartDone{w.Owner}
 	case work.Suspend:
-		return SuspendDone{w.Owner, len(devices) > 0}
+		// A site names devices here only if the process must resume on the same GPUs.
+		return SuspendDone{Owner: w.Owner, Pinned: len(devices) > 0}
 	case work.Resume:
 		return ResumeDone{w.Owner}
 	}

@@ -132,7 +132,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 // are set aside for GPU tasks. Otherwise it returns the zero Reason.
 func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
 	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
-	if q.KeepFree == nil && len(q.Blocked) == 0 || ex.cluster.Find(unrestricted) == nil {
+	restricted := q.KeepFree != nil || len(q.Blocked) > 0 // CPU and memory are set aside, or GPU models are ruled out.
+	if !restricted || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
 	}
 	for _, m := range ex.cluster.Candidates(q.Pool, q.Request) {
@@ -143,6 +144,8 @@ func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
 	return work.Reasonf(work.WaitHost, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)", percent(t.pool.HostShare))
 }
 
+// whyGated explains why a task is kept out of the queue: a hold, a start time or a dependency. An adopted task stands
+// for Kubernetes pods that gpupool did not create.
 func (ex *explainer) whyGated(t *Task) work.Reason {
 	if t.Held {
 		if t.Spec.Adopted != "" && t.Spec.Hold {
@@ -213,14 +216,14 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 
 // wakeObstacle says what keeps a woken task off its own GPUs.
 func (ex *explainer) wakeObstacle(t *Task) string {
-	switch home := t.lease.Parts[0].originalParts(); {
+	switch original := t.lease.Parts[0].originalParts(); {
 	case !t.inQueue:
 		return "its last slices are being freed"
 	case t.reservation() != nil:
 		return "the tasks on them are being preempted"
-	case anyGPU(home, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
+	case anyGPU(original, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
 		return "another tenant has booked them"
-	case anyGPU(home, func(g int) bool { return len(ex.cluster.GPUs[g].Held) > 0 }):
+	case anyGPU(original, func(g int) bool { return len(ex.cluster.GPUs[g].Held) > 0 }):
 		return "they are held by tasks that it cannot preempt now"
 	}
 	return "they are reserved or unavailable"
@@ -269,7 +272,8 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 		return ""
 	}
 	if y, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim}); ok && len(y.Victims) > 0 {
-		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work", taskList(tasksOf(y.Victims), ex.visibleTo(t)), float64(y.Cost)/3.6e6)
+		lostGPUHours := float64(y.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
+		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work", taskList(tasksOf(y.Victims), ex.visibleTo(t)), lostGPUHours)
 	}
 	return ""
 }

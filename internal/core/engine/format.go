@@ -146,6 +146,7 @@ func decodeFormat1(r record, decodeErr error) (Fact, error) {
 		return nil, decodeErr
 	}
 	err := decodeStrictly(r.Fact, &f)
+	// Format 1 had a single list of victims, and set Moving for those that are now OtherVictims.
 	if f.Moving {
 		f.Victims, f.OtherVictims = nil, f.Victims
 	}
@@ -165,6 +166,8 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 			h.DownSince = s.Now
 		}
 	}
+	// Convert each reservation's victims as decodeFormat1 does. In the JSON, "lines" holds the pools' states, and
+	// "kept" a pool's reservations.
 	var old struct {
 		Lines []struct {
 			Kept []struct {

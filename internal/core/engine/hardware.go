@@ -46,7 +46,7 @@ func (hw *hardware) sync(ev Inventory) error {
 	}
 	for _, h := range hw.cluster.Hosts {
 		switch name := h.Info.Name; {
-		case h.Info.Driver != ev.Driver || seen[name] || h.Removed():
+		case h.Info.Driver != ev.Driver || seen[name] || h.Removed(): // The host is not missing from this report.
 		case slices.Contains(ev.Unreachable, name):
 			if h.Up {
 				hw.markDown(h.Number, work.Reasonf(work.HostUnreachable, "host %s is unreachable: its tasks keep running", name))
@@ -163,7 +163,8 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 // empty, unless an operator has cordoned or drained it: removal would lose that setting.
 func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	h := hw.cluster.Hosts[n]
-	if known := &h.Info; known.CPUMilli == info.CPUMilli && known.MemMiB == info.MemMiB && slices.Equal(known.GPUs, info.GPUs) && maps.Equal(known.Labels, info.Labels) {
+	if known := &h.Info; known.CPUMilli == info.CPUMilli && known.MemMiB == info.MemMiB &&
+		slices.Equal(known.GPUs, info.GPUs) && maps.Equal(known.Labels, info.Labels) {
 		return nil // the usual case
 	}
 	updated := info
@@ -203,6 +204,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	return nil
 }
 
+// resendHost repeats the commands for every allocation on a host that is up again.
 func (hw *hardware) resendHost(host int) {
 	for _, l := range hw.leases.leasesOnHost(host) {
 		for i, p := range l.Parts {
@@ -233,7 +235,7 @@ func (hw *hardware) handleLostHost(n int, reason work.Reason) {
 		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.cluster.Hosts[p.Host].Up })
 		switch {
 		case l.Closing:
-		case l.task.Spec.InferredGang && survivor >= 0:
+		case l.task.Spec.InferredGang && survivor >= 0: // Such a gang continues with its remaining members.
 			hw.retireMembers(l, n, l.Parts[survivor].Host)
 		default:
 			hw.lifecycle.closeLost(l, reason)
@@ -266,6 +268,7 @@ func (hw *hardware) purgeDownHosts() {
 	}
 }
 
+// hasOperatorVerdict reports whether an operator has cordoned or drained one of the host's GPUs.
 func (hw *hardware) hasOperatorVerdict(h *placement.Host) bool {
 	return slices.ContainsFunc(h.GPUs, func(k int) bool { return hw.inventory.Health(k).Operator != nil })
 }
@@ -286,7 +289,7 @@ func (hw *hardware) purgeHost(n int, reason string) {
 		}
 	}
 	if hw.cluster.HostEmpty(n) {
-		hw.emit(HostSet{Host: n, Reason: reason})
+		hw.emit(HostSet{Host: n, Reason: reason}) // A record without Info removes the host.
 	}
 }
 

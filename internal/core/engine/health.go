@@ -38,6 +38,7 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	return nil
 }
 
+// syncVerdicts records the driver's verdict for each GPU of the reported hosts. A GPU that is missing counts as broken.
 func (hw *hardware) syncVerdicts(ev Inventory) {
 	verdicts := map[string]Verdict{}
 	for _, v := range ev.Verdicts {
@@ -58,6 +59,7 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 	}
 }
 
+// syncVerdict records the driver's verdict for GPU n if its action (v.Do), reason (v.Why) or remedy has changed.
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	var previous VerdictRecord
 	if d := hw.inventory.Health(n).Driver; d != nil {
@@ -90,7 +92,7 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 func (hw *hardware) handleBrokenGPU(n int, reason string) {
 	for _, l := range hw.leasesOnGPU(n) {
 		switch streak := l.task.gpuFailureStreak(hw.now); {
-		case l.Closing:
+		case l.Closing: // It is already being released.
 		case streak >= hw.cfg.AllocRetries:
 			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, reason, streak))
 		default:
@@ -202,6 +204,7 @@ func (hw *hardware) faultOwner(n int, o work.Owner) work.Owner {
 	return work.Owner{}
 }
 
+// faultNote returns a suffix for a task's failure message, or "" if the fault was not close to the task's end.
 func faultNote(f FaultRecord, end work.Time) string {
 	before := end.Sub(f.At)
 	if before > faultBefore || before < -faultAfter {

@@ -29,12 +29,12 @@ func (p *pool) gpuShareOf(h *placement.Host) (cpuMilli, memMiB int64) {
 func (pl *placer) keptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 	shareCPU, shareMem := pl.pools.byName[h.Pool].gpuShareOf(h)
 	cpuMilli, memMiB = shareCPU, shareMem
-	totalMilli := int64(1000 * max(len(h.GPUs), 1))
+	totalMilli := int64(1000 * max(len(h.GPUs), 1)) // in thousandths of a GPU
 	for _, l := range pl.leases.onHost[h.Number] {
 		for _, p := range l.Parts {
-			if milli := int64(milli(p.Slices)); p.Host == h.Number && p.Phase != PhaseFreed {
-				cpuMilli -= min(p.CPUMilli, shareCPU*milli/totalMilli)
-				memMiB -= min(p.MemMiB, shareMem*milli/totalMilli)
+			if heldMilli := int64(milli(p.Slices)); p.Host == h.Number && p.Phase != PhaseFreed {
+				cpuMilli -= min(p.CPUMilli, shareCPU*heldMilli/totalMilli)
+				memMiB -= min(p.MemMiB, shareMem*heldMilli/totalMilli)
 			}
 		}
 	}
@@ -46,14 +46,16 @@ func (en *env) checkHostShare(p *pool, s *work.Spec) error {
 	if !p.mustLeaveHostShare(s) || !en.cluster.HasHosts(p.Name) {
 		return nil
 	}
-	r, members := s.Request, int64(0)
+	r := s.Request
+	var members int64 // how many gang members the empty hosts could hold
 	var maxCPU, maxMem int64
 	for _, h := range en.cluster.Hosts {
 		if h.Removed() || h.Pool != p.Name || !en.cluster.AllowsHost(&r, h) {
 			continue
 		}
-		cpu, mem := p.gpuShareOf(h)
-		cpu, mem = h.Info.CPUMilli-cpu, h.Info.MemMiB-mem
+		shareCPU, shareMem := p.gpuShareOf(h)
+		cpu := h.Info.CPUMilli - shareCPU
+		mem := h.Info.MemMiB - shareMem
 		maxCPU, maxMem = max(maxCPU, cpu), max(maxMem, mem)
 		members += min(membersThatFit(r.CPUMilli, cpu), membersThatFit(r.MemMiB, mem))
 	}

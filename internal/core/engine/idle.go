@@ -78,6 +78,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		compute /= float64(n)
 	}
 	if compute >= 0 && period > 0 {
+		// Add the sample to the task's usage totals.
 		if t.sampled == nil {
 			t.sampled = new(work.Usage)
 		}
@@ -151,11 +152,11 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	case work.IdlePark:
 		ip.shadowPark(t)
 		if timedOut && ip.mayPark(t) {
-			ip.lifecycle.park(t, t.whyParkedIdle("", ip.now), 0)
+			ip.lifecycle.park(t, t.whyParkedIdle("", ip.now), 0) // There is no preemptor.
 			return
 		}
 		fallthrough
-	case work.IdleYield:
+	case work.IdleYield: // The task keeps its GPUs until another task needs them.
 		if p.queue.Len() > 0 { // A queued task may want its GPUs.
 			ip.pools.requestPass(p)
 		}
@@ -195,7 +196,8 @@ func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
 
 // setAttended records that a user has attached to a task's terminal, or detached from it.
 func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
-	if attached := t.DetachedAt == 0; t.Spec.Terminal != (work.Terminal{}) && attached != ev.On {
+	hasTerminal := t.Spec.Terminal != (work.Terminal{})
+	if attached := t.DetachedAt == 0; hasTerminal && attached != ev.On {
 		ip.emit(TerminalAttached(ev))
 	}
 	return nil
@@ -217,6 +219,7 @@ func (ip *idlePolicy) shadowPark(t *Task) {
 	}
 }
 
+// shadowWake records that a task that shadowPark would have parked would now be woken.
 func (ip *idlePolicy) shadowWake(t *Task) {
 	if t.Shadow.WouldPark {
 		ip.emit(ShadowDecision{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", formatSeconds(ip.parkCost(t).Resume))})

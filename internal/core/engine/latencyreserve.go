@@ -74,7 +74,8 @@ func (en *env) checkLatencyReserve(p *pool, s *work.Spec) error {
 	if p.ReserveGPUs == 0 || s.Class.LatencySensitive() {
 		return nil
 	}
-	total, need := 0, gpus(en.cluster.MinMilli(p.Name, p.effectiveRequest(s, s.Request)))
+	total := 0 // Both total and need are in GPUs.
+	need := gpus(en.cluster.MinMilli(p.Name, p.effectiveRequest(s, s.Request)))
 	for _, h := range en.cluster.Hosts {
 		if h.Pool == p.Name {
 			total += len(h.GPUs)
@@ -96,6 +97,8 @@ func (en *env) trainsIn(p *pool, l *Lease) bool {
 func (x *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []work.Part) bool {
 	netMilli := work.TotalMilli(parts)
 	for _, v := range victims {
+		// A victim that restarts elsewhere (RestartAs) is not counted as freeing capacity. One that shrinks keeps
+		// ShrinkTo.
 		if v.RestartAs == nil && x.pe.trainsIn(x.task.pool, x.pe.leaseAt(v.Task, v.Epoch)) {
 			netMilli -= work.TotalMilli(v.Parts) - milli(v.ShrinkTo)
 		}

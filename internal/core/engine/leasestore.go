@@ -14,6 +14,10 @@ import (
 
 // leaseStore owns the leases, the phases of their parts (one allocation per gang member), and the allocations in the
 // placement index. It changes them by applying facts, the journaled state changes.
+//
+// A part normally goes through the facts Placed, Carved (its GPU slices were created), Started, Exited and Freed. Each
+// placement makes a lease with a new epoch. So does waking a parked (suspended) task, and only such a lease has a
+// non-zero ResumedFromEpoch.
 type leaseStore struct {
 	*env
 	inventory *inventory.Inventory
@@ -21,10 +25,10 @@ type leaseStore struct {
 	deadlines *deadlines
 	pools     *poolStore
 
-	byKey        map[work.Owner]*Lease
-	onHost       map[int][]*Lease // unordered
-	lendersByGPU map[int][]*Task  // the parked tasks that released each GPU and may reclaim it
-	zeroExit     work.Exit        // never modified; see internExit
+	byKey        map[work.Owner]*Lease // by task and epoch; Member is always 0
+	onHost       map[int][]*Lease      // unordered
+	lendersByGPU map[int][]*Task       // the parked tasks that released each GPU and may reclaim it
+	zeroExit     work.Exit             // never modified; see internExit
 }
 
 func (ls *leaseStore) apply(f Fact) {
@@ -76,7 +80,7 @@ func (ls *leaseStore) apply(f Fact) {
 		l := ls.leaseAt(f.Task, f.Epoch)
 		l.Expires = f.Expires
 		ls.timers.Add(f.Expires, timer.Lease, l.owner(0))
-	case Recalled:
+	case Recalled: // An external client must return its lease, or may keep it after all.
 		l := ls.leaseAt(f.Task, f.Epoch)
 		l.Recalled = !f.Cancelled
 		l.Preemptor = f.Preemptor
@@ -97,7 +101,8 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	if freshStart {
 		t.OriginalSlices = nil
 		t.Backfill = f.Backfill
-	} else { // A parked task wakes. OriginalSlices is kept only if it wakes on other GPUs.
+	} else {
+		// A parked task wakes. If it gets other GPUs, OriginalSlices remembers the old ones in case it cannot resume.
 		if t.OriginalSlices == nil { // set already if an earlier wake failed
 			t.OriginalSlices = t.lease.Parts[0].ParkedSlices
 		}
@@ -106,6 +111,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		}
 		ls.retireParkedLease(t)
 	}
+	// Record whether guaranteed quota let a non-preemptible task take GPUs that a parked task has lent.
 	lentByParkedTask := func(g int) bool { return len(ls.lendersByGPU[g]) > 0 }
 	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
 	for i, part := range f.Parts {
@@ -254,13 +260,14 @@ func (ls *leaseStore) chargeHost(host, sign int) {
 }
 
 // recordSharing records how a part's shares are isolated, since the host's method can change later.
+// Sharing stays empty if there is no method, as with plain time-slicing.
 func (ls *leaseStore) recordSharing(p *Part) {
 	p.Sharing = ""
 	for _, s := range p.Slices {
 		switch {
 		case ls.cluster.Hosts[p.Host].Info.Sharing == gpu.SharingReplicas:
 			p.Sharing = gpu.SharingReplicas
-		case s.Mode != gpu.ModeShared:
+		case s.Mode != gpu.ModeShared: // A whole GPU or a MIG instance needs none.
 		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
 			for _, h := range ls.cluster.GPUs[s.GPU].Held {
 				if _, q := ls.part(h.Owner); q != nil {
@@ -325,6 +332,7 @@ func (ls *leaseStore) dropIfFreed(l *Lease) {
 	for _, p := range l.Parts {
 		ls.onHost[p.Host] = without(ls.onHost[p.Host], l)
 	}
+	// Unlink it from the task's list of leases.
 	for link := &l.task.newestLease; *link != nil; link = &(*link).older {
 		if *link == l {
 			*link = l.older

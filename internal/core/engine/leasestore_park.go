@@ -92,10 +92,10 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 		p.ParkedSlices = t.OriginalSlices
 	}
 	p.clearRetries()
-	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 {
+	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 { // The host reports its memory, which now holds the GPU memory too.
 		p.MemMiB += p.ParkedMemMiB
 	}
-	ls.allocate(l, 0)
+	ls.allocate(l, 0) // With no slices left, this takes only CPU and host memory.
 	ls.addLender(t, p)
 	ls.inventory.MarkDirtyIfOutOfService(p.ParkedSlices)
 	if t.WakeRequested {
@@ -170,9 +170,9 @@ func (ls *leaseStore) wakeableGPUs(l *Lease) (count int) {
 	for _, x := range ls.cluster.Hosts[p.Host].GPUs {
 		g := ls.cluster.GPUs[x]
 		switch {
-		case g.Model != ls.cluster.GPUs[p.ParkedSlices[0].GPU].Model:
-		case l.task.PinnedToOriginalGPUs && !p.heldBeforeParking(x):
-		case g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained || g.Health == gpu.HealthBroken:
+		case g.Model != ls.cluster.GPUs[p.ParkedSlices[0].GPU].Model: // It must wake on the same GPU model.
+		case l.task.PinnedToOriginalGPUs && !p.heldBeforeParking(x): // It must wake on the same GPUs.
+		case g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained || g.Health == gpu.HealthBroken: // The GPU is unusable.
 		default:
 			count++
 		}

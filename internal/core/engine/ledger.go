@@ -15,6 +15,10 @@ import (
 // HistoryChecker verifies the invariants of an engine's sequence of facts (journaled state changes): that state
 // transitions are legal, no task is lost or runs twice in one epoch, preemption respects quotas, and replaying the
 // facts gives the same state.
+//
+// A preemption is recorded as a Reserved fact. Its Victims are preempted to reclaim quota or borrowed GPUs, and its
+// OtherVictims for any other reason. A Placed fact with a non-zero ResumedFromEpoch wakes a parked (suspended) task.
+// GPU amounts are in thousandths of a GPU, except for a tenant's limits, which are in GPUs.
 type HistoryChecker struct {
 	cfg         Config
 	replica     *Engine // built only by replaying the facts
@@ -114,7 +118,8 @@ func (l *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	return nil
 }
 
-// checkQuotaLimit reads the tenant's limits itself, so that it does not share a mistake with package quota.
+// checkQuotaLimit verifies that a placement keeps its tenant within its GPU, CPU, memory and per-model limits. It reads
+// the limits itself, so that it does not share a mistake with package quota.
 func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 	e := l.replica
 	tenant := e.quota.Tenant(e.tasks[f.Task].Spec.Tenant)
@@ -135,6 +140,7 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 		}
 	}
 	for name, limit := range tenant.LimitModels { // map order is irrelevant: any violation may be reported
+		// Sum the new allocations that are on this GPU model.
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
 			return len(p.Slices) == 0 || !work.MatchesModel(name, e.cluster.GPUs[p.Slices[0].GPU].Model)
 		}))
@@ -160,7 +166,9 @@ func (l *HistoryChecker) checkEligible(f Placed) error {
 	if t.gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
-	if x := l.replica.quota.Tenant(t.Spec.Tenant); x != nil && f.ResumedFromEpoch == 0 && x.MaxRunning > 0 && l.replica.quota.Usage(x.Name).Running >= x.MaxRunning {
+	if x := l.replica.quota.Tenant(t.Spec.Tenant); x != nil &&
+		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
+		x.MaxRunning > 0 && l.replica.quota.Usage(x.Name).Running >= x.MaxRunning {
 		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d", x.Name, l.replica.quota.Usage(x.Name).Running, x.MaxRunning)
 	}
 	return nil
@@ -251,12 +259,15 @@ func (l *HistoryChecker) checkVictims(f Reserved) error {
 		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked():
 			return fmt.Errorf("task %d is preempted, but is not running", id)
 		case t.State == work.StateRunning && e.now < min(t.Started, preemptingTask.Queued).Add(p.MinRuntime):
+			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
 			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.Started), p.MinRuntime)
-		case !e.borrows(t.lease):
+		case !e.borrows(t.lease): // Quota does not protect a task on another pool's hosts.
 			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
 		}
 	}
-	defer e.preemption.assumePendingChanges()()
+	// Judge the quotas as they will be once the changes in progress have completed.
+	undo := e.preemption.assumePendingChanges()
+	defer undo()
 	if x := (preemptor{pe: e.preemption, task: preemptingTask, lastResort: true}); !x.quotasAllow(victims) {
 		return fmt.Errorf("a tenant loses tasks %v, and is guaranteed what they hold", f.Victims)
 	}
@@ -270,7 +281,9 @@ func (l *HistoryChecker) checkStillNeeded(f Fact) error {
 	switch f := f.(type) {
 	case Closing:
 		c := f.Reason.Code
-		restartsForPreemptor := (c == work.Moved || c == work.Resized) && t.Plan != nil && t.Plan.Preemptor != 0 && t.SizedBy == ""
+		restartsForPreemptor := (c == work.Moved || c == work.Resized) &&
+			t.Plan != nil && t.Plan.Preemptor != 0 && // The restart was announced for a preemptor.
+			t.SizedBy == "" // No user requested the resize.
 		if restartsForPreemptor && e.pools.preemptorOf(t.ID) == nil {
 			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.Plan.Preemptor)
 		}
@@ -314,8 +327,11 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 	if again, err := restored.Snapshot(); err != nil || !bytes.Equal(live, again) {
 		return cmp.Or(err, fmt.Errorf("restoring the snapshot gives another state:\nlive     %s\nrestored %s", live, again))
 	}
-	if a, b, c := e.durableTimers(), l.replica.durableTimers(), restored.durableTimers(); !slices.Equal(a, b) || !slices.Equal(a, c) {
-		return fmt.Errorf("other deadlines are kept:\nlive     %v\nreplayed %v\nrestored %v", a, b, c)
+	liveTimers := e.durableTimers()
+	replayedTimers := l.replica.durableTimers()
+	restoredTimers := restored.durableTimers()
+	if !slices.Equal(liveTimers, replayedTimers) || !slices.Equal(liveTimers, restoredTimers) {
+		return fmt.Errorf("other deadlines are kept:\nlive     %v\nreplayed %v\nrestored %v", liveTimers, replayedTimers, restoredTimers)
 	}
 	return nil
 }
