@@ -8,7 +8,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Shadow estimates a static or shadow pool's allocation in dynamic mode.
+// Shadow estimates how many GPUs a pool would allocate in dynamic mode, which shares GPUs and reclaims idle ones.
+// It applies to pools in static or shadow mode, which allocate only whole GPUs.
 func (c *Client) Shadow(ctx context.Context, pool string) (apitype.Shadow, error) {
 	return fetch[apitype.Shadow](ctx, c, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil))
 }

@@ -67,7 +67,7 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 			}
 			pause, disconnected = minPause, false
 		})
-		apiErr, ok := errors.AsType[*Error](err)
+		apiErr, isAPIError := errors.AsType[*Error](err)
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return ctx.Err()
@@ -75,10 +75,13 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 			continue
 		case errors.Is(err, ErrInputGone):
 			return err
-		case ok && x.Foreground && (apiErr.Status == http.StatusUnprocessableEntity || apiErr.Status == http.StatusForbidden):
-			x.Foreground = false // An older server does not know the parameter.
+		case isAPIError && x.Foreground &&
+			(apiErr.Status == http.StatusUnprocessableEntity || apiErr.Status == http.StatusForbidden):
+			// Retry without Foreground: an older server does not know it (422), or the caller may not use it (403).
+			x.Foreground = false
 			continue
-		case ok && apiErr.Status >= 400 && apiErr.Status < http.StatusInternalServerError && apiErr.Status != http.StatusTooManyRequests:
+		case isAPIError && apiErr.Status >= http.StatusBadRequest && apiErr.Status < http.StatusInternalServerError &&
+			apiErr.Status != http.StatusTooManyRequests:
 			return err // The server rejected the request, so a retry cannot help.
 		case !disconnected && a.Away != nil:
 			a.Away(err)
@@ -131,7 +134,7 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	onConnected()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	go conn.Live(ctx)
+	go conn.Live(ctx) // Send keepalives.
 	if x.Input && x.Resized != nil {
 		go x.resize(ctx, conn)
 	}
@@ -171,10 +174,11 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 			}
 		}
 		if n.In != nil { // how much input the program has read
-			if !x.in.acknowledge(*n.In, !sending) {
+			firstAck := !sending
+			if !x.in.acknowledge(*n.In, firstAck) {
 				return ErrInputGone
 			}
-			if !sending {
+			if firstAck {
 				go x.in.send(ctx, conn, n.In.Terminal)
 			}
 			sending = true
@@ -202,6 +206,9 @@ func (x *attachment) resize(ctx context.Context, conn *apitype.Line) {
 const inputBufferSize = 1 << 20
 
 // inputBuffer buffers input for replay. When the buffer is full, it discards the bytes that the program has read.
+//
+// Three goroutines share it: fill appends local input, send writes it to the WebSocket, and serveConnection calls
+// acknowledge. All offsets count bytes from the beginning of the input.
 type inputBuffer struct {
 	mu           sync.Mutex
 	changed      sync.Cond
@@ -221,7 +228,7 @@ func (s *inputBuffer) fill(from io.Reader) {
 		n, err := from.Read(buf)
 		s.mu.Lock()
 		for len(s.data)+n > inputBufferSize && !s.stopped {
-			if s.acked <= s.start {
+			if s.acked <= s.start { // Nothing can be discarded until the program reads more.
 				s.changed.Wait()
 				continue
 			}
@@ -257,7 +264,8 @@ func (s *inputBuffer) acknowledge(t apitype.Taken, first bool) bool {
 	if !t.Ended && t.At < s.start {
 		return false
 	}
-	s.acked, s.remoteClosed = min(t.At, s.start+int64(len(s.data))), t.Ended
+	s.acked = min(t.At, s.start+int64(len(s.data)))
+	s.remoteClosed = t.Ended
 	if first {
 		s.sent = s.acked
 	}

@@ -28,7 +28,7 @@ func (c *Client) ChatCompletion(ctx context.Context, request any) (io.ReadCloser
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.transportError(err, true)
+		return nil, c.transportError(err, true /* idempotent */)
 	}
 	if resp.StatusCode == http.StatusOK {
 		return resp.Body, nil

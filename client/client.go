@@ -80,7 +80,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 		server = "http://localhost" // The dialer ignores this host.
 	}
 	u, err := url.Parse(server)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("invalid server address %q: expected something like http://127.0.0.1:8470", server)
 	}
 	transport := &http.Transport{
@@ -106,8 +106,9 @@ func New(server, token string, o ...Option) (*Client, error) {
 	h := *c.http // Copy it, because it may be the caller's (WithHTTPClient).
 	h.CheckRedirect = c.redirect
 	c.http = &h
+	// WebSockets use a copy of the client that is limited to HTTP/1.1.
 	c.sockets = h
-	if t, ours := h.Transport.(*http.Transport); ours {
+	if t, ok := h.Transport.(*http.Transport); ok {
 		t = t.Clone()
 		t.ForceAttemptHTTP2, t.Protocols = false, new(http.Protocols)
 		t.Protocols.SetHTTP1(true)
@@ -261,11 +262,12 @@ func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Respon
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	refused := c.decodeError(resp)
-	if resp.StatusCode == http.StatusServiceUnavailable && k.idempotent || refused.Code == CodeRateLimited { // A rate-limited call had no effect.
-		return nil, refused
+	apiErr := c.decodeError(resp)
+	if (resp.StatusCode == http.StatusServiceUnavailable && k.idempotent) ||
+		apiErr.Code == CodeRateLimited { // A rate-limited call had no effect.
+		return nil, apiErr
 	}
-	return nil, backoff.Permanent(refused)
+	return nil, backoff.Permanent(apiErr)
 }
 
 // setAuthHeaders adds the authorization and trace headers.
@@ -296,7 +298,7 @@ func (c *Client) transportError(err error, idempotent bool) error {
 		why = u.Err
 	}
 	text := strings.TrimPrefix(why.Error(), "connect: ")
-	if op != nil && op.Op == "dial" {
+	if op != nil && op.Op == "dial" { // Nothing was sent, so any call may be retried.
 		return c.dialError(text, err)
 	}
 	e.Detail = fmt.Sprintf("no response from gpupool at %s: %s", c.name, text)

@@ -64,20 +64,22 @@ type stream struct {
 	yield    func(apitype.Event, error) bool
 }
 
+// run reads events and reconnects with backoff, until the stream ends or an outage lasts too long.
 func (s *stream) run(ctx context.Context) error {
 	wait := newBackoff()
 	var lostAt time.Time
 	for {
 		err := s.connect(ctx)
-		var refused *Error
+		var apiErr *Error
 		switch {
 		case errors.Is(err, errStop):
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.As(err, &refused) && refused.Status != 0 && refused.Status != http.StatusServiceUnavailable:
+		case errors.As(err, &apiErr) && apiErr.Status != 0 && apiErr.Status != http.StatusServiceUnavailable:
+			// The server responded (a Status of 0 means that it did not), so reconnecting would not help.
 			return err
-		case s.received:
+		case s.received: // A working connection broke, so a new outage begins.
 			s.received = false
 			lostAt = time.Now()
 			wait.Reset()
@@ -115,17 +117,20 @@ func (s *stream) connect(ctx context.Context) error {
 	defer resp.Body.Close()
 	watchdog := time.AfterFunc(readTimeout, cancel)
 	defer watchdog.Stop()
-	return s.read(resp.Body, func() { s.received = true; watchdog.Reset(readTimeout) })
+	return s.read(resp.Body, func() {
+		s.received = true
+		watchdog.Reset(readTimeout)
+	})
 }
 
 // read parses server-sent events: lines of "field: value", and a blank line after each event.
-func (s *stream) read(r io.Reader, alive func()) error {
+func (s *stream) read(r io.Reader, onLine func()) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 0, 64<<10), maxLine)
 	id := s.last
 	var data []string
 	for lines.Scan() {
-		alive()
+		onLine()
 		field, value, _ := strings.Cut(lines.Text(), ":")
 		value = strings.TrimPrefix(value, " ")
 		switch {

@@ -16,6 +16,7 @@ import (
 )
 
 // dialWebSocket opens a WebSocket. Its errors are those of other calls.
+// The result wraps the connection with keepalives: its Live method sends them, and Silence is its read timeout.
 func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (*apitype.Line, error) {
 	h := http.Header{}
 	if err := c.setAuthHeaders(ctx, h); err != nil {
@@ -24,14 +25,14 @@ func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (
 	conn, resp, err := websocket.Dial(ctx, c.url(path, q), &websocket.DialOptions{HTTPClient: &c.sockets, HTTPHeader: h}) //nolint:bodyclose // the library has read it
 	switch {
 	case err == nil:
-		conn.SetReadLimit(apitype.StreamLimit + 1)
+		conn.SetReadLimit(apitype.StreamLimit + 1) // the payload and the channel byte
 		return &apitype.Line{Conn: conn, Silence: apitype.Silence}, nil
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case resp != nil && resp.StatusCode != http.StatusSwitchingProtocols:
 		return nil, c.decodeError(resp)
 	}
-	return nil, c.transportError(err, true)
+	return nil, c.transportError(err, true /* idempotent */)
 }
 
 // connectionError returns the error for a connection that ended prematurely.
@@ -39,6 +40,7 @@ func (c *Client) connectionError(err error) error {
 	return &Error{Code: CodeUnreachable, Title: "connection broken", Detail: "the connection to gpupool at " + c.Server() + " broke", cause: err}
 }
 
+// send writes one message. As in Kubernetes, its first byte (kind) selects the channel, such as standard input.
 func send(ctx context.Context, conn *apitype.Line, kind byte, b []byte) error {
 	return conn.Write(ctx, websocket.MessageBinary, append([]byte{kind}, b...))
 }
@@ -109,6 +111,7 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 			s.write(kind, b)
 			continue
 		}
+		// A note is a control message. Exec gets one, at the end: the exit status, and any error in starting the command.
 		var n apitype.Note
 		if err := json.Unmarshal(b, &n); err != nil {
 			return exit, err
@@ -134,6 +137,7 @@ func (s Streams) write(kind byte, b []byte) {
 	}
 }
 
+// receive reads one message, and splits it into its channel byte and its payload.
 func receive(ctx context.Context, conn *apitype.Line) (kind byte, b []byte, err error) {
 	b, err = conn.Read(ctx)
 	if err == nil && len(b) == 0 {

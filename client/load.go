@@ -13,7 +13,7 @@ import (
 // is 16.
 func WithIdleConnections(n int) Option {
 	return func(c *Client) {
-		if t, ours := c.http.Transport.(*http.Transport); ours {
+		if t, ok := c.http.Transport.(*http.Transport); ok {
 			t.MaxIdleConnsPerHost = n
 		}
 	}

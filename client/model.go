@@ -17,7 +17,8 @@ func (c *Client) Models(ctx context.Context) ([]apitype.Model, error) {
 	return all.Data, err
 }
 
-// ModelList returns the models together with the memory ledger of each worker.
+// ModelList returns the models together with the memory accounting of each worker. A worker is a task that
+// holds GPUs and runs inference engines on them.
 func (c *Client) ModelList(ctx context.Context) (apitype.ModelList, error) {
 	k := get("/v1/models", nil)
 	k.header = http.Header{"Gpupool-View": {"manage"}} // This view has unlisted models, and no entries for aliases.

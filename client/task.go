@@ -99,7 +99,7 @@ func (c *Client) WaitTasks(ctx context.Context, ids ...uint64) ([]apitype.Task, 
 	}
 	ended := map[uint64]apitype.Task{} // kept here, because the server may forget them meanwhile
 	for {
-		var last uint64
+		var newestUnfinished uint64 // 0 if all have ended
 		for t, err := range c.Tasks(ctx, TaskQuery{IDs: ids, Brief: true}) {
 			switch {
 			case err != nil:
@@ -107,14 +107,14 @@ func (c *Client) WaitTasks(ctx context.Context, ids ...uint64) ([]apitype.Task, 
 			case t.Terminal():
 				ended[t.ID] = t
 			default:
-				last = t.ID
+				newestUnfinished = t.ID
 			}
 		}
-		if last == 0 {
+		if newestUnfinished == 0 {
 			return slices.SortedFunc(maps.Values(ended), func(a, b apitype.Task) int { return cmp.Compare(a.ID, b.ID) }), nil
 		}
 		// The newest task tends to end last, so an array takes few rounds.
-		t, err := c.WaitTask(ctx, last, maxLongPoll)
+		t, err := c.WaitTask(ctx, newestUnfinished, maxLongPoll)
 		if err != nil {
 			return nil, err
 		}
@@ -159,7 +159,7 @@ func (c *Client) Cancel(ctx context.Context, id uint64) (apitype.Task, error) {
 }
 
 // CancelArray is like [Client.Cancel] for all unfinished tasks of the array that id belongs to. It
-// returns the task id.
+// returns the task whose ID was given.
 func (c *Client) CancelArray(ctx context.Context, id uint64) (apitype.Task, error) {
 	return fetch[apitype.Task](ctx, c, call{method: http.MethodDelete, path: taskPath(id), query: values("array", "true")})
 }
@@ -257,12 +257,14 @@ func (c *Client) WaitLease(ctx context.Context, id uint64, d time.Duration) (api
 
 // RenewLease extends a lease by its lease TTL. The error has [CodeStaleEpoch] if the lease has been
 // granted again since that epoch.
+// The epoch is the fencing token of the grant, from [apitype.Lease.Epoch].
 func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (apitype.Lease, error) {
 	return fetch[apitype.Lease](ctx, c, idempotentPost(leasePath(id)+"/renew", apitype.Renewal{Epoch: epoch}))
 }
 
 // RenewLeases renews up to 1,000 leases, and returns a result for each in the same order. A lease that
 // is lost or being preempted is reported in its result, not as an error.
+// Each [apitype.Held] names a lease and its epoch, and each [apitype.Term] is the result for one.
 func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apitype.Term, error) {
 	out, err := fetch[apitype.Renewed](ctx, c, idempotentPost("/v1/leases/renew", apitype.Renewals{Leases: leases}))
 	if err == nil && len(out.Leases) != len(leases) {

@@ -45,7 +45,7 @@ func (c TLS) Config() (*tls.Config, error) {
 // token is needed. With [WithHTTPClient], configure that client's transport instead.
 func WithTLS(config *tls.Config) Option {
 	return func(c *Client) {
-		if t, ours := c.http.Transport.(*http.Transport); ours {
+		if t, ok := c.http.Transport.(*http.Transport); ok {
 			t.TLSClientConfig = config.Clone() // The transport modifies it.
 		}
 		c.tokenOptional = c.tokenOptional || len(config.Certificates) > 0

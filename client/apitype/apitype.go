@@ -85,6 +85,9 @@ type TaskChange struct {
 
 // LeaseSpec requests GPUs for a program that gpupool does not start. The client must renew the lease,
 // and release it when it is done.
+//
+// GivesBack makes the lease preemptible. Most makes it elastic: with Members 2 and Most 4, two members are granted
+// together, and two optional ones follow as separate leases when GPUs are free.
 type LeaseSpec struct {
 	Name      string  `json:"name,omitempty" maxLength:"256" doc:"Display name; need not be unique"`
 	Tenant    string  `json:"tenant,omitempty" maxLength:"128" doc:"As for a task"`
@@ -146,6 +149,8 @@ type Use struct {
 
 // Member is one rank of a task's gang, with its host and its allocations. A task that is not a gang
 // has one member.
+//
+// In the phase "carving" its GPUs are being allocated, for example by creating a MIG instance.
 type Member struct {
 	Member int     `json:"member"`
 	Host   string  `json:"host"`
@@ -157,6 +162,9 @@ type Member struct {
 }
 
 // Task is a submitted task and its current state.
+//
+// A "yielding" task is being preempted, resized or migrated. A "parked" task is suspended, and its GPUs are lent
+// to others until it wakes. The epoch is a fencing token that changes each time the task is granted resources.
 type Task struct {
 	ID         uint64     `json:"id"`
 	Name       string     `json:"name,omitempty"`

@@ -36,14 +36,17 @@ type TaskEnded struct {
 	RunSeconds float64   `json:"run_seconds"`
 }
 
-// addBatch converts the options of unattended tasks.
+// addBatch converts the sbatch-style options: further dependencies, requeues, output files, completion hooks,
+// script digests and the earliest start.
 func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 	out.AfterFailure, out.AfterEach = taskIDs(s.AfterFailure), taskIDs(s.AfterEach)
-	out.LimitPerAttempt, out.TimeoutRequeues = s.LimitPerAttempt, s.TimeoutRequeues
+	out.LimitPerAttempt = s.LimitPerAttempt
+	out.TimeoutRequeues = s.TimeoutRequeues
 	out.OutputFile = s.OutputFile
 	out.ErrorFile = s.ErrorFile
 	out.AppendOutput = s.AppendOutput
-	out.OnEnd, out.Webhook = s.OnEnd, s.Webhook
+	out.OnEnd = s.OnEnd
+	out.Webhook = s.Webhook
 	if s.Webhook != "" && !isHTTPURL(s.Webhook) {
 		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: expected one such as https://hooks.example.org/gpupool")
 	}

@@ -25,7 +25,8 @@ type BookingSpec struct {
 	For    string `json:"for" format:"span" minLength:"1" maxLength:"32" doc:"Duration" example:"8h"`
 }
 
-// Work parses the start time, which is 0 for now, and the duration.
+// Work parses the start time and the duration into the scheduler's types (package work). A start time of 0
+// means that the booking starts immediately.
 func (s BookingSpec) Work() (from work.Time, lasts time.Duration, err error) {
 	if s.From != "" {
 		if from, err = parseTime("from", s.From); err != nil {

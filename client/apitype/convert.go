@@ -38,7 +38,8 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Container, err = s.parseContainer(); err != nil {
 		return out, err
 	}
-	out.Stdin, out.Split = s.Stdin, s.Split
+	out.Stdin = s.Stdin
+	out.Split = s.Split
 	out.SignalLeaderOnly = s.SignalTo == "leader"
 	if !out.SignalLeaderOnly && s.SignalTo != "" && s.SignalTo != "all" {
 		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
@@ -116,6 +117,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	if err := out.Elastic.Validate(out.Request); err != nil {
 		return out, err
 	}
+	// Most is the maximum number of members (max_members), or 0 for a lease of a fixed size.
 	if minimum := max(s.Members, 1); s.Most > minimum {
 		// The scheduler sees an array: index 0 holds the required members, and each further index one optional member.
 		out.Array = &work.Array{Last: s.Most - minimum}
@@ -175,7 +177,8 @@ func parseRequest(gpus, gpuMemory, isolation string, members int, cpus float64, 
 			return r, err
 		}
 	}
-	r.Isolation, r.Members = work.Isolation(isolation), members
+	r.Isolation = work.Isolation(isolation)
+	r.Members = members
 	return r, r.Validate()
 }
 
@@ -189,22 +192,24 @@ func (c TaskChange) Work() (priority *work.Priority, maxRuntime, ttl *time.Durat
 		}
 		priority = &p
 	}
-	for _, x := range []struct {
-		name, text string
-		to         **time.Duration // the result to set
-	}{{"max_runtime", c.MaxRuntime, &maxRuntime}, {"ttl", c.TTL, &ttl}} {
-		if x.text == "" {
-			continue
-		}
-		*x.to = new(time.Duration) // It stays 0 for "none".
-		if strings.EqualFold(x.text, "none") {
-			continue
-		}
-		if **x.to, err = parseDuration(x.name, x.text); err != nil {
-			return nil, nil, nil, err
-		}
+	if maxRuntime, err = parseLimitChange("max_runtime", c.MaxRuntime); err != nil {
+		return nil, nil, nil, err
+	}
+	if ttl, err = parseLimitChange("ttl", c.TTL); err != nil {
+		return nil, nil, nil, err
 	}
 	return priority, maxRuntime, ttl, nil
+}
+
+// parseLimitChange parses the new value of a time limit. It returns nil for an empty text, and 0 for "none".
+func parseLimitChange(field, text string) (limit *time.Duration, err error) {
+	if text != "" {
+		limit = new(time.Duration)
+		if !strings.EqualFold(text, "none") {
+			*limit, err = parseDuration(field, text)
+		}
+	}
+	return limit, err
 }
 
 // parseTTL parses a queue TTL. "none" becomes a negative duration, which the scheduler reads as no limit.

@@ -37,7 +37,7 @@ type Resize struct {
 const SizeAuto = "auto"
 
 // Milli returns the size in thousandths of a GPU, or 0 for [SizeAuto]. It returns an error unless GPUs
-// is that, a count or a fraction.
+// is "auto", a count or a fraction.
 func (r Resize) Milli() (int, error) {
 	if strings.EqualFold(strings.TrimSpace(r.GPUs), SizeAuto) {
 		return 0, nil
@@ -50,6 +50,7 @@ func (r Resize) Milli() (int, error) {
 }
 
 // splitRange splits a range such as 2..8:H100-80GB into the request, 2:H100-80GB, and the maximum, 8.
+// The argument maximum is the separate field max. If gpus is not a range, both arguments are returned unchanged.
 func splitRange(gpus, maximum string) (string, string, error) {
 	low, high, isRange := strings.Cut(gpus, "..")
 	high, model, hasModel := strings.Cut(high, ":")

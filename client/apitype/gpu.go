@@ -19,6 +19,10 @@ type Host struct {
 
 // GPU is one device and its slices. A tenant sees that other tenants' slices are allocated, but not to
 // which tasks.
+//
+// A slice is one allocation: the whole GPU, a MIG instance, or a share under MPS or time-slicing. Units counts the
+// MIG memory slices (8 on an H100), and Taken lists the occupied ones. Mend is the repair command for an unhealthy
+// GPU. "Driver" means gpupool's backend for the hardware, such as nvidia or kubernetes.
 type GPU struct {
 	GPU       int       `json:"gpu" doc:"Number in this installation"`
 	ID        string    `json:"id" doc:"UUID"`
@@ -69,6 +73,7 @@ type Capability struct {
 }
 
 // Verdict records who took a GPU out of service, when and why.
+// Do is the action that was taken.
 type Verdict struct {
 	Do  string    `json:"do" enum:"cordon,drain,broken"`
 	Why string    `json:"why,omitempty"`

@@ -3,6 +3,9 @@ package apitype
 import "time"
 
 // Renewal is the request to renew one lease.
+//
+// A lease grants GPUs to a client until it expires. Its epoch is a fencing token: it changes if the lease is
+// granted anew, so that a stale holder cannot renew it.
 type Renewal struct {
 	Epoch uint32 `json:"epoch" minimum:"1" doc:"Epoch at which the lease was granted"`
 }
@@ -13,6 +16,7 @@ type Renewals struct {
 }
 
 // Held identifies a granted lease in [Renewals], and can report its utilisation.
+// A running task may also send its own ID, to learn whether it is being preempted.
 type Held struct {
 	ID    uint64 `json:"id" minimum:"1"`
 	Epoch uint32 `json:"epoch" minimum:"1" doc:"Epoch at which the lease was granted; a task finds it in GPUPOOL_EPOCH"`
@@ -26,6 +30,9 @@ type Renewed struct {
 }
 
 // Term is the result of renewing one lease.
+//
+// There are three outcomes. If Reason is nil, the lease was renewed. If Recalled is set, it is being preempted,
+// and Expires is the deadline for releasing it. Otherwise it is lost.
 type Term struct {
 	ID       uint64     `json:"id"`
 	Expires  *time.Time `json:"expires,omitempty" doc:"New expiry; absent if the lease is lost (see reason), and for a task that is not being preempted"`

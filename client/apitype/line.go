@@ -16,23 +16,23 @@ type Line struct {
 	*websocket.Conn
 	Silence time.Duration // read timeout for a peer that sends keepalives; 0 leaves it to TCP
 
-	lively   atomic.Bool // the peer has sent a keepalive
-	lastSize int64       // bytes in the last message
+	sawKeepalive atomic.Bool // the peer has sent a keepalive
+	lastSize     int64       // bytes in the last message
 }
 
 const (
-	signEvery = 5 * time.Second
+	keepaliveInterval = 5 * time.Second
 	// Silence is the read timeout for clients that can reconnect. It spans four keepalives.
 	Silence = 20 * time.Second
 )
 
 // Live sends a keepalive every 5 s, and returns when ctx or the connection ends.
 func (l *Line) Live(ctx context.Context) {
-	beat := time.NewTicker(signEvery)
-	defer beat.Stop()
+	ticker := time.NewTicker(keepaliveInterval)
+	defer ticker.Stop()
 	for l.Write(ctx, websocket.MessageText, nil) == nil {
 		select {
-		case <-beat.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}
@@ -40,7 +40,7 @@ func (l *Line) Live(ctx context.Context) {
 }
 
 // Lively reports whether the peer has sent a keepalive.
-func (l *Line) Lively() bool { return l.lively.Load() }
+func (l *Line) Lively() bool { return l.sawKeepalive.Load() }
 
 // Read returns the next message that is not a keepalive. Once the peer has sent a keepalive, Read
 // fails if nothing arrives for l.Silence.
@@ -50,21 +50,22 @@ func (l *Line) Read(ctx context.Context) ([]byte, error) {
 		if err != nil || kind != websocket.MessageText || len(b) > 0 {
 			return b, err
 		}
-		l.lively.Store(true)
+		l.sawKeepalive.Store(true)
 	}
 }
 
+// next reads one message, which may be a keepalive.
 func (l *Line) next(ctx context.Context) (websocket.MessageType, []byte, error) {
 	if l.Silence > 0 && l.Lively() {
-		bound, done := context.WithTimeout(ctx, l.Silence)
-		defer done()
-		ctx = bound
+		timeoutCtx, cancel := context.WithTimeout(ctx, l.Silence)
+		defer cancel()
+		ctx = timeoutCtx
 	}
 	kind, message, err := l.Reader(ctx)
 	if err != nil {
 		return 0, nil, err
 	}
-	// Messages of bulk output have one size, so this saves growing a buffer for each.
+	// Preallocate the size of the previous message, because bulk output arrives in messages of equal size.
 	buf := bytes.NewBuffer(make([]byte, 0, l.lastSize+bytes.MinRead))
 	l.lastSize, err = buf.ReadFrom(message)
 	return kind, buf.Bytes(), err

@@ -43,17 +43,17 @@ type MapGPU struct {
 
 // MapSlice is one element of [MapGPU.Slices], with named fields.
 type MapSlice struct {
-	Task         uint64
-	Epoch        uint32
-	Member       int
-	Tenant       int
-	Mode         string
-	Start, Units int
-	Milli, Use   int
+	Task         uint64 // 0 for another tenant's task
+	Epoch        uint32 // identifies the task's attempt
+	Member       int    // rank in the gang
+	Tenant       int    // index into Map.Tenants; -1 for another tenant
+	Mode         string // whole, mig or shared
+	Start, Units int    // the first MIG memory slice, and how many it occupies
+	Milli, Use   int    // compute in thousandths of the GPU, and utilisation in percent (-1 if unknown)
 }
 
 // Numbers encodes the slice as an element of [MapGPU.Slices].
 func (s MapSlice) Numbers() []int64 {
-	mode := map[string]int64{"mig": 1, "shared": 2}[s.Mode]
+	mode := map[string]int64{"mig": 1, "shared": 2}[s.Mode] // "whole" is 0
 	return []int64{int64(s.Task), int64(s.Epoch), int64(s.Member), int64(s.Tenant), mode, int64(s.Start), int64(s.Units), int64(s.Milli), int64(s.Use)}
 }

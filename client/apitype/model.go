@@ -6,6 +6,9 @@ import (
 )
 
 // ModelSpec defines a served model or a LoRA adapter. The configuration file uses the same fields.
+//
+// An engine is an inference server process, such as vLLM. Engines run inside a worker, which is a task that holds
+// GPUs. A model is awake (serving), asleep (its weights are in host memory) or cold (it has no engine).
 type ModelSpec struct {
 	Name    string   `json:"name" yaml:"name" minLength:"1" maxLength:"256" doc:"The name that requests use; it may contain spaces" example:"qwen-7b"`
 	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
@@ -105,6 +108,7 @@ type ModelCopy struct {
 }
 
 // ModelFit is the memory that a model is expected to need. Sizes are left out where they are unknown.
+// The sizes for a "crowded" GPU apply when other models compete for its memory. Otherwise the KV cache is larger.
 type ModelFit struct {
 	Engine  string `json:"engine" doc:"As given or detected"`
 	Summary string `json:"summary"`
@@ -122,6 +126,7 @@ type ModelFit struct {
 }
 
 // ModelUsage counts a tenant's requests to a model, and their tokens.
+// Judged counts the requests that were evaluated against the SLOs, so Good / Judged is the SLO attainment.
 type ModelUsage struct {
 	Tenant   string `json:"tenant"`
 	Requests int64  `json:"requests"`
@@ -172,6 +177,7 @@ type ModelList struct {
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.
+// "Booked" memory is what the scheduler has reserved for engines.
 type ModelGPU struct {
 	Task    uint64   `json:"task" doc:"The worker"`
 	Host    string   `json:"host"`

@@ -39,6 +39,10 @@ type ModelActivity struct {
 }
 
 // ModelSavings compares the GPU hours of the model endpoint with the alternatives. docs/savings.md defines them.
+//
+// HeldHours is what was actually allocated to the workers, the tasks that run inference engines. DedicatedHours
+// and StaticHours are estimates for deployments without model swapping. A model is "in use" from its first
+// response until 24 hours after its last. Judged counts the requests that were evaluated against the SLOs.
 type ModelSavings struct {
 	Day            string  `json:"day,omitempty" example:"2026-11-01"`
 	Hours          float64 `json:"hours" doc:"Wall-clock hours in which models were in use or held GPUs"`

@@ -5,6 +5,10 @@ import (
 )
 
 // Pool is a named group of hosts with one queue and one policy.
+//
+// In static mode, tasks get whole, exclusive GPUs. In dynamic mode, GPUs are shared, and idle tasks can be parked
+// (suspended, with their GPUs lent to others) and later woken. Shadow mode allocates like static, and reports what
+// dynamic would do. A fallback is an automatic return from dynamic to static mode.
 type Pool struct {
 	Name      string  `json:"name"`
 	Mode      string  `json:"mode" enum:"static,shadow,dynamic" doc:"Effective mode"`
@@ -42,6 +46,8 @@ type Pool struct {
 }
 
 // Shadow estimates what a static or shadow pool would allocate in dynamic mode.
+// GPUs and Idle are measured, and Mean and IdleIf are their estimated counterparts. Sentence is a human-readable
+// summary.
 type Shadow struct {
 	Pool       string `json:"pool"`
 	Mode       string `json:"mode" enum:"static,shadow"`

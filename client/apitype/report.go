@@ -17,6 +17,9 @@ type Report struct {
 }
 
 // ReportRow holds the figures of one pool, tenant or day.
+//
+// The Held fields are what was actually allocated. The Static fields are the baseline, in which every task has
+// whole GPUs. A parked task is suspended and its GPUs are lent, until it is woken.
 type ReportRow struct {
 	Pool   string  `json:"pool,omitempty"`
 	Tenant string  `json:"tenant,omitempty"`

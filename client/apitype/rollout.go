@@ -4,6 +4,9 @@ import "time"
 
 // RolloutSpec is the request to start a rollout, which changes the mode of pools or tenants one at a
 // time.
+//
+// Each is first measured in its old mode (the baseline), and then in the new one (the trial). If queue times or
+// failures rise by more than the limits below, the change is rolled back.
 type RolloutSpec struct {
 	Pools           []string `json:"pools" minItems:"1" maxItems:"100" doc:"Pools to change, in this order; exactly one if tenants are named"`
 	Tenants         []string `json:"tenants,omitempty" maxItems:"1000" doc:"Tenants of the one pool to change, in this order"`

@@ -96,7 +96,8 @@ func sendLoad(ctx context.Context, api *client.Client, models []apitype.Model, r
 }
 
 func summary(models []apitype.Model, requests int, ttfts []time.Duration) string {
-	workers, served := map[uint64]bool{}, 0
+	workers := map[uint64]bool{} // the tasks that run engines; in the demo, each holds one GPU
+	served := 0
 	for _, m := range models {
 		for _, replica := range m.Copies {
 			workers[replica.Task] = true
@@ -111,7 +112,7 @@ func summary(models []apitype.Model, requests int, ttfts []time.Duration) string
 		return text + ".\n"
 	}
 	slices.Sort(ttfts)
-	withinSLO, _ := slices.BinarySearch(ttfts, ttftSLO+1)
+	withinSLO, _ := slices.BinarySearch(ttfts, ttftSLO+1) // the number of TTFTs up to and including the SLO
 	return text + fmt.Sprintf(",\n%d within the TTFT SLO of %s (median %.1f s, maximum %.1f s).\n",
 		withinSLO, ttftSLO, ttfts[(len(ttfts)-1)/2].Seconds(), ttfts[len(ttfts)-1].Seconds())
 }

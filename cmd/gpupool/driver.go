@@ -88,7 +88,7 @@ func kernelModuleLoaded(root string) bool {
 	return err == nil
 }
 
-// hasDriverState reports whether the NVIDIA driver has stored its state in dir.
+// hasDriverState reports whether package nvidia has stored its state in dir, which shows that real GPUs were used.
 func hasDriverState(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "machine.json"))
 	return err == nil
@@ -124,14 +124,15 @@ func fakeDriver(hostSpec, dataDir string, log *slog.Logger) (driver.Driver, stri
 		return nil, "", err
 	}
 	times := fake.DefaultTimes()
-	times.Whole = -1 // Allocating a whole GPU takes no time.
+	times.Whole = -1 // A negative duration makes the allocation of a whole GPU instant.
 	warnInvalidLoad := func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) }
 	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(dataDir, "fake-load"), warnInvalidLoad)})
 	if err != nil {
 		return nil, "", err
 	}
 	warnInvalidFault := func(err error) { log.Warn("invalid line in the fake-faults file", "err", err) }
-	return fake.WithFaultFile(d, filepath.Join(dataDir, "fake-faults"), warnInvalidFault), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", hostSpec, reason), nil
+	return fake.WithFaultFile(d, filepath.Join(dataDir, "fake-faults"), warnInvalidFault),
+		fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", hostSpec, reason), nil
 }
 
 // probeTimeout bounds the probe of the driver library.

@@ -85,7 +85,7 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 		o.Fence = &process.Fence{Root: nvidiaRoot()}
 	}
 	o.Checkpoint, o.NoSuspend = probeCheckpoint(ctx, exe, c)
-	if o.NoSuspend != "" {
+	if o.NoSuspend != "" { // It holds the reason why suspending is unavailable.
 		o.Log.Warn("tasks cannot be parked on this machine", "why", o.NoSuspend)
 	}
 }
@@ -101,6 +101,7 @@ func sharedHome(c config.Config) (*kubernetes.SharedHome, error) {
 	}
 	o := process.Options{Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
 	o.Users, o.DefaultUser, err = resolveUsers(c.Process)
+	// Pack serializes a task's spec on the server, and Launcher reads it in the pod.
 	return &kubernetes.SharedHome{Launcher: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
 }
 
@@ -142,6 +143,7 @@ type processOnly struct{ *process.Runner }
 // Start implements runner.Runner.
 func (r processOnly) Start(ctx context.Context, s runner.Spec) error {
 	if err := r.ValidateContainer(s.Container); err != nil {
+		// Launch it with a RejectReason, so that it exits at once with the error in its log.
 		return r.StartIn(ctx, s, protocol.Container{RejectReason: err.Error()})
 	}
 	return r.Runner.Start(ctx, s)

@@ -88,14 +88,16 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		}
 		defer hook.Close()
 	} else {
-		taskRunner = s.WithWorkers(taskRunner)
+		taskRunner = s.WithWorkers(taskRunner) // Let it also start the model gateway's workers.
 	}
+	// Package local combines a driver and a runner into a site, also for Kubernetes.
 	site.Site = local.New(s.InstrumentDriver(site.Name, gpuDriver), taskRunner, local.Options{PollInterval: time.Duration(o.Config.Elastic.ScanInterval), Log: log})
 	return s.Serve(ctx, j, site)
 }
 
 // openSite opens the GPU driver and task runner of a Kubernetes cluster or of this machine, and describes that backend
 // in site.
+// The server calls site.Recover to load the backend's state before it becomes the leader.
 func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog.Logger) (gpuDriver driver.Driver, taskRunner local.Runner, err error) {
 	if c.Kubernetes.Serve {
 		cluster, err := openCluster(ctx, c, log)
@@ -104,10 +106,10 @@ func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog
 		}
 		site.Name = "kubernetes"
 		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Address()
-		site.Adopter = cluster
+		site.Adopter = cluster // It queues the workloads that users create in the cluster.
 		site.Recover = func() error { return cluster.StartInformers(ctx) }
 		site.LeaderOnly = true
-		return cluster, cluster, nil
+		return cluster, cluster, nil // It is both the driver and the runner.
 	}
 	if site.Name, gpuDriver, site.Hardware, err = openDriver(ctx, c, log); err != nil {
 		return nil, nil, err
@@ -151,7 +153,7 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 			return nil, err
 		}
 	}
-	for _, n := range k.Neighbours {
+	for _, n := range k.Neighbours { // other clusters, to which queued jobs may overflow
 		o.Neighbours = append(o.Neighbours, multicluster.Neighbour{
 			Name:       n.Name,
 			Kubeconfig: n.Kubeconfig,

@@ -76,7 +76,7 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 			return w, err
 		}
 	}
-	if os.Getenv("GPUPOOL_WEBHOOK_PORT") == "" { // Only the server's pod sets it.
+	if os.Getenv("GPUPOOL_WEBHOOK_PORT") == "" { // The server runs outside the cluster: only its pod sets this.
 		return w, nil
 	}
 	_, command, err := modelserving.MountProgram(exe)

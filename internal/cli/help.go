@@ -61,6 +61,8 @@ func listCommands(w io.Writer, commands ...*cobra.Command) {
 	}
 }
 
+// flagUsages formats flags for the help. It shows pflag's type "stringArray" as "string", padded to keep the
+// columns.
 func flagUsages(f *pflag.FlagSet) string {
 	return strings.ReplaceAll(f.FlagUsagesWrapped(helpWidth), " stringArray", " string     ")
 }
@@ -122,7 +124,8 @@ func similarFlag(c *cobra.Command, word string) (best string) {
 		return ""
 	}
 	c.Flags().VisitAll(func(f *pflag.Flag) {
-		if !f.Hidden && (strings.HasPrefix(f.Name, word) || strings.HasPrefix(word, f.Name)) && (best == "" || len(f.Name) < len(best)) {
+		similar := strings.HasPrefix(f.Name, word) || strings.HasPrefix(word, f.Name)
+		if !f.Hidden && similar && (best == "" || len(f.Name) < len(best)) {
 			best = f.Name
 		}
 	})

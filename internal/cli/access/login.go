@@ -64,6 +64,7 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 	if tlsFiles.CA != "" {
 		l.CA, _ = filepath.Abs(tlsFiles.CA) // The path is valid: the file was just read.
 	}
+	// The client reads l.Token for each request, so it is anonymous until obtainToken has set that.
 	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) { return l.Token, nil }))
 	if err != nil {
 		return cmdenv.Usage(err)
@@ -74,13 +75,15 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 	me, err := api.Whoami(ctx)
 	if err == nil {
 		err = file.Update(func(all *login.Logins) error {
-			all.Current, all.Servers[server] = server, l
+			all.Current = server
+			all.Servers[server] = l
 			return nil
 		})
 	}
 	if err != nil {
 		return err
 	}
+	// A server on this machine, whether the user's own or the system-wide one, takes precedence over a saved login.
 	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Running || local.Socket == datadir.SystemSocket) {
 		fmt.Fprintf(a.Err, "gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
 	}

@@ -132,7 +132,7 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 
 // put stores a tenant with the given flags applied to its current quotas.
 func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, current apitype.Tenant) (apitype.Tenant, error) {
-	var limits *apitype.Resources
+	var limits *apitype.Resources // nil leaves them unchanged
 	if anyChanged(q.cmd, "limit-model", "limit-cpus", "limit-memory") {
 		limits = cmp.Or(current.Limits, &apitype.Resources{})
 		if err := q.applyLimits(limits); err != nil {
@@ -173,7 +173,7 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 			continue
 		}
 		n, err := strconv.ParseFloat(text, 64)
-		if err != nil || !(n >= 0 && n <= 1e6) {
+		if err != nil || !(n >= 0 && n <= 1e6) { // The negated form also rejects NaN.
 			return cmdenv.Usagef("--limit-model %s=%s: expected a number of GPUs or none, as in H100=2", model, text)
 		}
 		limits.Models[model] = n

@@ -26,6 +26,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	tokens := a.tokensCmd()
 	tenants := a.tenantsCmd()
 	audit := a.auditCmd()
+	// The subcommands of earlier releases remain as hidden aliases.
 	secrets.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(secrets, "list", cobra.NoArgs))...)
 	tokens.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
 	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
@@ -38,7 +39,9 @@ func (a *app) tenantsCmd() *cobra.Command {
 		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
-	c.AddCommand(a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true), a.tenantCreateOrSetCmd("set", "Change a tenant's quotas or fair-share weight", false),
+	c.AddCommand(
+		a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true),
+		a.tenantCreateOrSetCmd("set", "Change a tenant's quotas or fair-share weight", false),
 		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks", (*client.Client).DeleteTenant))
 	return c
 }
@@ -67,12 +70,14 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 		if t.LimitGPUs > 0 {
 			limit = format.Count(t.LimitGPUs)
 		}
+		// Slicing to len(head) drops the last cell if there is no column OTHER LIMITS.
 		rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
 			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
 	}
 	format.Table(w, head, rows)
 }
 
+// tenantCreateOrSetCmd builds "tenants create" if create is true, and otherwise "tenants set".
 func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Command {
 	var flags *quotaFlags
 	var expires string
@@ -93,7 +98,9 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 			if err != nil {
 				return err
 			}
-			if !create || len(flags.models) > 0 { // A new tenant gets a token, so skip the warning that no Unix user has its name.
+			// The server warns about unknown Unix users and unknown GPU models. A new tenant gets a token and needs no Unix
+			// user, so create prints the warnings only if --limit-model was given.
+			if !create || len(flags.models) > 0 {
 				printWarnings(a.Err, t.Warning)
 			}
 			if create {

@@ -40,12 +40,17 @@ func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	service := a.serviceCmd()
 	config := a.configCmd()
 	journal := a.journalCmd()
+	// The subcommands of earlier releases remain as hidden aliases. AliasOfParent runs the parent command with the
+	// named flag, so "config schema" means "config --schema". Renamed takes its group apart, so it gets a fresh one.
 	service.AddCommand(cmdenv.Hidden(cmdenv.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
 	config.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)), cmdenv.AliasOfParent(config, "example", cobra.NoArgs),
-		cmdenv.AliasOfParent(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
+		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)),
+		cmdenv.AliasOfParent(config, "example", cobra.NoArgs),
+		cmdenv.AliasOfParent(config, "schema", cobra.NoArgs, "schema"),
+		a.rulesAlias(config)))...)
 	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.AliasOfParent(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
-		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
+		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"),
+		a.compactAlias()))...)
 	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
 }

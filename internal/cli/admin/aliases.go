@@ -18,7 +18,8 @@ func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 		check, run := c.Args, c.RunE
 		isFile := func(args []string) bool {
 			info, err := os.Stat(c.Name())
-			return len(args) == 0 && err == nil && info.Mode().IsRegular() && info.Size() > 0 // The shell creates an empty file for "config example >example".
+			// Ignore an empty file, because the shell creates one before it runs "config example >example".
+			return len(args) == 0 && err == nil && info.Mode().IsRegular() && info.Size() > 0
 		}
 		c.Args = func(c *cobra.Command, args []string) error {
 			if isFile(args) {
@@ -65,7 +66,7 @@ func (a *app) serviceStatusAlias() *cobra.Command {
 	c := &cobra.Command{
 		Use: "status", Short: "Show whether the service is installed, enabled and active", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			installer := a.installer(false)
+			installer := a.installer(false /* dryRun */)
 			unit, err := s.unit(a, installer.InstalledUnit())
 			if err != nil {
 				return err

@@ -24,6 +24,7 @@ type DoctorOptions struct {
 	TLS    client.TLS
 }
 
+// paintLevel colours text with an ANSI code: green for ok, dim for skip, yellow for warn and red for fail.
 func (a *app) paintLevel(l doctor.Level, text string) string {
 	codes := map[doctor.Level]string{doctor.OK: "32", doctor.Skip: "2", doctor.Warn: "33", doctor.Fail: "31"}
 	return a.Colours().Paint(codes[l], text)
@@ -57,7 +58,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
   gpupool doctor --kubernetes
   gpupool doctor -o json | jq '.results[] | select(.level == "fail")'`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s.file = a.serviceConfigFile(a.installer(false).InstalledUnit(), s.file)
+			s.file = a.serviceConfigFile(a.installer(false /* dryRun */).InstalledUnit(), s.file)
 			o, err := s.options(c, a)
 			if err != nil {
 				return err
@@ -95,5 +96,6 @@ func (a *app) runGPUTests(ctx context.Context, r *doctor.Report) error {
 		return err
 	}
 	fmt.Fprintln(a.Err, "running test tasks on the free GPUs; this can take a few minutes")
+	// The probe is part of the helper process __checkpoint, which loads the CUDA driver library.
 	return r.AddSmokeTest(ctx, doctor.SmokeTest{API: api, Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)}})
 }

@@ -86,6 +86,7 @@ stop the server first. Tasks keep running.`,
 			})
 		},
 	}
+	// add registers a subcommand that takes minArgs arguments and an optional ADDRESS.
 	add := func(use, short string, o JournalOptions, minArgs int, printReport func(w io.Writer, r JournalReport)) {
 		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(minArgs, minArgs+1), RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c.Context(), o, args, configFile, printReport)
@@ -112,9 +113,11 @@ stop the server first. Tasks keep running.`,
 }
 
 // runJournal completes the options from the flags and the configuration, and runs the operation.
+// args holds FILE, if the operation takes one, and then an optional ADDRESS. printReport is nil if the operation
+// itself writes to standard output.
 func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, configFile string, printReport func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	configFile = a.serviceConfigFile(a.installer(false).InstalledUnit(), configFile)
+	configFile = a.serviceConfigFile(a.installer(false /* dryRun */).InstalledUnit(), configFile)
 	if configFile != "" {
 		if o.Config, err = a.loadConfig(configFile); err != nil {
 			return err

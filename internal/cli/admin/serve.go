@@ -108,11 +108,12 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 			}
 			o.Ready = func(url, data, hardware string) {
 				data, _ = filepath.Abs(data)
+				systemWide := o.Config.Server.Socket == datadir.SystemSocket
 				dataFlag := "" // The suggested command is typed in another shell, which may lack this --data.
-				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && o.Config.Server.Socket != datadir.SystemSocket {
+				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && !systemWide {
 					dataFlag = "--data " + data + " "
 				}
-				if _, err := os.Stat(datadir.SystemSocket); err == nil && o.Config.Server.Socket != datadir.SystemSocket {
+				if _, err := os.Stat(datadir.SystemSocket); err == nil && !systemWide {
 					fmt.Fprintln(a.Err, "gpupool: this machine has a server for everyone already. Your commands go to this new one, until you stop it")
 				}
 				exampleFlags := "--gpus 1/7"

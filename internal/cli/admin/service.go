@@ -92,7 +92,7 @@ func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 		}
 		return x.Level != doctor.Fail && x.Level != doctor.Warn
 	})
-	r.Write(a.Out, false, a.paintLevel)
+	r.Write(a.Out, false /* verbose */, a.paintLevel)
 	if len(blockers) > 0 {
 		return fmt.Errorf("nothing was installed, because the service would not start: %s", strings.Join(blockers, "; "))
 	}

@@ -38,7 +38,8 @@ func Child(c *cobra.Command, path string) *cobra.Command {
 func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
 	c := Child(group, name)
 	group.RemoveCommand(c)
-	c.Use, c.Aliases = alias+strings.TrimPrefix(c.Use, name), nil
+	c.Use = alias + strings.TrimPrefix(c.Use, name)
+	c.Aliases = nil
 	return c
 }
 
@@ -65,7 +66,7 @@ func CompleteFlagValues(c *cobra.Command, flag string, values ...string) {
 // CompleteSchedulingFlags completes --priority and --class, and --isolation if c has it.
 func CompleteSchedulingFlags(c *cobra.Command) {
 	var priorities []string
-	for p := range work.Priority(work.Priorities) {
+	for p := range work.Priority(work.Priorities) { // Priorities is the number of levels.
 		priorities = append(priorities, p.String())
 	}
 	CompleteFlagValues(c, "priority", priorities...)

@@ -60,7 +60,7 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	tokenSource := env.rereadToken(token)
+	tokenSource := env.rereadToken(token) // nil unless the token comes from a regular file
 	if token == "" && env.FindTLS(server).Cert == "" {
 		if tokenSource, err = env.useLogin(&server); err != nil {
 			return nil, err
@@ -175,8 +175,8 @@ func (env *Env) ExplicitToken() (string, error) {
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := env.ExplicitServer() != ""
 	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
-	if named && server.Socket != "" || // The named server is on this machine.
-		!named && local { // None is named, and one on this machine takes precedence.
+	if (named && server.Socket != "") || // The named server is on this machine.
+		(!named && local) { // None is named, and one on this machine takes precedence.
 		return nil, nil // No login applies.
 	}
 	file := login.DefaultFile()
@@ -187,7 +187,7 @@ func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	}
 	l, known := all.Servers[address]
 	if !known {
-		return nil, err
+		return nil, err // err is nil unless the file of logins could not be read.
 	}
 	*server = datadir.Server{URL: address, CA: l.CA}
 	return client.WithTokenSource(file.TokenSource(address, l)), nil

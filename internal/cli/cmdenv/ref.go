@@ -94,7 +94,9 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 	}
 	var active []string // the unfinished matches, for the error message
 	var matchID uint64
-	arrays := map[uint64]bool{} // their arrays; 0 stands for tasks outside any array
+	const noArray = 0           // Task.Array of a task outside any array
+	arrays := map[uint64]bool{} // the arrays of the unfinished matches
+	// me.Pays is the tenant that the caller's tasks are charged to by default.
 	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
 		if err != nil {
 			return 0, err
@@ -104,17 +106,17 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			arrays[t.Array] = true
 		}
 		// The list is newest first. Take its first task, and replace that with the first unfinished one.
-		if matchID == 0 || !t.Terminal() && len(active) == 1 {
+		if matchID == 0 || (!t.Terminal() && len(active) == 1) {
 			matchID = t.ID
 		}
 		// Stop once the name is known to be ambiguous, and there are five IDs to show.
-		if len(active) > 5 && (len(arrays) > 1 || arrays[0]) {
+		if len(active) > 5 && (len(arrays) > 1 || arrays[noArray]) {
 			active[5] = "…"
 			break
 		}
 	}
 	switch {
-	case len(active) > 1 && len(arrays) == 1 && !arrays[0]: // All belong to one array.
+	case len(active) > 1 && len(arrays) == 1 && !arrays[noArray]: // All belong to one array.
 		for array := range arrays {
 			matchID = array // The first task stands for the array.
 		}

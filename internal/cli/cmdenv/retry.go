@@ -57,12 +57,14 @@ func offerRetry(e *client.Error) error {
 
 // RetryUnreachable repeats a request about a task until the server answers.
 func RetryUnreachable[T any](stderr io.Writer, id uint64, request func() (T, error)) (T, error) {
-	for reportOutage := ReportOutage(stderr, id); ; time.Sleep(time.Second) {
+	reportOutage := ReportOutage(stderr, id)
+	for {
 		x, err := request()
 		if !IsUnreachable(err) {
 			return x, err
 		}
 		reportOutage(err)
+		time.Sleep(time.Second)
 	}
 }
 

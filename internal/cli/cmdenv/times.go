@@ -19,7 +19,7 @@ func ParseFutureTime(text string, now time.Time) (time.Time, error) {
 	if d, err := work.ParseDuration(text); err == nil {
 		return now.Add(d), nil
 	}
-	if strings.Contains(text, ":") { // a date alone may mean the start or the end of its day
+	if strings.Contains(text, ":") { // Require a time of day, because a date alone may mean the start or the end of its day
 		if t, err := input.ParseTime(text, now.Location()); err == nil {
 			return t, nil
 		}
@@ -53,7 +53,8 @@ func ParsePastTime(text string, now time.Time) (time.Time, error) {
 // nextClockTime parses a time of day with an optional day, such as "9:00" or "Thu 9:00", and returns its next
 // occurrence after now.
 func nextClockTime(text string, now time.Time) (time.Time, bool) {
-	words, day := strings.Fields(strings.ToLower(text)), ""
+	words := strings.Fields(strings.ToLower(text))
+	day := ""
 	if len(words) > 1 && unicode.IsLetter(rune(words[0][0])) {
 		day, words = words[0], words[1:]
 	}

@@ -108,6 +108,7 @@ func (e *hostChecker) checkNVLink() Result {
 		if len(g.NVLinkPeers) == 0 {
 			return "no peers (" + g.Capabilities.NoNVLink + ")"
 		}
+		// Name each domain by its lowest GPU index, so that byGPU groups its members. The peers are in index order.
 		return fmt.Sprintf("in the NVLink domain of GPU %d", min(g.Index, g.NVLinkPeers[0]))
 	}))
 }

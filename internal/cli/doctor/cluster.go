@@ -179,18 +179,20 @@ func (x *clusterChecker) checkNodes() Result {
 	if _, err := x.get("/api/v1/nodes", &l); err != nil {
 		return fail(BlocksGPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
 	}
-	published := x.draDevices()
+	draByNode := x.draDevices()
 	var gpuNodes, unlabelled, problems, detail []string
 	whole, instances := 0, 0
 	for _, n := range l.Items {
 		nodeGPUs, nodeInstances := countGPUs(n.Status.Capacity)
 		product := n.Labels["nvidia.com/gpu.product"]
-		if d, found := published[n.Name]; nodeGPUs+nodeInstances == 0 && found {
+		// If the device plugin advertises nothing on this node, use the DRA driver's devices.
+		if d, found := draByNode[n.Name]; nodeGPUs+nodeInstances == 0 && found {
 			nodeGPUs = d.whole
 			nodeInstances = d.instances
 			product = d.product
 		}
-		if nodeGPUs+nodeInstances == 0 && published[n.Name].product == "" {
+		// Skip nodes without GPUs. A DRA node that only creates MIG instances on demand counts none, but has a product.
+		if nodeGPUs+nodeInstances == 0 && draByNode[n.Name].product == "" {
 			continue
 		}
 		whole += nodeGPUs

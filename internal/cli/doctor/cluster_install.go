@@ -38,7 +38,7 @@ func (x *clusterChecker) manifestDrift(file string) (drift, error) {
 		kind, name := fmt.Sprint(want["kind"]), fmt.Sprint(metadata["name"])
 		resource := strings.Replace(strings.ToLower(kind)+"s", "policys", "policies", 1)
 		switch code, err := x.get(admissionAPI+"/"+resource+"/"+name, &live); {
-		case code == http.StatusForbidden && x.inCluster:
+		case code == http.StatusForbidden && x.inCluster: // Skip it.
 		case code == http.StatusNotFound:
 			d.missing = append(d.missing, kind+" "+name)
 		case err != nil:
@@ -59,6 +59,7 @@ func includes(live, want any) bool {
 	switch want := want.(type) {
 	case map[string]any:
 		fields, _ := live.(map[string]any)
+		// No field of the manifest may differ, except clientConfig.
 		return !slices.ContainsFunc(slices.Collect(maps.Keys(want)), func(key string) bool {
 			return key != "clientConfig" && !includes(fields[key], want[key])
 		})
@@ -66,6 +67,7 @@ func includes(live, want any) bool {
 		items, _ := live.([]any)
 		return slices.EqualFunc(items, want, includes)
 	}
+	// Compare scalars as text, ignoring differences in white space.
 	return slices.Equal(strings.Fields(fmt.Sprint(live)), strings.Fields(fmt.Sprint(want)))
 }
 
@@ -143,7 +145,8 @@ func (x *clusterChecker) checkServerPods() Result {
 }
 
 func (x *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) {
-	kubectl, name := "kubectl -n "+serverName+" ", p.Name
+	kubectl := "kubectl -n " + serverName + " "
+	name := p.Name
 	var set struct {
 		Status struct{ UpdateRevision string }
 	}
@@ -186,6 +189,7 @@ func (x *clusterChecker) whyNoVolume(name string) string {
 	return ""
 }
 
+// workload holds the fields that the checks need of a DaemonSet or a StatefulSet.
 type workload struct {
 	Metadata struct{ Namespace, Name string }
 	Spec     struct{ Template core.PodTemplateSpec }
@@ -248,6 +252,8 @@ func (x *clusterChecker) checkDRA() Result {
 		return skip("this account may not read DeviceClasses")
 	}
 	annotations, _ := x.accountAnnotations() // The idle check reports the error.
+	// Either Kubernetes maps the resource to the DeviceClass, or gpupool turns such requests into ResourceClaims. The
+	// annotation lists the resources for which gpupool does so.
 	if class.Spec.ExtendedResourceName != gpuResource && !slices.Contains(strings.Split(annotations["gpupool.dev/claimed"], ","), gpuResource) {
 		return warn("pods that request %s cannot get the DRA driver's GPUs: set kubernetes.exact_devices, or enable the feature gate DRAExtendedResource", gpuResource)
 	}

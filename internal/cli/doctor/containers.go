@@ -12,6 +12,7 @@ const minPodmanVersion = "4.1.0"
 
 func (e *hostChecker) checkPodman() Result {
 	if e.lookPath("podman") == "" {
+		// installCommand takes the package names for deb and for rpm distributions.
 		return warn("podman is not installed: tasks run as processes, without images").withFix(e.installCommand("podman crun", "podman crun"))
 	}
 	out, err := e.opts.System.Run(e.ctx, "podman", "info", "--format", "json")
@@ -78,6 +79,7 @@ func (e *hostChecker) checkCDI() Result {
 			continue
 		}
 		nvidiaSpecs = append(nvidiaSpecs, "/"+s)
+		// The file name of the library, such as libcuda.so.570.124.06, shows which driver the spec was generated for.
 		if i := strings.Index(text, "libcuda.so."); i >= 0 && e.moduleVersion != "" {
 			if v := versionPattern().FindString(text[i:min(len(text), i+40)]); v != "" && v != e.moduleVersion {
 				stale = append(stale, fmt.Sprintf("/%s (%s)", s, v))

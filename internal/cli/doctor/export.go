@@ -31,7 +31,7 @@ func (r Report) Export(version string) string {
 			{"memory", caps.NoMemoryQuery}, {"processes", caps.NoProcessQuery}, {"utilization", caps.NoUtilization}, {"nvlink", caps.NoNVLink},
 		} {
 			switch {
-			case r.mockConfig == "" || g.Problem != "" || c.name == "mig-change" && g.MIG == "none":
+			case r.mockConfig == "" || g.Problem != "" || (c.name == "mig-change" && g.MIG == "none"):
 				// Print nothing: NVML or the GPU did not respond, or the capability does not apply.
 			case c.unsupportedReason == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
@@ -50,7 +50,7 @@ func (r Report) Export(version string) string {
 func withoutPaths(text string) string {
 	words := strings.Fields(text)
 	for i, word := range words {
-		if strings.Contains(word, "/") && word != "mig/config" {
+		if strings.Contains(word, "/") && word != "mig/config" { // That is the name of an NVIDIA capability.
 			words[i] = "PATH"
 		}
 	}
