@@ -304,10 +304,11 @@ func setInteger(to reflect.Value, text string) error {
 	}
 	base := 10 // a leading zero does not mean octal
 	if withBase().MatchString(text) {
-		base = 0
+		base = 0 // ParseInt takes the base from the prefix.
 	}
 	digits := strings.ReplaceAll(strings.TrimSpace(text), "_", "")
 	n, err := strconv.ParseInt(digits, base, 64)
+	// Also accept a whole number that is written as a float, such as 2.0 or 1e6, if float64 holds it exactly.
 	if f, floatErr := strconv.ParseFloat(digits, 64); err != nil && floatErr == nil && f == math.Trunc(f) && math.Abs(f) <= 1<<53 {
 		n, err = int64(f), nil
 	}

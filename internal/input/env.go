@@ -25,13 +25,13 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 		return nil, nil, err
 	}
 	for lineNumber := 1; rest != ""; lineNumber++ {
-		line, next, _ := strings.Cut(rest, "\n")
+		line, afterEntry, _ := strings.Cut(rest, "\n")
 		if trimmed := strings.TrimSpace(line); trimmed == "" || trimmed[0] == '#' {
-			rest = next
+			rest = afterEntry
 			continue
 		}
-		before, value, found := strings.Cut(line, "=")
-		name := strings.TrimSpace(strings.TrimPrefix(before, byteOrderMark))
+		rawName, value, found := strings.Cut(line, "=")
+		name := strings.TrimSpace(strings.TrimPrefix(rawName, byteOrderMark))
 		if words := strings.Fields(name); len(words) == 2 && words[0] == "export" {
 			name = words[1]
 		}
@@ -40,11 +40,11 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 		}
 		startLine := lineNumber
 		// A quoted value may span lines, so match it against the rest of the file after the "=".
-		fromValue := strings.TrimLeft(rest[len(before)+1:], " \t")
+		fromValue := strings.TrimLeft(rest[len(rawName)+1:], " \t")
 		if m := matchQuoted(fromValue); m != nil {
 			doubleQuoted, singleQuoted := m[1], m[2] // At least one is empty.
 			value = escaped().ReplaceAllString(doubleQuoted, "$1") + singleQuoted
-			next = fromValue[len(m[0]):]
+			afterEntry = fromValue[len(m[0]):]
 			lineNumber += strings.Count(value, "\n")
 		} else {
 			value = strings.Trim(trailingComment().ReplaceAllString(value, ""), " \t")
@@ -56,7 +56,7 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 			return nil, nil, errorAt(path, startLine, notUTF8)
 		}
 		env = append(env, name+"="+value)
-		rest = next
+		rest = afterEntry
 	}
 	return env, warnings, nil
 }

@@ -62,6 +62,7 @@ func shorten(s string) string {
 
 // Closest returns the candidate that name is probably a misspelling of, or "".
 func Closest(name string, candidates []string) (closest string) {
+	// Allow one edit for every three bytes, and at most two. best is the distance to beat.
 	best := min(len(name)/3, 2) + 1
 	for _, c := range candidates {
 		if len(name) > len(c)+best {
@@ -76,6 +77,7 @@ func Closest(name string, candidates []string) (closest string) {
 
 // EditDistance is the Levenshtein distance in bytes.
 func EditDistance(a, b string) int {
+	// Only one row of the usual matrix is kept. After step i, row[j] is the distance between a[:i+1] and b[:j].
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -87,7 +89,9 @@ func EditDistance(a, b string) int {
 			if a[i] != b[j] {
 				diagonal++
 			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
+			above := row[j+1]
+			row[j+1] = min(diagonal, row[j]+1, above+1) // substitution or match, insertion, deletion
+			diagonal = above
 		}
 	}
 	return row[len(b)]

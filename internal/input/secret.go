@@ -15,8 +15,9 @@ func Secret(path string, b []byte) (string, error) {
 		return "", errorAt(path, 0, notUTF8)
 	}
 	value := string(b)
+	// Cut at the first line break in the trailing white space. Spaces before it may be part of the secret.
 	end := len(strings.TrimRight(value, " \t\r\n"))
-	if lineEnd := strings.IndexAny(value[end:], "\r\n"); lineEnd >= 0 { // spaces on the last line are kept
+	if lineEnd := strings.IndexAny(value[end:], "\r\n"); lineEnd >= 0 {
 		value = value[:end+lineEnd]
 	}
 	return strings.TrimLeft(value, "\r\n"), nil

@@ -201,7 +201,7 @@ func (t *Table) Each(f func() error) error {
 func (t *Table) checkWidth() error {
 	cells := t.row.cells
 	shorter := min(len(cells), len(t.header))
-	if strings.Join(cells[shorter:], "")+strings.Join(t.header[shorter:], "") == "" {
+	if strings.Join(cells[shorter:], "")+strings.Join(t.header[shorter:], "") == "" { // All surplus fields are empty.
 		return nil
 	}
 	if len(cells) > len(t.header) && t.layout.separator == ',' {
@@ -250,6 +250,7 @@ func (t *Table) parseUnitsRow() bool {
 	return true
 }
 
+// isComment reports whether the row is a # comment. With a separator other than space, a row of the right width is data.
 func (t *Table) isComment() bool {
 	return strings.HasPrefix(t.row.cells[0], "#") && (t.layout.separator == ' ' || len(t.row.cells) != len(t.header))
 }

@@ -19,9 +19,10 @@ var jsonStart = lazyregexp.New(`^\s*(\{\s*"data"\s*:\s*\[|\[)?\s*\{\s*"`)
 func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Table, error) {
 	in := json.NewDecoder(r)
 	in.UseNumber()
-	for inArray {
+	// If the records are in an array, skip everything up to and including its opening bracket.
+	for skipping := inArray; skipping; {
 		token, err := in.Token()
-		inArray = err == nil && token != json.Delim('[')
+		skipping = err == nil && token != json.Delim('[')
 	}
 	var text bytes.Buffer
 	var keys []string
@@ -32,7 +33,7 @@ func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Tabl
 			return nil, errorAt(path, 0, "record %d: expected a JSON object: %s", n, err)
 		}
 		if n == 1 {
-			for key := range record { // map order is irrelevant: because columns are looked up by name
+			for key := range record { // map order is irrelevant: columns are looked up by name
 				if slices.Contains(o.Known, ColumnName(key)) {
 					keys = append(keys, key)
 				}

@@ -119,7 +119,7 @@ func headerScore(names, known []string, separator rune) int {
 	switch {
 	case len(matches) >= 2 && separator != ' ':
 		return 2 + 2*len(matches)
-	case len(matches) >= 2 && 2*len(matches) >= named/2: // not a sentence that mentions columns
+	case len(matches) >= 2 && 2*len(matches) >= named/2: // About a quarter of the words must match, which excludes prose.
 		return 1 + len(matches)
 	case named >= 2 && separator != ' ':
 		return 2

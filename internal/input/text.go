@@ -32,12 +32,12 @@ func decodeToUTF8(r io.Reader) io.Reader {
 	case strings.HasPrefix(h, byteOrderMark):
 		_, _ = io.CopyN(io.Discard, r, int64(len(byteOrderMark))) // these bytes are buffered
 		return r
-	case h == "\xff\xfe\x00\x00", h == "\x00\x00\xfe\xff":
+	case h == "\xff\xfe\x00\x00", h == "\x00\x00\xfe\xff": // UseBOM lets the BOM override the byte order.
 		from = utf32.UTF32(utf32.LittleEndian, utf32.UseBOM)
-	case strings.HasPrefix(h, "\xff\xfe"), strings.HasPrefix(h, "\xfe\xff"), len(h) == 4 &&
-		h[0] != 0 && h[1] == 0 && h[2] != 0 && h[3] == 0:
+	case strings.HasPrefix(h, "\xff\xfe"), strings.HasPrefix(h, "\xfe\xff"), // a UTF-16 BOM, in either byte order
+		len(h) == 4 && h[0] != 0 && h[1] == 0 && h[2] != 0 && h[3] == 0: // two little-endian ASCII characters
 		from = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)
-	case len(h) == 4 && h[0] == 0 && h[1] != 0 && h[2] == 0 && h[3] != 0:
+	case len(h) == 4 && h[0] == 0 && h[1] != 0 && h[2] == 0 && h[3] != 0: // two big-endian ASCII characters
 		from = unicode.UTF16(unicode.BigEndian, unicode.UseBOM)
 	default:
 		return r

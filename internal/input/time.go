@@ -17,7 +17,7 @@ var (
 	// compactDate matches 20261130, 20261130T120000Z or "20261130 12:00". Groups 1-3 are the year, month and day. They
 	// may be followed by 4-7, the hour, minute, second and zone, or by 8, a time of day after a space.
 	compactDate = lazyregexp.New(`^(20\d\d)([01]\d)([0-3]\d)(?:[T_]?(\d\d)(\d\d)(\d\d)?(Z|[+-]\d{4})?| +(\d.*))?$`)
-	// timeOfDay matches a time such as 12:00, "3:04:05.5 PM" or 12:00:00+01:00. dateTime lists its groups.
+	// timeOfDay matches a time such as 12:00, "3:04:05.5 PM" or 12:00:00+01:00. dateTime names its groups.
 	timeOfDay = lazyregexp.New(`^(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?([AP]M)? ?(Z|UTC|GMT)?(?:([+-])(\d\d):?([0-5]\d)?(?: [A-Z]+)?)?$`)
 )
 
@@ -28,10 +28,12 @@ type dateOrders struct{ dayFirst, monthFirst bool }
 // first.
 func possibleDateOrders(s string) dateOrders {
 	m := numericDate().FindStringSubmatch(s)
-	if len(m) == 0 || len(m[1]) > 2 {
+	if len(m) == 0 || len(m[1]) > 2 { // It is not a date, or the year comes first.
 		return dateOrders{}
 	}
-	return dateOrders{dayFirst: atoi(m[3]) <= 12, monthFirst: atoi(m[1]) <= 12 && m[2] != "."}
+	first, second := atoi(m[1]), atoi(m[3])
+	separator := m[2]
+	return dateOrders{dayFirst: second <= 12, monthFirst: first <= 12 && separator != "."}
 }
 
 // ParseTime reads a date with an optional time of day and zone, or a Unix time in seconds,
@@ -41,6 +43,8 @@ func ParseTime(s string, loc *time.Location) (time.Time, error) {
 	return parseTime(s, loc, dateOrders{})
 }
 
+// parseTime tries RFC 3339, a compact date, a numeric date, a Unix time and a date with a month name, in that order.
+// fileOrders decides a date that is valid with either the day or the month first.
 func parseTime(text string, loc *time.Location, fileOrders dateOrders) (time.Time, error) {
 	s := strings.ToUpper(strings.Join(strings.Fields(text), " "))
 	if at, err := time.Parse(time.RFC3339, s); err == nil {
@@ -50,7 +54,7 @@ func parseTime(text string, loc *time.Location, fileOrders dateOrders) (time.Tim
 	var ok bool
 	if m := compactDate().FindStringSubmatch(s); m != nil {
 		clock := m[8]
-		if m[4] != "" {
+		if m[4] != "" { // Rewrite 120000Z as 12:00:00Z.
 			clock = strings.TrimSuffix(m[4]+":"+m[5]+":"+m[6], ":") + m[7]
 		}
 		at, ok = dateTime(m[1], m[2], m[3], clock, loc)
@@ -86,8 +90,7 @@ func atoi(digits string) int {
 	return n
 }
 
-// dateTime builds a time from a date and an optional time of day. The groups of timeOfDay are: 1-3 hour, minute and
-// second, 4 fraction, 5 AM or PM, 6 UTC marker, 7-9 the sign, hours and minutes of the zone offset.
+// dateTime builds a time from a date and an optional time of day. It reports false if either is invalid.
 func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bool) {
 	if clock == "" {
 		clock = "0:00"
@@ -97,22 +100,29 @@ func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bo
 		return time.Time{}, false
 	}
 	hour, minute, second := atoi(m[1]), atoi(m[2]), atoi(m[3])
-	if hour > 23 || minute > 59 || second > 59 || m[5] != "" && hour > 12 {
+	fraction := m[4]
+	amOrPM := m[5]
+	utcMarker := m[6]
+	offsetSign := m[7]
+	offsetHours := m[8]
+	offsetMinutes := m[9]
+
+	if hour > 23 || minute > 59 || second > 59 || amOrPM != "" && hour > 12 {
 		return time.Time{}, false
 	}
-	switch m[5] {
+	switch amOrPM {
 	case "AM":
 		hour %= 12
 	case "PM":
 		hour = hour%12 + 12
 	}
-	if m[7] != "" {
-		sign := atoi(m[7] + "1") // +1 or -1
-		loc = time.FixedZone("", sign*(atoi(m[8])*3600+atoi(m[9])*60))
-	} else if m[6] != "" {
+	if offsetSign != "" {
+		sign := atoi(offsetSign + "1") // +1 or -1
+		loc = time.FixedZone("", sign*(atoi(offsetHours)*3600+atoi(offsetMinutes)*60))
+	} else if utcMarker != "" {
 		loc = time.UTC
 	}
-	nanoseconds := atoi((m[4] + "000000000")[:9])
+	nanoseconds := atoi((fraction + "000000000")[:9])
 	at := time.Date(atoi(year), time.Month(atoi(month)), atoi(day), hour, minute, second, nanoseconds, loc)
 	// time.Date turns an invalid date such as 31 November into 1 December, so check that the date is unchanged.
 	return at, at.Day() == atoi(day) && int(at.Month()) == atoi(month)

@@ -65,6 +65,7 @@ func ParseYAML(path string, b []byte) (root *Node, err error) {
 		}
 	}()
 	root, err = parseText(path, text)
+	// A no-break space either causes a syntax error or makes the whole document parse as one string.
 	if err != nil || root.Kind == Scalar && !root.Null {
 		if at := strayNoBreakSpace().FindStringIndex(text); at != nil {
 			return nil, errorAt(path, 1+strings.Count(text[:at[0]], "\n"), "this line has a no-break space (U+00A0), as text copied from a web page does: replace it with a space")
@@ -99,12 +100,13 @@ func parseText(path, text string) (*Node, error) {
 
 // onlyDocument returns the tokens of the one document that has content, without comments.
 func onlyDocument(path string, tokens token.Tokens) (content token.Tokens, err error) {
-	ended, directiveLine := false, 0
+	ended := false     // A document with content has ended.
+	directiveLine := 0 // the line of the last directive, such as %YAML 1.2
 	for _, t := range tokens {
 		switch {
 		case t.Type == token.DirectiveType && len(content) == 0:
 			directiveLine = t.Position.Line
-		case t.Type == token.CommentType, t.Position.Line == directiveLine:
+		case t.Type == token.CommentType, t.Position.Line == directiveLine: // These are dropped.
 		case t.Type == token.DocumentHeaderType, t.Type == token.DocumentEndType:
 			ended = len(content) > 0
 		case ended:

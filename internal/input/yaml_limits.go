@@ -57,7 +57,7 @@ func checkTokenLimits(path string, tokens token.Tokens) error {
 // in block style indentation does.
 type outline struct {
 	open                []collection // outermost first; the first stands for the document
-	properties          int          // consecutive anchors and tags
+	properties          int          // consecutive anchors and tags, each of which counts as a level of nesting
 	values, emptyValues int
 }
 
@@ -104,6 +104,8 @@ func (o *outline) add(t *token.Token, before token.Tokens) {
 }
 
 func (o *outline) addKey(key *token.Token) {
+	// In block style, the column of a key selects its mapping. In flow style, a second key within one entry, as in
+	// "{a: b: c}", is treated as a nested block.
 	if c := o.innermost(); c.bracket == 0 || c.hasKey {
 		o.enterBlock(key.Position.Column)
 	}
@@ -117,6 +119,7 @@ func (o *outline) addKey(key *token.Token) {
 }
 
 // closeBlocks closes the block collections that are indented beyond a column.
+// Column 0 closes all of them, up to the innermost bracket.
 func (o *outline) closeBlocks(column int) {
 	for len(o.open) > 1 && o.innermost().bracket == 0 && o.innermost().column > column {
 		o.open = o.open[:len(o.open)-1]

@@ -6,8 +6,8 @@ import "github.com/gpupool/gpupool/internal/core/work"
 type key struct {
 	Basis   Basis  `json:"basis"`
 	Tenant  string `json:"tenant,omitempty"`
-	Name    string `json:"name,omitempty"` // see namePattern
-	Command uint32 `json:"command,omitempty"`
+	Name    string `json:"name,omitempty"`    // see namePattern
+	Command uint32 `json:"command,omitempty"` // see HashCommand
 	Model   string `json:"model,omitempty"`
 	Shape   shape  `json:"shape,omitzero"`
 }
@@ -36,7 +36,8 @@ func shapeOf(r *work.Request) shape {
 	return s
 }
 
-// levels is the number of kinds that a task belongs to.
+// levels is the number of kinds that a task belongs to. They range from the tenant's tasks with the same name,
+// command, model and request (level 0) to all tasks of all tenants (level 5).
 const levels = 6
 
 // features holds the normalised features of a task, from which its keys are built.
@@ -68,5 +69,5 @@ func (k *features) keyAt(i int) key {
 	return key{Basis: GlobalAll}
 }
 
-// ratiosKey returns the key of the statistics on the tenant's estimates.
+// ratiosKey returns the key of the statistics on the ratio of actual run times to the tenant's own estimates.
 func (k *features) ratiosKey() key { return key{Basis: Estimate, Tenant: k.tenant} }

@@ -9,26 +9,30 @@ import (
 const maxTextLen = 64
 
 // namePattern replaces the numbers and generated IDs in a task's name with '#', so that the runs of one job get the
-// same pattern. It returns "" if no letters remain.
+// same pattern. For example, "train-v12-3fa9c01" becomes "train-v#-#". It returns "" if no letters remain.
 func namePattern(name string) string {
 	var buf [maxTextLen + 1]byte
 	out := buf[:0]
 	hasLetters := false
 	for i := 0; i < len(name) && len(out) < maxTextLen; {
 		if n := uuidLen(name[i:]); n > 0 {
-			out, i = append(out, '#'), i+n
+			out = append(out, '#')
+			i += n
 			continue
 		}
 		n := wordLen(name[i:])
 		switch {
-		case n == 0:
-			out, i = append(out, name[i]), i+1
+		case n == 0: // Punctuation is kept.
+			out = append(out, name[i])
+			i++
 		case isGeneratedID(name[i : i+n]):
-			out, i = append(out, '#'), i+n
+			out = append(out, '#')
+			i += n
 		default:
 			var wordHasLetters bool
 			out, wordHasLetters = foldDigits(out, name[i:i+n])
-			hasLetters, i = hasLetters || wordHasLetters, i+n
+			hasLetters = hasLetters || wordHasLetters
+			i += n
 		}
 	}
 	if !hasLetters {
@@ -45,7 +49,8 @@ func foldDigits(out []byte, s string) (extended []byte, hasLetters bool) {
 	for i := 0; i < len(s) && len(out) < maxTextLen; i++ {
 		switch {
 		case !isDigit(s[i]):
-			out, hasLetters = append(out, s[i]), true
+			out = append(out, s[i])
+			hasLetters = true
 		case i == 0 || !isDigit(s[i-1]):
 			out = append(out, '#')
 		}
@@ -56,11 +61,12 @@ func foldDigits(out []byte, s string) (extended []byte, hasLetters bool) {
 // uuidLen is the length of the UUID at the start of s, 0 if there is none.
 func uuidLen(s string) int {
 	const length = 36
-	if len(s) < length || wordLen(s[length-1:]) > 1 {
+	if len(s) < length || wordLen(s[length-1:]) > 1 { // No letter or digit may follow the UUID.
 		return 0
 	}
 	for i := range length {
-		if dash := i == 8 || i == 13 || i == 18 || i == 23; dash != (s[i] == '-') || !dash && !isHex(s[i]) {
+		wantDash := i == 8 || i == 13 || i == 18 || i == 23
+		if wantDash != (s[i] == '-') || !wantDash && !isHex(s[i]) {
 			return 0
 		}
 	}

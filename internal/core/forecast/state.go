@@ -12,7 +12,7 @@ import (
 type State struct {
 	Covered   int `json:"within,omitempty"` // finished tasks that ended within their predicted p90
 	Predicted int `json:"of,omitempty"`     // finished tasks that had a prediction
-	Margin    int `json:"margin,omitempty"`
+	Margin    int `json:"margin,omitempty"` // calibration offset that is added to each predicted p90, as a logTime
 	// The two segments of the store's segmented LRU cache, each in eviction order.
 	Probationary []Kind `json:"once,omitempty"`
 	Protected    []Kind `json:"often,omitempty"`

@@ -15,8 +15,8 @@ type entry struct {
 	runTimes  histogram
 	shortMean logTime // moving average over shortWindow samples
 	longMean  logTime // moving average over Config.Memory samples
-	// For Basis Estimate only: the mean absolute errors of the corrected estimates and of history, on the same
-	// tasks.
+	// For Basis Estimate only: the mean absolute errors of two predictors on the same tasks. One is the user's estimate,
+	// corrected for the tenant's usual bias. The other is the history of similar tasks.
 	estimateError, historyError logTime
 
 	element *list.Element // in store.probationary or store.protected
@@ -68,8 +68,8 @@ func (e *entry) addSample(p logTime, longWindow int) {
 func (e *entry) typical() logTime { return (e.shortMean + e.longMean) / 2 }
 
 // recordErrors records the errors of the corrected estimate and of history for one task.
-func (e *entry) recordErrors(estimate, history logTime) {
+func (e *entry) recordErrors(estimateError, historyError logTime) {
 	n := logTime(min(e.samples, errorWindow))
-	e.estimateError += (max(estimate, -estimate) - e.estimateError) / n
-	e.historyError += (max(history, -history) - e.historyError) / n
+	e.estimateError += (max(estimateError, -estimateError) - e.estimateError) / n
+	e.historyError += (max(historyError, -historyError) - e.historyError) / n
 }

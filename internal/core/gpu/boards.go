@@ -37,6 +37,7 @@ var (
 )
 
 // sized returns a copy of the profile with the name and size that it has on a particular board.
+// sms is its number of streaming multiprocessors, or 0 if that is not known.
 func (p Profile) sized(name string, sms int, memoryMiB int64, c Confidence) Profile {
 	p.Name = name
 	p.SMs = sms

@@ -112,7 +112,7 @@ func (m Model) WithLimits(l Limits) Model {
 	if l.MIG != MIGOn {
 		return m
 	}
-	m.BaseKey = m.Key
+	m.BaseKey = m.Key // This marks the model as always partitioned, so it offers no MPS or time-sliced shares.
 	if l.Layout != "" {
 		m.Profiles = m.profilesIn(l.Layout)
 	}
@@ -153,7 +153,7 @@ func (m Model) ServesWhole(n int, memMiB int64) bool {
 	case m.Limits.MIG == MIGOn:
 		return len(m.Profiles) > 0
 	}
-	return m.BaseKey == ""
+	return m.BaseKey == "" // Any other model with a BaseKey offers only MIG instances.
 }
 
 // Label names the model in messages, with the MIG mode that it is limited to.

@@ -107,6 +107,7 @@ type Model struct {
 
 // ExternallyPartitioned reports whether the model has MIG instances that gpupool does not create.
 func (m Model) ExternallyPartitioned() bool {
+	// WithLimits also sets BaseKey, for a GPU that must stay in MIG mode. The check of Limits.MIG excludes that case.
 	return m.BaseKey != "" && m.Limits.MIG == "" || m.OnDemand
 }
 

@@ -12,6 +12,8 @@ import (
 // instances of each profile and roughly its number of GPUs, so the instances are distributed round-robin. The
 // profiles of each resulting model can start only where such an instance is. It reports false for an unknown
 // profile.
+//
+// For example, two 3g and four 1g instances on two GPUs give two models, each with one 3g and two 1g instances.
 func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool) {
 	var all []Profile
 	for _, name := range slices.Sorted(maps.Keys(instances)) {
@@ -23,11 +25,12 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 	}
 	slices.SortStableFunc(all, largerFirst)
 	boards := slices.Repeat([]layoutBuilder{{}}, max(gpus, 0))
-	next := 0
+	next := 0 // the GPU to try next
 	for _, p := range all {
 		for tries := 0; ; tries++ {
-			if tries >= len(boards) { // It fits on none of them.
-				boards, next = append(boards, layoutBuilder{}), len(boards)
+			if tries >= len(boards) { // The instance fits on no GPU so far, so assume that the node has one more.
+				next = len(boards)
+				boards = append(boards, layoutBuilder{})
 			}
 			index := next % len(boards)
 			next = index + 1
@@ -75,7 +78,8 @@ func (m Model) Arrange(instances []Profile) []int {
 	var b layoutBuilder
 	starts := slices.Repeat([]int{-1}, len(instances))
 	for _, i := range order {
-		if before := b.mask; b.add(m, instances[i]) {
+		before := b.mask
+		if b.add(m, instances[i]) {
 			starts[i] = bits.TrailingZeros16(uint16(b.mask &^ before)) // the first memory unit that add took
 		}
 	}
@@ -131,6 +135,7 @@ func (m Model) freePlacements(taken Mask) (n int) {
 	return n
 }
 
+// model returns a copy of base that offers only the collected instances, with a key such as "A100-40GB-MIG-2x3g.20gb".
 func (b *layoutBuilder) model(base Model) Model {
 	names := make([]string, len(b.profiles))
 	for i, p := range b.profiles {

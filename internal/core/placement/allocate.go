@@ -7,6 +7,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file allocates and releases slices. A slice is an allocation on one GPU: all of it, a MIG instance or a share.
+//
+// The search index files each GPU under its state, so a GPU is removed from the index before it changes (indexGPU with
+// -1) and added again afterwards (1). Its device group, the host's GPUs of the same model, is then reindexed too.
+
 // Take allocates a part, the resources of one gang member on one host, to a holder. The part must come from Find on the
 // current state, or from the replay of such a decision.
 func (c *Cluster) Take(holder Holder, p work.Part) {

@@ -88,7 +88,7 @@ func (hi *hostIndex) maxFree() int {
 	return 0
 }
 
-// shareIndex buckets the shared GPUs of one tenant by their free thousandths.
+// shareIndex buckets the shared GPUs of one tenant by their free capacity, in thousandths of a GPU.
 type shareIndex struct {
 	freeMilli bitset // the keys of the buckets that are not empty
 	buckets   map[int]*bucket

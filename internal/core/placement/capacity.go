@@ -8,6 +8,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file answers questions about a pool's total capacity. To avoid visiting every host, it uses host shapes. A shape
+// stands for all hosts with the same CPU, memory and GPUs: known counts all of them, and usable the schedulable ones.
+//
+// A model is the number of a GPU model. A member is one member of a gang; a plain task has one.
+
 // Feasible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
 // leaves out hosts that are not schedulable and GPUs that are out of service.
 func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
@@ -27,6 +32,7 @@ func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
 // fitsEmptyHosts reports whether all members would fit on the given models if the hosts were empty.
 func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onlyUsable bool) bool {
 	members := 0
+	// A request that names its hosts is checked host by host. Any other is checked by shape, below.
 	for _, name := range c.namedHosts(&r) {
 		h := c.HostByName(name)
 		if h == nil || h.pool != p {
@@ -36,7 +42,7 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 		if onlyUsable {
 			s = h.usableShape
 		}
-		if s != nil {
+		if s != nil { // A host that is not schedulable has no usableShape.
 			members += c.membersPerHost(s, models, r)
 		}
 	}
@@ -63,7 +69,7 @@ func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
 		if r.GPUs == 0 {
 			probe.Members = 1 // Fractional members may get different models.
 		}
-		return !c.fitsEmptyHosts(c.pools[pool], []int{m}, probe, true)
+		return !c.fitsEmptyHosts(c.pools[pool], []int{m}, probe, true) // true: only usable hosts and GPUs
 	})
 }
 
@@ -95,7 +101,7 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 	}
 	m := c.models[model].Model
 	f := r.FractionalFits(m)[0]
-	if f.Profile >= 0 {
+	if f.Profile >= 0 { // a MIG instance
 		return gpus * m.Profiles[f.Profile].Max
 	}
 	n := min(1000/max(f.Milli, 1), c.MaxSharers)
@@ -124,6 +130,7 @@ func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 // MinMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
 func (c *Cluster) MinMilli(pool string, r work.Request) int {
 	if !r.IsFractional() {
+		// QuotaMilli replaces GPUs for pods whose devices kube-scheduler chooses.
 		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
 	}
 	smallest := 0
@@ -140,7 +147,9 @@ func (c *Cluster) MinMilli(pool string, r work.Request) int {
 func (c *Cluster) MinSharedGPUs(pool string, r work.Request) int {
 	perGPU := 0
 	for _, m := range c.Candidates(pool, r) {
-		if !r.IsFractional() || c.Trusted(pool) || r.FractionalFits(c.models[m].Model)[0].Profile >= 0 {
+		if !r.IsFractional() ||
+			c.Trusted(pool) || // Tenants may share a GPU.
+			r.FractionalFits(c.models[m].Model)[0].Profile >= 0 { // The preferred form is a MIG instance.
 			return 0
 		}
 		perGPU = max(perGPU, c.membersPerGroup(m, 1, r))
@@ -179,7 +188,7 @@ func (c *Cluster) GPUEquivalent(pool string, cpu, mem int64) (forCPU, forMem int
 		return 0, 0
 	}
 	convert := func(amount, total int64, milli int) int {
-		return int(amount * int64(milli) / cmp.Or(total, math.MaxInt64))
+		return int(amount * int64(milli) / cmp.Or(total, math.MaxInt64)) // A total of 0 gives 0.
 	}
 	totalMilli, totalCPU, totalMem := c.Capacity(pool)
 	forCPU, forMem = convert(cpu, totalCPU, totalMilli), convert(mem, totalMem, totalMilli)

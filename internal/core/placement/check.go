@@ -8,6 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
+// This file verifies the search index (index.go). The index groups hosts or GPUs that are in the same state into buckets,
+// and divides each bucket into bins by free CPU. It also counts hosts by shape, which is their CPU, memory and GPUs.
+// In error messages, "counted" introduces the stored counter that disagrees with the recomputed value.
+
 // Check recomputes the index and all counters by brute force, and returns the first violated
 // invariant. It visits everything, so it is meant for tests and fault simulation.
 func (c *Cluster) Check() error {
@@ -44,13 +48,13 @@ func (c *Cluster) checkSums() error {
 		if !c.usable(g) {
 			continue
 		}
-		k := c.pools[c.Hosts[g.Host].Pool].byModel[g.model]
-		usable[k]++
+		mi := c.pools[c.Hosts[g.Host].Pool].byModel[g.model]
+		usable[mi]++
 		switch g.Mode {
 		case gpu.ModeFree:
-			free[k]++
+			free[mi]++
 		case gpu.ModeMIG:
-			partitioned[k]++
+			partitioned[mi]++
 		case gpu.ModeWhole, gpu.ModeShared:
 		}
 	}
@@ -60,18 +64,21 @@ func (c *Cluster) checkSums() error {
 		if h.usableShape != nil {
 			usableByShape[h.usableShape]++
 		}
-		if usable := h.schedulable(); usable != (h.usableShape != nil) || usable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
+		// Exactly the schedulable hosts have a usableShape, and it omits GPUs that are out of service.
+		schedulable := h.schedulable()
+		if schedulable != (h.usableShape != nil) ||
+			schedulable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
 			return fmt.Errorf("host %s is counted under another shape than it has", h.Info.Name)
 		}
 	}
 	for name, p := range c.pools { // map order is irrelevant: any violation will do
-		for _, s := range p.byModel {
-			if s != nil && s.hostCount != hosts[s] {
-				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[s], s.geo.Model.Key, s.hostCount)
+		for _, mi := range p.byModel {
+			if mi != nil && mi.hostCount != hosts[mi] {
+				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[mi], mi.geo.Model.Key, mi.hostCount)
 			}
-			if s != nil && (s.free != free[s] || s.partitioned != partitioned[s] || s.usable != usable[s]) {
+			if mi != nil && (mi.free != free[mi] || mi.partitioned != partitioned[mi] || mi.usable != usable[mi]) {
 				return fmt.Errorf("pool %s has %d free, %d partitioned and %d usable GPUs of %s; the index counts %d, %d and %d",
-					name, free[s], partitioned[s], usable[s], s.geo.Model.Key, s.free, s.partitioned, s.usable)
+					name, free[mi], partitioned[mi], usable[mi], mi.geo.Model.Key, mi.free, mi.partitioned, mi.usable)
 			}
 		}
 		for _, s := range p.shapes {
@@ -130,8 +137,8 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
-	for tenant, l := range mi.byTenant { // map order is irrelevant: any violation will do
-		for free, b := range l.buckets { // map order is irrelevant: any violation will do
+	for tenant, shares := range mi.byTenant { // map order is irrelevant: any violation will do
+		for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 			want := usable && g.Mode == gpu.ModeShared && tenant == g.SharingKey && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
@@ -149,24 +156,24 @@ func (c *Cluster) checkHostBuckets(h *Host) error {
 	if err := c.checkMembership(&c.pools[h.Pool].cpuOnly, h.Number, schedulable && len(h.GPUs) == 0); err != nil {
 		return fmt.Errorf("hosts without GPUs: %w", err)
 	}
-	idle := int64(0)
+	idleMilli := int64(0)
 	usable := make([]int, len(h.groups))
 	for _, n := range h.GPUs {
 		if g := c.GPUs[n]; c.usable(g) {
-			idle += c.pools[h.Pool].byModel[g.model].idleMilli(g)
+			idleMilli += c.pools[h.Pool].byModel[g.model].idleMilli(g)
 			usable[g.group]++
 		}
 	}
-	if schedulable && idle != h.idleMilli {
-		return fmt.Errorf("%d thousandths idle, counted %d", idle, h.idleMilli)
+	if schedulable && idleMilli != h.idleMilli {
+		return fmt.Errorf("%d thousandths idle, counted %d", idleMilli, h.idleMilli)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
 		if schedulable && dg.usable != usable[i] {
 			return fmt.Errorf("%d GPUs are usable, counted %d", usable[i], dg.usable)
 		}
-		for _, s := range dg.indexes {
-			for free, buckets := range s.buckets {
+		for _, index := range dg.indexes {
+			for free, buckets := range index.buckets {
 				for linked, b := range buckets {
 					if err := c.checkMembership(b, h.Number, schedulable && dg.freeCount() == free && dg.maxLinked() == linked); err != nil {
 						return fmt.Errorf("bucket of %d free GPUs, %d linked: %w", free, linked, err)
@@ -188,27 +195,30 @@ func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
 		return nil
 	}
 	h := c.hostOf(n, b.ofGPUs)
-	level, found := h.cpuLevel, false
-	for used := b.nonEmpty; used != 0; used &= used - 1 {
-		l := bits.TrailingZeros32(used)
-		s := b.bins[l]
-		if s == nil || !s.has(n) { // bucket.check reports a wrong bit.
+	wantLevel := h.cpuLevel
+	found := false
+	for used := b.nonEmpty; used != 0; used &= used - 1 { // Visit each bin that has members.
+		level := bits.TrailingZeros32(used)
+		bin := b.bins[level]
+		if bin == nil || !bin.has(n) { // bucket.check reports a wrong bit.
 			continue
 		}
-		found = l == level
+		found = level == wantLevel
 		if !found || !want {
-			return fmt.Errorf("%d is in bin %d", n, l)
+			return fmt.Errorf("%d is in bin %d", n, level)
 		}
+		// A bin keeps upper bounds on free CPU and memory for each word of 64 members, and each block of 64 words.
+		// They cover the host's total, unless a search has lowered them to what is free.
 		minBound := h.total
 		if h.boundLowered {
 			minBound = h.available()
 		}
-		if !s.wordBound[n>>6].covers(minBound) || !s.blockBound[n>>12].covers(s.wordBound[n>>6]) {
-			return fmt.Errorf("the bound of bin %d is too low for member %d", l, n)
+		if !bin.wordBound[n>>6].covers(minBound) || !bin.blockBound[n>>12].covers(bin.wordBound[n>>6]) {
+			return fmt.Errorf("the bound of bin %d is too low for member %d", level, n)
 		}
 	}
 	if want && !found {
-		return fmt.Errorf("%d is missing from bin %d", n, level)
+		return fmt.Errorf("%d is missing from bin %d", n, wantLevel)
 	}
 	return nil
 }
@@ -222,11 +232,11 @@ func (c *Cluster) checkBuckets() error {
 				continue
 			}
 			buckets = append(buckets, mi.byLayout...)
-			for _, l := range mi.byTenant { // map order is irrelevant: any violation will do
-				for free, b := range l.buckets { // map order is irrelevant: any violation will do
+			for _, shares := range mi.byTenant { // map order is irrelevant: any violation will do
+				for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 					buckets = append(buckets, b)
-					if l.freeMilli.has(free) != (b.size > 0) {
-						return fmt.Errorf("%d GPUs with %d to share, the share index says %v", b.size, free, l.freeMilli.has(free))
+					if shares.freeMilli.has(free) != (b.size > 0) {
+						return fmt.Errorf("%d GPUs with %d to share, the share index says %v", b.size, free, shares.freeMilli.has(free))
 					}
 				}
 			}
@@ -245,13 +255,13 @@ func (b *bucket) check() error {
 		return nil
 	}
 	n := 0
-	for l, s := range b.bins {
-		if s == nil {
-			s = &cpuBin{}
+	for level, bin := range b.bins {
+		if bin == nil {
+			bin = &cpuBin{}
 		}
-		n += s.len()
-		if (s.len() > 0) != (b.nonEmpty&(1<<l) != 0) {
-			return fmt.Errorf("bin %d has %d members, its bit says otherwise", l, s.len())
+		n += bin.len()
+		if (bin.len() > 0) != (b.nonEmpty&(1<<level) != 0) {
+			return fmt.Errorf("bin %d has %d members, its bit says otherwise", level, bin.len())
 		}
 	}
 	if n != b.size {
@@ -266,32 +276,35 @@ func (c *Cluster) checkHostIndexes() error {
 	for _, h := range c.Hosts {
 		for i := range h.groups {
 			dg := &h.groups[i]
-			for _, s := range dg.indexes {
-				if hosts[s] == nil {
-					hosts[s] = map[int]int{}
+			for _, index := range dg.indexes {
+				if hosts[index] == nil {
+					hosts[index] = map[int]int{}
 				}
 				if h.schedulable() {
-					hosts[s][dg.freeCount()]++
-					free[s] += dg.freeCount()
+					hosts[index][dg.freeCount()]++
+					free[index] += dg.freeCount()
 				}
 			}
 		}
 	}
-	for s, counts := range hosts { // map order is irrelevant: any violation will do
-		for _, buckets := range s.buckets {
+	for index, counts := range hosts { // map order is irrelevant: any violation will do
+		for _, buckets := range index.buckets {
 			for _, b := range buckets {
 				if err := b.check(); err != nil {
 					return err
 				}
 			}
 		}
-		for n, have := range s.counts {
+		for n, have := range index.counts {
 			if have != counts[n] {
 				return fmt.Errorf("%d hosts with %d free GPUs, counted %d", counts[n], n, have)
 			}
 		}
-		if g := s.domain; g != nil && (g.free != free[s] || !g.parent.freeCounts.has(g.free) || !g.parent.byFree[g.free].has(g.number)) {
-			return fmt.Errorf("a topology domain has %d free GPUs, counted %d", free[s], g.free)
+		// A topology domain must have the right number of free GPUs, and its parent must list it under that number.
+		domain := index.domain
+		if domain != nil && (domain.free != free[index] ||
+			!domain.parent.freeCounts.has(domain.free) || !domain.parent.byFree[domain.free].has(domain.number)) {
+			return fmt.Errorf("a topology domain has %d free GPUs, counted %d", free[index], domain.free)
 		}
 	}
 	return nil

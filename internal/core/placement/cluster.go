@@ -1,6 +1,9 @@
 // Package placement decides where a request fits. It tracks what is allocated on every GPU and host,
 // indexes them by state, and picks the placement that leaves the most room for the expected demand.
 //
+// Hosts, GPUs and GPU models are identified by number, which is their position in the Cluster's lists. A slice is an
+// allocation on one GPU: all of it, a MIG instance, or a share (MPS or time-slicing).
+//
 // The cost of a decision grows with the number of distinct states, not with the number of GPUs.
 // Reservations, preemption searches and explanations visit every host of a pool. ./DESIGN.md describes
 // the score, the index and the invariants.
@@ -38,10 +41,10 @@ type Host struct {
 	MemMiB       int64 // free
 	Up           bool
 	Cordoned     bool
-	boundLowered bool   // some cpuBin's bound may be below total
+	boundLowered bool   // a search may have lowered the index's upper bound on its free resources; see cpuBin
 	generation   uint32 // incremented by every change that invalidates score
 	cpuLevel     int    // selects its cpuBin in each bucket
-	idleMilli    int64  // unallocated thousandths of its usable GPUs
+	idleMilli    int64  // unallocated capacity of its usable GPUs, in thousandths of a GPU
 	pool         *poolIndex
 	groups       []deviceGroup // its GPUs, by model
 	total        resources
@@ -96,7 +99,7 @@ type GPU struct {
 	Reserved     bool // reserved for a queued task, and hidden from searches
 	Mode         gpu.Mode
 	Mask         gpu.Mask
-	Milli        int   // allocated, in thousandths
+	Milli        int   // allocated compute, in thousandths of the GPU
 	MemMiB       int64 // allocated to shares
 	Held         []Held
 	SharingKey   string // in ModeShared, who may get another share; see sharingKeyOf
@@ -197,7 +200,7 @@ func (c *Cluster) SetModel(m gpu.Model) {
 		for _, p := range c.pools { // map order is irrelevant: the pools are independent
 			if i < len(p.byModel) && p.byModel[i] != nil {
 				p.byModel[i].geo = c.models[i]
-				p.demand.ready = false
+				p.demand.ready = false // The next search recomputes the score tables.
 			}
 		}
 	}
@@ -249,7 +252,8 @@ func nvlinkMasks(domains []string) []uint64 {
 		k := slices.Index(names, name)
 		if k < 0 {
 			k = len(names)
-			names, out = append(names, name), append(out, 0)
+			names = append(names, name)
+			out = append(out, 0)
 		}
 		out[k] |= 1 << i
 	}

@@ -6,6 +6,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file tracks what a pool's tasks request, so that placement can leave room for similar requests. Requests with the
+// same GPU requirements form a class, such as "2 whole GPUs" or "0.25 of a GPU". Every request updates the recent
+// classes. From time to time these are copied to the expected classes, from which scores are computed (score.go).
+
 // These constants bound the demand history, which is counted in gang members (a plain task has one). Classes beyond
 // maxClasses are too rare to affect a choice: on Alibaba's openb trace, whose most varied workload has 85 classes,
 // tracking 64 packs no better than tracking 32.
@@ -41,21 +45,21 @@ type demand struct {
 	epoch         uint32        // counts refreshes
 	ready         bool          // the pool's score tables are up to date
 	weight        int64         // expected members
-	cpu           float64       // total expected CPU, in thousandths of a core
-	gpus          float64       // total expected GPUs, in thousandths
+	cpuMilli      float64       // total expected CPU, in thousandths of a core
+	gpuMilli      float64       // total expected GPU capacity, in thousandths of a GPU
 	hostBound     bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
-	perCPU        float64       // gpus divided by the CPU of the members that use GPUs
+	gpuPerCPU     float64       // gpuMilli divided by the CPU of the members that use GPUs
 	packingWeight float64       // how much it is worth to keep hosts entirely free
 	classes       []classWeight // parallel to Expected
 }
 
 // classWeight is an expected class in the form that scoring uses.
 type classWeight struct {
-	weight   int64   // members
-	gpus     int     // whole GPUs of each member; 0 for a fraction
-	usesHost bool    // it requests CPU or memory
-	perCPU   float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
-	perMem   float64 // the same for each MiB
+	weight    int64   // members
+	gpus      int     // whole GPUs of each member; 0 for a fraction
+	usesHost  bool    // it requests CPU or memory
+	gpuPerCPU float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
+	gpuPerMem float64 // the same for each MiB
 }
 
 // RecordDemand adds a request to a pool's demand, whether it fits or not, so that later placements leave room
@@ -76,6 +80,7 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 	if total >= demandWindow {
 		d.decay()
 	}
+	// Refresh once a quarter of the history is new, within the limits.
 	if d.MembersSinceRefresh >= min(max(refreshMin, total/4), refreshMax) {
 		d.Expected = slices.Clone(d.Recent)
 		d.MembersSinceRefresh = 0
@@ -123,7 +128,8 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 	rare := &d.Recent[rarest]
 	if rare.Members > n {
 		remaining := rare.Members - n
-		rare.CPUMilli, rare.MemMiB = rare.CPUMilli/rare.Members*remaining, rare.MemMiB/rare.Members*remaining
+		rare.CPUMilli = rare.CPUMilli / rare.Members * remaining
+		rare.MemMiB = rare.MemMiB / rare.Members * remaining
 		rare.Members = remaining
 		return
 	}
@@ -148,28 +154,28 @@ func (d *demand) invalidate() {
 	d.ready = false
 }
 
-// computeWeights derives the scoring values from the expected classes. need returns the thousandths of
-// a GPU that one member of a class takes. cpu and mem are the least that any host has for each
-// thousandth of its GPUs.
-func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
+// computeWeights derives the scoring values from the expected classes. memberMilli returns the size of one member of a
+// class, in thousandths of a GPU. minCPUPerGPU and minMemPerGPU are the lowest ratios of CPU and of memory to GPU
+// capacity on any host.
+func (d *demand) computeWeights(memberMilli func(class int) int, minCPUPerGPU, minMemPerGPU float64) {
 	d.hostBound = d.HostOnlyCPUMilli > 0
 	d.weight = 0
 	d.classes = d.classes[:0]
-	d.cpu = 0
-	d.gpus = 0
+	d.cpuMilli = 0
+	d.gpuMilli = 0
 	for i, class := range d.Expected {
-		gpuMilli := float64(class.Members) * float64(need(i))
+		gpuMilli := float64(class.Members) * float64(memberMilli(i))
 		weighted := classWeight{weight: class.Members, gpus: class.Request.GPUs, usesHost: class.CPUMilli > 0 || class.MemMiB > 0,
-			perCPU: ratio(gpuMilli, class.CPUMilli), perMem: ratio(gpuMilli, class.MemMiB)}
+			gpuPerCPU: ratio(gpuMilli, class.CPUMilli), gpuPerMem: ratio(gpuMilli, class.MemMiB)}
 		d.classes = append(d.classes, weighted)
 		d.weight += class.Members
 		// A product below 1 means that this class would use up some host's CPU or memory before its GPUs.
-		d.hostBound = d.hostBound || weighted.perCPU*cpu < 1 || weighted.perMem*mem < 1
-		d.cpu += float64(class.CPUMilli)
-		d.gpus += float64(gpuMilli) // The conversion prevents a fused multiply-add, so that all machines agree.
+		d.hostBound = d.hostBound || weighted.gpuPerCPU*minCPUPerGPU < 1 || weighted.gpuPerMem*minMemPerGPU < 1
+		d.cpuMilli += float64(class.CPUMilli)
+		d.gpuMilli += float64(gpuMilli) // The conversion prevents a fused multiply-add, so that all machines agree.
 	}
-	d.perCPU = ratio(d.gpus, int64(d.cpu))
-	d.cpu += float64(d.HostOnlyCPUMilli)
+	d.gpuPerCPU = ratio(d.gpuMilli, int64(d.cpuMilli))
+	d.cpuMilli += float64(d.HostOnlyCPUMilli)
 }
 
 // unboundedRatio stands for a division by zero. Its product with any amount still fits an int64.

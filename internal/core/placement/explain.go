@@ -15,14 +15,17 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 		return work.Reasonf(work.WaitCapacity, "pool %s has no hosts yet", pool)
 	}
 	models := c.Candidates(pool, r)
+	// capabilityNote returns "; " and the missing GPU capability that blocks the request, or "" if there is none.
 	capabilityNote := func() string { return strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ") }
 	if len(models) == 0 && !r.HostOnly() {
 		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
 	}
-	if !c.Feasible(pool, r, true) {
+	const onlyUsable = true
+	if !c.Feasible(pool, r, onlyUsable) {
 		return work.Reasonf(work.WaitCapacity, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
-			r, describeHostNeed(r), pool, c.describeShapes(pool, true), capabilityNote())
+			r, describeHostNeed(r), pool, c.describeShapes(pool, onlyUsable), capabilityNote())
 	}
+	// If the request fits without its CPU and memory, those are what it is waiting for.
 	gpusOnly := r
 	gpusOnly.CPUMilli, gpusOnly.MemMiB = 0, 0
 	if (r.CPUMilli > 0 || r.MemMiB > 0) && c.Find(Query{Pool: pool, Tenant: tenant, Request: gpusOnly}) != nil {
@@ -69,7 +72,8 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 			size = mi.geo.Model.Profiles[fit.Profile].Name
 		} else {
 			size = fmt.Sprintf("%d%% and %s", fit.Milli/10, work.FormatMiB(fit.Share.MemMiB))
-			counts, suffix = fmt.Sprintf("%d free", mi.free), sharingNote
+			counts = fmt.Sprintf("%d free", mi.free)
+			suffix = sharingNote
 		}
 		shortage := fmt.Sprintf("it fits on none of the %d GPUs (%s)", mi.usable, counts)
 		if r.Count() > 1 {
@@ -96,7 +100,7 @@ func (c *Cluster) describeModels(pool string) string {
 	return "only " + strings.Join(out, ", ")
 }
 
-// describeShapes describes the hosts of a pool, grouped by shape.
+// describeShapes describes the hosts of a pool, grouped by shape (equal CPU, memory and GPUs).
 func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 	var out []string
 	for _, s := range c.lookupPool(pool).shapes {
@@ -126,19 +130,21 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
 	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
 	for _, s := range c.lookupPool(pool).shapes {
-		maxPerHost, total = max(maxPerHost, s.gpusPerHost()), total+s.known*s.gpusPerHost()
+		maxPerHost = max(maxPerHost, s.gpusPerHost())
+		total += s.known * s.gpusPerHost() // known is the number of hosts of this shape.
 	}
 	advice := "request less, or use another pool"
-	description, largest := r.String(), int64(0)
+	description := r.String()
 	if r.HostOnly() {
 		description = strings.Replace(description, "no GPU", "CPU-only work", 1)
 	}
+	maxGPUMemMiB := int64(0)
 	for _, m := range c.Candidates(pool, work.Request{GPUs: 1, Models: r.Models}) {
-		largest = max(largest, c.models[m].Model.MemoryMiB)
+		maxGPUMemMiB = max(maxGPUMemMiB, c.models[m].Model.MemoryMiB)
 	}
 	switch {
-	case largest > 0 && r.GPUMemMiB > largest:
-		advice = "the largest such GPU has " + work.FormatMiB(largest) + "; request less, or a whole GPU with --gpus 1"
+	case maxGPUMemMiB > 0 && r.GPUMemMiB > maxGPUMemMiB:
+		advice = "the largest such GPU has " + work.FormatMiB(maxGPUMemMiB) + "; request less, or a whole GPU with --gpus 1"
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
 	case r.GPUs <= total && r.Count() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"

@@ -137,15 +137,20 @@ type option struct {
 // candidate is an option on a particular host or GPU.
 type candidate struct {
 	option
-	loss     int64 // the option's loss plus the host's terms
-	hostIdle int64
+	loss     int64 // the option's loss plus the host's terms: the costs of packing and of stranded GPUs
+	hostIdle int64 // the host's unallocated capacity, in thousandths of a GPU
 	host     int
 	gpu      int // -1 for any free GPU
 }
 
 func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	s := &c.scratch
-	*s = search{c: c, p: p, q: q, need: resources{q.Request.CPUMilli, q.Request.MemMiB}, gpuBound: !p.demand.hostBound && !q.Request.HostOnly(), capacityLoss: s.capacityLoss[:0]}
+	*s = search{
+		c: c, p: p, q: q,
+		need:         resources{q.Request.CPUMilli, q.Request.MemMiB},
+		gpuBound:     !p.demand.hostBound && !q.Request.HostOnly(),
+		capacityLoss: s.capacityLoss[:0],
+	}
 	return s
 }
 
@@ -182,9 +187,10 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 
 // consider scores an option on one host or GPU, and keeps it if it is the best so far.
 func (s *search) consider(o *option, member int, isGPU bool) {
-	h, g := s.c.hostOf(member, isGPU), -1
+	h := s.c.hostOf(member, isGPU)
+	gpuNumber := -1 // any free GPU
 	if isGPU {
-		g = member
+		gpuNumber = member
 	}
 	loss := o.loss + s.p.demand.packingCost(h, o.milli)
 	if !s.gpuBound {
@@ -193,7 +199,7 @@ func (s *search) consider(o *option, member int, isGPU bool) {
 		loss += s.p.demand.strandedLoss(after, h.idleMilli-o.milli, before.capacity, o.capacityLoss) - before.stranded
 	}
 	if !s.found || s.better(loss, h.idleMilli, o) {
-		s.best = candidate{*o, loss, h.idleMilli, h.Number, g}
+		s.best = candidate{*o, loss, h.idleMilli, h.Number, gpuNumber}
 		s.found = true
 	}
 }
@@ -218,19 +224,19 @@ func (s *search) result() (work.Part, bool) {
 	if !s.found {
 		return work.Part{}, false
 	}
-	x := &s.best
-	h := s.c.Hosts[x.host]
+	best := &s.best
+	h := s.c.Hosts[best.host]
 	out := work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}
 	switch {
-	case x.model == nil: // The member needs no GPU.
-	case x.gpus > 0:
-		out.Slices = h.groupOf(x.model).pickFree(x.gpus)
+	case best.model == nil: // The member needs no GPU.
+	case best.gpus > 0:
+		out.Slices = h.groupOf(best.model).pickFree(best.gpus)
 	default:
-		n := x.gpu
+		n := best.gpu
 		if n < 0 {
-			n = h.groupOf(x.model).pickFree(1)[0].GPU
+			n = h.groupOf(best.model).pickFree(1)[0].GPU
 		}
-		out.Slices = []work.Slice{x.model.newSlice(n, x.fit, x.start)}
+		out.Slices = []work.Slice{best.model.newSlice(n, best.fit, best.start)}
 	}
 	return out, true
 }
@@ -248,28 +254,29 @@ func (h *Host) groupOf(mi *modelIndex) *deviceGroup {
 // pickFree chooses n free GPUs from the smallest NVLink domain that has enough, or else from the
 // largest domains.
 func (dg *deviceGroup) pickFree(n int) []work.Slice {
-	free := dg.freeMask
-	for _, l := range dg.nvlinks {
-		k, best := bits.OnesCount64(dg.freeMask&l), bits.OnesCount64(free)
-		if k >= n && (k < best || free == dg.freeMask) {
-			free = dg.freeMask & l
+	// Sets of GPUs are bit masks. chosen starts as all free GPUs, and narrows to those of the best domain so far.
+	chosen := dg.freeMask
+	for _, domain := range dg.nvlinks {
+		domainCount, chosenCount := bits.OnesCount64(dg.freeMask&domain), bits.OnesCount64(chosen)
+		if domainCount >= n && (domainCount < chosenCount || chosen == dg.freeMask) {
+			chosen = dg.freeMask & domain
 		}
 	}
 	out := make([]work.Slice, 0, n)
-	take := func(free uint64) {
-		for ; free != 0 && len(out) < n; free &= free - 1 {
-			out = append(out, work.Slice{GPU: dg.gpus[bits.TrailingZeros64(free)], Mode: gpu.ModeWhole, Milli: 1000})
+	take := func(mask uint64) {
+		for ; mask != 0 && len(out) < n; mask &= mask - 1 {
+			out = append(out, work.Slice{GPU: dg.gpus[bits.TrailingZeros64(mask)], Mode: gpu.ModeWhole, Milli: 1000})
 		}
 	}
-	if dg.nvlinks != nil && free == dg.freeMask { // No domain has enough.
-		links := slices.Clone(dg.nvlinks)
-		slices.SortStableFunc(links, func(x, y uint64) int { return bits.OnesCount64(dg.freeMask&y) - bits.OnesCount64(dg.freeMask&x) })
-		for _, l := range links {
-			take(dg.freeMask & l)
+	if dg.nvlinks != nil && chosen == dg.freeMask { // No domain has enough, or all free GPUs are in one.
+		domains := slices.Clone(dg.nvlinks)
+		slices.SortStableFunc(domains, func(x, y uint64) int { return bits.OnesCount64(dg.freeMask&y) - bits.OnesCount64(dg.freeMask&x) })
+		for _, domain := range domains {
+			take(dg.freeMask & domain)
 		}
 		return out
 	}
-	take(free)
+	take(chosen)
 	return out
 }
 
@@ -335,7 +342,7 @@ func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, linked bool)
 // changes one GPU from one state to another; for whole GPUs both states are zero.
 func (s *search) computeLoss(o *option, free, n int, from, to gpuState) {
 	mi, t := o.model, &o.model.scores
-	o.loss = t.whole[free-n] - t.whole[free] + // The host has fewer free GPUs.
+	o.loss = t.freeGPUsLoss[free-n] - t.freeGPUsLoss[free] + // The host has fewer free GPUs.
 		t.loss(to) - t.loss(from) + // One GPU changes its state.
 		int64(float64(o.milli)*t.scarcity)
 	if s.gpuBound {

@@ -76,7 +76,7 @@ func (mi *modelIndex) eachLayout(fit work.Fit, visit func(from gpu.Mask, loss in
 	for m := mi.layouts.next(0); m >= 0; m = mi.layouts.next(m + 1) {
 		if from := gpu.Mask(m); mi.geo.Starts(fit.Profile, from) != 0 {
 			to := from | p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))
-			visit(from, mi.scores.mig[to]-mi.scores.mig[from])
+			visit(from, mi.scores.migLoss[to]-mi.scores.migLoss[from])
 		}
 	}
 }
@@ -92,7 +92,7 @@ func (mi *modelIndex) belowMax(g *GPU, p *gpu.Profile) bool {
 	return n < p.Max
 }
 
-// scanShared searches the shared GPUs that the tenant may join, by their free thousandths.
+// scanShared searches the shared GPUs that the tenant may join, by their free capacity.
 func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	shares := mi.byTenant[s.p.sharingKey(s.q.Tenant)]
 	if shares == nil {
@@ -103,9 +103,9 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 		minFree = max(minFree, int(fit.Share.MemMiB*1000/m)) // Rounds down like shareableMilli; fits does the exact check.
 	}
 	fits := func(n int) bool { return mi.shareFits(s.c.GPUs[n], fit, s.c.MaxSharers) }
-	for free := shares.freeMilli.next(minFree); free >= 0; free = shares.freeMilli.next(free + 1) {
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
-		s.scanBucket(shares.buckets[free], &o, fits)
+	for freeMilli := shares.freeMilli.next(minFree); freeMilli >= 0; freeMilli = shares.freeMilli.next(freeMilli + 1) {
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idleMilli: freeMilli}, 0)
+		s.scanBucket(shares.buckets[freeMilli], &o, fits)
 	}
 }
 
@@ -119,7 +119,7 @@ func (s *search) scanFree(mi *modelIndex, fit work.Fit) {
 		if mi.hosts.counts[free] == 0 {
 			continue
 		}
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeFree, idle: 1000}, free)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeFree, idleMilli: 1000}, free)
 		for _, b := range mi.hosts.buckets[free] {
 			s.scanBucket(b, &o, nil)
 		}
@@ -127,22 +127,22 @@ func (s *search) scanFree(mi *modelIndex, fit work.Fit) {
 }
 
 // fractionOption returns the option of taking a share of a GPU, or of creating a MIG instance at its best
-// start. If the GPU is free, free is the number of free GPUs in its host, and otherwise 0.
-func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
+// start. If the GPU is free, hostFreeGPUs is the number of free GPUs in its host, and otherwise 0.
+func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, hostFreeGPUs int) option {
 	o := option{model: mi, fit: fit}
 	var to gpuState
 	if fit.Profile >= 0 {
 		o.start = mi.scores.bestStart(mi.geo, fit.Profile, from.mask)
 		to = gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
-		o.milli = mi.scores.idle[from.mask] - mi.scores.idle[to.mask]
-		o.spare = mi.scores.idle[to.mask]
+		o.milli = mi.scores.migIdleMilli[from.mask] - mi.scores.migIdleMilli[to.mask]
+		o.spare = mi.scores.migIdleMilli[to.mask]
 	} else {
-		to = gpuState{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
+		to = gpuState{mode: gpu.ModeShared, idleMilli: from.idleMilli - fit.Milli}
 		o.milli = int64(fit.Milli)
-		o.spare = int64(to.idle)
+		o.spare = int64(to.idleMilli)
 	}
-	freeGPUsTaken := min(free, 1)
-	s.computeLoss(&o, free, freeGPUsTaken, from, to)
+	freeGPUsTaken := min(hostFreeGPUs, 1)
+	s.computeLoss(&o, hostFreeGPUs, freeGPUsTaken, from, to)
 	return o
 }
 
@@ -152,7 +152,7 @@ func (t *scoreTable) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) in
 		t.starts = append(t.starts, nil)
 	}
 	if t.starts[profile] == nil {
-		t.starts[profile] = make([]int8, len(t.mig)) // start + 1, or 0 if not computed yet
+		t.starts[profile] = make([]int8, len(t.migLoss)) // start + 1, or 0 if not computed yet
 	}
 	cached := &t.starts[profile][from]
 	if *cached > 0 {
@@ -176,8 +176,8 @@ func (t *scoreTable) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) in
 // placements for profiles outside the expected demand. On a tie it returns tieBreak.
 func (t *scoreTable) betterLayout(geo *gpu.Geometry, a, b gpu.Mask, tieBreak bool) bool {
 	switch {
-	case t.mig[a] != t.mig[b]:
-		return t.mig[a] < t.mig[b]
+	case t.migLoss[a] != t.migLoss[b]:
+		return t.migLoss[a] < t.migLoss[b]
 	case geo.FreeScore(a) != geo.FreeScore(b):
 		return geo.FreeScore(a) > geo.FreeScore(b)
 	}

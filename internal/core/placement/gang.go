@@ -11,7 +11,8 @@ import (
 func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
 	t := c.Try() // Members are allocated tentatively, so that each search sees the earlier members.
 	defer t.Undo()
-	memberQuery, n := q, q.Request.Count()
+	memberQuery := q
+	n := q.Request.Count()
 	memberQuery.Request.Members = 0
 	if q.Request.GPUs == 0 {
 		return c.gangOfFractions(t, p, memberQuery, n)
@@ -133,7 +134,8 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 	if !s.c.usable(g) {
 		return option{}, false
 	}
-	from, free := stateOf(g), 0
+	from := stateOf(g)
+	free := 0 // the host's free GPUs, if this GPU is one of them
 	switch {
 	case g.Mode == gpu.ModeFree && preferred:
 		free = dg.freeCount()
@@ -164,7 +166,8 @@ func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Pa
 		used[part.Host] = true
 	}
 	if q.Request.GPUs > 0 { // All members of a gang must use the same model.
-		otherModels, first := ModelSet{}, c.GPUs[parts[0].Slices[0].GPU]
+		otherModels := ModelSet{}
+		first := c.GPUs[parts[0].Slices[0].GPU]
 		for m := range p.byModel {
 			otherModels[m] = m != first.model
 		}
@@ -176,7 +179,8 @@ func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Pa
 			continue
 		}
 		if part, ok := c.findOnHost(p, q, h); ok {
-			parts[toMove[0]], toMove = part, toMove[1:]
+			parts[toMove[0]] = part
+			toMove = toMove[1:]
 		}
 	}
 	return parts

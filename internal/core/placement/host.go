@@ -19,7 +19,9 @@ func (c *Cluster) CheckHost(h gpu.HostInfo) error {
 		if i, _ := c.Model(g.Model); i < 0 {
 			return fmt.Errorf("host %s: GPU %s has model %q, which is not known", h.Name, g.ID, g.Model)
 		}
-		if o := c.GPUByID(g.ID); g.ID == "" || seen[g.ID] || o != nil && c.Hosts[o.Host].Info.Name != h.Name {
+		existing := c.GPUByID(g.ID)
+		if g.ID == "" || seen[g.ID] ||
+			existing != nil && c.Hosts[existing.Host].Info.Name != h.Name { // Another host has this GPU.
 			return fmt.Errorf("host %s: GPU id %q is empty or known already", h.Name, g.ID)
 		}
 		seen[g.ID] = true

@@ -11,7 +11,7 @@ import (
 //
 //   - hosts, by the number of free GPUs in a device group (the host's GPUs of one model);
 //   - partitioned GPUs, by MIG layout;
-//   - shared GPUs, by the tenant that may join them and by their free thousandths.
+//   - shared GPUs, by the tenant that may join them and by their free capacity, in thousandths of a GPU.
 //
 // Each bucket is divided into bins by the host's free CPU (its cpuLevel). A change of state takes three steps: remove
 // the host or GPU from the index (sign -1), change it, and add it again (sign 1).
@@ -57,7 +57,7 @@ func (h *Host) index(sign int) {
 		h.pool.cpuOnly.update(h, h.Number, sign)
 	}
 	for i := range h.groups {
-		h.groups[i].index(h, bucketKey{}, sign)
+		h.groups[i].index(h, bucketKey{}, sign) // With no GPU indexed, the host counts as having none free.
 	}
 }
 
@@ -223,12 +223,12 @@ func (c *Cluster) eachBucket(h *Host, visit func(b *bucket, i int)) {
 		if !g.schedulable() {
 			continue
 		}
-		s := p.byModel[g.model]
+		mi := p.byModel[g.model]
 		switch {
 		case g.Mode == gpu.ModeMIG:
-			visit(s.byLayout[g.Mask], n)
+			visit(mi.byLayout[g.Mask], n)
 		case g.Mode == gpu.ModeShared && len(g.Held) < c.MaxSharers:
-			visit(s.byTenant[g.SharingKey].buckets[s.shareableMilli(g)], n)
+			visit(mi.byTenant[g.SharingKey].buckets[mi.shareableMilli(g)], n)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 	c.chargeHost(h, cpu, mem)
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.indexGPU(g, -1)
+		c.indexGPU(g, -1) // Take the GPU out of the search index while it changes.
 		g.Reserved = on
 		c.indexGPU(g, 1)
 	})
@@ -54,7 +54,8 @@ func (c *Cluster) CanStarve(pool string, r work.Request) bool {
 	return false
 }
 
-// smallestMilli is a seventh of a GPU, which fits into whatever becomes free.
+// smallestMilli is the smallest MIG instance, a seventh of a GPU, in thousandths. A request of this size is assumed to
+// fit into whatever becomes free.
 const smallestMilli = 143
 
 // Holders tells a reservation search when each running allocation is expected to end, and what it holds.

@@ -17,16 +17,19 @@ import (
 //   - Stranded GPUs would fit a class, but their host lacks the CPU or memory to use them.
 //   - Packing is the cost of using a nearly empty host, which a large request may need.
 //   - Scarcity is the cost of using a GPU model that is in higher demand than the others.
+//
+// GPU capacity is measured in milli-GPUs: 1000 is one whole GPU. Idle means unallocated. A fractional request gets a MIG
+// instance or a share (MPS or time-slicing). A mask is the set of MIG memory units that are in use on a GPU.
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
 type scoreTable struct {
-	classFits []classFit // by class
-	whole     []int64    // [n] is the loss of n free GPUs in one host
-	mig       []int64    // [mask] is the loss of a partitioned GPU
-	share     []int64    // [idle thousandths] is the loss of a shared GPU
-	idle      []int64    // [mask] is the idle thousandths of a partitioned GPU
-	starts    [][]int8   // [profile][mask] caches bestStart
-	scarcity  float64    // the cost of each thousandth that is taken
+	classFits    []classFit // by class
+	freeGPUsLoss []int64    // [n] is the loss of n free GPUs in one host
+	migLoss      []int64    // [mask] is the loss of a partitioned GPU
+	sharedLoss   []int64    // [idle milli-GPUs] is the loss of a shared GPU
+	migIdleMilli []int64    // [mask] is the idle milli-GPUs of a partitioned GPU
+	starts       [][]int8   // [profile][mask] caches bestStart
+	scarcity     float64    // the cost of each milli-GPU that is taken
 }
 
 // classFit describes how one model serves one class.
@@ -34,12 +37,12 @@ type classFit struct {
 	servable     bool
 	gpus         int // whole GPUs of each member; 0 for a fraction
 	profile      int // the MIG profile, or -1
-	milli        int // thousandths of that profile
-	share        int // thousandths as a share, or 0
-	freeCapacity int // thousandths of a free GPU that fractional members can fill
+	profileMilli int // the size of that profile
+	shareMilli   int // the size of one member as a share; 0 if it cannot be one
+	freeCapacity int // milli-GPUs of a free GPU that fractional members can fill
 }
 
-// onFreeGPUs returns the thousandths that the class can fill of n free GPUs in one host.
+// onFreeGPUs returns the milli-GPUs that the class can fill of n free GPUs in one host.
 func (f *classFit) onFreeGPUs(n int) int64 {
 	if f.gpus > 0 {
 		return int64(n / f.gpus * f.gpus * 1000)
@@ -49,7 +52,7 @@ func (f *classFit) onFreeGPUs(n int) int64 {
 
 // wastedMilli returns how much of an idle remainder is useless to requests of a larger size. Part of it still counts as
 // usable, because neighbouring tasks will end, and a larger remainder reaches that size sooner.
-// For example, of 500 idle thousandths, 375 are wasted for requests of 1000.
+// For example, of 500 idle milli-GPUs, 375 are wasted for requests of 1000.
 func wastedMilli(idle, size int64) int64 { return idle - idle*idle/(2*size) }
 
 // priorWeight is the weight of one request for a whole GPU, which is always expected. It keeps a free
@@ -84,18 +87,18 @@ func (p *poolIndex) classMilli(class int) int {
 	n := p.demand.Expected[class].Request.GPUs * 1000
 	for _, m := range p.bySize {
 		f := &p.byModel[m].scores.classFits[class]
-		n = max(n, f.milli, f.share)
+		n = max(n, f.profileMilli, f.shareMilli)
 	}
 	return max(n, 1)
 }
 
-// minHostSupply returns the least CPU and memory that any usable host has for each thousandth of its
-// GPUs.
+// minHostSupply returns the least CPU and memory that any usable host has for each milli-GPU.
 func (p *poolIndex) minHostSupply() (cpu, mem float64) {
 	cpu, mem = math.Inf(1), math.Inf(1)
 	for _, s := range p.shapes {
-		if gpus := s.gpusPerHost() * 1000; s.usable > 0 && gpus > 0 {
-			cpu, mem = min(cpu, float64(s.cpu)/float64(gpus)), min(mem, float64(s.mem)/float64(gpus))
+		if gpuMilli := s.gpusPerHost() * 1000; s.usable > 0 && gpuMilli > 0 {
+			cpu = min(cpu, float64(s.cpu)/float64(gpuMilli))
+			mem = min(mem, float64(s.mem)/float64(gpuMilli))
 		}
 	}
 	return cpu, mem
@@ -104,28 +107,28 @@ func (p *poolIndex) minHostSupply() (cpu, mem float64) {
 // buildScores computes the model's fragmentation losses.
 func (mi *modelIndex) buildScores(d *demand) {
 	t := &mi.scores
-	t.whole = t.whole[:0]
+	t.freeGPUsLoss = t.freeGPUsLoss[:0]
 	for n := range work.MaxGPUsPerMember + 1 {
 		loss := int64(0)
 		for i, f := range t.classFits {
-			if g := f.gpus; g > 0 {
-				loss += d.classes[i].weight * wastedMilli(int64(n%g)*1000, int64(g)*1000)
+			if gpusPerMember := f.gpus; gpusPerMember > 0 {
+				loss += d.classes[i].weight * wastedMilli(int64(n%gpusPerMember)*1000, int64(gpusPerMember)*1000)
 			}
 		}
-		t.whole = append(t.whole, loss)
+		t.freeGPUsLoss = append(t.freeGPUsLoss, loss)
 	}
-	t.mig = t.mig[:0]
-	t.idle = t.idle[:0]
-	t.share = t.share[:0]
+	t.migLoss = t.migLoss[:0]
+	t.migIdleMilli = t.migIdleMilli[:0]
+	t.sharedLoss = t.sharedLoss[:0]
 	t.starts = t.starts[:0]
 	if mi.geo.Model.HasMIG() {
 		for state := range gpu.Mask(1) << mi.geo.Model.Units {
-			t.mig = append(t.mig, mi.lossMIG(d, state))
-			t.idle = append(t.idle, mi.idleMIG(state))
+			t.migLoss = append(t.migLoss, mi.lossMIG(d, state))
+			t.migIdleMilli = append(t.migIdleMilli, mi.idleMIG(state))
 		}
 	}
-	for idle := range 1001 {
-		t.share = append(t.share, mi.lossShare(d, idle))
+	for idleMilli := range 1001 {
+		t.sharedLoss = append(t.sharedLoss, mi.lossShare(d, idleMilli))
 	}
 }
 
@@ -144,14 +147,14 @@ func (mi *modelIndex) fitClass(r work.Request, maxSharers int) classFit {
 	fits := r.FractionalFits(m)
 	for i, x := range fits {
 		if x.Profile < 0 {
-			f.share = max(x.Milli, 1)
+			f.shareMilli = max(x.Milli, 1)
 			if i == 0 {
-				f.freeCapacity = min(1000/f.share, maxSharers) * f.share
+				f.freeCapacity = min(1000/f.shareMilli, maxSharers) * f.shareMilli
 			}
 			continue
 		}
 		f.profile = x.Profile
-		f.milli = x.Milli
+		f.profileMilli = x.Milli
 		if i == 0 {
 			f.freeCapacity = mi.geo.Count(x.Profile, 0) * x.Milli
 		}
@@ -169,7 +172,7 @@ func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
 	for i, f := range mi.scores.classFits {
 		switch {
 		case !f.servable:
-		case f.profile < 0:
+		case f.profile < 0: // The class cannot use MIG.
 			nonMIGWeight += d.classes[i].weight
 		default:
 			migWeight += d.classes[i].weight
@@ -184,20 +187,21 @@ func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
 	}
 	loss := nonMIGWeight * wastedMilli(mi.idleMIG(state), 1000)
 	if len(profiles) > 0 {
+		// Average the lost memory units over the profiles, and convert them to milli-GPUs.
 		loss += int64(lostUnits) * 1000 * migWeight / int64(mi.geo.Model.Units*len(profiles))
 	}
 	return loss
 }
 
 // lossShare returns the fragmentation loss of a shared GPU.
-func (mi *modelIndex) lossShare(d *demand, idle int) int64 {
+func (mi *modelIndex) lossShare(d *demand, idleMilli int) int64 {
 	unservedWeight := int64(priorWeight)
 	for i, f := range mi.scores.classFits {
-		if f.servable && (f.share == 0 || f.share > idle) {
+		if f.servable && (f.shareMilli == 0 || f.shareMilli > idleMilli) {
 			unservedWeight += d.classes[i].weight
 		}
 	}
-	return unservedWeight * wastedMilli(int64(idle), 1000)
+	return unservedWeight * wastedMilli(int64(idleMilli), 1000)
 }
 
 // computeScarcity raises the cost of the models on which restricted requests depend. The demand of each
@@ -251,29 +255,29 @@ const wholeHostWeight = 0.8
 // packingWeight scales wholeHostWeight to the pool's demand. It fades to zero where CPU runs out
 // before GPUs do, because there the fullest hosts lack the CPU for their remaining GPUs.
 func (p *poolIndex) packingWeight() float64 {
-	cpu, gpus := 0.0, 0.0
+	poolCPUMilli, poolGPUMilli := 0.0, 0.0
 	for _, s := range p.shapes {
-		gpus += float64(s.usable*s.gpusPerHost()) * 1000
+		poolGPUMilli += float64(s.usable*s.gpusPerHost()) * 1000
 		if len(s.counts) > 0 { // Hosts of this shape have GPUs.
-			cpu += float64(s.usable) * float64(s.cpu)
+			poolCPUMilli += float64(s.usable) * float64(s.cpu)
 		}
 	}
 	d := &p.demand
-	whole := 0.0
+	fullWeight := 0.0
 	for i := range d.classes {
 		if d.classes[i].gpus > 0 {
-			whole += wholeHostWeight * float64(d.classes[i].weight)
+			fullWeight += wholeHostWeight * float64(d.classes[i].weight)
 		}
 	}
-	if d.gpus == 0 || cpu == 0 || gpus == 0 {
-		return whole
+	if d.gpuMilli == 0 || poolCPUMilli == 0 || poolGPUMilli == 0 {
+		return fullWeight
 	}
-	cpuFraction := d.cpu / d.gpus * gpus / cpu // the fraction of the CPU in use when all GPUs are allocated
+	cpuFraction := d.cpuMilli / d.gpuMilli * poolGPUMilli / poolCPUMilli // the fraction of the CPU in use when all GPUs are allocated
 	// The weight falls linearly from its full value at 75 % CPU use to zero at 100 %.
-	return whole * min(1, max(0, 4*(1-cpuFraction)))
+	return fullWeight * min(1, max(0, 4*(1-cpuFraction)))
 }
 
-// packingCost returns the packing term for taking some thousandths of a host. A host whose idle
+// packingCost returns the packing term for taking some milli-GPUs of a host. A host whose idle
 // fraction is x is worth x²/2 of its size to requests that need all of it.
 func (d *demand) packingCost(h *Host, milli int64) int64 {
 	if milli == 0 {
@@ -286,9 +290,9 @@ func (d *demand) packingCost(h *Host, milli int64) int64 {
 
 // gpuState is what the score needs to know about one GPU.
 type gpuState struct {
-	mode gpu.Mode // free, mig or shared
-	mask gpu.Mask
-	idle int // thousandths, if it is shared
+	mode      gpu.Mode // free, mig or shared
+	mask      gpu.Mask
+	idleMilli int // unallocated capacity, if it is shared
 }
 
 func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.Milli} }
@@ -297,25 +301,25 @@ func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.Milli} 
 func (t *scoreTable) loss(x gpuState) int64 {
 	switch x.mode {
 	case gpu.ModeMIG:
-		return t.mig[x.mask]
+		return t.migLoss[x.mask]
 	case gpu.ModeShared:
-		return t.share[max(x.idle, 0)]
+		return t.sharedLoss[max(x.idleMilli, 0)]
 	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
 }
 
-// classCapacity returns the thousandths that a class could still fill of a partitioned or shared GPU.
+// classCapacity returns the milli-GPUs that a class could still fill of a partitioned or shared GPU.
 func (mi *modelIndex) classCapacity(class int, x gpuState) int64 {
 	f := &mi.scores.classFits[class]
 	switch x.mode {
 	case gpu.ModeMIG:
 		if f.profile >= 0 {
-			return int64(mi.geo.Count(f.profile, x.mask) * f.milli)
+			return int64(mi.geo.Count(f.profile, x.mask) * f.profileMilli)
 		}
 	case gpu.ModeShared:
-		if f.share > 0 {
-			return int64(x.idle / f.share * f.share)
+		if f.shareMilli > 0 {
+			return int64(x.idleMilli / f.shareMilli * f.shareMilli)
 		}
 	case gpu.ModeFree, gpu.ModeWhole:
 	}
@@ -325,7 +329,7 @@ func (mi *modelIndex) classCapacity(class int, x gpuState) int64 {
 // hostScore caches the terms of the loss that depend on a whole host.
 type hostScore struct {
 	epoch, generation uint32  // of the demand and the host from which it was computed
-	capacity          []int64 // [class] is the thousandths that it could fill, ignoring CPU and memory
+	capacity          []int64 // [class] is the milli-GPUs that it could fill, ignoring CPU and memory
 	stranded          int64   // the host's strandedLoss
 }
 
@@ -360,12 +364,12 @@ func (c *Cluster) scoreHost(p *poolIndex, h *Host) *hostScore {
 
 // strandedLoss returns the loss from GPUs that a host cannot use for lack of CPU or memory. It
 // subtracts capacityLoss, if that is not nil, from the capacity for each class.
-func (d *demand) strandedLoss(free resources, idle int64, capacity, capacityLoss []int64) int64 {
+func (d *demand) strandedLoss(free resources, idleMilli int64, capacity, capacityLoss []int64) int64 {
 	cpu, mem := float64(free.cpu), float64(free.mem)
 	sum := int64(0)
 	for k := range d.classes {
-		x := &d.classes[k]
-		if !x.usesHost {
+		class := &d.classes[k]
+		if !class.usesHost {
 			continue
 		}
 		// Compare the GPU capacity that the class could fill with the amount that the free CPU and memory support.
@@ -373,13 +377,13 @@ func (d *demand) strandedLoss(free resources, idle int64, capacity, capacityLoss
 		if capacityLoss != nil {
 			fillable -= capacityLoss[k]
 		}
-		if supported := int64(min(cpu*x.perCPU, mem*x.perMem)); fillable > supported {
-			sum += x.weight * (fillable - supported)
+		if supported := int64(min(cpu*class.gpuPerCPU, mem*class.gpuPerMem)); fillable > supported {
+			sum += class.weight * (fillable - supported)
 		}
 	}
 	// Make the same comparison for the average request, by CPU alone.
-	if supported := int64(cpu * d.perCPU); idle > supported {
-		sum += strandedWeight * d.weight * (idle - supported)
+	if supported := int64(cpu * d.gpuPerCPU); idleMilli > supported {
+		sum += strandedWeight * d.weight * (idleMilli - supported)
 	}
 	return sum
 }

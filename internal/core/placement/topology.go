@@ -54,7 +54,7 @@ func (s topologyLevel) domainOf(model, number int) *topologyDomain {
 	domain := index.byNumber[number]
 	if domain == nil {
 		domain = &topologyDomain{number: number, parent: index}
-		domain.domain = domain
+		domain.domain = domain // The embedded hostIndex points back to its domain, for addFree.
 		index.byNumber[number] = domain
 		index.add(domain)
 	}

@@ -29,7 +29,7 @@ type freed struct {
 // Try starts a trial.
 func (c *Cluster) Try() *Trial { return &Trial{c: c} }
 
-// Take allocates a part to a holder.
+// Take allocates a part (one gang member's GPU slices, CPU and memory) to a holder.
 func (t *Trial) Take(holder Holder, p work.Part) {
 	t.c.Take(holder, p)
 	t.steps = append(t.steps, step{owner: holder.Owner, part: p})
@@ -65,6 +65,8 @@ func (t *Trial) UndoTo(mark int) {
 			continue
 		}
 		t.c.chargeHost(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
+		// Put the slices back in reverse order, so that their recorded positions are valid. updateSlices calls back
+		// once for each slice of the part, and reindexes the host. Fewer slices than that may have been freed.
 		last := len(x.freed)
 		t.c.updateSlices(x.part, func(*work.Slice) {
 			last--

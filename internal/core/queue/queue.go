@@ -30,13 +30,13 @@ func (a Item) Compare(b Item) int {
 type Kind struct {
 	Tenant         string
 	Priority       work.Priority
-	Rank           int32
-	Latency        bool // inference and interactive work
-	OnEnd          bool // commands run after a task ends, which have their own concurrency limit
+	Rank           int32 // finer priority within Priority; not the type Rank below
+	Latency        bool  // inference and interactive work
+	OnEnd          bool  // commands run after a task ends, which have their own concurrency limit
 	Request        Shape
 	Array          work.TaskID // set for an array with a limit, whose tasks block only each other
 	NonPreemptible bool        // such tasks cannot borrow GPUs
-	Host           int         // normally 0; minus the task ID for a woken task, to give it its own line
+	Host           int         // normally 0; a suspended task that waits to resume has its negated ID here, to get its own line
 }
 
 // Shape is a comparable form of work.Request.
@@ -139,7 +139,7 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 		l.items = l.items[:0]
 		l.start = 0
 		q.spare = append(q.spare, l)
-	} else if l.start > 1024 && l.start > len(l.items)/2 {
+	} else if l.start > 1024 && l.start > len(l.items)/2 { // Reclaim the space of the removed heads.
 		l.items = slices.Delete(l.items, 0, l.start)
 		l.start = 0
 	}
@@ -208,6 +208,7 @@ func (w *Walk) Next() (*Line, Item, bool) {
 	for len(w.heap) > 0 {
 		s := &w.heap[0]
 		x := s.line.items[s.line.start+s.skipped]
+		// The task's rank may have moved back since it was cached. If so, restore the heap order and look again.
 		if current := w.rank(s.line, x); s.rank.Before(current) {
 			s.rank = current
 			w.down(0)
@@ -243,6 +244,7 @@ func (w *Walk) SkipLine() {
 	w.down(0)
 }
 
+// down sifts element i down the min-heap.
 func (w *Walk) down(i int) {
 	h := w.heap
 	for {

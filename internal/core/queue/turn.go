@@ -9,7 +9,7 @@ import (
 
 // The values of Rank.Class, in scheduling order. The scheduler assigns them; users cannot choose one.
 const (
-	Woken          = iota // a parked task that takes back its GPUs
+	Woken          = iota // a parked (suspended) task that takes back its GPUs
 	Guaranteed            // within its tenant's guaranteed quota
 	RestrictedHigh        // high priority, in a pool where an admin restricts who may use it
 	NoUsage               // its tenant has almost no recent usage
@@ -60,7 +60,7 @@ type Job struct {
 // SortKey returns a task's sort key before fair share is applied; lower goes first. An approaching deadline moves the
 // task forward, at most to the position of a new high-priority task.
 func SortKey(j Job, weight float64) work.Time {
-	urgency := float64(work.Normal - j.Priority)
+	urgency := float64(work.Normal - j.Priority) // the priority in the formula: 1 for high, 0 for normal, -1 for low
 	if j.Latency {
 		urgency += 0.5
 	}

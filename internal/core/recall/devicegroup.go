@@ -11,6 +11,9 @@ import (
 // This file chooses preemption victims for one gang member within a device group, which is a host's GPUs of one model.
 // A victim is a lease: the allocation of a running task, identified by a work.Owner. The search first frees GPU
 // capacity, and then adds victims until the host has enough CPU and memory too.
+//
+// x.candidates describes each lease: ok means that it may be preempted, and ShrinkTo, if set, that it would keep a
+// smaller allocation instead of leaving.
 
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
 func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
@@ -130,20 +133,20 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 	slices.SortStableFunc(held, func(a, b placement.Held) int {
 		return x.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
 	})
-	for _, w := range held {
-		count(w.Slice, 1)
+	for _, sharer := range held {
+		count(sharer.Slice, 1)
 	}
 	fits := func() bool {
 		return milli <= 1000 && mem <= group.Model.Model.MemoryMiB && sharers <= x.cluster.MaxSharers
 	}
-	for _, w := range held {
+	for _, sharer := range held {
 		if fits() {
 			break
 		}
-		if k := x.candidates[leaseOf(w.Owner)]; k.ok {
-			victims = append(victims, leaseOf(w.Owner))
-			count(w.Slice, -1)
-			for _, s := range k.ShrinkTo {
+		if candidate := x.candidates[leaseOf(sharer.Owner)]; candidate.ok {
+			victims = append(victims, leaseOf(sharer.Owner))
+			count(sharer.Slice, -1)
+			for _, s := range candidate.ShrinkTo {
 				count(s, 1)
 			}
 		}
@@ -202,7 +205,7 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	}
 	type choice struct {
 		bundles uint64 // bit i is set if bundle i is chosen
-		owners  int
+		owners  int    // the number of victims
 		cost    int64
 		ok      bool
 	}
@@ -215,7 +218,8 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 		}
 		for n := need; n > 0; n-- { // Counting down uses each bundle at most once.
 			previous := best[max(n-current.gpus, 0)]
-			cost, owners := previous.cost+set.cost, previous.owners+len(set.leases)
+			cost := previous.cost + set.cost
+			owners := previous.owners + len(set.leases)
 			cheaper := cost < best[n].cost || cost == best[n].cost && owners < best[n].owners
 			if previous.ok && (!best[n].ok || cheaper) {
 				best[n] = choice{previous.bundles | 1<<i, owners, cost, true}

@@ -56,8 +56,8 @@ type Plan struct {
 	Cost    int64
 }
 
-// For each gang member, the search stops after maxHosts hosts if it has found a victim set by then. It tries the
-// maxTries cheapest sets.
+// For each gang member, the search stops after maxHosts device groups (a host's GPUs of one model) if it has found a
+// victim set by then. It tries the maxTries cheapest sets.
 const (
 	maxHosts = 512
 	maxTries = 16
@@ -121,25 +121,26 @@ type search struct {
 
 type cachedCandidate struct {
 	Candidate
-	ok bool
+	ok bool // false if the lease may not be preempted
 }
 
-// leaseOf identifies a lease by its member 0.
+// leaseOf returns the key of the lease that a gang member belongs to: its task and its epoch, which distinguishes the
+// successive leases of a task.
 func leaseOf(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Epoch} }
 
 // lookUp returns the key of a holder's lease, and caches the result of SearchParams.CandidateFor for it.
-func (x *search) lookUp(w placement.Holder) work.Owner {
-	o := leaseOf(w.Owner)
-	if _, known := x.candidates[o]; !known {
-		k := &cachedCandidate{}
-		realLease := o.Epoch > 0                                      // Epoch 0 marks this search's own trial allocations.
-		priorityLowEnough := w.Priority >= x.params.MaxVictimPriority // A larger value is a lower priority.
+func (x *search) lookUp(holder placement.Holder) work.Owner {
+	lease := leaseOf(holder.Owner)
+	if _, known := x.candidates[lease]; !known {
+		candidate := &cachedCandidate{}
+		realLease := lease.Epoch > 0                                       // Epoch 0 marks this search's own trial allocations.
+		priorityLowEnough := holder.Priority >= x.params.MaxVictimPriority // A larger value is a lower priority.
 		if realLease && priorityLowEnough {
-			k.Candidate, k.ok = x.params.CandidateFor(o)
+			candidate.Candidate, candidate.ok = x.params.CandidateFor(lease)
 		}
-		x.candidates[o] = k
+		x.candidates[lease] = candidate
 	}
-	return o
+	return lease
 }
 
 // compareCandidates orders leases by cost, then puts those already being released first, then the older task. It must
@@ -169,9 +170,9 @@ func (b victimSet) compare(o victimSet) int {
 func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	var all []victimSet
 	seen := 0
-	visit := func(b placement.DeviceGroup) bool {
+	visit := func(group placement.DeviceGroup) bool {
 		seen++
-		if found, ok := x.cheapestInGroup(b, q); ok {
+		if found, ok := x.cheapestInGroup(group, q); ok {
 			all = append(all, found)
 		}
 		return len(all) == 0 || seen < maxHosts
@@ -186,15 +187,15 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 		x.cluster.EachDeviceGroup(h, q, visit)
 	}
 	slices.SortStableFunc(all, victimSet.compare)
-	for _, b := range all[:min(len(all), maxTries)] {
+	for _, set := range all[:min(len(all), maxTries)] {
 		mark := x.trial.Mark()
-		for _, o := range b.leases {
+		for _, o := range set.leases {
 			x.release(o)
 		}
 		if parts := x.cluster.Find(q); parts != nil {
 			x.trial.Take(holder, parts[0])
-			if x.placeRestarted(b.leases) {
-				x.victims = append(x.victims, b.leases...)
+			if x.placeRestarted(set.leases) {
+				x.victims = append(x.victims, set.leases...)
 				return true
 			}
 		}
@@ -205,14 +206,14 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 
 // release frees in the trial what a victim gives up.
 func (x *search) release(o work.Owner) {
-	k := x.candidates[o]
-	for i, part := range k.Parts {
+	victim := x.candidates[o]
+	for i, part := range victim.Parts {
 		x.trial.Free(work.Owner{Task: o.Task, Epoch: o.Epoch, Member: i}, part)
 	}
-	if k.ShrinkTo != nil {
-		part := k.Parts[0]
-		part.Slices = k.ShrinkTo
-		x.trial.Take(placement.Holder{Owner: o, Tenant: k.Tenant}, part)
+	if victim.ShrinkTo != nil {
+		part := victim.Parts[0]
+		part.Slices = victim.ShrinkTo
+		x.trial.Take(placement.Holder{Owner: o, Tenant: victim.Tenant}, part)
 	}
 }
 
@@ -221,16 +222,16 @@ func (x *search) placeRestarted(victims []work.Owner) bool {
 	victims = slices.Clone(victims)
 	slices.SortStableFunc(victims, func(a, b work.Owner) int { return cmp.Compare(x.candidates[b].milli(), x.candidates[a].milli()) })
 	for _, o := range victims {
-		k := x.candidates[o]
-		if k.RestartAs == nil {
+		victim := x.candidates[o]
+		if victim.RestartAs == nil {
 			continue
 		}
-		parts := x.cluster.Find(placement.Query{Pool: x.params.Pool, Tenant: k.Tenant, Request: *k.RestartAs})
+		parts := x.cluster.Find(placement.Query{Pool: x.params.Pool, Tenant: victim.Tenant, Request: *victim.RestartAs})
 		if parts == nil {
 			return false
 		}
-		for i, part := range parts { // epoch 0 is never a candidate
-			x.trial.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: k.Tenant}, part)
+		for i, part := range parts { // Epoch stays 0, so that this allocation is never chosen as a victim.
+			x.trial.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: victim.Tenant}, part)
 		}
 	}
 	return true

@@ -62,7 +62,7 @@ func (a Array) Index(i int) int {
 		}
 		i -= last - first + 1
 	}
-	return a.Last + 1 + i
+	return a.Last + 1 + i // The position is past the end.
 }
 
 // Position is the inverse of Index. It reports whether the array has that index.
@@ -121,6 +121,7 @@ func ParseArray(s string) (Array, error) {
 			indices = append(indices, a.Index(i))
 		}
 	}
+	// A single range is already in a. Several ranges are merged through their indices.
 	if strings.Contains(list, ",") {
 		slices.Sort(indices)
 		a = arrayOfIndices(slices.Compact(indices))

@@ -26,7 +26,7 @@ func (s *Spec) Dependencies() []TaskID {
 	return slices.Concat(s.After, s.AfterAny, s.AfterFailure, s.AfterEach)
 }
 
-// validateBatch checks the options of unattended tasks.
+// validateBatch checks the sbatch-like options: start time, requeues, scripts, the on_end command and output files.
 func (s *Spec) validateBatch() error {
 	switch {
 	case s.Begin < 0:

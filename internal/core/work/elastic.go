@@ -84,13 +84,14 @@ func (x Elastic) Validate(r Request) error {
 
 // validateSizes checks MinMilli and MaxMilli.
 func (x Elastic) validateSizes(r Request) error {
+	// Sizes are in thousandths of a GPU, and must be multiples of step.
 	requested, step := r.Milli, 1
 	if r.GPUs > 0 {
 		requested, step = 1000*r.GPUs, 1000
 	}
 	minMilli, maxMilli := cmp.Or(x.MinMilli, requested), cmp.Or(x.MaxMilli, requested)
 	switch {
-	case x.MinMilli == 0 && x.MaxMilli == 0:
+	case x.MinMilli == 0 && x.MaxMilli == 0: // No range is given, so there is nothing to check.
 	case requested == 0:
 		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one; this asks for %s", r)
 	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:

@@ -15,6 +15,7 @@ import (
 // come first as in Slurm, "h100:2". A family such as h100 stands for all its built-in models.
 func ParseGPUs(s string) (Request, error) {
 	var r Request
+	// From here on, s is only the amount.
 	s, models, hasModels := strings.Cut(NormalizeGPUs(s), ":")
 	if hasModels {
 		if models == "" {

@@ -19,7 +19,8 @@ const (
 // Modes lists the pool modes, most conservative first.
 func Modes() []PoolMode { return []PoolMode{Static, Shadow, Dynamic} }
 
-// Pool is a named group of hosts with one policy.
+// Pool is a named group of hosts with one policy, like a Slurm partition. Its JSON keys are persisted, so some
+// differ from the field names.
 type Pool struct {
 	Name         string        `json:"name"`
 	Hosts        []string      `json:"hosts,omitempty"` // glob patterns; empty matches the hosts that no other pool does

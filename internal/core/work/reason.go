@@ -24,7 +24,8 @@ const (
 	CodeUnauthed    Code = "unauthorized" // the token is missing or unknown
 )
 
-// Reason codes, which explain a task's state.
+// Reason codes, which explain a task's state. A task's slices are its GPU allocations: whole GPUs, MIG instances or
+// shares. To park a task is to suspend it and lend out its GPUs, and to wake it is to resume it.
 const (
 	WaitGPUs         Code = "waiting_for_gpus"      // too few free GPUs or placements now
 	WaitHost         Code = "waiting_for_host"      // GPUs are free, but their hosts lack the CPU or memory

@@ -23,6 +23,9 @@ const (
 // Request is the number of members of a task and the resources of each. GPUs are requested in one of three forms:
 // whole (GPUs), as a MIG profile (Profile), or as a fraction (Milli, GPUMemMiB). Without any of these it is a
 // request for CPU and memory only.
+//
+// A member is one worker of a gang; a plain task has one. A fraction is served by a MIG instance or by a share, which
+// uses MPS or time-slicing.
 type Request struct {
 	GPUs      int       `json:"gpus,omitempty"`           // whole GPUs in one host
 	Profile   string    `json:"profile,omitempty"`        // "3g.40gb"
@@ -176,7 +179,7 @@ func describeConstraints(r Request, text string) string {
 // FormatMiB formats a size in MiB, GiB or TiB.
 func FormatMiB(m int64) string {
 	switch {
-	case m >= 1<<20 && m%(1<<18) == 0:
+	case m >= 1<<20 && m%(1<<18) == 0: // a multiple of 0.25 TiB
 		return strconv.FormatFloat(float64(m)/(1<<20), 'f', -1, 64) + "TiB"
 	case m >= 1<<10:
 		return strconv.FormatFloat(math.Round(float64(m)/(1<<10)*100)/100, 'f', -1, 64) + "GiB"

@@ -8,9 +8,9 @@ type Usage struct {
 	SystemCPU time.Duration `json:"system_cpu,omitempty"`
 	MaxRSSKiB int64         `json:"max_rss_kib,omitempty"` // peak resident memory of the largest process
 
-	GPUSampled time.Duration `json:"gpu_sampled,omitempty"` // the time that the GPU samples cover
-	GPUBusy    time.Duration `json:"gpu_busy,omitempty"`    // the busy part of that, averaged over the task's GPUs
-	GPUMemMiB  int64         `json:"gpu_memory_mib,omitempty"`
+	GPUSampled time.Duration `json:"gpu_sampled,omitempty"`    // the time that the GPU samples cover
+	GPUBusy    time.Duration `json:"gpu_busy,omitempty"`       // the busy part of that, averaged over the task's GPUs
+	GPUMemMiB  int64         `json:"gpu_memory_mib,omitempty"` // peak GPU memory
 }
 
 // Plus combines the usage of two members or attempts: times add up, and peaks take the larger.

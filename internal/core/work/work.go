@@ -71,7 +71,7 @@ const (
 	High Priority = iota
 	Normal
 	Low
-	Priorities = 3
+	Priorities = 3 // the number of priorities
 )
 
 var priorityNames = [Priorities]string{"high", "normal", "low"}
@@ -123,6 +123,7 @@ func (c Class) LatencySensitive() bool { return c == Inference || c == Interacti
 
 // Spec is a task (a job) as it is submitted. In the comments below, the site is the execution backend, such as the
 // local host or a Kubernetes cluster.
+// An external lease is a task without a command, which holds GPUs for a client, much like salloc.
 type Spec struct {
 	Name     string        `json:"name,omitempty"`
 	Tenant   string        `json:"tenant"`

@@ -205,6 +205,7 @@ func (j *Journal) runLocked(ctx context.Context, op string, f func() error) (err
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	// Turn faults in the memory-mapped file into panics, and restore the previous setting on return.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		r := recover()

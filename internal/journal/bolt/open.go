@@ -28,6 +28,7 @@ type Options struct {
 // data is not modified before the first Append or Snapshot.
 func Open(path string, o Options) (j *Journal, err error) {
 	o.LockTimeout = cmp.Or(o.LockTimeout, 2*time.Second)
+	// Turn faults in the memory-mapped file into panics, and restore the previous setting on return.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {

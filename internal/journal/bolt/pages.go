@@ -129,7 +129,7 @@ func parseMeta(head []byte, offset int) (m meta, ok bool) {
 
 // read returns a page together with its overflow pages, and marks them as used.
 func (p *pageChecker) read(id uint64) ([]byte, error) {
-	if id < 2 || id >= p.pageCount {
+	if id < 2 || id >= p.pageCount { // Pages 0 and 1 are the meta pages.
 		return nil, fmt.Errorf("it refers to page %d of %d", id, p.pageCount)
 	}
 	var head [pageHeaderSize]byte
@@ -208,19 +208,19 @@ func checkLeaf(b []byte, name string, check elementCheck, low, high []byte) erro
 	}
 	var last []byte
 	for i := range count {
-		e := b[pageHeaderSize+i*elementSize:]
-		offset := binary.NativeEndian.Uint32(e[4:])
-		keySize := binary.NativeEndian.Uint32(e[8:])
-		size := binary.NativeEndian.Uint32(e[12:])
-		key, ok := elementData(e, count-i, offset, keySize)
+		element := b[pageHeaderSize+i*elementSize:]
+		offset := binary.NativeEndian.Uint32(element[4:])
+		keySize := binary.NativeEndian.Uint32(element[8:])
+		valueSize := binary.NativeEndian.Uint32(element[12:])
+		key, ok := elementData(element, count-i, offset, keySize)
 		if !ok || !keyInOrder(key, last, low, high) {
 			return fmt.Errorf("%s has a damaged key (element %d)", name, i)
 		}
-		value, ok := elementData(e, count-i, offset+keySize, size)
-		if !ok || uint64(offset)+uint64(keySize) > uint64(len(e)) {
+		value, ok := elementData(element, count-i, offset+keySize, valueSize)
+		if !ok || uint64(offset)+uint64(keySize) > uint64(len(element)) { // The 32-bit sum above may have overflowed.
 			return fmt.Errorf("%s has a damaged value (element %d)", name, i)
 		}
-		if err := check(binary.NativeEndian.Uint32(e), value); err != nil {
+		if err := check(binary.NativeEndian.Uint32(element), value); err != nil {
 			return fmt.Errorf("%s, element %d: %w", name, i, err)
 		}
 		last = key
