@@ -65,6 +65,7 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 func (r *ModelResult) latencySection() htmlreport.Section {
 	row := func(name string, l Latency, limit float64, late int) []string {
 		cells := []string{name, formatMillis(l.Mean), formatMillis(l.P50), formatMillis(l.P90), formatMillis(l.P99), formatMillis(l.Max), "", ""}
+		// The last two columns, "limit" and "over limit", stay empty for a metric without a limit.
 		if limit > 0 {
 			cells[6], cells[7] = formatMillis(limit), fmt.Sprint(late)
 		}

@@ -92,7 +92,9 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 			return nil, fmt.Errorf("there is no model %q: expected a name from gpupool models", name)
 		}
 	}
-	models := slices.DeleteFunc(list.Data, func(m apitype.Model) bool { return m.AliasOf != "" || len(names) > 0 && !slices.Contains(names, m.ID) })
+	models := slices.DeleteFunc(list.Data, func(m apitype.Model) bool {
+		return m.AliasOf != "" || (len(names) > 0 && !slices.Contains(names, m.ID))
+	})
 	errs := make([]error, len(models))
 	var wg sync.WaitGroup
 	for i, m := range models {
@@ -104,7 +106,7 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 		case errs[i] == nil:
 			chat = append(chat, m)
 			r.Models = append(r.Models, m.ID)
-		case len(names) > 0 || ctx.Err() != nil:
+		case len(names) > 0 || ctx.Err() != nil: // A model that the user named must not be skipped.
 			return nil, fmt.Errorf("the first request to model %s failed: %w", m.ID, errs[i])
 		default:
 			r.Notes = append(r.Notes, fmt.Sprintf("model %s is left out, because its first request failed: %s", m.ID, errs[i]))
@@ -134,12 +136,14 @@ func objectivesOf(m apitype.Model) (o serving.Objectives) {
 	return o
 }
 
+// sendChat streams one request with the given prompt and output token counts. Its latencies count from due.
 func sendChat(ctx context.Context, api ModelAPI, m apitype.Model, prompt, output int, due time.Time) (sample, error) {
 	o := objectivesOf(m)
 	return streamChat(ctx, api, ModelOptions{Model: m.ID, TTFT: o.TTFT, TPOT: o.ITL, PromptTokens: prompt, OutputTokens: output}, due)
 }
 
-// fitContext shortens a request to a model's context, with room for the chat template.
+// fitContext shortens a request to a model's context, and returns its new prompt and output token counts. A quarter
+// of the context is left for the chat template. An unknown context length counts as a million tokens.
 func fitContext(m apitype.Model, prompt, output int) (int, int) {
 	budget := cmp.Or(m.ContextLength, 1<<20) * 3 / 4
 	output = max(min(output, budget/2), 2)
@@ -152,16 +156,18 @@ func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mod
 	bases := make([]int, len(models))
 	for i, m := range models {
 		prompt, output := fitContext(m, 512, 48)
+		// A tiny request wakes the model first, so that the timed one does not include the wake.
 		_, errWake := sendChat(ctx, api, m, 1, 4, time.Now())
 		s, err := sendChat(ctx, api, m, prompt, output, time.Now())
 		if err := cmp.Or(errWake, err); err != nil {
 			return fmt.Errorf("timing model %s: %w", m.ID, err)
 		}
+		// A LoRA adapter takes its base model's name. The first entry with that name stands for their shared engines.
 		t.Models[i] = serving.MeasuredModel(cmp.Or(m.Base, m.ID), objectivesOf(m), s.ttft, prompt, s.tpot())
 		bases[i] = slices.IndexFunc(t.Models, func(x serving.Model) bool { return x.Name == t.Models[i].Name })
-		if bases[i] != i { // Adapters share the engines of their base.
-			t.Models[i].Name = ""
-			t.Base = bases
+		if bases[i] != i {
+			t.Models[i].Name = "" // Predict matches engines by name, and must find only the first entry.
+			t.Base = bases        // The slice is shared, so later iterations fill in the rest.
 		}
 	}
 	for i := range t.Requests {

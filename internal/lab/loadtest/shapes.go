@@ -42,6 +42,7 @@ type PoolSize struct {
 func (s Shape) spec(pool PoolSize) (spec apitype.TaskSpec, scaled bool) {
 	spec = apitype.TaskSpec{Name: s.Name, Class: s.Class}
 	gpusPerMember := min(s.GPUs, pool.PerHost)
+	// A member is the gang's process on one host. The division rounds up, and max guards against a pool without GPUs.
 	members := (s.GPUs + max(gpusPerMember, 1) - 1) / max(gpusPerMember, 1)
 	scaled = members > max(pool.Hosts, 1) || gpusPerMember == 0
 	members = min(members, max(pool.Hosts, 1))

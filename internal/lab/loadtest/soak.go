@@ -35,7 +35,7 @@ func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(con
 	o.Scenario = Offline
 	o.KeepTasks = false
 	o.RunTasks = false
-	o.Duration = 1
+	o.Duration = 1 // A minimum of one nanosecond: only the number of tasks decides the run's length.
 	o.Queries = tasks
 	l, err := newLoad(api, o)
 	if err != nil {
@@ -85,5 +85,6 @@ func (s *Soak) computeGrowth() {
 	if before > 0 {
 		s.Growth = after/before - 1
 	}
+	// It takes at least two samples in each quarter to call the memory flat.
 	s.Flat = n >= 8 && before > 0 && s.Growth <= maxGrowth
 }

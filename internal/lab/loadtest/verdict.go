@@ -172,7 +172,8 @@ func (v *Verdict) finalize(o Options, queries int, elapsed time.Duration) {
 
 // setVerdict applies LoadGen's conditions to a run of submissions.
 func (r *Result) setVerdict(o Options, sorted []time.Duration, elapsed time.Duration) {
-	v, p := &r.Verdict, o.Scenario.percentile()
+	v := &r.Verdict
+	p := o.Scenario.percentile()
 	if n := r.Failed + r.Refused; n > 0 {
 		v.reject("%d submissions were not acknowledged", n)
 	}
@@ -184,6 +185,7 @@ func (r *Result) setVerdict(o Options, sorted []time.Duration, elapsed time.Dura
 			v.reject("%d queries are too few to estimate the p%g: raise --queries", len(sorted), 100*p)
 		}
 	case Server:
+		// Search for one nanosecond more than the limit, because a latency equal to the limit is in time.
 		inTime, _ := slices.BinarySearch(sorted, o.LatencyLimit+1)
 		r.Late = len(sorted) - inTime
 		v.checkLimit("latency", o.LatencyLimit, r.Latency.P99, r.Late, len(sorted))

@@ -79,7 +79,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 		memoryErr = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
 	}
 	c, configErr := config.Load(o.Config)
-	log, logErr := workload.ReadRequestLog(o.Log, 1)
+	log, logErr := workload.ReadRequestLog(o.Log, 1) // The seed is fixed, so that plans are reproducible.
 	if err := cmp.Or(hostsErr, memoryErr, configErr, logErr); err != nil {
 		return nil, err
 	}
@@ -102,6 +102,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 		return nil, err
 	}
 	replayed := sample(log.Requests)
+	// Notef formats the count into the note, and adds nothing if the count is 0.
 	log.Notef(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
 	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
 	p.traffic.Requests = withWarmUp(replayed, len(p.Models))
@@ -137,7 +138,8 @@ func meetsGoal(s serving.Score) bool {
 
 // record reports a run's progress, and stores the run if it is the placement's smallest so far that meets the goal.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
-	r, verdict := &Run{gpus, s.Clients, s}, "not enough"
+	r := &Run{gpus, s.Clients, s}
+	verdict := "not enough"
 	if meetsGoal(s) {
 		verdict = "enough"
 		if smallest := p.Placements[name]; smallest == nil || gpus <= smallest.GPUs {
@@ -161,6 +163,8 @@ func (p *planner) compare(ctx context.Context) {
 
 	earlyStop := fullRun
 	earlyStop.GoodGoal = serving.GoodGoal // These runs stop once they cannot reach the goal.
+	// search returns the fewest GPUs on which a placement meets the goal, or dedicatedGPUs+1 if even dedicatedGPUs are
+	// too few. It tries guess first, and records every run.
 	search := func(name string, policy serving.Policy, guess int) int {
 		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
 			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, earlyStop)).score)

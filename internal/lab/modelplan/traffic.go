@@ -35,7 +35,8 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	used, bases := map[string]bool{}, map[string]bool{} // the models in the log, and the base models of its LoRA adapters
 	for _, name := range log.Names {
 		if i := findModel(specs, name); i >= 0 {
-			used[specs[i].Name], bases[specs[i].Base] = true, true
+			used[specs[i].Name] = true
+			bases[specs[i].Base] = true
 		} else {
 			missing = append(missing, name)
 		}
@@ -46,6 +47,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	}
 	configured := len(specs)
 	specs = slices.DeleteFunc(specs, func(s apitype.ModelSpec) bool { return !used[s.Name] && !bases[s.Name] && !s.Pinned })
+	// Notef formats the count into the note, and adds nothing if the count is 0.
 	log.Notef(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
 	for i, s := range specs {
 		fmt.Fprintln(p.progress, "sizing", s.Name)
@@ -70,6 +72,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	for i := range log.Requests {
 		r := &log.Requests[i]
 		r.Model = findModel(specs, log.Names[r.Model])
+		// A limit of 0 is unknown. One extra token is allowed, because the last output token never enters the context.
 		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Output > limit+1 {
 			r.Output = min(r.Output, limit/2)
 			r.Prompt = min(r.Prompt, limit-r.Output)
@@ -89,7 +92,8 @@ func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
 	if part <= length {
 		return log
 	}
-	rng, end := rand.New(rand.NewPCG(1, 1)), time.Duration(0)
+	rng := rand.New(rand.NewPCG(1, 1))
+	end := time.Duration(0) // of the previous window
 	for i := range windows {
 		first := i*part + rng.IntN(part-length)
 		window := log[first : first+length]
@@ -114,7 +118,8 @@ func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMReques
 		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Output: 1})
 	}
 	// The first iteration adds the whole log after the warm-up. Later ones fill the warm-up backwards with copies of
-	// the log's first period.
+	// the log's first period. For example, a log of just under 20 minutes starts at minute 60, and its copies start at
+	// minutes 40, 20 and 0.
 	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
 	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {
 		for _, r := range log {

@@ -37,6 +37,9 @@ type object = map[string]any
 // createConcurrency limits concurrent calls to the API server.
 const createConcurrency = 32
 
+// newCluster starts a control plane with simulated nodes of 8 GPUs each, and a namespace for each variant. A variant is
+// one of the compared setups, such as "plain", "gpupool" or "kueue". If dra is set, the nodes publish their GPUs as
+// ResourceSlices, and otherwise as a device plugin would.
 func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err error) {
 	c := &cluster{opts: o}
 	if c.dir, err = os.MkdirTemp("", "gpupool-kubernetes-"); err != nil {
@@ -47,6 +50,8 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 			c.close()
 		}
 	}()
+	// Prefer the Kubernetes version that is built from source. If it is not installed, use the newest packaged one,
+	// which is older and has no admission policies.
 	version := controlplane.Source
 	if _, err := controlplane.Binaries(version); err != nil {
 		version = controlplane.Newest
@@ -95,6 +100,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	}); err != nil {
 		return nil, err
 	}
+	// Wait until every node is schedulable.
 	err = c.waitFor(ctx, "/api/v1/nodes", o.Nodes, func(x *watchedObject) bool {
 		return len(x.Spec.Taints) == 0 && strings.Contains(string(x.Status.Conditions), `"type":"Ready"`)
 	})
@@ -289,6 +295,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 			"spec": object{"parallelism": pods, "completions": pods, "template": object{"spec": spec}}})
 	}
 	began := time.Now()
+	// The tenant has no guaranteed quota yet, so its gang has to wait.
 	if err := job("gang", 10); err != nil {
 		return 0, 0, err
 	}
@@ -299,6 +306,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	if _, err := c.Call(ctx, http.MethodDelete, "/apis/batch/v1/namespaces/first/jobs/gang?propagationPolicy=Background", nil); err != nil {
 		return 0, 0, err
 	}
+	// With a guaranteed quota, the tenant's next Job preempts one of the pods that fill the cluster.
 	if _, err := c.gpupoolAPI.PutTenant(ctx, "first", apitype.TenantSpec{Guarantee: 8}); err != nil {
 		return 0, 0, err
 	}

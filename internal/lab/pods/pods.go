@@ -130,7 +130,8 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 		return err
 	}
 	defer c.close()
-	podsPerRound, variants := max(1, o.Pods/rounds), c.variants(dra)
+	podsPerRound := max(1, o.Pods/rounds)
+	variants := c.variants(dra)
 	if !dra {
 		r.Notes = append(r.Notes, c.noteOnAdmission())
 	}
@@ -154,6 +155,7 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 				return fmt.Errorf("%s: %w", variant, err)
 			}
 			rates[variant] = append(rates[variant], float64(podsPerRound)/wall.Seconds())
+			// Compare with the latest rate of plain Kubernetes, which has already run in this round.
 			plain := rates[variants[0]]
 			if strings.HasSuffix(variant, jobsSuffix) {
 				plain = rates["plain"+jobsSuffix]
@@ -168,7 +170,16 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 	for _, variant := range variants {
 		x := rates[variant]
 		perPod := func(i int) float64 { return cpu[variant][i].Seconds() * 1000 / float64(podsPerRound*rounds) }
-		r.Runs = append(r.Runs, Run{variant, stats.Median(x), slices.Min(x), slices.Max(x), stats.Median(ratiosToPlain[variant]), perPod(0), perPod(1), perPod(2)})
+		r.Runs = append(r.Runs, Run{
+			Name:             variant,
+			PodsPerS:         stats.Median(x),
+			Min:              slices.Min(x),
+			Max:              slices.Max(x),
+			RatioToPlain:     stats.Median(ratiosToPlain[variant]),
+			APIServerCPUMS:   perPod(0),
+			SchedulerCPUMS:   perPod(1),
+			ControllersCPUMS: perPod(2),
+		})
 	}
 	if !dra {
 		if r.ReclaimS, r.CannotFitS, err = c.measureFullCluster(ctx); err != nil {
@@ -226,6 +237,7 @@ func (c *cluster) round(ctx context.Context, variant string, pods int, cpu []tim
 		return 0, err
 	}
 	for i, program := range metered {
+		// CPUTime is cumulative. Subtracting it now and adding it afterwards adds only this round's CPU time.
 		cpu[i] -= c.CPUTime(program)
 	}
 	began := time.Now()

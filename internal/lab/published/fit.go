@@ -59,7 +59,7 @@ func (r random) gpu(h *host, t *Task) int {
 			continue
 		}
 		n++
-		if r.rng.IntN(n) == 0 {
+		if r.rng.IntN(n) == 0 { // Reservoir sampling picks uniformly among the GPUs that fit.
 			chosen = g
 		}
 	}
@@ -68,7 +68,7 @@ func (r random) gpu(h *host, t *Task) int {
 
 type bestFit struct{ tightest }
 
-// score converts each product before adding, as dotProduct.score does. That prevents fused multiply-add, whose
+// score wraps each product in float64(), as dotProduct.score does. That prevents fused multiply-add, whose
 // rounding would differ between platforms.
 func (bestFit) score(h *host, t *Task) int {
 	cpu := float64(h.cpu-t.CPUMilli) / maxCPU

@@ -131,10 +131,11 @@ func (p *aegaeon) onPrefillDone(gpu int) {
 	req := prefiller.current
 	req.prefilled = true
 	req.generated = 1
+	// Record one token, both in the client's stream and for the SLO attainment.
 	req.client.receive(p.now.Sub(req.arrival), 0, 1)
 	req.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
 	if req.Output == 1 {
-		p.finish(req, true)
+		p.finish(req, true) // The response is complete.
 	} else {
 		p.assignDecode(req)
 	}
@@ -225,7 +226,7 @@ func (p *aegaeon) planRound(decoder *decodeGPU) {
 // onDecodeEvent handles the end of a model switch, a request or a turn.
 func (p *aegaeon) onDecodeEvent(x event) {
 	decoder := p.decodeGPUs[x.gpu]
-	if x.generation != decoder.generation {
+	if x.generation != decoder.generation { // The GPU has changed since the event was scheduled.
 		return
 	}
 	b := decoder.batches[0]
@@ -237,7 +238,7 @@ func (p *aegaeon) onDecodeEvent(x event) {
 		return
 	}
 	decoder.runUntil(p.now)
-	p.ended = p.ended[:0]
+	p.ended = p.ended[:0] // This policy has no scheduler to report finished requests to.
 	if len(decoder.running) > 0 && p.now < decoder.end {
 		p.scheduleNext(x.gpu)
 		return
@@ -252,6 +253,8 @@ func (p *aegaeon) onDecodeEvent(x event) {
 	p.startTurn(x.gpu)
 }
 
+// scheduleNext replaces a decode GPU's pending event with one for the end of its turn, or of a request if that is
+// sooner.
 func (p *aegaeon) scheduleNext(gpu int) {
 	decoder := p.decodeGPUs[gpu]
 	at := decoder.end

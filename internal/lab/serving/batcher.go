@@ -55,8 +55,12 @@ func (b *batcher) chunkEnd(req *request) int {
 
 // prefillTime is the time of a step that also prefills a chunk of a prompt. It reads the weights only once.
 func (b *batcher) prefillTime(req *request) time.Duration {
-	model, end := b.model, b.chunkEnd(req)
-	prefill := max(model.Prefill.duration(end-req.cached, 1)-seconds(model.Decode.base), 0) + seconds(model.attention*float64(end*end-req.cached*req.cached))
+	model := b.model
+	end := b.chunkEnd(req)
+	// Decode.base is the time to read the weights, which decodeTime already includes. The cost of attention grows with
+	// the square of the context length.
+	prefill := max(model.Prefill.duration(end-req.cached, 1)-seconds(model.Decode.base), 0) +
+		seconds(model.attention*float64(end*end-req.cached*req.cached))
 	return time.Duration(float64(b.decodeTime()+prefill+req.loadTime) * slowdown(b.neighbours))
 }
 
@@ -142,6 +146,7 @@ func (b *batcher) runUntil(now work.Time) {
 				b.at = now
 				return
 			}
+			// The prefill step ends. It caches one chunk of req's prompt, and gives each prefilled request one token.
 			b.at = b.at.Add(b.prefillLeft)
 			req.cached = b.chunkEnd(req)
 			req.loadTime = 0
@@ -157,6 +162,7 @@ func (b *batcher) runUntil(now work.Time) {
 			b.removeFinished()
 			continue
 		}
+		// Only decoding is left. Run all the steps that end by now, but stop when the first request finishes.
 		interval := b.stepTime()
 		n := min(b.minRemainingTokens(), int(time.Duration(now-b.at)/interval))
 		if n == 0 {
@@ -187,7 +193,7 @@ func (b *batcher) removeFinished() {
 			return false
 		}
 		b.cache.release(req)
-		b.sim.finish(req, true)
+		b.sim.finish(req, true) // The response is complete.
 		b.sim.ended = append(b.sim.ended, req)
 		return true
 	})

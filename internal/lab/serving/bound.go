@@ -17,7 +17,11 @@ func MinGPUs(t *Traffic, o Objectives) int {
 	for _, r := range t.Requests {
 		m := &t.Models[r.Model]
 		// The span ends at the last token's deadline. Each token needs at least one uncontended step.
-		x := span{r.At, r.At + o.TTFT + time.Duration(r.Output)*o.ITL, m.Prefill.duration(r.Prompt, 1) + time.Duration(r.Output-1)*m.Decode.duration(0, 1)}
+		x := span{
+			from:    r.At,
+			to:      r.At + o.TTFT + time.Duration(r.Output)*o.ITL,
+			gpuTime: m.Prefill.duration(r.Prompt, 1) + time.Duration(r.Output-1)*m.Decode.duration(0, 1),
+		}
 		spansByModel[t.base(r.Model)] = append(spansByModel[t.base(r.Model)], x)
 		end = max(end, x.to)
 		gpuTimes = append(gpuTimes, x.gpuTime)
@@ -26,8 +30,10 @@ func MinGPUs(t *Traffic, o Objectives) int {
 	for _, list := range spansByModel {
 		// Weighted interval scheduling finds the heaviest set of disjoint spans.
 		slices.SortFunc(list, func(a, b span) int { return int(a.to - b.to) })
+		// best[i] is the most GPU time of any disjoint spans among the first i.
 		best := make([]time.Duration, len(list)+1)
 		for i, x := range list {
+			// before is the number of spans that have ended when x begins.
 			before, _ := slices.BinarySearchFunc(list[:i], x.from, func(s span, at time.Duration) int {
 				if s.to <= at {
 					return -1
@@ -44,12 +50,13 @@ func MinGPUs(t *Traffic, o Objectives) int {
 			sum -= x
 		}
 	}
+	// The GPU time divided by the length of the run is the mean number of busy GPUs.
 	return max(1, int(math.Ceil(float64(sum)/float64(end-t.From))))
 }
 
 // MaxAttainment returns an upper bound for Steady traffic on one GPU. It charges decode steps but no switches.
 func MaxAttainment(t *Traffic, o Objectives) Score {
-	busy := 0.0
+	busy := 0.0 // the fraction of the GPU's time that all requests need to meet the inter-token latency SLO
 	for i := range t.Requests {
 		busy += t.Models[t.Requests[i].Model].Decode.duration(t.Requests[i].Prompt, 1).Seconds() / o.ITL.Seconds()
 	}

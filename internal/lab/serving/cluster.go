@@ -100,6 +100,7 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	if !c.Warm {
 		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
+	// The huge idle timeout keeps workers from being released.
 	p := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
 	for i := range gpus {
 		p.joinWorker(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
@@ -133,13 +134,14 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			TTFT:               cmp.Or(m.ttft, o.TTFT),
 			ITL:                cmp.Or(m.itl, o.ITL),
 		}
+		// A model may also run on any worker with more GPUs than it needs.
 		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
 			x.FallbackClasses = append(x.FallbackClasses, strconv.Itoa(n))
 		}
 		if c.WholeGPU {
 			x.Memory.Share = 1
 		}
-		if t.base(i) == i {
+		if t.base(i) == i { // A LoRA adapter is not registered: its requests go to its base model.
 			all = append(all, x)
 		}
 	}
@@ -168,6 +170,7 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 		for _, m := range p.traffic.Models {
 			perGPU = max(perGPU, m.Memory.HostMiBPerGPU())
 		}
+		// For a pod, HostMiB is the pod's memory limit, and MachineMiB is the memory of its node.
 		w.MemoryLimitKey = fmt.Sprint(id)
 		w.MachineMiB = w.HostMiB
 		w.HostMiB = min(w.HostMiB, perGPU*int64(gpus))
@@ -199,10 +202,13 @@ func (p *cluster) abort(req *request) {
 
 // abortTimedOut aborts requests that have been queued for too long, in the gateway or in an engine.
 func (p *cluster) abortTimedOut() {
+	// Requests are in arrival order, so they reach their timeouts in order too. A Timeout of 0 means never.
 	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) &&
 		p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
 		req := p.requests[p.nextTimeout]
-		if req.finished || req.generated > 0 || req.engine != nil && slices.Contains(req.engine.running, req) {
+		if req.finished ||
+			req.generated > 0 || // The timeout applies only to the first token.
+			(req.engine != nil && slices.Contains(req.engine.running, req)) { // It is already in the engine's batch.
 			continue
 		}
 		if req.engine != nil {
@@ -222,7 +228,8 @@ func (p *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 	}
 }
 
-// run simulates the traffic to its end.
+// run simulates the traffic to its end. Each iteration handles whichever is due first: an action of the worker
+// provider, a new request, an engine's event or the scheduler's timer. Ties go in that order. A time of 0 means never.
 func (p *cluster) run() Score {
 	p.flush()
 	for {

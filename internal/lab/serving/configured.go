@@ -43,10 +43,11 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	m.ttft, m.itl, _ = spec.Objectives()
 	m.timeouts, _ = spec.Timeouts()
 	if spec.GPUs != "" {
+		// Milli is a fractional request in thousandths of a GPU. Any other declared size has a share of 1.
 		m.Memory.Share = cmp.Or(float64(size.Milli)/1000, 1)
 		m.Memory.LimitMiB = size.GPUMemMiB
 	}
-	if in.Kind.QuickStart {
+	if in.Kind.QuickStart { // The engine compiles nothing, so a start takes little more than reading the weights.
 		m.times = new(m.Memory.ExpectedTimes())
 		m.times.Start = m.times.Reload + time.Second
 	}
@@ -60,12 +61,14 @@ func definitionOf(in sizing.Input) Definition {
 		headSize      = 128
 		expertsFactor = 3 // An MoE step also reads the shared layers, and its kernels are less efficient.
 	)
-	f, bits := in.Files, in.Options.WeightBits
+	f := in.Files
+	bits := in.Options.WeightBits // 0 unless the options quantise the weights
 	d := Definition{GiB: float64(in.Estimate(0).WeightsMiB) / 1024, AttentionWidth: float64(f.Layers * f.Heads * headSize)}
 	d.ReadGiB = d.GiB
 	if f.ActiveExperts > 0 {
 		d.ReadGiB *= min(expertsFactor*float64(f.ActiveExperts)/float64(f.Experts), 1)
 	}
+	// Convert the GiB read per token to billions of parameters. The ratios are for 16 bits, 8 bits and fewer.
 	billionsPerGiB := 0.535
 	if f.EightBit || bits == 8 {
 		billionsPerGiB = 0.72

@@ -60,15 +60,21 @@ func (d Definition) SizeFor(g GPU, gpus int) Model {
 func (d Definition) model(in sizing.Input, g GPU) Model {
 	m := Model{Memory: in.Estimate(g.MiB), MaxBatch: in.Options.Slots}
 	if in.Kind.KVSetup != nil {
+		// For vLLM, InFlight is the tokens of two batches, and a prefill chunk is one batch.
 		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2
 	}
 	speedup := max(tensorEfficiency*float64(in.Options.Tensor), 1)
 	compute, bandwidth := g.Compute/speedup, g.Bandwidth/speedup
+	// This is the KV cache size of one token, averaged over a context of 2^20 tokens.
 	kvBytes := float64(in.Files.KV.Bytes(modelfile.KVSetup{}, 1<<20) >> 20)
 	m.attention = attentionPerWidth * d.AttentionWidth * compute
 	m.Prefill = latencyFit{base: prefillBase, perToken: prefillPerBillion * d.Billions * compute}
-	m.Decode = latencyFit{stepBase + stepPerGiB*d.ReadGiB*bandwidth, kvBytes / kvBytesPerSecond * bandwidth, stepPerRequest}
-	if d.ReadGiB < d.GiB {
+	m.Decode = latencyFit{
+		base:       stepBase + stepPerGiB*d.ReadGiB*bandwidth,
+		perToken:   kvBytes / kvBytesPerSecond * bandwidth,
+		perRequest: stepPerRequest,
+	}
+	if d.ReadGiB < d.GiB { // A model that reads only part of its weights is treated as MoE.
 		m.Decode.perRequest = expertsPerRequest
 	}
 	return m
@@ -127,7 +133,7 @@ func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, Costs
 		m.MaxReplicas = g.MaxReplicas
 		for range g.Count {
 			for _, first := range g.Clients.Draw(rng, g.Load, length) {
-				for r := &first; r != nil; r = r.Next {
+				for r := &first; r != nil; r = r.Next { // Next links an agent's follow-up requests.
 					r.Model = len(t.Models)
 					m.truncate(r)
 				}
@@ -143,7 +149,7 @@ func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, Costs
 
 func (m *Model) truncate(r *workload.LLMRequest) {
 	r.Output = min(r.Output, m.Memory.ContextTokens/2)
-	if m.Memory.NoKV {
+	if m.Memory.NoKV { // An encoder, such as an embedding model, answers in one step.
 		r.Output = 1
 	}
 	r.Prompt = min(r.Prompt, m.Memory.ContextTokens-r.Output)

@@ -30,6 +30,9 @@ type simGPU struct {
 // An engine is cold (no process), asleep (weights in host memory) or awake. startTransition begins a change of state
 // and schedules its end, and handleEvent completes it. The embedded batcher generates the tokens; its model is nil
 // unless the engine is awake.
+//
+// The scheduler may suspend an engine that is still starting. The engine then counts as asleep, with startupLeft above
+// 0, and its next wake continues the startup.
 type simEngine struct {
 	batcher
 	startCmd                       schedule.SetEngineState
@@ -177,7 +180,8 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 // checkMemory counts the moments at which real engines would have run out of memory.
 func (p *cluster) checkMemory(e *simEngine) {
 	// free ends up as the smallest headroom among the host, the pod and each of the engine's GPUs.
-	free, needed := e.worker.HostMiB, int64(0)
+	free := e.worker.HostMiB
+	needed := int64(0) // host memory in use, excluding offloaded KV caches
 	for _, x := range p.engines {
 		if x.worker.Host == e.worker.Host {
 			free -= x.hostMiB
@@ -235,12 +239,14 @@ func (p *cluster) handleEvent(x event) {
 	e.state = e.desired
 	switch {
 	case e.state == schedule.Cold:
-		defer p.removeEngine(e)
+		defer p.removeEngine(e) // The status report below goes first, before the events for its requests.
 	case e.state == schedule.Awake:
 		e.startupLeft = 0
 		e.wake(p.now, e.spec, nil)
 		p.advance(e)
-	case e.startupLeft == 0 || e.startupLeft > p.costs.times(e.spec).Start/2: // An engine allocates its GPU memory only in the second half of its startup.
+	case e.startupLeft == 0 || e.startupLeft > p.costs.times(e.spec).Start/2:
+		// It has gone to sleep, or was suspended in the first half of its startup, before it allocated its GPU memory.
+		// An engine that is suspended later keeps all of that memory.
 		e.gpuMiB = e.asleepGPUMiB()
 	}
 	p.inbox = append(p.inbox, p.status(e))
@@ -269,6 +275,7 @@ func (p *cluster) status(e *simEngine) schedule.EngineObserved {
 func (p *cluster) advance(e *simEngine) {
 	e.runUntil(p.now)
 	p.report(e.running)
+	// size and free are in tokens of KV cache. The prefix that all requests share is counted once.
 	size := func(req *request) int { return e.cache.size(req, p.contextLength(req)) }
 	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.shared)
 	for _, req := range e.running {
@@ -286,7 +293,7 @@ func (p *cluster) advance(e *simEngine) {
 		free -= size(e.backlog[0])
 		p.admit(e)
 	}
-	e.cache.gpu.trim(free)
+	e.cache.gpu.trim(free) // The prefix cache keeps only the space that running requests leave.
 	if p.now >= e.lastPolled.Add(time.Second) {
 		e.lastPolled = p.now
 		usage := schedule.EngineUsage{
@@ -384,7 +391,7 @@ func (e *simEngine) workingNeighbours() (maxBusy int) {
 // scheduleNext schedules an engine's next event. Tokens are reported at least once a second, and at the gateway's
 // interval while they are being buffered.
 func (p *cluster) scheduleNext(e *simEngine) {
-	at := e.next()
+	at := e.next() // 0 if the batch is empty
 	if at == 0 && len(e.backlog) > 0 {
 		at = p.now
 	}
@@ -397,7 +404,8 @@ func (p *cluster) scheduleNext(e *simEngine) {
 	}
 }
 
-// useAdapter returns the time to load an adapter, if it is not loaded. The endpoint's eviction rules apply.
+// useAdapter returns the time to load an adapter, if it is not loaded. As in the real gateway, an adapter is
+// evicted after cost.AdapterTTL without use, or once cost.LoadedAdapters others have been used more recently.
 func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 	if e.adapters == nil {
 		e.adapters = map[int]work.Time{}

@@ -16,7 +16,7 @@ const hostKVRate = 25e9
 // offloads. Sizes are in the unit of cost.Model.Tokens.
 type kvCache struct {
 	memory             cost.Model
-	tokens, hostTokens int
+	tokens, hostTokens int // the capacity on the GPU, and in host memory
 	gpu, host          prefixCache
 	shared             int // tokens of the prefix that all requests have in common, once it is computed
 }
@@ -25,10 +25,12 @@ type kvCache struct {
 // end.
 type prefixCache struct {
 	bySession map[uint64]*prefix
-	queue     []*prefix
+	queue     []*prefix // least recently used first
 	size      int
 }
 
+// prefix is one conversation's cached history. tokens is its length, and size is the cache space that it occupies. The
+// size is smaller if part of it is the shared prefix, or if the model has sliding-window layers.
 type prefix struct {
 	session      uint64
 	tokens, size int
@@ -42,6 +44,7 @@ func (p *prefixCache) take(session uint64) int {
 	}
 	delete(p.bySession, session)
 	p.size -= x.size
+	// The entry stays in the queue, empty and without a session, until trim reaches it.
 	x.session = 0
 	x.size = 0
 	return x.tokens
@@ -57,10 +60,11 @@ func (p *prefixCache) put(x prefix) {
 	p.size += x.size
 }
 
+// trim evicts histories, oldest first, until the cache occupies at most size.
 func (p *prefixCache) trim(size int) {
 	for ; len(p.queue) > 0 && p.size > size; p.queue = p.queue[1:] {
 		x := p.queue[0]
-		if left := x.size - (p.size - size); left > 0 {
+		if left := x.size - (p.size - size); left > 0 { // Evicting only the end of this history is enough.
 			x.tokens = x.tokens * left / x.size
 			x.size = left
 			p.size = size
@@ -82,6 +86,7 @@ func (c *kvCache) size(req *request, tokens int) int {
 // acquire gives a request the longest cached prefix of its context, and returns the time to load the part that is only
 // in host memory.
 func (c *kvCache) acquire(req *request, context int) time.Duration {
+	// The last token of the context is always computed, because that step produces the next token.
 	onGPU := min(max(c.gpu.take(req.session()), c.shared), context-1)
 	req.cached = min(max(onGPU, c.host.take(req.session())), context-1)
 	c.shared = req.Shared
@@ -90,7 +95,7 @@ func (c *kvCache) acquire(req *request, context int) time.Duration {
 
 // release moves a request's blocks to the prefix cache.
 func (c *kvCache) release(req *request) {
-	if c == nil {
+	if c == nil { // Some baselines do not model the KV cache.
 		return
 	}
 	if req.prefilled {

@@ -86,14 +86,16 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 	loads := make([]float64, len(t.Models))
 	length := max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
-		m, load := &t.Models[r.Model], agentLoad
+		m := &t.Models[r.Model]
+		load := agentLoad
 		if r.Next == nil { // A single request, not an agent's chain of follow-ups.
 			load = (m.Prefill.duration(r.Prompt, 1).Seconds() + float64(r.Output)*m.Decode.base) / length.Seconds()
 		}
 		loads[t.base(r.Model)] += load
 	}
 	for i, m := range t.Models {
-		n, name := min(max(m.MaxReplicas, 1), maxReplicas), engineName(i)
+		n := min(max(m.MaxReplicas, 1), maxReplicas)
+		name := engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ { // A LoRA adapter gets no engine of its own.
 			e := &lruEngine{
 				memory:         m.Memory,
@@ -123,7 +125,8 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 	l.gpus = make([]lruGPU, gpus)
 	for _, e := range l.engines {
-		bestScore, asleepMiB := math.Inf(1), e.memory.AsleepMiB()
+		bestScore := math.Inf(1)
+		asleepMiB := e.memory.AsleepMiB()
 		for i := 0; i+e.Devices <= gpus; i++ {
 			device := i % l.hostGPUs
 			// An engine takes an aligned block of GPUs on one host.
@@ -132,6 +135,7 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 			}
 			score := 0.0 // of the block's busiest GPU; the lowest wins, and infinity means no fit
 			for _, g := range l.gpus[i:][:e.Devices] {
+				// Memory counts as load too: a GPU's whole memory weighs as much as 0.3 requests in flight.
 				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
 				allAwakeMiB := g.awakeMiB + e.GPUMiB
 				// With swapping, it is enough that any one engine can wake while the others sleep.
@@ -182,6 +186,7 @@ func (l *lru) start(p *cluster, allowSwap bool) *cluster {
 			e.State = schedule.Awake
 			p.startTransition(e.SetEngineState)
 		} else if hostMiB[e.Worker]+e.memory.WeightsMiB <= p.costs.HostMiB {
+			// Its weights fit in host memory, so it begins asleep and sleeps when evicted. Other engines stay cold.
 			hostMiB[e.Worker] += e.memory.WeightsMiB
 			e.evictedState = p.addSleepingEngine(e.SetEngineState).State
 			e.State = e.evictedState
@@ -227,7 +232,7 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 		}
 		e.queue = nil
 	}
-	// Repeat until no engine can be woken or evicted.
+	// Each call of ContainsFunc wakes or evicts one engine, and adds the command to l.out. Repeat until it finds none.
 	for slices.ContainsFunc(l.engines, l.wakeOrEvict) {
 	}
 	return l.out
@@ -265,7 +270,8 @@ func (l *lru) wakeOrEvict(candidate *lruEngine) bool {
 			toChange, state = victim, victim.evictedState
 		}
 	}
-	if toChange == candidate && sleepUnderWay || toChange != candidate && wakeUnderWay {
+	if (toChange == candidate && sleepUnderWay) || // The wake must wait for the sleep to end.
+		(toChange != candidate && wakeUnderWay) { // The eviction must wait for the wake to end.
 		return false
 	}
 	toChange.State = state

@@ -45,6 +45,8 @@ func OvernightTraffic(seed uint64, models int, rate float64) *Traffic {
 		}
 		hour := at / 3600
 		day := math.Cos(math.Pi * (hour - 2) / 14) // Its square is 1 at 20:00 and 10:00, and 0 at 03:00.
+		// Arrivals are drawn at the peak rate, and only a fraction is kept. The fraction follows the daily curve
+		// between 2 % and 100 %, except that it ramps up from 10 % at the start.
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
 			prompt, output := workload.Tokens(rng)
 			log.Requests = append(log.Requests, workload.LLMRequest{
@@ -104,6 +106,7 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*OvernightResult, error) {
 		engine.SetTenant{Tenant: work.Tenant{Name: "endpoint", GuaranteeGPUs: nightGPUs}},
 		engine.SetTenant{Tenant: work.Tenant{Name: "research"}},
 	}
+	// Queue about twice as much training as the pool can finish, so that the backlog never runs out.
 	for range 2 * nightGPUs * int(nightLength/trainingDuration) {
 		evs = append(evs, engine.Submit{Spec: work.Spec{
 			Tenant:     "research",
@@ -119,7 +122,7 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*OvernightResult, error) {
 	l.result.Score = l.serving.run()
 	l.accountGPUTime(l.serving.now)
 	hours := time.Duration(l.serving.now - epoch).Hours()
-	l.result.MeanHeld /= hours
+	l.result.MeanHeld /= hours // Until here it was the sum of serving's GPU hours.
 	return &l.result, l.err
 }
 
@@ -157,7 +160,8 @@ func (p *sharedPool) advanceTo(now work.Time) {
 }
 
 func (p *sharedPool) setDemand(n schedule.SetDesiredWorkers) {
-	p.wantedWorkers, p.demandChanged = n.Workers, true
+	p.wantedWorkers = n.Workers
+	p.demandChanged = true
 }
 func (p *sharedPool) release(id schedule.WorkerID) {
 	p.released = append(p.released, id)
@@ -239,6 +243,8 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 	case work.Start:
 		p.accountGPUTime(now)
 		if x == nil {
+			// This is a training task, since workers are tracked from submission. It runs for the time that its
+			// checkpoints have not yet covered.
 			x = &poolTask{}
 			p.tasks[id] = x
 			p.scheduleEvent(now, trainingDuration-p.writer.Engine.Task(id).SavedRunTime, engine.ProcessExited{Owner: c.Owner})
@@ -249,7 +255,7 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 		if x.worker {
 			p.serving.joinWorker(id, c.Host, 1)
 		}
-		p.result.MaxHeld = max(p.result.MaxHeld, p.held(true))
+		p.result.MaxHeld = max(p.result.MaxHeld, p.held(workerTasks))
 	case work.Stop:
 		if x != nil && x.worker {
 			p.serving.send(schedule.WorkerPreempted{Worker: id, Deadline: now.Add(c.Grace)})
@@ -265,8 +271,14 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 func (p *sharedPool) removeTask(now work.Time, id work.TaskID) {
 	p.accountGPUTime(now)
 	delete(p.tasks, id)
-	p.result.MinHeld = min(p.result.MinHeld, p.held(true))
+	p.result.MinHeld = min(p.result.MinHeld, p.held(workerTasks))
 }
+
+// The arguments of held.
+const (
+	workerTasks   = true
+	trainingTasks = false
+)
 
 // held counts the GPUs of running workers, or of training if workers is false.
 func (p *sharedPool) held(workers bool) int {
@@ -282,7 +294,7 @@ func (p *sharedPool) held(workers bool) int {
 // accountGPUTime adds the GPU hours of serving and training up to now.
 func (p *sharedPool) accountGPUTime(now work.Time) {
 	hours := time.Duration(now - p.accountedAt).Hours()
-	p.result.TrainingHours += hours * float64(p.held(false))
-	p.result.MeanHeld += hours * float64(p.held(true))
+	p.result.TrainingHours += hours * float64(p.held(trainingTasks))
+	p.result.MeanHeld += hours * float64(p.held(workerTasks)) // Overnight divides the sum by the run's length.
 	p.accountedAt = now
 }

@@ -45,7 +45,8 @@ func (l *Live) Pooled(ctx context.Context) (score Score, err error) {
 // countSwitches reads the starts and wakes from the server's metrics.
 func countSwitches(ctx context.Context, server engine.Client) (n int, err error) {
 	metrics, err := server.Get(ctx, "/metrics")
-	if _, value, _ := strings.Cut(string(metrics), "\ngpupool_model_switches "); err == nil {
+	if err == nil {
+		_, value, _ := strings.Cut(string(metrics), "\ngpupool_model_switches ")
 		_, err = fmt.Sscan(value, &n)
 	}
 	return n, err

@@ -22,7 +22,8 @@ func MeasuredModel(name string, o Objectives, prefill time.Duration, promptToken
 // memory sizes and sleep and wake times. workers is the server's report on each worker. Models are matched by name.
 func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	const kvMiB = 256 // Arbitrary: the server reports the KV cache in tokens, and KVBytesPerToken is scaled to match.
-	byName, costs := map[string]int{}, Costs{NoPause: true}
+	byName := map[string]int{}
+	costs := Costs{NoPause: true} // It is cleared below if any real engine can pause its requests to sleep.
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
@@ -39,7 +40,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				Sizable:  true,
 				Sleeps:   true,
 				Devices:  cmp.Or(e.Devices, len(worker.Devices), 1),
-				LimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3),
+				LimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3), // If its size is unknown, assume that only one fits.
 			}
 			m.Memory.MeasuredMiB = max(m.Memory.LimitMiB-kvMiB, 1)
 			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1) // unknown counts as unlimited
@@ -62,7 +63,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 		}
 	}
 	for i, m := range t.Models {
-		if t.base(i) == i && m.times == nil {
+		if t.base(i) == i && m.times == nil { // A LoRA adapter needs no engine of its own.
 			return Score{}, fmt.Errorf("model %s has no engine that is awake or asleep, so its size and times are unknown", m.Name)
 		}
 	}

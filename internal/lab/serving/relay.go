@@ -6,7 +6,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
-// relay simulates the gateway's side of a response. It buffers and paces tokens as package openai does.
+// relay simulates the gateway's side of a response. It buffers and paces tokens as package openai does, so that
+// the client still gets tokens while the engine is swapped out. All times are relative to the request's arrival.
+//
+// The embedded Stream is what the client sees: Add delivers tokens, Last is the time of the latest delivery, and
+// ReleaseAt says when the next buffered token is due.
 type relay struct {
 	slo.Stream
 	buffering    bool
@@ -40,6 +44,7 @@ func (c *relay) release(until time.Duration) {
 	}
 }
 
+// flush sends all buffered tokens by the given time, including those that are not yet due.
 func (c *relay) flush(at time.Duration) {
 	c.release(at)
 	if c.buffered > 0 {

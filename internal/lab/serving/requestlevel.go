@@ -16,8 +16,8 @@ type requestLevel struct {
 
 type requestLevelGPU struct {
 	batcher
-	loaded    int // model index; -1 = none
-	ready     bool
+	loaded    int  // model index; -1 = none
+	ready     bool // the model has finished loading
 	idleSince work.Time
 }
 
@@ -73,7 +73,8 @@ func (p *requestLevel) onArrival(req *request) {
 	if i < 0 {
 		free := -1 // the GPU that has been idle longest
 		for i, g := range p.gpus {
-			if (g.loaded < 0 || g.ready && len(g.running) == 0) && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
+			idle := g.loaded < 0 || (g.ready && len(g.running) == 0)
+			if idle && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
 				free = i
 			}
 		}
@@ -100,10 +101,10 @@ func (p *requestLevel) switchModel(gpu int) {
 
 func (p *requestLevel) handleEvent(x event) {
 	g := p.gpus[x.gpu]
-	if x.generation != g.generation {
+	if x.generation != g.generation { // The GPU has changed since the event was scheduled.
 		return
 	}
-	if !g.ready {
+	if !g.ready { // The model has loaded, so move its queued requests into the batch.
 		g.ready = true
 		g.wake(p.now, &p.traffic.Models[g.loaded], nil)
 		p.queue = slices.DeleteFunc(p.queue, func(req *request) bool {

@@ -18,7 +18,7 @@ func NewSearch(p Policy, t *Traffic, c Costs, objectives Objectives) Search {
 			return !cache[n].Stopped && meetsGoal(cache[n])
 		}
 		n := FewestGPUs(guess, minGPUs, t.DedicatedGPUs(), try)
-		try(n)
+		try(n) // FewestGPUs may return the maximum without running it.
 		return n, cache[n]
 	}
 }
@@ -43,9 +43,9 @@ func FewestGPUs(guess, minGPUs, maxGPUs int, try func(int) bool) int {
 			low = n
 		}
 		switch {
-		case low < minGPUs:
+		case low < minGPUs: // Every try so far was enough, so keep stepping down.
 			n = high - step
-		case high == maxGPUs:
+		case high == maxGPUs: // No try so far was enough, so keep stepping up.
 			n = low + step
 		default:
 			n = (low + high) / 2

@@ -76,7 +76,8 @@ func (sim *simulation) runPolicy(batchers []*batcher, arrive func(*request), han
 	}
 }
 
-// finish records a request's result, and schedules its client's follow-up.
+// finish records a request's result, and schedules its client's follow-up. complete is false if the request was
+// rejected or aborted.
 func (sim *simulation) finish(req *request, complete bool) {
 	req.finished = true
 	sim.unfinished--
@@ -127,8 +128,10 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 // shouldContinue reports whether to process an event at the given time. It aborts a run that is cancelled, can
 // reach none of its goals, or is still busy an hour after the last arrival.
 func (sim *simulation) shouldContinue(at work.Time) bool {
-	n, o := len(sim.traffic.Requests), sim.objectives
-	// A goal is within reach while the shortfall so far is no more than the whole run may have.
+	n := len(sim.traffic.Requests)
+	o := sim.objectives
+	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
+	// GoodGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
 	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
 	canMeetGoodGoal := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.scoredRequests)
 	missedAllGoals := o.AttainmentGoal+o.GoodGoal > 0 && !canMeetAttainment && !canMeetGoodGoal

@@ -70,6 +70,7 @@ const (
 // leadIn is how long before the first request the endpoint was started.
 const leadIn = 20 * time.Minute
 
+// base returns the index of a LoRA adapter's base model. Any other model is its own base.
 func (t *Traffic) base(model int) int {
 	if t.Base == nil {
 		return model
@@ -79,7 +80,7 @@ func (t *Traffic) base(model int) int {
 
 // profile returns one of four models. Step times are fitted to the H800 profiles in Aegaeon's artifact
 // (Apache-2.0), where the 14B is Qwen1.5. Sizes are those of the published files at their default
-// context length.
+// context length. The indices 0 to 3 select the 7B, 9B, 13B and 14B model.
 func profile(i int) Model {
 	memory := func(weightsMiB, kvKiB int64, context int) cost.Model {
 		return cost.Model{
@@ -127,6 +128,7 @@ const (
 func (t *Traffic) FP8() *Traffic {
 	for i := range t.Models {
 		m := &t.Models[i]
+		// This halves all weights except those of the vocabulary.
 		m.Memory.WeightsMiB = (m.Memory.WeightsMiB + m.vocabularyMiB) / 2
 		m.Decode.base *= fp8Step
 		m.Prefill.perToken *= fp8Prefill
@@ -138,7 +140,8 @@ func (t *Traffic) FP8() *Traffic {
 // allows. Each prompt then includes the earlier turns.
 func (t *Traffic) Conversations() *Traffic {
 	const maxTurns = 8
-	last, turns := make([]int, len(t.Models)), make([]int, len(t.Models))
+	last := make([]int, len(t.Models))  // the index of each model's latest request
+	turns := make([]int, len(t.Models)) // the number of each model's requests so far
 	for i := range t.Requests {
 		r := &t.Requests[i]
 		r.Session = uint64(i + 1)

@@ -247,7 +247,10 @@ func (s *simulation) serve(now work.Time, act *activity, evs *eventBatch) {
 		s.events.add(now, r.Duration, requestServed, act.eventOwner())
 		s.rec.usage.recordStart(now.Sub(epoch.Add(r.At)))
 	}
-	switch wasBusy := s.rec.rows[act.task-1].busy > 0; {
+	// Utilisation is 1 while any request is in flight, and otherwise 0. reportUsage sends the engine the value since
+	// the last sample, and setBusy gives the recorder the value from now on.
+	wasBusy := s.rec.rows[act.task-1].busy > 0
+	switch {
 	case len(act.inFlight) > 0 && !wasBusy:
 		// Drop the preceding idle period: reporting it now could park the task just as it gets work.
 		act.sampledAt = now
@@ -298,7 +301,7 @@ func (s *simulation) freeze(now work.Time, act *activity, to processState) {
 
 // suspend pauses a task and schedules the end of the suspend operation.
 func (s *simulation) suspend(now work.Time, o work.Owner) {
-	s.pauseProgress(now, o.Task, false)
+	s.pauseProgress(now, o.Task, false) // The process does not exit.
 	if act := s.activities[o.Task-1]; act != nil {
 		s.freeze(now, act, asleep)
 		if len(act.inFlight) > 0 || act.next < act.arrived { // It was preempted, or a request raced with parking.
@@ -369,7 +372,7 @@ func (s *simulation) constantUtilisation(id work.TaskID) float64 {
 	if s.activities[id-1] != nil {
 		return 0
 	}
-	if u := s.traceTask(id).Utilisation; u >= 0 {
+	if u := s.traceTask(id).Utilisation; u >= 0 { // It is negative if the trace does not say.
 		return u
 	}
 	return 1

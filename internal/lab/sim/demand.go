@@ -36,6 +36,7 @@ func newSpecBuilder(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) 
 	return d, nil
 }
 
+// spec overwrites s with the spec of the trace's task i.
 func (b *specBuilder) spec(i int, s *work.Spec) {
 	x := &b.tasks[i]
 	pr, _ := work.ParsePriority(x.Priority) // newSpecBuilder validated it.
@@ -47,9 +48,9 @@ func (b *specBuilder) spec(i int, s *work.Spec) {
 		Class:    work.Class(x.Class),
 		Request:  b.request(x),
 		Command:  replayCommand,
-		TTL:      -1,
+		TTL:      -1, // The task never expires in the queue.
 	}
-	if x.Grace > 0 {
+	if x.Grace > 0 { // The task checkpoints when it is stopped, so it can be resized by a restart.
 		s.Grace = x.Grace
 		s.OnResize = work.ResizeRestart
 	}

@@ -75,6 +75,7 @@ func (q *eventQueue) add(now work.Time, after time.Duration, kind eventKind, o w
 		return x.seq
 	}
 	q.heap = append(q.heap, x)
+	// Sift the new entry up. The parent of entry i is (i-1)/2.
 	for h, i := q.heap, len(q.heap)-1; i > 0 && h[i].before(&h[(i-1)/2]); i = (i - 1) / 2 {
 		h[i], h[(i-1)/2] = h[(i-1)/2], h[i]
 	}
@@ -91,6 +92,7 @@ func (q *eventQueue) pop() timedEvent {
 		}
 		return first
 	}
+	// Remove the heap's root, and sift the last entry down from there.
 	last := len(q.heap) - 1
 	displaced := &q.heap[last]
 	i := 0

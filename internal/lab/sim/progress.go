@@ -67,13 +67,16 @@ const resizeTime = time.Second
 // startProgress starts tracking a task's work. It returns false if the task has a fixed run time.
 func (s *simulation) startProgress(now work.Time, o work.Owner) bool {
 	t := s.writer.Engine.Task(o.Task)
-	if o.Member > 0 {
+	if o.Member > 0 { // The first member stands for a whole gang.
 		return s.progress[o.Task] != nil
 	}
 	slots := slotsOf(t.Lease().Parts)
 	p := s.progress[o.Task]
 	if p == nil {
-		if s.activities[o.Task-1] == nil && t.Spec.OnResize != work.ResizeRestart && !slices.ContainsFunc(slots, func(x gpuSlot) bool { return x.shared }) {
+		fixedRunTime := s.activities[o.Task-1] == nil && // It has no phases.
+			t.Spec.OnResize != work.ResizeRestart && // It does not checkpoint when stopped.
+			!slices.ContainsFunc(slots, func(x gpuSlot) bool { return x.shared })
+		if fixedRunTime {
 			return false
 		}
 		p = &taskProgress{id: o.Task}
@@ -282,10 +285,12 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 		return 0
 	}
 	spec := s.writer.Engine.Task(o.Task).Spec
-	stopTime, savesAll := exitTime, spec.OnResize == work.ResizeRestart
+	stopTime := exitTime
+	savesAll := spec.OnResize == work.ResizeRestart
 	if savesAll {
 		timeNeeded := s.restartCost(o.Task).Suspend + exitTime
-		stopTime, savesAll = min(timeNeeded, grace), timeNeeded <= grace
+		stopTime = min(timeNeeded, grace)
+		savesAll = timeNeeded <= grace
 	}
 	if !p.active || o.Member > 0 {
 		return stopTime
@@ -293,7 +298,7 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 	p.advance(now)
 	progress := max(0, p.done-p.load)
 	switch {
-	case savesAll:
+	case savesAll: // No work is lost.
 	case spec.Checkpoint > 0:
 		progress -= progress % spec.Checkpoint
 	default:

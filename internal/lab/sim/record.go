@@ -65,7 +65,8 @@ type Outcome struct {
 	tenantWaits map[string][]float64 // seconds
 }
 
-// leaseRecord is a lease that is not yet fully freed.
+// leaseRecord is a lease that is not yet fully freed. A lease is one allocation of GPUs to a task, numbered by its
+// epoch. It has one part for each member of a gang, and a part has a slice (all or a fraction) of each of its GPUs.
 type leaseRecord struct {
 	parts        []work.Part
 	epoch        uint32
@@ -98,7 +99,7 @@ type recorder struct {
 	memMiB    int64       // of the cluster's first GPU model
 	updatedAt work.Time
 	gpusInUse int
-	heldMilli int64
+	heldMilli int64 // allocated now, in thousandths of a GPU
 	queued    int
 	slowTasks int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
 	out       Outcome
@@ -148,6 +149,7 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 				requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB)),
 			})
 			r.out.Tasks++
+			// setFlag also updates the count of tasks that have the flag set, here r.queued.
 			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
 		case engine.Placed:
 			r.recordPlacement(now, f)
@@ -251,7 +253,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 		if u := r.sim.constantUtilisation(f.Task); u > 0 {
 			r.sim.setDemand(now, f.Task, u)
 		}
-		if wasParked {
+		if wasParked { // A wake does not count as a start-up.
 			break
 		}
 		r.startupSum += now.Sub(row.placedAt).Seconds()
@@ -259,7 +261,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	case work.Queued:
 		row.queuedAt = now
 		setFlag(&row.waiting, true, &r.queued)
-	case work.Yielding:
+	case work.Yielding: // The task is being stopped, for a preemption, a resize or a migration.
 		r.out.Decisions++
 		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
 			r.out.Resizes++
@@ -318,9 +320,9 @@ func (r *recorder) recordRunTime(row *taskRow, now work.Time) {
 // shouldAbort reports whether the run has already missed one of its setup's limits.
 func (r *recorder) shouldAbort() bool {
 	s := &r.sim.setup
-	late := float64(len(r.usage.waits) - r.usage.withinSLO)
+	late := float64(len(r.usage.waits) - r.usage.withinSLO) // requests that waited too long to start
 	return s.MaxLateFraction > 0 && late > s.MaxLateFraction*float64(r.sim.requests) ||
-		s.MaxSlowdownP95 > 0 && 20*r.slowTasks > len(s.Trace.Tasks) ||
+		s.MaxSlowdownP95 > 0 && 20*r.slowTasks > len(s.Trace.Tasks) || // More than 1 in 20 puts the p95 over the limit.
 		s.abortIf != nil && s.abortIf(r)
 }
 

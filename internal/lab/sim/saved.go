@@ -31,6 +31,8 @@ func savedOf(ledger *accounting.Ledger, runLength time.Duration) Saved {
 		pools = append(pools, p.Total)
 	}
 	d := accounting.Sum(pools...)
+	// The ledger counts GPU-microseconds. Static is what whole, exclusive GPUs would have taken, and Held is what was
+	// really allocated.
 	hours := func(n int64) float64 { return float64(n) / float64(time.Hour/time.Microsecond) }
 	idle := func(a accounting.Amounts) *float64 {
 		known := a[accounting.Idle] + a[accounting.Busy]
@@ -63,7 +65,7 @@ func (s Saved) String() string {
 		if x == nil {
 			return "unknown"
 		}
-		return fmt.Sprintf("%.1f %%", 100**x)
+		return fmt.Sprintf("%.1f %%", 100*(*x))
 	}
 	return fmt.Sprintf("as gpupool report has it: for the tasks when they ran pooled, static would have held %.0f GPU hours and needed %d GPUs at once; %.0f were held (%.1f %% saved), %d GPUs were in use at once; idle share of static %s, of held %s, not measured %.1f %%",
 		s.StaticHours, s.StaticPeak, s.HeldHours, 100*s.Saving, s.InUsePeak, share(s.StaticIdle), share(s.HeldIdle), 100*s.Unknown)

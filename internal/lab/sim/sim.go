@@ -180,7 +180,8 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 			s.handleActivityEvent(now, x, evs)
 		}
 	}
-	first, firstEvent := s.nextTask, len(evs.list)
+	// Submit the tasks that are due. Replies come in the order of the events, so note where the submissions begin.
+	firstTask, firstEvent := s.nextTask, len(evs.list)
 	for ; s.nextTask < s.total() && s.submitAt(s.nextTask) <= now; s.nextTask++ {
 		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
 		s.specs.spec(s.nextTask, spec)
@@ -196,8 +197,8 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	if err != nil {
 		return err
 	}
-	for i := first; i < s.nextTask; i++ {
-		s.onSubmitReply(now, i, b.Replies[firstEvent+i-first])
+	for i := firstTask; i < s.nextTask; i++ {
+		s.onSubmitReply(now, i, b.Replies[firstEvent+i-firstTask])
 	}
 	s.rec.record(now, b.Facts)
 	for _, c := range b.Commands {
@@ -239,6 +240,8 @@ func (s *simulation) traceTask(id work.TaskID) *workload.Task {
 // duration is how long a task runs.
 func (s *simulation) duration(id work.TaskID) time.Duration { return s.traceTask(id).Duration }
 
+// onSubmitReply records the ID that the engine gave to the trace's task i. IDs count from 1 and rejected tasks get
+// none, so they can differ from positions in the trace.
 func (s *simulation) onSubmitReply(now work.Time, i int, r loop.Reply) {
 	if r.Err != nil {
 		s.rec.reject()

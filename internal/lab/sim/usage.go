@@ -52,10 +52,10 @@ type usageTotals struct {
 	moves          int
 	waits          []float64
 	slowdowns      []float64
-	busyMilli      float64
+	busyMilli      float64 // compute in use now, in thousandths of a GPU
 	woken          int     // woken tasks that wait for a GPU
 	workGPUSeconds float64 // GPU-seconds; see Usage.WorkHours
-	parkedMilli    int64
+	parkedMilli    int64   // requested by the tasks that are parked (suspended) now, in thousandths of a GPU
 
 	busyTime, parkedTime                 float64 // milli-GPU-seconds
 	computeTime                          float64 // non-idle GPU-seconds
@@ -100,6 +100,7 @@ func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 	if computing == row.computing || len(row.leases) == 0 {
 		return
 	}
+	// The task has changed between idle and computing, so update the counts on the GPUs of its latest lease.
 	row.computing = computing
 	delta := int32(-1)
 	if computing {
@@ -164,7 +165,7 @@ func (r *recorder) recordMove(f engine.Fact) {
 
 // setParked records whether a task is parked, and counts the GPUs that parking released.
 func (r *recorder) setParked(row *taskRow, parked bool) {
-	change := 0
+	change := 0 // setFlag makes it 1 if the task has just been parked, and -1 if it no longer is.
 	setFlag(&row.parked, parked, &change)
 	r.usage.parkedMilli += int64(change) * int64(row.requestedMilli)
 }
@@ -196,6 +197,7 @@ func (r *recorder) fillUsage(o *Outcome) {
 	o.PerTaskRequestSlowdownP95 = stats.Quantile(taskSlowdowns, 0.95)
 	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
 	o.ParkedHours = u.parkedTime / 1000 / 3600
+	// Add the work of unfinished tasks: what they have checkpointed, and what the current process did after loading.
 	for _, id := range slices.Sorted(maps.Keys(r.sim.progress)) {
 		p := r.sim.progress[id]
 		p.advance(r.updatedAt)

@@ -65,7 +65,9 @@ func (m *Model) serveChat(w http.ResponseWriter, r *http.Request) {
 // complete passes the response to emit, in pieces of whole characters.
 func (m *Model) complete(ctx context.Context, request chatRequest, emit func(string)) (finishReason string, usage object) {
 	prompt := m.chatPrompt(request)
-	finishReason, pending, count := "stop", "", 0
+	finishReason = "stop"
+	pending := "" // A token can end in the middle of a UTF-8 character.
+	count := 0
 	for token := range m.generate(ctx, prompt) {
 		pending += m.tokenizer.decode(token)
 		if utf8.ValidString(pending) {

@@ -17,7 +17,7 @@ func (m *Model) generate(ctx context.Context, prompt []int) iter.Seq[int] {
 		tokens := slices.Clone(prompt)
 		for position := 0; ctx.Err() == nil; position++ {
 			state := m.forward(tokens[position], position, caches)
-			if position < len(tokens)-1 {
+			if position < len(tokens)-1 { // Prefill: the next token is still part of the prompt.
 				continue
 			}
 			logits := m.embedding.mulVec(m.rmsNorm(state, m.norm))
@@ -34,11 +34,14 @@ func (m *Model) generate(ctx context.Context, prompt []int) iter.Seq[int] {
 func (m *Model) forward(token, position int, caches []kvCache) []float32 {
 	state := m.embedding.row(token)
 	for i, l := range m.layers {
-		x, cache := m.rmsNorm(state, l.attentionNorm), &caches[i]
+		// Add the output of self-attention to the state.
+		x := m.rmsNorm(state, l.attentionNorm)
+		cache := &caches[i]
 		cache.keys = append(cache.keys, m.rotate(l.k.mulVec(x), position))
 		cache.values = append(cache.values, l.v.mulVec(x))
 		addScaled(state, 1, l.o.mulVec(m.attend(m.rotate(l.q.mulVec(x), position), cache)))
 
+		// Add the output of the gated feed-forward network.
 		x = m.rmsNorm(state, l.mlpNorm)
 		hidden := l.up.mulVec(x)
 		for j, gate := range l.gate.mulVec(x) {
@@ -76,10 +79,12 @@ func (m *Model) attend(queries []float32, cache *kvCache) []float32 {
 	size := m.Hidden / m.Heads
 	out, scores := make([]float32, len(queries)), make([]float64, len(cache.keys))
 	for head := range m.Heads {
-		query, kvOffset := queries[head*size:][:size], head/(m.Heads/m.KVHeads)*size
+		query := queries[head*size:][:size]
+		kvOffset := head / (m.Heads / m.KVHeads) * size // Consecutive query heads share one KV head.
 		for t, key := range cache.keys {
 			scores[t] = float64(dot(query, key[kvOffset:])) / math.Sqrt(float64(size))
 		}
+		// Weight the values by the softmax of the scores. Subtracting the highest score prevents overflow.
 		highest, sum := slices.Max(scores), 0.0
 		for t := range scores {
 			scores[t] = math.Exp(scores[t] - highest)

@@ -28,6 +28,7 @@ func (m matrix) mulVec(vector []float32) []float32 {
 		row := m.data[2*i*m.columns:][:2*len(vector)]
 		for j := 0; j <= len(vector)-4; j += 4 {
 			w, x := row[2*j:2*j+8:2*j+8], vector[j:j+4:j+4]
+			// Each uint32 holds two weights. A shift turns its lower half into a float32, and a mask its upper half.
 			first, second := binary.LittleEndian.Uint32(w), binary.LittleEndian.Uint32(w[4:])
 			a += x[0] * math.Float32frombits(first<<16)
 			b += x[1] * math.Float32frombits(first&upper)

@@ -49,6 +49,7 @@ func Load(dir string) (*Model, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w; remove it and run make demo again", path, err)
 	}
+	// If a tensor is missing, get sets err, which Load returns at the end.
 	get := func(name string) matrix {
 		t, ok := tensors["model."+name+".weight"]
 		if !ok {
@@ -95,6 +96,7 @@ func mapTensors(path string) (map[string]matrix, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The file holds the header's length in 8 bytes, then the JSON header, and then the tensors' data.
 	if len(data) < 8 || binary.LittleEndian.Uint64(data) > uint64(len(data)-8) {
 		return nil, fmt.Errorf("expected a safetensors header, got %d other bytes", len(data))
 	}

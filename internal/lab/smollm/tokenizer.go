@@ -36,6 +36,8 @@ func readTokenizer(path string) (*tokenizer, error) {
 	for rank, merge := range file.Model.Merges {
 		t.ranks[merge] = rank
 	}
+	// A byte that is printable in Latin-1 stands for itself. Control characters, spaces and the soft hyphen get the
+	// runes from 256 up.
 	nextSubstitute := rune(256)
 	for b := range rune(256) {
 		t.letters[b] = b

@@ -17,6 +17,10 @@ import (
 )
 
 // perform runs one step of a history, the random sequence of requests and faults that a seed generates.
+//
+// The server sends commands over two links: to the driver, which manages GPU slices, and to the runner, which manages
+// processes (members). w.post queues an event for a later delivery to the server, and w.send applies one at once.
+// w.recordFault injects nothing: it only counts and logs a fault under the name that the report shows.
 func (w *world) perform(a action) {
 	// Random choices come from the step's seed: w.chance(n) is true n % of the time, and pick chooses one of its
 	// arguments, so repeating an argument makes it more likely.
@@ -241,8 +245,10 @@ func (w *world) jumpClock() {
 func (w *world) deliver() {
 	s := w.srv
 	var calls []call
+	// The oracle uses inventoryInFlight to check that no lease is closed merely because its host is unreachable. A
+	// reboot is a valid reason to close one, so a batch that reports a reboot turns the check off.
 	w.inventoryInFlight = nil
-	rebooted := false // After a reboot the engine may close leases, so hostOnlyUnreachable must not flag them.
+	rebooted := false
 	for range 1 + w.rng.IntN(4) {
 		if len(s.inbox) == 0 {
 			break
@@ -258,11 +264,11 @@ func (w *world) deliver() {
 		}
 		s.inbox = slices.Delete(s.inbox, i, i+1)
 		ev := x.ev
-		switch x := ev.(type) {
+		switch event := ev.(type) {
 		case engine.Inventory:
-			w.inventoryInFlight = &x
+			w.inventoryInFlight = &event
 		case engine.ProcessExited:
-			rebooted = rebooted || x.Exit.KilledExternally
+			rebooted = rebooted || event.Exit.KilledExternally
 		}
 		if w.hooks.rewriteEvent != nil {
 			ev = w.hooks.rewriteEvent(ev)
@@ -301,7 +307,7 @@ func (s *server) forgetAfterCommit(ev engine.Event) func(loop.Reply) {
 func (w *world) advanceRandomQueue() {
 	s := w.srv
 	if len(s.sent) > 0 && w.faultsEnabled() && w.chance(4) {
-		w.recordFault("late_word")
+		w.recordFault("late_word") // An old command arrives again.
 		w.enqueue(s.sent[w.rng.IntN(len(s.sent))])
 	}
 	if len(s.queues) == 0 {
@@ -344,6 +350,7 @@ func (w *world) postResult(queue *commandQueue) {
 		return
 	}
 	if queue.result != nil {
+		// Each queue ("lane") is a sender of its own, so its results stay in order.
 		w.post("lane "+queue.owner.String(), queue.result)
 	}
 	queue.pending = queue.pending[1:]

@@ -35,6 +35,9 @@ func (w *world) submit(r *request) {
 	w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) { w.recordSubmitReply(r, x) }})
 }
 
+// recordSubmitReply records the tasks that a reply acknowledges. A retry of an acknowledged request must return the
+// same task, unless retention has dropped it. A rejection or another task breaks idempotency, and fails the run with a
+// violation of the kind "doubled".
 func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 	var replyErr *work.Error
 	switch {
@@ -48,7 +51,7 @@ func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 			r.refused = true
 		}
 		return
-	case r.firstTask == reply.Task:
+	case r.firstTask == reply.Task: // A retry was correctly deduplicated.
 		return
 	case r.firstTask != 0 && !r.forgotten:
 		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.marker, r.spec.Key, r.firstTask, reply.Task)
@@ -120,7 +123,8 @@ func (w *world) cancel() {
 	}})
 }
 
-// renewOrRelease renews or releases an external lease, possibly with a stale epoch.
+// renewOrRelease renews or releases an external lease, possibly with a stale epoch. An external lease holds GPUs for
+// a client that runs its own process. The epoch numbers a task's leases from 1.
 func (w *world) renewOrRelease() {
 	id, ok := w.randomTask()
 	if !ok {
@@ -138,6 +142,7 @@ func (w *world) renewOrRelease() {
 
 // controlTask applies a random operation to a task, usually one whose state allows it.
 func (w *world) controlTask() {
+	// pick chooses uniformly, so repeating an operation makes it more likely.
 	ops := []int{opHold, opRelease, opCheckpoint, opPreempt, opWake, opPark}
 	if w.plan.profile.idle {
 		ops = []int{opRelease, opCheckpoint, opWake, opWake, opPark, opPark, opPark}
@@ -167,8 +172,8 @@ func (w *world) controlTask() {
 
 // The operations of controlTask.
 const (
-	opHold = iota
-	opRelease
+	opHold    = iota
+	opRelease // ends a hold
 	opCheckpoint
 	opPreempt
 	opWake
@@ -185,7 +190,7 @@ func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 			eligible = t.State == work.Queued && !t.Held
 		case opRelease:
 			eligible = t.Held
-		case opWake:
+		case opWake: // A task can be woken once it is parked, or while it is still being suspended.
 			eligible = t.State == work.Parked || eligible && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
 		}
 		if eligible {
@@ -211,8 +216,13 @@ func (w *world) reconfigure() {
 	}
 	w.recordFault("config_change")
 	pools := w.randomPools()
-	w.send(pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.randomTenant("b")}, engine.SetTenant{Tenant: w.randomTenant("c")},
-		engine.RemoveTenant{Name: "c"}, engine.SetMode{
+	w.send(pick[engine.Event](w,
+		engine.SetPools{Pools: pools},
+		engine.SetPools{Pools: pools[:1]},
+		engine.SetTenant{Tenant: w.randomTenant("b")},
+		engine.SetTenant{Tenant: w.randomTenant("c")},
+		engine.RemoveTenant{Name: "c"},
+		engine.SetMode{
 			Pool: pick(w, "main", "rest"),
 			Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow),
 			By:   "ann",

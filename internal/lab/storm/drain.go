@@ -22,7 +22,8 @@ const (
 )
 
 // drain checks liveness. It heals all faults and runs until every acknowledged task has ended and no slice or
-// process remains.
+// process remains. Otherwise the run fails: as "stuck" if a task never ends, or as "leaked" if a resource outlives its
+// task.
 func (w *world) drain() {
 	w.heal()
 	if w.srv == nil {
@@ -82,7 +83,7 @@ func (w *world) heal() {
 // runRound advances time without faults. It releases held tasks, wakes parked ones and lets running processes exit.
 func (w *world) runRound(n int) {
 	w.now = w.now.Add(11 * time.Second)
-	if n%8 == 7 {
+	if n%8 == 7 { // Every eighth round jumps further, so that long timeouts expire too.
 		w.now = w.now.Add(2 * time.Minute)
 	}
 	w.post("observe", w.observe())
@@ -90,7 +91,7 @@ func (w *world) runRound(n int) {
 	for _, t := range w.engine().Tasks() {
 		switch {
 		case t.Held && t.State == work.Queued:
-			w.send(engine.Hold{Task: t.ID, By: "storm"})
+			w.send(engine.Hold{Task: t.ID, On: false, By: "storm"})
 		case t.State == work.Parked && !t.WakeRequested:
 			w.send(engine.Wake{Task: t.ID, By: "storm"})
 		}
@@ -168,6 +169,7 @@ func (w *world) checkNoLeaks() {
 	if parts := w.observe().Parts; len(parts) > 0 {
 		fail("leaked", "slices of %s remain on %s without a lease", parts[0].Owner, parts[0].Host)
 	}
+	// The runner forgets a process once its exit is journaled, so it should list only those that failed to start.
 	if ms := w.runner.filter(func(m *member) bool { return !m.refused }); len(ms) > 0 {
 		if ms[0].running() {
 			fail("leaked", "%s is running without a lease", ms[0].owner())

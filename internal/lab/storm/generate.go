@@ -6,6 +6,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file generates random tasks, tenants and pools. w.chance(n) is true n % of the time. pick chooses one of its
+// arguments, so repeating an argument makes it more likely. The plan's profile biases a run towards idle tasks,
+// resizable tasks or quota limits. Milli is a size in thousandths of a GPU.
+
 // randomSpec returns a submission with a random mix of features.
 func (w *world) randomSpec(marker string) work.Spec {
 	s := work.Spec{
@@ -26,15 +30,15 @@ func (w *world) randomSpec(marker string) work.Spec {
 	if w.plan.profile.idle && w.chance(80) {
 		s.Request = work.Request{GPUs: 1 + w.rng.IntN(2), CPUMilli: s.Request.CPUMilli}
 	}
-	if w.chance(12) {
+	if w.chance(12) { // Without a command, the task is an external lease: its client runs the process.
 		s.Command = nil
 		s.LeaseTTL = time.Minute
 		s.Name = marker
 	}
 	if w.chance(75) {
-		s.Key = "k" + marker
+		s.Key = "k" + marker // the idempotency key
 	}
-	s.TTL = pick(w, 0, 0, 2*time.Minute, -1)
+	s.TTL = pick(w, 0, 0, 2*time.Minute, -1) // the longest wait in the queue: 0 is the pool's default, and -1 is unlimited
 	w.randomizeOptions(&s)
 	if w.plan.profile.resizable {
 		w.makeResizable(&s)
@@ -63,6 +67,7 @@ func (w *world) randomizeOptions(s *work.Spec) {
 	s.Estimate = pick(w, 0, 0, 30*time.Second, 5*time.Minute)
 	s.Checkpoint = pick(w, 0, 0, 20*time.Second)
 	if w.chance(10) {
+		// Some deadlines are already in the past.
 		s.Deadline = w.now.Add(time.Duration(w.rng.IntN(3600)-600) * time.Second)
 	}
 	if id, ok := w.randomTask(); ok && w.chance(10) {
@@ -126,9 +131,8 @@ func (w *world) randomTenant(name string) work.Tenant {
 
 // randomPools returns two pools with random policies, which may borrow from each other.
 func (w *world) randomPools() []work.Pool {
-	t := w.plan.profile
 	mode := pick(w, work.Dynamic, work.Dynamic, work.Dynamic, work.Static)
-	if t.resizable {
+	if w.plan.profile.resizable {
 		mode = work.Dynamic
 	}
 	pools := []work.Pool{{Name: "main", Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}), Mode: mode, TTL: time.Hour},
@@ -140,21 +144,21 @@ func (w *world) randomPools() []work.Pool {
 }
 
 func (w *world) randomizePolicy(p *work.Pool, other string) {
-	t := w.plan.profile
+	bias := w.plan.profile
 	if w.chance(30) {
 		x := pick(w, 0, 0.5, 1)
 		p.Weight = &x
 	}
-	if t.limited && w.chance(30) {
+	if bias.limited && w.chance(30) {
 		p.Capacity = 3 + w.rng.IntN(10)
 		p.BackPressure = pick(w, 0.5, 0.8, 1)
 	}
 	if w.chance(50) {
 		p.BacklogThreshold = 1 + w.rng.IntN(3)
-		p.BorrowFrom = []string{"nowhere", other}
+		p.BorrowFrom = []string{"nowhere", other} // The first pool does not exist.
 		p.ScaleOutEvery = pick(w, 0, time.Minute)
 	}
-	if t.limited && w.chance(30) {
+	if bias.limited && w.chance(30) {
 		p.ReserveGPUs = pick(w, 0.5, 1, 2)
 	}
 	if w.chance(30) {
@@ -163,14 +167,14 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 	if w.chance(50) {
 		p.PreemptPerHour = pick(w, 1, 1, 1, 3)
 	}
-	if w.chance(50) || t.idle {
+	if w.chance(50) || bias.idle {
 		p.Elastic = work.PoolElastic{
 			Cooldown:    10 * time.Second,
 			OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
 			IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute},
 		}
 	}
-	if t.resizable {
+	if bias.resizable {
 		p.Elastic.Cooldown = 10 * time.Second
 		p.Elastic.MaxTaskRestartsPerHour = 5
 		p.Elastic.RestartNotice = pick(w, time.Second, 30*time.Second)
@@ -179,6 +183,7 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 		p.Elastic.OnIdle = nil
 	}
 	if w.chance(30) {
+		// The guard makes a thrashing pool fall back to static mode. A threshold of -1 is disabled.
 		p.Elastic.Guard = work.Guard{
 			Window:        2 * time.Minute,
 			Moves:         pick(w, -1.0, 2),

@@ -33,8 +33,8 @@ type member struct {
 	exit        *runner.Exit // nil until it exits
 	refused     bool         // its start failed permanently
 	suspended   bool
-	stopping    bool
-	forgotten   bool
+	stopping    bool // it has been sent a stop signal
+	forgotten   bool // Forget was called, so lookup and filter skip it
 }
 
 func (m *member) owner() work.Owner { return local.OwnerOf(m.id) }
@@ -180,6 +180,7 @@ func (r *fakeRunner) Resume(_ context.Context, id runner.ID, previousDevices, _ 
 	if err := r.injectedError(); err != nil {
 		return err
 	}
+	// Tasks with even IDs cannot resume on other GPUs, so that both outcomes are tested.
 	if previousDevices != nil && id.Task%2 == 0 {
 		return freeze.ErrCannotMove
 	}

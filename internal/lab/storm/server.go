@@ -60,6 +60,9 @@ type call struct {
 }
 
 // restart recovers a new server from the journal.
+//
+// Here and below, the first argument of check and fail is the kind of violation to report. w.ledger is a checker that
+// replays the journal independently of the server.
 func (w *world) restart() {
 	ctx := context.Background()
 	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.snapshotEvery)
@@ -100,7 +103,7 @@ func (w *world) crash() {
 			continue
 		}
 		if w.reachable(queue.pending[0]) && w.chance(50) {
-			w.recordFault("command_done_unheard")
+			w.recordFault("command_done_unheard") // It takes effect, but the server never learns of it.
 			w.execute(s, queue.pending[0])
 			continue
 		}
@@ -230,6 +233,7 @@ func (w *world) checkAppend(s *server, evs []engine.Event) {
 		fail("invariant", "after %T: %v", evs[0], err)
 	}
 	w.checkFacts(facts)
+	// Check the replay whenever the number of facts reaches or passes another multiple of compareEvery.
 	if len(facts) > 0 && w.facts/compareEvery != (w.facts-len(facts))/compareEvery {
 		w.checkReplay()
 	}
@@ -238,9 +242,11 @@ func (w *world) checkAppend(s *server, evs []engine.Event) {
 // compareEvery is the number of facts between calls of checkReplay, which also runs after each crash.
 const compareEvery = 8
 
-// checkDeterminism checks that the replica derives identical facts from the same events.
+// checkDeterminism checks that the replica derives identical facts from the same events. The report calls a
+// difference "undecided".
 func (w *world) checkDeterminism(s *server, evs []engine.Event) {
-	appended, facts := w.disk.lastAppend, s.replica.Decide(w.clock(), evs...).Facts
+	appended := w.disk.lastAppend
+	facts := s.replica.Decide(w.clock(), evs...).Facts
 	w.disk.lastAppend = nil
 	for i, f := range facts {
 		b, err := engine.Encode(s.replica.Engine.Now(), f)

@@ -106,14 +106,14 @@ func (o Options) sum(outs []outcome) *Result {
 		r.Steps += x.steps
 		r.Facts += x.facts
 		r.Acknowledged += x.acked
-		for k, n := range x.faults { // map order is irrelevant: since the counts are summed
+		for k, n := range x.faults { // map order is irrelevant: the counts are summed
 			r.Faults[k] += n
 		}
-		for k, n := range x.factsByKind { // map order is irrelevant: since the counts are summed
+		for k, n := range x.factsByKind { // map order is irrelevant: the counts are summed
 			r.FactsByKind[k] += n
 		}
 		digest = digest*1_000_003 + x.digest
-		if x.kind == "" {
+		if x.kind == "" { // The history had no violation.
 			continue
 		}
 		r.Violations++

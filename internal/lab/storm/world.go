@@ -25,7 +25,7 @@ import (
 // Fault names a kind of fault.
 type Fault string
 
-// The links from the server that can be partitioned.
+// The links from the server that can be partitioned. The driver manages GPU slices, and the runner processes.
 const (
 	driverLink = iota
 	runnerLink
@@ -76,9 +76,21 @@ type hooks struct {
 	skipCompare  bool // whole states are not compared, so that another check must find the bug
 }
 
-// violation is a failed check.
+// violation is a failed check. Its kind is one of:
+//
+//   - "invariant": the engine's state is inconsistent.
+//   - "replay": replaying the journal does not reproduce the state.
+//   - "recovery": the server cannot recover from the journal, or write its last snapshot.
+//   - "lost": an acknowledged task or cancellation has disappeared.
+//   - "doubled": something has happened twice.
+//   - "untrue": the journal contradicts the simulated processes or hardware.
+//   - "leaked": a lease, a GPU slice or a process has outlived its task.
+//   - "stuck": work does not finish after all faults have healed.
+//   - "undecided": the engine is not deterministic.
+//   - "panic": the code panicked.
+//   - "broken": the simulation itself failed.
 type violation struct {
-	kind    string // "invariant", "replay", "lost", "doubled", "untrue", "leaked", "stuck", "undecided", "panic", "recovery", "broken"
+	kind    string
 	message string
 }
 
@@ -103,7 +115,7 @@ var startTime = work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC))
 // setUp generates a random cluster.
 func (w *world) setUp() {
 	w.rng = rand.New(&w.pcg)
-	w.pcg.Seed(w.plan.seed, 4)
+	w.pcg.Seed(w.plan.seed, 4) // The second number only separates the random streams of set-up, steps and drain.
 	w.snapshotEvery = 10 + w.rng.IntN(100)
 	for i := range 2 + w.rng.IntN(2) {
 		h := workload.Host{
@@ -168,7 +180,7 @@ func simulate(p plan, log *strings.Builder) (out outcome) {
 	}
 	w.pcg.Seed(p.seed, 6)
 	w.drain()
-	return out
+	return out // The deferred function fills it in.
 }
 
 // panicLocation returns the first few frames of a stack trace that are in this module.

@@ -61,6 +61,8 @@ func exponential(rng *rand.Rand, meanSeconds float64) time.Duration {
 // sampleWithTail samples from a distribution given by 13 values: its percentiles 0, 10, …, 90, 95, 99 and 99.9.
 func sampleWithTail(rng *rand.Rand, values ...float64) int {
 	u := rng.Float64()
+	// Choose two neighbouring percentiles, and sample between them. int(10*u) is the decile. The last decile has three
+	// intervals, so tail adds 1 above p95 and 2 above p99.
 	tail, _ := slices.BinarySearch([]float64{0.95, 0.99}, u)
 	return sampleQuantiles(rng, values[int(10*u)+tail:][:2])
 }
@@ -97,7 +99,7 @@ func agent(rng *rand.Rand, length time.Duration) LLMRequest {
 	for r := first; ; r = r.Next {
 		r.Shared = 10_000
 		r.Output = 20 + int(rng.ExpFloat64()*380)
-		length -= r.At
+		length -= r.At // A follow-up's At is its delay after the previous response.
 		if length < 0 {
 			return *first
 		}
