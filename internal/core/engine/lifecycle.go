@@ -14,6 +14,10 @@ import (
 // lifecycle performs the actions on leases that policies decide on: start, stop, park, resize, restart and recall
 // (revoke an external client's lease). Each action emits facts (journaled state changes) and sends commands to the
 // lease's site, the backend that manages its host.
+//
+// A lease is one allocation of a task, with one part for each gang member. Its epoch numbers it among the leases of
+// that task. To park a task is to suspend its process and free its GPUs; waking it resumes the process on a new lease.
+// Only tasks with one member are parked or resized in place, which is why those actions address member 0.
 type lifecycle struct {
 	*step
 	bookings   *booking.Calendar
@@ -53,6 +57,7 @@ func formatMillis(d time.Duration) string { return d.Round(time.Millisecond).Str
 // advance starts the members once all parts are ready, and marks the task running once all members run.
 func (lc *lifecycle) advance(l *Lease) {
 	t := l.task
+	// A woken task already has a process, which is resumed instead of started.
 	if l.ResumedFromEpoch != 0 && !l.Closing && t.State == work.Parked {
 		if l.Parts[0].Phase == PhaseResuming {
 			lc.send(l, 0, work.Resume)
@@ -95,7 +100,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	}
 	interrupted := nextState == work.Queued && reason.Code == work.HostLost && !l.Closing && t.State != work.Starting
 	if nextState == work.Queued && t.State == work.StateRunning {
-		lc.emit(StateChanged{t.ID, work.Yielding, reason})
+		lc.emit(StateChanged{t.ID, work.Yielding, reason}) // Yielding means that it is stopping to be requeued.
 	}
 	lc.emit(Closing{l.Task, l.Epoch, nextState, reason, interrupted})
 	// Emitting Closing has updated the phases. Send a command only for the parts whose phase changed.
@@ -125,6 +130,7 @@ func (lc *lifecycle) closeLost(l *Lease, reason work.Reason) {
 // finishClose moves the task to its next state once all members of its closing lease have stopped. It does not wait for
 // members on hosts that are down: their stale epoch fences them off, and they are stopped when the host returns.
 func (lc *lifecycle) finishClose(l *Lease) {
+	// A detached lease is no longer its task's current one, so it must not change the task's state.
 	if l.Detached || slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
 		return
 	}
@@ -148,49 +154,50 @@ func (lc *lifecycle) free(l *Lease, i int) {
 func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	p := l.Parts[member]
 	h := &lc.cluster.Hosts[p.Host].Info
-	w := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
+	command := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
 	// After a wake, slices belong to the new lease's epoch, while the process is still known by its original one.
 	switch {
 	case action.OfSlices():
-		w.Owner = l.owner(member)
+		command.Owner = l.owner(member)
 	case !p.Phase.Halted() && p.Phase != PhaseCarving:
-		w.RunsOn = l.owner(member)
+		command.RunsOn = l.owner(member)
 	}
 	switch action {
 	case work.Carve, work.Resize:
-		w.Tenant = l.task.Spec.Tenant
-		w.User = l.task.Spec.User
-		w.TimeSlicing = p.TimeSliced
-		w.Slices = p.Slices
-		w.GPUIDs = lc.gpuIDs(p.Slices)
+		command.Tenant = l.task.Spec.Tenant
+		command.User = l.task.Spec.User
+		command.TimeSlicing = p.TimeSliced
+		command.Slices = p.Slices
+		command.GPUIDs = lc.gpuIDs(p.Slices)
 		if action == work.Resize {
-			w.Slices = p.ResizeTo
+			command.Slices = p.ResizeTo
 		}
 	case work.Start:
-		w.Spec = l.task.Spec
-		w.Array = l.task.Array
-		w.Index = l.task.Index
-		w.Slices = p.Slices
-		w.Devices = p.Devices
+		command.Spec = l.task.Spec
+		command.Array = l.task.Array
+		command.Index = l.task.Index
+		command.Slices = p.Slices
+		command.Devices = p.Devices
+		// If the task requests no host memory, its share of that is in proportion to its share of the host's GPUs.
 		if l.task.Spec.Request.MemMiB == 0 && len(h.GPUs) > 0 {
-			w.MemoryShare = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
+			command.MemoryShare = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
 		}
 		if len(l.Parts) > 1 {
 			for _, peer := range l.Parts {
-				w.Hosts = append(w.Hosts, lc.cluster.Hosts[peer.Host].Info.Name)
+				command.Hosts = append(command.Hosts, lc.cluster.Hosts[peer.Host].Info.Name)
 			}
 		}
 	case work.Resume:
-		w.Devices = p.Devices
-		w.PreviousGPUs = lc.gpuIDs(l.task.OriginalSlices)
+		command.Devices = p.Devices
+		command.PreviousGPUs = lc.gpuIDs(l.task.OriginalSlices)
 	case work.Stop:
-		w.Grace = lc.grace(l.task)
+		command.Grace = lc.grace(l.task)
 		l.signalledAt = cmp.Or(l.signalledAt, lc.now)
 		if l.NextState == work.Queued { // it will run again, so send its configured signal to let it checkpoint
-			w.Signal = l.task.Spec.Signal
+			command.Signal = l.task.Spec.Signal
 		}
 	}
-	lc.out.Commands = append(lc.out.Commands, w)
+	lc.out.Commands = append(lc.out.Commands, command)
 }
 
 // resend repeats the command that a part's phase is waiting on.
@@ -240,7 +247,7 @@ func (lc *lifecycle) preempt(r recall.Victim, reason work.Reason, preemptor work
 	case work.MovePark:
 		idle := v.Use.Kind == elastic.Idle
 		lc.park(v, reason, preemptor)
-		if !idle {
+		if !idle { // A busy task needs GPUs again at once, so it queues for them when it has been parked.
 			lc.emit(Woken{v.ID, "the scheduler, because it was not idle"})
 		}
 	case work.MoveRestart:
@@ -347,7 +354,7 @@ func (lc *lifecycle) recallLease(l *Lease, reason work.Reason, preemptor work.Ta
 	}
 	at := lc.now.Add(l.task.releaseGrace())
 	reason.Msg += releaseHint(at)
-	lc.emit(Renewed{l.Task, l.Epoch, at})
+	lc.emit(Renewed{l.Task, l.Epoch, at}) // This moves the lease's expiry to the deadline.
 	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: reason, Preemptor: preemptor})
 }
 

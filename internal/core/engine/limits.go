@@ -28,6 +28,7 @@ func (pl *placer) whyBlocked(t *Task) work.Reason {
 
 // whyOverLimit says which limit of its tenant or array stops a queued task, if any.
 func (pl *placer) whyOverLimit(t *Task) work.Reason {
+	// On-end commands (hooks that run after a task ends) have a concurrency limit even in a tenant without limits.
 	if t.OnEndOf != 0 || pl.quota.HasLimits(t.Spec.Tenant) {
 		if reason := pl.whyOverQuota(t); reason.Code != "" {
 			return reason
@@ -49,8 +50,10 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	// Quota that pending preemptors need is set aside. Otherwise a victim could restart on the quota that it has just
 	// released.
 	preemptorOutranksTask := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].mayPreemptByPriority(t) }
-	if pending := pl.pools.pendingDemand(t); pending != (quota.Usage{}) &&
-		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") {
+	pending := pl.pools.pendingDemand(t)
+	if pending != (quota.Usage{}) && // Other tasks of the tenant are waiting for their victims to leave.
+		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || // One of them could preempt t.
+			pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
 		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others", t.Spec.Tenant)
 	}
 	// One candidate model within its limit is enough.
@@ -64,6 +67,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if reason.Code != "" || need.Milli == 0 {
 		return reason
 	}
+	// If the limit rules out some GPUs, it blocks the task unless the task fits on the others.
 	if forbidden, reason := pl.overLimitGPUs(t); len(forbidden) > 0 && pl.find(t, pl.query(t)) == nil {
 		return reason
 	}
@@ -73,6 +77,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 // overLimitGPUs lists the GPUs on which t would take its tenant over its quota limit. That matters only if the tenant
 // is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
 func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
+	// Claimed is the charge and Milli is what the tenant holds, both in thousandths of a GPU.
 	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).Claimed > pl.quota.Usage(name).Milli {
 		return pl.quota.OverLimitGPUs(name, pl.minMilli(t))
 	}
@@ -92,6 +97,7 @@ func (pl *placer) whyPlacementForbidden(t *Task, parts []work.Part) work.Reason 
 // lowered.
 func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
 	original := t.lease.Parts[0].originalParts()
+	// Subtract what the tenant's other tasks hold on those GPUs, since t would replace them.
 	for i, s := range original[0].Slices {
 		original[0].Slices[i].Milli -= pl.quota.HeldOn(t.Spec.Tenant, s.GPU)
 	}
@@ -101,6 +107,7 @@ func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
 // mayGrow reports whether limits allow a running task to grow by milli thousandths of a GPU.
 func (pl *placer) mayGrow(t *Task, milli int) bool {
 	p := t.lease.Parts[0]
+	// Check the growth as an allocation of its own: on the task's first GPU, or as quota only if it has no slices.
 	extra := work.Part{Host: p.Host, QuotaMilli: milli}
 	if len(p.Slices) > 0 {
 		extra = work.Part{Host: p.Host, Slices: []work.Slice{{GPU: p.Slices[0].GPU, Milli: milli}}}

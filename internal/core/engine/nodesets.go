@@ -33,7 +33,7 @@ func (hw *hardware) setNodeSets(sets map[string][]string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(hw.cluster.NodeSets)) {
 		if !used[name] && sets[name] == nil {
-			hw.emit(NodeSetChanged{Name: name})
+			hw.emit(NodeSetChanged{Name: name}) // Without hosts, this deletes the set.
 		}
 	}
 }

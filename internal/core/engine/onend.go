@@ -70,7 +70,7 @@ func (ad *admission) submitOnEnd() {
 func onEndSpec(t *Task) *work.Spec {
 	s, id := t.Spec, strconv.FormatUint(uint64(t.ID), 10)
 	code, index := "", ""
-	if t.Exit != nil && t.Exit.Lost == "" {
+	if t.Exit != nil && t.Exit.Lost == "" { // A process that was lost has no exit code.
 		code = strconv.Itoa(t.Exit.Code)
 	}
 	if t.Array != 0 {
@@ -86,5 +86,6 @@ func onEndSpec(t *Task) *work.Spec {
 	}
 }
 
-// onEndCount is 1 for a task that runs an on-end command, and otherwise 0.
+// onEndCount is 1 for a task that runs an on-end command, and otherwise 0. OnEndOf is the ID of the ended
+// task, so it is at least 1 for such a task and 0 for any other.
 func (t *Task) onEndCount() int { return int(min(t.OnEndOf, 1)) }

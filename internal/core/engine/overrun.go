@@ -26,7 +26,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 	for _, n := range overrunGPUs {
 		for _, v := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
 			if t := ip.tasks[v.Task]; t.Preempted < maxOverrunRequeues {
-				ip.lifecycle.closeLost(t.lease, v.Reason)
+				ip.lifecycle.closeLost(t.lease, v.Reason) // This requeues a task, and fails an external lease.
 			} else {
 				ip.lifecycle.close(t.lease, work.Failed, v.Reason)
 			}
@@ -43,8 +43,10 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 			continue
 		}
 		share := elastic.MemoryShare{Task: l.Task, PromisedMiB: held.Slice.Share.MemMiB, RequestedMiB: ip.requestedMiB(l.task, n)}
-		if i := slices.IndexFunc(samples, func(s UsageSample) bool { return s.Owner == held.Owner }); i >= 0 && l.steady() &&
-			!slices.ContainsFunc(shares, func(s elastic.MemoryShare) bool { return s.Task == l.Task && s.UsedMiB > 0 }) {
+		i := slices.IndexFunc(samples, func(s UsageSample) bool { return s.Owner == held.Owner })
+		// Several members of a gang may be on this GPU. Only the first with any usage is counted.
+		alreadyCounted := func(s elastic.MemoryShare) bool { return s.Task == l.Task && s.UsedMiB > 0 }
+		if i >= 0 && l.steady() && !slices.ContainsFunc(shares, alreadyCounted) {
 			share.UsedMiB = samples[i].MemMiB
 		}
 		shares = append(shares, share)

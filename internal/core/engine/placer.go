@@ -15,6 +15,11 @@ import (
 // placer finds capacity for a task within quotas, bookings and the claims of parked tasks on the GPUs that they lent.
 // Package placement chooses among the GPUs that remain. A result is a list of parts, one allocation per gang member.
 // placer changes no durable state.
+//
+// GPUs are lent in two ways. A parked (suspended) task lends the GPUs that it freed, and keeps a claim to get them back
+// when it is woken (lendersByGPU). A pool lends free GPUs to a pool with a long queue (borrow). To keep a search off a
+// GPU, placer hides it: "defer pl.hide(gpus)()" hides the GPUs until the function returns. Sizes named milli are in
+// thousandths of a GPU.
 type placer struct {
 	*env
 	quota      *quota.Ledger
@@ -103,7 +108,7 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
 		t.SizedBy == "" && // No user has pinned its size.
 		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.
-		p.partitions(t.Spec.Tenant) {
+		p.partitions(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
@@ -210,6 +215,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 // wakeQuery is the query for a woken task: GPUs of the same model on its host.
 func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
+	// Query.Host is the host's number plus 1, because 0 means any host.
 	return placement.Query{Pool: pl.cluster.Hosts[p.Host].Pool, Tenant: t.Spec.Tenant, Host: 1 + p.Host,
 		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}}}
 }
@@ -221,6 +227,7 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 	if t.State != work.Parked {
 		forbidden, _ = pl.overLimitGPUs(t)
 	} else if p := t.lease.Parts[0]; pl.needsOriginalGPUs(t) {
+		// Forbid all GPUs of its host except those that it had before.
 		forbidden = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
 	}
 	return pl.hide(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
@@ -233,6 +240,7 @@ func (pl *placer) needsOriginalGPUs(t *Task) bool {
 		return t.PinnedToOriginalGPUs
 	}
 	original := t.lease.Parts[0].originalParts()
+	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.
 	defer pl.quota.Assume(t.Spec.Tenant, gpusOnly(original), -1)()
 	_, reason := pl.quota.OverLimitGPUs(t.Spec.Tenant, original[0].Milli())
 	return reason.Code != ""
@@ -250,7 +258,8 @@ func (pl *placer) bookedGPUs(t *Task) (booked []int) {
 
 // mayUseBooked reports whether a queued task may start on a booking's GPUs now.
 func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
-	return t.Spec.Tenant == b.Tenant || pl.now >= b.To ||
+	return t.Spec.Tenant == b.Tenant || // The booking is its tenant's own.
+		pl.now >= b.To || // The booking is over.
 		pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.mayStartLate(t, b))
 }
 
@@ -283,6 +292,7 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	if t.Spec.MaxRuntime == 0 && t.Prediction.HasEvidence() {
 		runTime = min(t.Prediction.P50, cmp.Or(t.runTimeLimit(), t.Prediction.P50))
 	}
+	// Work that checkpoints have saved need not be done again.
 	return b.From.Add(-(runTime - min(t.SavedRunTime, runTime)))
 }
 
@@ -317,6 +327,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}
 			}
+			// Put as many gang members on this host as its free GPUs, CPUs and memory allow.
 			cpu, mem := h.CPUMilli, h.MemMiB
 			for len(free) >= r.GPUs && cpu >= r.CPUMilli && mem >= r.MemMiB && len(parts) < r.Count() {
 				parts = append(parts, work.Part{Host: h.Number, Slices: free[:r.GPUs:r.GPUs], CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})

@@ -13,6 +13,9 @@ import (
 )
 
 // pool is a pool's configuration, queue and counters.
+//
+// In dynamic mode a pool slices GPUs and resizes tasks. In static mode it hands out whole GPUs, or MIG instances that
+// an administrator created. A Step is the handling of one event, and a pass is one scheduling attempt over the queue.
 type pool struct {
 	work.Pool
 	poolState `json:"-"` // stored separately in snapshots, because its JSON keys clash with Pool's
@@ -137,6 +140,7 @@ func (p *pool) effectiveRequest(s *work.Spec, r work.Request) work.Request {
 	case p.partitions(s.Tenant):
 		return dynamicRequest(s, r)
 	case r.IsFractional() && r.Isolation != work.IsolationShared:
+		// Prefer an existing MIG instance to a whole GPU. Adopted is set for a task that represents Kubernetes pods.
 		switch restricted := p.onPrepartitioned(r); {
 		case len(restricted.Models) > 0:
 			return restricted
@@ -201,7 +205,7 @@ func (p *pool) whyStatic() string {
 // departures records when the last tasks left a pool's queue, to estimate Retry-After.
 type departures struct {
 	at [16]work.Time // a ring
-	n  int
+	n  int           // departures so far
 }
 
 func (d *departures) add(now work.Time) {
@@ -239,7 +243,7 @@ func (r *Reservation) preempts() bool { return len(r.Victims)+len(r.OtherVictims
 // ExpectedAt is when the reservation's task is expected to start. It is 0 if that is unknown, or if the tasks on the
 // reserved GPUs have run past their predicted end.
 func (r *Reservation) ExpectedAt(now work.Time) work.Time {
-	if r.Uncertain || r.At >= never || r.At < now && !r.preempts() {
+	if r.Uncertain || r.At >= never || (r.At < now && !r.preempts()) {
 		return 0
 	}
 	return r.At

@@ -58,8 +58,11 @@ func (ps *poolStore) applyPool(p work.Pool) {
 			existing.TenantModes = nil
 		}
 		existing.Pool = p
-		if before.mode() != existing.mode() || before.CanPartition() != existing.CanPartition() ||
-			len(before.TenantModes) != len(existing.TenantModes) || before.priorityWeight() != existing.priorityWeight() { // effective requests or sort keys change
+		// Modes decide how requests are rounded, and the weight decides sort keys. If one changes, rebuild the queue.
+		if before.mode() != existing.mode() ||
+			before.CanPartition() != existing.CanPartition() ||
+			len(before.TenantModes) != len(existing.TenantModes) ||
+			before.priorityWeight() != existing.priorityWeight() {
 			ps.requeueAll(existing)
 		}
 		ps.deadlines.watchPool(existing)
@@ -100,6 +103,8 @@ func (ps *poolStore) refreshPrepartitioned() {
 			continue
 		}
 		p.prepartitioned = models
+		// The list matters only where the pool does not slice GPUs itself. The empty tenant asks for the pool-wide
+		// mode.
 		if !p.partitions("") || len(p.TenantModes) > 0 {
 			ps.requeueAll(p)
 		}
@@ -154,6 +159,7 @@ func (ps *poolStore) countRestart(t *Task) {
 	t.pool.Restarts = appendLastHour(t.pool.Restarts, ps.now, 1)
 }
 
+// countInArray counts a task that starts (sign 1) or stops (-1) waiting in an array that has a concurrency limit.
 func (ps *poolStore) countInArray(t *Task, sign int) {
 	a := ps.arrays[t.Array]
 	if a == nil || a.limit == 0 {
@@ -190,6 +196,7 @@ func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int
 	return ofTenant, total
 }
 
+// applyReserved replaces a task's reservation. If f has no parts, it only cancels the old one.
 func (ps *poolStore) applyReserved(f Reserved) {
 	t := ps.tasks[f.Task]
 	ps.unreserve(t)
@@ -199,7 +206,7 @@ func (ps *poolStore) applyReserved(f Reserved) {
 	if n := ps.quotaVictims(f); n > 0 {
 		t.pool.Preemptions = appendLastHour(t.pool.Preemptions, ps.now, n)
 	}
-	if f.At == 0 {
+	if f.At == 0 { // It is not known when the GPUs will be free.
 		f.At = never
 	}
 	r := &Reservation{Task: f.Task, CreatedAt: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, OtherVictims: f.OtherVictims, Uncertain: f.Uncertain}
@@ -210,7 +217,7 @@ func (ps *poolStore) applyReserved(f Reserved) {
 			}
 		}
 	}
-	t.Due = max(t.Due, f.Due)
+	t.Due = max(t.Due, f.Due) // Only old journal formats set Due.
 	t.pool.Reservations = append(t.pool.Reservations, r)
 	ps.enforceReservation(r)
 	ps.deadlines.watchReservation(r)
@@ -267,6 +274,7 @@ func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	return nil
 }
 
+// setUse records how busy a task's GPUs are, and updates its pool's lists of idle and resizable tasks.
 func (ps *poolStore) setUse(f UseClassified) {
 	t := ps.tasks[f.Task]
 	ps.clearUse(t)

@@ -47,10 +47,11 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	switch {
 	case l.Closing:
 		return pr.now.Add(pr.grace(t))
-	case t.Spec.External():
+	case t.Spec.External(): // An external client may renew its lease indefinitely.
 		return never
 	}
-	if half := t.expectedEnd.Sub(t.predictedAt) / 2; t.expectedEnd == 0 || pr.now >= t.predictedAt.Add(half) {
+	cacheFor := t.expectedEnd.Sub(t.predictedAt) / 2
+	if t.expectedEnd == 0 || pr.now >= t.predictedAt.Add(cacheFor) { // 0 means that nothing is cached.
 		t.expectedEnd = never
 		t.predictedAt = pr.now
 		if left := pr.timeLeft(t); left.Basis == forecast.Estimate { // Use the user's own estimate without a margin.
@@ -67,15 +68,17 @@ const minSamples = 8
 
 // lastBackfillStart is the last time at which t may start on the capacity reserved by r. Normally t's time limit must
 // expire before the reservation starts. A preemptible task that sets no limit may also start if it is predicted to end
-// by then, or is more urgent than r's task; it is preempted if it runs too long.
+// by then, or is more urgent than r's task; it is preempted if it runs too long. The result is 0 if none of these
+// applies.
 func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time) {
 	if end := pr.limitEnd(t); end < never {
-		last = r.At - (end - pr.now)
+		last = r.At - (end - pr.now) // end - now is what is left of t's time limit, plus its grace period.
 	}
 	switch predicted := pr.queuedRunTime(t); {
 	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.HostOnly():
+		// For these tasks only the time limit counts.
 	case t.moreUrgentThan(pr.tasks[r.Task]):
-		return r.At - 1
+		return r.At - 1 // It may start at any time before the reservation does.
 	case !t.Spec.External() && predicted.HasEvidence() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
 		return max(last, r.At.Add(-predicted.P90))
 	}

@@ -13,6 +13,10 @@ import (
 
 // preemption frees capacity for a queued task. victims.go chooses the victims; this file reserves
 // their capacity for the preemptor, preempts them, and avoids repeating searches that failed.
+//
+// In this file, x is the state of one task's search (type preemptor). x.underQuota means that the task fits within its
+// tenant's guaranteed quota, and x.woken that it was parked (suspended, with its GPUs freed) and needs GPUs again. A
+// victim with the action alreadyLeaving is releasing its capacity anyway.
 type preemption struct {
 	*step
 	quota     *quota.Ledger
@@ -76,8 +80,9 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	for i, victim := range plan.Victims {
 		v := pe.tasks[victim.Task]
 		switch {
-		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.byPriority: // It is not recorded as a victim.
-		case x.reclaims(victim):
+		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.byPriority:
+			// It is leaving anyway, and the other victims already mark the reservation as a preemption.
+		case x.reclaims(victim): // It is preempted for a guaranteed quota, or as a borrower from another pool.
 			reserved.Victims = append(reserved.Victims, v.ID)
 		default:
 			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
@@ -220,6 +225,7 @@ func (x *preemptor) generation() (n uint64, known bool) {
 	return n, !dependsOnOtherState
 }
 
+// searchWouldFail reports whether nothing has changed since the task's last search failed.
 func (x *preemptor) searchWouldFail() bool {
 	generation, known := x.generation()
 	return known && x.pe.now < x.task.failedSearch.until && x.task.failedSearch.generation == generation

@@ -39,7 +39,9 @@ func (qu *quarantine) updateHealth(n int, update func(*GPUChanged)) {
 // quarantined is not counted again, because that allocation began before the quarantine.
 func (qu *quarantine) quarantinePart(p *Part, reason string) {
 	for _, s := range p.Slices {
-		if x := qu.inventory.Health(s.GPU); qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && (x.AllocFailures == 0 || x.QuarantinedUntil <= qu.now) {
+		health := qu.inventory.Health(s.GPU)
+		alreadyQuarantined := health.AllocFailures != 0 && health.QuarantinedUntil > qu.now
+		if qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && !alreadyQuarantined {
 			qu.updateHealth(s.GPU, func(x *GPUChanged) {
 				x.AllocFailures++
 				x.QuarantinedUntil = qu.now.Add(backoff(x.AllocFailures))
@@ -95,6 +97,7 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	if len(failedHere) < crashesToQuarantine {
 		return false
 	}
+	// If similar tasks fail on at least half of the other GPUs that they ran on, the tasks are at fault.
 	if healthy, failing := qu.outcomesElsewhere(n, failedHere...); failing > 0 && failing >= healthy {
 		return false
 	}
@@ -189,7 +192,8 @@ func (qu *quarantine) startProbation(l *Lease) {
 	}
 }
 
-// clearCrashes clears the record of a GPU on which a task has succeeded.
+// clearCrashes clears the record of a GPU on which a task has succeeded. A task that started before the GPU's health
+// last changed proves nothing.
 func (qu *quarantine) clearCrashes(t *Task) {
 	if n := t.SoleGPU - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.Started >= qu.inventory.Health(n).Since {
 		qu.updateHealth(n, func(x *GPUChanged) {

@@ -33,6 +33,7 @@ func (ps *poolStore) insert(t *Task) {
 	t.item = queue.Item{ID: t.ID, SortKey: t.SortKey}
 	t.inQueue = true
 	added := t.pool.queue.Push(t.kind, t.item)
+	// hostOnly counts the queued tasks that need no GPU. Host is 0 for all but woken tasks.
 	if added && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
 		t.pool.hostOnly++
 	}
@@ -103,7 +104,8 @@ func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
 
 // startTTL notes that a task was enqueued or that its TTL changed.
 func (ps *poolStore) startTTL(t *Task) {
-	if ps.recoveryGraceEnd == never || !t.mayExpire() { // during recovery, see restartTTLs
+	// recoveryGraceEnd is never while the state is being recovered. restartTTLs starts all TTLs afterwards.
+	if ps.recoveryGraceEnd == never || !t.mayExpire() {
 		return
 	}
 	t.ttl = ttlUse{offset: t.ttlUsed(ps.now), queued: t.Queued}
@@ -125,6 +127,7 @@ func (ps *poolStore) backOfQueueKey(p *pool, t *Task) work.Time {
 	key := t.SortKey
 	for l := range p.queue.AllLines() { // map order is irrelevant: it takes the maximum
 		for _, x := range l.Items() {
+			// Tasks are compared by sort key minus their tenant's head start, so convert x's key to t's tenant.
 			key = max(key, x.SortKey-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
 		}
 	}

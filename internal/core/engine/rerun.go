@@ -78,10 +78,11 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	for _, x := range tasks {
 		ev.Replaces = append(ev.Replaces, x.ID)
 	}
+	// Clear what applied only to the original submission, such as its idempotency key.
 	s.Key = ""
 	s.Trace = ""
 	s.Hold = false
-	s.TTL = cmp.Or(s.TTL, -1)
+	s.TTL = cmp.Or(s.TTL, -1) // A stored 0 means no TTL, but a submission says that with -1; 0 would get the pool's default.
 	s.Begin = 0
 	s.Scripts = nil
 	if s.Deadline <= ad.now {
@@ -91,6 +92,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 		s.RuntimeLimitExempt = false
 		s.MaxRuntime = 0
 	}
+	// These two kinds of dependency do not require success, so a failed one is no obstacle.
 	s.AfterAny, _ = ad.remapDependencies(s.AfterAny)
 	s.AfterFailure, _ = ad.remapDependencies(s.AfterFailure)
 	var failed, failedEach *Task
@@ -138,7 +140,7 @@ func indexList(tasks []*Task) (list string, n int) {
 			list += "-" + strconv.Itoa(last)
 		}
 	}
-	return list[1:], n
+	return list[1:], n // Drop the leading comma.
 }
 
 // remapDependencies translates dependencies for a rerun: those that have ended are dropped, and those that are being
@@ -153,14 +155,14 @@ func (ad *admission) remapDependencies(after []work.TaskID) (out []work.TaskID, 
 				continue
 			}
 			switch x := ad.newestRerun(t); {
-			case x.State == work.Succeeded:
+			case x.State == work.Succeeded: // There is nothing left to wait for.
 			case x.State.Terminal():
 				failed = cmp.Or(failed, x)
-			case noneRerun:
+			case noneRerun: // Keep the original dependency, which may be a whole array.
 				out = append(out, id)
 			case x == t: // other tasks of its array were rerun, so depend on this task alone
 				out = append(out, member)
-			default:
+			default: // Depend on the rerun, or on its array if it has one.
 				out = append(out, cmp.Or(x.Array, x.ID))
 			}
 		}

@@ -87,9 +87,10 @@ func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 		return usage
 	}
 	r := t.pool.requestOf(t)
-	if r.GPUs > 0 {
+	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.Touched
 	} else if x.pe.quota.Charged(t.Spec.Tenant).Touched < x.pe.quota.Guarantee(t.Spec.Tenant) {
+		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.Touched - slack
 	}
 	if r.CPUMilli > 0 {
@@ -111,6 +112,7 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
+			// gpusOnly drops the sizes of the slices, which makes the ledger count them as claims.
 			pe.quota.Assume(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
 		}
 	}
@@ -153,7 +155,9 @@ func (x *preemptor) overstayingHosts() (hosts []int) {
 
 // mayPreemptByPriority reports whether a task may preempt another by priority. Priority never preempts across tenants.
 func (t *Task) mayPreemptByPriority(v *Task) bool {
-	evictable := !v.nonPreemptible() || v.Spec.Adopted != "" && v.Spec.Rank < t.Spec.Rank // kube-scheduler would evict a bare pod too.
+	// Kubernetes pods (Adopted) of a lower rank are evicted even if they are non-preemptible, as kube-scheduler would
+	// do.
+	evictable := !v.nonPreemptible() || (v.Spec.Adopted != "" && v.Spec.Rank < t.Spec.Rank)
 	return t.preemptsLower() && v.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(v.Spec) && evictable
 }
 
@@ -173,6 +177,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 	}
 	slices.SortFunc(out, func(a, b *Lease) int {
 		x, y := a.task.Spec, b.task.Spec
+		// A larger Priority value is less urgent. Within one priority, a smaller Rank is less urgent.
 		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.Rank, y.Rank), cmp.Compare(b.Since, a.Since), b.compare(a))
 	})
 	return out
@@ -181,7 +186,9 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 // preemptAtLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it did. It
 // finds a place first, and then adds victims until the limit allows the task.
 func (pe *preemption) preemptAtLimit(t *Task) bool {
-	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) || pe.now < t.nextPreemptAt || t.pool.requestOf(t).HostOnly() {
+	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) ||
+		pe.now < t.nextPreemptAt || // Its last search was too recent.
+		t.pool.requestOf(t).HostOnly() { // It needs no GPU.
 		return false
 	}
 	lower := pe.lowerPriorityLeases(t)
@@ -232,6 +239,7 @@ func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient
 func (x *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
 	pe, t := x.pe, x.task
 	for _, r := range victims {
+		// A victim that loses its current lease no longer counts as a running task. One that is parked still does.
 		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
 			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
 			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.

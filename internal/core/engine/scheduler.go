@@ -10,6 +10,10 @@ import (
 // scheduler runs the scheduling cycle. For each queued task in rank order it tries to place it, then to preempt for it
 // (victims.go), then to reserve GPUs for it (backfill.go). A queue consists of lines: sub-queues of equivalent tasks,
 // so that if the first does not fit, the rest can be skipped.
+//
+// A pool has a reservation for each task that waits for its victims to leave (Reservation.preempts), and at most one
+// backfill reservation, which waits for tasks to end by themselves. Suspending a reservation lets placement see its
+// GPUs. A task that is in the queue with state Parked has been woken: its process is suspended and needs GPUs again.
 type scheduler struct {
 	*step
 	pools      *poolStore
@@ -111,6 +115,7 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	case r != nil:
 		return sc.backfill.mayBackfill(t, r)
 	}
+	// The pool has no backfill reservation, and only a full pass can make one for t.
 	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(p, t)
 }
 
@@ -199,7 +204,7 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 		if result == noCapacity && r.preempts() && owner.State == work.Queued &&
 			(sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && // t's quota claim is no weaker.
 			r.conflictsWith(t.lease.Parts[0].originalParts()) {
-			sc.emit(Reserved{Task: r.Task})
+			sc.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 	}
 	return result == placed
@@ -289,7 +294,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		return placed
 	}
 	if !sc.cluster.Feasible(p.Name, q.Request, true) || // It would not fit even if the usable hosts were empty.
-		t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
+		t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) { // It would need GPUs that are kept for inference.
 		return unschedulable
 	}
 	return noCapacity
@@ -328,6 +333,7 @@ func (sc *scheduler) migrateQueue(removed *pool) {
 	pools := slices.Concat(successors, sc.pools.configured())
 	for _, t := range sc.pools.queuedTasks(removed) {
 		i := slices.IndexFunc(pools, func(p work.Pool) bool {
+			// With false, hosts and GPUs that are out of service count too.
 			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false)
 		})
 		if t.State == work.Queued && i >= 0 {

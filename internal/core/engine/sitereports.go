@@ -12,6 +12,9 @@ import (
 // timeouts of their commands. Reports may be late or repeated, so each handler first checks the phase of the part (one
 // gang member's allocation). An error means that the state is unknown: the part keeps its resources and the site is
 // asked again.
+//
+// Parking suspends a process and frees its slices (PhaseVacating). Waking gives the task a new lease, which has
+// ResumedFromEpoch set, and resumes the same process on it.
 type siteReports struct {
 	*step
 	pools      *poolStore
@@ -62,7 +65,7 @@ func (sr *siteReports) carveFailed(ev CarveFailed) {
 // AllocTimeout.
 func (sr *siteReports) progress(ev Progress) {
 	l, p := sr.partOfProcess(ev.Owner)
-	if l == nil || l.Closing || p.Phase != PhaseCarving && p.Phase != PhaseStarting && p.Phase != PhaseResuming {
+	if l == nil || l.Closing || (p.Phase != PhaseCarving && p.Phase != PhaseStarting && p.Phase != PhaseResuming) {
 		return
 	}
 	if sr.now >= max(l.Since, l.LastProgressAt).Add(sr.cfg.AllocTimeout/3) {
@@ -179,6 +182,7 @@ func exitReason(l *Lease, x work.Exit) work.Reason {
 	return reason
 }
 
+// memberEnded records the exit of member i, with the GPU usage that was sampled but not yet journaled.
 func (sr *siteReports) memberEnded(l *Lease, i int, exit work.Exit) {
 	exit.Used = exit.Used.Plus(l.task.sampled)
 	l.task.sampled = nil
@@ -201,7 +205,10 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		}
 	}
 	r.Msg += l.task.faultBeforeExit(sr.now)
-	if sr.quarantine.blameGPU(l, &ev.Exit) && l.task.GPUFailures == 0 && !l.task.Finished && l.task.Spec.Class != work.Interactive {
+	if sr.quarantine.blameGPU(l, &ev.Exit) &&
+		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
+		!l.task.Finished && // It has not declared its work done.
+		l.task.Spec.Class != work.Interactive {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed, "%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU", r.Msg, l.task.SoleGPU-1))
 		return
 	}
@@ -248,7 +255,7 @@ func (sr *siteReports) freeDone(o work.Owner) {
 	if l, p := sr.part(o); l != nil && (p.Phase == PhaseFreeing || p.Phase == PhaseVacating) {
 		sr.emit(Freed{o})
 		if l.task.pool.RunsPods() {
-			sr.allocateBound(p.Host)
+			sr.allocateBound(p.Host) // Pods that are already bound to this host get the freed GPUs first.
 		}
 	}
 }
@@ -320,11 +327,12 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 	noLongerNeeded := l.Preemptor != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
 	// Undo the suspension if nobody needs the GPUs any more, or if the task was woken meanwhile, unless a drain or a
 	// booking requires it to leave.
-	if (noLongerNeeded || l.task.WakeRequested && !sr.claimedByWoken(l)) && !sr.lifecycle.mustVacate(l) {
+	if (noLongerNeeded || (l.task.WakeRequested && !sr.claimedByWoken(l))) && !sr.lifecycle.mustVacate(l) {
 		sr.lifecycle.resumeInPlace(l)
 		return
 	}
 	f := Suspended{Pinned: ev.Pinned}
+	// Use the time that this suspension took to update the estimate of how fast the host copies GPU memory.
 	oldRate := sr.copyRates[sr.hostName(l)]
 	if rate := oldRate.WithSample(l.task.Use.MemMiB, sr.now.Sub(l.task.LastMovedAt)); rate != oldRate {
 		f.CopyRate = rate
@@ -345,7 +353,7 @@ func (sr *siteReports) suspendFailed(ev SuspendFailed) {
 		return
 	}
 	sr.emit(MoveFailed{l.Task, work.MovePark, ev.Err})
-	sr.emit(Resumed{l.owner(ev.Owner.Member)})
+	sr.emit(Resumed{l.owner(ev.Owner.Member)}) // Record the process as running again.
 	sr.lifecycle.abandonPreemption(l.task)
 	if l.task.State == work.Parked { // an aborted wake, and the process runs after all
 		sr.emit(StateChanged{l.Task, work.StateRunning, work.Reasonf(work.Woken, "resumed")})
@@ -366,6 +374,7 @@ func (sr *siteReports) resumeDone(o work.Owner) {
 // resumeFailed requeues a task that cannot be resumed.
 func (sr *siteReports) resumeFailed(ev ResumeFailed) {
 	l, p := sr.partOfProcess(ev.Owner)
+	// If this was a precautionary resume after a failed park, only schedule another attempt.
 	if l != nil && l.mayBeSuspended(p) && sr.recentTries(p) < maxResumes {
 		sr.processStateUnknown(ProcessUnclear(ev))
 	}

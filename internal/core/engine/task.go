@@ -15,6 +15,9 @@ import (
 // Task is a unit of work and its state. The exported fields are stored in snapshots; do not rename their JSON keys.
 // taskStore maintains the fields declared here, and the comment on each embedded struct says which component maintains
 // it.
+//
+// A lease is one allocation of a task, numbered by its epoch. An external task has no command: a client uses its lease
+// and renews it. A parked task is suspended and has freed its GPUs until it is woken.
 type Task struct {
 	ID                  work.TaskID       `json:"id"`
 	Spec                *work.Spec        `json:"spec"` // immutable: shared with journal records and commands
@@ -200,7 +203,8 @@ func (t *Task) mode() work.PoolMode { return t.pool.modeFor(t.Spec.Tenant) }
 
 // moreUrgentThan compares the priorities of two tasks, and then their classes.
 func (t *Task) moreUrgentThan(o *Task) bool {
-	return t.Spec.Outranks(o.Spec) || !o.Spec.Outranks(t.Spec) && t.Spec.Class.LatencySensitive() && !o.Spec.Class.LatencySensitive()
+	return t.Spec.Outranks(o.Spec) ||
+		(!o.Spec.Outranks(t.Spec) && t.Spec.Class.LatencySensitive() && !o.Spec.Class.LatencySensitive())
 }
 
 func classOf(t *Task) work.Class {
@@ -256,9 +260,10 @@ func (t *Task) resizable() bool {
 
 // mayRestart reports whether the task agreed to restarts, and both it and its pool are within their hourly limits.
 func (t *Task) mayRestart(now work.Time) bool {
-	x := t.pool.Elastic
+	policy := t.pool.Elastic
 	return t.Spec.OnResize == work.ResizeRestart && !t.Spec.NoPreempt &&
-		countLastHour(t.Restarts, now) < cmp.Or(x.MaxTaskRestartsPerHour, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.MaxPoolRestartsPerHour, 60)
+		countLastHour(t.Restarts, now) < cmp.Or(policy.MaxTaskRestartsPerHour, 2) &&
+		countLastHour(t.pool.Restarts, now) < cmp.Or(policy.MaxPoolRestartsPerHour, 60)
 }
 
 // cooldown is the least time between two moves of a task. It doubles with each failure, so that one task that cannot

@@ -27,7 +27,7 @@ func (tc *taskControl) cancel(t *Task, c Cancel) error {
 	switch {
 	case t.lease == nil:
 		tc.emit(StateChanged{t.ID, work.StateCancel, reason})
-	case t.lease.Closing && t.lease.NextState == work.StateCancel:
+	case t.lease.Closing && t.lease.NextState == work.StateCancel: // It is already being cancelled.
 	default:
 		tc.lifecycle.close(t.lease, work.StateCancel, reason)
 	}
@@ -83,33 +83,33 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
 		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members", t.ID, t.State)
 	}
-	f := baseChange(t, "")
-	original := f
-	f.Request = ev.Request
-	f.Begin = ev.Begin
+	amendment := baseChange(t, "")
+	original := amendment
+	amendment.Request = ev.Request
+	amendment.Begin = ev.Begin
 	if ev.Priority != nil {
-		f.Priority = *ev.Priority
+		amendment.Priority = *ev.Priority
 	}
 	if ev.MaxRuntime != nil {
-		f.MaxRuntime = *ev.MaxRuntime
+		amendment.MaxRuntime = *ev.MaxRuntime
 		// A user keeps an exemption from the pool's limit only by not raising the task's limit. An operator grants one
 		// by exceeding the pool's limit.
-		f.RuntimeLimitExempt = f.RuntimeLimitExempt && !longerLimit(f.MaxRuntime, original.MaxRuntime)
+		amendment.RuntimeLimitExempt = amendment.RuntimeLimitExempt && !longerLimit(amendment.MaxRuntime, original.MaxRuntime)
 		if ev.Operator {
-			f.RuntimeLimitExempt = longerLimit(f.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
+			amendment.RuntimeLimitExempt = longerLimit(amendment.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
 		}
 	}
 	if ev.TTL != nil {
-		f.TTL = max(*ev.TTL, 0)
+		amendment.TTL = max(*ev.TTL, 0)
 	}
-	if f == original {
+	if amendment == original {
 		return nil
 	}
-	if err := tc.validateChange(t, &f, ev.Operator); err != nil {
+	if err := tc.validateChange(t, &amendment, ev.Operator); err != nil {
 		return err
 	}
-	f.By = ev.By
-	tc.emit(f)
+	amendment.By = ev.By
+	tc.emit(amendment)
 	return nil
 }
 
@@ -211,6 +211,7 @@ func (tc *taskControl) enforceRetention() {
 	if len(ended) <= keep+keep/10+tc.retainedForArrays {
 		return
 	}
+	// Start from all but the newest tasks, and spare those that still hold resources or have a pending webhook.
 	old := slices.DeleteFunc(slices.Clone(ended[:len(ended)-keep]), func(id work.TaskID) bool {
 		return tc.tasks[id].newestLease != nil || tc.tasks[id].WebhookPending()
 	})
@@ -219,6 +220,7 @@ func (tc *taskControl) enforceRetention() {
 		droppable[tc.tasks[id].Array]++
 	}
 	candidates := len(old)
+	// Spare the tasks of arrays that cannot be dropped whole. An array has the ID of its first task.
 	old = slices.DeleteFunc(old, func(id work.TaskID) bool {
 		first := tc.tasks[id].Array
 		return first != 0 && droppable[first] < len(tc.arrays[first].tasks)

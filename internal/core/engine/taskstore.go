@@ -146,6 +146,8 @@ func (ts *taskStore) index(t *Task) {
 
 func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.Key }
 
+// applyStateChanged moves a task to a new state and updates its run times and indexes. A Yielding task is stopping in
+// order to be requeued, and a Parked task is suspended and gives up its GPUs.
 func (ts *taskStore) applyStateChanged(f StateChanged) {
 	t := ts.tasks[f.Task]
 	oldState := t.State
@@ -215,7 +217,8 @@ func (ts *taskStore) requeue(t *Task, oldState work.State, code work.Code) {
 		t.TimedOut++
 	}
 	if t.renewsLimit(code) {
-		t.UncountedRunTime, t.SavedRunTime = t.PriorRunTime, 0 // predictions are capped by the time limit, so they are reset with it
+		t.UncountedRunTime = t.PriorRunTime
+		t.SavedRunTime = 0 // predictions are capped by the time limit, so they are reset with it
 	}
 	ts.pools.requeue(t)
 	ts.leases.detach(t)
@@ -287,6 +290,7 @@ func (ts *taskStore) applyPurged(ids []work.TaskID) {
 	if len(ts.ids) > 2*len(ts.tasks) { // Compact ids only once most of them are purged.
 		ts.ids = slices.DeleteFunc(ts.ids, func(id work.TaskID) bool { return ts.tasks[id] == nil })
 	}
+	// Both lists are in the same order, so one scan consumes ids from the front.
 	ts.ended = slices.DeleteFunc(ts.ended, func(id work.TaskID) bool {
 		purged := len(ids) > 0 && id == ids[0]
 		if purged {
@@ -299,6 +303,7 @@ func (ts *taskStore) applyPurged(ids []work.TaskID) {
 	}
 }
 
+// retained yields the tasks with these IDs, skipping those that were purged.
 func (ts *taskStore) retained(ids iter.Seq2[int, work.TaskID]) iter.Seq[*Task] {
 	return func(yield func(*Task) bool) {
 		for _, id := range ids {
@@ -353,10 +358,12 @@ func (ts *taskStore) check() error {
 	}
 	for _, t := range ts.sortedTasks() {
 		hasLease := t.lease != nil
+		belongsInQueue := t.Eligible() || (t.isParked() && t.WakeRequested)
+		needsLease := t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked
 		switch {
-		case (t.State == work.Queued && !t.gated() || t.isParked() && t.WakeRequested) != waiting[t.ID]:
+		case belongsInQueue != waiting[t.ID]:
 			return fmt.Errorf("task %d is %s, queued: %v", t.ID, t.State, waiting[t.ID])
-		case hasLease != (t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked):
+		case hasLease != needsLease:
 			return fmt.Errorf("task %d is %s, with a lease: %v", t.ID, t.State, hasLease)
 		case t.WebhookPending() != ts.webhooks[t.ID]:
 			return fmt.Errorf("task %d is %s, and its webhook is listed as pending: %v", t.ID, t.State, ts.webhooks[t.ID])

@@ -19,7 +19,7 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 		ts.pools.unreserve(t)
 	}
 	t.Spec = f.ApplyTo(t.Spec)
-	t.expectedEnd = 0
+	t.expectedEnd = 0 // Drop the cached prediction.
 	t.Amended = f.Amended
 	if f.Pool != "" {
 		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.State == work.Queued)
@@ -42,7 +42,7 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 	out.MaxRuntime = f.MaxRuntime
 	out.TTL = f.TTL
 	out.RuntimeLimitExempt = f.RuntimeLimitExempt
-	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL
+	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL // A changed TTL is no longer the pool's default.
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)
 	out.Begin = *cmp.Or(f.Begin, &s.Begin)
@@ -54,7 +54,7 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 func onlyAddsHosts(old, updated work.Request) bool {
 	removed := func(host string) bool { return !slices.Contains(updated.Hosts, host) }
 	narrowed := len(updated.Hosts) > 0 && (len(old.Hosts) == 0 || slices.ContainsFunc(old.Hosts, removed))
-	old.Hosts = updated.Hosts
+	old.Hosts = updated.Hosts // Compare everything but the hosts.
 	return !narrowed && queue.ShapeOf(old) == queue.ShapeOf(updated)
 }
 
@@ -63,7 +63,7 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	use := t.Use
 	ts.pools.unreserve(t)
 	ts.pools.clearUse(t)
-	ts.pools.updateResizable(t, false)
+	ts.pools.updateResizable(t, false) // Take it off the old pool's list, as if it were not running.
 	adjustCounters := func(sign int) {
 		if waiting {
 			ts.pools.countWaiting(t, sign)
@@ -82,5 +82,5 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	adjustCounters(-1)
 	t.pool = to
 	adjustCounters(1)
-	ts.pools.setUse(UseClassified{t.ID, use})
+	ts.pools.setUse(UseClassified{t.ID, use}) // This adds it to the new pool's idle and resizable lists, if it belongs there.
 }

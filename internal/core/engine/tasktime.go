@@ -20,6 +20,7 @@ func (t *Task) RunTime(now work.Time) time.Duration {
 // exited while the server was down.
 func (t *Task) endOfRun(now work.Time) work.Time {
 	stillRunning := func(p *Part) bool { return p.Exit == nil }
+	// A failed member ends the attempt. A successful one does so only if no other member is still running.
 	if exit := t.lease.Exit; exit != nil && !(exit.OK() && slices.ContainsFunc(t.lease.Parts, stillRunning)) {
 		return max(t.Started, now.Add(-exit.ReportDelay))
 	}
@@ -37,7 +38,7 @@ func (t *Task) savedWork(now work.Time) time.Duration {
 		return ran
 	case t.CheckpointedAt > t.Started:
 		return t.RunTimeBeforePark + t.CheckpointedAt.Sub(t.Started)
-	case t.Spec.Checkpoint > 0:
+	case t.Spec.Checkpoint > 0: // Assume that it has checkpointed at its declared interval.
 		return ran - ran%t.Spec.Checkpoint
 	}
 	return 0
@@ -91,14 +92,14 @@ func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntim
 func (t *Task) runDeadline() work.Time {
 	since := t.Started
 	if t.State == work.Parked && !t.WakeRequested {
-		since = t.LastMovedAt
+		since = t.LastMovedAt // This is when it was parked.
 	} else if t.State != work.StateRunning {
 		return 0
 	}
 	switch {
 	case t.runTimeLimit() == 0:
 		return 0
-	case t.hasPoolLimit():
+	case t.hasPoolLimit(): // The deadline is never earlier than the one announced in the warning.
 		return max(since.Add(t.limitLeft()), t.Warnings.Run)
 	}
 	return since.Add(t.limitLeft())

@@ -37,7 +37,7 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
 			var limit float64
-			if old.Owner != "" {
+			if old.Owner != "" { // It is a Unix user's tenant.
 				limit = ev.UserLimitGPUs
 			}
 			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})

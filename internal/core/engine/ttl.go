@@ -71,7 +71,9 @@ type lineKey struct {
 // preempted, never expires. A backfill reservation suspends the pool's default TTL, but not a TTL that the user set.
 func (t *Task) mayExpire() bool {
 	r := t.reservation()
-	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 && t.Started == 0 && (r == nil || !r.preempts() && !t.Spec.PoolTTL)
+	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 &&
+		t.Started == 0 && // It has never run.
+		(r == nil || (!r.preempts() && !t.Spec.PoolTTL)) // No reservation suspends its TTL.
 }
 
 // ttlUsed is how long a task has waited for other tenants since it was last queued.
@@ -221,11 +223,12 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 	if !t.Spec.PoolTTL {
 		return false
 	}
+	// A task's size is the largest of its GPUs (Closed), CPU and memory, each expressed in thousandths of a GPU.
 	size := func(t *Task) int {
 		need := tt.pools.quota.Demand(t.pool.Name, tt.demandOf(t))
 		return max(need.Closed, need.CPU, need.Memory, 1)
 	}
-	ahead := 0
+	ahead := 0                               // the total size of the tenant's tasks that are ahead of t
 	for l := range t.pool.queue.AllLines() { // map order is irrelevant: a sum of whole numbers
 		if l.Tenant == t.Spec.Tenant {
 			n, _ := slices.BinarySearchFunc(l.Items(), t.item, queue.Item.Compare)
@@ -234,6 +237,7 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 	}
 	capacity, _, _ := tt.cluster.Capacity(t.pool.Name)
 	_, entitled, _ := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
+	// entitled is a fraction of the pool. Adding 1 lets an exact fit pass despite rounding.
 	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }
 
@@ -242,6 +246,7 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Task, blocked bool)) {
 	var leases map[string][]*Lease
 	for tenant, tasks := range byTenant { // map order is irrelevant: each iteration undoes its changes
+		// First report and drop the tasks that other tenants cannot be blocking, which needs no search.
 		tasks = slices.DeleteFunc(tasks, func(t *Task) bool {
 			contends := tt.contends(t)
 			if !contends {
@@ -270,6 +275,7 @@ func (tt *ttlPolicy) contends(t *Task) bool {
 		return false
 	}
 	r := p.requestOf(t)
+	// No limit of its own stops it, and it would fit if the usable hosts were empty.
 	return tt.placer.whyOverLimit(t).Code == "" && tt.cluster.Feasible(p.Name, r, true)
 }
 
@@ -364,6 +370,7 @@ func (e *Engine) Expiring() (out []Expiry) {
 		}
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
+			// Compare the times first, because Expires may have to walk all lines.
 			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.Expires() != 0 {
 				first.TTL = t.Spec.TTL
 				first.At = t.Expires()

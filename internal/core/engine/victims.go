@@ -131,6 +131,7 @@ func (x *preemptor) reclaims(r recall.Victim) bool {
 	return r.Action == work.MovePreempt && !x.woken && !x.preemptsUnconditionally(x.pe.tasks[r.Task])
 }
 
+// search finds the cheapest victims that make q fit. For a woken task it searches only the host of that task.
 func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	defer pe.placer.hideForbidden(t)()
@@ -167,6 +168,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	if l == nil || pe.protected[o.Task] && !l.Closing {
 		return recall.Candidate{}, false
 	}
+	// OutsideQuota means that the guaranteed quota of the victim's tenant does not protect it. Rules may clear it.
 	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, OutsideQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
@@ -222,9 +224,10 @@ func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
 	}
 	parkCost := pe.parkCost(v)
 	x.retryNoLaterThan(v.Use.Since.Add(parkCost.Total()))
-	if x.woken && idleFor < minIdleForWake || !x.woken && !elastic.WorthParking(idleFor, parkCost) {
+	if (x.woken && idleFor < minIdleForWake) || (!x.woken && !elastic.WorthParking(idleFor, parkCost)) {
 		return false
 	}
+	// The nominal cost is a minute after one idle second, and falls to a second after one idle minute.
 	cost := time.Duration(float64(time.Minute) / max(idleFor.Seconds(), 1))
 	if x.woken || x.reclaimsLoan {
 		cost += idleOwnerPenalty
@@ -283,7 +286,8 @@ func (x *preemptor) hasLentTo(v *Task) bool {
 		return false
 	}
 	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.lendersByGPU[g.Number], x.task) }
-	return pe.findGPU(l, claimed) != nil || pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name
+	return pe.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
+		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
 // ifBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle action is
@@ -299,7 +303,9 @@ func (x *preemptor) ifBorrower(v *Task, c *recall.Candidate) bool {
 	}
 	x.retryNoLaterThan(x.task.Queued.Add(borrowerGrace))
 	x.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
-	return pe.now >= x.task.Queued.Add(borrowerGrace) && (x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
+	return pe.now >= x.task.Queued.Add(borrowerGrace) &&
+		// If the preemptor was itself parked by a preemption, a woken borrower also gets its minimum time to run.
+		(x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
 }
 
 // ifStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
@@ -312,7 +318,7 @@ func (x *preemptor) ifStarting(v *Task, c *recall.Candidate) bool {
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
 func (x *preemptor) hasClaimOn(v *Task) bool {
-	return x.reclaimsLoan && x.pe.borrows(v.lease) || x.underQuota && v.Spec.Tenant != x.task.Spec.Tenant
+	return (x.reclaimsLoan && x.pe.borrows(v.lease)) || (x.underQuota && v.Spec.Tenant != x.task.Spec.Tenant)
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
@@ -363,7 +369,7 @@ func (pe *preemption) protectedAfterWakeUntil(l *Lease) work.Time {
 func (pe *preemption) parkingTasksOn(host int) (n int) {
 	for _, g := range pe.cluster.Hosts[host].GPUs {
 		for _, t := range pe.leases.lendersByGPU[g] {
-			if t.lease.Parts[0].ParkedSlices[0].GPU == g {
+			if t.lease.Parts[0].ParkedSlices[0].GPU == g { // Count each task once, at its first GPU.
 				n++
 			}
 		}

@@ -17,18 +17,19 @@ import (
 // ifShrinkable accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place.
 func (x *preemptor) ifShrinkable(v *Task, c *recall.Candidate) bool {
 	pe, r := x.pe, x.task.pool.requestOf(x.task)
-	s, ok := v.onlySlice()
+	s, hasOneSlice := v.onlySlice()
 	light := v.Use.Kind == elastic.Light || v.Use.Kind == elastic.Idle
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
-	eligible := x.mayResize && ok && light &&
+	eligible := x.mayResize && hasOneSlice && light &&
 		v.Plan == nil && // No restart is announced for it.
 		v.Use.MemMiB > 0 && // Its memory use has been measured.
 		v.Spec.Tenant == x.task.Spec.Tenant && !v.Spec.NoShare && r.IsFractional() && // The two may share a GPU.
 		pe.movable(v) &&
-		slices.ContainsFunc(r.FractionalFits(pe.cluster.Geometry(s.GPU).Model), withoutMIG)
+		slices.ContainsFunc(r.FractionalFits(pe.cluster.Geometry(s.GPU).Model), withoutMIG) // The preemptor can use a plain share of v's GPU.
 	if !eligible {
 		return false
 	}
+	// Sizes are in thousandths of a GPU. The default minimum is an equal share among the most tasks that may share one.
 	minSize := cmp.Or(v.Spec.MinMilli, 1000/max(pe.cfg.MaxSharers, 1))
 	mem := min(v.Use.MemMiB*5/4, pe.cluster.Geometry(s.GPU).Model.MemoryMiB) // 25 % headroom
 	switch sharesWhenIdle := v.onIdle() == work.IdleShare; {
@@ -39,6 +40,7 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Candidate) bool {
 			mem = s.Share.MemMiB
 		}
 	case s.Mode == gpu.ModeWhole && sharesWhenIdle:
+		// A task that agreed to share its whole GPU may shrink to the default minimum even if its own is larger.
 		minSize = min(minSize, 1000/max(pe.cfg.MaxSharers, 1))
 	default:
 		return false
@@ -98,6 +100,8 @@ func (pe *preemption) smallerRequest(v *Task, r work.Request) *work.Request {
 }
 
 // neededMilli is the size at which a task's measured use would be at the pool's spare-capacity threshold.
+//
+// For example, a task that keeps a slice of 500 thousandths of a GPU 20% busy needs 200 at a threshold of 50%.
 func (pe *preemption) neededMilli(v *Task, s work.Slice) int {
 	used := 0.0
 	if v.Use.Kind != elastic.Idle {

@@ -10,6 +10,8 @@ import (
 
 // wakeups decides which facts (state changes) require another scheduling pass over a pool, which this file calls waking
 // the pool, and which make a failed search for preemption victims worth repeating.
+//
+// Waking a pool is unrelated to the fact Woken, which asks to resume a parked (suspended) task.
 type wakeups struct {
 	*env
 	quota       *quota.Ledger
@@ -27,6 +29,7 @@ func (wk *wakeups) observe(f Fact) {
 		Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspending, Suspended, Resuming, Resumed, Resizing,
 		Renewed, Recalled, Warned, Checkpointed, UseClassified, RestartPlanned, RestartCancelled, ShadowDecision,
 		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ServedSet, TasksPurged, Notified:
+		// None of these needs a full pass.
 	case StateChanged:
 		wk.wakeForState(f)
 	case Held, Reserved, SizeSet: // its queue position or reservation changes
@@ -60,9 +63,12 @@ func (wk *wakeups) observe(f Fact) {
 	}
 }
 
+// bumpGenerations invalidates the failed victim searches that f may affect: those on the hosts of f's task, or all of
+// them if f has no task. The facts that return early leave those searches valid.
 func (wk *wakeups) bumpGenerations(f Fact) {
 	switch f := f.(type) {
-	case Submitted, Woken, Placed, Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspended, Renewed, Warned, Checkpointed, ShadowDecision, Faulted, Reserved, BeginReached, Notified:
+	case Submitted, Woken, Placed, Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspended, Renewed,
+		Warned, Checkpointed, ShadowDecision, Faulted, Reserved, BeginReached, Notified:
 		return
 	case UseClassified:
 		if f.Use.Kind != elastic.Idle {
@@ -91,9 +97,12 @@ func (wk *wakeups) wakeForState(f StateChanged) {
 		return
 	}
 	a := wk.arrays[t.Array]
-	if t.lease == nil || f.State == work.Queued || a != nil && a.limit > 0 {
+	if t.lease == nil || // It leaves the queue without being placed.
+		f.State == work.Queued || // It returns to the queue.
+		(a != nil && a.limit > 0) { // It frees a slot under its array's concurrency limit.
 		wk.pools.requestPass(t.pool)
 	}
+	// The task stops counting against its tenant's limits, including the one on concurrent on-end commands.
 	if t.lease != nil && (t.OnEndOf != 0 || wk.quota.HasLimits(t.Spec.Tenant)) {
 		wk.pools.requestPassForTenant(t.Spec.Tenant)
 	}

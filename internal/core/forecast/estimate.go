@@ -60,12 +60,14 @@ func (f *Forecaster) fromEstimate(j *Job, ratios *entry, ran time.Duration) Fore
 	if !f.hasEnoughSamples(ratios) {
 		return Forecast{P50: estimate, P90: min(2*estimate, maxRunTime), Typical: estimate, Basis: Estimate}
 	}
+	// A task that has already run cannot end with a ratio below ran/estimate. floor is that ratio on the logarithmic
+	// scale of the histogram, and skip is the weight of the samples below it.
 	floor, skip := logTime(0), uint32(0)
 	if ran > 0 {
 		floor = toLogTime(ratio(ran, estimate))
 		skip = ratios.runTimes.weightBelow(floor)
 	}
-	x := f.fromHistory(ratios, skip, floor)
+	x := f.fromHistory(ratios, skip, floor) // Its fields are ratios until they are converted below.
 	x.P50 = applyRatio(x.P50, estimate)
 	x.P90 = applyRatio(x.P90, estimate)
 	x.Typical = applyRatio(x.Typical, estimate)

@@ -45,8 +45,8 @@ const (
 	maxQuantile    = 9_990
 
 	marginStep = 1 << (fractionBits + octaveBits - 10) // about a thousandth of a doubling of the run time
-	minMargin  = -1 << (fractionBits + octaveBits - 2)
-	maxMargin  = 2 << (fractionBits + octaveBits)
+	minMargin  = -1 << (fractionBits + octaveBits - 2) // minus a quarter of a doubling
+	maxMargin  = 2 << (fractionBits + octaveBits)      // two doublings
 )
 
 // Config configures a Forecaster. Zero values select the defaults.
@@ -85,6 +85,10 @@ type Forecast struct {
 func (x Forecast) HasEvidence() bool { return x.P90 > 0 && (x.Basis.taskSpecific() || x.Basis == None) }
 
 // Forecaster learns run times from finished tasks. It is not safe for concurrent use.
+//
+// A kind is a group of similar tasks, and its entry in the store has a histogram of their run times. Each task belongs
+// to one kind at each level, from TenantTaskModel to GlobalAll. Run times are kept as logarithms (logTime), so adding a
+// margin multiplies the run time, and the difference between two of them is a ratio.
 type Forecaster struct {
 	config             Config
 	store              store
@@ -126,7 +130,7 @@ func (f *Forecaster) predict(j *Job) Forecast {
 	case f.prefersEstimate(j, e, ratios):
 		return f.fromEstimate(j, ratios, 0)
 	case e != nil:
-		return f.fromHistory(e, 0, 0)
+		return f.fromHistory(e, 0, 0) // The task has not run yet, so no samples are skipped.
 	}
 	return Forecast{Basis: None}
 }
@@ -164,16 +168,16 @@ func (f *Forecaster) predictGiven(j *Job, ran time.Duration) Forecast {
 			return f.fromEstimate(j, nil, ran)
 		}
 	}
-	p := toLogTime(ran)
+	logRan := toLogTime(ran)
 	for i := range levels {
-		if e := f.store.entries[k.keyAt(i)]; e != nil && f.hasLongerSamples(e, p) {
-			return f.fromHistory(e, e.runTimes.weightBelow(p), p)
+		if e := f.store.entries[k.keyAt(i)]; e != nil && f.hasLongerSamples(e, logRan) {
+			return f.fromHistory(e, e.runTimes.weightBelow(logRan), logRan)
 		}
 	}
 	if j.Estimate > ran {
 		return f.fromEstimate(j, nil, ran)
 	}
-	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: ElapsedTime}
+	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: ElapsedTime} // These totals include ran; see Remaining.
 }
 
 // Learn records the run time of a task that ended by itself, and the prediction made at its
@@ -181,29 +185,30 @@ func (f *Forecaster) predictGiven(j *Job, ran time.Duration) Forecast {
 func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
 	f.calibrate(predicted, ran)
 	k := featuresOf(&j)
-	p := toLogTime(ran)
+	logRan := toLogTime(ran)
 	if j.Estimate > 0 {
-		f.learnRatio(&j, &k, p)
+		f.learnRatio(&j, &k, logRan)
 	}
 	last := key{}
 	for i := range levels {
 		if kindKey := k.keyAt(i); kindKey != last { // Adjacent levels can have the same key.
-			f.store.touch(kindKey).addSample(p, f.config.Memory)
+			f.store.touch(kindKey).addSample(logRan, f.config.Memory)
 			last = kindKey
 		}
 	}
 }
 
 // learnRatio records the accuracy of the user's estimate, and that of history for comparison.
-func (f *Forecaster) learnRatio(j *Job, k *features, p logTime) {
-	r, e := f.store.touch(k.ratiosKey()), f.history(k)
-	estimateError := p - toLogTime(j.Estimate)
-	if r.samples > 0 {
-		estimateError = p - toLogTime(applyRatio(r.typical().duration(), j.Estimate))
+func (f *Forecaster) learnRatio(j *Job, k *features, logRan logTime) {
+	ratios := f.store.touch(k.ratiosKey())
+	history := f.history(k)
+	estimateError := logRan - toLogTime(j.Estimate)
+	if ratios.samples > 0 {
+		estimateError = logRan - toLogTime(applyRatio(ratios.typical().duration(), j.Estimate))
 	}
-	r.addSample(toLogTime(ratio(p.duration(), j.Estimate)), f.config.Memory)
-	if e != nil {
-		r.recordErrors(estimateError, p-e.typical())
+	ratios.addSample(toLogTime(ratio(logRan.duration(), j.Estimate)), f.config.Memory)
+	if history != nil {
+		ratios.recordErrors(estimateError, logRan-history.typical())
 	}
 }
 

@@ -72,7 +72,7 @@ func (c *Calendar) Apply(now work.Time, f any) {
 		b := c.Get(f.Booking.ID)
 		if b == nil {
 			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), UnusedSince: f.Booking.From}
-			c.state = Entries{append(c.state.Bookings, b), f.Booking.ID}
+			c.state = Entries{Bookings: append(c.state.Bookings, b), LastBooking: f.Booking.ID}
 		}
 		b.Booking = f.Booking
 		c.setTimer(b)
@@ -86,6 +86,7 @@ func (c *Calendar) Apply(now work.Time, f any) {
 	}
 }
 
+// setTimer schedules the engine's next check of a booking. The timer carries the booking's ID in Owner.Task.
 func (c *Calendar) setTimer(b *Entry) {
 	c.timers.Add(b.ReviewAt, timer.Booking, work.Owner{Task: work.TaskID(b.ID)})
 }

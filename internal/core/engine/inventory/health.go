@@ -12,7 +12,7 @@ import (
 
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
 // a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
-// (docs/adr/013-health.md).
+// (docs/adr/013-health.md). GPUChanged is both the journaled change and the stored health record of a GPU.
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {
@@ -79,7 +79,7 @@ func (inv *Inventory) applyHealth(f GPUChanged) {
 	inv.storeHealth(f)
 	inv.cluster.SetHealth(f.GPU, f.Health, f.Reason)
 	if f.QuarantinedUntil > 0 {
-		inv.timers.Add(f.QuarantinedUntil, timer.QuarantineEnd, work.Owner{Member: f.GPU})
+		inv.timers.Add(f.QuarantinedUntil, timer.QuarantineEnd, work.Owner{Member: f.GPU}) // This timer carries the GPU's number in Member.
 	}
 	inv.MarkDirty(f.GPU)
 }
@@ -140,7 +140,7 @@ func (inv *Inventory) Report(n int) GPUHealth {
 		h.By = "driver " + x.Driver.By
 		h.Remedy = x.Driver.Remedy
 	}
-	if v := x.Verdict(); v != x.Driver {
+	if v := x.Verdict(); v != x.Driver { // The operator's verdict wins.
 		h.By = v.By
 	}
 	return h

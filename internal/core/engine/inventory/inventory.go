@@ -40,7 +40,7 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 	case HostSet:
 		inv.applyHostSet(f)
 	case HostChanged:
-		inv.cluster.SetUsable(f.Host, f.Up, false)
+		inv.cluster.SetUsable(f.Host, f.Up, false) // false: it is not cordoned
 		delete(inv.downSince, f.Host)
 		if !f.Up {
 			inv.downSince[f.Host] = now
@@ -64,14 +64,15 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 func (inv *Inventory) applyHostSet(f HostSet) {
 	if n := f.Host; n < len(inv.cluster.Hosts) {
 		h := inv.cluster.Hosts[n]
-		for i, k := range h.GPUs {
-			if at := slices.Index(f.GPUs, k); at < 0 || !f.Info.GPUs[at].Same(h.Info.GPUs[i]) {
-				delete(inv.health, k)
-				delete(inv.faults, k)
+		// Forget the health and faults of GPUs that were removed or replaced.
+		for i, number := range h.GPUs {
+			if at := slices.Index(f.GPUs, number); at < 0 || !f.Info.GPUs[at].Same(h.Info.GPUs[i]) {
+				delete(inv.health, number)
+				delete(inv.faults, number)
 			}
 		}
 	}
-	if f.Info.Name == "" {
+	if f.Info.Name == "" { // The host is being removed.
 		delete(inv.downSince, f.Host)
 	}
 	inv.cluster.SetHost(f.Host, f.Info, f.Pool, f.GPUs)
@@ -130,7 +131,7 @@ func (inv *Inventory) SnapshotHosts() (out []Host) {
 func (inv *Inventory) Restore(hosts []Host, d Devices) {
 	for i, h := range hosts {
 		inv.cluster.SetHost(i, h.Info, h.Pool, h.GPUs)
-		inv.cluster.SetUsable(i, h.Up, false)
+		inv.cluster.SetUsable(i, h.Up, false) // false: it is not cordoned
 		if !h.Up && h.Info.Name != "" {
 			inv.downSince[i] = h.DownSince
 		}

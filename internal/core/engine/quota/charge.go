@@ -13,6 +13,9 @@ import (
 //
 // For example, a tenant has a MIG instance of 429 on one GPU, and a parked task that has lent a second GPU. Then Closed
 // is 429, Claimed is 1429, and Touched is 2000.
+//
+// A parked task is suspended, and lends its GPUs until it resumes. A pool is trusted if different tenants may share a
+// GPU without MIG.
 type Charge struct {
 	Closed  int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
 	Claimed int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
@@ -24,8 +27,11 @@ type Charge struct {
 // holding is a tenant's allocations in one pool.
 type holding struct {
 	resources
-	gpus                              map[int]gpuUse
-	sharedRemainder, claimedRemainder int // Thousandths that the tenant blocks without holding them: on GPUs where it has a share, and on other GPUs where it has a claim.
+	gpus map[int]gpuUse
+
+	// A remainder is the part of a GPU that the tenant does not hold, in thousandths: a share of 300 leaves 700.
+	sharedRemainder  int // summed over the GPUs where it has a non-MIG share
+	claimedRemainder int // summed over the other GPUs where it has a claim
 }
 
 // gpuUse is a tenant's allocations on one GPU: their total size, and the number of non-MIG shares and of claims. A
@@ -50,6 +56,7 @@ func (h *holding) add(s work.Slice, sign int) {
 	}
 }
 
+// countRemainder adds one GPU's remainder to the matching sum (sign 1), or removes it (sign -1).
 func (h *holding) countRemainder(use gpuUse, sign int) {
 	if rest := sign * max(1000-use.milli, 0); use.shares > 0 {
 		h.sharedRemainder += rest
@@ -91,7 +98,9 @@ func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
 	current := q.Charged(tenant)
 	added := q.Demand(pool, need)
 	guarantee := q.Guarantee(tenant)
-	return added.Closed > 0 && current.Closed+added.Closed <= guarantee && !exceeds(current.CPU, added.CPU, guarantee) && !exceeds(current.Memory, added.Memory, guarantee)
+	return added.Closed > 0 && current.Closed+added.Closed <= guarantee &&
+		!exceeds(current.CPU, added.CPU, guarantee) &&
+		!exceeds(current.Memory, added.Memory, guarantee)
 }
 
 // MayPreempt reports whether a tenant's guaranteed quota allows preempting all of these victims, each given as its

@@ -90,7 +90,7 @@ func (s *Shares) count(a *account, sign int) {
 		return
 	}
 	s.weights += int64(sign) * a.weight
-	s.waiting += sign * min(a.waiting, 1)
+	s.waiting += sign * min(a.waiting, 1) // This counts tenants, not tasks.
 	if a.held != (resources{}) {
 		s.holding += sign
 	}
@@ -136,6 +136,7 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	a := s.accounts[tenant]
 	used = a.decayedAt(now)
 	effective = max(a.dominantShare, used/max(s.total.decayedAt(now), epsilon))
+	// Where tenants may not share a GPU with each other, a share occupies its whole GPU.
 	if a.sharedRemainder > 0 && !s.ledger.cluster.Trusted(s.pool) {
 		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
 		effective = max(effective, fraction(a.held.milli+int64(a.sharedRemainder), int64(capacity)))
@@ -189,6 +190,7 @@ func (q *Ledger) Snapshot() (out []AccountState) {
 // Restore sets an account's past usage. Call it after the restored leases have been charged.
 func (s *Shares) Restore(x AccountState) {
 	s.update(x.Tenant, func(a *account) {
+		// Replace the account's contribution to the pool's total: subtract its old values and add the new ones.
 		s.total.setShare(x.At, s.total.dominantShare+x.Share-a.dominantShare)
 		s.total.decayed -= a.decayedAt(s.total.at)
 		a.dominantShare = x.Share

@@ -23,7 +23,7 @@ func (q *Ledger) Guarantee(tenant string) int {
 // AnyGuarantee reports whether any tenant has a guaranteed quota.
 func (q *Ledger) AnyGuarantee() bool { return q.guaranteed > 0 }
 
-// capacity is the usable GPUs of all pools.
+// capacity is the usable GPUs of all pools, in thousandths of a GPU.
 func (q *Ledger) capacity() (sum int) {
 	for _, s := range q.pools {
 		milli, _, _ := q.cluster.Capacity(s.pool)
@@ -58,11 +58,11 @@ const (
 type Pins struct {
 	ledger    *Ledger
 	held      [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
-	gpus      map[string]int    // by tenant: the GPUs of which it pins any part
+	gpus      map[string]int    // by tenant: the number of GPUs of which it pins any part
 	tenantsOn map[int][]string  // by GPU: the tenants that pin a part of it
 	whole     map[int]string    // by GPU: the tenant that pins all of it
 
-	unplaced int // charged to pods whose GPUs are not known
+	unplaced int // thousandths of a GPU charged to pods whose GPUs are not known
 }
 
 // NewPins returns an empty set of pins.
@@ -140,11 +140,14 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 		for _, milli := range held { // map order is irrelevant: a sum of whole numbers
 			pinned += milli
 		}
+		// owed is the part of their guarantees that other tenants have not pinned, which must stay reclaimable. The
+		// unit of 1 means no rounding.
 		if owed := p.guaranteedToOthers(tenant, held, 1); pinned+need+owed > total {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 				label, gpus(need), gpus(max(total-pinned-owed, 0)), gpus(total), gpus(pinned), gpus(owed))
 		}
 	}
+	// No more checks are needed if the guarantee covers every GPU that the tenant would pin a part of.
 	if len(newGPUs) == 0 || 1000*(p.gpus[tenant]+len(newGPUs)) <= guarantee {
 		return ""
 	}
@@ -154,7 +157,9 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 // whyTooFewWholeGPUs repeats the check in whole GPUs, because even a small pinned slice keeps its GPU from being
 // reclaimed whole. pinnedGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
 func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total int) string {
-	whole := map[string]int{}      // A tenant's slices do not count, because they may be on GPUs that others pin too.
+	// whole is what each tenant pins as whole GPUs, in thousandths. A GPU that is pinned only in slices may have
+	// several tenants, so it is credited to the empty name, which is no tenant.
+	whole := map[string]int{}
 	for gpu := range p.tenantsOn { // map order is irrelevant: a set, and sums of whole numbers
 		pinnedGPUs[gpu] = true
 		whole[p.whole[gpu]] += 1000

@@ -11,6 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// Sizes named milli are in thousandths of a GPU. A tenant's charge (Charge.Claimed) can be more than it holds, because
+// it includes capacity that the tenant keeps others from using, such as the rest of a GPU that it shares without MIG.
+
 const (
 	// maxGPUs keeps a limit, in thousandths, far from overflow.
 	maxGPUs = 1_000_000
@@ -30,7 +33,7 @@ func Validate(t work.Tenant) error {
 		return work.Errorf(work.CodeInvalid, "tenant %s: a guaranteed quota of %g GPUs exceeds its quota limit of %g", t.Name, t.GuaranteeGPUs, t.LimitGPUs)
 	}
 	for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
-		if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= maxGPUs) {
+		if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= maxGPUs) { // This form also rejects NaN.
 			return work.Errorf(work.CodeInvalid, "tenant %s: expected a GPU model with a limit from 0 to %d, such as H100=2, got %q=%g", t.Name, maxGPUs, model, limit)
 		}
 	}
@@ -65,6 +68,7 @@ func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 	return work.Reason{}
 }
 
+// exceeds reports whether adding need goes over limit. A limit of 0 means unlimited, and a need of 0 always fits.
 func exceeds[N int | int64](used, need, limit N) bool {
 	return need > 0 && limit > 0 && used+need > limit
 }
@@ -105,7 +109,8 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 	if !q.HasLimits(tenant) {
 		return work.Reason{}
 	}
-	reason, before := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)}), q.Charged(tenant).Claimed
+	reason := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)})
+	before := q.Charged(tenant).Claimed
 	for i, p := range parts {
 		if reason.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			reason = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
@@ -177,7 +182,7 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 		}
 		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs", tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
-	if need.Closed == 0 {
+	if need.Closed == 0 { // The task needs no GPU.
 		return work.Reason{}
 	}
 	return cmp.Or(check("CPUs", current.CPU, need.CPU, limits.LimitCPUMilli), check("host memory", current.Memory, need.Memory, limits.LimitMemMiB))
@@ -204,6 +209,7 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 	if reason := q.WhyStrandsGPUs(tenant, Charge{}, q.Demand(pool, need)); reason.Code != "" {
 		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
 	}
+	// One model within its limit is enough. Otherwise the error names the limits that are too low.
 	var limits []string
 	for _, key := range models {
 		// Limits are rounded up to whole GPUs for shares, so shares on 2 GPUs need a limit of only 1.001.

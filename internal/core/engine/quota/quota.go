@@ -96,7 +96,7 @@ func (q *Ledger) Apply(f any) {
 		}
 		for _, s := range q.pools { // an account stays while its ended tasks are being freed
 			if a := s.accounts[f.Name]; a != nil && !a.active() {
-				s.Restore(AccountState{Tenant: f.Name})
+				s.Restore(AccountState{Tenant: f.Name}) // Zero its usage, to take it out of the pool's total.
 				delete(s.accounts, f.Name)
 			}
 		}
@@ -126,7 +126,7 @@ func (q *Ledger) Defaults() work.Tenant { return q.defaults }
 // changes to the defaults.
 func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 	d := q.defaults
-	if t.Source != "" || d.Name == "" {
+	if t.Source != "" || d.Name == "" { // The origin of its quotas is already set, or there are no defaults.
 		return t
 	}
 	if reflect.DeepEqual(t, work.Tenant{Name: t.Name, Owner: t.Owner}) {
@@ -141,7 +141,8 @@ func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 	if len(t.LimitModels) == 0 {
 		t.LimitModels = d.LimitModels
 	}
-	t.LimitCPUMilli, t.LimitMemMiB = cmp.Or(t.LimitCPUMilli, d.LimitCPUMilli), cmp.Or(t.LimitMemMiB, d.LimitMemMiB)
+	t.LimitCPUMilli = cmp.Or(t.LimitCPUMilli, d.LimitCPUMilli)
+	t.LimitMemMiB = cmp.Or(t.LimitMemMiB, d.LimitMemMiB)
 	t.MaxWaiting = cmp.Or(t.MaxWaiting, d.MaxWaiting)
 	t.MaxRunning = cmp.Or(t.MaxRunning, d.MaxRunning)
 	t.Weight = cmp.Or(t.Weight, d.Weight)

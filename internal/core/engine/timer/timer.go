@@ -57,6 +57,7 @@ type Heap struct{ timers []Timer }
 // Add sets a timer.
 func (q *Heap) Add(at work.Time, kind Kind, o work.Owner) {
 	q.timers = append(q.timers, Timer{at, kind, o})
+	// Sift the new timer up. The parent of index i is (i-1)/2.
 	for h, i := q.timers, len(q.timers)-1; i > 0 && h[i].Compare(h[(i-1)/2]) < 0; i = (i - 1) / 2 {
 		h[i], h[(i-1)/2] = h[(i-1)/2], h[i]
 	}
@@ -73,6 +74,7 @@ func (q *Heap) Pop() Timer {
 	first, last := q.timers[0], len(q.timers)-1
 	q.timers[0] = q.timers[last]
 	q.timers = q.timers[:last]
+	// Sift the timer that replaced the root down.
 	for h, i := q.timers, 0; ; {
 		least := i
 		for _, child := range [2]int{2*i + 1, 2*i + 2} {
