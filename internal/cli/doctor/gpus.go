@@ -18,8 +18,9 @@ func (e *hostChecker) checkKernelModule() Result {
 	case e.isWSL():
 		return ok("this is WSL2, which uses the NVIDIA driver of Windows through /dev/dxg")
 	case e.stat("proc/driver/nvidia/version") != nil:
-		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q", firstLine(e.readFile("proc/driver/nvidia/version"))).withFix("cat /proc/driver/nvidia/version")
-	case e.hasCapabilities():
+		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q", firstLine(e.readFile("proc/driver/nvidia/version"))).
+			withFix("cat /proc/driver/nvidia/version")
+	case e.hasCapabilities(): // NVML responds, and lists GPUs.
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock", plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
 		return fail(BlocksGPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")
@@ -28,9 +29,13 @@ func (e *hostChecker) checkKernelModule() Result {
 			withFix(append([]string{"echo 'blacklist nouveau' | sudo tee /etc/modprobe.d/no-nouveau.conf"}, append(e.driverInstallCommands(), "sudo reboot")...)...).withDetail(e.pciAddresses...)
 	}
 	if _, err := e.opts.System.Run(e.ctx, "modinfo", "-F", "version", "nvidia"); err == nil {
-		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix("sudo modprobe nvidia").withDetail(e.pciAddresses...)
+		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded", plural(len(e.pciAddresses), "NVIDIA GPU")).
+			withFix("sudo modprobe nvidia").
+			withDetail(e.pciAddresses...)
 	}
-	return fail(BlocksGPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(e.pciAddresses), "NVIDIA GPU")).withFix(e.driverInstallCommands()...).withDetail(e.pciAddresses...)
+	return fail(BlocksGPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(e.pciAddresses), "NVIDIA GPU")).
+		withFix(e.driverInstallCommands()...).
+		withDetail(e.pciAddresses...)
 }
 
 func (e *hostChecker) driverInstallCommands() []string {
@@ -83,18 +88,22 @@ func (e *hostChecker) libraryVersion(name string) (version string, found bool) {
 
 // checkNVML checks that NVML loads and matches the kernel module.
 func (e *hostChecker) checkNVML() Result {
-	v, found := e.libraryVersion("libnvidia-ml.so")
+	libVersion, found := e.libraryVersion("libnvidia-ml.so")
 	switch {
-	case e.hardware.Source == "NVML" && v != "" && e.moduleVersion != "" && v != e.moduleVersion:
-		return warn("NVML responds, but its library is %s and the kernel module %s: new programs may fail with a version mismatch", v, e.moduleVersion).withFix("sudo reboot")
+	case e.hardware.Source == "NVML" && libVersion != "" && e.moduleVersion != "" && libVersion != e.moduleVersion:
+		return warn("NVML responds, but its library is %s and the kernel module %s: new programs may fail with a version mismatch", libVersion, e.moduleVersion).
+			withFix("sudo reboot")
 	case e.hardware.Source == "NVML":
-		return ok("NVML answers: driver %s, %s", cmp.Or(e.hardware.Driver, "of unknown version"), plural(len(e.gpus), "GPU")).withDetail(gpuLines(e.gpus)...)
+		return ok("NVML answers: driver %s, %s", cmp.Or(e.hardware.Driver, "of unknown version"), plural(len(e.gpus), "GPU")).
+			withDetail(gpuLines(e.gpus)...)
 	case e.moduleVersion == "" && !e.isWSL():
 		return skip("the kernel module is not loaded")
-	case v != "" && v != e.moduleVersion:
-		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded", v, e.moduleVersion).withFix("sudo reboot")
+	case libVersion != "" && libVersion != e.moduleVersion:
+		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded", libVersion, e.moduleVersion).
+			withFix("sudo reboot")
 	case !found:
-		return fail(BlocksGPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").withFix(e.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
+		return fail(BlocksGPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").
+			withFix(e.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
 	case errors.Is(e.nvmlErr, ErrNoNVML):
 		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
 	case e.nvmlErr != nil:
@@ -140,7 +149,9 @@ func (e *hostChecker) checkDriverVersion() Result {
 	}
 	tooOld = slices.Compact(tooOld)
 	if len(tooOld) > 0 {
-		return warn("driver %s is older than NVIDIA requires: %s", installed, strings.Join(tooOld, ", ")).withFix(append(e.driverInstallCommands(), "sudo reboot")...).withDetail(lines...)
+		return warn("driver %s is older than NVIDIA requires: %s", installed, strings.Join(tooOld, ", ")).
+			withFix(append(e.driverInstallCommands(), "sudo reboot")...).
+			withDetail(lines...)
 	}
 	return ok("driver %s is new enough for %s", installed, plural(len(e.gpus), "GPU")).withDetail(lines...)
 }
@@ -156,7 +167,7 @@ func (e *hostChecker) checkDeviceNodes() Result {
 	want := []string{"/dev/nvidiactl", "/dev/nvidia-uvm"}
 	create := []string{"sudo nvidia-modprobe -u"}
 	for _, g := range e.gpus {
-		if g.Minor >= 0 {
+		if g.Minor >= 0 { // A negative minor number is unknown.
 			want = append(want, fmt.Sprintf("/dev/nvidia%d", g.Minor))
 			create = append(create, fmt.Sprintf("-c %d", g.Minor))
 		}
@@ -175,24 +186,30 @@ func (e *hostChecker) checkDeviceNodes() Result {
 	}
 	switch {
 	case len(missing) > 0:
-		return warn("device nodes are missing, which containers need: %s", strings.Join(missing, ", ")).withFix(strings.Join(create, " ")).withDetail(lines...)
+		return warn("device nodes are missing, which containers need: %s", strings.Join(missing, ", ")).
+			withFix(strings.Join(create, " ")).
+			withDetail(lines...)
 	case len(denied) > 0:
-		return fail(BlocksGPUs, "this user may not open %s", strings.Join(denied, ", ")).withFix("sudo gpupool doctor", "ls -l /dev/nvidia*").withDetail(lines...)
+		return fail(BlocksGPUs, "this user may not open %s", strings.Join(denied, ", ")).
+			withFix("sudo gpupool doctor", "ls -l /dev/nvidia*").
+			withDetail(lines...)
 	}
 	return ok("%s exist and can be opened", plural(len(want), "device node")).withDetail(lines...)
 }
 
 // canReadWrite reports whether this process may read and write a file. Group permissions are not considered.
 func (e *hostChecker) canReadWrite(info fs.FileInfo) bool {
-	const dacOverride = 1
+	const dacOverride = 1 // CAP_DAC_OVERRIDE
 	perm := info.Mode().Perm()
-	if perm&0o006 == 0o006 || e.credentials.uid == 0 && e.hasCapability(dacOverride) {
+	if perm&0o006 == 0o006 || // Everyone may read and write it.
+		e.credentials.uid == 0 && e.hasCapability(dacOverride) {
 		return true
 	}
 	st, hasOwner := info.Sys().(*syscall.Stat_t)
 	return hasOwner && int(st.Uid) == e.credentials.uid && perm&0o600 == 0o600
 }
 
+// hasCapability reports whether this process has a Linux capability.
 func (e *hostChecker) hasCapability(capability uint) bool {
 	return e.credentials.caps>>capability&1 == 1
 }
@@ -249,8 +266,9 @@ func resetFix(index int) string {
 // checkFabric checks for Fabric Manager, without which CUDA cannot initialize GPUs that are connected by NVSwitch.
 func (e *hostChecker) checkFabric() Result {
 	for _, g := range e.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
-		if g.Fabric != "" {
-			return warn("GPU %d is cordoned, because %s", g.Index, g.Fabric).withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
+		if g.Fabric != "" { // It says why the GPU has not joined its NVLink fabric.
+			return warn("GPU %d is cordoned, because %s", g.Index, g.Fabric).
+				withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
 		}
 	}
 	if len(e.glob("proc/driver/nvidia-nvswitch/devices/*")) == 0 {
@@ -264,7 +282,8 @@ func (e *hostChecker) checkFabric() Result {
 	if e.stat(".dockerenv") != nil || e.stat("run/.containerenv") != nil {
 		return skip("Fabric Manager runs on the host, which this container cannot see")
 	}
-	return fail(BlocksGPUs, "the GPUs are connected by NVSwitch, but Fabric Manager is not running: CUDA would fail to initialize").withFix("sudo systemctl enable --now nvidia-fabricmanager")
+	return fail(BlocksGPUs, "the GPUs are connected by NVSwitch, but Fabric Manager is not running: CUDA would fail to initialize").
+		withFix("sudo systemctl enable --now nvidia-fabricmanager")
 }
 
 func (e *hostChecker) checkPersistenceMode() Result {

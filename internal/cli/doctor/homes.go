@@ -44,7 +44,7 @@ done`
 
 // ExamineHomes adds the checks of shared homes to a cluster's report. It runs a short pod on each node.
 func ExamineHomes(ctx context.Context, api APIServer, o SharedHome, r Report) Report {
-	x := &clusterChecker{Context: ctx, api: api}
+	x := &clusterChecker{Context: ctx, api: api} // The checker also serves as the context of its calls.
 	homes := x.checkSharedHomes(o)
 	r.add("Cluster", "homes", homes)
 	r.add("Cluster", "listen", checkListenAddress(o.Listen))
@@ -67,7 +67,7 @@ func checkListenAddress(listen string) Result {
 // 1002" on a node mean that the UIDs do not match.
 func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	var list core.NodeList
-	_, err := x.get("/api/v1/nodes", &list)
+	_, nodesErr := x.get("/api/v1/nodes", &list)
 	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjectsScript).Output() // A machine may have no users.
 	subjects := string(listed) + "binary " + o.Binary
 	var names []string
@@ -75,8 +75,8 @@ func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 		names = append(names, n.Name)
 		subjects = subjects + "\nnode " + n.Name
 	}
-	local, err2 := exec.CommandContext(x, "sh", "-c", fingerprintScript, "sh", subjects).Output()
-	if err := cmp.Or(err, err2); err != nil {
+	local, localErr := exec.CommandContext(x, "sh", "-c", fingerprintScript, "sh", subjects).Output()
+	if err := cmp.Or(nodesErr, localErr); err != nil {
 		return warn("the nodes cannot be compared: %s", firstLine(err.Error()))
 	}
 	differences := make([][]string, len(names))

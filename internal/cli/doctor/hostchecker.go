@@ -24,7 +24,7 @@ type hostChecker struct {
 	pciAddresses  []string
 	gpus          []GPU
 	hardware      Hardware // from NVML or nvidia-smi
-	nvmlErr       error
+	nvmlErr       error    // the error of NVML, or else of nvidia-smi
 	credentials   credentials
 	procs         []proc
 
@@ -111,6 +111,7 @@ func parseDriverVersion(s string) string { return versionPattern().FindString(fi
 // nvidiaPCI lists NVIDIA's display devices on the bus, by address.
 func (e *hostChecker) nvidiaPCI() (found []string) {
 	for _, dir := range e.glob("sys/bus/pci/devices/*") {
+		// 0x10de is NVIDIA's PCI vendor ID, and 0x03 is the class of display controllers.
 		if strings.TrimSpace(e.readFile(dir+"/vendor")) == "0x10de" && strings.HasPrefix(e.readFile(dir+"/class"), "0x03") {
 			found = append(found, path.Base(dir))
 		}
@@ -146,7 +147,8 @@ var smiFields = []string{"index", "name", "uuid", "driver_version", "memory.tota
 
 // nvidiaSMI queries nvidia-smi, which reports no minor numbers, MIG instances or recovery actions.
 func (e *hostChecker) nvidiaSMI() (h Hardware) {
-	if e.lookPath("nvidia-smi") == "" || e.moduleVersion == "" && !e.isWSL() {
+	if e.lookPath("nvidia-smi") == "" ||
+		(e.moduleVersion == "" && !e.isWSL()) { // No driver is loaded.
 		return h
 	}
 	out, err := e.opts.System.Run(e.ctx, "nvidia-smi", "--query-gpu="+strings.Join(smiFields, ","), "--format=csv,noheader,nounits")

@@ -16,6 +16,7 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 	for _, x := range r.Results {
 		width = max(width, len(x.Check))
 	}
+	// Details and fixes line up with a result's text, after the level (4 wide), the check's name and three gaps of 2.
 	indent := strings.Repeat(" ", 2+4+2+width+2)
 	group := ""
 	var skipped []string

@@ -86,7 +86,7 @@ func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Resul
 	case err != nil:
 		return fail(Degraded, "%s", err)
 	}
-	result.Public = true
+	result.Public = true // Its text names no user or host, so Report.Export may include it.
 	return result
 }
 
@@ -97,7 +97,7 @@ func (x *SmokeTest) listGPUs(ctx context.Context) error {
 			return err
 		}
 		x.allGPUs = append(x.allGPUs, g)
-		if g.Health == "ok" && g.Milli == 0 {
+		if g.Health == "ok" && g.Milli == 0 { // Milli is the allocated part of the GPU, from 0 to 1000.
 			x.freeGPUs = append(x.freeGPUs, g)
 		}
 	}
@@ -186,8 +186,11 @@ func (x *SmokeTest) rerun(ctx context.Context, p *probe) error {
 	if err := x.API.Signal(ctx, p.ID, "USR1"); err != nil {
 		return err
 	}
-	if err := p.readResult(); err != nil || p.result.Runs > 1 { // A restarted probe counts from 1 again.
+	if err := p.readResult(); err != nil {
 		return err
+	}
+	if p.result.Runs > 1 { // A restarted probe would count from 1 again.
+		return nil
 	}
 	return probeError{fmt.Errorf("task %d was restarted, and lost its GPU memory: see gpupool show %[1]d", p.ID)}
 }
@@ -217,7 +220,8 @@ func (x *SmokeTest) checkFence(ctx context.Context) (Result, error) {
 // checkFractions checks that a fractional GPU has a memory limit, and that its task survives the cancellation of a
 // second fractional task.
 func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
-	if slices.ContainsFunc(x.allGPUs, func(g apitype.GPU) bool { return g.Milli > 0 && g.Milli < 1000 }) {
+	partlyAllocated := func(g apitype.GPU) bool { return g.Milli > 0 && g.Milli < 1000 }
+	if slices.ContainsFunc(x.allGPUs, partlyAllocated) {
 		return warn("not tested: a fraction would be placed beside a running task"), nil
 	}
 	g := x.freeGPUs[0]
@@ -236,7 +240,7 @@ func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 	}
 	_, err = x.API.Cancel(ctx, neighbour.ID)
 	return ok("a quarter of a GPU has %d SMs and %s isolation, and survives its neighbour's cancellation", p.result.SMs, p.Enforcement),
-		cmp.Or(err, x.awaitFreed(ctx, neighbour), x.rerun(ctx, p))
+		cmp.Or(err, x.awaitFreed(ctx, neighbour), x.rerun(ctx, p)) // Both calls run, and any error overrides the message.
 }
 
 // checkParking checks that a task's GPU memory is intact after it is parked (suspended to host memory) and woken.
@@ -249,7 +253,11 @@ func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	// Wait for a measurement of the task's GPU memory. Without one, parking reserves host memory for a full GPU.
-	if err := x.await(ctx, p, func() bool { return p.Usage != nil && p.Usage.MemoryMiB > 0 || p.RunSeconds > 30 || p.Terminal() }); err != nil {
+	doneWaiting := func() bool {
+		measured := p.Usage != nil && p.Usage.MemoryMiB > 0
+		return measured || p.RunSeconds > 30 || p.Terminal()
+	}
+	if err := x.await(ctx, p, doneWaiting); err != nil {
 		return Result{}, err
 	}
 	parkSeconds, err := x.transition(ctx, p, "park", "parked")
@@ -257,6 +265,7 @@ func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	wakeSeconds, err := x.transition(ctx, p, "wake", "running")
+	// The rerun verifies the memory. Any error overrides the message (see step).
 	return ok("%d MiB are intact after parking in %.1f s and waking in %.1f s (assumed: %.1f s each)",
 		protocol.KernelMiB, parkSeconds, wakeSeconds, elastic.ParkCost(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, x.rerun(ctx, p))
 }

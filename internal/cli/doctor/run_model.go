@@ -30,12 +30,13 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	// Load a model only if no GPU serves models yet, so that it cannot evict another.
 	mayStart := len(list.GPUs) == 0 && len(x.freeGPUs) > 0
 	for _, m := range list.Data {
-		m, _ = x.API.Model(ctx, m.ID) // Lists omit Fit, which only operators can see.
+		m, _ = x.API.Model(ctx, m.ID) // Lists omit Fit, the sizing result that names the engine. Only operators get it.
 		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) &&
 			m.Base == "" && // not a LoRA adapter
 			!m.Spec.Pinned
 		busy := m.Running+m.Waiting > 0
-		if !canSleep || busy || m.State != "awake" && !mayStart {
+		available := m.State == "awake" || mayStart
+		if !canSleep || busy || !available {
 			continue
 		}
 		result, err := x.sleepAndWake(ctx, m.ID)
@@ -45,19 +46,21 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if err != nil {
 			return fail(Degraded, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
 		}
-		result.Public = true
+		result.Public = true // Its text names no user or host, so Report.Export may include it.
 		return result
 	}
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
 }
 
+// sleepAndWake checks that a model gives the same completion before and after a sleep. The Result counts only if the
+// error is nil.
 func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
 	if _, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
 	before := x.sampleCompletion(ctx, name)
-	list, _ := x.API.ModelList(ctx) // On error, the next request fails too.
-	var expected apitype.ModelEngine
+	list, _ := x.API.ModelList(ctx)  // On error, the next request fails too.
+	var expected apitype.ModelEngine // the server's estimates of the engine's size and of its sleep and wake times
 	for _, g := range list.GPUs {
 		for _, e := range g.Engines {
 			if e.Model == name {
@@ -85,6 +88,7 @@ func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(c
 		var m apitype.Model
 		m, err = act(ctx, name)
 		act = x.API.Model // Later rounds only poll.
+		// Copies are the replicas, and Changes is the state that a replica is moving to.
 		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
 		switch {
 		case err != nil: // This ends the loop.

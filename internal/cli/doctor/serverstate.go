@@ -30,7 +30,7 @@ func (e *hostChecker) checkDataDir() Result {
 		return fail(BlocksStart, "the data directory %s is not writable", dir).withFix("sudo install -d -m 700 -o \"$(id -u)\" -g \"$(id -g)\" " + dir)
 	case err != nil:
 		return fail(BlocksStart, "the data directory %s cannot be used: %s", dir, err).withFix("ls -ld " + dir)
-	case d.Free > 0 && d.Free < failBelowFreeBytes:
+	case d.Free > 0 && d.Free < failBelowFreeBytes: // Free is 0 if it could not be measured.
 		return fail(BlocksStart, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
 	case d.Free > 0 && d.Free < warnBelowFreeBytes:
 		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it", dir, formatBytes(d.Free)).withFix("df -h " + dir)

@@ -115,10 +115,12 @@ func (e *hostChecker) capMinors() map[string]string {
 }
 
 // checkMPS checks that MPS is available, and that no foreign MPS daemon is running.
+// Without MPS, shares (fractional GPUs outside MIG) are only time-sliced.
 func (e *hostChecker) checkMPS() Result {
-	if e.moduleVersion == "" && !e.hasCapabilities() {
+	if e.moduleVersion == "" && !e.hasCapabilities() { // NVML lists no GPU either.
 		return skip("the kernel module is not loaded")
 	}
+	// NoMPS and NoMIGChange hold the reason why a GPU lacks that feature, and are empty if it has it.
 	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPS })
 	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChange == "" }
 	var stray []string

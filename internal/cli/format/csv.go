@@ -12,7 +12,8 @@ import (
 
 // CSV writes structs as they arrive. columns are the JSON keys of their fields, separated by spaces.
 func CSV[T any](out io.Writer, records iter.Seq2[T, error], columns string) error {
-	head, fields := strings.Fields(columns), map[string][]int{}
+	head := strings.Fields(columns)
+	fields := map[string][]int{} // each field's index, by JSON key
 	for f := range reflect.TypeFor[T]().Fields() {
 		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		fields[key] = f.Index
@@ -35,5 +36,5 @@ func CSV[T any](out io.Writer, records iter.Seq2[T, error], columns string) erro
 		EscapeFormulas(row)
 		_ = w.Write(row)
 	}
-	return w.WriteAll(nil)
+	return w.WriteAll(nil) // This flushes, and returns the first write error.
 }

@@ -39,7 +39,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 		addLine("output: gpupool logs %d", t.ID)
 	}
 	out = append(out, explainReruns(t)...)
-	if t.Borrowed != "" {
+	if t.Borrowed != "" { // It says whose GPUs the task borrows.
 		addLine("%s", LocalTimes(t.Borrowed))
 	}
 	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
@@ -64,7 +64,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 		addLine("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
 	}
 	out = append(out, explainEndHooks(t)...)
-	if t.Epoch > 1 {
+	if t.Epoch > 1 { // Epoch is the attempt number.
 		addLine("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
 	out = append(out, explainElastic(t)...)
@@ -79,6 +79,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 
 // arrayProgress counts the tasks of an array by state.
 func arrayProgress(p apitype.Progress) string {
+	// Failed includes the expired and cancelled tasks, which are listed separately.
 	text := fmt.Sprintf("%d done, %d failed, ", p.Succeeded, p.Failed-p.Expired-p.Cancelled)
 	if p.Expired > 0 {
 		text += fmt.Sprintf("%d expired, ", p.Expired)

@@ -16,11 +16,12 @@ func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 		}
 		for i, mib := range w.DeviceBookedMiB {
 			g := w
-			g.Devices, g.BookedMiB = w.Devices[i:i+1], mib
+			g.Devices = w.Devices[i : i+1]
+			g.BookedMiB = mib // the memory reserved for engines on this GPU
 			g.Engines = slices.DeleteFunc(slices.Clone(w.Engines), func(e apitype.ModelEngine) bool {
 				// Drop the engines that are not on GPU i. An engine spans e.Devices GPUs from index e.Device;
 				// a count of 0 means all of the worker's.
-				return i < e.Device || i >= e.Device+e.Devices && e.Devices > 0
+				return i < e.Device || (i >= e.Device+e.Devices && e.Devices > 0)
 			})
 			all = append(all, g)
 		}

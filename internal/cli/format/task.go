@@ -29,7 +29,7 @@ const shareCells = 8 // the width of the bar of a GPU without MIG instances
 // GPUBar draws a GPU's slices as a bar, and returns the legend of its letters.
 // For example, [aaaab···] shows two MIG instances, of four memory slices and of one, and three free memory slices.
 func GPUBar(g apitype.GPU) (bar, holders string) {
-	cells := g.Units
+	cells := g.Units // Units counts MIG memory slices.
 	if cells == 0 || g.Mode == "shared" {
 		cells = shareCells
 	}
@@ -71,7 +71,7 @@ func Holder(h apitype.Holding) string {
 	case "shared":
 		detail = fmt.Sprintf(" %d%%", h.Slice.Milli/10)
 	}
-	if u := h.Slice.Use; u != nil && u.Compute >= 0 {
+	if u := h.Slice.Use; u != nil && u.Compute >= 0 { // A negative utilisation is unknown.
 		detail += fmt.Sprintf(" (%.0f%% busy)", 100*u.Compute)
 	}
 	return name + detail

@@ -62,6 +62,7 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 
 // inspectServerConfig probes the OIDC issuer, if any, and returns the Unix users of tasks and engines.
 func inspectServerConfig(ctx context.Context, c config.Config) doctor.Server {
+	// Inference engines run as the Unix user of the built-in tenant "models".
 	s := doctor.Server{Issuer: c.Auth.OIDC.Issuer, TaskUser: c.Process.DefaultUser, EngineUser: c.Process.Users["models"]}
 	if s.Issuer == "" {
 		return s
@@ -86,7 +87,8 @@ func serverCheck(url, dataDir string, tlsFiles client.TLS) func(context.Context)
 	}
 	if url == "" {
 		info, err := datadir.Find(dataDir)
-		if _, statErr := os.Stat(datadir.SystemSocket); err != nil && statErr == nil { // This machine has a system-wide server.
+		_, socketErr := os.Stat(datadir.SystemSocket)
+		if err != nil && socketErr == nil { // The data directory names no server, so use the system-wide one.
 			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.SystemSocket}
 			err = nil
 		}

@@ -45,7 +45,8 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 		return r, fmt.Errorf("there is no journal in %s: give the server's --data, or its --config if it uses Redis", o.Data)
 	}
 	source.Journal = func(ctx context.Context) ([]byte, error) {
-		// Needed for a shared journal too, because the request makes a running server flush its buffered data.
+		// The request also makes a running server flush its buffered data. With a shared journal that is its only
+		// purpose, and the response is not used.
 		export, err := backup.RequestExport(ctx, o.Data)
 		switch {
 		case shared != nil:
@@ -57,7 +58,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 	}
 	write := func(w io.Writer) error {
 		m, err := backup.Write(ctx, w, source)
-		r.Last, r.Tasks = m.Last, m.Tasks
+		r.Last, r.Tasks = m.Last, m.Tasks // the number of the last record, and the task count
 		return err
 	}
 	var err error
@@ -87,7 +88,10 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 //  3. Carry the current tokens and ID counters over, so that no revoked token returns and no ID is reused.
 //  4. Prepare the new journal: a staged file, or a function that replaces the records in Redis.
 //  5. End the tasks that still run.
-//  6. Move the staged files into the data directory. The replaced ones are kept in r.Kept.
+//  6. Move the staged files into the data directory. The replaced ones are kept in the directory r.Kept.
+//  7. Before a server may start again: keep the records of pods that still have to be removed, set aside the working
+//     directories of attempts that are newer than the backup, and replace the records in Redis, if it is used.
+//  8. Record the restore in the audit log.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	// Export the current journal first, because the lock that excludeServers takes would block this read too. The error
 	// is ignored: the journal may be missing or damaged, which CarryOver detects.
@@ -137,13 +141,15 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	if r.Ended, err = shim.Shutdown(ctx, runDir); err != nil {
 		return r, err
 	}
-	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.WatermarkFile}, func(oldDataDir string) error {
+	// finish is step 7. Install calls it after moving the replaced files to oldDataDir.
+	finish := func(oldDataDir string) error {
 		if os.MkdirAll(runDir, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.
 			_ = os.Rename(filepath.Join(oldDataDir, "run", "pods"), filepath.Join(runDir, "pods"))
 		}
 		workDir := storage.WorkDirs(o.Config.Process.WorkDir, o.Data)
 		return errors.Join(staged.SetAside(workDir, workDir+"."+filepath.Base(oldDataDir)), replaceJournal(oldDataDir))
-	})
+	}
+	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.WatermarkFile}, finish)
 	if err == nil && o.Config.Audit.Enabled {
 		err = staged.Audit(o.File, audit.Options{MaxMiB: int(o.Config.Audit.Size), Files: o.Config.Audit.Files})
 	}

@@ -36,7 +36,8 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 		return restoreBackup(ctx, o, r)
 	}
 	writes := o.Operation == admin.JournalImport || o.Operation == admin.JournalCompact
-	if o.Operation == admin.JournalCompact && !redis.IsURL(o.Address) && (!storage.Exists(o.Address) || portable.IsExport(o.Address)) {
+	if o.Operation == admin.JournalCompact && !redis.IsURL(o.Address) &&
+		(!storage.Exists(o.Address) || portable.IsExport(o.Address)) { // The file is missing, or is only an export.
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
 	// An import into a new journal file writes a temporary file, which gets its final name only on success.
@@ -111,7 +112,7 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 			Tail:   o.Tail,
 			Follow: o.Follow,
 		}, o.Show)
-	case admin.JournalAdopt:
+	case admin.JournalAdopt: // Assign a journal in Redis to this site (host or cluster), and report the previous one.
 		shared, ok := j.(*redis.Journal)
 		if !ok {
 			return r, fmt.Errorf("%s is not a shared journal: only those can be adopted", r.Journal)
@@ -209,12 +210,12 @@ func writePrivateFile(path string, write func(io.Writer) error) error {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("cannot write the backup: %s is not a regular file", path)
 	}
-	began := false
+	writeCalled := false
 	err := fsutil.Replace(path, 0o600, func(w io.Writer) error {
-		began = true
+		writeCalled = true
 		return write(w)
 	})
-	if err != nil && !began {
+	if err != nil && !writeCalled { // The file could not be created.
 		return fmt.Errorf("cannot write the backup: %w", err)
 	}
 	return err

@@ -107,21 +107,23 @@ func (s *assessFlags) check(c *cobra.Command) error {
 		return cmdenv.Usagef("give either --since or --days, not both")
 	}
 	s.IdleBelow = s.idleBelowPercent / 100
+	// Set the end of the period. It defaults to now, rounded down to a whole step.
 	if s.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
 		s.To = time.Now().Truncate(max(s.Step, time.Second))
 	}
 	if s.until != "" {
 		at, err := input.ParseTime(s.until, time.UTC)
-		if err != nil || at.Year() <= 1970 {
+		if err != nil || at.Year() <= 1970 { // A small number such as 7 would parse as a Unix time in 1970.
 			return cmdenv.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", s.until)
 		}
 		s.To = at
 	}
 	if s.csv != "" && !c.Flags().Changed("step") {
-		s.Step = 0
+		s.Step = 0 // The interval is inferred from the file.
 	} else if err := s.Options.Check(); err != nil {
 		return cmdenv.Usage(err)
 	}
+	// Set the start of the period, from the legacy --days or from --since.
 	if c.Flags().Changed("days") {
 		if s.To.IsZero() {
 			return cmdenv.Usagef("--days of a CSV file are counted from its end: give --end too")

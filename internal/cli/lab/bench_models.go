@@ -50,6 +50,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 		if err := requirePositive(map[string]int{"--models": o.Models, "--seeds": o.Seeds}); err != nil {
 			return err
 		}
+		// The one-server and team scenarios have fixed model counts, so --models skips them unless --only is given.
 		o.NoOneServer = c.Flags().Changed("models") && o.Only == ""
 		return a.measure("models", *report, &o.Progress, func() (result, error) {
 			if live {

@@ -26,6 +26,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	bench := a.benchCmd()
 	bench.AddCommand(a.benchSimulateCmd())
+	// The subcommands of lab also work at the top level, where they are hidden.
 	return append(cmdenv.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
 }
 
@@ -71,7 +72,7 @@ func (a *app) measure(label, report string, progress *progressFunc, run func() (
 		return err
 	}
 	if report != "" {
-		if err := a.WriteReport(report, r.Page(true).Write); err != nil {
+		if err := a.WriteReport(report, r.Page(true).Write); err != nil { // HTML always gets the wide form.
 			return err
 		}
 	}

@@ -124,15 +124,17 @@ var errPreempted = errors.New("preempted")
 // errPreempted for a preemptible lease that is still valid. After any other error, keepLease retries until the lease
 // has nearly expired.
 func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
-	terms, err := api.RenewLeases(ctx, []apitype.Held{{ID: l.ID, Epoch: l.Epoch}})
-	if err != nil || terms[0].Reason == nil {
+	// The API renews leases in batches. Each is identified by its ID and its epoch, a fencing token. A result has a
+	// Reason only if the renewal was refused.
+	results, err := api.RenewLeases(ctx, []apitype.Held{{ID: l.ID, Epoch: l.Epoch}})
+	if err != nil || results[0].Reason == nil {
 		return err
 	}
-	reason := errors.New(format.LocalTimes(terms[0].Reason.Message))
+	reason := errors.New(format.LocalTimes(results[0].Reason.Message))
 	switch {
-	case terms[0].Expires == nil:
+	case results[0].Expires == nil:
 		return fmt.Errorf("%w: %w", errEnded, reason)
-	case l.GivesBack:
+	case l.GivesBack: // The lease is preemptible.
 		return fmt.Errorf("%w: %w", errPreempted, reason)
 	}
 	return reason
@@ -167,7 +169,7 @@ func supervise(ctx context.Context, ttl, grace time.Duration, renewalSentAt time
 			sendSignal(syscall.SIGTERM)
 			killTimer = time.After(time.Until(l.deadline))
 		case <-interrupted:
-			interrupted = nil
+			interrupted = nil // A closed channel would be selected again and again.
 			sendSignal(syscall.SIGTERM)
 			if killTimer == nil {
 				killTimer = time.After(10 * time.Second)

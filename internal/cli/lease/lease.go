@@ -29,6 +29,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	lease := a.leaseCmd()
 	// "lease exec" and "lease list" are hidden names from earlier releases.
+	// exec is the run subcommand of a second command tree, renamed.
 	exec := cmdenv.Renamed(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
 	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
@@ -115,7 +116,7 @@ func (a *app) leaseAcquire() *cobra.Command {
 			}
 			return a.Print(l, func(w io.Writer, _ bool) {
 				leaseTable(w, []apitype.Lease{l}, false)
-				if extra := s.Most - max(s.Members, 1); extra > 0 {
+				if extra := s.Most - max(s.Members, 1); extra > 0 { // Most is --max-members.
 					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(extra))
 				}
 			})
@@ -135,7 +136,8 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
 			reported = true
 		}
-		id, cancelLease := l.ID, api.Cancel
+		id := l.ID
+		cancelLease := api.Cancel
 		if s.Most > max(s.Members, 1) { // With --max-members, the optional members are further leases of one array.
 			cancelLease = api.CancelArray
 		}
@@ -152,13 +154,14 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 	return l, err
 }
 
+// leaseTable lists leases. EPOCH is the fencing token, and ENFORCED is the kind of isolation.
 func leaseTable(w io.Writer, ls []apitype.Lease, _ bool) {
 	var rows [][]string
 	for _, l := range ls {
 		expires := ""
 		if l.Expires != nil {
 			expires = "in " + format.Duration(time.Until(*l.Expires))
-			if l.Recalled {
+			if l.Recalled { // It is being preempted.
 				expires += ", recalled"
 			}
 		}
@@ -172,10 +175,13 @@ func (a *app) leaseRun() *cobra.Command {
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Run a local command under a lease that is renewed while it runs", Args: cobra.MinimumNArgs(1),
 		PreRunE: func(*cobra.Command, []string) error {
-			if err := s.validate(); err != nil || s.Most <= 0 {
+			if err := s.validate(); err != nil {
 				return err
 			}
-			return cmdenv.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
+			if s.Most > 0 {
+				return cmdenv.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
+			}
+			return nil
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			l, err := a.acquire(ctx, api, &s, true)
@@ -191,7 +197,7 @@ func (a *app) leaseRun() *cobra.Command {
 }
 
 func (a *app) leaseRenew() *cobra.Command {
-	var h apitype.Held
+	var renewal apitype.Held // the request: the lease's ID, epoch and load
 	var load float64
 	c := &cobra.Command{
 		Use: "renew [LEASE]", Short: "Renew a lease, report its load, and check for preemption", Args: cobra.MaximumNArgs(1),
@@ -203,27 +209,29 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 		if len(args) == 0 { // Every task and every command of lease run has these variables.
 			args = []string{os.Getenv("GPUPOOL_TASK")}
 			if epoch, err := strconv.ParseUint(os.Getenv("GPUPOOL_EPOCH"), 10, 32); err == nil && !c.Flags().Changed("epoch") {
-				h.Epoch = uint32(epoch)
+				renewal.Epoch = uint32(epoch)
 			}
 		}
 		if args[0] == "" {
 			return cmdenv.Usagef("missing the lease ID: gpupool lease lists them")
 		}
 		if c.Flags().Changed("load") {
-			h.Load = &load
+			renewal.Load = &load
 		}
 		return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
-			h.ID = id
-			terms, err := api.RenewLeases(ctx, []apitype.Held{h})
-			switch {
-			case err != nil:
+			renewal.ID = id
+			results, err := api.RenewLeases(ctx, []apitype.Held{renewal})
+			if err != nil {
 				return err
-			case terms[0].Recalled:
-				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s", id, format.Duration(time.Until(*terms[0].Expires)), terms[0].Reason.Message)
-			case terms[0].Reason != nil:
-				return fmt.Errorf("lease %d: %s", id, terms[0].Reason.Message)
-			case terms[0].Expires == nil: // The ID is that of an ordinary task, which has no expiry.
-				return a.PrintResult(terms[0], "task %d can keep running", id)
+			}
+			result := results[0]
+			switch {
+			case result.Recalled:
+				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s", id, format.Duration(time.Until(*result.Expires)), result.Reason.Message)
+			case result.Reason != nil: // The renewal was refused.
+				return fmt.Errorf("lease %d: %s", id, result.Reason.Message)
+			case result.Expires == nil: // The ID is that of an ordinary task, which has no expiry.
+				return a.PrintResult(result, "task %d can keep running", id)
 			case a.Structured(): // Print the whole lease, for compatibility with the first release.
 				lease, err := api.Lease(ctx, id)
 				if err != nil {
@@ -231,10 +239,10 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 				}
 				return a.Print(lease, nil)
 			}
-			return a.PrintResult(terms[0], "lease %d is valid for %s", id, format.Duration(time.Until(*terms[0].Expires)))
+			return a.PrintResult(result, "lease %d is valid for %s", id, format.Duration(time.Until(*result.Expires)))
 		})(c, args)
 	}
-	c.Flags().Uint32Var(&h.Epoch, "epoch", 1, "epoch of the lease that you hold")
+	c.Flags().Uint32Var(&renewal.Epoch, "epoch", 1, "epoch of the lease that you hold")
 	c.Flags().Float64Var(&load, "load", 0, "utilisation from 0 to 1; overrides the measured value for a minute")
 	return c
 }

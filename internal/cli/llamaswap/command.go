@@ -32,7 +32,7 @@ func (s section) readCommand(n *input.Node, key string) ([]string, error) {
 	// Strip comments before expanding macros, because they may mention macros. They are stripped again below, because a
 	// macro's value may contain comments.
 	if err := s.decodeValue(withText(n, commentLine().ReplaceAllString(n.Text, "")), key, &text); err != nil || n.Null {
-		return nil, err
+		return nil, err // An absent command is not an error here.
 	}
 	const maxBytes = 64 << 10 // the limit of a model definition; also bounds the lexer's memory
 	if len(text) > maxBytes {
@@ -56,6 +56,7 @@ func isContainer(command []string) bool {
 }
 
 // adaptPort makes the engine listen on the port that gpupool assigns, in place of the fixed one in proxy.
+// proxy is llama-swap's setting for the URL at which it reaches the engine.
 func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 	port, err := s.fixedPort(proxy)
 	if err != nil {
@@ -76,7 +77,7 @@ func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 		return errors.New("cmd does not set the engine's port: gpupool assigns it, so pass ${PORT} to the engine or to the script that starts it")
 	}
 	// gpupool substitutes ${PORT} only in the command, so move the variables that use it into an env prefix.
-	if i := slices.IndexFunc(spec.Env, usesPort); i >= 0 {
+	if slices.ContainsFunc(spec.Env, usesPort) {
 		moved := slices.DeleteFunc(slices.Clone(spec.Env), func(entry string) bool { return !usesPort(entry) })
 		spec.Command = slices.Concat([]string{"env"}, moved, spec.Command)
 		spec.Env = slices.DeleteFunc(spec.Env, usesPort)

@@ -105,7 +105,7 @@ func (c *converter) indexNames() {
 			case nil:
 				c.byName[alias] = m
 				aliases = append(aliases, alias)
-			case m:
+			case m: // The model already has this name.
 			default:
 				delete(m.Spec.Presets, alias)
 				section{converter: c, model: m.Spec.Name}.note("aliases", "dropped %q, which already names model %s", alias, owner.Spec.Name)
@@ -143,6 +143,7 @@ func (s section) note(setting, format string, args ...any) {
 		s.noteIndex[key] = i
 		s.Notes = append(s.Notes, Note{Setting: setting, Message: key.message})
 	}
+	// Add the model to the note, unless it was the last one added.
 	if models := s.Notes[i].Models; s.model != "" && (len(models) == 0 || models[len(models)-1] != s.model) {
 		s.Notes[i].Models = append(s.Notes[i].Models, s.model)
 	}
@@ -223,6 +224,7 @@ func advice(key string, known []string) string {
 	}
 	name := key[strings.LastIndex(key, ".")+1:]
 	closest := input.Closest(name, known)
+	// Prefer a key that differs only in case and separators, such as cmdStop for cmd_stop.
 	if i := slices.IndexFunc(known, func(k string) bool { return strings.EqualFold(k, strings.NewReplacer("_", "", "-", "").Replace(name)) }); i >= 0 {
 		closest = known[i]
 	}

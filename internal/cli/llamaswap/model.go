@@ -17,6 +17,7 @@ import (
 func (m *Model) Fields() []string {
 	fields := []string{"aliases", "command", "context_length", "dir", "env", "health", "parallel", "presets",
 		"set_params", "start_timeout", "stop_command", "strip_params", "ttl", "unlisted", "upstream_name"}
+	// Add every other field that the import has set, such as gpus or pinned.
 	fields = append(fields, m.Spec.Diff(apitype.ModelSpec{Name: m.Spec.Name})...)
 	slices.Sort(fields)
 	return slices.Compact(fields)
@@ -41,6 +42,7 @@ func (c *converter) convertModel(e input.Entry) *Model {
 func (s section) readModel(n *input.Node, spec *apitype.ModelSpec) error {
 	var proxy string
 	ttl := -1 // selects globalTTL
+	// Keys with a nil target are read separately.
 	err := s.decode(n, "", map[string]any{
 		"aliases": &spec.Aliases, "env": &spec.Env, "proxy": &proxy, "checkEndpoint": &spec.Health, "ttl": &ttl,
 		"unlisted": (*boolean)(&spec.Unlisted), "useModelName": &spec.UpstreamName, "concurrencyLimit": &spec.Parallel,
@@ -96,6 +98,7 @@ func (s section) setTimeouts(spec *apitype.ModelSpec, ttl int) {
 // healthPath converts checkEndpoint. The default becomes empty, which selects the engine's own path.
 func healthPath(endpoint string) string {
 	endpoint = strings.TrimSpace(endpoint)
+	// Of a full URL, keep only the path and query. The dummy port 1 lets it parse.
 	if u, err := url.Parse(strings.ReplaceAll(endpoint, portMacro, "1")); err == nil && u.Host != "" {
 		endpoint = u.RequestURI()
 	}
@@ -147,7 +150,7 @@ func (s section) readFilters(n *input.Node, spec *apitype.ModelSpec) error {
 	spec.StripParams = slices.DeleteFunc(slices.Compact(spec.StripParams), func(p string) bool { return p == "" || p == "model" })
 	delete(spec.SetParams, "model")
 
-	presets := child(n, "setParamsByID")
+	presets := child(n, "setParamsByID") // gpupool calls the parameters of an alias a preset.
 	if !presets.Null && presets.Kind != input.Mapping {
 		return presets.Errorf("filters.setParamsByID: expected names, each with the parameters to set")
 	}

@@ -11,6 +11,7 @@ import (
 func (s section) convertRouting(root *input.Node) error {
 	var router string
 	var preload []string
+	// All of these run, and the first error counts. A nil target marks a known key that is read separately.
 	err := cmp.Or(
 		s.decode(child(root, "routing"), "routing.", map[string]any{"router": nil}),
 		s.decode(child(root, "routing", "router"), "routing.router.", map[string]any{"use": &router, "settings": nil}),
@@ -52,7 +53,8 @@ func (s section) convertGroups(groups *input.Node) error {
 	for _, e := range groups.Entries {
 		var members []string
 		var persistent boolean
-		swap, setting := boolean(true), "groups."+e.Key.Text
+		swap := boolean(true) // By default, llama-swap runs one member of a group at a time.
+		setting := "groups." + e.Key.Text
 		err := s.decode(e.Value, setting+".", map[string]any{"members": &members, "persistent": &persistent, "swap": &swap, "exclusive": nil})
 		if err != nil {
 			return err
@@ -60,7 +62,9 @@ func (s section) convertGroups(groups *input.Node) error {
 		for _, name := range members {
 			switch m := s.findModel(setting, name); {
 			case m == nil:
-			case bool(persistent) && (!bool(swap) || len(members) == 1) && m.Spec.TTL == "":
+			case bool(persistent) &&
+				(!bool(swap) || len(members) == 1) && // No other member replaces it.
+				m.Spec.TTL == "": // It is not unloaded when idle.
 				m.Spec.Pinned = true
 			default:
 				section{converter: s.converter, model: m.Spec.Name}.note("groups", colocationAdvice)
@@ -71,6 +75,7 @@ func (s section) convertGroups(groups *input.Node) error {
 }
 
 // convertSelectors makes each selector an alias of its first local target, so that clients keep working.
+// A selector is a name that llama-swap routes to one of several models. A local target is a model of this file.
 func (s section) convertSelectors(selectors *input.Node) error {
 	if !selectors.Null && selectors.Kind != input.Mapping {
 		return selectors.Errorf("selectors: expected names, each with its targets")

@@ -135,7 +135,8 @@ func (f File) TokenSource(server string, l Login) func(context.Context) (string,
 					return err
 				}
 			}
-			l, all.Servers[server] = stored, stored
+			l = stored
+			all.Servers[server] = stored
 			return nil
 		})
 		// A failed refresh does not matter while the current token is still valid.
@@ -175,7 +176,7 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 
 // Revoke makes the refresh token invalid at the provider (RFC 7009).
 func (l *Login) Revoke(ctx context.Context) error {
-	ctx, _, err := l.oauth(ctx)
+	ctx, _, err := l.oauth(ctx) // The error matters only if there is a token to revoke.
 	if l.RefreshToken == "" || l.Provider.RevokeURL == "" {
 		return nil
 	}
@@ -225,7 +226,8 @@ func (l *Login) storeToken(token *oauth2.Token) error {
 	if id == "" {
 		return fmt.Errorf("%s returned no ID token: the server's auth.oidc.scopes must include openid", l.Provider.Issuer)
 	}
-	// Add the token's lifetime to the local time, so that clock skew against the provider does not matter.
+	// Refresh after three quarters of the token's lifetime. Count from the local time, so that clock skew against the
+	// provider does not matter.
 	issued, expires := validity(id)
 	l.Token = id
 	l.RefreshToken = token.RefreshToken

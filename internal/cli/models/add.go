@@ -37,7 +37,7 @@ of a command.`,
   gpupool models add chat --wait -- vllm serve Qwen/Qwen3-8B --port '$PORT'
   gpupool models add sql --base chat --adapter ./sql-lora`,
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
-			if flags.spec.Base == "" && flags.spec.Adapter == "" {
+			if flags.spec.Base == "" && flags.spec.Adapter == "" { // It is not a LoRA adapter.
 				if from, args, err = splitSource(args, c.ArgsLenAtDash()); err != nil {
 					return err
 				}
@@ -77,11 +77,12 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	if before.ID == s.Name && before.Spec != nil {
 		a.warnDropped(*before.Spec, s)
 	}
+	// Fit is the server's sizing result. Its engine is "command" for a program that is not a known inference engine.
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
 		fmt.Fprintln(a.Err, "note: nothing in the command says $PORT: its engine must take the port from that variable")
 	}
 	address := api.Server()
-	if api.Here() {
+	if api.Here() { // The client uses the Unix socket, but OpenAI clients need an HTTP address.
 		address = cmp.Or(host.URL, cmdenv.DefaultServer)
 	}
 	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/")))
@@ -138,10 +139,8 @@ A model that does not exist yet is added.`,
   gpupool models set chat --unset for,env
   gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
 	}
-	// The error of api.Model is checked only after the flags, because "not found" may mean that the model is to be
-	// added.
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		before, err := api.Model(ctx, args[0])
+		before, lookupErr := api.Model(ctx, args[0]) // The error is checked after the flags.
 		if before.Spec != nil && !c.Flags().Changed("image") && !slices.Contains(unset, "image") {
 			flags.spec.Image = before.Spec.Image // With an image, parse leaves the command's paths unresolved.
 		}
@@ -152,13 +151,13 @@ A model that does not exist yet is added.`,
 		switch {
 		case flagErr != nil:
 			return flagErr
-		case cmdenv.IsNotFound(err) && (len(given.Command) > 0 || given.Base != ""):
+		case cmdenv.IsNotFound(lookupErr) && (len(given.Command) > 0 || given.Base != ""): // Add a new model or adapter.
 			if err := finishModelSpec(&given); err != nil {
 				return err
 			}
 			return a.addModel(ctx, api, given, flags.wait)
-		case err != nil:
-			return err
+		case lookupErr != nil:
+			return lookupErr
 		}
 		update, err := modelUpdate(c.LocalNonPersistentFlags(), before, given, unset)
 		if err != nil {
@@ -219,7 +218,10 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		u.Spec.Aliases = old.Aliases
 	}
 	aliasPresets(&u.Spec)
-	u.Spec.Env = mergeEntries(old.Env, given.Env, func(entry string) (string, string) { name, value, _ := strings.Cut(entry, "="); return name, value })
+	u.Spec.Env = mergeEntries(old.Env, given.Env, func(entry string) (string, string) {
+		name, value, _ := strings.Cut(entry, "=")
+		return name, value
+	})
 	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
 	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
 	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)
@@ -234,7 +236,10 @@ func mergeEntries(entries, update []string, split func(string) (variable, value 
 	entries = slices.Clone(entries)
 	for _, entry := range update {
 		variable, _ := split(entry)
-		i := slices.IndexFunc(entries, func(old string) bool { other, _ := split(old); return other == variable })
+		i := slices.IndexFunc(entries, func(old string) bool {
+			other, _ := split(old)
+			return other == variable
+		})
 		if i < 0 {
 			entries = append(entries, entry)
 		} else {

@@ -104,7 +104,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 // hubAdapter returns the source of --adapter if it names a Hugging Face repository, and otherwise the zero value.
 func (m *modelFlags) hubAdapter() source {
 	from, _ := modelSource(m.spec.Adapter)
-	return source{Source: from.Source}
+	return source{Source: from.Source} // Keep the hub repository, and drop a local path.
 }
 
 func jsonOrText(text string) (value any) {
@@ -175,7 +175,7 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	switch {
 	case s.Dir != "": // Relative paths in the command refer to that directory.
 		return
-	case engine.IsOpaque(s.Command): // Its arguments cannot be rewritten, so run it in dir if it needs that.
+	case engine.IsOpaque(s.Command): // The paths in a script or container command cannot be rewritten.
 		if hasRelativePath(strings.Join(s.Command, " "), dir) {
 			s.Dir = dir
 		}

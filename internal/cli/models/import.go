@@ -90,18 +90,18 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	if err != nil {
 		return nil, err
 	}
-	api, err := a.Connect()
-	if err == nil {
-		options.MaxGPUs, err = largestHostGPUs(ctx, api, flags.pool)
+	api, serverErr := a.Connect()
+	if serverErr == nil {
+		options.MaxGPUs, serverErr = largestHostGPUs(ctx, api, flags.pool)
 	}
 	config, parseErr := llamaswap.Parse(path, b, options)
 	switch {
 	case parseErr != nil:
 		return nil, parseErr
-	case err != nil && !flags.dryRun:
-		return nil, err
-	case err != nil:
-		fmt.Fprintln(a.Err, "note: not compared with the server's models:", err)
+	case serverErr != nil && !flags.dryRun:
+		return nil, serverErr
+	case serverErr != nil: // A dry run works without a server.
+		fmt.Fprintln(a.Err, "note: not compared with the server's models:", serverErr)
 		api = nil
 	}
 	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}
@@ -137,7 +137,7 @@ func importDir(path, flag string) (string, error) {
 		return filepath.Abs(flag)
 	}
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/dev/") {
-		return os.Getwd()
+		return os.Getwd() // Input such as a pipe or /dev/stdin has no directory of its own.
 	}
 	return filepath.Abs(filepath.Dir(path))
 }
@@ -157,11 +157,13 @@ func importModel(ctx context.Context, api *client.Client, m *llamaswap.Model, dr
 
 func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llamaswap.Model, dryRun bool) error {
 	stored, err := api.Model(ctx, m.Spec.Name)
-	if rejected, ok := errors.AsType[*client.Error](err); err != nil && (!ok || rejected.Code != client.CodeNotFound) {
+	apiErr, ok := errors.AsType[*client.Error](err)
+	notFound := ok && apiErr.Code == client.CodeNotFound
+	if err != nil && !notFound {
 		return err
 	}
 	update := apitype.ModelUpdate{Spec: m.Spec, Fields: m.Fields()}
-	if stored.Spec != nil && stored.Spec.Name == m.Spec.Name {
+	if stored.Spec != nil && stored.Spec.Name == m.Spec.Name { // The lookup may have matched another model's alias.
 		merged, err := update.Apply(*stored.Spec)
 		if err != nil {
 			return err

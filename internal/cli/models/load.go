@@ -41,8 +41,10 @@ also tries a failed model again at once. The model may sleep later; --pinned kee
 
 // loadModel loads a model, and writes its progress and its engine's output to standard error.
 func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (apitype.Model, error) {
-	progress, began := &lockedWriter{w: a.Err}, time.Now()
-	if logs, err := api.ModelLogs(ctx, name, -1, true); err == nil { // LoadModel reports any error that matters.
+	progress := &lockedWriter{w: a.Err}
+	began := time.Now()
+	const noPastLines, follow = -1, true
+	if logs, err := api.ModelLogs(ctx, name, noPastLines, follow); err == nil { // LoadModel reports any error that matters.
 		var copying sync.WaitGroup
 		copying.Go(func() { io.Copy(progress, logs) }) //nolint:errcheck // Close ends it.
 		defer copying.Wait()
@@ -105,7 +107,7 @@ func (a *app) modelUnload() *cobra.Command {
 		Long: `Stops a model's engines and frees their GPU and host memory. Running requests finish first. The
 model stays defined, and its next request starts it again.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, names []string) error {
-			if all == (len(names) > 0) {
+			if all == (len(names) > 0) { // Both were given, or neither.
 				return cmdenv.Usagef("expected either the names of models or --all")
 			}
 			return a.unloadModels(ctx, api, names, detach)
@@ -124,7 +126,7 @@ func (a *app) unloadModels(ctx context.Context, api *client.Client, names []stri
 			return err
 		}
 		for _, m := range models {
-			if m.Base == "" && (m.Spec == nil || !m.Spec.Pinned) {
+			if m.Base == "" && (m.Spec == nil || !m.Spec.Pinned) { // Skip LoRA adapters and pinned models.
 				names = append(names, m.ID)
 			}
 		}

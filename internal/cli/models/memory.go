@@ -14,13 +14,14 @@ func formatGiB(mib int64) string { return fmt.Sprintf("%.1fGiB", float64(mib)/10
 
 // memoryColumn formats the GPU memory that is reserved for a model's engines.
 func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
-	if m.Base != "" {
+	if m.Base != "" { // A LoRA adapter lives in its base model's engines.
 		return "in " + m.Base
 	}
 	sum := int64(0)
 	for _, g := range gpus {
 		for _, e := range g.Engines {
 			if e.Model == m.ID {
+				// GPUMiB is per GPU. An engine spans e.Devices GPUs or, if that is 0, all those of its worker.
 				sum += e.GPUMiB * int64(cmp.Or(e.Devices, len(g.Devices), 1))
 			}
 		}
@@ -45,6 +46,7 @@ func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	var best *apitype.ModelEngine
 	for _, g := range gpus {
 		for i, e := range g.Engines {
+			// SwitchS is the expected seconds until a sleeping engine could serve. It is 0 for other engines.
 			if e.Model == cmp.Or(m.Base, m.ID) && e.SwitchS > 0 && (best == nil || e.SwitchS < best.SwitchS) {
 				best = &g.Engines[i]
 			}
@@ -60,14 +62,17 @@ func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 }
 
 // showGPUMemory prints each GPU's memory by model and state.
+// TASK is the worker task that holds the GPU. The memory columns show reserved (booked) memory over capacity.
 func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 	var rows [][]string
 	for _, g := range format.ByGPU(gpus) {
 		engines := map[string][]string{}
 		for _, e := range g.Engines {
-			state, name := e.State, cmp.Or(e.Model, "(private)")
-			if e.Changes != "" {
-				state, name = "changing", name+" → "+e.Changes
+			state := e.State
+			name := cmp.Or(e.Model, "(private)") // The server omits names that the caller may not see.
+			if e.Changes != "" {                 // Changes is the state that the engine is moving to.
+				state = "changing"
+				name += " → " + e.Changes
 			}
 			engines[state] = append(engines[state], name+" "+formatGiB(e.GPUMiB))
 		}

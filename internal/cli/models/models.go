@@ -46,6 +46,7 @@ unless -o wide is given.`,
 				for _, m := range list.Data {
 					rows = append(rows, []string{m.ID, stateOf(m), workerTasks(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), totalTokens(m), memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
 				}
+				// ANSWERING and WAITING count running and queued requests. NEXT SWITCH is the expected time to wake.
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
 				if !wide && !cmdenv.IsTerminal(a.Out) { // Keep piped standard output to one line per model.
 					w = a.Err
@@ -67,6 +68,8 @@ unless -o wide is given.`,
 	return c
 }
 
+// stateOf returns a model's state, with its target during a transition, as in "asleep → awake". Copies are the
+// replicas, and Changes is the state that a replica is moving to.
 func stateOf(m apitype.Model) string {
 	for _, c := range m.Copies {
 		if c.Changes != "" && c.Changes != m.State {
@@ -79,7 +82,7 @@ func stateOf(m apitype.Model) string {
 // reasonOf returns the explanation of a model's state. During a cold start, it is preceded by the progress.
 func reasonOf(m apitype.Model) string {
 	for _, c := range m.Copies {
-		if m.State == "cold" && c.StartS > 0 {
+		if m.State == "cold" && c.StartS > 0 { // During a start, StartS is the expected seconds and StartingS the elapsed.
 			return strings.TrimSuffix(fmt.Sprintf("starting, %.0f s of about %.0f s; %s", c.StartingS, c.StartS, m.Reason), "; ")
 		}
 	}
@@ -91,7 +94,7 @@ func showWarmUp(w io.Writer, all []apitype.Model) {
 	var warm, starting, cold int
 	for _, m := range all {
 		switch {
-		case m.Base != "" || m.AliasOf != "":
+		case m.Base != "" || m.AliasOf != "": // LoRA adapters and aliases have no engines of their own.
 		case m.State != "cold":
 			warm++
 		case slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.StartS > 0 }):
@@ -119,7 +122,7 @@ func workerTasks(m apitype.Model) string {
 func totalTokens(m apitype.Model) string {
 	n := int64(0)
 	for _, u := range m.Usage {
-		n += u.Prompt + u.Answer
+		n += u.Prompt + u.Answer // prompt and completion tokens
 	}
 	return fmt.Sprint(n)
 }
@@ -158,7 +161,8 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	var withinSLO, evaluated int64
 	for _, u := range m.Usage {
 		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
-		withinSLO, evaluated = withinSLO+u.Good, evaluated+u.Judged
+		withinSLO += u.Good
+		evaluated += u.Judged
 	}
 	if evaluated > 0 {
 		rows = append(rows, []string{"Good requests", fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)", 100*float64(withinSLO)/float64(evaluated), evaluated)})

@@ -35,11 +35,11 @@ type source struct {
 func modelSource(word string) (_ source, name string) {
 	path, _ := cmdenv.ExpandHome(word) // On error, word is not treated as a path.
 	info, err := os.Stat(path)
+	exists := err == nil
 	owner, _, _ := strings.Cut(word, "/")
 	_, ownerDirErr := os.Stat(owner)
 	hubSource, isHubID := hub.ParseSource(word, os.Environ())
 	_, readErr := modelfile.Read(path, "", nil)
-	exists := err == nil
 	// A mistyped path such as models/small.gguf also has the form OWNER/NAME.
 	ggufInLocalDir := ownerDirErr == nil && filepath.Ext(word) == ".gguf"
 	switch {
@@ -67,18 +67,20 @@ func splitSource(args []string, dash int) (source, []string, error) {
 		dash = len(args)
 	}
 	isCommand := dash < len(args) && !strings.HasPrefix(args[dash], "-")
-	if dash == 0 || dash > 2 || dash == 1 && isCommand {
+	if dash == 0 || dash > 2 || // [NAME] SOURCE is one or two arguments.
+		(dash == 1 && isCommand) { // This is NAME -- COMMAND.
 		return source{}, args, nil
 	}
 	word := args[dash-1]
 	from, name := modelSource(word)
+	isSource := name != ""
 	switch {
-	case name == "" && strings.Contains(word, ":"):
+	case !isSource && strings.Contains(word, ":"):
 		return from, nil, cmdenv.Usagef("expected a Hugging Face ID or URL, or a path, got %q. Ollama's names and other sites are not supported: "+
 			"find the model at https://huggingface.co/models?library=gguf, and type its ID, as in gpupool models add qwen3:8b Qwen/Qwen3-8B-GGUF:Q4_K_M", word)
-	case name != "" && isCommand:
+	case isSource && isCommand:
 		return from, nil, cmdenv.Usagef("expected flags after the source and --, got %q: leave out the source to give a whole command", args[dash])
-	case name != "" && dash == 1:
+	case isSource && dash == 1:
 		args = append([]string{name}, args...)
 	}
 	return from, args, nil
@@ -112,6 +114,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if err != nil {
 		return err
 	}
+	// Programs maps each engine to its executable. Those in this shell's PATH override the server's.
 	host.Programs = merged(host.Programs, engine.Installed())
 	s := sourceResolver{a, api, spec, host, perHost}
 	if from.ID != "" {
@@ -172,6 +175,7 @@ func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, 
 		defer syscall.Umask(previousUmask)
 	}
 	env := slices.Concat(s.host.Env, os.Environ())
+	// If no variable names a cache, the default would be in root's home, which the engine cannot read.
 	if os.Geteuid() == 0 && otherUser && hub.Cache(hub.Inherited(env)) == "" {
 		env = append(env, "HF_HUB_CACHE="+filepath.Join(sharedCache, "hub"))
 	}
@@ -179,7 +183,8 @@ func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, 
 	if err != nil || hub.Cache(env) == "" || os.MkdirAll(cache, 0o755) != nil { //nolint:gosec // as above
 		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY", hub.Cache(env))
 	}
-	kind, _ := s.chooseEngine(false) // check reports a missing engine, once the format is known.
+	// The format is not known yet, so assume that it is not GGUF. s.check reports a missing engine later.
+	kind, _ := s.chooseEngine(false)
 	if s.spec.Adapter != "" {
 		kind.Layout = modelfile.PEFT
 	}
@@ -220,11 +225,12 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 		return err
 	}
 	if s.spec.FP8 {
-		chosen.LoadedMiB /= 2
+		chosen.LoadedMiB /= 2 // FP8 halves 16-bit weights.
 	}
 	capacityMiB := s.host.GPUMiB * int64(s.maxGPUsPerHost)
 	exceedsGPUs := capacityMiB > 0 && chosen.LoadedMiB > capacityMiB
-	// llama.cpp offloads layers that do not fit to host memory, and flags may quantise or offload weights.
+	// Such a model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
+	// or offload weights, which make the estimate Approximate.
 	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
 		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
 	}
@@ -253,6 +259,7 @@ func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
 	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{r.Program}}).Work(); err == nil && s.spec.GPUs != "" {
 		r.GPUs = task.Request.GPUs
 		maxGPUs = 0 // Choose must not add GPUs.
+		// Use the requested memory, or else the requested fraction of the GPU's. Milli is 0 for whole GPUs.
 		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
 	}
 	in := sizing.Input{Kind: kind, Files: files}
@@ -273,7 +280,10 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	if s.Base != "" || s.Image != "" {
 		return
 	}
-	name := func(entry string) string { name, _, _ := strings.Cut(entry, "="); return name }
+	name := func(entry string) string {
+		variable, _, _ := strings.Cut(entry, "=")
+		return variable
+	}
 	given := func(variable string) bool {
 		return slices.ContainsFunc(slices.Concat(s.Env, s.Secrets), func(entry string) bool { return name(entry) == variable })
 	}
@@ -288,7 +298,7 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	case isThisHost(host):
 		s.Env = append(variables, s.Env...)
 		fmt.Fprintln(a.Err, "note: its engine gets your", names)
-	case names != "PATH":
+	case names != "PATH": // PATH alone is not worth a note.
 		fmt.Fprintf(a.Err, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", names)
 	}
 }

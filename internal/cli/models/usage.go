@@ -48,6 +48,7 @@ The format may be csv too.`,
 				return csv.NewWriter(a.Out).WriteAll(append([][]string{head}, rows...))
 			}
 			return a.Print(all, func(w io.Writer, _ bool) {
+				// Turn the CSV headings into table headings: key_name becomes KEY NAME.
 				format.Table(w, strings.Split(strings.ToUpper(strings.ReplaceAll(strings.Join(head, ","), "_", " ")), ","), rows)
 			})
 		}),
@@ -83,6 +84,7 @@ func sumUsage(all []apitype.KeyUsage, by []string) []apitype.KeyUsage {
 	return sums
 }
 
+// usageTable returns CSV headings and rows, with columns only for the dimensions in by.
 func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]string) {
 	columns := func(tenant, key, name, model string, counts ...string) (row []string) {
 		if slices.Contains(by, "tenant") || slices.Contains(by, "key") {

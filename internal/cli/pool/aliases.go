@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// setModeAlias returns pools set-mode. Like the other commands in this file, it is hidden and kept for compatibility.
 func (a *app) setModeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "set-mode POOL MODE", Short: "The same as gpupool pools set POOL --mode MODE", Args: cobra.ExactArgs(2),
@@ -53,6 +54,16 @@ func (a *app) shadowAlias() *cobra.Command {
 	}
 }
 
+// shadowTable compares each pool's actual allocation of whole GPUs with an estimate for dynamic mode, which shares
+// GPUs and reclaims idle ones. A summary sentence for each pool follows the table.
+//
+//	FOR            length of the measured period
+//	GPUS           actual mean of allocated GPUs
+//	DYNAMIC NEEDS  GPUs that dynamic mode would need
+//	ON AVERAGE     mean of allocated GPUs in dynamic mode
+//	MOVES          how often dynamic mode would have suspended (parked) or resumed (woken) a task
+//	IDLE           actual idle fraction of the allocated GPUs
+//	IDLE THEN      that fraction in dynamic mode (IdleIf)
 func shadowTable(w io.Writer, all []apitype.Shadow) {
 	var rows [][]string
 	for _, s := range all {
@@ -65,6 +76,11 @@ func shadowTable(w io.Writer, all []apitype.Shadow) {
 	}
 }
 
+// lendingAlias returns pools lending, which prints a row for each lender and borrower.
+//
+//	ASKED BACK  number of loans that the lender reclaimed (Called)
+//	BACK IN     mean time to reclaim a loan (MeanS)
+//	AT MOST     longest time to reclaim a loan (LongestS)
 func (a *app) lendingAlias() *cobra.Command {
 	type loan struct {
 		Lender string `json:"lender"`
@@ -77,12 +93,13 @@ func (a *app) lendingAlias() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			loans, rows := []loan{}, [][]string{}
+			loans := []loan{}
+			rows := [][]string{}
 			for _, p := range pools {
 				for _, l := range p.Lent {
 					row := []string{p.Name, l.Borrower, format.Count(l.GPUs), format.Count(l.GPUHours), fmt.Sprint(l.Loans), fmt.Sprint(l.Called), "", ""}
 					if l.Called > 0 {
-						row[6], row[7] = format.Seconds(l.MeanS), format.Seconds(l.LongestS)
+						row[6], row[7] = format.Seconds(l.MeanS), format.Seconds(l.LongestS) // BACK IN and AT MOST
 					}
 					loans = append(loans, loan{p.Name, l})
 					rows = append(rows, row)

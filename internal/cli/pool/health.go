@@ -25,7 +25,7 @@ func whyUnhealthy(g apitype.GPU) string {
 	if g.HealthBy != "" {
 		text = strings.TrimPrefix(text+", by "+g.HealthBy, ", ")
 	}
-	if g.Mend != "" {
+	if g.Mend != "" { // Mend is the command that fixes the GPU, such as nvidia-smi --gpu-reset.
 		text += "; " + fixText(g)
 	}
 	return text
@@ -36,7 +36,8 @@ func fixText(g apitype.GPU) string {
 	if strings.Contains(g.Mend, "reset") {
 		label = "reset needed"
 	}
-	if g.Health == string(gpu.HealthDraining) || g.Health == string(gpu.HealthCordoned) && len(g.Holders) > 0 {
+	stillInUse := g.Health == string(gpu.HealthDraining) || (g.Health == string(gpu.HealthCordoned) && len(g.Holders) > 0)
+	if stillInUse {
 		label += " once it is empty"
 	}
 	return label + ": " + g.Mend
@@ -62,6 +63,7 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 	failed := false
 	updated := []apitype.GPU{}
 	for _, name := range names {
+		// JudgeGPU is the API call that cordons, drains or uncordons a GPU.
 		g, err := api.JudgeGPU(ctx, name, x.verb, x.reason)
 		if ctx.Err() != nil {
 			return ctx.Err()

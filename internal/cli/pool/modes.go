@@ -61,7 +61,7 @@ func poolNotes(p apitype.Pool) (out []string) {
 	if p.Warning != "" {
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Warning))
 	}
-	if p.Fallback != "" {
+	if p.Fallback != "" { // It says why the pool fell back to static mode. ModeLog lists the moves that led to that.
 		out = append(out, format.LocalTimes(p.Fallback))
 		for _, l := range p.ModeLog {
 			out = append(out, "  "+l)
@@ -70,12 +70,12 @@ func poolNotes(p apitype.Pool) (out []string) {
 	for _, tenant := range slices.Sorted(maps.Keys(p.TenantModes)) {
 		out = append(out, fmt.Sprintf("pool %s is %s for tenant %s", p.Name, p.TenantModes[tenant], tenant))
 	}
-	if p.Shadow != nil {
+	if p.Shadow != nil { // This is the estimate of what dynamic mode would have done.
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Shadow.Sentence))
 	}
 	for _, l := range p.Lent {
 		line := fmt.Sprintf("pool %s has lent %s GPUs to %s now, %s GPU hours so far", p.Name, format.Count(l.GPUs), l.Borrower, format.Count(l.GPUHours))
-		if l.Called > 0 {
+		if l.Called > 0 { // Called counts the reclaimed loans.
 			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most", l.Loans, l.Called, format.Seconds(l.MeanS), format.Seconds(l.LongestS))
 		}
 		out = append(out, line)

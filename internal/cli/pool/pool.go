@@ -48,6 +48,8 @@ the rest. See docs/nvidia.md for capabilities and health states.`,
 	return c
 }
 
+// gpuTable lists GPUs. HELD is the allocated percentage (Milli runs from 0 to 1000), HOLDERS are the tasks on the GPU,
+// and CAN lists its capabilities.
 func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 	head := []string{"GPU", "HOST", "MODEL", "HEALTH", "SLOTS", "HELD", "HOLDERS"}
 	if wide {
@@ -59,7 +61,7 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 		if g.Health != "ok" {
 			holders = strings.TrimSpace(whyUnhealthy(g) + " " + holders)
 		}
-		if g.Replica {
+		if g.Replica { // a time-sliced replica from a Kubernetes device plugin
 			g.Model += " (replica)"
 		}
 		row := []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Health, bar, fmt.Sprintf("%3d%%", g.Milli/10), holders}
@@ -136,13 +138,14 @@ func queueLimits(p apitype.Pool) string {
 	if p.NormalUpTo != nil {
 		out = append(out, fmt.Sprintf("normal %d", *p.NormalUpTo))
 	}
-	if p.Capacity > 0 {
+	if p.Capacity > 0 { // High-priority tasks may fill the whole queue.
 		out = append(out, fmt.Sprintf("high %d", p.Capacity))
 	}
 	return strings.Join(out, ", ")
 }
 
 // poolWaiting formats a pool's queue length against its capacity.
+// Tasks that are throttled by their array's limit use no queue capacity, and are counted separately.
 func poolWaiting(p apitype.Pool) string {
 	text := format.OutOf(p.Waiting-p.Throttled, p.Capacity)
 	if p.Throttled > 0 {

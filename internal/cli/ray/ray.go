@@ -2,7 +2,6 @@
 package ray
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -76,8 +75,9 @@ func (r *rayFlags) registerStart(c *cobra.Command) {
 
 func (r *rayFlags) check() error {
 	w := r.Worker
-	w.Command, w.GPUs = []string{"ray"}, r.Slice
-	_, err := w.Work()
+	w.Command = []string{"ray"} // A valid spec needs some command.
+	w.GPUs = r.Slice
+	_, err := w.Work() // Work parses and validates the spec.
 	switch {
 	case err != nil:
 		return cmdenv.Usage(err)
@@ -94,7 +94,7 @@ func (r *rayFlags) check() error {
 // rayTask returns the task that runs a cluster's head, its autoscaler and the script.
 func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apitype.TaskSpec, error) {
 	spec := r.Worker
-	spec.Shell = task.LocalShell(api)
+	spec.Shell = task.LocalShell(api) // this shell's directory and environment; nil if the server is remote
 	if spec.Shell == nil {
 		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: log in there, or on Kubernetes pass the workers' --image", api.Server())
 	}
@@ -102,6 +102,7 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	if err != nil {
 		return spec, err
 	}
+	// The autoscaler calls the API to start workers. Environ holds KEY=VALUE entries separated by NUL bytes.
 	spec.Shell.Environ = append(spec.Shell.Environ, "\x00GPUPOOL_SERVER="+api.Server()+"\x00GPUPOOL_TOKEN="+token...)
 	self, err := os.Executable()
 	if err != nil {
@@ -118,7 +119,8 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	spec.Name = r.Name
 	spec.GPUs = "0"
 	spec.Labels = map[string]string{ray.Label: id}
-	spec.Grace, spec.SignalTo = r.Grace.String(), "leader"
+	spec.Grace = r.Grace.String()
+	spec.SignalTo = "leader" // Only the first process, gpupool ray head, gets SIGTERM.
 	return spec, nil
 }
 
@@ -145,6 +147,7 @@ func (a *app) rayRun() *cobra.Command {
 
 // rayStart runs a cluster's task, in the foreground or detached. If the workers are pods, the head and the script
 // run in this process instead, so that they need no image.
+// address is that of an existing head (ray attach), or empty to start a new one.
 func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command []string) error {
 	api, err := a.Connect()
 	if err != nil {
@@ -155,7 +158,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 			return err
 		}
 	}
-	if r.Worker.Image != "" {
+	if r.Worker.Image != "" { // The workers are pods.
 		if r.detach {
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
@@ -222,8 +225,11 @@ func (a *app) rayUp() *cobra.Command {
 // checkNameFree rejects the name of a running cluster, which would be ambiguous for ray down.
 func checkNameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
 	existing, err := tenantHeads(ctx, api, r.Worker.Tenant, r.Name)
-	if err != nil || len(existing) > 0 {
-		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)) //nolint:staticcheck // Ray is a name.
+	if err != nil {
+		return err
+	}
+	if len(existing) > 0 {
+		return fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name) //nolint:staticcheck // Ray is a name.
 	}
 	return nil
 }
@@ -236,7 +242,7 @@ func tenantHeads(ctx context.Context, api *client.Client, tenant, name string) (
 		if err != nil {
 			return nil, err
 		}
-		tenant = me.Pays
+		tenant = me.Pays // the tenant that the caller's tasks are charged to
 	}
 	return rayHeads(ctx, api, tenant, name)
 }
@@ -246,6 +252,7 @@ func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
 	}
+	// Environment returns the path of the cluster's connection file, once the head has written it.
 	for ray.Environment(t.Labels[ray.Label]) == "" {
 		if t, err = api.WaitTask(ctx, t.ID, 300*time.Millisecond); err != nil {
 			return err
@@ -294,7 +301,7 @@ func (a *app) rayStatus() *cobra.Command {
 				for _, h := range heads {
 					writeCluster(w, h)
 				}
-				task.WriteTable(a.Env, w, tasks, wide, false)
+				task.WriteTable(a.Env, w, tasks, wide, false) // false: the list has no ended tasks
 			})
 		}),
 	}
@@ -305,8 +312,11 @@ func (a *app) rayDown() *cobra.Command {
 		Use: "down NAME", Short: "Stop a Ray cluster and its workers", Args: cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := tenantHeads(ctx, api, "", args[0])
-			if err != nil || len(heads) == 0 {
-				return cmp.Or(err, fmt.Errorf("you have no Ray cluster %s: gpupool ray status lists them", args[0]))
+			if err != nil {
+				return err
+			}
+			if len(heads) == 0 {
+				return fmt.Errorf("you have no Ray cluster %s: gpupool ray status lists them", args[0])
 			}
 			if len(heads) > 1 { // Clusters of ray run share the default name.
 				ids := format.List(heads, ", ", func(h apitype.Task) string { return fmt.Sprint(h.ID) })

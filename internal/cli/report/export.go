@@ -72,6 +72,8 @@ func (a *app) writeSavings(ctx context.Context, w io.Writer, api *client.Client,
 }
 
 // savingsCSV writes a line for each row and one for the total. The header names the units.
+// "Static" figures are what whole, exclusive GPUs would have needed, and "held" figures are what was actually
+// allocated. "Unknown" hours have no utilisation samples.
 func savingsCSV(w io.Writer, s *savings) error {
 	head := []string{s.By, "clock_hours", "static_gpu_hours", "static_idle_gpu_hours", "static_unknown_gpu_hours", "held_gpu_hours", "held_idle_gpu_hours", "held_unknown_gpu_hours",
 		"static_gpus_peak", "static_gpus_mean", "in_use_gpus_peak", "in_use_gpus_mean", "placed_tasks", "waited_seconds", "woken_tasks", "woken_waited_seconds",
@@ -109,9 +111,10 @@ func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
 	if s.empty() {
 		return page
 	}
-	table := htmlreport.Section{Head: s.head(false)}
+	const wide = false
+	table := htmlreport.Section{Head: s.head(wide)}
 	for _, x := range s.rowsWithTotal() {
-		table.Rows = append(table.Rows, s.cells(x, false))
+		table.Rows = append(table.Rows, s.cells(x, wide))
 	}
 	page.Sections = []htmlreport.Section{
 		table,

@@ -105,7 +105,7 @@ func (r *reportFlags) check() error {
 	switch {
 	case !slices.Contains(groupings, r.By):
 		return cmdenv.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(groupings, ", "))
-	case !(r.price >= 0) || math.IsInf(r.price, 0):
+	case !(r.price >= 0) || math.IsInf(r.price, 0): // The negated form also rejects NaN.
 		return cmdenv.Usagef("--price must be 0 or more")
 	}
 	text, isDays := strings.CutSuffix(r.since, "d")
@@ -126,6 +126,7 @@ func (r *reportFlags) check() error {
 const monthHours = 365.25 * 24 / 12
 
 // priceSavings prices the GPU hours that were saved. It returns nil without a price.
+// The saving is the hours of static allocation (StaticHours) minus the hours actually allocated (HeldHours).
 func (r *reportFlags) priceSavings(x apitype.ReportRow) *moneySaved {
 	if r.price == 0 {
 		return nil
@@ -151,7 +152,7 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	for _, line := range s.modelSummaryLines() {
 		fmt.Fprintln(w, line)
 	}
-	fmt.Fprintln(w, s.summaryLines()[0])
+	fmt.Fprintln(w, s.summaryLines()[0]) // The headline goes above the table, and the other lines below it.
 	if s.empty() {
 		return
 	}
@@ -171,6 +172,14 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 func (s *savings) rowsWithTotal() []apitype.ReportRow { return append(slices.Clone(s.Rows), s.Total) }
 
 // head returns the table's column titles.
+//
+//	STATIC GPU-H  GPU hours that whole, exclusive GPUs would have needed
+//	HELD GPU-H    GPU hours actually allocated; a slice counts by its share of compute
+//	GPUS IN USE   GPUs with any allocation
+//	FEWER         STATIC GPUS minus GPUS IN USE
+//	UNKNOWN       share of the static hours that has no utilisation samples
+//	WOKEN         parked (suspended) tasks that got GPUs again
+//	MOVES         parks, resizes and restarts of running tasks
 func (s *savings) head(wide bool) []string {
 	head := []string{strings.ToUpper(s.By), "STATIC GPU-H", "HELD GPU-H", "SAVING", "STATIC GPUS", "GPUS IN USE", "FEWER", "IDLE STATIC", "IDLE HELD", "UNKNOWN"}
 	if s.Saved != nil {
@@ -287,6 +296,7 @@ func (s *savings) modelSummaryLines() []string {
 		return fmt.Sprintf("%s would have held %s: %s saved.", name, gpuHours(hours), saving)
 	}
 	return []string{
+		// Judged counts the requests that were checked against the SLOs, and Good those that met them.
 		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.", gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
 		compareWith("Dedicated GPUs", m.DedicatedHours), compareWith("Static packing", m.StaticHours),
 		"", "Tasks, among which the models' workers count the same on both sides:",

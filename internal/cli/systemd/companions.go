@@ -83,6 +83,7 @@ func (i Installer) AddModelsUser(ctx context.Context) error {
 	if i.DryRun {
 		return nil
 	}
+	// In sysusers.d(5) syntax, "u" creates a user, and "m" adds it to a group.
 	lines := []string{fmt.Sprintf(`u %s - "gpupool inference engines" %s`, ModelsUser, home)}
 	for _, group := range []string{"video", "render"} { // On some distributions these groups own the GPU device nodes.
 		if _, err := user.LookupGroup(group); err == nil {
@@ -120,6 +121,7 @@ func (i Installer) PreemptTasks(ctx context.Context, u Unit) error {
 	if i.DryRun {
 		return nil
 	}
+	// __shim is the hidden command of the processes that supervise tasks. It works without a server.
 	if out, err := exec.CommandContext(ctx, u.Binary, "__shim", "shutdown", u.Data+"/run").CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot preempt the tasks: %w: %s", err, out)
 	}

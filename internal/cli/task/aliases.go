@@ -13,6 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
+// taskActionAliases returns legacy top-level commands, each of which has a successor under gpupool task. A command's
+// name is also its API action. In its message, ID and STATE are replaced with those of the task.
 func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 	for _, x := range []struct{ name, successor, message string }{
 		{"hold", "hold", "task ID is held: gpupool release ID lets it go on"},
@@ -63,7 +65,7 @@ func taskFields(w io.Writer, t apitype.Task) {
 	line("tenant", t.Tenant)
 	writeTaskDetail(w, apitype.Explanation{Task: t})
 	line("why", format.LocalTimes(t.Reason.Message))
-	line("enforced", t.Enforcement)
+	line("enforced", t.Enforcement) // the kind of isolation
 	if t.Deadline != nil {
 		line("deadline", format.Until(*t.Deadline, time.Now()))
 	}

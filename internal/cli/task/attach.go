@@ -39,7 +39,9 @@ detaches and leaves the task running.`,
 				return err
 			}
 			f := followOptions{}
-			if t.OnTerminal && !t.Terminal() {
+			hasTTY := t.OnTerminal
+			ended := t.Terminal()
+			if hasTTY && !ended {
 				if !cmdenv.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
 				}
@@ -59,7 +61,7 @@ detaches and leaves the task running.`,
 			if err != nil {
 				return err
 			}
-			return a.exitWith(t, 0)
+			return a.exitWith(t, 0) // 0: no signal was forwarded
 		}),
 	}
 }
@@ -110,9 +112,11 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 	if input {
 		s.In = a.In
 	}
-	if x.Size != nil {
+	if x.Size != nil { // A window size is set only if the command gets a terminal.
 		x.Env = terminalEnv()
-		restore, err := a.forwardTerminal(&s, false, func() {})
+		const redraw = false // Only a program that is reattached has to repaint its screen.
+		onDetach := func() {}
+		restore, err := a.forwardTerminal(&s, redraw, onDetach)
 		if err != nil {
 			return err
 		}
@@ -134,13 +138,14 @@ func (a *app) forwardCmd() *cobra.Command {
 			if !both {
 				remotePort = localPort
 			}
-			local, err1 := strconv.ParseUint(localPort, 10, 16)
-			port, err2 := strconv.ParseUint(remotePort, 10, 16)
-			if err1 != nil || err2 != nil || port == 0 {
+			local, localErr := strconv.ParseUint(localPort, 10, 16)
+			port, remoteErr := strconv.ParseUint(remotePort, 10, 16)
+			if localErr != nil || remoteErr != nil || port == 0 {
 				return cmdenv.Usagef("invalid port %q: expected PORT such as 8888, or LOCAL:PORT such as 9000:8888", args[1])
 			}
 			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 				l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", local))
+				// If the server is on this machine (Here), the task itself may hold the port.
 				if errors.Is(err, syscall.EADDRINUSE) && api.Here() && local == port {
 					return fmt.Errorf("port %d is already in use on this machine: if task %d runs here, it is at http://127.0.0.1:%d", port, id, port)
 				}
@@ -207,13 +212,13 @@ func (x *autoForwarder) Write(b []byte) (int, error) {
 			x.open(port)
 		}
 	}
-	x.tail = append([]byte(nil), text[max(0, len(text)-64):]...)
+	x.tail = append([]byte(nil), text[max(0, len(text)-64):]...) // 64 bytes hold any match of localAddress.
 	return x.to.Write(b)
 }
 
 func (x *autoForwarder) open(port string) {
 	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || n < 1024 {
+	if err != nil || n < 1024 { // Only root may listen on these ports.
 		return
 	}
 	l, err := new(net.ListenConfig).Listen(x.ctx, "tcp", "127.0.0.1:"+port)

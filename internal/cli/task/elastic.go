@@ -53,7 +53,7 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		size := args[1]
-		milli, err := apitype.Resize{GPUs: size}.Milli()
+		milli, err := apitype.Resize{GPUs: size}.Milli() // in thousandths of a GPU; 0 for "auto"
 		if err != nil {
 			return cmdenv.Usage(err)
 		}
@@ -93,7 +93,8 @@ func writeElasticFields(line func(name, value string), t apitype.Task) {
 
 // currentSize returns the current GPUs per member of an elastic task.
 func currentSize(t apitype.Task) string {
-	if len(t.Members) == 0 || t.Resized == "" && t.MinGPUs == 0 && t.MaxGPUs == 0 {
+	fixedSize := t.Resized == "" && t.MinGPUs == 0 && t.MaxGPUs == 0
+	if len(t.Members) == 0 || fixedSize {
 		return ""
 	}
 	milli := 0
@@ -107,6 +108,7 @@ func currentSize(t apitype.Task) string {
 }
 
 // utilisationText describes a task's utilisation in a word or two.
+// u is the server's classification of the task's GPU use, or nil if it has none.
 func utilisationText(u *apitype.Judged, now time.Time) string {
 	switch {
 	case u == nil:

@@ -29,8 +29,8 @@ func (a *app) eventsCmd() *cobra.Command {
 				}
 			}
 			// For compatibility, --after and --task imply following, from that event or from now.
-			q.All = !c.Flags().Changed("after") && !c.Flags().Changed("task")
-			q.Past = q.All && !follow
+			q.All = !c.Flags().Changed("after") && !c.Flags().Changed("task") // Start with the oldest retained event.
+			q.Past = q.All && !follow                                         // Stop after the existing events.
 			for ev, err := range api.Events(ctx, q) {
 				if err != nil {
 					return err

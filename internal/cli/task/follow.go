@@ -31,7 +31,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	defer stopWaiting()
 	signals, stop := catchSignals()
 	defer stop()
-	t, err := a.submit(streamCtx, ctx, api, spec, s)
+	t, err := a.submit(streamCtx, ctx, api, spec, s) // Ctrl-C ends the waits between retries, but not a request.
 	if err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 			forwarded = syscall.SIGINT
 		}
 		return cmdenv.Exit(128 + int(forwarded))
-	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // The program's exit code is known.
+	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // It failed with a known exit code; a lost process has none.
 		_, inGang := failedMember(t)
 		needsExplanation := inGang || t.Exit.OOM || t.Exit.Signal != ""
 		endedByOurSignal := t.Exit.Code == 128+int(forwarded)
@@ -202,23 +202,24 @@ func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Sign
 			if sig == syscall.SIGINT {
 				presses.add(lastAt)
 			}
-			switch n, _ := sig.(syscall.Signal); {
+			number, _ := sig.(syscall.Signal)
+			switch {
 			case r.isSalloc && sig == syscall.SIGHUP:
-				r.forwarded.Store(int32(n))
+				r.forwarded.Store(int32(number))
 				go r.retryUnreachable(ctx, r.cancel)
-			case presses.count > interruptsToCancel || r.hasTerminal && sig == syscall.SIGHUP:
+			case presses.count > interruptsToCancel || (r.hasTerminal && sig == syscall.SIGHUP):
 				r.stopWaiting()
 			case presses.count == interruptsToCancel:
-				r.forwarded.Store(int32(n))
+				r.forwarded.Store(int32(number))
 				fmt.Fprintf(r.a.Err, "cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
 				go r.retryUnreachable(ctx, r.cancel)
 			default:
-				terminating := n != syscall.SIGUSR1 && n != syscall.SIGUSR2
+				terminating := number != syscall.SIGUSR1 && number != syscall.SIGUSR2
 				if terminating {
-					r.forwarded.Store(int32(n))
+					r.forwarded.Store(int32(number))
 				}
 				go r.retryUnreachable(ctx, func(ctx context.Context) error {
-					err := r.api.Signal(ctx, r.id, strings.TrimPrefix(unix.SignalName(n), "SIG"))
+					err := r.api.Signal(ctx, r.id, strings.TrimPrefix(unix.SignalName(number), "SIG"))
 					if isConflict(err) && terminating { // The task is not running, so cancel it instead.
 						return r.cancel(ctx)
 					}
@@ -262,7 +263,7 @@ func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Cont
 			fmt.Fprintf(r.a.Err, "gpupool: %s\n", cmdenv.Message(err))
 			return
 		}
-		time.Sleep(duplicateWindow)
+		time.Sleep(duplicateWindow) // Any short pause would do.
 	}
 }
 
@@ -293,5 +294,6 @@ func (i *interrupts) add(now time.Time) {
 	if i.count < interruptsToCancel && now.Sub(i.last) >= maxInterruptGap {
 		i.count = 0
 	}
-	i.count, i.last = i.count+1, now
+	i.count++
+	i.last = now
 }

@@ -71,7 +71,8 @@ func (a *app) psCmd() *cobra.Command {
 			if len(states) == 0 && !all {
 				q.States = []string{"active"}
 			}
-			q.Newest, q.PageSize = last > 0, last
+			q.Newest = last > 0 // With --last, fetch the newest first, and reverse them below.
+			q.PageSize = last
 			tasks := []apitype.Task{}
 			for t, err := range api.Tasks(ctx, q) {
 				if err != nil {
@@ -146,6 +147,7 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		head = slices.Insert(head, runTimeColumn, "RUNTIME")
 	}
 	if wide {
+		// USE is the utilisation, ENFORCED the kind of isolation, and NUMBER the plain ID, also of an array's task.
 		head = append(head, "POOL", "PRIORITY", "USE", "SIZE", "ENFORCED", "COMMAND", "WHY", "NUMBER")
 	}
 	var rows [][]string
@@ -218,7 +220,9 @@ func (a *app) followLogs(ctx context.Context, api *client.Client, id uint64, q c
 		return a.copyLogs(ctx, api, id, q)
 	}
 	_, err = a.follow(ctx, api, id, followOptions{logs: &q})
-	if refused, ok := errors.AsType[*client.Error](err); !ok || refused.Code != work.CodeInvalid {
+	apiErr, ok := errors.AsType[*client.Error](err)
+	upgradeRefused := ok && apiErr.Code == work.CodeInvalid
+	if !upgradeRefused {
 		return err
 	}
 	// Fall back to plain HTTP, for proxies without WebSocket support. Such a proxy may cut the response off without an
@@ -255,6 +259,7 @@ func stateSynonym(state string) string {
 const RayLabel = "ray"
 
 // IsRayHead reports whether a task is the head of a Ray cluster, and not one of its workers.
+// A head's command is "gpupool ray head …".
 func IsRayHead(t apitype.Task) bool {
 	return t.Labels[RayLabel] != "" && len(t.Command) > 2 && t.Command[2] == "head"
 }

@@ -26,10 +26,13 @@ func (a *app) queueCmd() *cobra.Command {
 size and position of other users' tasks, unless an admin has set queue.private. JSON and YAML list
 only your own tasks, by expected start, unless you give --everyone.`,
 		PreRun: func(c *cobra.Command, _ []string) {
-			q.Everyone = q.Everyone || !a.Structured() && !c.Flags().Changed("everyone")
+			// --everyone defaults to true for a table, and to false for JSON and YAML.
+			q.Everyone = q.Everyone || (!a.Structured() && !c.Flags().Changed("everyone"))
 		},
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Task, error) {
-			q.Everyone = q.Everyone && api.Here() // a remote server hides other users' tasks; an older one rejects the option
+			// Ask for other users' tasks only over the local Unix socket (Here). A remote server hides them, and an
+			// older one rejects the option.
+			q.Everyone = q.Everyone && api.Here()
 			tasks, err := client.All(api.Tasks(ctx, q))
 			slices.SortStableFunc(tasks, byExpectedStart)
 			return tasks, err

@@ -134,7 +134,7 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 
 // check rejects a task before anything is sent.
 func (s *specFlags) check(spec apitype.TaskSpec) error {
-	if _, err := spec.Work(); err != nil {
+	if _, err := spec.Work(); err != nil { // Work parses and validates the spec.
 		return cmdenv.Usage(s.withFilePosition(err))
 	}
 	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
@@ -258,7 +258,8 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 	// A bare shell or interpreter, as in "gpupool run bash", gets a terminal even without -t.
 	plainForeground := !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == ""
 	streams.terminal = streams.terminal || plainForeground && wantsTerminal(a, spec.Command)
-	if err := streams.applyTo(a, &spec, detach, s.file == "-"); err != nil {
+	stdinIsJobFile := s.file == "-"
+	if err := streams.applyTo(a, &spec, detach, stdinIsJobFile); err != nil {
 		return err
 	}
 	api, err := a.Connect()
@@ -277,6 +278,7 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 	if api.Here() && spec.Image == "" && s.upload == "" {
 		spec.Scripts = scriptDigests(spec.Command, spec.Dir)
 	}
+	// With shared home directories, a remote task can also use this shell's directory and environment.
 	if !api.Here() && spec.Image == "" && spec.Shell == nil {
 		spec.Shell = sharedHomeShell(c.Context(), api)
 	}
