@@ -236,6 +236,7 @@ const importBatchSize = 500
 // Import verifies an export, copies it into an empty journal, and returns its last sequence number. If progress is
 // not nil, it is called for each record.
 func Import(ctx context.Context, from *File, to journal.Journal, progress func(seq uint64)) (last uint64, err error) {
+	// Read the whole export once to verify its checksums before anything is written.
 	discard := func(uint64, []byte) error { return nil }
 	if err := from.Load(ctx, discard, discard); err != nil {
 		return 0, err
@@ -246,6 +247,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 	if err := to.Load(ctx, notEmpty, notEmpty); err != nil {
 		return 0, err
 	}
+	// Mark a shared journal as incomplete, so that no server becomes its leader if the import is interrupted.
 	marker, shared := to.(journal.ImportMarker)
 	if shared {
 		if err := marker.SetImportComplete(ctx, false); err != nil {

@@ -20,8 +20,8 @@ import (
 // address is a parsed journal URL.
 type address struct {
 	client   *redis.UniversalOptions
-	journal  string
-	redacted string
+	journal  string // the journal's name
+	redacted string // the URL without credentials
 }
 
 func parse(o Options) (address, error) {
@@ -48,7 +48,7 @@ func parseAddress(o Options) (a address, err error) {
 	c := &redis.UniversalOptions{
 		Protocol:              2,
 		Username:              u.User.Username(),
-		MaxRetries:            -1,
+		MaxRetries:            -1, // disables the client's own retries
 		ContextTimeoutEnabled: true,
 		DisableIdentity:       true,
 		DialTimeout:           time.Second,
@@ -97,6 +97,7 @@ func setTopology(c *redis.UniversalOptions, u *url.URL, kind string) (err error)
 		if h == "" && u.Scheme != "unix" {
 			return errors.New("the host is missing")
 		}
+		// Look for a port after the brackets of an IPv6 address, if there are any.
 		if !strings.Contains(h[strings.LastIndexByte(h, ']')+1:], ":") {
 			c.Addrs[i] += defaultPort
 		}

@@ -30,6 +30,7 @@ return {'ok'}
 `)
 
 // removeFileScript removes a file. It leaves a tombstone on request, or if the ACL forbids HDEL.
+// A forbidden HDEL makes pcall return an error table instead of a number.
 // KEYS: metadata, file index, file.
 // ARGV: lease holder, name, tombstone (1 or 0).
 var removeFileScript = redis.NewScript(`
@@ -88,7 +89,7 @@ func (j *Journal) File(ctx context.Context, name string) ([]byte, error) {
 	return b, j.translate("read", err)
 }
 
-// ListFiles implements journal.Files.
+// ListFiles implements journal.Files. A name maps to false if it is a tombstone: the marker of a removed file.
 func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
 	node, err := j.node(ctx)
 	if err != nil {
@@ -124,6 +125,7 @@ func (j *Journal) Clear(ctx context.Context) error {
 	if err != nil {
 		return j.translate("read", err)
 	}
+	// The script always takes four keys. Without a snapshot, the bare prefix of snapshot keys is a placeholder.
 	cleared := []string{j.keys.meta, j.keys.records, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}
 	if err := j.write(ctx, clearScript, cleared, t.token, formatVersion); err != nil {
 		return err

@@ -21,11 +21,11 @@ import (
 
 // term is one period of leadership. It expires, by the monotonic clock, unless its lease is renewed.
 type term struct {
-	holder, token string // token is the fencing token; holder is "TOKEN:SERVER_ID", which every write checks
-	leaseValue    string // SERVER TOKEN URL
-	lost          chan struct{}
-	tail          position // the last record; guarded by Journal.writeMu
-	snapshots     int      // counter that makes snapshot keys unique; guarded by Journal.writeMu
+	holder, token string        // token is the fencing token; holder is "TOKEN:SERVER_ID", which every write checks
+	leaseValue    string        // the value of the lease key: "SERVER_ID TOKEN URL"
+	lost          chan struct{} // closed when the term ends
+	tail          position      // the last record; guarded by Journal.writeMu
+	snapshots     int           // counter that makes snapshot keys unique; guarded by Journal.writeMu
 
 	mu      sync.Mutex
 	expires time.Time
@@ -72,7 +72,8 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 	if strings.ContainsAny(url, " \n") {
 		return nil, fmt.Errorf("cannot advertise the address %q: it contains white space", url)
 	}
-	var behindSince, lastWarning time.Time
+	var behindSince time.Time // when Redis was first seen to lack acknowledged records, or zero
+	var lastWarning time.Time
 	for {
 		if err := j.checkOpen(ctx); err != nil {
 			return nil, err
@@ -101,7 +102,7 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 		default: // Another server holds the lease.
 			behindSince = time.Time{}
 		}
-		if wait <= 0 {
+		if wait <= 0 { // The attempt failed without giving a delay, so use the polling interval.
 			wait = j.opts.Lease / 6
 		}
 		select {
@@ -124,11 +125,11 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 		return 0, err
 	}
 	switch reply[0] {
-	case "held":
+	case "held": // Another server holds the lease, and reply[1] is its remaining TTL.
 		ms, _ := strconv.Atoi(reply[1]) // PTTL returns an integer.
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
-	case "site":
+	case "site": // The journal's tasks run on another host or cluster, which reply[1] names.
 		return 0, journal.Errorf(journal.ErrSite,
 			"the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
 				"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
@@ -163,7 +164,8 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	missing, tailInCache := j.cache.after(t.tail) // the cached records beyond the end of the stored log
 	j.mu.Unlock()
 	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Lead.
-	err := j.loadWatermark() // Other servers that share the file may have advanced it.
+	err := j.loadWatermark() // Other servers that share the watermark file may have advanced it.
+	// Append the missing records again, one page at a time.
 	for n := 0; tailInCache && n < len(missing) && err == nil; n += pageRecords {
 		var records [][]byte
 		for _, k := range missing[n:min(n+pageRecords, len(missing))] {
@@ -197,6 +199,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 // be acknowledged.
 func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	j.mu.Lock()
+	// Take the later of the watermark in memory (acked) and the one in the watermark file (saved).
 	watermark := j.acked
 	if j.saved.seq > watermark.seq {
 		watermark = j.saved

@@ -22,7 +22,8 @@ const (
 	chunkTTL      = 10 * time.Minute // uncommitted chunks expire after this time
 )
 
-// Snapshot implements journal.Journal.
+// Snapshot implements journal.Journal. It uploads the state in chunks under a new key. One script then makes that
+// key the current snapshot, and deletes the old snapshot and the records up to seq.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
@@ -96,6 +97,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	if err != nil {
 		return err
 	}
+	// The earlier records are not imported, so a new hash chain starts from the snapshot.
 	pos := position{seq, chainHash("").next(state)}
 	reply, err := j.evalWithRetry(ctx, t, j.eval, restoreScript, []string{j.keys.meta, key}, t.holder, formatSeq(seq), chunks,
 		checksum(state), string(pos.chain))
@@ -206,7 +208,7 @@ func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(ui
 			return err
 		}
 	}
-	j.cacheRecord(pos, nil, true)
+	j.cacheRecord(pos, nil, true /* isStart */)
 	for pos.seq < m.last {
 		page, err := j.readPage(ctx, pos, "+", pageRecords) // "+" is the end of the stream.
 		if err != nil {
@@ -229,7 +231,7 @@ func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(ui
 				return err
 			}
 			pos = e.position
-			j.cacheRecord(pos, e.data, false)
+			j.cacheRecord(pos, e.data, false /* isStart */)
 		}
 	}
 	if pos.chain != m.chain {
@@ -286,6 +288,7 @@ func (j *Journal) readPage(ctx context.Context, after position, to string, limit
 
 func streamID(seq uint64) string { return formatSeq(seq) + "-0" }
 
+// parseEntries decodes stream entries. Each has the ID "SEQ-0", its data in the field "d" and its chain hash in "c".
 func (j *Journal) parseEntries(msgs []redis.XMessage) ([]entry, error) {
 	out := make([]entry, 0, len(msgs))
 	for _, m := range msgs {
@@ -302,6 +305,7 @@ func (j *Journal) parseEntries(msgs []redis.XMessage) ([]entry, error) {
 }
 
 // cacheRecord adds a record that was read to the cache. With isStart, pos is the position at which reading began.
+// If pos neither extends the cache nor matches a position in it, the cache is emptied and restarts at pos.
 func (j *Journal) cacheRecord(pos position, data []byte, isStart bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -36,7 +36,7 @@ type Journal struct {
 
 	mu     sync.Mutex
 	closed bool
-	term   *term // nil unless this server is the leader
+	term   *term // the current period of leadership; nil unless this server is the leader
 	cache  recordCache
 	acked  position // the watermark: the last record known to be acknowledged
 	saved  position // the watermark as stored on disk
@@ -121,7 +121,7 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	}
 	args[4] = string(c) // the new chain hash, left empty above
 	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.records}, args...)
-	if err == nil && reply[0] == "sequence" {
+	if err == nil && reply[0] == "sequence" { // The stored log does not end at this term's tail.
 		err = journal.Errorf(journal.ErrBehind,
 			"journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
 				"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
@@ -168,7 +168,7 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 	command := []any{"wait"}
 	wait := replicaWait
 	if j.opts.Fsync {
-		command = []any{"waitaof", 1}
+		command = []any{"waitaof", 1} // 1 requires an fsync on the primary itself.
 		wait = replicaFsyncWait
 	}
 	_, err = node.Pipelined(ctx, func(p redis.Pipeliner) error {
@@ -199,7 +199,7 @@ func parseWaitReply(c *redis.Cmd) (replicas int64, onDisk bool, err error) {
 	switch x := c.Val().(type) {
 	case int64: // WAIT is used only when no fsync is required.
 		return x, true, nil
-	case []any:
+	case []any: // WAITAOF returns whether the primary has synced (0 or 1), and how many replicas have.
 		counts, err := c.Int64Slice()
 		if err != nil || len(counts) != 2 {
 			return 0, false, fmt.Errorf("unexpected reply to WAITAOF: %v", x)

@@ -6,6 +6,8 @@ import "github.com/redis/go-redis/v9"
 // Most begin by comparing the caller with the stored holder, the last server to acquire the leader's lease, and return
 // "deposed" if they differ. A chain hash ("chain") covers a record and all records before it.
 //
+// The outcome "sequence" means that the write does not fit the stored log, and "parts" that the chunk count is wrong.
+//
 // The scripts share these keys, all in one slot:
 //
 //	meta   hash: version, last and chain (of the newest record), acked (the last acknowledged
@@ -21,6 +23,10 @@ import "github.com/redis/go-redis/v9"
 // acquireScript takes the lease unless another server holds it.
 // KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version.
 // Returns: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE; version VERSION; half.
+//
+// The checks reject, in this order: another format version, a lease that another server holds, an incomplete import,
+// and a journal whose tasks run at another site (host or cluster). The script then initializes the journal if it is
+// new, increments the fencing token and sets the lease.
 var acquireScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'version', 'site', 'copy')
 if m[1] and m[1] ~= ARGV[5] then return {'version', m[1]} end
@@ -61,6 +67,9 @@ return {'ok'}
 // KEYS: meta, facts. ARGV: holder, token, the expected last record, its chain hash, the new chain hash, then the
 // hash and data of each record.
 // Returns: ok LAST; deposed HOLDER; sequence LAST.
+//
+// n is the number of records. If the log already ends with them, the call is a retry and appends nothing. acked advances
+// only to the record before the batch, because the batch itself has not been acknowledged yet.
 var appendScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
@@ -123,6 +132,8 @@ return {'ok'}
 // restoreScript initializes an empty journal from an uploaded snapshot.
 // KEYS: meta, chunks. ARGV: holder, seq, chunk count, checksum, chain hash.
 // Returns: ok; deposed HOLDER; sequence LAST; parts FOUND.
+//
+// If the journal already has this seq and chain hash, the call is a retry and changes nothing.
 var restoreScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'snap_key', 'chain')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end

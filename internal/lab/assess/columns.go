@@ -120,7 +120,9 @@ func (r *csvReader) parseRow() (x csvRow, err error) {
 // time parses a row's timestamp. If the time column holds only a time of day (H:MM or HH:MM), it is joined with the
 // date column.
 func (r *csvReader) time() (time.Time, error) {
-	if len(r.timeColumns) == 1 && r.Has("date") && r.Name("time") != "date" &&
+	if len(r.timeColumns) == 1 && // The columns are not joined yet.
+		r.Has("date") && r.Name("time") != "date" && // The date has a column of its own.
+		// The time starts with an hour of one or two digits.
 		strings.Index(r.Text("time"), ":") > 0 && strings.Index(r.Text("time"), ":") <= 2 {
 		r.timeColumns = []string{"date", "time"}
 	}
@@ -137,6 +139,7 @@ func (r *csvReader) memory(column string) (float64, error) {
 		return -1, nil
 	}
 	name := r.Name(column)
+	// "fb" is the framebuffer, which nvidia-smi and DCGM report in MiB.
 	impliesUnit := strings.HasSuffix(name, "_mib") || strings.HasSuffix(name, "_mb") || strings.Contains(name, "fb")
 	if _, hasUnit := input.MiB(r.Unit(column)); !hasUnit && !impliesUnit {
 		r.unitlessColumn = name
@@ -154,7 +157,9 @@ func (r *csvReader) notes() []string {
 	if r.placeholders > 0 {
 		notes = append(notes, fmt.Sprintf("%d rows have a placeholder such as N/A for their pod: they count as unallocated.", r.placeholders))
 	}
-	used, absent := slices.Clone(r.timeColumns), []string(nil)
+	// If some columns are unused while others are absent, they may only be misnamed, so list both.
+	used := slices.Clone(r.timeColumns)
+	var absent []string
 	for _, names := range columnNames {
 		used = append(used, names[0])
 		if !r.Has(names[0]) && names[0] != "memory_total_mib" {

@@ -39,8 +39,10 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 		}
 		defer spool.Close()
 		_ = os.Remove(spool.Name()) // The file remains readable until it is closed.
-		from, seeker = io.TeeReader(from, spool), spool
+		from = io.TeeReader(from, spool)
+		seeker = spool
 	}
+	// The first pass surveys the file for its time range and sampling interval.
 	s, err := surveyOf(ctx, path, from)
 	if err != nil {
 		return nil, err
@@ -52,6 +54,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	if err != nil {
 		return nil, err
 	}
+	// The second pass reduces the samples to a record: the history of each device in equal time steps.
 	r := newRecord(w, o.IdleBelow)
 	if err := r.fill(ctx, path, seeker, s); err != nil {
 		return nil, err
@@ -69,12 +72,13 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 // stepAccumulator accumulates one device's samples in the current step.
 type stepAccumulator struct {
 	step  int
-	byPod map[int]*runningReading // -1 = unallocated
+	byPod map[int]*runningReading // by pod index; the key -1 collects samples without a pod
 }
 
+// runningReading is the mean and the peaks of the samples so far. A value of -1 is not known yet.
 type runningReading struct {
 	reading
-	n int
+	n int // the number of samples in the mean
 }
 
 // fill reads all samples into the record. Each GPU's rows must be in time order.
@@ -90,7 +94,7 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		if b := r.boards[r.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}
-		if dev == len(accumulators) {
+		if dev == len(accumulators) { // The device is new.
 			accumulators = append(accumulators, &stepAccumulator{step, map[int]*runningReading{}})
 		}
 		acc := accumulators[dev]
@@ -124,7 +128,7 @@ func (acc *stepAccumulator) add(pod int, x csvRow) {
 		s.mean = (max(s.mean, 0)*float64(s.n) + x.utilisation) / float64(s.n+1)
 		s.n++
 		s.peak = max(s.peak, x.utilisation)
-		s.smPeak = s.peak
+		s.smPeak = s.peak // A CSV file has no separate measure of SM activity.
 	}
 }
 

@@ -89,7 +89,7 @@ type rowKey struct {
 
 // row holds a chunk's values for one pair of device and pod.
 type row struct {
-	device, pod int
+	device, pod int                      // indexes into the record; pod is -1 if there is none
 	values      [quantityCount][]float32 // -1 = not known
 }
 
@@ -210,6 +210,7 @@ func (s *source) read(ctx context.Context) error {
 			return err
 		}
 		s.recordChunk(at, end)
+		// Double the steps per chunk, up to about chunkCells values per metric.
 		size = max(1, min(2*size, chunkCells/max(1, len(s.rows))))
 		at = end
 		if s.progress != nil {
@@ -254,6 +255,7 @@ func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 
 func promTime(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
+// cells returns a quantity's values by step. On first use it creates n unknown values.
 func (r *row) cells(s quantity, n int) []float32 {
 	if r.values[s] == nil {
 		r.values[s] = slices.Repeat([]float32{-1}, n)

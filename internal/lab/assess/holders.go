@@ -10,14 +10,15 @@ import (
 const maxListedHolders = 10
 
 // addHolders attributes idle time to namespaces, and lists the GPU holders (pods or jobs) that were idle longest.
+// It reads each device's spans: the ranges of time steps in which its pod and state are constant.
 func (x *Result) addHolders() {
 	r := x.record
 	byNamespace := map[string]*Namespace{}
 	longest := map[int32]span{} // each pod's longest idle span
 	for _, d := range r.devices {
-		w := r.weight(d)
+		gpuFraction := r.weight(d) // less than 1 for a MIG slice
 		for _, s := range d.spans {
-			if s.pod < 0 {
+			if s.pod < 0 { // The device was unallocated.
 				continue
 			}
 			name := r.pods[s.pod].namespace
@@ -26,7 +27,7 @@ func (x *Result) addHolders() {
 				n = &Namespace{Name: name}
 				byNamespace[name] = n
 			}
-			h := w * r.hours(s.steps())
+			h := gpuFraction * r.hours(s.steps())
 			n.Allocated += h
 			switch s.state {
 			case heldUnmeasured:

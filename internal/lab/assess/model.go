@@ -24,6 +24,7 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 			return m
 		}
 		series, size := splitKey(m.Key)
+		// The name must contain every word of the series, such as "a100".
 		if slices.ContainsFunc(series, func(w string) bool { return !slices.Contains(words, w) }) {
 			continue
 		}
@@ -32,6 +33,7 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 		}
 		candidates = append(candidates, m)
 	}
+	// Choose the candidate whose memory is closest to the measurement, within memorySlack.
 	var best *gpu.Model
 	tolerance := memorySlack
 	for _, m := range candidates {
@@ -39,6 +41,7 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 			best, tolerance = m, d
 		}
 	}
+	// Without a measurement (memMiB is 0), accept only an unambiguous name.
 	if best == nil && len(candidates) == 1 && memMiB == 0 {
 		best = candidates[0]
 	}

@@ -98,6 +98,7 @@ func (r *record) buildAllocations() {
 			}
 		}
 	}
+	// Split each holder's timeline into allocations.
 	for _, k := range order {
 		x := allocation{}
 		if k.pod >= 0 {
@@ -167,12 +168,13 @@ func timeline(spans []span) []segment {
 		}
 		x := segment{e.at, edges[i+1].at, all, busy}
 		switch {
-		case devicesIn[busy]+devicesIn[usedUnallocated] > 0:
-		case devicesIn[heldUnmeasured] > 0:
+		case devicesIn[busy]+devicesIn[usedUnallocated] > 0: // A device is in use, so the segment stays busy.
+		case devicesIn[heldUnmeasured] > 0: // An allocated device's utilisation is unknown.
 			x.state = heldUnmeasured
 		default:
 			x.state = idle
 		}
+		// Extend the previous segment if this one continues it unchanged.
 		if k := len(out); k > 0 && out[k-1].to == x.from && out[k-1].gpus == x.gpus && out[k-1].state == x.state {
 			out[k-1].to = x.to
 			continue

@@ -48,8 +48,8 @@ type board struct {
 
 // device is a GPU, or a MIG instance of one.
 type device struct {
-	board           int
-	instance        string
+	board           int    // an index into record.boards
+	instance        string // identifies the MIG instance; empty for a whole GPU
 	profile         string // of a MIG instance
 	spans           []span
 	use             usage // while unallocated
@@ -219,20 +219,23 @@ func (r *record) put(dev, step, pod int, x reading) {
 		}
 	}
 	b := r.boards[d.board]
-	into, use := &r.unallocated, &d.use
+	// The reading counts towards the pod if there is one, and otherwise towards the device.
+	histogram := &r.unallocated
+	summary := &d.use
 	if pod >= 0 {
 		p := r.pods[pod]
-		into, use = &r.allocated, &p.use
+		histogram = &r.allocated
+		summary = &p.use
 		if !slices.Contains(p.devices, dev) {
 			p.devices = append(p.devices, dev)
 		}
 	}
-	use.add(x, r.idleBelow)
+	summary.add(x, r.idleBelow)
 	if x.mean >= 0 {
-		into.use[percentOf(x.mean)]++
+		histogram.use[percentOf(x.mean)]++
 	}
 	if x.memMiB >= 0 && b.memMiB > 0 && d.instance == "" {
-		into.memory[percentOf(x.memMiB/b.memMiB)]++
+		histogram.memory[percentOf(x.memMiB/b.memMiB)]++
 	}
 	d.spans = appendSpan(d.spans, span{int32(step), int32(step) + 1, int32(pod), s})
 }
@@ -289,6 +292,7 @@ func (r *record) finalize() bool {
 		d.spans = nil
 		for _, s := range oldSpans {
 			s.pod = int32(p)
+			// Replace each unallocated state with its allocated counterpart.
 			s.state = map[state]state{free: idle, freeUnmeasured: heldUnmeasured, usedUnallocated: busy}[s.state]
 			d.spans = appendSpan(d.spans, s)
 		}

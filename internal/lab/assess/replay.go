@@ -28,7 +28,7 @@ const (
 )
 
 // instantMIGSwitch makes MIG mode changes free, because the recorded times already include the pods' start-up.
-var instantMIGSwitch = fake.Times{SetMIG: -1}
+var instantMIGSwitch = fake.Times{SetMIG: -1} // A negative time means no delay.
 
 // Rules for moving a pod to a slice, as in docs/idle.md.
 const (
@@ -70,15 +70,17 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 }
 
 // addPoolCapacity sizes a pool with parking alone and with slices as well, and adds the results to the totals.
+// held is the recorded peak allocation, which bounds the search.
 func (r *record) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
-	n, err := r.findMinGPUs(ctx, p, false, parkAfter, held) // parking alone
+	parked, err := r.findMinGPUs(ctx, p, false /* withSlices */, parkAfter, held)
 	if err != nil {
 		return err
 	}
-	parking.add(n)
-	n.Pods = 0                                         // n is the fallback result of the next search, and gives no pod a slice.
-	n, err = r.findMinGPUs(ctx, p, true, parkAfter, n) // with slices
-	slicing.add(n)
+	parking.add(parked)
+	// If no size works with slices, the next search returns this result, in which no pod has a slice.
+	parked.Pods = 0
+	sliced, err := r.findMinGPUs(ctx, p, true /* withSlices */, parkAfter, parked)
+	slicing.add(sliced)
 	return err
 }
 
@@ -88,6 +90,7 @@ const eagerIdleTimeout = 10 * time.Second
 func (n *Capacity) add(x Capacity) {
 	n.GPUs += x.GPUs
 	n.Pods += x.Pods
+	// A replay yields a single figure. P99 and Max repeat it for compatibility of the JSON output.
 	n.P99 = n.GPUs
 	n.Max = n.GPUs
 	n.Mean += x.Mean
@@ -116,7 +119,7 @@ func (r *record) findMinGPUs(ctx context.Context, p *pool, withSlices bool, park
 		switch {
 		case err != nil:
 			return best, fmt.Errorf("%s cannot be replayed: %w", p.name, err)
-		case o.Stopped || o.Finished < len(t.Tasks):
+		case o.Stopped || o.Finished < len(t.Tasks): // Too many busy periods started late, or some work did not finish.
 			low = mid + 1
 		default:
 			high = mid - 1
@@ -172,6 +175,7 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 func (r *record) task(x *allocation) workload.Task {
 	at := func(step int32) time.Duration { return warmUp + r.duration(int(step)) }
 	first, last := x.segments[0], x.segments[len(x.segments)-1]
+	// A Utilisation of -1 means unknown.
 	t := workload.Task{Priority: "normal", Class: workload.Interactive, Submit: at(first.from), Utilisation: -1}
 	if x.pod != nil {
 		t.Name = x.pod.name
@@ -187,7 +191,7 @@ func (r *record) task(x *allocation) workload.Task {
 	for i, s := range x.segments {
 		t.GPUs = max(t.GPUs, int(s.gpus))
 		switch {
-		case s.state == idle:
+		case s.state == idle: // An idle period is a gap between requests.
 		case i > 0 && x.segments[i-1].state != idle: // The previous busy period continues.
 			t.Requests[len(t.Requests)-1].Duration += r.duration(int(s.to - s.from))
 		default:
@@ -209,18 +213,18 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 		return 0, 0
 	}
 	u := &x.pod.use
-	held, active := 0, 0
+	allocatedSteps, activeSteps := 0, 0
 	for _, s := range x.segments {
 		if s.gpus > 1 {
 			return 0, 0
 		}
-		held += int(s.to - s.from)
+		allocatedSteps += int(s.to - s.from)
 		if s.state != idle {
-			active += int(s.to - s.from)
+			activeSteps += int(s.to - s.from)
 		}
 	}
 	tooLittleData := u.memMiB < 0 || // Memory was never measured.
-		float64(u.measuredSteps) < minMeasuredFraction*float64(held) ||
+		float64(u.measuredSteps) < minMeasuredFraction*float64(allocatedSteps) ||
 		r.duration(u.measuredSteps) < minMeasuredTime
 	if p.gpuModel == nil || tooLittleData {
 		return 0, 0
@@ -237,7 +241,7 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 		return 0, 0
 	}
 	// With parking the pod takes a whole GPU while it is active. With a slice it takes a fraction all the time.
-	parkingSavesAsMuch := 1000*active <= milli*held
+	parkingSavesAsMuch := 1000*activeSteps <= milli*allocatedSteps
 	if milli >= 1000 || parkingSavesAsMuch {
 		return 0, 0
 	}

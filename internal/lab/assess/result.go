@@ -115,7 +115,7 @@ type Capacity struct {
 	Mean float64 `json:"mean"`
 
 	parks, wakes int
-	resuming     time.Duration
+	resuming     time.Duration // the total time that parked pods took to resume
 }
 
 // Parking summarises the replay in which idle pods are parked (suspended, with their GPUs lent out) but no GPU is
@@ -150,7 +150,7 @@ func analyse(ctx context.Context, r *record, o Options, source string, metrics [
 		IdleFor:   formatDuration(max(o.IdleFor, r.step)),
 		Metrics:   metrics,
 		record:    r,
-		GPUs:      len(r.boards),
+		GPUs:      len(r.boards), // A board is a physical GPU.
 		Notes:     []string{},
 	}
 	if note != "" {
@@ -174,6 +174,7 @@ func analyse(ctx context.Context, r *record, o Options, source string, metrics [
 	return x, nil
 }
 
+// quantiles summarises a histogram with one bin for each percent. It returns nil if the histogram is empty.
 func quantiles(bins [101]uint32) *Quantiles {
 	sum, all := 0.0, 0.0
 	for i, n := range bins {
@@ -214,7 +215,8 @@ func (x *Result) addHours() {
 	}
 	delete(hosts, "")
 	x.Hosts = len(hosts)
-	known, all := 0.0, &x.Hours
+	known := 0.0 // GPU hours that have a sample
+	all := &x.Hours
 	byState := [...]*float64{
 		free:            &all.Free,
 		freeUnmeasured:  &all.Free,

@@ -17,17 +17,18 @@ const maxSampledGaps = 10_000
 // survey holds the properties of a whole file, such as its time range and units. The first pass collects them.
 type survey struct {
 	first, last time.Time
-	gaps        []time.Duration
-	previous    map[hostGPU]csvRow
-	repeated    int // readings with the same time, host, GPU and pod as the one before
+	gaps        []time.Duration    // intervals between consecutive samples of the same GPU
+	previous    map[hostGPU]csvRow // each GPU's latest row
+	repeated    int                // readings with the same time, host, GPU and pod as the one before
 
 	hostOf          map[string]string // the first host that each GPU name was seen on
 	namesArePerHost bool              // GPU names repeat between hosts, as indices do
 
 	// Utilisation is parsed as a percentage and divided by 100, so a 1 in the file is 0.01 here. A file that gives
 	// fractions therefore never exceeds 0.01.
-	maxUtilisation        float64
-	inPercent, fractional bool // some utilisation has a percent unit; some lies strictly between 0 and 1 %
+	maxUtilisation float64
+	inPercent      bool // some utilisation has a percent unit
+	fractional     bool // some utilisation, as written in the file, lies strictly between 0 and 1
 
 	notes []string
 }

@@ -80,6 +80,8 @@ func percent(x, total float64) string {
 
 func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 
+// capacityTable has one row for each strategy (the column MEANS). The first GPUS and PODS are the optimistic estimate,
+// and the pair under CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
 func (x *Result) capacityTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title: "GPUs that the same work needs (each row includes those above it)",
@@ -92,7 +94,7 @@ func (x *Result) capacityTable() htmlreport.Section {
 		row := []string{m.Name}
 		for _, n := range []Capacity{m.Optimistic, m.Conservative} {
 			pods := ""
-			if i > 1 {
+			if i > 1 { // The first two rows, installed and allocated GPUs, are baselines that affect no pods.
 				pods = strconv.Itoa(n.Pods)
 			}
 			row = append(row, strconv.Itoa(n.GPUs), pods)
@@ -114,8 +116,14 @@ func (x *Result) hourTable() htmlreport.Section {
 		h    float64
 		show bool
 	}{
-		{"in all", h.All, true}, {"no data", h.NoData, h.NoData > 0}, {"unallocated", h.Free, x.HoldersKnown}, {"used, and held by no pod", h.UsedUnallocated, h.UsedUnallocated > 0}, {"allocated", h.Allocated, x.HoldersKnown},
-		{"  idle", h.Idle, true}, {"  in use", h.Busy, true}, {"  use unknown", h.Unknown, h.Unknown > 0},
+		{"in all", h.All, true},
+		{"no data", h.NoData, h.NoData > 0},
+		{"unallocated", h.Free, x.HoldersKnown},
+		{"used, and held by no pod", h.UsedUnallocated, h.UsedUnallocated > 0},
+		{"allocated", h.Allocated, x.HoldersKnown},
+		{"  idle", h.Idle, true},
+		{"  in use", h.Busy, true},
+		{"  use unknown", h.Unknown, h.Unknown > 0},
 	} {
 		if r.show {
 			t.Rows = append(t.Rows, []string{r.name, hours(r.h), percent(r.h, h.All)})

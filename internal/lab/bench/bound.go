@@ -54,12 +54,14 @@ func packingBound(hosts []published.Host, tasks []published.Task) float64 {
 }
 
 // boundProblem is the linear program.
+// Sizes are counted in grid units to keep the knapsack small. For example, items of 250 and 500 thousandths of a GPU
+// give a grid of 250, the sizes 1 and 2, and 4 slots per GPU.
 type boundProblem struct {
-	total  float64          // thousandths of all GPUs
-	shapes []boundShape     // of hosts with GPUs
-	tasks  []published.Task // as offered
-	kindOf []int            // of each task; -1 = CPU only, or fits nowhere
-	kinds  []boundKind      // of tasks with GPUs that fit on an empty host
+	total  float64          // the cluster's capacity, in thousandths of a GPU
+	shapes []boundShape     // the groups of identical hosts that have GPUs
+	tasks  []published.Task // in order of arrival
+	kindOf []int            // each task's index in kinds; -1 = CPU only, or fits nowhere
+	kinds  []boundKind      // the groups of identical GPU tasks that fit on an empty host
 	grid   int              // greatest common divisor of the sizes, in thousandths of a GPU
 	slots  int              // size of a GPU, rounded down to grid units
 	sizes  []int            // distinct item sizes in grid units, ascending
@@ -68,7 +70,7 @@ type boundProblem struct {
 // boundShape is a group of identical hosts.
 type boundShape struct {
 	published.Host
-	hosts float64
+	hosts float64 // the number of hosts in the group
 	fits  [][]int // the kinds that fit an empty host, by size index
 }
 
@@ -192,6 +194,7 @@ func (p *boundProblem) countForced() {
 				sum += max(cpuWeight*float64(t.CPUMilli), memWeight*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/milliToFillGPU), 0)
 			}
 			for i, cost := range p.costs(sizeIndex, cpuWeight, memWeight) {
+				// Find the first position at which the earlier tasks have paid enough to block every eligible host.
 				firstRejection[i] = max(firstRejection[i], sort.SearchFloat64s(paid, cost/boundMargin))
 			}
 		}
@@ -369,8 +372,9 @@ func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float6
 		}
 		bestGain = gain
 		size := d.sizes[sizeIndex]
-		for rest, capacity := 0, size; capacity <= d.slots; rest, capacity = rest+1, capacity+1 {
-			if with := d.maxGain[rest] + gain; with > d.maxGain[capacity] {
+		// Try adding one such item to the best pattern for the remaining capacity.
+		for capacity := size; capacity <= d.slots; capacity++ {
+			if with := d.maxGain[capacity-size] + gain; with > d.maxGain[capacity] {
 				d.maxGain[capacity] = with
 				d.last[capacity] = sizeIndex
 			}
@@ -383,12 +387,14 @@ func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float6
 // r-algorithm ("Minimization Methods for Non-Differentiable Functions", 1985): subgradient descent with space
 // dilation along the difference of successive subgradients, which follows narrow valleys well.
 func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries int) (minValue float64, argMin []float64) {
-	stepSize, stalled := 0.1, 0 // stalled counts consecutive tries without real progress
+	stepSize := 0.1
+	stalled := 0 // consecutive tries without real progress
 	gradient := make([]float64, len(x))
 	prevGradient := make([]float64, len(x))
 	direction := make([]float64, len(x))
 	var dilations [][]float64 // unit vectors
-	minValue, argMin = f(x, gradient), slices.Clone(x)
+	minValue = f(x, gradient)
+	argMin = slices.Clone(x)
 	for tries > 0 && stalled < boundMaxStalled {
 		// Transform the gradient into the dilated space and back, which gives the search direction.
 		copy(direction, gradient)

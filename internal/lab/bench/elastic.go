@@ -20,9 +20,9 @@ import (
 type ElasticOptions struct {
 	Trace  string   // directory with serving, itp, philly, openb and utilisation; missing traces are generated or skipped
 	Only   []string // scenarios, by name; none = all
-	Seed   uint64   // 0 = 1
-	Models int      // models served in the "market" (model marketplace) scenario; 0 = 200
-	Users  int      // in the notebooks scenario; 0 = 64
+	Seed   uint64   // default 1
+	Models int      // models served in the "market" (model marketplace) scenario; default 200
+	Users  int      // in the notebooks scenario; default 64
 
 	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
@@ -46,6 +46,11 @@ type ElasticResult struct {
 
 // ElasticScenario compares static and pooled allocation for one workload. Figures that do not apply are nil. See
 // sim.Usage for the definitions of idle and unused.
+//
+// In the static run, workloads keep dedicated GPUs. In the pooled run, they share GPUs, and idle tasks may be parked
+// (suspended, with their GPUs lent out). The Shadow fields concern shadow mode, which predicts the pooled result while
+// allocation stays static. Slowdown is the time from arrival to completion divided by the uncontended time.
+// A comment that starts with the name of a scenario, such as "silos:", applies only to that scenario.
 type ElasticScenario struct {
 	Name                   string           `json:"name"`
 	Synthetic              string           `json:"synthetic,omitempty"` // describes the generated parts of the trace
@@ -60,8 +65,8 @@ type ElasticScenario struct {
 	BoundDescription       string           `json:"bound_is"`
 	Saving                 *float64         `json:"saving"`       // 1 - pooled/static
 	ShadowError            *float64         `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
-	OverSinglePool         *float64         `json:"over_common"`
-	IdleStatic             *float64         `json:"idle_static"` // fraction of allocated GPUs; notebooks: of all GPUs
+	OverSinglePool         *float64         `json:"over_common"`  // silos: GPUsPooled/GPUsSinglePool
+	IdleStatic             *float64         `json:"idle_static"`  // fraction of allocated GPUs; notebooks: of all GPUs
 	IdlePooled             *float64         `json:"idle_pooled"`
 	UnusedStatic           *float64         `json:"unused_static"` // 1 - mean utilisation of the GPU time held
 	UnusedPooled           *float64         `json:"unused_pooled"`
@@ -74,7 +79,7 @@ type ElasticScenario struct {
 	SlowdownRatio          *float64         `json:"slowdown_p95_ratio"` // pooled/static
 	SlowdownMoves          *float64         `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
 	SlowdownTasks          *float64         `json:"slowdown_tasks_p95"` // pooled; requests summed per task
-	MovesPerTask           *float64         `json:"moves_per_task"`
+	MovesPerTask           *float64         `json:"moves_per_task"`     // parks, wakes, resizes and migrations
 	StartedWithin10sStatic *float64         `json:"started_within_10s_static"`
 	StartedWithin10s       *float64         `json:"started_within_10s"`
 	Training               *ElasticTraining `json:"beside,omitempty"`    // training on the same GPUs

@@ -99,6 +99,7 @@ func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (stati
 	if static, err = w.run(ctx, w.notebookGPUs, w.trainingGPUs); err != nil {
 		return nil, nil, err
 	}
+	// Search between the GPUs that training alone keeps busy and the static total. A run with 0 training GPUs is pooled.
 	low := int(math.Ceil(static.WorkHours / w.end.Hours()))
 	high := w.notebookGPUs + w.trainingGPUs
 	if pooled, err = w.run(ctx, high, 0); err != nil {
@@ -130,7 +131,9 @@ func (w *mixedWorkload) addNotebookOnlyFigures(ctx context.Context, s *ElasticSc
 		return err
 	}
 	s.Runs += forStartSLO.Runs + forSlowdown.Runs
-	s.ShadowError = forStartSLO.ShadowError // Taken from this run because shadow mode's GPU estimate covers only one pool.
+	// Shadow mode predicts the pooled GPU count from a static run. It covers only one pool, so its error is measured
+	// here, without the training pool.
+	s.ShadowError = forStartSLO.ShadowError
 	s.notes = append(s.notes, fmt.Sprintf("notebooks alone need %d GPUs when static. Pooled, they need %d to start %.0f %% of cells within 10 s (parked after %s; p95 slowdown %.2f; %.1f %% of allocated GPU time idle), or %d for a slowdown of at most %.2f (parked after %s; %.1f %% idle)",
 		w.notebookGPUs, forStartSLO.GPUsPooled, 100*(1-maxLateFraction), shortIdleTimeout, *forStartSLO.SlowdownP95, 100*(*forStartSLO.IdlePooled),
 		forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100*(*forSlowdown.IdlePooled)))
@@ -154,7 +157,8 @@ func (o *ElasticOptions) newMixedWorkload(gpuRatio int) (*mixedWorkload, error) 
 	for i := range all.Tasks { // in submission order
 		x := &all.Tasks[i]
 		x.Pool = notebookPool
-		ends = append(slices.DeleteFunc(ends, func(end time.Duration) bool { return end <= x.Submit }), x.Submit+x.Duration)
+		ends = slices.DeleteFunc(ends, func(end time.Duration) bool { return end <= x.Submit })
+		ends = append(ends, x.Submit+x.Duration)
 		w.notebookGPUs = max(w.notebookGPUs, len(ends))
 		w.end = max(w.end, x.Submit+x.Duration)
 	}
@@ -187,7 +191,7 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 			Priority:    "normal",
 			Duration:    duration,
 			GPUs:        1,
-			Utilisation: -1,
+			Utilisation: -1, // unknown
 			Pool:        trainingPool,
 			Load:        backlogLoadTime,
 			UsedMiB:     backlogMiB,
@@ -196,6 +200,7 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 		hours -= duration.Hours()
 		return hours > 0
 	}
+	// Take durations from Microsoft's public ITP trace if it is available, and generate the rest.
 	if o.hasTrace("itp") {
 		t, _, err := o.busiestWindow("itp", backlogWindow)
 		if err != nil {

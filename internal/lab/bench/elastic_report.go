@@ -9,6 +9,13 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/sim"
 )
 
+// This file checks and reports the benchmark for reclaiming idle GPUs. The report uses these labels:
+//
+//   - "apart" is static allocation, with dedicated GPUs, and "pooled" is the same workload on shared GPUs.
+//   - "shadow said" is the pooled GPU count that shadow mode predicted from the static run.
+//   - "some wait" restricts a figure to the time in which at least one task was waiting.
+//   - "in 10 s" is the fraction that started within 10 s, and "ran" is the wall time of the scenario.
+
 // ElasticTarget is one target of a scenario, with the measured value.
 type ElasticTarget struct {
 	Target
@@ -42,7 +49,7 @@ func (s *ElasticScenario) checkTargets() {
 	}
 	dedicated := "the result with one GPU per task and no parking"
 	switch {
-	case s.Name == "market":
+	case s.Name == "market": // serving many models
 		atLeast("saving", 0.82, s.Saving, "on fewer GPUs too many requests wait for a model swap; suspend and resume each take a second plus the PCIe transfer")
 		s.setLastBound(new(1-float64(s.Bound)/float64(s.GPUsStatic)), s.BoundDescription)
 		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "too many requests start late even with one GPU per task")
@@ -58,10 +65,10 @@ func (s *ElasticScenario) checkTargets() {
 		if s.Training != nil {
 			atLeast("work_done", 1, ratio(s.Training.Hours, s.Training.HoursStatic), "training completes less work than on dedicated GPUs")
 		}
-	case s.OverSinglePool != nil:
+	case s.OverSinglePool != nil: // the silos scenarios, in which per-tenant pools borrow from each other
 		atMost("over_common", 1.10, s.OverSinglePool, "a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "tasks queue: the clusters are sized for a wait target, not for slowdown")
-	default:
+	default: // the training scenarios
 		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, %.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
 			1-s.busyFraction, s.multiGPUFraction))
 		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
@@ -91,7 +98,7 @@ func (s *ElasticScenario) addTarget(target Target, measured *float64, missReason
 func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 	all := htmlreport.Section{Title: "Workloads, apart and pooled"}
 	targets := htmlreport.Section{Title: "Targets", Head: []string{"scenario", "target", "wanted", "got", "bound", "met"}}
-	met, total, infeasible, unmeasured := 0, 0, 0, 0
+	var met, total, infeasible, unmeasured int
 	for i := range r.Scenarios {
 		s := &r.Scenarios[i]
 		all.AddRow(s.cells(wide)...)

@@ -38,6 +38,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	if err != nil {
 		return nil, err
 	}
+	// With one GPU per service nothing waits for a GPU, which isolates the cost of parking (suspending idle services).
 	uncontended, err := replayOn(ctx, len(t.Tasks), sim.Setup{Trace: t, Elastic: sim.ParkAfter(serviceIdleTimeout)}, work.Dynamic)
 	if err != nil {
 		return nil, err
@@ -53,6 +54,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 // maxLateFraction are rejected early.
 func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTimeout time.Duration, meetsSLO func(*sim.Outcome) bool) (*ElasticScenario, error) {
 	s := &ElasticScenario{Synthetic: t.Synthetic, GPUsStatic: staticGPUs, Tasks: len(t.Tasks)}
+	// run aborts a simulation in which more than the fraction maxLate of requests start late. 0 disables that limit.
 	run := func(gpus int, mode work.PoolMode, maxLate float64) (*sim.Outcome, error) {
 		s.Runs++
 		return replayOn(ctx, gpus, sim.Setup{Trace: t, Elastic: sim.ParkAfter(idleTimeout), MaxLateFraction: maxLate}, mode)
@@ -76,6 +78,7 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 		return nil, err
 	}
 	s.GPUsPooled = pooledGPUs
+	// During the static run, shadow mode predicts how many GPUs pooling would need. Compare that with the result.
 	s.GPUsShadow = static.Shadow.GPUs
 	s.ShadowError = ratio(float64(static.Shadow.GPUs-pooledGPUs), float64(pooledGPUs))
 	s.setCommonFigures(static, pooled)

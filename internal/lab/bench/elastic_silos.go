@@ -48,15 +48,19 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 		return nil, err
 	}
 	isolatedHosts := stats.Sum(w.isolatedHosts)
-	static, err := w.run(ctx, w.isolatedHosts, false)
+	static, err := w.run(ctx, w.isolatedHosts, false /* lend */)
 	if err != nil {
 		return nil, err
 	}
-	singlePoolHosts, singlePool, err := fewestHosts(slices.Max(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, w.all, n) })
+	singlePoolHosts, singlePool, err := fewestHosts(slices.Max(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) {
+		return w.runSinglePool(ctx, w.all, n)
+	})
 	if err != nil {
 		return nil, err
 	}
-	lendingHosts, pooled, err := fewestHosts(stats.Sum(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
+	lendingHosts, pooled, err := fewestHosts(stats.Sum(w.minHosts), isolatedHosts, func(n int) (*sim.Outcome, error) {
+		return w.run(ctx, w.split(n), true /* lend */)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +133,11 @@ func (w *siloWorkload) sizeIsolated(ctx context.Context) error {
 				gpus += x.GPUs
 			}
 		}
-		n, _, err := fewestHosts(w.minHosts[i], min((gpus+gpusPerHost-1)/gpusPerHost+1, 2000), func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, &siloTrace, n) })
+		// Search up to enough GPUs for all of the silo's tasks at once, but at most 2000 hosts.
+		maxHosts := min((gpus+gpusPerHost-1)/gpusPerHost+1, 2000)
+		n, _, err := fewestHosts(w.minHosts[i], maxHosts, func(n int) (*sim.Outcome, error) {
+			return w.runSinglePool(ctx, &siloTrace, n)
+		})
 		if err != nil {
 			return fmt.Errorf("silo %s: %w", name, err)
 		}
@@ -140,6 +148,7 @@ func (w *siloWorkload) sizeIsolated(ctx context.Context) error {
 
 // fewestHosts finds the fewest hosts between lowerLimit and upperLimit that meet siloP99. It doubles before it bisects,
 // because upperLimit is usually far above the answer.
+// If even upperLimit misses the target, it returns that size and its outcome.
 func fewestHosts(lowerLimit, upperLimit int, run func(n int) (*sim.Outcome, error)) (int, *sim.Outcome, error) {
 	try := func(n int) (*sim.Outcome, bool, error) {
 		o, err := run(n)
@@ -184,6 +193,7 @@ func (w *siloWorkload) run(ctx context.Context, sizes []int, lend bool) (*sim.Ou
 		}
 		hosts = append(hosts, siloHosts...)
 		if lend {
+			// Borrow once more than one task is queued, from any other silo.
 			p.BacklogThreshold = 1
 			p.BorrowFrom = slices.Concat(w.names[i+1:], w.names[:i])
 		}

@@ -16,7 +16,7 @@ import (
 const (
 	trainingWindow  = 3 * 24 * time.Hour
 	trainingDemand  = 0.5 // the load of the largest cluster searched, at which no task waits
-	restartsPerHour = 60  // a pool's default limit; scaled here as the allowance for every two hosts
+	restartsPerHour = 60  // restarts allowed for every two hosts; a real pool defaults to this many in total
 )
 
 // trainingSearch is the range of cluster sizes to search for a training trace.
@@ -28,6 +28,7 @@ type trainingSearch struct {
 
 // training sizes a cluster for tasks with a published utilisation distribution, in three configurations: static,
 // pooled, and pooled with tasks that can be resized or migrated by a restart. No task is suspended.
+// name selects the trace, and cdf the distribution from which its tasks get their utilisation.
 func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*ElasticScenario, error) {
 	file := filepath.Join(o.Trace, "utilisation", cdf+"_gpu_util_cdf.csv")
 	if !o.hasTrace("itp") || !o.hasTrace("openb") || !o.hasTrace("philly") || !o.hasTrace("utilisation") {
@@ -55,7 +56,10 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 		return nil, err
 	}
 	t = t.Restartable(o.Seed)
-	shareIdle := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleShare}, MaxPoolRestartsPerHour: restartsPerHour * len(plan.hosts) / 2}
+	shareIdle := work.PoolElastic{
+		OnIdle:                 map[work.Class]work.IdleAction{work.Training: work.IdleShare},
+		MaxPoolRestartsPerHour: restartsPerHour * len(plan.hosts) / 2,
+	}
 	pooled, err := w.findMinCluster(ctx, t, work.Dynamic, shareIdle)
 	if err != nil {
 		return nil, err
@@ -72,7 +76,7 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	}
 	s.setCommonFigures(static, pooled)
 	s.setTaskFigures(static, pooled)
-	s.busyFraction = t.BusyFraction(0.05)
+	s.busyFraction = t.BusyFraction(0.05) // Busy means a utilisation of at least 5 %.
 	s.multiGPUFraction = multiGPUFraction(t)
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace; %.0f GPU hours of the pool go by while a task waits; pooled needs %d GPUs where no task is resized or restarted, and %d with %d resizes, restarts and moves",
 		from.Hours()/24, (from+trainingWindow).Hours()/24, pooled.WaitingHours, fixedSize.GPUs, pooled.GPUs, pooled.Resizes))

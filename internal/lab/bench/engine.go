@@ -89,7 +89,8 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	return out, nil
 }
 
-// Page shows the speed at each size.
+// Page shows the speed at each size. "reclaim 8 GPUs" is the time to find preemption victims for an 8-GPU task, and
+// "no to 80 GPUs" is the time to reject a gang that does not fit.
 func (r *EngineResult) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"GPUs", "decisions/s", "ends/s", "engine steps/s", "bytes/GPU", "reclaim 8 GPUs", "no to 80 GPUs"}}
 	for _, x := range r.Sizes {
@@ -142,11 +143,12 @@ type churnCluster struct {
 	cluster  *placement.Cluster
 	rng      *rand.Rand
 	held     []heldPart
-	next     int
+	next     int // the number of the next request
 	used     int // thousandths of a GPU
 	capacity int
 }
 
+// heldPart is a running task and its allocation on one host.
 type heldPart struct {
 	owner work.Owner
 	part  work.Part
@@ -158,7 +160,7 @@ func emptyCluster(gpus int) *placement.Cluster {
 	c := placement.NewCluster(sim.Geometries("H100-80GB"))
 	for h := range gpus / 8 {
 		c.AddHost(engineHost(h), enginePool)
-		c.SetUsable(h, true, false)
+		c.SetUsable(h, true /* up */, false /* cordoned */)
 	}
 	return c
 }

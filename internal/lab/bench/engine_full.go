@@ -28,6 +28,7 @@ func newSaturatedCluster(gpus int) *saturatedCluster {
 	for h := range gpus / 8 {
 		size := 1 << (h % 4)
 		for range 8 / size {
+			// A task takes 8 cores and 64 GiB of host memory per GPU.
 			r := work.Request{GPUs: size, CPUMilli: int64(8000 * size), MemMiB: int64(size) << 16}
 			parts := f.cluster.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
 			if parts == nil {
@@ -66,8 +67,9 @@ func (f *saturatedCluster) measure(out *EngineSize) {
 			out.ReclaimTasks = len(victims.Victims)
 		}
 	})
-	gang, refused := task, true
+	gang := task
 	gang.Request.Members = 10
+	refused := true // whether every repetition finds no placement and gives a reason
 	out.InfeasibleGangMS = medianMS(func() {
 		refused = refused && f.cluster.Find(gang) == nil && f.cluster.WhyNoFit(gang.Pool, gang.Tenant, gang.Request).Msg != ""
 	})
@@ -104,7 +106,7 @@ func (s *stepper) step(first engine.Event) {
 	}
 }
 
-// stepRate measures complete task lifecycles on a half-full cluster.
+// stepRate measures complete task lifecycles on a half-full cluster. It returns engine steps and tasks per second.
 func stepRate(gpus int) (steps, tasks float64, err error) {
 	s := &stepper{e: engine.New(engine.Config{Models: sim.Geometries("H100-80GB"), KeepEnded: 1000}), now: 1}
 	inv := engine.Inventory{Driver: "fake"}

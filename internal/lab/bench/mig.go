@@ -16,6 +16,9 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
+// This file benchmarks rules for placing MIG instances. Sizes are in memory units, which NVIDIA calls memory slices:
+// an H100 has eight, and a 3g.40gb instance takes four.
+
 // MIGOptions configures MIG. Zero values select the defaults.
 type MIGOptions struct {
 	GPUs     int       // in hosts of 8; 0 = 64
@@ -243,18 +246,20 @@ type migStream []migRequest
 // stream draws the requests of one seed. Streams of one seed have the same sizes and
 // run times at every load.
 func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migStream {
-	sum, units := stats.Sum(a.mix.weights[:]), 0
+	totalWeight := stats.Sum(a.mix.weights[:])
+	weightedUnits := 0
 	for i, w := range a.mix.weights {
-		units += w * a.geo.Model.Profiles[a.profiles[i]].Units
+		weightedUnits += w * a.geo.Model.Profiles[a.profiles[i]].Units
 	}
-	rate := load * float64(gpus*a.geo.Model.Units) * float64(sum) / float64(units)
+	// The arrivals per mean run time are the memory units to keep busy, divided by the mean size of a request.
+	rate := load * float64(gpus*a.geo.Model.Units) * float64(totalWeight) / float64(weightedUnits)
 	warm := int(math.Ceil(migWarmUp * rate))
 	r := rand.New(rand.NewPCG(seed, 0x6d6967))
 	out := make(migStream, 0, warm+requests)
 	at := 0.0
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
-		profile := a.profiles[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
+		profile := a.profiles[stats.Bucket(a.mix.weights[:], r.IntN(totalWeight))]
 		out = append(out, migRequest{
 			at:       at,
 			duration: r.ExpFloat64(),

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// migPosition is the location of a MIG instance: a GPU and its first memory unit.
+// migPosition is the location of a MIG instance: a GPU and its first memory unit (NVIDIA's memory slice).
 type migPosition struct{ gpu, start int }
 
 // migPlacer places MIG instances on GPUs of one model. n is the request's number, and profile is an index into the
@@ -64,7 +64,7 @@ func newMIGPool(geo *gpu.Geometry, gpus int) *migPool {
 			GPUs:  min(migHostGPUs, gpus-first),
 			Model: geo.Model.Key,
 		})
-		p.c.SetUsable(p.c.AddHost(h, migPoolName).Number, true, false)
+		p.c.SetUsable(p.c.AddHost(h, migPoolName).Number, true /* up */, false /* cordoned */)
 	}
 	return p
 }
@@ -98,9 +98,9 @@ type migBaselinePool struct {
 
 // migGPU is a GPU's state under a baseline rule.
 type migGPU struct {
-	taken        gpu.Mask
-	score        int // the sum of hamiScore over its instances
-	firstProfile int // the profile of its first slice since it was last empty
+	taken        gpu.Mask // one bit for each memory unit in use
+	score        int      // the sum of hamiScore over its instances
+	firstProfile int      // the profile of its first slice since it was last empty
 }
 
 // migChoice picks one of a profile's legal starts on a GPU, or -1, and scores the GPU. The first GPU with the
@@ -214,6 +214,7 @@ func migLayouts(geo *gpu.Geometry, profiles []int) [][]migSlot {
 		for _, k := range profiles {
 			starts := geo.Starts(k, taken)
 			full = full && starts == 0
+			// The two shifts clear the bits below from.
 			laterStarts := starts >> from << from      // Adding instances in ascending order visits each layout once.
 			for s := laterStarts; s != 0; s &= s - 1 { // each set bit, lowest first
 				at := bits.TrailingZeros16(uint16(s))

@@ -21,9 +21,9 @@ import (
 // ModelsOptions configures Models.
 type ModelsOptions struct {
 	Trace  string // a directory with genai2026 and servegen, or a request log; "" = generated
-	Models int    // in scenarios without a fixed number; 0 = 100
-	Seed   uint64 // 0 = 1
-	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; 0 = 5
+	Models int    // in scenarios without a fixed number; default 100
+	Seed   uint64 // default 1
+	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; default 5
 	Only   string // run only the scenarios whose key begins with this
 
 	NoOneServer bool // skip the one-server and team scenarios, whose number of models is fixed
@@ -64,7 +64,7 @@ type ModelsRun struct {
 	Attainment float64 `json:"attainment"` // share of the time in which tokens meet the SLO
 	TTFTP99    float64 `json:"ttft_p99_s"`
 	ITLP99     float64 `json:"gap_p99_s"` // inter-token latency
-	Switches   int     `json:"switches"`
+	Switches   int     `json:"switches"`  // model swaps
 
 	TTFTP50 float64      `json:"ttft_p50_s"`
 	TTFTP95 float64      `json:"ttft_p95_s,omitempty"` // of live runs
@@ -118,6 +118,7 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if len(runs) == 0 {
 		return nil, optionErrorf("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
 	}
+	// Load a minimal log first, to reject an unreadable trace early and to get its description for the warning.
 	market, err := o.marketplaceLog(1, time.Minute, o.Seed)
 	if err != nil {
 		return nil, err
@@ -147,6 +148,8 @@ type modelsRunner struct {
 	run func() (scenarios []ModelsScenario, notes []string, err error)
 }
 
+// runners lists the scenarios. The key "active-K" runs K busy models on one GPU, and "switch-MS" runs sparse traffic
+// with a model swap that takes MS milliseconds.
 func (o *ModelsOptions) runners() []modelsRunner {
 	var all []modelsRunner
 	if !o.NoOneServer {
@@ -251,7 +254,7 @@ func (o *ModelsOptions) noPause() ModelsScenario {
 		c.WholeGPU = wholeGPU
 		search := serving.NewSearch(p, t, c, objectivesWithGoal(attainmentGoal))
 		firstGuess := o.Models / 6
-		gpus, s := search(firstGuess, 1, meetsAttainmentGoal)
+		gpus, s := search(firstGuess, 1 /* minGPUs */, meetsAttainmentGoal)
 		return modelsRun(name, t, gpus, s)
 	}
 	return ModelsScenario{
@@ -276,6 +279,7 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
 		out = append(out, compare(name, func(s serving.Score) bool {
 			// Windows holds the time windows' attainments in ascending order, so q % are at least as good as this one.
+			// An overcommit is a moment at which a GPU or a host would have run out of memory.
 			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= attainmentGoal
 		}))
 	}
@@ -312,6 +316,7 @@ func comparePolicies(t *serving.Traffic, c serving.Costs, objectives serving.Obj
 			gpus, s := search(guess, lowerBound, meetsGoal)
 			return modelsRun(name, t, gpus, s)
 		}
+		// A guess is only where a search starts. This policy's result provides the guesses for the others.
 		betweenRequestsRun := findMinGPUs(betweenRequests, lowerBound+len(t.Models)/10)
 		return ModelsScenario{ModelsRun: findMinGPUs(gpupool, betweenRequestsRun.GPUs), Baselines: map[string]ModelsRun{
 			keyBetweenRequests: betweenRequestsRun,

@@ -148,10 +148,11 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, objec
 		objectives.GoodGoal = serving.GoodGoal
 	}
 	search := serving.NewSearch(p, t, c, objectives)
-	gpus, score := search(guess, 1, func(x serving.Score) bool { return x.Overcommits == 0 && meetsAttainmentGoal(x) })
+	// Both goals also forbid overcommits: moments at which a GPU or a host would have run out of memory.
+	gpus, score := search(guess, 1 /* minGPUs */, func(x serving.Score) bool { return x.Overcommits == 0 && meetsAttainmentGoal(x) })
 	r := modelsRun("", t, gpus, score)
 	if withGoodGoal {
-		r.GoodGPUs, score = search(gpus, 1, func(x serving.Score) bool {
+		r.GoodGPUs, score = search(gpus, 1 /* minGPUs */, func(x serving.Score) bool {
 			return x.Overcommits == 0 && x.Failed == 0 && x.Clients.Good >= serving.GoodGoal
 		})
 		r.Clients = &score.Clients
@@ -161,6 +162,7 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, objec
 }
 
 // mergeWorstRun merges one seed's run into the earlier ones. For each goal it keeps the figures of the worst seed.
+// That is the seed that needs the most GPUs or, among those, has the lowest score.
 func mergeWorstRun(previous, r ModelsRun, seed uint64) ModelsRun {
 	goodShare := func(r ModelsRun) float64 { return cmp.Or(r.Clients, &slo.Summary{}).Good }
 	worst, worstForGood := r, r

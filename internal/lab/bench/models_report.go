@@ -21,7 +21,8 @@ func modelsNotes() []string {
 	}
 }
 
-// Page shows the scenarios, each with its baselines.
+// Page shows the scenarios, each with its baselines. "gap p99" is the p99 inter-token latency, and "switches" counts
+// model swaps.
 func (r *ModelsResult) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{Title: "Many language models on few GPUs", Notes: r.Notes}
 	if r.Warning != "" {
@@ -29,7 +30,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	}
 	s := htmlreport.Section{Head: []string{"scenario", "policy", "gpus", "saving", "attainment", "TTFT p50", "TTFT p99", "gap p99", "switches"}}
 	for _, x := range r.Scenarios {
-		if x.ModelsGood != nil {
+		if x.ModelsGood != nil { // Only the team scenarios set this, and they have their own section.
 			continue
 		}
 		add := func(name, policy string, r ModelsRun) {
@@ -72,7 +73,7 @@ func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 		s.Rows = append(s.Rows, append([]string{name, policy, fmt.Sprint(r.GoodGPUs)}, cells...))
 	}
 	for _, x := range r.Scenarios {
-		if x.GoodGPUs == 0 {
+		if x.GoodGPUs == 0 { // The scenario was not sized for this goal.
 			continue
 		}
 		add(x.Name, "gpupool", x.ModelsRun)

@@ -39,6 +39,7 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 			r := modelsRun(team.Name, t, team.GPUs, s)
 			previous := runs[name] // the merged result of the earlier seeds
 			r.Clients = &s.Clients
+			// The measured period is one hour, so its request count is also RequestsPerHour.
 			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
 			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good

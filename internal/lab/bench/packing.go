@@ -143,8 +143,9 @@ func (w *packingWorkload) check(path string, gpus int) error {
 	for i := range w.pods {
 		requested += w.pods[i].TotalMilli()
 	}
-	if want := gpus * milliGPU / arrivalDenominator * arrivalNumerator; requested == 0 ||
-		float64(want)*float64(len(w.pods)) > maxOffered*float64(requested) {
+	targetMilli := gpus * milliGPU / arrivalDenominator * arrivalNumerator
+	// A run needs about targetMilli/requested copies of the list. The comparison is multiplied out to avoid a division.
+	if requested == 0 || float64(targetMilli)*float64(len(w.pods)) > maxOffered*float64(requested) {
 		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods ask for %.3f GPUs: too little to ask for 1.3 times the %d GPUs of %s with %d pods",
 			len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
 	}
@@ -154,7 +155,9 @@ func (w *packingWorkload) check(path string, gpus int) error {
 // arrivals returns the published task sequence: all pods shuffled, then pods sampled with replacement up to 1.3
 // times the GPUs. A list that already exceeds that is truncated after shuffling.
 func arrivals(pods []published.Task, gpus int, rng *rand.Rand) []published.Task {
-	limit, requested := gpus*milliGPU*arrivalNumerator, 0 // limit is scaled by arrivalDenominator
+	// To stay in integers, compare 10 times the requested GPUs with 13 times the capacity.
+	limit := gpus * milliGPU * arrivalNumerator
+	requested := 0 // thousandths of a GPU
 	out := slices.Clone(pods)
 	rng.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	for i := range out {
@@ -175,7 +178,7 @@ func arrivals(pods []published.Task, gpus int, rng *rand.Rand) []published.Task 
 
 // packingRun is the outcome of one workload and seed, in percent of the GPUs.
 type packingRun struct {
-	offered int
+	offered int // the number of tasks
 	bound   float64
 	gpupool float64
 	rules   []float64
@@ -207,7 +210,7 @@ func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []pub
 	if n < baselineSeeds {
 		out.bound = packingBound(in.hosts, tasks)
 		for _, rule := range rules {
-			c, err := published.New(rule, in.hosts, w.pods, order()) // New draws the host order first.
+			c, err := published.New(rule, in.hosts, w.pods, order()) // New's first use of the generator is the same Perm as below.
 			if err != nil {
 				return out, err
 			}
@@ -234,7 +237,7 @@ const packingPool = "default"
 // packingCluster is the experiment's cluster as gpupool sees it.
 type packingCluster struct {
 	*placement.Cluster
-	offered work.TaskID
+	offered work.TaskID // counts the tasks offered, and so gives each its ID
 }
 
 // newPackingCluster adds the hosts in the given order. GPU models have no MIG or memory size, because the
@@ -260,7 +263,7 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 		if err := c.CheckHost(info); err != nil {
 			return nil, err
 		}
-		c.SetUsable(c.AddHost(info, packingPool).Number, true, false)
+		c.SetUsable(c.AddHost(info, packingPool).Number, true /* up */, false /* cordoned */)
 	}
 	return &packingCluster{Cluster: c}, nil
 }

@@ -22,7 +22,7 @@ import (
 type QueueOptions struct {
 	Trace   string    // a trace, or a directory with itp, philly and openb
 	Demands []float64 // mean GPU demand / cluster size; empty = DefaultDemands
-	Seed    uint64    // for the task sizes of itp+openb; 0 = 1
+	Seed    uint64    // for the task sizes of itp+openb; default 1
 
 	// Progress, if not nil, receives the numbers of finished and total tasks over all runs.
 	Progress func(done, total int)
@@ -250,7 +250,8 @@ func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, me
 // replay fills in each plan's result for every policy, and its fairness comparison. The runs share
 // only the trace, which they do not change.
 func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
-	policies, tasks := queuePolicies(), 0
+	policies := queuePolicies()
+	tasks := 0
 	for _, p := range plans {
 		tasks += len(p.trace.Tasks)
 	}
@@ -277,7 +278,7 @@ func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress fun
 		Rules:              policy.rules,
 		ExactEstimates:     policy.exactEstimates,
 		CheckpointInterval: policy.checkpointInterval,
-		ChargeLost:         true,
+		ChargeLost:         true, // Run time lost to a preemption counts as waiting.
 		Progress:           progress,
 	}, work.Dynamic)
 	if err != nil {

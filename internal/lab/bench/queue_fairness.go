@@ -61,6 +61,7 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		if err != nil {
 			return nil, err
 		}
+		// ChargeLost counts the run time lost to a preemption as waiting.
 		private, err := sim.Run(ctx, sim.Setup{Trace: &tenantTrace, Hosts: hosts, ChargeLost: true}, work.Dynamic)
 		if err != nil {
 			return nil, err

@@ -36,10 +36,11 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		}
 		s.Rows = append(s.Rows, row)
 		missed = append(missed, run.misses()...)
+		// fifo-backfill differs from gpupool only in queue order, so this reduction in mean wait is due to the order.
 		if x := run.MeanBelowBackfill; x != nil {
-			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100**x))
+			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100*(*x)))
 		}
-		total += len(run.Met)
+		total += len(run.Met) // Met has an entry for every measured target, whether met or missed.
 		p.Sections = append(p.Sections, run.section(wide))
 		if run.Fairness != nil {
 			p.Sections = append(p.Sections, run.Fairness.section(run))
@@ -56,7 +57,8 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	return p
 }
 
-// section shows a run.
+// section shows one trace at one demand, with a row for each policy. "its p99" is the p99 slowdown, "mean to end" is
+// the mean job completion time, and "ran" is the wall time of the simulation. queueNotes defines the other terms.
 func (r *QueueRun) section(wide bool) htmlreport.Section {
 	demand := fmt.Sprintf("%g", r.Demand)
 	if math.Abs(r.Offered-r.Demand) > 0.005 {

@@ -102,7 +102,8 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 		Experiment: "simulate", Seed: o.Seed, Hosts: o.Hosts, Clusters: o.Clusters, GPUs: sim.GPUCount(hosts),
 		Cores: min(o.Clusters, runtime.GOMAXPROCS(0)), WallS: wall, PeakMiB: peak, Notes: append(simulateNotes(), memoryNote),
 	}
-	decisions, used, available := 0, 0.0, 0.0
+	decisions := 0
+	var used, available float64 // GPU hours
 	for _, out := range outs {
 		r.Tasks += out.Tasks
 		decisions += out.Decisions

@@ -51,7 +51,7 @@ func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 		x.GPUs, x.Milli = drawSize(rng, gpus)
 		x.Tenant = tenants[stats.Bucket(tenantWeights, rng.Float64())]
 		x.Priority = []string{"high", "normal", "low"}[stats.Bucket([]float64{0.1, 0.6, 0.3}, rng.Float64())]
-		x.Utilisation = -1
+		x.Utilisation = -1                                                                         // unknown
 		rate := perSecond * (1 - diurnalAmplitude*math.Cos(2*math.Pi*at/(24*time.Hour).Seconds())) // the day begins at midnight
 		at += rng.ExpFloat64() / rate
 	}
@@ -68,6 +68,7 @@ func meanTaskSeconds() float64 {
 	return medianDuration.Seconds() * math.Exp(sigmaDuration*sigmaDuration/2)
 }
 
+// drawSize returns either whole GPUs or thousandths of one GPU. The other result is 0.
 func drawSize(rng *rand.Rand, maxGPUs int) (gpus, milli int) {
 	sizes, shares := sizeMix()
 	switch size := sizes[stats.Bucket(shares, rng.Float64())]; {

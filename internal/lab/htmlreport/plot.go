@@ -55,7 +55,8 @@ type line struct {
 
 // Draw lays the plot out.
 func (p *Plot) Draw() (Drawing, error) {
-	low, high, peak := math.Inf(1), math.Inf(-1), 0.0
+	low, high := math.Inf(1), math.Inf(-1) // the range of X
+	peak := 0.0                            // the largest Y
 	for _, c := range p.Curves {
 		for _, at := range c.Points {
 			if math.IsNaN(at.X+at.Y) || math.IsInf(at.X+at.Y, 0) {
@@ -66,7 +67,7 @@ func (p *Plot) Draw() (Drawing, error) {
 			peak = max(peak, at.Y)
 		}
 	}
-	if low > high {
+	if low > high { // There are no points.
 		low, high = 0, 1
 	}
 	if peak == 0 {
@@ -106,7 +107,9 @@ func (d *Drawing) setXAxis(scale Scale, low, high float64) func(float64) float64
 	case Linear:
 		d.XTicks = ticks(low, high, roundStep(high-low), x, formatNumber)
 	case UnixTime:
-		step, layout := day*math.Ceil((high-low)/day/7), time.DateOnly
+		// Use the shortest step that divides the range into at most seven parts.
+		step := day * math.Ceil((high-low)/day/7)
+		layout := time.DateOnly
 		for _, shorter := range []float64{12 * hour, 6 * hour, 3 * hour, hour, 900, 300, 60} {
 			if high-low <= 7*shorter {
 				step, layout = shorter, "2 Jan 15:04"
@@ -127,6 +130,7 @@ func (d *Drawing) setXAxis(scale Scale, low, high float64) func(float64) float64
 
 // ticks returns a tick for each multiple of step from low to high.
 func ticks(low, high, step float64, position func(float64) float64, label func(float64) string) (out []tick) {
+	// The small tolerances keep rounding errors from dropping a tick at exactly high.
 	first := math.Ceil(low / step)
 	for i := range int(high/step-first+1e-9) + 1 {
 		if v := (first + float64(i)) * step; v <= high+step/1e6 {

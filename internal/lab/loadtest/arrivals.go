@@ -17,7 +17,7 @@ const maxOutstanding = 20_000
 
 var errOverloaded = fmt.Errorf("%d queries are outstanding, so the server cannot sustain this rate: lower --qps", maxOutstanding)
 
-// needsMore reports whether a run is still short of its minimum queries or duration.
+// needsMore reports whether a run is still short of its minimum queries or duration. It also reports progress.
 func (o Options) needsMore(n int, elapsed time.Duration) bool {
 	if o.Progress != nil {
 		const progressTotal = 1000
@@ -68,7 +68,8 @@ func (o Options) runServer(ctx context.Context, query func(due time.Time)) (last
 func (o Options) runOffline(ctx context.Context, query func(due time.Time)) (time.Duration, error) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	began, sent := time.Now(), 0
+	began := time.Now()
+	sent := 0
 	claimQuery := func() bool {
 		mu.Lock()
 		defer mu.Unlock()

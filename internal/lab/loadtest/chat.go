@@ -22,7 +22,7 @@ type ModelAPI interface {
 type sample struct {
 	ttft, latency              time.Duration
 	promptTokens, outputTokens int
-	stream                     slo.Stream
+	stream                     slo.Stream // checks the tokens' arrival times against the latency limits
 }
 
 // tpot is the time per output token after the first, as in MLPerf LoadGen's logging.cc.
@@ -35,7 +35,8 @@ country problem hand part place case week company system program question work n
 // randomPrompt returns a prompt of about the given number of tokens. The words are random, so no prefix cache can skip
 // the prefill.
 func randomPrompt(tokens int) string {
-	vocabulary, words := strings.Fields(promptWords), make([]string, tokens)
+	vocabulary := strings.Fields(promptWords)
+	words := make([]string, tokens)
 	for i := range words {
 		words[i] = vocabulary[rand.IntN(len(vocabulary))]
 	}
@@ -59,7 +60,9 @@ func streamChat(ctx context.Context, api ModelAPI, o ModelOptions, due time.Time
 // readStream times a response. An engine that reports no usage is taken to send one token in each chunk.
 func readStream(body io.Reader, due time.Time, limits slo.Stream) (s sample, err error) {
 	s.stream = limits
-	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func(string) { s.stream.Add(time.Since(due), 0, 1) })
+	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func(string) {
+		s.stream.Add(time.Since(due), 0, 1) // Record each chunk as one token that arrives now.
+	})
 	chunks := s.stream.Tokens
 	s.ttft = s.stream.First
 	s.latency = time.Since(due)

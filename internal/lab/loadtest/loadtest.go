@@ -1,6 +1,9 @@
 // Package loadtest loads a running server in the scenarios of MLPerf's LoadGen, and reports latency
 // percentiles and LoadGen's verdict.
 //
+// The scenarios are SingleStream (one query at a time), MultiStream (likewise, with several submissions in each query),
+// Server (Poisson arrivals, open loop) and Offline (a fixed number of clients, closed loop).
+//
 // Run measures task submission: POST /v1/tasks returns once the task is in the journal. RunModel and
 // FindPeak measure TTFT and time per output token at the model endpoint. A run keeps a few words of
 // memory for each query.
@@ -63,7 +66,7 @@ type Result struct {
 	Clients    int      `json:"clients"` // maximum concurrency; 0 means unbounded
 	Shapes     string   `json:"shapes"`
 	Scaled     int      `json:"scaled"` // number of shapes that were scaled down
-	Held       bool     `json:"held"`
+	Held       bool     `json:"held"`   // the tasks were submitted on hold, so none ran
 	Seed       uint64   `json:"seed"`
 	Queries    int      `json:"queries"`
 	Acked      int      `json:"acknowledged"` // submissions
@@ -166,7 +169,7 @@ func (l *loadRun) submit(ctx context.Context) (id uint64, ok bool) {
 	l.mu.Lock()
 	spec := l.specs[l.rng.IntN(len(l.specs))]
 	l.mu.Unlock()
-	t, err := l.api.Submit(ctx, spec, "")
+	t, err := l.api.Submit(ctx, spec, "") // no idempotency key
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {

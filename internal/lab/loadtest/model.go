@@ -103,13 +103,15 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 			stop()
 		}
 	}
-	run, began := o.runServer, time.Now()
+	began := time.Now()
+	run := o.runServer
 	if o.Scenario == Offline {
 		run = o.runOffline
 	}
 	elapsed, err := run(runCtx, query)
 	stopped = err != nil
 	stop()
+	// With early stopping enabled, an overloaded server is a failed trial rather than an error.
 	if ctx.Err() != nil || errors.Is(err, errOverloaded) && maxLate < 0 {
 		return nil, false, cmp.Or(ctx.Err(), err)
 	}
@@ -225,7 +227,8 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 		if failing > 0 && failing <= passing*(1+peakPrecision) {
 			break
 		}
-		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2 // This doubles the rate until one has failed, and then bisects.
+		// Bisect. Until a rate has failed, 3*passing stands in for the upper end, which doubles the rate.
+		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2
 	}
 	best.PeakQPS = passing
 	best.Trials = trials
