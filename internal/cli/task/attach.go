@@ -114,9 +114,8 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 	}
 	if x.Size != nil { // A window size is set only if the command gets a terminal.
 		x.Env = terminalEnv()
-		const redraw = false // Only a program that is reattached has to repaint its screen.
-		onDetach := func() {}
-		restore, err := a.forwardTerminal(&s, redraw, onDetach)
+		const redraw = false                               // Only a program that is reattached has to repaint its screen.
+		restore, err := a.forwardTerminal(&s, redraw, nil) // An exec session cannot be detached.
 		if err != nil {
 			return err
 		}

@@ -120,7 +120,8 @@ func sizeOf(f *os.File) apitype.Size {
 	return apitype.Size{Cols: uint16(min(cols, 1<<16-1)), Rows: uint16(min(rows, 1<<16-1))}
 }
 
-// forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls detach.
+// forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls detach,
+// or is forwarded like other keys if detach is nil.
 // redraw makes a program that is reattached repaint its screen. The returned function restores the terminal.
 func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (restore func(), err error) {
 	in := cmdenv.Terminal(a.In)
@@ -176,7 +177,7 @@ type detachReader struct {
 func (k *detachReader) Read(b []byte) (int, error) {
 	n, err := k.from.Read(b)
 	for i, key := range b[:n] {
-		if k.afterCtrlP && key == ctrlQ {
+		if k.detach != nil && k.afterCtrlP && key == ctrlQ {
 			k.detach()
 			return i, io.EOF
 		}
