@@ -19,7 +19,7 @@ func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types
 	for _, r := range slices.Sorted(maps.Keys(wanted)) {
 		free := n.Status.Allocatable.Name(r, "").Value()
 		if strings.HasPrefix(string(r), podinfo.HostPortPrefix) {
-			free = 1
+			free = 1 // Only one pod on a node can use a given host port.
 		}
 		for _, x := range pods { // map order is irrelevant: a sum
 			free -= x.other[r]
@@ -47,6 +47,7 @@ type boundPod struct {
 func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
+	// inv.managed maps the pods that are gated or in a task to their members. A gated or ended pod has the zero owner.
 	isMember := o != work.Owner{}
 	switch {
 	case gone || !isMember && !podinfo.IsGated(p):
@@ -101,7 +102,7 @@ func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
 		if !assigned || p.Host != n.Name {
 			continue
 		}
-		if p.budget != nil { // The engine accounts only for what it allocated, and the pod may request more.
+		if p.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
 			r.Load = podinfo.Load{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), Bytes: min(r.Bytes, p.budget.Bytes)}
 		}
 		leased.CPUMilli += r.CPUMilli
@@ -120,6 +121,7 @@ const workerMemoryPercent = 75
 // so that the node's other GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need
 // the rest.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
+	// milli is the size of the worker in thousandths of a GPU. Without a GPU limit, it counts as one GPU.
 	milli := int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

@@ -84,7 +84,7 @@ func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.GPUCounts
 	out := podinfo.GPUCounts{}
 	for _, id := range devices {
 		r := podinfo.ResourceGPU
-		if parts := strings.Split(id, "/"); len(parts) == 4 {
+		if parts := strings.Split(id, "/"); len(parts) == 4 { // It is a MIG instance, and parts[2] is its profile.
 			if n := inv.byName[host]; n != nil && podinfo.Amount(n.Status.Capacity, podinfo.ResourceOf(parts[2])) > 0 {
 				r = podinfo.ResourceOf(parts[2])
 			}
@@ -99,7 +99,7 @@ func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.GPUCounts
 func (inv *Inventory) countMIGModels(r work.Request) int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	r.Models = nil
+	r.Models = nil // Ignore the request's own restriction to certain models.
 	seen := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
 		for key, m := range n.models { // map order is irrelevant: as above
@@ -125,7 +125,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 		}
 		for _, m := range n.models {
 			switch {
-			case !slices.Contains(resourcesOf(n, m), r):
+			case !slices.Contains(resourcesOf(n, m), r): // This model is not offered as r.
 			case m.BaseKey == "" && r == podinfo.ResourceGPU:
 				whole = true
 			case !slices.ContainsFunc(mig, func(o gpu.Model) bool { return o.Key == m.Key }):

@@ -116,7 +116,7 @@ func (inv *Inventory) RequestInputsOf(pods []*corev1.Pod) RequestInputs {
 // AnyAwaitsPlugin reports whether a node that suits a pod lacks its GPUs only until the device plugin is back.
 func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
 	requested, _ := podinfo.GPUsOf(p).Only()
-	nodes := inv.EligibleNodes(p, false)
+	nodes := inv.EligibleNodes(p, false /* usesClaims */)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // map order is irrelevant: any one is enough

@@ -125,7 +125,8 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
 	p.rebuild(name, inv.exactDevices)
 	if n := inv.byName[name]; n != nil {
-		inv.setNode(cmp.Or(n.rawDRANode, n.Node), false)
+		// Rebuild the node from the Node object as it was before addTo added GPUs to it.
+		inv.setNode(cmp.Or(n.rawDRANode, n.Node), false /* gone */)
 	} else if len(p.slices) == 0 {
 		delete(inv.draPools, name)
 	}
@@ -256,7 +257,7 @@ func modelOf(devices []device, exact bool) gpu.Model {
 	for _, d := range devices {
 		instances[d.profile]++
 	}
-	if layouts, _ := m.StaticLayouts(instances, 1); len(layouts) == 1 && first.start < 0 {
+	if layouts, _ := m.StaticLayouts(instances, 1 /* gpus */); len(layouts) == 1 && first.start < 0 {
 		return layouts[0]
 	}
 	return gpu.Model{}
@@ -264,6 +265,7 @@ func modelOf(devices []device, exact bool) gpu.Model {
 
 // addTo adds the published GPUs to a node, as if a device plugin had reported them.
 func (p *draPool) addTo(n *node) {
+	// Change only a copy of the Node object, and keep the original in rawDRANode.
 	augmented := *n.Node
 	n.rawDRANode, n.Node = n.Node, &augmented
 	capacity, allocatable := podinfo.GPUCounts{}, podinfo.GPUCounts{}
@@ -276,7 +278,7 @@ func (p *draPool) addTo(n *node) {
 		n.models[g.model.Key] = g.model
 		for _, r := range resourcesOf(n, g.model) {
 			capacity[r]++
-			if g.exact || g.unavailableReason == "" { // see exactGPUs
+			if g.exact || g.unavailableReason == "" { // An unavailable exact GPU is reported by exactGPUs instead.
 				allocatable[r]++
 			}
 		}
@@ -298,6 +300,8 @@ func (inv *Inventory) exactGPUs(n *node) map[string]string {
 			out[g.id] = g.unavailableReason
 		}
 	}
+	// A GPU is also unavailable if a ResourceClaim holds one of its devices unexpectedly: gpupool's scheduler does not
+	// count that claim, or has not assigned that device.
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {

@@ -56,9 +56,13 @@ func isConditionTaint(taintKey string) bool {
 	return strings.HasPrefix(taintKey, "node.kubernetes.io/")
 }
 
+// tolerates reports whether a pod may run on a node with taint t. The defaults from WithTolerations always apply, so
+// nil tolerations check those alone.
 func (inv *Inventory) tolerates(tolerations []corev1.Toleration, t corev1.Taint) bool {
 	return t.Effect == corev1.TaintEffectPreferNoSchedule || slices.ContainsFunc(inv.WithTolerations(tolerations), func(x corev1.Toleration) bool {
-		return (x.Effect == "" || x.Effect == t.Effect) && (x.Key == "" || x.Key == t.Key) && (x.Operator == corev1.TolerationOpExists || x.Value == t.Value)
+		return (x.Effect == "" || x.Effect == t.Effect) &&
+			(x.Key == "" || x.Key == t.Key) &&
+			(x.Operator == corev1.TolerationOpExists || x.Value == t.Value)
 	})
 }
 

@@ -82,6 +82,8 @@ func (v *volumes) constraints(p *corev1.Pod) (localVolumes []string, notReadyRea
 		case !exists:
 			notReadyReason = "its PersistentVolumeClaim " + name + " does not exist"
 		case !known && (claim.volume != "" || !v.waitsForConsumer[claim.class]):
+			// Its volume has not been seen yet, or it has none. An unbound WaitForFirstConsumer claim is exempt,
+			// because it is bound only once the pod has a node.
 			notReadyReason = "its PersistentVolumeClaim " + name + " is not bound yet"
 		case affinity != nil:
 			localVolumes = append(localVolumes, claim.volume)

@@ -27,10 +27,10 @@ func Retry(ctx context.Context, call func() error) error {
 // returns the same denial for every request until it has loaded its roles.
 func IsTransient(err error) bool {
 	switch c := StatusCode(err); c {
-	case 0, http.StatusTooManyRequests:
+	case 0, http.StatusTooManyRequests: // 0 is an error without an HTTP status, such as a network error.
 		return true
 	case http.StatusForbidden:
-		return strings.Contains(err.Error(), " cannot ")
+		return strings.Contains(err.Error(), " cannot ") // An RBAC denial reads: User "x" cannot get resource "pods".
 	default:
 		return c >= http.StatusInternalServerError
 	}

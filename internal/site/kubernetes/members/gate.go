@@ -55,7 +55,7 @@ func (t *Table) SetManaged(namespaces map[string]bool) {
 	defer t.mu.Unlock()
 	t.managedNamespaces = namespaces
 	for _, p := range slices.Collect(maps.Values(t.foreign)) {
-		t.update(p, false)
+		t.update(p, false /* gone */)
 	}
 }
 

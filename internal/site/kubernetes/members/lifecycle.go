@@ -37,7 +37,8 @@ func (t *Table) withMember(id runner.ID, f func(*member)) {
 // FailWithoutPod ends a member whose pod cannot be created, with the shell's exit code for "cannot execute".
 func (t *Table) FailWithoutPod(id runner.ID, cause error) {
 	t.withMember(id, func(m *member) {
-		m.startFailure, m.exit = cause.Error(), &runner.Exit{Code: 126, Ended: time.Now()}
+		m.startFailure = cause.Error()
+		m.exit = &runner.Exit{Code: 126, Ended: time.Now()}
 		m.notify()
 	})
 }
@@ -61,8 +62,8 @@ func (t *Table) FailStart(id runner.ID, err error) {
 func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 	t.withMember(id, func(m *member) {
 		if m.pod == nil || m.pod.UID != pod.UID {
-			t.update(pod, false)
-			m.resyncsUnobserved = 1
+			t.update(pod, false /* gone */)
+			m.resyncsUnobserved = 1 // Start to count resyncs until the informer delivers the pod (see UnobservedPods).
 		}
 	})
 }
@@ -96,7 +97,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error)
 	}
 	t.markStopped(id, m)
 	t.endIfPodMissing(id, m)
-	if m.awaitingCreation {
+	if m.awaitingCreation { // Its controller has not created a pod yet, so there is none to stop.
 		t.end(id, m, &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()})
 		t.notify()
 	}
@@ -134,6 +135,8 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, containerCreated bool, po
 	defer t.mu.Unlock()
 	m := t.members[id]
 	if m == nil || m.pod == nil {
+		// Without a pod, an ended member is dropped only if it is adopted, meaning that another controller creates its
+		// pods. Any other member is kept, because its start failure is shown instead of the logs.
 		if m != nil && m.exit != nil && m.spec.Adopted != "" {
 			delete(t.members, id)
 		}

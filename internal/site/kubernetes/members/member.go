@@ -45,7 +45,8 @@ func (m *member) notify() {
 	m.updated = make(chan struct{})
 }
 
-// deviceIDs returns the devices that a pinned pod was assigned.
+// deviceIDs returns the devices that a pod was assigned. Only a pod that is pinned to its node by a required
+// affinity records them.
 func deviceIDs(p *corev1.Pod) (out []string) {
 	for text := range strings.SplitSeq(p.Annotations[podinfo.AnnotationGPUNumbers], ",") {
 		if text != "" {
@@ -115,6 +116,7 @@ func (m *member) waitReason() string {
 		return text
 	}
 	for i, s := range m.pod.Status.InitContainerStatuses {
+		// An init container with a restart policy is a sidecar, which keeps running.
 		if s.State.Running != nil && i < len(m.pod.Spec.InitContainers) && m.pod.Spec.InitContainers[i].RestartPolicy == nil {
 			return "its init container " + s.Name + " is running"
 		}
@@ -144,11 +146,13 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	case podExit == nil && !gone: // The pod has not ended.
 		return nil
 	// The pod completed its work, as opposed to exiting with code 0 because it was stopped.
-	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" &&
-		!gone && owner != nil && m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways &&
-		!(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)):
+	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" && // It exited cleanly.
+		!gone && owner != nil && // It still exists, and has a controller.
+		m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && // It is meant to run to completion.
+		!(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)): // gpupool did not stop it before it exited.
 		return podExit
 	case m.stopped: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
+		// A pod that was never bound has not run, so it counts as disrupted.
 		return &runner.Exit{Code: 143, Signal: "SIGTERM", KilledExternally: m.pod.Spec.NodeName == "", Ended: time.Now()}
 	case owner == nil:
 		if podExit != nil && podinfo.NodeFault(m.pod) != "" { // Do not requeue the task: no controller will recreate the pod.

@@ -18,6 +18,9 @@ import (
 // This file has the periodic checks of all members (the pod slots of tasks). Package intake calls them, mostly from its
 // resync, and passes the results to the scheduling engine. A member has ended if its exit is set, and is waiting for a
 // replacement pod if its podMissingSince is set.
+//
+// A task with Request.QuotaMilli > 0 is admitted by quota alone: it is charged that many thousandths of a GPU for each
+// member, and kube-scheduler chooses its nodes and GPUs.
 
 // UnobservedPods returns up to limit pods that were created or ungated at least two resyncs ago, and that the informer
 // has not delivered since. Each resync calls it once.
@@ -77,9 +80,12 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 	var bindings []site.Binding
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// A part is one member's allocation, and its slices are its GPUs or MIG instances.
 	for i, p := range task.Parts {
-		o, keep := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}, len(p.Slices)
-		if m := t.members[programOfOwner(o)]; p.Done {
+		o := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}
+		keep := len(p.Slices)
+		m := t.members[programOfOwner(o)]
+		if p.Done { // The member has succeeded, while the rest of its gang still runs.
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
 			// Every member was sized for the gang's largest pod. Once bound, it keeps only what its own pod requests.
@@ -100,7 +106,9 @@ func (t *Table) StallReasons() map[work.TaskID]site.Status {
 	defer t.mu.Unlock()
 	for id, m := range t.members { // map order is irrelevant: the lowest member counts
 		task := work.TaskID(id.Task)
-		if lowest, known := lowestMember[task]; m.exit != nil || m.stopped || m.pod == nil || known && lowest < id.Member {
+		lowest, known := lowestMember[task]
+		lowerMemberStalled := known && lowest < id.Member
+		if m.exit != nil || m.stopped || m.pod == nil || lowerMemberStalled {
 			continue
 		}
 		if text := t.stallReasonOf(m); text != "" {
@@ -181,7 +189,8 @@ const (
 func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	result, holdsGPUs := site.Overdue{Task: task.Task, Epoch: task.Epoch}, false
+	result := site.Overdue{Task: task.Task, Epoch: task.Epoch}
+	holdsGPUs := false
 	backedOffTimeout := timeout << min(max(task.Epoch, 1)-1, maxDoublings)
 	for i := range task.pods {
 		m := t.members[task.memberID(i)]
@@ -192,7 +201,8 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 			// A loose gang's pods may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
-		if task.Members == 1 && task.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
+		singlePlacedPod := task.Members == 1 && task.Request.QuotaMilli == 0
+		if singlePlacedPod && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
 			return site.Overdue{Task: task.Task, Epoch: task.Epoch, Always: true, Reason: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
 		}
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
@@ -212,7 +222,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 			result.Always = true
 		}
 	}
-	if !holdsGPUs {
+	if !holdsGPUs { // Requeueing the task would free no GPUs.
 		result.Reason = ""
 	}
 	return result

@@ -10,6 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
+// A member is one pod slot of a task. It has ended once its exit is set. While its podMissingSince is set, it is waiting
+// for a replacement pod, and its pod field may still hold the previous one.
+
 // await waits until a member satisfies a condition. It returns nil for an unknown member.
 func (t *Table) await(ctx context.Context, id runner.ID, satisfied func(*member) bool) (*member, error) {
 	for {
@@ -107,8 +110,11 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 func (t *Table) AwaitPodCreated(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
 	t.withMember(id, func(m *member) { m.awaitingCreation = true })
 	pod, err := t.AwaitGated(ctx, id)
-	ended := true
-	t.withMember(id, func(m *member) { m.awaitingCreation, ended = false, m.exit != nil })
+	ended := true // A member that is no longer known counts as ended.
+	t.withMember(id, func(m *member) {
+		m.awaitingCreation = false
+		ended = m.exit != nil
+	})
 	if ended {
 		return nil, nil
 	}

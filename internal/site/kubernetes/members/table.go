@@ -83,7 +83,7 @@ func (t *Table) Observe(p *corev1.Pod, gone bool) {
 func (t *Table) update(p *corev1.Pod, gone bool) {
 	id, ours := t.MemberIDOf(p)
 	switch stillGated := t.updateGate(p, gone, ours); {
-	case stillGated, !ours:
+	case stillGated, !ours: // There is no member to update.
 	case p.Labels[podinfo.LabelEnded] != "" && p.Namespace == t.namespace: // In other namespaces the label is not gpupool's.
 		t.updateEnded(id, p.Namespace+"/"+p.Name, gone)
 	default:
@@ -108,7 +108,9 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
 	m, exit := t.members[id], exitOf(p, adopted)
 	switch {
-	case m == nil && (gone || exit != nil && t.listed): // A late event for a member that Forget has dropped.
+	case m == nil && (gone || exit != nil && t.listed):
+		// This is a late event for a member that Forget has dropped. An ended pod in the first list is not ignored,
+		// because it may have ended while the server was down.
 		return
 	case m == nil:
 		m = &member{updated: make(chan struct{}), startedAt: time.Now()}
@@ -120,11 +122,14 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		return
 	}
 	if m.pod == nil || m.pod.UID != p.UID {
-		m.podMissingSince, m.startedAt = time.Time{}, time.Now()
+		m.podMissingSince = time.Time{}
+		m.startedAt = time.Now()
 	}
-	m.pod, m.resyncsUnobserved = p, 0
-	if exit != nil && exit.Code == 0 && !exit.KilledExternally && !m.stopped && podinfo.DeletedBefore(p, exit.Ended) {
-		exit.Lost = cmp.Or(exit.Lost, "its pod was deleted") // exit code 0 after SIGTERM is not success
+	m.pod = p
+	m.resyncsUnobserved = 0 // The pod has been observed.
+	exitedCleanly := exit != nil && exit.Code == 0 && !exit.KilledExternally
+	if exitedCleanly && !m.stopped && podinfo.DeletedBefore(p, exit.Ended) {
+		exit.Lost = cmp.Or(exit.Lost, "its pod was deleted") // Exit code 0 after SIGTERM is not a success, and Lost says why.
 	}
 	if adopted {
 		exit = t.updateAdoptedMember(id, m, exit, gone)
@@ -149,7 +154,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 // updateAdoptedMember returns the exit of an adopted member, or nil while its pod runs or will be replaced. It notifies
 // the intake if the pod is gone, or did not get its assigned node.
 func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, gone bool) *runner.Exit {
-	p, hadPod := m.pod, m.podMissingSince.IsZero()
+	p := m.pod
+	hadPod := m.podMissingSince.IsZero()
 	if !podinfo.CannotBind(p) {
 		m.unschedulableSince = time.Time{}
 	} else if m.unschedulableSince.IsZero() {
@@ -223,7 +229,7 @@ func (t *Table) memberEnded(id runner.ID, m *member) {
 	}
 	task := work.TaskID(id.Task)
 	if k := t.tasks[task]; k != nil {
-		for id.Member = range k.Members {
+		for id.Member = range k.Members { // Step id through all members of the task.
 			if m := t.members[id]; m != nil && m.exit == nil {
 				return
 			}

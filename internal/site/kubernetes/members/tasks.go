@@ -19,6 +19,9 @@ import (
 
 // TaskPods maps the members of an adopted task, whose pods another controller creates, to those pods. Each member has
 // one pod slot, and an empty slot is a vacancy. Only package intake changes the Adopted field, through Table.Update.
+//
+// Once a member is started, its state is in Table.members. It has ended if its exit is set. If its podMissingSince is
+// set, it is waiting for a replacement pod, and lastExit says how the previous one ended.
 type TaskPods struct {
 	site.Adopted
 	pods      []types.UID    // by member index; "" is an empty slot
@@ -46,7 +49,7 @@ func (t *Table) Restore(all []site.Adopted) {
 	for _, a := range all {
 		k := NewTaskPods(a, nil)
 		t.tasks[a.Task] = k
-		for i, p := range a.Parts {
+		for i, p := range a.Parts { // A part is one member's allocation.
 			s := runner.Spec{ID: k.memberID(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
 			s.CPUMilli = a.Request.CPUMilli
 			s.MemoryMiB = a.Request.MemMiB
@@ -205,12 +208,14 @@ func (t *Table) startReplacement(ctx context.Context, task *TaskPods, i int) {
 // whyLeaseNotReusable returns the reason that a replacement pod cannot reuse its member's lease (GPU allocation), or
 // "".
 func (t *Table) whyLeaseNotReusable(task *TaskPods, m *member) string {
+	// QuotaMilli is set for a task that is admitted by quota alone, and whose GPUs kube-scheduler chooses.
+	placedByGpupool := task.Request.QuotaMilli == 0
 	switch {
 	case m.pod != nil && podinfo.NodeFault(m.pod) != "":
 		return podinfo.NodeFault(m.pod)
-	case len(m.spec.Devices) == 0 && task.Request.QuotaMilli == 0: // The quota that the member still holds may not cover another pod.
+	case len(m.spec.Devices) == 0 && placedByGpupool: // The quota that the member still holds may not cover another pod.
 		return "its pod was replaced before it had GPUs"
-	case task.Request.QuotaMilli == 0 && !t.nodes.AcceptsPods(m.spec.Host):
+	case placedByGpupool && !t.nodes.AcceptsPods(m.spec.Host):
 		return "its node no longer accepts pods"
 	}
 	return ""
@@ -287,9 +292,10 @@ func (t *Table) Release(id runner.ID, exit *runner.Exit) {
 		return
 	}
 	if exit != nil {
-		exit.Ended, m.lastExit = time.Now(), exit
+		exit.Ended = time.Now()
+		m.lastExit = exit
 	}
-	if m.awaitingCreation {
+	if m.awaitingCreation { // It never had a pod. Mark the pod as missing, so that endIfPodMissing ends the member.
 		m.podMissingSince = time.Now()
 	}
 	t.endIfPodMissing(id, m)

@@ -191,6 +191,7 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 		if remoteJob, err = n.remote.CreateJob(ctx, n.buildRemoteJob(d.job)); err == nil {
 			d.remoteUID, d.resumed = remoteJob.UID, false
 		} else if c := kubeapi.StatusCode(err); c >= http.StatusBadRequest && c < http.StatusInternalServerError && c != http.StatusConflict {
+			// A 4xx status ends the dispatch, except for a conflict, which means that a copy already exists.
 			d.endReason, err = "that cluster rejected it: "+err.Error(), nil
 		}
 		return false, err
@@ -212,7 +213,7 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 		return false, n.remote.DeleteJob(ctx, remoteJob)
 	case !suspended(remoteJob):
 		return false, errors.Join(n.extendLease(ctx, d, remoteJob), n.checkAdmission(ctx, d))
-	case d.resumed:
+	case d.resumed: // The copy is suspended, although the patch that resumes it was sent.
 		d.endReason = "it was suspended there"
 		return false, nil
 	}
@@ -225,7 +226,8 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 	if remoteJob.Status.StartTime == nil {
 		return nil
 	}
-	d.started, d.leaseEnd = true, n.listedAt.Add(n.Lease)
+	d.started = true
+	d.leaseEnd = n.listedAt.Add(n.Lease)
 	if d.job.Annotations[annotationCopyStarted] == "" {
 		err = n.local.api.PatchJob(ctx, d.job, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"annotations": kubeapi.MergePatch{annotationCopyStarted: "true"}}})
 	}
@@ -297,6 +299,7 @@ func (n *neighbour) copyResults(ctx context.Context, d *dispatch, remoteJob *bat
 		i := slices.IndexFunc(remotePods, func(r corev1.Pod) bool {
 			return endedOnItsOwn(&r, succeeded) && completionIndex(&r) == completionIndex(&p)
 		})
+		// Skip a pod that already has its result. After a failure, also skip a pod without a failed counterpart.
 		if p.Status.Phase != corev1.PodPending || i < 0 && !succeeded {
 			continue
 		}

@@ -81,6 +81,8 @@ func (r *RemoteJobs) restore(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, j := range jobs {
+		// A dispatched Job runs as a copy in the neighbour, which is created suspended. The previous server may have
+		// resumed the copy and just extended its lease, so assume both.
 		d := &dispatch{neighbour: j.Labels[LabelNeighbour], job: j, resumed: true, dispatchedAt: time.Now()}
 		d.labelled.Store(true)
 		if j.Annotations[annotationCopyStarted] != "" {
@@ -148,6 +150,7 @@ func (r *RemoteJobs) Send(ctx context.Context, to, path string, holdTask func() 
 	return false, r.api.PatchJob(ctx, &j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: to}}})
 }
 
+// sentTo returns the dispatches to a neighbour, except those whose local Job is still being labelled.
 func (r *RemoteJobs) sentTo(neighbour string) map[types.UID]*dispatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()

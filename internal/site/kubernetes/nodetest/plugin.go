@@ -106,7 +106,7 @@ func (p *plugin) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		for _, container := range decodeRepeated(request[grpcHeaderSize:]) {
 			env := encodeField(1, "NVIDIA_VISIBLE_DEVICES") + encodeField(2, strings.Join(decodeRepeated([]byte(container)), ","))
-			reply.WriteString(encodeField(1, encodeField(1, env)))
+			reply.WriteString(encodeField(1, encodeField(1, env))) // AllocateResponse.container_responses[].envs
 		}
 	}
 	w.Write(grpcFrame(reply.String())) //nolint:errcheck // the kubelet may have been killed
@@ -122,7 +122,7 @@ func (p *plugin) listAndWatch(ctx context.Context, w http.ResponseWriter) {
 			if p.unhealthy[id] {
 				health = "Unhealthy"
 			}
-			list.WriteString(encodeField(1, encodeField(1, id)+encodeField(2, health)))
+			list.WriteString(encodeField(1, encodeField(1, id)+encodeField(2, health))) // ListAndWatchResponse.devices[]
 		}
 		changed := p.changed
 		p.mu.Unlock()

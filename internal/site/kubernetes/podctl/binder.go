@@ -66,7 +66,8 @@ func (b *Binder) MustPin(p *corev1.Pod, s runner.Spec) bool {
 		return false
 	}
 	requested, _ := podinfo.GPUsOf(p).Only()
-	migOfferedAsGPU := requested == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0] // On another node, nvidia.com/gpu may mean a whole GPU.
+	// A device whose ID differs from its GPU's is a MIG instance. On another node, nvidia.com/gpu may mean a whole GPU.
+	migOfferedAsGPU := requested == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0]
 	if r, _ := work.ParseGPUs(p.Annotations[podinfo.AnnotationGPUs]); requested == podinfo.ResourceGPU && r.GPUMemMiB > 0 {
 		return true // Another node's GPUs may be too small.
 	}
@@ -93,7 +94,8 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, steer
 	spec := b.ungatePatch(p)
 	annotations := map[string]string{podinfo.AnnotationProgram: b.installation + "/" + s.ID.String(), podinfo.AnnotationAdopted: s.Adopted}
 	if steering == PinNode {
-		spec["affinity"], annotations[podinfo.AnnotationGPUNumbers] = narrowToNode(p.Spec.Affinity, s.Host), inventory.NumbersOf(s.Devices)
+		spec["affinity"] = narrowToNode(p.Spec.Affinity, s.Host)
+		annotations[podinfo.AnnotationGPUNumbers] = inventory.NumbersOf(s.Devices)
 	}
 	patch, err := json.Marshal(kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": annotations}, "spec": spec})
 	if err != nil {
@@ -160,7 +162,7 @@ func narrowToNode(a *corev1.Affinity, node string) *corev1.Affinity {
 
 // RemoveAllGates ungates all gated pods, and returns their number.
 func (b *Binder) RemoveAllGates(ctx context.Context) (n int, err error) {
-	for continueToken := "first"; continueToken != ""; {
+	for continueToken := "first"; continueToken != ""; { // "first" stands for the first page, which needs no token.
 		var l corev1.PodList
 		request := b.api.Get().Resource("pods").Param("labelSelector", podinfo.LabelManaged+"=true").Param("limit", "500")
 		if continueToken != "first" {

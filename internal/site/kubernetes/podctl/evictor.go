@@ -53,14 +53,16 @@ type Eviction struct {
 // controller backs off after each eviction. An idle notebook is stopped: its user is away, so its next
 // pod would only take GPUs again.
 func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction) error {
-	job, err := e.owners.WorkloadOf(ctx, p, time.Now().Add(-time.Second))
+	job, err := e.owners.WorkloadOf(ctx, p, time.Now().Add(-time.Second)) // Accept cached owners that are up to a second old.
 	// action is the verb for the event. If it is still "" after the switch, or the action was refused, the pod is
 	// evicted. firstForTask keeps the later pods of a suspended gang from repeating the event on their job.
 	action, firstForTask := "", true
 	// The rest of the job can keep running if its gang is elastic, or if its pods may be independent (see
 	// workload.Gang).
 	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && job.IgnoresDisruptions)
-	if job.Gang.Loose() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) { // Only this pod is affected.
+	// A loose gang is only inferred, so its pods may be independent. If the scheduler gives no reason for the stop, or
+	// a node was lost, only this pod is affected.
+	if job.Gang.Loose() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
 		evictPodOnly = true
 	}
 	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.Final { // A suspension would only hit its Job's healthy pods.
@@ -76,7 +78,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 		}
 	case suspends && job.State == workload.Active: // If the user has suspended the job, gpupool must not resume it later.
 		firstForTask = e.noteSuspended(eviction.Task, job)
-		action, err = "suspended", e.Suspend(ctx, job.Path, job.SuspendField, true)
+		action, err = "suspended", e.Suspend(ctx, job.Path, job.SuspendField, true /* suspend */)
 		e.noteSuspended(eviction.Task, job) // Resume may have run for this task while the request was in flight.
 	case job.IsNotebook() && eviction.Reason.Code == work.Idle:
 		eviction.Reason.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
@@ -145,7 +147,7 @@ func (e *Evictor) Resume(ctx context.Context, task work.TaskID) {
 	current, err := e.owners.Read(ctx, job)
 	// The job may have been deleted since, or resumed and then suspended by its user.
 	if err == nil && current.State() == workload.Active && current.ResumeField() != nil {
-		err = e.Suspend(ctx, job.Path, job.SuspendField, false)
+		err = e.Suspend(ctx, job.Path, job.SuspendField, false /* suspend */)
 	}
 	if err != nil {
 		e.log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
@@ -214,7 +216,7 @@ func (e *Evictor) Evict(ctx context.Context, p *corev1.Pod, seconds int64) error
 // MarkDisrupted marks a Job's pod that failed through its node's fault as disrupted, so that the Job's
 // podFailurePolicy ignores the failure. The Job controller waits up to a second before it counts one.
 func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, message string) {
-	o, err := e.owners.WorkloadOf(ctx, p, time.Time{})
+	o, err := e.owners.WorkloadOf(ctx, p, time.Time{}) // Accept cached owners of any age.
 	if err == nil && o.IgnoresDisruptions {
 		err = e.patchStatus(ctx, p, kubeapi.MergePatch{"conditions": disruption("NodeFailure", message)})
 	}
@@ -263,7 +265,7 @@ func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]
 		if m.Annotations[workload.AnnotationSuspended] == "" || except[job] {
 			continue
 		}
-		switch resumeErr := e.Suspend(ctx, job, field, false); {
+		switch resumeErr := e.Suspend(ctx, job, field, false /* suspend */); {
 		case resumeErr == nil:
 			n++
 		case kubeapi.StatusCode(resumeErr) != http.StatusNotFound: // Keep the error, and continue with the other jobs.

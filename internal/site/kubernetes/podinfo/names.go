@@ -24,7 +24,7 @@ const (
 	AnnotationGPUNumbers = "gpupool.dev/numbers" // on a pod that is pinned to a node: gpupool's node-local numbers of its GPUs
 	AnnotationAdopted    = "gpupool.dev/adopted" // on a pod that another controller created: its task's work.Spec.Adopted
 	AnnotationHome       = "gpupool.dev/home"    // the pod runs in its node's file system (kubernetes.shared_home)
-	AnnotationSecrets    = "gpupool.dev/secrets" //nolint:gosec // It names no secret: a part of its environment comes from the Secret of its own name.
+	AnnotationSecrets    = "gpupool.dev/secrets" //nolint:gosec // This is no credential. It marks a pod that reads variables from a Secret with the pod's name.
 )
 
 // LabelProduct is where GPU feature discovery names a node's GPUs.

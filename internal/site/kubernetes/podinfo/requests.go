@@ -110,13 +110,14 @@ func GPUsOf(p *corev1.Pod) GPUCounts {
 // Only returns the single resource and its count, or zero values if there are none or several.
 func (a GPUCounts) Only() (r corev1.ResourceName, n int) {
 	if len(a) == 1 {
+		// The loop only assigns the single entry to r and n.
 		for r, n = range a { // map order is irrelevant: there is one
 		}
 	}
 	return r, n
 }
 
-// Amount is how much of a resource a list has.
+// Amount returns the quantity of a resource in a list, capped at work.MaxGPUsPerMember.
 func Amount(list corev1.ResourceList, r corev1.ResourceName) int {
 	q := list[r]
 	return int(min(q.Value(), work.MaxGPUsPerMember))

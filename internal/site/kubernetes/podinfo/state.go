@@ -95,7 +95,10 @@ func IsStuck(p *corev1.Pod) bool {
 
 // IsForeign reports whether a pod uses GPUs of a node without belonging to any task.
 func IsForeign(p *corev1.Pod) bool {
-	return p.Spec.NodeName != "" && p.Annotations[AnnotationProgram] == "" && p.Labels[LabelPlaceholder] == "" && p.DeletionTimestamp == nil && !IsTerminal(p) && GPUsOf(p) != nil
+	return p.Spec.NodeName != "" &&
+		p.Annotations[AnnotationProgram] == "" && // It is not a member of a task.
+		p.Labels[LabelPlaceholder] == "" && // It is not a placeholder for the cluster autoscaler.
+		p.DeletionTimestamp == nil && !IsTerminal(p) && GPUsOf(p) != nil
 }
 
 // RunsIndefinitely reports whether a pod ends only when it is deleted.
@@ -105,7 +108,8 @@ func RunsIndefinitely(p *corev1.Pod) bool { return p.Spec.RestartPolicy == corev
 func HasPreferences(p *corev1.Pod) bool {
 	a := p.Spec.Affinity
 	return len(p.Spec.TopologySpreadConstraints) > 0 ||
-		a != nil && (a.PodAffinity != nil || a.PodAntiAffinity != nil || a.NodeAffinity != nil && len(a.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) > 0)
+		a != nil && (a.PodAffinity != nil || a.PodAntiAffinity != nil ||
+			a.NodeAffinity != nil && len(a.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) > 0)
 }
 
 // Selects reports whether a selector matches some labels. One that is nil or invalid matches none.

@@ -14,6 +14,8 @@ import (
 
 // input is the standard input of a pod's program. It belongs to the pod's recorder and outlives
 // clients, because the runtime closes a container's input when the first attach stream ends.
+//
+// The recorder is the goroutine that stores the pod's output. An event is a one-time signal: fire closes its channel c.
 type input struct {
 	chunks        chan []byte
 	sizes         chan work.Terminal

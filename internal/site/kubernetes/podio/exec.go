@@ -123,11 +123,15 @@ func exitFromError(err error) (runner.Exit, error) {
 
 // Signal sends a signal to a pod's program. Kubernetes has no call for that, so the container's own kill does it.
 func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string) error {
-	command := []string{"kill", "-s", strings.TrimPrefix(name, "SIG"), "1"}
-	if pod.Annotations[podinfo.AnnotationHome] != "" { // PID 1 is the node's init there.
-		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, command[2]}
-	} else if wrapper.IsWrapped(pod) { // Use the shell's builtin, as slim images lack kill. -1 means all processes but the sandbox and this shell.
-		command = []string{wrapper.Shell, "-c", `kill -s "$0" -1`, command[2]}
+	signalName := strings.TrimPrefix(name, "SIG")
+	command := []string{"kill", "-s", signalName, "1"}
+	if pod.Annotations[podinfo.AnnotationHome] != "" {
+		// With kubernetes.shared_home, PID 1 is the node's init. The pod has written the program's PID to /tmp/pid.
+		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, signalName}
+	} else if wrapper.IsWrapped(pod) {
+		// The pod runs gpupool's startup script, so it has a shell. Use the builtin, as slim images lack kill.
+		// The PID -1 means all processes but the sandbox and this shell.
+		command = []string{wrapper.Shell, "-c", `kill -s "$0" -1`, signalName}
 	}
 	s, err := Exec(ctx, a, pod, runner.Exec{Command: command})
 	if err != nil {

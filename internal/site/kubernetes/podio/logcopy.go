@@ -73,7 +73,7 @@ func isHandshake(line []byte) bool {
 
 // Write implements io.Writer, for a log.
 func (l *lineHashes) Write(b []byte) (int, error) {
-	l.add(b, false)
+	l.add(b, false /* stderr */)
 	return len(b), nil
 }
 
@@ -93,6 +93,7 @@ func (l *lineHashes) resumePosition(log *lineHashes) (skip int, certain bool) {
 	inLog, inRecording := occurrences(recent, log.hashes), occurrences(recent, l.hashes)
 	for i, hash := range slices.Backward(recent) {
 		if inLog[hash] == 1 && inRecording[hash] == 1 {
+			// Skip what precedes this line in the log, the line itself, and the lines that were recorded after it.
 			return slices.Index(log.hashes, hash) + len(recent) - i, true
 		}
 	}
@@ -118,7 +119,7 @@ func occurrences(targets, hashes []uint64) map[uint64]int {
 func (l *lineHashes) coversEndOf(log *lineHashes) bool {
 	partialLines := 0
 	for _, line := range l.unfinished {
-		partialLines += min(len(line), 1)
+		partialLines += min(len(line), 1) // Count the line if it is not empty.
 	}
 	if l.fromStart && log.fromStart {
 		return len(log.hashes) <= len(l.hashes)+partialLines
@@ -140,6 +141,7 @@ func (r *recorder) recordedLines(ctx context.Context) (*lineHashes, error) {
 	for next := int64(0); ; {
 		n, err := in.Read(buf)
 		if errors.Is(err, io.EOF) {
+			// Remember whether stderr ends in the middle of a line, which matters when a note is added to it.
 			r.midLine.Store(len(l.unfinished[1]) > 0)
 			return l, nil
 		}
@@ -173,9 +175,10 @@ func (r *recorder) loggedLines(ctx context.Context) (*lineHashes, error) {
 // end with the container. The log is then only checked for missing output.
 func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 	c := &logCopy{
-		recorder:          r,
-		endedCleanly:      endedCleanly,
-		streamEndedAt:     time.Now(),
+		recorder:      r,
+		endedCleanly:  endedCleanly,
+		streamEndedAt: time.Now(),
+		// Only a recording that began on an attach stream loses quality by switching to the log.
 		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fromStart),
 	}
 	for failures := 0; ; {
@@ -233,6 +236,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	}
 	c.endedCleanly = false
 	empty := c.out.Offset() == 0
+	// A pod without the startup script logs no handshake, so whether its log was rotated must be guessed.
 	if empty && !wrapper.IsWrapped(c.pod.Load()) {
 		log.fromStart = c.fromStart || len(log.hashes) < recentLines // The kubelet rotates at 10 MiB, so assume that a short log is complete.
 	}
@@ -268,9 +272,9 @@ var errRotated = errors.New("the log was rotated while it was compared")
 // is already recorded.
 // expected holds the lines of the first read. If the log now differs from them, it returns errRotated.
 func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, recordedPrefix []byte) error {
-	var seen lineHashes
+	var seen lineHashes // It hashes one line at a time, and is emptied after each.
 	out := c.stream(false /* stderr */)
-	for count := 0; ; {
+	for count := 0; ; { // count is the number of complete lines of the task's output that have been read.
 		if count >= len(expected.hashes) {
 			c.caughtUp.fire()
 		}
@@ -280,7 +284,7 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, re
 			return err // The next copyOnce reads the unfinished line again.
 		}
 		recorded := count < skip
-		seen.add(line, false)
+		seen.add(line, false /* stderr */)
 		if len(seen.hashes) > 0 { // A line of the task's output is complete.
 			if count < len(expected.hashes) && seen.hashes[0] != expected.hashes[count] {
 				return errRotated

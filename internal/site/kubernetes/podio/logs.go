@@ -27,6 +27,7 @@ import (
 func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string, o runner.LogOptions) (runner.Log, error) {
 	pod, recorded, caughtUp := rs.lookup(id)
 	switch {
+	// A pod whose image lacks a shell is the exception: its recording explains that the task is restarted.
 	case startFailure != "" && (pod == nil || !wrapper.LacksShell(pod)):
 		return &logReader{in: io.NopCloser(strings.NewReader(wrapper.NotePrefix + startFailure + "\n")), stderr: true}, nil
 	case !recorded && pod == nil:
@@ -34,6 +35,7 @@ func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string
 	case !recorded:
 		return kubeletLog(ctx, rs.api, pod, o)
 	}
+	// A one-time read or a tail depends on where the output ends, so wait until the recording is up to date.
 	if caughtUp != nil && (!o.Follow || o.Tail > 0 || o.TailBytes > 0) {
 		select {
 		case <-caughtUp:

@@ -106,7 +106,7 @@ func (r *recorder) update(p *corev1.Pod, ended bool) {
 	// containerd reports an exit only once the output has been read, so a stalled reader would keep a stopped pod's GPUs
 	// allocated. After an exit, only the sockets' buffers are left to record.
 	if ended || p.DeletionTimestamp != nil {
-		r.out.Pace(false)
+		r.out.Pace(false) // Stop throttling the output to the reader's speed.
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
 		r.running.fire()
@@ -151,10 +151,14 @@ func (r *recorder) note(text string) {
 	if r.pod.Load().Spec.Containers[0].TTY {
 		text += "\r"
 	}
-	fmt.Fprintln(r.stream(true), text)
+	fmt.Fprintln(r.stream(true /* stderr */), text)
 }
 
 // run records until the pod has ended or the server stops.
+//
+// It first waits for the container. If the wrapper has not started the command yet, startCommand attaches and normally
+// records all of the output. What is left comes from new attach streams for a terminal, and otherwise from the
+// kubelet's log.
 func (r *recorder) run(ctx context.Context) {
 	defer r.done.fire()
 	defer r.caughtUp.fire()
@@ -164,7 +168,8 @@ func (r *recorder) run(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	pod, endedCleanly := r.pod.Load(), false
+	pod := r.pod.Load()
+	endedCleanly := false
 	attached := wrapper.IsWrapped(pod) && r.waitsForServer(ctx)
 	if attached {
 		endedCleanly = r.startCommand(ctx)
@@ -172,7 +177,8 @@ func (r *recorder) run(ctx context.Context) {
 	r.started.fire()
 	container := pod.Spec.Containers[0]
 	switch {
-	case ctx.Err() != nil || r.explainFailedStart():
+	case ctx.Err() != nil || r.explainFailedStart(): // There is nothing more to record.
+	// A terminal that has ended with nothing recorded is read from the log instead.
 	case container.TTY && (!r.ended.fired() || r.out.Offset() > 0):
 		r.followTerminal(ctx, attached, endedCleanly)
 	default:
@@ -206,9 +212,13 @@ func (r *recorder) explainFailedStart() bool {
 
 // waitsForServer reports whether the wrapper has not started the command yet.
 func (r *recorder) waitsForServer(ctx context.Context) bool {
-	if r.fromStart || r.out.Offset() > 0 {
-		return r.fromStart
+	if r.fromStart {
+		return true
 	}
+	if r.out.Offset() > 0 { // The command has already written output.
+		return false
+	}
+	// Ask the kubelet's log. While the wrapper waits, it prints nothing but wrapper.LineAttached.
 	for !r.ended.fired() {
 		in, err := openLog(ctx, r.parent.api, r.pod.Load(), &corev1.PodLogOptions{LimitBytes: new(int64(64 << 10))})
 		if err == nil {
@@ -230,6 +240,7 @@ func (r *recorder) waitsForServer(ctx context.Context) bool {
 // stream ended without an error, as it does when the container exits.
 func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 	r.caughtUp.fire()
+	// The command needs the IP addresses of its gang's pods, so wait until they are known.
 	size := wrapper.PeersNeeded(r.pod.Load())
 	peers, known := r.parent.peers(r.id, size)
 	for ; !known; peers, known = r.parent.peers(r.id, size) {
@@ -241,9 +252,11 @@ func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
 		r.startSent = r.startSent || sent
 		if sent && (r.started.fired() || !r.stillWaits(ctx)) {
+			// The command has started, and its stream has ended. Give the API server time to report the exit.
 			return err == nil && r.ended.await(ctx, exitReportWait)
 		}
 		if pod := r.pod.Load(); err != nil && (forbidden(err) || time.Since(since) > attachTimeout) {
+			// Give up attaching, and evict the pod so that its task runs again without the wrapper.
 			r.parent.stopWrapping(pod.Spec.Containers[0].Image)
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
@@ -260,7 +273,7 @@ func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 
 // stillWaits checks whether the wrapper is still waiting, after a stream broke during the handshake.
 func (r *recorder) stillWaits(ctx context.Context) bool {
-	r.fromStart = false
+	r.fromStart = false // The command may have started, so waitsForServer must check.
 	return r.waitsForServer(ctx)
 }
 
@@ -276,12 +289,13 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 	ctx, cancel := r.cancelWhenDrained(ctx)
 	defer cancel()
 	stdin, toStdin := io.Pipe()
-	o := remotecommand.StreamOptions{Stdin: stdin, Stdout: r.stream(false), Tty: tty}
+	o := remotecommand.StreamOptions{Stdin: stdin, Stdout: r.stream(false /* stderr */), Tty: tty}
 	handshakeStream := &o.Stdout
 	if tty {
 		o.TerminalSizeQueue = sizeQueue{r.input.sizes, ctx.Done()}
 	} else {
-		o.Stderr, handshakeStream = r.stream(true), &o.Stderr
+		o.Stderr = r.stream(true /* stderr */)
+		handshakeStream = &o.Stderr
 	}
 	var h *handshake
 	if startLine != "" {
@@ -373,6 +387,7 @@ func (r *recorder) cancelWhenDrained(ctx context.Context) (context.Context, cont
 		case <-r.ended.c:
 		case <-ctx.Done():
 		}
+		// Wait until one logSyncTimeout passes without output. Starting at -1 forces the first wait.
 		for seen := int64(-1); seen != r.lastOutput.Load(); {
 			seen = r.lastOutput.Load()
 			if !r.done.await(ctx, logSyncTimeout) {

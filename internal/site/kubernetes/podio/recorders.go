@@ -90,6 +90,8 @@ func hasEnded(p *corev1.Pod) bool {
 		})
 }
 
+// shouldRecord reports whether recording is enabled and gpupool created the pod, rather than adopting it from another
+// controller.
 func (rs *Recorders) shouldRecord(p *corev1.Pod) bool {
 	return rs.archive != nil && p.Annotations[podinfo.AnnotationAdopted] == ""
 }
@@ -109,7 +111,7 @@ func (rs *Recorders) start(id runner.ID, p *corev1.Pod) {
 		rs.mu.Lock()
 		defer rs.mu.Unlock()
 		delete(rs.active, id)
-		out.Close(rs.lifetimeCtx.Err() == nil)
+		out.Close(rs.lifetimeCtx.Err() == nil) // The recording is complete unless a shutdown has interrupted it.
 	})
 }
 
@@ -193,9 +195,9 @@ func (rs *Recorders) HostPort(id runner.ID, installation string) (int, error) {
 func (rs *Recorders) trackPort(id runner.ID, port int, ended bool) {
 	first := id
 	first.Member = 0
-	if p := rs.pods[first]; !ended && (p == nil || !hasEnded(p)) {
+	if p := rs.pods[first]; !ended && (p == nil || !hasEnded(p)) { // Neither this pod nor member 0's has ended.
 		rs.ports[first] = port
-	} else if id == first || p == nil {
+	} else if id == first || p == nil { // The pod that ended is member 0, or member 0 has no pod.
 		delete(rs.ports, first)
 	}
 }

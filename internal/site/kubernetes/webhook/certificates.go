@@ -18,8 +18,8 @@ import (
 // three months before it signs anything, and the old one stays trusted for three months after.
 const (
 	caLifetime  = 360 * 24 * time.Hour
-	renewBefore = caLifetime / 2
-	signUntil   = caLifetime / 4
+	renewBefore = caLifetime / 2 // A new CA is added when the newest has this much time left.
+	signUntil   = caLifetime / 4 // A CA stops signing when it has this much time left.
 	clockSkew   = 24 * time.Hour
 )
 

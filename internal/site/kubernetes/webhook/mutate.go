@@ -21,7 +21,8 @@ import (
 // Annotations of gpupool's ServiceAccount, in which the leader publishes what admission needs to
 // know about the cluster's GPUs.
 const (
-	// AnnotationInstances lists the MIG profiles, smallest first, as "name thousandths MiB".
+	// AnnotationInstances lists the MIG profiles, smallest first, separated by commas. Each is "NAME SIZE MEMORY",
+	// with the size in thousandths of a GPU and the memory in MiB.
 	AnnotationInstances = "gpupool.dev/instances"
 	// AnnotationClaimed lists the resources that become DRA claims, so that gpupool picks the device.
 	AnnotationClaimed = "gpupool.dev/claimed"
@@ -200,7 +201,9 @@ func DeviceFor(pod *corev1.Pod, published map[string]string) (device corev1.Reso
 			candidates = append(candidates, podinfo.ResourceOf(name))
 		}
 	}
-	if milli > 0 || candidates == nil { // A free whole GPU may have less memory than an instance.
+	// A whole GPU holds any fraction. For a request by memory or profile it is only the last resort, because a free
+	// whole GPU may have less memory than an instance.
+	if milli > 0 || candidates == nil {
 		candidates = append(candidates, podinfo.ResourceGPU)
 	}
 	for _, r := range candidates {
