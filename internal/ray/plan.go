@@ -14,6 +14,7 @@ import (
 const SliceLabel = "gpupool/slice"
 
 // workerShape is the size of a worker task: one Ray node, or a gang of identical nodes.
+// A slice is a MIG profile or a fraction of a GPU.
 type workerShape struct {
 	slice   string // the slice behind each Ray GPU; "" = a whole GPU
 	gpus    int    // per node
@@ -68,7 +69,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 	out.atLimit = byFree.atLimit
 	byFree.atLimit = false
 	for _, gang := range s.gangs { // A placement group is launched whole or not at all.
-		gpuCount, bins := byFree.gpuCount, byFree.cloneBins()
+		savedGPUCount, savedBins := byFree.gpuCount, byFree.cloneBins()
 		for _, d := range mergeColocated(gang) {
 			out.infeasible = append(out.infeasible, byFree.place(d)...)
 		}
@@ -76,8 +77,8 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) { // Roll this placement group back.
 			out.atLimit = out.atLimit || byFree.atLimit
 			byFree.atLimit = false
-			byFree.gpuCount = gpuCount
-			byFree.bins = bins
+			byFree.gpuCount = savedGPUCount
+			byFree.bins = savedBins
 			continue
 		}
 		out.launch = append(out.launch, shapes...)
@@ -196,11 +197,11 @@ func (p *packing) add(s workerShape) *bin {
 // cause a launch. It returns d if no worker can satisfy it.
 func (p *packing) place(d demand) (infeasible []demand) {
 	if d.needs[gpus] == 0 {
-		p.take(d)
+		p.firstFit(d)
 		return nil
 	}
 	for range d.count {
-		if p.take(d) {
+		if p.firstFit(d) {
 			continue
 		}
 		s := workerShape{
@@ -247,7 +248,8 @@ func (p *packing) markForLaunch(b *bin) bool {
 // ceilCount rounds x up, to at most maxCount.
 func ceilCount(x float64) int { return int(math.Ceil(min(x, maxCount))) }
 
-func (p *packing) take(d demand) bool {
+// firstFit places one copy of d in the first bin that it fits, and reports whether there was such a bin.
+func (p *packing) firstFit(d demand) bool {
 	i := slices.IndexFunc(p.bins, func(b *bin) bool { return b.fits(d) })
 	if i >= 0 {
 		p.bins[i].take(d)
@@ -315,13 +317,15 @@ func (b *bin) fits(d demand) bool {
 		}
 	}
 	for _, l := range d.labels {
-		if slices.Contains(l.values, b.labels[l.key]) == l.negated {
+		listed := slices.Contains(l.values, b.labels[l.key])
+		if listed == l.negated { // The label must be one of the values or, if negated, none of them.
 			return false
 		}
 	}
 	return d.antiAffinity == "" || !b.antiAffinity[d.antiAffinity]
 }
 
+// take deducts one copy of d from the bin.
 func (b *bin) take(d demand) {
 	for k, v := range d.needs { // map order is irrelevant: resources are independent
 		b.free[k] = b.available(k) - v

@@ -19,7 +19,9 @@ import (
 func (a *autoscaler) configurePod(spec *apitype.TaskSpec, shape workerShape) {
 	// Unset the gang's rank variables. Ray's tasks inherit the environment, and would mistake them for their own.
 	unset := `[ -z "$` + program.PeersVariable + `" ] || unset ` + strings.Join(program.GangVariables(), " ") + "; "
-	spec.Command = append([]string{"sh", "-c", unset + `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`, "ray"}, joinArgs(a.gcs.address, shape.gpus, shape.cpus)...)
+	// The instance ID lets the autoscaler match the Ray node to its task.
+	script := unset + `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`
+	spec.Command = append([]string{"sh", "-c", script, "ray"}, joinArgs(a.gcs.address, shape.gpus, shape.cpus)...)
 	timeoutEnv := drainTimeoutPrefix + strconv.Itoa(int(a.drainTimeout().Seconds()))
 	spec.Env = slices.Concat([]string{timeoutEnv}, spec.Env, []string{"RAY_NODE_TYPE_NAME=gpupool", "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO=1"})
 	if a.gcs.token != "" {
@@ -36,6 +38,7 @@ func (a *autoscaler) drainTimeout() time.Duration {
 			return d
 		}
 	}
+	// Leave time to stop Ray's processes, but drain for at least half of the grace period.
 	return (a.Grace - min(a.Grace/2, stopTimeout+time.Second)).Truncate(time.Second)
 }
 
@@ -43,7 +46,7 @@ func (a *autoscaler) drainTimeout() time.Duration {
 // about the deadline, and if that happens slightly early, each of the node's tasks loses a retry.
 func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.Time) {
 	const leadTime = 2 * time.Second // two poll intervals
-	if a.Worker.Image == "" {
+	if a.Worker.Image == "" {        // Workers without an image are not pods, and supervise themselves.
 		return
 	}
 	deadlines := map[string]time.Time{}
@@ -51,7 +54,9 @@ func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.
 		if n.status != draining || a.workers[n.task()] == nil {
 			continue
 		}
-		deadlines[n.id] = cmp.Or(a.deadlines[n.id], cmp.Or(a.lastPoll, now).Add(a.drainTimeout()))
+		// A node keeps the deadline that it got when it was first seen draining. That drain began after the previous poll.
+		earliestStart := cmp.Or(a.lastPoll, now)
+		deadlines[n.id] = cmp.Or(a.deadlines[n.id], earliestStart.Add(a.drainTimeout()))
 		if now.Add(leadTime).After(deadlines[n.id]) {
 			a.gcs.markPreempted(ctx, n.id) //nolint:errcheck // retried at the next poll
 		}
@@ -62,7 +67,7 @@ func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.
 
 // releaseIdlePods cancels workers whose nodes have exceeded the idle timeout, unless Ray rejects the drain.
 func (a *autoscaler) releaseIdlePods(ctx context.Context, s State) {
-	if a.Worker.Image == "" {
+	if a.Worker.Image == "" { // Workers without an image are not pods, and supervise themselves.
 		return
 	}
 	idleNodes := map[uint64][]node{}
@@ -76,8 +81,8 @@ func (a *autoscaler) releaseIdlePods(ctx context.Context, s State) {
 			continue
 		}
 		for _, n := range nodes {
-			if refused, err := a.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{}); err != nil ||
-				refused != "" {
+			refused, err := a.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{})
+			if err != nil || refused != "" {
 				return
 			}
 		}

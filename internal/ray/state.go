@@ -180,8 +180,13 @@ func parseState(reply message) State {
 func parseNode(m message) node {
 	idleMS := min(m.number(9), math.MaxInt64/uint64(time.Millisecond))
 	n := node{
-		id: hex.EncodeToString(m.child(1)), instance: m.text(2), free: parseAmounts(m, 4), total: parseAmounts(m, 5),
-		status: status(m.number(8)), idle: time.Duration(idleMS) * time.Millisecond, labels: map[string]string{},
+		id:       hex.EncodeToString(m.child(1)),
+		instance: m.text(2),
+		free:     parseAmounts(m, 4),
+		total:    parseAmounts(m, 5),
+		status:   status(m.number(8)),
+		idle:     time.Duration(idleMS) * time.Millisecond,
+		labels:   map[string]string{},
 	}
 	for _, entry := range m.fields(13) {
 		n.labels[entry.bytes.text(1)] = entry.bytes.text(2)
@@ -231,7 +236,7 @@ func parseDemand(m message) demand {
 func parseLabel(m message) labelConstraint {
 	return labelConstraint{
 		key:     m.text(1),
-		negated: m.number(2) == 2,
+		negated: m.number(2) == 2, // the operator NOT_IN
 		values:  repeated(m, 3, func(value message) string { return string(value) }),
 	}
 }

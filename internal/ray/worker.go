@@ -93,9 +93,11 @@ func joinArgs(head string, gpus, cpus int) []string {
 }
 
 func (w Worker) arguments(dir string) []string {
+	// Ray's own detection would count physical GPUs.
 	devices := strings.FieldsFunc(os.Getenv("CUDA_VISIBLE_DEVICES"), func(r rune) bool { return r == ',' })
-	args := append(joinArgs(w.Address, len(devices), w.CPUs), "--temp-dir="+dir)                        // Ray's own detection would count physical GPUs.
-	if w.Slice != "" && !strings.Contains(w.Slice, "/") && !older(os.Getenv(versionVariable), "2.46") { // Labels cannot contain "/", and selectors need Ray 2.46.
+	args := append(joinArgs(w.Address, len(devices), w.CPUs), "--temp-dir="+dir)
+	// Labels cannot contain "/", and selectors need Ray 2.46.
+	if w.Slice != "" && !strings.Contains(w.Slice, "/") && !older(os.Getenv(versionVariable), "2.46") {
 		args = append(args, "--labels="+SliceLabel+"="+w.Slice)
 	}
 	return args
@@ -106,7 +108,7 @@ type nodeSupervisor struct {
 	Worker
 	gcs            *gcs
 	dir            *tempDir
-	lease          apitype.Held
+	lease          apitype.Held // the task's ID and epoch (allocation number), and the load last reported
 	loadReportedAt time.Time
 	instance       string // the node's instance ID in Ray
 	startedAt      time.Time
@@ -127,6 +129,7 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 			return ns.exit("Ray exited")
 		case <-sigterm:
 			grace := ns.remainingGrace(ctx)
+			// Leave time to stop Ray's processes, but drain for at least half of the grace period.
 			ns.drainDeadline = time.Now().Add(max(grace-stopTimeout-time.Second, grace/2))
 			tick.Reset(0)
 			if !ns.drainForPreemption(ctx) {
@@ -158,7 +161,8 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 			default: // A node that is starting or awaiting its first work reports itself busy.
 				ns.reportLoad(ctx, releasable && n.idle > idleSettleTime)
 			}
-			tick.Reset(time.Second + time.Duration(len(s.nodes))*20*time.Millisecond) // Every node fetches all nodes, so large clusters poll less.
+			// Every node fetches all nodes, so large clusters poll less.
+			tick.Reset(time.Second + time.Duration(len(s.nodes))*20*time.Millisecond)
 		}
 	}
 }
@@ -178,8 +182,9 @@ func (ns *nodeSupervisor) reportLoad(ctx context.Context, idle bool) {
 	if idle {
 		load = 0
 	}
-	if os.Getenv("GPUPOOL_MEMBERS") != "1" ||
-		ns.lease.Load != nil && *ns.lease.Load == load && time.Since(ns.loadReportedAt) < loadReportInterval {
+	inGang := os.Getenv("GPUPOOL_MEMBERS") != "1" // One member does not know the load of the whole task.
+	unchanged := ns.lease.Load != nil && *ns.lease.Load == load
+	if inGang || unchanged && time.Since(ns.loadReportedAt) < loadReportInterval {
 		return
 	}
 	ns.lease.Load = &load

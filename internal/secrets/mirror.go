@@ -18,9 +18,11 @@ import (
 // Mirror replicates files to shared storage, so that the next leader does not depend on this server's disk.
 // journal.Files implements it.
 type Mirror interface {
+	// PutFile stores a file. With a ttl of 0 it never expires.
 	PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error
 	RemoveFile(ctx context.Context, name string, tombstone bool) error
 	File(ctx context.Context, name string) ([]byte, error)
+	// ListFiles maps the name of each file to true, and that of each tombstone to false.
 	ListFiles(ctx context.Context) (map[string]bool, error)
 }
 

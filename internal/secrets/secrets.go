@@ -71,9 +71,13 @@ func (s Store) Set(tenant, name, value string) error {
 		return work.Errorf(work.CodeInvalid, "the value of secret %s is not usable: expected 1 to %d bytes, none of them zero",
 			name, MaxValue)
 	}
-	if all, err := s.List(tenant); err != nil || len(all) >= maxSecrets && !slices.Contains(all, name) {
-		return cmp.Or(err, error(work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some",
-			tenant, maxSecrets)))
+	all, err := s.List(tenant)
+	if err != nil {
+		return err
+	}
+	if len(all) >= maxSecrets && !slices.Contains(all, name) {
+		return work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some",
+			tenant, maxSecrets)
 	}
 	defer s.lockValues()()
 	if err := s.put(tenant, name, []byte(value)); err != nil {

@@ -104,7 +104,8 @@ func (s Store) PruneUploads(inUse map[string]bool) (err error) {
 	for _, entry := range entries {
 		info, statErr := entry.Info()
 		switch {
-		case statErr != nil || inUse == nil && info.Mode()&0o200 == 0: // Read-only means claimed.
+		case statErr != nil: // Skip a file that cannot be inspected.
+		case inUse == nil && info.Mode()&0o200 == 0: // Keep it: a read-only upload is claimed.
 		case inUse[entry.Name()]:
 			err = errors.Join(err, s.claimUpload(entry.Name()))
 		case time.Since(info.ModTime()) > unclaimedUploadTTL:

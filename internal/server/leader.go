@@ -50,6 +50,7 @@ func (s *Server) reconcile(l *loop.Loop) error {
 		}
 	}
 	if s.site.Adopter != nil {
+		// Adopted tasks are workloads that gpupool queues but did not create, such as Kubernetes pods.
 		s.site.Adopter.Recover(l.Adopted())
 	}
 	l.Inspect(s.access.Shells.Seed)
@@ -165,6 +166,7 @@ func unknownAttempts(l *loop.Loop, dir string) (unknown []attempt, err error) {
 		if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
 			continue
 		}
+		// The journal either has never seen the task (Spec is nil), or ends before this attempt.
 		if t := l.Status(a.task); !t.Purged && (t.Spec == nil || t.Epoch < a.epoch) {
 			unknown = append(unknown, a)
 		}

@@ -127,8 +127,10 @@ func (s *Server) listen(ctx context.Context) (err error) {
 	addr := s.opts.Config.Server.Listen
 	s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	s.portInUse = errors.Is(err, syscall.EADDRINUSE)
+	// A socket inside the data directory is private to the server's user.
+	hasPublicSocket := s.unixListener != nil && filepath.Dir(s.socket) != filepath.Clean(s.opts.Config.Server.Data)
 	switch {
-	case s.portInUse && s.unixListener != nil && filepath.Dir(s.socket) != filepath.Clean(s.opts.Config.Server.Data):
+	case s.portInUse && hasPublicSocket:
 		host, port, _ := net.SplitHostPort(addr)
 		s.opts.Log.Error("another program is using the API's port; serving on another port until it is free",
 			"address", addr, "socket", s.socket, "who", "ss -ltnp 'sport = :"+port+"'")
@@ -168,7 +170,8 @@ func (s *Server) listenUnix(ctx context.Context) {
 	var err error
 	s.socket = basePath
 	for n := 2; ; n++ {
-		if s.unixListener, err = access.ListenUnix(ctx, s.socket); !errors.Is(err, access.ErrSocketInUse) || !s.opts.Config.Journal.Shared() {
+		s.unixListener, err = access.ListenUnix(ctx, s.socket)
+		if !errors.Is(err, access.ErrSocketInUse) || !s.opts.Config.Journal.Shared() {
 			break
 		}
 		s.socket = fmt.Sprintf("%s.%d", basePath, n)

@@ -107,6 +107,8 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	c.PrivateQueue = cfg.Queue.Private
 	c.CanRunAsUsers = a.localUsers.ServerUID == 0
 	c.UserTenantLimit = cfg.Auth.Users.LimitGPUs
+	// On Kubernetes, a task without an image gets a default one unless home directories are shared. Elsewhere it gets
+	// Podman's default image, if one is configured.
 	c.HasDefaultImage = cfg.Kubernetes.Serve && !cfg.Kubernetes.SharedHome || !cfg.Kubernetes.Serve && cfg.Podman.Image != ""
 	if a.oidc != nil {
 		c.OIDC = a.oidc

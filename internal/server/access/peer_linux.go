@@ -42,6 +42,7 @@ func hasNoNewPrivs(pid int32) bool {
 
 // peerGroups reads SO_PEERGROUPS, for which x/sys has no function.
 func peerGroups(fd uintptr) ([]uint32, error) {
+	// A group ID takes 4 bytes. Try a small buffer first, and then the largest that can be needed.
 	b := make([]byte, 64*4)
 	for {
 		size := uint32(len(b))

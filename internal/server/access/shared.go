@@ -128,7 +128,9 @@ func (a *Access) TakeOver(ctx context.Context) error {
 		return err
 	}
 	var previousLeader sharedAdmin
-	if id, err := datadir.Installation(a.config.Server.Data); err == nil && json.Unmarshal(b, &previousLeader) == nil && previousLeader.Installation != id {
+	id, err := datadir.Installation(a.config.Server.Data)
+	// A previous leader with another data directory had its own admin token. Keep accepting that for a while.
+	if err == nil && json.Unmarshal(b, &previousLeader) == nil && previousLeader.Installation != id {
 		if err := a.admin.alsoAccept(previousToken{previousLeader.Hash, time.Now().Add(adoptedTokenTTL)}); err != nil {
 			return err
 		}

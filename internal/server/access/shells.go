@@ -50,9 +50,10 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 	s.ended = nil
 	for _, t := range e.Tasks() {
 		switch {
-		case !t.State.Terminal() || t.OnEndPending():
+		case !t.State.Terminal() || t.OnEndPending(): // The task or its on-end command still needs the shell.
 			s.add(t.ID, t.Spec)
 		case t.Spec.Shell != "" && t.RerunAs == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
+			// The task has not been rerun, and still can be.
 			s.add(t.ID, t.Spec)
 			s.ended = append(s.ended, endedTask{t.ID, t.Ended})
 		}
@@ -80,7 +81,7 @@ func (s *SubmitEnvs) Commit(c loop.Commit) {
 	for _, ev := range c.Events {
 		switch f := ev.Fact.(type) {
 		case engine.Submitted:
-			s.release(f.RerunOf)
+			s.release(f.RerunOf) // If this is a rerun, the task that it replaces needs no shell any more.
 		case engine.StateChanged:
 			if _, has := s.byTask[f.Task]; has && f.State.Rerunnable(f.Reason.Code) {
 				s.ended = append(s.ended, endedTask{f.Task, ev.At})

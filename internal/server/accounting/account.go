@@ -153,6 +153,7 @@ func (a *Account) advance(now work.Time) {
 	if a.Static == (Amounts{}) && a.Held == (Amounts{}) && a.InUse == 0 {
 		return
 	}
+	// Split the interval at each midnight, and add each piece to its day.
 	for from = max(from, to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		d := a.ensureDay(int(from / dayMs))

@@ -11,6 +11,9 @@ import (
 // Check verifies the ledger's invariants, for tests and gpupool journal verify. Current allocations and loans must
 // match a recount from the engine. A pool's days must be the sum of its tenants' days, and consistent with their
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
+//
+// Held is the actual allocation, and Static the baseline, in which tasks hold whole GPUs even while suspended. In an
+// Account both are milli-GPUs, and InUse is the number of occupied GPUs. In a Day all three are GPU microseconds.
 func (lg *Ledger) Check() error {
 	recount := scanEngine(lg.e)
 	for name, p := range lg.pools { // map order is irrelevant: any violation may be reported
@@ -30,6 +33,7 @@ func (lg *Ledger) Check() error {
 				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, want.Milli)
 			}
 		}
+		// The thrash guard counts the tasks that have a lease (Active), and those resumed after a suspension (Woken).
 		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.Active != want.Active || got.Woken != want.Woken || len(p.guard.Log) > maxMoveRecords {
 			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
 				name, got.Active, got.Woken, want.Active, want.Woken)
@@ -47,7 +51,11 @@ func (lg *Ledger) Check() error {
 // checkShadow verifies that the totals of the shadow estimate (what the pool would need in dynamic mode) are the sum
 // over the pool's tasks.
 func (lg *Ledger) checkShadow(name string, p *pool) error {
-	type sums struct{ held, busy, need int }
+	type sums struct { // in milli-GPUs
+		held int // actually allocated
+		busy int // needed by tasks that are not idle
+		need int // needed by tasks that dynamic mode would not have parked (suspended)
+	}
 	var want sums
 	for id, ent := range lg.tasks { // map order is irrelevant: sums
 		t := lg.e.Task(id)
@@ -58,7 +66,7 @@ func (lg *Ledger) checkShadow(name string, p *pool) error {
 			return fmt.Errorf("task %d is %s in a pool that is %s, and is counted", id, t.State, p.mode)
 		}
 		want.held += ent.shadow.Held
-		if ent.shadow.ParkAt == 0 {
+		if ent.shadow.ParkAt == 0 { // The task is not idle.
 			want.busy += ent.shadow.Milli
 		}
 		if !p.shadow.isParked(&ent.shadow) {

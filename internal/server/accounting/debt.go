@@ -54,7 +54,7 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 		before := ent.borrowed[name]
 		after := borrowed[name]
 		reclaimed := closing.Reason.Code == work.Preempted
-		if before == after && (after == 0 || !reclaimed) {
+		if before == after && (after == 0 || !reclaimed) { // The loan from this pool, if any, neither changes nor is reclaimed.
 			continue
 		}
 		d := lg.debt(name, t.Spec.Pool)

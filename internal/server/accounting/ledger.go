@@ -81,6 +81,8 @@ func (lg *Ledger) observe(f engine.Fact) {
 }
 
 // syncPools picks up new pools and changed policies. A change resets the pool's shadow estimate and its thrash guard.
+// The estimate is what the pool would need in dynamic (GPU-sharing) mode. The guard ends that mode if tasks are
+// suspended, resumed or resized too often.
 func (lg *Ledger) syncPools() {
 	for _, v := range lg.e.Pools() {
 		p := lg.pools[v.Name]
@@ -205,6 +207,7 @@ func staticMilli(t *engine.Task) int64 { return 1000 * int64(t.Spec.Request.Whol
 // kindOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a wake
 // request until it runs, its utilization is unknown.
 func kindOf(t *engine.Task) Kind {
+	// The first gang member stands for the task. Halted means that its process is suspended, or being suspended.
 	switch l := t.Lease(); {
 	case l == nil || t.WakeRequested && l.Parts[0].Phase.Halted():
 		return Unknown
@@ -240,10 +243,10 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	switch f := f.(type) {
 	case engine.Placed:
 		waited := max(now.Sub(t.Queued).Milliseconds(), 0)
-		c.Placed = 1
-		c.WaitedMs = waited
-		if f.ResumedFromEpoch != 0 {
+		if f.ResumedFromEpoch != 0 { // A parked task gets GPUs again.
 			c = Counts{Woken: 1, WokenMs: waited}
+		} else {
+			c = Counts{Placed: 1, WaitedMs: waited}
 		}
 	case engine.Suspending, engine.Resizing:
 		c.Moves = 1
@@ -263,7 +266,7 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 
 func countState(f engine.StateChanged) (c Counts) {
 	switch f.State {
-	case work.Yielding:
+	case work.Yielding: // The task is giving up its GPUs.
 		if f.Reason.Code == work.Preempted || f.Reason.Code == work.Requeued {
 			c.Preempted = 1
 		}
@@ -316,13 +319,14 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Join the two objects: {A} and {B} become {A,B}.
 	return slices.Concat(snapshot[:len(snapshot)-1], []byte{','}, b[1:]), nil
 }
 
 // Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
 // the ledger starts empty.
 func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
-	var s format1
+	var s format1 // This type decodes the later formats too.
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
 	}

@@ -54,10 +54,10 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	s, now := &p.shadow, lg.e.Now()
 	s.advance(now)
 	switch tracked := ent.shadow.Milli > 0; {
-	case !counted:
+	case !counted: // The task leaves the estimate.
 		s.remove(t.ID, &ent.shadow)
 		return
-	case !tracked:
+	case !tracked: // The task enters the estimate.
 		milli := lg.e.MilliIfDynamic(t)
 		if milli == 0 { // The task requests no GPU.
 			return
@@ -68,17 +68,20 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 		}
 		s.add(t.ID, &ent.shadow)
 	}
-	switch idle := t.Use.Kind == elastic.Idle && lg.e.MayLend(t); {
-	case !idle && ent.shadow.ParkAt == 0 || idle && s.isParked(&ent.shadow): // already in the right state
+	idle := t.Use.Kind == elastic.Idle && lg.e.MayLend(t) // A task whose GPUs may not be lent counts as active.
+	switch {
+	case !idle && ent.shadow.ParkAt == 0: // It stays active.
+	case idle && s.isParked(&ent.shadow): // It stays parked.
 	case !idle:
 		s.markActive(t.ID, &ent.shadow, t.Use.Kind != elastic.Unknown)
 	default:
 		cost := lg.e.ParkCost(t)
+		// Use.Since is when the task became idle, and cost.Total is the time of a park and a wake.
 		parkAt := t.Use.Since.Add(cost.Total() + cost.Suspend)
 		if ent.shadow.Woken {
 			parkAt = parkAt.Add(cost.Resume)
 		}
-		s.markIdle(t.ID, &ent.shadow, max(parkAt, now+1))
+		s.markIdle(t.ID, &ent.shadow, max(parkAt, now+1)) // The park must be in the future, so that advance applies it.
 	}
 }
 

@@ -122,7 +122,7 @@ func (t *Tally) Estimate(now work.Time, hostSize int) Estimate {
 	for _, n := range merged.Wakes {
 		e.Wakes += n
 	}
-	e.GPUs = int(math.Ceil(merged.Peak - 1e-9))
+	e.GPUs = int(math.Ceil(merged.Peak - 1e-9)) // A rounding error must not add a GPU.
 	if e.Wakes > 0 {
 		e.GPUs = merged.minPoolSize(max(hostSize, 1), e.Wakes)
 	}
@@ -151,12 +151,14 @@ func (t *Tally) mergePrevious() {
 
 // minPoolSize searches for the smallest pool that meets targetWakeHitRate.
 func (t *Tally) minPoolSize(hostSize, wakes int) int {
+	allowedMisses := (1 - targetWakeHitRate) * float64(wakes)
+	// Double the size until it is enough, and then bisect.
 	low, high := 1, 1
-	for t.expectedMisses(high, hostSize) > (1-targetWakeHitRate)*float64(wakes) {
+	for t.expectedMisses(high, hostSize) > allowedMisses {
 		low, high = high+1, 2*high
 	}
 	for low < high {
-		if mid := (low + high) / 2; t.expectedMisses(mid, hostSize) > (1-targetWakeHitRate)*float64(wakes) {
+		if mid := (low + high) / 2; t.expectedMisses(mid, hostSize) > allowedMisses {
 			low = mid + 1
 		} else {
 			high = mid

@@ -51,13 +51,14 @@ const (
 )
 
 // guardWithDefaults returns g with defaults for its zero fields.
+// A negative value disables a limit.
 func guardWithDefaults(g work.Guard) work.Guard {
 	return work.Guard{
 		Window:        cmp.Or(g.Window, 30*time.Minute),
-		Moves:         cmp.Or(g.Moves, 30),
-		FailedMoves:   cmp.Or(g.FailedMoves, 0.2),
-		SliceFailures: cmp.Or(g.SliceFailures, 10),
-		Slowdown:      cmp.Or(g.Slowdown, 0.5),
+		Moves:         cmp.Or(g.Moves, 30),         // per task and hour
+		FailedMoves:   cmp.Or(g.FailedMoves, 0.2),  // fraction of all moves
+		SliceFailures: cmp.Or(g.SliceFailures, 10), // per sliceFailureWindow
+		Slowdown:      cmp.Or(g.Slowdown, 0.5),     // woken tasks' wait divided by their run time
 	}
 }
 

@@ -79,6 +79,9 @@ type attachQuery struct {
 // attachTask streams a task's output over a WebSocket, one attempt (run) after another. An attempt is numbered by its
 // epoch. Both directions carry byte offsets, so that a client can reconnect and resume. The handler sends the output,
 // while a goroutine forwards the client's input.
+//
+// A control message is an apitype.Note. Its field From gives the attempt and offset of the output that follows, and
+// In acknowledges the input that the task has consumed.
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
 	lr := &logReader{s: s.server, logQuery: logQuery{
 		IDPath: in.IDPath,
@@ -99,7 +102,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		}
 	}
 	return s.upgrade(func(c socket) error {
-		c.Silence = apitype.Silence
+		c.Silence = apitype.Silence // the keepalive timeout
 		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
 		a.ready.L = &a.mu
 		if input && a.terminal {
@@ -241,7 +244,8 @@ func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 	}
 	a.mu.Lock()
 	if ctx.Err() == nil { // Otherwise the next attempt may have started.
-		a.stdin, a.id = in, id
+		a.stdin = in
+		a.id = id
 		a.ready.Broadcast()
 	}
 	a.mu.Unlock()

@@ -78,6 +78,7 @@ func unauthenticated(format string, args ...any) error {
 }
 
 // requiresAuth reports whether a path needs authentication.
+// AsksModel matches the inference routes, some of which are outside /v1.
 func requiresAuth(path string) bool {
 	return path == "/v1" || strings.HasPrefix(path, "/v1/") || apitype.AsksModel(path)
 }
@@ -98,7 +99,7 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		if apitype.OfModels(r.URL.Path) {
+		if apitype.OfModels(r.URL.Path) { // The model API: inference, or the management of models.
 			if isPreflight(r) { // Browsers send it without credentials.
 				s.preflight(w, r)
 				return
@@ -164,10 +165,11 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	if strings.HasPrefix(token, sessionPrefix) {
 		return s.sessionCaller(token, r)
 	}
-	if s.cfg.OIDC != nil && strings.Count(token, ".") != 2 && !strings.HasPrefix(token, "gp") {
+	isJWT := strings.Count(token, ".") == 2
+	if s.cfg.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
 		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
 	}
-	if s.cfg.OIDC == nil || strings.Count(token, ".") != 2 {
+	if s.cfg.OIDC == nil || !isJWT {
 		return s.tokenCaller(tokenID(token), HashToken(token))
 	}
 	id, err := s.cfg.OIDC.Verify(r.Context(), token)

@@ -24,7 +24,8 @@ func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method strin
 	h.Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")
 	listed := slices.ContainsFunc(s.cfg.CORSOrigins, func(o string) bool { return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin) })
-	if origin == "" || !listed || method != http.MethodGet && !apitype.AsksModel(r.URL.Path) {
+	isInference := apitype.AsksModel(r.URL.Path)
+	if origin == "" || !listed || method != http.MethodGet && !isInference {
 		return false
 	}
 	h.Set("Access-Control-Allow-Origin", origin)

@@ -88,10 +88,10 @@ type eventStream struct {
 func (es *eventStream) run(ctx context.Context, follow bool) error {
 	keepalive := time.NewTicker(heartbeatInterval)
 	defer keepalive.Stop()
-	sendEmpty := true
+	sendEmpty := true // Send even without events: at the start, and as a keepalive.
 	for {
 		update := es.s.loop.Watch(es.seen)
-		if update.After > es.seen {
+		if update.After > es.seen { // Some unseen events are no longer retained.
 			es.writeGap(update.After)
 		}
 		for _, ev := range update.Events {
@@ -167,7 +167,7 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 	case engine.Suspending:
 		f.Preemptor = 0
 		return f
-	case engine.Recalled:
+	case engine.Recalled: // An external client must return its lease.
 		f.Preemptor = 0
 		return f
 	case engine.RestartPlanned:

@@ -29,6 +29,8 @@ type execQuery struct {
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }
 
+// execTask runs a command inside a task, over a WebSocket. After the upgrade, an error is reported to the client in
+// the field Why of a control message (apitype.Note).
 func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
 	id, err := s.runningMember(ctx, in.ID, in.Member)
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
@@ -62,7 +64,7 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 
 // runningMember returns the runner's ID of one gang member of a running or parked (suspended) task.
 func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
-	id, members, err := s.runningAttempt(ctx, task, true)
+	id, members, err := s.runningAttempt(ctx, task, true /* allowParked */)
 	id.Member = member
 	return id, cmp.Or(err, checkMember(task, member, members))
 }
@@ -116,12 +118,13 @@ func (c socket) relay(process *runner.Session) error {
 	}()
 	// Wait up to drainTimeout for the remaining output, not counting time spent sending to a slow client.
 	for remaining := drainTimeout; remaining > 0; {
-		sendTime, began := timer.elapsed(), time.Now()
+		sendTimeBefore := timer.elapsed()
+		began := time.Now()
 		select {
 		case <-drained:
 			remaining = 0
 		case <-time.After(remaining):
-			sendTime = timer.elapsed() - sendTime
+			sendTime := timer.elapsed() - sendTimeBefore
 			remaining -= time.Since(began) - sendTime
 		}
 	}

@@ -20,7 +20,8 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := callerFrom(r.Context())
 		recorderOf(r.Context()).operation = inferenceOp
-		if err := ruleOf(inferenceOp).permits(c, true); err != nil && c.Role != work.RoleInference {
+		// An inference key ranks below the tenant role that the rule requires, but calling models is its purpose.
+		if err := ruleOf(inferenceOp).permits(c, true /* writes */); err != nil && c.Role != work.RoleInference {
 			writeError(w, err)
 			return
 		}
@@ -51,7 +52,7 @@ func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 // modelAPIKey returns a token that a client of the model API sent in another way than as a bearer token:
 // in Anthropic's header, or as the password of basic authentication, as Stable Diffusion's clients do.
 func modelAPIKey(r *http.Request) string {
-	if !apitype.OfModels(r.URL.Path) {
+	if !apitype.OfModels(r.URL.Path) { // The path is outside the model API.
 		return ""
 	}
 	if r.Header.Get("Authorization") == "" {
@@ -64,7 +65,7 @@ func modelAPIKey(r *http.Request) string {
 // adaptModelRequest strips headers and query parameters that SDKs send to the model API, and that the server's
 // middleware would mishandle.
 func adaptModelRequest(r *http.Request) {
-	if apitype.AsksModel(r.URL.Path) {
+	if apitype.AsksModel(r.URL.Path) { // This is an inference request.
 		r.Header.Del("Accept-Encoding") // Compression would hold back a stream.
 	} else if r.Method == http.MethodGet && strings.Count(r.URL.EscapedPath(), "/") <= 3 {
 		// SDKs add parameters such as limit and beta to /v1/models and /v1/models/NAME, which take none.

@@ -57,6 +57,7 @@ const (
 
 // shouldAudit reports whether to audit a rejected request, and how many were omitted before it.
 func (l *limiter) shouldAudit(c caller, now time.Time) (omitted int, record bool) {
+	// Unauthenticated callers have no Kind. They are limited by address instead, in countAuthFailure.
 	if c.Kind == "" || c.Role.AtLeast(asOperator) {
 		return 0, true
 	}

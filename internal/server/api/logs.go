@@ -111,6 +111,10 @@ func checkMember(task uint64, member, members int) error {
 
 // open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
 // started, so open falls back to earlier ones, unless it is following an unfinished task.
+//
+// Three epochs are involved: t.Attempt is the task's latest, lr.Attempt is the one that the client asked for (0 for
+// the latest), and lr.epoch is the one opened last. A client that reconnects first gets the rest of its previous log,
+// and a foreground reader gets every log in order.
 func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
 	if at := lr.resumeAt; at.Epoch > 0 && lr.epoch == 0 { // Finish the log that the client was reading.
 		lr.epoch = at.Epoch
@@ -145,7 +149,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 			return r, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, err
-		case lr.Follow && !t.State.Terminal():
+		case lr.Follow && !t.State.Terminal(): // The log may still appear.
 			return nil, nil
 		}
 	}
@@ -204,7 +208,8 @@ func copyLog(w io.Writer, l runner.Log, reportGap bool) error {
 		if reportGap {
 			fmt.Fprint(w, gapNotice(next, at))
 		}
-		next, reportGap = at+int64(len(b)), true
+		next = at + int64(len(b))
+		reportGap = true
 		_, err := w.Write(b)
 		return err
 	})

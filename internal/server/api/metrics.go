@@ -32,6 +32,7 @@ func (s *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
 		case s.cfg.ScrapePolicy == ScrapesAll || s.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
+			// No token is needed.
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return

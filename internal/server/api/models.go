@@ -71,8 +71,8 @@ type ModelPath struct {
 // visibleModels returns the models that the caller may use, without the fields that its role may not see.
 func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 	m, c := s.cfg.Models, callerFrom(ctx)
-	key := s.gatewayCaller(c)
-	all := slices.DeleteFunc(m.Models(c.Tenant, true), func(x apitype.Model) bool { return !key.Allows(x.ID, x.Aliases) })
+	permissions := s.gatewayCaller(c)
+	all := slices.DeleteFunc(m.Models(c.Tenant, true /* includeSpec */), func(x apitype.Model) bool { return !permissions.Allows(x.ID, x.Aliases) })
 	for i := range all {
 		model := &all[i]
 		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
@@ -83,7 +83,7 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 			model.Usage = nil
 			model.RunsAs = ""
 			model.Reason = ""
-			model.Copies = []apitype.ModelCopy{}
+			model.Copies = []apitype.ModelCopy{} // its replicas
 			model.Cache = nil
 		}
 	}
@@ -163,7 +163,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 		return nil, work.Errorf(work.CodeNotFound, "model %q not found: gpupool models lists them", in.Model)
 	}
 	m := all[i]
-	if m.Spec != nil {
+	if m.Spec != nil { // Only operators and admins see the spec.
 		m.Fit = s.cfg.Models.Fit(m.ID)
 	}
 	return respond(m, nil)

@@ -114,8 +114,8 @@ func (r reportBuilder) report(by string) apitype.Report {
 	switch by {
 	case "pool":
 		for _, p := range r.pools {
-			from, to := r.recordedPeriod(r.from, r.to, p)
-			poolRow := newReportRow(accounting.Sum(p.Total), to.Sub(from), !r.singleTenant)
+			start, end := r.recordedPeriod(r.from, r.to, p)
+			poolRow := newReportRow(accounting.Sum(p.Total), end.Sub(start), !r.singleTenant)
 			poolRow.Pool = p.Pool
 			out.Rows = append(out.Rows, poolRow)
 		}
@@ -139,8 +139,8 @@ func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(daysByTenant)) {
-		from, to := r.recordedPeriod(r.from, r.to, poolsByTenant[name]...)
-		tenantRow := newReportRow(accounting.Sum(daysByTenant[name]...), to.Sub(from), false)
+		start, end := r.recordedPeriod(r.from, r.to, poolsByTenant[name]...)
+		tenantRow := newReportRow(accounting.Sum(daysByTenant[name]...), end.Sub(start), false /* wholePools */)
 		tenantRow.Tenant = name
 		rows = append(rows, tenantRow)
 	}
@@ -156,8 +156,8 @@ func (r reportBuilder) byDay(rows []apitype.ReportRow, first, last int) []apityp
 				poolDays = append(poolDays, p.Total[i:i+1])
 			}
 		}
-		from, to := r.recordedPeriod(day, day, r.pools...)
-		dayRow := newReportRow(accounting.Sum(poolDays...), to.Sub(from), !r.singleTenant)
+		start, end := r.recordedPeriod(day, day, r.pools...)
+		dayRow := newReportRow(accounting.Sum(poolDays...), end.Sub(start), !r.singleTenant)
 		dayRow.Day = formatDay(day)
 		rows = append(rows, dayRow)
 	}
@@ -169,6 +169,7 @@ func formatDay(day int) string { return dayStart(day).Std().Format(time.DateOnly
 // newReportRow converts usage summed over a period to hours and means. The number of GPUs in use is known only for whole
 // pools.
 func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apitype.ReportRow {
+	// Amounts are in GPU microseconds. Held is the actual allocation, and Static the whole-GPU baseline.
 	hours := func(amount int64) float64 { return float64(amount) / float64(time.Hour/time.Microsecond) }
 	mean := func(amount int64) float64 {
 		if period <= 0 {

@@ -28,7 +28,10 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
-	out := apitype.Rerun{Of: query.IDs(ev.Replaces), Left: ev.Omitted}
+	out := apitype.Rerun{
+		Of:   query.IDs(ev.Replaces), // the ended tasks that are rerun
+		Left: ev.Omitted,             // how many tasks of the array did not fit into this rerun
+	}
 	// If the saved working directory and environment (the shell) are gone, the task's owner may supply new ones.
 	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {

@@ -63,13 +63,13 @@ func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Roll
 		Why:             r.Reason,
 		Until:           query.OptionalTime(r.Until),
 		Ended:           query.OptionalTime(r.Ended),
-		Step:            work.FormatDuration(r.Period),
+		Step:            work.FormatDuration(r.Period), // the length of each step
 		MaxWaitRatio:    r.MaxWaitRatio,
 		MaxMoreFailures: r.MaxMoreFailures,
 		Summary:         r.Summary(work.TimeOf(s.now())),
 	}
 	switch {
-	case r.Running() && r.Current < 0:
+	case r.Running() && r.Current < 0: // No step has begun, and the old modes are still being measured.
 		out.State = "baseline"
 	case r.Running():
 		out.State = "trial"

@@ -113,7 +113,7 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (sess sess
 	if err != nil {
 		return sess, false, fmt.Errorf("cannot look up the session: %w", err)
 	}
-	sess = session{caller{Identity: shared.Identity}, shared.Link, shared.Ends, shared.Last}
+	sess = session{caller: caller{Identity: shared.Identity}, isLink: shared.Link, expires: shared.Ends, maxExpiry: shared.Last}
 	if shared.TokenHash != "" { // The session was opened with a token, which must still be valid.
 		if sess.caller, err = s.tokenCaller(sess.ID, shared.TokenHash); err != nil {
 			return sess, false, nil //nolint:nilerr // The session has ended with its token.
@@ -154,7 +154,8 @@ func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, er
 	if sess.isLink {
 		c.session = ""
 	}
-	c.viaLink, c.maxExpiry = sess.isLink, sess.maxExpiry
+	c.viaLink = sess.isLink
+	c.maxExpiry = sess.maxExpiry
 	return c, nil
 }
 
@@ -190,6 +191,7 @@ func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apity
 	if sess.isLink && now.Add(linkTTL).Before(sess.maxExpiry) {
 		sess.expires = now.Add(linkTTL)
 	}
+	// These fields of the embedded caller describe the current request, and must not carry over.
 	sess.session, sess.viaLink = "", false
 	token, err := s.newSession(ctx, sess)
 	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: s.cfg.URL}, err
@@ -200,11 +202,11 @@ func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apit
 	out := apitype.Self{
 		Role:     string(c.Role),
 		Tenant:   c.Tenant,
-		Pays:     s.defaultTenant(c),
+		Pays:     s.defaultTenant(c), // the tenant that its tasks are charged to by default
 		ReadOnly: c.readOnly,
 		ID:       c.ID,
 		Name:     c.Name,
-		How:      string(c.Kind),
+		How:      string(c.Kind), // the authentication method
 		Version:  s.cfg.Version,
 		Hardware: s.cfg.Hardware,
 	}

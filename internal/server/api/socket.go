@@ -29,8 +29,8 @@ func (h UpgradeHeader) requireWebSocket() error {
 // socket is a WebSocket whose messages start with a channel byte. Cancelling a read or write would close the
 // connection mid-message, so all of them use the connection's context.
 type socket struct {
-	*apitype.Line
-	ctx context.Context
+	*apitype.Line // the connection, with keepalives
+	ctx           context.Context
 }
 
 // upgrade switches to a WebSocket and runs f. If f fails, the connection is dropped without a close frame, so that
@@ -49,7 +49,7 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 		c := socket{&apitype.Line{Conn: conn}, ctx}
 		go func() {
 			defer cancel()
-			c.Live(ctx)
+			c.Live(ctx) // It sends keepalives until the connection fails or ctx ends.
 		}()
 		go s.authn.cancelOnRevoke(ctx, cancel, callerFrom(ctx))
 		if err := f(c); err != nil {

@@ -19,6 +19,7 @@ func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStat
 // await calls ready now and after each state change of a task, until ready returns true or an error.
 func (s *server) await(ctx context.Context, id work.TaskID, ready func(query.TaskStatus) (bool, error)) error {
 	return s.loop.Await(ctx, func(ev loop.Event) (bool, error) {
+		// Skip other tasks' events. An event without a Fact comes at the start and after missed events.
 		if ev.Fact != nil && ev.Task != id {
 			return false, nil
 		}

@@ -76,7 +76,7 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 	t := s.loop.Auth().Tokens[id]
 	now := work.TimeOf(s.now())
 	switch {
-	case containsHash(t.Hashes(now), hash):
+	case containsHash(t.Hashes(now), hash): // The token is valid.
 	case t.Expired(now) && containsHash([]string{t.Hash}, hash):
 		return caller{}, unauthenticated("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)", t.ID, t.Expires.Text())
 	case t.PreviousHash != "" && containsHash([]string{t.PreviousHash}, hash):

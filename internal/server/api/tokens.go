@@ -75,6 +75,7 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apit
 	var items []apitype.TokenInfo
 	after := in.After // the last ID of the previous page; cleared once the loop has passed it
 	for _, t := range s.loop.Auth().TokensByAge {
+		// One item beyond the limit tells pageOf that there is another page.
 		if after == "" && len(items) <= in.Limit {
 			items = append(items, s.tokenInfo(t))
 		}
@@ -170,7 +171,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	}
 	at := work.TimeOf(now)
 	lifetime := defaultExpiry // By default, the token keeps its original lifetime.
-	if t.Expires != 0 {
+	if t.Expires != 0 {       // 0 means that it never expires.
 		lifetime = t.Expires.Sub(max(t.Created, t.Rotated))
 		overlap = max(0, min(overlap, t.Expires.Sub(at))) // The old secret must not outlive its own expiry.
 	}

@@ -205,6 +205,7 @@ func (l *Log) Export(ctx context.Context, q Query, to io.Writer) error {
 		c.advance()
 	}
 	for {
+		// Merge the servers' entries by time. A cursor that has failed is picked first, to report its error.
 		var oldest *cursor
 		for _, c := range cursors {
 			if c.more && (oldest == nil || c.err != nil || c.entry.At.Before(oldest.entry.At)) {

@@ -34,16 +34,17 @@ func (c Certificates) Identify(cert *x509.Certificate) (Identity, error) {
 	if values := fields[c.TenantFrom]; len(values) > 0 {
 		tenant = values[0]
 	}
-	if slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) || slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny) {
-		id := Identity{Kind: KindCertificate, ID: cert.Subject.String(), Expires: cert.NotAfter}
-		var err error
-		if id.Role, id.Tenant, err = c.Groups.role(attributes, tenant); err != nil {
-			return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well",
-				strings.Join(attributes, ", "), err)
-		}
-		return id, nil
+	isClientCert := slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) || slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny)
+	if !isClientCert {
+		return Identity{}, errors.New("your certificate is not a client certificate: expected the extended key usage clientAuth")
 	}
-	return Identity{}, errors.New("your certificate is not a client certificate: expected the extended key usage clientAuth")
+	id := Identity{Kind: KindCertificate, ID: cert.Subject.String(), Expires: cert.NotAfter}
+	var err error
+	if id.Role, id.Tenant, err = c.Groups.role(attributes, tenant); err != nil {
+		return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well",
+			strings.Join(attributes, ", "), err)
+	}
+	return id, nil
 }
 
 func uris(cert *x509.Certificate) (out []string) {

@@ -129,7 +129,7 @@ func (o *OIDC) discover(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	o.revokeURL = discovery.Revoke
 	keys := &keySet{url: discovery.Keys, client: o.client, now: o.opts.Now}
 	o.verifier = oidc.NewVerifier(discovery.Issuer, keys, &oidc.Config{
-		SkipClientIDCheck:    true,
+		SkipClientIDCheck:    true, // Verify checks the audience itself.
 		SupportedSigningAlgs: algorithms,
 		Now:                  o.opts.Now,
 	})
