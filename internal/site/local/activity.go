@@ -11,7 +11,7 @@ import (
 // executeTracked executes a request of the scheduler. It tells the activity watcher, which detects that a task is in
 // use, when the task is suspended, resumed or stopped.
 func (w *watch) executeTracked(ctx context.Context, request work.Command) (devices []string, err error) {
-	execute := func() error {
+	execute := func() error { // It also sets the result devices, which the watcher does not pass through.
 		devices, err = w.executor.Do(ctx, request)
 		return err
 	}
@@ -50,6 +50,7 @@ func (w *watch) watchActivity(request work.Command) {
 			return st.RootPID, st.PollsFile
 		},
 		MayPark: func() bool { return reporter.MayPark(owner) },
-		Active:  func(waiting string) { reporter.Active(owner, waiting) },
+		// For a parked task, waiting describes the incoming request for which it should be resumed.
+		Active: func(waiting string) { reporter.Active(owner, waiting) },
 	}, maybeParked)
 }

@@ -29,6 +29,9 @@ type Runner interface {
 // member of a task in one allocation, its slices are its GPUs or GPU fractions, and a program is a command that runs on
 // them: number 0 is the task's own, and the others are auxiliary.
 //
+// A request names two owners. Owner identifies the program, and RunsOn the slices that it uses now. They can differ once
+// the program has been suspended and resumed in a new allocation. RunsOn is zero while it is suspended.
+//
 // The caller must serialize the requests of each owner. Executor starts no goroutines, so the fault simulation (package
 // storm) can drive it in virtual time.
 type Executor struct {
@@ -57,7 +60,8 @@ func (e *Executor) Accept(req work.Command) error {
 	return nil
 }
 
-// Do executes an accepted request. See site.Reports.Done for the meaning of devices.
+// Do executes an accepted request. For new slices it returns their device IDs. For a suspend it returns the devices
+// that the program must resume on, or nil if any will do.
 func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, err error) {
 	id := IDOf(req)
 	switch req.Action {
@@ -95,7 +99,8 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 	return nil, err
 }
 
-// noteSignal records that a program is about to get its stop signal, unless it has already exited.
+// noteSignal records that a program is about to get its stop signal, unless it has already exited with a known
+// status (Exit.Lost is empty).
 func (e *Executor) noteSignal(id runner.ID) {
 	if st, err := e.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.Lost == "" {
 		return

@@ -79,7 +79,8 @@ func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
 	}
 }
 
-// Want implements site.Site.
+// Want implements site.Site. It queues a request, whose result is reported later. Once the watch has ended, requests
+// are dropped.
 func (s *Site) Want(req work.Command) error {
 	w := s.current.Load()
 	if w == nil {
@@ -95,7 +96,7 @@ func (s *Site) Want(req work.Command) error {
 		w.interruptTransition(req.Owner)
 		return nil
 	}
-	w.queues[req.Owner] = nil
+	w.queues[req.Owner] = nil // The empty entry marks the owner as busy.
 	w.wg.Go(func() { w.drainQueue(req) })
 	return nil
 }
@@ -117,10 +118,12 @@ func (w *watch) drainQueue(req work.Command) {
 	}
 }
 
+// execute executes one request and reports its result.
 func (w *watch) execute(req work.Command) {
 	if w.ctx.Err() != nil {
 		return
 	}
+	// An earlier server may have started the program, in which case nothing waits for its exit yet.
 	if req.Action == work.Watch || req.Action == work.Resume || req.Action == work.Stop {
 		w.awaitExit(req)
 	}
@@ -182,7 +185,7 @@ func (w *watch) awaitExit(req work.Command) {
 		case w.ctx.Err() != nil:
 			return
 		case err != nil:
-			req.Action = work.Watch
+			req.Action = work.Watch // It is the wait that failed, not the original request.
 			w.reports.Failed(req, err)
 			return
 		}
@@ -192,6 +195,7 @@ func (w *watch) awaitExit(req work.Command) {
 		if e := st.Exit; e != nil && !e.Ended.IsZero() && time.Since(e.Ended) > time.Minute { // It exited while no server was running.
 			exit.ReportDelay = time.Since(e.Ended)
 		}
+		// If the exit cannot be stored, keep the program's state, so that it can be reported again.
 		if w.reports.Ended(req.Owner, req.Program, exit) != nil {
 			return
 		}

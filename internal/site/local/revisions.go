@@ -45,13 +45,13 @@ func (t *revisionTracker) accept(req work.Command) error {
 	case previous.final && !final && req.Action != work.Watch:
 		return fmt.Errorf("%s %s is stale: its target was already stopped or freed", req.Action, req.Owner)
 	}
-	t.set(key, targetState{req.Revision, previous.final || final, previous.exited})
+	t.set(key, targetState{revision: req.Revision, final: previous.final || final, exited: previous.exited})
 	return nil
 }
 
 // finalize records that a program has exited and must never start again.
 func (t *revisionTracker) finalize(key target) {
-	t.set(key, targetState{t.latest[key].revision, true, true})
+	t.set(key, targetState{revision: t.latest[key].revision, final: true, exited: true})
 }
 
 func (t *revisionTracker) set(key target, state targetState) {

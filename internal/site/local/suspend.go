@@ -21,7 +21,7 @@ func (e *Executor) suspend(ctx context.Context, req work.Command) (pinned []stri
 		return nil, err
 	}
 	if err := e.checkReleased(ctx, req); err != nil {
-		return nil, errors.Join(err, e.Programs.Resume(ctx, id, nil, nil))
+		return nil, errors.Join(err, e.Programs.Resume(ctx, id, nil, nil)) // Undo the suspend, on the same devices.
 	}
 	e.unbindSlices(id)
 	return e.pinnedDevices(id), nil
@@ -37,12 +37,12 @@ const (
 // missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
 func (e *Executor) checkReleased(ctx context.Context, req work.Command) error {
 	e.mu.Lock()
-	owner, holds := e.slicesOf[IDOf(req)]
+	owner, holdsGPUs := e.slicesOf[IDOf(req)] // owner identifies the GPU allocation that the program uses.
 	e.mu.Unlock()
-	if !holds || e.supervisor(IDOf(req)) == nil {
+	if !holdsGPUs || e.supervisor(IDOf(req)) == nil {
 		return nil
 	}
-	if a, _ := e.GPUs.Access(ctx, req.Host, owner); len(a.Nodes) == 0 { // fake GPUs, or not known
+	if a, _ := e.GPUs.Access(ctx, req.Host, owner); len(a.Nodes) == 0 { // Without device nodes, the GPUs are fake or unknown.
 		return nil
 	}
 	for attempt := 1; ; attempt++ {
@@ -87,21 +87,21 @@ type transition struct {
 	cancel  context.CancelCauseFunc
 }
 
-// beginTransition returns the context in which to execute x, and a function to call afterwards.
-func (w *watch) beginTransition(x work.Command) (context.Context, func()) {
-	if x.Action != work.Suspend && x.Action != work.Resume {
+// beginTransition returns the context in which to execute req, and a function to call afterwards.
+func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
+	if req.Action != work.Suspend && req.Action != work.Resume {
 		return w.ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(w.ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.transitions[x.Owner] = transition{x.Program, cancel}
-	w.interruptTransition(x.Owner)
+	w.transitions[req.Owner] = transition{req.Program, cancel}
+	w.interruptTransition(req.Owner)
 	return ctx, func() {
 		cancel(nil)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		delete(w.transitions, x.Owner)
+		delete(w.transitions, req.Owner)
 	}
 }
 
@@ -109,7 +109,7 @@ func (w *watch) beginTransition(x work.Command) (context.Context, func()) {
 // w.mu.
 func (w *watch) interruptTransition(o work.Owner) {
 	t, inProgress := w.transitions[o]
-	if inProgress && slices.ContainsFunc(w.queues[o], func(x work.Command) bool { return x.Action == work.Stop && x.Program == t.program }) {
+	if inProgress && slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.Program == t.program }) {
 		t.cancel(freeze.ErrStopping)
 	}
 }

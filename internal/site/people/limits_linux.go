@@ -25,8 +25,9 @@ func LimitsOf(pid int, uid uint32) (map[int]secrets.Limit, error) {
 	}
 	out := map[int]secrets.Limit{}
 	for r, line := range slices.Collect(strings.Lines(table))[1:] { // After the heading, line N describes RLIMIT number N.
-		soft, err1 := parseLimit(line, 26)
-		hard, err2 := parseLimit(line, 47)
+		const softOffset, hardOffset = 26, 47
+		soft, err1 := parseLimit(line, softOffset)
+		hard, err2 := parseLimit(line, hardOffset)
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, fmt.Errorf("the limits of process %d cannot be read: %w", pid, err)
 		}

@@ -14,10 +14,11 @@ func Descendants(root int) (out []int) {
 	if _, err := os.Stat("/proc/thread-self/children"); err != nil { // a kernel without CONFIG_PROC_CHILDREN
 		return ScanDescendants(root)
 	}
-	for next := []int{root}; len(next) > 0; next = next[1:] {
-		for _, thread := range parseInts(readDirNames(Path(next[0], "task"))) {
-			children := Children(next[0], thread)
-			next, out = append(next, children...), append(out, children...)
+	for queue := []int{root}; len(queue) > 0; queue = queue[1:] {
+		for _, thread := range parseInts(readDirNames(Path(queue[0], "task"))) {
+			children := Children(queue[0], thread)
+			queue = append(queue, children...)
+			out = append(out, children...)
 		}
 	}
 	return out
@@ -64,7 +65,7 @@ func HasActiveThread(pid int) bool {
 // Stopped reports whether a signal has stopped a process, or it has exited.
 func Stopped(pid int) bool {
 	f := Stat(pid)
-	return len(f) == 0 || strings.ContainsAny(f[0], "TtZX")
+	return len(f) == 0 || strings.ContainsAny(f[0], "TtZX") // stopped, stopped by a tracer, zombie or dead
 }
 
 // HasMapped reports whether a process has mapped a file whose path contains name.

@@ -19,7 +19,7 @@ func GangVariables() []string {
 // WithoutGang removes a gang's variables from the environment of one of its members, so that a task
 // submitted from there does not join that gang. Any other environment is returned as it is.
 func WithoutGang(env []string) []string {
-	if slices.Equal(Unsetenv(env, PeersVariable), env) {
+	if slices.Equal(Unsetenv(env, PeersVariable), env) { // The variable is absent. Getenv could not tell that from empty.
 		return env
 	}
 	return Unsetenv(env, GangVariables()...)

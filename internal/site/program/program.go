@@ -76,10 +76,11 @@ func Exec(path string, command, env []string) error {
 		return errors.New("it " + problem)
 	}
 	err := syscall.Exec(path, command, env)
-	if !errors.Is(err, syscall.ENOEXEC) || head == nil || bytes.Contains(head, []byte{0}) {
+	isText := head != nil && !bytes.Contains(head, []byte{0})
+	if !errors.Is(err, syscall.ENOEXEC) || !isText {
 		return err
 	}
-	for _, shell := range []string{"/bin/bash", "/bin/sh"} {
+	for _, shell := range []string{"/bin/bash", "/bin/sh"} { // A successful exec does not return.
 		err = syscall.Exec(shell, append([]string{shell, path}, command[1:]...), env)
 	}
 	return err

@@ -24,6 +24,7 @@ type Gang struct {
 // submitted from inside that task inherits the value, and must not treat it as the user's choice.
 const ranksVariable = "GPUPOOL_NPROC_PER_NODE"
 
+// defaultRanks returns the entries that make torchrun start n processes, and mark n as gpupool's default.
 func defaultRanks(n string) []string {
 	return []string{"PET_NPROC_PER_NODE=" + n, ranksVariable + "=" + n}
 }
@@ -31,6 +32,7 @@ func defaultRanks(n string) []string {
 // WithGangEnv adds the rendezvous variables of torch.distributed, torchrun and Lightning to env, a list of KEY=VALUE
 // in which later entries win. It does not override the user's values.
 func (s Spec) WithGangEnv(env []string) []string {
+	// Drop a default that was inherited from the submitting task.
 	if inherited := program.Getenv(env, ranksVariable); inherited != "" {
 		env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(defaultRanks(inherited), kv) })
 	}

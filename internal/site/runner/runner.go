@@ -67,11 +67,11 @@ type Spec struct {
 	User        *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
 	Adopted     string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
 	Shell       string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
-	Devices     []string   `json:"devices,omitempty"`
-	DeviceNodes []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
-	HostMounts  []string   `json:"shared,omitempty"` // host paths to mount at the same location
-	Slices      string     `json:"slices,omitempty"` // human-readable description of its slices
-	Fractional  bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
+	Devices     []string   `json:"devices,omitempty"` // UUIDs of its GPUs or MIG instances
+	DeviceNodes []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
+	HostMounts  []string   `json:"shared,omitempty"`  // host paths to mount at the same location
+	Slices      string     `json:"slices,omitempty"`  // human-readable description of its slices
+	Fractional  bool       `json:"parts,omitempty"`   // the slices are fractional: MIG instances or shares
 
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
@@ -85,11 +85,11 @@ type Spec struct {
 	work.Streams   // see TaskAccess
 	work.Container // without an image, the runner's default applies
 
-	Members   int   `json:"members"`
+	Members   int   `json:"members"`              // number of members in the task
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
 	MemoryMiB int64 `json:"memory_mib,omitempty"` // limit, swap included; 0 = none
 
-	MemoryShare int64 `json:"memory_share_mib,omitempty"` // in MiB; see work.Command
+	MemoryShare int64 `json:"memory_share_mib,omitempty"` // its share of the host's memory, in MiB; see work.Command
 
 	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
@@ -144,7 +144,7 @@ type Status struct {
 
 	Supervisor Supervisor // nil unless it runs on this machine; Wait and List leave it out
 	RootPID    int        // with a Supervisor, once it runs: the process that all of its processes descend from
-	PollsFile  string     // with a Supervisor: a file for package activity, removed when the member is forgotten
+	PollsFile  string     // with a Supervisor: lists the requests that do not wake it when parked; Forget removes it
 }
 
 // Runner starts and stops members. They outlive the process that started them, and a new Runner with the same

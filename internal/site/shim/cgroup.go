@@ -16,7 +16,7 @@ import (
 // cgroupPeriod is the kernel's default period of cpu.max, in µs.
 const cgroupPeriod = 100_000
 
-// createCgroup makes the member's cgroup. It returns nil if the member is to have none.
+// createCgroup makes the cgroup of the task member that this shim supervises. It returns nil if l names no cgroup.
 func createCgroup(l protocol.Launch) (*cgroup.Group, error) {
 	if l.Cgroup == "" {
 		return nil, nil // A nil Group is valid, and has no effect.
@@ -65,7 +65,8 @@ func pidLimit() int {
 // On failure it logs a warning and returns nil, and the member runs unrestricted.
 func (s *shim) setUpFence() *fence.Group {
 	f := s.launch.Fence
-	if f == nil || !f.V1 && s.cgroup == nil {
+	if f == nil || // Fencing is off.
+		(!f.V1 && s.cgroup == nil) { // In cgroup v2 the fence is attached to the member's cgroup, which is missing.
 		return nil
 	}
 	deny, err := fence.OtherGPUs(f.Root, s.launch.Spec.DeviceNodes)

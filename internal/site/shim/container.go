@@ -79,8 +79,10 @@ func (s *shim) runtimeExitedEarly(exit runner.Exit) bool {
 }
 
 // signalContainer signals every process in the container except its init, which would forward the signal so that the
-// main process got it twice. SIGKILL goes only to the init, and the kernel then kills the rest. It returns false if the
-// task's program has not started yet, in which case the caller should retry.
+// main process got it twice. SIGKILL goes only to the init, and the kernel then kills the rest. If there is no container
+// yet, the runtime is stopped instead.
+//
+// It returns false if the container exists but the task's program cannot be found yet. The caller should then retry.
 func (s *shim) signalContainer(sig syscall.Signal) bool {
 	recorded := proc.ReadInt(s.launch.Container.PIDFile)
 	if recorded == 0 { // The container is being created.

@@ -78,6 +78,7 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 // hangUp signals a command whose caller has disconnected. SIGHUP goes to all of its processes. SIGKILL goes only to its
 // process group, or in a container to its topmost processes, to spare those that it left running on purpose.
 func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
+	// Signal the process group first, and then the processes that carry the command's marker.
 	if s.execs[p.pid] != nil && s.launch.Container == nil { // Once it is reaped, its pid may be reused.
 		proc.Signal(sig, -p.pid)
 	}
@@ -105,6 +106,7 @@ func (s *shim) startExec(p *execProcess) (pid int, err error) {
 		e := s.entry
 		e.Command = p.Command
 		e.Env = protocol.DedupEnv(env)
+		// The command may use sudo only if both the submitter and this caller are the local Unix user.
 		e.LocalUser = e.LocalUser && p.LocalUser
 		return e.launchViaEnter(p.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 	}

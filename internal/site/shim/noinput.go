@@ -11,7 +11,8 @@ import (
 // hintOnRead prints a hint about -it if a task that was submitted from a terminal reads its unconnected standard
 // input. To detect the read, it replaces /dev/null with an empty file. Call done after the program has exited.
 func (s *shim) hintOnRead(std *streams) (done func()) {
-	if std.programEnds[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
+	hasStdin := std.programEnds[0] != nil
+	if hasStdin || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}
 	}
 	programEnd, shimEnd, err := emptyInput()
@@ -25,10 +26,10 @@ func (s *shim) hintOnRead(std *streams) (done func()) {
 		defer shimEnd.Close()
 		tick := time.NewTicker(500 * time.Millisecond)
 		defer tick.Stop()
-		for last := false; !last; {
+		for exited := false; !exited; { // Check on every tick, and once more after the exit.
 			select {
 			case <-ended:
-				last = true
+				exited = true
 			case <-tick.C:
 			}
 			if wasRead(shimEnd) {

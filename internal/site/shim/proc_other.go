@@ -19,6 +19,7 @@ func becomeSubreaper() {}
 
 func hasChildren() bool { return true }
 
+// closeOnExec marks only the two descriptors that gpupool itself passes to its child processes.
 func closeOnExec() {
 	unix.CloseOnExec(3)
 	unix.CloseOnExec(4)
@@ -34,7 +35,7 @@ func dieWithShim() {}
 
 func selfPath() string { return os.Args[0] }
 
-func emptyInput() (theirs, ours *os.File, err error) { return nil, nil, errors.ErrUnsupported }
+func emptyInput() (programEnd, shimEnd *os.File, err error) { return nil, nil, errors.ErrUnsupported }
 
 func wasRead(*os.File) bool { return false }
 

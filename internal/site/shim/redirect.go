@@ -18,6 +18,7 @@ import (
 )
 
 // batchSetup holds a batch job's output files and script digests. It is a local type so that it can have methods.
+// Output and Error are file name patterns, like sbatch's --output and --error. Names has the values that they expand to.
 type batchSetup protocol.BatchSetup
 
 // apply redirects this process's output, and warns about scripts that changed since submission. The warnings are
@@ -31,12 +32,13 @@ func (b batchSetup) apply() error {
 	}
 	fmt.Fprint(os.Stderr, warnings.String())
 	var err error
-	if b.Error == "" {
+	if b.Error == "" { // Both streams, descriptors 1 and 2, go to one file.
 		err = b.redirect("output", b.Output, 1, 2)
 	} else if err = b.redirect("standard output", b.Output, 1); err == nil {
 		err = b.redirect("standard error", b.Error, 2)
 	}
-	if err == nil && b.Output+b.Error != "" {
+	redirected := b.Output != "" || b.Error != ""
+	if err == nil && redirected {
 		fmt.Fprint(os.Stderr, warnings.String())
 	}
 	return err
@@ -86,12 +88,13 @@ func (b batchSetup) shared(pattern, path string) bool {
 		otherPath, _ := other.Expand(pattern)
 		return otherPath == path
 	}
-	member := b.Names
-	sibling := b.Names
-	member.Member++
-	sibling.Task++
-	sibling.Index++
-	return b.Gang && sameAs(member) || b.InArray && sameAs(sibling)
+	// Expand the pattern as the next member of the gang, and the next task of the array, would.
+	nextMember := b.Names
+	nextMember.Member++
+	nextTask := b.Names
+	nextTask.Task++
+	nextTask.Index++
+	return (b.Gang && sameAs(nextMember)) || (b.InArray && sameAs(nextTask))
 }
 
 // scriptChanged reports whether a script differs from its digest. It returns false for a missing or unreadable script,

@@ -102,6 +102,7 @@ func (s *shim) notifyReady() {
 }
 
 // run claims the member, runs it and records its exit. It does nothing if the member is already locked or claimed.
+// The lock shows that a shim is alive. The claim is a file that can be created only once, so no member runs twice.
 func (s *shim) run() error {
 	// Catch and discard these signals instead of ignoring them. The program would inherit SIG_IGN, and may need one of
 	// them as its checkpoint signal.
@@ -109,10 +110,10 @@ func (s *shim) run() error {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGTERM)
 	lock, err := s.dir.Lock()
-	if err != nil || lock == nil {
+	if err != nil || lock == nil { // nil means that another process holds the lock.
 		return err
 	}
-	defer runtime.KeepAlive(lock)
+	defer runtime.KeepAlive(lock) // Garbage collection would close the file and release the lock.
 	if err := lock.Truncate(0); err != nil {
 		return err
 	}
@@ -128,6 +129,7 @@ func (s *shim) run() error {
 	s.log = tasklog.NewWriter(string(s.dir), int64(s.launch.LogMaxMiB)<<20, s.launch.LogFiles)
 	if spec := &s.launch.Spec; slices.Contains(spec.Env, program.Foreground) {
 		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
+		// The submitter is reading the output, so throttle the first member's output to that reader's speed.
 		s.log.Pace(spec.ID.Member == 0)
 	}
 	s.calls = make(chan func())
@@ -167,14 +169,16 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	if err := s.listen(); err != nil {
 		fmt.Fprintln(os.Stderr, "socket:", err) // Not fatal: the program runs, but cannot be attached to.
 	}
-	defer s.hintOnRead(std)()
+	stopWatchingStdin := s.hintOnRead(std)
+	defer stopWatchingStdin()
 	if err := s.launchProgram(std); err != nil {
 		return exit, err
 	}
 	stderrTail := s.captureOutput(std)
 	s.notifyReady()
 	exit = s.wait(signals, reapChildren())
-	if exit.Code != 0 && s.stop.KillAt.IsZero() {
+	stopRequested := !s.stop.KillAt.IsZero()
+	if exit.Code != 0 && !stopRequested {
 		s.shuttingDown = receivesSIGTERM(signals)
 	}
 	return s.completeExit(exit, stderrTail), nil

@@ -17,6 +17,9 @@ import (
 
 // runTransfer implements the subcommands "unpack", which extracts an upload from standard input into a task's working
 // directory, and "pack", which writes an archive of the task's new files to standard output.
+//
+// argument is a protocol.Transfer in JSON. Its Time separates uploaded files from output: unpack dates no file later
+// than that, and pack selects the files that were modified after it.
 func runTransfer(subcommand, argument string) error {
 	var t protocol.Transfer
 	if err := json.Unmarshal([]byte(argument), &t); err != nil {
@@ -62,9 +65,9 @@ func (s *shim) unpack(upload, dir string) error {
 	}
 	defer f.Close()
 	// Reuse the shim's command line without its last argument, the state directory.
-	shim := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
-	c := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-uploadBackdate)}
-	if err := c.Run(context.Background(), shim, protocol.UnpackCommand, f, nil); err != nil {
+	shimCommand := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
+	transfer := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-uploadBackdate)}
+	if err := transfer.Run(context.Background(), shimCommand, protocol.UnpackCommand, f, nil); err != nil {
 		return fmt.Errorf("cannot unpack the uploaded directory: %w", err)
 	}
 	return nil

@@ -69,7 +69,8 @@ func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 		}
 	}
 	g := gangOf(roles, podRole)
-	g.Staggered, g.CountsSucceeded = staggered, true
+	g.Staggered = staggered
+	g.CountsSucceeded = true
 	return g
 }
 

@@ -24,6 +24,7 @@ func kinds() []kindInfo {
 	replicated := func() Kind { return &replicaSet{} }
 	v1 := []string{"v1"}
 	return []kindInfo{
+		// The columns are group, kind, new, suspendableVersions and backsOff.
 		{"batch", "Job", func() Kind { return &job{} }, v1, true},
 		{"jobset.x-k8s.io", "JobSet", func() Kind { return &jobSet{} }, []string{"v1alpha2"}, true},
 		{"trainer.kubeflow.org", "TrainJob", func() Kind { return &trainJob{} }, []string{"v1alpha1"}, true},

@@ -62,7 +62,7 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// Gang implements Kind.
+// Gang implements Kind. Wanted is the number of GPU pods in the gang, and Size is how many of them must start together.
 func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := gangOf(x.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
 	totalPods := 0
@@ -73,7 +73,8 @@ func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	// subtracted from the GPU gang.
 	optionalPods := totalPods - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
 	g.Size = max(1, min(g.Size, g.Wanted-optionalPods))
-	g.Elastic, g.CountsSucceeded = g.Size < g.Wanted, true
+	g.Elastic = g.Size < g.Wanted
+	g.CountsSucceeded = true
 	// An MPI launcher may be created only once the workers are ready.
 	g.Staggered = x.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })
 	return g

@@ -28,7 +28,8 @@ type leaderWorkerSet struct {
 // or is ready, depending on the configuration.
 func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	t := &x.Spec.LeaderWorkerTemplate
-	workers, podRole := max(valueOr(t.Size, 1)-1, 0), "worker"
+	workers := max(valueOr(t.Size, 1)-1, 0) // Size includes the leader.
+	podRole := "worker"
 	if p.Labels[labelWorkerIndex] == "0" {
 		podRole = "leader"
 	}
@@ -37,8 +38,9 @@ func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 		{Name: "worker", Min: workers, Wanted: workers, Template: &t.WorkerTemplate},
 	}, podRole)
 	g.Unit = "group" + p.Labels[labelGroupIndex]
-	g.Essential = false
+	g.Essential = false // The other groups can run without this one.
 	g.Staggered = true
+	// A group whose index is beyond the replica count is being scaled down, and wants no pods.
 	// childGang comes from the leaders' StatefulSet, which has more replicas than the spec during a surge.
 	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), childGang.Wanted) {
 		g.Wanted = 0

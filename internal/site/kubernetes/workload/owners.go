@@ -58,7 +58,8 @@ func (c *Owners) get(ctx context.Context, apiPath string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	text, err := c.fetch(ctx, apiPath)
-	if time.Since(began) >= readTimeout && strings.Contains(api, ".") { // Groups without a dot are built in.
+	isBuiltIn := !strings.Contains(api, ".") // Groups such as batch have no conversion webhooks.
+	if time.Since(began) >= readTimeout && !isBuiltIn {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.lastTimeout[api] = time.Now()
@@ -95,7 +96,8 @@ func Decode(text []byte) (*Object, error) {
 	return x, nil
 }
 
-// State says whether the object still creates pods. One that gpupool has suspended is active.
+// State says whether the object still creates pods. One that gpupool has suspended counts as active, because
+// gpupool will resume it.
 func (x *Object) State() State {
 	_, stopped := x.Metadata.Annotations[AnnotationStopped]
 	switch s := x.kind.State(); {
@@ -126,7 +128,8 @@ func (x *Object) ResumeField() []string {
 func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
 	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: singlePodGang()}
 	var top, gangOwner *Object // gangOwner is the highest owner that has set w.Gang.
-	for ref, depth := metav1.GetControllerOf(p), 0; ref != nil && depth < maxDepth; depth++ {
+	ref := metav1.GetControllerOf(p)
+	for depth := 0; ref != nil && depth < maxDepth; depth++ {
 		x, err := c.object(ctx, p.Namespace, ref, since)
 		if err != nil {
 			return w, err
@@ -140,7 +143,7 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 			w.Gang, gangOwner = x.kind.Gang(p, w.Gang), x
 		}
 		w.Name = ref.Kind + "/" + ref.Name
-		if ref.Kind != "CronJob" { // Each Job of a CronJob is a separate workload.
+		if ref.Kind != "CronJob" { // Each Job of a CronJob is a separate workload, and takes only the CronJob's name.
 			w.Path = x.path
 			w.UID = ref.UID
 			w.State = x.State()
@@ -217,7 +220,9 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.UID) (*Object, error) {
 	began := time.Now()
 	text, err := c.get(ctx, apiPath)
-	if apierrors.IsForbidden(err) { // Rule out an API server that has just started and denies everything until RBAC is loaded.
+	if apierrors.IsForbidden(err) {
+		// An API server that has just started denies everything until RBAC is loaded. gpupool is always allowed to list
+		// nodes, so trust the denial only if it repeats after that has worked.
 		if _, err := c.get(ctx, "/api/v1/nodes?limit=1"); err != nil {
 			return nil, err
 		}

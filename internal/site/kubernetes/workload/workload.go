@@ -78,7 +78,7 @@ func (w Workload) resource() string { return path.Base(path.Dir(w.Path)) }
 
 // SuspendPatch is the merge patch that suspends or resumes an object, and notes whether gpupool will resume it.
 func SuspendPatch(field []string, suspend, autoResume bool) []byte {
-	var annotation any
+	var annotation any // In a merge patch, null removes the annotation.
 	if autoResume {
 		annotation = "true"
 	}
@@ -135,6 +135,7 @@ type independent struct{ unknown }
 // Gang implements Kind.
 func (*independent) Gang(*corev1.Pod, Gang) Gang { return singlePodGang() }
 
+// valueOr returns an optional count, or fallback if it is unset. A negative count becomes 0.
 func valueOr(n *int, fallback int) int {
 	if n == nil {
 		return fallback

@@ -10,8 +10,8 @@
 //  2. The server sends a line of shell commands, which exports the addresses of a gang.
 //  3. The script writes LineStarting and executes the task's command in its own place.
 //
-// The Go code runs in the server. The script runs in the task's container, as the user of its image,
-// or with kubernetes.shared_home as root, until gpupool's program on the node changes to the task's user.
+// The Go code runs in the server. The script runs in the task's container, as the user of its image.
+// With kubernetes.shared_home it runs as root instead, and gpupool's binary on the node then switches to the task's user.
 //
 // Pods outlive an upgrade of the server, and their logs keep the script's replies. LineAttached, LineStarting and
 // Annotation must therefore keep the values that they have had since release 0.3.0.
@@ -83,6 +83,8 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	// The task's command becomes the script's "$@", and "gpupool" is its $0.
 	container.Args = container.Command
 	container.Command = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}
+	// Record how many peer addresses the script needs. HostPID is set only with kubernetes.shared_home. Such a pod also
+	// uses the host's network, and needs none.
 	p.Annotations[Annotation] = "0"
 	if !p.Spec.HostPID {
 		// As process 1, the program would ignore every signal that it does not handle.

@@ -62,6 +62,7 @@ func findParent(root, self string) (path, reason string) {
 			return "", "the control group controller " + c + " is not available"
 		}
 	}
+	// The line "0::PATH" names this process's own cgroup v2 group.
 	_, own, _ := strings.Cut("\n"+self, "\n0::")
 	own, _, _ = strings.Cut(own, "\n")
 	service, group := filepath.Split(own)
@@ -82,12 +83,13 @@ func findParent(root, self string) (path, reason string) {
 	return "", "creating cgroups needs root, or delegation to a systemd service (gpupool service install): " + err.Error()
 }
 
-// prepareParent makes a group whose children can be limited.
-func prepareParent(parent, path string) error {
+// prepareParent creates the group at path, which will hold the members' groups. It enables the controllers both there
+// and in the enclosing group.
+func prepareParent(enclosing, path string) error {
 	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // as the kernel makes them
 		return err
 	}
-	for _, p := range []string{parent, path} {
+	for _, p := range []string{enclosing, path} {
 		if err := write(p, "cgroup.subtree_control", "+cpu +memory"); err != nil {
 			return err
 		}
@@ -104,7 +106,7 @@ func limitMemory(path string, hostMiB int64) error {
 	}
 	limitMiB := hostMiB - min(reservedMiB+hostMiB*reservedPercent/100, hostMiB/2)
 	return errors.Join(
-		write(path, "memory.low", strconv.FormatInt(hostMiB<<20/100*protectedPercent, 10)),
+		write(path, "memory.low", strconv.FormatInt((hostMiB<<20)/100*protectedPercent, 10)),
 		write(path, "memory.max", strconv.FormatInt(limitMiB<<20, 10)),
 	)
 }

@@ -26,7 +26,7 @@ func OtherGPUs(root string, nodes []string) (deny []Device, err error) {
 		return nil, errors.Join(errors.New("GPUs have no device nodes of their own on this machine"), err)
 	}
 	own := map[Device]bool{}
-	var capsMajor uint32
+	var capsMajor uint32 // the major number of MIG capability devices; 0 if the task has no MIG instance
 	for _, node := range nodes {
 		d, err := deviceAt(root + node)
 		if err != nil {

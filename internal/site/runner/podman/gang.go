@@ -27,7 +27,8 @@ func (r *Runner) podName(id runner.ID) string {
 // inPod reports whether a member needs a pod to reach the others.
 func inPod(s runner.Spec) bool { return len(s.Gang.Hosts) > 1 && s.Network != "host" }
 
-// startContainer starts a member, after creating the pod of its gang if it needs one.
+// startContainer starts a member, after creating the pod of its gang if it needs one. A member with a
+// RejectReason is started too, but only logs that reason and exits.
 func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.Container) error {
 	if c.RejectReason != "" || !inPod(s) {
 		return r.StartIn(ctx, s, c)
@@ -104,9 +105,11 @@ func (r *Runner) removeUnusedPods(ctx context.Context) {
 	}
 }
 
-func (r *Runner) anyMemberRunning(gang runner.ID, members int) bool {
-	for gang.Member = range members {
-		if st, err := r.Status(gang); err != nil || st.State != runner.Exited {
+// anyMemberRunning reports whether any member of id's task and epoch may still be starting or running.
+func (r *Runner) anyMemberRunning(id runner.ID, members int) bool {
+	for member := range members {
+		id.Member = member
+		if st, err := r.Status(id); err != nil || st.State != runner.Exited {
 			return true
 		}
 	}

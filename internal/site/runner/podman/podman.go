@@ -81,7 +81,7 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	s.Image = cmp.Or(s.Image, r.opts.Image)
 	err := r.ValidateContainer(s.Container)
 	if err == nil && s.Image == "" {
-		return r.Runner.Start(ctx, s)
+		return r.Runner.Start(ctx, s) // Run it as a plain process.
 	}
 	s.Network = cmp.Or(s.Network, r.opts.Network)
 	var c protocol.Container
@@ -89,6 +89,7 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 		c, err = r.container(s)
 	}
 	if err != nil {
+		// The supervisor logs the reason and exits, instead of running a container.
 		c = protocol.Container{RejectReason: err.Error()}
 	}
 	return r.startContainer(ctx, s, c)
@@ -160,7 +161,8 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		"--tmpfs", fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
 		"--label", "gpupool.task=" + strconv.FormatUint(s.ID.Task, 10), "--label", "gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
 		"--label", "gpupool.member=" + strconv.Itoa(s.ID.Member), "--label", "gpupool.tenant=" + s.Tenant}
-	args = append(confine(args, confinement), limitArgs(s)...)
+	args = confine(args, confinement)
+	args = append(args, limitArgs(s)...)
 	args = append(args, r.userArgs(s)...)
 	if s.Dir != "" {
 		args = append(args, "--workdir", s.Dir)

@@ -15,10 +15,11 @@ import (
 )
 
 // call sends a request to the shim (supervisor process) of a task's member, and returns once the shim has responded.
+// If the shim rejects the request, its reason (Response.Refused) becomes the error.
 func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (*protocol.Conn, error) {
 	dir := r.dir(id)
 	c, err := dir.Dial(ctx)
-	for err != nil && ctx.Err() == nil { // The shim may be starting.
+	for err != nil && ctx.Err() == nil { // The shim may be starting, so retry for as long as the member is alive.
 		if st, known, e := r.status(id); e != nil || !known || st.State == runner.Exited {
 			break
 		}
@@ -43,7 +44,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 	case err != nil:
 		r.opts.Log.Debug("a shim does not answer", "member", id.String(), "op", req.Op, "err", err)
 		return nil, fmt.Errorf("member %s cannot be reached: %w", id, runner.ErrNotRunning)
-	case conn.Response.Refused != "" && conn.Response.Exit != nil:
+	case conn.Response.Refused != "" && conn.Response.Exit != nil: // The command of an exec request could not be run.
 		return nil, &runner.NotExecutedError{Code: conn.Response.Exit.Code, Reason: conn.Response.Refused}
 	case conn.Response.Refused != "":
 		return nil, errors.New(conn.Response.Refused)
@@ -59,7 +60,7 @@ type subscription struct {
 	buf  [64]byte
 }
 
-// subscribe sends OpWait or OpFollow.
+// subscribe returns a subscription to a shim's exit (OpWait) or to new output (OpFollow).
 func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 	n := &subscription{ctx: ctx}
 	if c, err := dir.Dial(ctx); err == nil {
@@ -154,6 +155,7 @@ func (r *Runner) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, er
 		return nil, err
 	}
 	defer conn.Close()
+	// The shim has passed the connected socket, and FileConn duplicates it.
 	defer conn.Files[0].Close()
 	return net.FileConn(conn.Files[0])
 }
@@ -164,6 +166,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	if err != nil {
 		return nil, err
 	}
+	// The shim passes either one file, the terminal, or three: standard input, output and error.
 	s := &runner.Session{In: conn.Files[0], Out: conn.Files[0], Close: func() {
 		_ = conn.Close() // If the command still runs, the shim sends it SIGHUP.
 		for _, f := range conn.Files {
@@ -175,6 +178,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	} else {
 		s.Resize = func(size work.Terminal) error { return protocol.Resize(conn.Files[0], size) }
 	}
+	// A second response on the same connection carries the exit status.
 	s.Wait = func() (runner.Exit, error) {
 		var response protocol.Response
 		if err := conn.Rest.Decode(&response); err != nil || response.Exit == nil {

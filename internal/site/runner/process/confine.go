@@ -55,8 +55,8 @@ func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
 	return near
 }
 
-// pickCores chooses the cores for a CPU request of milli thousandths of a core, or none if it needs all. The request is
-// spread evenly: 1500 takes 750 of each of two cores. load has the thousandths of each core that are already claimed.
+// pickCores chooses the cores for a CPU request in millicores, or none if it needs all. The request is spread evenly:
+// 1500m takes 750m on each of two cores. load has the millicores that are already claimed on each core.
 func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protocol.Cores {
 	n := (milli + 999) / 1000
 	if n == 0 || n >= int64(len(all)) {
@@ -85,10 +85,11 @@ const dirCores = "cores"
 
 type coreClaim struct {
 	Cores protocol.Cores `json:"cores"`
-	Milli int64          `json:"milli"` // thousandths of each core that are claimed
+	Milli int64          `json:"milli"` // millicores claimed on each of the cores
 }
 
-// claimCores returns the cores of a member, choosing them at the first call.
+// claimCores returns the cores of a member, choosing them at the first call. nil means that it is not pinned. While it
+// adds up the claims of other members, it deletes the stale ones.
 func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	if s.CPUMilli == 0 {
 		return nil, nil
@@ -119,7 +120,7 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	}
 	all := orderCores("/sys", allowedCores())
 	if len(all) > 0 { // Two servers on one machine should not both start at the first core.
-		start := int(crc32.ChecksumIEEE([]byte(r.root))>>1) % len(all)
+		start := int(crc32.ChecksumIEEE([]byte(r.root))>>1) % len(all) // The shift keeps a 32-bit int from going negative.
 		if len(all) > 2 {
 			start -= start % 2 // Keep pairs of hardware threads together.
 		}

@@ -23,9 +23,9 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 		return nil, err
 	}
 	if f.Parent.Dir == "" {
-		var v1 bool
-		f.Parent, v1 = fence.OwnV1()
-		if !v1 {
+		var hasV1 bool
+		f.Parent, hasV1 = fence.OwnV1()
+		if !hasV1 {
 			f.Parent.Dir = limitsCgroup
 		}
 	}
@@ -41,7 +41,8 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 // planFence adds the device cgroup to a launch. In cgroup v2 the same cgroup also holds the CPU and memory limits.
 func (r *Runner) planFence(l *protocol.Launch) {
 	f := r.opts.Fence
-	if f == nil || len(l.Spec.Devices) > 0 && !l.Spec.HasOwnDeviceNodes() {
+	if f == nil || // Fencing is off.
+		(len(l.Spec.Devices) > 0 && !l.Spec.HasOwnDeviceNodes()) { // Its GPUs cannot be told from others by device node.
 		return
 	}
 	l.Fence = &protocol.DeviceFence{Group: f.Parent.Child(r.groupName(l.Spec.ID)), Root: f.Root}

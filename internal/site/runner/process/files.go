@@ -33,9 +33,9 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 	// Two times separate the task's output from its uploaded files: the start of its first attempt (Time), and the
 	// latest creation of its working directory (UnpackedAt). Attempts are numbered by Epoch and share the directory,
 	// so walk from this attempt back to the first.
-	for attempt := id; attempt.Epoch > 0 && attempt.Epoch <= id.Epoch; attempt.Epoch-- {
+	for attempt := id; attempt.Epoch > 0; attempt.Epoch-- {
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileStarted)); err == nil {
-			transfer.Time = info.ModTime()
+			transfer.Time = info.ModTime() // An earlier attempt overwrites this.
 		}
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileWorkDirCreated)); err == nil && transfer.UnpackedAt.IsZero() {
 			transfer.UnpackedAt = info.ModTime()

@@ -70,8 +70,9 @@ func (r *Runner) reservePort(gang string) (int, error) {
 // id.Member is the member count.
 func (r *Runner) hasMembers(gang string) bool {
 	id, _ := runner.ParseID(gang)
-	for id.Member > 0 {
-		id.Member--
+	memberCount := id.Member
+	for i := memberCount; i > 0; i-- {
+		id.Member = i - 1
 		if r.dir(id).Has(protocol.FileSpec) {
 			return true
 		}

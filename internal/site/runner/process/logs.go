@@ -14,7 +14,7 @@ import (
 // Logs implements runner.LogReader.
 func (r *Runner) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
 	dir := r.dir(id)
-	if tasklog.LastFile(string(dir)) == "" {
+	if tasklog.LastFile(string(dir)) == "" { // There is no log file.
 		_, known, err := r.status(id)
 		switch {
 		case err != nil:
@@ -23,6 +23,7 @@ func (r *Runner) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (r
 			return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 		}
 	}
+	// The reader calls the last argument of Open at the end of the log, to wait for more. io.EOF ends the stream.
 	if !o.Follow {
 		return tasklog.Open(ctx, string(dir), o, func(context.Context) error { return io.EOF })
 	}

@@ -2,6 +2,14 @@
 // process that outlives the server. This package is the server's side, and runs as the server's user: it launches
 // shims, talks to them as site/shim/protocol defines, and cleans up after a shim that was killed.
 //
+// Each member has a state directory, whose files record its progress:
+//
+//   - FileSpec: the server has written what to run.
+//   - FileStarted: the member is claimed. Only one process can create this file, and a shim must do so to run the member.
+//   - FileState: the program has been launched.
+//   - FileStop: the server has asked the shim to stop it.
+//   - FileExit: the member has ended.
+//
 // A member is started at most once and is never orphaned, whichever process is killed at whatever moment. Each member
 // costs one idle shim process, and each Wait call one connection to that shim. List reads the directory of every
 // member.
@@ -135,6 +143,7 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		}
 		r.planFence(&l)
 	}
+	// Preallocate these files, so that the member can be stopped and its exit recorded even on a full disk.
 	err = dir.Reserve(protocol.FileStop, protocol.FileExit)
 	if err == nil {
 		err = dir.Write(protocol.FileSpec, l)
@@ -241,7 +250,7 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 }
 
 // status returns a member's state, and false if it is unknown. It records the exit if the shim was killed.
-func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
+func (r *Runner) status(id runner.ID) (st runner.Status, known bool, err error) {
 	dir := r.dir(id)
 	st = runner.Status{ID: id, State: runner.Starting}
 	var p protocol.ProgramState
@@ -250,8 +259,9 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 		st.PID = p.PID
 		st.Started = p.Started
 		if p.Container {
-			st.PID, st.Started, ok = protocol.ContainerPID(dir.Path(protocol.FileInit))
-			if !ok {
+			var running bool
+			st.PID, st.Started, running = protocol.ContainerPID(dir.Path(protocol.FileInit))
+			if !running {
 				st.State = runner.Starting
 			}
 		}

@@ -23,7 +23,8 @@ import (
 // fractional GPUs, because the driver checkpoints only whole ones.
 func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 	err := r.suspend(ctx, id)
-	for deadline := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNoProcesses) && ctx.Err() == nil && time.Now().Before(deadline); {
+	deadline := time.Now().Add(time.Second)
+	for errors.Is(err, freeze.ErrNoProcesses) && ctx.Err() == nil && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond) // A container exists for a moment before its program does.
 		err = r.suspend(ctx, id)
 	}

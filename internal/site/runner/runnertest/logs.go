@@ -43,8 +43,12 @@ func testLogs(s *suite) {
 	for _, x := range []struct {
 		o    runner.LogOptions
 		want string
-	}{{runner.LogOptions{}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"}, {runner.LogOptions{Tail: 2}, "line 5\noops\n"},
-		{runner.LogOptions{Tail: 100}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"}, {runner.LogOptions{Follow: true, Tail: 1}, "oops\n"}} {
+	}{
+		{runner.LogOptions{}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"},
+		{runner.LogOptions{Tail: 2}, "line 5\noops\n"},
+		{runner.LogOptions{Tail: 100}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"},
+		{runner.LogOptions{Follow: true, Tail: 1}, "oops\n"},
+	} {
 		if got := s.readLog(id, x.o); got != x.want {
 			s.Errorf("%+v: got %q, want %q", x.o, got, x.want)
 		}

@@ -212,9 +212,16 @@ func testNotExecutable(s *suite) {
 		dir     string
 		code    int
 		wantLog string
-	}{{"no-such-program", "", 127, "not found"}, {"/no/such/program", "", 127, "not found"}, {plain, "", 126, "not executable"}, {"/bin/sh", "/no/such/dir", 126, "working directory"}} {
+	}{
+		{"no-such-program", "", 127, "not found"},
+		{"/no/such/program", "", 127, "not found"},
+		{plain, "", 126, "not executable"},
+		{"/bin/sh", "/no/such/dir", 126, "working directory"},
+	} {
 		id := s.start("", func(spec *runner.Spec) { spec.Command, spec.Dir = []string{x.command}, x.dir })
-		if got := s.wait(id); got.Code != x.code && (x.command != plain || got.Code != 127) { // Shells differ on a plain file.
+		got := s.wait(id)
+		tolerated := x.command == plain && got.Code == 127 // Some shells report a non-executable file as not found.
+		if got.Code != x.code && !tolerated {
 			s.Errorf("%s: got %+v, want code %d", x.command, got, x.code)
 		}
 		if !strings.Contains(s.readLog(id, runner.LogOptions{}), x.wantLog) {
