@@ -20,7 +20,7 @@ type MarketOptions struct {
 type marketParams struct {
 	counts          []float64        // requests per model, most popular first; nil = use a Zipf law
 	zipf            float64          // exponent of popularity
-	clients         []arrivalPattern // the busiest first
+	clients         []arrivalPattern // request rates over time of individual API clients, the busiest first
 	serviceTime     dist             // GPU seconds per request
 	meanServiceTime float64
 	loadTime        dist    // seconds until a model can serve
@@ -55,8 +55,8 @@ const (
 //   - Load times are genai2026's: median 22.7 s, p95 45.4 s, and 3 s for the quarter cached in host memory.
 //   - UsedMiB is a genai2026 container's daily peak. The median sample is 38 % lower.
 //
-// It assumes that these are otherwise independent, that a client's CV holds at lower rates, and that a service has
-// the duty cycle of genai2026's containers, which each serve many models.
+// It assumes that these are otherwise independent, that a client is equally bursty at lower rates, and that a service
+// has the duty cycle of genai2026's containers, which each serve many models.
 func Market(dir string, o MarketOptions) (*Trace, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func (o *MarketOptions) check() error {
 	switch {
 	case o.Models < 1 || o.Models > maxModels:
 		return fmt.Errorf("models: expected 1 to %d, got %d", maxModels, o.Models)
-	case o.Length < window || o.Length > maxLength:
+	case o.Length < window || o.Length > maxLength: // window is the time step of an arrivalPattern.
 		return fmt.Errorf("length: expected %s to %s, got %s", window, maxLength, o.Length)
 	}
 	return nil
@@ -115,6 +115,7 @@ func (s *marketParams) popularity(n int) (shares []float64, source string) {
 }
 
 // replicas returns the number of replicas for a model whose load would keep w GPUs fully busy.
+// Subtracting 1e-9 keeps a rounding error from adding a replica.
 func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 
 // busyGPUs returns the total load W, in fully busy GPUs, at which the market's GPUs have the given mean duty cycle.
@@ -125,7 +126,8 @@ func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 // GPUs(W) only jumps upwards, so W overtakes the right side at a continuous point and an exact solution
 // exists.
 func busyGPUs(shares []float64, duty float64) float64 {
-	_, high := bisect(0, duty*float64(len(shares))/(1-duty/maxDuty), 60, func(w float64) bool {
+	maxLoad := duty * float64(len(shares)) / (1 - duty/maxDuty)
+	_, high := bisect(0, maxLoad, 60, func(w float64) bool {
 		gpus := 0
 		for _, p := range shares {
 			gpus += replicas(w * p)
@@ -154,7 +156,8 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 		n++
 	}
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
-	k := min(int((float64(i)+rng.Float64())/float64(o.Models)*float64(len(s.clients))), len(s.clients)-1)
+	relativeRank := (float64(i) + rng.Float64()) / float64(o.Models)
+	k := min(int(relativeRank*float64(len(s.clients))), len(s.clients)-1)
 	c := s.clients[k].randomDay(rng, o.Length)
 	out := make([]Task, replicas(w))
 	for r := range out {

@@ -137,11 +137,12 @@ func peaks(samples []sample) []sample {
 			largest[s.container] = s
 		}
 	}
-	return slices.Collect(maps.Values(largest)) // map order is irrelevant: since sortedPositive sorts them
+	return slices.Collect(maps.Values(largest)) // map order is irrelevant: sortedPositive sorts them
 }
 
 // parseClient reads one ServeGen client. The file has no header. Each row is a window: start in seconds, requests
 // a second, CV of inter-arrival times, distribution family and its two parameters. An empty window has no family.
+// CV is the coefficient of variation, which is 1 for Poisson arrivals and higher for bursty ones.
 func parseClient(file string, r io.Reader) (arrivalPattern, error) {
 	var c arrivalPattern
 	tab := newTable(file, r, input.TableOptions{Columns: []string{"start", "rate", "cv", "family", "first", "second"}})
@@ -209,6 +210,8 @@ func readMarketParams(dir string) (*marketParams, error) {
 	if s.clients, err = readClients(pathOf(clientsFile)); err != nil {
 		return nil, err
 	}
+	// readValues returns an archive's positive values, multiplied by unit. filter is optional. The first error is kept
+	// in err, and later calls then read nothing.
 	readValues := func(name string, unit float64, filter func([]sample) []sample) []float64 {
 		var samples []sample
 		if err == nil {
@@ -223,9 +226,9 @@ func readMarketParams(dir string) (*marketParams, error) {
 		}
 		return out
 	}
-	latencies := readValues(latencyFile, 1e-3, nil)
-	loadTimes := readValues(loadsFile, 1e-3, nil)
-	memory := readValues(memoryFile, 1.0/(1<<20), peaks)
+	latencies := readValues(latencyFile, 1e-3, nil)      // milliseconds to seconds
+	loadTimes := readValues(loadsFile, 1e-3, nil)        // milliseconds to seconds
+	memory := readValues(memoryFile, 1.0/(1<<20), peaks) // bytes to MiB
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +236,7 @@ func readMarketParams(dir string) (*marketParams, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, d := range duty {
+	for _, d := range duty { // Average the percentages, as a fraction.
 		s.duty += d.value / 100 / float64(len(duty))
 	}
 	s.serviceTime = oneOf(latencies)

@@ -19,18 +19,19 @@ const (
 	fitDuty      = 0.07  // mean GPU duty cycle; 157,417 samples of 143 containers
 )
 
-// Parameters fitted to ServeGen's m-small: 43 clients, 2,016 windows each.
+// Parameters fitted to m-small, a trace in the public ServeGen data set. It describes 43 API clients in windows of 10
+// minutes. Each window has a request rate and a CV, the coefficient of variation of the times between requests.
 const (
 	fitClients        = 43
-	fitWindows        = 2016 // 14 days
-	fitHalfActiveRank = 0.5  // relative rank of a client that is active in half its windows; a rough fit
-	fitSlope          = 0.08 // logistic scale, a rough fit: 98 % active at rank 0.2, 2 % at 0.8
-	fitMinActive      = 0.003
-	fitDailyAmplitude = 0.3 // daily amplitude; steady clients have 0.56 of their mean at 05:00 and 1.3 at 21:00
-	fitPeakHour       = 18  // the middle of the busier half of the day
-	fitNoiseSD        = 0.91
-	fitCorrelation    = 0.9  // correlation of a window with the next: assumed
-	fitCV             = 1.69 // median CV of inter-arrival times (MLE); 40,095 windows
+	fitWindows        = 2016  // 14 days
+	fitHalfActiveRank = 0.5   // relative rank of a client that is active in half its windows; a rough fit
+	fitSlope          = 0.08  // logistic scale, a rough fit: 98 % active at rank 0.2, 2 % at 0.8
+	fitMinActive      = 0.003 // lower limit on the fraction of windows in which a client is active
+	fitDailyAmplitude = 0.3   // daily amplitude; steady clients have 0.56 of their mean at 05:00 and 1.3 at 21:00
+	fitPeakHour       = 18    // the middle of the busier half of the day
+	fitNoiseSD        = 0.91  // of the rate, around its daily cycle
+	fitCorrelation    = 0.9   // correlation of a window with the next: assumed
+	fitCV             = 1.69  // median CV of inter-arrival times (MLE); 40,095 windows
 	fitCVSD           = 0.78
 	minCV             = 0.05 // the lowest measured
 )
@@ -65,17 +66,20 @@ func fittedParams(seed uint64) *marketParams {
 func fittedClient(rng *rand.Rand, u float64) arrivalPattern {
 	activeFraction := max(fitMinActive, 1/(1+math.Exp((u-fitHalfActiveRank)/fitSlope)))
 	meanActiveWindows := max(2, 100*activeFraction)
-	offChance, onChance := 1/meanActiveWindows, min(1, activeFraction/(1-activeFraction)/meanActiveWindows)
+	// These are the probabilities of switching off and on after a window.
+	offChance := 1 / meanActiveWindows
+	onChance := min(1, activeFraction/(1-activeFraction)/meanActiveWindows)
 	c := arrivalPattern{make([]float64, fitWindows), make([]float64, fitWindows)}
 	cv := min(max(lognormal(rng, fitCV, fitCVSD), minCV), maxCV)
-	on, z := rng.Float64() < activeFraction, rng.NormFloat64()
+	on := rng.Float64() < activeFraction
+	noise := rng.NormFloat64()
 	for i := range c.rate {
-		hour := float64(i%144) / 6
+		hour := float64(i%144) / 6 // A day has 144 windows, and an hour has 6.
 		if on {
-			c.rate[i] = (1 + fitDailyAmplitude*math.Cos(2*math.Pi*(hour-fitPeakHour)/24)) * math.Exp(fitNoiseSD*z)
+			c.rate[i] = (1 + fitDailyAmplitude*math.Cos(2*math.Pi*(hour-fitPeakHour)/24)) * math.Exp(fitNoiseSD*noise)
 		}
 		c.cv[i] = cv
-		z = fitCorrelation*z + math.Sqrt(1-fitCorrelation*fitCorrelation)*rng.NormFloat64()
+		noise = fitCorrelation*noise + math.Sqrt(1-fitCorrelation*fitCorrelation)*rng.NormFloat64()
 		if on {
 			on = rng.Float64() >= offChance
 		} else {

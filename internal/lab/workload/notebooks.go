@@ -15,6 +15,8 @@ type NotebookOptions struct {
 
 // Assumptions of Notebooks. None is measured: we know no public trace of notebook cells, only reports that
 // notebooks keep GPUs idle (determined#3884, odh-manifests#265, dstack#2374).
+//
+// The SD that follows a lognormal median is the standard deviation of the logarithm.
 const (
 	workDays       = 5           // from a Monday on
 	busyShare      = 0.125       // mean share of a session in which a cell runs
@@ -108,13 +110,17 @@ func (o NotebookOptions) fitMinPause(sessions []Task) float64 {
 	return high
 }
 
-// addCells draws a session's cells and its utilisation.
+// addCells generates a session's cells, replacing any that it has, and sets its utilisation. i is the session's index,
+// which selects its random stream. minPause is in seconds.
 func (x *Task) addCells(seed uint64, i int, minPause float64) {
 	rng := rand.New(rand.NewPCG(seed, 0xce11<<32|uint64(i)))
 	x.Requests = nil
-	end, busy := (x.Submit + x.Duration).Seconds(), 0.0
+	end := (x.Submit + x.Duration).Seconds()
+	busy := 0.0
 	// The first burst comes some minutes after the session begins, at a random place in a pause.
-	for at := (x.Submit + x.Load).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64(); at < end; at += pareto(rng, minPause, pauseTail) {
+	at := (x.Submit + x.Load).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64()
+	for at < end {
+		// Generate one burst of cells, and then pause.
 		for more := true; more && at < end; more = rng.Float64() < nextCellChance {
 			cellSeconds := min(lognormal(rng, cellMedian, cellSD), end-at)
 			if cellSeconds < 0.001 {
@@ -124,6 +130,7 @@ func (x *Task) addCells(seed uint64, i int, minPause float64) {
 			busy += cellSeconds
 			at += cellSeconds + lognormal(rng, thinkMedian, thinkSD)
 		}
+		at += pareto(rng, minPause, pauseTail)
 	}
 	x.Utilisation = busy / x.Duration.Seconds()
 }

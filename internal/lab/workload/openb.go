@@ -55,7 +55,7 @@ func (t *Trace) addPods(tab *table) error {
 		x.Name = tab.Text("name")
 		x.Tenant = "openb"
 		x.Priority = priority
-		x.Utilisation = -1
+		x.Utilisation = -1 // unknown
 		x.Submit = tab.seconds("creation_time")
 		if tab.Text("deletion_time") == "" {
 			t.skip("their deletion is not known")
@@ -81,6 +81,7 @@ func (t *table) podRequest() Task {
 		MemoryMiB: t.count("memory_mib", maxAmount),
 		GPUs:      int(t.count("num_gpu", maxHostGPUs)),
 	}
+	// gpu_milli is in thousandths of a GPU. A Task requests either whole GPUs or a fraction of one.
 	if milli := t.count("gpu_milli", 1000); x.GPUs == 1 && milli > 0 && milli < 1000 {
 		x.GPUs = 0
 		x.Milli = int(milli)
@@ -93,7 +94,7 @@ func (t *table) podRequest() Task {
 	return x
 }
 
-// Shapes reads the requests of a pod list, without their times.
+// Shapes reads the resource requests of a pod list, without their times.
 func Shapes(path string) ([]Task, error) {
 	return parseFile(path, func(path string, r io.Reader) (pods []Task, err error) {
 		tab := newTable(path, r, input.TableOptions{}, "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")
@@ -105,6 +106,7 @@ func Shapes(path string) ([]Task, error) {
 // Nodes reads the GPU hosts from an openb directory.
 func Nodes(dir string) ([]Host, error) { return parseFile(filepath.Join(dir, gpuNodes), readNodes) }
 
+// readNodes parses a node list. Its column sn has the node's name.
 func readNodes(path string, r io.Reader) (hosts []Host, err error) {
 	tab := newTable(path, r, input.TableOptions{})
 	tab.checkColumns(nodeColumns)

@@ -124,6 +124,7 @@ func (t *Trace) add(path string, r io.Reader) error {
 	return nil
 }
 
+// addRows detects the table's format from a distinctive column, and adds its tasks.
 func (t *Trace) addRows(tab *table) error {
 	switch path := tab.path; {
 	case tab.err != nil:
@@ -191,7 +192,7 @@ func (t *Trace) sinceStart(tab *table, column, example string) time.Duration {
 // addWholeGPUs adds a task of a format without fractions, priorities and utilisation, or counts it as skipped.
 func (t *Trace) addWholeGPUs(x Task) {
 	x.Priority = "normal"
-	x.Utilisation = -1
+	x.Utilisation = -1 // unknown
 	switch {
 	case x.Duration == 0:
 		t.skip("they ran for no time")
@@ -205,7 +206,7 @@ func (t *Trace) addWholeGPUs(x Task) {
 // addNative reads a file in gpupool's own format.
 func (t *Trace) addNative(tab *table) error {
 	tab.Alias("utilisation", "utilization")
-	tab.checkColumns(nativeColumns[:2], nativeColumns[2:]...)
+	tab.checkColumns(nativeColumns[:2], nativeColumns[2:]...) // Only submit_s and duration_s are required.
 	t.Source = tab.path
 	return tab.eachRow(func() { t.Tasks = append(t.Tasks, tab.nativeTask()) })
 }
@@ -223,18 +224,18 @@ func (t *table) nativeTask() Task {
 		x.Utilisation = t.quantity("utilisation", 1, input.Fraction)
 	}
 	x.GPUs = int(gpus)
-	x.Milli = int(fraction*1000 + 0.5)
+	x.Milli = int(fraction*1000 + 0.5) // thousandths of a GPU
 	switch {
 	case x.Duration == 0:
 		t.reject("duration_s: expected more than 0")
 	case gpus > 0 && fraction > 0:
 		t.reject("expected gpus or fraction, got both (%d and %g)", gpus, fraction)
-	case x.Milli >= 1000:
+	case x.Milli >= 1000: // The fraction rounds to a whole GPU.
 		x.GPUs = 1
 		x.Milli = 0
-	case fraction > 0 && x.Milli == 0:
+	case fraction > 0 && x.Milli == 0: // A tiny fraction must not round to nothing.
 		x.Milli = 1
-	case gpus == 0 && fraction == 0 && x.GPUMemoryMiB == 0 && t.Text("gpus") == "":
+	case gpus == 0 && fraction == 0 && x.GPUMemoryMiB == 0 && t.Text("gpus") == "": // The default is one GPU.
 		x.GPUs = 1
 	}
 	if x.Priority != "high" && x.Priority != "normal" && x.Priority != "low" {

@@ -28,7 +28,7 @@ cache_hit`
 const maxTokens = 10_000_000
 
 // ReadRequestLog reads a request log in CSV or JSON. seed is used only to generate token counts for Alibaba's genai2026
-// trace, which has none.
+// trace, which has none. They follow the workloads published with Aegaeon, a multi-model serving system.
 func ReadRequestLog(file string, seed uint64) (*RequestLog, error) {
 	return parseFile(file, func(path string, r io.Reader) (*RequestLog, error) {
 		return readRequests(path, r, rand.New(rand.NewPCG(seed, 0x7ead)))
@@ -52,10 +52,12 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	} else {
 		t.recordErr(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
-	modelIndex, skipped := map[string]int{}, 0
+	modelIndex := map[string]int{}
+	skipped := 0
 	err := t.eachRow(func() {
 		name := cmp.Or(t.Text("model_group"), t.Text("model")) // LiteLLM's group is the name that clients use.
-		if name == "" && t.Has("model") || strings.EqualFold(t.Text("cache_hit"), "true") {
+		lacksModel := name == "" && t.Has("model")             // A log without the column is taken to have one unnamed model.
+		if lacksModel || strings.EqualFold(t.Text("cache_hit"), "true") {
 			skipped++
 			return
 		}
@@ -104,11 +106,13 @@ func (a *RequestLog) normalize() error {
 	slices.SortFunc(a.Requests, func(x, y LLMRequest) int {
 		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
 	})
-	first, previous := a.Requests[0].At, make([]LLMRequest, a.Models)
+	first := a.Requests[0].At
+	previous := make([]LLMRequest, a.Models) // each model's latest request
 	switch length := a.Requests[len(a.Requests)-1].At - first; {
 	case length > 400*24*time.Hour:
 		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
-	// Spreadsheets store dates as days since 1900. This range is the years 2020 to 2050.
+	// Spreadsheets store dates as days since 1900, which requestTime reads as seconds. This case matches what would be
+	// a log of under 400 days that starts between 2020 and 2050.
 	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
 		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
 	}
@@ -150,6 +154,7 @@ func (t *table) tokens(column string) int {
 }
 
 // requestTime reads a date and time, a time of day, or the seconds since the log began.
+// A date becomes the time since 1970. The origin does not matter, because normalize shifts all times.
 func (t *table) requestTime() time.Duration {
 	const maxRelative = 2e7 // Larger numbers are dates such as 20261116, or Unix times.
 	if s, present, _ := t.Quantity("time", maxRelative, input.Seconds); present {

@@ -44,7 +44,7 @@ type RequestLogOptions struct {
 }
 
 // Prompt and output lengths at every 5th percentile, from Aegaeon's artifact at 0.1 requests a second (Apache-2.0;
-// 16,702 requests). The last value is p99.9.
+// 16,702 requests). The last value is p99.9. Aegaeon is a research system for multi-model serving.
 var (
 	promptTokens = []float64{1, 8, 14, 24, 53, 118, 189, 288, 368, 451, 543, 660, 756, 836, 962, 1061, 1216, 1326, 1506, 1704, 2600}
 	outputTokens = []float64{16, 28, 50, 78, 108, 130, 158, 183, 212, 239, 267, 290, 311, 339, 373, 410, 451, 503, 577, 767, 1309}
@@ -63,20 +63,23 @@ func Tokens(rng *rand.Rand) (prompt, output int) {
 	return sampleQuantiles(rng, promptTokens), sampleQuantiles(rng, outputTokens)
 }
 
-// GenerateRequestLog generates requests with genai2026's model popularity and ServeGen's burstiness, as Market
-// does. If dir is empty or lacks a data set, it uses distributions fitted to that data.
+// GenerateRequestLog generates requests from two public data sets in dir, as Market does. The models' popularity comes
+// from Alibaba's genai2026, and their arrival patterns from the API clients recorded in ServeGen.
+// If dir is empty or lacks a data set, it uses distributions fitted to that data.
 func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 	if o.Models < 1 || o.Models > maxModels || o.Rate <= 0 || float64(o.Models)*o.Rate*o.Length.Seconds() > maxRequests {
 		return nil, fmt.Errorf("%d models at %g requests a second each for %s: expected 1 to %d models and at most %d requests",
 			o.Models, o.Rate, o.Length, maxModels, maxRequests)
 	}
-	s, sources := fittedParams(o.Seed), []string{"popularity by formula", "bursts by formula"}
+	s := fittedParams(o.Seed)
+	popularitySource := "popularity by formula"
+	burstSource := "bursts by formula"
 	if dir != "" {
 		counts, err := parseFile(filepath.Join(dir, popularityFile), readPopularity)
 		if err == nil {
 			s.counts = counts
 			s.zipf = fitZipf(counts)
-			sources[0] = "measured popularity (genai2026)"
+			popularitySource = "measured popularity (genai2026)"
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
@@ -85,16 +88,19 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 			if s.clients, err = readClients(name); err != nil {
 				return nil, err
 			}
-			sources[1] = "measured bursts (ServeGen)"
+			burstSource = "measured bursts (ServeGen)"
 		}
 	}
 	shares, sharesSource := s.popularity(o.Models)
-	out := &RequestLog{Models: o.Models, Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", sources[0], sources[1], sharesSource)}
+	out := &RequestLog{Models: o.Models, Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", popularitySource, burstSource, sharesSource)}
 	total := o.Rate * float64(o.Models) * o.Length.Seconds()
 	for i, share := range shares {
 		rng := rand.New(rand.NewPCG(o.Seed, 0xa5ced<<32|uint64(i)))
-		c := s.clients[min(i*len(s.clients)/o.Models, len(s.clients)-1)].randomDay(rng, o.Length)
-		for _, at := range c.arrivals(rng, int(total*share+rng.Float64()), o.Length) {
+		// Models and clients are both sorted busiest first. Pick the client with the model's relative rank.
+		clientIndex := min(i*len(s.clients)/o.Models, len(s.clients)-1)
+		pattern := s.clients[clientIndex].randomDay(rng, o.Length)
+		count := int(total*share + rng.Float64()) // Round at random, to preserve the mean.
+		for _, at := range pattern.arrivals(rng, count, o.Length) {
 			prompt, output := Tokens(rng)
 			out.Requests = append(out.Requests, LLMRequest{At: at, Model: i, Prompt: prompt, Output: output})
 		}

@@ -78,7 +78,8 @@ func (t *table) checkColumns(required []string, optional ...string) {
 	}
 	t.recordErr(t.Require(required...))
 	all := slices.Concat(required, optional)
-	absent, others := slices.DeleteFunc(slices.Clone(optional), t.Has), t.ColumnsExcept(all...)
+	absent := slices.DeleteFunc(slices.Clone(optional), t.Has)
+	others := t.ColumnsExcept(all...)
 	for _, name := range others {
 		if meant := input.Closest(name, absent); meant != "" {
 			t.recordErr(t.HeaderError("column %q is not known: did you mean %s?", name, meant))
@@ -117,6 +118,7 @@ func (t *table) seconds(column string) time.Duration {
 	return d
 }
 
+// parseSeconds is like seconds, but returns the error instead of recording it.
 func (t *table) parseSeconds(column string) (time.Duration, error) {
 	f, present, err := t.Quantity(column, maxSeconds, input.Seconds)
 	if err != nil {
@@ -135,9 +137,11 @@ func (t *table) instant(column string) time.Duration {
 	if err == nil {
 		return d
 	}
+	// A recent Unix time exceeds maxSeconds, so try again with a higher limit.
 	if f, _, parseErr := t.Number(column, maxUnixTime); parseErr == nil && f > 0 {
 		return time.Duration(math.Round(f * float64(time.Second)))
 	}
+	// A date must include a time of day, hence the colon.
 	if at, parseErr := t.Time(column); parseErr == nil && strings.Contains(t.Text(column), ":") && at.Unix() > 0 && at.Unix() <= maxUnixTime {
 		return time.Duration(at.UnixNano())
 	}

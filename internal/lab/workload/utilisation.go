@@ -21,7 +21,7 @@ type CDF struct {
 
 type cdfPoint struct{ utilisation, cumulative float64 }
 
-// Tolerances for published CDFs: PAI's decreases slightly in its first rows, and ends at 99.7 %.
+// Tolerances for published CDFs. That of Alibaba's PAI cluster decreases slightly in its first rows, and ends at 99.7 %.
 const (
 	cdfSlack = 0.5 // per cent
 	cdfEnd   = 99  // per cent that the last row must reach
@@ -113,7 +113,7 @@ func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	loadSeconds := lognormal(rng, loadMedian.Seconds(), loadSD)
 	cycleSeconds := lognormal(rng, cycleMedian.Seconds(), cycleSD)
 	burstiness := rng.Float64()
-	if x.Utilisation >= 0 {
+	if x.Utilisation >= 0 { // A recorded utilisation overrides the sample. Negative means unknown.
 		m = x.Utilisation
 	}
 	if x.Load == 0 {

@@ -93,6 +93,7 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	}
 	base, declared := m.BaseMiB(), m.declaredMiB(deviceMiB)
 	switch {
+	// Where gpupool does not set the KV cache, MeasuredMiB includes it, and so is the whole footprint.
 	case !m.Sizable: // gpupool has no control over this engine's memory.
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, declared)
 	case m.UserShare > 0 && m.UserKVMiB == 0: // The user's flags fix the total.
@@ -109,7 +110,8 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.AwakeMiB = declared
 	case base == 0: // The size of the weights is not known yet.
 		f.AwakeMiB = declared
-		f.KVMiB = m.boundKV(min(unknownKVMiB, min(cmp.Or(declared, capacityMiB), capacityMiB)/4))
+		budget := min(cmp.Or(declared, capacityMiB), capacityMiB)
+		f.KVMiB = m.boundKV(min(unknownKVMiB, budget/4))
 	default:
 		// This is the usual case: gpupool chooses the size of the KV cache.
 		f.KVMiB = m.kvMiB(deviceMiB, capacityMiB)
@@ -139,6 +141,7 @@ func (m Model) BaseMiB() int64 {
 func (m Model) LeftToEngine(kvMiB int64) bool { return m.AutoContext && kvMiB < m.ContextMiB() }
 
 // AsleepMiB is the memory that the sleeping engine holds on each device.
+// It includes ncclMiB once if the engine has more than one device.
 func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncclMiB }
 
 // Elastic reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
@@ -171,7 +174,7 @@ func (m Model) Fits(deviceMiB int64) bool {
 // ContextMiB is the KV cache on each device that one request of the full context length needs.
 func (m Model) ContextMiB() int64 {
 	if m.ContextBytes > 0 {
-		return (m.ContextBytes/m.devices() + 1<<20 - 1) >> 20
+		return (m.ContextBytes/m.devices() + 1<<20 - 1) >> 20 // bytes to MiB, rounded up
 	}
 	return m.TokensMiB(m.ContextTokens)
 }
@@ -190,6 +193,7 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	case m.KVBytesPerToken == 0:
 		wanted = min(unknownKVMiB, capacityMiB/4)
 	default:
+		// Grow the cache until the engine fills autoShare of the GPU, or the cache holds maxKVTokens.
 		wanted = max(wanted, min(int64(autoShare*float64(deviceMiB))-base, m.TokensMiB(maxKVTokens)))
 	}
 	if m.MaxTokens > 0 {
@@ -233,7 +237,7 @@ func (m Model) declaredMiB(deviceMiB int64) int64 {
 
 // TokensMiB returns the KV cache size per device that holds the given number of tokens.
 func (m Model) TokensMiB(tokens int) int64 {
-	return (int64(tokens)*m.KVBytesPerToken/m.devices() + 1<<20 - 1) >> 20
+	return (int64(tokens)*m.KVBytesPerToken/m.devices() + 1<<20 - 1) >> 20 // bytes to MiB, rounded up
 }
 
 func (m Model) devices() int64 { return int64(max(m.Devices, 1)) }

@@ -43,11 +43,20 @@ const (
 // ExpectedTimes estimates the model's times from the size of its weights. Each GPU has its own link to the host,
 // but a start reads all weights from one disk.
 func (m Model) ExpectedTimes() Times {
+	// scale returns the time for mib at a given time per GiB. The shift divides by 1024.
 	scale := func(perGiB time.Duration, mib int64) time.Duration { return time.Duration(int64(perGiB) * mib >> 10) }
-	mib, start := int64(referenceMiB), ColdStart
+	mib := int64(referenceMiB) // weights on each GPU
+	start := ColdStart
 	if m.WeightsMiB > 0 {
-		mib, start = m.WeightsMiB/m.devices(), startBase+scale(startPerGiB, m.WeightsMiB)
+		mib = m.WeightsMiB / m.devices()
+		start = startBase + scale(startPerGiB, m.WeightsMiB)
 	}
 	transfer := transferBase + scale(transferPerGiB, mib)
-	return Times{Start: start, FirstSleep: max(scale(firstSleepPerGiB, mib), transfer), Sleep: transfer, Wake: transfer, Reload: scale(reloadPerGiB, mib)}
+	return Times{
+		Start:      start,
+		FirstSleep: max(scale(firstSleepPerGiB, mib), transfer),
+		Sleep:      transfer,
+		Wake:       transfer,
+		Reload:     scale(reloadPerGiB, mib),
+	}
 }

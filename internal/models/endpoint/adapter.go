@@ -44,14 +44,15 @@ func (s *engineSlot) evictAdapters() bool {
 	return len(s.adapters) < len(all)
 }
 
-// loadAdapter returns a ticket's adapter once the engine has loaded it, and nil until then. There is no
+// loadAdapter returns a request's adapter once the engine has loaded it, and nil until then. There is no
 // path on which the request goes to the engine without it.
 //
 // It does not block. The first call adds the adapter to the worker's desired state, and the call is repeated after each
-// of the worker's reports.
+// of the worker's reports. Marking the worker's link dirty makes the endpoint send the desired state again.
 func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
-	link, want := t.worker, t.Model.AsAdapter()
-	if link.report.Protocol == 0 {
+	link := t.worker
+	want := t.Model.AsAdapter()
+	if link.report.Protocol == 0 { // Adapters need version 1 of the worker protocol.
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, link.ID.Task)
 	}
 	var loaded *engine.LoadedAdapter

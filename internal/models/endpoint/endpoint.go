@@ -1,6 +1,9 @@
 // Package endpoint connects requests, the model scheduler and the workers. It turns what happens into
 // events for the scheduler, carries out its commands, and tells each request which engine to use.
 //
+// A worker is a task that holds GPUs from the pool and runs inference engines, such as vLLM, on them. A class is a set
+// of interchangeable workers. Each request in progress is tracked by a Ticket.
+//
 // One goroutine, the loop, owns all state. Each worker costs two more, for its input and output.
 // Responses do not pass through this package; only their token counts do.
 package endpoint
@@ -36,7 +39,7 @@ type Pool interface {
 
 // Task is a worker as the pool sees it.
 type Task struct {
-	ID       runner.ID // identifies the worker's process in its newest lease epoch
+	ID       runner.ID // identifies the worker's process under its latest grant of GPUs
 	Class    string
 	Starting bool // it has its GPUs and does not run yet
 	Running  bool
@@ -92,7 +95,7 @@ type Endpoint struct {
 	workers  map[work.TaskID]*workerLink
 	dirty    map[*workerLink]bool // workers whose desired state must be sent again
 	tickets  map[schedule.RequestID]*Ticket
-	hostMiB  map[string]int64 // the last reliable capacity of each machine
+	hostMiB  map[string]int64 // by host name, the last reliable figure of host memory for engines
 	switches uint64           // number of engine starts and wakes
 	provisioning
 }
@@ -203,13 +206,17 @@ func (e *Endpoint) runInLoopAndWait(f func()) {
 
 // Serve replaces the set of models. Calls must not overlap.
 func (e *Endpoint) Serve(all []Model) {
-	c, before := newCatalogue(all), e.Catalogue()
-	defer e.catalogue.Store(c) // Afterwards, so that the loop knows a model before its first request.
+	c := newCatalogue(all)
+	before := e.Catalogue()
+	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first request.
+	defer e.catalogue.Store(c)
 	e.runInLoop(func() {
 		// Forget the failures of models that were removed or added, or whose launch settings or adapter changed.
 		maps.DeleteFunc(e.failures, func(name, _ string) bool {
 			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
-			return m == nil || previous == nil || previous.launchFingerprint() != m.launchFingerprint() || previous.AsAdapter() != m.AsAdapter()
+			return m == nil || previous == nil ||
+				previous.launchFingerprint() != m.launchFingerprint() ||
+				previous.AsAdapter() != m.AsAdapter()
 		})
 		e.setModels(c.All)
 		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
@@ -284,7 +291,9 @@ func (e *Endpoint) step(ev schedule.Event) {
 				delete(e.tickets, c.Request)
 				if c.Reason.Code == work.CodeQueueFull {
 					class := t.Model.Class.String()
-					if !e.hasEngine(t.arrival.Model) { // Otherwise its engine frees up long before the pool grants a GPU.
+					// Without an engine, the client should retry when the next worker is expected to start.
+					// An existing engine would have capacity long before that.
+					if !e.hasEngine(t.arrival.Model) {
 						c.RetryAfter = e.retryAfter(class, c.RetryAfter)
 					}
 					if reason := e.shortageReason[class].Msg; reason != "" {

@@ -10,7 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// fault records a permanent failure to get a worker for a class, such as an image that cannot be pulled.
+// fault records a permanent failure to get a worker for a class (a set of interchangeable workers), such as an image
+// that cannot be pulled. While it lasts, requests that no existing worker can serve are rejected.
 type fault struct {
 	reason  string
 	refused bool // The pool rejected the submission. A retry is cheap, so each new request triggers one.
@@ -30,12 +31,14 @@ func (e *Endpoint) diagnose(t Task) {
 		reason = last + "; " + reason
 	}
 	e.runInLoop(func() {
+		// Reading the log took time. The fault is out of date if the backoff has ended or a newer worker has reported.
 		if e.backoff[t.Class] != nil && work.TaskID(t.ID.Task) > e.lastHealthyWorker[t.Class] {
 			e.faults[t.Class] = fault{reason: reason}
 		}
 	})
 }
 
+// lastOutput returns the end of a worker's log as one line, or "" if it cannot be read.
 func (e *Endpoint) lastOutput(id runner.ID) string {
 	const lines, maxBytes = 3, 1000
 	ctx, cancel := context.WithTimeout(e.ctx, submitBackoff/2)
@@ -54,6 +57,7 @@ func (e *Endpoint) retryNow(class string) {
 	if e.backoff[class] == nil {
 		return
 	}
+	// Failures count only for task IDs above lastHealthyWorker, so raising it makes provision ignore these.
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
 		if t.Class == class && t.FailedAt != 0 {

@@ -42,13 +42,14 @@ type engineSlot struct {
 	usage    protocol.Usage
 	port     int                       // of the present instance
 	meter    *meter                    // its HTTP client
-	instance string                    // see Engine.Instance
+	instance string                    // random ID that changes with the engine's process or weights
 	adapters map[string]*loadedAdapter // by the engine's name for each
 }
 
 func (e *Endpoint) newLink(t Task) *workerLink {
 	l := &workerLink{Task: t, e: e, slots: map[string]*engineSlot{}}
-	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.runInLoop(func() { l.applyReport(r) }) },
+	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log,
+		func(r protocol.Report) { e.runInLoop(func() { l.applyReport(r) }) },
 		func(u protocol.Usage) { e.runInLoop(func() { l.applyUsage(u) }) })
 	return l
 }
@@ -65,10 +66,15 @@ func (l *workerLink) isDedicated() bool { return l.Dedicated || l.report.Protoco
 // canRun reports whether the worker can run m, which may be nil. A dedicated worker must have exactly m's secrets and
 // Unix user, and no more GPUs than m requests.
 func (l *workerLink) canRun(m *Model) bool {
-	if m == nil || !l.isDedicated() {
-		return m != nil
+	if m == nil {
+		return false
 	}
-	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) && max(m.Class.Request.GPUs, 1) >= len(l.Devices) && l.serves(m.Class.String())
+	if !l.isDedicated() {
+		return true
+	}
+	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) &&
+		max(m.Class.Request.GPUs, 1) >= len(l.Devices) &&
+		l.serves(m.Class.String())
 }
 
 // serves reports whether the worker belongs to the given class or to one of that class's fallback classes.
@@ -99,7 +105,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold: // A new engine starts.
 		s = l.newSlot(c.Model)
 		s.OffloadMiB = c.OffloadMiB
-		if c.Devices < len(l.Devices) {
+		if c.Devices < len(l.Devices) { // Without a placement, the engine gets all the worker's GPUs.
 			s.Placement = protocol.Placement{Device: c.Device, Devices: c.Devices}
 		}
 	}
@@ -135,7 +141,7 @@ func (l *workerLink) sendDesiredState() {
 	// The worker ignores older revisions, and the clock may have been set back.
 	l.revision = max(uint64(time.Now().UnixNano()), l.revision+1, l.report.Revision+1)
 	desired := protocol.DesiredState{Revision: l.revision, Exit: l.exitRequested}
-	if l.SliceMiB < l.DeviceMiB {
+	if l.SliceMiB < l.DeviceMiB { // The worker has a fractional GPU.
 		desired.LimitMiB = l.SliceMiB
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {

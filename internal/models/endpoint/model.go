@@ -35,11 +35,11 @@ type Model struct {
 	Key  string // the API key of its engines
 	LoRA engine.LoRA
 
-	RunAs       *people.Account                        // see protocol.Engine
+	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
 	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil
 
 	Memory  cost.Model
-	Family  string // see schedule.Model
+	Family  string // equal for models that one engine can serve by reloading weights; "" means none
 	Weights string // the directory that another engine of its family reloads
 
 	// OnMemoryLearned is called with the memory figures measured from the model's engines. It must not block, and may
@@ -47,7 +47,7 @@ type Model struct {
 	OnMemoryLearned func(LearnedMemory)
 
 	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
-	Demand int64 // requests in earlier runs of the server, which order prewarming
+	Demand int64 // requests in earlier runs of the server; popular models are prewarmed first
 
 	GPUKinds []string // the GPU models that workers of its class can get
 
@@ -109,15 +109,17 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 	if own.String() == other.String() {
 		return true
 	}
-	if own.Request.Profile != "" || other.Request.GPUs < max(own.Request.GPUs, 1) ||
-		slices.ContainsFunc(owner.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
+	tooFewGPUs := other.Request.GPUs < max(own.Request.GPUs, 1)
+	isUnacceptable := func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }
+	if own.Request.Profile != "" || tooFewGPUs || slices.ContainsFunc(owner.GPUKinds, isUnacceptable) {
 		return false
 	}
 	// The rest of the two classes must be equal. Overwrite the fields that may differ in this copy, and compare again.
 	if other.AnyUser {
 		own.User, own.AnyUser = nil, true
 	}
-	own.Request, own.cachedString = other.Request, ""
+	own.Request = other.Request
+	own.cachedString = ""
 	return own.String() == other.String()
 }
 
@@ -151,6 +153,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		External:           m.engineSpec().External(),
 	}
 	if kind, _ := engine.Find(m.Engine); kind.QuickStart { // An unknown kind is refused when it starts.
+		// This engine compiles nothing, so a start takes little longer than reading the weights.
 		x.Times.Start = x.Times.Reload + time.Second
 	}
 	return x

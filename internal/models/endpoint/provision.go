@@ -49,12 +49,13 @@ const (
 )
 
 // syncWorkers finds the workers that have started, ended or been restarted.
+// It returns a channel that is closed when it should be called again.
 func (e *Endpoint) syncWorkers() <-chan struct{} {
 	tasks, changed := e.Pool.Tasks()
 	running := map[work.TaskID]bool{}
 	for _, t := range tasks {
 		id := work.TaskID(t.ID.Task)
-		if l := e.workers[id]; l != nil && l.ID != t.ID {
+		if l := e.workers[id]; l != nil && l.ID != t.ID { // The same task has a new process.
 			e.removeWorker(l)
 		}
 		running[id] = t.Running
@@ -85,6 +86,7 @@ func (e *Endpoint) releaseIfUnused(l *workerLink) {
 		}
 	}
 	if l.registered {
+		// To make the scheduler stop using the worker, report a preemption without a grace period.
 		e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: now()})
 	}
 	l.release()
@@ -131,6 +133,7 @@ func (e *Endpoint) provision(class string) {
 	if len(pending) == 0 && count >= desired {
 		delete(e.shortageReason, class)
 	}
+	// Cancel surplus pending workers, the newest first.
 	for ; count > desired && len(pending) > 0; count-- {
 		go e.cancel(work.TaskID(pending[len(pending)-1].ID.Task))
 		pending = pending[:len(pending)-1]
@@ -152,6 +155,7 @@ func (e *Endpoint) provision(class string) {
 			return
 		}
 	}
+	// Request enough host memory for the largest model that the new worker may run.
 	next := m.Class
 	next.Secrets = e.workerSecrets(next)
 	for _, candidate := range e.models { // map order is irrelevant: a maximum
@@ -226,6 +230,7 @@ func (e *Endpoint) submit(c Class) {
 	})
 }
 
+// provisionAfter starts a backoff, at whose end the class is provisioned again.
 func (e *Endpoint) provisionAfter(class string, wait time.Duration) {
 	var timer *time.Timer
 	timer = time.AfterFunc(wait, func() {
@@ -238,6 +243,7 @@ func (e *Endpoint) provisionAfter(class string, wait time.Duration) {
 	e.backoff[class] = timer
 }
 
+// endBackoff allows the class's next submission. It is called after a backoff, and also after a successful submission.
 func (e *Endpoint) endBackoff(class string) {
 	delete(e.backoff, class)
 	delete(e.faults, class)

@@ -33,7 +33,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		if existing != nil {
 			delete(l.e.hostMiB, l.Host) // The cached capacity omits these engines' memory.
 		}
-		l.e.outdated[l.Class] = r.Protocol < 2
+		l.e.outdated[l.Class] = r.Protocol < 2 // Before protocol version 2, engines cannot have separate secrets.
 		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
@@ -96,6 +96,7 @@ func (l *workerLink) announce(existing []schedule.EngineObserved) {
 		Engines:        existing,
 	}
 	if l.isDedicated() {
+		// A worker from an earlier release can run only some models. A nil list would mean no restriction.
 		w.Models = []string{}
 		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
 			if l.canRun(l.e.models[name]) {
@@ -116,7 +117,9 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 		s.State = cmp.Or(status.ChangingTo, status.State)
 		s.KVMiB = status.KVMiB
 		s.observed = l.engineEvent(status)
-		s.Placement, s.OffloadMiB = status.Placement, status.OffloadMiB
+		s.Placement = status.Placement
+		s.OffloadMiB = status.OffloadMiB
+		// A process that has reloaded other weights still requires the API key of the model that it started with.
 		if origin := l.e.models[status.StartedAs]; origin != nil {
 			s.Key = origin.Key
 		}
@@ -136,7 +139,8 @@ func (l *workerLink) observe(s *engineSlot) {
 	}
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
 	// A failure is stale if it predates the current request to wake the engine.
-	staleFailure := l.report.Protocol > 0 && status.Failure != "" && status.StateRevision < s.StateRevision && s.State == schedule.Awake
+	staleFailure := l.report.Protocol > 0 && status.Failure != "" &&
+		status.StateRevision < s.StateRevision && s.State == schedule.Awake
 	ev := l.engineEvent(status)
 	alreadyReported := ev == s.observed && ev.State != schedule.Cold
 	if !acknowledged || staleFailure || status.ChangingTo != "" || alreadyReported {
@@ -218,9 +222,10 @@ type capacity struct {
 func (l *workerLink) measureCapacity() capacity {
 	r := l.report
 	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.machineCapacity(l)}
+	// The configured override wins. Otherwise use the worker's own limit, capped by the machine's capacity if that is known.
 	c.hostMiB = cmp.Or(l.e.HostMiB, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
-	case r.Protocol == 0: // It cannot size engines, so one is awake at a time.
+	case r.Protocol == 0: // A worker this old cannot size engines, so one is awake at a time.
 	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
 	case r.GPUMiB > 0: // On a shared GPU the driver also reports the neighbours' free memory.
@@ -246,10 +251,10 @@ func (e *Endpoint) machineCapacity(l *workerLink) int64 {
 		return 0
 	}
 	for _, other := range e.workers { // map order is irrelevant: a sum
+		if other.Host != l.Host {
+			continue
+		}
 		for _, s := range other.report.Engines {
-			if other.Host != l.Host {
-				break
-			}
 			if s.ChangingTo != "" {
 				return e.hostMiB[l.Host]
 			}

@@ -68,14 +68,16 @@ func (e *Endpoint) watchSilence() {
 				s.StallTimeout = m.engineSpec().StallTimeout
 			}
 			switch {
-			case s.meter == nil || s.StallTimeout < 0:
+			case s.meter == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
 				continue
 			case s.meter.sawOutput.Swap(false):
 				s.meter.silence = 0
 			case s.meter.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
 				s.meter.silence += watchInterval
 			}
-			if silence := s.meter.silence.Truncate(cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout); silence != s.Silence {
+			// s.Silence is the value sent to the worker. Round it down, so that it changes only once per step.
+			step := cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
+			if silence := s.meter.silence.Truncate(step); silence != s.Silence {
 				s.Silence = silence
 				e.dirty[l] = true
 			}

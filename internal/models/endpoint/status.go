@@ -11,7 +11,7 @@ import (
 )
 
 // Statuses returns the state of each model, and how often engines were started or woken. Of each model only
-// the state, its reason, the copies, the cache and the requests are filled in.
+// the state, its reason, the replicas, the cache and the requests are filled in.
 func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 	all = map[string]apitype.Model{}
 	e.runInLoopAndWait(func() {
@@ -19,7 +19,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
 			s.State = string(schedule.Cold)
-			if t.delivered {
+			if t.delivered { // The request has been given its engine.
 				s.Running++
 			} else {
 				s.Waiting++
@@ -34,6 +34,8 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 }
 
 // withState completes the status of a model whose requests have been counted.
+//
+// The API calls replicas Copies. A replica's Changes is the state that it is changing to, and Why is its failure.
 func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
 	s.State = cold
@@ -41,7 +43,8 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
-	class, starting := m.Class.String(), false
+	class := m.Class.String()
+	starting := false
 	for _, c := range s.Copies {
 		// The model has the state of its most ready replica: awake, else asleep, else cold.
 		if c.State == awake || c.State == asleep && s.State == cold {
@@ -74,7 +77,7 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 			if schedule.ModelOf(x.Model) != m.engineName() {
 				continue
 			}
-			if x.Suspended { // To users it is still starting.
+			if x.Suspended { // It was paused partway through its start, so show it as still starting.
 				x.State, x.ChangingTo = schedule.Cold, schedule.Awake
 			}
 			liveOrFailed := x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != ""
@@ -117,7 +120,7 @@ func hasAdapter(s protocol.Status, a engine.Adapter) bool {
 	return slices.ContainsFunc(s.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == a && x.Failure == "" })
 }
 
-// Ledgers returns the memory ledger of each worker.
+// Ledgers returns each worker's memory capacity, and how much of it the scheduler has allocated (booked) to engines.
 func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.Scheduler.Ledgers() {
@@ -133,26 +136,27 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 				DeviceBookedMiB: l.DeviceBookedMiB,
 				Engines:         []apitype.ModelEngine{},
 			}
-			for _, e := range l.Engines {
+			for _, entry := range l.Engines {
 				x := apitype.ModelEngine{
-					Model:      e.Model,
-					State:      string(e.State),
-					GPUMiB:     e.GPUMiB,
-					HostMiB:    e.HostMiB,
-					SwitchS:    e.Switch.Seconds(),
-					Displaces:  e.Displaces,
-					AwakeMiB:   e.AwakeMiB,
-					AsleepMiB:  e.AsleepMiB,
-					KVTokens:   e.KVTokens,
-					SleepS:     e.Times.Sleep.Seconds(),
-					WakeS:      e.Times.Wake.Seconds(),
-					Pauses:     e.Pauses,
-					Device:     e.Device,
-					Devices:    e.Devices,
-					OffloadMiB: e.OffloadMiB,
+					Model:      entry.Model,
+					State:      string(entry.State),
+					GPUMiB:     entry.GPUMiB,
+					HostMiB:    entry.HostMiB,
+					SwitchS:    entry.Switch.Seconds(),
+					Displaces:  entry.Displaces,
+					AwakeMiB:   entry.AwakeMiB,
+					AsleepMiB:  entry.AsleepMiB,
+					KVTokens:   entry.KVTokens,
+					SleepS:     entry.Times.Sleep.Seconds(),
+					WakeS:      entry.Times.Wake.Seconds(),
+					Pauses:     entry.Pauses,
+					Device:     entry.Device,
+					Devices:    entry.Devices,
+					OffloadMiB: entry.OffloadMiB,
 				}
-				if e.Want != e.State || e.Want == schedule.Cold {
-					x.Changes = string(e.Want)
+				// Want is the desired state. An engine that should be cold and is still listed is stopping.
+				if entry.Want != entry.State || entry.Want == schedule.Cold {
+					x.Changes = string(entry.Want)
 				}
 				g.Engines = append(g.Engines, x)
 			}

@@ -24,7 +24,7 @@ type Ticket struct {
 	worker    *workerLink // where it was dispatched; nil while it is queued
 	engine    string      // the engine's name on that worker
 	adapter   *loadedAdapter
-	delivered bool
+	delivered bool // the dispatch has been passed on to the caller of WaitForEngine
 }
 
 type reply struct {
@@ -50,7 +50,8 @@ type Engine struct {
 // NewTicket returns a ticket for a request, and fills in its ID and model. The request is not queued until
 // WaitForEngine is called.
 func (e *Endpoint) NewTicket(m *Model, arrival schedule.RequestArrived) *Ticket {
-	arrival.Request, arrival.Model = schedule.RequestID(e.lastRequest.Add(1)), m.engineName()
+	arrival.Request = schedule.RequestID(e.lastRequest.Add(1))
+	arrival.Model = m.engineName()
 	return &Ticket{Model: m, e: e, arrival: arrival, reply: make(chan reply, 1)}
 }
 
@@ -76,6 +77,7 @@ func (t *Ticket) await(ctx context.Context) (Engine, error) {
 
 var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try again in a moment")
 
+// queue submits the request to the scheduler, and discards any earlier dispatch. It runs in the loop.
 func (t *Ticket) queue() {
 	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
 		if _, err := m.SecretEnv(); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
@@ -84,6 +86,7 @@ func (t *Ticket) queue() {
 			return
 		}
 	}
+	// If the pool rejected the last worker submitted for this model's class, try again without waiting for the backoff.
 	if len(t.e.faults) > 0 && t.e.faults[t.Model.Class.String()].refused {
 		t.e.retryNow(t.Model.Class.String())
 	}
@@ -103,17 +106,28 @@ func (t *Ticket) deliver() {
 		return
 	}
 	r := reply{engine: l.address(s, s.meter)}
-	if t.Model.Base != "" {
-		if r.engine.Adapter, r.err = t.loadAdapter(s, status); r.engine.Adapter == nil && r.err == nil {
-			return
+	if t.Model.Base != "" { // The model is a LoRA adapter.
+		r.engine.Adapter, r.err = t.loadAdapter(s, status)
+		if r.engine.Adapter == nil && r.err == nil {
+			return // It is still loading. deliver is called again after the worker's next report.
 		}
 	}
 	t.delivered = true
 	t.respond(r)
 }
 
+// address describes how to reach an engine. The URL is local to the worker, so it must be used with client.
 func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
-	return Engine{URL: "http://127.0.0.1:" + strconv.Itoa(s.port), Worker: l.ID.Task, Name: s.Model, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: client, LoRA: s.LoRA}
+	return Engine{
+		URL:      "http://127.0.0.1:" + strconv.Itoa(s.port),
+		Worker:   l.ID.Task,
+		Name:     s.Model,
+		Instance: s.instance,
+		Kind:     s.Kind,
+		Key:      s.Key,
+		Client:   client,
+		LoRA:     s.LoRA,
+	}
 }
 
 func (t *Ticket) respond(r reply) {

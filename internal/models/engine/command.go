@@ -64,9 +64,10 @@ const cudaContextMiB = 640
 // Prepare extends a user's command so that the engine requires the key, keeps to its memory, and can sleep and serve
 // adapters where its kind can.
 func (k Kind) Prepare(c Command, s Setup) (Command, error) {
-	c.userFlags, c.setup = parseFlags(c.Args, k.isProgram), s
+	c.userFlags = parseFlags(c.Args, k.isProgram)
+	c.setup = s
 	c.Args, c.Env = slices.Clone(c.Args), slices.Clone(c.Env)
-	c.dropGuesses()
+	c.dropGuesses() // Remove generated options that an earlier start rejected.
 	c.extendPath()
 	err := k.prepare(&c, s)
 	return c, err
@@ -96,7 +97,8 @@ func (c *Command) setEnvDefault(name, value string) {
 	c.Env = append(c.Env, name+"="+cmp.Or(program.Getenv(c.Env, name), value))
 }
 
-// formatShare writes part/whole as a fraction that the engines accept, rounded down.
+// formatShare writes part/whole as a fraction that the engines accept: rounded down to three decimals, and clamped to
+// the range 0.001 to 0.98.
 func formatShare(part, whole int64) string {
 	return strconv.FormatFloat(float64(min(max(part*1000/whole, 1), 980))/1000, 'f', -1, 64)
 }

@@ -19,10 +19,12 @@ type Container struct {
 
 // FindContainer returns nil unless the command starts a container, directly or in a "sh -c" script.
 func FindContainer(command []string) *Container {
-	words, script := command, IsScript(command) && len(command) > 2
+	words := command
+	script := IsScript(command) && len(command) > 2
 	if script {
 		words = strings.Fields(command[2])
 	}
+	// Find the client and then its verb. A word with "=", as in CLI=/usr/bin/docker, is not the client.
 	for clientAt, word := range words {
 		if !slices.Contains([]string{"docker", "podman", "nerdctl"}, filepath.Base(word)) || strings.Contains(word, "=") {
 			continue
@@ -37,9 +39,10 @@ func FindContainer(command []string) *Container {
 		case script: // Its other words may need a shell to be understood.
 			c.CLI = []string{word}
 		case words[verbAt] == "run":
-			c.optionsAt, c.Detached = verbAt+1, isDetached(words[verbAt+1:])
+			c.optionsAt = verbAt + 1
+			c.Detached = isDetached(words[verbAt+1:])
 		}
-		if c.CLI[len(c.CLI)-1] == "container" {
+		if c.CLI[len(c.CLI)-1] == "container" { // "docker container run" is the long form of "docker run".
 			c.CLI = c.CLI[:len(c.CLI)-1]
 		}
 		return c
@@ -50,14 +53,15 @@ func FindContainer(command []string) *Container {
 // isDetached looks for -d among the options of "run". They end at the image, which is the first word that
 // neither is an option nor follows one that may take a value.
 func isDetached(args []string) bool {
+	// These options take no value.
 	switches := []string{"--rm", "--init", "-i", "-t", "-it", "--privileged", "--replace", "--read-only"}
 	for i, word := range args {
 		switch {
 		case slices.Contains([]string{"-d", "--detach", "--detach=true", "-dit", "-itd", "-dt", "-di"}, word):
 			return true
-		case isOption(word):
+		case isOption(word): // Skip any other option.
 		case i == 0 || !isOption(args[i-1]) || strings.Contains(args[i-1], "=") || slices.Contains(switches, args[i-1]):
-			return false
+			return false // The previous word does not expect a value, so this one is the image.
 		}
 	}
 	return false

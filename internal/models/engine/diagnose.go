@@ -14,10 +14,10 @@ import (
 func OutOfMemory(line string) (isOOM bool, needKVMiB int64) {
 	if before, _, found := strings.Cut(line, " GiB KV cache is needed"); found { // vLLM, rounded to two decimals
 		gib, err := strconv.ParseFloat(before[strings.LastIndexAny(before, "( ")+1:], 64)
-		if err != nil || !(gib >= 0 && gib < 1<<20) {
+		if err != nil || !(gib >= 0 && gib < 1<<20) { // This form also rejects NaN.
 			return true, 0
 		}
-		return true, int64(math.Ceil((gib + 0.005) * 1024))
+		return true, int64(math.Ceil((gib + 0.005) * 1024)) // Add what vLLM may have rounded off.
 	}
 	return containsAny(strings.ToLower(line),
 		// CUDA, ROCm and PyTorch

@@ -15,7 +15,7 @@ var (
 	toolchainVariable = lazyregexp.New(`^((C|PYTHON|(LD_)?LIBRARY_|C(PLUS)?_INCLUDE_)?PATH|VIRTUAL_ENV|CONDA_PREFIX|CC|CXX|MAX_JOBS|` +
 		`(CUDA|CUDNN_|CUBLAS_|NVCC_|NCCL_|NVSHMEM_|GLOO_|UCX_|OMP_|(PY)?TORCH|TRITON_|FLASHINFER_|VLLM_|SGL(ANG)?_|GGML_)\w+)=.`)
 
-	// withheldVariable matches secrets, and the devices and ports, which gpupool assigns.
+	// withheldVariable matches secrets, URLs with credentials, and the devices and ports, which gpupool assigns.
 	withheldVariable = lazyregexp.New(`^\w*(TOKEN(_\w+)?|_(API)?KEYS?(_ID)?|(SECRET|PASSW|_PASS|CREDENTIAL|_AUTH)\w*|VISIBLE_DEVICES|DEVICE_ORDER|_MPS_\w+|_PORT)=|://[^/]*@`)
 )
 
@@ -23,7 +23,9 @@ var (
 // allowlist, because a model's environment is stored in clear text.
 func ShellEnv(env []string) []string {
 	toolchain := slices.DeleteFunc(slices.Clone(env), func(entry string) bool { return !toolchainVariable().MatchString(entry) })
-	return slices.Sorted(slices.Values(slices.DeleteFunc(append(toolchain, hub.Inherited(env)...), withheldVariable().MatchString)))
+	// Add the Hugging Face Hub's settings, and then remove what must not be passed on.
+	allowed := slices.DeleteFunc(append(toolchain, hub.Inherited(env)...), withheldVariable().MatchString)
+	return slices.Sorted(slices.Values(allowed))
 }
 
 // programPath returns the path of the command's executable inside its virtualenv, or "". Symlinks are resolved, because
@@ -42,7 +44,8 @@ func (c *Command) programPath() string {
 
 // extendPath lets an engine find the programs beside its own, such as the ninja with which it compiles kernels.
 func (c *Command) extendPath() {
-	dir, path := filepath.Dir(c.programPath()), program.Getenv(c.Env, "PATH")
+	dir := filepath.Dir(c.programPath()) // "." if the program was not found
+	path := program.Getenv(c.Env, "PATH")
 	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
 		c.Env = append(c.Env, "PATH="+dir+":"+path)
 	}

@@ -25,6 +25,7 @@ type flags struct {
 // parseFlags splits a command. isProgram recognises the word that names the engine; words before it, as in
 // "uv run --with x vllm serve", belong to a launcher. Without such a word the first word is the program.
 func parseFlags(command []string, isProgram func(word string) bool) flags {
+	// start is the index of the first word after the program and its subcommand.
 	start := min(max(findProgram(command, isProgram)+1, 1), len(command))
 	if start < len(command) && command[start] == "serve" {
 		start++
@@ -52,6 +53,7 @@ func parseFlags(command []string, isProgram func(word string) bool) flags {
 // unless the engine's subcommand follows it.
 func findProgram(command []string, isProgram func(word string) bool) int {
 	for i, word := range command {
+		// A word is a value if it follows "--name", but not if it follows a bare "--" or "--name=value".
 		isValue := i > 0 && len(command[i-1]) > 2 && strings.HasPrefix(command[i-1], "--") && !strings.Contains(command[i-1], "=")
 		if isProgram(word) && (!isValue || first(command[i+1:]) == "serve") {
 			return i
@@ -110,6 +112,7 @@ func (f flags) maxConcurrency(defaultLimit int, spellings ...string) int {
 }
 
 // product multiplies the values of options that default to 1. Each option is a list of its spellings.
+// Each value is capped at 1024, to prevent overflow.
 func (f flags) product(options ...[]string) int {
 	n := int64(1)
 	for _, spellings := range options {
@@ -137,7 +140,8 @@ func parseCount(text string) int64 {
 			if binary || text[n] < 'a' { // Ki, or an uppercase suffix
 				base = 1024
 			}
-			text, scale = text[:n], math.Pow(base, float64(power))
+			text = text[:n]
+			scale = math.Pow(base, float64(power))
 		}
 	}
 	n, err := strconv.ParseFloat(strings.ReplaceAll(text, "_", ""), 64)

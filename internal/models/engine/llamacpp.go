@@ -60,7 +60,10 @@ func llamaCPP() Kind {
 	}
 }
 
-// composeLlamaCPP needs no parsers, because llama.cpp finds the formats in the chat template itself.
+// composeLlamaCPP generates the command for a model that was added without one. It sets no tool-call or reasoning
+// parser, because llama.cpp finds those formats in the chat template itself.
+//
+// A "|" in an option's name marks its shortest accepted abbreviation; see flag.matches.
 func composeLlamaCPP(c *Command, r Recipe) {
 	task := r.Files.Task
 	c.add("-m", r.Path)
@@ -93,7 +96,8 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
 		c.setEnvDefault("LLAMA_ARG_KV_UNIFIED", "1") // With -np, each slot would get only its fraction.
-	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 { // --fit takes all but this margin
+	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 {
+		// llama.cpp's --fit fills the GPU except for a margin, 1024 MiB by default. Widen it to enforce the budget.
 		c.setEnvDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
 	if s.LoRA.IsZero() || IsScript(c.Args) {
@@ -176,6 +180,7 @@ func llamaOptions(f flags, env []string) Options {
 	if f.has("-cmoe", "--cpu-moe") {
 		o.CPUExpertLayers = 1 << 10 // all layers
 	}
+	// KVBits is the mean size of a key and a value. A type that is not listed counts as 16 bits.
 	bitsByType := map[string]float64{"f32": 32, "q8_0": 8.5, "q5_1": 6, "q5_0": 5.5, "q4_1": 5, "q4_0": 4.5, "iq4_nl": 4.5}
 	if keys, values := bitsByType[f.value("-ctk", "--cache-type-k")], bitsByType[f.value("-ctv", "--cache-type-v")]; keys+values > 0 {
 		o.KVBits = (cmp.Or(keys, 16) + cmp.Or(values, 16)) / 2

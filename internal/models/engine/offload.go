@@ -14,7 +14,9 @@ import (
 
 // A sleep discards vLLM's KV cache on the GPU. Its OffloadingConnector keeps a copy in host memory, from which
 // conversations and paused requests continue without a new prefill. The copy is keyed by the same block hashes, so it
-// tells adapters and cache salts apart, but not weights: reloadVLLM clears it. Paths are those of vLLM 0.36.
+// tells adapters and cache salts apart, but not weights: reloadVLLM clears it.
+//
+// The Python files that comments cite here are in the source of vLLM 0.36.
 
 const (
 	vllmConnector = "--kv-transfer-config"
@@ -32,18 +34,22 @@ const (
 // readVLLMOffload sets HostKVMiB and CanOffloadKV from the user's flags. Each data-parallel replica has its own host
 // cache. gpupool never adds a host cache under data parallelism, because a sleep could then fail on some replicas and
 // succeed on the others.
+//
+// A "|" in an option's name marks its shortest accepted abbreviation; see flag.matches.
 func (o *Options) readVLLMOffload(f flags) {
 	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB, and "K" multiplies it by 1024.
 
-	// The key can be in JSON, or the last part of a dotted option.
+	// The size can also be given as cpu_bytes_to_use, either inside a JSON value or as the last part of a dotted option.
+	// Searching the text of all options finds both.
 	if size := regexp.MustCompile(`cpu.bytes.to.use\W+([\d.e+]+)`).FindStringSubmatch(fmt.Sprint(f.options)); size != nil {
 		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
 	}
 	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.Replicas, 1))
 	o.CanOffloadKV = o.Replicas == 0 && // no data parallelism
-		f.value("--runner") != "pooling" &&
-		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config",
-			"--config", "--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
+		f.value("--runner") != "pooling" && // A pooling model generates no tokens.
+		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config", // The user has set up a connector.
+			"--config", // gpupool does not read this file, which could set any of these.
+			"--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
 }
 
 // offloadVLLM gives the engine a host cache on vLLM 0.36 or later. If both the installed and the last reported version
@@ -88,7 +94,8 @@ func installedVLLM(c *Command) string {
 	return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(found[0]), "vllm-"), ".dist-info")
 }
 
-// sleepVLLM keeps the host cache, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
+// sleepVLLM puts the engine to sleep; the argument true tells switchVLLM that it should end up asleep. The host cache
+// is kept, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
 //
 // A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
 // leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load finish.

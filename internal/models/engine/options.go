@@ -82,6 +82,8 @@ func (k Kind) Options(command, env []string) Options {
 const defaultPythonSlots, defaultLlamaSlots = 256, 4
 
 // readPrecision reads the options of vLLM and SGLang that change the size of weights and KV cache.
+//
+// A "|" in an option's name marks its shortest accepted abbreviation; see flag.matches.
 func (o *Options) readPrecision(f flags) {
 	if f.value("--dtype") == "float32" || f.value("--dtype") == "float" {
 		o.WeightBits, o.KVBits = 32, 32
@@ -99,7 +101,8 @@ func (o *Options) readPrecision(f flags) {
 		o.Approximate = true
 	}
 	if gib, err := strconv.ParseFloat(f.value("--cpu-offload|-gb"), 64); err == nil && gib > 0 {
-		o.OffloadMiB, o.Approximate = int64(min(gib, 1<<20)*1024), true
+		o.OffloadMiB = int64(min(gib, 1<<20) * 1024)
+		o.Approximate = true
 	}
 }
 

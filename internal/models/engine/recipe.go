@@ -47,7 +47,7 @@ const (
 // addGuess adds an option without which the engine can start. The value "" adds nothing.
 func (c *Command) addGuess(option, value string) {
 	if value != "" && c.addOptional(option, value) {
-		c.Optional = append(c.Optional, value)
+		c.Optional = append(c.Optional, value) // It follows its option, so that Compose can store the pair.
 	}
 }
 
@@ -71,6 +71,8 @@ func (c *Command) dropGuesses() {
 }
 
 // addCommon adds the options that vLLM and SGLang share. contextOption is the engine's flag for the context length.
+//
+// A "|" in an option's name marks its shortest accepted abbreviation; see flag.matches.
 func (c *Command) addCommon(r Recipe, contextOption string) {
 	c.add(servedNameFlag, r.Name)
 	c.add("--port", "$PORT")

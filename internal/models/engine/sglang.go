@@ -62,8 +62,9 @@ func composeSGLang(c *Command, r Recipe) {
 	if r.Files.Task == modelfile.Embed || strings.HasSuffix(r.Files.Architecture, "Classification") {
 		c.add("--is-embedding")
 	}
-	c.addGuess(toolParser, r.parser(toolRules, true))
-	c.addGuess(reasoningParser, r.parser(reasoningRules, true))
+	const forSGLang = true
+	c.addGuess(toolParser, r.parser(toolRules, forSGLang))
+	c.addGuess(reasoningParser, r.parser(reasoningRules, forSGLang))
 }
 
 // prepareSGLang passes the key in a file, because every user of the host can read a command line.
@@ -112,9 +113,12 @@ func sizeSGLang(c *Command, s Setup) {
 		return
 	}
 	m := s.Memory
-	hasTokenLimit := c.userFlags.has(sglangMaxTokensFlag) || m.KVTokens > 0 && c.addOptional(sglangMaxTokensFlag, strconv.Itoa(m.KVTokens))
+	hasTokenLimit := c.userFlags.has(sglangMaxTokensFlag)
+	if !hasTokenLimit && m.KVTokens > 0 {
+		hasTokenLimit = c.addOptional(sglangMaxTokensFlag, strconv.Itoa(m.KVTokens))
+	}
 	switch {
-	case s.FakeGPU:
+	case s.FakeGPU: // There is no GPU memory to divide.
 	case hasTokenLimit:
 		c.add(sglangMemFractionFlag, "0.95")
 	case m.BudgetMiB > 0 && m.FreeMiB > cudaContextMiB:

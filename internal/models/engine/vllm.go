@@ -65,7 +65,8 @@ func vLLM() Kind {
 	}
 }
 
-// vllmKVSetup counts two batches in flight, whose default size depends on the GPU (EngineArgs.get_batch_defaults).
+// vllmKVSetup describes how vLLM caches sliding-window layers. Beyond the window, they hold two batches of tokens. The
+// default batch size depends on the GPU's memory (EngineArgs.get_batch_defaults).
 func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 	batch := 8192
 	if deviceMiB >= 160<<10 {
@@ -85,11 +86,12 @@ func composeVLLM(c *Command, r Recipe) {
 	if r.Files.Task == modelfile.Rerank && r.Files.Architecture == "Qwen3ForCausalLM" { // Its score is the logit of "yes" against "no".
 		c.add("--hf-overrides", `{"architectures":["Qwen3ForSequenceClassification"],"classifier_from_token":["no","yes"],"is_original_qwen3_reranker":true}`)
 	}
-	if tools := r.parser(toolRules, false); tools != "" {
+	const forSGLang = false
+	if tools := r.parser(toolRules, forSGLang); tools != "" {
 		c.add(autoToolChoice)
 		c.addGuess(toolParser, tools)
 	}
-	c.addGuess(reasoningParser, r.parser(reasoningRules, false))
+	c.addGuess(reasoningParser, r.parser(reasoningRules, forSGLang))
 }
 
 func prepareVLLM(c *Command, s Setup) error {
@@ -150,9 +152,12 @@ func sizeVLLM(c *Command, s Setup) {
 		return
 	}
 	m := s.Memory
-	hasKVSize := c.userFlags.has(vllmKVBytesFlag) || m.KVMiB > 0 && c.addOptional(vllmKVBytesFlag, strconv.FormatInt(m.KVMiB<<20, 10))
+	hasKVSize := c.userFlags.has(vllmKVBytesFlag)
+	if !hasKVSize && m.KVMiB > 0 {
+		hasKVSize = c.addOptional(vllmKVBytesFlag, strconv.FormatInt(m.KVMiB<<20, 10))
+	}
 	switch {
-	case s.FakeGPU:
+	case s.FakeGPU: // There is no GPU memory to divide.
 	case m.TotalMiB > 0 && m.BudgetMiB > 0:
 		c.add(vllmMemFractionFlag, formatShare(min(m.BudgetMiB, cmp.Or(m.FreeMiB, m.BudgetMiB))-cudaContextMiB, m.TotalMiB))
 	case hasKVSize:
@@ -264,7 +269,7 @@ func vllmOptions(f flags, _ []string) Options {
 		Source:        cmp.Or(f.value("--model"), first(f.positional)),
 		Revision:      f.value("--rev|ision"),
 		Share:         parseShare(f.value(vllmMemFractionFlag)),
-		KVMiB:         (parseCount(f.value(vllmKVBytesFlag)) + 1<<20 - 1) >> 20,
+		KVMiB:         (parseCount(f.value(vllmKVBytesFlag)) + 1<<20 - 1) >> 20, // bytes to MiB, rounded up
 		ContextTokens: int(parseCount(f.value("--max-model|-len"))),
 		Devices: f.product([]string{"-tp", "--tensor-p|arallel-size"}, []string{"-pp", "--pipeline|-parallel-size"},
 			[]string{"-dp", "--data-parallel-size"}, []string{"-pcp", "--prefill-context-parallel-size"}),
@@ -283,9 +288,12 @@ func vllmOptions(f flags, _ []string) Options {
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}
-	// A reload keeps the first model's quantization, draft model and adapters, and takes no revision.
-	if o.Source != "" && !f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
-		"--rev|ision", "--lora-mod|ules", "--load-format") && !strings.HasSuffix(o.Source, ".gguf") {
+	// Models with equal templates can share an engine by reloading weights. A reload keeps the first model's
+	// quantization, draft model and adapters, and takes no revision, so commands with such options get no template.
+	if o.Source != "" &&
+		!f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
+			"--rev|ision", "--lora-mod|ules", "--load-format") &&
+		!strings.HasSuffix(o.Source, ".gguf") {
 		o.Template = vllmTemplate(f)
 	}
 	return o

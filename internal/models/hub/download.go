@@ -62,6 +62,7 @@ func Find(ctx context.Context, s Source, env []string, log io.Writer) (*Repo, er
 		return nil, fmt.Errorf("%s: expected a commit from the hub, got %.80q: check HF_ENDPOINT", r.ID, r.Commit)
 	}
 	const maxFiles = 100_000
+	// The listing is paginated. Each response gives the query of the next page, which is "" after the last.
 	for query := "recursive=true"; query != "" && len(r.Files) < maxFiles; {
 		var page []File
 		var err error
@@ -101,6 +102,7 @@ func (r *Repo) getJSON(ctx context.Context, path string, result any) (next strin
 	return next, nil
 }
 
+// blob returns the hash that names the file's content in the cache.
 func (f File) blob() string { return cmp.Or(f.LFS.SHA256, f.Blob) }
 
 func (r *Repo) path(f File) string {
@@ -135,6 +137,9 @@ const partialSuffix = ".incomplete"
 
 // Download fetches files into a cache, and returns the directory that has them. progress gets a copy of
 // what arrives, from several goroutines.
+//
+// The layout is that of huggingface_hub: blobs/HASH holds a file's content, snapshots/COMMIT/NAME is a symlink to it,
+// and refs/REVISION contains the commit.
 func (r *Repo) Download(ctx context.Context, files []File, cache string, progress io.Writer) (dir string, err error) {
 	const advice = "free some space, or set HF_HOME to a directory on another disk"
 	repo := RepoDir(cache, r.ID)
@@ -143,8 +148,11 @@ func (r *Repo) Download(ctx context.Context, files []File, cache string, progres
 		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
 	}
 	var disk syscall.Statfs_t
-	if missing := float64(r.MissingBytes(files, cache)); syscall.Statfs(repo, &disk) == nil && missing > float64(disk.Bavail)*float64(disk.Bsize) {
-		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, float64(disk.Bavail)*float64(disk.Bsize)/(1<<30), advice)
+	missing := float64(r.MissingBytes(files, cache))
+	freeIsKnown := syscall.Statfs(repo, &disk) == nil
+	free := float64(disk.Bavail) * float64(disk.Bsize)
+	if freeIsKnown && missing > free {
+		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, free/(1<<30), advice)
 	}
 	dir = filepath.Join(repo, "snapshots", r.Commit)
 	group, ctx := errgroup.WithContext(ctx)
@@ -194,6 +202,8 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 	}
 	defer out.Close()
 	_ = syscall.Flock(int(out.Fd()), syscall.LOCK_EX) // If locking is unsupported, the checksum detects a concurrent download.
+
+	// Another download may have finished the blob while this one waited for the lock.
 	if _, err := os.Stat(blob); err == nil {
 		return nil
 	}
@@ -203,7 +213,7 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 			sum = sha1.New() //nolint:gosec // Git's choice
 			fmt.Fprintf(sum, "blob %d\x00", f.Size)
 		}
-		existingBytes, err := io.Copy(sum, out)
+		existingBytes, err := io.Copy(sum, out) // Hash what an earlier download left.
 		if err == nil && existingBytes < f.Size {
 			_, err = r.get(ctx, r.path(f), io.MultiWriter(out, sum, progress), existingBytes, f.Size)
 		}

@@ -43,6 +43,7 @@ func Inherited(env []string) []string {
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
 		isHubVariable := name == "HF_HOME" || name == "HF_ENDPOINT" || strings.HasPrefix(name, "HF_HUB_") || strings.HasPrefix(name, "HF_XET_")
-		return value == "" || !isHubVariable && !slices.Contains(others, name) || strings.HasSuffix(name, "_TOKEN")
+		relevant := isHubVariable || slices.Contains(others, name)
+		return value == "" || !relevant || strings.HasSuffix(name, "_TOKEN")
 	})
 }

@@ -83,7 +83,7 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	if slices.Contains([]string{"1", "true", "yes", "on"}, strings.ToLower(program.Getenv(r.env, "HF_HUB_OFFLINE"))) {
 		return nil, 0, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)
 	}
-	idleTimeout, _ := time.ParseDuration(program.Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // Anything else means the default.
+	idleTimeout, _ := time.ParseDuration(program.Getenv(r.env, "HF_HUB_DOWNLOAD_TIMEOUT") + "s") // If unset or invalid, it is 0.
 	idleTimeout = cmp.Or(max(idleTimeout, 0), 10*time.Second)
 	if to == anyLength { // API calls can be slower to respond than file downloads.
 		idleTimeout = max(idleTimeout, 20*time.Second)
@@ -97,8 +97,10 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	if err != nil {
 		return nil, 0, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
 	}
-	savedToken, _ := os.ReadFile(resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
-	if token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(savedToken))); token != "" {
+	tokenFile := resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")
+	savedToken, _ := os.ReadFile(tokenFile) // It may not exist, since most models need no token.
+	token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(savedToken)))
+	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	if from > 0 {
@@ -106,7 +108,8 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return nil, 0, transientError{error: fmt.Errorf("%w: %w", ErrUnreachable, err), offline: !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET)}
+		wasConnected := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+		return nil, 0, transientError{error: fmt.Errorf("%w: %w", ErrUnreachable, err), offline: !wasConnected}
 	}
 	defer resp.Body.Close()
 	body := watchedBody{resp.Body, func() { deadline.Reset(idleTimeout) }}

@@ -38,11 +38,13 @@ func ParseSource(text string, env []string) (s Source, ok bool) {
 	// Only one form has matched, so at most one group of each concatenation is not empty.
 	revision, revisionErr := url.PathUnescape(part[2] + part[5])
 	variant, variantErr := url.PathUnescape(part[3] + part[4] + part[6])
-	// Ollama's tag, and a link to any file of a checkpoint, both mean the model itself.
+	// Ollama's tag :latest, and a link to any file of a checkpoint, both mean the model itself.
 	if variant == "latest" || slices.Contains([]string{".safetensors", ".json", ".md"}, filepath.Ext(variant)) {
 		variant = ""
 	}
-	return Source{part[1], revision, variant}, cmp.Or(revisionErr, variantErr) == nil && !strings.Contains(revision, "..")
+	// The revision becomes a path in the cache, so it must not contain "..".
+	ok = revisionErr == nil && variantErr == nil && !strings.Contains(revision, "..")
+	return Source{part[1], revision, variant}, ok
 }
 
 func endpointURL(env []string) string {

@@ -94,6 +94,7 @@ func Main() int {
 		for _, group := range u.Groups {
 			groups = append(groups, int(group))
 		}
+		// All three calls run in order, and the first error is kept. Setuid gives up root, so it comes last.
 		err = cmp.Or(err, syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID)))
 	}
 	if err == nil {
@@ -104,7 +105,8 @@ func Main() int {
 			cmp.Or(q.User.Name, fmt.Sprint(q.User.UID)), err)
 	}
 	if err != nil {
-		r.Error, r.NotLocal = err.Error(), errors.Is(err, modelfile.ErrNotLocal)
+		r.Error = err.Error()
+		r.NotLocal = errors.Is(err, modelfile.ErrNotLocal)
 	}
 	_ = json.NewEncoder(os.Stdout).Encode(r) // The server notices a missing reply.
 	return 0
@@ -134,7 +136,7 @@ func (q Request) read() (f Files, err error) {
 		}
 		f.Info, err = modelfile.Read(source, q.Revision, q.Env)
 	}
-	if q.Adapter != "" { // Without its base, only the adapter itself is checked.
+	if q.Adapter != "" { // If the base model was unreadable, that error is dropped and the adapter is checked alone.
 		f.Adapter, err = modelfile.ReadAdapter(q.Adapter, f.Info)
 	}
 	return f, err

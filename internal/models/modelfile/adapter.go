@@ -32,13 +32,14 @@ func ReadAdapter(path string, base Info) (AdapterInfo, error) {
 	return readGGUFAdapter(path, base)
 }
 
+// readPEFT reads an adapter directory that was saved by Hugging Face's PEFT library.
 func readPEFT(dir string, base Info) (AdapterInfo, error) {
 	configPath := filepath.Join(dir, adapterConfigName)
 	c, err := readObject(configPath)
 	if err != nil {
 		return AdapterInfo{}, err
 	}
-	if kind := c.text("peft_type"); kind != "" && kind != "LORA" || c.count("r") == 0 {
+	if kind := c.text("peft_type"); (kind != "" && kind != "LORA") || c.count("r") == 0 {
 		return AdapterInfo{}, fmt.Errorf("%s: expected peft_type LORA and a rank r, got %q and %v", configPath, kind, c["r"])
 	}
 	if base.Format == GGUF {
@@ -72,8 +73,8 @@ func readPEFT(dir string, base Info) (AdapterInfo, error) {
 
 // targetsAllLayers tells whether PEFT was told to adapt its target modules in every layer.
 func targetsAllLayers(c object) bool {
-	targets := c.list("target_modules") // a string in its place is a regular expression
-	numbered := strings.ContainsAny(fmt.Sprint(targets), "0123456789")
+	targets := c.list("target_modules")                                // a string in its place is a regular expression
+	numbered := strings.ContainsAny(fmt.Sprint(targets), "0123456789") // as in layers.3.q_proj
 	return len(targets) > 0 && !numbered && c["layers_to_transform"] == nil && c["exclude_modules"] == nil
 }
 
@@ -81,7 +82,8 @@ func peftWarning(c object, base Info) string {
 	var warnings []string
 	trainedOn := c.text("base_model_name_or_path")
 	name := strings.ToLower(filepath.Base(trainedOn))
-	if trainedOn != "" && base.Path != "" && name != strings.ToLower(filepath.Base(base.source)) && trainedOn != base.Path {
+	sameBase := name == strings.ToLower(filepath.Base(base.source)) || trainedOn == base.Path
+	if trainedOn != "" && base.Path != "" && !sameBase {
 		warnings = append(warnings, fmt.Sprintf("the adapter was trained on %s, and the base model is %s", trainedOn, base.source))
 	}
 	if c["use_dora"] == true || len(c.list("modules_to_save")) > 0 {

@@ -45,11 +45,12 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 		return Info{}, err
 	}
 	info := Describe(root)
-	info.Path, info.Format = dir, format
+	info.Path = dir
+	info.Format = format
 	switch {
 	case strings.HasSuffix(info.Architecture, "ForSequenceClassification"), qwenReranker().MatchString(dir):
 		info.Task = Rerank
-	case info.KV.None() || exists(filepath.Join(dir, "1_Pooling")):
+	case info.KV.None() || exists(filepath.Join(dir, "1_Pooling")): // an encoder, or a sentence-transformers model
 		info.Task = Embed
 	}
 	sentence, err := readOptionalObject(filepath.Join(dir, "sentence_bert_config.json"))
@@ -79,7 +80,8 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 }
 
 func readTensors(files []string) (map[string]tensor, error) {
-	all, nameBytes := map[string]tensor{}, 0
+	all := map[string]tensor{}
+	nameBytes := 0
 	for _, file := range files {
 		tensors, err := parseFile(file, parseSafetensors)
 		if err != nil {
@@ -105,7 +107,8 @@ func checkTensors(file string, all, added map[string]tensor, nameBytes *int) err
 	return nil
 }
 
-// loadedBytes leaves out what vLLM skips: buffers that it computes itself, and a tied output layer.
+// loadedBytes sums the tensors' sizes in memory. It leaves out what vLLM skips: buffers that it computes itself, and
+// the output layer if that is tied to the input embeddings.
 func loadedBytes(tensors map[string]tensor, tied bool) (sum int64) {
 	skipped := []string{".attn.bias", ".attn.masked_bias", ".inv_freq", ".position_ids"}
 	if tied {
@@ -129,18 +132,20 @@ func pyTorchBytes(files []string, isFloat32 bool) (sum int64, err error) {
 		sum += size
 	}
 	if isFloat32 {
-		sum /= 2
+		sum /= 2 // Engines load float32 weights as 16-bit values.
 	}
 	return sum, nil
 }
 
-// pyTorchSize accepts a complete zip archive, or the bare pickle of PyTorch before 1.6.
+// pyTorchSize returns the size of a checkpoint file, which must be a complete zip archive, or the bare pickle of
+// PyTorch before 1.6.
 func pyTorchSize(r *io.SectionReader) (int64, error) {
 	const zipTrailerBytes = 22 // torch.save writes no archive comment
 	switch {
-	case hasPrefix(r, "\x80"):
-	case !hasPrefix(r, "PK\x03\x04"):
+	case hasPrefix(r, "\x80"): // the first opcode of a pickle
+	case !hasPrefix(r, "PK\x03\x04"): // the signature at the start of a zip archive
 		return 0, errors.New("expected a PyTorch checkpoint, got another kind of file; download it again")
+		// A complete archive ends with the end-of-central-directory record, which has this signature.
 	case !hasPrefix(io.NewSectionReader(r, max(r.Size()-zipTrailerBytes, 0), zipTrailerBytes), "PK\x05\x06"):
 		return 0, errors.New("truncated: the end of the archive is missing; download it again")
 	}
@@ -157,5 +162,6 @@ func ChatTemplate(dir string) string {
 			return fmt.Sprint(o["chat_template"])
 		}
 	}
-	return pick(exists(filepath.Join(dir, "tekken.json")), "[TOOL_CALLS]", "") // Mistral's tokenizer has its template built in.
+	// Mistral's tokenizer has its template built in. Return just the marker that identifies its tool-call format.
+	return pick(exists(filepath.Join(dir, "tekken.json")), "[TOOL_CALLS]", "")
 }

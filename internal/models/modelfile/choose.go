@@ -79,6 +79,8 @@ func (o object) shards(path string) ([]string, error) {
 	return slices.Sorted(maps.Keys(shards)), nil
 }
 
+// shardName matches NAME-00001-of-00004.EXT. It captures the name (1), the shard's number (2), the number of shards
+// (3) and the extension (4).
 var shardName = lazyregexp.New(`^(.*)-(\d{5,6})-of-(\d{5,6})(\.\w+)$`)
 
 // numberedShards lists all files of the set that NAME-00001-of-00004.EXT belongs to, or path alone.
@@ -87,7 +89,7 @@ func numberedShards(path string) ([]string, error) {
 	if part == nil {
 		return []string{path}, nil
 	}
-	total, _ := strconv.Atoi(part[3]) // digits
+	total, _ := strconv.Atoi(part[3]) // The pattern allows only digits.
 	if total == 0 || total > maxShards {
 		return nil, fmt.Errorf("%s: expected 1 to %d shards, got %d", path, maxShards, total)
 	}

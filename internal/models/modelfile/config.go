@@ -27,7 +27,7 @@ func newConfig(root object) config {
 		defaults = object{"sliding_window_pattern": 6.0, "sliding_window": 4096.0, "head_dim": 256.0, "num_attention_heads": 8.0,
 			"num_key_value_heads": 4.0, "max_position_embeddings": 131072.0}
 	}
-	maps.Copy(defaults, text)
+	maps.Copy(defaults, text) // The file's own values override the defaults.
 	return config{root, defaults}
 }
 
@@ -56,11 +56,14 @@ func (c config) quantized() bool {
 func (c config) isEncoder() bool {
 	kind := c.textModel.text("model_type")
 	bidirectional := strings.Contains(kind, "bert") || slices.Contains([]string{"mpnet", "electra", "vit", "dinov2", "new", "gte"}, kind)
-	return c.textModel["is_causal"] == false || c.textModel["use_bidirectional_attention"] == true || bidirectional && c.textModel["is_decoder"] != true
+	return c.textModel["is_causal"] == false ||
+		c.textModel["use_bidirectional_attention"] == true ||
+		bidirectional && c.textModel["is_decoder"] != true
 }
 
 // contextTokens is the default of vLLM's --max-model-len (_get_and_verify_max_len).
 func (c config) contextTokens() int {
+	// Architectures name the limit differently. Take the smallest one that is set.
 	var tokens int64
 	for _, key := range []string{
 		"max_position_embeddings", "n_positions", "max_seq_len", "seq_length", "max_target_positions",
@@ -71,6 +74,7 @@ func (c config) contextTokens() int {
 		}
 	}
 	tokens = cmp.Or(c.textModel.count("model_max_length"), tokens)
+	// RoPE scaling multiplies the length by its factor, except for the types that return early.
 	rope := c.textModel.child("rope_scaling", "rope_parameters")
 	switch cmp.Or(rope.text("rope_type"), rope.text("type")) {
 	case "su", "longrope":

@@ -21,13 +21,13 @@ func (info *Info) setFamily(config object) error {
 	if info.Quantized || info.Format != Safetensors { // Quantized weights cannot be reloaded, and pickles cannot be compared.
 		return nil
 	}
-	traits := map[string]string{}
+	traits := map[string]string{} // a hash of each property that must be equal, by the property's name
 	hasTokenizer, err := addFileTraits(traits, info.Path)
 	if err != nil || !hasTokenizer {
 		return err
 	}
 	traits["config.json"] = digest(normalize(config))
-	var layout [sha256.Size]byte // The order of tensors does not matter.
+	var layout [sha256.Size]byte // XOR of the tensors' hashes, so that their order does not matter
 	for name, t := range info.tensors {
 		sum := sha256.Sum256(fmt.Append(nil, name, " ", t.dtype, t.shape))
 		subtle.XORBytes(layout[:], layout[:], sum[:])

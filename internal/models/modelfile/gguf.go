@@ -79,6 +79,7 @@ func (h ggufHeader) architecture() string { return h.metadata.text("general.arch
 func (h ggufHeader) count(key string) int64 { return h.metadata.count(h.architecture() + "." + key) }
 
 // layerSetting returns a setting that may be given for each layer.
+// listed is true if the value comes from such a list, and false if it applies to the whole model.
 func (h ggufHeader) layerSetting(key string, layer int64) (value int64, listed bool) {
 	if list := h.perLayer[h.architecture()+"."+key]; layer < int64(len(list)) {
 		return list[layer], true
@@ -86,10 +87,13 @@ func (h ggufHeader) layerSetting(key string, layer int64) (value int64, listed b
 	return h.count(key), false
 }
 
-// kvCache follows llama.cpp's llama_model::load_hparams, which hard-codes for some architectures how often a layer has
+// kvCache describes what each layer caches.
+//
+// It follows llama.cpp's llama_model::load_hparams, which hard-codes for some architectures how often a layer has
 // full attention. For other architectures the sliding window is ignored, unless the file states a pattern.
 func (h ggufHeader) kvCache() (cache KVCache) {
-	heads, arch := h.count("attention.head_count"), h.architecture()
+	heads := h.count("attention.head_count")
+	arch := h.architecture()
 	switch {
 	case h.metadata[arch+".attention.causal"] == false: // An encoder caches nothing.
 		return cache
@@ -98,10 +102,12 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 	}
 	defaultPeriods := map[string]int64{"gemma2": 2, "gemma3": 6, "gemma3n": 5, "cohere2": 4, "gpt-oss": 2, "exaone4": 4, "olmo2": 4}
 	headDim := h.count("embedding_length") / heads
+	// In a hybrid model, one layer in each interval has attention, and the others are recurrent.
 	interval := max(h.count("full_attention_interval"), 1)
 	keyDim := cmp.Or(h.count("attention.key_length"), headDim)
 	valueDim := cmp.Or(h.count("attention.value_length"), headDim)
 	recurrentBytes, _ := product(h.count("ssm.inner_size"), h.count("ssm.state_size"), 4) // float32 elements
+	// The last shared_kv_layers layers reuse the cache of earlier ones, so they add nothing.
 	for i := range min(h.count("block_count")-h.count("attention.shared_kv_layers"), maxLayers) {
 		kvHeads, perLayer := h.layerSetting("attention.head_count_kv", i)
 		l := cacheLayer{heads: cmp.Or(kvHeads, heads), width: keyDim + valueDim}
@@ -116,7 +122,7 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 		switch {
 		case perLayer && kvHeads == 0, (i+1)%interval != 0: // A recurrent layer has a fixed state instead of attention.
 			l = cacheLayer{stateBytes: recurrentBytes}
-		case h.count("attention.key_length_mla") > 0: // The values are a view of the keys.
+		case h.count("attention.key_length_mla") > 0: // In multi-head latent attention, the values are a view of the keys.
 			l.width = keyDim
 		case sliding:
 			l.window = h.count("attention.sliding_window")

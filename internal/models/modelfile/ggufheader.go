@@ -50,7 +50,7 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 		return ggufHeader{}, errors.New("expected a GGUF file, got another kind of file; name a GGUF file or a model directory")
 	}
 	r := &ggufReader{r: bufio.NewReaderSize(file, 64<<10), size: file.Size()}
-	r.skip(4)
+	r.skip(4) // "GGUF"
 	if version := r.number(4); r.err == nil && version != 2 && version != 3 {
 		return ggufHeader{}, fmt.Errorf("expected GGUF version 2 or 3, got %d; convert the model again", version)
 	}
@@ -98,7 +98,7 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 	case width == 0:
 		r.fail("expected a known type of array, got %d", kind)
 	case n == 0 || n > maxLayers || !strings.Contains(key, ".attention.") || len(h.perLayer) >= maxPerLayerKeys:
-		r.skip(n * int64(width))
+		r.skip(n * int64(width)) // It is not a per-layer attention setting, or the file has too many of those.
 	default:
 		list := make([]int64, n)
 		for i := range list {
@@ -121,7 +121,7 @@ func ggufWidth(kind uint64) int {
 func (r *ggufReader) value(kind uint64) any {
 	switch kind {
 	case 0, 1, 2, 3, 4, 5: // unsigned and signed integers of 1, 2 and 4 bytes
-		return float64(r.number(1 << (kind / 2)))
+		return float64(r.number(ggufWidth(kind)))
 	case ggufUint64, ggufInt64:
 		return float64(r.number(8))
 	case ggufString:
@@ -184,6 +184,7 @@ func (r *ggufReader) count(width int, limit uint64, what string) int64 {
 	return int64(n)
 }
 
+// number reads an unsigned integer of width bytes.
 func (r *ggufReader) number(width int) uint64 {
 	var b [8]byte
 	copy(b[:], r.take(width))

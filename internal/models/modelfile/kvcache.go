@@ -40,7 +40,9 @@ func (l *cacheLayer) UnmarshalText(text []byte) error {
 
 // add counts one more layer. It ignores a layer that caches nothing, or whose size is implausibly large.
 func (c *KVCache) add(l cacheLayer) {
-	if _, ok := product(l.heads, l.width, maxLayers<<10); !ok || l.heads*l.width == 0 && l.stateBytes == 0 {
+	_, plausible := product(l.heads, l.width, maxLayers<<10) // The last factor is headroom for later multiplications.
+	cachesNothing := l.heads*l.width == 0 && l.stateBytes == 0
+	if !plausible || cachesNothing {
 		return
 	}
 	if c.Layers == nil {
@@ -68,7 +70,8 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 	padding := c.padding(s)
 	sum := 0.0
 	for l, count := range c.Layers { // map order is irrelevant: a sum
-		kept, state := int64(tokens), l.stateBytes
+		kept := int64(tokens) // how many tokens the layer caches
+		state := l.stateBytes
 		if l.window > 0 && !s.FullWindows {
 			kept = min(kept, l.window+int64(s.InFlight))
 		}

@@ -24,6 +24,7 @@ func (c config) kvCache() (cache KVCache) {
 	}
 	kindOf, unknown := c.layerKinds()
 	cache.Unknown = unknown
+	// The last num_kv_shared_layers layers reuse the cache of earlier ones, so they add nothing.
 	layers := min(c.layers()-c.textModel.count("num_kv_shared_layers"), maxLayers)
 	for i := range layers {
 		l := c.attention(i)
@@ -31,7 +32,7 @@ func (c config) kvCache() (cache KVCache) {
 		case fullAttention, "attention":
 			if head := c.textModel.count("global_head_dim"); head > 0 { // Gemma 4
 				l.heads = cmp.Or(c.textModel.count("num_global_key_value_heads"), l.heads)
-				l.width = 2 * head
+				l.width = 2 * head // a key and a value
 			}
 		case slidingAttention:
 			l.window = c.textModel.count("sliding_window")
@@ -39,7 +40,7 @@ func (c config) kvCache() (cache KVCache) {
 			l.window = c.textModel.count("attention_chunk_size")
 		case linearAttention, "mamba", "conv":
 			l = cacheLayer{stateBytes: c.stateBytes(), snapshots: 1}
-			if c.textModel.count("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps one from the prefill.
+			if c.textModel.count("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps a snapshot of its state from the prefill.
 				l.snapshots++
 			}
 		case noAttention, "moe":
@@ -50,7 +51,7 @@ func (c config) kvCache() (cache KVCache) {
 		cache.add(l)
 		if c.root["is_encoder_decoder"] == true { // Cross-attention keeps the encoder's whole output.
 			state, _ := product(c.textModel.count("max_source_positions"), l.heads, l.width)
-			cache.add(cacheLayer{stateBytes: 2 * state})
+			cache.add(cacheLayer{stateBytes: 2 * state}) // 2 bytes per element
 		}
 	}
 	if len(cache.Layers) == 0 {
@@ -70,11 +71,11 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 	allFull := fullEvery(1, 0, "")
 	pattern := t.text("hybrid_override_pattern")
 	switch listed := slices.Concat(t.list("layer_types"), t.list("layers_block_type")); {
-	case t["compress_ratios"] != nil:
+	case t["compress_ratios"] != nil: // Compressed attention is not modelled.
 		return allFull, "compress_ratios"
 	case len(listed) > 0:
 		return func(i int64) string { return fmt.Sprint(listed[i%int64(len(listed))]) }, ""
-	case pattern != "": // Nemotron-H
+	case pattern != "": // Nemotron-H has one character for each layer.
 		kinds := map[byte]string{'*': fullAttention, 'M': linearAttention, '-': noAttention, 'E': noAttention}
 		return func(i int64) string { return kinds[pattern[i%int64(len(pattern))]] }, ""
 	case t.count("full_attention_interval") > 0: // Qwen3-Next
@@ -97,6 +98,7 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 			return allFull, fmt.Sprintf("%.40s", key)
 		}
 	}
+	// In an ordinary model, a sliding window applies from layer max_window_layers on, or to all if that is unset.
 	sliding := t.count("sliding_window") > 0 && t["use_sliding_window"] != false
 	if t.list("num_key_value_heads") != nil {
 		unknown = "num_key_value_heads for each layer"
@@ -119,8 +121,10 @@ func (c config) heads() int64 {
 
 // attention returns the per-token KV cache shape of a layer, assuming that it has attention.
 func (c config) attention(layer int64) cacheLayer {
-	t, heads := c.textModel, c.heads()
-	if rank := t.count("kv_lora_rank"); rank > 0 { // Latent attention caches one vector; DeepSeek's indexer adds 8-bit keys.
+	t := c.textModel
+	heads := c.heads()
+	if rank := t.count("kv_lora_rank"); rank > 0 {
+		// Latent attention caches one vector for all heads. DeepSeek's indexer adds 8-bit keys, which count half.
 		return cacheLayer{heads: 1, width: rank + t.count("qk_rope_head_dim") + t.count("index_head_dim")/2}
 	}
 	if heads == 0 {
@@ -146,7 +150,8 @@ func (c config) attention(layer int64) cacheLayer {
 
 // stateBytes is the recurrent state of a Gated DeltaNet or Mamba layer, without its small convolution.
 func (c config) stateBytes() int64 {
-	t, elementBytes := c.textModel, int64(2)
+	t := c.textModel
+	elementBytes := int64(2)
 	if t["mamba_ssm_dtype"] == "float32" || t["mamba_ssm_cache_dtype"] == "float32" || t["model_type"] == "nemotron_h" {
 		elementBytes = 4
 	}

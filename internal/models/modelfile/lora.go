@@ -61,7 +61,7 @@ func (l lora) adaptedShapes() (shapes map[string][]int64, rank int, err error) {
 	for name, t := range l.tensors {
 		if part := loraTensor().FindStringSubmatch(name); part != nil && len(t.shape) >= 2 {
 			pair := pairs[part[1]]
-			pair[strings.Index("ab", strings.ToLower(part[2]))] = t.shape
+			pair[strings.Index("ab", strings.ToLower(part[2]))] = t.shape // A goes to index 0, and B to 1.
 			pairs[part[1]] = pair
 		}
 	}
@@ -111,7 +111,8 @@ func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 		case !base.Quantized && !containsShape(candidates, shape):
 			return fmt.Errorf("expected the shape %v for %s in layer %d, got %v", slices.MaxFunc(candidates, slices.Compare), m.name, m.layer, shape)
 		}
-		// A vision tower may have more layers than the language model.
+		// Track the highest adapted layer. Skip a module that the base has beyond base.Layers: it belongs to another
+		// stack, such as a vision tower that is deeper than the language model.
 		if m.layer >= top.layer && (!found || m.layer < base.Layers) {
 			top, topShape = m, shape
 		}
@@ -130,7 +131,8 @@ func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 func moduleWeights(base Info) map[module][][]int64 {
 	weights := map[module][][]int64{}
 	for name, t := range base.tensors {
-		if m, ok := parseModule(name[:max(strings.LastIndex(name, "."), 0)]); ok && len(t.shape) >= 2 {
+		path := name[:max(strings.LastIndex(name, "."), 0)] // without a suffix such as .weight
+		if m, ok := parseModule(path); ok && len(t.shape) >= 2 {
 			weights[m] = append(weights[m], t.shape)
 		}
 	}

@@ -68,7 +68,7 @@ const (
 type Selection struct {
 	Files     map[string]hub.File
 	GGUF      string // the file to name to the engine; "" for a directory
-	LoadedMiB int64
+	LoadedMiB int64  // estimated size of the weights once an engine has loaded them
 }
 
 // supportFile matches configuration, tokenizer and code, and the modules of Sentence Transformers.
@@ -79,44 +79,50 @@ var supportFile = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\w+|spm|codes|
 // It takes a safetensors or PyTorch checkpoint with its support files. If there is none, or repo names a GGUF variant,
 // it takes all shards of one GGUF model and its multimodal projector.
 func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, err error) {
-	s.Files = map[string]hub.File{}
+	repoFiles := map[string]hub.File{}
 	for _, f := range repo.Files {
-		s.Files[f.Name] = f
+		repoFiles[f.Name] = f
 	}
-	names := slices.Sorted(maps.Keys(s.Files))
+	names := slices.Sorted(maps.Keys(repoFiles))
 	var needed []string
 	if repo.Variant == "" {
-		needed, err = s.checkpointFiles(ctx, repo, names, layout)
+		needed, err = checkpointFiles(ctx, repo, repoFiles, names, layout)
 	}
 	isAdapter := slices.Contains(names, adapterConfigName)
 	wantsAdapter := layout == PEFT
-	var total int64
+	var fileBytes, downcastSavings int64
 	switch {
 	case err != nil:
 	case len(needed) > 0: // Skip other index files, or engines would look for the weights that they list.
 		needed = append(needed, filter(names, func(name string) bool { return supportFile().MatchString(name) && !isIndex(name) })...)
-		total = -2 * repo.Stats.Parameters["F32"] // Each is loaded in 16 bits, 2 bytes less than in the files summed below.
+		downcastSavings = 2 * repo.Stats.Parameters["F32"] // Engines load float32 as 16 bits, which saves 2 bytes each.
 	case len(ggufModels(names)) == 0 && isAdapter != wantsAdapter:
 		err = fmt.Errorf(pick(wantsAdapter,
 			"%[1]s is not a LoRA adapter: gpupool models add %[1]s",
 			"%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
 	default:
 		s.GGUF, err = chooseGGUF(repo.ID, names, repo.Variant)
+		// Take all its shards. A repository may have both m.gguf and m-00001-of-00002.gguf, which have the same
+		// shardSet. Comparing the lengths of the names keeps these two copies apart.
 		needed = filter(names, func(name string) bool { return shardSet(name) == shardSet(s.GGUF) && len(name) == len(s.GGUF) })
 		needed = append(needed, chooseProjector(names, s.GGUF, true)) // true: all files are of one repository
 	}
-	maps.DeleteFunc(s.Files, func(name string, _ hub.File) bool { return !slices.Contains(needed, name) })
-	for _, f := range s.Files { // map order is irrelevant: a sum
-		total += f.Size
+	s.Files = map[string]hub.File{}
+	for name, f := range repoFiles { // map order is irrelevant: a copy and a sum
+		if slices.Contains(needed, name) {
+			s.Files[name] = f
+			fileBytes += f.Size
+		}
 	}
-	s.LoadedMiB = toMiB(total)
+	s.LoadedMiB = toMiB(fileBytes - downcastSavings)
 	return s, err
 }
 
 func isIndex(name string) bool { return strings.HasSuffix(name, ".index.json") }
 
-// checkpointFiles lists the safetensors or PyTorch weight files to download, with their index.
-func (s Selection) checkpointFiles(ctx context.Context, repo *hub.Repo, names []string, layout Layout) ([]string, error) {
+// checkpointFiles lists the safetensors or PyTorch weight files to download, with their index. names has the sorted
+// keys of repoFiles.
+func checkpointFiles(ctx context.Context, repo *hub.Repo, repoFiles map[string]hub.File, names []string, layout Layout) ([]string, error) {
 	preferred := filter(names, func(name string) bool {
 		return strings.HasPrefix(name, string(layout)) && filepath.Ext(name) != ".gguf"
 	})
@@ -132,12 +138,12 @@ func (s Selection) checkpointFiles(ctx context.Context, repo *hub.Repo, names []
 		return weights, nil
 	}
 	var index object
-	data, err := repo.Head(ctx, s.Files[weights[0]], maxJSONBytes)
+	data, err := repo.Head(ctx, repoFiles[weights[0]], maxJSONBytes)
 	if err := cmp.Or(err, json.Unmarshal(data, &index)); err != nil {
 		return nil, fmt.Errorf("cannot read %s: %w", weights[0], err)
 	}
 	shards, err := index.shards(weights[0])
-	inRepo := func(name string) bool { return s.Files[name].Name != "" }
+	inRepo := func(name string) bool { return repoFiles[name].Name != "" }
 	if !slices.ContainsFunc(shards, inRepo) { // Ignore a stale index: conversions often keep the original's.
 		_, weights = matchWeights(filter(names, func(name string) bool { return !isIndex(name) }))
 		return weights, nil

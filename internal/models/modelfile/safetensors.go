@@ -50,6 +50,7 @@ func parseSafetensors(r *io.SectionReader) (map[string]tensor, error) {
 }
 
 // decodeTensors decodes one entry at a time, so that a damaged header is refused before it costs memory.
+// dataBytes is how much data must follow the header: the highest end offset, or the sum of the sizes if that is more.
 func decodeTensors(d *json.Decoder) (tensors map[string]tensor, dataBytes int64, err error) {
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return nil, 0, errors.New("expected a JSON object")
@@ -82,7 +83,7 @@ func decodeTensors(d *json.Decoder) (tensors map[string]tensor, dataBytes int64,
 			return nil, 0, errors.New("its tensors are too many or too large")
 		}
 	}
-	_, err = d.Token()
+	_, err = d.Token() // the closing brace
 	return tensors, max(dataBytes, sum), err
 }
 
@@ -102,7 +103,10 @@ func decodeTensor(d *json.Decoder) (t tensor, end int64, err error) {
 	if len(entry.Shape) > maxShapeBytes || json.Unmarshal(entry.Shape, &t.shape) != nil || len(t.shape) > maxDimensions {
 		return t, 0, errors.New("expected a shape")
 	}
-	if _, ok := product(t.shape...); !ok || t.dtype == "" || len(t.dtype) > maxTypeBytes || begin < 0 || end < begin || end > maxFileBytes {
+	_, validShape := product(t.shape...)
+	validType := t.dtype != "" && len(t.dtype) <= maxTypeBytes
+	validOffsets := 0 <= begin && begin <= end && end <= maxFileBytes
+	if !validShape || !validType || !validOffsets {
 		return t, 0, fmt.Errorf("impossible type %.20q, shape %v or offsets %v", t.dtype, t.shape, entry.Offsets)
 	}
 	return t, end, nil

@@ -44,7 +44,7 @@ type client struct {
 	w         http.ResponseWriter
 	r         *http.Request
 	conn      *http.ResponseController
-	dialect   dialect
+	dialect   dialect       // the API that the client called, which decides the form of errors
 	allUnread *atomic.Int64 // the unread bytes of all clients
 
 	mu         sync.Mutex
@@ -90,7 +90,7 @@ func (c *client) keepAlive(hasEngine func() bool) {
 	})
 }
 
-// stopKeepAlive reports whether keep-alives have begun a stream.
+// stopKeepAlive stops the keep-alives. It reports whether the status has been sent, by them or by the response.
 func (c *client) stopKeepAlive() (begun bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,8 +134,9 @@ func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// Apply backpressure while this client is too far behind. If all clients together are, wait for an empty buffer.
-	for (len(c.unread) > limit || len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread) && c.err == nil {
+	// Apply backpressure while this client is too far behind. While all clients together exceed maxTotalUnread,
+	// wait until this client's buffer is empty.
+	for (len(c.unread) > limit || (len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread)) && c.err == nil {
 		c.progress.Wait()
 	}
 	c.pos = pos

@@ -149,8 +149,11 @@ func parseEngineError(status int, body []byte) *Error {
 	if strings.Contains(errorText, "context size has been exceeded") { // llama.cpp's shared context overflowed; this request itself may be short.
 		return e
 	}
-	if strings.Contains(errorText, "maximum context length") || strings.Contains(errorText, "context") && strings.Contains(errorText, "exceed") && !strings.Contains(errorText, "deadline") {
-		e.Code, e.Param = codeContextLength, cmp.Or(e.Param, "messages")
+	// Engines word a context overflow differently. "context deadline exceeded" looks like one, but is a timeout.
+	if strings.Contains(errorText, "maximum context length") ||
+		strings.Contains(errorText, "context") && strings.Contains(errorText, "exceed") && !strings.Contains(errorText, "deadline") {
+		e.Code = codeContextLength
+		e.Param = cmp.Or(e.Param, "messages")
 	}
 	return e
 }

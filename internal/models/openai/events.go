@@ -61,7 +61,7 @@ func lineEnd(b []byte) int {
 func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	f.partial = append(f.partial, piece...)
 	start := string(f.partial[:min(len(f.partial), len("data:"))])
-	isField := start == "data:"[:len(start)] || start == "event"[:len(start)] || start == "\r"
+	isField := strings.HasPrefix("data:", start) || strings.HasPrefix("event", start) || start == "\r"
 	if isField && f.pos != withinLine && len(f.partial) <= maxBuffered {
 		return out
 	}
@@ -91,14 +91,14 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			f.dropBlank = true
 			return out
 		}
-		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) {
+		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) { // This engine omits the sequence numbers and indexes.
 			line = f.numbering.add(line)
 		}
 		f.pos = afterData
-		line = f.x.rename.apply(line, 1)
+		line = f.x.rename.apply(line, 1) // Only the first occurrence is renamed.
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
-		f.pos = max(f.pos, beforeData)
+		f.pos = max(f.pos, beforeData) // Only betweenEvents changes: a name may also follow the data.
 	}
 	return append(out, line...)
 }
@@ -143,7 +143,8 @@ type event struct {
 
 func (e *event) hasToken() bool {
 	for _, c := range e.Choices {
-		if c.Text != "" || c.Delta.Content != "" || c.Delta.Reasoning != "" || c.Delta.ReasoningContent != "" || len(c.Delta.ToolCalls) > len("null") {
+		if c.Text != "" || c.Delta.Content != "" || c.Delta.Reasoning != "" || c.Delta.ReasoningContent != "" ||
+			len(c.Delta.ToolCalls) > len("null") { // The raw JSON is neither absent, null nor [].
 			return true
 		}
 	}
@@ -151,6 +152,9 @@ func (e *event) hasToken() bool {
 }
 
 // observe accounts for the data of an event, and reports whether the client should get it.
+//
+// An event with content counts as one token. x.usage is for accounting, and is corrected by any counts that the engine
+// sends. x.unreportedTokens is the progress that the scheduler has not been told about yet.
 func (f *eventFilter) observe(data []byte) bool {
 	x := f.x
 	var e event
@@ -174,6 +178,7 @@ func (f *eventFilter) observe(data []byte) bool {
 	x.usage.count(e.Response.tokenCounts)
 	x.indexResponseID(e.Response.ID)
 	f.trackEnd(&e)
+	// llama.cpp reports each choice's token count when that choice ends. Add them up.
 	if f.ended && e.Choices != nil {
 		f.finishedTokens += e.Timings.Predicted
 		x.usage.OutputTokens = max(x.usage.OutputTokens, f.finishedTokens)
@@ -202,7 +207,8 @@ func (f *eventFilter) trackEnd(e *event) {
 	}
 	if e.Error != nil || e.Type == "error" {
 		f.x.usage.Error = typeServer
-		// Anthropic's SDKs ignore an event that is not named error, so one has to follow.
+		// Anthropic's SDKs ignore an event that is not named error. Unless one was seen, leave their stream
+		// incomplete, so that the gateway appends its own.
 		f.expectsEnd = true
 		f.ended = f.ended || f.x.client.dialect != anthropic
 	}

@@ -26,7 +26,7 @@ type exchange struct {
 	pathName      string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
 	path          string          // the escaped URL path to request from the engine
 	req           request
-	reservedBytes int64  // see reserveMemory
+	reservedBytes int64  // the request body's part of the gateway's memory budget
 	worker        uint64 // the required worker, if any; after dispatch, the actual one
 	replica       string // the name of the engine on that worker
 	client        *client
@@ -34,8 +34,8 @@ type exchange struct {
 
 	// These depend on the engine that has the request.
 	dialect   engine.Dialect
-	rename    renamer
-	hideUsage bool // the stream's usage event was requested by us, not by the client
+	rename    renamer // rewrites the model's name in the response
+	hideUsage bool    // the stream's usage event was requested by us, not by the client
 
 	usage            Usage
 	reservedTokens   int // counted against rate limits until the usage is known
@@ -57,7 +57,7 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 	x.ticket = x.g.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.g.memory.unread)
 	defer x.client.close()
-	defer x.release()
+	defer x.release() // in case of a panic
 	if x.req.stream && generatesText(x.path) {
 		x.client.keepAlive(x.ticket.HasEngine)
 	}
@@ -75,7 +75,8 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 	if u.PromptTokens == 0 && engineDidWork {
 		u.PromptTokens = arrival.PromptTokens
 		if u.Disconnected && !x.req.stream && generatesText(x.path) { // Assume that it generated at the pace of the SLO.
-			u.OutputTokens = min(int(time.Since(u.Sent)/max(m.ITLLimit, time.Millisecond)), cmp.Or(arrival.MaxTokens, x.reservedTokens))
+			estimate := int(time.Since(u.Sent) / max(m.ITLLimit, time.Millisecond))
+			u.OutputTokens = min(estimate, cmp.Or(arrival.MaxTokens, x.reservedTokens))
 		}
 	}
 	return err
@@ -108,6 +109,7 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 
 // forward sends the request to an engine, and relays its response.
 func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
+	// The engine's /v1/models listing gives its own name for the model, and identifies its dialect of the API.
 	list := x.g.listings.get(ctx, e, cmp.Or(x.g.baseOf(x.model.Name), x.model))
 	x.worker, x.replica = e.Worker, e.Name
 	x.dialect = list.dialect

@@ -70,7 +70,7 @@ type Gateway struct {
 func (g *Gateway) ServeInference(w http.ResponseWriter, r *http.Request, c Caller) {
 	path := r.URL.EscapedPath()
 	if strings.HasPrefix(path, versionless) {
-		path = path[len(versionless)-1:]
+		path = path[len(versionless)-1:] // Strip the prefix, but keep its final slash.
 	}
 	g.serve(w, &exchange{g: g, r: r, caller: c, path: path})
 }
@@ -87,11 +87,14 @@ func (g *Gateway) ServeUpstream(w http.ResponseWriter, r *http.Request, c Caller
 
 // routeByPath splits the URL's path into a model, whose name may contain slashes, and the engine's path.
 func (x *exchange) routeByPath() error {
-	const maxSegments = 4
+	const maxSegments = 4 // in a model's name
+	// Drop the empty part before the first slash, and "models" or "upstream". Then try ever longer names: for
+	// /models/org/m/tokenize, first "org" and then "org/m".
 	parts := strings.SplitN(x.r.URL.EscapedPath(), "/", 2+maxSegments+1)[2:]
 	for n := 1; n <= min(len(parts), maxSegments) && x.model == nil; n++ {
 		x.pathName, _ = url.PathUnescape(strings.Join(parts[:n], "/")) // net/http has checked the escapes.
-		x.model, x.path = x.g.visibleModel(x.pathName, x.caller), "/"+strings.Join(parts[n:], "/")
+		x.model = x.g.visibleModel(x.pathName, x.caller)
+		x.path = "/" + strings.Join(parts[n:], "/")
 	}
 	if x.model == nil {
 		name, _ := url.PathUnescape(parts[0])
@@ -113,7 +116,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	defer admitted.release()
-	if x.model != nil && x.isPoll() {
+	if x.model != nil && x.isPoll() { // A status request, such as for metrics, must not start or wake the model.
 		x.poll(w)
 		return
 	}
@@ -131,11 +134,12 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		err = admitted.reserveTokens(x.reservedTokens, time.Now())
 	}
 	if err != nil {
-		x.req.raw, x.req.json = nil, object{} // The client may be slow to read the error.
+		x.req.raw, x.req.json = nil, object{} // Free the body now, as the client may be slow to read the error.
 		writeError(w, r, asError(err))
 		return
 	}
 	err = x.proxy(w, arrival)
+	// Replace the tokens that were reserved against the rate limits with the actual count.
 	admitted.settle(x.usage.PromptTokens+x.usage.OutputTokens, time.Now())
 	if g.Account != nil {
 		g.Account(c, x.usage)
@@ -149,6 +153,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 }
 
 // route finds the request's model, and the worker that has the stored response which it refers to.
+//
+// With the Responses API, an engine stores a response so that later requests can fetch or continue it by its ID. Those
+// requests must go to the same engine.
 func (x *exchange) route() error {
 	stored, err := x.storedReference()
 	if err != nil {
@@ -202,6 +209,7 @@ func (g *Gateway) unknownModel(name string, c Caller) *Error {
 	}
 	name = truncate(name)
 	hint := g.availableModelsHint(c)
+	// SimilarNames ignores a key's list of models, so a key that has one gets no suggestions.
 	if similar := g.Endpoint.Catalogue().SimilarNames(name, c.scope()); len(similar) > 0 && len(c.Models) == 0 {
 		hint = "did you mean " + strings.Join(similar, " or ") + "?"
 	}
