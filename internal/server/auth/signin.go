@@ -12,6 +12,7 @@ import (
 )
 
 // Provider returns the endpoints that the CLI needs for the device authorization flow.
+// They come from OIDC discovery, which stores them in o.
 func (o *OIDC) Provider(ctx context.Context) (apitype.LoginProvider, error) {
 	if _, err := o.discover(ctx); err != nil {
 		return apitype.LoginProvider{}, err

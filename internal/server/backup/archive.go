@@ -80,7 +80,8 @@ func (w writer) addTree(root string, keep func(name string, d fs.DirEntry) bool)
 			return err
 		case !keep(name, d) && d.IsDir():
 			return fs.SkipDir
-		case !keep(name, d) || !d.Type().IsRegular() && d.Type() != fs.ModeSymlink:
+		case !keep(name, d),
+			!d.Type().IsRegular() && d.Type() != fs.ModeSymlink: // Directories and special files get no tar entry.
 			return nil
 		}
 		return w.addFile(name)

@@ -29,6 +29,7 @@ const skippedIDs = 1_000_000
 func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport []byte) (warning string, err error) {
 	currentID, err := os.ReadFile(filepath.Join(s.dataDir, datadir.InstallationFile))
 	backupID, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // A missing file counts as a different installation.
+	// A data directory without a readable ID, such as a new one, is assumed to belong to the backup's installation.
 	if sameInstallation := err != nil || bytes.Equal(currentID, backupID); sameInstallation {
 		s.keepCurrent(datadir.AdminToken, datadir.AdminToken+".old")
 		s.keepCurrent(datadir.MetricsToken)
@@ -37,7 +38,7 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 		currentExport = nil
 	}
 	state, seq, err := snapshotOf(ctx, c, s.export)
-	if err != nil || seq == 0 {
+	if err != nil || seq == 0 { // A sequence number of 0 means that the journal is empty.
 		return "", err
 	}
 	var restored, latest preservedState
@@ -50,11 +51,11 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 		latest = preservedState{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
 		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", latest.LastTask+1)
 	}
-	latest = restored.merge(latest)
-	if reflect.DeepEqual(restored, latest) { // Nothing changed: keep the staged journal as it is.
+	merged := restored.merge(latest)
+	if reflect.DeepEqual(restored, merged) { // Nothing changed: keep the staged journal as it is.
 		return warning, nil
 	}
-	if state, err = latest.applyTo(state); err != nil {
+	if state, err = merged.applyTo(state); err != nil {
 		return "", err
 	}
 	return warning, fsutil.Replace(filepath.Join(s.Dir, JournalName), 0o600, func(w io.Writer) error {
@@ -102,7 +103,7 @@ func (c preservedState) applyTo(snapshot []byte) ([]byte, error) {
 // snapshotOf returns the state of an export as one snapshot, and the number of its last record.
 func snapshotOf(ctx context.Context, c engine.Config, export []byte) ([]byte, uint64, error) {
 	j := &exportJournal{bytes: export}
-	w, err := loop.Recover(ctx, c, j, 0)
+	w, err := loop.Recover(ctx, c, j, 0 /* snapshotEvery */)
 	if err == nil {
 		err = w.Snapshot(ctx)
 	}

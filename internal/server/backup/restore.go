@@ -78,7 +78,8 @@ func (s *Staged) Discard() { _ = os.RemoveAll(s.Dir) }
 // CheckMovable fails if Install would stop halfway, because an entry that it replaces is a mount point.
 func (s *Staged) CheckMovable() error {
 	for _, name := range s.replaced {
-		// Linux rejects a rename across mounts even if the file is missing. This also detects bind mounts.
+		// Try to move a nonexistent file, .probe, out of the directory. Linux rejects a rename across mounts with EXDEV
+		// even if the file is missing. This also detects bind mounts.
 		path := filepath.Join(s.dataDir, name)
 		if info, err := os.Lstat(path); err == nil && info.IsDir() && errors.Is(move(path, s.Dir, ".probe"), syscall.EXDEV) {
 			return fmt.Errorf("nothing was restored, because %s is a mount point and cannot be moved aside: unmount it for the restore", path)
@@ -89,26 +90,26 @@ func (s *Staged) CheckMovable() error {
 
 // Install moves the staged files into the data directory, and returns the directory that holds the replaced ones.
 // extra names further entries to replace. finish runs before a server may start again.
-func (s *Staged) Install(extra []string, finish func(oldDir string) error) (kept string, err error) {
-	if kept, err = os.MkdirTemp(s.dataDir, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
+func (s *Staged) Install(extra []string, finish func(oldDir string) error) (oldDir string, err error) {
+	if oldDir, err = os.MkdirTemp(s.dataDir, "before-restore-"+time.Now().Format("2006-01-02-")); err != nil {
 		return "", err
 	}
 	marker := filepath.Join(s.dataDir, unfinishedName)
 	if err := errors.Join(s.chownToServer(s.Dir), datadir.Write(marker, nil)); err != nil {
-		return kept, err
+		return oldDir, err
 	}
 	for _, name := range slices.Concat(s.replaced, extra) {
-		if err := move(s.dataDir, kept, name); err != nil {
-			return kept, err
+		if err := move(s.dataDir, oldDir, name); err != nil {
+			return oldDir, err
 		}
 		if err := move(s.Dir, s.dataDir, name); err != nil {
-			return kept, err
+			return oldDir, err
 		}
 	}
-	if err := errors.Join(finish(kept), fsutil.SyncDir(s.dataDir)); err != nil {
-		return kept, err
+	if err := errors.Join(finish(oldDir), fsutil.SyncDir(s.dataDir)); err != nil {
+		return oldDir, err
 	}
-	return kept, os.Remove(marker)
+	return oldDir, os.Remove(marker)
 }
 
 // Audit records a finished restore in the audit log.

@@ -20,6 +20,7 @@ import (
 const socketName = "backup.sock"
 
 // Serve answers each connection until ctx ends: it calls flush, and sends the export of j unless that is nil.
+// With a nil j, the client receives an empty export.
 func Serve(ctx context.Context, dataDir string, j journal.Journal, flush func()) error {
 	l, err := datadir.Listen(ctx, filepath.Join(dataDir, socketName), 0o600)
 	if err != nil {

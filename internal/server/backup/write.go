@@ -64,13 +64,13 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	if err == nil {
 		// Add the rest of the secrets directory, which holds the shells.
 		err = w.addTree(secretsDir, func(name string, d fs.DirEntry) bool {
-			return ctx.Err() == nil &&
+			isShellFile := ctx.Err() == nil &&
 				!secrets.IsSecretPath(strings.TrimPrefix(name, secretsDir+"/")) && // named secrets were added above
-				!strings.HasPrefix(d.Name(), ".new-") || // such a file is still being written
-				d.IsDir()
+				!strings.HasPrefix(d.Name(), ".new-") // such a file is still being written
+			return isShellFile || d.IsDir()
 		})
 	}
-	unpin()
+	unpin() // Do not keep the shells pinned while the logs are copied.
 	if err == nil {
 		err = s.addFiles(ctx, w, state)
 	}
@@ -139,6 +139,7 @@ func hasRun(e *engine.Engine, name string) bool {
 		return false
 	}
 	t := e.Task(id)
+	// The epoch numbers a task's attempts. The current attempt counts only once it is past the Starting state.
 	return t != nil && (epoch < t.Epoch || epoch == t.Epoch && t.State != work.Starting)
 }
 
@@ -166,7 +167,7 @@ func (x *exportJournal) Load(ctx context.Context, snapshot, record func(uint64, 
 
 // replay rebuilds the engine from a journal export, and records its last sequence number and task count in m.
 func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*engine.Engine, error) {
-	w, err := loop.Recover(ctx, c, &exportJournal{bytes: export}, 0)
+	w, err := loop.Recover(ctx, c, &exportJournal{bytes: export}, 0 /* snapshotEvery */)
 	if err != nil {
 		return nil, err
 	}

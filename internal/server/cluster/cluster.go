@@ -147,13 +147,14 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		select {
 		case r := <-election:
 			stop()
-			err := <-followDone
+			followErr := <-followDone
 			if r.err != nil {
-				err = r.err
-			} else if errors.Is(err, loop.ErrFarBehind) || err == nil { // Lag is harmless, because lead reloads the state.
+				return nil, r.err
+			}
+			if errors.Is(followErr, loop.ErrFarBehind) || followErr == nil { // Lag is harmless, because lead reloads the state.
 				return r.lost, nil
 			}
-			return nil, err
+			return nil, followErr
 		case err := <-followDone:
 			if !errors.Is(err, loop.ErrFarBehind) {
 				stop()
@@ -174,6 +175,7 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 			return l, nil
 		}
 		e, ok := errors.AsType[*journal.Error](err)
+		// The pause doubles from 50 ms, so corruption is retried five times. ErrFailed is retried without limit.
 		retryable := ok && (e.Code == journal.ErrFailed || e.Code == journal.ErrCorrupt && pause <= time.Second)
 		if !retryable {
 			return nil, err

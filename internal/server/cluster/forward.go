@@ -121,8 +121,11 @@ const catchUpTimeout = 2 * time.Second
 // proxy returns a handler that forwards requests to the leader.
 func (m *Member) proxy(l *loop.Loop) http.Handler {
 	transport := &http.Transport{
-		DialContext:    (&net.Dialer{Timeout: time.Second}).DialContext,
-		DialTLSContext: m.dialTLS, ResponseHeaderTimeout: responseTimeout, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
+		DialContext:           (&net.Dialer{Timeout: time.Second}).DialContext,
+		DialTLSContext:        m.dialTLS,
+		ResponseHeaderTimeout: responseTimeout,
+		MaxIdleConnsPerHost:   64,
+		IdleConnTimeout:       time.Minute,
 	}
 	noTimeout := transport.Clone() // Cold starts of models and long polls need more time.
 	noTimeout.ResponseHeaderTimeout = 0
@@ -152,7 +155,9 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			return
 		}
 		proxy := &httputil.ReverseProxy{
-			FlushInterval: -1, Transport: transport, ErrorLog: slog.NewLogLogger(m.Log.Handler(), slog.LevelDebug),
+			FlushInterval: -1,
+			Transport:     transport,
+			ErrorLog:      slog.NewLogLogger(m.Log.Handler(), slog.LevelDebug),
 			Rewrite: func(r *httputil.ProxyRequest) {
 				r.SetURL(target)
 				r.Out.Host = r.In.Host
@@ -170,7 +175,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 				unavailable(fmt.Sprintf("the leader does not respond (%s): the request may or may not have taken effect; retry with the same Idempotency-Key", err)).ServeHTTP(w, r)
 			},
 		}
-		if apitype.AsksModel(r.URL.Path) || r.Method == http.MethodGet {
+		if apitype.AsksModel(r.URL.Path) || r.Method == http.MethodGet { // an inference request, or possibly a long poll
 			proxy.Transport = noTimeout
 		}
 		proxy.ServeHTTP(w, r)
@@ -218,7 +223,11 @@ func unavailable(detail string) http.Handler {
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_ = json.NewEncoder(w).Encode(&apitype.Problem{ // The client may have disconnected.
-			Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable, Code: string(work.CodeUnavailable), Detail: detail, Retry: 1,
+			Title:  http.StatusText(http.StatusServiceUnavailable),
+			Status: http.StatusServiceUnavailable,
+			Code:   string(work.CodeUnavailable),
+			Detail: detail,
+			Retry:  1,
 		})
 	})
 }

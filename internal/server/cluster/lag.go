@@ -32,7 +32,7 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 			behind = s.Last - min(s.Last, replayed)
 			lag.observe(polledAt, s.Last, replayed)
 		}
-		m.ReportRole(false, behind, lag.staleness(time.Now()))
+		m.ReportRole(false /* isLeader */, behind, lag.staleness(time.Now()))
 		select {
 		case <-ctx.Done():
 			return

@@ -113,6 +113,7 @@ func (a Auth) check() error {
 	if o.Issuer != "" {
 		u, err := url.Parse(o.Issuer)
 		switch {
+		// The issuer must use HTTPS. Plain HTTP is accepted only on a loopback address.
 		case err != nil || u.Host == "" ||
 			u.Scheme != "https" && !(u.Scheme == "http" && slices.Contains([]string{"127.0.0.1", "localhost", "::1"}, u.Hostname())):
 			return keyErrorf("auth.oidc.issuer",

@@ -139,7 +139,10 @@ func (k Kubernetes) check() error {
 	for i, n := range k.Neighbours {
 		keyPrefix := fmt.Sprintf("kubernetes.neighbours[%d].", i)
 		switch {
-		case n.Name == "" || strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" || len(n.Name) > 63 || seen[n.Name]:
+		case n.Name == "" ||
+			strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" || // it has other characters
+			len(n.Name) > 63 ||
+			seen[n.Name]:
 			return keyErrorf(keyPrefix+"name", "expected a unique name of lower-case letters and digits, got %q", n.Name)
 		case n.Kubeconfig == "":
 			return keyErrorf(keyPrefix+"kubeconfig", "expected the kubeconfig file of cluster %s", n.Name)
@@ -158,7 +161,9 @@ func (s ScaleOut) check() error {
 	if len(s.Command) > 0 && s.Command[0] == "" {
 		return keyErrorf("queue.scale_out.command", "its first word is empty: give the program to run")
 	}
-	if u, err := url.Parse(s.Webhook); s.Webhook != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
+	u, err := url.Parse(s.Webhook)
+	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+	if s.Webhook != "" && !isHTTPURL {
 		return keyErrorf("queue.scale_out.webhook", "expected an address such as https://example.org/scale-out") // The URL is omitted because it may contain a secret.
 	}
 	return nil
@@ -166,6 +171,7 @@ func (s ScaleOut) check() error {
 
 func (a Allocation) check() error {
 	for _, x := range []struct{ name, got string }{{"smallest_slice", a.SmallestSlice}, {"largest_slice", a.LargestSlice}} {
+		// Accept a fraction, which sets Milli (thousandths of a GPU), or exactly one whole GPU.
 		if r, err := work.ParseGPUs(x.got); err != nil || r.Milli == 0 && r.GPUs != 1 {
 			return keyErrorf("allocation."+x.name, "expected a fraction such as 1/7 or 0.5, got %q", x.got)
 		}

@@ -186,6 +186,7 @@ func structSchema(t reflect.Type) map[string]any {
 	return map[string]any{"type": "object", "properties": props, "additionalProperties": false}
 }
 
+// durationPattern matches numbers with units, such as 1h30m, and Slurm's form [DAYS-]HH:MM:SS.
 const durationPattern = `^([0-9.]+ ?[A-Za-zµ]+ ?)+$|^([0-9]+-)?[0-9]+:[0-9]{2}:[0-9]{2}$`
 
 func typeSchema(t reflect.Type) map[string]any {

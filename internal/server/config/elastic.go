@@ -83,7 +83,8 @@ func (x Elastic) check() error {
 		return keyErrorf("elastic.low_mark", "expected at most high_mark (%s), got %s", x.HighMark, x.LowMark)
 	}
 	for i, e := range x.Exempt {
-		if k, _, isLabel := strings.Cut(e, "="); e == "" || isLabel && k == "" || strings.ContainsAny(k, " \t\n") {
+		tenantOrKey, _, isLabel := strings.Cut(e, "=")
+		if e == "" || (isLabel && tenantOrKey == "") || strings.ContainsAny(tenantOrKey, " \t\n") {
 			return keyErrorf(fmt.Sprintf("elastic.exempt[%d]", i), "expected a tenant, or a label as key=value, got %q", e)
 		}
 	}

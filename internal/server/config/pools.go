@@ -63,6 +63,7 @@ func (c Config) workPool(p Pool) work.Pool {
 		out.Capacity = 0
 		out.BacklogThreshold = 0
 	}
+	// A pool without a TTL inherits queue.ttl. "none" is parsed as -1, and becomes the engine's 0 for no limit.
 	if p.TTL != 0 {
 		out.TTL = time.Duration(max(p.TTL, 0))
 	}

@@ -10,7 +10,9 @@ type Tracing struct {
 }
 
 func (t Tracing) check() error {
-	if u, err := url.Parse(t.Endpoint); t.Endpoint != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
+	u, err := url.Parse(t.Endpoint)
+	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+	if t.Endpoint != "" && !isHTTPURL {
 		return keyErrorf("tracing.endpoint", "expected an address such as http://127.0.0.1:4318") // The URL is omitted because it may contain a secret.
 	}
 	return nil

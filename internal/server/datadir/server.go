@@ -57,6 +57,7 @@ func Find(dataDir string) (s Server, err error) {
 		return s, fmt.Errorf("%s does not contain the server's address: restart the server, or give --server", f.Name())
 	}
 	host, _ := os.Hostname() // On error, the server counts as not running.
+	// A running server holds an exclusive lock on the file, so an attempt to take a shared lock fails.
 	s.Running = s.Host == host && errors.Is(syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
 	return s, nil
 }

@@ -44,6 +44,7 @@ func (p Policy) Check(rawURL string) error {
 	if addr, err := netip.ParseAddr(u.Hostname()); err == nil {
 		allowed = allowed || p.allowsAddress(addr)
 	} else {
+		// A host name might resolve into one of the allowed ranges, so it cannot be rejected yet if there are any.
 		hasRanges := slices.ContainsFunc(p.Allow, func(entry string) bool { return parseRange(entry).IsValid() })
 		allowed = allowed || hasRanges || p.allowsPublic(u.Hostname())
 	}
@@ -119,6 +120,8 @@ func (p Policy) client(u *url.URL) *http.Client {
 	dialer := &net.Dialer{}
 	transport := &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
 	if _, err := netip.ParseAddr(u.Hostname()); err != nil {
+		// The host is a name. If it is an internal one, this copy of the policy stops allowing public addresses in
+		// general.
 		p.Public = p.allowsPublic(u.Hostname())
 	}
 	if p.isListed(u) {

@@ -39,6 +39,7 @@ type sender struct {
 func Run(ctx context.Context, l *loop.Loop, p Policy) {
 	s := &sender{loop: l, policy: p, slots: map[string]chan struct{}{}}
 	defer s.deliveries.Wait()
+	// Each event carries a fact: a state change that was committed to the journal.
 	_ = l.Await(ctx, func(ev loop.Event) (bool, error) { // Returns only when ctx ends or the loop stops.
 		if ev.Fact == nil { // The first call, or events were missed: scan all tasks.
 			for _, id := range l.PendingWebhooks() {
@@ -85,7 +86,7 @@ func (s *sender) start(ctx context.Context, id work.TaskID) {
 func (s *sender) deliver(ctx context.Context, slots chan struct{}, url string, body apitype.TaskEnded) error {
 	ctx, cancel := context.WithTimeout(ctx, retryPeriod)
 	defer cancel()
-	lastErr := errors.New("the tenant's other webhooks took too long")
+	lastErr := errors.New("the tenant's other webhooks took too long") // reported if no slot ever becomes free
 	_, err := backoff.Retry(ctx, func() (struct{}, error) {
 		select {
 		case slots <- struct{}{}:

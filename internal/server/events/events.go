@@ -84,7 +84,7 @@ func describeSubmission(f engine.Submitted) string {
 		text += " as " + s.Name
 	}
 	text += fmt.Sprintf(": %s in pool %s, %s priority", s.Request, s.Pool, s.Priority)
-	if s.MaxMilli > 1000*s.Request.GPUs+s.Request.Milli {
+	if s.MaxMilli > 1000*s.Request.GPUs+s.Request.Milli { // The task may grow. Both sides are in milli-GPUs.
 		text += fmt.Sprintf(", up to %g", float64(s.MaxMilli)/1000)
 	}
 	if f.Array != 0 {
@@ -101,7 +101,7 @@ func describeReservation(f engine.Reserved) string {
 		return "its reservation is released"
 	}
 	text := formatParts(f.Parts) + " reserved for it"
-	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain {
+	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain { // Show the time only if it is known, finite and not a guess.
 		text += ", free about " + formatMinute(f.At)
 	}
 	if victims := append(append([]work.TaskID{}, f.Victims...), f.OtherVictims...); len(victims) > 0 {

@@ -121,6 +121,7 @@ func DescribePlan(p apitype.Plan) string {
 		text += " with " + strings.ReplaceAll(p.To, "whole GPU", "GPU")
 	}
 	text += " at " + work.TimeOf(p.At).Text()
+	// Name the task that benefits, unless the reason already does. The spaces keep "task 1" from matching "task 12".
 	if beneficiary := fmt.Sprintf("task %d", p.For); p.For != 0 && !strings.Contains(p.Reason.Message+" ", beneficiary+" ") {
 		text += ", to make room for " + beneficiary
 	}

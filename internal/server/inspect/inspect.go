@@ -19,7 +19,7 @@ type Summary struct {
 	Tasks    int // in the replayed state
 }
 
-// Verify replays a journal and checks the invariants. It calls progress for each record.
+// Verify replays a journal and checks the invariants. It calls progress(1) for each record.
 func Verify(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (summary Summary, err error) {
 	_, err = verify(ctx, cfg, countingJournal{j, &summary, progress}, "the journal is readable, but")
 	return summary, err
@@ -37,7 +37,7 @@ func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress
 
 // verify replays a journal and checks the invariants. The message for a violation begins with errPrefix.
 func verify(ctx context.Context, cfg engine.Config, j countingJournal, errPrefix string) (*loop.Writer, error) {
-	w, err := loop.Recover(ctx, cfg, j, 0)
+	w, err := loop.Recover(ctx, cfg, j, 0 /* snapshotEvery */)
 	if err != nil {
 		return nil, err
 	}

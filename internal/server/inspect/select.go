@@ -38,7 +38,7 @@ func Select(ctx context.Context, cfg engine.Config, j journal.Journal, f Filter,
 	if !f.Follow {
 		return nil
 	}
-	s.Tail = 0
+	s.Tail = 0 // From now on, show each event as it arrives.
 	return shared.Follow(ctx, s.last, func(uint64, []byte) error {
 		return errors.New("the journal was compacted faster than it was read: run the command again")
 	}, s.onRecord)

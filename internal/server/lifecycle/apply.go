@@ -17,6 +17,9 @@ import (
 //   - Wake: Woken, then Placed and Carved for a new lease, and Resumed.
 //
 // Parks, wakes, resizes, restarts and migrations are called moves, and are timed for the metrics.
+//
+// Each method reads the fact c.Fact and its time c.At, and updates c.Task. It also sets c.Lease, c.Part and c.Move, which
+// tell the tracker's observers what the fact was about. An epoch identifies one of a task's leases.
 
 // defaultGrace is assumed for a task that sets no grace period.
 const defaultGrace = 10 * time.Second
@@ -27,7 +30,7 @@ func (c *Change) applyToTask() {
 	switch f := c.Fact.(type) {
 	case engine.Held:
 		t.Held = f.On
-		if !f.On && t.PendingDeps == 0 {
+		if !f.On && t.PendingDeps == 0 { // The hold was released, so the queue wait begins now.
 			t.Queued = c.At
 		}
 	case engine.SpecChanged:
@@ -57,7 +60,7 @@ func (c *Change) applyPlaced(f engine.Placed) {
 	t := c.Task
 	c.Lease = &Lease{Epoch: f.Epoch, Since: c.At, Resumes: f.ResumedFromEpoch != 0, Parts: make([]Part, len(f.Parts))}
 	for i, p := range f.Parts {
-		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCarving}
+		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCarving} // Its slices are being created.
 		if len(p.Slices) == 0 {
 			c.Lease.Parts[i].Phase = engine.PhaseReady
 		}
@@ -79,6 +82,7 @@ func (c *Change) applyClosing(f engine.Closing) {
 	for i := range c.Lease.Parts {
 		c.Lease.Parts[i].FreeDeadline = c.At.Add(cmp.Or(t.Spec.Grace, defaultGrace))
 	}
+	// A stop for a resize begins a restart, and a stop for other GPUs begins a migration. Each supersedes the other.
 	switch f.Reason.Code {
 	case work.Resized:
 		delete(t.moveStarts, work.MoveMigrate)
@@ -135,7 +139,7 @@ func (c *Change) applyToPart() {
 			c.Part.FreeDeadline = min(c.Part.FreeDeadline, c.At) // The process has exited, so its grace period is over.
 		}
 	case engine.FreeRetry:
-		c.findPart(f.Owner)
+		c.findPart(f.Owner) // No state changes, but observers need c.Part.
 	case engine.Freed:
 		if c.findPart(f.Owner) {
 			c.applyFreed()
@@ -145,7 +149,7 @@ func (c *Change) applyToPart() {
 		t.Moved = c.At
 		c.beginMove(work.MovePark)
 	case engine.Suspended:
-		if c.setPhase(f.Owner, engine.PhaseVacating) {
+		if c.setPhase(f.Owner, engine.PhaseVacating) { // Its slices are being freed.
 			c.Part.FreeDeadline = c.At
 		}
 	case engine.Resuming:

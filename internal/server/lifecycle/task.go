@@ -21,7 +21,7 @@ type Task struct {
 	Array  work.TaskID // the first task of its array, or 0
 	Index  int
 	State  work.State
-	Epoch  uint32
+	Epoch  uint32   // increases with each new lease
 	Lease  *Lease   // the current lease; nil if the task is queued or has ended
 	Leases []*Lease // all that are not freed yet, oldest first
 
@@ -46,7 +46,7 @@ type Lease struct {
 	Parts    []Part
 	Resumes  bool // its processes were started at an earlier epoch, and parked
 	Resizing bool
-	Closing  bool
+	Closing  bool // it is being stopped and freed
 }
 
 // Part is the allocation of one gang member.
@@ -104,7 +104,13 @@ func taskOf(t *engine.Task, now work.Time) *Task {
 		out.PlannedMove = t.Plan.Move
 	}
 	for l := range t.Leases() {
-		lease := &Lease{Epoch: l.Epoch, Since: l.Since, Resumes: l.ResumedFromEpoch != 0, Resizing: l.Parts[0].ResizeTo != nil, Closing: l.Closing}
+		lease := &Lease{
+			Epoch:    l.Epoch,
+			Since:    l.Since,
+			Resumes:  l.ResumedFromEpoch != 0,
+			Resizing: l.Parts[0].ResizeTo != nil,
+			Closing:  l.Closing,
+		}
 		for _, p := range l.Parts {
 			part := Part{Phase: p.Phase}
 			if p.Phase != engine.PhaseFreed {
@@ -115,7 +121,7 @@ func taskOf(t *engine.Task, now work.Time) *Task {
 			}
 			lease.Parts = append(lease.Parts, part)
 		}
-		out.Leases = slices.Insert(out.Leases, 0, lease)
+		out.Leases = slices.Insert(out.Leases, 0, lease) // The engine lists them newest first.
 		if l == t.Lease() {
 			out.Lease = lease
 		}

@@ -138,7 +138,7 @@ func (tr *Tracker) resolveDependency(t *Task, id work.TaskID) []*Task {
 	}
 	if t.Array != 0 && slices.Contains(t.Spec.AfterEach, id) {
 		if i, found := array[0].Spec.Array.Position(t.Index); found {
-			return []*Task{tr.tasks[id+work.TaskID(i)]}
+			return []*Task{tr.tasks[id+work.TaskID(i)]} // An array's tasks have consecutive IDs.
 		}
 	}
 	return array

@@ -26,6 +26,9 @@ func (c *clock) now(wall work.Time, elapsed time.Duration) work.Time {
 	passed := max(elapsed-c.elapsed, 0)
 	c.elapsed += passed
 	maxSlew := time.Duration(slew * float64(passed))
-	c.at = min(max(wall, c.at.Add(passed-maxSlew)), c.at.Add(passed+maxSlew))
+	// Move as close to the wall clock as the slew allows: after 10 s, the clock advances by 9 to 11 s.
+	earliest := c.at.Add(passed - maxSlew)
+	latest := c.at.Add(passed + maxSlew)
+	c.at = min(max(wall, earliest), latest)
 	return c.at
 }

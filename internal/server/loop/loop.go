@@ -80,8 +80,12 @@ func Open(ctx context.Context, cfg Config) (*Loop, error) {
 	}
 	w.realTime = true
 	l := &Loop{
-		cfg: cfg, inbox: make(chan request, 4*maxBatch), writer: w, wall: time.Now, done: make(chan struct{}),
-		feed: feed{last: w.seq, changed: make(chan struct{})},
+		cfg:    cfg,
+		inbox:  make(chan request, 4*maxBatch),
+		writer: w,
+		wall:   time.Now,
+		done:   make(chan struct{}),
+		feed:   feed{last: w.seq, changed: make(chan struct{})},
 	}
 	l.Reader = query.NewReader(&l.state)
 	l.setQueryState(w)
@@ -123,22 +127,22 @@ func (l *Loop) Err() error {
 func (l *Loop) run(ctx context.Context) error {
 	l.started = time.Now()
 	l.clock = newClock(l.writer.Engine.Now(), work.TimeOf(l.wall()))
-	l.post(ctx, engine.Resume{})
+	l.post(ctx, engine.Resume{}) // The engine resends the commands that a restart may have lost.
 	if l.cfg.Pools != nil {
 		l.post(ctx, engine.SetPools{Pools: l.cfg.Pools})
 	}
-	for name, hosts := range l.orphanedHosts() {
+	for name, hosts := range l.orphanedHosts() { // Their site is no longer configured.
 		l.post(ctx, engine.Inventory{Driver: name, Partial: true, Unreachable: hosts})
 	}
 	for name, s := range l.cfg.Sites {
-		l.background.Go(s.Watch(ctx, siteReporter{l, ctx, name}))
+		l.background.Go(s.Watch(ctx, siteReporter{l, ctx, name})) // Watch returns the function to run.
 	}
 	l.background.Go(func() { l.publishViews(ctx) })
 
 	err := l.processEvents(ctx)
 	l.shutDown()
 	if err != nil {
-		_ = l.writer.snapshotResult(true) // The commit's error matters more than a snapshot's.
+		_ = l.writer.snapshotResult(true /* wait */) // The commit's error matters more than a snapshot's.
 		return err
 	}
 	l.state.Lock()
@@ -189,7 +193,7 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 	if err != nil {
 		l.failure.Store(work.Errorf(work.CodeUnavailable, "%s: the server is stopping, and the request may or may not have been stored", err))
 		l.cancel()
-		l.setQueryState(NewWriter(l.cfg.Engine))
+		l.setQueryState(NewWriter(l.cfg.Engine)) // Hide the uncommitted state; see Err.
 		l.state.Unlock()
 		return 0, err
 	}

@@ -92,12 +92,14 @@ func (r siteReporter) ReportUsage(samples []driver.Sample, interval time.Duratio
 }
 
 // MayPark implements site.ActivityReports.
+// It reports whether the task may be suspended when it is idle.
 func (r siteReporter) MayPark(o work.Owner) (may bool) {
 	r.loop.Inspect(func(x *engine.Engine) { may = x.MayParkIdle(o.Task) })
 	return may
 }
 
 // Active implements site.ActivityReports.
+// The program is in use even if its GPUs are idle. If it is suspended, waiting describes the pending request.
 func (r siteReporter) Active(o work.Owner, waiting string) {
 	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, Waiting: waiting})
 }
@@ -164,7 +166,7 @@ func usageEvent(samples []driver.Sample, interval time.Duration) engine.Usage {
 // Inventory converts a site's inventory to an event.
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	ev := engine.Inventory{Driver: site, Partial: inv.Partial, Unreachable: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
-	for _, v := range inv.Verdicts {
+	for _, v := range inv.Verdicts { // GPUs that the driver wants cordoned, drained or marked as broken
 		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Action, Why: validUTF8(v.Why), Remedy: validUTF8(v.Remedy)})
 	}
 	for _, f := range inv.Faults {
@@ -176,7 +178,7 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 			What:  validUTF8(f.Description),
 		})
 	}
-	for _, p := range inv.Parts {
+	for _, p := range inv.Parts { // the gang members' allocations that exist on the hosts
 		ev.Parts = append(ev.Parts, engine.ObservedPart{Host: p.Host, Owner: p.Owner})
 	}
 	return ev

@@ -38,7 +38,7 @@ type GPUView struct {
 	Host                   int // index into View.Hosts
 	Health                 gpu.Health
 	Mode                   gpu.Mode
-	MIGUnits               gpu.Mask
+	MIGUnits               gpu.Mask    // the occupied MIG memory slices
 	Milli                  int         // allocated thousandths of the GPU
 	Operator               gpu.Verdict // set by an operator
 	Driver                 gpu.Verdict // reported by the driver
@@ -96,9 +96,11 @@ func (l *Loop) takeView() *View {
 	if old == nil {
 		old = &View{}
 	}
-	v := &View{ // Allocate before taking the lock.
-		GPUs: make([]GPUView, 0, len(old.GPUs)+64), Slices: make([]SliceView, 0, len(old.Slices)+len(old.Slices)/8+64),
-		Hosts: make([]HostView, 0, len(old.Hosts)+8), Models: map[string]*gpu.Geometry{},
+	v := &View{ // Allocate before taking the lock, with the previous view's sizes plus some slack.
+		GPUs:   make([]GPUView, 0, len(old.GPUs)+64),
+		Slices: make([]SliceView, 0, len(old.Slices)+len(old.Slices)/8+64),
+		Hosts:  make([]HostView, 0, len(old.Hosts)+8),
+		Models: map[string]*gpu.Geometry{},
 	}
 	l.state.Lock()
 	v.Loans = l.state.Ledger.Debts()

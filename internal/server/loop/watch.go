@@ -67,7 +67,7 @@ func (l *Loop) Watch(after uint64) Update {
 	f := &l.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	dropped := f.last - uint64(len(f.events))
+	dropped := f.last - uint64(len(f.events)) // the sequence number just before the oldest retained event
 	after = min(max(after, dropped), f.last)
 	return Update{f.events[after-dropped:], after, f.last, f.changed}
 }

@@ -271,7 +271,7 @@ func (w *Writer) startSnapshot(ctx context.Context) error {
 // is set. A failed snapshot must not fail a commit, whose facts are durable. If the journal itself is broken, the
 // next append fails.
 func (w *Writer) snapshotResult(wait bool) error {
-	if w.snapshotDone == nil || !wait && len(w.snapshotDone) == 0 {
+	if w.snapshotDone == nil || !wait && len(w.snapshotDone) == 0 { // The channel is empty until the snapshot finishes.
 		return nil
 	}
 	err := <-w.snapshotDone

@@ -67,7 +67,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		m.initPool(f.Pool.Name)
 	case engine.HostJoined:
 		for _, g := range f.Host.GPUs {
-			m.initGPU(len(m.gpuModels), f.Pool, g.Model)
+			m.initGPU(len(m.gpuModels), f.Pool, g.Model) // New GPUs get the next numbers.
 		}
 	case engine.HostSet:
 		for i, n := range f.GPUs {
@@ -90,7 +90,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		v.scaleOuts.WithLabelValues(f.Pool).Inc()
 	case engine.ModeSet:
 		v.modeChanges.WithLabelValues(f.Pool, string(f.Mode)).Inc()
-		if f.By == engine.ByGuard {
+		if f.By == engine.ByGuard { // the automatic fallback to static mode
 			v.fallbacks.WithLabelValues(f.Pool).Inc()
 		}
 	}
@@ -134,14 +134,16 @@ func (m *Metrics) poolOfGPU(n int) string {
 }
 
 func (m *Metrics) countTaskFact(c *lifecycle.Change) {
-	v, t := &m.vecs, c.Task
+	v := &m.vecs
+	t := c.Task
 	pool := t.Spec.Pool
 	tenant := m.tenants.value(t.Spec.Tenant)
+	// If the allocation or the spec has changed, replace the task's contribution to its pool's staticUse.
 	if t.Lease != c.Before.Lease || t.Spec != c.Before.Spec {
 		m.addStatic(&c.Before, -1, c.At)
 		m.addStatic(t, 1, c.At)
 	}
-	if c.Move != "" {
+	if c.Move != "" { // A park, wake, resize, restart or migration has completed.
 		v.move.WithLabelValues(pool, string(c.Move)).Observe(c.MoveDuration.Seconds())
 	}
 	switch f := c.Fact.(type) {
@@ -149,12 +151,12 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 		v.submitted.WithLabelValues(pool, t.Spec.Priority.String(), classOf(t.Spec)).Inc()
 		v.tenantSubmitted.WithLabelValues(tenant).Inc()
 	case engine.Placed:
-		if waited := c.At.Sub(t.EligibleSince()); !c.Lease.Resumes {
+		if waited := c.At.Sub(t.EligibleSince()); !c.Lease.Resumes { // Resuming a parked task is not a queue wait.
 			observeWithTask(v.wait.WithLabelValues(pool, t.Spec.Priority.String()), waited, t.ID)
 			v.tenantPlaced.WithLabelValues(tenant).Inc()
 			v.tenantWaited.WithLabelValues(tenant).Add(max(0, waited.Seconds()))
 		}
-	case engine.Carved:
+	case engine.Carved: // A gang member's GPU slices were created.
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			s := c.Part.Slices[0]
 			v.sliceCreation.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())

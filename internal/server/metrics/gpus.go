@@ -17,7 +17,7 @@ import (
 // gpuCache holds the per-GPU metric families of one view.
 type gpuCache struct {
 	view     *loop.View
-	readings []reading
+	readings []reading // measured usage, indexed like view.GPUs; compute is negative if unknown
 	families []*dto.MetricFamily
 }
 
@@ -32,8 +32,8 @@ func (c *gpuCache) setView(v *loop.View, rs []reading) {
 // gpuFamily is one of the metrics that each GPU has.
 type gpuFamily struct {
 	name, help string
-	labels     []string // in addition to gpuLabels
-	value      func(v *loop.View, g *loop.GPUView, r reading) (float64, bool)
+	labels     []string                                                       // in addition to gpuLabels
+	value      func(v *loop.View, g *loop.GPUView, r reading) (float64, bool) // false omits the series
 }
 
 // gpuLabels returns the common labels, sorted as the exposition formats require.

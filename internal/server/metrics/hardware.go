@@ -48,6 +48,7 @@ type reading struct {
 	memMiB  int64
 }
 
+// sliceSums holds the total usage of the n measured slices of a sliceGroup.
 type sliceSums struct {
 	n       int
 	compute float64
@@ -100,19 +101,19 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 				r.compute = -1 // unknown
 				break
 			}
-			x := sampleSums[k]
-			compute := x.compute / float64(x.n)
+			sampled := sampleSums[k]
+			compute := sampled.compute / float64(sampled.n)
 			r.compute += compute * float64(slice.Milli) / 1000
-			r.memMiB += x.memMiB / int64(x.n)
-			c := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(slice.Mode, slice.Profile)}
-			s := bySlice[c]
-			if s == nil {
-				s = &sliceSums{}
-				bySlice[c] = s
+			r.memMiB += sampled.memMiB / int64(sampled.n)
+			group := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(slice.Mode, slice.Profile)}
+			sums := bySlice[group]
+			if sums == nil {
+				sums = &sliceSums{}
+				bySlice[group] = sums
 			}
-			s.n++
-			s.compute += compute
-			s.memMiB += x.memMiB / int64(x.n)
+			sums.n++
+			sums.compute += compute
+			sums.memMiB += sampled.memMiB / int64(sampled.n)
 		}
 		r.compute = min(r.compute, 1)
 	}
@@ -131,7 +132,7 @@ func stateOf(v *loop.View, g *loop.GPUView) string {
 	case g.Milli >= 1000 || g.Mode == gpu.ModeWhole:
 		return "full"
 	}
-	return "part"
+	return "part" // partly allocated
 }
 
 func gpuStates() []string {

@@ -60,10 +60,10 @@ type Metrics struct {
 	gpuTime gpuTimeTotals
 	gpus    gpuCache
 
-	committed    work.Time // the engine's clock at the newest commit
-	pools        map[string]*staticUse
-	gpuModels    []string          // by GPU
-	suspectUntil map[int]work.Time // by GPU, after its last failed slice creation
+	committed    work.Time             // the engine's clock at the newest commit
+	pools        map[string]*staticUse // what each pool would use under static allocation
+	gpuModels    []string              // by GPU
+	suspectUntil map[int]work.Time     // by GPU, after its last failed slice creation
 }
 
 // New returns metrics that observe a tracker. Register both with a loop.AsyncWatcher, the Metrics first, and seed
@@ -72,8 +72,14 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	o.MaxTenants = cmp.Or(o.MaxTenants, DefaultTenants)
 	o.MaxGPUs = cmp.Or(o.MaxGPUs, DefaultGPUs)
 	m := &Metrics{
-		opts: o, registry: prometheus.NewRegistry(), followerRegistry: prometheus.NewRegistry(), tasks: tasks,
-		tenants: labelLimiter{limit: o.MaxTenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
+		opts:             o,
+		registry:         prometheus.NewRegistry(),
+		followerRegistry: prometheus.NewRegistry(),
+		tasks:            tasks,
+		tenants:          labelLimiter{limit: o.MaxTenants},
+		view:             &loop.View{},
+		pools:            map[string]*staticUse{},
+		suspectUntil:     map[int]work.Time{},
 	}
 	tasks.Observe(m.countFact)
 	m.vecs = m.newVecs()
@@ -112,18 +118,18 @@ func (m *Metrics) Seed(v *loop.View) {
 		clear(m.pools)
 		clear(m.suspectUntil)
 		for _, t := range v.Tenants {
-			m.tenants.value(t.Name)
+			m.tenants.value(t.Name) // Reserve label values for the existing tenants.
 		}
 		for _, p := range v.Pools {
 			m.initPool(p.Name)
 		}
 		for n, g := range v.GPUs {
-			if g.ID != "" {
+			if g.ID != "" { // A removed GPU has no ID.
 				m.initGPU(n, v.Hosts[g.Host].Pool, g.Model)
 			}
 		}
 		for _, t := range tasks {
-			m.addStatic(t, 1, v.At)
+			m.addStatic(t, 1 /* sign */, v.At)
 		}
 	})
 }

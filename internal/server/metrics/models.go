@@ -59,7 +59,7 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	} else if u.CountsTowardSLO() {
 		x.sloVerdicts.WithLabelValues(model, "bad").Inc()
 	}
-	if u.TTFT == 0 {
+	if u.TTFT == 0 { // No token latencies were measured.
 		return
 	}
 	x.ttft.WithLabelValues(model).Observe(u.TTFT.Seconds())
@@ -80,7 +80,7 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	for name, x := range all { // map order is irrelevant: sums, and a series for each
 		states[x.State]++
 		waiting += x.Waiting
-		if x.Cache != nil && m.models.names.value(name) == name {
+		if x.Cache != nil && m.models.names.value(name) == name { // Skip the models beyond the label limit.
 			m.models.kvUse.WithLabelValues(name).Set(x.Cache.KVUse)
 			m.models.prefixHits.WithLabelValues(name).Set(x.Cache.PrefixHits)
 		}

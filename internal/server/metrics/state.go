@@ -103,7 +103,7 @@ func (s sink) counter(d *prometheus.Desc, x float64, labels ...string) {
 }
 
 func (m *Metrics) collectPools(s sink) {
-	rank := map[work.PoolMode]int{}
+	rank := map[work.PoolMode]int{} // A lower rank is a more conservative mode.
 	for i, mode := range work.Modes() {
 		rank[mode] = i
 	}
@@ -155,7 +155,8 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 	}
 	for _, x := range m.view.QueueExpiries {
 		key := queueKey{x.Pool, x.Priority}
-		ttlUsed[key] = max(ttlUsed[key], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
+		fractionLeft := x.At.Sub(now).Seconds() / x.TTL.Seconds()
+		ttlUsed[key] = max(ttlUsed[key], min(1, 1-fractionLeft))
 	}
 	for pool := range m.pools {
 		for _, priority := range []work.Priority{work.Low, work.Normal, work.High} {

@@ -71,6 +71,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	}
 	h.mu.Lock()
 	day := h.ledger.today(now)
+	// Judged counts the requests to which the SLOs apply, and Good those that met them.
 	if u.CountsTowardSLO() {
 		r.Verdict = "bad"
 		day.Judged++

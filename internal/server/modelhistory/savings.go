@@ -60,10 +60,11 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 	if err == nil {
 		err = json.Unmarshal(data, &h.ledger)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || h.ledger.LastUsed == nil {
+	unreadable := err != nil && !errors.Is(err, fs.ErrNotExist)
+	if unreadable || h.ledger.LastUsed == nil { // The map is nil if the file has "last_used": null.
 		log.Error("the models' savings cannot be read, and are not stored: repair or remove the file, and restart", "file", file,
 			"err", err)
-		file = ""
+		file = "" // Do not overwrite the damaged file.
 		h.ledger = ledger{LastUsed: map[string]time.Time{}}
 	}
 	h.sampledAt = time.Now()
@@ -148,7 +149,7 @@ func pack(all []Size) int {
 			if i == len(used) {
 				used = append(used, 0)
 			}
-			if used[i] == 0 || used[i]+s.Share <= 1 {
+			if used[i] == 0 || used[i]+s.Share <= 1 { // An empty GPU accepts even an oversized shard.
 				used[i] += s.Share
 				s.GPUs--
 			}

@@ -53,7 +53,7 @@ func stateOf(s protocol.Status) string {
 	switch {
 	case cmp.Or(s.ChangingTo, s.State) == schedule.Cold:
 		return ""
-	case s.ChangingTo != schedule.Awake:
+	case s.ChangingTo != schedule.Awake: // It is in a steady state, or going to sleep.
 		return string(cmp.Or(s.ChangingTo, s.State))
 	case s.State == schedule.Asleep && !s.Suspended: // A suspended engine has yet to finish its start.
 		return waking

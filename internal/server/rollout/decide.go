@@ -69,7 +69,7 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 		if ev.Keep {
 			return Decision{Record: newRecord(kindEnded, endedRecord{Stopped, "stopped by " + ev.By + ", keeping its changes", r.trialSample(e)})}, nil
 		}
-		return r.rollBack(e, "stopped by "+ev.By, ""), nil
+		return r.rollBack(e, "stopped by "+ev.By, "" /* exceptPool */), nil
 	}
 	if !r.Running() {
 		return Decision{}, nil
@@ -179,10 +179,11 @@ func (r *Rollout) externalModeChange(e *engine.Engine, ev engine.Event) (pool, r
 
 // advance judges the period that has just ended, and starts the next trial or ends the rollout.
 func (r *Rollout) advance(e *engine.Engine) Decision {
-	trial, next := r.trialSample(e), r.Current+1
+	trial := r.trialSample(e)
+	next := r.Current + 1
 	if r.Current >= 0 {
 		if reason := r.regression(r.Steps[r.Current], trial); reason != "" {
-			return r.rollBack(e, reason, "")
+			return r.rollBack(e, reason, "" /* exceptPool */)
 		}
 	}
 	if next == len(r.Steps) {
@@ -190,7 +191,12 @@ func (r *Rollout) advance(e *engine.Engine) Decision {
 	}
 	s := r.Steps[next]
 	return Decision{
-		Record: newRecord(kindStepped, steppedRecord{next, e.Now().Add(r.Period), r.withQueued(e, s, s.Baseline), trial}),
+		Record: newRecord(kindStepped, steppedRecord{
+			Step:          next,
+			Until:         e.Now().Add(r.Period),
+			Baseline:      r.withQueued(e, s, s.Baseline),
+			PreviousTrial: trial,
+		}),
 		Events: []engine.Event{s.setMode(r.Mode, fmt.Sprintf("step %d of %d of the rollout started by %s", next+1, len(r.Steps), r.By))},
 	}
 }
@@ -232,7 +238,8 @@ func (r *Rollout) withQueued(e *engine.Engine, s Step, sample Sample) Sample {
 // waitInPeriod is a task's queue time within the current period. Otherwise a task that stays queued would
 // make every period look worse than the one before.
 func (r *Rollout) waitInPeriod(t *engine.Task, now work.Time) time.Duration {
-	return min(now.Sub(max(t.Queued, r.Until.Add(-r.Period))), r.Period)
+	periodStart := r.Until.Add(-r.Period)
+	return min(now.Sub(max(t.Queued, periodStart)), r.Period)
 }
 
 func (s Step) covers(t *engine.Task) bool {

@@ -191,6 +191,7 @@ func (r *Rollout) AddTo(snapshot []byte) ([]byte, error) {
 		return snapshot, nil
 	}
 	b, err := json.Marshal(r)
+	// The snapshot is a JSON object. Insert the key before its closing brace, so that it need not be decoded.
 	return slices.Concat(snapshot[:len(snapshot)-1], []byte(`,"rollout":`), b, []byte("}")), err
 }
 

@@ -84,10 +84,10 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 	unusable = map[string]error{}
 	loras := map[string]engine.LoRA{}
 	usable := make([]*cacheEntry, 0, len(all))
-	for _, adapterPass := range []bool{false, true} { // base models first
+	for _, wantAdapters := range []bool{false, true} { // base models first
 		for i := range all {
 			def := &all[i]
-			if (def.Base != "") != adapterPass {
+			if (def.Base != "") != wantAdapters {
 				continue
 			}
 			var base *resolvedModel
@@ -103,11 +103,12 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 				continue
 			}
 			usable = append(usable, entry)
-			if adapterPass {
+			if wantAdapters {
 				loras[def.Base] = withAdapter(loras[def.Base], entry.partial, base)
 			}
 		}
 	}
+	// Second stage. Base models come first in usable, so they are complete before their adapters.
 	models = make([]*resolvedModel, len(usable))
 	for i, entry := range usable {
 		var base *resolvedModel
@@ -143,6 +144,8 @@ func (c *catalogue) prune() {
 // description.
 func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
 	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
+		// filesRead is the read of the model files that the description used. Without one, there is nothing to go
+		// stale.
 		if entry.partial == nil || entry.partial.filesRead == nil {
 			return entry
 		}
@@ -164,7 +167,7 @@ func withAdapter(lora engine.LoRA, adapter, base *resolvedModel) engine.LoRA {
 	rank := adapter.files.Adapter.Rank
 	if errors.Is(adapter.files.err, errReading) { // Until its files are read, do not raise the rank or load it at engine start.
 		rank = 1
-	} else if base.kind.AdaptersAtStart {
+	} else if base.kind.AdaptersAtStart { // The engine must be given all its adapters when it starts.
 		lora.All = append(lora.All, adapter.AsAdapter())
 	}
 	// Allow at least rank 32, because raising the rank later restarts the engines. An unknown rank counts as 64.

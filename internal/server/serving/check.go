@@ -41,15 +41,16 @@ func affectedBy(all []storedModel, def storedModel) []storedModel {
 	return affected
 }
 
-// check refuses models of a proposed set that could never serve a request. It waits for their files, and
-// for those of their adapters.
+// check fails if one of the named models could never serve a request. It waits until their files, and those of their
+// adapters, have been read. affected holds these models with their bases and adapters, and all holds every model.
 func (s *Serving) check(ctx context.Context, all, affected []storedModel, names ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
 	p := s.propose(all, affected)
 	waited := false
 	for _, d := range p.models {
-		if d.UnreadyReason != "" && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
+		stillReadingFiles := d.UnreadyReason != ""
+		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
 			if !d.filesRead.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)

@@ -47,7 +47,7 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 			updates = append(updates, def)
 		}
 	}
-	s.saveValid(ctx, s.propose(next, next), updates, refuse)
+	s.saveValid(ctx, s.propose(next, next /* affected */), updates, refuse)
 	return s.sealKeys(ctx)
 }
 
@@ -114,7 +114,8 @@ func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (change
 	if err != nil {
 		return nil, nil, err
 	}
-	s.ConfigModels, removed = specs, removedFromConfig(all, specs)
+	s.ConfigModels = specs
+	removed = removedFromConfig(all, specs)
 	for _, name := range removed {
 		if err := s.deleteModel(ctx, name); err != nil {
 			return nil, nil, err
@@ -132,7 +133,8 @@ func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (change
 // planReload returns the models to store, each checked against the set that would result.
 func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []apitype.ModelSpec) (updates []storedModel, err error) {
 	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(specs, def.Name) })
-	removed, names := removedFromConfig(all, specs), []string{}
+	removed := removedFromConfig(all, specs)
+	names := []string{}
 	for _, def := range next {
 		if slices.Contains(removed, def.Base) {
 			return nil, work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", def.Base, def.Name)
@@ -149,7 +151,7 @@ func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []api
 			names = append(names, def.Name)
 		}
 	}
-	return updates, s.check(ctx, next, next, names...)
+	return updates, s.check(ctx, next, next /* affected */, names...)
 }
 
 // configure returns the stored form of a configured model, and whether that differs from the present one.
@@ -165,7 +167,7 @@ func (s *Serving) configure(spec apitype.ModelSpec, all []storedModel) (def stor
 		if reflect.DeepEqual(old.User, user) {
 			return *old, false, nil
 		}
-		def.Revision = old.Revision
+		def.Revision = old.Revision // Only the resolved Unix user has changed, so the definition keeps its revision.
 	}
 	return def, true, nil
 }

@@ -34,10 +34,10 @@ func (r Reader) Adopted() (out []site.Adopted) {
 		}
 		a.Request = t.Spec.Request
 		a.Tenant = t.Spec.Tenant
-		a.Loose = t.Spec.InferredGang
-		a.Stopped = t.Held && t.Spec.Hold
+		a.Loose = t.Spec.InferredGang     // Its pods were grouped heuristically, and may outlive each other.
+		a.Stopped = t.Held && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
 		if lease := t.Lease(); lease != nil {
-			a.Idle = a.Idle || lease.Reason.Code == work.Idle
+			a.Idle = a.Idle || lease.Reason.Code == work.Idle // It also counts as idle while being stopped for idleness.
 			for _, p := range lease.Parts {
 				a.Parts = append(a.Parts, st.sitePart(t, p))
 			}
@@ -50,6 +50,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 // sitePart converts one gang member's allocation for the backend.
 func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
 	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Ungated: p.Phase == engine.PhaseRunning}
+	// A member is done if it has succeeded while the rest of its gang is still running.
 	out.Done = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
 	for _, s := range p.Slices {
 		out.Slices = append(out.Slices, driver.Slice{GPUID: st.GPUs()[s.GPU].ID, Slice: s})
@@ -82,7 +83,7 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 			continue
 		}
 		text := fmt.Sprintf("queued as task %d, with %d ahead of it: %s", id, explanation.Ahead, explanation.Reason.Msg)
-		if at := explanation.Start.Likely; at != 0 && at != math.MaxInt64 {
+		if at := explanation.Start.Likely; at != 0 && at != math.MaxInt64 { // The estimate is known and finite.
 			text += "; expected to start at " + at.Std().Format("15:04 MST on 2 January")
 		}
 		out[id] = text
@@ -91,6 +92,7 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 }
 
 // Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit.
+// Without a limit, milli is math.MaxInt.
 func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	st := r.lock()
 	defer st.Unlock()
@@ -108,7 +110,9 @@ func (r Reader) BoundParts(bindings []site.Binding) map[work.Owner]site.Part {
 	st := r.lock()
 	defer st.Unlock()
 	for _, b := range bindings {
-		if t := st.Task(b.Owner.Task); t != nil && t.Lease() != nil && t.Epoch == b.Owner.Epoch && b.Owner.Member < len(t.Lease().Parts) {
+		t := st.Task(b.Owner.Task)
+		isCurrentAttempt := t != nil && t.Lease() != nil && t.Epoch == b.Owner.Epoch
+		if isCurrentAttempt && b.Owner.Member < len(t.Lease().Parts) {
 			out[b.Owner] = st.sitePart(t, t.Lease().Parts[b.Owner.Member])
 		}
 	}

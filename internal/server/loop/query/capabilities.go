@@ -32,7 +32,7 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 		out.MIGMode = "off"
 	}
 	if caps.Layout != "" && caps.Layout != gpu.NoInstances {
-		for placed := range strings.SplitSeq(string(caps.Layout), ",") {
+		for placed := range strings.SplitSeq(string(caps.Layout), ",") { // Each instance has the form PROFILE@START.
 			profile, _, _ := strings.Cut(placed, "@")
 			out.MIGInstances = append(out.MIGInstances, profile)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/events"
 )
 
+// taskToAPI converts a task. Its lease is its current allocation, which has one part for each gang member.
 func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 	out := apitype.Task{
 		ID:         uint64(t.ID),
@@ -152,12 +153,12 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.Estimate = formatDuration(s.Estimate)
 	out.Checkpoint = formatDuration(s.Checkpoint)
 	out.Deadline = knownTime(s.Deadline)
-	if !s.External() {
+	if !s.External() { // An external lease has no program that gpupool runs.
 		out.Forecast = forecastOf(t)
 	}
-	out.WaitsUntil = knownTime(t.Expires())
+	out.WaitsUntil = knownTime(t.Expires()) // when its queue TTL expires
 	out.RerunOf = uint64(t.RerunOf)
-	out.RerunAs = uint64(t.RerunAs)
+	out.RerunAs = uint64(t.RerunAs) // the task that reruns this one
 	out.RunsUntil = knownTime(st.RunsUntil(t))
 	out.Begin = knownTime(s.Begin)
 	out.AfterFailure = IDs(s.AfterFailure)
@@ -172,8 +173,8 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.ErrorFile = s.ErrorFile
 	out.Dir = s.Dir
 	out.OnEnd = slices.Clone(s.OnEnd)
-	out.OnEndAs = uint64(t.OnEndTask)
-	out.OnEndOf = uint64(t.OnEndOf)
+	out.OnEndAs = uint64(t.OnEndTask) // the task that runs this one's on-end command
+	out.OnEndOf = uint64(t.OnEndOf)   // the ended task whose on-end command this one runs
 	out.Webhook = webhookOf(t)
 	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
 	if s.User != nil {
@@ -204,7 +205,7 @@ func webhookOf(t *engine.Task) *apitype.Webhook {
 	if t.Spec.Webhook == "" {
 		return nil
 	}
-	out := &apitype.Webhook{State: "waiting", Error: t.NotifyErr}
+	out := &apitype.Webhook{State: "waiting", Error: t.NotifyErr} // waiting for the task to end
 	if u, err := url.Parse(t.Spec.Webhook); err == nil {
 		out.Host = u.Host
 	}
@@ -274,7 +275,7 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	}
 	out.ResizedBy = t.SizedBy
 	if t.State == work.StateRunning && t.Use.Kind != "" {
-		out.Usage = &apitype.Judged{
+		out.Usage = &apitype.Judged{ // the utilisation class, such as idle, with its measurements
 			Kind:      string(t.Use.Kind),
 			Since:     t.Use.Since.Std(),
 			Compute:   t.Use.Compute,

@@ -27,7 +27,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	out.Task.Borrowed = st.DescribeBorrowing(explained.Task)
 	if l := explained.Task.Lease(); l != nil {
 		for i, m := range out.Task.Members {
-			if p := l.Parts[i]; p.QuotaMilli > 0 {
+			if p := l.Parts[i]; p.QuotaMilli > 0 { // kube-scheduler places this member; gpupool charges its quota, in milli-GPUs.
 				where := "kube-scheduler has not bound its pod yet"
 				if p.Bound {
 					where = "its pod is on host " + m.Host
@@ -71,9 +71,13 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 		return
 	}
 	setExpectedStart(&out.Task, explained.Start)
-	out.Sooner = slices.Clone(explained.Suggestions)
+	out.Sooner = slices.Clone(explained.Suggestions) // suggestions for starting sooner
 	if r := st.Reservation(explained.Task); r != nil {
-		out.Reservation = &apitype.Reservation{At: knownTime(r.ExpectedAt(st.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.OtherVictims)}
+		out.Reservation = &apitype.Reservation{
+			At:       knownTime(r.ExpectedAt(st.Now())),
+			GPUs:     []int{},
+			Yielding: len(r.Victims) + len(r.OtherVictims), // tasks that are being preempted for it
+		}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {
 				out.Reservation.GPUs = append(out.Reservation.GPUs, s.GPU)
@@ -83,6 +87,7 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 }
 
 // arrayProgress counts the tasks of an array by state. Tasks that are no longer retained are not counted.
+// Failed includes the expired and cancelled tasks.
 func (st *State) arrayProgress(t *engine.Task) *apitype.Progress {
 	out := &apitype.Progress{Size: t.Spec.Array.Size()}
 	for i := range out.Size {

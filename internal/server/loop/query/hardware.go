@@ -128,13 +128,15 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 		MemoryMiB: model.MemoryMiB,
 		Holders:   []apitype.Holding{},
 	}
+	// A unit is a MIG memory slice, and Mask has a bit for each occupied one. A whole-GPU allocation occupies them
+	// all.
 	for u := range model.Units {
 		if g.Mode == gpu.ModeWhole || g.Mask&(1<<u) != 0 {
 			out.Taken = append(out.Taken, u)
 		}
 	}
 	out.Capabilities = capabilities(st.Cluster(), n)
-	out.Replica = h.Info.Sharing == gpu.SharingReplicas
+	out.Replica = h.Info.Sharing == gpu.SharingReplicas // a device plugin's time-sliced replica of a physical GPU
 	st.addHealth(&out, n, scope)
 	for _, held := range g.Held {
 		out.Holders = append(out.Holders, st.holdingToAPI(held.Owner, held.Slice, scope))
@@ -145,6 +147,7 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 // phaseTaken replaces the phase of another tenant's slice.
 const phaseTaken = "taken"
 
+// holdingToAPI describes an allocated slice, with its task if that is in scope.
 func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
 	t := st.Task(o.Task)
 	if t == nil || !scope.Includes(t.Spec.Tenant) {
@@ -168,7 +171,8 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 // set.
 func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	h := st.HealthOf(n)
-	out.HealthBy, out.Mend = h.By, h.Remedy
+	out.HealthBy = h.By
+	out.Mend = h.Remedy // the command that fixes the GPU
 	if !scope.All && h.Operator != nil && h.By == h.Operator.By {
 		out.HealthBy = redactedOperator
 	}
@@ -237,8 +241,13 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 			if i < 0 {
 				i = len(types)
 				types = append(types, apitype.NodeType{
-					Pool: h.Pool, Model: model, Architecture: boards[model].Arch, GPUs: counts[model], GPUMemoryMiB: boards[model].MemoryMiB,
-					CPUs: cpus, MemoryMiB: h.Info.MemMiB,
+					Pool:         h.Pool,
+					Model:        model,
+					Architecture: boards[model].Arch,
+					GPUs:         counts[model],
+					GPUMemoryMiB: boards[model].MemoryMiB,
+					CPUs:         cpus,
+					MemoryMiB:    h.Info.MemMiB,
 				})
 			}
 			// A group reports the CPUs and memory that every one of its hosts has.

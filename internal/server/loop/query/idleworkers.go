@@ -76,13 +76,14 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 // blockingWorker returns an idle worker that holds GPUs that t needs. It returns 0 if t would not fit even with all
 // idle workers released, so that a model does not lose its warm engines for nothing.
 func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskID {
-	r, c := t.Spec.Request, st.Cluster()
-	models := c.Candidates(t.Spec.Pool, r)
-	gpusPerMember := max(r.GPUs, 1)
+	request := t.Spec.Request
+	cluster := st.Cluster()
+	gpuModels := cluster.Candidates(t.Spec.Pool, request)
+	gpusPerMember := max(request.GPUs, 1)
 	suitable := func(n int) bool {
 		host := st.Hosts()[st.GPUs()[n].Host]
-		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(models, c.ModelOf(n)) &&
-			(len(r.Hosts) == 0 || slices.Contains(r.Hosts, host.Info.Name))
+		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(gpuModels, cluster.ModelOf(n)) &&
+			(len(request.Hosts) == 0 || slices.Contains(request.Hosts, host.Info.Name))
 	}
 	idleSlices := map[int]int{} // by GPU
 	for _, w := range workers {
@@ -92,7 +93,7 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 	}
 	// A fraction may fit where only some of a GPU's slices are idle.
 	wouldBeFree := func(n int) bool {
-		return len(st.GPUs()[n].Held) == idleSlices[n] || r.IsFractional() && idleSlices[n] > 0
+		return len(st.GPUs()[n].Held) == idleSlices[n] || request.IsFractional() && idleSlices[n] > 0
 	}
 	// Count the gang members that would fit. Each needs all its GPUs on one host: with 2 GPUs per member, hosts with 3
 	// and 5 free GPUs fit 1 + 2 members.
@@ -108,7 +109,7 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 	}
 	for _, w := range workers {
 		blocks := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return wouldBeFree(s.GPU) && suitable(s.GPU) })
-		if blocks && placeableMembers >= r.Count() && freeByHost[w.part.Host] >= gpusPerMember {
+		if blocks && placeableMembers >= request.Count() && freeByHost[w.part.Host] >= gpusPerMember {
 			return w.id
 		}
 	}

@@ -45,6 +45,8 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	return leases
 }
 
+// leaseToAPI converts an external lease. The engine represents it as a task, whose Lease is nil while it has no
+// allocation.
 func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	out := apitype.Lease{
 		ID:        uint64(t.ID),
@@ -56,8 +58,8 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 		Reason:    reasonToAPI(t.Reason),
 		Epoch:     t.Epoch,
 		Devices:   []string{},
-		GivesBack: t.Spec.Revocable,
-		First:     uint64(t.Array),
+		GivesBack: t.Spec.Revocable, // The client releases the lease when it is preempted.
+		First:     uint64(t.Array),  // With optional members, this is the lease that has the required ones.
 	}
 	l := t.Lease()
 	if l == nil {
@@ -65,7 +67,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	}
 	out.Members = st.membersToAPI(l)
 	out.Enforcement = string(l.Enforcement())
-	out.Recalled = l.Recalled
+	out.Recalled = l.Recalled // It is being preempted, and cannot be renewed.
 	if t.State == work.StateRunning && !l.Closing {
 		out.Expires = OptionalTime(l.ExpiresAt())
 		for _, p := range l.Parts {
@@ -76,6 +78,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 }
 
 // PlanRenewal returns the event that renews the listed leases, without those that are out of scope.
+// Each apitype.Held identifies a client's lease by its ID and its epoch, which is a fencing token.
 func (r Reader) PlanRenewal(scope Scope, leases []apitype.Held) (ev engine.RenewAll) {
 	st := r.lock()
 	defer st.Unlock()
@@ -88,20 +91,22 @@ func (r Reader) PlanRenewal(scope Scope, leases []apitype.Held) (ev engine.Renew
 }
 
 // RenewalResults returns the result of a renewal for each lease, given the engine's rejections.
-func (r Reader) RenewalResults(scope Scope, leases []apitype.Held, rejected map[work.TaskID]error) (out apitype.Renewed) {
+func (r Reader) RenewalResults(scope Scope, leases []apitype.Held, renewErrs map[work.TaskID]error) (out apitype.Renewed) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, l := range leases {
-		out.Leases = append(out.Leases, st.renewalResult(scope, l, rejected[work.TaskID(l.ID)]))
+		out.Leases = append(out.Leases, st.renewalResult(scope, l, renewErrs[work.TaskID(l.ID)]))
 	}
 	return out
 }
 
 // renewalResult returns a lease's expiry after a renewal, or the reason why it was not renewed.
-func (st *State) renewalResult(scope Scope, h apitype.Held, rejection error) apitype.Term {
+// If the lease is being preempted, the result has Recalled set, and Expires is the deadline for releasing it. renewErr
+// is the engine's error for this lease, if any.
+func (st *State) renewalResult(scope Scope, h apitype.Held, renewErr error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
-	t, err := st.findTask(scope, work.TaskID(h.ID))
-	isCurrent := err == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch)
+	t, lookupErr := st.findTask(scope, work.TaskID(h.ID))
+	isCurrent := lookupErr == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch)
 	// A task that gpupool runs still gets its deadline while it is being stopped. An external lease does not.
 	if isCurrent && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
@@ -113,14 +118,14 @@ func (st *State) renewalResult(scope Scope, h apitype.Held, rejection error) api
 		}
 		return out
 	}
-	if err != nil {
-		rejection = LeaseNotFound(work.TaskID(h.ID))
+	if lookupErr != nil {
+		renewErr = LeaseNotFound(work.TaskID(h.ID))
 	}
-	apiErr, rejected := errors.AsType[*work.Error](rejection)
-	if !rejected { // The renewal succeeded, but the lease has ended since.
+	failure, ok := errors.AsType[*work.Error](renewErr)
+	if !ok { // The renewal succeeded, but the lease has ended since.
 		out.Reason = new(reasonToAPI(t.Reason))
 		return out
 	}
-	out.Reason = &apitype.Reason{Code: string(apiErr.Code), Message: apiErr.Msg}
+	out.Reason = &apitype.Reason{Code: string(failure.Code), Message: failure.Msg}
 	return out
 }

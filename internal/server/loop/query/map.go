@@ -28,6 +28,7 @@ func (r Reader) Map(scope Scope) apitype.Map {
 		Hosts:   []apitype.MapHost{},
 		GPUs:    []apitype.MapGPU{},
 	}
+	// Removed hosts and GPUs get placeholders, so that an index into either list is also the host or GPU number.
 	for _, h := range b.Hosts() {
 		if h.Removed() {
 			b.out.Hosts = append(b.out.Hosts, apitype.MapHost{})
@@ -69,6 +70,7 @@ func (b *mapBuilder) modelIndex(number int, name string) int {
 
 // encodeSlice encodes one slice. The task and utilisation of other tenants' slices are omitted.
 func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int64 {
+	// Use is the utilisation in percent. It and Tenant stay -1 if they are unknown or hidden.
 	row := apitype.MapSlice{Start: s.Start, Units: b.migUnits(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := b.Task(o.Task)
 	if t != nil && b.scope.Includes(t.Spec.Tenant) {

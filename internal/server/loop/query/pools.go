@@ -22,9 +22,18 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	for i, p := range st.Pools() {
 		index[p.Name] = i
 		removed[p.Name] = p.Position == work.PoolRemoved
-		x := apitype.Pool{Name: p.Name, Mode: string(p.EffectiveMode), Waiting: p.Waiting, Idle: p.Idle, Parked: p.Parked, Capacity: p.Capacity,
-			BorrowFrom: slices.Clone(p.BorrowFrom), Reserve: p.ReserveGPUs, LendGPUs: p.LendGPUs}
-		x.Throttled = st.Throttled(p.Name)
+		x := apitype.Pool{
+			Name:       p.Name,
+			Mode:       string(p.EffectiveMode),
+			Waiting:    p.Waiting,
+			Idle:       p.Idle,
+			Parked:     p.Parked,
+			Capacity:   p.Capacity,
+			BorrowFrom: slices.Clone(p.BorrowFrom),
+			Reserve:    p.ReserveGPUs,
+			LendGPUs:   p.LendGPUs,
+		}
+		x.Throttled = st.Throttled(p.Name) // queued tasks that their arrays' limits hold back
 		x.NormalUpTo, x.LowUpTo = admissionLimits(p.Pool)
 		if p.TTL > 0 {
 			x.TTL = work.FormatDuration(p.TTL)
@@ -33,12 +42,12 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
-	for _, d := range st.Ledger.Debts() {
+	for _, d := range st.Ledger.Debts() { // A debt sums up the GPUs that one pool has lent to another.
 		if i, ok := index[d.Lender]; ok {
 			out[i].Lent = append(out[i].Lent, loanToAPI(d))
 		}
 	}
-	milli := make([]int, len(out))
+	allocatedMilliGPUs := make([]int, len(out))
 	for _, h := range st.Hosts() {
 		i, ok := index[h.Pool]
 		if !ok {
@@ -49,7 +58,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			g := st.GPUs()[n]
 			usable := h.Up && !h.Cordoned && g.Health == gpu.HealthOK
 			out[i].GPUs++
-			milli[i] += g.Milli
+			allocatedMilliGPUs[i] += g.Milli
 			switch {
 			case !usable:
 				out[i].Unusable++
@@ -63,13 +72,13 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	}
 	for _, l := range st.Leases() {
 		t := st.Task(l.Task)
-		if i, ok := index[t.Spec.Pool]; ok && t.Epoch == l.Epoch && t.Lease() != nil {
+		if i, ok := index[t.Spec.Pool]; ok && t.Epoch == l.Epoch && t.Lease() != nil { // Count only a task's current lease.
 			out[i].Running++
 		}
 	}
 	for i := range out {
 		p := &out[i]
-		p.HeldGPUs = float64(milli[i]) / 1000
+		p.HeldGPUs = float64(allocatedMilliGPUs[i]) / 1000
 		switch {
 		case p.Hosts == 0:
 			p.Warning = "it has no hosts"
@@ -77,6 +86,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			p.Warning = fmt.Sprintf("it has %d GPUs; %d to %d are recommended when an admin divides hosts into pools, but any size works", p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
 		}
 	}
+	// A pool that was removed from the configuration is listed until it has no hosts or tasks left.
 	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return removed[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
 }
 
@@ -96,9 +106,9 @@ func loanToAPI(d accounting.Debt) apitype.Loan {
 	x := apitype.Loan{
 		Borrower: d.Borrower,
 		GPUs:     float64(d.Milli) / 1000,
-		GPUHours: float64(d.GPUMs) / 3.6e6,
+		GPUHours: float64(d.GPUMs) / 3.6e6, // from GPU milliseconds
 		Loans:    d.Loans,
-		Called:   d.Reclaims,
+		Called:   d.Reclaims, // loans that the lender reclaimed
 		LongestS: d.MaxReclaimTime.Seconds(),
 	}
 	if d.Reclaims > 0 {
@@ -142,16 +152,16 @@ func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 	out := apitype.Shadow{
 		Pool:       pool,
 		Mode:       string(est.Mode),
-		TellsMoves: est.Mode == work.Shadow,
+		TellsMoves: est.Mode == work.Shadow, // whether hypothetical parks, resizes and migrations are reported as events
 		Since:      st.Now().Add(-est.For).Std(),
-		GPUs:       est.Static,
-		Needed:     est.GPUs,
-		Mean:       est.Mean,
-		Most:       est.Peak,
-		Parks:      est.Parks,
-		Wakes:      est.Wakes,
-		Idle:       est.Idle,
-		IdleIf:     est.IdleIfDynamic,
+		GPUs:       est.Static,        // actual mean allocation
+		Needed:     est.GPUs,          // GPUs that dynamic mode would need
+		Mean:       est.Mean,          // mean allocation in dynamic mode
+		Most:       est.Peak,          // peak allocation in dynamic mode
+		Parks:      est.Parks,         // how often idle tasks would have been suspended
+		Wakes:      est.Wakes,         // how often they would have been resumed
+		Idle:       est.Idle,          // actual idle fraction of the allocated GPUs
+		IdleIf:     est.IdleIfDynamic, // idle fraction in dynamic mode
 	}
 	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", est.Mode, est.Static, est.GPUs)
 	if est.Wakes > 0 {

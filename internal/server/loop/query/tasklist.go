@@ -99,7 +99,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
 		case t.State != work.Queued: // It keeps its stored reason.
-		case t.Held || t.Deferred || i < maxExplained:
+		case t.Held || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
 			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
 			out[i].Reason = apitype.Reason{Code: string(work.WaitDependencies), Message: "it depends on other tasks; show the task to see which"}
@@ -148,10 +148,12 @@ func redacted(t apitype.Task) apitype.Task {
 }
 
 func (f *TaskFilter) matches(t *engine.Task, wanted map[work.State]bool) bool {
-	return (len(wanted) == 0 || wanted[t.State]) && matches(f.Tenant, t.Spec.Tenant) &&
-		matches(f.Pool, t.Spec.Pool) && matches(f.Name, t.Spec.Name) &&
-		(len(f.ID) == 0 || f.hasID(t.ID) || t.Array != 0 && f.hasID(t.Array)) &&
-		(t.Ended == 0 || !t.Ended.Std().Before(f.Since))
+	return (len(wanted) == 0 || wanted[t.State]) &&
+		matches(f.Tenant, t.Spec.Tenant) &&
+		matches(f.Pool, t.Spec.Pool) &&
+		matches(f.Name, t.Spec.Name) &&
+		(len(f.ID) == 0 || f.hasID(t.ID) || t.Array != 0 && f.hasID(t.Array)) && // it or its array is listed
+		(t.Ended == 0 || !t.Ended.Std().Before(f.Since)) // it had not ended before Since
 }
 
 // hasID reports whether the filter lists an ID. The list must be sorted.
