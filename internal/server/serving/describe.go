@@ -21,6 +21,10 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
+// This file resolves a stored model definition (def) into a resolvedModel (d) in two steps: describe parses its command
+// and reads its files, and complete sizes it for the GPUs of its pool. An engine is an inference server such as vLLM. A
+// LoRA adapter is a model too, but it runs in the engines of its base model.
+
 // resolvedModel is a stored model with the properties derived from its command, its files and its engines'
 // measurements.
 type resolvedModel struct {
@@ -33,7 +37,7 @@ type resolvedModel struct {
 	largestDevice device // the largest GPU or slice that its workers can get
 
 	files     fileMetadata
-	filesKey  string
+	filesKey  string    // the key of filesRead in the cache Serving.files
 	filesRead *fileRead // nil if the files cannot be read here
 }
 
@@ -55,8 +59,10 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 		return d, s.describeAdapter(d, base)
 	}
 	d.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
-	d.Key = def.Key
-	if def.Revision == "" { // Earlier releases did not detect engines, and these may still be running.
+	d.Key = def.Key // the API key of its engines
+	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
+	// be running, so it keeps the generic kind "command".
+	if def.Revision == "" {
 		d.Engine = cmp.Or(def.Engine, "command")
 	}
 	if d.kind, err = engine.Find(d.Engine); err != nil {
@@ -174,9 +180,9 @@ func (d *resolvedModel) estimate(v device) cost.Model {
 	m.BusyTokens = d.learnedMemory.BusyTokens
 	switch {
 	case d.stored.GPUs == "": // The user declared no size.
-	case r.Milli > 0:
+	case r.Milli > 0: // a fraction, in thousandths of a GPU
 		m.Share = float64(r.Milli) / 1000
-	case r.GPUs == 0 && r.GPUMemMiB > 0:
+	case r.GPUs == 0 && r.GPUMemMiB > 0: // an amount of GPU memory
 		m.LimitMiB = r.GPUMemMiB
 	default: // whole GPUs, or all of a MIG instance
 		m.Share = 1

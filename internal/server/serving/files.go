@@ -18,6 +18,7 @@ type fileMetadata struct {
 	err error // modelfile.ErrNotLocal if they are not on this machine, and errReading until they have been read
 }
 
+// errReading means that there is no result yet: the read is still running, or it timed out and will be repeated.
 var errReading = inspect.ErrTimeout
 
 // fatalErr returns the read error, or nil if the files merely have not been downloaded or read yet.
@@ -64,7 +65,7 @@ type fileReader struct {
 	slots chan struct{} // semaphore for concurrent reads
 
 	mu    sync.Mutex
-	reads map[string]*fileRead // by name and revision
+	reads map[string]*fileRead // keyed by the model's name, a NUL byte, and its revision and user
 }
 
 // newFileReader limits concurrent reads, because parsing a damaged header can use 200 MiB of memory.

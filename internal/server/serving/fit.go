@@ -109,8 +109,10 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 	}
 	v := d.largestDevice
 	// Reject only if the estimate is certain: llama.cpp offloads what does not fit to host memory, and flags such as
-	// --quantization shrink a model.
-	if reason := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); reason != "" && d.kind.CanSleep && !d.options.Approximate {
+	// --quantization shrink a model (Approximate). CanSleep selects the engines that, like vLLM, do not offload.
+	estimateIsCertain := d.kind.CanSleep && !d.options.Approximate
+	reason := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String())
+	if reason != "" && estimateIsCertain {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, reason)
 	}
 	return nil
@@ -155,7 +157,9 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
 	v := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
 	size := v.size(d.Memory)
-	if v.sliceMiB == 0 || size.AwakeMiB == 0 || d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 {
+	if v.sliceMiB == 0 || // no suitable GPU is known
+		size.AwakeMiB == 0 ||
+		d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 { // neither files, measurements nor a flag give its size
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
 		return fit
 	}
@@ -167,7 +171,7 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, v.name)
 	}
 	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
-	if d.Memory.Elastic() {
+	if d.Memory.Elastic() { // gpupool may resize its KV cache.
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
 	if d.Memory.Sleeps {
@@ -200,10 +204,12 @@ func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
 }
 
 // addColocation partitions the other models by whether they fit on one GPU together with this one.
+// Those that do go into fit.Beside, and the rest into fit.NotBeside. fit.Family gets the models that differ from this
+// one only in their weights.
 func (d *resolvedModel) addColocation(fit *apitype.ModelFit, v device, all []*resolvedModel) {
 	for _, other := range all {
 		switch size := v.size(other.Memory).AwakeMiB; {
-		case other == d || other.Base != "":
+		case other == d || other.Base != "": // Skip the model itself, and LoRA adapters.
 		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && // they can share a worker
 			size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
@@ -247,6 +253,7 @@ func (d *resolvedModel) warnings(v device, size cost.Footprint) (all []string) {
 	}
 	command := strings.Join(d.Command, " ")
 	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
+	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".
 	if d.kind.Program == "" && slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}

@@ -13,6 +13,7 @@ import (
 // recordRequest counts and logs a request that has ended.
 func (s *Serving) recordRequest(c openai.Caller, u openai.Usage) {
 	s.usage.add(c, u)
+	// The history also needs the model whose engines served the request. For a LoRA adapter, that is its base model.
 	base := u.Model
 	if m := s.endpoint.Catalogue().Find(base, ""); m != nil {
 		base = cmp.Or(m.Base, base)
@@ -20,27 +21,28 @@ func (s *Serving) recordRequest(c openai.Caller, u openai.Usage) {
 	s.History.Add(c, u, base)
 }
 
-// sampleGPUs is a modelhistory.Sampler. It counts each model at its declared size or, if its KV cache is elastic, at
-// the minimum memory that it needs to start.
-func (s *Serving) sampleGPUs() (held float64, sizes map[string]modelhistory.Size) {
+// sampleGPUs is a modelhistory.Sampler. It returns the number of GPUs that the workers (the tasks that run engines)
+// hold, and the size of one replica of each model. A slice counts by its fraction of the GPU's memory.
+func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.Size) {
 	workers, _ := s.pool.Tasks()
 	for _, w := range workers {
-		held += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
+		heldGPUs += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
 	}
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
 	sizes = map[string]modelhistory.Size{}
 	for _, d := range s.loaded {
-		m, usable := d.Memory, max(cost.Usable(d.largestDevice.totalMiB), 1)
-		mib := cmp.Or(d.largestDevice.size(m).AwakeMiB, usable)
-		if m.Share == 1 {
+		m := d.Memory
+		usable := max(cost.Usable(d.largestDevice.totalMiB), 1)
+		mib := cmp.Or(d.largestDevice.size(m).AwakeMiB, usable) // A model of unknown size counts as a whole GPU.
+		if m.Share == 1 {                                       // The user asked for whole GPUs.
 			mib = usable
-		} else if m.Elastic() {
+		} else if m.Elastic() { // Its KV cache is resizable, so count only what it needs to start.
 			mib = m.BaseMiB() + m.RequiredKVMiB()
 		}
 		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable)}
 	}
-	return held, sizes
+	return heldGPUs, sizes
 }
 
 // Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.

@@ -8,6 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
+// The memory estimate of a model is corrected by these figures, which are learned from its running engines:
+//
+//   - MeasuredMiB is the memory in use on each GPU, without the KV cache that gpupool set.
+//   - MinKVMiB and MaxKVMiB bound the KV cache: the engine refused to start with less, or ran out of memory with more.
+//   - TooSmallMiB is the size of a GPU or slice on which it ran out of memory, whatever its KV cache.
+//   - BusyTokens is the demand for KV cache under load.
+
 // learnedRecord is the stored form of the memory figures that a model's engines have reported.
 type learnedRecord struct {
 	endpoint.LearnedMemory
@@ -44,7 +51,8 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	return l
 }
 
-// applyLearned applies the stored figures if they match the model's current command, and sets its Learn callback.
+// applyLearned applies the stored figures if they match the model's current command, and sets the callback that
+// queues new figures for storeLearned.
 func (s *Serving) applyLearned(d *resolvedModel) {
 	known := learnedRecord{SettingsDigest: digest(d.Engine, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
 	if l := d.stored.Learned; l != nil && l.SettingsDigest == known.SettingsDigest {

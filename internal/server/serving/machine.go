@@ -70,6 +70,7 @@ func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
 	}
+	// A worker can switch users only on this machine and outside a container, which is what canReadFiles tests.
 	if !o.Machine.SwitchesUsers || !o.canReadFiles(c) {
 		return c, nil
 	}
@@ -77,7 +78,8 @@ func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people
 		runAs = &people.Account{User: *u, Home: o.Machine.managedHome(u)}
 	}
 	if !c.Request.IsFractional() { // MPS serves one user at a time, so fractional workers keep their user.
-		c.User, c.AnyUser = nil, true
+		c.User = nil
+		c.AnyUser = true
 	}
 	return c, runAs
 }
@@ -119,10 +121,12 @@ func (s *Serving) runsAs(def storedModel) string {
 	if u == nil && s.Machine.DefaultUser != nil {
 		u = &s.Machine.DefaultUser.User
 	}
-	switch inImage := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != ""; {
-	case def.Base != "":
+	inContainer := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != ""
+	podWithOwnImage := s.Remote && def.Image != ""
+	switch {
+	case def.Base != "": // A LoRA adapter has no engines of its own.
 		return ""
-	case inImage && (u == nil || u.UID == 0 || s.Remote && def.Image != ""):
+	case inContainer && (u == nil || u.UID == 0 || podWithOwnImage):
 		return "the user of its image"
 	case u != nil:
 		return cmp.Or(u.Name, "UID "+strconv.FormatUint(uint64(u.UID), 10))

@@ -81,7 +81,8 @@ func (s *Serving) Logs(name string, tailLines int, follow bool) (func(context.Co
 			positions[id] = s.scanLog(ctx, id, runner.LogOptions{TailBytes: maxLogBytes}, model, func(line []byte) { past = append(past, bytes.Clone(line)) })
 		}
 		if tailLines != 0 {
-			past = past[max(len(past)-max(tailLines, 0), 0):]
+			keep := max(tailLines, 0)
+			past = past[max(len(past)-keep, 0):]
 		}
 		if _, err := w.Write(bytes.Join(past, nil)); err != nil || !follow {
 			return err

@@ -34,7 +34,7 @@ type workerPool struct {
 
 	mu      sync.Mutex
 	ids     []work.TaskID // workers that are unfinished or have failed recently
-	changed chan struct{}
+	changed chan struct{} // closed and replaced whenever a worker may have changed
 }
 
 func newPool(o Options) *workerPool { return &workerPool{opts: o, changed: make(chan struct{})} }
@@ -58,7 +58,7 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 				p.update(func() {}) // Only wake the waiters.
 			}
 		}
-		return false, nil
+		return false, nil // Keep watching.
 	})
 }
 
@@ -124,7 +124,8 @@ func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	var c endpoint.Class
 	_ = json.Unmarshal([]byte(s.Labels[classLabel]), &c) // A bad label gives a class that no model uses, so the worker is released.
 	c, t.RunAs = p.opts.sharedClass(c)
-	t.Class, t.Secrets = c.String(), s.Secrets
+	t.Class = c.String()
+	t.Secrets = s.Secrets
 	// A worker of such an earlier release can run only engines that have its secrets and its user.
 	t.Dedicated = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
 }
@@ -150,7 +151,7 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 		Name:    "models",
 		Tenant:  Tenant,
 		Pool:    c.Pool,
-		Class:   work.Inference,
+		Class:   work.Inference, // the scheduler's workload class, which is unrelated to the worker class c
 		Request: c.Request,
 		Command: p.opts.WorkerCommand,
 		Secrets: c.Secrets,

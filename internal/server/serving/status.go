@@ -21,7 +21,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		}
 		m := statuses[def.Name] // Zero on a follower, which runs no engines.
 		m.State = cmp.Or(m.State, string(schedule.Cold))
-		m.Copies = append([]apitype.ModelCopy{}, m.Copies...)
+		m.Copies = append([]apitype.ModelCopy{}, m.Copies...) // its replicas; never null in JSON
 		m.ID = def.Name
 		m.Object = "model"
 		m.Created = def.Created.Unix()
@@ -104,6 +104,7 @@ func (s *Serving) MemoryLedgers(tenant string) []apitype.ModelGPU {
 			if !visible[e.Model] && tenant != "" {
 				e.Model = ""
 			}
+			// Displaces lists the models that waking this engine would evict.
 			e.Displaces = slices.DeleteFunc(e.Displaces, func(name string) bool { return !visible[name] })
 		}
 	}

@@ -37,7 +37,8 @@ func (s *Serving) decode(raw json.RawMessage) (def storedModel, err error) {
 	if err := json.Unmarshal(raw, &def); err != nil {
 		return def, err
 	}
-	def.ModelSpec.User, def.raw = def.UserName, raw
+	def.ModelSpec.User = def.UserName
+	def.raw = raw
 	if def.SealedKey != nil {
 		def.Key = s.keys.open(def.SealedKey)
 	}
@@ -73,7 +74,7 @@ func configuredError(name string) error {
 func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
 	return s.change(ctx, spec.Name, func(old *storedModel) (def storedModel, checkFiles bool, err error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
-		return newStored(spec, user, old), true, err
+		return newStored(spec, user, old), true /* checkFiles */, err
 	})
 }
 
@@ -162,7 +163,7 @@ func (s *Serving) commit(ctx context.Context, old *storedModel, def storedModel)
 	if err := s.checkDefinition(s.propose(all, affectedBy(all, def)), def.Name, true /* withAdapters */); err != nil {
 		return true, err
 	}
-	s.reread.Delete(def.Name)
+	s.reread.Delete(def.Name) // Let onDownloaded read the files of the new version again.
 	return true, s.save(ctx, def)
 }
 
@@ -192,7 +193,7 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 	switch t.Owner {
 	case tenantOwner:
 		return nil
-	case "":
+	case "": // The tenant is new or has no owner, so it is claimed below.
 	default:
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): remove that tenant, or assign tenants by group (auth.users.tenant)", Tenant, t.Owner)
 	}
@@ -218,7 +219,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 }
 
 func (s *Serving) deleteModel(ctx context.Context, name string) error {
-	_, err := s.Loop.Apply(ctx, engine.SetServed{Name: name})
+	_, err := s.Loop.Apply(ctx, engine.SetServed{Name: name}) // Without a definition, this deletes the model.
 	if err == nil {
 		s.usage.archiveModel(name)
 	}

@@ -62,6 +62,8 @@ func readUsage(file string, log *slog.Logger) *usage {
 	return u
 }
 
+// add counts a finished request. In the totals, Prompt and Answer are input and output tokens. Judged is the number of
+// requests that count towards SLO attainment, and Good the number that met their SLOs.
 func (u *usage) add(c openai.Caller, x openai.Usage) {
 	delta := apitype.ModelUsage{Tenant: x.Tenant, Requests: 1, Prompt: int64(x.PromptTokens), Answer: int64(x.OutputTokens)}
 	if x.Error != "" {

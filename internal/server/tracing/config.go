@@ -25,12 +25,15 @@ func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version st
 		return nil, err
 	}
 	sample := sampleRatio(float64(cfg.Sample))
+	// A ratio of 0 turns tracing off only if the environment names a sampler. Otherwise tasks that are submitted with a
+	// sampled traceparent are still traced.
 	if sample == 0 && os.Getenv("OTEL_TRACES_SAMPLER") != "" {
 		return nil, nil
 	}
 	resource := parsePairs(os.Getenv("OTEL_RESOURCE_ATTRIBUTES"), ",")
 	resource["service.name"] = cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), resource["service.name"], "gpupool")
-	resource["service.version"], resource["service.instance.id"] = version, installation
+	resource["service.version"] = version
+	resource["service.instance.id"] = installation
 	return New(Options{
 		Endpoint:     collector,
 		Headers:      requestHeaders,
@@ -61,9 +64,11 @@ func sampleRatio(configured float64) float64 {
 // OTEL_EXPORTER_OTLP_ENDPOINT, as OpenTelemetry specifies, and to a configured URL without a path.
 func endpoint(configured string) (string, error) {
 	exporters := strings.ToLower(cmp.Or(os.Getenv("OTEL_TRACES_EXPORTER"), "otlp"))
-	if (strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || !strings.Contains(exporters, "otlp")) && configured == "" {
+	disabledByEnv := strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || !strings.Contains(exporters, "otlp")
+	if disabledByEnv && configured == "" {
 		return "", nil
 	}
+	// The first URL that is set wins. isBase means that it may still lack the path /v1/traces.
 	rawURL, isBase := configured, true
 	if rawURL == "" {
 		rawURL = os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
@@ -80,7 +85,8 @@ func endpoint(configured string) (string, error) {
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
 		return "", errors.New("invalid trace collector URL: expected something like http://127.0.0.1:4318 in tracing.endpoint or $OTEL_EXPORTER_OTLP_ENDPOINT")
 	}
-	if isBase && (configured == "" || strings.Trim(u.Path, "/") == "") {
+	hasConfiguredPath := configured != "" && strings.Trim(u.Path, "/") != ""
+	if isBase && !hasConfiguredPath {
 		u = u.JoinPath("v1", "traces")
 	}
 	return u.String(), nil

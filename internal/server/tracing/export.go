@@ -61,7 +61,7 @@ func (t *Tracer) nextBatch() (batch []*tracepb.Span, more bool) {
 	wait := time.NewTimer(t.opts.batchDelay)
 	defer wait.Stop()
 	for len(batch) < maxBatchSize {
-		select {
+		select { // Queued spans take precedence over the timer and over closing.
 		case s := <-t.spans:
 			batch = append(batch, s)
 			continue

@@ -79,11 +79,11 @@ func (tt *taskTrace) onLeaseFact(c *lifecycle.Change) {
 func (tt *taskTrace) onPlaced(at work.Time, f engine.Placed) {
 	var slices []string
 	length := 0
-	for _, p := range f.Parts {
+	for _, p := range f.Parts { // A part is the allocation of one gang member.
 		for _, s := range p.Slices {
 			if length < maxSlicesAttr {
 				slices = append(slices, s.String())
-				length += len(slices[len(slices)-1]) + 2
+				length += len(slices[len(slices)-1]) + 2 // including the separator
 			}
 		}
 	}
@@ -96,10 +96,10 @@ func (tt *taskTrace) onPlaced(at work.Time, f engine.Placed) {
 // endCarving ends the "carve" span, which covers the creation of GPU slices, once all of them exist.
 func (tt *taskTrace) endCarving(at work.Time) {
 	switch lease := tt.task.Lease; {
-	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCarving):
-	case lease.Resumes:
+	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCarving): // No slices are being created, or some are still missing.
+	case lease.Resumes: // The slices are for a parked task.
 		tt.begin(at, "resume")
-	case !tt.spec.External():
+	case !tt.spec.External(): // An external task only holds GPUs for a client, and has no command to start.
 		tt.begin(at, "start")
 	}
 }

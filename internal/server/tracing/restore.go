@@ -31,6 +31,7 @@ func (t *Tracer) Stop() {
 func (tt *taskTrace) reopen(now work.Time) {
 	t := tt.task
 	tt.root.event(now, "followed again", stringAttr("gpupool.state", string(t.State)))
+	// A lease is a GPU allocation, with one part for each gang member. Any lease but the current one is being released.
 	for _, lease := range t.Leases {
 		if lease != t.Lease {
 			tt.beginFreeing(cmp.Or(t.Ended, t.Queued), lease)
@@ -43,7 +44,9 @@ func (tt *taskTrace) reopen(now work.Time) {
 	if lease == nil {
 		return
 	}
-	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since // The run span has ended, or is reopened below.
+	// The first run span of each epoch (placement) has a fixed ID, which the task's process got in its traceparent. If
+	// the task has started under this lease, that ID is taken.
+	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since
 	earliestStart := cmp.Or(max(t.Moved, lease.Since), now)
 	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
 	switch {
@@ -62,9 +65,9 @@ func (tt *taskTrace) reopen(now work.Time) {
 	case t.State == work.Parked:
 		tt.begin(earliestStart, "parked", lowerBoundAttr)
 	case t.State == work.StateRunning:
-		tt.hasRunSpan[t.Epoch] = false
+		tt.hasRunSpan[t.Epoch] = false // Reopen the span under the fixed ID.
 		tt.begin(t.Started, "run")
-	case tt.spec.External():
+	case tt.spec.External(): // It only holds GPUs for a client, so it has no start phase.
 		tt.begin(lease.Since, "carve")
 	default:
 		tt.begin(lease.Since, "start", lowerBoundAttr)

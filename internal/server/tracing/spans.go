@@ -19,7 +19,7 @@ type phase struct {
 	name    string
 	id      []byte
 	start   work.Time
-	epoch   uint32
+	epoch   uint32 // the task's epoch, which grows with each placement
 	attrs   []*commonpb.KeyValue
 	events  []*tracepb.Span_Event
 	dropped uint32

@@ -36,6 +36,7 @@ type Target struct {
 	// MayPark reports whether the program is a candidate for idle parking.
 	MayPark func() bool
 	// Active is called when the program is in use. If it is parked, waiting describes the pending request.
+	// Otherwise waiting is empty.
 	Active func(waiting string)
 }
 
@@ -78,7 +79,7 @@ func (w *Watcher) Add(id runner.ID, t Target, maybeParked bool) {
 
 // Release stops watching a program. When it returns, the watcher signals none of its processes any more.
 func (w *Watcher) Release(id runner.ID) {
-	w.withPaused(id, func(*program) {})
+	w.withPaused(id, func(*program) {}) // Interrupt any thaw, and leave sampling paused for good.
 	w.Forget(id)
 }
 
@@ -136,6 +137,7 @@ func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 func (w *Watcher) markParked(p *program) {
 	p.parkedAt = time.Now()
 	if !p.sampledAt.IsZero() {
+		// Nothing was sampled while it was being suspended, so that time must not count as missed polls.
 		p.polls.postpone(p.parkedAt.Sub(p.sampledAt))
 	}
 	p.newInput(w.sockets(socketCache{}, p)) // Record a baseline: a program may ignore its input, so only new input wakes it.

@@ -9,6 +9,10 @@ import (
 // JupyterLab tab sends 1,140 bytes to port 8888 at 0 s, 10 s and 20 s. The second gap matches the first, so that series
 // now has a period of 10 s, and requests of about that size count as polls until it has been silent for about three
 // periods. Polls do not keep an idle task from being parked (suspended), and do not wake it.
+//
+// A request (traffic.go) is the data that arrived on one connection between two samples. r.bytes is its total size, and
+// r.size its mean size per TCP segment, by which polls are matched. r.first marks the first request on a connection, and
+// r.pong the reply to a keepalive ping, which has at most pingSize bytes. A program is the task's process tree.
 
 const (
 	sameSizeTolerance    = 2   // bytes; counters and timestamps change the size of a repeated poll
@@ -20,12 +24,13 @@ const (
 	maxPollPeriod  = 6 * time.Minute                        // JupyterLab's polling backs off to five minutes
 	minIdleTimeout = 10 * time.Second                       // the shortest elastic.idle_after
 	maxSeries      = 256
+	unknownSize    = 0 // the size of a request of which only the connection was seen
 
 	newConnections = 0 // the Size of the series that counts a port's new connections
 )
 
-// series is the history of requests of one size to one port. Size 0 stands for all new connections to the port,
-// because a running program closes most of them before their size can be sampled.
+// series is the history of requests of one size to one port. A special series, whose Size is newConnections, records
+// all new connections to the port, because a running program closes most of them before they can be sampled.
 type series struct {
 	Port    uint16          `json:"port"`
 	Size    int             `json:"size"`
@@ -67,6 +72,8 @@ func (s *series) add(now time.Time) {
 // for any protocol, including TLS.
 type polls []*series
 
+// find returns the series for a port and a request size, or nil. Sizes match within a tolerance, but newConnections
+// matches only itself.
 func (p polls) find(port uint16, size int) *series {
 	tolerance := sameSizeTolerance
 	if size >= minBrowserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
@@ -82,14 +89,15 @@ func (p polls) find(port uint16, size int) *series {
 
 func distance(a, b int) int { return max(a-b, b-a) }
 
-// record adds a request to its series. wakes is set if the request wakes the program. Wakes less than minIdleTimeout
-// apart do not establish a period, because a user must have parked the program manually in between.
+// record adds a request to the series of its size and, if it opened a connection, to the newConnections series. wakes
+// is true if the request wakes a parked program.
 func (p *polls) record(now time.Time, r request, wakes bool) {
 	add := func(size int) {
 		switch s := p.find(r.port, size); {
 		case s == nil:
 			p.insert(&series{Port: r.port, Size: size, Last: now})
 		case wakes && now.Sub(s.Last) < minIdleTimeout:
+			// No program is parked as idle this soon, so a user has parked it. Do not learn a period from this gap.
 			s.Last = now
 		default:
 			s.add(now)
@@ -116,13 +124,15 @@ func (p *polls) insert(s *series) {
 func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bool {
 	periodicConnections := p.find(port, newConnections).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
-		return s.Port == port && s.Size > 0 && match(s.Size) && (s.periodic(now) || s.Adopted && periodicConnections)
+		return s.Port == port &&
+			s.Size > 0 && match(s.Size) && // not the newConnections series
+			(s.periodic(now) || s.Adopted && periodicConnections) // a learned or an assumed poll
 	})
 }
 
 // isPoll reports whether a request matches a known poll.
 func (p polls) isPoll(now time.Time, r request) bool {
-	if r.size == 0 { // Only a connection was seen, without data.
+	if r.size == unknownSize {
 		return p.find(r.port, newConnections).periodic(now)
 	}
 	return r.pong || p.hasPoll(now, r.port, func(size int) bool {
@@ -135,7 +145,7 @@ func (p polls) isPoll(now time.Time, r request) bool {
 // An idle JupyterLab tab also saves its layout, and has polls that are too rare to be learned. All of a tab's requests
 // carry the same headers, so none is much shorter than a known poll.
 func (p polls) fromBrowserTab(now time.Time, r request) bool {
-	return p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize && (r.size == 0 || r.bytes >= size*3/4) })
+	return p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize && (r.size == unknownSize || r.bytes >= size*3/4) })
 }
 
 // isUse reports whether a request to a running program shows that a user is present. It errs towards false,

@@ -117,14 +117,16 @@ func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 		background := p.polls.isPoll(now, r) || // a known poll
 			p.polls.adopt(now, p.parkedAt, r) || // a periodic connection, which is now learned as a poll
 			p.polls.fromBrowserTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA) // a tab's request that needs no GPU
-		p.polls.record(now, r, !background)
+		p.polls.record(now, r, !background /* wakes */)
 		if !background {
 			p.wakeReason = fmt.Sprintf("a request to port %d", r.port)
 			continue
 		}
 		polled = append(polled, r.holders...)
+		// traffic.update expects no answer to a short message, which may be a keepalive. But if a process that holds
+		// the socket uses CUDA, it may be blocked in a CUDA call, so track the request as unanswered.
 		shortAndUnanswered := r.pending && !r.pong && r.size < minRequestSize
-		if shortAndUnanswered && slices.ContainsFunc(r.holders, usesCUDA) { // Even a short request may block in a CUDA call.
+		if shortAndUnanswered && slices.ContainsFunc(r.holders, usesCUDA) {
 			r.conn.pendingSince = now
 		}
 	}
@@ -216,6 +218,7 @@ func (p *program) markRunning() {
 		os.Remove(p.stateFile) //nolint:errcheck // there is none if it was not parked
 	}
 	if p.wakeReason != "" {
+		// Sampling stopped when the wake was requested, so the time since then must not count as missed polls.
 		p.polls.postpone(time.Since(p.sampledAt))
 	}
 	p.parkedAt = time.Time{}

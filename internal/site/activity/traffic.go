@@ -88,20 +88,23 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 		c.counted = true
 		c.closed = true
 		c.pendingSince = time.Time{}
+		// A closed socket has no counters. If it was never reported, it counts as one request of size 0.
 		return r, r.first
 	}
 	bytesIn := s.received - c.received
 	bytesOut := s.sent - c.sent
 	c.sent = s.sent
-	if bytesOut > 0 {
+	if bytesOut > 0 { // The program has answered.
 		c.pendingSince = time.Time{}
 	}
-	c.pinged = c.pinged || bytesOut > 0 && bytesOut <= pingSize
+	sentPing := bytesOut > 0 && bytesOut <= pingSize
+	c.pinged = c.pinged || sentPing
 	if !parked && s.unread > 0 { // Count the data once it is read, or once the program is parked.
 		return r, false
 	}
 	if bytesIn == 0 {
 		c.segments = s.segments // Skip retransmitted segments, which carry no new bytes.
+		// A new connection without data counts as a request once its client has closed it or waits for a greeting.
 		arrived = r.first && (s.state == tcpPeerClosed || now.Sub(c.firstSeen) >= greetingWait)
 		c.counted = c.counted || arrived
 		return r, arrived
@@ -114,7 +117,8 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	c.counted = true
 	c.pinged = false
 	r.pending = bytesOut == 0 || s.unread > 0
-	if r.pending && (r.first || bytesIn >= minRequestSize) {
+	expectsAnswer := r.first || bytesIn >= minRequestSize
+	if r.pending && expectsAnswer {
 		c.pendingSince = now
 	}
 	closing := s.state == tcpPeerClosed && !r.first && bytesIn <= pingSize // such as the close frame of a WebSocket
@@ -178,7 +182,7 @@ func inbound(all []tcpSocket, holders map[uint32][]int) map[endpoints]heldSocket
 func (t *traffic) resetToUnread(now time.Time, all []tcpSocket, holders map[uint32][]int) {
 	t.connections = map[endpoints]*connection{}
 	for key, s := range inbound(all, holders) {
-		if s.inode != 0 {
+		if s.inode != 0 { // A connection that is not accepted yet has no inode, and will count as new.
 			t.connections[key] = &connection{lastSeen: now, counted: true, received: s.received - s.unread, segments: s.segments, sent: s.sent}
 		}
 	}

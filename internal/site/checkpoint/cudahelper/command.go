@@ -49,6 +49,7 @@ func Main(args []string, out, errs io.Writer) int {
 func runIn(root fs.FS, args []string, out, errs io.Writer) int {
 	if len(args) == 2 && args[0] == protocol.KernelFlag {
 		trialMiB, _ := strconv.ParseUint(args[1], 10, 32) // Anything else means no trial.
+		// The self-test runs until it is killed, so runKernels returns only with an error.
 		_ = json.NewEncoder(out).Encode(protocol.KernelResult{Error: runKernels(trialMiB, out).Error()})
 		return protocol.ExitFailed
 	}
@@ -173,7 +174,7 @@ func completeDeviceMap(pairs []gpuPair, all []uuid) []gpuPair {
 			continue
 		}
 		to := u
-		for range pairs {
+		for range pairs { // Follow the chain backwards. It has at most len(pairs) links.
 			if i := slices.IndexFunc(pairs, func(p gpuPair) bool { return p.to == to }); i >= 0 {
 				to = pairs[i].from
 			}

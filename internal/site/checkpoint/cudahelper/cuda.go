@@ -152,22 +152,22 @@ func (l *library) memoryOf(devices []string) (mib int64, err error) {
 		return 0, refuse("the memory of the GPUs is not known: cuInit: %s", r)
 	}
 	gpus, err := l.devices()
-	var all, named, found int64
+	var allMiB, namedMiB, found int64
 	for i, u := range gpus {
 		var bytes uint64
 		if r := l.DeviceTotal(&bytes, int32(i)); r != success {
 			return 0, refuse("the memory of the GPUs is not known: cuDeviceTotalMem: %s", r)
 		}
-		all += int64(bytes >> 20)
+		allMiB += int64(bytes >> 20)
 		if slices.Contains(devices, u.String()) {
-			named += int64(bytes >> 20)
+			namedMiB += int64(bytes >> 20)
 			found++
 		}
 	}
 	if len(devices) == 0 || found < int64(len(devices)) {
-		named = all
+		namedMiB = allMiB
 	}
-	return named, err
+	return namedMiB, err
 }
 
 // devices lists all GPUs. CUDA must be initialized.

@@ -52,6 +52,14 @@ func Checks() []Check {
 	}
 }
 
+// The checks build their requests with the helpers of fixture.go. A part is the set of GPU slices of one owner:
+//
+//	fx.part(owner, host, a, b)  slice a on the host's GPU 0, and slice b on its GPU 1
+//	fx.partOnGPU(host, gpu, a)  slice a on that GPU, for a new owner
+//	share(300, 1000)            300/1000 of a GPU's compute, and 1000 MiB
+//	fx.smallMIG(n)              the smallest MIG instance, at placement n
+//	fx.carve(part)              allocates the part, or resizes it if its owner has one
+
 func checkCarve(fx *fixture) {
 	parts := []driver.Part{
 		fx.part(fx.newOwner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.newOwner(), 1, share(300, 1000), whole()),

@@ -23,8 +23,9 @@ type ledger struct {
 // legal reports whether a part (one task member's GPU slices) fits alongside the existing parts.
 func (l *ledger) legal(p driver.Part) bool {
 	for _, requested := range p.Slices {
+		// Add up everything that would be on this GPU, including the slices of p.
 		var placed []gpu.MIGInstance
-		n := 0
+		n := 0 // slices of any mode
 		wholes := 0
 		milli := 0
 		mem := int64(0)
@@ -132,7 +133,8 @@ func (fx *fixture) resize(rng *rand.Rand, l *ledger, i int) {
 		switch s.Mode {
 		case gpu.ModeMIG:
 			if rng.IntN(3) == 0 {
-				*s, allowed = share(100, 100), false
+				*s = share(100, 100)
+				allowed = false
 			}
 		case gpu.ModeWhole, gpu.ModeShared, gpu.ModeFree:
 			*s = share(1+rng.IntN(1000), rng.Int64N(fx.model.MemoryMiB))

@@ -7,6 +7,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
+// The checks build their requests with the helpers of fixture.go. A part is the set of GPU slices of one owner:
+//
+//	fx.part(owner, host, a, b)  slice a on the host's GPU 0, and slice b on its GPU 1
+//	fx.partOnGPU(host, gpu, a)  slice a on that GPU, for a new owner
+//	share(300, 1000)            300/1000 of a GPU's compute, and 1000 MiB
+//	fx.smallMIG(n)              the smallest MIG instance, at placement n
+//	fx.carve(part)              allocates the part, or resizes it if its owner has one
+
 // expectFits requires that a slice can be allocated on the first GPU of the second host, and frees it again.
 func (fx *fixture) expectFits(s work.Slice) {
 	p := fx.partOnGPU(1, 0, s)

@@ -78,6 +78,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
+	// Starts(i, 0) is a bit mask of the memory units at which the profile may start on an empty GPU.
 	if start < 0 || start >= b.geo.Model.Units || b.geo.Starts(i, 0)&(1<<start) == 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
@@ -170,10 +171,12 @@ func (b *Board) takeWhole(o work.Owner) error {
 
 // takeShare gives a share of the board's compute and memory to an owner.
 func (b *Board) takeShare(o work.Owner, s work.Share) error {
+	// Add up the allocated compute, in thousandths of the GPU, and memory.
 	milli := 0
-	mem := int64(0) // already allocated
+	mem := int64(0)
 	for _, x := range b.shares {
-		milli, mem = milli+x.milli, mem+x.memMiB
+		milli += x.milli
+		mem += x.memMiB
 	}
 	switch {
 	case b.lostReason != "":
@@ -184,7 +187,7 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 		return driver.Errorf(driver.ErrOverlap, "the GPU is in use as a whole")
 	case s.Milli < 1 || s.MemMiB < 0:
 		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is invalid", s.Milli, s.MemMiB)
-	case s.Milli > 1000-milli || s.MemMiB > b.geo.Model.MemoryMiB-mem && b.geo.Model.MemoryMiB > 0:
+	case s.Milli > 1000-milli || s.MemMiB > b.geo.Model.MemoryMiB-mem && b.geo.Model.MemoryMiB > 0: // 0 is an unknown size.
 		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
 			s.Milli, s.MemMiB, milli, mem, b.geo.Model.MemoryMiB)
 	}
@@ -221,7 +224,7 @@ func (b *Board) free(o work.Owner) error {
 				return err
 			}
 		}
-		if err := b.DestroyGI(g.id); err != nil {
+		if err := b.DestroyGI(g.id); err != nil { // This removes b.gis[i], so i does not advance.
 			return err
 		}
 	}

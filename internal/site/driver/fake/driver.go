@@ -48,9 +48,9 @@ type Driver struct {
 // faults holds the injected faults.
 type faults struct {
 	carveErr             driver.Code
-	carveFails           int
-	partialCarveFailures int
-	partialFreeFailures  int
+	carveFails           int             // how many more allocations fail with carveErr
+	partialCarveFailures int             // how many more allocations fail halfway
+	partialFreeFailures  int             // how many more Free calls fail halfway
 	removed              map[string]bool // by host
 	unreachable          map[string]bool // by host
 	partial              bool            // Observe returns only the first host
@@ -124,6 +124,8 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	return devices, d.sleep(ctx, took)
 }
 
+// carve allocates or resizes a part, and returns its device names and the simulated latency. Injected failures affect
+// only new parts. d.mu is held.
 func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 	existing := d.hw.parts[p.Owner]
 	if existing == nil && d.faults.carveFails > 0 {
@@ -140,6 +142,7 @@ func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 		return nil, 0, err
 	}
 	x := d.hw.parts[p.Owner]
+	// Keep the request and its device names, for Observe, Usage, Access and repeated calls.
 	if x.carved == nil {
 		x.carved = &carved{Part: p}
 	}
@@ -285,7 +288,8 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 				if s.Share != nil { // A share can overrun its memory, up to the GPU's.
 					limit = b.geo.Model.MemoryMiB
 				}
-				x.MemMiB, x.Procs = min(x.MemMiB, limit), 1
+				x.MemMiB = min(x.MemMiB, limit)
+				x.Procs = 1
 			}
 			out = append(out, x)
 		}

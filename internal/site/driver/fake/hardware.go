@@ -41,7 +41,8 @@ type Hardware struct {
 	freed  driver.FreedOwners
 }
 
-// part records the GPUs of an allocation. It is small because the simulator creates millions.
+// part records the GPUs of one task member's allocation, which consists of slices: whole GPUs, shares or MIG instances.
+// It is small because the simulator creates millions.
 type part struct {
 	boards           []*Board  // the GPU of each slice, in order
 	inline           [1]*Board // backs boards for a single slice, to avoid an allocation

@@ -37,6 +37,7 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 	if r == nil || r.State != partActive {
 		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
+	// These nodes are common to all GPUs. Each comes with the nvidia-modprobe arguments that create it.
 	nodes := []deviceNode{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
 	for i := range r.Slices {
 		device, err := d.device(ctx, r, &r.Slices[i])
@@ -92,7 +93,7 @@ func (d *Driver) pciIndex(c *card) int {
 			continue
 		}
 		present++
-		byBus := other.info.PCI != "" && c.info.PCI != ""
+		byBus := other.info.PCI != "" && c.info.PCI != "" // Without bus IDs, fall back to NVML's order.
 		if byBus && other.info.PCI < c.info.PCI || !byBus && other.info.Index < c.info.Index {
 			index++
 		}
@@ -140,7 +141,7 @@ func (d *Driver) ensureNode(ctx context.Context, n deviceNode) bool {
 		return exists(d.opts.Root, n.path)
 	}
 	err := fs.ErrNotExist
-	if d.opts.Root == "" {
+	if d.opts.Root == "" { // Tests set Root to a fake file system, in which nvidia-modprobe cannot create nodes.
 		ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
 		defer cancel()
 		err = exec.CommandContext(ctx, "nvidia-modprobe", n.modprobe...).Run()

@@ -18,7 +18,8 @@ import (
 //
 // Allocation has three steps, so that a retry after a crash can complete it: store the part's record as partCreating,
 // create the slices, and store the record as partActive. driver.ErrUnclear means that the hardware may be partly
-// changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance.
+// changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance. A slice's
+// record is Resolved once it is known which GI, if any, belongs to it.
 
 // lockPart locks a part (the GPU slices of one task member, its owner): the owner, its current GPUs and the GPUs of the
 // requested slices. It returns the unlock function.
@@ -154,7 +155,8 @@ func sameSlice(a, b driver.Slice) bool {
 func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) ([]string, error) {
 	err := d.createSlices(ctx, r, plans)
 	if err == nil {
-		r.State, r.Preexisting = partActive, nil
+		r.State = partActive
+		r.Preexisting = nil
 		err = d.parts.put(r)
 		if err == nil {
 			return r.devices(), nil
@@ -219,6 +221,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 	}
 	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
 		if len(g.Procs) > 0 || len(g.CIs) > 1 {
+			// The instance may or may not be ours. This error type reports the outcome as unknown.
 			return &noResponseError{op: protocol.OpCreateGI, gpu: p.GPUID, reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
 		}
 		p.GI, p.Resolved = g.ID, true

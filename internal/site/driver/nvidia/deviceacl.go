@@ -183,6 +183,7 @@ func encodeACL(uids []uint32) []byte {
 		b = binary.LittleEndian.AppendUint16(b, perm)
 		b = binary.LittleEndian.AppendUint32(b, id)
 	}
+	// Only the entries of named users have an ID. The others carry MaxUint32, which is ACL_UNDEFINED_ID.
 	add(owner, readWrite, math.MaxUint32)
 	for _, id := range uids {
 		add(namedUser, readWrite, id)

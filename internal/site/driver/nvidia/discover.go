@@ -13,6 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
+// d.host.GPUs lists every GPU that was ever seen on this machine, and is stored in machine.json. d.cards holds the
+// runtime state of each, by UUID. A GPU that is on record but that NVML does not list is marked as absent.
+
 // discover queries the GPUs, their MIG geometry and their NVLink peers. It does not modify the hardware.
 func (d *Driver) discover(ctx context.Context) error {
 	hello, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpHello})
@@ -38,7 +41,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	for i := range d.gpuCount {
 		if addErr := d.addGPU(ctx, i); addErr != nil {
 			d.opts.Log.Error("cannot identify a GPU", "index", i, "err", addErr)
-			err = addErr
+			err = addErr // It is returned only if no GPU is known at all.
 			if !isNVMLError(addErr, protocol.GPULost) {
 				d.health.identifyErr = addErr
 			}
@@ -81,9 +84,10 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 		// Fall back to the stored size, then to the built-in table, then to the host's memory, which an integrated
 		// GPU such as the GB10 shares.
 		g.MemoryMiB = cmp.Or(c.Model.MemoryMiB, memoryByName(g.Name), d.host.MemMiB)
-		g.Unified = g.Unified && memoryByName(g.Name) == 0
+		g.Unified = g.Unified && memoryByName(g.Name) == 0 // A model of the built-in table has memory of its own.
 	}
-	c.info, c.absent = g, false
+	c.info = g
+	c.absent = false
 	return nil
 }
 
@@ -116,8 +120,9 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	// The scheduler keeps one geometry per model. If NVML has reported a different one for another GPU of this model,
 	// it replaces this GPU's fallback. If both come from NVML and have MIG profiles, this GPU is disabled.
 	for _, other := range d.cards {
-		if other == c || other.geometry == nil || other.disabledReason != "" ||
-			other.Model.Key != m.Key || !other.GeometryFromNVML || sameGeometry(other.Model, m) {
+		if other == c || other.geometry == nil || other.disabledReason != "" || // not another usable GPU
+			other.Model.Key != m.Key || // a different model
+			!other.GeometryFromNVML || sameGeometry(other.Model, m) { // nothing to learn from it
 			continue
 		}
 		switch {
@@ -204,7 +209,8 @@ func (d *Driver) readInitialState(ctx context.Context, c *card) error {
 	static := len(state.GIs) > 0 && d.parts.onGPU(c.UUID).countForeign(state) == len(state.GIs)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c.state, c.staticLayout = state, static
+	c.state = state
+	c.staticLayout = static
 	return nil
 }
 

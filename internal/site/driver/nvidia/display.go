@@ -27,7 +27,8 @@ func isIgnored(p protocol.Process, patterns []string) bool {
 	matches := func(pattern string) bool {
 		byComm, _ := path.Match(pattern, comm) // New has checked the patterns
 		byArgv0, _ := path.Match(pattern, path.Base(argv0))
-		return byComm || byArgv0 || len(comm) == commLength && strings.HasPrefix(pattern, comm)
+		byTruncatedComm := len(comm) == commLength && strings.HasPrefix(pattern, comm)
+		return byComm || byArgv0 || byTruncatedComm
 	}
 	desktop := p.Graphics && p.UsedMiB <= maxDesktopMiB || p.UsedMiB > 0 && p.UsedMiB < negligibleMiB
 	return (desktop || slices.ContainsFunc(patterns, matches)) && !startedByUs(p.PID)

@@ -29,23 +29,23 @@ const foreignCooldown = time.Minute
 // they were not allocated.
 func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now time.Time) string {
 	procs := allProcs(state)
-	unallocated := len(o.parts) == 0
+	allocated := len(o.parts) > 0 // o.parts are the allocations on this GPU.
 	strays := o.strays(procs)
 	// Keep only the foreign processes.
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
 		// The order of these checks (running, exiting, gone) matters: a process that exits between two of them is
 		// caught by the later one.
 		return isStray(strays, p) ||
-			!unallocated && startedByUs(p.PID) || // It belongs to a task that holds this GPU.
+			allocated && startedByUs(p.PID) || // It belongs to a task that holds this GPU.
 			exiting(p.PID) ||
-			!unallocated && processStartTime(p.PID) == 0 // It is gone.
+			allocated && processStartTime(p.PID) == 0 // It is gone.
 	})
 	switch {
 	case len(procs) > 0:
 		c.foreignUse = describeProcesses(procs) + " not through gpupool"
 		c.foreignUntil = now.Add(foreignCooldown)
 		return c.foreignUse
-	case unallocated && len(strays) > 0:
+	case !allocated && len(strays) > 0:
 		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it", strays[0].Owner.Task, processName(strays[0].PID), strays[0].PID)
 	case now.Before(c.foreignUntil):
 		return c.foreignUse
@@ -110,6 +110,7 @@ func startedByUs(pid int) bool {
 // from the task that took the lease.
 func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 	for ; pid > 1; pid = parentPID(pid) {
+		// An owner is written TASK.EPOCH.MEMBER, which is the format of $GPUPOOL_PART (partVar).
 		name := processEnv(pid, partVar)
 		if task := processEnv(pid, "GPUPOOL_TASK"); task != "" {
 			name = task + "." + processEnv(pid, "GPUPOOL_EPOCH") + "." + cmp.Or(processEnv(pid, "GPUPOOL_MEMBER"), "0")

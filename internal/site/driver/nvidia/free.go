@@ -82,6 +82,7 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 			}
 		}
 	}
+	// A borrowed instance was not created by gpupool, and stays.
 	for i := range slices.Backward(r.Slices) {
 		p := &r.Slices[i]
 		if state := states[p.GPUID]; state != nil && p.isMIG() && !p.Borrowed {
@@ -120,17 +121,17 @@ func (d *Driver) checkUnused(r *partRecord, p *sliceRecord, state *protocol.GPUS
 
 // destroyInstance destroys a GPU instance after its compute instances. A missing instance is not an error.
 func (d *Driver) destroyInstance(ctx context.Context, gpuID string, g protocol.GPUInstance) error {
-	partial := false
+	destroyedAny := false
 	step := func(what string, q protocol.Request) error {
 		q.GPU = gpuID
 		_, err := d.nvml.call(ctx, q)
 		switch {
 		case err == nil:
-			partial = true
+			destroyedAny = true
 			return nil
 		case isNVMLError(err, protocol.NotFound):
 			return nil
-		case isNVMLError(err, protocol.InUse) && partial:
+		case isNVMLError(err, protocol.InUse) && destroyedAny:
 			return driver.Errorf(driver.ErrUnclear, "%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again", what, gpuID, err)
 		}
 		return driverError(fmt.Sprintf("cannot destroy %s of GPU %s", what, gpuID), err)

@@ -123,6 +123,7 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 func (h *helper) awaitRestart(ctx context.Context, old *session, d time.Duration) error {
 	timer := time.NewTimer(max(d, h.opts.Timeout))
 	defer timer.Stop()
+	// Only one of these two channels is replaced below. The other never becomes ready.
 	exited := make(<-chan struct{})
 	backoffElapsed := make(<-chan time.Time)
 	if old != nil && !old.reaped() {

@@ -81,13 +81,13 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 		p.Mode = gpu.ModeMIG
 		p.Profile = largest.Name
 		p.Start = largest.Starts[0]
-		p.Whole = true
+		p.Whole = true // Remember that the request was for a whole GPU.
 	}
 	if p.isMIG() {
 		profile, _ := plan.card.Model.Profile(p.Profile)
 		p.ProfileID = profile.ID
 		p.Size = profile.Units
-		p.CI = -1
+		p.CI = -1 // It has no compute instance yet.
 		p.Borrowed = limits.Layout != ""
 	}
 	return p
@@ -107,7 +107,7 @@ func (plan *gpuPlan) borrow(p *sliceRecord) error {
 		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
 	plan.borrowed = append(plan.borrowed, g.ID)
-	p.Resolved = true
+	p.Resolved = true // The IDs of its GPU instance (GI) and compute instance (CI) are now known.
 	p.GI = g.ID
 	p.CI = g.CIs[0].ID
 	p.UUID = g.CIs[0].UUID

@@ -57,12 +57,12 @@ const migLinger = time.Minute
 func (d *Driver) restoreMode(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
 	plan := &gpuPlan{card: c, state: state}
 	switch {
-	case c.migLastUsed.IsZero():
-	case len(state.GIs)+len(d.parts.onGPU(c.UUID).parts) > 0:
+	case c.migLastUsed.IsZero(): // gpupool has not enabled MIG on it.
+	case len(state.GIs)+len(d.parts.onGPU(c.UUID).parts) > 0: // It still has MIG instances or allocations.
 		c.migLastUsed = time.Now()
 	case time.Since(c.migLastUsed) >= migLinger:
 		c.migLastUsed = time.Time{}
-		_ = d.setMode(context.WithoutCancel(ctx), plan, false) // A failure shows in the GPU's capabilities.
+		_ = d.setMode(context.WithoutCancel(ctx), plan, false /* mig */) // A failure shows in the GPU's capabilities.
 	}
 	return plan.state
 }

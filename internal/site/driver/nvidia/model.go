@@ -33,11 +33,11 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 		m.MIGChangeNeedsReset = known.MIGChangeNeedsReset
 	}
 	m.MIGChangeNeedsReset = m.MIGChangeNeedsReset || m.Arch == "Ampere"
-	if !g.HasMIG {
+	if !g.HasMIG { // There are no profiles to learn, so NVML's data is complete.
 		return m, true, m.Validate()
 	}
 	fromNVML = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
-	if !fromNVML && (known.HasMIG() || len(ps) == 0) {
+	if !fromNVML && (known.HasMIG() || len(ps) == 0) { // Use the built-in geometry, which is empty for an unknown model.
 		m.Units = known.Units
 		m.Slices = known.Slices
 		m.Profiles = known.Profiles
@@ -178,7 +178,7 @@ func builtinModel(g protocol.GPUInfo) (gpu.Model, bool) {
 	maxDistance := 0.06 * float64(g.MemoryMiB)
 	for _, m := range gpu.Builtin() {
 		family, _, _ := strings.Cut(strings.ToUpper(m.Key), "-")
-		if family == "RTX" {
+		if family == "RTX" { // RTX alone would also match unrelated products.
 			family = "RTX-PRO-6000"
 		}
 		if distance := math.Abs(float64(m.MemoryMiB - g.MemoryMiB)); hasWord(name, family) && distance < maxDistance {

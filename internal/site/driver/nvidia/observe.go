@@ -106,8 +106,9 @@ func (d *Driver) reconcile(ctx context.Context, c *card, state *protocol.GPUStat
 			cordonReason = fmt.Sprintf("unclear state: %s: %s", r.Owner, r.Failure)
 		}
 		// Drop only an active part on a single GPU that has lost all of its MIG instances, as after a GPU reset.
-		if r.State != partActive || len(r.gpuIDs()) > 1 || !r.anyMIG() ||
-			slices.ContainsFunc(r.Slices, func(p sliceRecord) bool { return r.findInstance(&p, state) != nil }) {
+		stillExists := func(p sliceRecord) bool { return r.findInstance(&p, state) != nil }
+		lost := r.State == partActive && len(r.gpuIDs()) <= 1 && r.anyMIG() && !slices.ContainsFunc(r.Slices, stillExists)
+		if !lost {
 			continue
 		}
 		d.opts.Log.Warn("the MIG instances of a part have disappeared", "part", r.Owner.String(), "gpu", id)
@@ -168,7 +169,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		if c.cordonReason != "" {
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, "")
 		}
-		if caps.Layout == gpu.NoInstances {
+		if caps.Layout == gpu.NoInstances { // It is stuck in MIG mode without a usable instance. NoWhole explains why.
 			diag.escalate(gpu.VerdictCordon, caps.NoWhole, fmt.Sprintf("sudo nvidia-smi -i %d -mig 0", c.info.Index))
 		}
 		if resolved {
@@ -180,6 +181,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		}
 		verdicts[k.UUID] = diag
 	}
+	// Report the verdicts in a second pass, because any GPU may have revealed a problem of the whole host.
 	for _, k := range d.host.GPUs {
 		diag := verdicts[k.UUID]
 		if hostProblem != "" {
@@ -227,7 +229,7 @@ func (d *Driver) modelByKey(key string) (m gpu.Model) {
 		case c.Model.Key != key:
 		case c.GeometryFromNVML && c.disabledReason == "" && c.Model.HasMIG():
 			return c.Model
-		case !m.HasMIG():
+		case !m.HasMIG(): // Fall back to the first model that has MIG profiles, or else to the last.
 			m = c.Model
 		}
 	}
@@ -237,7 +239,7 @@ func (d *Driver) modelByKey(key string) (m gpu.Model) {
 // logVerdict logs a change of a GPU's health. d.mu is held.
 func (d *Driver) logVerdict(c *card, v driver.Verdict) {
 	switch v.Action {
-	case c.loggedVerdict:
+	case c.loggedVerdict: // unchanged
 	case gpu.VerdictNone:
 		d.opts.Log.Info("a GPU is healthy again", "gpu", c.UUID)
 	default:
