@@ -201,10 +201,10 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 		spec.Command = append(spec.Command, "--slice", shape.slice)
 	}
 	spec.Grace = a.Grace.String()
-	spec.SignalTo = "leader"
+	spec.SignalTo = "leader" // Signal only the task's first process, not Ray's.
 	spec.TTL = "24h"
-	spec.OnIdle = "yield"
-	if shape.members > 1 {
+	spec.OnIdle = "yield"  // Preempt it if it is idle while other tasks are queued.
+	if shape.members > 1 { // It is a gang of several nodes.
 		spec.OnIdle = "keep"
 	}
 	if spec.Image != "" {

@@ -18,6 +18,9 @@ import (
 
 // gcs is a client of the head's Global Control Service. It makes only unary gRPC calls without TLS, so each call
 // is one HTTP/2 POST.
+//
+// Messages are encoded by hand. The integer in appendBytes(m, 3, x), appendNumber(m, 2, x) or out.text(2) is a field
+// number from Ray's .proto files.
 type gcs struct {
 	address string // host:port
 	token   string // "" = no authentication
@@ -118,6 +121,7 @@ func (g *gcs) markPreempted(ctx context.Context, node string) error {
 		return err
 	}
 	const diedPreempted = 3
+	// The request has the node ID (1) and the cause of death (2), which consists of a reason (1) and a message (2).
 	death := appendBytes(appendNumber(nil, 1, diedPreempted), 2, []byte(preemptionMessage))
 	_, err = g.call(ctx, "NodeInfoGcsService/UnregisterNode", appendBytes(appendBytes(nil, 1, id), 2, death))
 	return err
@@ -140,6 +144,8 @@ func (g *gcs) drain(ctx context.Context, node string, r drainReason, detail stri
 	if err != nil {
 		return "", err
 	}
+	// The reply says whether the drain was accepted (1), and gives the reason for a rejection (2), which is otherwise
+	// empty.
 	if accepted := out.number(1) == 1; accepted {
 		return out.text(2), nil
 	}
@@ -157,6 +163,7 @@ func (g *gcs) report(ctx context.Context, now time.Time, pending []pendingWorker
 	}
 	for _, w := range pending {
 		var m []byte
+		// Fields 1 to 5 of a PendingInstance are its instance type, node type, instance ID, IP address and details.
 		for i, text := range []string{w.request, w.request, w.task, "", w.reason} {
 			m = appendBytes(m, protowire.Number(i+1), []byte(text))
 		}

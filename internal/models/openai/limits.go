@@ -142,8 +142,8 @@ func (a *admission) reserveBytes(n int, onDisk bool) error {
 	defer a.limits.mu.Unlock()
 	what := "requests"
 	limit := a.limits.MaxBodyBytes
-	total := &a.load.memory
-	own := &a.memory
+	total := &a.load.memory // all of the tenant's requests
+	own := &a.memory        // this request
 	if onDisk {
 		what = "uploads"
 		limit = diskFactor * a.limits.MaxBodyBytes

@@ -15,6 +15,8 @@ type numbering struct {
 	items  map[string]int // the index of each item, by its ID
 }
 
+// add returns a server-sent event with the missing fields inserted. An event that has a sequence number, or is not a
+// response.* event, is returned unchanged.
 func (n *numbering) add(event []byte) []byte {
 	before, data, found := bytes.Cut(event, []byte("data: {"))
 	var x struct {
@@ -30,6 +32,7 @@ func (n *numbering) add(event []byte) []byte {
 	}
 	addedFields := fmt.Sprintf(`"sequence_number":%d,`, n.events)
 	n.events++
+	// An event names its item in either item_id or item.id, so the concatenation is the one that is set.
 	if id := x.ItemID + x.Item.ID; id != "" && x.Output == nil {
 		if n.items == nil {
 			n.items = map[string]int{}

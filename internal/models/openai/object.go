@@ -97,6 +97,7 @@ func (o object) setPath(path string, value json.RawMessage) {
 	name, rest, nested := strings.Cut(path, ".")
 	if nested {
 		child, err := parseObject(o.fields[name])
+		// There is nothing to delete inside a field that is absent or is not an object.
 		if err != nil && value == nil && !bytes.HasPrefix(o.fields[name], []byte("{")) {
 			return
 		}
@@ -123,7 +124,8 @@ func (o object) encode() []byte {
 
 // writeTo writes the same as encode to w. It ignores write errors, so w must remember them, as bufio.Writer does.
 func (o object) writeTo(w io.Writer) {
-	unwritten, prefix := maps.Clone(o.fields), []byte("{")
+	unwritten := maps.Clone(o.fields)
+	prefix := []byte("{") // What precedes the next field: the opening brace at first, and then a comma.
 	write := func(names []string) {
 		for _, name := range names {
 			if unwritten[name] == nil {
@@ -138,6 +140,7 @@ func (o object) writeTo(w io.Writer) {
 	}
 	write(o.order)
 	write(slices.Sorted(maps.Keys(unwritten)))
+	// If there were no fields, prefix is still the opening brace, and this writes {}.
 	_, _ = w.Write(append(bytes.TrimPrefix(prefix, []byte(",")), '}'))
 }
 

@@ -14,6 +14,10 @@ const maxHeldBytes = 256 << 10
 
 // pacer relays an engine's stream to its client. It normally forwards each piece at once. If the scheduler may pause
 // the engine, it slows the stream to build up a buffer of tokens, and sends those during the pause.
+//
+// The timing comes from x.usage.stream, an slo.Stream. Given the number of buffered tokens, its ReleaseAt says when to
+// send the next one, and its StallsAt says when the client would see a stall. Both count from the arrival of the
+// request, x.usage.Began.
 type pacer struct {
 	x    *exchange
 	resp *http.Response
@@ -29,7 +33,7 @@ type pacer struct {
 // piece is the result of one read from the engine.
 type piece struct {
 	data   []byte
-	pos    position
+	pos    position // where data ends, relative to the events of the stream
 	tokens int
 }
 
@@ -46,7 +50,8 @@ func (p *pacer) add(next piece, hold bool) error {
 	p.held = append(p.held, next)
 	p.heldWithTokens += min(next.tokens, 1)
 	p.heldBytes += len(next.data)
-	p.release(!hold && next.tokens > 0)
+	sendAll := !hold && next.tokens > 0
+	p.release(sendAll)
 	return p.err
 }
 
@@ -100,8 +105,8 @@ func (p *pacer) report() {
 	}
 	var buffered time.Duration
 	p.mu.Lock()
-	if u := &x.usage; u.TTFT > 0 {
-		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1) // 0 would mean that it cannot be paced.
+	if u := &x.usage; u.TTFT > 0 { // The client has received its first token.
+		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1) // At least 1 ns: 0 means that the stream cannot be paced.
 	}
 	p.mu.Unlock()
 	x.ticket.Progress(x.unreportedTokens, buffered)

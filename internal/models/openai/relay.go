@@ -27,7 +27,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	mediaType, _, _ := strings.Cut(strings.ToLower(resp.Header.Get("Content-Type")), ";")
 	readable := resp.Header.Get("Content-Encoding") == "" && x.r.Method != http.MethodHead // There is an uncompressed body.
 	if readable && mediaType == "text/event-stream" && resp.StatusCode < http.StatusMultipleChoices {
-		x.client.keepAlive(nil)
+		x.client.keepAlive(nil) // With nil, keep-alives do not wait for an engine: there is one already.
 		return x.relayStream(resp, &eventFilter{
 			x:              x,
 			closeDelimited: resp.ContentLength < 0 && len(resp.TransferEncoding) == 0,
@@ -64,7 +64,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	if resp.StatusCode == http.StatusServiceUnavailable && bytes.Contains(body, []byte("Loading model")) { // llama.cpp is restarting.
 		return errEngineLost
 	}
-	x.release()
+	x.release() // Tell the scheduler that the engine has finished the request.
 	if resp.StatusCode >= http.StatusBadRequest {
 		e := parseEngineError(resp.StatusCode, body)
 		if streamBegun {
@@ -76,7 +76,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	}
 	x.indexResponse(body)
 	x.usage.countDocument(body)
-	body = x.rename.apply(body, 1)
+	body = x.rename.apply(body, 1) // Restore the requested name in the first model field.
 	if !streamBegun {
 		x.client.sendDocument(resp, body)
 		return nil

@@ -123,9 +123,9 @@ func (x *exchange) upstreamName(e endpoint.Engine, list *listing) string {
 		return ""
 	case x.model.UpstreamName != "" && e.Adapter == nil:
 		return x.model.UpstreamName
-	case len(list.names) == 0:
+	case len(list.names) == 0: // The engine lists no models.
 		return requested
-	case !slices.Contains(list.names, requested):
+	case !slices.Contains(list.names, requested): // The engine knows the model by another name.
 		return list.names[0]
 	case !hasAdapters || e.Adapter == nil && slices.Contains(x.model.Aliases, requested):
 		return requested // The engine's own command may have loaded an adapter of that name.

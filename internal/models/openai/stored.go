@@ -75,6 +75,7 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	defer s.mu.Unlock()
 	loadErr := s.load(dir)
 	s.log = append(s.log, r)
+	// Normally one line is appended. A full index drops its older half, and the map and the file are rebuilt.
 	added, mode := s.log[len(s.log)-1:], os.O_APPEND
 	if len(s.log) >= 2*storedIndexSize {
 		s.log = slices.Clone(s.log[len(s.log)-storedIndexSize:])
@@ -135,7 +136,9 @@ func (x *exchange) storedReference() (found storedResponse, err error) {
 		return found, nil
 	}
 	var ids []string
-	if id := responseID(x.path); id != "" || x.r.Method != http.MethodPost { // Without an ID, a GET might list them all.
+	// A request other than a POST must name a response, since a GET without an ID might list those of all tenants. The
+	// empty ID is never found, so such a request is rejected below.
+	if id := responseID(x.path); id != "" || x.r.Method != http.MethodPost {
 		ids = append(ids, id)
 	}
 	for _, name := range x.req.json.order {
@@ -187,7 +190,10 @@ func (x *exchange) indexResponseID(id string) {
 		return
 	}
 	x.indexed = true
-	if !isResponsesPath(x.path) || responseID(x.path) != "" || len(id) > maxID || string(x.req.json.fields["store"]) == "false" {
+	if !isResponsesPath(x.path) ||
+		responseID(x.path) != "" || // The request is about an existing response.
+		len(id) > maxID ||
+		string(x.req.json.fields["store"]) == "false" { // The client asked not to store it.
 		return
 	}
 	name := x.model.Name

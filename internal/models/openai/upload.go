@@ -39,7 +39,9 @@ const (
 
 func (u *upload) Write(p []byte) (int, error) {
 	var disk syscall.Statfs_t
-	if due := (u.size+int64(len(p)))/checkDiskEvery > u.size/checkDiskEvery; due && syscall.Fstatfs(int(u.file.Fd()), &disk) == nil &&
+	// Check when this write takes the size to or past a multiple of checkDiskEvery.
+	checkDue := (u.size+int64(len(p)))/checkDiskEvery > u.size/checkDiskEvery
+	if checkDue && syscall.Fstatfs(int(u.file.Fd()), &disk) == nil &&
 		float64(disk.Bavail)*float64(disk.Bsize) < diskReserve {
 		return 0, &fs.PathError{Op: "write", Path: u.file.Name(), Err: syscall.ENOSPC}
 	}
@@ -69,7 +71,8 @@ func (x *exchange) readUpload(body io.Reader, isForm bool, boundary string) (err
 	if isResponsesPath(x.path) {
 		return invalid("expected a JSON object as the body of %s", truncate(x.path))
 	}
-	switch x.req.upload, err = newUpload(x.g.Dir); {
+	x.req.upload, err = newUpload(x.g.Dir)
+	switch {
 	case err != nil:
 	case isForm:
 		err = x.copyForm(body, boundary)
@@ -94,8 +97,8 @@ func (x *exchange) copyForm(body io.Reader, boundary string) error {
 		if limited.N == 0 {
 			return invalid("the header of a part of a multipart form may have at most %d KiB", maxPartHeader>>10)
 		}
-		limited.N = maxUpload + 1
-		if err == io.EOF { //nolint:errorlint // A wrapped EOF is a form that was cut short.
+		limited.N = maxUpload + 1 // Lift the header limit for the part's content.
+		if err == io.EOF {        //nolint:errorlint // A wrapped EOF is a form that was cut short.
 			if _, err = io.Copy(io.Discard, body); err == nil {
 				err = out.Close()
 			}
@@ -131,7 +134,8 @@ func (x *exchange) copyPart(out *multipart.Writer, part *multipart.Part) error {
 	case u.modelAt != 0 || len(name) > maxName:
 		return invalid("expected one model field of at most %d bytes in the form", maxName)
 	}
-	u.modelAt, x.req.model = u.size, string(name)
+	u.modelAt = u.size
+	x.req.model = string(name)
 	if x.model == nil { // Reject an unknown model now, before the file is uploaded.
 		_, err = x.g.findModel(x.req.model, x.caller)
 	}

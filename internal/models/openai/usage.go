@@ -47,10 +47,12 @@ func (u *Usage) CountsTowardSLO() bool {
 func (u *Usage) Good() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
 
 // timeToken records when a token of a stream went to the client.
+//
+// u.TTFT is the measured time to the first token, whereas u.stream.TTFT and u.stream.ITL are the SLO limits.
 func (u *Usage) timeToken(now time.Time) {
-	u.stream.Add(now.Sub(u.Began), 0, 1)
+	u.stream.Add(now.Sub(u.Began), 0, 1) // Add one token; the interval 0 matters only for several.
 	if u.TTFT == 0 {
-		u.TTFT = max(now.Sub(u.Began), 1)
+		u.TTFT = max(now.Sub(u.Began), 1) // At least 1 ns, since 0 means that no token came.
 		u.nextTokenDue = u.Began.Add(u.stream.TTFT)
 		u.OnTime = min(now.Sub(u.Began), u.stream.TTFT)
 	} else {
@@ -148,7 +150,9 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	}
 	before := u.OutputTokens
 	u.count(c)
-	if c.Usage != nil && c.Usage.Completion == c.Timings.Predicted { // llama.cpp counts only the first choice. The others are taken to be as long.
+	// Usage that equals the timings identifies llama.cpp, which counts only the first choice. Assume that the other
+	// choices are as long.
+	if c.Usage != nil && c.Usage.Completion == c.Timings.Predicted {
 		choices := len(slices.Collect(elements(o.fields["choices"])))
 		u.OutputTokens = max(u.OutputTokens, before+c.Timings.Predicted*choices)
 	}

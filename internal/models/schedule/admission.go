@@ -20,6 +20,7 @@ func (e *engine) kvTokens() int {
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
 
+// cacheTokens estimates the KV cache that the request holds for its prompt and its output so far (r.tokens).
 func (r *request) cacheTokens() int { return r.model.Memory.CacheTokens(r.PromptTokens + r.tokens) }
 
 // usedKVTokens estimates the KV cache that the engine's requests hold.
@@ -87,6 +88,8 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 		relativeError := min(ev.KV*float64(e.kvTokens())/float64(usedTokens), 2) - 1
 		m.kvError += (relativeError - m.kvError) / 4
 	}
+	// Set the limit on requests in flight. e.finished counts those that finished since the previous report, and
+	// computeShare is the time per token divided by the inter-token SLO.
 	switch {
 	// The model has been fast enough for its inter-token SLO, and is too slow with this batch. Shrink the batch.
 	case m.canOutpaceSLO && m.computeShare() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
@@ -98,7 +101,8 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	default:
 		e.admissionLimit = 0 // No limit.
 	}
-	e.finished, e.reportsUsage = 0, true
+	e.finished = 0
+	e.reportsUsage = true
 	return len(m.queue) > 0
 }
 
@@ -114,6 +118,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 	var warmedUpAt work.Time
 	waitBeforeShedding := m.TTFT
+	// m.requests counts both queued and running requests.
 	if 2*len(m.queue) < m.requests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= 3
 	}
@@ -134,7 +139,9 @@ func (s *Scheduler) shedLoad(m *model) {
 		} else if len(m.queue) < minQueueToShed {
 			return
 		}
-		if r.Load || r.arrived < warmedUpAt { // Requests that piled up during a cold start do not indicate overload.
+		// Neither an operator's request to load the model nor requests that piled up during a cold start indicate
+		// overload.
+		if r.Load || r.arrived < warmedUpAt {
 			return
 		}
 		if !s.dueOrSetTimer(r.arrived.Add(wait)) {

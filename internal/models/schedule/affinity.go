@@ -22,6 +22,8 @@ const (
 )
 
 // recordTurn notes that a request's conversation is now cached on its engine.
+//
+// r.Affinity is a hash that all turns of a conversation share, or 0 if the request has none.
 func (m *model) recordTurn(r *request, now work.Time) {
 	previous := m.conversations[r.Affinity]
 	if r.Affinity == 0 || previous == nil && len(m.conversations) >= maxConversations {
@@ -69,6 +71,7 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 	best := slices.MinFunc(available, func(a, b *engine) int {
 		return cmp.Or(cmp.Compare(cacheUse(a, 0), cacheUse(b, 0)), len(a.requests)-len(b.requests))
 	})
+	// Move the conversation only if the best replica, with the conversation added, is 30 percentage points less full.
 	c := m.conversations[r.Affinity]
 	if c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < 0.3+cacheUse(best, c.tokens) {
 		return c.engine

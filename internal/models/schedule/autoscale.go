@@ -66,6 +66,8 @@ func (c *class) setBlocked(blocked bool, now work.Time) {
 }
 
 // width is the number of GPUs of each of the class's workers and engines.
+//
+// c.Milli is that number in thousandths of a GPU. A fraction of a GPU counts as one.
 func (c *class) width() int { return max(c.Milli/1000, 1) }
 
 // uses reports whether a worker's slots count as the class's own.
@@ -91,7 +93,8 @@ func (c *class) size() (n int) {
 func (c *class) resetLoad(now work.Time) {
 	c.load.mean = min(c.load.mean, float64(c.size())*minUtilisation)
 	c.peak = windowMax{since: now, current: c.size()}
-	c.contentionFloor.slots, c.boundsValid = 0, false
+	c.contentionFloor.slots = 0
+	c.boundsValid = false
 }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
@@ -115,7 +118,9 @@ const (
 // scale requests workers before requests wait too long, and releases those that have not been needed for
 // Config.WorkerIdleTimeout. Slots borrowed on a fallback class's workers reduce the number of workers requested.
 func (s *Scheduler) scale(c *class) {
-	currentSlots, borrowed, busy := 0, 0, 0
+	currentSlots := 0 // slots that the class can use, including borrowed ones
+	borrowed := 0     // slots on other classes' workers
+	busy := 0         // slots with a busy engine or a waiting model
 	for _, w := range s.workers {
 		// Release a draining or preempted worker once it has no requests, or just before its preemption deadline.
 		if w.class == c && !w.schedulable() &&
@@ -171,12 +176,14 @@ func (s *Scheduler) scale(c *class) {
 // engines keep while asleep, and grows by a slot while engines are overcrowded. The upper bound is the sum of their
 // replica limits, plus one during a resize.
 func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
-	c.boundsValid, c.upperBound = true, 0
+	c.boundsValid = true
+	c.upperBound = 0
 	var late, requests float64
 	for _, w := range s.workers {
 		for _, d := range w.devices {
 			if c.uses(w) {
-				late, requests = late+d.late.recent(s.now), requests+d.requests.recent(s.now)
+				late += d.late.recent(s.now)
+				requests += d.requests.recent(s.now)
 			}
 		}
 	}
@@ -211,6 +218,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 			return !slices.ContainsFunc(gpus.occupants(), (*engine).established)
 		})
 	})
+	// While engines are overcrowded, keep all slots, and add one unless one is still empty. Forget this floor once the
+	// load has halved, or after an hour.
 	if overcrowded {
 		c.contentionFloor.slots = currentSlots
 		if !hasEmptySlot {
@@ -239,6 +248,8 @@ func (s *Scheduler) minSlots(c *class) int {
 
 // shrink marks the least contended workers as surplus. Their engines move to other workers in the
 // background, and each is released once no model in use depends on it.
+//
+// excess is how many workers the class has too many. w.surplusSince is when w was marked, or 0 if it is not.
 func (s *Scheduler) shrink(c *class, excess int) {
 	for _, w := range c.workers {
 		if excess <= 0 || !w.schedulable() {

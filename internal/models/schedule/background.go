@@ -21,7 +21,8 @@ const (
 // startInBackground gives each GPU at most one background start.
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
-		s.lastBackgroundRound, s.planned = s.now, nil
+		s.lastBackgroundRound = s.now
+		s.planned = nil
 		s.estimateLoads()
 		s.planBackground()
 		s.restartInPlace()
@@ -31,7 +32,7 @@ func (s *Scheduler) startInBackground() {
 		if len(s.planned) == 0 && s.prewarmsEarly(w) {
 			s.planBackground()
 			if len(s.planned) == 0 {
-				w.prewarmed = w.quietAt()
+				w.prewarmed = w.quietAt() // Nothing is left to prewarm, so prewarmsEarly is false until w is used again.
 			}
 		}
 	}
@@ -78,6 +79,8 @@ func (s *Scheduler) planBackground() {
 		if overdue && e.settled() { // Give up a replacement whose start keeps being suspended.
 			e.retired = true
 		} else if e.settled() && (e.worker.quiet(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+			// Resume the start: the worker is quiet, the engine is a replacement, or the rest of it fits in free
+			// memory.
 			s.planned = append(s.planned, e)
 		}
 	}
@@ -85,6 +88,7 @@ func (s *Scheduler) planBackground() {
 	// A cold move stops an engine before its replacement starts. It is the last resort, if no start can be planned.
 	var toColdMove *engine
 	for _, c := range all {
+		// Skip a candidate that shares its model, its GPUs or the GPUs that it vacates with a planned start.
 		if slices.ContainsFunc(s.planned, func(x *engine) bool {
 			return x.model == c.model || x.overlaps(c.slot) ||
 				x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
@@ -115,11 +119,14 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 		}
 	}
 	recent := m.rate.recent(s.now)
+	if m.brokenUntil > s.now {
+		return nil
+	}
 	skipPrewarm := existing == nil && (s.cfg.NoPrewarm ||
 		m.requests > 0 || // Its requests start an engine anyway.
 		m.unloaded || m.TTL > 0 || // It is meant to be cold while unused.
 		recent < minPopularRequests && s.familyIsWarm(m)) // It can load its weights into another model's engine.
-	if m.brokenUntil > s.now || skipPrewarm {
+	if skipPrewarm {
 		return nil
 	}
 	for _, w := range s.workers {
@@ -223,13 +230,15 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.stops }) {
 		return false
 	}
+	// Keep waiting until all the engines that must sleep (the victims) are ready and idle.
 	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.ready }) {
 		return true
 	}
 	started := s.execute(d, p)
-	m.reservedSlot = (slot{})
+	m.reservedSlot = slot{} // execute may have reserved the GPUs, but a background start gets no priority.
 	if started && isNew && old != nil {
-		old.successor, e.created = e, s.now
+		old.successor = e
+		e.created = s.now
 		old.noteReplacement(s.now)
 	}
 	return !started

@@ -21,8 +21,7 @@ func (s *Scheduler) updateAllBuffering() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			runsSteadily := e.state == Awake && e.desired == Awake && !e.stallsOften(s.now)
-			mayBePaused := e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })
-			if runsSteadily && !mayBePaused {
+			if runsSteadily && !e.mayBePaused() {
 				e.bufferingSince = 0
 			} else {
 				e.bufferingSince = cmp.Or(e.bufferingSince, s.now)
@@ -34,9 +33,16 @@ func (s *Scheduler) updateAllBuffering() {
 	}
 }
 
+// mayBePaused reports whether the engine can be paused, and a waiting model plans a pause on one of its GPUs.
+func (e *engine) mayBePaused() bool {
+	return e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })
+}
+
 // stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when another engine slows
 // a prefill step to over a second. Buffering hides such stalls too.
 func (e *engine) stallsOften(now work.Time) bool {
+	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. stalls.count is a cheap upper
+	// bound on stalls.recent.
 	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.rate.recent(now)
 }
 

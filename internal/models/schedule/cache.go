@@ -27,6 +27,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		return e
 	}
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
+	// Memory.Share is the share of a GPU declared with --gpus: 1 for whole GPUs, and 0 if none was declared.
 	if m.Memory.Share == 1 && len(s.sortedModels) > 1 {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
 	}
@@ -34,23 +35,24 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	size, swaps := e.pinnedLimit(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
 		share, fits := e.shareOf(e.neighbours(d), reservedMiB)
-		size, swaps = min(size, share), swaps || !fits
+		size = min(size, share)
+		swaps = swaps || !fits
 	}
 	memory := m.memory()
 	if size == gpus.worker.capacity() { // A low estimate would hurt no other engine, so it needs no margin.
 		size += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
-	_, needed := e.footprints()
-	needed += e.kvMiB - e.awakeMiB // Keep only the KV cache part of that footprint.
+	_, neededFootprintMiB := e.footprints()
+	neededKVMiB := neededFootprintMiB - (e.awakeMiB - e.kvMiB)
 	e.setSize(min(
 		size-e.awakeMiB+e.kvMiB,                                        // the KV cache that fills the footprint
 		cmp.Or(m.maxKVMiB, size),                                       // the limit learned from running out of memory, if any
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), size), e.kvMiB), // the most that the engine would use, if known
 	))
 	// A host cache is of use only if it holds much of what a sleep discards.
-	kv := max(needed, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width)
-	if swaps && m.Memory.Offloads && !gpus.worker.Fake && spareHostMiB >= kv/2 {
-		e.offloadMiB = min(spareHostMiB, 3*kv)
+	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width)
+	if swaps && m.Memory.Offloads && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
+		e.offloadMiB = min(spareHostMiB, 3*totalKVMiB)
 	}
 	return e
 }
@@ -71,6 +73,9 @@ func (e *engine) pinnedLimit(models []*model) int64 {
 }
 
 // setSize sets the engine's footprints for a KV cache, or for the default one if that is 0.
+//
+// e.awakeMiB is the footprint while awake, and includes the KV cache, e.kvMiB. e.asleepMiB is the footprint while
+// asleep.
 func (e *engine) setSize(kvMiB int64) {
 	w, m := e.worker, e.model
 	if w.GPUMiB == 0 {
@@ -117,6 +122,7 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	spare := capacity - needed - reservedMiB // left if every engine gets what its load needs
 	unused := capacity                       // left by the neighbours at their current sizes
 	headroom := capacity - minMiB            // left with e at its minimum and all neighbours asleep
+	// An engine's weight is the KV cache that its traffic needs, plus four typical requests.
 	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.RequestTokens) }
 	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
 	for _, x := range neighbours {
@@ -133,6 +139,7 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 		unused -= x.awakeFootprint()
 		totalWeight += weight(x)
 	}
+	// cost.ResidueMiB is the GPU memory that a sleeping engine keeps.
 	if spare > 16*cost.ResidueMiB { // It costs little to let a model that is added later sleep here.
 		spare -= cost.ResidueMiB
 	}

@@ -37,7 +37,8 @@ func (s *Scheduler) advanceClaim() {
 			c.victims[0].draining = false
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
 		}
-		c.class.failedClaims, s.claim = 0, nil
+		c.class.failedClaims = 0
+		s.claim = nil
 	}
 	if s.claim == nil && !s.openClaim() {
 		return
@@ -49,8 +50,10 @@ func (s *Scheduler) advanceClaim() {
 			w.draining = true // The pool granted this worker before the cap took effect.
 		}
 	}
+	// Drop the victims that have exited.
 	for len(c.victims) > 0 && s.worker(c.victims[0].ID) == nil {
-		c.victims, c.freedAt = c.victims[1:], s.now
+		c.victims = c.victims[1:]
+		c.freedAt = s.now
 	}
 	if len(c.victims) > 0 {
 		if c.victims[0].schedulable() && s.dueOrSetTimer(c.freedAt.Add(blockedGrace)) {
@@ -67,6 +70,7 @@ func (s *Scheduler) advanceClaim() {
 // openClaim opens a claim for the class that has waited longest for GPUs, and reports whether it did.
 func (s *Scheduler) openClaim() bool {
 	for _, c := range s.classes {
+		// The pool has no GPU for another worker of c (blockedSince), and models of c are waiting for one (backlog).
 		needsGPUs := c.blockedSince != 0 && c.backlog != 0
 		otherWaitedLonger := s.claim != nil && s.claim.class.blockedSince <= c.blockedSince
 		if !needsGPUs || !s.dueOrSetTimer(max(c.blockedSince.Add(blockedGrace), c.nextClaimAt)) || otherWaitedLonger {
@@ -89,10 +93,12 @@ func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
 	lacksMemory := c.lacksHostMemory(s.now)
 	// The function returns true for a worker that is spared. c.starved means that a model of c cannot be placed at all.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
+		// w.Models, unless nil, restricts the worker to certain models.
 		alreadyServesClass := c.uses(w) && (w.Models == nil || !c.starved)
 		if w.class.Pool != c.Pool || !w.schedulable() || alreadyServesClass {
 			return true
 		}
+		// c lacks host memory, or one of its workers misses over 10 % of its SLOs with more than twice the load of w.
 		failing := lacksMemory || slices.ContainsFunc(c.workers, func(x *worker) bool {
 			return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure()
 		})

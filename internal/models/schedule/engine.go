@@ -99,11 +99,13 @@ func (e *engine) deadline() work.Time {
 
 // register adds a new engine to its GPUs, its worker and its model, so that its memory is accounted for.
 func (e *engine) register() {
-	e.name, e.hostMiB = cmp.Or(e.name, e.worker.unusedEngineName(e.model)), e.startHostMiB()
+	e.name = cmp.Or(e.name, e.worker.unusedEngineName(e.model))
+	e.hostMiB = e.startHostMiB()
 	for _, d := range e.devices() {
 		d.engines = append(d.engines, e)
 	}
-	e.worker.engines, e.model.engines = append(e.worker.engines, e), append(e.model.engines, e)
+	e.worker.engines = append(e.worker.engines, e)
+	e.model.engines = append(e.model.engines, e)
 }
 
 // removeEngine forgets an engine that has no process. The caller of Step reports what becomes of its
@@ -128,7 +130,8 @@ func (s *Scheduler) removeEngine(e *engine) {
 func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
 	e.worker.advanceClocks(s.now)
 	e.desired, e.changedAt = desired, s.now
-	e.draining, e.admissionLimit = false, 0
+	e.draining = false
+	e.admissionLimit = 0
 	s.dueOrSetTimer(e.changeDeadline())
 	s.emit(SetEngineState{Worker: e.worker.ID, Model: e.name, State: desired, Busy: !e.idle(), ReloadFrom: reloadFrom,
 		Device: e.first, Devices: e.width, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, OffloadMiB: e.offloadMiB})
@@ -137,7 +140,8 @@ func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
 // wake starts, resumes or wakes an engine. The memory must be free.
 func (s *Scheduler) wake(e *engine, reloadFrom string) {
 	if !e.ready && e.state == Asleep { // Resume a suspended start.
-		e.lastSuspension, e.state = max(s.now.Sub(e.changedAt), time.Second), Cold
+		e.lastSuspension = max(s.now.Sub(e.changedAt), time.Second)
+		e.state = Cold
 	}
 	e.gpuMiB = max(e.gpuMiB, e.awakeFootprint())
 	e.model.reservedSlot, e.model.prefetchedOn = slot{}, nil
@@ -177,7 +181,8 @@ func (s *Scheduler) reload(e *engine, m *model) {
 	e.reloading = true
 	e.state = Asleep
 	e.replaces = nil
-	e.name, e.successor = e.worker.unusedEngineName(m), nil
+	e.name = e.worker.unusedEngineName(m)
+	e.successor = nil
 	s.wake(e, name)
 }
 
@@ -231,7 +236,8 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		m.lastUsed = s.now
 		e.worker.startProgressAt = s.now
 		e.stalled = false
-		e.readyAt, e.offloadMiB = s.now, ev.OffloadMiB
+		e.readyAt = s.now
+		e.offloadMiB = ev.OffloadMiB
 	}
 	switch {
 	case ev.Suspended || e.retired: // Its duration does not predict future changes.
@@ -253,12 +259,13 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if ev.Suspended {
 		return
 	}
-	e.ready, e.hasSlept = true, e.hasSlept || ev.State == Asleep
+	e.ready = true
+	e.hasSlept = e.hasSlept || ev.State == Asleep
 	e.Abilities = ev.Abilities
 	if e.worker.Fake {
 		e.Sleeps, e.Pauses = true, true
 	}
-	if ev.State == Awake && !e.retired {
+	if ev.State == Awake && !e.retired { // The model works, so reset its failure and out-of-memory retry state.
 		m.failures = 0
 		m.abandonedStarts = 0
 		m.attempts = 0
@@ -306,7 +313,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	case ev.HostMiB == 0: // Not measured.
 	case e.state == Asleep:
 		e.hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
-	case e.hasSlept: // Its pinned buffers stay booked for the next sleep.
+	case e.hasSlept: // Its page-locked host buffers stay reserved for the next sleep.
 		e.hostMiB = max(e.hostMiB, ev.HostMiB)
 	default:
 		e.hostMiB, learned.processMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
@@ -361,7 +368,7 @@ func (e *engine) sleepHostMiB() int64 {
 		return e.hostMiB
 	case m.asleepHostMiB > 0:
 		return max(e.hostMiB, m.asleepHostMiB+e.offloadMiB)
-	case m.Memory.WeightsMiB > 0 && e.RoundsPinned:
+	case m.Memory.WeightsMiB > 0 && e.RoundsPinned: // PyTorch rounds up its page-locked buffers.
 		return e.hostMiB + 2*m.Memory.WeightsMiB
 	case m.Memory.WeightsMiB > 0:
 		return e.hostMiB + m.Memory.WeightsMiB

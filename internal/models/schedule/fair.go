@@ -18,6 +18,9 @@ type fairQueue struct {
 }
 
 // fairNode is a node of a fairQueue's tree: the root, a tenant, or an API key.
+//
+// Virtual time is seconds of engine time divided by weight. For example, a request of 2 s advances nextStart by 2 for a
+// tenant of weight 1, and by 1 for a tenant of weight 2. The child with the earliest start goes next.
 type fairNode struct {
 	weight    float64
 	nextStart float64 // earliest start of its next request, in its parent's virtual time
@@ -40,12 +43,16 @@ func (t *fairNode) child(name string, weight float64) *fairNode {
 
 // before reports whether its child x goes before y.
 func (t *fairNode) before(x, y *fairNode) bool {
-	return x != y && cmp.Or(cmp.Compare(max(x.nextStart, t.virtualTime), max(y.nextStart, t.virtualTime)), cmp.Compare(x.lastStart, y.lastStart)) < 0
+	return x != y && cmp.Or(
+		cmp.Compare(max(x.nextStart, t.virtualTime), max(y.nextStart, t.virtualTime)), // Idle time earns no credit.
+		cmp.Compare(x.lastStart, y.lastStart),
+	) < 0
 }
 
 func (t *fairNode) start(child *fairNode, seconds float64, sequence uint64) {
 	t.virtualTime = max(child.nextStart, t.virtualTime)
-	child.nextStart, child.lastStart = t.virtualTime+seconds/child.weight, sequence
+	child.nextStart = t.virtualTime + seconds/child.weight
+	child.lastStart = sequence
 }
 
 // fairEntry is a request's state in a fairQueue.
@@ -72,7 +79,8 @@ func (q *fairQueue) before(a, b fairEntry) bool {
 
 // start charges a request the mean duration, because its own is known only when it leaves.
 func (q *fairQueue) start(r *fairEntry, now work.Time) {
-	r.started, r.charged = now, cmp.Or(q.meanSeconds, 1)
+	r.started = now
+	r.charged = cmp.Or(q.meanSeconds, 1)
 	q.starts++
 	q.lastStart = now
 	q.root.start(r.tenant, r.charged, q.starts)

@@ -8,6 +8,10 @@ import (
 )
 
 // host is the host memory ledger of the workers that share one limit.
+//
+// There are two levels of ledgers, both of this type. For example, two worker pods on one Kubernetes node each have a
+// host for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
+// both.
 type host struct {
 	capacityMiB int64
 	workers     []*worker
@@ -134,7 +138,7 @@ func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) 
 // or other programs took memory.
 func (s *Scheduler) trimHosts() {
 	for _, w := range s.workers {
-		if w.host.workers[0] != w {
+		if w.host.workers[0] != w { // Visit each host only once.
 			continue
 		}
 		victims, _ := w.host.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })

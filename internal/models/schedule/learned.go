@@ -25,7 +25,9 @@ func (m *model) restoreLearned() {
 	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)
 	m.maxKVMiB = cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
 	for _, e := range m.engines {
-		if base := m.memory().BaseMiB(); e.ready && e.awakeMiB == 0 && e.kvMiB > 0 && base > 0 && !e.retired {
+		base := m.memory().BaseMiB() // GPU memory without the KV cache
+		onlyKVSizeKnown := e.awakeMiB == 0 && e.kvMiB > 0
+		if e.ready && onlyKVSizeKnown && base > 0 && !e.retired {
 			e.awakeMiB = min(base+e.kvMiB, e.worker.GPUMiB)
 			e.gpuMiB = min(e.gpuMiB, e.awakeMiB)
 		}

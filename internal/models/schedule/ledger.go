@@ -24,7 +24,7 @@ type Entry struct {
 	Name            string // see ModelOf
 	Device, Devices int    // see SetEngineState
 	OffloadMiB      int64
-	State, Want     State
+	State, Want     State // the reported and the desired state
 	GPUMiB, HostMiB int64
 
 	// Measured values, or estimates where nothing has been measured yet.
@@ -57,6 +57,8 @@ func (s *Scheduler) Ledgers() []Ledger {
 				x.GPUMiB = e.gpuMiB
 			}
 			if e.desired == Asleep {
+				// Plan a wake for an imaginary request, without executing it. false says that the engine is not a new
+				// one.
 				if p := s.planFor(demand{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false); p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {

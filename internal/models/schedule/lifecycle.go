@@ -14,7 +14,8 @@ func (s *Scheduler) unload(m *model) {
 	m.unloaded = true
 	s.refuseLoads(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name))
 	for _, e := range m.engines {
-		e.retired, e.worker.vacated = true, true
+		e.retired = true
+		e.worker.vacated = true // See releaseVacated.
 	}
 }
 

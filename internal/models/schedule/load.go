@@ -64,11 +64,14 @@ func (r *request) recordEnd(now work.Time) {
 	const window = 200
 	m, e := r.model, r.engine
 	m.served++
-	weight, seconds := 1/float64(min(m.served, window)), e.clock.awake-r.clock.awake
+	weight := 1 / float64(min(m.served, window))
+	seconds := e.clock.awake - r.clock.awake // r.clock is the engine's clock at dispatch.
 	m.seconds += weight * (seconds - m.seconds)
 	m.soloSeconds += weight * (e.clock.alone - r.clock.alone - m.soloSeconds)
 	m.tokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.tokens/2)) - m.tokenSeconds)
-	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool { // Misses caused by a cold start are transient and do not count.
+	// An SLO miss does not count if a cold start on the same GPUs explains it: one that requests still wait for, or one
+	// that ended less than two TTFT limits before this request arrived.
+	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool {
 		return !x.ready && x.awaited() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
 	// Count the request against the size of the KV cache if the cache was full, the engine was past its warm-up, and
@@ -143,8 +146,10 @@ func (s *Scheduler) estimateLoads() {
 		if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
 			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
 		}
-		c.rateSkew, c.inFlight = 1-noise/maxNoise, 0
-		c.coldDuty, c.boundsValid = 0, false
+		c.rateSkew = 1 - noise/maxNoise
+		c.inFlight = 0
+		c.coldDuty = 0
+		c.boundsValid = false
 		for _, m := range c.models {
 			replicas := max(count(m.engines, (*engine).resident), 1)
 			m.perSecond = (m.perSecond + noise*(meanRate-m.perSecond)) / float64(replicas)
@@ -171,6 +176,7 @@ func (m *model) estimateCache(now work.Time) {
 	if m.served >= 10 && m.seconds > 0 && m.inUse(now) {
 		n := m.perSecond * m.seconds
 		running := int((n + 5*math.Sqrt(n)) * m.tokenSeconds / m.seconds)
+		// This runs about every 10 s, so 0.3 % per call gives that half-life. Cached conversations get a 25 % margin.
 		m.kvTokens = max(m.kvTokens*997/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
 	}
 }

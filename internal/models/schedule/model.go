@@ -24,8 +24,8 @@ type model struct {
 	lastUsed      work.Time // when a request last ended, or an engine completed its start
 	unloaded      bool      // by an operator or by its TTL, and not requested since
 
-	reservedSlot slot // engines there were displaced for this model, so it is served first
-	prefetchedOn *host
+	reservedSlot slot  // engines there were displaced for this model, so it is served first
+	prefetchedOn *host // where its files were read ahead for its next start; nil if nowhere
 }
 
 // learned is what has been measured from a model's engines. It is reset when the model's LaunchFingerprint or class
@@ -77,7 +77,8 @@ func (s *Scheduler) setModels(all []Model) {
 				delete(w.backoff, x.Name)
 			}
 		}
-		m.Model, m.class = x, s.class(x.Class.Name)
+		m.Model = x
+		m.class = s.class(x.Class.Name)
 		m.restoreLearned()
 		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
 		s.models[x.Name] = m
@@ -111,11 +112,14 @@ func (s *Scheduler) removeModel(m *model) {
 
 // updateActive keeps a model in s.active exactly while it has requests or is pinned.
 func (s *Scheduler) updateActive(m *model) {
-	switch isActive, shouldBeActive := slices.Contains(s.active, m), m.requests > 0 || m.Pinned; {
+	isActive := slices.Contains(s.active, m)
+	shouldBeActive := m.requests > 0 || m.Pinned
+	switch {
 	case shouldBeActive && !isActive:
 		s.active = append(s.active, m)
 	case isActive && !shouldBeActive:
-		s.active, m.reservedSlot = without(s.active, m), slot{}
+		s.active = without(s.active, m)
+		m.reservedSlot = slot{}
 	}
 }
 

@@ -8,6 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// Placement chooses the GPUs (the slot) for a new engine. It uses two load estimates per replica: dutyCycle is the
+// share of the time for which it must be awake, and inFlight is its mean number of concurrent requests. An engine's
+// footprints are its memory per GPU with the smallest KV cache, and with the one that its load needs.
+
 // Weights for engine.interference, which scores how badly engines on the same GPU would hinder each other.
 const (
 	computeWeight   = 0.4
@@ -25,6 +29,7 @@ func (e *engine) resident() bool {
 	return e.usable() && (e.successor == nil || e.successor.desired == Cold)
 }
 
+// established reports whether the engine has completed its start and is to stay on its GPUs.
 func (e *engine) established() bool { return e.ready && e.resident() }
 
 // neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next call.
@@ -104,6 +109,7 @@ func (e *engine) interference() (sum float64) {
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) { // Penalise borrowing: the worker's own cold models will need it.
 		sum += 2 * m.dutyCycle * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
 	}
+	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
 	return sum / (m.dutyCycle + m.sensitivity())
 }
 

@@ -9,6 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// Each scheduling cycle lists the models that wait for an engine (collectDemands). For each in turn, it compares waking
+// an engine, starting one, and loading the weights into another model's engine (bestPlan). It then reserves the GPU
+// memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
+// next cycle computes them again.
+
 // demand is a model that needs an engine to become awake.
 type demand struct {
 	model  *model
@@ -150,7 +155,7 @@ func (p *plan) worthAnotherWorker(m *model) bool {
 func (s *Scheduler) bestPlan(d demand) (best *plan) {
 	m := d.model
 	if d.paused != nil {
-		return s.planFor(d, d.paused, false)
+		return s.planFor(d, d.paused, false /* isNew */)
 	}
 	consider := func(p *plan) {
 		if p != nil && p.engine.slot == m.reservedSlot {
@@ -165,24 +170,24 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 		if e.usable() && e.desired == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
 			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
 			skipColdStart = skipColdStart || !e.ready || m.timesOn(e.worker).Start > m.TTFT/2
-			consider(s.planFor(d, e, false))
+			consider(s.planFor(d, e, false /* isNew */))
 		}
 	}
 	if skipColdStart {
 		return best
 	}
 	for _, e := range s.coldStarts(d) {
-		consider(s.planFor(d, e, true))
+		consider(s.planFor(d, e, true /* isNew */))
 	}
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			if s.accepts(w, m) && s.canReload(e, d) && !m.runsOn(e.slot, nil) {
-				consider(s.planFor(d, e, false))
+				consider(s.planFor(d, e, false /* isNew */))
 			}
 		}
 	}
 	if best != nil && best.isNew { // Sizing looks at all models, which is too slow for every slot.
-		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true)
+		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true /* isNew */)
 	}
 	return best
 }
@@ -252,9 +257,10 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 		if w.surplusSince != 0 || !m.class.uses(w) {
 			p.score += times.Start
 		}
-	case e.model != m:
+	case e.model != m: // Load the weights into another model's engine.
 		// The engine's model pays for a reload of its own if it is requested again soon.
-		p.duration, p.score = times.Reload, time.Duration(e.model.dutyCycle*float64(times.Reload))
+		p.duration = times.Reload
+		p.score = time.Duration(e.model.dutyCycle * float64(times.Reload))
 		if e.desired == Asleep {
 			p.duration += times.Wake
 		}
@@ -288,8 +294,9 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 	e := p.engine
 	w := p.engine.worker
 	m := d.model
+	// A wake must not overlap with another engine going to sleep on the same GPUs.
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
-	e.claimed = true
+	e.claimed = true // Later demands in this cycle must leave a claimed engine alone.
 	due := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
 	for _, v := range p.victims {
 		v.claimed = true

@@ -16,7 +16,9 @@ const restartMissRate = 0.04
 // newScore are their engine.interference scores.
 func (s *Scheduler) replacementGain(old, e *engine, oldScore, newScore float64) float64 {
 	m := e.model
-	if m.runsOn(e.slot, old) || s.now < m.replaceBackoff.until || e.worker.surplusSince != 0 && e.slot != old.slot {
+	if m.runsOn(e.slot, old) || // Another replica is on those GPUs.
+		s.now < m.replaceBackoff.until ||
+		e.worker.surplusSince != 0 && e.slot != old.slot { // It would move to a worker that is being scaled down.
 		return 0
 	}
 	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
@@ -43,6 +45,8 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	if !e.model.Memory.Elastic() || e.awakeMiB == 0 {
 		return false
 	}
+	// needed and e.awakeMiB are memory per GPU, including the KV cache (e.kvMiB). The cache is too small if requests
+	// wait for it, or if the load needs over 50 % more. A replacement must add over 25 %.
 	tooSmall := e.kvStarved(s.now, maxMissRate) || needed > e.awakeMiB+e.kvMiB/2
 	if tooSmall && s.newEngine(gpus, e.model, e).kvMiB > e.kvMiB*5/4 {
 		return true
@@ -54,6 +58,7 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 
 // excessMiB is what a replacement of the engine would give back to neighbours that need it.
 func (s *Scheduler) excessMiB(e *engine) int64 {
+	// roomBesideAll is the GPU memory left for e if all neighbours in use are awake with the caches that they need.
 	roomBesideAll := e.availableMiB(func(x *engine) int64 {
 		if _, needed := x.footprints(); x.resident() && x.model.inUse(s.now) {
 			return max(needed, x.awakeMiB)
@@ -65,6 +70,7 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 	}
 	size := s.newEngine(e.slot, e.model, e).awakeMiB
 	fits := size <= roomBesideAll
+	// roomBesideBusy is what is left if only the busy neighbours are awake.
 	roomBesideBusy := e.availableMiB(func(x *engine) int64 {
 		if x.model.dutyCycle > busyDutyCycle {
 			return x.awakeMiB
@@ -72,6 +78,7 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 		return x.asleepMiB
 	})
 	fits = fits || size <= roomBesideBusy && roomBesideBusy < e.awakeMiB
+	// A replacement that lets neither group stay awake must free at least an eighth of the GPU.
 	if !fits && e.awakeMiB-size < e.worker.capacity()/8 {
 		return 0
 	}
@@ -107,7 +114,8 @@ func (s *Scheduler) restartInPlace() {
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
-				e.retired, m.reservedSlot = true, e.slot
+				e.retired = true
+				m.reservedSlot = e.slot
 				e.noteReplacement(s.now)
 			}
 		}
@@ -133,7 +141,8 @@ func (e *engine) noteReplacement(now work.Time) {
 	if now > b.until.Add(time.Hour) {
 		b.count = 0
 	}
-	b.until, b.count = now.Add(time.Minute<<min(b.count, 5)), b.count+1
+	b.until = now.Add(time.Minute << min(b.count, 5))
+	b.count++
 	for _, d := range e.devices() {
 		d.late.count /= 2
 	}

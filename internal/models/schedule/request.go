@@ -16,7 +16,7 @@ type request struct {
 	engine  *engine
 	queued  bool
 	arrived work.Time
-	share   fairEntry
+	share   fairEntry // its state in the model's fair queue
 
 	// deadline is when the next token is due. It starts at the TTFT SLO, and each token adds the
 	// inter-token SLO, so a stream that is ahead of its reader can be paused for that long.
@@ -55,7 +55,8 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	r := &request{RequestArrived: ev, model: m, arrived: s.now, queued: true}
 	if previous != nil { // This is a retry, after an engine died with the request.
 		s.forget(previous)
-		r.arrived, r.lostEngines = previous.arrived, previous.lostEngines+1
+		r.arrived = previous.arrived
+		r.lostEngines = previous.lostEngines + 1
 	}
 	switch {
 	case m == nil:
@@ -94,14 +95,15 @@ func (s *Scheduler) dispatch(m *model) {
 			return
 		}
 		if e.wouldOverflow(r) { // Smaller requests must not overtake r, or it could starve.
-			e.nextWouldOverflow = true
+			e.nextWouldOverflow = true // canAdmit is now false for e, so the loop tries the other engines.
 			continue
 		}
 		w := e.worker
 		w.advanceClocks(s.now)
 		m.queue = without(m.queue, r)
 		m.fair.start(&r.share, s.now)
-		r.queued, r.engine = false, e
+		r.queued = false
+		r.engine = e
 		r.dispatchedAt, r.clock = s.now, e.clock
 		r.late = r.deadline < s.now
 		e.requests = append(e.requests, r)
@@ -159,10 +161,12 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	// A response that is not streamed reports all its tokens at its end, so the last token's deadline applies.
 	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL)
 	if ev.Buffered > 0 {
-		due, r.stallsAt = r.deadline, s.now.Add(ev.Buffered)
+		due = r.deadline
+		r.stallsAt = s.now.Add(ev.Buffered)
 	}
 	r.late = r.late || due < s.now
-	r.tokens, r.lastToken = r.tokens+ev.Tokens, s.now
+	r.tokens += ev.Tokens
+	r.lastToken = s.now
 	r.deadline = max(r.deadline, s.now).Add(time.Duration(ev.Tokens) * r.model.ITL)
 }
 

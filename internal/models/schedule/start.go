@@ -28,6 +28,8 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.desired == Awake && e.stalled })
 	for _, w := range s.workers {
+		// A model without engines depends on every worker that can run it. Otherwise it depends only on those where one
+		// of its engines is not awake.
 		if !w.canRun(m) || len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
 			continue
 		}
@@ -54,14 +56,17 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 // startsWillFree reports whether the memory that a plan lacks is held by starts that requests wait for and that should
 // end soon. Waiting for them is then better than stopping sleeping engines, which would need a cold start later.
 func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
+	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {
 		if v.ready {
 			shortfallMiB -= v.freesMiB
 		}
 	}
 	for _, e := range gpu.engines {
-		if spent, expected := e.startTimes(s.now); e != p.engine && e.desired != Cold && e.awaited() && !e.stalled && spent < 2*expected {
-			shortfallMiB -= e.targetMiB() - e.asleepMiB
+		spent, expected := e.startTimes(s.now) // Both are 0 unless e is starting.
+		endsSoon := !e.stalled && spent < 2*expected
+		if e != p.engine && e.desired != Cold && e.awaited() && endsSoon {
+			shortfallMiB -= e.targetMiB() - e.asleepMiB // It can free this much by sleeping once it has started.
 		}
 	}
 	return shortfallMiB <= 0

@@ -22,6 +22,8 @@ const (
 )
 
 // sliceEnd is the earliest time at which a busy engine may be displaced.
+//
+// d is the model that waits for the engine's memory, and e.changedAt is when the engine woke.
 func (e *engine) sliceEnd(now work.Time, d demand, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
 	if awake, _ := e.countEngines(); awake <= 1 || !e.Pauses {
@@ -52,6 +54,7 @@ func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration
 	add(d.model)
 	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
 	// pace. Above 1, streams fall behind.
+	// Aim for a longest slice of usualSliceSeconds, and allow up to maxSliceSeconds if streams would fall behind.
 	alpha := max(switchSeconds*maxShare/usualSliceSeconds+totalShare, minAlpha)
 	if alpha > 1 {
 		alpha = max(switchSeconds*maxShare/maxSliceSeconds+totalShare, 1)
@@ -77,8 +80,8 @@ func (e *engine) recomputeSlice(now work.Time) time.Duration {
 	emptySlices := 0
 	for _, r := range e.requests {
 		emptySlices = max(emptySlices, r.slicesWithoutToken)
-		tokens = tokens + r.PromptTokens + r.tokens
-		hasStreams = hasStreams || r.stallsAt != 0
+		tokens += r.PromptTokens + r.tokens
+		hasStreams = hasStreams || r.stallsAt != 0 // Only a stream has a stallsAt.
 		hasGenerated = hasGenerated || r.lastToken > e.changedAt
 	}
 	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
@@ -130,7 +133,8 @@ func (v *victim) schedulePause(now work.Time, d demand, switchTime, delay time.D
 	if delay > d.model.TTFT {                                   // The SLO is lost anyway, and the pause may be long.
 		latest = d.due.Add(-d.model.TTFT / 2)
 		if awake == 1 && !e.worker.Fake { // Once the start has taken its memory, nothing can end the pause.
-			shortestPause, forced = max(shortestPause, delay), max(forced, d.due.Add(delay/3))
+			shortestPause = max(shortestPause, delay)
+			forced = max(forced, d.due.Add(delay/3))
 		}
 	}
 

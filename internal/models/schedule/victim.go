@@ -9,6 +9,9 @@ import (
 )
 
 // victim is an engine that would give up GPU memory for a demand, which is a model waiting for an awake engine.
+//
+// An engine is ready once its start is complete, settled while it is not changing state, awaited while requests depend
+// on it, and claimed once a plan of this scheduling cycle counts on it or its memory.
 type victim struct {
 	*engine
 	freesMiB int64
@@ -27,7 +30,7 @@ type victim struct {
 // chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
 // can be freed.
 func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
-	var longest time.Duration
+	var longest time.Duration // Eviction times add up on one GPU, and the slowest GPU decides.
 	for _, gpu := range p.engine.devices() {
 		shortfallMiB := p.needMiB - gpu.freeSoon
 		for _, v := range p.victims {
@@ -48,6 +51,7 @@ func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 			p.awaitsEvent = p.awaitsEvent || v.awaitsEvent
 			p.score += v.delayCost
 			evictionTime += v.evictionTime
+			// A multi-GPU engine may be listed already for another GPU. Replace that entry.
 			p.victims = append(slices.DeleteFunc(p.victims, func(x victim) bool { return x.engine == v.engine }), v)
 		}
 		longest = max(longest, evictionTime)
@@ -78,7 +82,9 @@ func (s *Scheduler) victimsOn(gpu *device, d demand, p *plan, shortfallMiB int64
 		all = append(all, starts...)
 		chosen = cheapest(all, shortfallMiB)
 	}
-	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, all) { // Otherwise the shortage is temporary.
+	// Do not stop engines for a temporary shortage: another waiting model has reserved memory on this GPU (contended),
+	// or starts that end soon hold it.
+	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, all) {
 		chosen = s.escalateToStops(gpu, all, p, shortfallMiB)
 	}
 	return chosen
@@ -147,7 +153,7 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			v.stops = true
 			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.drains = true
-			v.drainAt = max(v.sliceEndsAt, 1)
+			v.drainAt = max(v.sliceEndsAt, 1) // At least 1, since 0 means never.
 			v.awaitsEvent = v.awaitsEvent || !v.idle()
 		}
 	}
@@ -236,6 +242,7 @@ func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 		}
 		return v, true
 	}
+	// Requests wait for this start, so it runs for a time slice before it is suspended.
 	slice := min(max(e.lastSuspension, time.Second), d.model.TTFT/2)
 	if d.paused != nil { // These requests were probably paused for this start.
 		slice = d.model.TTFT / 2

@@ -8,27 +8,30 @@ import (
 )
 
 // worker is a task that holds GPUs and runs engines on them.
+//
+// Its host memory is accounted at two levels. w.host is the ledger of the workers under one memory limit, such as a
+// pod's. w.host.machine is the ledger of all workers on the physical machine, whose name is w.Host.
 type worker struct {
-	WorkerUpdated
+	WorkerUpdated    // its ID and capacity, as last reported
 	class            *class
 	host             *host
 	devices          []*device
 	engines          []*engine
 	inFlight         int                // requests on all its engines
-	reportsGPUMemory bool               // it has reported an engine's GPU memory, so 0 means that none is held
+	reportsGPUMemory bool               // it can measure GPU memory, so a reported 0 means none rather than unknown
 	backoff          map[string]backoff // by model
 
 	joined, firstServed, lastUsed work.Time
 	clocksAdvancedAt              work.Time // see advanceClocks
 	startProgressAt               work.Time // when a start here was last known to make progress
 
-	deadline     work.Time // it was preempted and must be gone by then; 0 if not
-	surplusSince work.Time // since when it is being emptied because load fell; 0 if not
+	deadline     work.Time // when it must exit after a preemption; 0 if it is not preempted
+	surplusSince work.Time // when the autoscaler chose it for scale-down; 0 if it has not
 	draining     bool      // it is released once its requests have finished
 	released     bool
 	vacated      bool // an engine here was unloaded, so the worker is released if that was its last
 
-	prewarmed work.Time // the beginning of the last quiet period in which nothing was left to prewarm
+	prewarmed work.Time // set to quietAt when nothing is left to prewarm; see prewarmsEarly
 }
 
 // schedulable reports whether a worker may be given new requests and engines.
@@ -74,6 +77,8 @@ func (s *Scheduler) worker(id WorkerID) *worker {
 func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	i, known := s.workerIndex(ev.ID)
 	if !known {
+		// Share the ledger of a worker under the same memory limit. Otherwise open a new one, which shares only the
+		// machine ledger with the other workers on that machine.
 		h := &host{machine: &host{}}
 		for _, w := range s.workers {
 			if w.Host == ev.Host && w.MemoryLimitKey == ev.MemoryLimitKey {
@@ -87,15 +92,19 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 			w.devices = append(w.devices, &device{})
 		}
 		s.workers = slices.Insert(s.workers, i, w)
-		h.workers, w.class.workers = append(h.workers, w), append(w.class.workers, w)
+		h.workers = append(h.workers, w)
+		w.class.workers = append(w.class.workers, w)
 		h.machine.workers = append(h.machine.workers, w)
 	}
 	w := s.workers[i]
 	if known {
-		ev.Class, ev.Host = w.Class, w.Host
+		ev.Class, ev.Host = w.Class, w.Host // An update cannot change these.
 	}
-	w.WorkerUpdated, w.host.capacityMiB = ev, ev.HostMiB
+	w.WorkerUpdated = ev
+	w.host.capacityMiB = ev.HostMiB
 	w.host.machine.capacityMiB = ev.MachineMiB
+	// ev.Engines lists the engines that survived a server restart. adopt adds them to w.engines, so the list is not
+	// kept.
 	w.Engines = nil
 	for _, x := range ev.Engines {
 		if w.engineOf(x.Model) == nil {
@@ -114,7 +123,8 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	}
 	c := w.class
 	w.released = true
-	s.workers, c.workers = without(s.workers, w), without(c.workers, w)
+	s.workers = without(s.workers, w)
+	c.workers = without(c.workers, w)
 	w.host.workers = without(w.host.workers, w)
 	w.host.machine.workers = without(w.host.machine.workers, w)
 	for _, c := range s.classes {
@@ -139,6 +149,8 @@ func (s *Scheduler) engine(id WorkerID, name string) *engine {
 	return nil
 }
 
+// canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
+// models.
 func (w *worker) canRun(m *model) bool {
 	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) && (w.Models == nil || slices.Contains(w.Models, m.Name))
 }

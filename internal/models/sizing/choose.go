@@ -23,7 +23,7 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		o.WeightBits = cmp.Or(o.WeightBits, bits)
 		in.Options, in.GPUs = o, r.GPUs
 		m := in.Estimate(deviceMiB)
-		if in.Kind.SharedContext {
+		if in.Kind.SharedContext { // llama.cpp's requests share one context, and only a short one has to fit.
 			m.ContextTokens = min(m.ContextTokens, minUsefulContext)
 		}
 		// Tensor parallelism must divide the attention heads evenly.

@@ -27,14 +27,19 @@ const (
 )
 
 // Estimate sizes the model for GPUs or slices of deviceMiB. 0 stands for a large GPU.
+//
+// In the result, ContextTokens is the context length that the KV cache must hold, and ContextBytes is its size. The
+// fields that begin with User repeat the user's own engine flags.
 func (in Input) Estimate(deviceMiB int64) cost.Model {
 	o := in.Options
 	kv := in.Files.KV
 	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{Sizable: in.Kind.Sizable, Sleeps: in.Kind.CanSleep, Parallel: in.Parallel, Devices: cmp.Or(o.Devices, in.GPUs), UserShare: o.Share, UserKVMiB: o.KVMiB}
-	m.Offloads, m.UserOffloadMiB = o.CanOffloadKV, o.HostKVMiB
+	m.Offloads = o.CanOffloadKV
+	m.UserOffloadMiB = o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {
-		m.WeightsMiB, m.NoKV = in.weightsMiB(), kv.None()
+		m.WeightsMiB = in.weightsMiB()
+		m.NoKV = kv.None()
 		m.KVBytesPerToken = in.kvBytes(setup, cost.RequestTokens) / cost.RequestTokens
 		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
@@ -46,13 +51,15 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		// Take the cost of one more token at a length beyond any sliding window.
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
-		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Sliding windows and recurrent states have a fixed size.
+		// Sliding windows and recurrent states have a fixed size, so count them with the weights.
+		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20
 		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
 		m.ContextTokens = min(m.ContextTokens, minSharedContext)
-	case kv.Unknown != "":
+	case kv.Unknown != "": // The layout of the KV cache is unknown.
 		m.ContextTokens = min(m.ContextTokens, unknownContext)
 	default:
 		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
+		// AutoContext means that the engine shortens its context until it fits.
 		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > minUsefulContext {
 			m.ContextTokens = max(m.ContextTokens/2, minUsefulContext)
 			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
@@ -61,7 +68,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
 	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
 		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))
-		m.Overflows = !o.SplitContext
+		m.Overflows = !o.SplitContext // A full cache fails all running requests, unless each has its own part.
 	}
 	return m
 }

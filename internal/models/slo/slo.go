@@ -22,6 +22,8 @@ func (s *Stream) Add(at, interval time.Duration, n int) {
 	if s.Tokens == 0 {
 		s.First, s.Last = at, at
 	}
+	// The tokens are evenly spaced, so only the first and the last need to be checked against their deadlines. interval
+	// counts as a gap only if there is more than one token.
 	rest := time.Duration(n - 1)
 	s.late = s.late || at > s.due() || at+rest*interval > s.due()+rest*s.ITL //nolint:durationcheck // rest is a count.
 	s.LongestGap = max(s.LongestGap, at-s.Last, min(rest, 1)*interval)       //nolint:durationcheck // rest is a count.
@@ -62,7 +64,9 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 // StallsAt returns when the gap would exceed MaxGap if the engine produced nothing beyond the held tokens.
 func (s *Stream) StallsAt(held int) time.Duration {
 	future := *s
-	if steady := held - int(horizon/max(s.ITL, 1)); s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin { // These tokens are sent one ITL apart.
+	// The tokens beyond those that fill the horizon are sent one ITL apart, so add them in one step.
+	steady := held - int(horizon/max(s.ITL, 1))
+	if s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin {
 		future.Add(future.ReleaseAt(held), s.ITL, steady)
 		held -= steady
 	}

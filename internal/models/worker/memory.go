@@ -63,6 +63,7 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 	if o.HostFree != nil {
 		s.hostFreeMiB = o.HostFree()
 	}
+	// groups() reads the process table at most once, and returns a function that lists the PIDs of a process group.
 	groups := sync.OnceValue(proc.SnapshotGroups)
 	for _, p := range processes {
 		u, hostKiB := usage{deviceMiB: make([]int64, len(s.devices))}, int64(0)
@@ -79,7 +80,7 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
 			stat := proc.Stat(pid)
 			u.cpu += proc.CPUTime(pid)
-			u.waitsForDisk = u.waitsForDisk || len(stat) > 0 && stat[0] == "D"
+			u.waitsForDisk = u.waitsForDisk || len(stat) > 0 && stat[0] == "D" // State D is uninterruptible sleep.
 			for i, d := range s.devices {
 				u.deviceMiB[i] += d.ByPID[pid]
 				u.gpuMiB = max(u.gpuMiB, u.deviceMiB[i])
@@ -132,7 +133,8 @@ func (w *worker) record(s sample) {
 	if s.began.Before(w.lastSample.began) {
 		return
 	}
-	s.hostFreeMiB, s.usage = ignoreJitter(w.lastSample.hostFreeMiB, s.hostFreeMiB), nil
+	s.hostFreeMiB = ignoreJitter(w.lastSample.hostFreeMiB, s.hostFreeMiB)
+	s.usage = nil
 	if s.devices == nil {
 		s.devices = w.lastSample.devices
 	}

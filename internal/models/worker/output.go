@@ -32,7 +32,7 @@ var (
 // failure. The cause is rarely in the last line: vLLM prints hundreds of lines of tracebacks after it.
 type output struct {
 	log      io.Writer
-	optional []string // see engine.Command
+	optional []string // options that gpupool added to the command, and can drop if the engine rejects them
 
 	mu       sync.Mutex
 	model    string
@@ -119,6 +119,7 @@ func (o *output) scan(line string) {
 		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)
 		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
 	}
+	// Quote a Python exception from its class name on, as in "ValueError: ...".
 	if i := strings.Index(line, "Error: "); i >= 0 && o.recent.exception == "" && !strings.Contains(line, "WARNING") {
 		o.recent.exception = truncateLine(line[strings.LastIndexByte(line[:i], ' ')+1:])
 	}

@@ -92,6 +92,8 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
 	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
 	p.output = &output{log: w.o.Log, model: e.Model}
+	// people.As runs p.run as the engine's Unix user. started receives either the error of a failed start, or nil from
+	// p.run itself. In the second case the goroutine sends again when the engine exits, into the buffer.
 	started := make(chan error, 1)
 	go func() {
 		started <- people.As(user, func() error { return p.run(setup, started) })
@@ -197,7 +199,7 @@ func (p *process) stop(graceful bool) {
 		p.stopContainer()
 		graceful = true // The container CLI may forward the signal.
 	}
-	if stat := proc.Stat(group); graceful && len(stat) > 0 && stat[0] != "T" {
+	if stat := proc.Stat(group); graceful && len(stat) > 0 && stat[0] != "T" { // State T means stopped by a signal.
 		syscall.Kill(-group, syscall.SIGINT) //nolint:errcheck // already gone
 		select {
 		case <-p.exited:

@@ -44,12 +44,13 @@ func (p *process) checkListener() error {
 	if l := p.listener.Load(); l != nil && l.IsHeldBy(proc.WithDescendants([]int{p.cmd.Process.Pid})) {
 		return nil
 	}
-	owners := proc.PortOwners(p.port)
+	owners := proc.PortOwners(p.port) // UIDs
 	// For most of a start nothing listens, and then the process table need not be read at every poll.
 	mayListen := len(owners) > 0 || proc.Stat(os.Getpid()) == nil
 	if p.container != nil || mayListen && p.ownsPort() {
 		return nil
 	}
+	// The Sizable kinds (vLLM, SGLang and llama.cpp) must hold the port themselves, so no daemon is accepted for them.
 	if len(owners) == 0 || p.kind.Sizable {
 		return fmt.Errorf("it does not listen on port %d ($PORT)", p.port)
 	}
@@ -103,12 +104,14 @@ func (p *process) awaitHealthy(ctx context.Context, misconfigTimeout time.Durati
 	misconfigCount, lastCheck := 0, time.Now()
 	err := engine.Poll(ctx, func() (bool, error) {
 		err := p.checkHealth(ctx, probeTimeout)
+		// Keep the last real failure for the message, rather than the error of a check that the timeout cut short.
 		if ctx.Err() == nil || healthErr == nil {
 			healthErr = err
 		}
 		if err == nil || errors.Is(err, errPortTaken) {
 			return true, err
 		}
+		// Look for a misconfiguration every half timeout, so that three findings in a row span the whole timeout.
 		if time.Since(lastCheck) < misconfigTimeout/2 {
 			return false, nil
 		}
@@ -132,6 +135,8 @@ func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) e
 	if status, ok := errors.AsType[*engine.StatusError](healthErr); ok && status.Status == http.StatusNotFound {
 		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none", p.healthPath)
 	}
+	// Look for an engine that answers on the wrong port, unless it is vLLM, SGLang or llama.cpp (the Sizable kinds) or
+	// its command mentions PORT.
 	if p.kind.Sizable || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
 		return nil
 	}

@@ -19,7 +19,7 @@ type replica struct {
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
 	processState
 
-	failedAt   uint64 // the revision at which it failed; 0 if it did not
+	failedAt   uint64 // the revision of the server's desired state at which it failed; 0 if it did not
 	load       usageWatch
 	attempt    attempt
 	cancel     context.CancelFunc // of the change under way
@@ -193,7 +193,8 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 	r.changedAt = time.Now()
 	w.changes++
 	if op.routine {
-		r.GPUMiB, w.switchedAt = r.heldMiB[op.to], r.changedAt
+		r.GPUMiB = r.heldMiB[op.to]
+		w.switchedAt = r.changedAt
 		op.done()
 		return
 	}
@@ -221,7 +222,7 @@ func (w *worker) handleFailure(r *replica, err error) {
 // stop ends an engine. A non-nil cause marks it as failed, and it then stays cold until the server requests it again.
 func (w *worker) stop(r *replica, cause error) {
 	p := r.process
-	revision := max(w.want.Revision, 1)
+	revision := max(w.want.Revision, 1) // At least 1, since a failedAt of 0 means no failure.
 	ready := r.ready
 	w.begin(r, operation{
 		to: schedule.Cold, timeout: switchTimeout,

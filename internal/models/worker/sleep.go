@@ -91,6 +91,8 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 }
 
 // sleepThroughEngine asks an engine to sleep, and checks the first time that it has freed its memory.
+//
+// routine says that the engine has slept and woken before, so the check is skipped.
 func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, routine bool) error {
 	if !abilities.Pauses {
 		if err := drain(ctx, p); err != nil {
@@ -106,6 +108,7 @@ func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities 
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.HealthInterval/2)
 	defer cancel()
+	// Wait until it has freed a quarter of its GPU memory, or holds no more than a sleeping engine does.
 	var after int64
 	if engine.Poll(ctx, func() (bool, error) {
 		after = o.measure(context.WithoutCancel(ctx), p).usage[p].gpuMiB
@@ -149,7 +152,7 @@ func (w *worker) waker(r *replica) func(context.Context) error {
 	freezer := w.freezer(r)
 	return func(ctx context.Context) (err error) {
 		if frozen {
-			err = freezer.Thaw(ctx, nil, nil)
+			err = freezer.Thaw(ctx, nil, nil) // Without device lists, the memory returns to the same GPUs.
 		} else {
 			err = p.kind.Wake(ctx, p.client, abilities)
 		}

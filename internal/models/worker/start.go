@@ -36,6 +36,7 @@ func (w *worker) bringUp(r *replica) {
 
 func (w *worker) start(r *replica) {
 	r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now())
+	// The memory sample is stale if it predates both the last unmeasured sleep or wake and the request for this start.
 	sampleIsStale := w.lastSample.began.Before(w.switchedAt) && w.lastSample.began.Before(r.attempt.dueAt)
 	if sampleIsStale {
 		r.ChangingTo = schedule.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
@@ -54,7 +55,7 @@ func (w *worker) start(r *replica) {
 		w.o.logf("%s: gpupool: %s", e.Model, err)
 		return
 	}
-	e.Weights = ""
+	e.Weights = "" // In r.spec, Weights is set only after a reload.
 	r.processState = processState{process: p, spec: e, heldMiB: map[schedule.State]int64{}}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
@@ -63,7 +64,9 @@ func (w *worker) start(r *replica) {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: upgrade vLLM to keep more models asleep")
 	}
 	model := schedule.ModelOf(e.Model)
-	if owner := w.keyOwners[e.Key]; owner != "" && owner != model { // a reload has become a cold start
+	// If the API key belongs to another model, this engine was meant to take over that model's process. It still
+	// requires that key, and StartedAs tells the server so.
+	if owner := w.keyOwners[e.Key]; owner != "" && owner != model {
 		r.StartedAs = owner
 	} else {
 		w.keyOwners[e.Key] = model
@@ -88,7 +91,8 @@ func (w *worker) resume(r *replica) {
 	if r.frozen { // Thaw synchronously, or it could race with the next suspension.
 		w.freezer(r).Thaw(context.Background(), nil, nil) //nolint:errcheck // only restoring a checkpoint can fail
 	}
-	r.attempt.resumed, r.frozen = time.Now(), false
+	r.attempt.resumed = time.Now()
+	r.frozen = false
 	var abilities engine.Abilities
 	var weightsMiB int64
 	w.begin(r, operation{
@@ -101,7 +105,8 @@ func (w *worker) resume(r *replica) {
 			return err
 		},
 		done: func() {
-			r.Took, r.Port = r.Took+r.attempt.spent, p.servingPort()
+			r.Took += r.attempt.spent
+			r.Port = p.servingPort()
 			r.ready = true
 			r.abilities = abilities
 			r.weightsMiB = weightsMiB
@@ -124,7 +129,9 @@ func (w *worker) suspend(r *replica) {
 // retryStart reports whether a failed start deserves another try, and prepares that.
 func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
-	switch rejected, outOfMemory := p.output.rejectedOptions(), p.output.clues().outOfMemory != ""; {
+	rejected := p.output.rejectedOptions()
+	outOfMemory := p.output.clues().outOfMemory != ""
+	switch {
 	case len(rejected) > 0 && !outOfMemory:
 		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
 		for _, entry := range rejected {

@@ -121,7 +121,8 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		case apply := <-w.results:
 			apply()
 		case <-s.Preempted:
-			s.Preempted, w.exitDeadline = nil, time.Now().Add(o.Grace)
+			s.Preempted = nil // A repeated signal must not extend the deadline.
+			w.exitDeadline = time.Now().Add(o.Grace)
 			deadline = time.After(max(o.Grace-stopMargin, o.Grace/2))
 		case <-deadline:
 			w.want.Exit = true
@@ -185,7 +186,7 @@ func (w *worker) step() {
 	for _, e := range w.want.Engines {
 		switch {
 		case w.want.Exit:
-		case e.State == schedule.Cold:
+		case e.State == schedule.Cold: // It starts next, so read its files into the page cache.
 			cold[e.Model] = true
 			if !w.readAhead[e.Model] {
 				go readAhead(e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
@@ -237,7 +238,7 @@ func (w *worker) checkHealth() {
 			err := p.checkHealth(context.Background(), w.o.HealthInterval)
 			w.post(func() {
 				switch {
-				case r.generation != generation || r.process != p:
+				case r.generation != generation || r.process != p: // The engine changed during the check.
 				case err == nil:
 					r.missedChecks = 0
 					p.output.noteHealthy()

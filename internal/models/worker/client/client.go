@@ -81,7 +81,7 @@ func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
 const reconnectPause = time.Second
 
 func (c *Conn) receive(ctx context.Context, handle func(protocol.Report)) {
-	from := int64(-1)
+	from := int64(-1) // A negative offset begins at the latest report.
 	for ctx.Err() == nil {
 		err := c.read(ctx, &from, handle)
 		if ctx.Err() == nil && err != nil && !errors.Is(err, io.EOF) {
@@ -147,7 +147,7 @@ func ScanLines(ctx context.Context, p Programs, id runner.ID, o runner.LogOption
 			handle(line, stderr)
 		}
 		partial[stderr] = text[end:]
-		if len(partial[false]) == 0 {
+		if len(partial[false]) == 0 { // Standard output is at the end of a line.
 			next = at + int64(n)
 		}
 	}
@@ -161,7 +161,7 @@ const keepAlive = time.Minute
 // may have lost it.
 func (c *Conn) transmit(ctx context.Context) {
 	var in runner.Input
-	var newest, line []byte
+	var newest, line []byte // the newest desired state, and what to write next
 	for ctx.Err() == nil {
 		var err error
 		if in == nil {
