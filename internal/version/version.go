@@ -15,6 +15,8 @@ import (
 	"time"
 )
 
+// releaseTable has a line VERSION COMMIT FORMAT for each release. Its last line holds only the next version.
+//
 //go:embed releases.txt
 var releaseTable string
 
@@ -73,7 +75,7 @@ func fromBuildInfo(info *debug.BuildInfo) string {
 	}
 	// "go install module@commit" records only a pseudo-version, which ends in TIME-HASH.
 	if parts := strings.Split(module, "-"); len(parts) == 3 && len(parts[1]) >= len(commitTimeLayout) {
-		return devVersion(parts[1][len(parts[1])-len(commitTimeLayout):], parts[2], false)
+		return devVersion(parts[1][len(parts[1])-len(commitTimeLayout):], parts[2], false /* dirty */)
 	}
 	return Next() + "-dev"
 }

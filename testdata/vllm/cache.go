@@ -85,9 +85,11 @@ func (e *engine) fits(s *sequence) bool {
 func (e *engine) writeMetrics(w io.Writer) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	waiting, held := e.waiting, min(e.heldTokens, e.kvTokens)
+	waiting := e.waiting // e.running counts all admitted requests, including these.
+	held := min(e.heldTokens, e.kvTokens)
 	if e.pause == "keep" { // A sleep in mode keep preempts all requests, so they wait and hold no blocks.
-		waiting, held = e.running, 0
+		waiting = e.running
+		held = 0
 	}
 	labels := fmt.Sprintf(`{engine="0",model_name=%q}`, e.opts.servedNames()[0])
 	fmt.Fprintf(w, "vllm:kv_cache_usage_perc%s %g\n", labels, float64(held)/float64(max(e.kvTokens, 1)))

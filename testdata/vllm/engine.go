@@ -134,13 +134,14 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 			}
 		}
 	})
-	e.transfer(true /* toHost */)
+	e.transfer(true /* toHost */) // Wait as long as copying the weights would take.
 	for _, tag := range tags {
-		if err := e.allocate(-e.releasable(tag)); err != nil {
+		if err := e.allocate(-e.releasable(tag)); err != nil { // A negative amount frees memory.
 			return err
 		}
 	}
 	e.record("sleep", fmt.Sprintf("level=%d mode=%s running=%d", level, mode, running))
+	// The weights are lost only if this call has freed their memory, which needs --enable-sleep-mode.
 	if level == 2 && tags != nil && e.releasable("weights") > 0 {
 		e.update(func() { e.weights = garbage })
 	}

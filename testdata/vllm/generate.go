@@ -11,6 +11,10 @@ import (
 	"time"
 )
 
+// This file serves the completions and embeddings of the vLLM mock. resolve turns a request into a sequence, admit
+// waits for space in the KV cache, and step produces each token. e.update runs a function under the engine's lock, and
+// then wakes the requests that wait on e.changed.
+
 const (
 	minPromptTokens = 8 // A longer prompt has a token for each word.
 	defaultTokens   = 4
@@ -219,14 +223,17 @@ type response struct {
 }
 
 func (r *response) body(text string, reason any) object {
-	kind, choice := "text_completion", object{"index": 0, "finish_reason": reason}
+	kind := "text_completion"
+	choice := object{"index": 0, "finish_reason": reason}
 	switch {
 	case !r.chat:
 		choice["text"] = text
 	case r.stream:
-		kind, choice["delta"] = "chat.completion.chunk", object{"content": text}
+		kind = "chat.completion.chunk"
+		choice["delta"] = object{"content": text}
 	default:
-		kind, choice["message"] = "chat.completion", object{"role": "assistant", "content": text}
+		kind = "chat.completion"
+		choice["message"] = object{"role": "assistant", "content": text}
 	}
 	return object{"id": "cmpl-standin", "object": kind, "created": time.Now().Unix(), "model": r.model, "choices": []object{choice}}
 }
@@ -269,7 +276,8 @@ func (r *response) finish(reason string, usage object, withUsage bool) {
 	}
 	r.send(last)
 	if withUsage {
-		last["choices"], last["usage"] = []object{}, usage
+		last["choices"] = []object{}
+		last["usage"] = usage
 		r.send(last)
 	}
 	r.send(nil)

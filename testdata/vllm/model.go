@@ -28,6 +28,8 @@ type model struct {
 
 func baseName(path string) string { return filepath.Base(path) }
 
+// readModel reads a model's shape and size. tag is vLLM's model_tag: a directory or a Hugging Face repository. hub is
+// the directory that stands in for the Hugging Face Hub.
 func readModel(tag, hub string) (*model, error) {
 	dir, err := locate(tag, hub)
 	if err != nil {
@@ -42,7 +44,8 @@ func readModel(tag, hub string) (*model, error) {
 		return nil, fmt.Errorf("ValueError: %s has no usable config.json: %w", tag, cmp.Or(err, os.ErrInvalid))
 	}
 	m.name = baseName(filepath.Dir(config))
-	m.KVHeads, m.HeadSize = cmp.Or(m.KVHeads, m.Heads), cmp.Or(m.HeadSize, m.Hidden/m.Heads)
+	m.KVHeads = cmp.Or(m.KVHeads, m.Heads)
+	m.HeadSize = cmp.Or(m.HeadSize, m.Hidden/m.Heads)
 	files, err := os.ReadDir(dir)
 	for _, f := range files {
 		if info, err := os.Stat(filepath.Join(dir, f.Name())); err == nil && strings.HasSuffix(f.Name(), ".safetensors") {
@@ -78,7 +81,7 @@ func locate(tag, hub string) (string, error) {
 	if hub == "" || err != nil {
 		return "", fmt.Errorf("OSError: %s is neither a local directory nor a repository", tag)
 	}
-	commit := strings.Repeat("5", 40)
+	commit := strings.Repeat("5", 40) // an arbitrary commit hash
 	snapshot := filepath.Join(repo, "snapshots", commit)
 	if err := cmp.Or(os.MkdirAll(snapshot, 0o750), os.MkdirAll(filepath.Dir(ref), 0o750)); err != nil {
 		return "", err
@@ -120,6 +123,7 @@ func (m *model) loraBytes(o *options) int64 {
 	if !o.enabled("--enable-lora") {
 		return 0
 	}
+	// Add the input and output widths of the projections: q, k, v and o in attention, and gate, up and down in the MLP.
 	attention := 4*m.Hidden + 2*m.Heads*m.HeadSize + 2*m.KVHeads*m.HeadSize
 	mlp := 3 * (m.Hidden + m.Intermediate)
 	return o.maxLoRAs * o.maxLoRARank * m.Layers * (attention + mlp) * 2

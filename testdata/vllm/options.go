@@ -103,7 +103,8 @@ func parseOptions(args []string, extensibleRelease bool) (*options, error) {
 		default:
 			// Take the next argument or, for a list, all arguments up to the next option.
 			for len(args) > 0 && !isOption(args[0]) && (s.kind == "list" || values == nil) {
-				values, args = append(values, args[0]), args[1:]
+				values = append(values, args[0])
+				args = args[1:]
 			}
 		}
 		if values == nil {
@@ -121,6 +122,7 @@ func parseOptions(args []string, extensibleRelease bool) (*options, error) {
 	return o, nil
 }
 
+// isOption tells an option from a value. -1 is a value, as in --max-model-len -1.
 func isOption(arg string) bool { return strings.HasPrefix(arg, "-") && arg != "-1" }
 
 // parseNumbers applies the defaults and bounds of config/cache.py, config/lora.py and config/parallel.py.
@@ -144,6 +146,7 @@ func (o *options) parseNumbers() (err error) {
 	if !slices.Contains([]int64{1, 8, 16, 32, 64, 128, 256, 320, 512}, o.maxLoRARank) {
 		return fmt.Errorf("argument --max-lora-rank: invalid choice: %d", o.maxLoRARank)
 	}
+	// The fallback 1T is only a number large enough to pass this check.
 	if cached, err := parseSize(o.text("--max-cpu-loras", "1T")); err != nil || cached < o.maxLoRAs {
 		return errors.New("max_cpu_loras must be >= max_loras")
 	}

@@ -13,6 +13,8 @@ import (
 
 // rank is a child process with a CUDA context on one device. As in vLLM, the API server's own PID
 // holds no GPU memory (v1/executor/multiproc_executor.py).
+// The child is gpu-process, a helper of the NVML mock. It reads a line with the MiB to hold, and replies with a verdict
+// and the device's free and total MiB.
 type rank struct {
 	pid               int
 	requests          io.Writer

@@ -1,6 +1,11 @@
 // Program upstream runs the controllers of Kubeflow's training operator, the MPI operator and LeaderWorkerSet in one
-// process, for gpupool's tests on a real control plane: upstream ADDRESS MANIFESTS. It answers at the address once they
-// work. It is a module of its own because these need newer Kubernetes libraries than tools/operators, and CI does not build it.
+// process, for gpupool's tests on a real control plane.
+//
+//	upstream ADDRESS MANIFESTS
+//
+// It installs the CRDs in MANIFESTS, and serves a health check at ADDRESS that passes once its webhook server has
+// started. It is a separate module because these controllers need newer Kubernetes libraries than tools/operators.
+// CI does not build it.
 package main
 
 import (
@@ -43,7 +48,8 @@ func main() {
 }
 
 func run(ctx context.Context, address, manifests string) error {
-	config, scheme := ctrl.GetConfigOrDie(), runtime.NewScheme()
+	config := ctrl.GetConfigOrDie()
+	scheme := runtime.NewScheme()
 	_, err := envtest.InstallCRDs(config, envtest.CRDInstallOptions{Paths: []string{manifests}, ErrorIfPathMissing: true, MaxTime: 4 * time.Minute})
 	hooks := envtest.WebhookInstallOptions{Paths: []string{filepath.Join(manifests, "webhooks")}, LocalServingHost: "127.0.0.1", MaxTime: 4 * time.Minute}
 	err = errors.Join(err, hooks.Install(config), clientgoscheme.AddToScheme(scheme), kubeflow.AddToScheme(scheme), lws.AddToScheme(scheme))
@@ -79,17 +85,19 @@ func leaderWorkerSets(m ctrl.Manager) error {
 }
 
 func mpiJobs(ctx context.Context, m ctrl.Manager) error {
-	kube, jobs := kubernetes.NewForConfigOrDie(m.GetConfig()), mpiclient.NewForConfigOrDie(m.GetConfig())
-	all, own := informers.NewSharedInformerFactory(kube, 0), mpiinformers.NewSharedInformerFactory(jobs, 0)
-	core := all.Core().V1()
-	c, err := mpi.NewMPIJobController(ctx, kube, jobs, nil, nil, core.ConfigMaps(), core.Secrets(), core.Services(), all.Batch().V1().Jobs(), core.Pods(),
-		all.Scheduling().V1().PriorityClasses(), own.Kubeflow().V2beta1().MPIJobs(), &mpioptions.ServerOption{ControllerRateLimit: 10, ControllerBurst: 100})
+	kube := kubernetes.NewForConfigOrDie(m.GetConfig())
+	jobs := mpiclient.NewForConfigOrDie(m.GetConfig())
+	kubeInformers := informers.NewSharedInformerFactory(kube, 0)
+	jobInformers := mpiinformers.NewSharedInformerFactory(jobs, 0)
+	core := kubeInformers.Core().V1()
+	c, err := mpi.NewMPIJobController(ctx, kube, jobs, nil, nil, core.ConfigMaps(), core.Secrets(), core.Services(), kubeInformers.Batch().V1().Jobs(), core.Pods(),
+		kubeInformers.Scheduling().V1().PriorityClasses(), jobInformers.Kubeflow().V2beta1().MPIJobs(), &mpioptions.ServerOption{ControllerRateLimit: 10, ControllerBurst: 100})
 	if err != nil {
 		return err
 	}
 	return m.Add(manager.RunnableFunc(func(ctx context.Context) error {
-		all.Start(ctx.Done())
-		own.Start(ctx.Done())
-		return c.Run(2, ctx.Done())
+		kubeInformers.Start(ctx.Done())
+		jobInformers.Start(ctx.Done())
+		return c.Run(2 /* workers */, ctx.Done())
 	}))
 }

@@ -16,6 +16,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
+// The shim is the process that supervises one member of a task, which is one replica of a gang. The member consists of
+// its program (s.pid) and all descendants. To stop it, the shim sends the stop signal, waits for the grace period, and
+// then repeats SIGKILL until no process is left.
+
 // childExit is the wait status of a child of the shim.
 type childExit struct {
 	pid    int
@@ -46,6 +50,8 @@ func reapChildren() <-chan childExit {
 // process of the member is left.
 func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runner.Exit) {
 	var memoryCheck <-chan time.Time
+	// A member that exceeds its share of host memory gets a higher OOM score. Skip that check if the score is not
+	// managed (0) or is already at the maximum.
 	if s.launch.OOMScoreAdj != 0 && s.launch.OOMScoreAdj != protocol.MaxOOMScoreAdj {
 		memoryCheck = time.Tick(memoryCheckInterval)
 	}
@@ -60,17 +66,17 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 			}
 			if child.pid == s.pid && !s.reaped {
 				exit = s.programExited(child.status)
-			} else if exited := s.execs[child.pid]; exited != nil {
+			} else if exited := s.execs[child.pid]; exited != nil { // A command of gpupool exec has ended.
 				delete(s.execs, child.pid)
 				exited <- exitOf(child.status)
 			}
-		case f := <-s.calls:
+		case f := <-s.calls: // Other goroutines send functions to run on this one.
 			f()
 		case sig := <-signals:
 			s.handleSignal(sig)
 		case <-memoryCheck:
 			s.updateOOMScore()
-		case <-s.signalTimer:
+		case <-s.signalTimer: // The stop signal could not be delivered yet, so try again.
 			s.sendStopSignal()
 		case <-s.killTimer:
 			s.kill()
@@ -83,6 +89,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
 	s.reaped = true
 	exit := exitOf(status)
+	// If the container runtime exited before the program did, its exit code is not the program's.
 	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
 		exit = protocol.Terminated()
 	}

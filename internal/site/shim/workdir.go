@@ -68,7 +68,7 @@ func (s *shim) makeUserDir(dir string) error {
 // skips a directory owned by another user, which belongs to a task that had the same ID before the server's data was
 // reset.
 func (s *shim) reuseWorkDir(dir string, dirOf func(runner.ID) string) bool {
-	for id := s.launch.Spec.ID; id.Epoch > 1; {
+	for id := s.launch.Spec.ID; id.Epoch > 1; { // Epoch numbers the task's attempts, from 1.
 		id.Epoch--
 		info, err := os.Lstat(dirOf(id))
 		if err != nil || !info.IsDir() {
@@ -97,7 +97,8 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	if isSlurmJob || isModelWorker {
 		added = append(added, program.ScratchVariable+"="+dir)
 	}
-	// Drop the variables of the submitter's session or task. XDG_RUNTIME_DIR is overridden instead, by a later entry.
+	// Drop the variables of the submitter's session or task. XDG_RUNTIME_DIR stays in env, and the callback appends an
+	// entry to added that overrides it.
 	env = slices.DeleteFunc(env, func(kv string) bool {
 		name, value, _ := strings.Cut(kv, "=")
 		switch name {

@@ -1,8 +1,9 @@
 // Package sitetest is the conformance suite for sites: the backends, local or Kubernetes, that allocate GPU slices and
 // run tasks' programs on the scheduler's requests (work.Command).
 //
-// It makes a few slices and runs a few programs, in real time or in a synctest bubble; its own cost
-// does not matter.
+// An owner is one member of a task. work.Carve allocates its slices (GPUs or GPU fractions), which an inventory lists
+// as Parts, and work.Free releases them. Site.Want only accepts or rejects a request; the result arrives later, as a
+// report. The checks run in real time or in a synctest bubble; their own cost does not matter.
 package sitetest
 
 import (
@@ -89,7 +90,7 @@ type harness struct {
 	unwatch  func()
 	recorder *recorder
 	hosts    []gpu.HostInfo
-	revision uint64
+	revision uint64 // of the last request that was built
 	lastTask work.TaskID
 }
 
@@ -141,6 +142,7 @@ func (h *harness) newOwner() work.Owner {
 }
 
 // sliceRequest builds a request for a share of the first GPU, or for all of it if the site has only whole GPUs.
+// milli is the share in thousandths of a GPU.
 func (h *harness) sliceRequest(do work.Action, o work.Owner, milli int) work.Command {
 	h.revision++
 	host := h.hosts[0]
@@ -201,6 +203,7 @@ func (h *harness) launch(milli int, command []string) work.Owner {
 func (h *harness) free(o work.Owner) { h.expectDone(h.sliceRequest(work.Free, o, 0)) }
 
 // awaitExit waits for a program's exit.
+// Program 0 is the task's own command.
 func (h *harness) awaitExit(o work.Owner, program int) work.Exit {
 	return h.awaitReport(0, "end of "+o.String(), func(x report) bool { return x.kind == "ended" && x.want.Owner == o && x.want.Program == program }).exit
 }

@@ -45,7 +45,8 @@ func OpenArchive(root string, limit int64) (*Archive, error) {
 	for _, id := range ids {
 		if info, err := os.Lstat(a.dir(id)); err == nil {
 			a.measure(id)
-			a.finished, modTime[id] = append(a.finished, id), info.ModTime()
+			a.finished = append(a.finished, id)
+			modTime[id] = info.ModTime()
 		}
 	}
 	slices.SortFunc(a.finished, func(x, y runner.ID) int { return cmp.Or(modTime[x].Compare(modTime[y]), cmp.Compare(x.Task, y.Task)) })
@@ -73,6 +74,7 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
+	// The member's full segments and its current one add up to a quarter of the archive.
 	r.out = NewWriter(a.dir(id), a.limit/archiveSegments, archiveSegments/4-1)
 	r.out.offset = a.measure(id)
 	a.open[id] = r
@@ -167,13 +169,14 @@ func (a *Archive) trim(grown runner.ID) {
 		if total <= a.limit {
 			return
 		}
-		if total-openBytes > a.limit/2 {
+		if finishedBytes := total - openBytes; finishedBytes > a.limit/2 {
 			_ = os.RemoveAll(a.dir(a.finished[0])) // On error, it is counted again after a restart.
 			delete(a.sizes, a.finished[0])
 			a.finished = a.finished[1:]
 			continue
 		}
 		parts, _ := segments(a.dir(largest))
+		// A log always keeps its newest segment.
 		if len(parts) < 2 || parts[0].remove() != nil {
 			return
 		}
@@ -190,6 +193,7 @@ func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 	r := a.open[id]
 	a.mu.Unlock()
 	var more <-chan struct{}
+	// The reader calls this function at the end of the log, to wait for more. r is nil if no recording is open.
 	return Open(ctx, a.dir(id), o, func(ctx context.Context) error {
 		switch {
 		case !exists(a.dir(id)):

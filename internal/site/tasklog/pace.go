@@ -37,14 +37,16 @@ func (w *Writer) mustWait() bool {
 func (w *Writer) awaitReader() {
 	readerLastSeen := time.Now()
 	for pause := time.Millisecond; w.mustWait(); pause = min(pause*5/4, 100*time.Millisecond) {
-		all, _ := segments(w.dir) // If it fails, the reader counts as absent.
-		slowest := slices.IndexFunc(all, segment.inUse)
+		all, _ := segments(w.dir)                       // If it fails, the reader counts as absent.
+		slowest := slices.IndexFunc(all, segment.inUse) // the oldest segment with a reader, or -1
 		if slowest >= 0 {
-			readerLastSeen, w.readerGone = time.Now(), false
+			readerLastSeen = time.Now()
+			w.readerGone = false
 		} else if time.Since(readerLastSeen) >= readerTimeout {
 			w.readerGone = true
 		}
-		if w.readerGone || slowest >= max(0, len(all)-1-w.keepSegments/4) {
+		newestQuarterStart := max(0, len(all)-1-w.keepSegments/4)
+		if w.readerGone || slowest >= newestQuarterStart {
 			return
 		}
 		time.Sleep(pause)
@@ -52,6 +54,7 @@ func (w *Writer) awaitReader() {
 }
 
 // inUse reports whether a foreground reader is in the segment.
+// The reader's shared lock makes this exclusive one fail.
 func (s segment) inUse() bool {
 	f, err := fsutil.Lock(s.path, os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
 	_ = f.Close()

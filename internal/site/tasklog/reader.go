@@ -16,6 +16,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
+// A log is a series of segment files. Offsets count bytes from the start of the whole output, and a segment's begin is
+// the offset of its first byte. There are gaps where output was deleted or could not be stored. Standard output and
+// standard error are interleaved, and each segment has a file of marks: the sorted ranges [From, To) that are standard
+// error.
+
 // WaitFunc is called when a reader has reached the end of the log. It returns nil once there may be
 // more to read, or io.EOF if there will be no more. Its context ends when the reader is closed.
 type WaitFunc func(context.Context) error
@@ -128,6 +133,7 @@ func (l *reader) openNext() (bool, error) {
 		return false, err
 	}
 	l.alignLegacySegments(all)
+	// Find the last segment that begins at or before the offset, or else the oldest one.
 	i := len(all) - 1
 	for i > 0 && all[i].begin > l.offset {
 		i--
@@ -141,7 +147,7 @@ func (l *reader) openNext() (bool, error) {
 	}
 	file, err := os.Open(p.path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil // It has just been deleted.
+		return true, nil // It has just been deleted, so let the caller try again.
 	}
 	if err != nil {
 		return false, err
@@ -153,8 +159,10 @@ func (l *reader) openNext() (bool, error) {
 		l.last = p.begin
 	}
 	l.closeFiles()
-	l.marks, _ = os.Open(p.marks)                                     // Without marks, all is standard output.
-	l.file, l.begin, l.offset = file, p.begin, max(l.offset, p.begin) // This skips what was deleted.
+	l.marks, _ = os.Open(p.marks) // Without marks, all is standard output.
+	l.file = file
+	l.begin = p.begin
+	l.offset = max(l.offset, p.begin) // This skips what was deleted.
 	return true, nil
 }
 
@@ -165,6 +173,7 @@ func (l *reader) sameStream(n int) (int, bool) {
 		return n, false
 	}
 	count := int(info.Size() / markSize)
+	// Find the range of standard error that contains the offset, or else the next one.
 	i := sort.Search(count, func(i int) bool { return l.readMark(i).To > l.offset })
 	if i == count {
 		return n, false
@@ -205,7 +214,8 @@ func tail(all []segment, lines int) (at int64, err error) {
 			from, lines, err = scanBack(f, end, lines)
 		}
 		_ = f.Close()
-		if at = p.begin + from; err != nil || lines == 0 {
+		at = p.begin + from
+		if err != nil || lines == 0 {
 			return at, err
 		}
 	}

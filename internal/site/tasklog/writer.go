@@ -69,7 +69,8 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 		w.rotate()
 	}
 	stored := w.store(b, stderr)
-	if w.lastWriteFailed = stored < len(b); w.lastWriteFailed && w.log != nil { // A segment has no holes, so the next write begins another.
+	w.lastWriteFailed = stored < len(b)
+	if w.lastWriteFailed && w.log != nil { // A segment has no holes, so the next write begins another.
 		w.closeFiles()
 		w.log = nil
 		if w.offset == w.begin && stored == 0 { // Empty segments would push out those with output.
@@ -89,7 +90,7 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 // store appends to the current segment, and returns how many bytes fitted.
 func (w *Writer) store(b []byte, stderr bool) int {
 	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
-		if w.markCount == 0 || w.lastMark.To != w.offset {
+		if w.markCount == 0 || w.lastMark.To != w.offset { // Start a new mark, unless these bytes continue the last one.
 			w.lastMark.From = w.offset
 			w.markCount++
 		}
@@ -147,7 +148,9 @@ func (w *Writer) rotate() {
 		return
 	}
 	w.closeFiles()
-	w.log, w.marks, w.begin, w.markCount = log, marks, w.offset, 0
+	w.log, w.marks = log, marks
+	w.begin = w.offset
+	w.markCount = 0
 	all, _ := segments(w.dir) // What is not deleted now is deleted at the next rotation.
 	for _, old := range all[:max(0, len(all)-1-w.keepSegments)] {
 		_ = old.remove()

@@ -37,7 +37,7 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 				return err
 			}
 			continue
-		case kind != "" && kind[0] >= '0' && kind[0] <= '9':
+		case kind != "" && kind[0] >= '0' && kind[0] <= '9': // A job ID without a type means afterany.
 			kind, jobs = "afterany", item
 		}
 		list, known := lists[kind]
@@ -68,6 +68,8 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 	if len(jobs) == 0 {
 		return nil, fmt.Errorf("%sjob %s is not known", dependencyProblem, ref.text)
 	}
+	// gpupool can wait for a job's end, but not for its start. If the job has left the queue, the dependency is already
+	// met. Otherwise it is treated as afterany.
 	if kind == "after" {
 		if !slices.ContainsFunc(jobs, func(j record) bool { return j.State == string(work.Queued) }) {
 			return nil, nil
@@ -79,7 +81,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 	}
 	var ids []uint64
 	for _, j := range jobs {
-		if j.ID == j.Array && j.Size > 1 {
+		if j.ID == j.Array && j.Size > 1 { // An array has the ID of its first task.
 			c.Warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
 		}
 		ids = append(ids, j.ID)

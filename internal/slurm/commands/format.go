@@ -168,6 +168,7 @@ func printable(text string) string {
 
 // sortRows applies --sort: letters of fields, each with an optional + or -.
 func sortRows[T any](rows []T, keys []string, fields []field[T]) error {
+	// The sorts are stable, so applying the first key last gives it precedence.
 	for _, key := range slices.Backward(keys) {
 		letter := strings.TrimLeft(key, "+-")
 		i := slices.IndexFunc(fields, func(f field[T]) bool { return letter == string(f.letter) })
@@ -190,6 +191,7 @@ func compareValues(a, b string) int {
 	jobA, indexA, _ := strings.Cut(a, "_")
 	jobB, indexB, _ := strings.Cut(b, "_")
 	if numeric(jobA) && numeric(jobB) {
+		// The longer text is the larger value, as with 9 and 10, or 59:00 and 1:00:00.
 		return cmp.Or(cmp.Compare(len(jobA), len(jobB)), cmp.Compare(jobA, jobB), cmp.Compare(len(indexA), len(indexB)), cmp.Compare(indexA, indexB))
 	}
 	return cmp.Compare(a, b)

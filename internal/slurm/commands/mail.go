@@ -34,6 +34,7 @@ func (c *invocation) setMail(s *submission, opts job.Options) error {
 	}
 	if err != nil {
 		c.WarnIgnored(opts, err.Error(), "mail-type")
+		// The last --mail-type wins if it is none, so this turns all mail off.
 		s.job.Options = append(s.job.Options, job.Option{Name: "mail-type", Value: "none"})
 		return nil
 	}
@@ -59,7 +60,7 @@ func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskS
 // mailEnd sends the end-of-job mail. If args holds an array's ID, the mail summarises that array. Otherwise mailEnd is
 // running as a task's on-end hook, and reports on the task in GPUPOOL_ENDED_TASK.
 func (c *invocation) mailEnd(ctx context.Context, args []string) error {
-	j, err1 := job.FromEnvironment()
+	submitted, err1 := job.FromEnvironment()
 	isArraySummary := len(args) > 0
 	id := os.Getenv("GPUPOOL_ENDED_TASK")
 	if isArraySummary {
@@ -88,13 +89,13 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	}
 	var event string
 	switch {
-	case failed >= 0 && job.WantsMail(j.Options, "FAIL"):
+	case failed >= 0 && job.WantsMail(submitted.Options, "FAIL"):
 		event = "Failed"
-	case shown.state().code == "TO" && job.WantsMail(j.Options, "TIME_LIMIT"):
+	case shown.state().code == "TO" && job.WantsMail(submitted.Options, "TIME_LIMIT"):
 		event = "Reached time limit"
-	case shown.dependencyFailed() && job.WantsMail(j.Options, "INVALID_DEPEND"):
+	case shown.dependencyFailed() && job.WantsMail(submitted.Options, "INVALID_DEPEND"):
 		event = "Invalid dependency"
-	case job.WantsMail(j.Options, "END"):
+	case job.WantsMail(submitted.Options, "END"):
 		event = "Ended"
 	default:
 		return nil
@@ -105,5 +106,5 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	}
 	code, _ := shown.exitStatus()
 	subject := fmt.Sprintf("Slurm %s Name=%s %s, Run time %s, %s, ExitCode %d", what, shown.name(), event, longDuration(shown.elapsed()), shown.state().name, code)
-	return stepd.SendMail(ctx, j.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true /* withUtilization */))...)
+	return stepd.SendMail(ctx, submitted.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true /* withUtilization */))...)
 }

@@ -106,7 +106,8 @@ func matchesDefault(s job.Option, opts job.Options) bool {
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
 func (c *invocation) checkOptions(opts job.Options) error {
 	for i, s := range opts {
-		if opts[i+1:].Has(s.Name) || matchesDefault(s, opts) {
+		overridden := opts[i+1:].Has(s.Name)
+		if overridden || matchesDefault(s, opts) {
 			continue
 		}
 		if advice := unsupportedAdvice(s.Name); advice != "" {
@@ -139,7 +140,8 @@ func environmentOptions(prefix string, table optionTable) job.Options {
 			continue
 		}
 		off := value == "0" || strings.EqualFold(value, "no")
-		if table[i].takesValue && value != "" || !table[i].takesValue && !off {
+		if (table[i].takesValue && value != "") || // An empty value counts as unset.
+			(!table[i].takesValue && !off) { // A switch is on even if its variable is empty.
 			opts = append(opts, job.Option{Name: name, Value: value})
 		}
 	}

@@ -51,7 +51,9 @@ func parseJobRefs(texts []string) ([]jobRef, error) {
 func splitJobLists(lists ...string) []string {
 	inBrackets := false
 	return strings.FieldsFunc(strings.Join(lists, ","), func(r rune) bool {
-		inBrackets = r == '[' || inBrackets && r != ']'
+		if r == '[' || r == ']' {
+			inBrackets = r == '['
+		}
 		return (r == ',' || r == ' ') && !inBrackets
 	})
 }

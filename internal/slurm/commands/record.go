@@ -56,7 +56,7 @@ func (j record) state() jobState {
 		code = "CG"
 	case state == work.Starting || state == work.StateRunning:
 		code = "R"
-	case state == work.Parked:
+	case state == work.Parked: // It is suspended.
 		code = "S"
 	case state == work.Succeeded:
 		code = "CD"
@@ -216,6 +216,7 @@ func (j record) file(option string) string {
 	return job.NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).Expand(pattern, j.Dir)
 }
 
+// nodes returns the job's node count. Each node is one member of a gang, and Gang is 0 for a single member.
 func (j record) nodes() int { return max(j.Gang, 1) }
 
 func (j record) cpusPerNode() int { return max(int(math.Ceil(j.CPUs)), 1) }
@@ -283,9 +284,10 @@ func (j record) formatLimit(format func(time.Duration) string, used time.Duratio
 // dependency formats the job's dependencies while it may still be waiting for them.
 func (j record) dependency() string {
 	var items []string
+	kinds := []string{"afterok", "afterany", "afternotok", "aftercorr"} // Slurm's names for the lists below
 	for i, ids := range [][]uint64{j.After, j.AfterAny, j.AfterFailure, j.AfterEach} {
 		for _, id := range ids {
-			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", []string{"afterok", "afterany", "afternotok", "aftercorr"}[i], id))
+			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", kinds[i], id))
 		}
 	}
 	mayBeWaiting := j.State == string(work.Queued) && (j.Held || j.Reason.Code == string(work.WaitDependencies))

@@ -32,40 +32,42 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	if _, ok := job.ParseMemory(memory.Value); !ok && memory.Name != "" {
 		return console.BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
 	}
-	r := s.job.Request
-	l := s.chooseLayout(opts, memory)
-	if l.Nodes < r.Nodes {
-		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", l.Tasks, r.Nodes, l.Nodes)
+	request := s.job.Request
+	layout := s.chooseLayout(opts, memory)
+	if layout.Nodes < request.Nodes {
+		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", layout.Tasks, request.Nodes, layout.Nodes)
 	}
-	if r.GPUs%l.Nodes != 0 {
-		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", r.GPUs, l.GPUs*l.Nodes, l.Nodes)
+	if request.GPUs%layout.Nodes != 0 {
+		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", request.GPUs, layout.GPUs*layout.Nodes, layout.Nodes)
 	}
-	memoryMiB := l.MemoryMiB(memory)
+	memoryMiB := layout.MemoryMiB(memory)
 	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {
 		c.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
-	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &l, memoryMiB) {
+	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &layout, memoryMiB) {
 		// The layout has grown, so --mem-per-cpu or --mem-per-gpu now gives more memory. Cap that growth at the job's
 		// share of the host, in proportion to its CPUs.
 		host := s.nodes[0]
-		hostShareMiB := host.MemoryMiB * int64(l.CPUs) / int64(max(host.CPUs, l.CPUs))
-		memoryMiB = max(memoryMiB, min(l.MemoryMiB(memory), hostShareMiB))
+		hostShareMiB := host.MemoryMiB * int64(layout.CPUs) / int64(max(host.CPUs, layout.CPUs))
+		memoryMiB = max(memoryMiB, min(layout.MemoryMiB(memory), hostShareMiB))
 	}
-	if memory.Name == "mem-per-gpu" && l.GPUs == 0 {
+	if memory.Name == "mem-per-gpu" && layout.GPUs == 0 {
 		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
 	}
-	if memoryMiB >= 1e6 { // The API accepts at most six digits. It rounds GiB back up to whole MiB.
+	if memoryMiB >= 1e6 {
+		// The API accepts at most six digits, so send GiB, rounded down to three decimals. The server rounds that
+		// back up to whole MiB.
 		s.spec.Memory = fmt.Sprintf("%.3fGiB", float64(memoryMiB*1000/1024)/1000)
 	} else if memoryMiB > 0 {
 		s.spec.Memory = fmt.Sprintf("%dMiB", memoryMiB)
 	}
-	s.job.Layout = l
+	s.job.Layout = layout
 	return s.requestLayout()
 }
 
 // requestLayout puts the job's GPUs, CPUs and nodes into its task.
 func (s *submission) requestLayout() (err error) {
-	r, l := s.job.Request, s.job.Layout
-	gpuType := r.GPUType
+	request, layout := s.job.Request, s.job.Layout
+	gpuType := request.GPUType
 	if gpuType == "" && s.filteredByGPU {
 		var models []string
 		for _, n := range s.nodes {
@@ -74,91 +76,91 @@ func (s *submission) requestLayout() (err error) {
 		slices.Sort(models)
 		gpuType = strings.Join(slices.Compact(models), "|")
 	}
-	s.spec.GPUs, err = gpuRequest(l.GPUs, gpuType)
+	s.spec.GPUs, err = gpuRequest(layout.GPUs, gpuType)
 	if err != nil {
 		return err
 	}
 	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
 		return fmt.Errorf("%s%w", console.ImpossibleRequest, err)
 	}
-	if l.Nodes > 1 {
-		s.spec.Members = l.Nodes
+	if layout.Nodes > 1 {
+		s.spec.Members = layout.Nodes
 		s.spec.Spread = len(s.site.Pools) > 0 // An older server reports no pools, and refuses this field.
 	}
 	// In gpupool, a CPU request is a limit as well as a reservation. So a GPU job that asks for no CPUs gets no
 	// request, instead of being throttled to Slurm's default of one core. A job without GPUs must reserve that core, or
 	// any number of such jobs would start at once.
-	if l.GPUs == 0 || l.CPUs > 1 || r.CPUsPerTask > 0 || r.CPUsPerGPU > 0 {
-		s.spec.CPUs = float64(l.CPUs)
+	if layout.GPUs == 0 || layout.CPUs > 1 || request.CPUsPerTask > 0 || request.CPUsPerGPU > 0 {
+		s.spec.CPUs = float64(layout.CPUs)
 	}
-	s.spec.Labels[labelPrefix+"ntasks"] = strconv.Itoa(l.Tasks)
+	s.spec.Labels[labelPrefix+"ntasks"] = strconv.Itoa(layout.Tasks)
 	return nil
 }
 
 // chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job.
 func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layout {
-	r := s.job.Request
-	if listed, _ := hostlist.Expand(opts.Get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
-		r.Nodes = len(listed)
+	request := s.job.Request
+	if listed, _ := hostlist.Expand(opts.Get("nodelist")); request.Nodes == 0 && len(listed) > 1 {
+		request.Nodes = len(listed)
 	}
-	layoutOf := func() job.Layout { // It reads r.Nodes, which the loop below increases.
-		l := r.Layout()
+	layoutOf := func() job.Layout { // It reads request.Nodes, which the loop below increases.
+		layout := request.Layout()
 		if opts.Has("overcommit") {
-			l.CPUs = max(r.CPUsPerTask, r.CPUsPerGPU*l.GPUs, r.MinCPUs, 1)
+			layout.CPUs = max(request.CPUsPerTask, request.CPUsPerGPU*layout.GPUs, request.MinCPUs, 1)
 		}
-		return l
+		return layout
 	}
 	smallest := layoutOf()
 	// The node count may grow up to the MAX of --nodes=MIN-MAX or, if none was given, to one node for each task or GPU.
-	maxNodes := r.Nodes
+	maxNodes := request.Nodes
 	if _, upper, isRange := strings.Cut(opts.Get("nodes"), "-"); isRange {
 		maxNodes, _ = strconv.Atoi(upper)
-	} else if r.Nodes == 0 {
-		maxNodes = max(smallest.Tasks, r.GPUs)
+	} else if request.Nodes == 0 {
+		maxNodes = max(smallest.Tasks, request.GPUs)
 	}
-	for r.Nodes = smallest.Nodes; r.Nodes <= min(maxNodes, job.MaxCount); r.Nodes++ {
-		l := layoutOf()
-		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return fits(l, n, l.MemoryMiB(memory)) }) {
-			return l
+	for request.Nodes = smallest.Nodes; request.Nodes <= min(maxNodes, job.MaxCount); request.Nodes++ {
+		layout := layoutOf()
+		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return fits(layout, n, layout.MemoryMiB(memory)) }) {
+			return layout
 		}
 	}
 	return smallest
 }
 
-func fits(l job.Layout, n apitype.NodeType, memoryMiB int64) bool {
-	return l.GPUs <= n.GPUs && l.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
+func fits(layout job.Layout, n apitype.NodeType, memoryMiB int64) bool {
+	return layout.GPUs <= n.GPUs && layout.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
 }
 
 // takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node type that can hold
 // the job, and reports whether it did. If there are fewer such hosts than the job has nodes, several of its nodes share
 // a host equally.
-func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int64) bool {
+func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
-		tooSmall := l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB
-		fewerGPUsThanNodes := n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
+		tooSmall := layout.GPUs > n.GPUs || memoryMiB > n.MemoryMiB
+		fewerGPUsThanNodes := n.GPUs > 0 && n.GPUs*len(n.Hosts) < layout.Nodes
 		return tooSmall || fewerGPUsThanNodes
 	})
 	// selectNodes has cleared GPUType, unless it names a MIG profile or a model that the pool lacks.
 	if len(usable) == 0 || s.job.Request.GPUType != "" {
-		if len(s.site.Pools) > 0 {
+		if len(s.site.Pools) > 0 { // An older server reports no pools, and selectNodes has warned about that.
 			c.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
 		}
 		return false
 	}
 	// Prefer a type with enough CPUs, then one with enough hosts, then the most GPUs, and then the most hosts.
 	rank := func(n apitype.NodeType) []int {
-		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
+		return []int{min(n.CPUs, layout.CPUs), min(len(n.Hosts), layout.Nodes), n.GPUs, len(n.Hosts)}
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
-	nodesPerHost := job.CeilDiv(l.Nodes, len(node.Hosts))
+	nodesPerHost := job.CeilDiv(layout.Nodes, len(node.Hosts))
 	s.nodes = []apitype.NodeType{node}
 	s.filteredByGPU = true
-	s.job.StepGPUs = l.GPUs // Steps still default to the GPUs that the job asked for.
-	l.GPUs = max(l.GPUs, node.GPUs/nodesPerHost)
+	s.job.StepGPUs = layout.GPUs // Steps still default to the GPUs that the job asked for.
+	layout.GPUs = max(layout.GPUs, node.GPUs/nodesPerHost)
 	// Take the host's CPUs in proportion to the GPUs. If that gives none, as on a host without GPUs, split them equally.
-	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
+	layout.CPUs = max(layout.CPUs, cmp.Or(node.CPUs*layout.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
 	if nodesPerHost > 1 {
-		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
+		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", layout.Nodes, len(node.Hosts), layout.GPUs)
 	}
 	return true
 }

@@ -31,6 +31,9 @@ type accountingField struct {
 	value   func(record) string
 }
 
+// absWidth returns the column's width without the sign that selects its alignment.
+func (f accountingField) absWidth() int { return max(f.width, -f.width) }
+
 // accountingFields lists sacct's columns, each as {name, width, jobOnly, value}. units is the value of --units.
 func accountingFields(units string) []accountingField {
 	cpus := func(j record) string { return strconv.Itoa(j.cpus()) }
@@ -89,6 +92,7 @@ func accountingFields(units string) []accountingField {
 	return fields
 }
 
+// memoryIn formats a size in the unit of --units or, without one, in the largest unit that divides it.
 func memoryIn(units string, mib float64) string {
 	scale, given := map[string]float64{"K": 1 << 10, "M": 1, "G": 1.0 / (1 << 10), "T": 1.0 / (1 << 20)}[units]
 	if !given {
@@ -275,7 +279,7 @@ func (c *invocation) printAccounting(opts job.Options, columns []accountingField
 	line := func(value func(accountingField) string) {
 		for i, column := range columns {
 			text := value(column)
-			width := max(column.width, -column.width)
+			width := column.absWidth()
 			switch {
 			case style == "":
 				if utf8.RuneCountInString(text) > width {
@@ -293,8 +297,8 @@ func (c *invocation) printAccounting(opts job.Options, columns []accountingField
 	if !opts.Has("noheader") && style != "" {
 		line(func(f accountingField) string { return f.name })
 	} else if !opts.Has("noheader") {
-		line(func(f accountingField) string { return f.name[:min(len(f.name), max(f.width, -f.width))] })
-		line(func(f accountingField) string { return strings.Repeat("-", max(f.width, -f.width)) })
+		line(func(f accountingField) string { return f.name[:min(len(f.name), f.absWidth())] })
+		line(func(f accountingField) string { return strings.Repeat("-", f.absWidth()) })
 	}
 	for _, j := range lines {
 		line(func(f accountingField) string {

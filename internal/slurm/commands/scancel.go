@@ -67,7 +67,7 @@ const (
 
 // wholeArrays returns the arrays of which all active tasks are selected, so that one call cancels each.
 func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
-	unselected := map[uint64]int{}
+	unselected := map[uint64]int{} // the number of tasks by array ID; 0 collects the jobs outside arrays
 	for _, j := range active {
 		unselected[j.Array]++
 	}
@@ -92,7 +92,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 		case whole[j.Array] && seen[j.Array]: // Another task already stands for this array.
 		case j.State == string(work.Queued) && !whole[j.Array]:
 			pending = append(pending, j)
-		default:
+		default: // The job has started, or stands for a whole array, which may have running tasks.
 			running = append(running, j)
 		}
 		seen[j.Array] = true

@@ -38,7 +38,7 @@ func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []stri
 			if j.State != string(work.Queued) {
 				return nil // As in Slurm, a running job is unaffected.
 			}
-			_, err := api.Act(ctx, j.ID, strings.TrimPrefix(verb, "u"))
+			_, err := api.Act(ctx, j.ID, strings.TrimPrefix(verb, "u")) // uhold is the same as hold.
 			return err
 		})
 	case "requeue":
@@ -95,7 +95,7 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 func requeue(ctx context.Context, api *client.Client, j record) error {
 	switch {
 	case j.State == string(work.Yielding):
-		return nil // It is already on its way to the queue.
+		return nil // It is being preempted, which requeues it.
 	case j.State == string(work.Queued):
 		return console.Failf(pendingJob)
 	case j.option("requeue") == "0":
@@ -128,7 +128,7 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 		ok := true
 		switch strings.ToLower(key) {
 		case "job", "jobid":
-			if value == "" && i+1 < len(args) {
+			if value == "" && i+1 < len(args) { // The ID is a separate word, as in "update job 7".
 				i++
 				value = args[i]
 			}
@@ -139,7 +139,7 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 			change.MaxRuntime, extension, ok = parseNewLimit(key[len(key)-1:] + value)
 		case "starttime":
 			var at time.Time
-			at, ok = parseTime(value, time.Now(), true)
+			at, ok = parseTime(value, time.Now(), true /* future */)
 			change.Begin = at.UTC().Format(time.RFC3339)
 		case "qos":
 			change.Priority = value

@@ -23,13 +23,13 @@ const maxScript = 400 << 10
 // checkScript rejects the batch scripts that Slurm's sbatch rejects.
 func checkScript(script []byte) error {
 	var problem string
-	switch foreign := program.DiagnoseEncoding(script); {
+	switch encodingProblem := program.DiagnoseEncoding(script); {
 	case len(bytes.TrimSpace(script)) == 0:
 		problem = "Batch script is empty!"
 	case len(script) > maxScript:
 		problem = fmt.Sprintf("Batch script is larger than %d KiB: move its data into a file", maxScript>>10)
-	case foreign != "":
-		problem = "Batch script " + foreign
+	case encodingProblem != "":
+		problem = "Batch script " + encodingProblem
 	case !bytes.HasPrefix(script, []byte("#!")):
 		problem = "This does not look like a batch script. The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
 	case bytes.Contains(script, []byte{0}):
@@ -57,7 +57,7 @@ func directives(script []byte, table optionTable) (opts job.Options, ignoredLine
 		}
 		rest, isDirective := strings.CutPrefix(text, directivePrefix)
 		switch {
-		case isDirective && inHeader && line[0] == '#':
+		case isDirective && inHeader && line[0] == '#': // The line is not indented.
 			parsed, err := parseDirective(rest, table)
 			if err != nil {
 				return nil, 0, console.BadOption("line %d of the script: %s", number, err)
@@ -75,7 +75,7 @@ func parseDirective(text string, table optionTable) (job.Options, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts, operands, err := table.parse(words, false)
+	opts, operands, err := table.parse(words, false /* interspersed */)
 	switch {
 	case len(operands) == 0:
 		return opts, err

@@ -34,6 +34,7 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 		fmt.Fprintln(c.Out, strings.Join(hosts, "\n"))
 		return nil
 	case "config":
+		// Slurm's MaxArraySize is an exclusive bound, so it is one more than gpupool's limit.
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
 			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", slurmVersion)
 		return nil
@@ -144,8 +145,8 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 		entries = append(entries, []string{
 			"NodeName=" + n.Name,
 			fmt.Sprintf("CPUAlloc=%d CPUTot=%d", n.usedCPUs(), n.totalCPUs()),
-			"Gres=" + n.gres(false),
-			"GresUsed=" + n.gres(true),
+			"Gres=" + n.gres(false /* onlyUsed */),
+			"GresUsed=" + n.gres(true /* onlyUsed */),
 			fmt.Sprintf("RealMemory=%d AllocMem=%d", n.MemoryMiB, n.MemoryMiB-n.FreeMemoryMiB),
 			"State=" + strings.ToUpper(state),
 			"Partitions=" + n.Pool,

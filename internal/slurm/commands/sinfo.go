@@ -47,7 +47,7 @@ func listNodes(ctx context.Context, api *client.Client) ([]node, error) {
 	for i, pool := range pools {
 		for _, host := range hosts {
 			if host.Pool == pool.Name {
-				nodes = append(nodes, node{host, i == 0, gpus[host.Name]})
+				nodes = append(nodes, node{Host: host, inDefault: i == 0, gpus: gpus[host.Name]}) // The first pool is the default.
 			}
 		}
 	}
@@ -60,6 +60,7 @@ func (n node) usedCPUs() int { return min(int(math.Ceil(n.CPUs-n.FreeCPUs)), n.t
 
 func (n node) usedGPUs() int { return len(n.GPUs) - n.FreeGPUs }
 
+// isDrained reports whether the node has GPUs, but none that is schedulable.
 func (n node) isDrained() bool {
 	return len(n.gpus) > 0 && !slices.ContainsFunc(n.gpus, func(g apitype.GPU) bool { return g.Health == "ok" })
 }
@@ -126,7 +127,8 @@ func (g nodeGroup) usage(amounts func(node) (used, total int)) string {
 	var allocated, idle, all int
 	for _, n := range g {
 		used, total := amounts(n)
-		allocated, all = allocated+used, all+total
+		allocated += used
+		all += total
 		if n.Up && !n.isDrained() {
 			idle += total - used
 		}
@@ -148,6 +150,7 @@ func (g nodeGroup) cpuStates() string {
 const aggregateLetters = "DNFAC"
 
 func sinfoFields() []field[nodeGroup] {
+	// first reads a field from the first node of a group, since all of its nodes agree on it.
 	first := func(value func(node) any) func(nodeGroup) string {
 		return func(g nodeGroup) string { return fmt.Sprint(value(g[0])) }
 	}
@@ -169,8 +172,8 @@ func sinfoFields() []field[nodeGroup] {
 		{'m', "Memory", "MEMORY", first(func(n node) any { return n.MemoryMiB })},
 		{'e', "FreeMem", "FREE_MEM", first(func(n node) any { return n.FreeMemoryMiB })},
 		{0, "AllocMem", "ALLOCMEM", first(func(n node) any { return n.MemoryMiB - n.FreeMemoryMiB })},
-		{'G', "Gres", "GRES", first(func(n node) any { return n.gres(false) })},
-		{0, "GresUsed", "GRES_USED", first(func(n node) any { return n.gres(true) })},
+		{'G', "Gres", "GRES", first(func(n node) any { return n.gres(false /* onlyUsed */) })},
+		{0, "GresUsed", "GRES_USED", first(func(n node) any { return n.gres(true /* onlyUsed */) })},
 		{'E', "Reason", "REASON", first(func(n node) any { return n.reason() })},
 		{'f', "Features", "AVAIL_FEATURES", fixed(null)},
 		{'b', "features_act", "ACTIVE_FEATURES", fixed(null)},

@@ -67,6 +67,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 		alias, _ := findAlias(s.site.Constraints, feature)
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
+	// There is nothing to resolve the options against if fetchSite returned an empty site.
 	if len(s.site.Pools) == 0 {
 		c.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
 		return nil
@@ -96,6 +97,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 	names := strings.Split(list, ",")
 	for _, name := range names {
 		alias, known := findAlias(site.Partitions, name)
+		// A pool's own name wins over an alias. If the server has listed no pools, the name is sent unchanged.
 		if slices.Contains(site.Pools, name) || len(site.Pools) == 0 {
 			alias = apitype.SlurmAlias{Pool: name}
 			known = true
@@ -144,7 +146,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
-		case !s.filterByGPU(models...):
+		case !s.filterByGPU(models...): // This narrows s.nodes, and fails if no node type would be left.
 			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", console.ImpossibleRequest, term, advice)
 		}
 	}
@@ -158,7 +160,8 @@ func (s *submission) filterByGPU(names ...string) bool {
 		return !slices.ContainsFunc(names, func(name string) bool { return matchesGPU(name, n) })
 	})
 	if len(kept) > 0 {
-		s.nodes, s.filteredByGPU = kept, true
+		s.nodes = kept
+		s.filteredByGPU = true
 	}
 	return len(kept) > 0
 }

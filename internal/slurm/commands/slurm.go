@@ -141,6 +141,7 @@ func (c *invocation) dispatch(ctx context.Context, args []string) error {
 	}
 	submits := c.Name == "sbatch" || c.Name == "srun" || c.Name == "salloc"
 	table := newOptionTable(command.options + " h,help usage V,version")
+	// In a submission the first operand ends the options, because the rest belongs to the user's command.
 	opts, operands, err := table.parse(args, !submits)
 	switch {
 	case err != nil && submits:

@@ -88,7 +88,7 @@ func (j record) priority() int {
 	switch {
 	case j.Held:
 		return 0
-	case j.Position == 0:
+	case j.Position == 0: // It is not queued, or it waits for a dependency or its start time.
 		return 1
 	}
 	return max(topPriority-j.Position, 1)
@@ -133,6 +133,8 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 	}
 	showsStartTime := slices.ContainsFunc(format.columns, func(c column[record]) bool { return c.letter == 'S' })
 	q := client.TaskQuery{Everyone: true, Brief: !showsStartTime} // A brief query skips the start estimates.
+	// Without job IDs, let the server narrow the list: to active jobs or, with --states, also those that ended within
+	// minJobAge. filter.apply does the rest.
 	if len(refs) == 0 && len(filter.states) == 0 {
 		q.States = []string{activeStates}
 	}
@@ -168,7 +170,7 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 func queueOrder(a, b record) int {
 	rank := func(j record) int {
 		if j.State == string(work.Queued) {
-			return -1 - j.priority()
+			return -1 - j.priority() // This is below 0 even for a held job, whose priority is 0.
 		}
 		return 0
 	}

@@ -33,8 +33,10 @@ func (c *invocation) srun(ctx context.Context, given job.Options, command []stri
 		return c.srunInOtherJob(ctx, opts, command)
 	}
 	// Inside a job the SLURM_ variables describe that job. Outside, some are defaults for srun.
-	defaults := slices.DeleteFunc(environmentOptions("SLURM_", newOptionTable("partition= qos= time= account= gres= gpus=")),
-		func(job.Option) bool { return os.Getenv(job.Variable) != "" })
+	var defaults job.Options
+	if os.Getenv(job.Variable) == "" { // The environment was not inherited from a job.
+		defaults = environmentOptions("SLURM_", newOptionTable("partition= qos= time= account= gres= gpus="))
+	}
 	return c.srunJob(ctx, slices.Concat(defaults, opts), command)
 }
 
@@ -82,7 +84,9 @@ func (c *invocation) srunInOtherJob(ctx context.Context, opts job.Options, comma
 		}
 	} else {
 		for _, s := range opts {
-			if !slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name) && noEffectReason(s.Name) == "" && !isHint(s.Name) {
+			supported := slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name)
+			// checkOptions has warned of the options that never have an effect, and tuning hints get no warning.
+			if !supported && noEffectReason(s.Name) == "" && !isHint(s.Name) {
 				c.Warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
 			}
 		}

@@ -50,7 +50,8 @@ func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName 
 	}
 	s, err := c.newSubmission(site, opts, defaultName, args)
 	// The nodes of a job reach each other through the server. Other hosts cannot use its Unix socket, so they need a
-	// saved login.
+	// saved login. SharedHome means that jobs run on several hosts with common home directories, and api.Here that
+	// this client uses the socket.
 	maySpanHosts := err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1
 	if maySpanHosts && api.Here() && !c.cli.HasLogin() {
 		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
@@ -72,10 +73,14 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, def
 		return nil, err
 	}
 	s := &submission{site: site, job: job.Job{Allocation: c.Name == "salloc"}}
-	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s job.Option) bool { return s.Name == "wrap" })
+	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(o job.Option) bool { return o.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
-		Name: cmp.Or(opts.Get("job-name"), defaultName), Command: append([]string{self, "slurm", job.SupervisorCommand}, args...),
-		Hold: opts.Has("hold"), TTL: "none", SignalTo: "leader", Labels: map[string]string{},
+		Name:     cmp.Or(opts.Get("job-name"), defaultName),
+		Command:  append([]string{self, "slurm", job.SupervisorCommand}, args...),
+		Hold:     opts.Has("hold"),
+		TTL:      "none",   // The job never expires in the queue.
+		SignalTo: "leader", // Only the supervisor gets SIGTERM, and passes it on.
+		Labels:   map[string]string{},
 	}
 	for _, name := range []string{"account", "comment", "wckey", "output", "error", "input", "partition", "cpus-per-task"} {
 		if value := opts.Get(name); value != "" {

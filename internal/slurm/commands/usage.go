@@ -15,16 +15,17 @@ func usageFields(units string) []accountingField {
 	cpu := func(seconds func(apitype.Consumed) float64) func(record) string {
 		return func(j record) string { return cpuDuration(seconds(j.consumed())) }
 	}
+	// ofStep leaves a column empty if nothing was measured, and on a batch job's own line.
 	ofStep := func(value func(record) string) func(record) string {
 		return func(j record) string {
-			if j.Consumed == nil || j.isBatch() && !j.batchStep {
+			if j.Consumed == nil || (j.isBatch() && !j.batchStep) {
 				return ""
 			}
 			return value(j)
 		}
 	}
 	total := cpu(func(u apitype.Consumed) float64 { return u.UserCPUSeconds + u.SystemCPUSeconds })
-	mean := ofStep(func(j record) string { return j.tresUsage(true) })
+	mean := ofStep(func(j record) string { return j.tresUsage(true /* withUtilization */) })
 	return []accountingField{
 		{"TotalCPU", 10, false, total},
 		{"UserCPU", 10, false, cpu(func(u apitype.Consumed) float64 { return u.UserCPUSeconds })},
@@ -32,7 +33,7 @@ func usageFields(units string) []accountingField {
 		{"MaxRSS", 10, false, ofStep(func(j record) string { return formatRSS(j.Consumed.MaxRSSKiB, units) })},
 		{"AveCPU", 10, false, ofStep(total)},
 		{"TRESUsageInAve", 14, false, mean},
-		{"TRESUsageInMax", 14, false, ofStep(func(j record) string { return j.tresUsage(false) })},
+		{"TRESUsageInMax", 14, false, ofStep(func(j record) string { return j.tresUsage(false /* withUtilization */) })},
 		{"TRESUsageInTot", 14, false, mean},
 	}
 }
@@ -59,6 +60,7 @@ func formatRSS(kib int64, units string) string {
 func (j record) tresUsage(withUtilization bool) string {
 	var items []string
 	u := j.consumed()
+	// MaxRSSKiB is 0 if neither CPU time nor memory was measured, and GPUUtilization is nil if no GPU was.
 	if u.MaxRSSKiB > 0 {
 		items = append(items, "cpu="+longDuration(time.Duration(u.UserCPUSeconds+u.SystemCPUSeconds)*time.Second))
 	}

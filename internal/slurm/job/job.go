@@ -24,11 +24,11 @@ const ClusterName = "gpupool"
 
 // Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
 const (
-	SupervisorCommand = "_job"
-	MailCommand       = program.MailCommand
-	JoinCommand       = "_join"
-	StepCommand       = "_step"
-	SignalCommand     = "_signal"
+	SupervisorCommand = "_job"              // the job's main process on each node
+	MailCommand       = program.MailCommand // sends the mail at the job's end
+	JoinCommand       = "_join"             // runs srun --jobid inside a job of salloc
+	StepCommand       = "_step"             // runs a step's tasks on another node
+	SignalCommand     = "_signal"           // signals the job's processes on a node
 )
 
 // Environment variables that pass state between the commands inside a job.
@@ -48,8 +48,8 @@ type Job struct {
 	Layout     Layout    `json:"layout"`
 	SubmitDir  string    `json:"submit_dir"`
 	SubmitHost string    `json:"submit_host"`
-	Exported   []string  `json:"exported,omitempty"` // the GangVariables that the user set
-	Allocation bool      `json:"salloc,omitempty"`
+	Exported   []string  `json:"exported,omitempty"`  // the GangVariables that the user set
+	Allocation bool      `json:"salloc,omitempty"`    // the job comes from salloc
 	StepGPUs   int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
 }
 
@@ -58,6 +58,7 @@ func (j Job) Encode(script []byte) ([]string, error) {
 	encoded, err := json.Marshal(j)
 	env := []string{Variable + "=" + string(encoded)}
 	for piece := range slices.Chunk(script, 90<<10) { // Linux limits one variable to 128 KiB.
+		// env begins with one entry, so its length numbers the pieces from 1.
 		env = append(env, fmt.Sprintf("%s%d=%s", ScriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
 	}
 	return env, err

@@ -58,6 +58,7 @@ func ParseResources(opts Options) (Resources, error) {
 // --gres=gpu:N means the same as --gpus-per-node=N, and the larger count wins if both are given.
 func (r *Resources) parseGPUs(opts Options) error {
 	requests := Options{opts.Last("gpus"), opts.Last("gpus-per-node"), opts.Last("gpus-per-task")}
+	// Split only the last --gres at its commas.
 	for _, gres := range (Options{opts.Last("gres")}).List("gres") {
 		kind, rest, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(gres, "gres:"), "gres/"), ":")
 		switch {
@@ -70,7 +71,7 @@ func (r *Resources) parseGPUs(opts Options) error {
 	}
 	counts := map[string]*int{"gpus": &r.GPUs, "gpus-per-node": &r.GPUsPerNode, "gres": &r.GPUsPerNode, "gpus-per-task": &r.GPUsPerTask}
 	for _, s := range requests {
-		if s.Name == "" {
+		if s.Name == "" { // The option was not given.
 			continue
 		}
 		gpuType, n, ok := parseGPUCount(s.Value)
@@ -147,7 +148,7 @@ func (l Layout) TasksOn(node int) int { return CeilDiv(l.Tasks-node, l.Nodes) }
 
 // TasksPerNode formats the distribution as SLURM_TASKS_PER_NODE has it, such as "3,2(x2)".
 func (l Layout) TasksPerNode() string {
-	larger := l.Tasks % l.Nodes
+	larger := l.Tasks % l.Nodes // the number of nodes with one extra task
 	rest := Repeated(l.Tasks/l.Nodes, l.Nodes-larger)
 	if larger == 0 {
 		return rest

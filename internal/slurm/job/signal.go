@@ -54,7 +54,9 @@ func ParseTimeSignal(text string) (TimeSignal, error) {
 	}
 	var ok bool
 	s.Signal, ok = ParseSignal(name)
-	if !ok || timed && err != nil || strings.Trim(flags, "BR") != "" {
+	badSeconds := timed && err != nil
+	badFlags := strings.Trim(flags, "BR") != "" // Slurm's flag R, for reservations, is accepted and ignored.
+	if !ok || badSeconds || badFlags {
 		return s, console.BadOption("Invalid --signal specification %q: expected [B:]SIGNAL[@SECONDS], such as USR1@90", text)
 	}
 	return s, nil

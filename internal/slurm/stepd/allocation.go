@@ -154,7 +154,8 @@ func currentNodeNames(count int) []string {
 	if count == 1 {
 		return []string{hostname}
 	}
-	// Unless every node has a name and an address (peers), and those are not loopback, all nodes are on this machine.
+	// peers holds the nodes' addresses. If either list is incomplete or the first address is loopback, assume that all
+	// nodes are on this machine.
 	if len(hosts) != count || len(peers) != count || peers[0] == "127.0.0.1" {
 		hosts = slices.Repeat([]string{hostname}, count)
 		peers = slices.Repeat([]string{"127.0.0.1"}, count)
@@ -173,7 +174,7 @@ func currentNodeNames(count int) []string {
 
 // shortName is a node's name without its domain.
 func shortName(node string) string {
-	if strings.Trim(node, "0123456789.") == "" {
+	if strings.Trim(node, "0123456789.") == "" { // It is an IPv4 address.
 		return node
 	}
 	short, _, _ := strings.Cut(node, ".")

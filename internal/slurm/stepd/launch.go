@@ -47,10 +47,10 @@ type nodeStep struct {
 // stepTask is one process of a step. An empty path stands for srun's own stream.
 type stepTask struct {
 	Rank    int    `json:"rank"`
-	Local   int    `json:"local"`
-	Node    int    `json:"node"`
+	Local   int    `json:"local"`    // its rank within its node
+	Node    int    `json:"node"`     // its node's position within the step
 	OwnGPUs bool   `json:"own_gpus"` // restrict CUDA_VISIBLE_DEVICES to the GPUs below
-	GPUs    []int  `json:"gpus"`
+	GPUs    []int  `json:"gpus"`     // positions among the node's GPUs
 	Stdin   string `json:"stdin"`
 	Stdout  string `json:"stdout"`
 	Stderr  string `json:"stderr"`
@@ -62,6 +62,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		return status{}, err
 	}
 	steps := s.nodeSteps()
+	// srun's own option (s.opts) overrides the job's (s.Options).
 	if cmp.Or(s.opts.Get("open-mode"), s.Options.Get("open-mode")) != "append" {
 		if err := truncateOutputs(steps); err != nil {
 			return status{}, err
@@ -75,6 +76,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		ctx, cancel = context.WithTimeout(ctx, s.limit)
 		defer cancel()
 	}
+	// Every node gets a copy of srun's input. With --pty, only the first node gets it.
 	inputs, err := broadcast(c.In, len(steps), s.opts.Has("pty"))
 	if err != nil {
 		return status{}, err

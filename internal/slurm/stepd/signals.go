@@ -52,14 +52,14 @@ func inThisMember(pid int) bool {
 // processes lists the PIDs that a signal target selects on this node of the job.
 // A batch job's process tree is: supervisor -> batch shell -> srun (the launcher) -> the step's tasks.
 func processes(to job.SignalTarget) []int {
-	var pids, supervisors []int
+	var pids, forwarders []int // forwarders are the supervisor and the launchers.
 	for _, pid := range proc.All() {
 		name := strings.TrimSpace(proc.Read(pid, "comm"))
 		isSupervisorOrLauncher := name == supervisorName || name == launcherName
 		if !isSupervisorOrLauncher || !inThisMember(pid) {
 			continue
 		}
-		supervisors = append(supervisors, pid)
+		forwarders = append(forwarders, pid)
 		descendants := proc.ScanDescendants(pid)
 		switch {
 		case to == job.ToAll,
@@ -73,7 +73,7 @@ func processes(to job.SignalTarget) []int {
 	slices.Sort(pids)
 	// Exclude the supervisor and srun, except for ToShell: the shell may have exec'd srun as its last command, and srun
 	// then forwards the signal.
-	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(supervisors, pid) })
+	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(forwarders, pid) })
 }
 
 // isRemoteStep reports whether a process is the launcher that a target from toStep names. In /proc, each argument of a

@@ -26,7 +26,10 @@ func (c *Program) RunStep(ctx context.Context, opts job.Options, command []strin
 
 func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
 	c.WarnIgnored(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
-	if memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu"); memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
+	// A step has no memory limit of its own. Warn, unless it asks for all of the job's memory (0) or repeats the job's
+	// option.
+	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
+	if memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
 		c.WarnIgnored(opts, "steps share the job's memory limit", memory.Name)
 	}
 	step, err := a.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))

@@ -188,6 +188,7 @@ func (s *step) idleFirst() []int {
 	}
 	var idle, busy []int
 	for _, node := range s.candidates {
+		// A node is idle if all of its CPUs can be locked.
 		probe := nodeReservation{node: node}
 		if _, free, _ := s.lockSlots(&probe, "cpu", s.Layout.CPUs, s.Layout.CPUs); free {
 			idle = append(idle, node)
@@ -278,6 +279,7 @@ func (s *step) killOnBadExit() bool {
 
 // task describes one process of the step. index is its node's position within the step.
 func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
+	// With OwnGPUs, the task sees only t.GPUs. That list is empty for --gres=none.
 	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.stepLayout.GPUs > 0 || s.opts.Has("gres")}
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
@@ -294,7 +296,7 @@ func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
 		// A task's rank in place of a file selects the only task that keeps the stream.
 		only, err := strconv.Atoi(pattern)
 		switch {
-		case pattern == "" || pattern == "all" || err == nil && only == rank:
+		case pattern == "" || pattern == "all" || (err == nil && only == rank):
 			return ""
 		case err == nil:
 			return os.DevNull

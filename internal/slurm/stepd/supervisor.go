@@ -36,10 +36,11 @@ type Program struct {
 
 // supervisor is the main process of a job on each of its nodes. On the first node it runs the batch script or srun's
 // command; on the others it keeps the node allocated for steps.
+// The embedded allocation describes the running job. Its field Allocation is set only for a job of salloc.
 type supervisor struct {
 	*Program
 	*allocation
-	batch bool
+	batch bool // the job comes from sbatch
 	env   []string
 	began time.Time // with a monotonic reading
 }
@@ -81,7 +82,7 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 	case a.node > 0: // Only the first node runs the job's command.
 		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
 	case s.batch: // sbatch
-		run, err = s.prepareScript(ctx, script, args[1:])
+		run, err = s.prepareScript(ctx, script, args[1:]) // args[0] only records the script's origin.
 	case s.Allocation && s.countRestarts(ctx) > 0:
 		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
 	case s.Allocation: // salloc
@@ -275,7 +276,7 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
 			started = cmp.Or(started, task.Started) // Waking a parked job resets Started.
 			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.Lead)
-		} else if err == nil {
+		} else if err == nil { // The server reports no time limit. If it cannot be reached, due stays as it is.
 			due = time.Time{}
 		}
 		pause = 30 * time.Second

@@ -112,6 +112,7 @@ func ContainerPID(pidFile string) (pid int, created time.Time, exists bool) {
 	if err != nil || init == 0 {
 		return 0, time.Time{}, false
 	}
+	// Children takes a process and a thread. The main thread has the ID of its process.
 	if children := proc.Children(init, init); len(children) > 0 {
 		pid = children[0]
 	}

@@ -100,7 +100,9 @@ func Call(c *net.UnixConn, req Request) (*Conn, error) {
 	if err := json.NewEncoder(c).Encode(req); err != nil {
 		return nil, err
 	}
-	first, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(3*4)) // Up to three descriptors come with the first byte.
+	// The first byte of the response carries an SCM_RIGHTS message with up to three descriptors, of 4 bytes each.
+	first := make([]byte, 1)
+	rights := make([]byte, unix.CmsgSpace(3*4))
 	n, rightsLen, _, _, err := c.ReadMsgUnix(first, rights)
 	if err != nil || n == 0 {
 		return nil, cmp.Or(err, io.EOF)
