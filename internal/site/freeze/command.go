@@ -41,6 +41,7 @@ func (p Processes) runAction(ctx context.Context, pid int, action string, extraA
 // that is reported as gpuNone. stateOf fails if the command cannot run, crashes, refuses or hangs.
 func (p Processes) stateOf(ctx context.Context, pid int) (string, error) {
 	out, err := p.run(ctx, callDeadline, "--get-state", "--pid", strconv.Itoa(pid))
+	// The exit code is -1 if a signal killed the command.
 	if x, exited := errors.AsType[*exec.ExitError](err); exited && !slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
 		return gpuNone, nil
 	}
@@ -94,6 +95,8 @@ func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited b
 		case <-shutdown:
 			err = context.Cause(ctx)
 		case <-cancelled:
+			// Give the command shutdownWait to finish, unless its task is being stopped. A nil channel disables this
+			// case.
 			cancelled = nil
 			shutdown = time.After(shutdownWait)
 			if errors.Is(context.Cause(ctx), ErrStopping) {
@@ -101,7 +104,7 @@ func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited b
 			}
 		}
 	}
-	cmd.Process.Kill() //nolint:errcheck // it has just exited, then
+	cmd.Process.Kill() //nolint:errcheck // It fails if the command has just exited.
 	return false, err
 }
 

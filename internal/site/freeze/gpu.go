@@ -10,6 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
+// NVIDIA's cuda-checkpoint takes a process from running to locked (its CUDA calls block), and then to checkpointed (its
+// GPU memory is in host memory). Restore and Unlock reverse these two steps.
+
 // gpuNone is the state of a process that does not use CUDA.
 const gpuNone = ""
 
@@ -74,7 +77,7 @@ func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) 
 	if len(p.Checkpoint) == 0 {
 		return nil
 	}
-	first := true
+	noneResumed := true
 	for _, pid := range p.List() {
 		state, stateErr := p.stateOf(ctx, pid)
 		switch {
@@ -85,7 +88,9 @@ func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) 
 			continue
 		case state == protocol.Checkpointed:
 			if e := p.runAction(ctx, pid, protocol.Restore, remapArgs...); e != nil {
-				if stateAfter, _ := p.stateOf(ctx, pid); first && remapArgs != nil && stateAfter == protocol.Checkpointed {
+				stateAfter, _ := p.stateOf(ctx, pid)
+				remapRefused := remapArgs != nil && stateAfter == protocol.Checkpointed
+				if noneResumed && remapRefused {
 					p.sendStop()
 					return fmt.Errorf("%w: %w", ErrCannotMove, e)
 				}
@@ -96,7 +101,7 @@ func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) 
 			err = errors.Join(err, unexpectedStateError(pid, state))
 			continue
 		}
-		first = false
+		noneResumed = false
 		err = errors.Join(err, p.runAction(ctx, pid, protocol.Unlock))
 	}
 	return err

@@ -32,6 +32,7 @@ func Available(root fs.FS, pid int) (mib int64, explanation string, err error) {
 		return 0, "", fmt.Errorf("the cgroup of process %d cannot be read: %w", pid, err)
 	}
 	for line := range strings.Lines(string(b)) {
+		// The cgroup v2 line is "0::PATH". Visit that cgroup and each of its ancestors, and skip other lines.
 		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for ; more; group = path.Dir(group) {
 			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
@@ -55,6 +56,7 @@ func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 	mib = max(info["MemTotal:"]/1024-reserveMiB(info), 0)
 	b, _ := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid)) // Without a cgroup there is no limit.
 	for line := range strings.Lines(string(b)) {
+		// The cgroup v2 line is "0::PATH". Visit that cgroup and each of its ancestors, and skip other lines.
 		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for ; more; group = path.Dir(group) {
 			if _, limit, limited := cgroupAvailable(root, group); limited && limit <= mib {

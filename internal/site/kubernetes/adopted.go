@@ -99,8 +99,9 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 	if fits && len(s.Devices) > 0 {
 		steering = c.steeringFor(ctx, gatedPod, s)
 	} else if node := c.nodes.NodeForPreemption(gatedPod); node != "" && c.nodes.MayPreemptOtherNamespace(gatedPod) {
-		// Elsewhere it could evict another tenant's pod.
-		steering, s.Host = podctl.PinNode, node
+		// The pod fits only by preemption. Pin it to a node where that cannot evict another tenant's GPU pod.
+		steering = podctl.PinNode
+		s.Host = node
 	}
 	pod, err := c.binder.Ungate(ctx, gatedPod, s, steering)
 	if err != nil {
@@ -142,8 +143,8 @@ func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
 	}
 	err := c.api.PatchPod(ctx, p, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": removed}})
 	if err == nil {
-		c.pods.Observe(p, true)     // The task sees its pod as deleted.
-		c.updatePod(updated, false) // The pod reappears without a task.
+		c.pods.Observe(p, true /* gone */)     // The task sees its pod as deleted.
+		c.updatePod(updated, false /* gone */) // The pod reappears without a task.
 	}
 	return err
 }
@@ -160,11 +161,12 @@ func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Po
 		return nil, errors.New("its job runs in a neighbour cluster")
 	}
 	if err := c.checkPlacement(pod, s); err != nil {
-		if o, _ := c.owners.WorkloadOf(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() &&
-			!c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
+		owner, _ := c.owners.WorkloadOf(ctx, pod, time.Time{})
+		inLooseGang := s.Members > 1 && owner.Gang.Loose()
+		if inLooseGang && !c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
 			return pod, err
 		}
-		time.AfterFunc(time.Second, func() { c.pods.RequestReconcile(pod) }) // by then the task is queued again
+		time.AfterFunc(time.Second, func() { c.pods.RequestReconcile(pod) }) // The delay lets the engine requeue the task first.
 		return nil, err
 	}
 	return pod, nil

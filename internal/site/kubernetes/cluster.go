@@ -189,6 +189,8 @@ func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, re
 	kubeapi.Retry(ctx, func() error { //nolint:errcheck // The informer keeps trying.
 		err := list(client, resource)
 		if kubeapi.StatusCode(err) == http.StatusForbidden {
+			// gpupool may always list nodes, so that call shows whether RBAC is loaded. If it is, try once more, in
+			// case it was loaded between the two calls.
 			if list(c.api.RESTClient, "nodes") != nil {
 				return errors.New("the API server has just started and has not loaded RBAC yet")
 			}
@@ -224,7 +226,7 @@ type informer struct {
 	resource string
 }
 
-// newInformer calls f with the latest state of each object of a resource.
+// newInformer calls onChange with the latest state of each object of a resource.
 func newInformer[T runtime.Object](client *rest.RESTClient, resource string, kind T, onChange func(x T, gone bool)) informer {
 	deliver := func(x any, gone bool) {
 		if last, ok := x.(cache.DeletedFinalStateUnknown); ok {
@@ -260,6 +262,7 @@ func trimObject(x any) (any, error) {
 		if utilisation.IsExporter(x) && podinfo.GPUsOf(x) == nil {
 			return utilisation.TrimPod(x), nil
 		}
+		// AnnotationProgram marks the pods of tasks. Of an unrelated pod, only the node and the requests matter.
 		if podinfo.GPUsOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationProgram] == "" {
 			return podinfo.Summary(x), nil
 		}
@@ -273,7 +276,7 @@ func trimObject(x any) (any, error) {
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
 				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, StdinOnce: k.StdinOnce, TTY: k.TTY, Ports: k.Ports}
-				if at := slices.IndexFunc(k.Env, podio.IsForeground); at >= 0 { // The recorder paces such a pod's output.
+				if at := slices.IndexFunc(k.Env, podio.IsForeground); at >= 0 { // Keep the marker that the submitter reads this pod's output.
 					all[i].Env = []corev1.EnvVar{k.Env[at]}
 				}
 			}

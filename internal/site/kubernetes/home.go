@@ -76,7 +76,8 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 		p.Annotations[podio.AnnotationPort] = strconv.Itoa(s.Gang.Port)
 	}
 	// Seccomp and AppArmor are off: they would only forbid what the user can already do on the node.
-	container.SecurityContext.SeccompProfile.Type, container.SecurityContext.AppArmorProfile = corev1.SeccompProfileTypeUnconfined, &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
+	container.SecurityContext.SeccompProfile.Type = corev1.SeccompProfileTypeUnconfined
+	container.SecurityContext.AppArmorProfile = &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
 	container.SecurityContext.RunAsUser = new(int64(0))
 	container.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
 }
@@ -99,7 +100,9 @@ func (c *Cluster) deleteSecret(ctx context.Context, p *corev1.Pod) error {
 		return nil
 	}
 	err := c.api.Delete().Namespace(p.Namespace).Resource("secrets").Name(p.Name).Do(ctx).Error()
-	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationHome] == "" { // It is garbage-collected with the pod.
+	// A Secret that the server may not delete is garbage-collected with its pod. That is an error only for a
+	// shared-home pod.
+	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationHome] == "" {
 		return nil
 	}
 	return err

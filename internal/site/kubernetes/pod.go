@@ -26,10 +26,16 @@ func (c *Cluster) podName(id runner.ID) string {
 // checks that it fits.
 func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	limits := c.nodes.LimitsFor(s.Host, s.Devices).AddedTo(podinfo.Quantities(s.CPUMilli, s.MemoryMiB))
-	disabled, streams := false, podio.StreamsOf(s)
+	disabled := false
+	streams := podio.StreamsOf(s)
 	container := corev1.Container{
-		Name: podinfo.ContainerName, Image: cmp.Or(s.Image, c.opts.Image), WorkingDir: s.Dir, Resources: corev1.ResourceRequirements{Limits: limits},
-		Stdin: streams.Attended(), StdinOnce: streams.Stdin && streams.Terminal == work.Terminal{}, TTY: streams.Terminal != work.Terminal{},
+		Name:            podinfo.ContainerName,
+		Image:           cmp.Or(s.Image, c.opts.Image),
+		WorkingDir:      s.Dir,
+		Resources:       corev1.ResourceRequirements{Limits: limits},
+		Stdin:           streams.Attended(),
+		StdinOnce:       streams.Stdin && streams.Terminal == work.Terminal{},
+		TTY:             streams.Terminal != work.Terminal{},
 		VolumeMounts:    []corev1.VolumeMount{{Name: "shm", MountPath: "/dev/shm"}},
 		SecurityContext: &corev1.SecurityContext{AllowPrivilegeEscalation: &disabled, SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
 	}
@@ -46,17 +52,29 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	}
 	p := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: c.podName(s.ID), Namespace: c.opts.Namespace, Labels: map[string]string{podinfo.LabelManaged: "true"},
-			Annotations: map[string]string{podinfo.AnnotationProgram: c.opts.Installation + "/" + s.ID.String(), podinfo.AnnotationGPUNumbers: inventory.NumbersOf(s.Devices), "gpupool.dev/tenant": s.Tenant, "gpupool.dev/name": s.Name},
+			Name:      c.podName(s.ID),
+			Namespace: c.opts.Namespace,
+			Labels:    map[string]string{podinfo.LabelManaged: "true"},
+			Annotations: map[string]string{
+				podinfo.AnnotationProgram:    c.opts.Installation + "/" + s.ID.String(),
+				podinfo.AnnotationGPUNumbers: inventory.NumbersOf(s.Devices),
+				"gpupool.dev/tenant":         s.Tenant,
+				"gpupool.dev/name":           s.Name,
+			},
 		},
 		Spec: corev1.PodSpec{
-			Containers: []corev1.Container{container}, RestartPolicy: corev1.RestartPolicyNever, Affinity: podinfo.AffinityTo(s.Host), Tolerations: c.nodes.WithTolerations(nil),
-			AutomountServiceAccountToken: &disabled, EnableServiceLinks: &disabled,
+			Containers:                   []corev1.Container{container},
+			RestartPolicy:                corev1.RestartPolicyNever,
+			Affinity:                     podinfo.AffinityTo(s.Host),
+			Tolerations:                  c.nodes.WithTolerations(nil),
+			AutomountServiceAccountToken: &disabled,
+			EnableServiceLinks:           &disabled,
 			// The default /dev/shm of 64 MiB is too small for data loaders and NCCL. The kubelet sizes this volume by
 			// the pod's memory limit, or else by the node's memory.
 			Volumes: []corev1.Volume{{Name: "shm", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}}}},
 		},
 	}
+	// If gpupool chooses the DRA devices, replace the GPU limit with a claim that it allocates once the pod exists.
 	if len(c.nodes.ChosenDevices(s)) > 0 {
 		podctl.UseDeferredClaim(p)
 	}

@@ -21,6 +21,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
+// This file starts and stops the pod of each task member. Spec.Adopted is empty if gpupool creates the pod itself.
+// Otherwise the pod is adopted: another controller, such as a Job, has created it. A pinned pod has a required node
+// affinity for the node that gpupool chose.
+
 // ValidateContainer implements local.Runner.
 func (c *Cluster) ValidateContainer(x work.Container) error {
 	switch {
@@ -106,7 +110,8 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 	if err != nil {
 		return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 	}
-	if err := c.provision(ctx, pod, s, secret); err != nil { // The pod must not start after the task has been placed again.
+	if err := c.provision(ctx, pod, s, secret); err != nil {
+		// The task will be placed again, so delete this pod before it can start.
 		return nil, errors.Join(err, c.api.DeletePod(context.WithoutCancel(ctx), pod, 0))
 	}
 	return pod, nil
@@ -163,7 +168,8 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 			return nil
 		}
 	}
-	if c.waitUntilBound(ctx, s) || s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
+	if c.waitUntilBound(ctx, s) ||
+		s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
 		return nil
 	}
 	reason := c.pods.AbortBinding(s.ID)
@@ -189,12 +195,12 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 func (c *Cluster) waitUntilBound(ctx context.Context, s runner.Spec) bool {
 	for ctx.Err() == nil {
 		pollCtx, cancel := context.WithTimeout(ctx, time.Second)
-		pod, overdue, err := c.pods.AwaitBound(pollCtx, s.ID)
+		pod, unschedulableTooLong, err := c.pods.AwaitBound(pollCtx, s.ID)
 		cancel()
 		if err == nil {
 			return true
 		}
-		if overdue || pod != nil && podinfo.IsUnschedulable(pod) && c.nodes.CheckFit(pod, s.Host) != nil {
+		if unschedulableTooLong || pod != nil && podinfo.IsUnschedulable(pod) && c.nodes.CheckFit(pod, s.Host) != nil {
 			return false
 		}
 	}

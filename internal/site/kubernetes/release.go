@@ -48,6 +48,7 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 		}
 	}
 	c := newCluster(a, Options{})
+	// Errors are retried until initialSyncTimeout passes without progress.
 	for lastUngated := time.Now(); err != nil || time.Since(lastUngated) < ungateQuietPeriod; {
 		var n int
 		n, err = c.binder.RemoveAllGates(ctx)
@@ -64,8 +65,9 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 		}
 	}
 	for _, path := range workload.SuspendableCollections() {
-		n, e := c.evictor.ResumeAll(ctx, path, nil)
-		jobs, err = jobs+n, errors.Join(err, e)
+		n, e := c.evictor.ResumeAll(ctx, path, nil /* except */)
+		jobs += n
+		err = errors.Join(err, e)
 	}
 	if err != nil {
 		err = fmt.Errorf("could not resume all suspended jobs: %w; try again", err)

@@ -74,6 +74,7 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 // applyWorker completes the pod of a worker.
 func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
 	w := c.opts.Workers
+	// An init container copies gpupool's binary from the server's image. The relay then replaces the pod's stdin.
 	if w.ServerPod != "" {
 		server, err := c.api.GetPod(ctx, c.opts.Namespace, w.ServerPod)
 		if err != nil {
@@ -98,19 +99,22 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	if w.Template != nil {
 		mergeTemplate(p, w.Template.DeepCopy())
 	}
+	// If the pod specifies no memory, derive it from the task's variable GPUPOOL_HOST_MIB_PER_GPU.
 	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
-		var perGPU int64
+		var mibPerGPU int64
 		for _, entry := range s.Env {
-			fmt.Sscanf(entry, runner.HostMiBPerGPU+"%d", &perGPU) //nolint:errcheck // other entries do not match
+			fmt.Sscanf(entry, runner.HostMiBPerGPU+"%d", &mibPerGPU) //nolint:errcheck // other entries do not match
 		}
-		c.nodes.ReserveMemory(r, s.Host, perGPU)
+		c.nodes.ReserveMemory(r, s.Host, mibPerGPU)
 	}
 	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s) // Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
 	return nil
 }
 
 // mergeTemplate overlays the fields that gpupool must set on a pod template.
+// It stores the result in p, and modifies template.
 func mergeTemplate(p, template *corev1.Pod) {
+	// Merge the template's labels and annotations into p's. On a conflict, p's value wins.
 	for to, from := range map[*map[string]string]map[string]string{&p.Labels: template.Labels, &p.Annotations: template.Annotations} { // map order is irrelevant: the iterations are independent
 		all := map[string]string{}
 		maps.Copy(all, from)
@@ -153,6 +157,7 @@ func mergeTemplate(p, template *corev1.Pod) {
 // dialRelay connects to a port of a worker's pod by the pod's IP address.
 func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net.Conn, error) {
 	token := c.relayToken(pod)
+	// A pod that expects another token can never be reached, so it is deleted.
 	if pod.Annotations[annotationRelay] != relay.Hash(token) {
 		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"), c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
 	}

@@ -129,6 +129,7 @@ func (o occupancy) sliceOf(g *protocol.GPUInstance, state *protocol.GPUState) *s
 // countForeign counts the instances that gpupool did not create.
 func (o occupancy) countForeign(state *protocol.GPUState) (n int) {
 	for i := range state.GIs {
+		// A borrowed instance is held by a task, but existed before it.
 		if p := o.sliceOf(&state.GIs[i], state); p == nil || p.Borrowed {
 			n++
 		}
@@ -150,6 +151,7 @@ func (o occupancy) needsMPS() bool { return slices.ContainsFunc(o.slices, ownedS
 // a time, and blocks the others until all of that user's processes have ended.
 func (o occupancy) mpsServesOtherUser(u *work.User) bool {
 	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool {
+		// The pointer comparison covers two nil users.
 		same := p.part.User == u || p.part.User != nil && u != nil && p.part.User.UID == u.UID
 		return !same && p.usesMPS()
 	})
@@ -159,6 +161,7 @@ func (o occupancy) mpsServesOtherUser(u *work.User) bool {
 func (o occupancy) affectedOwner(e protocol.Event) work.Owner {
 	var hit []work.Owner
 	for _, p := range o.slices {
+		// The XID names the whole GPU or one MIG GPU instance (GI). p.GI is valid only if p is Resolved.
 		if e.GI == protocol.WholeGPU || p.isMIG() && p.Resolved && p.GI == e.GI {
 			hit = append(hit, p.part.Owner)
 		}

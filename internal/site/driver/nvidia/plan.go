@@ -15,12 +15,13 @@ import (
 
 // gpuPlan tracks the capacity of one GPU while a new part (one task member's GPU slices) is planned. It is built from
 // NVML's state and the other parts' records.
+// A slice is a whole GPU, a MIG instance, or a share (a fraction without MIG). A GPU has only one kind at a time.
 type gpuPlan struct {
 	card        *card
 	state       *protocol.GPUState
-	otherSlices int // slices of other parts
-	whole       bool
-	sharedMilli int   // total compute of the shares
+	otherSlices int   // slices of other parts
+	whole       bool  // the GPU is allocated whole
+	sharedMilli int   // total compute of the shares, in thousandths of the GPU
 	sharedMiB   int64 // total memory of the shares
 	shares      int
 	planned     []gpu.MIGInstance      // this part's instances
@@ -60,8 +61,8 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 		}
 		// Collect the MIG instances that do not belong to own, the owner's current record. own is nil for a new part.
 		for i := range state.GIs {
-			if own == nil || !slices.ContainsFunc(own.Slices, func(p sliceRecord) bool {
-				return p.isMIG() && p.GPUID == s.GPUID && own.findInstance(&p, state) == &state.GIs[i]
+			if own == nil || !slices.ContainsFunc(own.Slices, func(held sliceRecord) bool {
+				return held.isMIG() && held.GPUID == s.GPUID && own.findInstance(&held, state) == &state.GIs[i]
 			}) {
 				plan.existing = append(plan.existing, state.GIs[i])
 			}
@@ -147,15 +148,17 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
 	p := m.Profiles[i]
+	// Both totals start with the new instance. addNeighbor adds another instance to them, or fails if their memory
+	// ranges overlap. Starts and units are in MIG memory slices.
 	compute, sameProfile := p.Compute, 1
-	addNeighbor := func(name string, id, start, units int) error {
+	addNeighbor := func(name string, profileID, start, units int) error {
 		if start < s.Start+p.Units && s.Start < start+units {
 			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
-		if q, known := profileByID(m, id); known {
+		if q, known := profileByID(m, profileID); known {
 			compute += q.Compute
 		}
-		if id == p.ID {
+		if profileID == p.ID {
 			sameProfile++
 		}
 		return nil
@@ -207,6 +210,7 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 		r.Slices = append(r.Slices, slice)
 		// MPS serves one Unix user at a time, so a second user's share is time-sliced instead.
 		r.TimeSliced = r.TimeSliced || s.Mode == gpu.ModeShared && d.parts.onGPU(s.GPUID).mpsServesOtherUser(r.User)
+		// Record the existing instances, so that crash recovery can tell them from those created for this part.
 		r.Preexisting[s.GPUID] = nil
 		for _, g := range plan.state.GIs {
 			r.Preexisting[s.GPUID] = append(r.Preexisting[s.GPUID], g.ID)

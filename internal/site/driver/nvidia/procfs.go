@@ -70,7 +70,7 @@ func processEnv(pid int, name string) string {
 
 // processStartTime returns a process's start time in clock ticks since boot, or 0 if it has exited.
 func processStartTime(pid int) uint64 {
-	f := proc.Stat(pid)
+	f := proc.Stat(pid) // f[0] is the state, Z for a zombie, and f[19] is the start time.
 	if len(f) < 20 || f[0] == "Z" {
 		return 0
 	}

@@ -9,6 +9,7 @@ import (
 
 // queryState reads the state of a GPU from NVML, without the processes that the driver ignores.
 func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, error) {
+	// For OpState, On asks the helper to read the MIG state too.
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, On: c.info.HasMIG})
 	if err != nil {
 		return nil, err
@@ -18,6 +19,7 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 		state.Procs, state.ProcsError = nil, whyWSL
 	}
 	dropIgnoredProcesses(state, d.opts.Ignore)
+	// If NVML reports no total, add up the memory of the processes.
 	if state.MemoryUsageError != "" && state.ProcsError == "" {
 		state.UsedMiB = totalUsedMiB(state.Procs)
 	}
@@ -43,6 +45,7 @@ func (r *partRecord) findInstance(p *sliceRecord, state *protocol.GPUState) *pro
 			slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
 			return g
 		}
+		// The IDs were never recorded, so accept an instance that has appeared since the plan was made.
 		if !p.Resolved && r.State != partActive && !slices.Contains(r.Preexisting[p.GPUID], g.ID) {
 			return g
 		}

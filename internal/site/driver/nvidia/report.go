@@ -50,6 +50,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 	return b.String()
 }
 
+// writeBoard defines a GPU model and its MIG profiles for the mock. units counts MIG memory slices.
 func writeBoard(b *strings.Builder, key string, c *card) {
 	units := 0
 	if c.info.HasMIG {
@@ -60,7 +61,7 @@ func writeBoard(b *strings.Builder, key string, c *card) {
 		b.WriteString("# NVML listed no placements: these profiles are from gpupool's table, or derived.\n")
 	}
 	for _, p := range c.Model.Profiles {
-		starts := 0
+		starts := 0 // One bit is set for each valid placement.
 		for _, s := range p.Starts {
 			starts |= 1 << s
 		}
@@ -77,6 +78,8 @@ var profileEnums = map[string]map[int]int{
 	"me.all": {1: 15, 2: 16},
 }
 
+// profileEnum returns a profile's NVML constant. The one-slice profile with twice the memory, such as 1g.20gb on an
+// H100, has its own.
 func profileEnum(m gpu.Model, p gpu.Profile) int {
 	const doubleMemory = 9 // 1_SLICE_REV2
 	if p.Attr == "" && p.Compute == 1 && slices.ContainsFunc(m.Profiles, func(q gpu.Profile) bool { return q.Units < p.Units }) {
@@ -85,9 +88,11 @@ func profileEnum(m gpu.Model, p gpu.Profile) int {
 	return profileEnums[p.Attr][p.Compute]
 }
 
+// writeState writes the lines that reproduce a GPU's NVLink domain, MIG state and health.
 func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 	state := c.state
 	if len(g.Peers) > 0 {
+		// A domain is identified by the lowest GPU index in it.
 		fmt.Fprintf(b, "nvlink %d %d\n", g.Index, min(g.Index, g.Peers[0]))
 	}
 	if state.MIG {
@@ -105,10 +110,12 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 		fmt.Fprintf(b, "recovery %d %d\n", g.Index, state.Recovery)
 	}
 	if state.ECC > 0 {
+		// The format is: ecc GPU CORRECTED UNCORRECTED.
 		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, state.ECC)
 	}
 	if state.RemapPending || state.RemapFailed {
 		bit := map[bool]int{true: 1}
+		// The format is: remapped GPU CORRECTED UNCORRECTED PENDING FAILED.
 		fmt.Fprintf(b, "remapped %d 0 1 %d %d\n", g.Index, bit[state.RemapPending], bit[state.RemapFailed])
 	}
 }
@@ -116,15 +123,17 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 // writeRawQueries writes each raw answer as a comment, and a fail line for each query that failed and that
 // the mock would otherwise answer.
 func writeRawQueries(b *strings.Builder, c *card, answers []protocol.RawQuery) {
-	succeeded := map[string]bool{}
+	// A function gets no fail line if any call of any of its versions has succeeded.
+	skip := map[string]bool{}
 	for _, a := range answers {
-		succeeded[strings.TrimSuffix(a.Call, "_v2")] = succeeded[strings.TrimSuffix(a.Call, "_v2")] || a.Code == 0
+		call := strings.TrimSuffix(a.Call, "_v2")
+		skip[call] = skip[call] || a.Code == 0
 		fmt.Fprintf(b, "#   %s(%s) = %s\n", a.Call, a.Arg, strings.TrimSpace(returnName(a.Code)+" "+a.Value))
 	}
 	for _, a := range answers {
 		call := strings.TrimSuffix(a.Call, "_v2")
-		if !succeeded[call] && !causedByMIGMode(a, c.state.MIG) {
-			succeeded[call] = true // Write only one fail line per function.
+		if !skip[call] && !causedByMIGMode(a, c.state.MIG) {
+			skip[call] = true // Write only one fail line per function.
 			fmt.Fprintf(b, "fail %s %s 0 %d\n", call, returnName(a.Code), c.info.Index)
 		}
 	}

@@ -12,6 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
+// Usage is sampled per slice: a whole GPU, a MIG instance, or a share (a fraction of a GPU without MIG). A part is the
+// set of slices that one task member holds, and an occupancy lists the parts on one GPU.
+
 // Usage implements driver.Driver. A value that neither NVML nor DCGM reports is -1.
 func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	if err := d.checkCall(ctx, ""); err != nil {
@@ -46,10 +49,10 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 		return held.sampleUnallocated(c)
 	}
 	var state *protocol.GPUState
-	if !c.absent && !time.Now().Before(c.nextQuery) {
+	if !c.absent && !time.Now().Before(c.nextQuery) { // nextQuery is the end of the backoff after a failed query.
 		state, _ = d.queryState(ctx, c) // Observe reports the error. The samples stay unknown.
 	}
-	fromNVML := map[int]float64{}
+	fromNVML := map[int]float64{} // utilization from 0 to 1, by MIG GPU instance ID or protocol.WholeGPU
 	if state != nil {
 		var gis []int
 		for _, p := range held.slices {
@@ -142,7 +145,7 @@ func (o occupancy) discountStrays(s *driver.Sample, procs []protocol.Process) {
 }
 
 // measureShare samples a share from its own processes. GPU-wide figures apply only if it is the sole user.
-func (o occupancy) measureShare(s *driver.Sample, p ownedSlice, state *protocol.GPUState, busy float64) {
+func (o occupancy) measureShare(s *driver.Sample, p ownedSlice, state *protocol.GPUState, gpuUtilization float64) {
 	procs := o.procsOf(s.Owner, state.Procs)
 	s.Procs = len(procs)
 	s.MemMiB = totalUsedMiB(procs)
@@ -154,8 +157,9 @@ func (o occupancy) measureShare(s *driver.Sample, p ownedSlice, state *protocol.
 	if s.MemMiB < 0 {
 		s.MemMiB = state.UsedMiB
 	}
-	if busy >= 0 {
-		s.Compute = min(busy*1000/float64(p.Share.Milli), 1)
+	if gpuUtilization >= 0 {
+		// Scale to the share: a half-GPU share (Milli 500) that keeps the GPU 25% busy is 50% utilized.
+		s.Compute = min(gpuUtilization*1000/float64(p.Share.Milli), 1)
 	}
 }
 

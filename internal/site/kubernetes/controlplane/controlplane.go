@@ -174,7 +174,9 @@ func (p *Plane) StartComponent(ctx context.Context, name string) error {
 	}
 	argv := slices.Concat(p.options.Enter, []string{program}, args)
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:noctx // Stop ends it
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, p.dir, killWithParent()
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Dir = p.dir
+	cmd.SysProcAttr = killWithParent()
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+p.Kubeconfig, "TMPDIR="+p.dir)
 	if err := cmd.Start(); err != nil {
 		return err

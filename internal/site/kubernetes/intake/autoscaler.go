@@ -21,14 +21,15 @@ import (
 // placeholder, so it uses no resources and is harmless without an autoscaler. An autoscaler first fits placeholders on
 // the free GPUs, and adds nodes for the rest.
 
-// placeholdersPerResync limits the placeholders that one resync creates, because no pod is queued meanwhile.
+// placeholdersPerResync limits the placeholders that one resync creates, because the intake cannot queue new pods
+// while it makes these API calls.
 const placeholdersPerResync = 32
 
 // syncPlaceholders creates the placeholder pods that are needed, and deletes the others.
 func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	want := in.wantedPlaceholders(queued)
 	noneWanted := len(want) == 0
-	if noneWanted && in.placeholdersSynced {
+	if noneWanted && in.placeholdersSynced { // An earlier call has deleted them all.
 		return
 	}
 	var have corev1.PodList
@@ -43,7 +44,7 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		}
 	}
 	if err != nil || in.Binder.IsBusy() { // While pods are being ungated, the head of the queue is about to change.
-		want = nil
+		want = nil // Create nothing in this resync.
 	}
 	created := 0
 	for _, placeholder := range want { // map order is irrelevant: random, so that rejected ones do not hold up the others
@@ -99,13 +100,15 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 // wantedPlaceholders returns the placeholder pods by name: for whole gangs within their tenants' quota limits, until
 // MaxScaleUpGPUs is reached.
 func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
-	out, remainingMilli := map[string]*corev1.Pod{}, in.MaxScaleUpGPUs*1000 // Amounts are in thousandths of a GPU.
-	requestedMilli := map[string]int{}                                      // by tenant
+	out := map[string]*corev1.Pod{}
+	remainingMilli := in.MaxScaleUpGPUs * 1000 // Amounts are in thousandths of a GPU.
+	requestedMilli := map[string]int{}         // by tenant
 	for _, gang := range queued {
 		if remainingMilli <= 0 {
 			break
 		}
-		pods, milli := gang.pods, 0
+		pods := gang.pods
+		gangMilli := 0
 		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) {
 			// A staggered gang's other pods do not exist yet, so copies of the first stand in.
 			clone := *pods[0]
@@ -113,16 +116,16 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 			pods = append(slices.Clip(pods), &clone)
 		}
 		for _, p := range pods {
-			milli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
+			gangMilli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
-		tenant, headroom := in.q.Headroom(pods[0].Namespace)
+		tenant, headroomMilli := in.q.Headroom(pods[0].Namespace)
 		rejectedAsTooLarge := gang.task == 0 && gang.group.exceedsCluster
 		// Skip a gang that would exceed its quota limit, or that more GPUs would not help.
-		if requestedMilli[tenant]+milli > headroom || !rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
+		if requestedMilli[tenant]+gangMilli > headroomMilli || !rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
 			continue
 		}
-		requestedMilli[tenant] += milli
-		remainingMilli -= milli
+		requestedMilli[tenant] += gangMilli
+		remainingMilli -= gangMilli
 		for _, p := range pods {
 			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)
 			out[placeholder.Name] = placeholder

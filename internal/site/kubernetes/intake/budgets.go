@@ -32,7 +32,8 @@ func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 	if !ok {
 		return
 	}
-	running, protected := in.Pods.Started(), map[work.TaskID]bool{}
+	running := in.Pods.Started()
+	protected := map[work.TaskID]bool{}
 	newestFirst := slices.SortedFunc(maps.Keys(running), func(a, b work.Owner) int { return cmp.Compare(b.Task, a.Task) })
 	for _, budget := range list.Items {
 		allowed := budget.Status.DisruptionsAllowed
@@ -44,7 +45,7 @@ func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 			allowed--
 			// Once the budget is used up, a pod is protected if its workload cannot be suspended.
 			// A Job that was split into several tasks is also protected, because its pods are evicted individually.
-			g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]
+			g := in.groups[p.Annotations[podinfo.AnnotationAdopted]] // The annotation names the pod's group.
 			preemptedByEviction := g != nil && (g.SuspendField == nil || g.Gang.MaybeIndependent && len(g.tasks) > 1)
 			if allowed < 0 && preemptedByEviction {
 				protected[o.Task] = true

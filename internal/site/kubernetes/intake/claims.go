@@ -17,8 +17,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
+// A pod can request GPUs through DRA ResourceClaims instead of limits. This file counts those GPUs. A result is Opaque
+// if only kube-scheduler can choose the devices, as for any GPU claim that the pod names directly.
+
 // countClaims reads the claims of a gated pod, and returns a copy that asks for their GPUs as limits.
 func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
+	// There is nothing to read if the claims were counted before, or if the pod has none.
 	if current, claimed := in.Pods.GatedPod(p.UID); claimed.GPUs != nil || len(p.Spec.ResourceClaims) == 0 {
 		return cmp.Or(current, p), nil
 	}
@@ -86,7 +90,7 @@ func (in *Intake) resolveClasses(ctx context.Context, requests []resourcev1.Devi
 		}
 		var x resourcev1.DeviceClass
 		err := in.API.DRA.Get().Resource("deviceclasses").Name(*class).Do(ctx).Into(&x)
-		if err != nil && kubeapi.StatusCode(err) != http.StatusForbidden { // the server's role may be that of an older version
+		if err != nil && kubeapi.StatusCode(err) != http.StatusForbidden { // An older release's RBAC rules do not allow this read.
 			errs = append(errs, fmt.Errorf("DeviceClass %s: %w", *class, err))
 		}
 		all := slices.Concat(x.Spec.Selectors, *selectors)

@@ -26,9 +26,11 @@ func (in *Intake) dueForExplanation() (due []*podTask) {
 	stale := time.Now().Add(-explainEvery)
 	for _, g := range in.groups { // map order is irrelevant: they are sorted
 		for _, k := range g.tasks {
+			// Skip tasks that are not queued, lack pods, or were explained recently.
 			if !k.Queued || !k.incompleteSince.IsZero() || k.explainedAt.After(stale) {
 				continue
 			}
+			// Insert the task in order, and keep only the first maxExplainedPerTick.
 			at, _ := slices.BinarySearchFunc(due, k, func(a, b *podTask) int {
 				return cmp.Or(a.explainedAt.Compare(b.explainedAt), cmp.Compare(b.Task, a.Task))
 			})

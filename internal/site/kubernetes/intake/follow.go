@@ -17,7 +17,8 @@ func (in *Intake) syncBindings(ctx context.Context) {
 	if len(bindings) == 0 {
 		return
 	}
-	in.Pods.Rebind(in.q.Rebind(ctx, bindings))
+	allocations := in.q.Rebind(ctx, bindings) // The engine moves the allocations, and the pod table records the result.
+	in.Pods.Rebind(allocations)
 	for _, p := range pods {
 		if p.Spec.NodeName == "" && p.Status.NominatedNodeName != "" { // Clear the nomination, or kube-scheduler keeps reserving that node.
 			in.Binder.Nominate(ctx, p, "")
@@ -41,7 +42,7 @@ func (in *Intake) reportStatus(ctx context.Context) {
 	var statuses []site.Status
 	for task, s := range in.stalled { // map order is irrelevant: the iterations are independent
 		if _, still := stalled[task]; !still {
-			statuses = append(statuses, site.Status{Task: task, Epoch: s.Epoch})
+			statuses = append(statuses, site.Status{Task: task, Epoch: s.Epoch}) // An empty message clears the old one.
 		}
 	}
 	for _, s := range stalled { // map order is irrelevant: as above
@@ -53,20 +54,20 @@ func (in *Intake) reportStatus(ctx context.Context) {
 	}
 }
 
-// endStranded ends the members whose pods are terminating on unreachable nodes, which no kubelet will
-// confirm. Without gpupool a Job replaces such a pod at once. With the podFailurePolicy that gpupool adds,
-// it waits until the pod has failed, so the pod is marked as failed. Other controllers decide by
-// themselves, and their pods are left alone.
+// endStranded ends the task members whose pods are stuck terminating on unreachable nodes, where no kubelet will
+// confirm the deletion.
 func (in *Intake) endStranded(ctx context.Context) {
 	pods := in.Pods.Stranded()
 	for _, p := range pods {
 		o, err := in.Owners.WorkloadOf(ctx, p, time.Time{})
 		switch {
-		case err != nil:
-		case o.IgnoresDisruptions || p.Annotations[podinfo.AnnotationAdopted] == "":
+		case err != nil: // It is logged below, and the next resync tries again.
+		case o.IgnoresDisruptions || // Its Job has gpupool's podFailurePolicy, and so replaces only pods that have failed.
+			p.Annotations[podinfo.AnnotationAdopted] == "": // gpupool created the pod itself.
 			err = in.Evictor.MarkFailed(ctx, p)
 		default:
-			in.Pods.Observe(p, true)
+			// Leave the pod to its controller, and treat it as deleted in gpupool's own records.
+			in.Pods.Observe(p, true /* gone */)
 		}
 		if err != nil {
 			in.Log.Warn("cannot end a pod of an unreachable node yet", "pod", p.Namespace+"/"+p.Name, "err", err)

@@ -13,10 +13,14 @@ import (
 func (in *Intake) resizeFraction(ctx context.Context, queued []queuedGang) {
 	for _, gang := range queued {
 		p := gang.pods[0]
+		// Consider only single pods that accept any sufficient size, and whose recreation does not count as a failure.
 		if len(gang.pods) > 1 || !gang.group.Replaceable || p.Annotations[webhook.AnnotationAnySize] == "" {
 			continue
 		}
-		if device, free := webhook.DeviceFor(p, in.annotations); free && podinfo.GPUsOf(p)[device] == 0 && (gang.task == 0 || in.q.NeedsCapacity(gang.task)) {
+		device, free := webhook.DeviceFor(p, in.annotations) // The annotations list the free devices (see publish).
+		otherSizeIsFree := free && podinfo.GPUsOf(p)[device] == 0
+		rejected := gang.task == 0 // The scheduler did not accept the submission.
+		if otherSizeIsFree && (rejected || in.q.NeedsCapacity(gang.task)) {
 			in.recordEvent(p, "is recreated, so that it can use a free "+string(device))
 			in.Evictor.Evict(ctx, p, 0) //nolint:errcheck // the next resync tries again
 			return

@@ -78,7 +78,8 @@ func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Un
 // For example, a Job's pods with 2 GPUs each are in the group "UID 2 /apis/batch/v1/namespaces/team/jobs/train". A
 // PriorityClass or a scheduling annotation appends a hash to the key, as in "2#1a2b3c4d".
 func groupName(w workload.Workload, p *corev1.Pod) string {
-	g, requestKey := w.Gang, podinfo.RequestKey(p)
+	g := w.Gang
+	requestKey := podinfo.RequestKey(p)
 	if g.Uneven() {
 		requestKey = "uneven"
 	}
@@ -90,6 +91,8 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 		// owner's next pod may be unrelated, and must queue normally.
 		requestKey += "/" + string(p.UID)
 	}
+	// If a gang has several roles, such as leader and worker, hash all their templates, so that its pods get the same
+	// name.
 	templates := []corev1.PodTemplateSpec{{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}
 	if len(g.Roles) > 1 {
 		templates = nil
@@ -122,7 +125,8 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 // for the pod under it. That task keeps its queue position through an upgrade.
 func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 	name := string(w.UID) + " " + podinfo.RequestKey(p) + " " + w.Path
-	slots, g := 0, in.groups[name]
+	slots := 0
+	g := in.groups[name]
 	if g == nil {
 		return ""
 	}
@@ -141,6 +145,7 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 // workloadOf returns a pod's workload. Owners that were cached before since are read again.
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
+	// An uneven gang that was rejected as too large becomes one gang per pod size (see recordSubmission).
 	if len(in.splitScopes) > 0 && in.splitScopes[scope(w)] {
 		w.Gang = w.Gang.Split()
 	}
@@ -178,7 +183,8 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	}
 	name := in.legacyGroupName(w, p)
 	if p.Spec.NodeName != "" { // It runs already, so it waits for no other pod.
-		w.Gang.Staggered, name = false, ""
+		w.Gang.Staggered = false
+		name = "" // It does not join a queued task from an earlier release either.
 	}
 	if name == "" {
 		name = groupName(w, p)
@@ -275,7 +281,8 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 	}
 	created = slices.DeleteFunc(created, func(k *podTask) bool { return k.Task == 0 })
 	// Tell the newest tasks' pods why they are queued, within this tick's budget of events.
-	created = created[max(0, len(created)-maxExplainedPerTick+in.explainedNew):]
+	eventBudget := maxExplainedPerTick - in.explainedNew
+	created = created[max(0, len(created)-eventBudget):]
 	in.explainedNew += len(created)
 	in.explain(created)
 }
@@ -371,8 +378,9 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 	for _, k := range complete {
 		in.refreshRequest(ctx, g.Gang, k)
-		if in.q.Hold(ctx, k.Task, false) == nil || !k.Queued {
-			k.incompleteSince, k.held = time.Time{}, false
+		if in.q.Hold(ctx, k.Task, false /* hold */) == nil || !k.Queued {
+			k.incompleteSince = time.Time{}
+			k.held = false
 		}
 	}
 }

@@ -118,7 +118,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	}
 	knownJobPaths := map[string]bool{}
 	for _, pods := range in.Pods.StartTracking(in.q) {
-		g, k := in.group(pods.Name), &podTask{TaskPods: pods}
+		g := in.group(pods.Name)
+		k := &podTask{TaskPods: pods}
 		if k.Queued && !k.Stopped { // The previous server may have put it on hold.
 			k.incompleteSince = time.Now()
 		}
@@ -132,7 +133,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	}
 	wg.Go(func() { in.sendEvents(ctx) })
 	in.publish(ctx)
-	tick, resynced := time.NewTicker(explainTick), time.Now()
+	tick := time.NewTicker(explainTick)
+	resynced := time.Now()
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		changes := in.Pods.TakeChanges()
@@ -170,7 +172,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 func (in *Intake) admitArrivals(ctx context.Context, pods []*corev1.Pod) {
 	slices.SortStableFunc(pods, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
 	var groups []string
-	seen := map[string]bool{"": true}
+	seen := map[string]bool{"": true} // assignGroup returns "" for a pod that it did not queue.
 	for _, p := range pods {
 		if name := in.assignGroup(ctx, p); !seen[name] {
 			groups = append(groups, name)

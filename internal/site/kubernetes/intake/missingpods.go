@@ -42,7 +42,8 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 	if g.ownerStatus != nil {
 		return g.ownerStatus
 	}
-	o, began := &ownerStatus{}, time.Now()
+	o := &ownerStatus{}
+	began := time.Now()
 	g.ownerStatus = o
 	if g.Path == "" { // The pods have no controller, so nothing will replace them.
 		o.state = workload.Failed
@@ -57,7 +58,7 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 		return o
 	}
 	if field := top.ResumeField(); field != nil {
-		if err := in.Evictor.Suspend(ctx, g.Path, field, false); err != nil {
+		if err := in.Evictor.Suspend(ctx, g.Path, field, false /* suspend */); err != nil {
 			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
 		}
 		return o
@@ -103,7 +104,8 @@ func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
 
 // pruneScopes forgets pods and gangs that are gone.
 func (in *Intake) pruneScopes() {
-	present, owners := in.Pods.AllPresent(), map[string]bool{}
+	present := in.Pods.AllPresent()
+	owners := map[string]bool{}
 	for _, g := range in.groups { // map order is irrelevant: a set
 		owners[string(g.UID)] = true
 	}
@@ -116,8 +118,10 @@ func (in *Intake) pruneScopes() {
 
 // isAbandoned reports whether a missing pod is no longer expected to be replaced. A queued task holds no GPUs, so it
 // gets the longer timeout if its owner has a desired pod count, or may be resuming from a suspension.
+// A Job always gets the longer timeout, because it backs off before it replaces a pod.
 func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
-	o, timeout := in.ownerStatusOf(ctx, g), replacementWait
+	o := in.ownerStatusOf(ctx, g)
+	timeout := replacementWait
 	if g.BacksOff() || queued && (o.hasDesiredCount || g.SuspendField != nil) {
 		timeout = jobReplacementWait
 	}
@@ -165,7 +169,7 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask)
 		return
 	}
 	// task.held records a hold that this package has placed, whereas task.Held above is the scheduler's state.
-	if !task.held && in.q.Hold(ctx, task.Task, true) != nil {
+	if !task.held && in.q.Hold(ctx, task.Task, true /* hold */) != nil {
 		return
 	}
 	task.held = true
@@ -183,10 +187,13 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask)
 // never be created, or it waits for the GPUs of the old pods. The old pods end only once new ones are ready, so in that
 // case the new pods must start one by one, as they would without gpupool.
 func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, podCount int) {
-	if !podinfo.IsStaggered(task.Name) || task.Members == 1 || time.Since(task.submitted) < rolloutWait ||
-		podCount == task.Members && !g.Gang.Declared {
+	if !podinfo.IsStaggered(task.Name) || // Only a gang whose pods are created one after another can block a rollout.
+		task.Members == 1 ||
+		time.Since(task.submitted) < rolloutWait ||
+		podCount == task.Members && !g.Gang.Declared { // The gang is complete, and no annotation set its size.
 		return
 	}
+	// The owner will create no more pods, yet the gang is incomplete, or old pods remain as a surplus.
 	if o := in.ownerStatusOf(ctx, g); o.hasAllPods() && (podCount < task.Members || o.surplus > 0) {
 		in.breakUp(ctx, g, task, o.surplus > 0 /* singly */)
 	}
@@ -195,7 +202,8 @@ func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, p
 // breakUp cancels a queued gang. Its pods are queued again, together or singly.
 func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly bool) {
 	if in.q.Cancel(ctx, task.Task) == nil {
-		g.submitSingly, g.submitUndersized = singly, true
+		g.submitSingly = singly
+		g.submitUndersized = true
 		in.forgetTask(g, task)
 		task.Task = 0 // reconcileGroups drops tasks without an ID.
 	}

@@ -22,13 +22,16 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 	for _, n := range in.RemoteJobs.Available() {
 		var next *podTask
 		for _, g := range in.groups { // map order is irrelevant: the oldest task is taken
+			// Only Jobs that can be suspended are sent, and only from the namespaces configured for this neighbour.
 			if g.SuspendField == nil || !slices.ContainsFunc(n.From, func(namespace string) bool {
 				return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
 			}) {
 				continue
 			}
 			for _, k := range g.tasks {
-				if k.Queued && !k.Held && k.incompleteSince.IsZero() && time.Now().After(k.nextDispatch) && (next == nil || k.Task < next.Task) {
+				hasAllPods := k.incompleteSince.IsZero()
+				eligible := k.Queued && !k.Held && hasAllPods && time.Now().After(k.nextDispatch)
+				if eligible && (next == nil || k.Task < next.Task) { // A lower ID means an older task.
 					next = k
 				}
 			}
@@ -43,11 +46,13 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 
 // dispatch puts a task on hold and sends its Job to a neighbour, unless it depends on this cluster.
 func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task *podTask) {
+	// Send calls the function just before it sends the Job, and sends nothing if the result is false.
 	localOnly, err := in.RemoteJobs.Send(ctx, to.Name, in.groups[task.Name].Path, func() bool {
 		if in.q.Hold(ctx, task.Task, true) != nil { // The task has just started locally.
 			return false
 		}
-		task.held, task.incompleteSince = true, time.Now()
+		task.held = true
+		task.incompleteSince = time.Now() // This lets fillVacancies release the hold if the Job comes back.
 		return true
 	})
 	if err != nil {

@@ -40,7 +40,9 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 			if g.samplePod == nil || k.Tenant == "" {
 				continue
 			}
-			if name := g.samplePod.Namespace; in.unlabelled[name] || managed[name] && tenants[name] != k.Tenant {
+			namespace := g.samplePod.Namespace
+			tenantChanged := managed[namespace] && tenants[namespace] != k.Tenant
+			if in.unlabelled[namespace] || tenantChanged {
 				in.cancelKeepingPods(ctx, k, running)
 			}
 		}
@@ -57,7 +59,7 @@ func (in *Intake) cancelKeepingPods(ctx context.Context, task *podTask, running 
 				return
 			}
 		}
-		if _, occupied, _ := in.Pods.VacanciesOf(ctx, task.TaskPods); occupied || task.Queued {
+		if _, anyMemberHasPod, _ := in.Pods.VacanciesOf(ctx, task.TaskPods); anyMemberHasPod || task.Queued {
 			return
 		}
 	}

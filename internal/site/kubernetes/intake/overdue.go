@@ -21,7 +21,8 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 			if k.Queued || !g.RecreatesPods() {
 				continue
 			}
-			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, g.Gang.NeedsOtherGang && unplaced[g.unit()]); x.Reason != "" {
+			waitsForOtherGang := g.Gang.NeedsOtherGang && unplaced[g.unit()]
+			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, waitsForOtherGang); x.Reason != "" { // No reason means not overdue.
 				all = append(all, x)
 			}
 		}

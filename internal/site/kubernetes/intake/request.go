@@ -19,7 +19,7 @@ import (
 
 // Every GPU pod becomes a member of a task. The task's request specifies the GPUs and the eligible nodes. Where gpupool
 // cannot express those, the request is for quota only: the pod is ungated once its tenant's limit allows, and
-// kube-scheduler chooses its node and its devices.
+// kube-scheduler chooses its node and its devices. Only such a request sets QuotaMilli, in thousandths of a GPU.
 
 // maxGracePeriod is the longest grace period that a preemptor waits for.
 const maxGracePeriod = 10 * time.Minute
@@ -37,8 +37,14 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 		return value
 	}
 	s = work.Spec{
-		Name: w.Name, Command: []string{w.Name}, Adopted: name, Tenant: p.Namespace, Pool: annotation(podinfo.AnnotationPool),
-		Class: work.Class(annotation(podinfo.AnnotationClass)), TTL: -1, InferredGang: size > 1 && w.Gang.Loose(),
+		Name:         w.Name,
+		Command:      []string{w.Name},
+		Adopted:      name,
+		Tenant:       p.Namespace,
+		Pool:         annotation(podinfo.AnnotationPool),
+		Class:        work.Class(annotation(podinfo.AnnotationClass)),
+		TTL:          -1, // The task may wait in the queue indefinitely.
+		InferredGang: size > 1 && w.Gang.Loose(),
 	}
 	if s.Request, err = in.gangRequest(w.Gang, size, pods); err != nil {
 		return s, err
@@ -51,7 +57,8 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
 		s.OnIdle = ""
 	}
-	s.Rank, s.Preempts = podinfo.PriorityOf(p), in.Nodes.PreemptionPolicy(p)
+	s.Rank = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
+	s.Preempts = in.Nodes.PreemptionPolicy(p)
 	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		s.Grace = min(time.Duration(*seconds)*time.Second, maxGracePeriod)
@@ -110,10 +117,12 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
-	r.Members, r.Hosts = len(pods), nodes.Names
+	r.Members = len(pods)
+	r.Hosts = nodes.Names
 	r.CPUMilli, r.MemMiB = podinfo.MaxRequests(pods)
 	if len(nodes.Names) > maxInlineHosts {
-		r.Hosts, r.NodeSet = nil, fmt.Sprintf("%.8x", sha256.Sum256([]byte(nodes.Key)))
+		r.Hosts = nil
+		r.NodeSet = fmt.Sprintf("%.8x", sha256.Sum256([]byte(nodes.Key)))
 		in.nodeSets[r.NodeSet] = nodes.Names
 	}
 	return r, nil
@@ -154,10 +163,12 @@ func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *pod
 	}
 	r, err := in.gangRequest(g, task.Members, pods)
 	if err != nil {
-		in.q.Cancel(ctx, task.Task) //nolint:errcheck // or next time; then its pods are told what is wrong
+		// The pods are then submitted again, which records the error on them.
+		in.q.Cancel(ctx, task.Task) //nolint:errcheck // A later resync tries again.
 		return
 	}
-	if r.QuotaMilli > 0 && task.Request.QuotaMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) { // its MIG instances may be back soon
+	// Do not fall back to quota only while a device plugin restarts, because the node's devices may be back soon.
+	if r.QuotaMilli > 0 && task.Request.QuotaMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) {
 		return
 	}
 	if in.defineNodeSets(ctx) != nil {

@@ -32,6 +32,7 @@ func (in *Intake) resync(ctx context.Context) {
 	in.ownerReadsLeft = readsPerResync
 	in.reconcileGroups(ctx, slices.Sorted(maps.Keys(in.groups)))
 	in.requeueOverdue(ctx)
+	// The more pods the scheduler has rejected, the longer they wait before they are submitted again.
 	in.retryPause = 0
 	for _, g := range in.groups { // map order is irrelevant: a sum
 		if !g.rejectedAt.IsZero() {
@@ -59,7 +60,7 @@ func (in *Intake) detectMissedDeletions(ctx context.Context) {
 	for _, p := range in.Pods.UnobservedPods(readsPerResync) {
 		current, err := in.API.GetPod(ctx, p.Namespace, p.Name)
 		if kubeapi.StatusCode(err) == http.StatusNotFound || err == nil && current.UID != p.UID {
-			in.UpdatePod(p, true)
+			in.UpdatePod(p, true /* gone */)
 		}
 	}
 }
@@ -67,6 +68,7 @@ func (in *Intake) detectMissedDeletions(ctx context.Context) {
 // reconcileGroups compares pods with tasks. A pod without a task is queued. A task without its pods waits for
 // them, or ends.
 func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
+	// Adopted lists the engine's tasks whose pods were created by other controllers.
 	liveTasks := map[work.TaskID]site.Adopted{}
 	for _, a := range in.q.Adopted() {
 		liveTasks[a.Task] = a
@@ -86,6 +88,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 		if len(g.unassigned) > 0 || g.Gang.Loose() {
 			in.fillVacancies(ctx, g)
 		}
+		// Reconcile each task, and drop those that have ended or were split.
 		g.tasks = slices.DeleteFunc(g.tasks, func(k *podTask) bool {
 			latest, ok := liveTasks[k.Task]
 			if !ok {
@@ -123,7 +126,7 @@ func (in *Intake) ungateIfUninstalled(ctx context.Context) bool {
 	}
 	for _, a := range in.q.Adopted() {
 		if a.Queued {
-			in.q.Cancel(ctx, a.Task) //nolint:errcheck // it has just begun, or ended
+			in.q.Cancel(ctx, a.Task) //nolint:errcheck // The task may have just ended.
 		}
 	}
 	return true

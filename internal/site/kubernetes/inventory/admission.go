@@ -22,15 +22,18 @@ func (inv *Inventory) ClaimedResources() string {
 	leftToPlugin := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
 		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: as above
-			leftToPlugin[string(r)] = leftToPlugin[string(r)] || n.rawDRANode == nil
+			usesDevicePlugin := n.rawDRANode == nil
+			leftToPlugin[string(r)] = leftToPlugin[string(r)] || usesDevicePlugin
 		}
 	}
+	// gpupool chooses whole GPUs only with kubernetes.exact_devices.
 	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.exactDevices
 	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] }), ",")
 }
 
 // MIGProfiles is the value of webhook.AnnotationInstances: the profiles that nodes offer as
-// resources of their own, smallest first, each as "name thousandths MiB".
+// resources of their own, smallest first, each as "NAME MILLI MIB". MILLI is the size in thousandths of a GPU. If
+// nodes disagree about a profile, the smallest values are used.
 func (inv *Inventory) MIGProfiles() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -41,6 +44,7 @@ func (inv *Inventory) MIGProfiles() string {
 	all := map[string]profileSize{}
 	for _, n := range inv.byName { // map order is irrelevant: the least of all counts
 		for _, m := range n.models { // map order is irrelevant: as above
+			// Skip GPUs that are offered only as nvidia.com/gpu, since pods cannot request their profiles by name.
 			if slices.Equal(resourcesOf(n, m), []corev1.ResourceName{podinfo.ResourceGPU}) {
 				continue
 			}

@@ -49,13 +49,13 @@ func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
 
 // NeedsAnotherNode reports whether a pod's anti-affinity excludes a node, while other nodes are eligible.
 func (inv *Inventory) NeedsAnotherNode(p *corev1.Pod, node string) bool {
-	eligible := inv.EligibleNodes(p, false)
+	eligible := inv.EligibleNodes(p, false /* usesClaims */)
 	return podinfo.DependsOnOtherPods(p) && !eligible.allows(node) && len(eligible.Names) > 0
 }
 
 // forEachCandidateNode visits, with the lock held, the nodes that could take a pod if they had room.
 func (inv *Inventory) forEachCandidateNode(p *corev1.Pod, visit func(*node)) {
-	eligible := inv.EligibleNodes(p, false)
+	eligible := inv.EligibleNodes(p, false /* usesClaims */)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // map order is irrelevant: the callers take a sum or a minimum
@@ -77,7 +77,8 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 // run to completion have ended.
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
-	needs, podsThatFit := podinfo.LoadOf(p), 0
+	needs := podinfo.LoadOf(p)
+	podsThatFit := 0
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeLoad(n)
@@ -101,14 +102,15 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 		return ""
 	}
 	resource, gpus := podinfo.GPUsOf(p).Only()
-	needs, fits := podinfo.LoadOf(p), false
+	needs := podinfo.LoadOf(p)
+	fitsWithoutPreemption := false
 	inv.forEachCandidateNode(p, func(n *node) {
 		if inv.freeGPUs(n, resource) < gpus {
 			return
 		}
 		free, _ := inv.freeLoad(n)
 		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.Bytes <= free.Bytes }
-		fits = fits || enough()
+		fitsWithoutPreemption = fitsWithoutPreemption || enough()
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			switch {
 			case r.priority >= podinfo.PriorityOf(p): // This pod cannot be preempted.
@@ -123,7 +125,7 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 			name = min(cmp.Or(name, n.Name), n.Name) // The first name in alphabetical order wins.
 		}
 	})
-	if fits {
+	if fitsWithoutPreemption {
 		return ""
 	}
 	return name

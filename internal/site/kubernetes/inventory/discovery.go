@@ -45,7 +45,7 @@ func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 	if shared {
 		a.replicas = max(a.replicas, 2)
 	}
-	if a.mps && a.replicas > 1 { // cmd/mps-control-daemon/mps/daemon.go
+	if a.mps && a.replicas > 1 { // The plugin divides the memory equally (its cmd/mps-control-daemon/mps/daemon.go).
 		a.memMiB /= int64(a.replicas)
 	}
 	return a
@@ -58,10 +58,10 @@ func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 // are partitioned, and are assumed to have 7 instances each.
 func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	a := gfdLabelsOf(n, podinfo.ResourceGPU)
-	units := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
+	advertised := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
 	if a.profile != "" { // the device plugin's MIG strategy "single"
 		board := withProfiles(boardOfInstance(a.board, a.profile), map[string]int64{a.profile: a.memMiB})
-		return nil, inferLayouts(board, map[string]int{a.profile: units}, 0, a.replicas > 1)
+		return nil, inferLayouts(board, map[string]int{a.profile: advertised}, 0, a.replicas > 1)
 	}
 	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
 	memory := map[string]int64{}                          // MiB per instance, by MIG profile
@@ -83,7 +83,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	if len(memory) > 0 {
 		board := withProfiles(m, memory)
 		// The physical GPUs that are not offered whole are the partitioned ones.
-		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - units/max(a.replicas, 1)
+		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - advertised/max(a.replicas, 1)
 		mig = append(
 			inferLayouts(board, instances, min(boards, maxBoards), false /* replicated */),
 			inferLayouts(board, replicated, 0, true /* replicated */)...,
@@ -92,7 +92,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	if a.mps && a.replicas > 1 {
 		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, a.replicas), Arch: m.Arch, MemoryMiB: a.memMiB}
 	}
-	return slices.Repeat([]gpu.Model{m}, units), mig
+	return slices.Repeat([]gpu.Model{m}, advertised), mig
 }
 
 // maxBoards caps an implausible nvidia.com/gpu.count label.
@@ -142,10 +142,10 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	if strings.HasPrefix(m.Key, "A30-") || strings.HasPrefix(m.Key, "RTX") {
 		slicesOfBoard = 4
 	}
-	m.Key = strings.TrimSuffix(m.Key, "-0GB")
+	m.Key = strings.TrimSuffix(m.Key, "-0GB") // The key has this suffix if the memory is unknown.
 	m.Slices = cmp.Or(m.Slices, slicesOfBoard)
 	m.Profiles = nil
-	m.Units = m.Slices
+	m.Units = m.Slices // Assume as many memory slices (Units) as compute slices.
 	for i, name := range names {
 		p := gpu.Profile{Name: name, ID: i}
 		var gb, parent int

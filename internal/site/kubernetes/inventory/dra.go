@@ -71,13 +71,14 @@ func (inv *Inventory) UsesDRA(node string) bool {
 // claims of managed pods that are gated or have just ended.
 func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 	return slices.ContainsFunc(a.pods, func(r resourcev1.ResourceClaimConsumerReference) bool {
-		o, managed := inv.managed[r.UID]
+		o, managed := inv.managed[r.UID] // o is zero while the pod is gated, or once it has ended.
 		return managed && (o == work.Owner{} || inv.holdsDevices(o, node))
 	})
 }
 
 // GPUsOfClaim counts the GPUs of a claim. For an ambiguous request it returns an upper bound: the largest alternative,
 // a whole GPU for an unknown MIG profile, and a whole node for "all".
+// The result is Opaque if only kube-scheduler can choose the devices.
 func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedGPUs {
 	out := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
 	for _, r := range claim.Requests {
@@ -92,7 +93,7 @@ func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedG
 		}
 		for _, x := range choices {
 			switch {
-			case x.DeviceClassName != podinfo.ClassGPU && x.DeviceClassName != podinfo.ClassMIG:
+			case x.DeviceClassName != podinfo.ClassGPU && x.DeviceClassName != podinfo.ClassMIG: // It is not a GPU.
 			case x.AllocationMode == resourcev1.DeviceAllocationModeAll:
 				maxCount = max(maxCount, inv.maxGPUsPerNode())
 			default:
@@ -125,6 +126,7 @@ var profileSelector = lazyregexp.New(`^\s*device\.attributes\[['"]gpu\.nvidia\.c
 func ResourceFor(r resourcev1.DeviceRequest) corev1.ResourceName {
 	switch x := r.Exactly; {
 	case x == nil || x.AllocationMode == resourcev1.DeviceAllocationModeAll || x.AdminAccess != nil || x.Capacity != nil:
+		// An extended resource cannot express these requests.
 	case x.DeviceClassName == podinfo.ClassGPU && len(x.Selectors) == 0:
 		return podinfo.ResourceGPU
 	case x.DeviceClassName == podinfo.ClassMIG && len(x.Selectors) == 1 && x.Selectors[0].CEL != nil:
@@ -194,6 +196,7 @@ func (inv *Inventory) CheckUnallocated(node string, devices []string, pod types.
 			continue
 		}
 		for _, allocatedDevice := range a.devices {
+			// Two devices overlap if they are on the same GPU, and their masks have a memory slice in common.
 			x := p.footprints[allocatedDevice]
 			if slices.ContainsFunc(devices, func(d string) bool { return p.footprints[d].draGPU == x.draGPU && p.footprints[d].mask&x.mask != 0 }) {
 				return fmt.Errorf("the ResourceClaim %s has %s on node %s", name, allocatedDevice, node)

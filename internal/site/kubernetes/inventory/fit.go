@@ -52,9 +52,10 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	defer inv.mu.Unlock()
 	localVolumes, _ := inv.volumes.constraints(p)
 	requested, _ := podinfo.GPUsOf(p).Only()
-	required, other := podinfo.RequiredNodeAffinity(p), podinfo.OtherRequests(p)
+	required := podinfo.RequiredNodeAffinity(p)
+	other := podinfo.OtherRequests(p)
 	avoided := inv.avoidedDomains(p)
-	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided}) // strings and plain structs
+	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided}) // These types always marshal.
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}
@@ -66,7 +67,8 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 		}
 		// Claims need a DRA node. On such a node, a resource limit can request only whole GPUs.
 		isDRANode := n.rawDRANode != nil
-		usable := usesClaims == isDRANode || !usesClaims && requested == podinfo.ResourceGPU
+		wholeGPUsByLimit := !usesClaims && requested == podinfo.ResourceGPU
+		usable := usesClaims == isDRANode || wholeGPUsByLimit
 		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
 		if fits, err := selector.Match(n.Node); err == nil && fits && usable &&
 			insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
@@ -149,6 +151,7 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 	}
 	for _, all := range inv.boundPods { // map order is irrelevant: any one is enough
 		for _, r := range all { // map order is irrelevant: as above
+			// Only gpupool's pods have an owner. r.name is NAMESPACE/NAME.
 			if r.owner != (work.Owner{}) && r.priority < priority && !strings.HasPrefix(r.name, p.Namespace+"/") {
 				return true
 			}
@@ -169,7 +172,7 @@ func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) 
 	}
 	nodes := []string{s.Host}
 	if quotaOnly {
-		eligible := inv.EligibleNodes(p, false)
+		eligible := inv.EligibleNodes(p, false /* usesClaims */)
 		nodes = slices.DeleteFunc(inv.ReadyGPUNodes(), func(name string) bool { return !eligible.allows(name) })
 	}
 	for _, name := range nodes {

@@ -85,7 +85,7 @@ func (inv *Inventory) Observe() driver.Inventory {
 		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
 			// Only kube-scheduler can place pods on this node's GPUs. Report it as a host without GPUs, because a task
 			// that is admitted by quota alone still needs a host.
-		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && !hadGPUs(n.Node):
+		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && !hadGPUs(n.Node): // It is not a GPU node.
 			continue
 		case !isReady(n.Node), len(n.host.GPUs) == 0: // A restarted kubelet reports no GPUs while its pods keep running.
 			out.Unreachable = append(out.Unreachable, name)
@@ -100,7 +100,8 @@ func (inv *Inventory) Observe() driver.Inventory {
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
 			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB {
-				// A MIG profile's memory varies by driver version; the smallest is safe.
+				// BaseKey marks a GPU with a fixed MIG layout. A profile's memory varies by driver version, and the
+				// smallest is safe.
 				out.Models[i] = m
 			}
 		}
@@ -169,7 +170,8 @@ func nodeOf(n *corev1.Node) *node {
 	whole, mig := gpusIn(n)
 	capabilities := podCapabilities()
 	if gfdLabelsOf(n, podinfo.ResourceGPU).replicas > 1 {
-		h.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicaNoMultiGPUReason
+		h.Sharing = gpu.SharingReplicas
+		capabilities.NoMultiGPU = replicaNoMultiGPUReason
 	}
 	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.Replica }) {
 		h.Sharing = gpu.SharingReplicas
@@ -233,7 +235,8 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 // For example, if an unmanaged pod uses 2 of a node's 8 GPUs, the last 2 unassigned GPUs are cordoned. The exception is
 // a GPU whose DRA devices gpupool chooses itself (an exact GPU): its state is known, so it is judged individually.
 func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
-	nodeReason, deviceReasons := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
+	nodeReason := inv.whyUnschedulable(n.Node)
+	deviceReasons := inv.exactGPUs(n)
 	missing, missingReason := inv.unavailable(n)
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
@@ -257,6 +260,7 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 		}
 	}
 	// A device that fails under a pod must not go to the next task when that pod ends.
+	// So if too few GPUs were idle to cover the unhealthy ones, busy GPUs are cordoned for the rest.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)
 	for _, id := range busy[:max(0, min(unhealthy, missing[podinfo.ResourceGPU], len(busy)))] {
 		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Why: missingReason})

@@ -17,6 +17,7 @@ func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protoco
 		return failure
 	}
 	state.GIs, failure = s.listInstances(d)
+	// Unavailable means that the call is unsupported or not permitted.
 	if failure != nil && !failure.Unavailable() {
 		return failure
 	}
@@ -28,9 +29,10 @@ func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protoco
 			state.GIs = append(state.GIs, s.instanceOf(d, m))
 		}
 		g := &state.GIs[i]
+		// Replace the listed compute instance, if any, because only its MIG device has the UUID.
 		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.ID == m.ci }), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
 		procs, failure := s.processes(m.handle)
-		if failure != nil && failure.Fatal() {
+		if failure != nil && failure.Fatal() { // The GPU is lost or needs a reset.
 			return failure
 		}
 		g.Procs = append(g.Procs, procs...)

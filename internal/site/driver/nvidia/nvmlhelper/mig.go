@@ -42,8 +42,8 @@ func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuIn
 			if failure := visit(enum, info); failure != nil {
 				return failure
 			}
-		case nvml.ERROR_NOT_SUPPORTED:
-		case nvml.ERROR_INVALID_ARGUMENT:
+		case nvml.ERROR_NOT_SUPPORTED: // This GPU lacks the profile.
+		case nvml.ERROR_INVALID_ARGUMENT: // The driver knows no further profiles.
 			return nil
 		default:
 			return callError("nvmlDeviceGetGpuInstanceProfileInfo", ret)
@@ -93,6 +93,7 @@ var profileVariants = map[int]string{
 
 const gfx3 = 17 // 3_SLICE_GFX
 
+// createGI creates a GPU instance at the requested placement, and returns its ID.
 func (s *server) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Error) {
 	if failure := s.requireAll("nvmlDeviceCreateGpuInstanceWithPlacement", "nvmlGpuInstanceGetInfo"); failure != nil {
 		return 0, failure

@@ -20,6 +20,7 @@ import (
 //
 // Calling a function that the installed library lacks ends the process, so each is looked up first.
 func Main(library string) int {
+	// The parent reads responses from file descriptor 3.
 	out := os.NewFile(3, "answers")
 	var opts []nvml.LibraryOption
 	if library != "" {
@@ -91,7 +92,7 @@ func (s *server) dispatch(r protocol.Request) protocol.Response {
 	}
 	switch r.Op {
 	case protocol.OpState:
-		out.State, out.Err = s.state(d, r.On)
+		out.State, out.Err = s.state(d, r.On /* hasMIG */)
 	case protocol.OpProfiles:
 		out.Profiles, out.Unprivileged, out.Err = s.profiles(d)
 	case protocol.OpPeers:
@@ -239,7 +240,8 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 	}
 	if failure != nil {
 		g.MemoryError = failure.Error()
-		g.Unified = failure.Code == protocol.NotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
+		// A GPU that shares the host's memory does not support nvmlDeviceGetMemoryInfo (nvml.h).
+		g.Unified = failure.Code == protocol.NotSupported && !g.HasMIG
 	}
 	return g, nil
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // state reads everything about a GPU that can change. It fails if the MIG state cannot be read,
-// because instances would seem to be gone. The other queries are optional.
+// because instances would seem to be gone. The other queries are optional, and an unknown number is -1.
 func (s *server) state(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protocol.Error) {
 	state := &protocol.GPUState{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
 	if minor, ret := d.GetMinorNumber(); ret == nvml.SUCCESS {
@@ -47,12 +47,15 @@ func (s *server) readUsage(d nvml.Device, state *protocol.GPUState) *protocol.Er
 	state.Procs, procsErr = s.processes(d)
 	_, state.UsedMiB, memoryErr = s.memory(d)
 	switch {
-	case procsErr != nil && procsErr.Fatal():
+	case procsErr != nil && procsErr.Fatal(): // The GPU is lost or needs a reset.
 		return procsErr
-	case memoryErr != nil && memoryErr.Fatal(), memoryErr != nil && procsErr != nil && !memoryErr.Unavailable() && !procsErr.Unavailable():
+	case memoryErr != nil && memoryErr.Fatal(),
+		// Both queries failed, and not merely because they are unsupported or not permitted.
+		memoryErr != nil && procsErr != nil && !memoryErr.Unavailable() && !procsErr.Unavailable():
 		return memoryErr
 	}
 	// In MIG mode only a privileged caller gets the totals, but each instance has its own (nvml.h).
+	// NoPermission is therefore not recorded as an error in that mode.
 	if procsErr != nil && (!state.MIG || procsErr.Code != protocol.NoPermission) {
 		state.ProcsError = procsErr.Error()
 	}
