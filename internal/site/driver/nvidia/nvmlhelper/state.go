@@ -283,6 +283,7 @@ func (s *server) gpmUtilization(d nvml.Device, key sampleKey) float64 {
 		return -1
 	}
 	s.mu.Lock()
+	old = s.samples[key] // A concurrent call may have freed or replaced the sample that was read above.
 	s.samples[key] = &sample{time.Now(), fresh}
 	s.mu.Unlock()
 	if old == nil {
