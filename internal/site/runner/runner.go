@@ -67,7 +67,7 @@ type Spec struct {
 	User        *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
 	Adopted     string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
 	Shell       string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
-	Devices     []string   `json:"devices,omitempty"` // UUIDs of its GPUs or MIG instances
+	Devices     []string   `json:"devices,omitempty"` // device IDs of its GPUs or MIG instances
 	DeviceNodes []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
 	HostMounts  []string   `json:"shared,omitempty"`  // host paths to mount at the same location
 	Slices      string     `json:"slices,omitempty"`  // human-readable description of its slices

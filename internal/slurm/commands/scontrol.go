@@ -95,7 +95,7 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 func requeue(ctx context.Context, api *client.Client, j record) error {
 	switch {
 	case j.State == string(work.Yielding):
-		return nil // It is being preempted, which requeues it.
+		return nil // It is already being stopped and requeued.
 	case j.State == string(work.Queued):
 		return console.Failf(pendingJob)
 	case j.option("requeue") == "0":
