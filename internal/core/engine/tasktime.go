@@ -8,6 +8,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// Task.Started is reset whenever a task starts running, including after a wake. Each stretch of running is added to
+// PriorRunTime when it ends. Two other fields are parts of PriorRunTime, not additions to it:
+//
+//   - RunTimeBeforePark is the part that belongs to the current attempt. Parking keeps that work in memory.
+//   - UncountedRunTime is the part from before the time limit was last renewed. It does not count against the limit.
+
 // RunTime is how long the task has run over all attempts.
 func (t *Task) RunTime(now work.Time) time.Duration {
 	if t.State != work.StateRunning {
@@ -72,7 +78,8 @@ func (t *Task) limitLeft() time.Duration {
 }
 
 // renewsLimit reports whether a requeue for this reason gives the task its whole time limit again.
-// A resize or a move continues the same attempt.
+// A requeue at the time limit always does. With LimitPerAttempt so does any other, except for a resize or a move, which
+// continues the same attempt.
 func (t *Task) renewsLimit(code work.Code) bool {
 	return code == work.RunLimit || t.Spec.LimitPerAttempt && code != work.Resized && code != work.Moved
 }
@@ -92,14 +99,14 @@ func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntim
 func (t *Task) runDeadline() work.Time {
 	since := t.Started
 	if t.State == work.Parked && !t.WakeRequested {
-		since = t.LastMovedAt // This is when it was parked.
+		since = t.LastMovedAt // Parking counts as a move, so this is when it was parked.
 	} else if t.State != work.StateRunning {
 		return 0
 	}
 	switch {
 	case t.runTimeLimit() == 0:
 		return 0
-	case t.hasPoolLimit(): // The deadline is never earlier than the one announced in the warning.
+	case t.hasPoolLimit(): // Never stop it before Warnings.Run, the deadline announced in its last warning.
 		return max(since.Add(t.limitLeft()), t.Warnings.Run)
 	}
 	return since.Add(t.limitLeft())

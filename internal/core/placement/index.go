@@ -14,9 +14,11 @@ import (
 //   - shared GPUs, by the tenant that may join them and by their free capacity, in thousandths of a GPU.
 //
 // Each bucket is divided into bins by the host's free CPU (its cpuLevel). A change of state takes three steps: remove
-// the host or GPU from the index (sign -1), change it, and add it again (sign 1).
+// the host or GPU from the index (sign -1), change it, and add it again (sign 1). So Host.index, deviceGroup.index,
+// indexGPU and indexGPUs all remove as well as add.
 
-// changeHost removes a host from the index, applies a change, and indexes the host again.
+// changeHost removes a host from the index, applies a change, and indexes the host again. The order matters: Host.index
+// uses the bucket for no free GPUs, so the GPUs are removed before the host and added after it.
 func (c *Cluster) changeHost(h *Host, change func()) {
 	c.indexGPUs(h, -1)
 	if h.schedulable() {
@@ -27,6 +29,8 @@ func (c *Cluster) changeHost(h *Host, change func()) {
 	h.pool.demand.ready = false
 	change()
 	h.pool.demand.ready = false
+	// Feasibility checks count hosts by shape: CPU, memory and GPUs per model. Move the host from the count of its old
+	// shape to that of its new one. usableShape is nil while the host is not schedulable.
 	if h.usableShape != nil {
 		h.usableShape.usable--
 		h.usableShape = nil
@@ -39,7 +43,7 @@ func (c *Cluster) changeHost(h *Host, change func()) {
 	c.indexGPUs(h, 1)
 }
 
-// indexGPUs calls indexGPU for every GPU of a host, and reindexes each device group afterwards.
+// indexGPUs adds a host's GPUs to the index (sign 1) or removes them (-1), and reindexes each device group afterwards.
 func (c *Cluster) indexGPUs(h *Host, sign int) {
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -178,19 +182,19 @@ func (mi *modelIndex) shareIndexOf(tenant string) *shareIndex {
 }
 
 // chargeHost subtracts CPU and memory from a host, or returns them if they are negative. It moves the
-// host and its GPUs to the right bins.
-func (c *Cluster) chargeHost(h *Host, cpu, mem int64) {
-	if cpu == 0 && mem == 0 {
+// host and its GPUs to the bins of its new cpuLevel. Their buckets stay the same, so it does not need changeHost.
+func (c *Cluster) chargeHost(h *Host, cpuMilli, memMiB int64) {
+	if cpuMilli == 0 && memMiB == 0 {
 		return
 	}
 	h.generation++
 	oldLevel := h.cpuLevel
-	h.CPUMilli -= cpu
-	h.MemMiB -= mem
+	h.CPUMilli -= cpuMilli
+	h.MemMiB -= memMiB
 	h.cpuLevel = cpuLevelOf(h.CPUMilli)
 	// A bin keeps upper bounds on its hosts' free CPU and memory, which searches tighten. If one was tightened and
 	// the host now gets resources back, that bound must be raised again.
-	boundsStillHold := !h.boundLowered || cpu >= 0 && mem >= 0
+	boundsStillHold := !h.boundLowered || cpuMilli >= 0 && memMiB >= 0
 	if !h.schedulable() || h.cpuLevel == oldLevel && boundsStillHold {
 		return
 	}

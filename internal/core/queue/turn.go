@@ -7,7 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The values of Rank.Class, in scheduling order. The scheduler assigns them; users cannot choose one.
+// The type Rank orders queued tasks by class first. These are the values of Rank.Class, in scheduling order.
+// The scheduler assigns them; users cannot choose one.
 const (
 	Woken          = iota // a parked (suspended) task that takes back its GPUs
 	Guaranteed            // within its tenant's guaranteed quota
@@ -38,6 +39,10 @@ func FairShareClass(usageRatio float64) int {
 // fraction of MaxScoredRunTime. All tasks age at the same rate, so a task's score is stored as a constant sort key: the
 // submission time at which age alone would give that score. Only age is unbounded, and a tenant that gets nothing falls
 // below its share, so no task starves.
+//
+// The code never computes the whole score. SortKey covers priority, length and age, and HeadStart covers share; the
+// scheduler orders by SortKey minus HeadStart, lower first. The formula omits two adjustments that SortKey makes, for
+// Job.Rank and Job.LatestStart.
 const (
 	// Horizon is how long a task waits for one point of score.
 	Horizon = 4 * 24 * time.Hour
@@ -51,7 +56,7 @@ const (
 type Job struct {
 	Since       work.Time // when it began to wait for the first time
 	Priority    work.Priority
-	Rank        int32         // finer priority within Priority; higher goes first
+	Rank        int32         // finer priority within Priority (not the type Rank); higher goes first
 	Latency     bool          // inference or interactive
 	RunTime     time.Duration // predicted
 	LatestStart work.Time     // when it must start to meet its deadline; 0 = none
@@ -60,16 +65,16 @@ type Job struct {
 // SortKey returns a task's sort key before fair share is applied; lower goes first. An approaching deadline moves the
 // task forward, at most to the position of a new high-priority task.
 func SortKey(j Job, weight float64) work.Time {
-	urgency := float64(work.Normal - j.Priority) // the priority in the formula: 1 for high, 0 for normal, -1 for low
+	priority := float64(work.Normal - j.Priority) // as in the formula: 1 for high, 0 for normal, -1 for low
 	if j.Latency {
-		urgency += 0.5
+		priority += 0.5
 	}
-	if j.Rank != 0 { // Ranks span nine orders of magnitude; the log scale keeps their effect within half a priority level.
-		urgency += math.Copysign(math.Log2(1+math.Abs(float64(j.Rank)))/64, float64(j.Rank))
+	if j.Rank != 0 { // Job.Rank spans nine orders of magnitude; the log scale keeps its effect within half a priority level.
+		priority += math.Copysign(math.Log2(1+math.Abs(float64(j.Rank)))/64, float64(j.Rank))
 	}
 	length := float64(min(j.RunTime, MaxScoredRunTime)) / float64(MaxScoredRunTime)
-	key := j.Since - scoreToTime(weight*urgency-(1-weight)/2*length)
-	if j.LatestStart != 0 { // Rank it no lower than a high-priority task submitted at its latest start.
+	key := j.Since - scoreToTime(weight*priority-(1-weight)/2*length)
+	if j.LatestStart != 0 { // Order it no later than a high-priority task submitted at its latest start.
 		key = min(key, max(j.LatestStart, j.Since)-scoreToTime(weight))
 	}
 	return key

@@ -59,7 +59,7 @@ type Plan struct {
 // For each gang member, the search stops after maxHosts device groups (a host's GPUs of one model) if it has found a
 // victim set by then. It tries the maxTries cheapest sets.
 const (
-	maxHosts = 512
+	maxHosts = 512 // A host with two GPU models can count twice.
 	maxTries = 16
 )
 
@@ -110,7 +110,11 @@ func findOnOneModel(c *placement.Cluster, params SearchParams) (best Plan, found
 	return best, found
 }
 
-// search is the state of one Find.
+// search is the state of one Find. It uses work.Owner in three roles:
+//
+//   - Task, Epoch and Member identify one gang member's allocation in the cluster.
+//   - With Member 0, it is also the key of the whole lease, as in victims and candidates; see leaseOf.
+//   - With Epoch 0, it marks a trial allocation of the preemptor or a restarted victim, which is never preempted.
 type search struct {
 	cluster    *placement.Cluster
 	params     SearchParams
@@ -146,7 +150,8 @@ func (x *search) lookUp(holder placement.Holder) work.Owner {
 // compareCandidates orders leases by cost, then puts those already being released first, then the older task. It must
 // not depend on their order on a GPU, which differs after a server restart.
 func (x *search) compareCandidates(a, b work.Owner) int {
-	// staying is 0 for a lease that is being released, whose Action is empty, and 1 for any other.
+	// staying is 0 for a lease that is being released, whose Action is empty, and 1 for any other. Action is a string,
+	// so capping its length at 1 turns "not empty" into a number to sort by.
 	staying := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
 	return cmp.Or(
 		cmp.Compare(x.candidates[a].Cost, x.candidates[b].Cost),
@@ -169,16 +174,16 @@ func (b victimSet) compare(o victimSet) int {
 // placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
 func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	var all []victimSet
-	seen := 0
+	groupsSeen := 0
 	visit := func(group placement.DeviceGroup) bool {
-		seen++
+		groupsSeen++
 		if found, ok := x.cheapestInGroup(group, q); ok {
 			all = append(all, found)
 		}
-		return len(all) == 0 || seen < maxHosts
+		return len(all) == 0 || groupsSeen < maxHosts
 	}
 	switch {
-	case q.Host > 0: // The query is pinned to one host, whose number is q.Host-1.
+	case q.Host > 0: // Pinned to one host. q.Host is one-based so that 0 can mean any; host numbers are zero-based.
 		x.cluster.EachDeviceGroup(q.Host-1, q, visit)
 	case x.params.Hosts == nil:
 		x.cluster.EachPreemptionTarget(q, visit)

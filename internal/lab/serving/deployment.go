@@ -17,7 +17,7 @@ import (
 // assumptions, close to the ratios of dense FLOPS, memory bandwidth and PCIe generation in NVIDIA's data sheets.
 type GPU struct {
 	MiB                      int64
-	Compute, Bandwidth, Link float64
+	Compute, Bandwidth, Link float64 // 1 is an H100; 2 takes twice as long
 }
 
 // Definition describes a model independently of the GPU that it runs on.
@@ -27,7 +27,7 @@ type Definition struct {
 	GPUs   int            // the minimum tensor-parallel size
 
 	ReadGiB        float64 // weights that are read for each token
-	Billions       float64 // billions of active parameters, scaled by an assumed 0.7 for FP8 and 2 for MoE
+	Billions       float64 // prefill cost: billions of active parameters, times an assumed 0.7 for FP8 and 2 for MoE
 	AttentionWidth float64 // full-attention layers × heads × head size
 }
 
@@ -64,14 +64,15 @@ func (d Definition) model(in sizing.Input, g GPU) Model {
 		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2
 	}
 	speedup := max(tensorEfficiency*float64(in.Options.Tensor), 1)
-	compute, bandwidth := g.Compute/speedup, g.Bandwidth/speedup
+	computeSlowdown := g.Compute / speedup
+	memorySlowdown := g.Bandwidth / speedup
 	// This is the KV cache size of one token, averaged over a context of 2^20 tokens.
 	kvBytes := float64(in.Files.KV.Bytes(modelfile.KVSetup{}, 1<<20) >> 20)
-	m.attention = attentionPerWidth * d.AttentionWidth * compute
-	m.Prefill = latencyFit{base: prefillBase, perToken: prefillPerBillion * d.Billions * compute}
+	m.attention = attentionPerWidth * d.AttentionWidth * computeSlowdown
+	m.Prefill = latencyFit{base: prefillBase, perToken: prefillPerBillion * d.Billions * computeSlowdown}
 	m.Decode = latencyFit{
-		base:       stepBase + stepPerGiB*d.ReadGiB*bandwidth,
-		perToken:   kvBytes / kvBytesPerSecond * bandwidth,
+		base:       stepBase + stepPerGiB*d.ReadGiB*memorySlowdown,
+		perToken:   kvBytes / kvBytesPerSecond * memorySlowdown,
 		perRequest: stepPerRequest,
 	}
 	if d.ReadGiB < d.GiB { // A model that reads only part of its weights is treated as MoE.
@@ -108,7 +109,7 @@ type Deployment struct {
 // Group is Count identical models with the same kind of traffic.
 type Group struct {
 	Count       int
-	Shape       string // a model's key in catalogue.json
+	Shape       string // which model: the key of its Definition in catalogue.json, such as "8b"
 	Clients     workload.Clients
 	Load        float64 // of each model; see workload.Clients.Draw
 	MaxReplicas int

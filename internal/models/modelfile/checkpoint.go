@@ -145,7 +145,7 @@ func pyTorchSize(r *io.SectionReader) (int64, error) {
 	case hasPrefix(r, "\x80"): // the first opcode of a pickle
 	case !hasPrefix(r, "PK\x03\x04"): // the signature at the start of a zip archive
 		return 0, errors.New("expected a PyTorch checkpoint, got another kind of file; download it again")
-		// A complete archive ends with the end-of-central-directory record, which has this signature.
+	// A complete archive ends with the end-of-central-directory record, which has this signature.
 	case !hasPrefix(io.NewSectionReader(r, max(r.Size()-zipTrailerBytes, 0), zipTrailerBytes), "PK\x05\x06"):
 		return 0, errors.New("truncated: the end of the archive is missing; download it again")
 	}

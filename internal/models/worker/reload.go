@@ -32,16 +32,22 @@ func (w *worker) hasPendingTakeover(donor *replica) bool {
 // takeOver moves the donor's engine to r and loads r's weights into it. If that fails the weights are in an unknown
 // state, so the engine is stopped and r starts cold.
 func (w *worker) takeOver(r, donor *replica) {
+	// Prepare the wake first: waker reads the donor's process state, which is cleared below.
 	wake := func(context.Context) error { return nil }
 	if donor.State == schedule.Asleep {
 		wake = w.waker(donor)
 	}
+
+	// Move the process to r, and leave the donor cold.
 	r.processState = donor.processState
 	r.Port = donor.Port
 	r.KVMiB = donor.KVMiB
+	// The process requires the API key of its original model, even after several takeovers.
 	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
 	donor.Status = protocol.Status{Model: donor.Model, State: schedule.Cold, StateRevision: donor.want.StateRevision}
 	donor.processState = processState{}
+
+	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's model.
 	p := r.process
 	clear(r.heldMiB) // Other weights may take other memory.
 	r.spec = r.want
@@ -49,6 +55,8 @@ func (w *worker) takeOver(r, donor *replica) {
 	r.stall = stallWatch{}
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.Model)
+
+	// Wake the engine and load the weights, outside the worker's loop.
 	weights := r.spec.Weights
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout),
@@ -58,7 +66,7 @@ func (w *worker) takeOver(r, donor *replica) {
 			}
 			return p.kind.Reload(ctx, p.client, weights)
 		},
-		done: p.output.clearClues,
+		done: p.output.clearClues, // The engine works, so errors that it logged earlier must not explain a later failure.
 		failed: func(err error) {
 			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.Model, weights, donor.Model, err)
 			w.stop(r, nil)

@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// maxExplained limits the queued tasks of a page that get a detailed reason. Each costs a scan of the pool.
+// maxExplained limits two kinds of costly reasons on a page, separately. taskList lists dependencies only in the first
+// maxExplained rows. addForecasts explains only the first maxExplained eligible tasks, since each costs a scan of the pool.
 const maxExplained = 100
 
 // Active selects all non-terminal states in a filter.
@@ -30,11 +31,12 @@ type TaskFilter struct {
 	Brief    bool      `query:"brief" doc:"Omit start estimates and the reasons why tasks do not fit, which are costly"`
 }
 
-// Tasks returns up to limit matching tasks, plus one if there are more. first is the ID of the previous page's
-// last task plus one, or 0 for the first page.
-func (r Reader) Tasks(scope Scope, f TaskFilter, first uint64, limit int) []apitype.Task {
+// Tasks returns up to limit matching tasks, plus one if there are more. cursor is the ID of the previous page's
+// last task plus one, or 0 for the first page. That holds in both orders: after task 7 the cursor is 8, and the next
+// page starts at task 8 in ascending order, or at task 6 in descending order.
+func (r Reader) Tasks(scope Scope, f TaskFilter, cursor uint64, limit int) []apitype.Task {
 	slices.Sort(f.ID)
-	tasks := r.findTasks(scope, f, first, limit)
+	tasks := r.findTasks(scope, f, cursor, limit)
 	if !f.Brief {
 		r.addForecasts(tasks[:min(len(tasks), limit)])
 	}
@@ -46,14 +48,14 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, first uint64, limit int) []apit
 	return tasks
 }
 
-func (r Reader) findTasks(scope Scope, f TaskFilter, first uint64, limit int) []apitype.Task {
+func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) []apitype.Task {
 	wanted := parseStates(f.State)
 	// A filter by name would reveal the names of other tenants' tasks.
 	showOtherTenants := f.Everyone && f.Name == "" && scope.LocalUser
 	st := r.lock()
 	defer st.Unlock()
 	var found []*engine.Task
-	for t := range st.afterCursor(f, first) {
+	for t := range st.afterCursor(f, cursor) {
 		visible := scope.Includes(t.Spec.Tenant) || showOtherTenants && !t.State.Terminal()
 		if visible && f.matches(t, wanted) {
 			found = append(found, t)
@@ -66,16 +68,16 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, first uint64, limit int) []
 }
 
 // afterCursor yields the tasks from the start of a page, in the filter's order. It does not scan earlier pages.
-func (st *State) afterCursor(f TaskFilter, first uint64) iter.Seq[*engine.Task] {
+func (st *State) afterCursor(f TaskFilter, cursor uint64) iter.Seq[*engine.Task] {
 	switch {
 	case f.Order != "desc" && len(f.ID) > 0:
-		return st.TasksAfter(idBefore(max(first, f.ID[0])))
+		return st.TasksAfter(idBefore(max(cursor, f.ID[0])))
 	case f.Order != "desc":
-		return st.TasksAfter(idBefore(first))
-	case first == 0: // the first page in descending order
+		return st.TasksAfter(idBefore(cursor))
+	case cursor == 0: // the first page in descending order
 		return st.TasksBefore(st.LastTask() + 1)
 	}
-	return st.TasksBefore(idBefore(first)) // first-1 is the previous page's last task.
+	return st.TasksBefore(idBefore(cursor)) // cursor-1 is the previous page's last task.
 }
 
 func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
