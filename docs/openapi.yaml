@@ -330,13 +330,13 @@ components:
           description: It is one of several time-sliced replicas of a physical GPU, as a Kubernetes device plugin offers them
           type: boolean
         taken:
-          description: Memory units that are taken
+          description: Indices of the allocated MIG memory slices; all of them if the whole GPU is allocated
           items:
             format: int64
             type: integer
           type: array
         units:
-          description: Memory units of the board; 0 without MIG
+          description: Number of MIG memory slices of the GPU; 0 without MIG
           format: int64
           type: integer
         why:
@@ -602,16 +602,16 @@ components:
           format: int64
           type: integer
         judged:
-          description: "Requests that were judged so: streams and failures, unless the client left or was at fault"
+          description: Number of requests evaluated against the SLOs. Streamed requests and server-side failures count, unless the client disconnected
           format: int64
           type: integer
         key:
-          description: ID of the token, or of the user who needed none; empty for use before keys were counted
+          description: ID of the API token, or of the user if authenticated without one; empty for usage recorded before per-key accounting
           type: string
         key_name:
           type: string
         model:
-          description: That of a removed model ends in (removed)
+          description: Model name, with the suffix (removed) if the model was deleted
           type: string
         prompt_tokens:
           format: int64
@@ -754,7 +754,7 @@ components:
             - string
             - "null"
         grace:
-          description: "Time allowed for that release; renew more often than this to learn of a preemption. Default: lease_ttl"
+          description: Time allowed for releasing a preempted lease; renew more often than this to learn of a preemption. Defaults to lease_ttl
           examples:
             - 2m
           maxLength: 32
@@ -792,7 +792,7 @@ components:
             - string
             - "null"
         max_members:
-          description: Maximum number of members. Each beyond members is a separate lease with the next ID, granted when capacity allows and preempted individually. Released after preemption, it is requeued
+          description: Maximum number of members. Each member beyond the required number is a separate lease with the next ID, granted when capacity allows and preempted individually. Such a lease is requeued if it is released after a preemption
           format: int64
           maximum: 16384
           minimum: 0
@@ -1021,15 +1021,15 @@ components:
       additionalProperties: false
       properties:
         ended:
-          description: Not counting cancelled tasks
+          description: Number of tasks that ended, excluding cancelled tasks
           format: int64
           type: integer
         failed:
-          description: Including expired tasks
+          description: Number of tasks that failed or expired
           format: int64
           type: integer
         wait_mean_s:
-          description: Their mean queue time within the period
+          description: Mean seconds that the tasks counted in waits were queued within the period
           format: double
           type: number
         waits:
@@ -1091,7 +1091,7 @@ components:
           type: string
         cache:
           $ref: "#/components/schemas/ModelCache"
-          description: Absent unless its engines report it, as vLLM and SGLang do
+          description: KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do
         context_length:
           description: In tokens, if known
           format: int64
@@ -1107,7 +1107,7 @@ components:
           type: integer
         fit:
           $ref: "#/components/schemas/ModelFit"
-          description: How it fits the GPUs; for operators and admins, and not in lists
+          description: Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists
         fixed:
           description: It is defined in the configuration file, and changed there
           type: boolean
@@ -1149,7 +1149,7 @@ components:
           description: Engines that were unloaded or replaced have not stopped yet
           type: boolean
         usage:
-          description: By tenant, since it was added; a tenant sees only its own
+          description: Request and token counts per tenant since the model was added; a tenant sees only its own
           items:
             $ref: "#/components/schemas/ModelUsage"
           type:
@@ -1176,7 +1176,7 @@ components:
           format: date-time
           type: string
         requests:
-          description: Up to 50 for each model, newest first; a tenant sees only its own
+          description: Recent requests, up to 50 per model, newest first; a tenant sees only its own
           items:
             $ref: "#/components/schemas/ModelRequest"
           type:
@@ -1199,7 +1199,7 @@ components:
           format: double
           type: number
         prefix_hits:
-          description: Share of prompt tokens that its present engines found in their prefix caches, from 0 to 1
+          description: Prefix cache hit rate of the model's current engines, as a fraction of prompt tokens from 0 to 1
           format: double
           type: number
       required:
@@ -1229,12 +1229,12 @@ components:
             - cold
           type: string
         task:
-          description: The worker that it is on
+          description: ID of the worker task that runs this replica
           format: int64
           minimum: 0
           type: integer
         version:
-          description: Of the engine, if it reports one
+          description: Version of the inference engine, if it reports one
           type: string
         why:
           type: string
@@ -1266,18 +1266,18 @@ components:
           format: int64
           type: integer
         displaces:
-          description: Models that would leave the GPU for it
+          description: Models that would be evicted from the GPU to wake this engine
           items:
             type: string
           type:
             - array
             - "null"
         gpu_mib:
-          description: GPU memory booked for it now
+          description: GPU memory currently reserved for the engine
           format: int64
           type: integer
         host_mib:
-          description: Host memory booked for it
+          description: Host memory reserved for the engine
           format: int64
           type: integer
         kv_tokens:
@@ -1288,7 +1288,7 @@ components:
           description: Empty if the caller may not use the model
           type: string
         offload_mib:
-          description: Host memory that gpupool gave it for a prefix cache that outlives sleeps
+          description: Host memory assigned to the engine for a prefix cache that is kept while it sleeps
           format: int64
           type: integer
         pauses:
@@ -1309,7 +1309,7 @@ components:
           format: double
           type: number
         wake_s:
-          description: The same for a wake
+          description: Seconds that the engine takes to wake, as measured or else estimated
           format: double
           type: number
       required:
@@ -1322,22 +1322,22 @@ components:
       additionalProperties: false
       properties:
         asleep_mib:
-          description: On each GPU
+          description: Memory that the model keeps on each GPU while asleep
           format: int64
           type: integer
         awake_mib:
-          description: On each GPU, when that is crowded
+          description: Memory needed per GPU while the model is awake and other models compete for the GPU's memory
           format: int64
           type: integer
         beside:
-          description: Models that can each be awake on one GPU with it
+          description: Models that each fit on one GPU together with this model while both are awake
           items:
             type: string
           type:
             - array
             - "null"
         engine:
-          description: As given or detected
+          description: Kind of inference engine, as configured or as detected from the command
           type: string
         family:
           description: Models that share engines with it by reloading weights
@@ -1351,11 +1351,11 @@ components:
           format: int64
           type: integer
         kv_mib:
-          description: KV cache on each GPU, when that is crowded
+          description: KV cache size per GPU when other models compete for the GPU's memory
           format: int64
           type: integer
         not_beside:
-          description: Models that cannot, or whose size is unknown
+          description: Models that cannot be awake on the same GPU as this model, or whose size is unknown
           items:
             type: string
           type:
@@ -1380,15 +1380,15 @@ components:
       additionalProperties: false
       properties:
         booked_mib:
-          description: GPU memory that engines have booked, on the fullest GPU
+          description: GPU memory reserved for engines on the worker's fullest GPU
           format: int64
           type: integer
         capacity_mib:
-          description: GPU memory that engines may book
+          description: Memory per GPU that can be reserved for engines
           format: int64
           type: integer
         device_booked_mib:
-          description: The same for each GPU
+          description: GPU memory reserved for engines on each of the worker's GPUs
           items:
             format: int64
             type: integer
@@ -1407,15 +1407,15 @@ components:
         host:
           type: string
         host_booked_mib:
-          description: Host memory that the engines of all these workers have booked
+          description: Host memory reserved for the engines of all workers on the host
           format: int64
           type: integer
         host_capacity_mib:
-          description: Host memory that engines may book, shared by the workers of a host
+          description: Host memory that can be reserved for engines, shared by all workers on the host
           format: int64
           type: integer
         task:
-          description: The worker
+          description: ID of the worker, the task that holds these GPUs and runs engines on them
           format: int64
           minimum: 0
           type: integer
@@ -1449,7 +1449,7 @@ components:
       additionalProperties: false
       properties:
         env:
-          description: HF_HOME and its relatives in the server's environment, which they inherit
+          description: Hugging Face environment variables, such as HF_HOME, that engines inherit from the server
           items:
             type: string
           type:
@@ -1460,7 +1460,7 @@ components:
           format: int64
           type: integer
         hostname:
-          description: Of the server, whose files they see; absent if they run in containers
+          description: Hostname of the server, whose file system the engines use; absent if they run in containers or on other machines
           type: string
         programs:
           additionalProperties:
@@ -1468,7 +1468,7 @@ components:
           description: The engines in the server's PATH, by kind
           type: object
         uid:
-          description: Their Unix user
+          description: ID of the Unix user that the engines would run as
           format: int64
           type: integer
         url:
@@ -1485,7 +1485,7 @@ components:
             $ref: "#/components/schemas/Model"
           type: array
         gpus:
-          description: The memory ledger of each worker
+          description: Memory capacity and reservations of each worker (a task that holds GPUs and runs engines on them)
           items:
             $ref: "#/components/schemas/ModelGPU"
           type:
@@ -1496,7 +1496,7 @@ components:
             - list
           type: string
         warnings:
-          description: Where memory will make switches cold starts; for operators and admins, in the view manage
+          description: Warnings about pools with too little host or GPU memory to keep their models asleep, so that some model swaps need a cold start. Returned only to operators and admins who set the Gpupool-View header to manage
           items:
             type: string
           type:
@@ -1518,19 +1518,19 @@ components:
             $ref: "#/components/schemas/ModelSavings"
           type: array
         dedicated_gpu_hours:
-          description: With GPUs of its own for each model in use
+          description: Estimated GPU hours if each model in use had dedicated GPUs
           format: double
           type: number
         good:
-          description: Those that met the SLOs
+          description: Number of evaluated requests that met the SLOs
           format: int64
           type: integer
         good_share:
-          description: Of the judged requests, if there are any
+          description: SLO attainment (good divided by judged), from 0 to 1; absent if no request was evaluated
           format: double
           type: number
         held_gpu_hours:
-          description: GPU hours of the workers
+          description: GPU hours allocated to the workers, the tasks that run inference engines
           format: double
           type: number
         hours:
@@ -1538,11 +1538,11 @@ components:
           format: double
           type: number
         judged:
-          description: Streams and the server's failures
+          description: Number of requests evaluated against the SLOs (streamed requests and server-side failures)
           format: int64
           type: integer
         static_gpu_hours:
-          description: With the models in use always awake, packed by their memory
+          description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double
           type: number
       required:
@@ -1565,7 +1565,7 @@ components:
           format: int64
           type: integer
         key:
-          description: ID of the token, or of the user who needed none
+          description: ID of the API token, or of the user if authenticated without one
           type: string
         key_name:
           type: string
@@ -1595,11 +1595,11 @@ components:
           format: double
           type: number
         ttft_s:
-          description: Seconds to the first token, including those three; 0 unless it streamed
+          description: Time to first token in seconds, including queue_s, start_s and wake_s; 0 unless the response was streamed
           format: double
           type: number
         verdict:
-          description: By the model's SLOs; only streams and the server's failures have one
+          description: Whether the request met the model's SLOs; set only for streamed requests and server-side failures
           enum:
             - good
             - bad
@@ -1631,15 +1631,15 @@ components:
             - "2026-11-01"
           type: string
         dedicated_gpu_hours:
-          description: With GPUs of its own for each model in use
+          description: Estimated GPU hours if each model in use had dedicated GPUs
           format: double
           type: number
         good:
-          description: Those that met the SLOs
+          description: Number of evaluated requests that met the SLOs
           format: int64
           type: integer
         held_gpu_hours:
-          description: GPU hours of the workers
+          description: GPU hours allocated to the workers, the tasks that run inference engines
           format: double
           type: number
         hours:
@@ -1647,11 +1647,11 @@ components:
           format: double
           type: number
         judged:
-          description: Streams and the server's failures
+          description: Number of requests evaluated against the SLOs (streamed requests and server-side failures)
           format: int64
           type: integer
         static_gpu_hours:
-          description: With the models in use always awake, packed by their memory
+          description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double
           type: number
       required:
@@ -1686,7 +1686,7 @@ components:
             - asleep
           type: string
         to:
-          description: Absent while it lasts
+          description: When the engine left this state; absent if it is still in it
           format: date-time
           type: string
       required:
@@ -1877,7 +1877,7 @@ components:
             - object
             - "null"
         secrets:
-          description: "Environment from secrets of the tenant models: NAME or VARIABLE=NAME"
+          description: Environment variables set from secrets, as NAME or VARIABLE=NAME. The secrets must belong to the built-in tenant named models
           examples:
             - - HF_TOKEN
           items:
@@ -2018,7 +2018,7 @@ components:
           format: int64
           type: integer
         judged:
-          description: "Requests that were judged so: streams and failures, unless the client left or was at fault"
+          description: Number of requests evaluated against the SLOs. Streamed requests and server-side failures count, unless the client disconnected
           format: int64
           type: integer
         prompt_tokens:
@@ -2056,7 +2056,7 @@ components:
           type: string
         limits:
           $ref: "#/components/schemas/TokenLimits"
-          description: Only for the role inference
+          description: Model allowlist and rate limits; only for tokens with the inference role
         name:
           type: string
         old_until:
@@ -2598,7 +2598,7 @@ components:
           type: string
         models:
           $ref: "#/components/schemas/ModelReport"
-          description: For callers who see all tenants, once models have run. In the rows, their workers count as tasks
+          description: GPU hours and SLO attainment of model serving, once models have run; only for callers who see all tenants. The rows include the model workers as ordinary tasks
         rows:
           items:
             $ref: "#/components/schemas/ReportRow"
@@ -3156,7 +3156,7 @@ components:
       additionalProperties: false
       properties:
         dir:
-          description: Working directory, unless dir is set. Not used for containers
+          description: Working directory of the submitting shell, used unless the task sets its own dir. Not used for containers
           maxLength: 4096
           type:
             - string
@@ -3511,7 +3511,7 @@ components:
             - array
             - "null"
         on_end_as:
-          description: The task that runs that command
+          description: ID of the task that runs the on_end command
           format: int64
           minimum: 0
           type: integer
@@ -3618,7 +3618,7 @@ components:
           description: The task has a terminal to attach to
           type: boolean
         timed_out:
-          description: How many times it was
+          description: Number of times the task was requeued at its time limit
           format: int64
           type: integer
         timeout_requeues:
@@ -4181,7 +4181,7 @@ components:
           type: number
         held:
           $ref: "#/components/schemas/Resources"
-          description: What it holds of those resources
+          description: The tenant's current allocation of the resources covered by limits
         held_gpus:
           format: double
           type: number
@@ -4214,7 +4214,7 @@ components:
           format: int64
           type: integer
         warning:
-          description: "In the answer to an update: names in it that the server does not know, one on each line"
+          description: Warnings about names that the server does not know, such as GPU models, one per line; only in the response to an update
           type: string
         weight:
           format: double
@@ -4250,7 +4250,7 @@ components:
             - "null"
         limits:
           $ref: "#/components/schemas/Resources"
-          description: Further quota limits; 0 = no limit, but forbids a GPU model. If absent, they stay as they are
+          description: Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept
         max_running:
           description: Most tasks that hold resources at once; 0 = no limit
           format: int64
@@ -4327,7 +4327,7 @@ components:
           type: string
         limits:
           $ref: "#/components/schemas/TokenLimits"
-          description: Only for the role inference
+          description: Model allowlist and rate limits; only for tokens with the inference role
         name:
           type: string
         old_until:
@@ -4367,7 +4367,7 @@ components:
             - array
             - "null"
         requests_per_minute:
-          description: Its own rate limit
+          description: Maximum requests per minute for this API token
           format: int64
           maximum: 1000000000
           minimum: 0
@@ -4375,7 +4375,7 @@ components:
             - integer
             - "null"
         tokens_per_minute:
-          description: Its own limit of prompt and output tokens
+          description: Maximum prompt and output tokens per minute for this API token
           format: int64
           maximum: 1000000000
           minimum: 0
@@ -4398,7 +4398,7 @@ components:
             - "null"
         limits:
           $ref: "#/components/schemas/TokenLimits"
-          description: Only for the role inference
+          description: Model allowlist and rate limits; only for tokens with the inference role
         name:
           description: Name that says what the token is for
           examples:
@@ -4422,7 +4422,7 @@ components:
             - admin
           type: string
         tenant:
-          description: Required for the tenant role; for inference the default is the tenant default; optional for a viewer, which then sees only that tenant
+          description: Tenant that the token belongs to. Required for the tenant role. The inference role defaults to the tenant named default. Optional for a viewer, which then sees only that tenant
           maxLength: 128
           type:
             - string

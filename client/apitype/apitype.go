@@ -98,14 +98,14 @@ type LeaseSpec struct {
 	GPUMemory string  `json:"gpu_memory,omitempty" format:"size" maxLength:"32" doc:"As for a task"`
 	Isolation string  `json:"isolation,omitempty" enum:"mig,shared,any" doc:"As for a task"`
 	Members   int     `json:"members,omitempty" minimum:"0" maximum:"16384" doc:"As for a task"`
-	Most      int     `json:"max_members,omitempty" minimum:"0" maximum:"16384" doc:"Maximum number of members. Each beyond members is a separate lease with the next ID, granted when capacity allows and preempted individually. Released after preemption, it is requeued"`
+	Most      int     `json:"max_members,omitempty" minimum:"0" maximum:"16384" doc:"Maximum number of members. Each member beyond the required number is a separate lease with the next ID, granted when capacity allows and preempted individually. Such a lease is requeued if it is released after a preemption"`
 	CPUs      float64 `json:"cpus,omitempty" minimum:"0" doc:"As for a task"`
 	Memory    string  `json:"memory,omitempty" format:"size" maxLength:"32" doc:"As for a task"`
 	TTL       string  `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL, as for a task"`
 	LeaseTTL  string  `json:"lease_ttl,omitempty" format:"lease-span" maxLength:"32" doc:"The lease expires unless it is renewed within this time; default: 1m" example:"1m"`
 
 	GivesBack bool              `json:"gives_back,omitempty" doc:"The client releases the lease when it is preempted, so it may use borrowed GPUs"`
-	Grace     string            `json:"grace,omitempty" format:"lease-span" maxLength:"32" doc:"Time allowed for that release; renew more often than this to learn of a preemption. Default: lease_ttl" example:"2m"`
+	Grace     string            `json:"grace,omitempty" format:"lease-span" maxLength:"32" doc:"Time allowed for releasing a preempted lease; renew more often than this to learn of a preemption. Defaults to lease_ttl" example:"2m"`
 	NoShare   bool              `json:"no_share,omitempty" doc:"As for a task"`
 	Labels    map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"As for a task"`
 }
@@ -222,11 +222,11 @@ type Task struct {
 	AfterEach       []uint64   `json:"after_each,omitempty" doc:"Starts once the tasks with its index in these arrays have succeeded"`
 	LimitPerAttempt bool       `json:"limit_per_attempt,omitempty" doc:"Its time limit starts again whenever it is requeued"`
 	TimeoutRequeues int        `json:"timeout_requeues,omitempty" doc:"How many times it may be requeued at its time limit"`
-	TimedOut        int        `json:"timed_out,omitempty" doc:"How many times it was"`
+	TimedOut        int        `json:"timed_out,omitempty" doc:"Number of times the task was requeued at its time limit"`
 	OutputFile      string     `json:"output_file,omitempty" doc:"As submitted"`
 	ErrorFile       string     `json:"error_file,omitempty" doc:"As submitted"`
 	OnEnd           []string   `json:"on_end,omitempty" doc:"Command that runs when it ends"`
-	OnEndAs         uint64     `json:"on_end_as,omitempty" doc:"The task that runs that command"`
+	OnEndAs         uint64     `json:"on_end_as,omitempty" doc:"ID of the task that runs the on_end command"`
 	OnEndOf         uint64     `json:"on_end_of,omitempty" doc:"The ended task whose on_end command this is"`
 	Webhook         *Webhook   `json:"webhook,omitempty"`
 

@@ -32,8 +32,8 @@ type GPU struct {
 	Health    string    `json:"health" enum:"ok,suspect,cordoned,draining,drained,broken" doc:"Only a GPU that is ok gets new tasks; the tasks of a draining GPU are requeued"`
 	Why       string    `json:"why,omitempty" doc:"Reason for a health other than ok"`
 	Mode      string    `json:"mode" enum:"free,whole,mig,shared"`
-	Units     int       `json:"units" doc:"Memory units of the board; 0 without MIG"`
-	Taken     []int     `json:"taken" nullable:"false" doc:"Memory units that are taken"`
+	Units     int       `json:"units" doc:"Number of MIG memory slices of the GPU; 0 without MIG"`
+	Taken     []int     `json:"taken" nullable:"false" doc:"Indices of the allocated MIG memory slices; all of them if the whole GPU is allocated"`
 	Milli     int       `json:"milli" doc:"Thousandths of its compute that are held"`
 	MemoryMiB int64     `json:"memory_mib"`
 	Holders   []Holding `json:"holders" nullable:"false"`

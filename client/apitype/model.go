@@ -18,7 +18,7 @@ type ModelSpec struct {
 	Image   string   `json:"image,omitempty" yaml:"image,omitempty" format:"image" maxLength:"1024" doc:"Container image of the engine. If the server runs outside its Kubernetes cluster, it must contain gpupool at the same path"`
 	Aliases []string `json:"aliases,omitempty" yaml:"aliases,omitempty" maxItems:"100" doc:"Other names for the model"`
 	Env     []string `json:"env,omitempty" yaml:"env,omitempty" format:"variable" maxItems:"4096" doc:"Environment of the engine, KEY=VALUE"`
-	Secrets []string `json:"secrets,omitempty" yaml:"secrets,omitempty" maxItems:"256" doc:"Environment from secrets of the tenant models: NAME or VARIABLE=NAME" example:"[\"HF_TOKEN\"]"`
+	Secrets []string `json:"secrets,omitempty" yaml:"secrets,omitempty" maxItems:"256" doc:"Environment variables set from secrets, as NAME or VARIABLE=NAME. The secrets must belong to the built-in tenant named models" example:"[\"HF_TOKEN\"]"`
 	Health  string   `json:"health,omitempty" yaml:"health,omitempty" maxLength:"1024" doc:"Path that returns 200 once the engine is ready, or none to wait only for its port; default /health" example:"/health"`
 	FP8     bool     `json:"fp8,omitempty" yaml:"fp8,omitempty" doc:"Quantise the weights to FP8 as they load (vLLM and SGLang). It changes outputs"`
 
@@ -66,10 +66,10 @@ type Model struct {
 	Copies  []ModelCopy  `json:"copies" nullable:"false" doc:"Its replicas"`
 	Waiting int          `json:"waiting" doc:"Requests that wait for an engine"`
 	Running int          `json:"running" doc:"Requests in flight"`
-	Usage   []ModelUsage `json:"usage,omitempty" doc:"By tenant, since it was added; a tenant sees only its own"`
+	Usage   []ModelUsage `json:"usage,omitempty" doc:"Request and token counts per tenant since the model was added; a tenant sees only its own"`
 	Spec    *ModelSpec   `json:"spec,omitempty" doc:"Its definition; for operators and admins"`
 	Base    string       `json:"base,omitempty" doc:"For a LoRA adapter: its base model"`
-	Fit     *ModelFit    `json:"fit,omitempty" doc:"How it fits the GPUs; for operators and admins, and not in lists"`
+	Fit     *ModelFit    `json:"fit,omitempty" doc:"Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists"`
 	Fixed   bool         `json:"fixed,omitempty" doc:"It is defined in the configuration file, and changed there"`
 
 	AliasOf       string `json:"alias_of,omitempty" doc:"For the entry of an alias: the model that it names"`
@@ -79,13 +79,13 @@ type Model struct {
 	Unloading     bool   `json:"unloading,omitempty" doc:"Engines that were unloaded or replaced have not stopped yet"`
 	RunsAs        string `json:"runs_as,omitempty" doc:"Unix user of its engines; for operators and admins"`
 
-	Cache *ModelCache `json:"cache,omitempty" doc:"Absent unless its engines report it, as vLLM and SGLang do"`
+	Cache *ModelCache `json:"cache,omitempty" doc:"KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do"`
 }
 
 // ModelCache is the use of a model's KV caches.
 type ModelCache struct {
 	KVUse      float64 `json:"kv_use" doc:"Share of the fullest replica's KV cache that running requests hold, from 0 to 1"`
-	PrefixHits float64 `json:"prefix_hits" doc:"Share of prompt tokens that its present engines found in their prefix caches, from 0 to 1"`
+	PrefixHits float64 `json:"prefix_hits" doc:"Prefix cache hit rate of the model's current engines, as a fraction of prompt tokens from 0 to 1"`
 }
 
 // ModelUpdate changes some fields of a model and keeps the others.
@@ -96,12 +96,12 @@ type ModelUpdate struct {
 
 // ModelCopy is a replica of a model.
 type ModelCopy struct {
-	Task    uint64 `json:"task" doc:"The worker that it is on"`
+	Task    uint64 `json:"task" doc:"ID of the worker task that runs this replica"`
 	Host    string `json:"host"`
 	State   string `json:"state" enum:"awake,asleep,cold"`
 	Changes string `json:"changes,omitempty" doc:"The state that it is changing to"`
 	Why     string `json:"why,omitempty"`
-	Version string `json:"version,omitempty" doc:"Of the engine, if it reports one"`
+	Version string `json:"version,omitempty" doc:"Version of the inference engine, if it reports one"`
 
 	StartingS float64 `json:"starting_s,omitempty" doc:"While it starts: seconds so far"`
 	StartS    float64 `json:"start_s,omitempty" doc:"While it starts: seconds that a start is expected to take"`
@@ -110,17 +110,17 @@ type ModelCopy struct {
 // ModelFit is the memory that a model is expected to need. Sizes are left out where they are unknown.
 // The sizes for a "crowded" GPU apply when other models compete for its memory. Otherwise the KV cache is larger.
 type ModelFit struct {
-	Engine  string `json:"engine" doc:"As given or detected"`
+	Engine  string `json:"engine" doc:"Kind of inference engine, as configured or as detected from the command"`
 	Summary string `json:"summary"`
 
 	WeightsMiB int64 `json:"weights_mib,omitempty"`
-	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache on each GPU, when that is crowded"`
-	AwakeMiB   int64 `json:"awake_mib,omitempty" doc:"On each GPU, when that is crowded"`
-	AsleepMiB  int64 `json:"asleep_mib,omitempty" doc:"On each GPU"`
+	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache size per GPU when other models compete for the GPU's memory"`
+	AwakeMiB   int64 `json:"awake_mib,omitempty" doc:"Memory needed per GPU while the model is awake and other models compete for the GPU's memory"`
+	AsleepMiB  int64 `json:"asleep_mib,omitempty" doc:"Memory that the model keeps on each GPU while asleep"`
 	HostMiB    int64 `json:"host_mib,omitempty" doc:"Host memory while asleep"`
 
-	Beside    []string `json:"beside,omitempty" doc:"Models that can each be awake on one GPU with it"`
-	NotBeside []string `json:"not_beside,omitempty" doc:"Models that cannot, or whose size is unknown"`
+	Beside    []string `json:"beside,omitempty" doc:"Models that each fit on one GPU together with this model while both are awake"`
+	NotBeside []string `json:"not_beside,omitempty" doc:"Models that cannot be awake on the same GPU as this model, or whose size is unknown"`
 	Family    []string `json:"family,omitempty" doc:"Models that share engines with it by reloading weights"`
 	Warnings  []string `json:"warnings,omitempty"`
 }
@@ -135,7 +135,7 @@ type ModelUsage struct {
 	Answer   int64  `json:"completion_tokens"`
 
 	Good   int64 `json:"good,omitempty" doc:"Requests that were answered in full within the SLOs, with no gap over 1 s"`
-	Judged int64 `json:"judged,omitempty" doc:"Requests that were judged so: streams and failures, unless the client left or was at fault"`
+	Judged int64 `json:"judged,omitempty" doc:"Number of requests evaluated against the SLOs. Streamed requests and server-side failures count, unless the client disconnected"`
 }
 
 // Plus returns the sum of both counts, with the tenant of u.
@@ -147,9 +147,9 @@ func (u ModelUsage) Plus(x ModelUsage) ModelUsage {
 // KeyUsage counts the requests to one model with one API key.
 type KeyUsage struct {
 	ModelUsage
-	Key     string `json:"key" doc:"ID of the token, or of the user who needed none; empty for use before keys were counted"`
+	Key     string `json:"key" doc:"ID of the API token, or of the user if authenticated without one; empty for usage recorded before per-key accounting"`
 	KeyName string `json:"key_name,omitempty"`
-	Model   string `json:"model" doc:"That of a removed model ends in (removed)"`
+	Model   string `json:"model" doc:"Model name, with the suffix (removed) if the model was deleted"`
 }
 
 // UsageList is the usage of all models, by key.
@@ -159,11 +159,11 @@ type UsageList struct {
 
 // ModelHost describes where the engines of a new model would run.
 type ModelHost struct {
-	Hostname string            `json:"hostname,omitempty" doc:"Of the server, whose files they see; absent if they run in containers"`
-	UID      int               `json:"uid" doc:"Their Unix user"`
+	Hostname string            `json:"hostname,omitempty" doc:"Hostname of the server, whose file system the engines use; absent if they run in containers or on other machines"`
+	UID      int               `json:"uid" doc:"ID of the Unix user that the engines would run as"`
 	GPUMiB   int64             `json:"gpu_mib,omitempty" doc:"Memory of the pool's largest GPU"`
 	Programs map[string]string `json:"programs,omitempty" doc:"The engines in the server's PATH, by kind"`
-	Env      []string          `json:"env,omitempty" doc:"HF_HOME and its relatives in the server's environment, which they inherit"`
+	Env      []string          `json:"env,omitempty" doc:"Hugging Face environment variables, such as HF_HOME, that engines inherit from the server"`
 	URL      string            `json:"url,omitempty" doc:"Where the server listens, for a caller on its Unix socket"`
 }
 
@@ -172,24 +172,24 @@ type ModelList struct {
 	Object string  `json:"object" enum:"list"`
 	Data   []Model `json:"data" nullable:"false"`
 
-	GPUs     []ModelGPU `json:"gpus,omitempty" doc:"The memory ledger of each worker"`
-	Warnings []string   `json:"warnings,omitempty" doc:"Where memory will make switches cold starts; for operators and admins, in the view manage"`
+	GPUs     []ModelGPU `json:"gpus,omitempty" doc:"Memory capacity and reservations of each worker (a task that holds GPUs and runs engines on them)"`
+	Warnings []string   `json:"warnings,omitempty" doc:"Warnings about pools with too little host or GPU memory to keep their models asleep, so that some model swaps need a cold start. Returned only to operators and admins who set the Gpupool-View header to manage"`
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.
 // "Booked" memory is what the scheduler has reserved for engines.
 type ModelGPU struct {
-	Task    uint64   `json:"task" doc:"The worker"`
+	Task    uint64   `json:"task" doc:"ID of the worker, the task that holds these GPUs and runs engines on them"`
 	Host    string   `json:"host"`
 	Devices []string `json:"devices" nullable:"false" doc:"IDs of its GPUs. Memory figures are for each of them"`
 
-	CapacityMiB int64 `json:"capacity_mib" doc:"GPU memory that engines may book"`
-	BookedMiB   int64 `json:"booked_mib" doc:"GPU memory that engines have booked, on the fullest GPU"`
+	CapacityMiB int64 `json:"capacity_mib" doc:"Memory per GPU that can be reserved for engines"`
+	BookedMiB   int64 `json:"booked_mib" doc:"GPU memory reserved for engines on the worker's fullest GPU"`
 
-	DeviceBookedMiB []int64 `json:"device_booked_mib,omitempty" doc:"The same for each GPU"`
+	DeviceBookedMiB []int64 `json:"device_booked_mib,omitempty" doc:"GPU memory reserved for engines on each of the worker's GPUs"`
 
-	HostCapacityMiB int64 `json:"host_capacity_mib" doc:"Host memory that engines may book, shared by the workers of a host"`
-	HostBookedMiB   int64 `json:"host_booked_mib" doc:"Host memory that the engines of all these workers have booked"`
+	HostCapacityMiB int64 `json:"host_capacity_mib" doc:"Host memory that can be reserved for engines, shared by all workers on the host"`
+	HostBookedMiB   int64 `json:"host_booked_mib" doc:"Host memory reserved for the engines of all workers on the host"`
 
 	Engines []ModelEngine `json:"engines" nullable:"false"`
 }
@@ -199,22 +199,22 @@ type ModelEngine struct {
 	Model   string `json:"model" doc:"Empty if the caller may not use the model"`
 	State   string `json:"state" enum:"awake,asleep,cold"`
 	Changes string `json:"changes,omitempty" doc:"The state that it is changing to"`
-	GPUMiB  int64  `json:"gpu_mib" doc:"GPU memory booked for it now"`
-	HostMiB int64  `json:"host_mib" doc:"Host memory booked for it"`
+	GPUMiB  int64  `json:"gpu_mib" doc:"GPU memory currently reserved for the engine"`
+	HostMiB int64  `json:"host_mib" doc:"Host memory reserved for the engine"`
 
 	SwitchS   float64  `json:"switch_s,omitempty" doc:"For a sleeping engine: expected seconds until it could serve a request that arrived now"`
-	Displaces []string `json:"displaces,omitempty" doc:"Models that would leave the GPU for it"`
+	Displaces []string `json:"displaces,omitempty" doc:"Models that would be evicted from the GPU to wake this engine"`
 
 	AwakeMiB  int64   `json:"awake_mib,omitempty" doc:"GPU memory that it takes awake"`
 	AsleepMiB int64   `json:"asleep_mib,omitempty" doc:"GPU memory that it keeps asleep"`
 	SleepS    float64 `json:"sleep_s,omitempty" doc:"Seconds that a sleep takes, as measured or else estimated"`
-	WakeS     float64 `json:"wake_s,omitempty" doc:"The same for a wake"`
+	WakeS     float64 `json:"wake_s,omitempty" doc:"Seconds that the engine takes to wake, as measured or else estimated"`
 	Pauses    bool    `json:"pauses,omitempty" doc:"It can sleep with requests in flight"`
 	KVTokens  int     `json:"kv_tokens,omitempty" doc:"Size of its KV cache, if gpupool set it"`
 
 	Device     int   `json:"device,omitempty" doc:"Index of its first GPU among the worker's devices"`
 	Devices    int   `json:"devices,omitempty" doc:"Number of its GPUs; absent means all of the worker's"`
-	OffloadMiB int64 `json:"offload_mib,omitempty" doc:"Host memory that gpupool gave it for a prefix cache that outlives sleeps"`
+	OffloadMiB int64 `json:"offload_mib,omitempty" doc:"Host memory assigned to the engine for a prefix cache that is kept while it sleeps"`
 }
 
 // ModelGone confirms that a model was deleted, in the format of OpenAI's API.

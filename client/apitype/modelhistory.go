@@ -7,17 +7,17 @@ type ModelRequest struct {
 	At      time.Time `json:"at" doc:"When it arrived"`
 	Model   string    `json:"model"`
 	Tenant  string    `json:"tenant"`
-	Key     string    `json:"key" doc:"ID of the token, or of the user who needed none"`
+	Key     string    `json:"key" doc:"ID of the API token, or of the user if authenticated without one"`
 	KeyName string    `json:"key_name,omitempty"`
 	Status  string    `json:"status" doc:"ok, left (the client disconnected), or the code of its error"`
-	Verdict string    `json:"verdict,omitempty" enum:"good,bad" doc:"By the model's SLOs; only streams and the server's failures have one"`
+	Verdict string    `json:"verdict,omitempty" enum:"good,bad" doc:"Whether the request met the model's SLOs; set only for streamed requests and server-side failures"`
 	Prompt  int       `json:"prompt_tokens"`
 	Answer  int       `json:"completion_tokens"`
 
 	QueueS  float64 `json:"queue_s" doc:"Seconds that it waited for a GPU, for memory or for its turn"`
 	StartS  float64 `json:"start_s" doc:"Seconds that it waited for its engine's cold start"`
 	WakeS   float64 `json:"wake_s" doc:"Seconds that it waited for its engine to wake"`
-	TTFTS   float64 `json:"ttft_s" doc:"Seconds to the first token, including those three; 0 unless it streamed"`
+	TTFTS   float64 `json:"ttft_s" doc:"Time to first token in seconds, including queue_s, start_s and wake_s; 0 unless the response was streamed"`
 	PausedS float64 `json:"paused_s" doc:"Seconds that its engine was swapped out during the answer"`
 	TotalS  float64 `json:"total_s"`
 }
@@ -28,14 +28,14 @@ type ModelSpan struct {
 	State   string    `json:"state" enum:"starting,waking,awake,asleep"`
 	Devices []string  `json:"devices" doc:"IDs of its GPUs"`
 	From    time.Time `json:"from"`
-	To      time.Time `json:"to,omitzero" required:"false" doc:"Absent while it lasts"`
+	To      time.Time `json:"to,omitzero" required:"false" doc:"When the engine left this state; absent if it is still in it"`
 }
 
 // ModelActivity is the recent past of the models. It is kept in memory.
 type ModelActivity struct {
 	Now      time.Time      `json:"now"`
 	Spans    []ModelSpan    `json:"spans,omitempty"`
-	Requests []ModelRequest `json:"requests,omitempty" doc:"Up to 50 for each model, newest first; a tenant sees only its own"`
+	Requests []ModelRequest `json:"requests,omitempty" doc:"Recent requests, up to 50 per model, newest first; a tenant sees only its own"`
 }
 
 // ModelSavings compares the GPU hours of the model endpoint with the alternatives. docs/savings.md defines them.
@@ -46,16 +46,16 @@ type ModelActivity struct {
 type ModelSavings struct {
 	Day            string  `json:"day,omitempty" example:"2026-11-01"`
 	Hours          float64 `json:"hours" doc:"Wall-clock hours in which models were in use or held GPUs"`
-	HeldHours      float64 `json:"held_gpu_hours" doc:"GPU hours of the workers"`
-	DedicatedHours float64 `json:"dedicated_gpu_hours" doc:"With GPUs of its own for each model in use"`
-	StaticHours    float64 `json:"static_gpu_hours" doc:"With the models in use always awake, packed by their memory"`
-	Judged         int64   `json:"judged" doc:"Streams and the server's failures"`
-	Good           int64   `json:"good" doc:"Those that met the SLOs"`
+	HeldHours      float64 `json:"held_gpu_hours" doc:"GPU hours allocated to the workers, the tasks that run inference engines"`
+	DedicatedHours float64 `json:"dedicated_gpu_hours" doc:"Estimated GPU hours if each model in use had dedicated GPUs"`
+	StaticHours    float64 `json:"static_gpu_hours" doc:"Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory"`
+	Judged         int64   `json:"judged" doc:"Number of requests evaluated against the SLOs (streamed requests and server-side failures)"`
+	Good           int64   `json:"good" doc:"Number of evaluated requests that met the SLOs"`
 }
 
 // ModelReport is the models' part of a Report.
 type ModelReport struct {
 	ModelSavings
-	GoodShare *float64       `json:"good_share,omitempty" doc:"Of the judged requests, if there are any"`
+	GoodShare *float64       `json:"good_share,omitempty" doc:"SLO attainment (good divided by judged), from 0 to 1; absent if no request was evaluated"`
 	Days      []ModelSavings `json:"days" nullable:"false"`
 }

@@ -13,7 +13,7 @@ type Report struct {
 	Rows  []ReportRow `json:"rows" nullable:"false"`
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
 
-	Models *ModelReport `json:"models,omitempty" doc:"For callers who see all tenants, once models have run. In the rows, their workers count as tasks"`
+	Models *ModelReport `json:"models,omitempty" doc:"GPU hours and SLO attainment of model serving, once models have run; only for callers who see all tenants. The rows include the model workers as ordinary tasks"`
 }
 
 // ReportRow holds the figures of one pool, tenant or day.

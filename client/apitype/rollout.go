@@ -44,7 +44,7 @@ type RolloutStep struct {
 // Measured holds the queue times and failures of a baseline or a trial.
 type Measured struct {
 	Waits     int     `json:"waits" doc:"Tasks that were placed, or still queued at the end"`
-	WaitMeanS float64 `json:"wait_mean_s" doc:"Their mean queue time within the period"`
-	Ended     int     `json:"ended" doc:"Not counting cancelled tasks"`
-	Failed    int     `json:"failed" doc:"Including expired tasks"`
+	WaitMeanS float64 `json:"wait_mean_s" doc:"Mean seconds that the tasks counted in waits were queued within the period"`
+	Ended     int     `json:"ended" doc:"Number of tasks that ended, excluding cancelled tasks"`
+	Failed    int     `json:"failed" doc:"Number of tasks that failed or expired"`
 }

@@ -8,7 +8,7 @@ type TenantSpec struct {
 	MaxRunning int     `json:"max_running,omitempty" minimum:"0" doc:"Most tasks that hold resources at once; 0 = no limit"`
 	Weight     float64 `json:"weight,omitempty" minimum:"0" doc:"Fair-share weight; default: 1"`
 
-	Limits *Resources `json:"limits,omitempty" doc:"Further quota limits; 0 = no limit, but forbids a GPU model. If absent, they stay as they are"`
+	Limits *Resources `json:"limits,omitempty" doc:"Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept"`
 }
 
 // Resources are the amounts that a tenant's quota can limit, besides its total of GPUs.
@@ -32,7 +32,7 @@ type Tenant struct {
 	Running    int     `json:"running" doc:"Tasks that hold resources"`
 
 	Limits     *Resources `json:"limits,omitempty" doc:"Further quota limits, if it has any"`
-	Held       *Resources `json:"held,omitempty" doc:"What it holds of those resources"`
+	Held       *Resources `json:"held,omitempty" doc:"The tenant's current allocation of the resources covered by limits"`
 	Configured bool       `json:"configured,omitempty" doc:"It is defined in the server's configuration file, and cannot be changed through the API"`
-	Warning    string     `json:"warning,omitempty" doc:"In the answer to an update: names in it that the server does not know, one on each line"`
+	Warning    string     `json:"warning,omitempty" doc:"Warnings about names that the server does not know, such as GPU models, one per line; only in the response to an update"`
 }

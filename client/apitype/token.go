@@ -6,18 +6,18 @@ import "time"
 type TokenSpec struct {
 	Name      string `json:"name,omitempty" maxLength:"128" doc:"Name that says what the token is for" example:"ci"`
 	Role      string `json:"role" enum:"inference,viewer,tenant,operator,admin" doc:"inference: calls models, and nothing else. viewer: read-only. tenant: also submits and manages its tenant's tasks. operator: manages all tenants' tasks and the pools. admin: also manages tenants and tokens"`
-	Tenant    string `json:"tenant,omitempty" maxLength:"128" doc:"Required for the tenant role; for inference the default is the tenant default; optional for a viewer, which then sees only that tenant"`
+	Tenant    string `json:"tenant,omitempty" maxLength:"128" doc:"Tenant that the token belongs to. Required for the tenant role. The inference role defaults to the tenant named default. Optional for a viewer, which then sees only that tenant"`
 	ReadOnly  bool   `json:"read_only,omitempty" doc:"Only read requests are allowed"`
 	ExpiresIn string `json:"expires_in,omitempty" format:"span-or-never" maxLength:"32" doc:"Lifetime: a duration, or never; default: 2160h (90 days)" example:"720h"`
 
-	Limits *TokenLimits `json:"limits,omitempty" doc:"Only for the role inference"`
+	Limits *TokenLimits `json:"limits,omitempty" doc:"Model allowlist and rate limits; only for tokens with the inference role"`
 }
 
 // TokenLimits restrict a token with the inference role. Zero values mean no limit.
 type TokenLimits struct {
 	Models            []string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call, by name or alias"`
-	RequestsPerMinute int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Its own rate limit"`
-	TokensPerMinute   int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Its own limit of prompt and output tokens"`
+	RequestsPerMinute int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum requests per minute for this API token"`
+	TokensPerMinute   int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum prompt and output tokens per minute for this API token"`
 }
 
 // Rotation is the request to give a token a new secret value.
@@ -40,7 +40,7 @@ type TokenInfo struct {
 	Expired  bool       `json:"expired,omitempty"`
 	LastUsed *time.Time `json:"last_used,omitempty" doc:"Last use on this server; absent if unused since the server started"`
 
-	Limits *TokenLimits `json:"limits,omitempty" doc:"Only for the role inference"`
+	Limits *TokenLimits `json:"limits,omitempty" doc:"Model allowlist and rate limits; only for tokens with the inference role"`
 }
 
 // NewToken is a created or rotated token with its secret value, which cannot be retrieved later.
