@@ -30,7 +30,7 @@ type Task struct {
 	AllocFailures       int               `json:"failures,omitempty"` // consecutive failed allocations
 	Preempted           int               `json:"preempted,omitempty"`
 	Prediction          forecast.Forecast `json:"said"`              // the run time predicted at submission
-	PriorRunTime        time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
+	PriorRunTime        time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts, and in this one before it was last parked
 	SavedRunTime        time.Duration     `json:"saved,omitempty"`   // the part of PriorRunTime that checkpoints preserved
 	CheckpointedAt      work.Time         `json:"checked,omitempty"` // its last reported checkpoint
 	Array               work.TaskID       `json:"array,omitempty"`   // the first task of its array
