@@ -35,7 +35,9 @@ func (p *Plane) Call(ctx context.Context, method, path string, body any) ([]byte
 		if isRetry && method == http.MethodPost && code == http.StatusConflict { // The first attempt has created it.
 			return out, nil
 		}
-		if code != 0 && code < http.StatusInternalServerError {
+		// Admission plugins reject requests until their caches have synced.
+		starting := code == http.StatusForbidden && bytes.Contains(out, []byte("not yet ready"))
+		if code != 0 && code < http.StatusInternalServerError && !starting {
 			return out, err
 		}
 		select {

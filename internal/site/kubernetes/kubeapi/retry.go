@@ -30,7 +30,8 @@ func IsTransient(err error) bool {
 	case 0, http.StatusTooManyRequests: // 0 is an error without an HTTP status, such as a network error.
 		return true
 	case http.StatusForbidden:
-		return strings.Contains(err.Error(), " cannot ") // An RBAC denial reads: User "x" cannot get resource "pods".
+		return strings.Contains(err.Error(), " cannot ") || // An RBAC denial reads: User "x" cannot get resource "pods".
+			strings.Contains(err.Error(), "not yet ready") // An admission plugin's cache has not synced yet.
 	default:
 		return c >= http.StatusInternalServerError
 	}

@@ -12,11 +12,12 @@ import (
 func TestOnlyTransientErrorsAreRetried(t *testing.T) {
 	pods := corev1.Resource("pods")
 	rights := apierrors.NewForbidden(pods, "a", errors.New(`User "gpupool" cannot patch resource "pods": RBAC: clusterrole "gpupool" not found`))
+	starting := apierrors.NewForbidden(pods, "a", errors.New("not yet ready to handle request"))
 	quota := apierrors.NewForbidden(pods, "a", errors.New("exceeded quota"))
 	for _, x := range []struct {
 		says  error
 		tries int
-	}{{rights, 3}, {apierrors.NewServiceUnavailable("etcd is away"), 3}, {errors.New("connection refused"), 3}, {quota, 1}} {
+	}{{rights, 3}, {starting, 3}, {apierrors.NewServiceUnavailable("etcd is away"), 3}, {errors.New("connection refused"), 3}, {quota, 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			tries := 0
 			err := Retry(t.Context(), func() error {
