@@ -61,7 +61,7 @@ func lineEnd(b []byte) int {
 func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	f.partial = append(f.partial, piece...)
 	start := string(f.partial[:min(len(f.partial), len("data:"))])
-	isField := strings.HasPrefix("data:", start) || strings.HasPrefix("event", start) || start == "\r"
+	isField := strings.HasPrefix("data:", start) || strings.HasPrefix("event", start) || start == "\r" //nolint:gocritic // start may be only a prefix of the field name.
 	if isField && f.pos != withinLine && len(f.partial) <= maxBuffered {
 		return out
 	}
