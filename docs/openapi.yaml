@@ -647,7 +647,7 @@ components:
             - soft
           type: string
         epoch:
-          description: Fencing token to pass when renewing or releasing; it changes if the lease was revoked and granted anew
+          description: Fencing token to pass when renewing or releasing; it changes if the lease was revoked and granted again
           format: int32
           minimum: 0
           type: integer

@@ -53,7 +53,7 @@ repeats() {
 
 # lacks LOG prints the reasons for which tests were skipped, other than that they belong to another target.
 lacks() {
-  sed -En 's/^  skipped [0-9]+: |.*not on this host: //p' "$1" | grep -vE '^what takes|^a release to record|which make [a-z-]+ builds' |
+  sed -En 's/^  skipped [0-9]+: |.*not on this host: //p' "$1" | grep -vE '^a (very )?long test|^a release to record|which make [a-z-]+ builds' |
     sort -u | paste -sd ';' - | sed 's/;/; /g'
 }
 

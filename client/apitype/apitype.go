@@ -310,7 +310,7 @@ type Lease struct {
 	Request string     `json:"request"`
 	State   string     `json:"state" doc:"queued or starting until it is granted, then running" enum:"queued,starting,running,yielding,parked,succeeded,failed,cancelled,expired"`
 	Reason  Reason     `json:"reason"`
-	Epoch   uint32     `json:"epoch" doc:"Fencing token to pass when renewing or releasing; it changes if the lease was revoked and granted anew"`
+	Epoch   uint32     `json:"epoch" doc:"Fencing token to pass when renewing or releasing; it changes if the lease was revoked and granted again"`
 	Expires *time.Time `json:"expires,omitempty" doc:"When it expires unless it is renewed"`
 	Devices []string   `json:"devices" nullable:"false" doc:"Values for CUDA_VISIBLE_DEVICES, for all members"`
 	Members []Member   `json:"members,omitempty"`

@@ -5,7 +5,7 @@ import "time"
 // Renewal is the request to renew one lease.
 //
 // A lease grants GPUs to a client until it expires. Its epoch is a fencing token: it changes if the lease is
-// granted anew, so that a stale holder cannot renew it.
+// granted again, so that a stale holder cannot renew it.
 type Renewal struct {
 	Epoch uint32 `json:"epoch" minimum:"1" doc:"Epoch at which the lease was granted"`
 }

@@ -61,7 +61,7 @@ func ParseYAML(path string, b []byte) (root *Node, err error) {
 	}
 	defer func() { // the library panics on some malformed input, such as a tag where a list belongs
 		if r := recover(); r != nil {
-			root, err = nil, errorAt(path, 0, "this is not YAML that can be read (%v): look for stray tags (!), anchors (&) and unbalanced brackets", r)
+			root, err = nil, errorAt(path, 0, "this is not valid YAML (%v): look for stray tags (!), anchors (&) and unbalanced brackets", r)
 		}
 	}()
 	root, err = parseText(path, text)

@@ -190,7 +190,7 @@ func TestErrors(t *testing.T) {
 		{s.Set("file", "KEY", "x"), "cannot be listed"},
 		{s.Remove("b", "../a/HUGE"), "has no secret"},
 		{errorOf(s.SaveShell("a b", "1", Shell{})), "cannot store an environment"},
-		{errorOf(s.SaveShell("a", "1", Shell{Environ: make([]byte, maxShellBytes)})), "no program can be given"},
+		{errorOf(s.SaveShell("a", "1", Shell{Environ: make([]byte, maxShellBytes)})), "exceeds the limit for starting a program"},
 		{errorOf(s.Shell("a", ".shell-gone")), "not on this machine"},
 		{errorOf(s.Shell("a", ".shell-bad")), "cannot read"},
 		{s.WriteUpload("../x", 0, nil), "invalid upload ID"},

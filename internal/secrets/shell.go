@@ -36,7 +36,7 @@ func (s Store) SaveShell(tenant, submission string, shell Shell) (name string, e
 		return "", err
 	}
 	if len(b) > maxShellBytes {
-		return "", work.Errorf(work.CodeInvalid, "the environment has %d bytes, which no program can be given", len(b))
+		return "", work.Errorf(work.CodeInvalid, "the environment has %d bytes, which exceeds the limit for starting a program", len(b))
 	}
 	sum := sha256.Sum256(append([]byte(submission+"\x00"), b...))
 	name = shellPrefix + hex.EncodeToString(sum[:16])

@@ -332,7 +332,7 @@ func (x *clusterChecker) checkCPUPod() Result {
 	case gated:
 		return fail(BlocksStart, "a pod without GPUs would be gated in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
-	return ok("a pod without GPUs would not notice gpupool")
+	return ok("a pod without GPUs would bypass gpupool")
 }
 
 // dryRunPod creates a pod as a dry run, and reports whether admission added gpupool's scheduling gate.

@@ -24,7 +24,7 @@ func TestBenchQueue(t *testing.T) {
 	}
 	for _, want := range []string{`(?m)^itp at demand 0.95 \(0.941 with whole hosts\): 216 GPUs, 27 hosts of 8xH100-80GB, 3094 tasks$`,
 		`(?m)^POLICY +MEAN WAIT +MEDIAN +P99 +LONGEST`, `(?m)^fifo-backfill  `, `(?m)^itp\+openb +0.95 `, `(?m)^wanted +- +- +at least 50.0 % +at most 1.10`,
-		`(?m)^targets met: \d+ of 10$`, `(?m)^what the order alone gains`, `(?m)^note: demand: `, `(?m)^note: itp: ITP has no users; its clusters`, `(?m)^note: itp\+openb: synthetic: `} {
+		`(?m)^targets met: \d+ of 10$`, `(?m)^gain from ordering alone`, `(?m)^note: demand: `, `(?m)^note: itp: ITP has no users; its clusters`, `(?m)^note: itp\+openb: synthetic: `} {
 		if !regexp.MustCompile(want).MatchString(out) {
 			t.Errorf("wanted %s in %s", want, out)
 		}

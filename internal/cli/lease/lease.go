@@ -42,7 +42,7 @@ func (a *app) leaseCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "lease", Short: "List or manage leases: GPUs allocated to programs that you start yourself", Args: cobra.NoArgs,
 		Long: `A lease allocates GPUs or slices to a program that gpupool does not run. It expires unless it is
-renewed. Its epoch is a fencing token: it changes whenever the lease is granted anew.`,
+renewed. Its epoch is a fencing token: it changes whenever the lease is granted again.`,
 		Example: `  gpupool lease                                         list active leases
   gpupool lease run --gpus 1 docker run --gpus all …    hold one while a local command runs
   gpupool lease acquire --gpus 1 --lease-ttl 8h`,

@@ -79,7 +79,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	}
 	// Fit is the server's sizing result. Its engine is "command" for a program that is not a known inference engine.
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
-		fmt.Fprintln(a.Err, "note: nothing in the command says $PORT: its engine must take the port from that variable")
+		fmt.Fprintln(a.Err, "note: the command does not contain $PORT, so its engine must read the port from that environment variable")
 	}
 	address := api.Server()
 	if api.Here() { // The client uses the Unix socket, but OpenAI clients need an HTTP address.
@@ -94,7 +94,7 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 	kept := after.Diff(apitype.ModelSpec{})
 	dropped := slices.DeleteFunc(before.Diff(apitype.ModelSpec{}), func(field string) bool { return slices.Contains(kept, field) })
 	if len(dropped) > 0 {
-		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; models set keeps what it is not given\n", after.Name, strings.Join(dropped, ", "))
+		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; use models set to change only some settings\n", after.Name, strings.Join(dropped, ", "))
 	}
 	if len(before.Tenants) > 0 && len(after.Tenants) == 0 && after.Base == "" {
 		fmt.Fprintf(a.Err, "warning: it was for %s only, and is now open to all tenants\n", strings.Join(before.Tenants, ", "))

@@ -96,7 +96,7 @@ func fitLines(fit *apitype.ModelFit) []string {
 		lines = append(lines, "It can be awake beside "+format.AbbreviateNames(fit.Beside)+".")
 	}
 	if len(fit.NotBeside) > 0 {
-		lines = append(lines, "It takes turns with, or needs another GPU than, "+format.AbbreviateNames(fit.NotBeside)+".")
+		lines = append(lines, "It must swap with, or use another GPU than, "+format.AbbreviateNames(fit.NotBeside)+".")
 	}
 	if len(fit.Family) > 0 {
 		lines = append(lines, "It shares warm engines with "+format.AbbreviateNames(fit.Family)+" by reloading weights.")

@@ -45,7 +45,7 @@ func (ls *leaseStore) checkOwners() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			if want := len(p.Slices); p.Phase != PhaseFreed && allocated[l.owner(i)] != want {
-				return fmt.Errorf("%s: member %d holds %d slices, %d stand", l, i, want, allocated[l.owner(i)])
+				return fmt.Errorf("%s: member %d holds %d slices, but the cluster has allocated %d to it", l, i, want, allocated[l.owner(i)])
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func (ls *leaseStore) checkGangs() error {
 			return fmt.Errorf("%s has %d parts for a gang of %d", l, len(l.Parts), want)
 		}
 		if t.lease != l && !l.Detached {
-			return fmt.Errorf("%s is neither its task's nor settled", l)
+			return fmt.Errorf("%s is neither its task's current lease nor detached", l)
 		}
 		started := 0
 		for i, p := range l.Parts {
@@ -89,9 +89,9 @@ func (ls *leaseStore) checkParked() error {
 		for i, p := range l.Parts {
 			switch {
 			case p.Phase == PhaseParked && (len(p.ParkedSlices) == 0 || len(p.Slices) > 0 || l.Closing):
-				return fmt.Errorf("%s: member %d is parked, holds %d slices and left %d", l, i, len(p.Slices), len(p.ParkedSlices))
+				return fmt.Errorf("%s: member %d is parked with %d allocated and %d parked slices", l, i, len(p.Slices), len(p.ParkedSlices))
 			case p.Phase != PhaseParked && len(p.ParkedSlices) > 0:
-				return fmt.Errorf("%s: member %d is %s and has a right to GPUs that it left", l, i, p.Phase)
+				return fmt.Errorf("%s: member %d is %s but still has parked slices", l, i, p.Phase)
 			}
 			if l.task.PinnedToOriginalGPUs { // another task may have taken its GPUs while it tried to resume elsewhere
 				continue
@@ -102,7 +102,7 @@ func (ls *leaseStore) checkParked() error {
 					// guaranteed quota let it take the GPU.
 					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
 					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.Guaranteed {
-						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", borrower.Task, s.GPU)
+						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted", borrower.Task, s.GPU)
 					}
 				}
 			}
@@ -124,7 +124,7 @@ func (ls *leaseStore) checkMoves() error {
 			case p.ResizeTo != nil && !slices.EqualFunc(p.ResizeTo, p.ResizeFrom, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
 				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.ResizeFrom, p.ResizeTo)
 			case p.ResizeTo != nil && milli(p.Slices) < max(milli(p.ResizeTo), milli(p.ResizeFrom)):
-				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.ResizeFrom, p.ResizeTo)
+				return fmt.Errorf("%s: member %d is resized from %v to %v, but holds only the smaller size", l, i, p.ResizeFrom, p.ResizeTo)
 			}
 		}
 		// In dynamic mode, the current lease of a no-share task must not be a share of a GPU.
@@ -135,10 +135,10 @@ func (ls *leaseStore) checkMoves() error {
 	for _, t := range ls.sortedTasks() {
 		// Plan is a restart that has been announced.
 		if t.Plan != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
-			return fmt.Errorf("task %d is announced to be moved, is %s and agreed to %q", t.ID, t.State, t.Spec.OnResize)
+			return fmt.Errorf("task %d has a planned restart, but is %s with on-resize %q", t.ID, t.State, t.Spec.OnResize)
 		}
 		if len(t.Restarts) > 0 && t.Spec.OnResize != work.ResizeRestart {
-			return fmt.Errorf("task %d was restarted to be moved and did not agree", t.ID)
+			return fmt.Errorf("task %d was restarted for a move without on-resize restart", t.ID)
 		}
 	}
 	return nil
@@ -194,7 +194,7 @@ func (e *Engine) checkHealth() error {
 	}
 	for _, l := range e.leases.sorted() {
 		if l.Recalled && !l.Closing && !e.lifecycle.recallNeeded(l) {
-			return fmt.Errorf("%s is recalled, and none of its GPUs is being drained or booked, and it has no preemptor", l)
+			return fmt.Errorf("%s is being preempted, but none of its GPUs is being drained or booked, and it has no preemptor", l)
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
 			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].ParkedSlices) {
@@ -207,7 +207,7 @@ func (e *Engine) checkHealth() error {
 			return fmt.Errorf("task %d waits without a reason", t.ID)
 		}
 		if t.Retried > t.Spec.Retries {
-			return fmt.Errorf("task %d started again %d times after failures of its own, of %d", t.ID, t.Retried, t.Spec.Retries)
+			return fmt.Errorf("task %d was retried %d times, and its limit is %d", t.ID, t.Retried, t.Spec.Retries)
 		}
 		if t.GPUFailures >= e.cfg.AllocRetries && !t.State.Terminal() && (t.lease == nil || !t.lease.Closing) {
 			return fmt.Errorf("task %d is still active after %d consecutive GPU failures", t.ID, t.GPUFailures)
@@ -289,13 +289,13 @@ func (e *Engine) counters() (out []string) {
 		return out
 	}
 	for _, p := range e.pools.all {
-		add("pool %s: %d wait, %d for a host alone;  %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
+		add("pool %s: %d queued, %d without GPUs; %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
 			p.Name, p.waiting, p.hostOnly, p.trainingMilli, p.borrowers, p.lentMilli, p.parked, taskIDs(p.idle), taskIDs(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
 	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {
 		a := e.arrays[id]
-		add("array %d: %d hold something and %d wait of %v", id, a.running, a.waiting, a.tasks)
+		add("array %d: %d active and %d queued of %v", id, a.running, a.waiting, a.tasks)
 	}
 	for _, t := range e.sortedTasks() {
 		if t.State == work.Queued {
@@ -309,7 +309,7 @@ func (e *Engine) counters() (out []string) {
 		if lenders := e.leases.lendersByGPU[g.Number]; g.Reserved || len(lenders) > 0 {
 			lenderIDs := taskIDs(lenders)
 			slices.Sort(lenderIDs)
-			add("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, lenderIDs)
+			add("GPU %d is reserved: %v, parked tasks: %v", g.Number, g.Reserved, lenderIDs)
 		}
 	}
 	return out

@@ -39,7 +39,7 @@ var healthMutations = []mutation{
 	{"a lease is recalled while its GPU is drained", "it stays so", drop(func(f Fact) bool {
 		x, ok := f.(Recalled)
 		return ok && x.Cancelled
-	}), "is recalled, and none of its GPUs", true},
+	}), "is being preempted, but none of its GPUs", true},
 	{"nobody is on a GPU that is drained", "it is drained before it is empty", after(func(e *Engine, f GPUChanged) {
 		if f.Health == gpu.HealthDraining {
 			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Reason)
@@ -53,7 +53,7 @@ var healthMutations = []mutation{
 		if t := e.tasks[f.Task]; f.Reason.Code == work.Retried && f.State == work.Queued {
 			t.Retried = t.Spec.Retries + 1
 		}
-	}), "started again", true},
+	}), "was retried", true},
 	{"no task goes on breaking GPUs", "GPUs that failed under it are not held against it", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			x, ok := f.(Closing)

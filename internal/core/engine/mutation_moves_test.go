@@ -11,12 +11,12 @@ var resizeMutations = []mutation{
 		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) < p.Milli() {
 			e.leases.reallocate(l, f.Owner.Member, p.ResizeTo)
 		}
-	}), "the smaller is what it holds", false},
+	}), "holds only the smaller size", false},
 	{"what is resized holds the larger", "what is to be larger is taken when it is", after(func(e *Engine, f Resizing) {
 		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) > milli(p.ResizeFrom) {
 			e.leases.reallocate(l, f.Owner.Member, p.ResizeFrom)
 		}
-	}), "the smaller is what it holds", false},
+	}), "holds only the smaller size", false},
 	{"only what runs is resized", "a resize goes on while a lease is taken apart", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			x, ok := f.(Closing)
@@ -47,7 +47,7 @@ var resizeMutations = []mutation{
 			}
 			return f
 		}
-	}, "did not agree", true},
+	}, "without on-resize restart", true},
 	{"who is announced runs", "a plan outlives its lease", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			t := e.tasks[TaskOf(f)]
@@ -59,7 +59,7 @@ var resizeMutations = []mutation{
 			t.Plan = plan
 			return nil
 		}
-	}, "is announced to be moved", false},
+	}, "has a planned restart", false},
 	{"who may be moved is listed", "one that runs is not", after(func(e *Engine, f StateChanged) {
 		if t := e.tasks[f.Task]; f.State == work.StateRunning {
 			e.pools.updateResizable(t, false)

@@ -51,7 +51,7 @@ var queueMutations = []mutation{
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli == 0 {
 			e.cluster.Unreserve(r.Parts[0])
 		}
-	}), "is kept: true", true},
+	}), "is reserved: true", true},
 	{"what is kept is withheld", "the CPU that is kept is given back twice", after(func(e *Engine, f Reserved) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli > 0 {
 			e.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
@@ -61,12 +61,12 @@ var queueMutations = []mutation{
 		if f.ResumedFromEpoch != 0 {
 			e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
 		}
-	}), "was left by", false},
+	}), "parked tasks:", false},
 	{"a parked task has a right to its GPUs", "it is forgotten that it left them", after(func(e *Engine, f Freed) {
 		if _, p := e.part(f.Owner); p != nil && p.Phase == PhaseParked {
 			delete(e.leases.lendersByGPU, p.ParkedSlices[0].GPU)
 		}
-	}), "was left by", false},
+	}), "parked tasks:", false},
 	{"borrowers can be asked to leave", "one that cannot is given a GPU that a parked task left", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if s, ok := f.(Freed); ok {

@@ -52,7 +52,7 @@ var mutations = []mutation{
 			}
 			return f
 		}
-	}, "slices, 0 stand", false},
+	}, "the cluster has allocated 0", false},
 	{"a lease's slices belong to it alone", "a GPU that another task has is given away", onPlaced(func(e *Engine, f Placed) Placed {
 		for _, g := range e.cluster.GPUs {
 			for i, s := range f.Parts[0].Slices {

@@ -68,7 +68,7 @@ func (c *Cluster) checkSums() error {
 		schedulable := h.schedulable()
 		if schedulable != (h.usableShape != nil) ||
 			schedulable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
-			return fmt.Errorf("host %s is counted under another shape than it has", h.Info.Name)
+			return fmt.Errorf("host %s is indexed under the wrong shape", h.Info.Name)
 		}
 	}
 	for name, p := range c.pools { // map order is irrelevant: any violation will do
@@ -113,7 +113,7 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	}
 	switch {
 	case mask != g.Mask || milli != g.Milli || mem != g.MemMiB:
-		return fmt.Errorf("sums are off: mask %b/%b, milli %d/%d, memory %d/%d", g.Mask, mask, g.Milli, milli, g.MemMiB, mem)
+		return fmt.Errorf("cached sums are wrong: mask %b/%b, milli %d/%d, memory %d/%d", g.Mask, mask, g.Milli, milli, g.MemMiB, mem)
 	case (len(g.Held) == 0) != (g.Mode == gpu.ModeFree):
 		return fmt.Errorf("mode %s with %d slices", g.Mode, len(g.Held))
 	case g.Mode == gpu.ModeWhole && len(g.Held) != 1:
@@ -236,7 +236,7 @@ func (c *Cluster) checkBuckets() error {
 				for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 					buckets = append(buckets, b)
 					if shares.freeMilli.has(free) != (b.size > 0) {
-						return fmt.Errorf("%d GPUs with %d to share, the share index says %v", b.size, free, shares.freeMilli.has(free))
+						return fmt.Errorf("%d GPUs have %d thousandths free, but the share index has %v", b.size, free, shares.freeMilli.has(free))
 					}
 				}
 			}
@@ -261,7 +261,7 @@ func (b *bucket) check() error {
 		}
 		n += bin.len()
 		if (bin.len() > 0) != (b.nonEmpty&(1<<level) != 0) {
-			return fmt.Errorf("bin %d has %d members, its bit says otherwise", level, bin.len())
+			return fmt.Errorf("bin %d has %d members, which contradicts its occupancy bit", level, bin.len())
 		}
 	}
 	if n != b.size {

@@ -39,7 +39,7 @@ func TestBatchOptionsAreValidated(t *testing.T) {
 		"out of range":               {TimeoutRequeues: -1},
 		"64 hexadecimal digits":      {Scripts: []Script{{"a.sh", "00"}}},
 		"not after the start time":   {Begin: 2, Deadline: 1},
-		"at most 1000 others, this ": {AfterFailure: make([]TaskID, 600), AfterEach: make([]TaskID, 600)},
+		"at most 1000 others, got ": {AfterFailure: make([]TaskID, 600), AfterEach: make([]TaskID, 600)},
 	} {
 		spec.Tenant, spec.Command = "a", []string{"x"}
 		if err := spec.Validate(); err == nil || !strings.Contains(err.Error(), want) {

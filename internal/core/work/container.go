@@ -62,7 +62,7 @@ func (c Container) Validate() error {
 	case c.Network != "" && !slices.Contains(Networks(), c.Network):
 		return Errorf(CodeInvalid, "network %q is not known: use one of %s", c.Network, strings.Join(Networks(), ", "))
 	case len(c.Volumes) > MaxVolumes:
-		return Errorf(CodeInvalid, "a task may have at most %d volumes, this names %d", MaxVolumes, len(c.Volumes))
+		return Errorf(CodeInvalid, "a task may have at most %d volumes, got %d", MaxVolumes, len(c.Volumes))
 	}
 	seen := map[string]bool{}
 	for _, v := range c.Volumes {

@@ -93,9 +93,9 @@ func (x Elastic) validateSizes(r Request) error {
 	switch {
 	case x.MinMilli == 0 && x.MaxMilli == 0: // No range is given, so there is nothing to check.
 	case requested == 0:
-		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one; this asks for %s", r)
+		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one, but the request is %s", r)
 	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:
-		return Errorf(CodeInvalid, "a task that asks for %g GPUs cannot have %g at the least and %g at the most", float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
+		return Errorf(CodeInvalid, "a request of %g GPUs is not between its minimum of %g and maximum of %g", float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
 	case minMilli%step != 0 || maxMilli%step != 0:
 		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g", float64(minMilli)/1000, float64(maxMilli)/1000)
 	case r.GPUs == 0 && maxMilli > 999:
@@ -116,7 +116,7 @@ func (s Spec) Resized(milli int) (Request, error) {
 	minMilli, maxMilli := cmp.Or(s.MinMilli, requested), cmp.Or(s.MaxMilli, requested)
 	switch {
 	case requested == 0:
-		return r, Errorf(CodeConflict, "a task that asks for %s has no other size: only whole GPUs and fractions of one have", r)
+		return r, Errorf(CodeConflict, "a request for %s cannot be resized: only whole GPUs and fractions can", r)
 	case milli != requested && minMilli == maxMilli:
 		return r, Errorf(CodeConflict, "the task agreed to no other size than %g GPUs: submit it with --min and --max", float64(requested)/1000)
 	case milli < minMilli || milli > maxMilli:

@@ -136,7 +136,7 @@ func TestValidate(t *testing.T) {
 		"members":          {func(s *Spec) { s.Request.Members = MaxMembers + 1 }, "expected 1 to 16384"},
 		"memory twice":     {func(s *Spec) { s.Request = Request{Profile: "1g.10gb", GPUMemMiB: 1} }, "already sets the memory"},
 		"negative":         {func(s *Spec) { s.Request.CPUMilli = -1 }, "must not be negative"},
-		"huge":             {func(s *Spec) { s.Request.MemMiB = 1 << 41 }, "beyond any machine"},
+		"huge":             {func(s *Spec) { s.Request.MemMiB = 1 << 41 }, "too large for any machine"},
 		"isolation":        {func(s *Spec) { s.Request = Request{Milli: 5, Isolation: "vm"} }, "use mig, shared or any"},
 		"whole isolated":   {func(s *Spec) { s.Request = Request{GPUs: 1, Isolation: IsolationMIG} }, "is for a part of a GPU; this asks for 1 whole GPU"},
 		"shared profile":   {func(s *Spec) { s.Request = Request{Profile: "1g.10gb", Isolation: IsolationShared} }, "is not available with isolation shared"},

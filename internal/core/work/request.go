@@ -106,7 +106,7 @@ func (r Request) Validate() error {
 	case r.GPUMemMiB < 0 || r.CPUMilli < 0 || r.MemMiB < 0 || r.QuotaMilli < 0:
 		return Errorf(CodeInvalid, "amounts of CPU and memory must not be negative")
 	case r.GPUMemMiB > maxAmount || r.CPUMilli > maxAmount || r.MemMiB > maxAmount:
-		return Errorf(CodeInvalid, "an amount of CPU or memory is beyond any machine")
+		return Errorf(CodeInvalid, "an amount of CPU or memory is too large for any machine")
 	}
 	switch r.Isolation {
 	case IsolationDefault, IsolationAny:

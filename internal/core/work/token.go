@@ -54,7 +54,7 @@ func (t Token) Validate() error {
 	case !slices.Contains(Roles(), t.Role):
 		return Errorf(CodeInvalid, "role %q is not known: use inference, viewer, tenant, operator or admin", t.Role)
 	case (t.Role == RoleTenant || t.Role == RoleInference) && t.Tenant == "":
-		return Errorf(CodeInvalid, "a token of role %s needs a tenant: say whose it is", t.Role)
+		return Errorf(CodeInvalid, "a token of role %s needs a tenant: name one", t.Role)
 	case t.Role != RoleInference && (len(t.Models) > 0 || t.RequestsPerMinute != 0 || t.TokensPerMinute != 0):
 		return Errorf(CodeInvalid, "only a token of role inference can be limited to models or rates, and this one has role %s", t.Role)
 	case t.Role == RoleInference && t.ReadOnly:

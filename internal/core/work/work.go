@@ -230,7 +230,7 @@ func (s Spec) Validate() error {
 	case s.Retries < 0 || s.Retries > MaxRetries || s.Retries > 0 && s.External():
 		return Errorf(CodeInvalid, "%d retries are out of range: expected 0 to %d, and none for a lease", s.Retries, MaxRetries)
 	case len(s.Dependencies()) > MaxDependencies:
-		return Errorf(CodeInvalid, "a task may wait for at most %d others, this names %d", MaxDependencies, len(s.Dependencies()))
+		return Errorf(CodeInvalid, "a task may wait for at most %d others, got %d", MaxDependencies, len(s.Dependencies()))
 	}
 	if s.Attended() && (s.Array != nil || s.External()) {
 		return Errorf(CodeInvalid, "input and a terminal are for one task that runs a command: leave them out, or the array")
@@ -268,7 +268,7 @@ func ValidateCommand(command, env []string) error {
 	}
 	for _, arg := range command {
 		if strings.ContainsRune(arg, 0) {
-			return Errorf(CodeInvalid, "the command's word %q holds a zero byte, which no program can be given", arg)
+			return Errorf(CodeInvalid, "the command's word %q holds a zero byte, which is not allowed in an argument", arg)
 		}
 	}
 	for _, kv := range env {

@@ -34,7 +34,7 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 		addNote("%d GPUs are shared already (several pods at once for more than a step): each counts as allocated to one pod with their combined utilisation.", shared)
 	}
 	if unprofiled > 0 && (x.Metrics[0] == engineActive || x.Metrics[0] == engineRatio) {
-		addNote("%d devices have %s only, without profiling metrics: it says whether anything ran, and not how much of the GPU it took.", unprofiled, gpuUtil)
+		addNote("%d devices have %s only, without profiling metrics: it shows whether any kernel ran, not how much of the GPU it used.", unprofiled, gpuUtil)
 	}
 	for _, p := range pools {
 		if !p.mig() {

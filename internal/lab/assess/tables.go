@@ -32,7 +32,7 @@ func (x *Result) summary() []string {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
 			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
 	} else {
-		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.",
+		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not identify pods or jobs.",
 			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
 	if known := h.Idle + h.Busy; x.HoldersKnown && known > 0 {

@@ -12,7 +12,7 @@ import (
 // This file checks and reports the benchmark for reclaiming idle GPUs. The report uses these labels:
 //
 //   - "apart" is static allocation, with dedicated GPUs, and "pooled" is the same workload on shared GPUs.
-//   - "shadow said" is the pooled GPU count that shadow mode predicted from the static run.
+//   - "shadow estimate" is the pooled GPU count that shadow mode predicted from the static run.
 //   - "some wait" restricts a figure to the time in which at least one task was waiting.
 //   - "in 10 s" is the fraction that started within 10 s, and "ran" is the wall time of the scenario.
 
@@ -119,7 +119,7 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
 		}
 	}
-	targets.Conclusions = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told",
+	targets.Conclusions = []string{fmt.Sprintf("targets met: %d of %d; %d are unreachable for the workload, and %d are not measurable",
 		met, total, infeasible, unmeasured)}
 	return htmlreport.Page{Title: "Reclaiming idle GPUs", Sections: []htmlreport.Section{all, targets}, Notes: r.Notes}
 }
@@ -139,7 +139,7 @@ func (s *ElasticScenario) cells(wide bool) []htmlreport.Cell {
 		htmlreport.Col("scenario", "%s", s.Name),
 		gpus("GPUs apart", s.GPUsStatic),
 		gpus("pooled", s.GPUsPooled),
-		gpus("shadow said", s.GPUsShadow),
+		gpus("shadow estimate", s.GPUsShadow),
 		gpus("bound", s.Bound),
 		figure("saving", s.Saving, htmlreport.Percent),
 		figure("idle apart", s.IdleStatic, htmlreport.Percent),

@@ -104,7 +104,7 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 func (r *MIGResult) Page(wide bool) htmlreport.Page {
 	s := htmlreport.Section{Head: append([]string{"load"}, r.Rules...), Conclusions: []string{"percent of the requests refused; fewer is better"}}
 	if wide {
-		s.Conclusions[0] += "; ± the standard deviation between seeds; in brackets by the memory that they asked for"
+		s.Conclusions[0] += "; ± the standard deviation between seeds; in brackets, weighted by requested memory"
 	}
 	for _, l := range r.Loads {
 		row := []string{fmt.Sprintf("%g", l.Load)}
@@ -148,7 +148,7 @@ func (o MIGOptions) workload() (*migWorkload, error) {
 	}
 	for _, l := range o.Loads {
 		if !(l > 0 && l <= 10) { // The negation also rejects NaN.
-			return nil, optionErrorf("load %g is out of range: expected above 0 and up to 10, where 1 asks for all memory of all GPUs", l)
+			return nil, optionErrorf("load %g is out of range: expected above 0 and up to 10, where 1 is the memory of all GPUs", l)
 		}
 	}
 	var names []string
@@ -225,10 +225,10 @@ func (a *migWorkload) notes() []string {
 	}
 	return []string{
 		"mix " + a.mix.name + ": " + strings.Join(parts, ", "),
-		"a loss system: Poisson arrivals, exponential run times, a request without a place at once is lost; nothing waits, nothing is moved; a real pool queues",
-		"load is memory units times run time asked for, as a share of all memory units; slices of one unit cannot use the last of the 8",
-		"all rules get the same streams, so differences between rules are surer than the deviation between seeds suggests",
-		"gpupool is package placement itself, which learns the demand as requests arrive; the other rules are written from their projects' descriptions, without their nodes' scores and without their locks",
+		"a loss system: Poisson arrivals, exponential run times, and a request that does not fit immediately is rejected. There is no queue or migration, unlike in a real pool",
+		"load is requested memory units times run time, as a share of all memory units; slices of one unit cannot use the last of the 8",
+		"all rules get the same streams, so differences between rules are more significant than the deviation between seeds suggests",
+		"gpupool uses the production placement code, which learns the demand as requests arrive; the other policies are reimplemented from their projects' descriptions, without node scoring or locking",
 	}
 }
 

@@ -146,7 +146,7 @@ func (w *packingWorkload) check(path string, gpus int) error {
 	targetMilli := gpus * milliGPU / arrivalDenominator * arrivalNumerator
 	// A run needs about targetMilli/requested copies of the list. The comparison is multiplied out to avoid a division.
 	if requested == 0 || float64(targetMilli)*float64(len(w.pods)) > maxOffered*float64(requested) {
-		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods ask for %.3f GPUs: too little to ask for 1.3 times the %d GPUs of %s with %d pods",
+		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods request %.3f GPUs: too little to reach 1.3 times the %d GPUs of %s with %d pods",
 			len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
 	}
 	return nil

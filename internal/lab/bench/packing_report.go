@@ -68,7 +68,7 @@ func (r *PackingResult) setMargins() {
 // packingNotes returns the method and caveats to print with the result.
 func packingNotes(r *PackingResult, rules []published.Rule) []string {
 	out := []string{
-		"offered: every pod of the list once, in random order, then pods drawn at random until all ask for 1.3 times the GPUs (a list that asks for more is cut); nothing ends, and what does not fit is left out",
+		"offered: every pod of the list once, in random order, then pods drawn at random until the total request is 1.3 times the GPUs (a larger list is truncated); no pod ends, and pods that do not fit are skipped",
 		"the figures are GPU thousandths allocated, in percent of all hosts' GPUs; CPU, memory and the GPU models that a pod names count, GPU memory does not: the lists have none. Hosts without a GPU are left out",
 		"gpupool: one pool, one tenant, parts of a GPU as shares, and any number of tasks on one GPU as in the published experiment, where a pool sets a limit (4 by default)",
 		"gpupool learns the demand from the tasks seen so far; fgd knows the whole list in advance, as published",
@@ -85,7 +85,7 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 		out = append(out, "no published figure for FGD: "+strings.Join(unpublished, ", "))
 	}
 	if len(rules) < len(published.Rules()) {
-		out = append(out, "published rules that were not run here can be: --rules all, or some of "+strings.Join(PackingRules(), ","))
+		out = append(out, "to run the other published policies, pass --rules all, or some of "+strings.Join(PackingRules(), ","))
 	}
 	return out
 }

@@ -198,8 +198,8 @@ func TestReadPackingErrors(t *testing.T) {
 	for _, x := range []struct{ file, text, want string }{
 		{"p", head + "1,1,1,1001,\n", "p.csv:2: gpu_milli: expected a number from 0 to 1000, got \"1001\""},
 		{"p", head + "1,1,65,1000,\n", "p.csv:2: num_gpu: expected a number from 0 to 64"},
-		{"p", head, "p.csv: its 0 pods ask for 0.000 GPUs: too little"},
-		{"p", head + "1,1,0,0,\n", "p.csv: its 1 pods ask for 0.000 GPUs: too little"},
+		{"p", head, "p.csv: its 0 pods request 0.000 GPUs: too little"},
+		{"p", head + "1,1,0,0,\n", "p.csv: its 1 pods request 0.000 GPUs: too little"},
 		{"p", "cpu_milli,memory_mib,num_gpu\n", `p.csv:1: column "gpu_milli" is missing`},
 		{"node", "sn,cpu_milli,memory_mib,gpu,model\na,1,1,0,\n", "no host has a GPU"},
 		{"published", "workload,policy\n", `published.csv:1: column "allocation_percent_mean" is missing`},

@@ -48,7 +48,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	}
 	s.Conclusions = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
 	if len(orderingGains) > 0 {
-		s.Conclusions = append(s.Conclusions, "what the order alone gains, mean below fifo-backfill (less than 0: it loses):")
+		s.Conclusions = append(s.Conclusions, "gain from ordering alone, as mean wait below fifo-backfill (negative is worse):")
 		for chunk := range slices.Chunk(orderingGains, 3) {
 			s.Conclusions = append(s.Conclusions, "  "+strings.Join(chunk, ", "))
 		}

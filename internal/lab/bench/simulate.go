@@ -141,18 +141,18 @@ func simulateNotes() []string {
 			100*diurnalAmplitude, generatedLoad, work.FormatDuration(medianDuration), sigmaDuration, work.FormatDuration(maxDuration), sizeMixText, generatedTenants),
 		"included: generating the tasks, and for each its submission, placement, slice creation, start, end and release through the engine and the fake GPUs of gpupool lab simulate",
 		fmt.Sprintf("each cluster is simulated by itself on one core: nothing is shared between them; the garbage collector runs at GOGC=%d", simulateGC),
-		"not included: a journal on disk, JSON, real processes and real GPUs; there is one pool without limits or TTLs, and nothing breaks",
+		"not included: a journal on disk, JSON, real processes and real GPUs; there is one pool without limits or TTLs, and no faults are injected",
 	}
 }
 
 // peakMemory returns the process's peak memory in MiB, and a note on its source.
 func peakMemory() (mib float64, note string) {
 	if mib := stats.PeakResidentMiB(os.Getpid()); mib > 0 {
-		return mib, "peak memory: VmHWM of /proc/self/status, the most that the whole process ever had resident"
+		return mib, "peak memory: VmHWM of /proc/self/status, the peak resident set size of the process"
 	}
 	sample := []metrics.Sample{{Name: "/memory/classes/total:bytes"}}
 	metrics.Read(sample)
-	return float64(sample[0].Value.Uint64()) / (1 << 20), "peak memory: all that the Go runtime has mapped, which it rarely gives back"
+	return float64(sample[0].Value.Uint64()) / (1 << 20), "peak memory: the memory mapped by the Go runtime, which rarely shrinks"
 }
 
 // Page shows the result as a table.

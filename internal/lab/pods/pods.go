@@ -200,7 +200,7 @@ func (r *Result) Page(bool) htmlreport.Page {
 		})
 	}
 	s.Conclusions = []string{
-		fmt.Sprintf("on a full cluster a job of 8 GPUs has them after %.2f s, and a gang of 80 is told after %.2f s that it does not fit",
+		fmt.Sprintf("on a full cluster a job gets 8 GPUs by preemption in %.2f s, and a gang of 80 GPUs is reported as unschedulable in %.2f s",
 			r.ReclaimS, r.CannotFitS),
 		fmt.Sprintf("gpupool serve has used %.0f MiB of memory", r.ServerMiB),
 	}

@@ -110,7 +110,7 @@ type placement struct {
 // same placements.
 func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) {
 	if rng == nil {
-		return nil, fmt.Errorf("no source of random numbers: expected one, seeded")
+		return nil, fmt.Errorf("expected a seeded source of random numbers, got none")
 	}
 	for i, h := range hosts {
 		if h.CPUMilli < 0 || h.MemMiB < 0 || h.GPUs < 0 || h.GPUs > maxGPUs {

@@ -171,7 +171,7 @@ func TestBadInput(t *testing.T) {
 		want  string
 	}{
 		"rule":     {"firstfit", good, nil, seeded(1), `rule "firstfit": expected one of ["random" "dot-product" "gpu-clustering" "gpu-packing" "best-fit" "fgd"]`},
-		"no rng":   {FGD, good, nil, nil, "no source of random numbers"},
+		"no rng":   {FGD, good, nil, nil, "expected a seeded source of random numbers"},
 		"host":     {FGD, append(good, Host{CPUMilli: -1}), nil, seeded(1), "host 1: expected CPU and memory of 0 or more"},
 		"GPUs":     {FGD, []Host{{GPUs: math.MaxInt}}, nil, seeded(1), "0 to 1024 GPUs"},
 		"task":     {FGD, good, []Task{{}, whole(-1, 1)}, seeded(1), "task 1 of the mix: expected CPU, memory and GPUs of 0 or more"},

@@ -37,7 +37,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	if p.Synthetic != "" {
 		out.Intro = append(out.Intro, "synthetic: "+p.Synthetic)
 	}
-	out.Intro = append(out.Intro, fmt.Sprintf("waits not to be exceeded: mean %s, 99th percentile %s (static on all %d GPUs)",
+	out.Intro = append(out.Intro, fmt.Sprintf("wait targets: mean %s, 99th percentile %s (static on all %d GPUs)",
 		Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsInCluster))
 	row := func(name string, gpus int, c Column) []string {
 		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), htmlreport.Percent(c.IdleFraction)}
@@ -82,7 +82,7 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 		return nil, err
 	}
 	if target.Rejected > 0 {
-		return nil, fmt.Errorf("%d of %d tasks could never run on %s: give a larger cluster, so that the plan is about the whole trace",
+		return nil, fmt.Errorf("%d of %d tasks could never run on %s: give a larger cluster, so that the plan covers the whole trace",
 			target.Rejected, target.Tasks, cluster)
 	}
 	p.target = target

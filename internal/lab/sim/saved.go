@@ -67,6 +67,6 @@ func (s Saved) String() string {
 		}
 		return fmt.Sprintf("%.1f %%", 100*(*x))
 	}
-	return fmt.Sprintf("as gpupool report has it: for the tasks when they ran pooled, static would have held %.0f GPU hours and needed %d GPUs at once; %.0f were held (%.1f %% saved), %d GPUs were in use at once; idle share of static %s, of held %s, not measured %.1f %%",
+	return fmt.Sprintf("gpupool report for the pooled run: static would have held %.0f GPU hours with a peak of %d GPUs; %.0f were held (%.1f %% saved) with a peak of %d GPUs; idle share of static %s, of held %s, not measured %.1f %%",
 		s.StaticHours, s.StaticPeak, s.HeldHours, 100*s.Saving, s.InUsePeak, share(s.StaticIdle), share(s.HeldIdle), 100*s.Unknown)
 }

@@ -269,7 +269,7 @@ func (s *simulation) execute(now work.Time, c work.Command) error {
 	case work.Carve, work.Resize:
 		took, err := s.hw.Carve(s.driverPart(c)) // Carve creates the GPU slices, or resizes existing ones.
 		if err != nil {                          // No faults are injected, so this is an engine bug.
-			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
+			return fmt.Errorf("the fake hardware rejected the placement of %s: %w", c.Owner, err)
 		}
 		if c.Action == work.Resize {
 			s.events.add(now, took+resizeTime, resized, c.Owner)
@@ -279,7 +279,7 @@ func (s *simulation) execute(now work.Time, c work.Command) error {
 	case work.Free:
 		took, err := s.hw.Free(c.Host, c.Owner)
 		if err != nil {
-			return fmt.Errorf("the fake hardware could not free what %s held: %w", c.Owner, err)
+			return fmt.Errorf("the fake hardware could not free the slices of %s: %w", c.Owner, err)
 		}
 		s.events.add(now, took, freed, c.Owner)
 	case work.Start:

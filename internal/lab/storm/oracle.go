@@ -202,7 +202,7 @@ func (w *world) checkRecovery() {
 	}
 	for _, r := range w.clients.requests {
 		if n := tasks[r.marker]; n > r.size && r.spec.Key != "" {
-			fail("doubled", "request %s with key %s became %d tasks, and asked for %d", r.marker, r.spec.Key, n, r.size)
+			fail("doubled", "request %s with key %s became %d tasks, expected %d", r.marker, r.spec.Key, n, r.size)
 		}
 	}
 }

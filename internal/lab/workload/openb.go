@@ -58,7 +58,7 @@ func (t *Trace) addPods(tab *table) error {
 		x.Utilisation = -1 // unknown
 		x.Submit = tab.seconds("creation_time")
 		if tab.Text("deletion_time") == "" {
-			t.skip("their deletion is not known")
+			t.skip("they have no deletion time")
 			return
 		}
 		deleted, started := tab.seconds("deletion_time"), x.Submit

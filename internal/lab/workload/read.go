@@ -26,7 +26,7 @@ var (
 )
 
 // acceptedFormats describes the inputs of Read, for error messages.
-const acceptedFormats = "a directory or file of itp (job_id,submission_time,duration,num_gpu), philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a workload that is drawn: market, DIR/market with the directory serving in DIR, notebooks"
+const acceptedFormats = "a directory or file of itp (job_id,submission_time,duration,num_gpu), philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a synthetic workload: market, DIR/market with the directory serving in DIR, notebooks"
 
 // File names in an openb directory.
 const (

@@ -39,7 +39,7 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 		case tab.Text("gpu_util_percent") == "" || tab.Text("cumulative_percent") == "":
 			tab.reject("expected gpu_util_percent and cumulative_percent, got nothing")
 		case x < utilisation-cdfSlack || y < cumulative-cdfSlack:
-			tab.reject("a cumulative distribution does not fall: after %g,%g came %g,%g", utilisation, cumulative, x, y)
+			tab.reject("a cumulative distribution must not decrease: after %g,%g came %g,%g", utilisation, cumulative, x, y)
 		}
 		utilisation, cumulative = max(utilisation, x), max(cumulative, y)
 		c.points = append(c.points, cdfPoint{utilisation / 100, cumulative / 100})
@@ -48,7 +48,7 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 		return nil, err
 	}
 	if cumulative < cdfEnd {
-		return nil, &Error{Path: path, Msg: fmt.Sprintf("the last row says that %g %% of the samples are counted: expected %d or more", cumulative, cdfEnd)}
+		return nil, &Error{Path: path, Msg: fmt.Sprintf("the last row covers %g %% of the samples: expected %d or more", cumulative, cdfEnd)}
 	}
 	for i := range c.points {
 		c.points[i].cumulative /= cumulative / 100
@@ -99,7 +99,7 @@ func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
 			x.generatePhases(c, rng)
 		}
 	}
-	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, loads and phases made up to fit (seed %d)", c.name, seed))
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, with synthetic loads and phases to match (seed %d)", c.name, seed))
 	return &out
 }
 

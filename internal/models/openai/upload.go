@@ -149,7 +149,7 @@ func (x *exchange) uploadError(err error) error {
 	}
 	if _, isDiskError := errors.AsType[*fs.PathError](err); isDiskError {
 		x.g.Log.Error("cannot store an upload for a model", "err", err)
-		return Refusal(work.CodeUnavailable, "the server cannot store the upload: its log says why", 0)
+		return Refusal(work.CodeUnavailable, "the server cannot store the upload: see its log", 0)
 	}
 	return invalid("the multipart form is malformed or incomplete: %s", err)
 }

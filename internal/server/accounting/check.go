@@ -74,7 +74,7 @@ func (lg *Ledger) checkShadow(name string, p *pool) error {
 		}
 	}
 	if got := (sums{p.shadow.HeldNow, p.shadow.BusyNow, p.shadow.NeedNow}); got != want {
-		return fmt.Errorf("it has %+v, its tasks come to %+v", got, want)
+		return fmt.Errorf("it has %+v, but its tasks add up to %+v", got, want)
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (p *pool) checkDay(d Day) error {
 	}
 	for k := range d.Static {
 		if d.Static[k] < 0 || d.Held[k] < 0 || d.Held[k] > d.Static[k] && !p.ExceededStatic {
-			return fmt.Errorf("of kind %d %d was held, and static would have held %d", k, d.Held[k], d.Static[k])
+			return fmt.Errorf("kind %d: %d was held, but static allocation would have held only %d", k, d.Held[k], d.Static[k])
 		}
 	}
 	return nil

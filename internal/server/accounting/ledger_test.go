@@ -279,7 +279,7 @@ func TestCheckFindsImpossibleDays(t *testing.T) {
 		"is kept after day 2":      {pool: []Day{{Day: 2}, {Day: 1}}},
 		"days missing":             {tenant: []Day{{Day: 1}}},
 		"were in use for 0":        {[]Day{{Held: Amounts{5}}}, []Day{{Held: Amounts{5}}}},
-		"static would have held 0": {[]Day{{Held: Amounts{5}, InUse: 5, PeakInUse: 1}}, []Day{{Held: Amounts{5}}}},
+		"would have held only 0": {[]Day{{Held: Amounts{5}, InUse: 5, PeakInUse: 1}}, []Day{{Held: Amounts{5}}}},
 	} {
 		p := newPool(0)
 		p.Total.Days, p.tenant("a").Days = c.pool, c.tenant

@@ -150,7 +150,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && s.cfg.Certificate != nil {
 		// A browser sends its certificate with cross-site requests too, so check for CSRF.
 		if err := s.crossOrigin.Check(r); err != nil {
-			return caller{}, work.Errorf(work.CodeForbidden, "a page of another site asks with your certificate: %s", err)
+			return caller{}, work.Errorf(work.CodeForbidden, "a cross-site request cannot authenticate with a client certificate: %s", err)
 		}
 		id, err := s.cfg.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
@@ -186,7 +186,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
 	if !s.stillValid(c) {
-		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, and there is no such tenant here: an admin makes it with gpupool tenants create %s", c, id.Tenant)
+		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, but that tenant does not exist: an admin can create it with gpupool tenants create %s", c, id.Tenant)
 	}
 	return c, nil
 }

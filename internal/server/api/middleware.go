@@ -61,7 +61,7 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 			if panicValue != nil && panicValue != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
 				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack", string(debug.Stack()))
 				if rec.status == 0 {
-					writeProblem(rec, problem(codeInternal, "the server failed at this; its log says why"))
+					writeProblem(rec, problem(codeInternal, "internal server error; see the server's log"))
 					panicValue = nil
 				}
 			}

@@ -53,7 +53,7 @@ func (s *poolAPI) stopRollout(ctx context.Context, in *struct {
 func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Rollout], error) {
 	r := s.loop.Rollout()
 	if r == nil {
-		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: gpupool rollout start begins one")
+		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: start one with gpupool rollout start")
 	}
 	out := apitype.Rollout{
 		By:              r.By,

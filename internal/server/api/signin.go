@@ -116,7 +116,7 @@ func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link ap
 	}
 	params := r.URL.Query()
 	if state := pending.Get("state"); state == "" || subtle.ConstantTimeCompare([]byte(state), []byte(params.Get("state"))) != 1 {
-		return link, errors.New("it was not begun in this browser, or has expired: open the web UI and sign in again")
+		return link, errors.New("it was not started in this browser, or has expired: open the web UI and sign in again")
 	}
 	if params.Has("error") {
 		return link, fmt.Errorf("the OIDC provider answered %s: %s", params.Get("error"), params.Get("error_description"))

@@ -93,10 +93,10 @@ func TestBrowserSignIn(t *testing.T) {
 	ok(t, err)
 	cookie, _, _ := strings.Cut(begin.Header().Get("Set-Cookie"), ";")
 	callback := "GET /auth/callback?state=" + issuer.Query().Get("state")
-	w.expect("", callback+"&code=alice", 403, "not begun in this browser")
-	w.expect("", callback+"x&code=alice", 403, "not begun in this browser", "Cookie", cookie)
+	w.expect("", callback+"&code=alice", 403, "not started in this browser")
+	w.expect("", callback+"x&code=alice", 403, "not started in this browser", "Cookie", cookie)
 	w.expect("", callback+"&error=denied", 403, "answered denied", "Cookie", cookie)
-	w.expect("", callback+"&code=stranger", 403, "no such tenant", "Cookie", cookie)
+	w.expect("", callback+"&code=stranger", 403, "tenant does not exist", "Cookie", cookie)
 	link := strings.TrimPrefix(w.expect("", callback+"&code=alice", 302, "", "Cookie", cookie).Header().Get("Location"), "/#oidc=")
 
 	session := sessionToken(t, w.expect(link, "POST /auth/session", 200, ""))

@@ -117,7 +117,7 @@ func (s *Staged) Audit(file string, o audit.Options) error {
 	dir := filepath.Join(s.dataDir, "audit")
 	log, err := audit.Open(dir, o)
 	if err != nil {
-		return fmt.Errorf("the backup was restored, but the audit log does not say so: %w", err)
+		return fmt.Errorf("the backup was restored, but the audit entry could not be written: %w", err)
 	}
 	log.Add(audit.Entry{
 		At:        time.Now(),

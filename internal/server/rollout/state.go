@@ -78,7 +78,7 @@ func (c *Controller) Observe(e *engine.Engine, at work.Time, f engine.Fact) erro
 	return nil
 }
 
-var errOutOfOrder = errors.New("it does not follow from the records before it")
+var errOutOfOrder = errors.New("it is inconsistent with the preceding records")
 
 func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 	r := c.rollout

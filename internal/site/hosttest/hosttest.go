@@ -23,7 +23,7 @@ const skipPrefix = "not on this host: "
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip(skipPrefix + "what takes long, which is for make test-long")
+		t.Skip(skipPrefix + "a long test, which make test-long runs")
 	}
 }
 
@@ -42,7 +42,7 @@ func Scaled(t testing.TB, n int) int {
 func RequireMakeTarget(t testing.TB, name string) {
 	t.Helper()
 	if os.Getenv("GPUPOOL_TARGET") != name {
-		t.Skip(skipPrefix + "what takes very long, which is for make " + name)
+		t.Skip(skipPrefix + "a very long test, which is run by make " + name)
 	}
 }
 

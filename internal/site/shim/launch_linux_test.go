@@ -79,7 +79,7 @@ func TestLaunch(t *testing.T) {
 		"allowed directory": {script: "pwd", setUp: func(m *member) { m.Spec.Dir, m.AllowedDirs = "/usr/bin", []string{"/usr"} }, output: "/usr/bin\n"},
 		"forbidden directory": {
 			setUp: func(m *member) { m.Spec.Dir, m.AllowedDirs = "/", []string{"/usr"} },
-			code:  126, output: "gpupool: the working directory / is not one that tasks may have here: expected it in or below /usr\n",
+			code:  126, output: "gpupool: the working directory / is not allowed for tasks: expected it in or below /usr\n",
 		},
 		"missing directory": {
 			setUp: func(m *member) { m.Spec.Dir = m.dir.Path("none") },

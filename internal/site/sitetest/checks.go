@@ -137,7 +137,7 @@ func checkUnstoredExit(h *harness) {
 	h.watch()
 	h.expectDone(h.programRequest(work.Start, o, h.RunCommand))
 	x := h.awaitExit(o, 0)
-	h.require(x.Code == 3, "it ended with %+v; want code 3, of its one run", x)
+	h.require(x.Code == 3, "it ended with %+v; want code 3 from a single run", x)
 	h.free(o)
 }
 

@@ -167,7 +167,7 @@ func (h *harness) programRequest(do work.Action, o work.Owner, command []string)
 func (h *harness) expectDone(all ...work.Command) {
 	for _, w := range all {
 		x := h.send(w)
-		h.require(x.kind == "done", "%s %s: want it done, and it is %q: %v", w.Action, w.Owner, x.kind, x.err)
+		h.require(x.kind == "done", "%s %s: want success, got %q: %v", w.Action, w.Owner, x.kind, x.err)
 	}
 }
 

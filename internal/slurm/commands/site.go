@@ -147,7 +147,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		case slices.Contains(models, "") || len(s.nodes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // This narrows s.nodes, and fails if no node type would be left.
-			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", console.ImpossibleRequest, term, advice)
+			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s", console.ImpossibleRequest, term, advice)
 		}
 	}
 	return nil

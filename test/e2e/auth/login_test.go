@@ -76,7 +76,7 @@ func TestSignInNeedsItsCookie(t *testing.T) {
 		var body bytes.Buffer
 		_, _ = body.ReadFrom(resp.Body)
 		resp.Body.Close()
-		if resp.StatusCode != step.want || step.want == 403 && !strings.Contains(body.String(), "not begun in this browser") {
+		if resp.StatusCode != step.want || step.want == 403 && !strings.Contains(body.String(), "not started in this browser") {
 			t.Errorf("%s: %s: %s", step.path, resp.Status, &body)
 		}
 	}

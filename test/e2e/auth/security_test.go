@@ -145,7 +145,7 @@ func TestSecureServer(t *testing.T) {
 			t.Errorf("%s by OIDC lists tokens: %s", who, out)
 		}
 	}
-	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "nobody"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "no such tenant") {
+	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "nobody"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "tenant does not exist") {
 		t.Errorf("a tenant that is not there: %s", out)
 	}
 	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "ann", "aud": "other"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "audience") {
@@ -251,7 +251,7 @@ func TestSecretsOnTheMachine(t *testing.T) {
 	if x := awaitEnd(s, "2"); x.State != "failed" {
 		t.Errorf("a task ran outside the allowed directories: it %s", x.State)
 	}
-	if out := s.Run("logs", "2").Output(); !strings.Contains(out, "not one that tasks may have here") {
+	if out := s.Run("logs", "2").Output(); !strings.Contains(out, "not allowed for tasks") {
 		t.Errorf("it failed for another reason: %s", out)
 	}
 }

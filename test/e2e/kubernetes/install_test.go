@@ -135,7 +135,7 @@ files: {admin.token: gpa_0123456789abcdef0123456789abcdef}
 
 	c.helm("upgrade", "gpupool", deployDir, "-f", values, "--set", "image="+nodetest.MissingImage)
 	c.awaitImage(nodetest.MissingImage)
-	c.awaitDoctor("ImagePull", "cannot reach gpupool's webhook", "a pod without GPUs would not notice")
+	c.awaitDoctor("ImagePull", "cannot reach gpupool's webhook", "a pod without GPUs would bypass")
 	c.job("research", "during", 1, 1, "true")
 	c.until("the Job's pod is rejected", func() bool {
 		return strings.Contains(c.kubectl("-n", "research", "get", "events"), "pods.gpupool.dev")

@@ -423,7 +423,7 @@ func (c *labCluster) runsAtHome() {
 	c.until("no environment is left", func() bool {
 		return !strings.Contains(c.kubectl("-n", "gpupool", "get", "secrets", "-o", "json"), `"packed"`)
 	})
-	if got := harness.Run(c.typedBy(0, "run", "id")); got.Code == 0 || !strings.Contains(got.Stderr, "root runs nothing") {
+	if got := harness.Run(c.typedBy(0, "run", "id")); got.Code == 0 || !strings.Contains(got.Stderr, "tasks cannot run as root") {
 		c.T.Errorf("run by root: %s", got)
 	}
 }

@@ -94,7 +94,7 @@ func (r result) String() string {
 		notInitialized:  "CUDA is not initialised (CUDA error 3)",
 		noDevice:        "the driver finds no GPU (CUDA error 100)",
 		operatingSystem: "a system call failed (CUDA error 304): this needs the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or an earlier failure has left the process unusable",
-		illegalState:    "the process is not in the state for it (CUDA error 401)",
+		illegalState:    "the process is in the wrong state (CUDA error 401)",
 		notReady:        "its GPU work did not end in time (CUDA error 600)",
 		notPermitted:    "not permitted (CUDA error 800): this needs the process's own user with CAP_SYS_PTRACE, or root",
 		notSupported:    "not supported by the driver (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",

@@ -174,7 +174,7 @@ func TestRefusals(t *testing.T) {
 		"too much, as is known":          {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: protocol.ExitRefused, printed: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
 		"too much on an unknown GPU":     {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
 		"too much on all GPUs":           {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
-		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, printed: "not in the state"}, // as it was not locked
+		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, printed: "in the wrong state"}, // as it was not locked
 		"a step of no kind":              {args: []string{"--action", "toggle", "--pid", whole}, code: protocol.ExitUsage, printed: "expected one of"},
 	} {
 		m.T = t

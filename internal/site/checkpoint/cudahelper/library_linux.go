@@ -37,7 +37,7 @@ func bindLibrary(functions any) error {
 
 	handle, err := purego.Dlopen("libcuda.so.1", purego.RTLD_NOW|purego.RTLD_LOCAL)
 	if err != nil {
-		return refuse("NVIDIA's driver library cannot be loaded: %s; a driver of version 570 or later brings it", err)
+		return refuse("NVIDIA's driver library cannot be loaded: %s; install driver 570 or later", err)
 	}
 	for field, function := range reflect.ValueOf(functions).Elem().Fields() {
 		symbol := field.Tag.Get("c")

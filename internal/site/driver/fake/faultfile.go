@@ -129,7 +129,7 @@ func describeXID(code int) string {
 		43: "GPU stopped processing",
 		94: "contained ECC error",
 	}
-	return cmp.Or(known[code], "as the file of faults says")
+	return cmp.Or(known[code], "injected by the fault file")
 }
 
 // soleOwner returns the owner of a GPU's slices, or the zero Owner unless there is exactly one.

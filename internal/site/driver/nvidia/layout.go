@@ -97,7 +97,7 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 func (plan *gpuPlan) borrow(p *sliceRecord) error {
 	i := slices.IndexFunc(plan.state.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
 	if i < 0 {
-		return driver.Errorf(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: gpupool gpus -o wide says why", p.GPUID, p.Profile, p.Start)
+		return driver.Errorf(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: see gpupool gpus -o wide for the reason", p.GPUID, p.Profile, p.Start)
 	}
 	g := &plan.state.GIs[i]
 	switch {

@@ -140,7 +140,7 @@ func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMe
 			err = io.EOF
 		}
 		if err != nil {
-			return fmt.Errorf("what becomes of %s is not told any more: %w", path, errors.Join(ctx.Err(), err))
+			return fmt.Errorf("the watch on %s has ended: %w", path, errors.Join(ctx.Err(), err))
 		}
 		if done, err := f(change.Object); done || err != nil {
 			return err

@@ -302,7 +302,7 @@ func (p *Plane) awaitReady(ctx context.Context, name string) error {
 		return err == nil && resp.StatusCode == http.StatusOK, nil
 	})
 	if err != nil {
-		return fmt.Errorf("%s does not serve: %w; it said last:\n%s", name, err, Tail(p.file(name+".log")))
+		return fmt.Errorf("%s is not ready: %w; its last output:\n%s", name, err, Tail(p.file(name+".log")))
 	}
 	return nil
 }

@@ -83,7 +83,7 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 	}
 	rebooted := l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot
 	if rebooted { // Its pids now belong to other processes.
-		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
+		return runner.Exit{Lost: "its machine was rebooted", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
 	}
 	if l.Cgroup != "" {
 		cgroup.Kill(l.Cgroup)

@@ -112,7 +112,7 @@ func testInput(s *suite) {
 		s.Errorf("it read %q bytes, want 300003", out)
 	}
 	if _, err := s.r.Input(s.ctx, id); !errors.Is(err, runner.ErrNotRunning) {
-		s.Errorf("input of one that has ended: %v", err)
+		s.Errorf("input to an exited member: %v", err)
 	}
 	id = s.start("cat; exec sleep 1000")
 	if _, err := s.r.Input(s.ctx, id); err == nil {
@@ -147,11 +147,11 @@ func testTerminal(s *suite) {
 func testForwardSignal(s *suite) {
 	id := s.startSleeper("trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT")
 	s.must(s.r.Signal(s.ctx, id, "INT"))
-	s.eventually("it has heard the signal", func() bool { return s.output(id) != "" })
+	s.eventually("it has received the signal", func() bool { return s.output(id) != "" })
 	s.mustUnlessExited(s.r.Signal(s.ctx, id, "INT"))
 	s.expectExit(id, 9, "")
 	if err := s.r.Signal(s.ctx, id, "INT"); !errors.Is(err, runner.ErrNotRunning) {
-		s.Errorf("a signal to one that has ended: %v", err)
+		s.Errorf("a signal to an exited member: %v", err)
 	}
 	if err := s.r.Signal(s.ctx, id, "NONSENSE"); err == nil {
 		s.Error("an unknown signal is passed on")
@@ -185,7 +185,7 @@ func testExec(s *suite) {
 	_, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/no/such"}})
 	_, hasInit := s.r.(HostPIDs) // In a container, Exec cannot detect a missing program in advance.
 	if notExecuted, ok := errors.AsType[*runner.NotExecutedError](err); !hasInit && (!ok || notExecuted.Code != 127) {
-		s.Errorf("a program that is not there: %v", err)
+		s.Errorf("a missing program: %v", err)
 	}
 	p, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/sh", "-c", "echo; exec sleep 1000"}})
 	s.must(err)

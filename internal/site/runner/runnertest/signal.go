@@ -36,7 +36,7 @@ func testStopSignalSentOnce(s *suite) {
 	s.stop(id, 300*time.Millisecond, "USR1") // This must not repeat the signal.
 	s.expectExit(id, 137, "SIGKILL")
 	if got := s.awaitFile("heard"); got != "USR1" {
-		s.Errorf("it heard %q, want USR1 alone before the kill", got)
+		s.Errorf("it received %q, want only USR1 before the kill", got)
 	}
 	s.must(os.Remove(signalLog))
 	id = s.startSleeper(traps("exit 9"))

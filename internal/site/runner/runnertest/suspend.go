@@ -56,7 +56,7 @@ func testStopSuspended(s *suite) {
 	s.stop(id, time.Minute, "")
 	s.expectExit(id, 0, "")
 	if _, err := os.Stat(s.path("saved")); err != nil {
-		s.Errorf("it did not get to use its grace: %v", err)
+		s.Errorf("it did not get its grace period: %v", err)
 	}
 	id, _ = s.startCounter()
 	s.must(s.r.Suspend(s.ctx, id))

@@ -60,7 +60,7 @@ func (e *Environ) UnmarshalJSON(b []byte) error {
 }
 
 // ErrNoRoot is returned if the subcommand "home" is asked to run a program as root.
-var ErrNoRoot = errors.New("root runs nothing on the machines of a cluster: submit it as another user, or give an --image")
+var ErrNoRoot = errors.New("tasks cannot run as root on a cluster's nodes: submit it as another user, or give an --image")
 
 // BatchSetup lists a batch job's output files, and the scripts to check for changes. They are opened just before exec,
 // as the task's user and in its directory, so nothing can be opened that the task itself could not open.
