@@ -152,6 +152,10 @@ components:
           description: Exit code of the program; 128 + the signal number after a signal
           format: int64
           type: integer
+        failed_member:
+          description: For a failure in a gang, the index of the member; absent for member 0
+          format: int64
+          type: integer
         lost:
           description: Why the real exit status is unknown
           type: string

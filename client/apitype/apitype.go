@@ -123,6 +123,8 @@ type Exit struct {
 	Signal string `json:"signal,omitempty" doc:"The signal that ended it" example:"SIGKILL"`
 	OOM    bool   `json:"oom,omitempty" doc:"Killed for exceeding its memory limit"`
 	Lost   string `json:"lost,omitempty" doc:"Why the real exit status is unknown"`
+
+	FailedMember int `json:"failed_member,omitempty" doc:"For a failure in a gang, the index of the member; absent for member 0"`
 }
 
 // Slice is a member's allocation on one GPU: all of it, a MIG instance or a share.

@@ -91,11 +91,15 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 // failedMemberLogLines is the number of log lines shown for the failed member of a gang.
 const failedMemberLogLines = 20
 
-// failedMember returns the index of the gang member that made a task fail. It parses the reason message, which the
-// scheduler starts with "member N".
+// failedMember returns the index of the gang member that made a task fail. failed is false if the task is no gang,
+// or ended for another reason, such as its time limit.
 func failedMember(t apitype.Task) (member int, failed bool) {
-	_, err := fmt.Sscanf(t.Reason.Message, "member %d ", &member)
-	return member, err == nil && t.State == "failed"
+	code := work.Code(t.Reason.Code)
+	endedByExit := code == work.ExitCode || code == work.ExitSignal || code == work.ExitLost
+	if t.Gang < 2 || t.Exit == nil || !endedByExit {
+		return 0, false
+	}
+	return t.Exit.FailedMember, true
 }
 
 // showFailedMember prints the last output of the member that made a gang fail. It skips member 0, whose output has

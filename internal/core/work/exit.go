@@ -16,6 +16,10 @@ type Exit struct {
 
 	Used *Usage `json:"used,omitempty"` // nil if nothing was measured
 
+	// FailedMember is the index of the gang member whose exit this is, and 0 for a successful exit. The engine sets it
+	// when it applies the exit, whose journal record already identifies the member.
+	FailedMember int `json:"failed_member,omitempty"`
+
 	// Unsignalled is true if the member exited before the execution backend had signalled it to stop. It is not
 	// persisted.
 	Unsignalled bool `json:"-"`

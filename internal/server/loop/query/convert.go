@@ -112,7 +112,7 @@ func exitToAPI(e *work.Exit) *apitype.Exit {
 	if e == nil {
 		return nil
 	}
-	return &apitype.Exit{Code: e.Code, Signal: e.Signal, OOM: e.OOM, Lost: e.Lost}
+	return &apitype.Exit{Code: e.Code, Signal: e.Signal, OOM: e.OOM, Lost: e.Lost, FailedMember: e.FailedMember}
 }
 
 // OptionalTime converts a time, or returns nil if it is unset.

@@ -92,3 +92,14 @@ func TestAdmissionLimits(t *testing.T) {
 		}
 	}
 }
+
+// The members that are stopped because of the first failure do not replace it.
+func TestExitNamesFirstFailedMember(t *testing.T) {
+	f := newFixture(t, newHost("h", 4))
+	id := f.submit("1", work.Spec{Request: work.Request{Members: 4}})
+	for _, x := range []struct{ member, code int }{{3, 0}, {2, 7}, {0, 143}, {1, 143}} {
+		owner := work.Owner{Task: id, Epoch: 1, Member: x.member}
+		f.apply(engine.ProcessExited{Owner: owner, Exit: work.Exit{Code: x.code}})
+	}
+	f.expect(`{"code":7,"failed_member":2}`, exitToAPI(f.state.Task(id).Exit))
+}

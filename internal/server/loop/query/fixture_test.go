@@ -79,7 +79,9 @@ func (f *fixture) apply(ev engine.Event) work.TaskID {
 // submit completes a spec with defaults, including the tenant ann, and submits it.
 func (f *fixture) submit(gpus string, spec work.Spec) work.TaskID {
 	f.t.Helper()
+	members := spec.Request.Members
 	spec.Request = must(work.ParseGPUs(gpus))
+	spec.Request.Members = members
 	spec.Tenant = cmp.Or(spec.Tenant, "ann")
 	spec.Pool = cmp.Or(spec.Pool, "p")
 	spec.Priority = work.Normal
